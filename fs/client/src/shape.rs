@@ -3,11 +3,14 @@
 //! Each is one mutation, after what is dirty has been written back: so nothing written before it comes after it.
 
 use forebay_types::{Attr, ByteRange, Cred, Errno, InodeId, Location, limits};
-use forebay_wire::meta::{MetaReply, MutateOp, SetAttr};
+use forebay_wire::meta::{MetaReply, MutateOp, SetAttr, SharedBytes};
 
 use crate::ClientError;
 use crate::filesystem::Filesystem;
 use crate::namespace::expect_attr;
+
+/// Fewer bytes are not shared where that takes more than one commit. They follow their writer in a stripe with others, and nobody waits.
+const SHARED_FROM_BYTES: u64 = 1 << 20;
 
 /// What `fallocate` is to do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,17 +74,21 @@ impl Filesystem {
 
     /// Lets bytes of one open file be those of another, or of itself elsewhere, without copying them; how many that
     /// were, fewer than `range` has where `from` ends before it or there are very many extents. [`Errno::CrossDevice`]
-    /// where the files are of different shards: then the bytes have to be copied.
+    /// where they are better copied: they are few, or have just been moved.
     pub async fn copy_range(
         &self,
         from: InodeId,
         range: ByteRange,
-        to: (InodeId, u64),
+        (to, to_offset): (InodeId, u64),
         drop_privileges: bool,
     ) -> Result<u64, ClientError> {
-        let (to, to_offset) = to;
-        if from.shard() != to.shard() {
-            return Err(Errno::CrossDevice.into());
+        let is_apart = from.shard() != to.shard();
+        if is_apart || self.shards.leases.delegations.has_file(to) {
+            match range.len.min(self.getattr(from).await?.size.saturating_sub(range.offset)) {
+                0 => return Ok(0),
+                1..SHARED_FROM_BYTES => return Err(Errno::CrossDevice.into()),
+                _ => {}
+            }
         }
         // In the order of their numbers, so that two copies in opposite directions do not wait for each other.
         let (first, second) = (self.files.get(from.min(to)), self.files.get(from.max(to)));
@@ -91,14 +98,24 @@ impl Filesystem {
         if from != to {
             self.flush_locked(&second).await?;
         }
-        let op = MutateOp::CopyRange { from, range, to, to_offset, drop_privileges };
+        let op = if is_apart {
+            // Its shard lends only stripes that it has heard of.
+            self.shards.let_go(from).await?;
+            let known = self.ask_extents(from, range).await?;
+            let Some(told) = known.range.intersect(ByteRange::new(0, known.attr.size)) else { return Ok(0) };
+            MutateOp::Share(SharedBytes::of(&known.extents, told, (to, to_offset), drop_privileges))
+        } else {
+            MutateOp::CopyRange { from, range, to, to_offset, drop_privileges }
+        };
         let reply = self.shards.mutate(to.shard(), &Cred::ROOT, op).await;
         self.files.get(to).lock().known.clear();
         self.files.forget(from);
         self.files.forget(to);
-        match reply? {
-            MetaReply::Copied { bytes, .. } => Ok(bytes),
-            _ => Err(ClientError::UnexpectedReply { what: "CopyRange" }),
+        match reply {
+            Ok(MetaReply::Copied { bytes, .. }) => Ok(bytes),
+            Ok(_) => Err(ClientError::UnexpectedReply { what: "a copy" }),
+            Err(ClientError::Posix(Errno::Stale)) if is_apart => Err(Errno::CrossDevice.into()),
+            Err(error) => Err(error),
         }
     }
 
@@ -106,14 +123,20 @@ impl Filesystem {
     /// as one). `ENXIO` where there is none.
     pub async fn seek(&self, ino: InodeId, offset: u64, hole: bool) -> Result<u64, ClientError> {
         self.settle(ino).await?;
-        let mut at = offset;
+        let (file, mut at) = (self.files.get(ino), offset);
         loop {
-            let known = self.ask_extents(ino, ByteRange::between(at, u64::MAX)).await?;
+            let rest = ByteRange::between(at, u64::MAX);
+            // Who goes from hole to hole finds many in what was told for the first. Behind that there may be terabytes of nothing.
+            let known = if at == offset {
+                self.extents(&file, ByteRange::new(at, 1)).await?
+            } else {
+                self.ask_extents(ino, rest).await?
+            };
             let size = known.attr.size;
             if offset >= size {
                 return Err(Errno::NoDevice.into());
             }
-            for extent in known.extents.iter().filter(|extent| extent.location != Location::Hole) {
+            for extent in known.parts(rest).filter(|extent| extent.location != Location::Hole) {
                 let gap = extent.range.offset > at;
                 match (hole, gap) {
                     (true, true) => return Ok(at),

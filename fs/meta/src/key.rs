@@ -26,7 +26,7 @@
 //! | `P` | session 8, sequence 8 | answer to a mutation, or the transaction that will give it |
 //! | `Q` | source shard 2, number 8, step 4 | answer to another shard's step |
 //! | `R` | source shard 2 | number below which that shard's transactions are forgotten (8 bytes) |
-//! | `S` | stripe 16 | stripe |
+//! | `S` | stripe 16 | stripe, allocated here or borrowed |
 //! | `T` | number 8 | transaction this shard drives |
 //! | `U` | session 8, stripe 16 | nothing: the session allocated the stripe and has not committed it |
 //! | `V` | fs 4, owner 9 | what the owner has in this shard |
@@ -34,13 +34,14 @@
 //! | `X` | fs 4, inode 8, name | extended attribute's value |
 //! | `Y` | fs 4, owner 9 | the owner's quota (shard 0) |
 //! | `Z` | session 8 | session |
+//! | `b` | stripe 16, borrower 2, number 8 | loan of the stripe, in both shards |
 //! | `c` | any | state of the cluster group (shard 0), which its core knows |
 //!
 //! An owner is a letter (`d`, `g`, `u`) and a number of 8 bytes. Values begin with a version byte and go on in postcard, but for `A`, `B`, `R` and `c`.
 
 use forebay_env::Key;
 use forebay_types::{FsId, InodeId, OpId, Owner, PgId, SessionId, ShardId, StripeId, Timestamp};
-use forebay_wire::meta::TxnId;
+use forebay_wire::meta::{Loan, TxnId};
 
 /// One of the two places a replica's state can be in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,6 +72,8 @@ pub(crate) fn slot_in_use(shard: ShardId) -> Key {
 
 /// The table of inodes' records.
 pub(crate) const INODES: u8 = b'I';
+/// The table of loans.
+pub(crate) const LOANS: u8 = b'b';
 
 /// Makes the keys of one shard.
 #[derive(Clone, Copy, Debug)]
@@ -176,6 +179,16 @@ impl Keys {
     pub fn stripe(self, stripe: StripeId) -> Key {
         self.table(b'S', &[&stripe.to_bytes()])
     }
+    pub fn loan(self, loan: &Loan) -> Key {
+        let TxnId { source, number } = loan.txn;
+        self.table(LOANS, &[&loan.stripe.to_bytes(), &source.0.to_be_bytes(), &number.to_be_bytes()])
+    }
+    /// All loans of a stripe.
+    pub fn loans_of(self, stripe: StripeId) -> Range {
+        let start = self.table(LOANS, &[&stripe.to_bytes()]);
+        let end = after(&start);
+        (start, end)
+    }
     /// All rows of a table of stripes that are of a placement group.
     pub fn of_group(self, table: u8, pg: PgId) -> Range {
         let start = self.table(table, &[&pg.0.to_be_bytes()]);
@@ -279,6 +292,11 @@ pub(crate) fn is_inode(key: &[u8]) -> bool {
     key.get(3) == Some(&INODES)
 }
 
+/// The shard whose key it is.
+pub(crate) fn shard_of(key: &[u8]) -> ShardId {
+    ShardId(key.get(1..3).and_then(|b| b.try_into().ok()).map_or(0, u16::from_be_bytes))
+}
+
 /// The filesystem in a key of a table of inodes.
 pub(crate) fn fs_of(key: &[u8]) -> FsId {
     FsId(key.get(4..8).and_then(|b| b.try_into().ok()).map_or(0, u32::from_be_bytes))
@@ -315,6 +333,11 @@ pub(crate) fn slot_of(key: &[u8]) -> (PgId, u8) {
 pub(crate) fn stripe_of(key: &[u8]) -> StripeId {
     let tail = key.len().saturating_sub(16);
     StripeId::from_bytes(key[tail..].try_into().unwrap_or_default())
+}
+
+/// The stripe in a key of the table of loans.
+pub(crate) fn stripe_of_loan(key: &[u8]) -> StripeId {
+    stripe_of(&key[..key.len().min(20)])
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-use forebay_types::{LifetimeClass, PgId};
+use forebay_types::{Geometry, LifetimeClass, PgId};
 
 use super::*;
 
@@ -14,6 +14,7 @@ fn keys_are_what_they_always_were() {
     let at = Timestamp { secs: 8, nanos: 9 };
     let id = OpId { session: SessionId(10), sequence: 11 };
     let txn = TxnId { source: ShardId(12), number: 13 };
+    let loan = Loan { stripe, txn, geometry: Geometry { data: 2, parity: 1 }, chunk_bytes: 4096 };
     let golden = [
         (keys.applied(), "6d010241"),
         (keys.members(), "6d010242"),
@@ -41,6 +42,7 @@ fn keys_are_what_they_always_were() {
         (keys.quota(fs, Owner::Directory(ino)), "6d010259 00000003 64 0000000000000405"),
         (keys.xattr(fs, ino, b"a"), "6d01025800000003000000000000040561"),
         (keys.session(SessionId(10)), "6d01025a000000000000000a"),
+        (keys.loan(&loan), "6d010262 00000006010200000000000000000007 000c 000000000000000d"),
         (keys.cluster(b"a"), "6d01026361"),
         (Keys(Slot::N, ShardId(0x0102)).applied(), "6e010241"),
         (slot_in_use(ShardId(0x0102)), "6c0102"),

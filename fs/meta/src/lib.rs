@@ -48,6 +48,7 @@ pub mod fsck;
 mod key;
 mod lease;
 pub mod listing;
+mod loans;
 mod lock;
 mod mirror;
 mod name;

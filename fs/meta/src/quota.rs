@@ -133,6 +133,14 @@ pub(crate) fn settle(tx: &mut Tx<'_>, enforce: Enforce) -> Result<(), Fault> {
     Ok(())
 }
 
+/// Refuses what the entry has changed so far where there is no room for it; counts nothing.
+pub(crate) fn check(tx: &mut Tx<'_>) -> Result<(), Fault> {
+    let before = tx.savepoint();
+    let settled = settle(tx, Enforce::Yes);
+    tx.rollback(before);
+    settled
+}
+
 fn need_room(tx: &mut Tx<'_>, fs: FsId, owner: Owner, change: &Change, after: Space) -> Result<(), Fault> {
     let Some(BudgetRecord { budget, .. }) = budget(tx, fs, owner)? else { return Ok(()) };
     let beyond = |after: u64, change: i64, allowance: Option<Allowance>| {

@@ -14,7 +14,7 @@ use crate::split::Names;
 use crate::txn::Plan;
 
 /// Version of the encoding of values: their first byte.
-const VERSION: u8 = 10;
+const VERSION: u8 = 11;
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     // Numbers take less than in memory, most of the time about half.
@@ -122,7 +122,7 @@ impl Default for Counters {
 pub(crate) enum StripeState {
     /// Allocated, not committed.
     Allocated,
-    /// Durable, and named by at least one extent.
+    /// Durable, and named by at least one extent or lent.
     Live,
     /// Named by nothing; may be erased from this time on.
     Garbage(Timestamp),
@@ -138,6 +138,8 @@ pub(crate) struct StripeRecord {
     pub live_bytes: u64,
     /// A bit for each chunk that is not proven to be on its slot's drive, from the first commit on.
     pub missing: u64,
+    /// How many [loans](crate::loans) of it are recorded here.
+    pub loans: u32,
 }
 
 /// Which drive a slot of a placement group has, where it was given to another one.

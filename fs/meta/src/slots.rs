@@ -85,7 +85,11 @@ pub(crate) fn lost(tx: &mut Tx<'_>, chunks: &[(StripeId, u8, DriveId)]) -> Resul
         let slot: Option<SlotRecord> = tx.get("slot", &tx.keys.slot(stripe.pg(), index))?;
         // Of what is not committed yet the receipts decide.
         let counts = record.state != StripeState::Allocated && usize::from(index) < record.geometry.width();
-        if !counts || record.missing & bit(index) != 0 || slot.is_some_and(|slot| slot.drive != drive) {
+        if !counts
+            || stripe.shard() != tx.me
+            || record.missing & bit(index) != 0
+            || slot.is_some_and(|slot| slot.drive != drive)
+        {
             continue;
         }
         record.missing |= bit(index);
@@ -97,10 +101,16 @@ pub(crate) fn lost(tx: &mut Tx<'_>, chunks: &[(StripeId, u8, DriveId)]) -> Resul
     Ok(())
 }
 
+/// Of a stripe that is live, and not borrowed.
 fn facts(key: &[u8], value: &[u8]) -> Result<Option<StripeFacts>, ShardError> {
     let StripeRecord { geometry, state, chunk_bytes, missing, .. } = decode("stripe", value)?;
     let stripe = key::stripe_of(key);
-    Ok((state == StripeState::Live).then_some(StripeFacts { stripe, geometry, chunk_bytes, missing }))
+    Ok((state == StripeState::Live && stripe.shard() == key::shard_of(key)).then_some(StripeFacts {
+        stripe,
+        geometry,
+        chunk_bytes,
+        missing,
+    }))
 }
 
 /// The drive of each slot that was given to another one, and the epoch of the map since which it has it.
@@ -209,7 +219,7 @@ impl<K: Kv> Shard<K> {
 }
 
 impl<K: Kv> Export<K> {
-    /// Takes those stripes out that extents name, which a damaged shard may have no record of: reads all of its extents.
+    /// Takes those stripes out that extents name or that are lent, which a damaged shard may have no record of: reads all of its extents.
     pub fn without_named(&self, mut stripes: BTreeSet<StripeId>) -> Result<BTreeSet<StripeId>, ShardError> {
         let mut unreadable = None;
         self.visit_table(b'E', &mut |_, value| match decode("extent", value) {
@@ -223,6 +233,10 @@ impl<K: Kv> Export<K> {
                 unreadable = Some(error);
                 false
             }
+        })?;
+        self.visit_table(key::LOANS, &mut |key, _| {
+            stripes.remove(&key::stripe_of_loan(key));
+            !stripes.is_empty()
         })?;
         unreadable.map_or(Ok(stripes), Err)
     }

@@ -60,7 +60,9 @@ impl<K: Kv> Shard<K> {
             }
             let room = u64::from(record.geometry.data) * u64::from(record.chunk_bytes);
             stripes.room_bytes += room;
-            if record.live_bytes * ROOM_PER_LIVE < room {
+            // Emptying what is lent wins nothing while the borrower names it.
+            let is_lent = record.loans > 0 && stripe.shard() == self.id();
+            if !is_lent && record.live_bytes * ROOM_PER_LIVE < room {
                 stripes.found.insert(stripe, (room, record.live_bytes));
             }
         }

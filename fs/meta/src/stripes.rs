@@ -1,5 +1,5 @@
 //! Accounting of the stripes this shard allocated: a stripe is allocated by a session, live once a commit with proof
-//! of its durability names it, and garbage when no extent names it any more.
+//! of its durability names it, and garbage when no extent names it any more and it is not [lent](crate::loans).
 //!
 //! A stripe may hold bytes of several files, committed one after the other, so a garbage stripe becomes live again
 //! where its session still has bytes to commit and its erasure is not close.
@@ -15,6 +15,7 @@ use forebay_wire::meta::MetaError;
 
 use crate::error::Fault;
 use crate::key;
+use crate::loans;
 use crate::record::{StripeRecord, StripeState};
 use crate::slots;
 use crate::tx::Tx;
@@ -34,6 +35,13 @@ pub(crate) fn fits(at: &StripeRef, len: u64) -> bool {
         && u64::from(at.offset) + len <= u64::from(at.geometry.data) * u64::from(at.chunk_bytes)
 }
 
+/// The record of a stripe that is live here, and cut in this way: its code, and the bytes of a chunk.
+pub(crate) fn live(tx: &Tx<'_>, stripe: StripeId, cut: (Geometry, u32)) -> Result<Option<StripeRecord>, Fault> {
+    let is_so =
+        |record: &StripeRecord| record.state == StripeState::Live && (record.geometry, record.chunk_bytes) == cut;
+    Ok(tx.stripe(stripe)?.filter(is_so))
+}
+
 /// Allocates one stripe in each placement group.
 pub(crate) fn allocate(
     tx: &mut Tx<'_>,
@@ -47,7 +55,7 @@ pub(crate) fn allocate(
         let stripe = StripeId::new(*pg, tx.me, class, counters.stripe);
         counters.stripe += 1;
         let (geometry, state) = (*geometry, StripeState::Allocated);
-        let record = StripeRecord { session, geometry, state, chunk_bytes: 0, live_bytes: 0, missing: 0 };
+        let record = StripeRecord { session, geometry, state, chunk_bytes: 0, live_bytes: 0, missing: 0, loans: 0 };
         tx.put_stripe(stripe, record);
         tx.put_raw(tx.keys.uncommitted(session, stripe), Vec::new());
         stripes.push(stripe);
@@ -141,15 +149,20 @@ pub(crate) fn add_live(tx: &mut Tx<'_>, stripe: StripeId, bytes: i64) -> Result<
     Ok(())
 }
 
-/// At the end of an entry: stripes that it left without live bytes are garbage from now on.
+/// At the end of an entry: stripes that it left without live bytes are returned where they were borrowed, and else garbage unless they
+/// are lent.
 pub(crate) fn settle(tx: &mut Tx<'_>) -> Result<(), Fault> {
+    let mut borrowed = Vec::new();
     for stripe in std::mem::take(&mut tx.touched) {
-        let Some(record) = tx.stripe(stripe)? else { continue };
-        if record.live_bytes == 0 && record.state == StripeState::Live {
+        let unnamed = |record: &StripeRecord| record.live_bytes == 0 && record.state == StripeState::Live;
+        let Some(record) = tx.stripe(stripe)?.filter(unnamed) else { continue };
+        if stripe.shard() != tx.me {
+            borrowed.push(stripe);
+        } else if record.loans == 0 {
             discard(tx, stripe, record, ERASE_GRACE_SECS);
         }
     }
-    Ok(())
+    loans::give_back(tx, &borrowed)
 }
 
 fn discard(tx: &mut Tx<'_>, stripe: StripeId, mut record: StripeRecord, grace_secs: i64) {

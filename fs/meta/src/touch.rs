@@ -92,6 +92,8 @@ pub fn directory_of(action: &PeerAction) -> Option<InodeId> {
         | PeerAction::MoveBegin { .. }
         | PeerAction::MoveDone { .. }
         | PeerAction::MakePart { .. }
+        | PeerAction::Lend { .. }
+        | PeerAction::Return { .. }
         | PeerAction::MayMove { .. }
         | PeerAction::Moved { .. } => None,
     }

@@ -36,7 +36,7 @@ mod registry;
 mod workload;
 mod world;
 
-pub use bytes::{run_bytes, run_sound, run_unbuffered, run_unshared, run_whole};
+pub use bytes::{run_bytes, run_sound, run_unbuffered, run_uncopied, run_unshared, run_whole};
 pub use check::{Rule, Violation};
 pub use faults::Sabotage;
 pub use world::{Outcome, run, run_killed, run_names, run_unsplit, run_unwritten};

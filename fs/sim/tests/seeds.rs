@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use forebay_sim::{
-    Outcome, run, run_bytes, run_killed, run_names, run_sound, run_unbuffered, run_unshared, run_unsplit,
+    Outcome, run, run_bytes, run_killed, run_names, run_sound, run_unbuffered, run_uncopied, run_unshared, run_unsplit,
     run_unwritten, run_whole,
 };
 
@@ -28,6 +28,11 @@ fn check(seed: u64) -> u64 {
 fn check_whole(seed: u64) -> u64 {
     let _replay = Replay(seed, "fresh_seeds_of_bytes");
     clean(seed, run_whole(seed, None))
+}
+
+/// A seed of the time when nothing was copied.
+fn check_uncopied(seed: u64) {
+    clean(seed, run_uncopied(seed));
 }
 
 /// A seed of the time when each file had stripes of its own.
@@ -192,7 +197,7 @@ fn seed_15_is_woken_again_at_once() {
 /// Blocks of a drive could not be read when it was opened, and took along whatever was read with them.
 #[test]
 fn seed_4990516481766835024_of_bytes_loses_what_is_beside_a_bad_block() {
-    check_whole(4_990_516_481_766_835_024);
+    check_uncopied(4_990_516_481_766_835_024);
 }
 
 /// A call that had waited for a directory at a host that led, did not, and led again had it at once: nobody was known to have any.

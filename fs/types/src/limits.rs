@@ -83,3 +83,5 @@ pub const OWNERS_PER_MESSAGE: usize = 4096;
 pub const STRIPES_PER_QUESTION: usize = 4096;
 /// A directory with more names than this is split over metadata shards.
 pub const NAMES_PER_DIRECTORY_PART: u64 = 1 << 16;
+/// Most extents that one file gets of another at a time, so that no log entry grows without bound: who copies asks again for the rest.
+pub const EXTENTS_PER_COPY: usize = 1024;

@@ -17,11 +17,13 @@ use forebay_types::{Attr, Cred, DriveId, Epoch, FsId, InodeId, LeaseMode, OpId, 
 use serde::{Deserialize, Serialize};
 
 pub use fsck::{
-    CounterOf, Finding, FsckHold, FsckPage, FsckRead, FsckReply, FsckSeen, Held, InodeFacts, NameFacts, Part, Quantity,
-    Repair, SplitFacts, SplitOf,
+    CounterOf, Finding, FsckHold, FsckPage, FsckRead, FsckReply, FsckSeen, Held, InodeFacts, LoansSeen, NameFacts,
+    Part, Quantity, Repair, SplitFacts, SplitOf,
 };
-pub use mutate::{FileBytes, LoggedOp, MutateOp, NewContent, NewNode, RenameHow, SetAttr, SetTime, XattrWhen};
-pub use peer::{DirMove, PeerAction, PeerStep, TreeSeen, TxnId};
+pub use mutate::{
+    FileBytes, LoggedOp, MutateOp, NewContent, NewNode, RenameHow, SetAttr, SetTime, SharedBytes, XattrWhen,
+};
+pub use peer::{DirMove, Loan, PeerAction, PeerStep, TreeSeen, TxnId};
 pub use quota::{Allowance, Budget, OwnerUsage, QuotaChange, QuotaState};
 pub use read::{Behind, LocksHeld, NamesKnown, OpenInode, ReadOp};
 pub use reply::{Delegated, DirEntry, LiveStripe, MetaError, MetaReply, OpenedFile};

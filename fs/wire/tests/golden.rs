@@ -20,9 +20,10 @@ use forebay_wire::lock::{LockCall, LockRefusal, LockReply, LockRequest};
 use forebay_wire::map::{PlacementGroup, Settings, SlotMove};
 use forebay_wire::meta::{
     Allowance, Behind, Budget, CounterOf, DirMove, FileBytes, Finding, FsckHold, FsckPage, FsckRead, FsckReply,
-    FsckSeen, Grant, Held, InodeFacts, Layout, LiveStripe, LocksHeld, MetaAnswer, MetaCall, MetaError, MetaReply,
-    MetaRequest, MovedName, MutateOp, Mutation, NameFacts, NamesKnown, OpenInode, OpenedFile, Part, PartFacts,
-    PeerAction, PeerStep, QuotaChange, QuotaState, ReadOp, Repair, SplitFacts, SplitOf, StripeCall, TreeSeen, TxnId,
+    FsckSeen, Grant, Held, InodeFacts, Layout, LiveStripe, Loan, LoansSeen, LocksHeld, MetaAnswer, MetaCall, MetaError,
+    MetaReply, MetaRequest, MovedName, MutateOp, Mutation, NameFacts, NamesKnown, OpenInode, OpenedFile, Part,
+    PartFacts, PeerAction, PeerStep, QuotaChange, QuotaState, ReadOp, Repair, SharedBytes, SplitFacts, SplitOf,
+    StripeCall, TreeSeen, TxnId,
 };
 use forebay_wire::raft::{MembersChange, RaftBody, RaftData, RaftEntry, RaftMessage, RaftReply, RaftRequest};
 use forebay_wire::scrub::{ScrubReport, ScrubStatus};
@@ -270,7 +271,16 @@ fn fsck_messages() {
     let of = SplitOf::Part { dir, index: 1, of: 4 };
     let splits = vec![SplitFacts { ino, facts: part_facts(), of }];
     let (inodes, holds, txns) = (vec![facts], vec![hold.clone()], vec![4]);
-    let page = FsckPage { inodes: inodes.clone(), names, holds, txns: txns.clone(), splits, findings, end: true };
+    let page = FsckPage {
+        inodes: inodes.clone(),
+        names,
+        holds,
+        txns: txns.clone(),
+        splits,
+        loans: vec![loan()],
+        findings,
+        end: true,
+    };
     let of = SplitOf::Directory { parts: vec![dir, ino] };
     let splits = vec![SplitFacts { ino: dir, facts: part_facts(), of }];
     let seen = FsckSeen { inodes, splits, moving: vec![ino], txns, holds: vec![hold.clone()], named: None };
@@ -292,6 +302,22 @@ fn fsck_messages() {
         Repair::Part { ino, dir, index: 1, of: 4, facts: part_facts() },
     ];
     check("fsck-repairs", &repairs.map(MutateOp::Repair).to_vec());
+}
+
+fn loan() -> Loan {
+    Loan { stripe: stripe(), txn: TxnId { source: ShardId(7), number: 4 }, geometry: CODE, chunk_bytes: 8192 }
+}
+
+#[test]
+fn loan_messages() {
+    let (loans, range) = (|| vec![loan()], ByteRange::new(300, 2));
+    let extents = vec![Extent { range, location: Location::Inline("ab".into()) }];
+    let share =
+        MutateOp::Share(SharedBytes { ino: InodeId::new(ShardId(7), 9), range, extents, drop_privileges: true });
+    check("meta-share", &(share, PeerAction::Lend { loans: loans() }, PeerAction::Return { loans: loans() }));
+    let seen = FsckReply::Loans(LoansSeen { recorded: loans(), under_way: Vec::new() });
+    let found = Finding::UnknownLoan { shard: ShardId(7), loan: loan() };
+    check("fsck-loans", &(FsckRead::Loans { loans: loans() }, seen, found, Repair::Loans { loans: loans() }));
 }
 
 #[test]

@@ -17,6 +17,7 @@ use forebay_wire::meta::{
     Finding, FsckHold, FsckPage, FsckRead, FsckReply, FsckSeen, InodeFacts, NameFacts, Part, Repair,
 };
 
+use super::loans::Loans;
 use super::splits::Splits;
 use super::verdict::{self, Evidence};
 use super::{PART_INODES, plan};
@@ -97,6 +98,8 @@ enum Phase {
     Count,
     After,
     Rest,
+    LoansBefore,
+    LoansAfter,
     LostAndFound,
     Repair,
     Over,
@@ -126,6 +129,7 @@ pub struct Examination {
     /// Inodes that can be judged together only.
     cycles: Vec<Vec<InodeId>>,
     splits: Splits,
+    loans: Loans,
     split_groups: Vec<Vec<InodeId>>,
     batch: BTreeSet<InodeId>,
     watch: u64,
@@ -168,6 +172,7 @@ impl Examination {
             suspects: BTreeSet::new(),
             cycles: Vec::new(),
             splits: Splits::default(),
+            loans: Loans::default(),
             split_groups: Vec::new(),
             batch: BTreeSet::new(),
             watch: 0,
@@ -198,6 +203,7 @@ impl Examination {
         let what = match self.phase {
             Phase::Collect => format!("examining part {} of {}", self.part + 1, self.parts),
             Phase::LostAndFound | Phase::Repair => format!("repairing {} findings", self.found.len()),
+            Phase::LoansBefore | Phase::LoansAfter => "looking again at stripes that shards share".into(),
             Phase::Over => "over".into(),
             _ => format!("looking again at {} inodes", self.batch.len() + self.suspects.len()),
         };
@@ -239,6 +245,11 @@ impl Examination {
                     to.push((shard, seen));
                 }
             }
+            (Ask::Read(shard, FsckRead::Loans { .. }), Answer::Reply(reply)) => match *reply {
+                FsckReply::Loans(seen) if self.phase == Phase::LoansBefore => self.loans.before(shard, seen),
+                FsckReply::Loans(seen) => self.found.extend(self.loans.after(seen)),
+                _ => {}
+            },
             (Ask::LostAndFound, Answer::Directory(ino)) => self.lost_and_found = Some(ino),
             _ => {}
         }
@@ -255,6 +266,8 @@ impl Examination {
             Phase::Count => self.look(Phase::After),
             Phase::After => self.settle(true),
             Phase::Rest => self.next_batch(),
+            Phase::LoansBefore => self.look_at_loans(Phase::LoansAfter),
+            Phase::LoansAfter => self.next_loans(),
             Phase::LostAndFound => self.plan_repairs(),
             Phase::Repair => self.next_round(),
             Phase::Over => {}
@@ -275,6 +288,7 @@ impl Examination {
 
     fn begin_part(&mut self) {
         self.known.clear();
+        self.loans.begin_part();
         self.page_findings.clear();
         self.names = 0;
         self.begin_anew = false;
@@ -305,6 +319,7 @@ impl Examination {
         self.page_findings.extend(page.findings);
         self.holds.extend(page.holds);
         self.splits.extend(page.splits);
+        self.loans.extend(page.loans);
         self.active.extend(page.txns.into_iter().map(|number| (shard, number)));
     }
 
@@ -341,6 +356,7 @@ impl Examination {
             }
             self.found.insert(finding);
         }
+        self.loans.end_part();
         self.part += 1;
         if self.part < self.parts {
             return self.begin_part();
@@ -360,7 +376,7 @@ impl Examination {
     fn next_batch(&mut self) {
         if self.suspects.is_empty() {
             if (self.unsettled.is_empty() && self.holds.is_empty()) || self.looks >= LOOKS {
-                return self.judged();
+                return self.next_loans();
             }
             self.looks += 1;
             self.suspects = std::mem::take(&mut self.unsettled);
@@ -443,6 +459,15 @@ impl Examination {
         self.phase = Phase::Rest;
         let waits = self.suspects.is_empty() && (!self.unsettled.is_empty() || !self.holds.is_empty());
         self.asks = if waits && self.looks < LOOKS { [Ask::Pause].into() } else { VecDeque::new() };
+    }
+
+    fn next_loans(&mut self) {
+        if self.loans.next_batch() { self.look_at_loans(Phase::LoansBefore) } else { self.judged() }
+    }
+
+    fn look_at_loans(&mut self, phase: Phase) {
+        self.phase = phase;
+        self.asks = self.shards.iter().map(|shard| Ask::Read(*shard, self.loans.question(*shard))).collect();
     }
 
     /// Everything is found that this round finds.

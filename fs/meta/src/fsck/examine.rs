@@ -1,7 +1,7 @@
 //! One shard as it is at one moment, read once from the first row to the last.
 //!
 //! Rows come in the order of their tables' letters: names (`D`) and extents (`E`) before the inodes (`I`) they belong to,
-//! then places of names (`K`), stripes that lack chunks (`L`), what transactions hold (`M`, `N`), orphans (`O`), stripes (`S`), transactions (`T`) and owners (`V`). What
+//! then places of names (`K`), stripes that lack chunks (`L`), what transactions hold (`M`, `N`), orphans (`O`), stripes (`S`), transactions (`T`), owners (`V`) and loans (`b`). What
 //! an inode is compared with is summed up before it comes. Names go out as they are read.
 
 use std::collections::BTreeSet;
@@ -11,6 +11,7 @@ use forebay_types::{FsId, InodeId, ShardId, Space as Counts};
 use forebay_wire::meta::{CounterOf, Finding, FsckHold, FsckPage, Held, NameFacts, Part, QuotaState, TxnId};
 use serde::de::DeserializeOwned;
 
+use super::loans;
 use super::names::Directories;
 use super::owners::Owners;
 use super::space::Space;
@@ -104,6 +105,7 @@ fn give(page: &mut FsckPage, emit: &mut Emit<'_>) -> bool {
         + page.holds.len()
         + page.txns.len()
         + page.splits.len()
+        + page.loans.len()
         >= PAGE_ROWS
     {
         let full = FsckPage {
@@ -112,6 +114,7 @@ fn give(page: &mut FsckPage, emit: &mut Emit<'_>) -> bool {
             holds: some(&mut page.holds),
             txns: some(&mut page.txns),
             splits: some(&mut page.splits),
+            loans: some(&mut page.loans),
             findings: some(&mut page.findings),
             end: false,
         };
@@ -245,6 +248,10 @@ impl<'a> Check<'a> {
                 }
             }
             b'T' if self.scope.part.is_first() => self.txn(row),
+            key::LOANS => match loans::sound(self.me, row.key, row.value) {
+                Some(loan) => self.page.loans.extend(self.space.loan(&loan).then_some(loan)),
+                None => self.misplaced(row),
+            },
             b'U' => self.space.uncommitted(row, &mut self.page.findings),
             b'V' | b'W' | b'Y' if here && self.scope.part.is_first() => self.owner(row),
             _ => {}

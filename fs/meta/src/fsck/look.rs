@@ -136,7 +136,7 @@ pub(super) fn holder(tx: &Tx<'_>, hold: &FsckHold) -> Result<Option<TxnId>, Shar
 
 impl<K: Kv> Shard<K> {
     /// Transactions under way, with what they do where that can be read.
-    fn transactions(&self) -> Result<Vec<(u64, Option<TxnRecord>)>, ShardError> {
+    pub(super) fn transactions(&self) -> Result<Vec<(u64, Option<TxnRecord>)>, ShardError> {
         let tx = self.view(Timestamp::default());
         let page = match tx.scan(&tx.keys.all(b'T'), usize::MAX / 2) {
             Ok(page) => page,

@@ -9,6 +9,7 @@
 
 mod census;
 mod examine;
+mod loans;
 mod look;
 mod names;
 mod owners;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{InodeId, ShardId, StripeId};
-use forebay_wire::meta::{Finding, FsckHold, FsckRead, Held, Repair, SplitFacts, SplitOf};
+use forebay_wire::meta::{Finding, FsckHold, FsckRead, Held, Loan, Repair, SplitFacts, SplitOf};
 
 use super::splits::Splits;
 
@@ -24,6 +24,8 @@ fn is_within(finding: &Finding) -> bool {
             | Finding::BadExtent { .. }
             | Finding::StripeLive { .. }
             | Finding::StripeState { .. }
+            // Or counting anew would make garbage of a stripe whose loan was lost.
+            | Finding::UnknownLoan { .. }
             | Finding::Usage { .. }
             | Finding::Owner { .. }
             | Finding::Counter { .. }
@@ -47,11 +49,18 @@ pub(super) fn repairs(found: &BTreeSet<Finding>, known: &Known<'_>) -> Vec<(Shar
     let within = has_damage_within(found);
     let mut all: Vec<(u32, ShardId, Repair)> = Vec::new();
     let mut stripes: BTreeMap<ShardId, BTreeSet<StripeId>> = BTreeMap::new();
+    let mut loans: BTreeMap<ShardId, Vec<Loan>> = BTreeMap::new();
     for finding in found.iter().filter(|finding| !within || is_within(finding)) {
         if let Finding::StripeLive { shard, stripe, .. } | Finding::StripeState { shard, stripe } = finding {
             stripes.entry(*shard).or_default().insert(*stripe);
         }
+        if let Finding::UnknownLoan { shard, loan } = finding {
+            loans.entry(*shard).or_default().push(*loan);
+        }
         all.extend(of_finding(finding, known));
+    }
+    for (shard, loans) in loans {
+        all.extend(loans.chunks(FsckRead::INODES_MAX).map(|some| (2, shard, Repair::Loans { loans: some.to_vec() })));
     }
     for (shard, stripes) in stripes {
         let stripes = Vec::from_iter(stripes);
@@ -118,7 +127,7 @@ fn of_finding(finding: &Finding, known: &Known<'_>) -> Vec<(u32, ShardId, Repair
             let (index, of, facts) = (index as u16, parts.len() as u16, facts.clone());
             one(2, part.shard(), Repair::Part { ino: *part, dir: *dir, index, of, facts })
         }
-        Finding::StripeLive { .. } | Finding::StripeState { .. } => Vec::new(),
+        Finding::StripeLive { .. } | Finding::StripeState { .. } | Finding::UnknownLoan { .. } => Vec::new(),
         Finding::Unreachable { ino, kind, .. } => match lost_and_found {
             Some(dir) => one(7, dir.shard(), Repair::Attach { dir, ino: *ino, kind: *kind }),
             None => Vec::new(),

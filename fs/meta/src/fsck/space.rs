@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_env::Key;
 use forebay_types::{FsId, InodeId, Location, SessionId, ShardId, Space as Counts, StripeId, Timestamp};
-use forebay_wire::meta::{Finding, Part, Quantity};
+use forebay_wire::meta::{Finding, Loan, Part, Quantity};
 
 use super::examine::Row;
 use crate::extents;
@@ -40,6 +40,8 @@ pub(super) struct Space {
     lacking: BTreeSet<StripeId>,
     /// Stripes whose session has not committed them.
     allocated: BTreeSet<(SessionId, StripeId)>,
+    /// How many loans stripes say that they have, less those that were found.
+    loans: BTreeMap<StripeId, i64>,
     said: BTreeMap<FsId, Counts>,
     found: BTreeMap<FsId, Counts>,
     max_stripe: u64,
@@ -61,6 +63,7 @@ impl Space {
             garbage: BTreeSet::new(),
             lacking: BTreeSet::new(),
             allocated: BTreeSet::new(),
+            loans: BTreeMap::new(),
             said: BTreeMap::new(),
             found: BTreeMap::new(),
             max_stripe: 0,
@@ -180,7 +183,10 @@ impl Space {
 
     pub fn stripe(&mut self, row: &Row<'_>, record: &StripeRecord, findings: &mut Vec<Finding>) {
         let stripe = key::stripe_of(row.key);
-        self.max_stripe = self.max_stripe.max(stripe.sequence());
+        let is_own = stripe.shard() == self.me;
+        if is_own {
+            self.max_stripe = self.max_stripe.max(stripe.sequence());
+        }
         if !self.has(stripe) {
             return;
         }
@@ -188,15 +194,20 @@ impl Space {
         if record.live_bytes != found {
             findings.push(Finding::StripeLive { shard: self.me, stripe, said: record.live_bytes, found });
         }
+        if record.loans > 0 {
+            self.loans.insert(stripe, record.loans.into());
+        }
         let lacks = record.state == StripeState::Live && record.missing != 0;
         let listed_right = self.lacking.remove(&stripe) == lacks;
         let fits = listed_right
             & match record.state {
+                StripeState::Live if !is_own => found > 0 && record.loans > 0 && !lacks,
+                StripeState::Live => found > 0 || record.loans > 0,
+                _ if !is_own || record.loans > 0 => false,
                 StripeState::Allocated => {
                     self.allocated.insert((record.session, stripe));
                     found == 0
                 }
-                StripeState::Live => found > 0,
                 StripeState::Garbage(at) => found == 0 && self.garbage.remove(&garbage_key(at, stripe)),
             };
         if !fits {
@@ -223,9 +234,20 @@ impl Space {
         }
     }
 
+    /// A loan is recorded; whether it is of the part.
+    pub fn loan(&mut self, loan: &Loan) -> bool {
+        let has = self.has(loan.stripe);
+        if has {
+            *self.loans.entry(loan.stripe).or_default() -= 1;
+        }
+        has
+    }
+
     /// Everything was read.
     pub fn end(&mut self, findings: &mut Vec<Finding>) {
         let shard = self.me;
+        let miscounted = std::mem::take(&mut self.loans).into_iter().filter(|(_, left)| *left != 0);
+        findings.extend(miscounted.map(|(stripe, _)| Finding::StripeState { shard, stripe }));
         let unlisted = std::mem::take(&mut self.allocated).into_iter();
         findings.extend(unlisted.map(|(_, stripe)| Finding::StripeState { shard, stripe }));
     }

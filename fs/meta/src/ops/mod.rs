@@ -20,6 +20,7 @@ pub(crate) mod rename;
 mod reserve;
 mod rmdir;
 mod setattr;
+pub(crate) mod share;
 mod tmpfile;
 mod unlink;
 pub(crate) mod xattr;
@@ -71,6 +72,7 @@ pub(crate) fn mutate(tx: &mut Tx<'_>, m: &Mutation, placements: &[(PgId, Geometr
         &MutateOp::CopyRange { from, range, to, to_offset, drop_privileges } => {
             copy_range::apply(tx, m, copy_range::Copy { from, range, to, to_offset, drop_privileges })
         }
+        MutateOp::Share(shared) => return share::apply(tx, m, shared),
         MutateOp::Accessed { ino, at } => accessed::apply(tx, m, *ino, *at),
         MutateOp::AccessedAll { files } => accessed::apply_all(tx, m, files),
         MutateOp::ReserveInodes { count } => reserve::apply(tx, *count),

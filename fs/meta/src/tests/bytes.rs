@@ -74,9 +74,9 @@ pub fn extent(offset: u64, len: u64, location: Location) -> Extent {
     Extent { range: ByteRange::new(offset, len), location }
 }
 
-fn map(world: &mut World, ino: InodeId) -> Vec<Extent> {
+pub fn map(world: &mut World, ino: InodeId) -> Vec<Extent> {
     let op = ReadOp::Extents { ino, range: ByteRange::new(0, u64::MAX) };
-    match world.read(&Cred::ROOT, ShardId(0), &op) {
+    match world.read(&Cred::ROOT, ino.shard(), &op) {
         Ok(MetaReply::Extents { extents, covered_to: u64::MAX, .. }) => extents,
         other => panic!("{other:?}"),
     }

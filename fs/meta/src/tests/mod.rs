@@ -8,6 +8,7 @@ mod delegation;
 mod errnos;
 mod fsck;
 mod lists;
+mod loans;
 mod moves;
 mod namespace;
 mod permissions;

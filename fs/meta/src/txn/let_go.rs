@@ -1,5 +1,7 @@
-//! Names that a client has taken by itself from files of other shards, in directories that are delegated to it: they are gone at once, and
-//! the files' shards are told then, of all of an entry together.
+//! What this shard has let go of and another one keeps for it: that is told afterwards, and nobody waits.
+//!
+//! So it is with names that a client has taken by itself from files of other shards, in directories that are delegated to it, of all of an
+//! entry together; and with stripes that were [borrowed](crate::loans).
 
 use std::collections::BTreeMap;
 
@@ -20,16 +22,17 @@ pub(crate) fn tell(tx: &mut Tx<'_>, fs: FsId) -> Result<(), Fault> {
     for ino in std::mem::take(&mut tx.let_go) {
         by_shard.entry(ino.shard()).or_default().push(ino);
     }
-    for (shard, inodes) in by_shard {
-        // However many there are: the names are gone.
-        let id = number(tx)?;
-        launch_alone(tx, fs, id, Plan::LetGo(LetGo), (shard, PeerAction::DropLinks { inodes }))?;
-    }
-    Ok(())
+    by_shard.into_iter().try_for_each(|(shard, inodes)| launch(tx, fs, shard, PeerAction::DropLinks { inodes }))
+}
+
+/// Tells a shard, however many transactions there are: it has happened here.
+pub(crate) fn launch(tx: &mut Tx<'_>, fs: FsId, to: ShardId, action: PeerAction) -> Result<(), Fault> {
+    let id = number(tx)?;
+    launch_alone(tx, fs, id, Plan::LetGo(LetGo), (to, action))
 }
 
 impl LetGo {
-    /// Waited for: `DropLinks`.
+    /// Waited for: `DropLinks` or `Return`.
     pub fn answered(&self) -> Next {
         Next::Finish(MetaReply::Done)
     }

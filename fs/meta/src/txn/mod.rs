@@ -7,6 +7,7 @@
 //! Names that are between two states are held by the transaction and answer `Busy` to everybody else; a transaction
 //! that finds something held gives up with `Busy`, or waits where that never makes a circle ([`peer`]), so there are no deadlocks.
 
+pub(crate) mod borrow;
 pub(crate) mod closing;
 pub(crate) mod let_go;
 pub(crate) mod link;
@@ -47,6 +48,7 @@ pub(crate) enum Plan {
     Spread(Box<spread::Spread>),
     Moved(moved::Moved),
     LetGo(let_go::LetGo),
+    Borrow(Box<borrow::Borrow>),
 }
 
 /// What a transaction does next.
@@ -70,9 +72,16 @@ pub(crate) fn begin(tx: &mut Tx<'_>) -> Result<TxnId, Fault> {
 /// [`begin`], however many there are.
 fn number(tx: &mut Tx<'_>) -> Result<TxnId, Fault> {
     let mut counters = tx.counters()?;
+    counters.active_txns += 1;
+    tx.put_counters(&counters);
+    unused(tx)
+}
+
+/// Takes a number that no other transaction has.
+pub(crate) fn unused(tx: &mut Tx<'_>) -> Result<TxnId, Fault> {
+    let mut counters = tx.counters()?;
     let id = TxnId { source: tx.me, number: counters.txn };
     counters.txn += 1;
-    counters.active_txns += 1;
     tx.put_counters(&counters);
     Ok(id)
 }
@@ -210,7 +219,7 @@ pub(crate) fn inodes(tx: &Tx<'_>, record: &TxnRecord) -> Result<Vec<InodeId>, Sh
         Plan::Spread(plan) => plan.inodes(),
         Plan::Link(plan) => vec![plan.ino],
         Plan::Rename(plan) => plan.inodes(),
-        Plan::Unlink(_) | Plan::Moved(_) | Plan::LetGo(_) => Vec::new(),
+        Plan::Unlink(_) | Plan::Moved(_) | Plan::LetGo(_) | Plan::Borrow(_) => Vec::new(),
     };
     let of_step = match &record.step.action {
         PeerAction::DropLink { ino, .. } | PeerAction::SetPart { ino, .. } => vec![*ino],
@@ -228,9 +237,13 @@ fn directories(record: &TxnRecord) -> Vec<InodeId> {
         Plan::Moved(plan) => vec![plan.ino],
         // What is made is new to everybody, all else that steps change is files, and who changes a directory that is split
         // knows that its parts change with it.
-        Plan::Mkdir(_) | Plan::Unlink(_) | Plan::Link(_) | Plan::Split(_) | Plan::Spread(_) | Plan::LetGo(_) => {
-            Vec::new()
-        }
+        Plan::Mkdir(_)
+        | Plan::Unlink(_)
+        | Plan::Link(_)
+        | Plan::Split(_)
+        | Plan::Spread(_)
+        | Plan::LetGo(_)
+        | Plan::Borrow(_) => Vec::new(),
     }
 }
 
@@ -247,6 +260,7 @@ fn proceed(tx: &mut Tx<'_>, record: &mut TxnRecord, id: TxnId, reply: &MetaReply
         Plan::Split(plan) => plan.answered(tx, fs, reply),
         Plan::Spread(plan) => plan.answered(tx, fs, reply),
         Plan::Moved(plan) => Ok(plan.answered()),
+        Plan::Borrow(plan) => plan.answered(tx, fs, reply),
         Plan::LetGo(plan) => Ok(plan.answered()),
     }
 }

@@ -10,6 +10,7 @@ use crate::access::{self, Inherited};
 use crate::dir::{self, Birth};
 use crate::error::Fault;
 use crate::key;
+use crate::loans;
 use crate::name::{self, NameKind};
 use crate::ops::rename::{Arrival, Place, check_arrival};
 use crate::quota::{self, Enforce};
@@ -159,6 +160,8 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
         PeerAction::SetPart { ino, facts, mtime } => {
             split::set_part(tx, fs, *ino, facts, *mtime).map(|()| MetaReply::Done)
         }
+        PeerAction::Lend { loans } => loans::lend(tx, loans).map(|()| MetaReply::Done),
+        PeerAction::Return { loans } => loans::take_back(tx, loans).map(|()| MetaReply::Done),
         PeerAction::TakeNames { dir } => split::take_names(tx, fs, *dir).map(|()| MetaReply::Done),
         PeerAction::GiveNames { part, names } => split::give_names(tx, fs, *part, names).map(|()| MetaReply::Done),
     }

@@ -131,6 +131,10 @@ impl Metadata {
                 served.shard.write().unwrap_or_else(PoisonError::into_inner).watch(watch, fs, inodes);
                 MetaReply::Fsck(Box::new(FsckReply::Watching))
             }
+            FsckRead::Loans { loans } => match read_lock(&served.shard).look_at_loans(&loans) {
+                Ok(seen) => MetaReply::Fsck(Box::new(FsckReply::Loans(seen))),
+                Err(error) => MetaReply::Error(error.into()),
+            },
             FsckRead::Look { watch, inodes, moving, txns, holds } => {
                 let seen = read_lock(&served.shard).look(watch, fs, &inodes, &moving, (&txns, &holds));
                 match seen {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use forebay_drive::ChunkKey;
 use forebay_erasure::{StripeLayout, compress};
-use forebay_types::{DriveId, Extent, InodeId, Location, OpId, StripeId, StripeRef};
+use forebay_types::{ByteRange, DriveId, Extent, InodeId, Location, OpId, StripeId, StripeRef};
 use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::{MetaReply, MutateOp};
 
@@ -151,6 +151,13 @@ impl Book {
                 for (file, at) in files.iter().zip(versions) {
                     self.commit(*at, &file.extents, file.size_at_least as usize, now);
                 }
+            }
+            (MutateOp::Share(shared), MetaReply::Copied { bytes, attr }) => {
+                let range = ByteRange::new(shared.range.offset, *bytes);
+                let copied = shared.extents.iter().filter_map(|extent| extent.clip(range));
+                let over_a_hole: Vec<Extent> =
+                    [Extent { range, location: Location::Hole }].into_iter().chain(copied).collect();
+                self.commit((attr.ino, attr.version), &over_a_hole, range.end() as usize, now);
             }
             (MutateOp::Exchange { ino, replace, .. }, _) => self.exchange(*ino, replace),
             (MutateOp::SetAttr { set, .. }, _) => {

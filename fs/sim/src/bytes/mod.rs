@@ -112,7 +112,13 @@ pub fn run_bytes(seed: u64, sabotage: Option<Sabotage>) -> Outcome {
 /// [`run_bytes`] with the metadata that there is in earnest: replicas of shards on the hosts that have the drives.
 #[must_use]
 pub fn run_whole(seed: u64, sabotage: Option<Sabotage>) -> Outcome {
-    run_in(World::new(seed, sabotage, Reach::Compared))
+    run_in(World::new(seed, sabotage, Reach::Copies))
+}
+
+/// [`run_whole`] where nothing is copied: what a seed has found then it finds again.
+#[must_use]
+pub fn run_uncopied(seed: u64) -> Outcome {
+    run_in(World::new(seed, None, Reach::Compared))
 }
 
 /// [`run_whole`] with a stripe for each file, as it is: what a seed has found then it finds again.

@@ -1,4 +1,4 @@
-//! What programs do with bytes: write, read, cut, remove. Each has files of its own that it writes, and reads everybody's.
+//! What programs do with bytes: write, read, copy, cut, remove. Each has files of its own that it writes, and reads everybody's.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,13 +8,15 @@ use bytes::Bytes;
 use forebay_cache::{Laid, Run, lay_out};
 use forebay_erasure::compress;
 use forebay_types::{
-    ByteRange, Codec, Cred, Extent, Geometry, InodeId, LifetimeClass, Location, OpId, SessionId, ShardId, StripeId,
-    StripeRef, limits,
+    ByteRange, Codec, Cred, Errno, Extent, Geometry, InodeId, LifetimeClass, Location, OpId, SessionId, ShardId,
+    StripeId, StripeRef, limits,
 };
 use forebay_wire::chunk::Receipt;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::map::ClusterMap;
-use forebay_wire::meta::{FileBytes, MetaCall, MetaError, MetaReply, MutateOp, Mutation, NewNode, SetAttr};
+use forebay_wire::meta::{
+    FileBytes, MetaCall, MetaError, MetaReply, MutateOp, Mutation, NewNode, SetAttr, SharedBytes,
+};
 
 use super::buffers::Unsent;
 use super::contact::{Asked, Contact, Told};
@@ -127,6 +129,7 @@ impl Program {
                 9 => self.write_two().await,
                 10 => self.cut().await,
                 11 => self.remove().await,
+                12 | 13 if self.world().weather.copies => self.copy().await,
                 _ if self.world().weather.buffers && self.dice(2) == 0 => self.read_own().await,
                 _ => self.read_any().await,
             }
@@ -337,6 +340,25 @@ impl Program {
         }
     }
 
+    /// A part of anybody's file becomes one of its own. The twin of `client`'s `copy_range`.
+    async fn copy(&self) {
+        let (Some(from), (ino, _), range) = (self.any_file(), self.own_file(), self.range()) else { return };
+        if !self.flush(ino).await {
+            return;
+        }
+        let Asked::Told(told) = self.contact.ask_for_map(from, range).await else { return };
+        let Some(range) = range.intersect(ByteRange::new(0, told.covered_to.min(told.file.len() as u64))) else {
+            return;
+        };
+        let offset = self.dice(self.world().weather.file_bytes - range.len);
+        let shared = SharedBytes::of(&told.extents, range, (ino, offset), false);
+        match self.mutate(ino.shard(), MutateOp::Share(shared)).await {
+            // Or they were written over meanwhile.
+            MetaReply::Copied { .. } | MetaReply::Error(MetaError::Posix(Errno::Stale)) => {}
+            other => self.violated(format!("{range:?} of {from} was not copied: {other:?}")),
+        }
+    }
+
     async fn cut(&self) {
         let ((ino, _), size) = (self.own_file(), self.dice(self.world().weather.file_bytes));
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
@@ -355,10 +377,14 @@ impl Program {
         self.mutate(parent.shard(), MutateOp::Unlink { parent, name }).await;
     }
 
-    async fn read_any(&self) {
+    fn any_file(&self) -> Option<InodeId> {
         let files: Vec<InodeId> = self.world().book.borrow().files.keys().copied().collect();
-        if !files.is_empty() {
-            let (ino, range) = (files[self.dice(files.len() as u64) as usize], self.range());
+        (!files.is_empty()).then(|| files[self.dice(files.len() as u64) as usize])
+    }
+
+    async fn read_any(&self) {
+        if let Some(ino) = self.any_file() {
+            let range = self.range();
             // It may be gone, or not be had in time.
             let _ = self.read(ino, range, TIMEOUT_NS).await;
         }

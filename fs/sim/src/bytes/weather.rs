@@ -26,6 +26,8 @@ pub(super) enum Reach {
     Shared,
     /// Hosts tell how quick they are and others answer them, one may be slow, and devices may refuse to read single blocks.
     Compared,
+    /// Programs may copy bytes from file to file, over shards.
+    Copies,
 }
 
 /// Times are in nanoseconds; a mean of 0 is never.
@@ -95,6 +97,8 @@ pub(super) struct Weather {
     pub sluggish: u32,
     /// Whether blocks that rot can be such that cannot be read at all.
     pub refuses: bool,
+    /// Whether programs copy bytes from file to file.
+    pub copies: bool,
 }
 
 fn sometimes(dice: &mut Dice, low: u64, high: u64) -> u64 {
@@ -169,6 +173,7 @@ impl Weather {
             compares: false,
             sluggish: 0,
             refuses: false,
+            copies: false,
         }
     }
 
@@ -178,7 +183,8 @@ impl Weather {
         let all = if reach >= Reach::Devices { all.with_devices(seed) } else { all };
         let all = Self { replicates: reach >= Reach::Replicas, ..all };
         let all = if reach >= Reach::Shared { all.with_shared(seed) } else { all };
-        if reach >= Reach::Compared { all.with_comparisons(seed) } else { all }
+        let all = if reach >= Reach::Compared { all.with_comparisons(seed) } else { all };
+        Self { copies: reach >= Reach::Copies && Dice::new(seed.rotate_left(24)).chance(600), ..all }
     }
 
     /// The same, with hosts that tell of each other.
@@ -226,7 +232,7 @@ impl Weather {
         (self.crash_mean, self.down_ns) = (6_000 * MS, 8_000 * MS);
         (self.stuck_mean, self.keeps, self.astray) =
             (0, false, if sabotage == Sabotage::UncheckedRecords { 200 } else { 0 });
-        (self.shares, self.compresses) = (false, false);
+        (self.shares, self.compresses, self.copies) = (false, false, false);
         (self.sluggish, self.refuses) = (0, false);
         (self.buffers, self.packs) = (sabotage == Sabotage::OldBytesWin, sabotage == Sabotage::PacksWhatHasChanged);
         if self.buffers || self.packs {

@@ -48,6 +48,7 @@ impl Pages {
                 shard.watch(*watch, fs, inodes.iter().copied());
                 FsckReply::Watching
             }
+            FsckRead::Loans { loans } => FsckReply::Loans(shard.look_at_loans(loans).expect("the store works")),
             FsckRead::Look { watch, inodes, moving, txns, holds } => {
                 FsckReply::Seen(shard.look(*watch, fs, inodes, moving, (txns, holds)).expect("the store works"))
             }

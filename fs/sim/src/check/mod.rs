@@ -29,7 +29,7 @@ use std::fmt;
 use bytes::Bytes;
 use forebay_meta::{Applied, Effect, Entry, Input, Shard};
 use forebay_types::{Attr, Cred, FileKind, HostId, InodeId, LogPosition, OpId, SessionId, ShardId};
-use forebay_wire::meta::{MetaReply, MutateOp, PeerAction, PeerStep, ReadOp, TxnId};
+use forebay_wire::meta::{MetaReply, MutateOp, Mutation, PeerAction, PeerStep, ReadOp, TxnId};
 
 use crate::digest::Digest;
 use crate::disk::Store;
@@ -125,6 +125,8 @@ pub(crate) struct Watch {
     parts: BTreeMap<InodeId, Vec<InodeId>>,
     /// The operations that transactions carry out.
     transactions: BTreeMap<TxnId, OpId>,
+    /// Mutations whose transactions go on, where there are news.
+    pending: BTreeMap<OpId, Mutation>,
     pub log: log::Logs,
     pub taken: Vec<locks::Taken>,
     /// What was carried out, for who keeps a book of it; none where nobody does.
@@ -190,7 +192,7 @@ impl Watch {
             return;
         }
         if let Some(news) = &mut self.news {
-            news.extend(news::News::of(shard, entry, applied));
+            news.extend(news::News::of(shard, entry, applied, &mut self.pending));
         }
         let operation = self.operation(entry, applied);
         if let Input::Peer(PeerStep { action: PeerAction::MakePart { ino, dir, .. }, .. }) = &entry.input

@@ -1,9 +1,11 @@
 //! What the first replica that applies an entry tells of it to who keeps a book of files' bytes, and of the cluster.
 
+use std::collections::BTreeMap;
+
 use forebay_cluster::Cluster;
 use forebay_env::Kv;
-use forebay_meta::{Applied, Entry, Input, Shard};
-use forebay_types::{FsId, InodeId, StripeId};
+use forebay_meta::{Applied, Effect, Entry, Input, Shard};
+use forebay_types::{FsId, InodeId, OpId, StripeId};
 use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::{MetaReply, MutateOp, Mutation};
 
@@ -28,6 +30,7 @@ pub(crate) struct CarriedOut {
 fn files_of(op: &MutateOp) -> Vec<InodeId> {
     match op {
         MutateOp::Commit { ino, .. } | MutateOp::Exchange { ino, .. } | MutateOp::SetAttr { ino, .. } => vec![*ino],
+        MutateOp::Share(shared) => vec![shared.ino],
         MutateOp::CommitAll { files, .. } => files.iter().map(|file| file.ino).collect(),
         _ => Vec::new(),
     }
@@ -44,12 +47,25 @@ impl CarriedOut {
 }
 
 impl News {
-    /// What there is to tell of an entry that a shard has just applied.
-    pub fn of<K: Kv>(shard: &Shard<K>, entry: &Entry, applied: &Applied) -> Option<Self> {
+    /// What there is to tell of an entry that a shard has just applied. `pending`: mutations whose transactions go on.
+    pub fn of<K: Kv>(
+        shard: &Shard<K>,
+        entry: &Entry,
+        applied: &Applied,
+        pending: &mut BTreeMap<OpId, Mutation>,
+    ) -> Option<Self> {
         match (&entry.input, &applied.reply) {
             (Input::Mutate(mutation), Some(reply)) => {
                 Some(Self::CarriedOut(Box::new(CarriedOut::of(shard, mutation, reply))))
             }
+            (Input::Mutate(mutation), None) => {
+                pending.insert(mutation.id, Mutation::clone(mutation));
+                None
+            }
+            (Input::Answer { .. }, _) => applied.effects.iter().find_map(|effect| {
+                let Effect::Reply { id, reply } = effect else { return None };
+                Some(Self::CarriedOut(Box::new(CarriedOut::of(shard, &pending.remove(id)?, reply))))
+            }),
             (Input::Erased { stripes }, _) => Some(Self::Erased(stripes.clone())),
             (Input::Cluster { .. }, _) => {
                 let map = Cluster::load_map(&shard.cluster_state()).expect("the store works");

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use forebay_types::{FileKind, FsId, InodeId};
 use serde::{Deserialize, Serialize};
 
-use super::{PartFacts, TxnId};
+use super::{Loan, PartFacts, TxnId};
 pub use finding::{CounterOf, Finding, Quantity};
 pub use repair::Repair;
 
@@ -82,6 +82,11 @@ pub enum FsckRead {
         /// What is held in this shard, at most [`Self::INODES_MAX`].
         holds: Vec<FsckHold>,
     },
+    /// What is known of these now. Answered with [`FsckReply::Loans`].
+    Loans {
+        /// At most [`Self::INODES_MAX`].
+        loans: Vec<Loan>,
+    },
 }
 
 impl FsckRead {
@@ -98,6 +103,8 @@ pub enum FsckReply {
     Watching,
     /// How things are.
     Seen(FsckSeen),
+    /// What is known of loans.
+    Loans(LoansSeen),
 }
 
 /// A part of what an examination finds.
@@ -113,6 +120,8 @@ pub struct FsckPage {
     pub txns: Vec<u64>,
     /// Directories that are split, and parts, with the first part of the examination.
     pub splits: Vec<SplitFacts>,
+    /// Stripes of the part that the shard has lent or borrowed.
+    pub loans: Vec<Loan>,
     /// What is wrong within the shard.
     pub findings: Vec<Finding>,
     /// Whether there are no more pages.
@@ -134,6 +143,15 @@ pub struct FsckSeen {
     pub holds: Vec<FsckHold>,
     /// Those of the watched inodes that have been given a name; none where the watch is not known (any more).
     pub named: Option<Vec<InodeId>>,
+}
+
+/// What a shard knows of some loans at one moment.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
+pub struct LoansSeen {
+    /// Those that it has a record of.
+    pub recorded: Vec<Loan>,
+    /// Those that it is asking for, or returning.
+    pub under_way: Vec<Loan>,
 }
 
 /// What a check has to know of an inode.

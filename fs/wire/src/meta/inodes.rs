@@ -60,6 +60,7 @@ impl MutateOp {
             | Self::Fallocate { ino, .. }
             | Self::Accessed { ino, .. }
             | Self::Quota(QuotaChange::Assign { ino, .. }) => vec![*ino],
+            Self::Share(shared) => vec![shared.ino],
             Self::Repair(repair) => repair.inodes(),
             Self::AccessedAll { files } => files.iter().map(|(ino, _)| *ino).collect(),
             Self::CommitAll { files, .. } => files.iter().map(|file| file.ino).collect(),

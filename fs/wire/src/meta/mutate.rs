@@ -1,7 +1,7 @@
 //! Changes of a shard.
 
 use bytes::Bytes;
-use forebay_types::{ByteRange, Cred, Extent, InodeId, LifetimeClass, NewMode, SessionId, StripeId, Timestamp};
+use forebay_types::{ByteRange, Cred, Extent, InodeId, LifetimeClass, NewMode, SessionId, StripeId, Timestamp, limits};
 use serde::{Deserialize, Serialize};
 
 #[cfg(doc)]
@@ -227,6 +227,46 @@ pub enum MutateOp {
         /// Whether nothing of them is still on its way to a drive: then they are erased at once.
         settled: bool,
     },
+    /// [`MutateOp::CopyRange`] from a file of another shard, which has told where the bytes are (superuser only). Answered with
+    /// [`MetaReply::Copied`], which may be of the first bytes only; [`Errno::Stale`] where a stripe is not live any more.
+    Share(SharedBytes),
+}
+
+/// Bytes that are stored already, and are to be those of a file too.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct SharedBytes {
+    /// The file.
+    pub ino: InodeId,
+    /// Where they go; what no extent has of that becomes a hole.
+    pub range: ByteRange,
+    /// Where they are: in order, not overlapping, within `range`; at most [`forebay_types::limits::EXTENTS_PER_COPY`].
+    pub extents: Vec<Extent>,
+    /// Whether set-user-id and set-group-id go.
+    pub drop_privileges: bool,
+}
+
+impl SharedBytes {
+    /// What the map of a file has in a range, for a place in another. Only the beginning of the range where it has too many extents.
+    #[must_use]
+    pub fn of(map: &[Extent], from: ByteRange, (ino, offset): (InodeId, u64), drop_privileges: bool) -> Self {
+        let moved = |part: Extent| Extent {
+            range: ByteRange::new(offset.saturating_add(part.range.offset - from.offset), part.range.len),
+            location: part.location,
+        };
+        let parts = map.iter().filter_map(|extent| extent.clip(from));
+        let extents = parts.take(limits::EXTENTS_PER_COPY + 1).map(moved).collect();
+        let mut all = Self { ino, range: ByteRange::new(offset, from.len), extents, drop_privileges };
+        all.truncate(limits::EXTENTS_PER_COPY);
+        all
+    }
+
+    /// Ends before the extent that has so many before it, where there is one.
+    pub fn truncate(&mut self, extents: usize) {
+        if let Some(next) = self.extents.get(extents) {
+            self.range = ByteRange::between(self.range.offset, next.range.offset);
+            self.extents.truncate(extents);
+        }
+    }
 }
 
 /// New bytes of a file; what is said of each is as in [`MutateOp::Commit`].

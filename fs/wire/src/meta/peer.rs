@@ -1,7 +1,9 @@
 //! What shards ask of each other: the steps of operations over more than one.
 
 use bytes::Bytes;
-use forebay_types::{Acl, Cred, Errno, FileKind, FsId, InodeId, LifetimeClass, SessionId, ShardId, Timestamp};
+use forebay_types::{
+    Acl, Cred, Errno, FileKind, FsId, Geometry, InodeId, LifetimeClass, SessionId, ShardId, StripeId, Timestamp,
+};
 use serde::{Deserialize, Serialize};
 
 #[cfg(doc)]
@@ -34,6 +36,27 @@ pub struct PeerStep {
     pub now: Timestamp,
     /// What to do.
     pub action: PeerAction,
+}
+
+/// A stripe that the shard which allocated it keeps for another one, whose files name it. Both have a record of this.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
+pub struct Loan {
+    /// The stripe; its id says who lends.
+    pub stripe: StripeId,
+    /// The transaction that asked for it; its source borrows.
+    pub txn: TxnId,
+    /// How the stripe is cut.
+    pub geometry: Geometry,
+    /// Bytes in each of its chunks.
+    pub chunk_bytes: u32,
+}
+
+impl Loan {
+    /// Who lends, and who borrows.
+    #[must_use]
+    pub fn shards(&self) -> [ShardId; 2] {
+        [self.stripe.shard(), self.txn.source]
+    }
 }
 
 /// A directory that is to get another parent.
@@ -245,5 +268,15 @@ pub enum PeerAction {
         ino: InodeId,
         /// What it is.
         kind: FileKind,
+    },
+    /// Keep stripes until they are returned, all or none: `Stale` where one is not live.
+    Lend {
+        /// At most [`forebay_types::limits::EXTENTS_PER_COPY`].
+        loans: Vec<Loan>,
+    },
+    /// Nothing of the borrower names these stripes any more.
+    Return {
+        /// At most [`forebay_types::limits::EXTENTS_PER_COPY`].
+        loans: Vec<Loan>,
     },
 }

@@ -3,17 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_env::Key;
-use forebay_types::{FsId, InodeId, SessionId, Space, StripeId, StripeRef, Timestamp};
+use forebay_types::{Errno, FsId, Geometry, InodeId, SessionId, Space, StripeId, Timestamp};
+use forebay_wire::meta::Loan;
 
 use super::{each, readable};
 use crate::error::Fault;
 use crate::fsck::owners::count;
 use crate::key;
+use crate::loans;
 use crate::quota;
 use crate::record::{Counters, ExtentRecord, Inode, StripeRecord, StripeState, decode, encode};
 use crate::slots;
-use crate::stripes::ERASE_GRACE_SECS;
+use crate::stripes::{self, ERASE_GRACE_SECS};
 use crate::tx::Tx;
+use crate::txn;
 
 /// Numbers left out above the greatest that is in use: those between were given out before a counter was lost.
 const SKIPPED: u64 = 1 << 20;
@@ -57,7 +60,8 @@ pub(super) fn counters(tx: &mut Tx<'_>) -> Result<(), Fault> {
         Ok(())
     })?;
     each(tx, &tx.keys.all(b'S'), &mut |key, _| {
-        stripe = stripe.max(key::stripe_of(key).sequence());
+        let id = key::stripe_of(key);
+        stripe = stripe.max(if id.shard() == tx.me { id.sequence() } else { 0 });
         Ok(())
     })?;
     let mut oldest = u64::MAX;
@@ -82,8 +86,19 @@ pub(super) fn counters(tx: &mut Tx<'_>) -> Result<(), Fault> {
     Ok(())
 }
 
+/// Records loans that the other shard knows of.
+pub(super) fn loans(tx: &mut Tx<'_>, all: &[Loan]) -> Result<(), Fault> {
+    if all.iter().any(|loan| !loan.shards().contains(&tx.me)) {
+        return Err(Errno::Invalid.into());
+    }
+    all.iter().for_each(|loan| tx.put(tx.keys.loan(loan), loan));
+    stripes(tx, &all.iter().map(|loan| loan.stripe).collect::<Vec<_>>())
+}
+
 /// Bytes that extents name in each of the stripes, and how they name it.
-type Named = BTreeMap<StripeId, (u64, Option<StripeRef>)>;
+type Named = BTreeMap<StripeId, (u64, Option<Cut>)>;
+/// The code of a stripe, and the bytes of a chunk.
+type Cut = (Geometry, u32);
 
 pub(super) fn stripes(tx: &mut Tx<'_>, stripes: &[StripeId]) -> Result<(), Fault> {
     let mut named: Named = stripes.iter().map(|stripe| (*stripe, (0, None))).collect();
@@ -93,7 +108,7 @@ pub(super) fn stripes(tx: &mut Tx<'_>, stripes: &[StripeId]) -> Result<(), Fault
             && let Some((live, how)) = named.get_mut(&at.stripe)
         {
             *live = live.saturating_add(len);
-            *how = Some(at);
+            *how = Some((at.geometry, at.chunk_bytes));
         }
         Ok(())
     })?;
@@ -108,41 +123,62 @@ pub(super) fn stripes(tx: &mut Tx<'_>, stripes: &[StripeId]) -> Result<(), Fault
         })?;
     }
     for (stripe, (live, how)) in named {
-        one_stripe(tx, stripe, (live, how), listings.remove(&stripe).unwrap_or_default())?;
+        let listings = listings.remove(&stripe).unwrap_or_default();
+        if stripe.shard() == tx.me {
+            own_stripe(tx, stripe, (live, how), listings)?;
+        } else {
+            listings.into_iter().for_each(|listing| tx.delete(listing));
+            borrowed_stripe(tx, stripe, (live, how))?;
+        }
     }
     Ok(())
 }
 
-fn one_stripe(
+fn borrowed_stripe(tx: &mut Tx<'_>, stripe: StripeId, (live, how): (u64, Option<Cut>)) -> Result<(), Fault> {
+    let mut all = loans::of(tx, stripe)?;
+    if let (true, Some((geometry, chunk_bytes))) = (all.is_empty(), how) {
+        // The next round finds that its lender does not know.
+        all.push(Loan { stripe, txn: txn::unused(tx)?, geometry, chunk_bytes });
+    }
+    tx.delete(tx.keys.stripe(stripe));
+    loans::borrow(tx, &all)?;
+    stripes::add_live(tx, stripe, i64::try_from(live).unwrap_or(i64::MAX))
+}
+
+fn own_stripe(
     tx: &mut Tx<'_>,
     stripe: StripeId,
-    (live, how): (u64, Option<StripeRef>),
+    (live, how): (u64, Option<Cut>),
     listings: BTreeSet<Key>,
 ) -> Result<(), Fault> {
     let key = tx.keys.stripe(stripe);
     let said: Option<StripeRecord> = readable(tx, &key)?;
-    let state = if live > 0 { StripeState::Live } else { said.map_or(StripeState::Live, |record| record.state) };
-    let anew = how.map(|at| StripeRecord {
+    let lent = loans::of(tx, stripe)?;
+    let (is_kept, how) =
+        (live > 0 || !lent.is_empty(), how.or(lent.first().map(|loan| (loan.geometry, loan.chunk_bytes))));
+    let state = if is_kept { StripeState::Live } else { said.map_or(StripeState::Live, |record| record.state) };
+    let anew = how.map(|(geometry, chunk_bytes)| StripeRecord {
         session: SessionId(0),
-        geometry: at.geometry,
+        geometry,
         state,
-        chunk_bytes: at.chunk_bytes,
+        chunk_bytes,
         live_bytes: live,
         // What was proven is not known: whoever restores chunks looks.
-        missing: (1 << at.geometry.width().min(63)) - 1,
+        missing: (1 << geometry.width().min(63)) - 1,
+        loans: 0,
     });
     let Some(mut record) = said.or(anew) else {
         // Nothing names it, and nothing is known of it.
         listings.into_iter().for_each(|listing| tx.delete(listing));
         return Ok(());
     };
-    record.live_bytes = live;
-    if live > 0 && matches!(said, Some(StripeRecord { state: StripeState::Garbage(_), .. })) {
+    (record.live_bytes, record.loans) = (live, lent.len() as u32);
+    if is_kept && matches!(said, Some(StripeRecord { state: StripeState::Garbage(_), .. })) {
         // Slots that were given to other drives meanwhile were not restored for what was garbage.
         record.missing |= slots::given(tx, stripe.pg())?.keys().fold(0, |mask, index| mask | slots::bit(*index));
     }
     record.state = match state {
-        StripeState::Live if live == 0 => {
+        StripeState::Live if !is_kept => {
             StripeState::Garbage(Timestamp { secs: tx.now.secs + ERASE_GRACE_SECS, ..tx.now })
         }
         state => state,

@@ -77,6 +77,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, m: &Mutation, repair: &Repair) -> Result<Me
         Repair::LonePart { ino, version } => names::lone_part(tx, fs, *ino, *version)?,
         Repair::Part { ino, dir, index, of, facts } => names::part(tx, fs, *ino, (*dir, *index, *of), facts)?,
         Repair::Stripes { stripes } => accounts::stripes(tx, stripes)?,
+        Repair::Loans { loans } => accounts::loans(tx, loans)?,
         Repair::Usage => accounts::usage(tx, fs)?,
         Repair::Counters => accounts::counters(tx)?,
     }
@@ -135,6 +136,7 @@ fn is_sound(tx: &Tx<'_>, key: &[u8], value: &[u8]) -> bool {
         Some(b'V') => reads::<Space>(value) && key::owner_at(key.get(5..).unwrap_or_default()).is_some(),
         Some(b'W') => reads::<BudgetRecord>(value),
         Some(b'Y') => reads::<QuotaState>(value),
+        Some(&key::LOANS) => super::loans::sound(tx.me, key, value).is_some(),
         Some(b'T') => {
             let number = key::number(key, 1);
             decode::<TxnRecord>("row", value).is_ok_and(|r| r.step.txn == TxnId { source: tx.me, number })

@@ -80,6 +80,7 @@ impl World {
                         host.shard.watch(*watch, FS, inodes.iter().copied());
                         FsckReply::Watching
                     }
+                    FsckRead::Loans { loans } => FsckReply::Loans(host.shard.look_at_loans(loans).unwrap()),
                     FsckRead::Look { watch, inodes, moving, txns, holds } => {
                         FsckReply::Seen(host.shard.look(*watch, FS, inodes, moving, (txns, holds)).unwrap())
                     }

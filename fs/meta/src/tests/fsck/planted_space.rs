@@ -215,8 +215,15 @@ fn a_stripe_that_nothing_names_is_garbage_and_one_that_is_not_committed_is_liste
     let mut tree = tree();
     let (_, id, _) = stripe(&mut tree);
     let geometry = Geometry { data: 2, parity: 1 };
-    let record =
-        |session, state| StripeRecord { session, geometry, state, chunk_bytes: 4096, live_bytes: 0, missing: 0 };
+    let record = |session, state| StripeRecord {
+        session,
+        geometry,
+        state,
+        chunk_bytes: 4096,
+        live_bytes: 0,
+        missing: 0,
+        loans: 0,
+    };
     let mut rows = tree.world.rows(S0);
     let (dead, waits) = (StripeId(id.0 + 1), StripeId(id.0 + 2));
     rows.put(rows.keys.stripe(dead), &record(SessionId(7), StripeState::Live));

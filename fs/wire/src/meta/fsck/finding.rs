@@ -7,6 +7,7 @@ use forebay_types::{FileKind, FsId, InodeId, Owner, ShardId, Space, StripeId};
 use serde::{Deserialize, Serialize};
 
 use super::{FsckHold, Held};
+use crate::meta::Loan;
 
 /// A rule that does not hold. None is ever found where only `apply` has written.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug, thiserror::Error)]
@@ -163,7 +164,7 @@ pub enum Finding {
         /// What was counted.
         found: u64,
     },
-    /// A stripe's state does not fit its bytes or its listings.
+    /// A stripe's state does not fit its bytes, its loans or its listings.
     #[error("{stripe} in {shard} is in a state that does not fit")]
     StripeState {
         /// The shard.
@@ -254,6 +255,14 @@ pub enum Finding {
         /// What was found: for numbers, the least that is not in use; for transactions under way, how many there are.
         found: u64,
     },
+    /// Of the two shards of a loan, one does not know of it.
+    #[error("{} is lent to {}, of which {shard} knows nothing", loan.stripe, loan.txn.source)]
+    UnknownLoan {
+        /// The one that does not.
+        shard: ShardId,
+        /// The loan.
+        loan: Loan,
+    },
 }
 
 impl Finding {
@@ -287,6 +296,7 @@ impl Finding {
             | Self::Usage { .. }
             | Self::Owner { .. }
             | Self::LostHold(_)
+            | Self::UnknownLoan { .. }
             | Self::Counter { .. } => None,
         }
     }

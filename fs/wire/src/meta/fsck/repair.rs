@@ -5,7 +5,7 @@ use forebay_types::{FileKind, InodeId, StripeId};
 use serde::{Deserialize, Serialize};
 
 use super::FsckHold;
-use crate::meta::PartFacts;
+use crate::meta::{Loan, PartFacts};
 
 /// A repair, sent to the shard that has what is to be repaired. What that shard cannot see for itself, because another
 /// shard has it, is told, with the version that the inode had meanwhile: one that has changed is left alone.
@@ -106,6 +106,11 @@ pub enum Repair {
     },
     /// Count transactions under way, and set counters of numbers above all that are in use.
     Counters,
+    /// Record loans that only the other shard knows of. What is borrowed and named by nothing is returned then.
+    Loans {
+        /// At most [`super::FsckRead::INODES_MAX`].
+        loans: Vec<Loan>,
+    },
 }
 
 impl Repair {
@@ -120,7 +125,12 @@ impl Repair {
             | Self::LonePart { ino, .. }
             | Self::Part { ino, .. } => vec![*ino],
             Self::Name { dir, .. } | Self::Attach { dir, .. } | Self::Stray { dir, .. } => vec![*dir],
-            Self::Row { .. } | Self::Hold(_) | Self::Stripes { .. } | Self::Usage | Self::Counters => Vec::new(),
+            Self::Row { .. }
+            | Self::Hold(_)
+            | Self::Stripes { .. }
+            | Self::Loans { .. }
+            | Self::Usage
+            | Self::Counters => Vec::new(),
         }
     }
 }

@@ -1,0 +1,77 @@
+//! Map bytes of a file to where those of another shard's file are. Stripes that this shard does not have are borrowed first.
+
+use std::collections::BTreeMap;
+
+use forebay_types::{Errno, FsId, StripeRef, limits};
+use forebay_wire::meta::{Loan, MetaReply, Mutation, PeerAction, SharedBytes};
+
+use super::commit;
+use crate::error::Fault;
+use crate::record::Inode;
+use crate::session::Outcome;
+use crate::tx::Tx;
+use crate::txn::{self, Plan, borrow::Borrow};
+use crate::{access, extents, stripes};
+
+pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, shared: &SharedBytes) -> Result<Outcome, Fault> {
+    // Who may name any stripe may read everything.
+    if m.cred.uid != 0 {
+        return Err(Errno::NotPermitted.into());
+    }
+    let file = commit::need_writable(tx, m, shared.ino)?;
+    check(shared)?;
+    let mut lacking = lacking(tx, shared)?;
+    let Some(lender) = lacking.first().map(|(_, at)| at.stripe.shard()) else {
+        return map(tx, m.fs, file, shared).map(Outcome::Done);
+    };
+    if lender == tx.me || lender.0 >= tx.shard_count {
+        return Err(Errno::Stale.into());
+    }
+    // One lender at a time: who copies asks again for the rest.
+    let mut shared = shared.clone();
+    if let Some(other) = lacking.iter().position(|(_, at)| at.stripe.shard() != lender) {
+        shared.truncate(lacking[other].0);
+        lacking.truncate(other);
+    }
+    let txn = txn::begin(tx)?;
+    let loan = |StripeRef { stripe, geometry, chunk_bytes, .. }| (stripe, Loan { stripe, txn, geometry, chunk_bytes });
+    let once_each: BTreeMap<_, _> = lacking.into_iter().map(|(_, at)| loan(at)).collect();
+    let loans: Vec<Loan> = once_each.into_values().collect();
+    let lend = PeerAction::Lend { loans: loans.clone() };
+    let plan = Borrow { shared, version: file.attr.version, loans };
+    txn::launch(tx, m, txn, Plan::Borrow(Box::new(plan)), (lender, lend))
+}
+
+fn check(SharedBytes { range, extents, .. }: &SharedBytes) -> Result<(), Errno> {
+    if range.offset.checked_add(range.len).is_none_or(|end| end > limits::FILE_SIZE_MAX) {
+        return Err(Errno::TooBig);
+    }
+    extents::check(extents)?;
+    let within = extents.iter().all(|extent| extent.range.intersect(*range) == Some(extent.range));
+    if within && !range.is_empty() && extents.len() <= limits::EXTENTS_PER_COPY { Ok(()) } else { Err(Errno::Invalid) }
+}
+
+/// What is named of stripes that are not live here, each with the place of its extent.
+pub(crate) fn lacking(tx: &Tx<'_>, shared: &SharedBytes) -> Result<Vec<(usize, StripeRef)>, Fault> {
+    let mut lacking = Vec::new();
+    for (place, extent) in shared.extents.iter().enumerate() {
+        if let Some(at) = extent.location.stripe()
+            && stripes::live(tx, at.stripe, (at.geometry, at.chunk_bytes))?.is_none()
+        {
+            lacking.push((place, at));
+        }
+    }
+    Ok(lacking)
+}
+
+/// Gives a file the bytes, whose stripes are live here.
+pub(crate) fn map(tx: &mut Tx<'_>, fs: FsId, mut file: Inode, shared: &SharedBytes) -> Result<MetaReply, Fault> {
+    extents::clear(tx, fs, &mut file, shared.range)?;
+    extents::put_all(tx, fs, &mut file, shared.range.offset, shared.extents.iter().cloned())?;
+    file.attr.size = file.attr.size.max(shared.range.end());
+    file.attr.mtime = tx.now;
+    file.attr.ctime = tx.now;
+    access::drop_privileges(tx, fs, &mut file, shared.drop_privileges);
+    tx.put_inode(fs, &mut file);
+    Ok(MetaReply::Copied { bytes: shared.range.len, attr: file.attr })
+}
