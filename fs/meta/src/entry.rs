@@ -107,6 +107,14 @@ pub enum Input {
     },
 }
 
+impl Input {
+    /// The transaction of this shard that it brings answers for.
+    #[must_use]
+    pub fn answered(&self) -> Option<TxnId> {
+        if let Self::Answer { txn, .. } = self { Some(*txn) } else { None }
+    }
+}
+
 /// A log entry: an input with everything that is not determined by the shard's state already decided.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Entry {

@@ -20,7 +20,7 @@
 //! | `J` | fs 4, inode 8 | a ragged file: how many extents it had when it was packed |
 //! | `K` | fs 4, directory 8, cookie 8 | name, inode and kind |
 //! | `L` | stripe 16 | nothing: the stripe is live and not all of its chunks are where they should be |
-//! | `M` | fs 4 | transaction that moves a directory (shard 0) |
+//! | `M` | fs 4, directory 8, inode 8 | transaction that moves that directory out of this one |
 //! | `N` | fs 4, directory 8, name | transaction that keeps others off the name |
 //! | `O` | fs 4, inode 8 | nothing: the inode has no name any more |
 //! | `P` | session 8, sequence 8 | answer to a mutation, or the transaction that will give it |
@@ -158,8 +158,8 @@ impl Keys {
     pub fn lacking(self, stripe: StripeId) -> Key {
         self.table(b'L', &[&stripe.to_bytes()])
     }
-    pub fn moving(self, fs: FsId) -> Key {
-        self.table(b'M', &[&fs.0.to_be_bytes()])
+    pub fn moving(self, fs: FsId, dir: InodeId, moved: InodeId) -> Key {
+        self.inode_table(b'M', fs, dir, &moved.0.to_be_bytes())
     }
     pub fn intent(self, fs: FsId, dir: InodeId, name: &[u8]) -> Key {
         self.inode_table(b'N', fs, dir, name)

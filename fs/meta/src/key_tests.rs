@@ -27,7 +27,7 @@ fn keys_are_what_they_always_were() {
         (keys.inode(fs, ino), "6d010249000000030000000000000405"),
         (keys.cookie(fs, ino, 3), "6d01024b000000030000000000000405 0000000000000003"),
         (keys.lacking(stripe), "6d01024c 00000006010200000000000000000007"),
-        (keys.moving(fs), "6d01024d00000003"),
+        (keys.moving(fs, ino, InodeId(2)), "6d01024d000000030000000000000405 0000000000000002"),
         (keys.intent(fs, ino, b"a"), "6d01024e00000003000000000000040561"),
         (keys.orphan(fs, ino), "6d01024f000000030000000000000405"),
         (keys.reply(id), "6d010250 000000000000000a 000000000000000b"),

@@ -70,12 +70,13 @@ mod store;
 mod stripes;
 mod telling;
 pub mod touch;
+mod tree;
 mod tx;
 mod txn;
 
 pub use beliefs::{Beliefs, Told};
 pub use entry::{Applied, ENTRY_VERSION, Effect, Entry, Input};
-pub use errand::Errand;
+pub use errand::{Errand, Progress};
 pub use error::ShardError;
 pub use lease::{Barrier, Claim, Exclusive, LeaseTable, MOST_LEASES, Wish};
 pub use lock::{LockBook, LockCaller, LockOutcome, LocksExpired, LocksIntroduced, WaitId};

@@ -387,6 +387,7 @@ impl Mirror {
             | ReadOp::OpenNext { .. }
             | ReadOp::Layout { .. }
             | ReadOp::Above { .. }
+            | ReadOp::Movable { .. }
             | ReadOp::Fsck(_) => false,
         };
         if !here {

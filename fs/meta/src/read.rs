@@ -5,7 +5,7 @@ use forebay_env::{Key, Kv, Pair};
 use forebay_types::{
     ByteRange, Cred, Errno, Extent, FileKind, FsId, InodeId, Location, Owner, SessionId, Statfs, Timestamp, limits,
 };
-use forebay_wire::meta::{Delegated, DirEntry, MetaError, MetaReply, NamesKnown, OpenedFile, ReadOp, TxnId};
+use forebay_wire::meta::{Delegated, DirEntry, MetaError, MetaReply, NamesKnown, OpenedFile, ReadOp};
 
 use crate::access::{self, READ, SEARCH, WRITE};
 use crate::acl;
@@ -18,7 +18,7 @@ use crate::quota;
 use crate::record::{CookieRecord, Inode, decode, encode};
 use crate::shard::{Shard, has_extents};
 use crate::tx::Tx;
-use crate::{dir, extents};
+use crate::{dir, extents, tree};
 
 /// Most bytes of inline extents in one answer.
 const INLINE_PER_REPLY: u64 = 1 << 20;
@@ -117,24 +117,9 @@ impl Reader<'_> {
             ReadOp::Adopt { inodes } => self.adoptable(inodes),
             // They go out as leases.
             ReadOp::GetAttrs { .. } => Ok(MetaReply::Done),
-            ReadOp::Above { txn, ino, owner, write, .. } => {
-                let other = |moves: TxnId| moves != *txn;
-                if *ino == InodeId::ROOT && self.tx.get("move", &self.tx.keys.moving(self.fs))?.is_some_and(other) {
-                    return Err(MetaError::Busy.into());
-                }
-                self.above(*ino, *owner, write.as_ref())
-            }
+            ReadOp::Above { txn, ino, child } => tree::above(&self.tx, self.fs, *txn, *ino, *child),
+            ReadOp::Movable { of, cred } => tree::movable(&self.tx, self.fs, of, cred),
         }
-    }
-
-    fn above(&self, ino: InodeId, owner: Option<u32>, write: Option<&Cred>) -> Result<MetaReply, Fault> {
-        let dir = dir::need_living_dir(&self.tx, self.fs, ino)?;
-        access::need_owner(&dir, owner)?;
-        if let Some(cred) = write {
-            access::need(&dir, cred, WRITE)?;
-        }
-        let parent = if dir.is_part() { dir.home() } else { dir.parent };
-        Ok(MetaReply::Above { parent, moves: self.tx.counters()?.moves })
     }
 
     /// A directory, or a part of one, that is quiet and not too large.

@@ -108,13 +108,11 @@ pub(crate) struct Counters {
     pub oldest_txn: u64,
     /// Transactions under way.
     pub active_txns: u32,
-    /// How many times a directory may have got another parent, in any filesystem (shard 0).
-    pub moves: u64,
 }
 
 impl Default for Counters {
     fn default() -> Self {
-        Self { inode: 2, stripe: 1, txn: 1, oldest_txn: 1, active_txns: 0, moves: 0 }
+        Self { inode: 2, stripe: 1, txn: 1, oldest_txn: 1, active_txns: 0 }
     }
 }
 

@@ -229,24 +229,41 @@ impl<K: Kv> Shard<K> {
     /// at the latest with the next flushed batch; until then the log must have the entry, to apply it again.
     pub fn apply(&mut self, at: LogPosition, entry: &Entry) -> Result<Applied, ShardError> {
         self.expect_next(at)?;
+        let (mut tx, applied) = self.try_out(entry)?;
+        let named = std::mem::take(&mut tx.named);
+        tx.put_raw(tx.keys.applied(), encode_position(at));
+        let batch = tx.into_batch();
+        self.kv.write(batch, Durability::Buffered)?;
+        self.applied = at;
+        self.watch.note(&named);
+        Ok(applied)
+    }
+
+    /// What an entry would write if it were the next, and what it would come to.
+    fn try_out(&self, entry: &Entry) -> Result<(Tx<'_>, Applied), ShardError> {
         let mut tx = self.view(entry.now);
         tx.closed = entry.closed.iter().copied().collect();
         tx.held = entry.held;
         let reply = run(&mut tx, entry)?;
         let effects = std::mem::take(&mut tx.effects);
-        let named = std::mem::take(&mut tx.named);
         let (changed, author, operation) = (tx.changed(), tx.author, tx.operation);
         let by_anyone = match &entry.input {
             Input::Peer(_) => tx.files_of(&changed)?,
             _ => Vec::new(),
         };
         let beside = std::mem::take(&mut tx.beside);
-        tx.put_raw(tx.keys.applied(), encode_position(at));
-        let batch = tx.into_batch();
-        self.kv.write(batch, Durability::Buffered)?;
-        self.applied = at;
-        self.watch.note(&named);
-        Ok(Applied { reply, effects, changed, by_anyone, beside, author, operation })
+        Ok((tx, Applied { reply, effects, changed, by_anyone, beside, author, operation }))
+    }
+
+    /// What an entry that is on its way through the log is going to come to, where it only notes that a transaction has done everything: all of that
+    /// is durable, and any leader comes to the same. So its [`Effect::Reply`](crate::Effect::Reply) may be told now; its other effects wait. Worth asking
+    /// when an [`Input::Answer`] was proposed, and when one was applied.
+    #[must_use]
+    pub fn foresee(&self, entry: &Entry) -> Option<Applied> {
+        let Input::Answer { txn, step, .. } = entry.input else { return None };
+        // What is wrong with the store shows when it is applied.
+        let is_done = txn::is_done_here(&self.view(entry.now), txn, step).ok()?;
+        is_done.then(|| self.try_out(entry).ok()).flatten().map(|(_, applied)| applied)
     }
 
     /// Passes over an entry of the log that says nothing to the shard but, where there are any, its new members.
@@ -285,7 +302,7 @@ impl<K: Kv> Shard<K> {
         step: u32,
         replies: &[MetaReply],
         now: Timestamp,
-    ) -> Result<Option<(ShardId, PeerStep)>, ShardError> {
+    ) -> Result<Option<txn::Ahead>, ShardError> {
         match txn::step_after(&mut self.view(now), txn, step, replies) {
             Ok(next) => Ok(next),
             Err(Fault::Broken(error)) => Err(error),

@@ -89,7 +89,7 @@ pub fn directory_of(action: &PeerAction) -> Option<InodeId> {
         | PeerAction::AddLink { .. }
         | PeerAction::DropLink { .. }
         | PeerAction::DropLinks { .. }
-        | PeerAction::MoveBegin { .. }
+        | PeerAction::CheckTree(_)
         | PeerAction::MoveDone { .. }
         | PeerAction::MakePart { .. }
         | PeerAction::Lend { .. }

@@ -436,16 +436,6 @@ impl<'a> Tx<'a> {
         self.put(self.keys.counters(), counters);
     }
 
-    /// A directory may have got another parent: whoever has looked at the tree before has to look again.
-    pub fn count_move(&mut self) -> Result<(), Fault> {
-        if !self.is_copy {
-            let mut counters = self.counters()?;
-            counters.moves += 1;
-            self.put_counters(&counters);
-        }
-        Ok(())
-    }
-
     pub fn usage(&self, fs: FsId) -> Result<Space, Fault> {
         let key = self.keys.usage(fs);
         match self.writes.get(&key) {

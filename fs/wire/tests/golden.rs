@@ -23,7 +23,7 @@ use forebay_wire::meta::{
     FsckSeen, Grant, Held, InodeFacts, Layout, LiveStripe, Loan, LoansSeen, LocksHeld, MetaAnswer, MetaCall, MetaError,
     MetaReply, MetaRequest, MovedName, MutateOp, Mutation, NameFacts, NamesKnown, OpenInode, OpenedFile, Part,
     PartFacts, PeerAction, PeerStep, QuotaChange, QuotaState, ReadOp, Repair, SharedBytes, SplitFacts, SplitOf,
-    StripeCall, TreeSeen, TxnId,
+    StripeCall, TreeCheck, TxnId,
 };
 use forebay_wire::raft::{MembersChange, RaftBody, RaftData, RaftEntry, RaftMessage, RaftReply, RaftRequest};
 use forebay_wire::scrub::{ScrubReport, ScrubStatus};
@@ -189,16 +189,16 @@ fn meta_messages() {
     let (how, cred) = (forebay_wire::meta::RenameHow::NoReplace, Cred { uid: 1000, gid: 100, groups: vec![4] });
     let at_once = [
         PeerAction::RemoveDirectory { ino, owner: Some(1000) },
-        PeerAction::PlaceName { parent, name, ino, kind, how, cred, quota_dir: Some(ino) },
+        PeerAction::PlaceName { parent, name, ino, kind, how, cred, quota_dir: Some(ino), tree: None },
     ];
     check("meta-steps-at-once", &at_once.map(step).to_vec());
     check("meta-placed", &MetaReply::Placed { home: ino });
-    let moves = vec![DirMove { ino, into: InodeId::ROOT, owner: Some(1000) }];
-    let (cred, seen) = (Cred::ROOT, Some(TreeSeen { moves: 300, refused: Some(Errno::Invalid) }));
-    check("meta-move-begin", &step(PeerAction::MoveBegin { moves, cred, seen }));
-    let txn = TxnId { source: ShardId(1), number: 4 };
-    let above = ReadOp::Above { txn, ino, owner: Some(1000), write: Some(Cred::ROOT), given_back: true };
-    check("meta-above", &(above, MetaReply::Above { parent: InodeId::ROOT, moves: 300 }));
+    let of = DirMove { ino, from: InodeId::new(ShardId(2), 5), into: InodeId::ROOT, owner: Some(1000) };
+    let tree = TreeCheck { moves: vec![of], cred: Cred::ROOT, refused: Some(Errno::Invalid) };
+    check("meta-check-tree", &step(PeerAction::CheckTree(tree)));
+    let above = ReadOp::Above { txn: TxnId { source: ShardId(1), number: 4 }, ino, child: Some(of.from) };
+    let told = MetaReply::Above { path: vec![InodeId::ROOT], parts: vec![of.from] };
+    check("meta-above", &(ReadOp::Movable { of, cred: Cred::ROOT }, above, told));
     check("meta-drop-links", &step(PeerAction::DropLinks { inodes: vec![ino, InodeId::ROOT] }));
     check("meta-moved", &step(PeerAction::Moved { ino, kind: forebay_types::FileKind::Directory }));
     let (part, after, below, limit) = (ino, 3, 1 << 40, 100);

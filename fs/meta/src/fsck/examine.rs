@@ -331,7 +331,7 @@ impl<'a> Check<'a> {
 
     fn hold(&mut self, row: &Row<'_>, txn: TxnId) {
         let what = match row.table() {
-            b'M' => Held::Moves,
+            b'M' => Held::Move { dir: row.ino, ino: InodeId(key::number(row.rest, 0)) },
             _ => Held::Name { dir: row.ino, name: row.rest.to_vec().into() },
         };
         self.page.holds.push(FsckHold { fs: row.fs, what, txn });

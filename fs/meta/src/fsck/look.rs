@@ -119,7 +119,7 @@ impl<K: Kv> Shard<K> {
 pub(super) fn holder(tx: &Tx<'_>, hold: &FsckHold) -> Result<Option<TxnId>, ShardError> {
     match &hold.what {
         Held::Name { dir, name } => readable(tx, &tx.keys.intent(hold.fs, *dir, name)),
-        Held::Moves => readable(tx, &tx.keys.moving(hold.fs)),
+        Held::Move { dir, ino } => readable(tx, &tx.keys.moving(hold.fs, *dir, *ino)),
         Held::Split { ino } => {
             let inode: Option<Inode> = readable(tx, &tx.keys.inode(hold.fs, *ino))?;
             Ok(inode.and_then(|inode| match inode.names {

@@ -148,6 +148,6 @@ fn of_finding(finding: &Finding, known: &Known<'_>) -> Vec<(u32, ShardId, Repair
 pub(super) fn holder_of(hold: &FsckHold) -> ShardId {
     match &hold.what {
         Held::Name { dir: ino, .. } | Held::Directory { ino } | Held::Split { ino } => ino.shard(),
-        Held::Moves => ShardId(0),
+        Held::Move { dir, .. } => dir.shard(),
     }
 }

@@ -2,7 +2,7 @@
 //! transaction.
 
 use bytes::Bytes;
-use forebay_types::{Cred, Errno, FileKind, FsId, InodeId, ShardId};
+use forebay_types::{Cred, Errno, FileKind, FsId, InodeId};
 use forebay_wire::meta::{MetaError, MetaReply, Mutation, RenameHow};
 
 use crate::access::{self, WRITE};
@@ -13,6 +13,7 @@ use crate::quota;
 use crate::record::Dentry;
 use crate::session::Outcome;
 use crate::split::Names;
+use crate::tree;
 use crate::tx::Tx;
 use crate::txn::{self, Plan, moved::Moved, rename::Rename};
 
@@ -114,19 +115,19 @@ pub(super) fn apply(
         let target = found.target;
         if how == RenameHow::Exchange {
             let target = target.ok_or(Errno::NoEntry)?;
-            if here(dentry.ino) && here(target.ino) {
-                let dirs = [(&dentry, new_home), (&target, home)];
-                if same_dir || walks_here(tx, m.fs, &dirs)? {
-                    let homes = (home, new_home);
-                    return exchange_at_once(tx, m, (from, to), (&dentry, &target), (owner, found.owner), homes);
-                }
+            if here(dentry.ino)
+                && here(target.ino)
+                && (same_dir || moves_here(tx, m.fs, &dentry, from, to)? && moves_here(tx, m.fs, &target, to, from)?)
+            {
+                let homes = (home, new_home);
+                return exchange_at_once(tx, m, (from, to), (&dentry, &target), (owner, found.owner), homes);
             }
         } else {
             let target_known = match target {
                 Some(t) => here(t.ino) && !is_shared(tx, m.fs, t.ino)?,
                 None => true,
             };
-            if moved_known && target_known && (same_dir || walks_here(tx, m.fs, &[(&dentry, new_home)])?) {
+            if moved_known && target_known && (same_dir || moves_here(tx, m.fs, &dentry, from, to)?) {
                 at_once(tx, m, from, to, &dentry, &found, owner)?;
                 return tell_moved(tx, m, &dentry);
             }
@@ -134,6 +135,9 @@ pub(super) fn apply(
     }
     let id = txn::begin(tx)?;
     dir::hold(tx, m.fs, from.dir, from.name, id);
+    if dentry.kind == FileKind::Directory && from.dir != to.dir {
+        tree::mark(tx, m.fs, from.dir, dentry.ino, id);
+    }
     let mut plan = Rename::new(m, from, to, (&dentry, &dir), how, owner);
     let first = plan.first(dir.names == Names::Whole);
     txn::launch(tx, m, id, Plan::Rename(Box::new(plan)), first)
@@ -197,7 +201,6 @@ fn at_once(
         }
         if moves_dir {
             moved.parent = new_home;
-            tx.count_move()?;
         }
         tx.put_inode(m.fs, moved);
     }
@@ -226,7 +229,6 @@ fn exchange_at_once(
             }
             access::need(&inode, &m.cred, WRITE)?;
             inode.parent = into;
-            tx.count_move()?;
         }
         inode.attr.ctime = tx.now;
         tx.put_inode(m.fs, &mut inode);
@@ -241,34 +243,7 @@ fn is_shared(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<bool, Fault> {
     Ok(tx.inode(fs, ino)?.is_some_and(|inode| inode.names != Names::Whole))
 }
 
-/// [`walk_here`] for everything that moves; what is not a directory may go anywhere.
-fn walks_here(tx: &Tx<'_>, fs: FsId, moves: &[(&Dentry, InodeId)]) -> Result<bool, Fault> {
-    for (dentry, into) in moves {
-        if dentry.kind == FileKind::Directory && !walk_here(tx, fs, dentry.ino, *into)? {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// Whether this shard alone can tell that `moved` may become a descendant of `into`: it is the arbiter, nobody else
-/// moves a directory, and all directories up to the root are here. An error where it may not.
-fn walk_here(tx: &Tx<'_>, fs: FsId, moved: InodeId, into: InodeId) -> Result<bool, Fault> {
-    if tx.me != ShardId(0) || tx.get_raw(&tx.keys.moving(fs))?.is_some() {
-        return Ok(false);
-    }
-    let mut at = into;
-    loop {
-        if at == moved {
-            return Err(Errno::Invalid.into());
-        }
-        if at.shard() != tx.me {
-            return Ok(false);
-        }
-        let parent = dir::need_inode(tx, fs, at)?.parent;
-        if parent == at {
-            return Ok(true);
-        }
-        at = parent;
-    }
+/// Whether this shard alone can tell that something may go from one directory into another; what is no directory may go anywhere.
+fn moves_here(tx: &Tx<'_>, fs: FsId, dentry: &Dentry, from: Place<'_>, to: Place<'_>) -> Result<bool, Fault> {
+    Ok(dentry.kind != FileKind::Directory || tree::moves_here(tx, fs, dentry.ino, from.dir, to.dir)?)
 }

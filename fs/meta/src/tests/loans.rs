@@ -2,16 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use forebay_types::{
-    ByteRange, Cred, Errno, InodeId, LifetimeClass, Limits, Location, Owner, PgId, SessionId, StripeId,
-};
+use forebay_types::{ByteRange, Cred, Errno, InodeId, LifetimeClass, Limits, Location, Owner, PgId, StripeId};
 use forebay_wire::meta::{Finding, MetaReply, MutateOp, SetAttr, SharedBytes};
 use proptest::prelude::*;
 
 use super::bytes::{commit, extent, map, receipts, stripe_at};
 use super::fsck::{assert_clean, assert_repaired};
 use super::world::World;
-use crate::{Input, key};
+use crate::key;
 
 const ROOT: Cred = Cred::ROOT;
 const PIECE: u64 = 100;
@@ -45,12 +43,6 @@ fn copy(world: &mut World, from: InodeId, range: ByteRange, to: InodeId) -> u64 
     let op = share(world, from, range, (to, range.offset));
     let MetaReply::Copied { bytes, .. } = world.ok(&ROOT, to.shard(), op) else { panic!("nothing is copied") };
     bytes
-}
-
-/// Asks for a mutation and does not wait for it.
-fn begin(world: &mut World, to: InodeId, op: MutateOp) {
-    let mutation = world.mutation(SessionId(9), &ROOT, op);
-    world.submit(to.shard(), Input::Mutate(Box::new(mutation)));
 }
 
 fn cut(world: &mut World, ino: InodeId, size: u64) {
@@ -128,7 +120,7 @@ fn a_copy_that_comes_late_does_not_undo_what_was_written_since() {
     let (mut world, files @ [a, b, _]) = world(4);
     write(&mut world, a, 0);
     let op = share(&mut world, a, ByteRange::new(0, PIECE), (b, 0));
-    begin(&mut world, b, op);
+    world.begin(b.shard(), op);
     let since = vec![extent(0, 3, Location::Inline("new".into()))];
     world.ok(&ROOT, b.shard(), commit(b, since.clone(), Vec::new()));
     world.settle();
@@ -192,7 +184,7 @@ fn step(world: &mut World, files: [InodeId; 3]) {
         1 => cut(world, ino, offset),
         2..=4 => {
             let op = share(world, other, ByteRange::new(other_offset, 2 * PIECE), (ino, offset));
-            begin(world, ino, op);
+            world.begin(ino.shard(), op);
         }
         _ => (0..3).for_each(|_| world.happen()),
     }

@@ -19,7 +19,9 @@ use crate::key::{Keys, Slot};
 use crate::record::Inode;
 use crate::touch::directory_of;
 use crate::tx::Tx;
-use crate::{Applied, Decision, Effect, Errand, Input, OpenTable, Placement, ReceiptKey, Shard, ShardConfig, decide};
+use crate::{
+    Applied, Decision, Effect, Errand, Input, OpenTable, Placement, Progress, ReceiptKey, Shard, ShardConfig, decide,
+};
 
 pub const FS: FsId = FsId(1);
 pub const CODE: Geometry = Geometry { data: 2, parity: 1 };
@@ -225,12 +227,17 @@ impl World {
         };
         let heard = reply.filter(|reply| *reply != MetaReply::Error(MetaError::Busy) && !self.is_trouble());
         let Some(reply) = heard else {
-            errand.not_yet();
             return self.resting.push(Flying::Errand(of, errand));
         };
         let come_to = errand.answered(&self.hosts[usize::from(of.0)].shard, self.now, reply).unwrap();
         // It has no way to go: who has run the errand leads the shard, or nobody needs it.
-        self.flying.push(come_to.map_or_else(|| Flying::Errand(of, errand), |input| Flying::Input(of, input)));
+        match come_to {
+            Progress::GoesOn => self.flying.push(Flying::Errand(of, errand)),
+            Progress::Ends { input, next } => {
+                self.flying.push(Flying::Input(of, *input));
+                self.flying.extend(next.map(|next| Flying::Errand(of, *next)));
+            }
+        }
     }
 
     pub fn reap(&mut self, shard: ShardId) {
@@ -274,11 +281,44 @@ impl World {
         }
         if !self.flying.is_empty() {
             let n = self.dice.roll(self.flying.len() as u64) as usize;
-            match self.flying.swap_remove(n) {
-                Flying::Input(to, input) => drop(self.submit(to, input)),
-                Flying::Errand(of, errand) => self.run_errand(of, errand),
-            }
+            let what = self.flying.swap_remove(n);
+            self.let_happen(what);
         }
+    }
+
+    fn let_happen(&mut self, what: Flying) {
+        match what {
+            Flying::Input(to, input) => drop(self.submit(to, input)),
+            Flying::Errand(of, errand) => self.run_errand(of, errand),
+        }
+    }
+
+    /// How many commits a mutation waits for one after the other, where all take equally long and nothing else takes any time.
+    pub fn commits_awaited(&mut self, to: ShardId, op: MutateOp) -> usize {
+        self.settle();
+        let mutation = self.mutation(SessionId(7), &Cred::ROOT, op);
+        let (id, mut commits) = (mutation.id, 1);
+        let mut reply = self.submit(to, Input::Mutate(Box::new(mutation)));
+        while reply.is_none() {
+            let before = self.applied.len();
+            for what in std::mem::take(&mut self.flying) {
+                self.let_happen(what);
+            }
+            commits += usize::from(self.applied.len() > before);
+            reply = self.replies.get(&id).cloned().or_else(|| self.flying.iter().find_map(|what| self.foreseen(what)));
+        }
+        assert!(!matches!(reply, Some(MetaReply::Error(_))), "{reply:?}");
+        commits
+    }
+
+    /// The answer that may be told while an input is on its way.
+    fn foreseen(&self, what: &Flying) -> Option<MetaReply> {
+        let Flying::Input(to, input) = what else { return None };
+        let shard = &self.hosts[usize::from(to.0)].shard;
+        let entry = shard.prepare(self.now, &Groups(self.code), &mut OpenTable::new(), input.clone()).ok()?;
+        let Applied { effects, changed, .. } = shard.foresee(&entry)?;
+        assert_eq!(changed, []);
+        effects.into_iter().find_map(|effect| if let Effect::Reply { reply, .. } = effect { Some(reply) } else { None })
     }
 
     pub fn settle(&mut self) {
@@ -299,6 +339,12 @@ impl World {
         let id = OpId { session, sequence: *sequence };
         // The last few answers count as not arrived.
         Mutation { fs: FS, id, acknowledged_below: sequence.saturating_sub(3), cred: cred.clone(), op }
+    }
+
+    /// Asks for a mutation once, and does not wait for it.
+    pub fn begin(&mut self, to: ShardId, op: MutateOp) {
+        let mutation = self.mutation(SessionId(9), &Cred::ROOT, op);
+        self.submit(to, Input::Mutate(Box::new(mutation)));
     }
 
     /// Sends a mutation until it has an answer, in a troubled world more often than that.

@@ -61,6 +61,13 @@ pub(crate) enum Next {
     Finish(MetaReply),
 }
 
+/// Which of two transactions waits for the other, as if drawn by lot: who gives up tries again as another one.
+pub(crate) fn waits_for(one: TxnId, other: TxnId) -> bool {
+    // Fibonacci hashing (Knuth, The Art of Computer Programming, 6.4).
+    let lot = |txn: TxnId| (txn.number << 16 | u64::from(txn.source.0)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    lot(one) < lot(other)
+}
+
 /// Takes a number for a new transaction.
 pub(crate) fn begin(tx: &mut Tx<'_>) -> Result<TxnId, Fault> {
     if tx.counters()?.active_txns >= ACTIVE_MAX {
@@ -183,14 +190,23 @@ fn tell(tx: &mut Tx<'_>, record: &mut TxnRecord, reply: &MetaReply) -> Result<()
     Ok(())
 }
 
+/// A step that is asked for before the record says so.
+pub(crate) struct Ahead {
+    pub to: ShardId,
+    pub step: PeerStep,
+    /// Something is to be written here meanwhile, which does not wait for the step, nor the step for that.
+    pub writes: bool,
+}
+
+/// Whether a transaction waits for this step, and has changed all here that its author is to find changed.
+pub(crate) fn is_done_here(tx: &Tx<'_>, id: TxnId, step: u32) -> Result<bool, Fault> {
+    let is_done = |record: TxnRecord| matches!(record.plan, Plan::Rename(plan) if plan.has_left());
+    Ok(waiting(tx, id, step)?.is_some_and(is_done))
+}
+
 /// The step with which a transaction goes on after these answers, where nothing has to be written here first, and checks that go by the
 /// record still know what it is about.
-pub(crate) fn step_after(
-    tx: &mut Tx<'_>,
-    id: TxnId,
-    step: u32,
-    replies: &[MetaReply],
-) -> Result<Option<(ShardId, PeerStep)>, Fault> {
+pub(crate) fn step_after(tx: &mut Tx<'_>, id: TxnId, step: u32, replies: &[MetaReply]) -> Result<Option<Ahead>, Fault> {
     let Some(mut record) = waiting(tx, id, step)? else { return Ok(None) };
     if !matches!(record.plan, Plan::Rename(_) | Plan::Rmdir(_)) {
         // The others go by what is here, too, which may be something else for the next leader.
@@ -201,13 +217,15 @@ pub(crate) fn step_after(
     let before = about(tx, &record)?;
     for reply in replies {
         match proceed(tx, &mut record, id, reply) {
-            Ok(Next::Ask(to, action)) if tx.is_empty() => turn_to(&mut record, to, action),
+            Ok(Next::Ask(to, action)) if tx.is_empty() || matches!(record.plan, Plan::Rename(_)) => {
+                turn_to(&mut record, to, action)
+            }
             Ok(_) | Err(Fault::Refused(_)) => return Ok(None),
             Err(broken) => return Err(broken),
         }
     }
     record.step.now = tx.now;
-    Ok((about(tx, &record)? == before).then_some((record.to, record.step)))
+    Ok((about(tx, &record)? == before).then_some(Ahead { to: record.to, step: record.step, writes: !tx.is_empty() }))
 }
 
 /// The inodes whose names, links or parts a transaction may be about to change.

@@ -4,8 +4,9 @@
 
 use bytes::Bytes;
 use forebay_types::{Attr, Errno, FileKind, FsId, InodeId, limits};
-use forebay_wire::meta::{MetaError, MetaReply, PeerAction, PeerStep, TreeSeen, TxnId};
+use forebay_wire::meta::{MetaError, MetaReply, PeerAction, PeerStep, RenameHow, TreeCheck, TxnId};
 
+use super::waits_for;
 use crate::access::{self, Inherited};
 use crate::dir::{self, Birth};
 use crate::error::Fault;
@@ -15,6 +16,7 @@ use crate::name::{self, NameKind};
 use crate::ops::rename::{Arrival, Place, check_arrival};
 use crate::quota::{self, Enforce};
 use crate::split;
+use crate::tree;
 use crate::tx::Tx;
 
 /// Does a step, unless it was done before.
@@ -56,8 +58,6 @@ pub(crate) fn answer(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Faul
 fn is_patient(tx: &Tx<'_>, step: &PeerStep, refusal: &MetaError) -> Result<bool, Fault> {
     Ok(match &step.action {
         PeerAction::MakePart { .. } | PeerAction::TakeNames { .. } | PeerAction::GiveNames { .. } => true,
-        // Whoever moves directories waits for nothing that somebody holds, so it is over soon.
-        PeerAction::MoveBegin { .. } => *refusal == MetaError::Busy,
         // Who moves a file holds its old name. Of two that want each other's one waits, and never all of a circle.
         PeerAction::PlaceName { parent, name, kind, .. } if *kind != FileKind::Directory => {
             let holder = dir::holder(tx, step.fs, *parent, name)?;
@@ -65,13 +65,6 @@ fn is_patient(tx: &Tx<'_>, step: &PeerStep, refusal: &MetaError) -> Result<bool,
         }
         _ => false,
     })
-}
-
-/// Which of two transactions waits for the other, as if drawn by lot: who gives up tries again as another one.
-fn waits_for(one: TxnId, other: TxnId) -> bool {
-    // Fibonacci hashing (Knuth, The Art of Computer Programming, 6.4).
-    let lot = |txn: TxnId| (txn.number << 16 | u64::from(txn.source.0)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    lot(one) < lot(other)
 }
 
 fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
@@ -145,15 +138,8 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
             access::need_owner(&dir::need_inode(tx, fs, *ino)?, *owner)?;
             Ok(MetaReply::Done)
         }
-        PeerAction::MoveBegin { seen, .. } => move_begin(tx, fs, txn, seen.as_ref()),
-        PeerAction::MoveDone { .. } => {
-            let key = tx.keys.moving(fs);
-            if tx.get::<TxnId>("move", &key)? == Some(txn) {
-                tx.delete(key);
-                tx.count_move()?;
-            }
-            Ok(MetaReply::Done)
-        }
+        PeerAction::CheckTree(tree) => verdict(tree),
+        PeerAction::MoveDone { dir, moved } => tree::unmark(tx, fs, *dir, *moved, txn).map(|()| MetaReply::Done),
         PeerAction::MakePart { ino, dir, index, of, facts } => {
             split::make_part(tx, fs, *ino, (*dir, *index, *of), facts).map(|()| MetaReply::Done)
         }
@@ -167,18 +153,9 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
     }
 }
 
-/// Keeps others from moving directories, where the tree is as it was when it was looked at.
-fn move_begin(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, seen: Option<&TreeSeen>) -> Result<MetaReply, Fault> {
-    let Some(seen) = seen else { return Err(Errno::Invalid.into()) };
-    let key = tx.keys.moving(fs);
-    if tx.get::<TxnId>("move", &key)?.is_some() || tx.counters()?.moves != seen.moves {
-        return Err(MetaError::Busy.into());
-    }
-    if let Some(errno) = seen.refused {
-        return Err(errno.into());
-    }
-    tx.put(key, &txn);
-    Ok(MetaReply::Done)
+/// What looking at the tree has come to.
+fn verdict(tree: &TreeCheck) -> Result<MetaReply, Fault> {
+    tree.refused.map_or(Ok(MetaReply::Done), |errno| Err(errno.into()))
 }
 
 /// One more name for a file, or the first one of a file that was made without.
@@ -265,7 +242,7 @@ fn insert(
 
 fn reserve(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, action: &PeerAction) -> Result<MetaReply, Fault> {
     let (PeerAction::ReserveName { parent, name, ino, kind, how, cred, quota_dir }
-    | PeerAction::PlaceName { parent, name, ino, kind, how, cred, quota_dir }) = action
+    | PeerAction::PlaceName { parent, name, ino, kind, how, cred, quota_dir, .. }) = action
     else {
         return Err(Errno::Invalid.into());
     };
@@ -277,6 +254,15 @@ fn reserve(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, action: &PeerAction) -> Result
     quota::need_same(*quota_dir, &dir)?;
     let found = check_arrival(tx, fs, cred, &Arrival { to, ino: *ino, kind: *kind, how: *how })?;
     dir::hold(tx, fs, *parent, name, txn);
+    if let Some(target) =
+        found.target.filter(|target| *how == RenameHow::Exchange && target.kind == FileKind::Directory)
+    {
+        tree::mark(tx, fs, *parent, target.ino, txn);
+    }
+    // What is wrong with the new name is said first, as it is where one shard has all of it.
+    if let PeerAction::PlaceName { tree: Some(tree), .. } = action {
+        verdict(tree)?;
+    }
     let owner = found.target.and(found.owner);
     Ok(MetaReply::Reserved { target: found.target.map(|t| (t.ino, t.kind)), owner, home: dir.home() })
 }

@@ -1,16 +1,16 @@
 //! Rename over shards.
 //!
-//! The source name is held throughout. In order, each where it applies: reserve the new name at its directory; keep others from moving
-//! directories (shard 0), having seen that none would become part of itself; check the moved inode; close a replaced directory, or check a
-//! replaced file. From here on nothing can be refused: insert the new name (which frees it), tell what was moved that it was, and a
-//! directory its new parent, drop what was replaced, and remove the old name here. That is the answer; others may move directories again after it.
+//! The source name is held, and a directory [marked](crate::tree). In order, each where it applies: reserve the new name at its directory; see that no
+//! directory would become part of itself; check the moved inode; close a replaced directory, or check a replaced file. From here on nothing can be
+//! refused: insert the new name, which frees it. Then the old name goes here, and meanwhile what was moved is told that it was, a directory its new
+//! parent, and what was replaced is dropped. That is the answer.
 //!
-//! Where the name can be taken as it is, which is so for most, it is reserved and inserted in one step, after all that has to be checked. That is
-//! all for most files.
+//! Where the name can be taken as it is, which is so for most, it is reserved and inserted in one step, after all that has to be checked. So three
+//! commits are waited for one after the other: the old name is held, the new one placed, the old one removed.
 //!
-//! An exchange does the same with what has the new name: it is checked like the moved inode, gets the old name in place of its
-//! removal, and its new parent. Before that point a refusal undoes what was done: release the new name, revive the replaced directory, let
-//! others move, free the source name.
+//! An exchange does the same with what has the new name: it is marked and checked like the moved inode, gets the old name in place of its
+//! removal, and its new parent. Before that point a refusal undoes what was done: release the new name, revive the replaced directory, take the
+//! marks away, free the source name.
 //!
 //! Names are in parts of directories ([`crate::split`]), what is said of directories is said of the whole (`home`).
 //!
@@ -18,7 +18,7 @@
 
 use bytes::Bytes;
 use forebay_types::{Cred, Errno, FileKind, FsId, InodeId, ShardId};
-use forebay_wire::meta::{DirMove, MetaError, MetaReply, Mutation, PeerAction, RenameHow, TxnId};
+use forebay_wire::meta::{DirMove, MetaError, MetaReply, Mutation, PeerAction, RenameHow, TreeCheck, TxnId};
 use serde::{Deserialize, Serialize};
 
 use super::Next;
@@ -27,13 +27,14 @@ use crate::dir;
 use crate::error::Fault;
 use crate::ops::rename::Place;
 use crate::record::{Dentry, Inode};
+use crate::tree;
 use crate::tx::Tx;
 
 /// Which answer is waited for.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 enum State {
     Reserve,
-    MoveBegin,
+    CheckTree,
     CheckMoved,
     Place,
     TakeTarget,
@@ -51,7 +52,7 @@ enum State {
 /// Once the new name is there.
 const AFTER_INSERT: [State; 3] = [State::SetParent, State::SetTargetParent, State::DropTarget];
 /// Once the new name is reserved.
-const AFTER_RESERVE: [State; 4] = [State::MoveBegin, State::CheckMoved, State::TakeTarget, State::Insert];
+const AFTER_RESERVE: [State; 4] = [State::CheckTree, State::CheckMoved, State::TakeTarget, State::Insert];
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct Rename {
@@ -77,8 +78,8 @@ pub(crate) struct Rename {
     reserved: bool,
     /// Whether the shard that has the new name has told what is there that it was moved.
     told: bool,
-    /// Whether others are kept from moving directories.
-    moving: bool,
+    /// Whether the tree was looked at before the name was reserved.
+    checked: bool,
     /// The target, where it is a directory that is to go.
     closing: Option<Closing>,
     /// The answer, once it was refused.
@@ -115,7 +116,7 @@ impl Rename {
             target_owner: None,
             reserved: false,
             told: false,
-            moving: false,
+            checked: false,
             closing: None,
             outcome: MetaReply::Done,
             state: State::Reserve,
@@ -144,8 +145,7 @@ impl Rename {
         // Another name of the same file may take its place whoever owns it.
         let is_free = self.owner.is_none() || self.moves_dir();
         let at_once = is_known && is_free && self.how != RenameHow::Exchange;
-        let states = if at_once { &[State::MoveBegin, State::Place][..] } else { &[State::Reserve] };
-        self.go(states).expect("a rename always asks for the new name")
+        self.go(&[if at_once { State::Place } else { State::Reserve }]).expect("a rename always asks for the new name")
     }
 
     fn moves_dir(&self) -> bool {
@@ -158,12 +158,23 @@ impl Rename {
         self.how == RenameHow::Exchange && dir && self.home != self.new_home
     }
 
-    /// Directories that get another parent.
-    fn moves(&self) -> Vec<DirMove> {
-        let moved = DirMove { ino: self.ino, into: self.new_home, owner: self.owner };
-        let target = self.target.map(|(ino, _)| DirMove { ino, into: self.home, owner: self.target_owner });
+    /// Directories that get another parent, where there are any and the tree has not been looked at.
+    fn tree(&self) -> Option<TreeCheck> {
+        let (home, new_home) = (self.home, self.new_home);
+        let moved = DirMove { ino: self.ino, from: home, into: new_home, owner: self.owner };
+        let target = self.target.map(|(ino, _)| DirMove { ino, from: new_home, into: home, owner: self.target_owner });
         let moved = self.moves_dir().then_some(moved);
-        moved.into_iter().chain(target.filter(|_| self.moves_target_dir())).collect()
+        let moves: Vec<DirMove> = moved.into_iter().chain(target.filter(|_| self.moves_target_dir())).collect();
+        (!self.checked && !moves.is_empty()).then(|| TreeCheck {
+            moves,
+            cred: self.cred.clone(),
+            refused: Some(Errno::Again),
+        })
+    }
+
+    /// Whether the old name is gone.
+    pub fn has_left(&self) -> bool {
+        AFTER_INSERT.contains(&self.state)
     }
 
     /// The step of a state; none where it does not apply.
@@ -174,16 +185,21 @@ impl Rename {
             State::Reserve | State::Place => {
                 let (how, cred, quota_dir) = (self.how, self.cred.clone(), self.quota_dir);
                 let action = match state {
-                    State::Place => PeerAction::PlaceName { parent, name, ino, kind, how, cred, quota_dir },
+                    State::Place => PeerAction::PlaceName {
+                        parent,
+                        name,
+                        ino,
+                        kind,
+                        how,
+                        cred,
+                        quota_dir,
+                        tree: self.tree().map(Box::new),
+                    },
                     _ => PeerAction::ReserveName { parent, name, ino, kind, how, cred, quota_dir },
                 };
                 Some((parent.shard(), action))
             }
-            State::MoveBegin => {
-                let moves = self.moves();
-                let action = PeerAction::MoveBegin { moves, cred: self.cred.clone(), seen: None };
-                (!self.moving && (self.moves_dir() || self.moves_target_dir())).then_some((ShardId(0), action))
-            }
+            State::CheckTree => Some((self.parent.shard(), PeerAction::CheckTree(self.tree()?))),
             // Of a directory that moves, that was looked at with the tree.
             State::CheckMoved => (self.owner.is_some() && !self.moves_dir())
                 .then(|| (ino.shard(), PeerAction::MayMove { ino, owner: self.owner })),
@@ -220,7 +236,8 @@ impl Rename {
             State::DropTarget if self.closing.is_some() => self.closing.as_mut()?.drop_next(),
             State::DropTarget => self.target.map(|(ino, _)| (ino.shard(), PeerAction::DropLink { ino, owner: None })),
             State::MoveDone | State::UndoMove => {
-                self.moving.then_some((ShardId(0), PeerAction::MoveDone { moved: ino }))
+                let (moved, kind) = self.target.filter(|_| self.how == RenameHow::Exchange)?;
+                (kind == FileKind::Directory).then_some((parent.shard(), PeerAction::MoveDone { dir: parent, moved }))
             }
             State::UndoReserve => self.reserved.then_some((parent.shard(), PeerAction::ReleaseName { parent, name })),
             State::UndoTarget => self.closing.as_mut()?.revive(),
@@ -242,43 +259,33 @@ impl Rename {
 
     pub fn answered(&mut self, tx: &mut Tx<'_>, fs: FsId, id: TxnId, reply: &MetaReply) -> Result<Next, Fault> {
         if let (true, MetaReply::Error(_)) = (self.can_be_refused(), reply) {
-            if self.state == State::MoveBegin && !self.reserved {
-                // What is wrong with the new name is said first, as it is where one shard has all of it.
-                self.outcome = reply.clone();
-                let (to, action) = self.go(&[State::Reserve]).expect("any name can be reserved");
-                return Ok(Next::Ask(to, action));
-            }
-            return self.give_up(tx, fs, reply.clone());
+            return self.give_up(tx, fs, id, reply.clone());
         }
         let next = match self.state {
             State::Reserve | State::Place => match reply {
                 MetaReply::Placed { home } => {
                     self.new_home = *home;
                     self.told = self.ino.shard() == self.new_parent.shard() && self.kind != FileKind::Directory;
+                    self.leave(tx, fs)?;
                     self.go(&AFTER_INSERT)
                 }
                 MetaReply::Reserved { target, owner, home } => {
                     (self.new_home, self.target, self.target_owner, self.reserved) = (*home, *target, *owner, true);
-                    if let MetaReply::Error(_) = self.outcome {
-                        return self.give_up(tx, fs, self.outcome.clone());
-                    }
+                    self.checked = self.state == State::Place;
                     if target.is_some_and(|(ino, _)| ino == self.ino) {
                         // Two names of one file: nothing is to be done.
                         self.target = None;
-                        return self.give_up(tx, fs, MetaReply::Done);
+                        return self.give_up(tx, fs, id, MetaReply::Done);
                     }
                     if self.new_home == self.ino {
                         // Into a part of itself.
-                        return self.give_up(tx, fs, MetaReply::Error(Errno::Invalid.into()));
+                        return self.give_up(tx, fs, id, MetaReply::Error(Errno::Invalid.into()));
                     }
                     self.go(&AFTER_RESERVE)
                 }
                 _ => return self.odd(tx, fs, id),
             },
-            State::MoveBegin => {
-                self.moving = true;
-                self.go(if self.reserved { &AFTER_RESERVE } else { &[State::Place] })
-            }
+            State::CheckTree => self.go(&AFTER_RESERVE[1..]),
             State::CheckMoved => self.go(&AFTER_RESERVE[2..]),
             State::TakeTarget | State::TakePart => match self.closing.as_mut().map(|closing| closing.answered(reply)) {
                 Some(Closed::Ask(ask)) => {
@@ -288,7 +295,10 @@ impl Rename {
                 Some(Closed::Not(_)) => return self.odd(tx, fs, id),
                 Some(Closed::Whole) | None => self.go(&[State::Insert]),
             },
-            State::Insert => self.go(&AFTER_INSERT),
+            State::Insert => {
+                self.leave(tx, fs)?;
+                self.go(&AFTER_INSERT)
+            }
             State::SetParent => self.go(&AFTER_INSERT[1..]),
             State::SetTargetParent => self.go(&AFTER_INSERT[2..]),
             State::DropTarget if self.closing.is_some() => self.go(&AFTER_INSERT[2..]),
@@ -300,42 +310,44 @@ impl Rename {
         };
         match next {
             Some((to, action)) => Ok(Next::Ask(to, action)),
-            None => self.end(tx, fs),
+            None => self.end(tx, fs, id),
         }
     }
 
     fn can_be_refused(&self) -> bool {
         matches!(
             self.state,
-            State::Reserve | State::MoveBegin | State::CheckMoved | State::Place | State::TakeTarget | State::TakePart
+            State::Reserve | State::CheckTree | State::CheckMoved | State::Place | State::TakeTarget | State::TakePart
         )
     }
 
     /// An answer that does not fit the step: as good as a refusal.
     fn odd(&mut self, tx: &mut Tx<'_>, fs: FsId, id: TxnId) -> Result<Next, Fault> {
         let reason = format!("an answer to {id:?} does not fit its step");
-        self.give_up(tx, fs, MetaReply::Error(MetaError::Storage { reason }))
+        self.give_up(tx, fs, id, MetaReply::Error(MetaError::Storage { reason }))
     }
 
-    fn give_up(&mut self, tx: &mut Tx<'_>, fs: FsId, outcome: MetaReply) -> Result<Next, Fault> {
+    fn give_up(&mut self, tx: &mut Tx<'_>, fs: FsId, id: TxnId, outcome: MetaReply) -> Result<Next, Fault> {
         self.outcome = outcome;
         match self.go(&[State::UndoReserve, State::UndoTarget, State::UndoMove]) {
             Some((to, action)) => Ok(Next::Ask(to, action)),
             None => {
                 // What was refused was the first thing that was asked for.
                 self.state = State::UndoMove;
-                self.end(tx, fs)
+                self.end(tx, fs, id)
             }
         }
     }
 
     /// All is done, or undone, but for what is here.
-    fn end(&mut self, tx: &mut Tx<'_>, fs: FsId) -> Result<Next, Fault> {
+    fn end(&mut self, tx: &mut Tx<'_>, fs: FsId, id: TxnId) -> Result<Next, Fault> {
+        if self.kind == FileKind::Directory {
+            tree::unmark(tx, fs, self.parent, self.ino, id)?;
+        }
         if matches!(self.state, State::UndoReserve | State::UndoTarget | State::UndoMove) {
             dir::release(tx, fs, self.parent, &self.name);
             return Ok(Next::Finish(self.outcome.clone()));
         }
-        self.leave(tx, fs)?;
         Ok(match self.go(&[State::MoveDone]) {
             Some((to, action)) => Next::Tell(MetaReply::Done, to, action),
             None => Next::Finish(MetaReply::Done),
@@ -349,7 +361,9 @@ impl Rename {
             let mut parent = dir::need_inode(tx, fs, self.parent)?;
             dir::insert(tx, fs, &mut parent, &self.name, target, kind);
         }
+        // A directory that gets another parent hears of both at once.
         if self.ino.shard() == tx.me
+            && !self.moves_dir()
             && let Some(mut moved) = tx.inode(fs, self.ino)?
         {
             moved.attr.ctime = tx.now;

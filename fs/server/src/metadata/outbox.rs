@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use forebay_client::Cluster;
-use forebay_meta::{Errand, Input};
+use forebay_meta::{Errand, Progress};
 use forebay_net::call_meta;
 use forebay_types::ShardId;
 use forebay_wire::meta::{MetaCall, MetaError, MetaReply, MetaRequest, PeerStep, TxnId};
@@ -23,6 +23,7 @@ const PAUSE_FIRST: Duration = Duration::from_millis(5);
 const PAUSE_LONGEST: Duration = Duration::from_millis(100);
 
 /// Sends steps and brings what they come to back to the driver. The steps themselves are kept by the shards.
+#[derive(Clone)]
 pub(super) struct Outbox {
     queue: mpsc::WeakSender<Work>,
     client: Cluster,
@@ -38,20 +39,24 @@ impl Outbox {
 
     /// Sends a step of the shard `from` to shard `to`, unless it is under way already.
     pub fn send(&self, from: &Arc<Served>, to: ShardId, step: PeerStep) {
-        let errand = Errand::new(to, step);
+        self.begin(from, Errand::new(to, step));
+    }
+
+    fn begin(&self, from: &Arc<Served>, errand: Errand) {
         let name = errand.name();
         if !self.under_way.lock().unwrap_or_else(PoisonError::into_inner).insert(name) {
             return;
         }
-        let (queue, client, clock) = (self.queue.clone(), self.client.clone(), self.clock.clone());
-        let (from, under_way) = (from.clone(), self.under_way.clone());
+        let (this, from) = (self.clone(), from.clone());
         self.runtime.spawn(async move {
-            let come_to = run(&client, &queue, &clock, &from, errand).await;
-            under_way.lock().unwrap_or_else(PoisonError::into_inner).remove(&name);
-            if let (Some(input), Some(queue)) = (come_to, queue.upgrade()) {
+            let come_to = run(&this.client, &this.queue, &this.clock, &from, errand).await;
+            this.under_way.lock().unwrap_or_else(PoisonError::into_inner).remove(&name);
+            if let (Some(Progress::Ends { input, next }), Some(queue)) = (come_to, this.queue.upgrade()) {
                 // The driver ends with the host; then the shard's next leader sends the step again.
-                let _ =
-                    queue.send(Work::Input { shard: from.id, term: None, input: Box::new(input), waiter: None }).await;
+                let _ = queue.send(Work::Input { shard: from.id, term: None, input, waiter: None }).await;
+                if let Some(next) = next {
+                    this.begin(&from, *next);
+                }
             }
         });
     }
@@ -74,15 +79,15 @@ async fn run(
     clock: &Clock,
     from: &Served,
     mut errand: Errand,
-) -> Option<Input> {
+) -> Option<Progress> {
     let mut pause = PAUSE_FIRST;
     loop {
         queue.upgrade()?;
         let (to, call) = errand.ask();
         if let Some(reply) = ask(client, to, call).await? {
             match errand.answered(&read_lock(&from.shard), clock.wall(), reply) {
-                Ok(None) => pause = PAUSE_FIRST,
-                Ok(come_to) => return come_to,
+                Ok(Progress::GoesOn) => pause = PAUSE_FIRST,
+                Ok(come_to) => return Some(come_to),
                 Err(error) => {
                     tracing::error!(shard = %from.id, %error, "a transaction cannot be read");
                     return None;
@@ -90,7 +95,6 @@ async fn run(
             }
             continue;
         }
-        errand.not_yet();
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(PAUSE_LONGEST);
     }

@@ -10,7 +10,7 @@ use forebay_env::{Batch, Kv};
 use forebay_meta::{Applied, Effect, Entry, Input, OpenTable, Shard, ShardConfig, ShardError, Staging};
 use forebay_types::{HostId, LogPosition, OpId, ShardId};
 use forebay_wire::cluster::ReplicaStatus;
-use forebay_wire::meta::{MetaError, MetaReply};
+use forebay_wire::meta::{MetaError, MetaReply, TxnId};
 use forebay_wire::raft::Members;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -202,7 +202,12 @@ impl Replica {
             Err(error) => return answer(waiter, MetaReply::Error(error)),
         };
         match self.group.propose(entry.encode()) {
-            Ok(at) => self.proposed.push_back(Proposed { at, entry, waiter }),
+            Ok(at) => {
+                drop(opens);
+                let txn = entry.input.answered();
+                self.proposed.push_back(Proposed { at, entry, waiter });
+                self.answer_early(txn, clock.nanos());
+            }
             Err(_) => {
                 opens.settle(&entry);
                 answer(waiter, MetaReply::Error(MetaError::Busy));
@@ -316,14 +321,29 @@ impl Replica {
             (None, _) => answer(waiter, MetaReply::Error(MetaError::Busy)),
         }
         todo.cluster_changed |= matches!(entry.input, Input::Cluster { .. });
+        self.tell(&effects);
+        todo.effects.extend(effects);
+        self.answer_early(entry.input.answered(), now_ns);
+        Ok(())
+    }
+
+    /// Tells those who wait for mutations that have their answers by these effects.
+    fn tell(&mut self, effects: &[Effect]) {
         for effect in effects {
-            if let Effect::Reply { id, reply } = &effect {
+            if let Effect::Reply { id, reply } = effect {
                 let waiting = self.waiting.remove(id).unwrap_or_default();
                 waiting.into_iter().for_each(|waiter| answer(Some(waiter), reply.clone()));
             }
-            todo.effects.push(effect);
         }
-        Ok(())
+    }
+
+    /// Nobody waits for the entry that only notes the end of a transaction ([`Shard::foresee`]).
+    fn answer_early(&mut self, txn: Option<TxnId>, now_ns: u64) {
+        let last = txn.and_then(|txn| self.proposed.iter().rfind(|ours| ours.entry.input.answered() == Some(txn)));
+        let Some(Proposed { entry, .. }) = last else { return };
+        let Some(applied) = read_lock(&self.served.shard).foresee(entry) else { return };
+        self.served.leases.with(|desk| desk.beliefs.applied(&entry.input, &applied, now_ns));
+        self.tell(&applied.effects);
     }
 
     fn lose(&self, lost: Proposed) {

@@ -9,7 +9,8 @@ use std::time::Instant;
 
 use forebay_meta::listing::{Page, PartRead, Turn, added, merge, turn};
 use forebay_meta::{
-    Applied, Effect, Errand, Input, OpenTable, Placement, ReceiptKey, SPLIT_WINDOW, Shard, ShardConfig, parts_of,
+    Applied, Effect, Errand, Input, OpenTable, Placement, Progress, ReceiptKey, SPLIT_WINDOW, Shard, ShardConfig,
+    parts_of,
 };
 use forebay_storage::kv::RocksKv;
 use forebay_types::{
@@ -84,8 +85,8 @@ impl Core {
         let (to, MetaCall::Peer(step)) = errand.ask() else { panic!("nothing is looked at before a split") };
         let reply = self.submit(to, Input::Peer(step)).expect("steps are answered at once");
         match errand.answered(&self.shards[usize::from(of.0)].0, self.now, reply).unwrap() {
-            Some(input) => self.flying.push_back((of, input)),
-            None => self.errands.push_back((of, errand)),
+            Progress::Ends { input, .. } => self.flying.push_back((of, *input)),
+            Progress::GoesOn => self.errands.push_back((of, errand)),
         }
     }
 

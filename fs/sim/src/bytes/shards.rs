@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use forebay_env::{Durability, Kv};
-use forebay_meta::{Effect, Errand, Input, OpenTable, Placement, Shard, ShardConfig};
+use forebay_meta::{Effect, Errand, Input, OpenTable, Placement, Progress, Shard, ShardConfig};
 use forebay_types::{Geometry, HostId, LifetimeClass, LogPosition, PgId, ShardId, Timestamp};
 use forebay_wire::cluster::ReplicaStatus;
 use forebay_wire::map::ClusterMap;
@@ -179,8 +179,8 @@ impl World {
             let now = self.wall();
             let come_to =
                 errand.answered(&self.one_copy().get(of).borrow().shard, now, reply).expect("the store works");
-            if let Some(input) = come_to {
-                return input;
+            if let Progress::Ends { input, .. } = come_to {
+                return *input;
             }
         }
     }

@@ -345,7 +345,12 @@ impl Host {
     fn take(&mut self, work: Work, step: &mut Step<'_>) {
         match work {
             Work::Input(shard, term, input, waiter) => match self.replicas.get_mut(&shard) {
-                Some(replica) => replica.propose((self.clock.wall(step.now), step.placement), term, input, waiter),
+                Some(replica) => replica.propose(
+                    (self.clock.wall(step.now), self.clock.nanos(step.now), step.placement),
+                    term,
+                    input,
+                    waiter,
+                ),
                 None => self.answer_call(waiter, not_served(shard, None)),
             },
             Work::Raft(message) => {

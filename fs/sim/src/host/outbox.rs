@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use forebay_meta::Errand;
+use forebay_meta::{Errand, Progress};
 use forebay_types::{Epoch, HostId, ShardId};
 use forebay_wire::meta::{MetaError, MetaReply, MetaRequest, PeerStep, TxnId};
 
@@ -45,7 +45,10 @@ impl Outbox {
 impl Host {
     /// Sends a step of `from` to shard `to`, unless it is under way already.
     pub(super) fn send_step(&mut self, from: ShardId, to: ShardId, what: PeerStep, step: &mut Step<'_>) {
-        let errand = Errand::new(to, what);
+        self.begin_errand(from, Errand::new(to, what), step);
+    }
+
+    fn begin_errand(&mut self, from: ShardId, errand: Errand, step: &mut Step<'_>) {
         let key = errand.name();
         if self.outbox.under_way.contains_key(&key) {
             return;
@@ -89,18 +92,20 @@ impl Host {
         (under_way.token, under_way.pause_ns) = (next, PAUSE_FIRST_NS);
         let Some(replica) = self.replicas.get(&from) else { return };
         match under_way.errand.answered(&replica.shard, now, reply).expect("the store works") {
-            Some(input) => {
+            Progress::Ends { input, next } => {
                 self.outbox.under_way.remove(&name);
-                self.inbox.push_back(Work::Input(from, None, input, None));
+                self.inbox.push_back(Work::Input(from, None, *input, None));
+                if let Some(next) = next {
+                    self.begin_errand(from, *next, step);
+                }
             }
-            None => self.ask_step(next, step),
+            Progress::GoesOn => self.ask_step(next, step),
         }
     }
 
     fn pause_step(&mut self, token: u64, step: &mut Step<'_>) {
         let next = self.outbox.next_token();
         let Some(under_way) = self.outbox.by_token(token) else { return };
-        under_way.errand.not_yet();
         let pause = under_way.pause_ns;
         under_way.pause_ns = (pause * 2).min(PAUSE_LONGEST_NS);
         (under_way.token, under_way.asked) = (next, None);

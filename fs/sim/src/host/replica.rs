@@ -9,7 +9,7 @@ use forebay_meta::{
     Beliefs, Effect, Entry, Input, LeaseTable, LockBook, OpenTable, Placement, Shard, ShardConfig, Staging,
 };
 use forebay_types::{Epoch, HostId, LogPosition, OpId, ShardId, Timestamp};
-use forebay_wire::meta::{MetaError, MetaReply};
+use forebay_wire::meta::{MetaError, MetaReply, TxnId};
 use forebay_wire::raft::Members;
 
 use super::lead::LeadState;
@@ -140,7 +140,7 @@ impl Replica {
     /// Prepares an input and proposes it.
     pub fn propose(
         &mut self,
-        (now, placement): (Timestamp, &dyn Placement),
+        (now, now_ns, placement): (Timestamp, u64, &dyn Placement),
         term: Option<u64>,
         input: Input,
         waiter: Waiter,
@@ -157,7 +157,11 @@ impl Replica {
             Err(error) => return self.answer(waiter, MetaReply::Error(error)),
         };
         match self.group.propose(entry.encode()) {
-            Ok(at) => self.proposed.push_back(Proposed { at, entry, waiter }),
+            Ok(at) => {
+                let txn = entry.input.answered();
+                self.proposed.push_back(Proposed { at, entry, waiter });
+                self.answer_early(txn, now_ns);
+            }
             Err(_) => {
                 self.opens.settle(&entry);
                 self.answer(waiter, MetaReply::Error(MetaError::Busy));
@@ -254,13 +258,27 @@ impl Replica {
             (None, _) => self.answer(waiter, MetaReply::Error(MetaError::Busy)),
         }
         todo.cluster_changed |= matches!(entry.input, Input::Cluster { .. });
-        for effect in applied.effects {
-            if let Effect::Reply { id, reply } = &effect {
+        self.tell(&applied.effects);
+        todo.effects.extend(applied.effects);
+        self.answer_early(entry.input.answered(), now_ns);
+    }
+
+    fn tell(&mut self, effects: &[Effect]) {
+        for effect in effects {
+            if let Effect::Reply { id, reply } = effect {
                 let waiting = self.waiting.remove(id).unwrap_or_default();
                 self.answers.extend(waiting.into_iter().map(|waiter| (waiter, reply.clone())));
             }
-            todo.effects.push(effect);
         }
+    }
+
+    /// Nobody waits for the entry that only notes the end of a transaction.
+    fn answer_early(&mut self, txn: Option<TxnId>, now_ns: u64) {
+        let last = txn.and_then(|txn| self.proposed.iter().rfind(|ours| ours.entry.input.answered() == Some(txn)));
+        let Some(Proposed { entry, .. }) = last else { return };
+        let Some(applied) = self.shard.foresee(entry) else { return };
+        self.beliefs.applied(&entry.input, &applied, now_ns);
+        self.tell(&applied.effects);
     }
 
     fn lose(&mut self, lost: Proposed) {

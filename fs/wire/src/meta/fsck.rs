@@ -238,8 +238,13 @@ pub enum Held {
         /// The directory.
         ino: InodeId,
     },
-    /// The right to move directories of the filesystem.
-    Moves,
+    /// A directory that is on its way to another parent.
+    Move {
+        /// Where it has, or had, its name.
+        dir: InodeId,
+        /// The directory.
+        ino: InodeId,
+    },
     /// A directory that is being split.
     Split {
         /// The directory.

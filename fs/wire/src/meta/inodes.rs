@@ -2,7 +2,7 @@
 
 use forebay_types::InodeId;
 
-use super::{MutateOp, QuotaChange, ReadOp};
+use super::{DirMove, MutateOp, QuotaChange, ReadOp};
 
 impl ReadOp {
     /// The inode that it is about.
@@ -22,7 +22,7 @@ impl ReadOp {
             | Self::Exclusive { ino, .. }
             | Self::QuotaDir { ino }
             | Self::OpenNext { dir: ino, .. }
-            | Self::Above { ino, given_back: true, .. }
+            | Self::Movable { of: DirMove { ino, .. }, .. }
             | Self::Delegate { dir: ino, .. } => Some(*ino),
             Self::Statfs
             | Self::Introduce { .. }
@@ -33,7 +33,7 @@ impl ReadOp {
             | Self::GetAttrs { .. }
             | Self::CloseAll { .. }
             // Its place is nobody's secret.
-            | Self::Above { given_back: false, .. }
+            | Self::Above { .. }
             | Self::Fsck(_) => None,
         }
     }

@@ -64,18 +64,23 @@ impl Loan {
 pub struct DirMove {
     /// The directory.
     pub ino: InodeId,
+    /// The parent that it has.
+    pub from: InodeId,
     /// Its new parent, or a part of that.
     pub into: InodeId,
     /// Where given: this user must own it, else `NotPermitted`.
     pub owner: Option<u32>,
 }
 
-/// What looking at the tree before directories are moved has come to.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct TreeSeen {
-    /// How many moves there had been before, by shard 0 ([`MetaReply::Above`]).
-    pub moves: u64,
-    /// Why they may not be moved.
+/// Directories that a step is the last to be refused for. The tree is looked at just before the step is asked for, whose answer, which is kept,
+/// says what came of that.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct TreeCheck {
+    /// Those that move: one, or two that change places.
+    pub moves: Vec<DirMove>,
+    /// Who asks, for the permission to write to each of them.
+    pub cred: Cred,
+    /// Why they may not be moved; `Again` until the tree was looked at, and where another move is in the way.
     pub refused: Option<Errno>,
 }
 
@@ -154,19 +159,13 @@ pub enum PeerAction {
         /// Its new parent.
         parent: InodeId,
     },
-    /// Let nobody else move a directory of the filesystem to another parent until `MoveDone` (asked of shard 0). Not answered while
-    /// somebody does, nor where the tree has changed since it was looked at.
-    MoveBegin {
-        /// Those that move: one, or two that change places.
-        moves: Vec<DirMove>,
-        /// Who asks, for the permission to write to each of them.
-        cred: Cred,
-        /// What looking at the tree has come to; that is done last before this is sent.
-        seen: Option<TreeSeen>,
-    },
-    /// The move is over.
+    /// Keep what looking at the tree has come to, where the new name is reserved already (asked of the source itself).
+    CheckTree(TreeCheck),
+    /// A directory that `ReserveName` has marked as moving, for an exchange, has its new parent or stays.
     MoveDone {
-        /// The directory that moved.
+        /// Where it had its name.
+        dir: InodeId,
+        /// The directory.
         moved: InodeId,
     },
     /// Check that a rename may put a name into a directory, and keep everybody else off the name until `InsertName` or
@@ -261,6 +260,8 @@ pub enum PeerAction {
         cred: Cred,
         /// The directory whose quota the inode counts for; the directory has to count for the same, else `CrossDevice`.
         quota_dir: Option<InodeId>,
+        /// Where it is a directory that gets another parent.
+        tree: Option<Box<TreeCheck>>,
     },
     /// An inode was renamed: it was changed then. Nothing happens where it is gone by now.
     Moved {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use forebay_types::{ByteRange, Cred, FileLock, InodeId, Owner};
 use serde::{Deserialize, Serialize};
 
-use super::{FsckRead, TxnId};
+use super::{DirMove, FsckRead, TxnId};
 #[cfg(doc)]
 use super::{MetaError, MetaReply, MutateOp};
 
@@ -191,19 +191,22 @@ pub enum ReadOp {
         /// They, at most [`forebay_types::limits::INODES_PER_STAT`].
         inodes: Vec<InodeId>,
     },
-    /// What is above a directory, for a transaction that is about to move one. Answered with [`MetaReply::Above`]; of the root
-    /// not while another one moves any.
+    /// What is above a directory, for a transaction that is about to move one. Answered with [`MetaReply::Above`]. Where another transaction
+    /// moves one on the way: `Busy` if this one is to wait for it, and `Again` if it is to give up.
     Above {
         /// The transaction.
         txn: TxnId,
         /// The directory, or a part of it.
         ino: InodeId,
-        /// Where given: this user must own it, else `NotPermitted`.
-        owner: Option<u32>,
-        /// Where given: the caller must have write permission on it, else `Access`.
-        write: Option<Cred>,
-        /// Whether to wait until it is delegated to nobody.
-        given_back: bool,
+        /// The directory in it by which the way has come.
+        child: Option<InodeId>,
+    },
+    /// Whether somebody may move a directory. Answered with [`MetaReply::Done`]; `Again` where it has not heard of its last move yet.
+    Movable {
+        /// The move.
+        of: DirMove,
+        /// Who must have write permission on it, else `Access`.
+        cred: Cred,
     },
 }
 

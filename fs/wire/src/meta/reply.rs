@@ -137,10 +137,11 @@ pub enum MetaReply {
     },
     /// What is above a directory.
     Above {
-        /// The directory it is in, or of which it is a part; itself for the root.
-        parent: InodeId,
-        /// How many times directories have been moved, as far as this shard knows: shard 0 knows of all.
-        moves: u64,
+        /// The directory it is in, or of which it is a part, and those above that as far as this shard can tell; none for the root. Nobody
+        /// moves any of them, but perhaps the one that is in the last.
+        path: Vec<InodeId>,
+        /// Its own parts but the first, where it is split.
+        parts: Vec<InodeId>,
     },
 }
 

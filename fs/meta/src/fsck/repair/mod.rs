@@ -50,10 +50,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, m: &Mutation, repair: &Repair) -> Result<Me
             if over && holder(tx, hold)? == Some(txn) {
                 match &hold.what {
                     Held::Name { dir, name } => dir::release(tx, hold.fs, *dir, name),
-                    Held::Moves => {
-                        tx.delete(tx.keys.moving(hold.fs));
-                        tx.count_move()?;
-                    }
+                    Held::Move { dir, ino } => tx.delete(tx.keys.moving(hold.fs, *dir, *ino)),
                     Held::Split { ino } => {
                         if let Some(mut inode) = readable::<Inode>(tx, &tx.keys.inode(hold.fs, *ino))? {
                             if let Names::Split(split) = &mut inode.names {

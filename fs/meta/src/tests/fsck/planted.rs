@@ -263,12 +263,12 @@ fn what_a_transaction_holds_that_is_over_is_let_go() {
         rows.put(rows.keys.intent(FS, a, b"one"), &txn);
         change_inode(&mut tree, sub, |inode| inode.dying = Some(txn));
         let mut rows = tree.world.rows(S0);
-        rows.put(rows.keys.moving(FS), &txn);
+        rows.put(rows.keys.moving(FS, InodeId::ROOT, tree.a), &txn);
         let found = assert_repaired(&mut tree.world, |f| matches!(f, Finding::LostHold(_)));
         let held = |what: fn(&Held) -> bool| found.iter().any(|f| matches!(f, Finding::LostHold(h) if what(&h.what)));
         assert!(held(|what| matches!(what, Held::Name { .. })), "{found:?}");
         assert!(held(|what| matches!(what, Held::Directory { .. })), "{found:?}");
-        assert!(held(|what| matches!(what, Held::Moves)), "{found:?}");
+        assert!(held(|what| matches!(what, Held::Move { .. })), "{found:?}");
         assert_eq!(listing(&mut tree.world), before);
     }
 }

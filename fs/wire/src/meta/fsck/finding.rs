@@ -287,7 +287,8 @@ impl Finding {
             | Self::PartDiffers { dir: ino, .. }
             | Self::BadExtent { ino, .. } => Some(*ino),
             Self::LostHold(FsckHold {
-                what: Held::Name { dir: ino, .. } | Held::Directory { ino } | Held::Split { ino },
+                what:
+                    Held::Name { dir: ino, .. } | Held::Directory { ino } | Held::Move { ino, .. } | Held::Split { ino },
                 ..
             }) => Some(*ino),
             Self::Unreadable { .. }
@@ -295,7 +296,6 @@ impl Finding {
             | Self::StripeState { .. }
             | Self::Usage { .. }
             | Self::Owner { .. }
-            | Self::LostHold(_)
             | Self::UnknownLoan { .. }
             | Self::Counter { .. } => None,
         }
@@ -392,7 +392,7 @@ fn held(what: &Held) -> String {
     match what {
         Held::Name { dir, name } => format!("the name {} in {dir}", shown(name)),
         Held::Directory { ino } => format!("the directory {ino}"),
-        Held::Moves => "the right to move directories".into(),
+        Held::Move { dir, ino } => format!("the move of {ino} out of {dir}"),
         Held::Split { ino } => format!("the split directory {ino}"),
     }
 }
