@@ -1,6 +1,8 @@
 //! Delegated directories and their shards: asking for them, sending the log, going back to the shard for what cannot be
 //! done here, and giving them back. What is decided is decided in [`forebay_cache::Mirrors`].
 
+mod round;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -293,8 +295,13 @@ impl Shards {
     /// Only while nobody else sends.
     async fn send_round(&self) -> Result<(), ClientError> {
         let batches = self.delegations().next_batches(|| self.session.number())?;
+        let entrusted = self.entrust(&batches).await?;
         let sent = batches.into_iter().map(|(shard, batch, number)| self.send_batch(shard, batch, number));
-        futures::future::try_join_all(sent).await.map(drop)
+        futures::future::try_join_all(sent).await?;
+        if let Some(entrusted) = entrusted {
+            entrusted.withdraw();
+        }
+        Ok(())
     }
 
     async fn send_batch(&self, shard: ShardId, batch: Batch, number: Arc<Numbered>) -> Result<(), ClientError> {

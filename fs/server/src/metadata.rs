@@ -6,6 +6,7 @@
 
 mod calls;
 mod driver;
+mod entrusted;
 mod fsck;
 mod lead;
 mod leases;
@@ -103,6 +104,7 @@ pub(crate) struct Metadata {
     map: SharedMap,
     transfers: transfer::Transfers,
     checks: fsck::Checks,
+    entrusted: entrusted::Entrusted,
     /// Directories that are about to be split.
     splitting: Mutex<BTreeSet<(FsId, InodeId)>>,
     pulse: Arc<Pulse>,
@@ -184,7 +186,7 @@ impl Metadata {
             outbox: outbox::Outbox::new(queue.downgrade(), setup.client.clone(), setup.clock.clone(), runtime.clone()),
             transport: transport::Transport::new(transport::Sender {
                 map: setup.map.clone(),
-                client: setup.client,
+                client: setup.client.clone(),
                 back: queue.downgrade(),
                 pulse: pulse.clone(),
                 runtime: runtime.clone(),
@@ -214,6 +216,7 @@ impl Metadata {
             map: setup.map,
             transfers: transfer::Transfers::default(),
             checks: fsck::Checks::default(),
+            entrusted: entrusted::Entrusted::new(setup.client),
             splitting: Mutex::default(),
             pulse,
             last_own: AtomicU64::new(0),

@@ -4,8 +4,10 @@
 //! what to give up ([`LeaseRequest::Poll`], answered as soon as there is anything, or after [`LeaseRequest::Poll::wait_ms`]),
 //! and says that it has ([`LeaseRequest::Give`]).
 
-use forebay_types::{FsId, InodeId, LeaseMode, SessionId, ShardId};
+use forebay_types::{FsId, InodeId, LeaseMode, OpId, SessionId, ShardId};
 use serde::{Deserialize, Serialize};
+
+use crate::meta::MetaRequest;
 
 /// What can be asked of the lease service.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -30,6 +32,19 @@ pub enum LeaseRequest {
         number: u64,
         /// What it gives up, and what it keeps of that.
         leases: Vec<Given>,
+    },
+    /// The session is about to send parts of its log to several shards side by side. Unless it withdraws them soon the host sends them too, so
+    /// that no shard gets its part without the others where the session dies.
+    Entrust {
+        /// The name of the first part.
+        round: OpId,
+        /// All parts, as the session sends them.
+        parts: Vec<MetaRequest>,
+    },
+    /// What was entrusted has been answered.
+    Withdraw {
+        /// The name of its first part.
+        round: OpId,
     },
 }
 

@@ -304,6 +304,20 @@ fn fsck_messages() {
     check("fsck-repairs", &repairs.map(MutateOp::Repair).to_vec());
 }
 
+#[test]
+fn entrusted_rounds() {
+    let round = OpId { session: SessionId(5), sequence: 300 };
+    let log = Mutation {
+        fs: FsId(1),
+        id: round,
+        acknowledged_below: 299,
+        cred: Cred::ROOT,
+        op: MutateOp::Logged { ops: Vec::new() },
+    };
+    let part = MetaRequest { shard: ShardId(7), epoch: Epoch(12), number: 3, call: MetaCall::Mutate(Box::new(log)) };
+    check("lease-entrust", &[LeaseRequest::Entrust { round, parts: vec![part] }, LeaseRequest::Withdraw { round }]);
+}
+
 fn loan() -> Loan {
     Loan { stripe: stripe(), txn: TxnId { source: ShardId(7), number: 4 }, geometry: CODE, chunk_bytes: 8192 }
 }

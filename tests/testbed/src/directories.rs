@@ -21,6 +21,17 @@ pub async fn directory(fs: &Filesystem, name: &[u8]) -> InodeId {
     fs.mkdir(&ROOT, fs.root(), name, 0o777).await.unwrap().ino
 }
 
+/// Makes directories in the root until one is of this shard.
+pub async fn directory_of(fs: &Filesystem, shard: ShardId) -> InodeId {
+    for n in 0..1000 {
+        let dir = directory(fs, format!("{}.{n}", shard.0).as_bytes()).await;
+        if dir.shard() == shard {
+            return dir;
+        }
+    }
+    panic!("no directory is of {shard}");
+}
+
 /// Makes a file with content, as a program would: open, write, close.
 pub async fn make(fs: &Filesystem, dir: InodeId, name: &str, content: Bytes) -> InodeId {
     let made = fs.create_open(&ROOT, dir, name.as_bytes(), 0o644.into(), true).await.unwrap().attr;

@@ -314,6 +314,11 @@ impl Testbed {
         self.wires.as_ref().expect("started with wires").cut(hosts, friends);
     }
 
+    /// Lets nothing pass any more between the client of this name and a host, and tells neither.
+    pub fn stall(&self, client: &str, host: usize) {
+        self.wires.as_ref().expect("started with wires").stall(client, host);
+    }
+
     /// Stops a host as a crash would.
     pub fn kill(&mut self, n: usize) {
         self.hosts[n] = None;

@@ -34,6 +34,8 @@ struct Cut {
     hosts: BTreeSet<usize>,
     /// but these.
     friends: BTreeSet<usize>,
+    /// A client, and the host to which its wire stands still.
+    stalled: Option<(String, usize)>,
 }
 
 impl Cut {
@@ -74,7 +76,12 @@ impl Wires {
     /// Cuts these hosts off from all others but for friends, and connects all others again.
     pub fn cut(&self, hosts: &[usize], friends: &[usize]) {
         let set = |hosts: &[usize]| hosts.iter().copied().collect();
-        self.cut.send_replace(Cut { hosts: set(hosts), friends: set(friends) });
+        self.cut.send_modify(|cut| (cut.hosts, cut.friends) = (set(hosts), set(friends)));
+    }
+
+    /// Nothing passes between a client and a host any more, and neither is told.
+    pub fn stall(&self, client: &str, host: usize) {
+        self.cut.send_modify(|cut| cut.stalled = Some((client.into(), host)));
     }
 }
 
@@ -99,8 +106,13 @@ async fn bridge(mut near: TcpStream, to: usize, target: SocketAddr, mut cut: wat
         return Ok(());
     }
     far.write_all(&endpoint).await?;
+    let ends = Some((String::from_utf8_lossy(&endpoint[2..name_end]).into_owned(), to));
     tokio::select! {
-        forwarded = copy_bidirectional(&mut near, &mut far) => forwarded.map(drop),
-        _ = cut.wait_for(apart) => Ok(()),
+        biased;
+        _ = cut.wait_for(|cut| apart(cut) || cut.stalled == ends) => {}
+        forwarded = copy_bidirectional(&mut near, &mut far) => return forwarded.map(drop),
     }
+    // Both ends stay open while it stands still.
+    let _ = cut.wait_for(|cut| cut.stalled != ends).await;
+    Ok(())
 }

@@ -1,12 +1,12 @@
 //! What the shards have not heard of yet, what of it to send next, and what becomes of that.
 //!
-//! The log is sent in rounds: of every shard's part something, side by side, and the next round when all have arrived. So
-//! what a node that dies takes with it are the last things done there, but for those of one round.
+//! The log is sent in rounds: of every shard's part something, side by side, and the next round when all have arrived. The shell
+//! sees to it that a round arrives whole or not at all. So what a node that dies takes with it are the last things done there.
 
 use std::collections::BTreeSet;
 
 use forebay_types::{Errno, Extent, InodeId, LeaseMode, Location, ShardId, limits};
-use forebay_wire::meta::{LoggedOp, MetaAnswer, MetaError, MetaReply, MutateOp};
+use forebay_wire::meta::{LoggedOp, MetaAnswer, MetaError, MetaReply, MutateOp, NewNode};
 
 use super::{LOG_AGE_NS, LOG_PAUSE_NS, Mirrors, Nanos, OfShard};
 
@@ -30,6 +30,8 @@ const AWAITED_FOR_NS: Nanos = 10_000_000_000;
 
 /// Bytes of files in one message of the log, at most: well below what a message may have.
 const BYTES_PER_MESSAGE: usize = 256 << 10;
+/// The same of all parts of a round, which are one message too.
+const BYTES_PER_ROUND: usize = limits::BODY_MAX_BYTES / 4;
 /// About how many bytes a receipt takes in one.
 const RECEIPT_BYTES: usize = 48;
 
@@ -163,14 +165,16 @@ impl Mirrors {
     /// What to send next: of each shard what is on its way already, or the next part of its log, but nothing that was done
     /// after something that has to wait for the next time.
     pub fn next_batches(&mut self) -> Vec<(ShardId, Batch)> {
+        let pending = self.shards.values().filter(|shard| shard.is_pending()).count();
+        let most_bytes = BYTES_PER_MESSAGE.min(BYTES_PER_ROUND / pending.max(1));
         // A batch that was not answered the last time is what its shard gets this time.
-        let part = |shard: &OfShard| if shard.on_its_way.is_some() { 0 } else { part_of(&shard.log) };
+        let part = |shard: &OfShard| if shard.on_its_way.is_some() { 0 } else { part_of(&shard.log, most_bytes) };
         let waits = self.shards.values().filter_map(|shard| shard.log.get(part(shard)));
         let until = waits.map(|(place, _)| *place).min().unwrap_or(u64::MAX);
         let mut batches = Vec::new();
         for (id, shard) in &mut self.shards {
             if shard.on_its_way.is_none() {
-                let count = shard.log.partition_point(|(at, _)| *at < until).min(part_of(&shard.log));
+                let count = shard.log.partition_point(|(at, _)| *at < until).min(part(shard));
                 if count == 0 {
                     continue;
                 }
@@ -235,10 +239,10 @@ impl Mirrors {
 }
 
 /// How much of a log goes into one message.
-fn part_of(log: &[(u64, LoggedOp)]) -> usize {
+fn part_of(log: &[(u64, LoggedOp)], most_bytes: usize) -> usize {
     let mut bytes = 0;
     let room = log.iter().take(limits::OPS_PER_LOG_MESSAGE).take_while(|(_, logged)| {
-        let fits = bytes < BYTES_PER_MESSAGE;
+        let fits = bytes < most_bytes;
         bytes += size_of(&logged.op);
         fits
     });
@@ -265,6 +269,7 @@ fn size_of(op: &MutateOp) -> usize {
             files.iter().map(|file| 32 + map(&file.extents)).sum::<usize>() + receipts.len() * RECEIPT_BYTES
         }
         MutateOp::SetXattr { value, .. } => value.len(),
+        MutateOp::Create { node: NewNode::Symlink(target), .. } => target.len(),
         _ => 0,
     };
     128 + content

@@ -139,6 +139,8 @@ impl Metadata {
                 let wait = Duration::from_millis(wait_ms.into()).min(deadline);
                 LeaseReply::Standings(self.poll(session, &shards, Instant::now() + wait).await)
             }
+            LeaseRequest::Entrust { round, parts } => self.entrusted.keep(round, parts),
+            LeaseRequest::Withdraw { round } => self.entrusted.withdraw(round),
             LeaseRequest::Give { session, shard, number, leases } => {
                 // Who asks somebody else than the leader that asked for them has to ask again: that one waits for them.
                 let unknown = || LeaseReply::Standings(vec![Standing::Unknown]);

@@ -7,8 +7,8 @@ use std::time::Duration;
 use forebay_client::Cluster;
 use forebay_meta::{Errand, Progress};
 use forebay_net::call_meta;
-use forebay_types::ShardId;
-use forebay_wire::meta::{MetaCall, MetaError, MetaReply, MetaRequest, PeerStep, TxnId};
+use forebay_types::{Epoch, ShardId};
+use forebay_wire::meta::{MetaError, MetaReply, MetaRequest, PeerStep, TxnId};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -80,41 +80,46 @@ async fn run(
     from: &Served,
     mut errand: Errand,
 ) -> Option<Progress> {
-    let mut pause = PAUSE_FIRST;
     loop {
-        queue.upgrade()?;
-        let (to, call) = errand.ask();
-        if let Some(reply) = ask(client, to, call).await? {
-            match errand.answered(&read_lock(&from.shard), clock.wall(), reply) {
-                Ok(Progress::GoesOn) => pause = PAUSE_FIRST,
-                Ok(come_to) => return Some(come_to),
-                Err(error) => {
-                    tracing::error!(shard = %from.id, %error, "a transaction cannot be read");
-                    return None;
-                }
+        let (shard, call) = errand.ask();
+        let request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };
+        let reply = ask_until_answered(client, request, || queue.upgrade().is_some()).await?;
+        match errand.answered(&read_lock(&from.shard), clock.wall(), reply) {
+            Ok(Progress::GoesOn) => {}
+            Ok(come_to) => return Some(come_to),
+            Err(error) => {
+                tracing::error!(shard = %from.id, %error, "a transaction cannot be read");
+                return None;
             }
-            continue;
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_LONGEST);
     }
 }
 
-/// Asks a shard; an answer, or nothing where it is to be asked again.
-async fn ask(client: &Cluster, to: ShardId, call: MetaCall) -> Option<Option<MetaReply>> {
-    let map = client.map().await.ok()?;
-    let host = client.leader(&map, to)?;
-    let request = MetaRequest { shard: to, epoch: map.epoch, number: 0, call };
-    match call_meta(&client.peer(&host.address), &request, TIMEOUT).await.map(|answer| answer.reply) {
-        Ok(MetaReply::Error(MetaError::NotServed { leader, .. })) => client.not_leader(&map, to, host.id, leader),
-        Ok(MetaReply::Error(error @ (MetaError::Busy | MetaError::Storage { .. }))) => {
-            tracing::debug!(call = ?request.call, %to, %error, "not done, trying again");
+/// Asks whoever leads a shard, again and again as long as an answer is `wanted`.
+pub(super) async fn ask_until_answered(
+    client: &Cluster,
+    mut request: MetaRequest,
+    wanted: impl Fn() -> bool,
+) -> Option<MetaReply> {
+    let (to, mut pause) = (request.shard, PAUSE_FIRST);
+    while wanted() {
+        let map = client.map().await.ok()?;
+        let host = client.leader(&map, to)?;
+        request.epoch = map.epoch;
+        match call_meta(&client.peer(&host.address), &request, TIMEOUT).await.map(|answer| answer.reply) {
+            Ok(MetaReply::Error(MetaError::NotServed { leader, .. })) => client.not_leader(&map, to, host.id, leader),
+            Ok(MetaReply::Error(error @ (MetaError::Busy | MetaError::Storage { .. }))) => {
+                tracing::debug!(call = ?request.call, %to, %error, "not done, trying again");
+            }
+            Ok(reply) => return Some(reply),
+            Err(error) => {
+                tracing::debug!(call = ?request.call, %to, %error, "not answered, trying again");
+                client.not_leader(&map, to, host.id, None);
+            }
         }
-        Ok(reply) => return Some(Some(reply)),
-        Err(error) => {
-            tracing::debug!(call = ?request.call, %to, %error, "not answered, trying again");
-            client.not_leader(&map, to, host.id, None);
-        }
+        // Nobody announces a new leader, or that what was in the way has gone.
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(PAUSE_LONGEST);
     }
-    Some(None)
+    None
 }

@@ -47,6 +47,9 @@ impl Host {
                 });
                 self.after(step, wait, Timer::Look);
             }
+            LeaseRequest::Entrust { .. } | LeaseRequest::Withdraw { .. } => {
+                unreachable!("what hosts send for clients is a late copy, which the network makes here")
+            }
             LeaseRequest::Give { session, shard, number, leases } => {
                 let mut reply = LeaseReply::Standings(vec![Standing::Unknown]);
                 if let Some(replica) = self.replicas.get_mut(&shard)
