@@ -4,6 +4,9 @@
 //! been, this node sees what it is going to hear. Of files that are delegated to this client nobody else hears anything, so their times
 //! are kept for longer, as Linux does it with `lazytime`: they go into the log before anything else changes the file, and never where it
 //! is removed before that.
+//!
+//! Listing a directory and reading a symlink count too, but are not worth taking a directory from anybody: they are told only of what is still
+//! believed then, so that nobody else works there.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -32,6 +35,8 @@ struct State {
     /// Of files that are delegated.
     kept: FxHashMap<InodeId, Timestamp>,
     waiting: FxHashMap<InodeId, Timestamp>,
+    /// Those of them that are directories or symlinks.
+    looks: Vec<InodeId>,
     on_their_way: FxHashMap<InodeId, Timestamp>,
 }
 
@@ -77,9 +82,11 @@ impl Accesses {
         }
     }
 
-    /// Whether any are kept.
-    pub fn are_kept(&self) -> bool {
-        !self.lock().kept.is_empty()
+    /// Whether any are kept that may have to go into the log before a mutation.
+    pub fn are_kept_for(&self, op: &MutateOp) -> bool {
+        let kept = &self.lock().kept;
+        !kept.is_empty()
+            && (matches!(op, MutateOp::Rename { .. }) || op.inodes().iter().any(|ino| kept.contains_key(ino)))
     }
 
     /// A file is delegated no more: its shard is to hear when it was read.
@@ -102,6 +109,15 @@ impl Accesses {
         self.some.notify_one();
         if many {
             self.many.notify_one();
+        }
+    }
+
+    /// [`Self::add`] of a directory or a symlink.
+    fn add_look(&self, ino: InodeId, at: Timestamp) {
+        self.add(ino, at);
+        let mut state = self.lock();
+        if state.looks.len() < MOST {
+            state.looks.push(ino);
         }
     }
 
@@ -162,6 +178,15 @@ impl Filesystem {
         }
     }
 
+    /// A program has listed a directory, or read a symlink.
+    pub fn looked_into(&self, ino: InodeId) {
+        let (shards, at) = (&self.shards, wall_clock());
+        let counts = shards.leases.attr(ino).is_some_and(|attr| self.seen_here(attr).access_counts(at));
+        if counts && shards.mutate_at_once(&Cred::ROOT, &MutateOp::Accessed { ino, at }).is_none() {
+            shards.accesses.add_look(ino, at);
+        }
+    }
+
     /// The shard is going to be told of a read, where that has not been done and counts.
     pub async fn tell_access(&self, ino: InodeId) {
         let Some(file) = self.files.find(ino) else { return };
@@ -178,6 +203,13 @@ impl Filesystem {
     /// Tells shards of all reads so far; what they cannot be told is lost.
     pub(crate) async fn tell_accesses(&self) {
         let _one_at_a_time = self.shards.accesses.telling.lock().await;
+        let looks = std::mem::take(&mut self.shards.accesses.lock().looks);
+        let leases = &self.shards.leases;
+        for ino in
+            looks.into_iter().filter(|ino| leases.mode(*ino).is_none() || leases.delegations.attr(*ino).is_some())
+        {
+            self.shards.accesses.lock().waiting.remove(&ino);
+        }
         let by_shard = self.shards.accesses.take();
         let messages = by_shard.iter().flat_map(|(shard, files)| {
             let parts = files.chunks(limits::ACCESSES_PER_MESSAGE);

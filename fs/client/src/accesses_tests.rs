@@ -32,12 +32,13 @@ fn of_what_is_delegated_nobody_hears_until_it_is_not() {
     accesses.keep(one, at(5));
     accesses.keep(one, at(9));
     accesses.keep(one, at(7));
-    assert!(accesses.are_kept());
+    let change = |ino| MutateOp::RemoveXattr { ino, name: "user.a".into() };
+    assert!(accesses.are_kept_for(&change(one)) && !accesses.are_kept_for(&change(other)));
     assert_eq!((accesses.of(one), accesses.of(other)), (Some(at(9)), None));
     assert!(accesses.take().is_empty());
     accesses.let_go(other);
     accesses.let_go(one);
-    assert!(!accesses.are_kept());
+    assert!(!accesses.are_kept_for(&change(one)));
     assert_eq!(accesses.of(one), Some(at(9)));
     assert_eq!(accesses.take(), [(ShardId(1), vec![(one, at(9))])].into());
 }

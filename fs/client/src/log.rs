@@ -91,7 +91,7 @@ impl Shards {
     /// [`Self::mutate_here`] where nothing has to be waited for, as most of the time; `None` where it may have to be.
     pub(crate) fn mutate_at_once(&self, cred: &Cred, op: &MutateOp) -> Option<MetaReply> {
         let first = op.inodes().first().copied()?;
-        if self.accesses.are_kept() {
+        if self.accesses.are_kept_for(op) {
             return None;
         }
         match self.delegations().run(self.leases.is_good(first.shard()), cred, op) {
@@ -103,7 +103,7 @@ impl Shards {
     /// Carries a mutation out here, if it can be.
     pub(crate) async fn mutate_here(&self, cred: &Cred, op: &MutateOp) -> Result<Option<MetaReply>, ClientError> {
         let Some(first) = op.inodes().first().copied() else { return Ok(None) };
-        if self.accesses.are_kept() {
+        if self.accesses.are_kept_for(op) {
             Box::pin(self.log_accesses_before(op)).await;
         }
         let (mut asked, mut adopted) = (false, false);

@@ -169,7 +169,7 @@ async fn serve(
         return Err(error);
     }
     let runtime = tokio::runtime::Handle::current();
-    let front = Front::new(fs.clone(), request.options.no_atime, runtime.clone());
+    let front = Front::new(fs.clone(), &request.options, runtime.clone());
     let session = match FuseSession::start(front, runtime, &request.source, mountpoint, &request.options) {
         Ok(session) => session,
         Err(error) => {

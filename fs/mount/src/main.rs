@@ -24,7 +24,7 @@ struct Arguments {
     source: String,
     /// Where to mount it
     mountpoint: PathBuf,
-    /// Options, separated by commas: ro, rw, suid, dev, noexec, noatime, sync, timeo=SECONDS, key=FILE, log=FILE,
+    /// Options, separated by commas: ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, log=FILE,
     /// node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE, read_around=SIZE, name=NAME
     #[arg(short, value_name = "OPTIONS")]
     options: Vec<String>,

@@ -89,6 +89,8 @@ pub struct MountOptions {
     pub exec: bool,
     /// `noatime`.
     pub no_atime: bool,
+    /// `nodiratime`.
+    pub no_dir_atime: bool,
     /// `sync`: every write is durable when it returns.
     pub sync: bool,
     /// `timeo=SECONDS`: how long an operation is tried before it fails.
@@ -116,6 +118,7 @@ impl Default for MountOptions {
             dev: false,
             exec: true,
             no_atime: false,
+            no_dir_atime: false,
             sync: false,
             timeout: DEFAULT_TIMEOUT,
             key: DEFAULT_KEY.into(),
@@ -175,6 +178,8 @@ impl MountOptions {
             "noexec" => self.exec = false,
             "atime" => self.no_atime = false,
             "noatime" => self.no_atime = true,
+            "diratime" => self.no_dir_atime = false,
+            "nodiratime" => self.no_dir_atime = true,
             "sync" => self.sync = true,
             "async" => self.sync = false,
             other => return IGNORED.contains(&other) || other.starts_with("x-"),
@@ -224,8 +229,8 @@ fn cache_size(text: &str, option: &str) -> Result<u64, MountError> {
 fn unknown(option: &str) -> MountError {
     let reason = match option {
         "remount" => "is not supported: umount, then mount with the new options".into(),
-        _ => "is not known; there are ro, rw, suid, dev, noexec, noatime, sync, timeo=SECONDS, key=FILE, log=FILE, \
-              node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE, read_around=SIZE, and name=NAME"
+        _ => "is not known; there are ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, \
+              log=FILE, node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE, read_around=SIZE, and name=NAME"
             .into(),
     };
     MountError::Option { option: option.into(), reason }

@@ -24,11 +24,12 @@ fn wrong_sources_say_what_is_right() {
 
 #[test]
 fn options_of_ours_and_of_everybody() {
-    let options = "rw,noatime,_netdev,noauto,user,x-systemd.automount,x-a=b,timeo=5,key=/k,node_socket=none,log=/l,name=n1,\
+    let options = "rw,noatime,nodiratime,_netdev,noauto,user,x-systemd.automount,x-a=b,timeo=5,key=/k,node_socket=none,log=/l,name=n1,\
          cache=/nvme,cache_size=2GiB,read_around=0";
     let options = MountOptions::parse(options, false).unwrap();
     let expected = MountOptions {
         no_atime: true,
+        no_dir_atime: true,
         timeout: Duration::from_secs(5),
         key: "/k".into(),
         node_socket: None,

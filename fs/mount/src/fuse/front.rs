@@ -1,6 +1,7 @@
 //! The door the kernel's requests come in by: each method takes a request's words, has the operation carried out, and
 //! answers in the kernel's words.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use forebay_types::{ByteRange, InodeId, limits};
 use forebay_wire::meta::{DirEntry, NewNode};
 use tokio::runtime::Handle as Runtime;
 
+use crate::MountOptions;
 use crate::fuse::convert::{self, OpenMode, inode, kernel_attr};
 use crate::fuse::{Ops, writes};
 
@@ -28,13 +30,18 @@ const FREE_INODES: u64 = 1 << 32;
 pub struct Front {
     ops: Ops,
     no_atime: bool,
+    no_dir_atime: bool,
 }
 
 impl Front {
-    /// In front of a filesystem; with `no_atime`, reads leave no trace.
+    /// In front of a filesystem; the options say which reads leave a trace.
     #[must_use]
-    pub fn new(fs: Filesystem, no_atime: bool, runtime: Runtime) -> Self {
-        Self { ops: Ops::new(fs, runtime), no_atime }
+    pub fn new(fs: Filesystem, options: &MountOptions, runtime: Runtime) -> Self {
+        Self {
+            ops: Ops::new(fs, runtime),
+            no_atime: options.no_atime,
+            no_dir_atime: options.no_atime || options.no_dir_atime,
+        }
     }
 
     /// Who can be told what the kernel must not believe any more; until then it is let believe nothing.
@@ -154,7 +161,11 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn readlink(&self, at: &Context, node: NodeId) -> Result<Bytes, Errno> {
-        self.ops.fs.readlink(&self.ops.cred(at.caller()), inode(node)).await.map_err(refuse(at))
+        let target = self.ops.fs.readlink(&self.ops.cred(at.caller()), inode(node)).await.map_err(refuse(at))?;
+        if !self.no_atime {
+            self.ops.fs.looked_into(inode(node));
+        }
+        Ok(target)
     }
 
     async fn symlink(&self, at: &Context, node: NodeId, name: Bytes, target: Bytes) -> Result<Entry, Errno> {
@@ -188,11 +199,15 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn unlink(&self, at: &Context, node: NodeId, name: Bytes) -> Result<(), Errno> {
-        self.ops.fs.unlink(&self.ops.cred(at.caller()), inode(node), &name).await.map_err(refuse(at))
+        let (cred, dir) = (self.ops.cred(at.caller()), inode(node));
+        let remove = pin!(self.ops.fs.unlink(&cred, dir, &name));
+        self.ops.kernel.changing(&[(dir, &name)], remove).await.map_err(refuse(at))
     }
 
     async fn rmdir(&self, at: &Context, node: NodeId, name: Bytes) -> Result<(), Errno> {
-        self.ops.fs.rmdir(&self.ops.cred(at.caller()), inode(node), &name).await.map_err(refuse(at))
+        let (cred, dir) = (self.ops.cred(at.caller()), inode(node));
+        let remove = pin!(self.ops.fs.rmdir(&cred, dir, &name));
+        self.ops.kernel.changing(&[(dir, &name)], remove).await.map_err(refuse(at))
     }
 
     async fn rename(
@@ -205,19 +220,17 @@ impl forebay_fuse::Filesystem for Front {
         flags: u32,
     ) -> Result<(), Errno> {
         let (from, to) = ((inode(node), &name[..]), (inode(new_parent), &new_name[..]));
-        self.ops.rename(at.caller(), from, to, flags).await.map_err(refuse(at))?;
+        let rename = pin!(self.ops.rename(at.caller(), from, to, flags));
+        self.ops.kernel.changing(&[from, to], rename).await.map_err(refuse(at))?;
         self.ops.kernel.moved(from, to);
         Ok(())
     }
 
     async fn link(&self, at: &Context, node: NodeId, target: NodeId, name: Bytes) -> Result<Entry, Errno> {
         let cred = self.ops.cred(at.caller());
-        self.ops
-            .fs
-            .link(&cred, inode(target), inode(node), &name)
-            .await
-            .map(|attr| self.entry(at, node, &name, &attr))
-            .map_err(refuse(at))
+        let link = pin!(self.ops.fs.link(&cred, inode(target), inode(node), &name));
+        let linked = self.ops.kernel.changing(&[(inode(node), &name)], link).await;
+        linked.map(|attr| self.entry(at, node, &name, &attr)).map_err(refuse(at))
     }
 
     async fn open(&self, at: &Context, node: NodeId, flags: u32, _kill_privileges: bool) -> Result<Opened, Errno> {
@@ -342,6 +355,9 @@ impl forebay_fuse::Filesystem for Front {
             listing.add(ino.0, entry.cookie, kind, &entry.name)
         };
         self.ops.read_directory(handle.0, inode(node), after, add).await.map_err(refuse(at))?;
+        if after == 0 && !self.no_dir_atime {
+            self.ops.fs.looked_into(inode(node));
+        }
         Ok(listing.done())
     }
 

@@ -29,6 +29,7 @@ use tokio::sync::{Notify, OwnedRwLockReadGuard, RwLock};
 use tokio::time::sleep_until;
 
 use crate::fuse::convert;
+use crate::fuse::locked::Locked;
 use crate::fuse::places::Places;
 use crate::fuse::told::{Names, Told};
 
@@ -54,8 +55,9 @@ pub(super) struct Kernel {
     fs: Filesystem,
     notifier: OnceLock<Notifier>,
     runtime: Handle,
-    told: Mutex<Told>,
+    told: Arc<Mutex<Told>>,
     places: Mutex<Places>,
+    locked: Locked,
     /// Ranges being read or written, whose pages are locked.
     in_use: Mutex<FxHashMap<InodeId, Vec<Arc<Range>>>>,
     more_in_use: Notify,
@@ -89,8 +91,9 @@ impl Kernel {
             fs: fs.clone(),
             notifier: OnceLock::new(),
             runtime,
-            told: Mutex::default(),
+            told: Arc::default(),
             places: Mutex::default(),
+            locked: Locked::default(),
             in_use: Mutex::default(),
             more_in_use: Notify::new(),
             on_their_way: Arc::default(),
@@ -178,6 +181,15 @@ impl Kernel {
         places.moved(to.0, to.1);
     }
 
+    /// Does the work of a request for which the kernel has locked the directories of names, and those that they stand for.
+    pub async fn changing<T>(&self, names: &[(InodeId, &[u8])], work: impl Future<Output = T>) -> T {
+        let dirs = || {
+            let places = lock(&self.places);
+            names.iter().flat_map(|&(dir, name)| [Some(dir), places.at(dir, name)]).flatten().collect()
+        };
+        self.locked.during(dirs, work).await
+    }
+
     /// Whether the kernel has a directory in mind.
     pub fn has_directory(&self, ino: InodeId) -> bool {
         lock(&self.places).has(ino)
@@ -208,19 +220,34 @@ impl Kernel {
                 sleep_until(end.into()).await;
             }
         };
+        // What the name stands for changes only by way of its directory, which waits for it whatever is locked.
         let own = async {
             if let Some((dir, names)) = own {
-                self.expire(dir, names).await;
+                self.expire_unless_locked(dir, names).await;
             }
         };
-        let names = lock(&self.told).take_names(ino);
+        let names = lock(&self.told).names_in(ino);
         tokio::join!(brief, own, self.expire(ino, names));
     }
 
-    /// Ends when the kernel asks for names again that it has been told for long.
+    /// Ends when the kernel asks for names again that it has been told for long. Once begun, it goes on if it is dropped.
     async fn expire(&self, dir: InodeId, names: Names) {
-        if let Some(notifier) = self.notifier.get() {
-            notifier.expire_names(convert::node(dir), names).await;
+        let Some(notifier) = self.notifier.get().filter(|_| !names.is_empty()).cloned() else { return };
+        let told = self.told.clone();
+        let tell = self.runtime.spawn(async move {
+            notifier.expire_names(convert::node(dir), names.clone()).await;
+            lock(&told).ended(dir, &names);
+        });
+        // It is broken off only with the runtime, and the mount.
+        let _ = tell.await;
+    }
+
+    /// [`Self::expire`], which is not waited for where that would be to wait for a request.
+    async fn expire_unless_locked(&self, dir: InodeId, names: Names) {
+        tokio::select! {
+            biased;
+            () = self.expire(dir, names) => {}
+            () = self.locked.until(dir) => {}
         }
     }
 
@@ -277,11 +304,9 @@ impl Beholder for Kernel {
     fn forget_names(&self, dir: InodeId) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             drop(self.on_their_way.write().await);
-            let names = lock(&self.told).take_names(dir);
-            let told = self.expire(dir, names.clone());
-            if tokio::time::timeout(WHILE_DELEGATED, told).await.is_err() {
-                lock(&self.told).put_back(dir, names);
-            }
+            let names = lock(&self.told).names_in(dir);
+            // What it has not heard by then is waited for by `forget`.
+            let _ = tokio::time::timeout(WHILE_DELEGATED, self.expire_unless_locked(dir, names)).await;
         })
     }
 

@@ -20,6 +20,7 @@ mod groups;
 mod io;
 mod kernel;
 mod killed;
+mod locked;
 mod locks;
 mod names;
 mod places;

@@ -40,6 +40,11 @@ impl Places {
         }
     }
 
+    /// The directory that the kernel was last told of by a name.
+    pub fn at(&self, parent: InodeId, name: &[u8]) -> Option<InodeId> {
+        self.at.get(&(parent, Bytes::copy_from_slice(name))).copied()
+    }
+
     /// Whether the kernel has a directory in mind.
     pub fn has(&self, dir: InodeId) -> bool {
         self.of.contains_key(&dir)

@@ -35,6 +35,7 @@ fn mount_flags(options: &MountOptions) -> MountFlags {
         | flag(!options.dev, MountFlags::MS_NODEV)
         | flag(!options.exec, MountFlags::MS_NOEXEC)
         | flag(options.no_atime, MountFlags::MS_NOATIME)
+        | flag(options.no_dir_atime, MountFlags::MS_NODIRATIME)
         | flag(options.sync, MountFlags::MS_SYNCHRONOUS)
 }
 

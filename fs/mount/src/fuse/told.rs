@@ -85,29 +85,29 @@ impl Told {
         self.in_directory.remove(&ino).max(self.own.remove(&ino))
     }
 
-    /// A directory's names that were told for long.
-    pub fn take_names(&mut self, dir: InodeId) -> Names {
-        let names = self.names.remove(&dir).unwrap_or_default();
-        self.count -= names.len();
-        names.into_iter().collect()
+    /// A directory's names that were told for long. They stay until they have [`Self::ended`]: whoever else needs that waits too.
+    pub fn names_in(&self, dir: InodeId) -> Names {
+        self.names.get(&dir).into_iter().flatten().map(|(name, until)| (name.clone(), *until)).collect()
     }
 
-    /// Names taken of which the kernel has not heard. Those that it was told meanwhile stay as they are.
-    pub fn put_back(&mut self, dir: InodeId, names: Names) {
-        let known = self.names.entry(dir).or_default();
-        let before = known.len();
+    /// The kernel has heard that names have ended. Those that it was told again meanwhile stay.
+    pub fn ended(&mut self, dir: InodeId, names: &Names) {
+        let Some(known) = self.names.get_mut(&dir) else { return };
         for (name, until) in names {
-            known.entry(name).or_insert(until);
+            if known.get(name) == Some(until) {
+                known.remove(name);
+                self.count -= 1;
+            }
         }
-        self.count += known.len() - before;
+        if known.is_empty() {
+            self.names.remove(&dir);
+        }
     }
 
-    /// The name that was told for long of an inode, and its directory.
+    /// The name that was told for long of an inode, and its directory, among whose names it stays.
     pub fn take_name_of(&mut self, ino: InodeId) -> Option<(InodeId, Names)> {
         let (dir, name) = self.of_inode.remove(&ino)?;
-        let names = self.names.get_mut(&dir)?;
-        let until = names.remove(&name)?;
-        self.count -= 1;
+        let until = *self.names.get(&dir)?.get(&name)?;
         Some((dir, vec![(name, until)]))
     }
 }

@@ -30,14 +30,15 @@ fn names_told_for_long_are_all_found_by_directory_and_by_what_they_stand_for() {
     // Told again: the last end counts, and it is still one name.
     assert!(told.tell(DIR, &a, Some(OTHER), now + seconds(1), seconds(9)));
     assert_eq!(told.count, 3);
-    assert_eq!(told.take_name_of(OTHER), Some((DIR, vec![(a, now + seconds(10))])));
+    assert_eq!(told.take_name_of(OTHER), Some((DIR, vec![(a.clone(), now + seconds(10))])));
     assert_eq!(told.take_name_of(OTHER), None);
-    let mut names = told.take_names(DIR);
+    let mut names = told.names_in(DIR);
     names.sort();
-    assert_eq!(names, [(b, now + seconds(2)), (gone, now + seconds(3))]);
-    assert_eq!((told.take_names(DIR).len(), told.count), (0, 0));
-    told.put_back(DIR, names.clone());
-    assert_eq!((told.take_names(DIR).len(), told.count), (2, 0));
+    assert_eq!(names, [(a, now + seconds(10)), (b, now + seconds(2)), (gone.clone(), now + seconds(3))]);
+    // Told again before the kernel has heard of the end.
+    assert!(told.tell(DIR, &gone, None, now, seconds(4)));
+    told.ended(DIR, &names);
+    assert_eq!((told.names_in(DIR), told.count), (vec![(gone, now + seconds(4))], 1));
     // What it stood for has no name any more that the kernel believes.
     assert_eq!(told.take_name_of(InodeId(4)), None);
 }
@@ -55,6 +56,6 @@ fn no_more_names_are_told_than_there_is_room_for_until_some_have_ended() {
     assert!(told.tell(DIR, &one_more, None, now + seconds(2), seconds(1)));
     assert_eq!(told.count, MOST_NAMES / 2 + 1);
     assert_eq!(told.of_inode.len(), MOST_NAMES / 2);
-    let left: usize = (0..7).map(|dir| told.take_names(InodeId(dir)).len()).sum();
-    assert_eq!((left, told.count), (MOST_NAMES / 2 + 1, 0));
+    let left: usize = (0..7).map(|dir| told.names_in(InodeId(dir)).len()).sum();
+    assert_eq!(left, told.count);
 }

@@ -317,20 +317,25 @@ async fn the_same(one: &Filesystem, other: &Filesystem, dir: InodeId) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_dies_between_two_shards_leaves_nothing_without_what_it_did_before() {
     let world = Testbed::start_wired(Plan::SIX).await;
-    let (one, other) = (world.mount_delegating("one").await, world.mount("other").await);
-    let (markers, results) = (directory_of(&one, ShardId(1)).await, directory_of(&one, ShardId(2)).await);
-    let apart = async || leader(&one, markers.shard()).await.0 != leader(&one, results.shard()).await.0;
+    let other = world.mount("other").await;
+    let (markers, results) = (directory_of(&other, ShardId(1)).await, directory_of(&other, ShardId(2)).await);
+    let apart = async || leader(&other, markers.shard()).await.0 != leader(&other, results.shard()).await.0;
     until("leaders are spread", SOON, apart).await;
-    for dir in [markers, results] {
-        make(&one, dir, "first", "1".into()).await;
-    }
-    one.sync_names().await.unwrap();
-    world.stall("one", leader(&one, results.shard()).await.0);
-    for (dir, name) in [(results, "result"), (markers, "done")] {
-        one.create(&ROOT, dir, name.as_bytes(), NewNode::File, 0o644, true).await.unwrap();
-    }
-    until("one shard has its part", SOON, async || one.operations_not_sent() == 1).await;
-    one.abandon();
+    let unreached = leader(&other, results.shard()).await.0;
+    let life = async {
+        let one = world.mount_delegating("one").await;
+        for dir in [markers, results] {
+            make(&one, dir, "first", "1".into()).await;
+        }
+        one.sync_names().await.unwrap();
+        world.stall("one", unreached);
+        for (dir, name) in [(results, "result"), (markers, "done")] {
+            one.create(&ROOT, dir, name.as_bytes(), NewNode::File, 0o644, true).await.unwrap();
+        }
+        until("one shard has its part", SOON, async || one.operations_not_sent() == 1).await;
+    };
+    // All its tasks end with its runtime, and tell nobody.
+    tokio::task::block_in_place(|| tokio::runtime::Runtime::new().unwrap().block_on(life));
     assert_eq!(names(&other, markers).await, ["first", "done"]);
     assert_eq!(names(&other, results).await, ["first", "result"]);
 }

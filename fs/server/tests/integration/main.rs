@@ -11,6 +11,7 @@ mod cluster;
 mod codes;
 mod coherence;
 mod compression;
+mod copies;
 mod delegation;
 mod delegation_faults;
 mod drives;

@@ -2,7 +2,7 @@
 //! that they lead no more.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use forebay_env::{Durability, Kv};
@@ -194,7 +194,7 @@ impl World {
         let at = LogPosition { index: shard.applied().index + 1, term: *term };
         let applied = shard.apply(at, &entry).expect("the store works");
         opens.settle(&entry);
-        News::of(shard, &entry, &applied).into_iter().for_each(|news| self.hear(news));
+        News::of(shard, &entry, &applied, &mut BTreeMap::new()).into_iter().for_each(|news| self.hear(news));
         (applied.reply, applied.effects)
     }
 

@@ -112,6 +112,20 @@ pub(super) const CASES: &[Case] = &[
     ",
     ),
     case(
+        "listing a directory and reading a symlink set atime",
+        "
+        alice mkdir d 0755
+        alice mark d
+        alice ls d -> empty
+        alice told d atime
+        alice same d mtime ctime
+        alice symlink d l
+        alice mark l
+        alice readlink l -> d
+        alice told l atime
+    ",
+    ),
+    case(
         "a failure changes no times",
         "
         alice create f 0644
