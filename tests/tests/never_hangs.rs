@@ -290,6 +290,21 @@ fn hosts_that_are_silent_are_no_better_than_dead_ones() {
     }
 }
 
+/// The kernel had the directory locked for the rename, which waited for it to forget the name of the file that was replaced: until the
+/// lease was over, and so for longer than this mount's deadline.
+#[test]
+fn a_rename_over_a_new_file_of_another_shard_does_not_wait_for_itself() {
+    let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    remount(&at, 0, &format!(",timeo={}", TIMEO.as_secs()));
+    // Directories at the top are spread over shards, and the last of many names are believed for longest.
+    let script = format!(
+        "set -e; cd {MOUNT}; for i in $(seq 8); do
+            mkdir a$i b$i; echo new >a$i/f; (cd b$i; touch $(seq 400) f); mv a$i/f b$i/f; grep -q new b$i/f
+        done"
+    );
+    at.client(0).shell(&User::root(), &script).unwrap();
+}
+
 #[test]
 fn a_mount_whose_client_is_killed_says_so_and_can_be_made_again() {
     let at = Mounted::start(1, &ClusterSettings::default()).unwrap();

@@ -432,6 +432,10 @@ impl LeaseTable {
         let leases = self.inodes.entry(inode).or_default();
         let cool = now < leases.cool_until && wish != Wish::Must;
         match leases.holders.get(&session) {
+            // It would wait for itself.
+            Some(Holder { giving: Some(giving), .. }) if giving.is_held_up && wish == Wish::InTurn => {
+                return Exclusive::Refused;
+            }
             Some(Holder { giving: Some(_), .. }) => return Exclusive::Wait,
             Some(Holder { mode: LeaseMode::Exclusive, .. }) => return Exclusive::Granted,
             _ => {}

@@ -81,6 +81,22 @@ fn a_change_is_told_once_others_have_given_up_what_they_believed() {
     assert_eq!(table.revokes(B, b), Some((1, vec![])));
 }
 
+/// Its kernel forgets no name of a directory while its own `rmdir` of it waits, which waited for the directory not to be delegated.
+#[test]
+fn who_is_held_up_in_forgetting_a_directory_does_not_wait_for_himself() {
+    let (mut table, _, _) = two();
+    let dir = inode(1);
+    assert_eq!(table.exclusive(dir, A, Wish::IfFree, 0), Exclusive::Granted);
+    assert!(!table.claim(dir, B, 0) && !table.claim_undelegated(dir, 0));
+    table.give(A, dir, Some(LeaseMode::Shared), 1);
+    assert!(table.claim(dir, B, 0) && table.claim_undelegated(dir, 0));
+    assert_eq!(table.exclusive(dir, A, Wish::InTurn, 0), Exclusive::Refused);
+    let change = table.changed(vec![dir], Some(B), 0).expect("A believes");
+    assert!(!table.settled(&change, 0) && !table.may_read(dir, B, 0));
+    table.give(A, dir, None, 1);
+    assert!(table.settled(&change, 0));
+}
+
 #[test]
 fn a_reader_makes_the_writer_write_back_and_both_share() {
     let (mut table, a, _) = two();

@@ -1,6 +1,7 @@
 //! Giving leases back: nothing of an inode is left here that its shard does not know, nor at whoever it was passed on to.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
 use forebay_net::call_lease;
@@ -17,6 +18,8 @@ const MOST_BELIEFS: usize = 1 << 18;
 const GIVEN_UP_AT_ONCE: usize = 1 << 12;
 /// Longest wait for an answer that may have brought what is asked for.
 const ANSWER_WAIT: Duration = Duration::from_millis(20);
+/// A beholder that takes longer to forget, and so longer than a kernel believes names briefly, may be waiting for a call of this client.
+const HELD_UP: Duration = Duration::from_millis(150);
 
 /// See [`Leases::give_up`].
 struct WriteBack<'a> {
@@ -58,8 +61,12 @@ impl Filesystem {
         let give = |revoke: Revoke| async move {
             let Revoke { fs, ino, mode, keep, number: revocation } = revoke;
             this.end_turn(ino, mode).await;
-            this.stop_believing(ino, keep, Some(revocation)).await;
-            Given { fs, ino, keep, number: revocation }
+            this.hand_over(ino, keep, Some(revocation)).await;
+            let given = Given { fs, ino, keep, number: revocation };
+            if keep.is_none() {
+                this.forget_for(shard, number, given).await;
+            }
+            given
         };
         // Each is told as soon as it is given up, together with those that are by then.
         let given = futures::stream::iter(revokes).map(give).buffer_unordered(AT_ONCE).ready_chunks(AT_ONCE);
@@ -79,8 +86,24 @@ impl Filesystem {
         }
     }
 
-    /// Stops believing an inode: nothing of it is left here or at the beholder, but what may be kept.
-    async fn stop_believing(&self, ino: InodeId, keep: Option<LeaseMode>, revocation: Option<u64>) {
+    /// Has the beholder forget what was asked for. Where he is held up the leader hears that all is written back, so that it can answer the
+    /// calls that he waits for.
+    async fn forget_for(&self, shard: ShardId, number: u64, given: Given) {
+        let mut forgotten = pin!(self.shards.leases.forget(given.ino));
+        if tokio::time::timeout(HELD_UP, &mut forgotten).await.is_err() {
+            let so_far = vec![Given { keep: Some(LeaseMode::Shared), ..given }];
+            tokio::join!(forgotten, Box::pin(self.tell_given(shard, number, so_far)));
+        }
+    }
+
+    /// Stops believing an inode unasked: nothing of it is left here or at the beholder.
+    async fn stop_believing(&self, ino: InodeId) {
+        self.hand_over(ino, None, None).await;
+        self.shards.leases.forget(ino).await;
+    }
+
+    /// Nothing of an inode is left here but what may be kept, and its shard knows all that was done to it.
+    async fn hand_over(&self, ino: InodeId, keep: Option<LeaseMode>, revocation: Option<u64>) {
         self.shards.leases.leave(ino).await;
         let behind = self.shards.leases.give_up(ino, keep, revocation);
         if self.shards.leases.delegations.has_file(ino) {
@@ -93,10 +116,6 @@ impl Filesystem {
         // Only what is written behind: two nodes that write through must not wait for each other here.
         if behind.is_some() {
             self.settle_for_others(ino).await;
-        }
-        drop(behind);
-        if keep.is_none() {
-            self.shards.leases.forget(ino).await;
         }
     }
 
@@ -163,7 +182,7 @@ impl Filesystem {
     async fn give_up_freely(&self, shard: ShardId, inodes: Vec<InodeId>) {
         let number = self.shards.leases.lock().number(shard);
         self.shards.end_rests_of(inodes.iter().copied());
-        let stop = |ino| self.stop_believing(ino, None, None);
+        let stop = |ino| self.stop_believing(ino);
         futures::stream::iter(inodes.clone()).for_each_concurrent(AT_ONCE, stop).await;
         let fs: FsId = self.id();
         let given = inodes.iter().map(|&ino| Given { fs, ino, keep: None, number: 0 }).collect();

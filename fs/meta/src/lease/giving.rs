@@ -27,6 +27,8 @@ pub(super) struct Giving {
     number: u64,
     /// The number of the one before it, which let it keep the lease as shared; 0 where there was none.
     shared: u64,
+    /// The session has written back, and cannot give up the rest before calls of its own are answered.
+    pub is_held_up: bool,
 }
 
 impl Leases {
@@ -45,7 +47,8 @@ impl Leases {
 }
 
 impl LeaseTable {
-    /// The session has given up its lease, or keeps it as shared, because of a revocation or (0) by itself.
+    /// The session has given up its lease, or keeps it as shared, because of a revocation or (0) by itself. Who keeps as shared what he was asked
+    /// for altogether is *held up*: changes may be made, and are told of when he has given up the rest.
     pub fn give(&mut self, session: SessionId, inode: Inode, keep: Option<LeaseMode>, number: u64) {
         let Some(leases) = self.inodes.get_mut(&inode) else { return };
         let Some(holder) = leases.holders.get_mut(&session) else { return };
@@ -60,6 +63,9 @@ impl LeaseTable {
             // It answers what it was told first, and does not know yet that it is to give up the rest.
             (Some(LeaseMode::Shared), Some(Giving { keep: None, shared, .. })) if number == shared => {
                 holder.mode = LeaseMode::Shared;
+            }
+            (Some(LeaseMode::Shared), Some(giving)) if number == asked => {
+                *holder = Holder { mode: LeaseMode::Shared, giving: Some(Giving { is_held_up: true, ..giving }) };
             }
             _ => {}
         }
@@ -138,7 +144,7 @@ impl LeaseTable {
         let Some(member) = self.members.get_mut(&session) else { return };
         member.told += 1;
         self.revocations += 1;
-        holder.giving = Some(Giving { keep, since, number: member.told, shared });
+        holder.giving = Some(Giving { keep, since, number: member.told, shared, is_held_up: false });
         member.revokes.push_back(Revoke { fs: inode.0, ino: inode.1, mode, keep, number: member.told });
     }
 }

@@ -10,7 +10,7 @@
 //! time that forgetting them is to wait for that; and pages in use are forgotten when their request has been answered.
 //!
 //! In directories that are delegated to this client, operations wait for nobody. What it has made there itself may be
-//! believed by name as long as the lease is good. The kernel is made to forget these names while the directory is
+//! believed by name for seconds, while the lease is good. The kernel is made to forget these names while the directory is
 //! still delegated ([`Kernel::forget_names`]); should it hold on to some, they are waited for as they are for the brief ones.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -154,8 +154,9 @@ impl Kernel {
             return None;
         }
         let life = self.fs.owns_name(dir, name, target).filter(|life| *life > NAME_LIFE)?;
-        let told = lock(&self.told).tell(dir, name, target.map(|(ino, _)| ino), Instant::now(), life);
-        told.then_some(life)
+        let mut told = lock(&self.told);
+        let life = life.min(told.worth(dir));
+        told.tell(dir, name, target.map(|(ino, _)| ino), Instant::now(), life).then_some(life)
     }
 
     fn brief_life(&self, dir: InodeId, name: &Bytes, target: Target) -> Duration {
@@ -176,9 +177,7 @@ impl Kernel {
 
     /// A program of this node has moved something from one of these names to the other, or exchanged them.
     pub fn moved(&self, from: (InodeId, &[u8]), to: (InodeId, &[u8])) {
-        let mut places = lock(&self.places);
-        places.moved(from.0, from.1);
-        places.moved(to.0, to.1);
+        lock(&self.places).moved(from, to);
     }
 
     /// Does the work of a request for which the kernel has locked the directories of names, and those that they stand for.
@@ -220,10 +219,11 @@ impl Kernel {
                 sleep_until(end.into()).await;
             }
         };
-        // What the name stands for changes only by way of its directory, which waits for it whatever is locked.
+        // Only so that old attributes refuse nothing ([`Self::life_of_name`]): what the name stands for changes by way of its directory, which
+        // waits for it in any case. Whoever has that locked may be waiting for this, by way of any number of others.
         let own = async {
             if let Some((dir, names)) = own {
-                self.expire_unless_locked(dir, names).await;
+                let _ = tokio::time::timeout(NAME_LIFE, self.expire_unless_locked(dir, names)).await;
             }
         };
         let names = lock(&self.told).names_in(ino);

@@ -32,15 +32,17 @@ impl Places {
         self.of.insert(dir, Some(parent)).is_some_and(|before| before != Some(parent))
     }
 
-    /// A program of this node has moved something from here, or to here: the kernel knows where it is now.
-    pub fn moved(&mut self, dir: InodeId, name: &[u8]) {
-        let place = (dir, Bytes::copy_from_slice(name));
-        if let Some(place) = self.at.remove(&place).and_then(|dir| self.of.get_mut(&dir)) {
-            *place = None;
+    /// A program of this node has moved something from one name to another, or exchanged them: the kernel knows where it is now.
+    pub fn moved(&mut self, from: (InodeId, &[u8]), to: (InodeId, &[u8])) {
+        let [from, to] = [from, to].map(|(dir, name)| (dir, Bytes::copy_from_slice(name)));
+        let (moved, other) = (self.at.remove(&from), self.at.remove(&to));
+        for dir in [moved, other].into_iter().flatten() {
+            self.of.entry(dir).and_modify(|place| *place = None);
         }
+        self.at.extend(moved.map(|dir| (to, dir)));
     }
 
-    /// The directory that the kernel was last told of by a name.
+    /// The directory that the kernel has in mind by a name, as far as that is known.
     pub fn at(&self, parent: InodeId, name: &[u8]) -> Option<InodeId> {
         self.at.get(&(parent, Bytes::copy_from_slice(name))).copied()
     }

@@ -16,8 +16,8 @@ fn only_a_directory_that_comes_from_elsewhere_is_in_mind_elsewhere() {
     assert!(places.tell(OTHER, &name(2), DIR));
     assert!(!places.tell(OTHER, &name(2), DIR));
     // A program of this node takes it back where it was first: the kernel has it there, and another node moves it once more.
-    places.moved(OTHER, b"2");
-    places.moved(TOP, b"2");
+    places.moved((OTHER, b"2"), (TOP, b"3"));
+    assert_eq!((places.at(OTHER, b"2"), places.at(TOP, b"3")), (None, Some(DIR)));
     assert!(places.tell(OTHER, &name(2), DIR));
     assert!(places.has(DIR) && !places.has(OTHER));
     places.forget(DIR);

@@ -15,6 +15,9 @@ const MOST_ENDS: usize = 1 << 16;
 const MOST_NAMES: usize = 1 << 17;
 /// Where there are so many, those that have ended are looked for no more often than this.
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
+/// How long the first name of a directory is worth telling for, and how much longer each further one: from 320 on, as long as a lease is good.
+const FIRST_LIFE: Duration = Duration::from_secs(1);
+const LIFE_PER_NAME: Duration = Duration::from_millis(25);
 
 /// Names of a directory, each with its end.
 pub(super) type Names = Vec<(Bytes, Instant)>;
@@ -48,6 +51,12 @@ impl Told {
         if let Some(ino) = target {
             self.own.entry(ino).and_modify(later).or_insert(until);
         }
+    }
+
+    /// How long another name of a directory is worth telling for. Two nodes that each have a directory locked while they wait for the
+    /// other's go on only when its names end; and few names cost little to ask for again.
+    pub fn worth(&self, dir: InodeId) -> Duration {
+        FIRST_LIFE + LIFE_PER_NAME * self.names.get(&dir).map_or(0, FxHashMap::len) as u32
     }
 
     /// A name is told for long; false where there is no room, and it must not be. `target`: what it stands for, if anything.

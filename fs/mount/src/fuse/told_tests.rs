@@ -30,6 +30,7 @@ fn names_told_for_long_are_all_found_by_directory_and_by_what_they_stand_for() {
     // Told again: the last end counts, and it is still one name.
     assert!(told.tell(DIR, &a, Some(OTHER), now + seconds(1), seconds(9)));
     assert_eq!(told.count, 3);
+    assert_eq!((told.worth(TOP), told.worth(DIR)), (FIRST_LIFE, FIRST_LIFE + 3 * LIFE_PER_NAME));
     assert_eq!(told.take_name_of(OTHER), Some((DIR, vec![(a.clone(), now + seconds(10))])));
     assert_eq!(told.take_name_of(OTHER), None);
     let mut names = told.names_in(DIR);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use forebay_cache::claims;
-use forebay_types::{Cred, Epoch, HostId, InodeId, ShardId, limits};
+use forebay_types::{Cred, Epoch, HostId, InodeId, LeaseMode, ShardId, limits};
 use forebay_wire::lease::{Given, Known, LeaseReply, LeaseRequest, Revoke, Standing};
 use forebay_wire::meta::{Behind, LocksHeld, MetaCall, MetaError, MetaReply, MetaRequest, ReadOp};
 
@@ -230,6 +230,11 @@ impl Client {
             todo.retain(|next| matches!(next, Do::GiveBack(_)));
         }
         todo.extend(is_behind.then_some(Do::EndWriteBack(ino)));
+        // Now and then a kernel holds it up.
+        if keep.is_none() && number % 7 == 0 {
+            let keep = Some(LeaseMode::Shared);
+            todo.push(Do::Tell(known.shard, known.number, Given { fs, ino, keep, number }));
+        }
         todo.push(Do::Tell(known.shard, known.number, Given { fs, ino, keep, number }));
         self.begin_job(todo, step);
     }
