@@ -31,14 +31,14 @@ fn rename(from: (InodeId, &'static str), to: (InodeId, &'static str)) -> MutateO
     MutateOp::Rename { parent, name: name(from.1), new_parent, new_name: name(to.1), how }
 }
 
-/// Begin, keep others from moving directories, put the new name in, tell the directory, take the old name out: however deep the tree is.
+/// One after the other, however deep the tree is; three more entries are written beside them or afterwards.
 #[test]
-fn a_directory_moves_in_five_commits() {
+fn a_directory_moves_in_three_commits() {
     let mut world = World::new(2, 1);
     let (from, mut to) = apart(&mut world);
     for depth in 0..5 {
         world.mkdir(&Cred::ROOT, from, "moved", 0o755);
-        assert_eq!(entries(&mut world, from.shard(), rename((from, "moved"), (to, "there"))), 5, "{depth} deep");
+        assert_eq!(world.commits_awaited(from.shard(), rename((from, "moved"), (to, "there"))), 3, "{depth} deep");
         let below = ["a", "b", "c", "d", "e", "f", "g"].map(|name| world.mkdir(&Cred::ROOT, to, name, 0o755));
         to = below.into_iter().find(|dir| dir.shard() != from.shard()).expect("directories are spread over shards");
     }
