@@ -13,7 +13,7 @@ use forebay_wire::meta::{MetaReply, MutateOp, PeerAction, TxnId};
 
 use crate::entry::{Applied, Input};
 use crate::lease::{Barrier, Inode, LeaseTable};
-use crate::touch::{made_by_client, worked_in};
+use crate::touch::{directory_of, made_by_client, worked_in};
 
 /// Somebody who must not be told of a change yet.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -105,6 +105,11 @@ impl Beliefs {
         }
         self.change(by_author, applied.author, told, now_ns);
         self.change(applied.by_anyone.clone(), None, told, now_ns);
+        if let (Some(told), Some((asker, dirs))) = (told, unchanged_directories(input, applied))
+            && let Some(barrier) = self.table.looked_at(dirs, Some(asker), now_ns)
+        {
+            self.unsettled.entry(told).or_default().push(barrier);
+        }
     }
 
     fn change(&mut self, changed: Vec<Inode>, author: Option<SessionId>, told: Option<Told>, now_ns: u64) {
@@ -122,6 +127,26 @@ impl Beliefs {
             !barriers.is_empty()
         });
     }
+}
+
+/// Who hears what is in which directories without changing them: he is refused a name, or finds the file that he would have made. Programs
+/// go by that (`mkdir -p` on many nodes at once), so from then on nobody may believe otherwise.
+fn unchanged_directories(input: &Input, applied: &Applied) -> Option<(SessionId, Vec<Inode>)> {
+    use MutateOp::{Create, Link, Mkdir, Rename, Rmdir, Unlink};
+    let (fs, asker, dirs) = match (input, applied.reply.as_ref()?) {
+        (Input::Mutate(m), MetaReply::Error(_) | MetaReply::Entry { created: false, .. }) => match m.op {
+            Create { parent, .. }
+            | Mkdir { parent, .. }
+            | Link { parent, .. }
+            | Unlink { parent, .. }
+            | Rmdir { parent, .. } => (m.fs, m.id.session, vec![parent]),
+            Rename { parent, new_parent, .. } => (m.fs, m.id.session, vec![parent, new_parent]),
+            _ => return None,
+        },
+        (Input::Peer(step), MetaReply::Error(_)) => (step.fs, step.author, vec![directory_of(&step.action)?]),
+        _ => return None,
+    };
+    Some((asker, dirs.into_iter().map(|dir| (fs, dir)).collect()))
 }
 
 /// Whether names may get places among others, or be counted anew: where a directory is split or mended.

@@ -87,3 +87,38 @@ fn what_a_client_made_by_itself_is_its_own_from_when_its_shard_has_it() {
     assert!(!beliefs.table.claim_undelegated((FS, made), 0), "it is asked for it first");
     assert!(!beliefs.table.holds((FS, refused), AUTHOR));
 }
+
+/// `mkdir -p` on several nodes: one heard that the directory was there, and then that it was not.
+#[test]
+fn nobody_is_refused_a_name_while_it_may_be_believed_to_be_free() {
+    const MS: u64 = 1_000_000;
+    let (mut beliefs, dir) = (beliefs(), (FS, InodeId::ROOT));
+    let refuse = |beliefs: &mut Beliefs, sequence, now| {
+        let id = OpId { session: AUTHOR, sequence };
+        let op = MutateOp::Mkdir { parent: dir.1, name: "d".into(), mode: 0o755.into() };
+        let input = Input::Mutate(Box::new(Mutation { fs: FS, id, acknowledged_below: 0, cred: Cred::ROOT, op }));
+        let reply = Some(MetaReply::Error(forebay_types::Errno::Exists.into()));
+        beliefs.applied(
+            &input,
+            &Applied { reply, author: Some(AUTHOR), operation: Some(id), ..Applied::default() },
+            now,
+        );
+        Told::Mutation(id)
+    };
+    // By a lease; the second time brings the directory into dispute.
+    for round in 1..=2 {
+        assert!(beliefs.table.share(dir, OTHER, 0).is_some());
+        let of_old = refuse(&mut beliefs, 2 * round, 0);
+        assert!(beliefs.may_tell(of_old, 0), "what is believed is true");
+        beliefs.table.changed(vec![dir], None, 0);
+        let told = refuse(&mut beliefs, 2 * round + 1, 0);
+        assert!(!beliefs.may_tell(told, 0));
+        beliefs.table.give(OTHER, dir, None, round);
+        assert!(beliefs.may_tell(told, 0));
+    }
+    // For a moment, by the very one who is refused.
+    let end = 500 * MS + beliefs.table.moment(dir, AUTHOR, 500 * MS).expect("it is in dispute");
+    beliefs.table.changed(vec![dir], Some(OTHER), 501 * MS);
+    let told = refuse(&mut beliefs, 9, 502 * MS);
+    assert!(!beliefs.may_tell(told, end - 1) && beliefs.may_tell(told, end));
+}

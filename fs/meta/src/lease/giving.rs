@@ -99,6 +99,15 @@ impl LeaseTable {
         awaited.then_some(Barrier { number, author, inodes: concerned, moments_until })
     }
 
+    /// An entry's answer tells of these inodes, as a refusal does: others may still believe what was before earlier changes, and its author waits
+    /// for them as a reader would. `None` where nobody does.
+    #[must_use]
+    pub fn looked_at(&self, inodes: Vec<Inode>, author: Option<SessionId>, now: Nanos) -> Option<Barrier> {
+        let moments_until = inodes.iter().filter_map(|inode| self.outlived.get(inode)).max().copied().unwrap_or(0);
+        let barrier = Barrier { number: self.changes, author, inodes, moments_until };
+        (!self.settled(&barrier, now)).then_some(barrier)
+    }
+
     /// Whether nobody believes any more what was before the changes.
     #[must_use]
     pub fn settled(&self, barrier: &Barrier, now: Nanos) -> bool {

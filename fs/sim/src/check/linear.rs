@@ -10,7 +10,7 @@
 //! What is promised is a little less than linearizability, and that is what is checked: a session that is asked for a lease may
 //! be told of the change before it has given it back, so the client may tell the old value from its lease after it was told
 //! the new one; the change has not ended then. Likewise the change's own client before its answer, and whoever is refused
-//! something because of the change. So what leaders tell is one history, and what a client tells from its leases is held
+//! something because of the change, other than a name that is taken. So what leaders tell is one history, and what a client tells from its leases is held
 //! against the reads in it of others, but for those during the client's own changes: it is never older than a write that has
 //! ended, or than what others have read.
 //!
@@ -48,7 +48,7 @@ struct Read<V> {
     record: usize,
     client: u32,
     believed: bool,
-    /// Not a change that was refused, or found that there was nothing to do.
+    /// Not a change that was refused, unless because its name was taken.
     is_read: bool,
     start: u64,
     end: u64,
@@ -207,7 +207,8 @@ fn reads_of(
     attrs: &mut Reads<InodeId, Option<u64>>,
 ) {
     let Record { client, believed, start, .. } = *record;
-    let is_read = is_read(&record.op);
+    let is_read =
+        is_read(&record.op) || matches!(found, Found::Refused(Errno::Exists) | Found::Entry { created: false, .. });
     let mut name = |place: &Place, saw| {
         names.entry(place.clone()).or_default().push(Read { record: n, client, believed, is_read, start, end, saw })
     };
