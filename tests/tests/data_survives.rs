@@ -120,6 +120,10 @@ for n, size in enumerate((100, 20_000, 3_000_000)):
             view = view[os.write(fd, view):]
         sync(fd)
         sums.append(f"{hashlib.sha256(data).hexdigest()}  {name}\n")
+# Appends go past the kernel's pages, and it asks for no sync of them.
+held.append(os.open("log", os.O_CREAT | os.O_WRONLY | os.O_APPEND | os.O_DSYNC))
+os.write(held[-1], b"line")
+sums.append(hashlib.sha256(b"line").hexdigest() + "  log\n")
 with open("/run/lab/shared/sums", "w") as f:
     f.writelines(sums)
 open("/run/lab/shared/synced", "w").close()
@@ -133,7 +137,7 @@ fn what_was_synced_is_there_when_its_client_is_killed_with_the_files_open() {
     let holder = in_background(&at, 0, "holder", SYNC_AND_HOLD);
     holder.wait_ready(SOON, || at.lab.shared().join("synced").exists()).unwrap();
     at.client(0).shell(&User::root(), "pkill -9 -x forebay-client").unwrap();
-    at.run(1, "ls | wc -l | grep -qx 6 && sha256sum -c --quiet /run/lab/shared/sums").unwrap();
+    at.run(1, "ls | wc -l | grep -qx 7 && sha256sum -c --quiet /run/lab/shared/sums").unwrap();
     at.check_sound().unwrap();
 }
 

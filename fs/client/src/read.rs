@@ -79,7 +79,11 @@ impl Filesystem {
             (state.unstored(range), state.local_size(0))
         };
         let known = self.extents(file, range).await?;
-        let size = file.lock().local_size(known.attr.size.max(end));
+        // Together: what has made the file longer meanwhile may be in no buffer any more when the rest has been fetched.
+        let (meanwhile, size) = {
+            let state = file.lock();
+            (state.unstored(range), state.local_size(known.attr.size.max(end)))
+        };
         let all = ByteRange::between(offset, size.min(range.end()));
         // A file of many small pieces may have more in the range than one answer tells of.
         let told = known.range.end();
@@ -123,12 +127,13 @@ impl Filesystem {
             at = range.end();
         }
         found.extend(zeros(at, wanted.end()));
-        if unstored.is_empty() && file.lock().is_clean() {
+        if unstored.is_empty() && meanwhile.is_empty() && file.lock().is_clean() {
             return Ok(Some(Stored { pieces: found, next }));
         }
         let mut whole = BytesMut::with_capacity(wanted.len as usize);
         found.iter().for_each(|piece| whole.extend_from_slice(piece));
         unstored.read(offset, &mut whole);
+        meanwhile.read(offset, &mut whole);
         file.lock().unstored(range).read(offset, &mut whole);
         Ok(Some(Stored { pieces: vec![whole.freeze()], next }))
     }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use forebay_client::ClientError;
-use forebay_fuse::abi::{self, NodeId, Opcode, Time};
+use forebay_fuse::abi::{self, NodeId, Time};
 use forebay_types::{Attr, Errno, FileKind, InodeId, NewMode, Timestamp};
 use forebay_wire::meta::{NewNode, RenameHow, SetAttr, SetTime, XattrWhen};
 
@@ -156,15 +156,6 @@ pub(super) fn errno(op: &'static str, ino: InodeId, error: &ClientError) -> fore
         }
     }
     forebay_fuse::Errno::from_raw(errno.raw())
-}
-
-/// What the kernel is told where something cannot be done with what it has found by name before. Programs replace files by renaming others
-/// over them: what is gone by then may have a successor, which the kernel looks for when it hears that what it has found is stale.
-pub(super) fn look_anew(opcode: Opcode, errno: forebay_fuse::Errno) -> forebay_fuse::Errno {
-    match (opcode, errno) {
-        (Opcode::Open | Opcode::ReadLink | Opcode::SetAttr, forebay_fuse::Errno::ENOENT) => forebay_fuse::Errno::ESTALE,
-        _ => errno,
-    }
 }
 
 #[cfg(test)]

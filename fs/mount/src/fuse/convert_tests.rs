@@ -61,18 +61,6 @@ fn errors_keep_their_numbers() {
 }
 
 #[test]
-fn what_was_found_and_is_gone_is_looked_for_anew() {
-    use forebay_fuse::Errno::{EACCES, ENOENT, ESTALE};
-    for by_inode in [Opcode::Open, Opcode::ReadLink, Opcode::SetAttr] {
-        assert_eq!((look_anew(by_inode, ENOENT), look_anew(by_inode, EACCES)), (ESTALE, EACCES));
-    }
-    // A name that is not there, and a directory that somebody is in still.
-    for other in [Opcode::Lookup, Opcode::Unlink, Opcode::Create, Opcode::GetAttr] {
-        assert_eq!(look_anew(other, ENOENT), ENOENT);
-    }
-}
-
-#[test]
 fn flags_of_rename() {
     assert_eq!(rename_how(0), Some(RenameHow::Replace));
     assert_eq!(rename_how(1), Some(RenameHow::NoReplace));

@@ -92,6 +92,7 @@ impl Ops {
             let (entries, end) = self.fs.readdir(&listing.cred, dir, after, BATCH, true).await?;
             known.end = end || entries.is_empty();
             known.entries = entries.into();
+            self.kernel.catch_up(dir).await;
         }
         // One after the other, and the first that is not taken ends it.
         let _ = known.entries.iter().all(&mut take);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem, wall_clock};
-use forebay_fuse::abi::codes::opened;
+use forebay_fuse::abi::codes::{init, opened};
 use forebay_fuse::abi::{
     Attr, CopyRequest, Entry, Handle, HeldLock, Listing, LockOwner, LockRequest, NodeId, Opened, Reply, SetAttr,
     SizedValue, StatFs, WriteRequest,
@@ -15,6 +15,7 @@ use forebay_fuse::session::Notifier;
 use forebay_fuse::{Context, Errno};
 use forebay_types::{ByteRange, InodeId, limits};
 use forebay_wire::meta::{DirEntry, NewNode};
+use nix::libc::{O_DIRECT, O_DSYNC, O_NOATIME};
 use tokio::runtime::Handle as Runtime;
 
 use crate::MountOptions;
@@ -44,10 +45,15 @@ impl Front {
         }
     }
 
-    /// Who can be told what the kernel must not believe any more; until then it is let believe nothing.
-    pub fn reach_kernel_by(&self) -> impl FnOnce(Notifier) + use<> {
-        let kernel = self.ops.kernel.clone();
-        move |notifier| kernel.reach_by(notifier)
+    /// Takes who can be told what the kernel must not believe any more, and the flags agreed on with it; until then it is let believe nothing.
+    pub fn reach_kernel_by(&self) -> impl FnOnce(Notifier, u64) + use<> {
+        let (kernel, appenders) = (self.ops.kernel.clone(), self.ops.appenders.clone());
+        move |notifier, agreed| {
+            kernel.reach_by(notifier);
+            if agreed & init::DIRECT_IO_ALLOW_MMAP != 0 {
+                appenders.allow_mapping();
+            }
+        }
     }
 
     /// A name's answer, and what it says is not there noted.
@@ -94,6 +100,26 @@ impl Front {
         }
     }
 
+    /// The answer to an `open` with these flags.
+    fn opened(&self, ino: InodeId, flags: i32) -> Opened {
+        let handle = self.ops.new_handle(OpenMode::of(flags).write);
+        let direct = if self.ops.appenders.open(ino, handle, flags) { opened::DIRECT_IO } else { 0 };
+        Opened { handle, flags: self.keeps(ino) | direct }
+    }
+
+    /// [`refuse`] of what has been found by name before. Programs replace files by renaming others over them: what is gone may have a
+    /// successor, which the kernel looks for when it hears that what it has found is stale.
+    fn refuse_found(&self, at: &Context) -> impl FnOnce(ClientError) -> Errno {
+        move |error| match refuse(at)(error) {
+            // In a directory that is gone somebody may be still.
+            Errno::ENOENT if !self.ops.kernel.has_directory(inode(at.node())) => {
+                self.ops.second_tries.begin(at.caller().pid);
+                Errno::ESTALE
+            }
+            errno => errno,
+        }
+    }
+
     fn attributes(&self, at: &Context, attr: &forebay_types::Attr) -> (Attr, Duration) {
         self.ops.absent.told(attr);
         (kernel_attr(attr), self.ops.kernel.life_of(at, attr))
@@ -102,10 +128,7 @@ impl Front {
 
 /// What the kernel is told of a failure.
 fn refuse(at: &Context) -> impl FnOnce(ClientError) -> Errno {
-    move |error| {
-        let errno = convert::errno(at.opcode().name(), inode(at.node()), &error);
-        convert::look_anew(at.opcode(), errno)
-    }
+    move |error| convert::errno(at.opcode().name(), inode(at.node()), &error)
 }
 
 impl forebay_fuse::Filesystem for Front {
@@ -135,13 +158,13 @@ impl forebay_fuse::Filesystem for Front {
         }
     }
 
-    async fn getattr(&self, at: &Context, node: NodeId, _: Option<Handle>) -> Result<(Attr, Duration), Errno> {
-        let found = self.ops.fs.getattr(inode(node)).await.map(|attr| self.attributes(at, &attr));
-        found.map_err(refuse(at)).map_err(|errno| match errno {
-            // In a directory that is gone somebody may be still; what else is gone was found by a name that may have a successor, or by a handle.
-            Errno::ENOENT if !self.ops.kernel.has_directory(inode(node)) => Errno::ESTALE,
-            errno => errno,
-        })
+    async fn getattr(&self, at: &Context, node: NodeId, handle: Option<Handle>) -> Result<(Attr, Duration), Errno> {
+        let attr = self.ops.fs.getattr(inode(node)).await.map_err(self.refuse_found(at))?;
+        // With a handle it asks before it reads its pages.
+        if handle.is_some() {
+            self.ops.kernel.until_beyond_doubt(attr.ino).await;
+        }
+        Ok(self.attributes(at, &attr))
     }
 
     async fn statx(
@@ -157,11 +180,12 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn setattr(&self, at: &Context, node: NodeId, set: SetAttr) -> Result<(Attr, Duration), Errno> {
         let changed = self.ops.set(at.caller(), inode(node), convert::set_attr(&set), set.handle.is_some()).await;
-        changed.map(|attr| self.attributes(at, &attr)).map_err(refuse(at))
+        changed.map(|attr| self.attributes(at, &attr)).map_err(self.refuse_found(at))
     }
 
     async fn readlink(&self, at: &Context, node: NodeId) -> Result<Bytes, Errno> {
-        let target = self.ops.fs.readlink(&self.ops.cred(at.caller()), inode(node)).await.map_err(refuse(at))?;
+        let target =
+            self.ops.fs.readlink(&self.ops.cred(at.caller()), inode(node)).await.map_err(self.refuse_found(at))?;
         if !self.no_atime {
             self.ops.fs.looked_into(inode(node));
         }
@@ -235,8 +259,8 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn open(&self, at: &Context, node: NodeId, flags: u32, _kill_privileges: bool) -> Result<Opened, Errno> {
         let mode = OpenMode::of(flags.cast_signed());
-        self.ops.open(at.caller(), inode(node), mode).await.map_err(refuse(at))?;
-        Ok(Opened { handle: self.ops.new_handle(mode.write), flags: self.keeps(inode(node)) })
+        self.ops.open(at.caller(), inode(node), mode).await.map_err(self.refuse_found(at))?;
+        Ok(self.opened(inode(node), flags.cast_signed()))
     }
 
     async fn create(
@@ -250,8 +274,7 @@ impl forebay_fuse::Filesystem for Front {
     ) -> Result<(Entry, Opened), Errno> {
         let (flags, mode) = (flags.cast_signed(), convert::new_mode(mode, umask));
         let attr = self.ops.create(at.caller(), inode(node), &name, mode, flags).await.map_err(refuse(at))?;
-        let handle = self.ops.new_handle(OpenMode::of(flags).write);
-        Ok((self.entry(at, node, &name, &attr), Opened { handle, flags: self.keeps(attr.ino) }))
+        Ok((self.entry(at, node, &name, &attr), self.opened(attr.ino, flags)))
     }
 
     async fn tmpfile(
@@ -282,12 +305,17 @@ impl forebay_fuse::Filesystem for Front {
         flags: u32,
     ) -> Result<Vec<Bytes>, Errno> {
         self.ops.check_lock(inode(node), handle).map_err(refuse(at))?;
-        if !self.no_atime && flags.cast_signed() & nix::libc::O_NOATIME == 0 {
+        if !self.no_atime && flags.cast_signed() & O_NOATIME == 0 {
             self.ops.fs.accessed(inode(node));
         }
         let ino = inode(node);
         let before = self.ops.fs.believed(ino).map(|attr| attr.version);
         let pages = self.ops.kernel.uses(ino, offset, size.into());
+        let bytes = offset..offset + u64::from(size);
+        if flags.cast_signed() & O_DIRECT == 0 {
+            self.ops.refills.read(ino, bytes.clone(), at.caller().pid);
+        }
+        self.ops.writes.until_over(ino, bytes).await;
         self.ops.fs.reads(handle.0, ino, ByteRange::new(offset, size.into()));
         let pieces = self.ops.fs.read_pieces(ino, offset, size).await.map_err(refuse(at))?;
         if before.is_none() || before != self.ops.fs.believed(ino).map(|attr| attr.version) {
@@ -303,8 +331,13 @@ impl forebay_fuse::Filesystem for Front {
         if !write.from_cache {
             self.ops.check_lock(ino, write.handle).map_err(refuse(at))?;
         }
-        at.hold(self.ops.kernel.uses(ino, write.offset, size.into()));
-        self.ops.write(ino, write).await.map(|()| size).map_err(refuse(at))
+        // What goes past its pages the kernel does not sync by itself.
+        let syncs = write.flags.cast_signed() & O_DSYNC != 0 && self.ops.appenders.has(ino, write.handle);
+        self.ops.write(at, ino, write).await.map_err(refuse(at))?;
+        if syncs {
+            Box::pin(self.ops.fs.fsync(ino)).await.map_err(refuse(at))?;
+        }
+        Ok(size)
     }
 
     async fn flush(&self, at: &Context, node: NodeId, handle: Handle, owner: LockOwner) -> Result<(), Errno> {
@@ -325,6 +358,7 @@ impl forebay_fuse::Filesystem for Front {
         flock: Option<LockOwner>,
     ) -> Result<(), Errno> {
         let ino = inode(node);
+        self.ops.appenders.release(ino, handle);
         let (unlocked, released) = tokio::join!(self.ops.unlock_handle(ino, handle, flock), self.ops.fs.release(ino));
         released.and(unlocked).map_err(refuse(at))
     }
@@ -405,7 +439,7 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn getxattr(&self, at: &Context, node: NodeId, name: Bytes, size: u32) -> Result<SizedValue, Errno> {
-        let value = self.ops.get_xattr(at.caller(), inode(node), &name).await.map_err(refuse(at))?;
+        let value = self.ops.get_xattr(at.caller(), inode(node), &name).await.map_err(self.refuse_found(at))?;
         SizedValue::fit(value, size)
     }
 

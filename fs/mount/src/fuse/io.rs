@@ -1,6 +1,9 @@
 //! Opening, closing, and the shape of files.
 
+use std::sync::Arc;
+
 use forebay_client::Allocation;
+use forebay_fuse::Context;
 use forebay_fuse::abi::{Caller, WriteRequest};
 use forebay_types::{Attr, ByteRange, Errno, InodeId};
 use forebay_wire::meta::SetAttr;
@@ -57,15 +60,35 @@ impl Ops {
     }
 
     /// `write`, at the end of the file where the descriptor appends.
-    pub(super) async fn write(&self, ino: InodeId, write: WriteRequest) -> Outcome<()> {
+    pub(super) async fn write(&self, at: &Context, ino: InodeId, write: WriteRequest) -> Outcome<()> {
         let WriteRequest { offset, data, flags, from_cache, kill_privileges, .. } = write;
-        let appends = flags.cast_signed() & nix::libc::O_APPEND != 0;
-        match (from_cache, appends, kill_privileges) {
-            (true, ..) => self.fs.write_pages(ino, offset, data, self.killed.are_stuck()).await,
-            (false, true, true) => self.fs.append_unprivileged(ino, data).await.map(drop),
-            (false, true, false) => self.fs.append(ino, data).await.map(drop),
-            (false, false, true) => self.fs.write_unprivileged(ino, offset, data).await,
-            (false, false, false) => self.fs.write(ino, offset, data).await,
+        let len = data.len() as u64;
+        let _under_way = (!from_cache).then(|| self.writes.begin(ino, offset..offset + len));
+        if flags.cast_signed() & nix::libc::O_APPEND != 0 && !from_cache {
+            // The kernel goes by where it takes the end to be, which other nodes may have moved.
+            let pages = Arc::new(self.kernel.uses_in_doubt(ino, offset, len));
+            at.hold(pages.clone());
+            let place = if kill_privileges {
+                self.fs.append_unprivileged(ino, data).await?
+            } else {
+                self.fs.append(ino, data).await?
+            };
+            if place != offset {
+                pages.must_not_be_kept();
+            }
+            return Ok(());
+        }
+        if !from_cache && self.refills.overtook(ino, &(offset..offset + len), at.caller().pid) {
+            let pages = self.kernel.uses_in_doubt(ino, offset, len);
+            pages.must_not_be_kept();
+            at.hold(pages);
+        } else {
+            at.hold(self.kernel.uses(ino, offset, len));
+        }
+        match (from_cache, kill_privileges) {
+            (true, _) => self.fs.write_pages(ino, offset, data, self.killed.are_stuck()).await,
+            (false, true) => self.fs.write_unprivileged(ino, offset, data).await,
+            (false, false) => self.fs.write(ino, offset, data).await,
         }
     }
 

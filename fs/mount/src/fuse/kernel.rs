@@ -32,11 +32,15 @@ use crate::fuse::convert;
 use crate::fuse::locked::Locked;
 use crate::fuse::places::Places;
 use crate::fuse::told::{Names, Told};
+use crate::fuse::under_way::{Begun, UnderWay};
 
 /// How long the kernel may believe attributes of which this client has something to tell the shard still.
 const UNTOLD_LIFE: Duration = Duration::from_secs(1);
 /// How long it may believe a name that others may change, and so how long another node may have to wait that does.
 const NAME_LIFE: Duration = Duration::from_millis(100);
+/// How much less the kernel is told than is waited for: it counts in ticks of up to 10 ms, rounds up at both ends, and begins when the
+/// program that asked runs again.
+const LATE: Duration = Duration::from_millis(35);
 /// Longest wait for the kernel to forget.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// Longest wait for it to forget names while their directory is still delegated.
@@ -61,6 +65,8 @@ pub(super) struct Kernel {
     /// Ranges being read or written, whose pages are locked.
     in_use: Mutex<FxHashMap<InodeId, Vec<Arc<Range>>>>,
     more_in_use: Notify,
+    /// Writes that may leave pages wrong, until the kernel has forgotten those.
+    in_doubt: UnderWay,
     /// Read by answers on their way, written by who wants them to have arrived.
     on_their_way: Arc<RwLock<()>>,
 }
@@ -79,6 +85,7 @@ pub(super) struct InUse {
     kernel: Arc<Kernel>,
     ino: InodeId,
     range: Arc<Range>,
+    doubt: Option<Begun>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -96,6 +103,7 @@ impl Kernel {
             locked: Locked::default(),
             in_use: Mutex::default(),
             more_in_use: Notify::new(),
+            in_doubt: UnderWay::default(),
             on_their_way: Arc::default(),
         });
         fs.set_beholder(this.clone());
@@ -156,7 +164,7 @@ impl Kernel {
         let life = self.fs.owns_name(dir, name, target).filter(|life| *life > NAME_LIFE)?;
         let mut told = lock(&self.told);
         let life = life.min(told.worth(dir));
-        told.tell(dir, name, target.map(|(ino, _)| ino), Instant::now(), life).then_some(life)
+        told.tell(dir, name, target.map(|(ino, _)| ino), Instant::now(), life).then_some(life - LATE)
     }
 
     fn brief_life(&self, dir: InodeId, name: &Bytes, target: Target) -> Duration {
@@ -164,7 +172,7 @@ impl Kernel {
         if !life.is_zero() {
             lock(&self.told).tell_briefly(dir, target.map(|(ino, _)| ino), Instant::now(), life);
         }
-        life
+        life.saturating_sub(LATE)
     }
 
     /// The kernel is being told where something is: it forgets first where else it has had that in mind.
@@ -189,6 +197,15 @@ impl Kernel {
         self.locked.during(dirs, work).await
     }
 
+    /// Ends when names of a directory have ended that this client has stopped believing: a listing must not show what the kernel would deny.
+    pub async fn catch_up(&self, dir: InodeId) {
+        let end = lock(&self.told).ending(dir);
+        if let Some(end) = end {
+            // They end by time alone.
+            sleep_until(end.into()).await;
+        }
+    }
+
     /// Whether the kernel has a directory in mind.
     pub fn has_directory(&self, ino: InodeId) -> bool {
         lock(&self.places).has(ino)
@@ -205,7 +222,19 @@ impl Kernel {
         let range = Arc::new(Range { from, to, stale: AtomicBool::new(false) });
         lock(&self.in_use).entry(ino).or_default().push(range.clone());
         self.more_in_use.notify_waiters();
-        InUse { kernel: self.clone(), ino, range }
+        InUse { kernel: self.clone(), ino, range, doubt: None }
+    }
+
+    /// [`Self::uses`] by a write after which the pages may be wrong.
+    pub fn uses_in_doubt(self: &Arc<Self>, ino: InodeId, offset: u64, len: u64) -> InUse {
+        let mut pages = self.uses(ino, offset, len);
+        pages.doubt = Some(self.in_doubt.begin(ino, 0..u64::MAX));
+        pages
+    }
+
+    /// Ends when no write that has begun leaves a page of a file in doubt.
+    pub async fn until_beyond_doubt(&self, ino: InodeId) {
+        let _ = tokio::time::timeout(PATIENCE, self.in_doubt.until_over(ino, 0..u64::MAX)).await;
     }
 
     /// The names in a directory, and an inode's own.
@@ -217,6 +246,7 @@ impl Kernel {
         let brief = async {
             if let Some(end) = end {
                 sleep_until(end.into()).await;
+                lock(&self.told).ended_briefly(ino, end);
             }
         };
         // Only so that old attributes refuse nothing ([`Self::life_of_name`]): what the name stands for changes by way of its directory, which
@@ -334,9 +364,11 @@ impl Drop for InUse {
         drop(in_use);
         let Range { from, to, ref stale } = *self.range;
         if let (true, Some(notifier)) = (stale.load(Ordering::Acquire), self.kernel.notifier.get().cloned()) {
-            let node = convert::node(self.ino);
-            let forget = async move { heard(notifier.inval_inode(node, from as i64, (to - from) as i64).await) };
-            self.kernel.runtime.spawn(forget);
+            let (node, doubt) = (convert::node(self.ino), self.doubt.take());
+            self.kernel.runtime.spawn(async move {
+                heard(notifier.inval_inode(node, from as i64, (to - from) as i64).await);
+                drop(doubt);
+            });
         }
     }
 }

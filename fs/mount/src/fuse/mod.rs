@@ -11,6 +11,7 @@
 //! us, so not by reads of pages the kernel has.
 
 mod absent;
+mod appenders;
 mod attributes;
 mod complaints;
 mod convert;
@@ -24,8 +25,11 @@ mod locked;
 mod locks;
 mod names;
 mod places;
+mod refills;
+mod second_tries;
 mod session;
 mod told;
+mod under_way;
 mod xattrs;
 
 use std::sync::Arc;
@@ -44,8 +48,13 @@ struct Ops {
     listings: directories::Listings,
     groups: groups::GroupCache,
     absent: absent::Absent,
+    appenders: Arc<appenders::Appenders>,
     killed: killed::Killed,
+    second_tries: second_tries::SecondTries,
     kernel: Arc<kernel::Kernel>,
+    /// Writes of programs. The kernel has their bytes in its pages already: one that it drops and reads meanwhile must have them again.
+    writes: under_way::UnderWay,
+    refills: refills::Refills,
     last_handle: AtomicU64,
 }
 
@@ -57,7 +66,11 @@ impl Ops {
             listings: directories::Listings::default(),
             groups: groups::GroupCache::default(),
             absent: absent::Absent::default(),
+            appenders: Arc::default(),
             killed: killed::Killed::default(),
+            second_tries: second_tries::SecondTries::default(),
+            writes: under_way::UnderWay::default(),
+            refills: refills::Refills::default(),
             last_handle: AtomicU64::new(0),
         }
     }

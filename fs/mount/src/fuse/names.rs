@@ -1,11 +1,19 @@
 //! Names: making, finding, moving and removing them. What is here is only what a single call of the client does not say.
 
+use forebay_client::{ClientError, NewEntry};
 use forebay_fuse::abi::Caller;
-use forebay_types::{Attr, Errno, InodeId, NewMode};
+use forebay_types::{Attr, Errno, FileKind, InodeId, NewMode};
 use forebay_wire::meta::NewNode;
 
 use crate::fuse::convert::{OpenMode, rename_how};
-use crate::fuse::{Ops, Outcome};
+use crate::fuse::{Ops, Outcome, second_tries};
+
+/// How often a name is asked for whose file others remove before it is opened. Each time one of them has made it and removed it again.
+const TRIES: usize = 32;
+
+fn is_gone<T>(outcome: &Outcome<T>) -> bool {
+    matches!(outcome, Err(ClientError::Posix(Errno::NoEntry)))
+}
 
 impl Ops {
     /// Finds a name. `.` is asked for by those who hand out numbers of inodes, such as NFS servers: it is the inode
@@ -13,9 +21,38 @@ impl Ops {
     pub(super) async fn lookup(&self, caller: Caller, parent: InodeId, name: &[u8]) -> Outcome<Attr> {
         if name == b"." {
             self.fs.getattr(parent).await
+        } else if self.second_tries.has(caller.pid) {
+            Box::pin(self.find_and_keep(caller, parent, name)).await
         } else {
             self.fs.lookup(&self.cred(caller), parent, name).await
         }
+    }
+
+    /// Finds a name, and keeps its file open for the rest of a [second try](second_tries).
+    async fn find_and_keep(&self, caller: Caller, parent: InodeId, name: &[u8]) -> Outcome<Attr> {
+        for _ in 0..TRIES {
+            let (fs, cred) = (self.fs.clone(), self.cred(caller));
+            let attr = fs.lookup(&cred, parent, name).await?;
+            if attr.kind != FileKind::Regular {
+                return Ok(attr);
+            }
+            let (tell, opened) = tokio::sync::oneshot::channel();
+            // By itself: it is closed also where the request is broken off.
+            tokio::spawn(async move {
+                let open = fs.open(&cred, attr.ino, true, false).await;
+                let _ = tell.send(is_gone(&open));
+                if open.is_ok() {
+                    // The kernel does not say when a call of a program is over.
+                    tokio::time::sleep(second_tries::TIME).await;
+                    let _ = fs.release(attr.ino).await;
+                }
+            });
+            if opened.await != Ok(true) {
+                self.second_tries.end(caller.pid);
+                return Ok(attr);
+            }
+        }
+        Err(Errno::Stale.into())
     }
 
     /// `open` with `O_CREAT`: makes the file unless it is there, and opens it.
@@ -28,12 +65,20 @@ impl Ops {
         flags: i32,
     ) -> Outcome<Attr> {
         let exclusive = flags & nix::libc::O_EXCL != 0;
-        let entry = self.fs.create_open(&self.cred(caller), parent, name, mode, exclusive).await?;
-        if entry.created {
-            return Ok(entry.attr);
+        for _ in 0..TRIES {
+            let opened = match self.fs.create_open(&self.cred(caller), parent, name, mode, exclusive).await {
+                Ok(entry) if entry.created => return Ok(entry.attr),
+                Ok(NewEntry { attr, .. }) => {
+                    self.open(caller, attr.ino, OpenMode::of(flags)).await.map(|changed| changed.unwrap_or(attr))
+                }
+                Err(error) => Err(error),
+            };
+            // What was there has been removed since, unless it is the directory that is gone.
+            if exclusive || !is_gone(&opened) || is_gone(&Box::pin(self.fs.getattr(parent)).await) {
+                return opened;
+            }
         }
-        let changed = self.open(caller, entry.attr.ino, OpenMode::of(flags)).await?;
-        Ok(changed.unwrap_or(entry.attr))
+        Err(Errno::NoEntry.into())
     }
 
     /// `open` with `O_TMPFILE`.

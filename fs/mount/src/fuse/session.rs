@@ -67,9 +67,10 @@ impl FuseSession {
         let entry = mounts::at(mountpoint).map_err(failed)?;
         let entry = entry.ok_or_else(|| failed(io::Error::other("it is gone as soon as it is mounted")))?;
         // Modes of what is made come with the umask, which a default list takes the place of; set-id bits are ours to
-        // take off; inodes can be found by their numbers alone, for those who export the mount; listings bring attributes.
+        // take off; inodes can be found by their numbers alone, for those who export the mount; listings bring attributes;
+        // what is open for appending can be mapped.
         let made = init::POSIX_ACL | init::DONT_MASK | init::HANDLE_KILLPRIV_V2 | init::EXPORT_SUPPORT;
-        let flags = made | init::DO_READDIRPLUS | init::READDIRPLUS_AUTO;
+        let flags = made | init::DO_READDIRPLUS | init::READDIRPLUS_AUTO | init::DIRECT_IO_ALLOW_MMAP;
         let settings = Settings::default();
         let settings = Settings { timeout: options.timeout, flags: settings.flags | flags, ..settings };
         let reach_kernel_by = front.reach_kernel_by();
@@ -83,7 +84,7 @@ impl FuseSession {
                 other => io::Error::other(other),
             })
         })?;
-        reach_kernel_by(session.notifier);
+        reach_kernel_by(session.notifier, session.agreed.flags);
         read_ahead(&entry);
         Ok(Self { entry, ended: session.ended, in_flight: session.in_flight })
     }

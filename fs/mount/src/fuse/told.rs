@@ -29,6 +29,8 @@ pub(super) struct Told {
     in_directory: FxHashMap<InodeId, Instant>,
     /// An inode's own.
     own: FxHashMap<InodeId, Instant>,
+    /// Ends of both kinds that were taken, and are waited for.
+    ending: FxHashMap<InodeId, Instant>,
     /// Names told for long, by directory.
     names: FxHashMap<InodeId, FxHashMap<Bytes, Instant>>,
     /// The last name told for long of an inode.
@@ -91,7 +93,21 @@ impl Told {
 
     /// When the last of an inode's names ends that were told briefly, and of those in it where it is a directory.
     pub fn take_brief(&mut self, ino: InodeId) -> Option<Instant> {
-        self.in_directory.remove(&ino).max(self.own.remove(&ino))
+        let end = self.in_directory.remove(&ino).max(self.own.remove(&ino)).max(self.ending(ino))?;
+        self.ending.insert(ino, end);
+        Some(end)
+    }
+
+    /// Until when the kernel believes names that were taken, and that this client does not believe any more.
+    pub fn ending(&self, ino: InodeId) -> Option<Instant> {
+        self.ending.get(&ino).copied()
+    }
+
+    /// An end that was taken has come.
+    pub fn ended_briefly(&mut self, ino: InodeId, end: Instant) {
+        if self.ending(ino) == Some(end) {
+            self.ending.remove(&ino);
+        }
     }
 
     /// A directory's names that were told for long. They stay until they have [`Self::ended`]: whoever else needs that waits too.

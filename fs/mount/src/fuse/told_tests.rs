@@ -16,6 +16,10 @@ fn a_directory_is_forgotten_when_its_names_have_ended_and_its_own() {
     told.tell_briefly(DIR, Some(OTHER), now, seconds(1));
     assert_eq!(told.take_brief(OTHER), Some(now + seconds(1)));
     assert_eq!(told.take_brief(DIR), Some(now + seconds(3)));
+    // Whoever comes meanwhile waits too.
+    assert_eq!([told.take_brief(DIR), told.ending(DIR)], [Some(now + seconds(3)); 2]);
+    assert_eq!(told.ending(TOP), None);
+    told.ended_briefly(DIR, now + seconds(3));
     assert_eq!(told.take_brief(DIR), None);
     assert_eq!(told.take_brief(TOP), Some(now + seconds(3)));
 }

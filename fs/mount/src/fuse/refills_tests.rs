@@ -1,0 +1,14 @@
+use super::*;
+
+#[test]
+fn only_another_thread_s_read_of_the_same_bytes_overtakes_a_write() {
+    let (file, other) = (InodeId(2), InodeId(3));
+    for (ino, bytes, thread, overtook) in
+        [(file, 8..16, 2, true), (file, 8..16, 1, false), (file, 4096..5000, 2, false), (other, 8..16, 2, false)]
+    {
+        let refills = Refills::default();
+        refills.read(file, 0..4096, 1);
+        assert_eq!(refills.overtook(ino, &bytes, thread), overtook);
+        assert_eq!(refills.overtook(file, &(8..16), 2), ino != file, "it counts for the next write of its file alone");
+    }
+}

@@ -1,0 +1,20 @@
+use futures::FutureExt;
+
+use super::*;
+
+const FILE: InodeId = InodeId(2);
+
+#[test]
+fn a_read_waits_for_the_writes_of_its_bytes_that_came_before_it() {
+    let writes = UnderWay::default();
+    let earlier = writes.begin(FILE, 10..20);
+    for (ino, bytes) in [(FILE, 0..10), (FILE, 20..30), (InodeId(3), 10..20)] {
+        assert!(writes.until_over(ino, bytes).now_or_never().is_some());
+    }
+    let mut read = Box::pin(writes.until_over(FILE, 19..30));
+    assert!((&mut read).now_or_never().is_none());
+    let _later = writes.begin(FILE, 20..30);
+    drop(earlier);
+    assert!(read.now_or_never().is_some());
+    assert_eq!(writes.lock().len(), 1);
+}
