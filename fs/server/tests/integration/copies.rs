@@ -47,6 +47,7 @@ async fn a_copy_has_what_another_node_has_written_behind_and_few_bytes_are_not_s
     let (writer, copier) = (world.mount_delegating("writer").await, world.mount_delegating("copier").await);
     let (here, there) = (directory_of(&writer, ShardId(1)).await, directory_of(&copier, ShardId(2)).await);
     let source = writer.create_open(&ROOT, here, b"source", 0o644.into(), true).await.unwrap().attr.ino;
+    assert_eq!(copier.lookup(&ROOT, here, b"source").await.unwrap().ino, source);
     writer.write(source, 1 << 20, pattern(1 << 20, 3)).await.unwrap();
     let copy = make(&copier, there, "copy", pattern(100_000, 4)).await;
     assert_eq!(copier.copy_range(source, ALL, (copy, 0), false).await.unwrap(), 2 << 20);
