@@ -143,6 +143,7 @@ impl forebay_fuse::Filesystem for Front {
     async fn lookup(&self, at: &Context, node: NodeId, name: Bytes) -> Result<Entry, Errno> {
         match self.ops.lookup(at.caller(), inode(node), &name).await {
             Ok(attr) => {
+                self.ops.kernel.until_beyond_doubt(attr.ino).await;
                 if name != "." {
                     self.ops.kernel.place(inode(node), &name, &attr).await;
                 }
@@ -158,12 +159,9 @@ impl forebay_fuse::Filesystem for Front {
         }
     }
 
-    async fn getattr(&self, at: &Context, node: NodeId, handle: Option<Handle>) -> Result<(Attr, Duration), Errno> {
+    async fn getattr(&self, at: &Context, node: NodeId, _: Option<Handle>) -> Result<(Attr, Duration), Errno> {
         let attr = self.ops.fs.getattr(inode(node)).await.map_err(self.refuse_found(at))?;
-        // With a handle it asks before it reads its pages.
-        if handle.is_some() {
-            self.ops.kernel.until_beyond_doubt(attr.ino).await;
-        }
+        self.ops.kernel.until_beyond_doubt(attr.ino).await;
         Ok(self.attributes(at, &attr))
     }
 

@@ -64,6 +64,7 @@ impl Ops {
         let WriteRequest { offset, data, flags, from_cache, kill_privileges, .. } = write;
         let len = data.len() as u64;
         let _under_way = (!from_cache).then(|| self.writes.begin(ino, offset..offset + len));
+        let is_overtaken = !from_cache && self.refills.overtook(ino, &(offset..offset + len), at.caller().pid);
         if flags.cast_signed() & nix::libc::O_APPEND != 0 && !from_cache {
             // The kernel goes by where it takes the end to be, which other nodes may have moved.
             let pages = Arc::new(self.kernel.uses_in_doubt(ino, offset, len));
@@ -73,12 +74,12 @@ impl Ops {
             } else {
                 self.fs.append(ino, data).await?
             };
-            if place != offset {
+            if place != offset || is_overtaken {
                 pages.must_not_be_kept();
             }
             return Ok(());
         }
-        if !from_cache && self.refills.overtook(ino, &(offset..offset + len), at.caller().pid) {
+        if is_overtaken {
             let pages = self.kernel.uses_in_doubt(ino, offset, len);
             pages.must_not_be_kept();
             at.hold(pages);

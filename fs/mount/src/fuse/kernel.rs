@@ -232,7 +232,7 @@ impl Kernel {
         pages
     }
 
-    /// Ends when no write that has begun leaves a page of a file in doubt.
+    /// Ends when no write that has begun leaves a page of a file in doubt: with new attributes the kernel reads its pages unasked.
     pub async fn until_beyond_doubt(&self, ino: InodeId) {
         let _ = tokio::time::timeout(PATIENCE, self.in_doubt.until_over(ino, 0..u64::MAX)).await;
     }
