@@ -9,6 +9,9 @@
 //! made to forget ([`kernel`]): attributes and pages until then, names for a moment at a time or, in delegated directories, until then. Writes go through to the
 //! client at once, which writes them behind or through. Locks are asked of the shards. Last access is told by what reaches
 //! us, so not by reads of pages the kernel has.
+//!
+//! Where programs race, what the kernel does by itself is not enough, and a small table each makes up for it: [`locked`], [`places`] and
+//! [`second_tries`] for names; [`appenders`], [`refills`] and [`under_way`] for pages. `tests/tests/races.rs` has such programs.
 
 mod absent;
 mod appenders;
