@@ -48,7 +48,7 @@ impl Ops {
                 }
             });
             if opened.await != Ok(true) {
-                self.second_tries.end(caller.pid);
+                self.second_tries.found(caller.pid);
                 return Ok(attr);
             }
         }

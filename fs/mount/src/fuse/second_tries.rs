@@ -8,30 +8,42 @@ use std::time::{Duration, Instant};
 
 /// How long a second try may take, from `ESTALE` to the name, and from there to the file's use.
 pub(super) const TIME: Duration = Duration::from_secs(2);
+/// Files that are kept for one. The kernel asks whether what it has is still good, and then what the name stands for, which may be yet
+/// another file by then; both again where it has to lock the directory.
+const FINDS: u8 = 4;
 
-/// See the module. Each thread is there with the end of its time.
+struct Try {
+    thread: u32,
+    until: Instant,
+    finds: u8,
+}
+
+/// See the module.
 #[derive(Default)]
-pub(super) struct SecondTries(Mutex<Vec<(u32, Instant)>>);
+pub(super) struct SecondTries(Mutex<Vec<Try>>);
 
 impl SecondTries {
-    fn lock(&self) -> MutexGuard<'_, Vec<(u32, Instant)>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Try>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A thread is told `ESTALE`.
     pub fn begin(&self, thread: u32) {
         let (mut all, now) = (self.lock(), Instant::now());
-        all.retain(|(other, until)| *other != thread && now < *until);
-        all.push((thread, now + TIME));
+        all.retain(|other| other.thread != thread && now < other.until);
+        all.push(Try { thread, until: now + TIME, finds: 0 });
     }
 
     /// Whether a thread is at its second try.
     pub fn has(&self, thread: u32) -> bool {
-        self.lock().iter().any(|(known, until)| *known == thread && Instant::now() < *until)
+        self.lock().iter().any(|known| known.thread == thread && Instant::now() < known.until)
     }
 
-    /// It has found its file.
-    pub fn end(&self, thread: u32) {
-        self.lock().retain(|(other, _)| *other != thread);
+    /// It has found a file.
+    pub fn found(&self, thread: u32) {
+        self.lock().retain_mut(|known| {
+            known.finds += u8::from(known.thread == thread);
+            known.finds < FINDS
+        });
     }
 }
