@@ -22,6 +22,9 @@ pub struct NewEntry {
     pub created: bool,
 }
 
+/// How often a name is asked for whose inode is gone before its attributes are here: another may have been renamed over it.
+const LOOKUPS: usize = 8;
+
 /// Whether a name is one of a directory's own, which `.` and `..` are not.
 pub(crate) fn is_plain(name: &[u8]) -> bool {
     name != b"." && name != b".."
@@ -54,12 +57,28 @@ impl Filesystem {
             match self.shards.leases.name(parent, &name) {
                 Some(Some((ino, kind))) => {
                     self.note_found(parent, &name, (ino, kind));
-                    return self.getattr(ino).await;
+                    match self.getattr(ino).await {
+                        // Another node is replacing it, and this one is about to hear of that.
+                        Err(ClientError::Posix(Errno::NoEntry)) => {}
+                        found => return found,
+                    }
                 }
                 Some(None) => return Err(Errno::NoEntry.into()),
                 None => {}
             }
         }
+        for _ in 0..LOOKUPS {
+            let reply = self.ask_name(cred, parent, &name).await?;
+            match self.entry(reply).await {
+                Err(ClientError::Posix(Errno::NoEntry)) => {}
+                found => return found.map(|entry| entry.attr),
+            }
+        }
+        Err(Errno::NoEntry.into())
+    }
+
+    /// What a directory's shard says of a name that is there, which is learned.
+    async fn ask_name(&self, cred: &Cred, parent: InodeId, name: &Bytes) -> Result<MetaReply, ClientError> {
         let op = ReadOp::Lookup { parent, name: name.clone() };
         let MetaAnswer { reply, grants, .. } = self.shards.read_answer(parent.shard(), cred, op).await?;
         let dir = grants.iter().find(|grant| grant.attr.ino == parent).map(|grant| grant.attr.version);
@@ -68,15 +87,15 @@ impl Filesystem {
             MetaReply::Error(MetaError::Posix(Errno::NoEntry)) => Some(None),
             _ => None,
         };
-        if let (Some(version), Some(target), true) = (dir, target, is_plain(&name)) {
-            self.shards.leases.learn_names(parent, version, std::iter::once((&name, target)));
+        if let (Some(version), Some(target), true) = (dir, target, is_plain(name)) {
+            self.shards.leases.learn_names(parent, version, std::iter::once((name, target)));
         }
         if let Some(Some(found)) = target {
-            self.note_found(parent, &name, found);
+            self.note_found(parent, name, found);
         }
         match reply {
             MetaReply::Error(MetaError::Posix(errno)) => Err(errno.into()),
-            reply => self.entry(reply).await.map(|entry| entry.attr),
+            reply => Ok(reply),
         }
     }
 
