@@ -24,6 +24,8 @@ def write(path):
 /// Runs a Python program as each rank; all must end well.
 fn race(program: &str) -> Mounted {
     let at = Mounted::start(2, &ClusterSettings::default()).expect("a cluster, mounted on two nodes");
+    // The first command makes the user's folder, which is the superuser's alone until that is done.
+    at.run(0, "true").unwrap();
     std::thread::scope(|scope| {
         for (rank, place) in RANKS.into_iter().enumerate() {
             let at = &at;
