@@ -49,12 +49,12 @@ fn users_and_directories_are_limited_on_every_node_and_mv_copies_between_quotas(
     let alice = row(&at, "user alice");
     assert_eq!(alice["used_bytes"], 11 << 20, "{alice}");
     assert_eq!((&alice["limits"]["hard_bytes"], &alice["in_force"]), (&Value::from(12 << 20), &Value::from(true)));
-    // Files, made by a node in a directory of its own: what it had not told of yet passes the limit.
+    // Files, made by a node in a directory of its own: so near the limit its log takes none.
     let many = "mkdir many; for n in $(seq 6000); do : >many/f$n || break; done; ls many | wc -l";
     let said = try_it(&at, 0, many);
     assert!(said.contains("Disk quota exceeded"), "{said}");
     let made: u64 = said.lines().last().unwrap().trim().parse().unwrap();
-    assert!((250..6000).contains(&made), "{said}");
+    assert!((250..=300).contains(&made), "{said}");
     assert!(try_it(&at, 1, ": >one-more").contains("Disk quota exceeded"));
     at.run(0, "rm -r many a b").unwrap();
     at.run(1, ": >one-more; rm one-more").unwrap();
@@ -75,8 +75,7 @@ fn users_and_directories_are_limited_on_every_node_and_mv_copies_between_quotas(
     assert_eq!(row(&at, "/projects/team")["used_bytes"], 300_000);
     at.run(1, "mkdir tree; for n in $(seq 5); do head -c 10000 /dev/zero >tree/$n; done; ln tree/1 tree/linked")
         .unwrap();
-    // Small files are copied as they are written, behind: they count when their shard has them.
-    at.run(1, "mv tree /mnt/forebay/projects/team/tree; cd /mnt/forebay/projects/team/tree; sync * .").unwrap();
+    at.run(1, "mv tree /mnt/forebay/projects/team/tree; ls /mnt/forebay/projects/team/tree | wc -l").unwrap();
     let team = row(&at, "/projects/team");
     assert_eq!(team["used_bytes"], 350_000, "{team}");
     assert_eq!((&team["used_files"], &team["complete"]), (&Value::from(5 + 6), &Value::from(true)), "{team}");
@@ -95,11 +94,8 @@ fn users_and_directories_are_limited_on_every_node_and_mv_copies_between_quotas(
     // A job, which has a directory where the stager has made one.
     at.client(0).shell(&User::root(), "mkdir -p /mnt/forebay/job/77/out; chmod 777 /mnt/forebay/job/77/out").unwrap();
     assert!(done(&at, &["set", fs, "--job", "77", "--hard-limit", "1MiB", "--hard-files", "9"]).contains("/job/77 is"));
-    // What is in a node's log may pass the limit; nothing does once its shard has that.
-    try_it(&at, 1, "cd /mnt/forebay/job/77/out; for n in $(seq 12); do touch f$n || break; done; sync .");
-    for place in [1, 0] {
-        assert!(try_it(&at, place, ": >/mnt/forebay/job/77/out/one-more").contains("Disk quota exceeded"));
-    }
+    let many = "cd /mnt/forebay/job/77/out; for n in $(seq 12); do : >f$n; done; sync -f .; ls | wc -l";
+    assert!(try_it(&at, 1, many).contains("Disk quota exceeded"));
     assert!(
         try_it(&at, 1, "rm /mnt/forebay/job/77/out/*; head -c 2M /dev/zero >/mnt/forebay/job/77/out/large")
             .contains("Disk quota exceeded")

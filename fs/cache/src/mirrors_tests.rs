@@ -425,7 +425,7 @@ fn who_may_not_grow_does_not_before_the_shard_says_so() {
     let full = world.usage(shard, &[owner]);
     world.mirrors.note_usage(shard, &[owner], &full);
     assert_eq!(world.create(InodeId::ROOT, "c"), Here::Nothing);
-    world.share(owner, 1, 9);
+    world.share(owner, 1, 9 + limits::UNHEARD_OPS as u64);
     let room = world.usage(shard, &[owner]);
     world.mirrors.note_over(shard, vec![owner]);
     world.mirrors.note_usage(shard, &[owner], &room);

@@ -132,7 +132,7 @@ impl Mirror {
     /// What the shard has of some owners, in their order: those who may grow are over no more.
     pub fn note_usage(&mut self, owners: &[Owner], usage: &[OwnerUsage]) {
         for (owner, usage) in owners.iter().zip(usage) {
-            if !quota::is_full(usage) {
+            if !quota::is_tight(usage) {
                 self.over.remove(owner);
             }
         }

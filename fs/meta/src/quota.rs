@@ -4,9 +4,10 @@
 //! What a budget does not allow is refused as a whole: with [`Errno::Quota`] where nothing more is to be had, else with
 //! [`MetaError::Busy`], and the shell is told how much was wanted ([`Effect::Wanted`]) so that it can be had.
 //! Operations of a client's log ([`MutateOp::Logged`]) are not refused, because the client has told their callers that
-//! they are done; it hears whose budget is used up with the answer, and sends everything of theirs to the shard from then
-//! on. So an owner's use passes its limit by no more than the logs of that moment, each at most as long as a client lets it
-//! get. Moving bytes between drives and cold tiers, and counting for another directory, is not refused either.
+//! they are done. So it hears beforehand, with a delegation and with the answers to its log, who has less budget left than a log can take, and
+//! sends everything of theirs to the shard. An owner passes its limit only where several logs take from one budget at once, or the budget
+//! is cut meanwhile; by no more than the logs of that moment. Moving bytes between drives and cold tiers, and counting for another directory, is not
+//! refused either.
 //!
 //! [`share`] decides who gets how much.
 
@@ -14,7 +15,7 @@ pub(crate) mod share;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_types::{Errno, FsId, Owner, Space};
+use forebay_types::{Errno, FsId, Owner, Space, limits};
 use forebay_wire::meta::{Allowance, Budget, MetaError, MutateOp, OwnerUsage, QuotaChange};
 use serde::{Deserialize, Serialize};
 
@@ -170,29 +171,31 @@ pub(crate) fn usage(tx: &Tx<'_>, fs: FsId, owner: Owner) -> Result<OwnerUsage, F
     Ok(OwnerUsage { used, budget, wanted: Space::default() })
 }
 
-/// Those of some owners who may not grow: what they have is more than their budget, or there is none left.
+/// Those of some owners who may not grow by a log: they are [tight](is_tight).
 pub(crate) fn over(tx: &Tx<'_>, fs: FsId, owners: impl Iterator<Item = Owner>) -> Result<Vec<Owner>, Fault> {
     let mut over = Vec::new();
     for owner in owners {
-        if is_full(&usage(tx, fs, owner)?) {
+        if is_tight(&usage(tx, fs, owner)?) {
             over.push(owner);
         }
     }
     Ok(over)
 }
 
-/// Whether an owner is to be refused more.
-pub(crate) fn is_full(usage: &OwnerUsage) -> bool {
-    is_full_with(usage, Change::default())
+/// Whether a client's log could take an owner beyond its budget.
+pub(crate) fn is_tight(usage: &OwnerUsage) -> bool {
+    is_tight_with(usage, Change::default())
 }
 
-/// [`is_full`], with what is being added counted in.
-fn is_full_with(usage: &OwnerUsage, change: Change) -> bool {
+/// [`is_tight`], with what is being added counted in.
+fn is_tight_with(usage: &OwnerUsage, change: Change) -> bool {
     let Some((_, budget)) = usage.budget else { return false };
-    let full = |used: u64, change: i64, allowance: Option<Allowance>| {
-        allowance.is_some_and(|a| a.is_last || used.saturating_add_signed(change) >= a.up_to)
+    let used = usage.used.changed(change.bytes, change.inodes, 0);
+    let tight = |used: u64, unheard: u64, allowance: Option<Allowance>| {
+        allowance.is_some_and(|a| a.is_last || a.up_to.saturating_sub(used) < unheard)
     };
-    full(usage.used.bytes, change.bytes, budget.bytes) || full(usage.used.inodes, change.inodes, budget.inodes)
+    tight(used.bytes, limits::UNHEARD_BYTES, budget.bytes)
+        || tight(used.inodes, limits::UNHEARD_OPS as u64, budget.inodes)
 }
 
 /// Those who grow by what was changed and may not, as far as a log is concerned.
@@ -202,7 +205,7 @@ pub(crate) fn over_by_growth(tx: &Tx<'_>, fs: FsId) -> Result<Vec<Owner>, Fault>
         return Ok(over);
     }
     for ((of, owner), change) in changes(tx, Enforce::No)? {
-        if of == fs && change.grows() && is_full_with(&usage(tx, fs, owner)?, change) {
+        if of == fs && change.grows() && is_tight_with(&usage(tx, fs, owner)?, change) {
             over.push(owner);
         }
     }

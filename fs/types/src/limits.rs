@@ -70,6 +70,10 @@ pub const ACCESSES_PER_MESSAGE: usize = 512;
 pub const FILES_PER_COMMIT: usize = 64;
 /// Most operations of one message of a client's log.
 pub const OPS_PER_LOG_MESSAGE: usize = 1024;
+/// Most operations that a client has done for somebody who has a quota and that their shard has not answered for.
+pub const UNHEARD_OPS: usize = 4096 + OPS_PER_LOG_MESSAGE;
+/// The same of bytes of files whose writers have gone on.
+pub const UNHEARD_BYTES: u64 = 64 << 20;
 /// How long a lease is good after its session was last heard of, in milliseconds: the longest that a silent client
 /// holds others up.
 pub const LEASE_MS: u64 = 10_000;

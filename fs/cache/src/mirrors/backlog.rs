@@ -24,7 +24,8 @@ pub(super) struct Length {
 const LONG: Length = Length { ops: 16 << 10, bytes: 24 << 20, full_ops: 32 << 10 };
 /// Who syncs something waits for all that was done before it, and so will who does it next. After one has had to wait for more than this, the
 /// log is kept so short for a while. So it is where quotas may be passed by it.
-pub(super) const SHORT: Length = Length { ops: 512, bytes: 8 << 20, full_ops: 4096 };
+pub(super) const SHORT: Length =
+    Length { ops: 512, bytes: 8 << 20, full_ops: limits::UNHEARD_OPS - limits::OPS_PER_LOG_MESSAGE };
 /// For how long.
 const AWAITED_FOR_NS: Nanos = 10_000_000_000;
 

@@ -104,7 +104,8 @@ impl Mirrors {
     fn follow(&mut self, op: &MutateOp, reply: &MetaReply, dir: &Attr) -> Result<bool, ShardError> {
         let Some(shard) = self.shards.get_mut(&dir.ino.shard()) else { return Ok(false) };
         match (op, reply) {
-            (MutateOp::Mkdir { name, .. }, MetaReply::Entry { ino, kind, .. }) => {
+            (MutateOp::Mkdir { name, .. }, MetaReply::Entry { ino, kind, .. })
+            | (MutateOp::Create { name, .. }, MetaReply::Entry { ino, kind, created: true, .. }) => {
                 shard.mirror.name_made(dir, name, *ino, *kind)?;
             }
             (MutateOp::Unlink { name, .. } | MutateOp::Rmdir { name, .. }, MetaReply::Done) => {

@@ -1,4 +1,4 @@
-//! Owners who may not grow: what is theirs is done by its shard, not here.
+//! Owners who are near their limits: what is theirs is done by its shard, not here.
 //!
 //! A shard says who they are with its answer to a log, and it alone says when they may grow again: that it has let somebody make an
 //! empty file says nothing about bytes. So it is asked from time to time, for as long as something is done there.

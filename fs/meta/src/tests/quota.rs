@@ -307,7 +307,6 @@ fn a_log_is_not_refused_and_its_author_hears_who_is_over() {
     let mut world = World::new(1, 10);
     let dir = world.mkdir(&Cred::ROOT, InodeId::ROOT, "d", 0o777);
     let alice = user(ALICE);
-    limit(&mut world, Owner::User(ALICE), None, Some(2));
     let mut mirror = Mirror::new(FS, SessionId(7), ShardId(0), 1);
     let Ok(MetaReply::Delegated(delegated)) = world.read(&alice, ShardId(0), &ReadOp::Delegate { dir, known: None })
     else {
@@ -315,6 +314,7 @@ fn a_log_is_not_refused_and_its_author_hears_who_is_over() {
     };
     assert_eq!(delegated.over, []);
     mirror.add_directory(&delegated).unwrap();
+    limit(&mut world, Owner::User(ALICE), None, Some(2));
     let reserve = MutateOp::ReserveInodes { count: 8 };
     let MetaReply::Inodes { first, .. } = world.ok(&Cred::ROOT, ShardId(0), reserve) else { panic!("no numbers") };
     let run = |mirror: &mut Mirror, cred: &Cred, n: u64, now| {
@@ -336,9 +336,12 @@ fn a_log_is_not_refused_and_its_author_hears_who_is_over() {
     assert!(matches!(run(&mut mirror, &user(BOB), 4, world.now), Run::Done(_, Some(_))), "others go on");
     let usage = |budget| OwnerUsage { used: Space::new(0, 3), budget: Some((2, budget)), wanted: Space::default() };
     let up_to = |up_to| Some(Allowance { up_to, is_last: false });
-    mirror.note_usage(&[Owner::User(ALICE)], &[usage(Budget { bytes: up_to(9), inodes: up_to(3) })]);
-    assert_eq!(run(&mut mirror, &alice, 3, world.now), Run::Elsewhere);
-    mirror.note_usage(&[Owner::User(ALICE)], &[usage(Budget { bytes: up_to(9), inodes: up_to(4) })]);
+    let (bytes, inodes) = (forebay_types::limits::UNHEARD_BYTES, 3 + forebay_types::limits::UNHEARD_OPS as u64);
+    for (bytes, inodes) in [(bytes, 3), (bytes, inodes - 1), (bytes - 1, inodes)] {
+        mirror.note_usage(&[Owner::User(ALICE)], &[usage(Budget { bytes: up_to(bytes), inodes: up_to(inodes) })]);
+        assert_eq!(run(&mut mirror, &alice, 3, world.now), Run::Elsewhere, "a log could take more than that");
+    }
+    mirror.note_usage(&[Owner::User(ALICE)], &[usage(Budget { bytes: up_to(bytes), inodes: up_to(inodes) })]);
     assert!(matches!(run(&mut mirror, &alice, 5, world.now), Run::Done(_, Some(_))));
     // Who asks for the directory now hears it at once.
     match world.read(&alice, ShardId(0), &ReadOp::Delegate { dir, known: None }) {
