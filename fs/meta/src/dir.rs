@@ -58,7 +58,7 @@ pub(crate) fn need_dir(tx: &Tx<'_>, fs: FsId, ino: InodeId, cred: &Cred) -> Resu
 pub(crate) fn find(tx: &Tx<'_>, fs: FsId, dir: &Inode, name: &[u8]) -> Result<Option<Dentry>, Fault> {
     split::need_here(dir, name)?;
     let of = dir.attr.ino;
-    if holder(tx, fs, of, name)?.is_some() {
+    if !tx.is_copy && holder(tx, fs, of, name)?.is_some() {
         return Err(MetaError::Busy.into());
     }
     find_held(tx, fs, of, name)
@@ -243,13 +243,13 @@ pub(crate) fn give_birth(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode) -> Result
 pub(crate) fn drop_link(tx: &mut Tx<'_>, fs: FsId, mut inode: Inode) -> Result<(), Fault> {
     inode.attr.nlink = if inode.is_dir() { 0 } else { inode.attr.nlink.saturating_sub(1) };
     inode.attr.ctime = tx.now;
+    let ino = inode.attr.ino;
+    if inode.attr.nlink == 0 && tx.closed.contains(&ino) {
+        return destroy(tx, fs, inode);
+    }
     tx.put_inode(fs, &mut inode);
     if inode.attr.nlink > 0 {
         return Ok(());
-    }
-    let ino = inode.attr.ino;
-    if tx.closed.contains(&ino) {
-        return destroy(tx, fs, inode);
     }
     tx.put_raw(tx.keys.orphan(fs, ino), Vec::new());
     tx.effects.push(Effect::Orphaned { fs, ino });

@@ -98,13 +98,15 @@ impl Keys {
     }
 
     fn inode_table(self, table: u8, fs: FsId, ino: InodeId, rest: &[u8]) -> Key {
-        let mut head = [0; 16];
-        head[..4].copy_from_slice(&self.head(table));
-        head[4..8].copy_from_slice(&fs.0.to_be_bytes());
-        head[8..].copy_from_slice(&ino.0.to_be_bytes());
-        let mut key = Key::from_slice(&head);
-        key.extend_from_slice(rest);
-        key
+        let mut bytes = [0; 32];
+        bytes[..4].copy_from_slice(&self.head(table));
+        bytes[4..8].copy_from_slice(&fs.0.to_be_bytes());
+        bytes[8..16].copy_from_slice(&ino.0.to_be_bytes());
+        let Some(room) = bytes.get_mut(16..16 + rest.len()) else {
+            return Key::from_vec([&bytes[..16], rest].concat());
+        };
+        room.copy_from_slice(rest);
+        Key::from_buf_and_len(bytes, 16 + rest.len())
     }
 
     pub fn applied(self) -> Key {

@@ -19,7 +19,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use forebay_types::{Attr, Cred, FileKind, FsId, InodeId, Location, OpId, Owner, SessionId, ShardId, Space, Timestamp};
+use forebay_types::{Attr, Cred, FileKind, FsId, InodeId, Location, OpId, Owner, SessionId, ShardId, Timestamp};
 use forebay_wire::meta::{
     Delegated, LoggedOp, MetaError, MetaReply, MutateOp, Mutation, NamesKnown, OwnerUsage, ReadOp,
 };
@@ -33,11 +33,8 @@ use crate::record::{CookieRecord, Dentry, Inode, decode, encode};
 use crate::session::Outcome;
 use crate::store::Store;
 use crate::tx::Tx;
-use crate::{acl, dir, key, quota, stripes};
+use crate::{acl, dir, key, quota};
 use rows::Rows;
-
-/// Room for the counts of what is freed and was never counted here.
-const PLENTY: u64 = 1 << 60;
 
 /// Directories that are left with their names, at most.
 const MOST_LEFT: usize = 4;
@@ -80,10 +77,8 @@ impl Mirror {
     #[must_use]
     pub fn new(fs: FsId, session: SessionId, shard: ShardId, shard_count: u16) -> Self {
         let keys = Keys(Slot::FIRST, shard);
-        let mut rows = Rows::new(keys, fs);
-        rows.set(keys.usage(fs), Some(encode(&Space::new(PLENTY, PLENTY))));
         Self {
-            rows,
+            rows: Rows::new(keys, fs),
             keys,
             shard_count,
             fs,
@@ -450,7 +445,6 @@ impl Mirror {
             // The shard knows better, and says so.
             return Ok(Run::Elsewhere);
         }
-        let outcome = outcome.and_then(|outcome| stripes::settle(&mut tx).map(|()| outcome));
         let reply = match outcome {
             Ok(Outcome::Done(reply)) => reply,
             Ok(Outcome::Pending(_)) | Err(Fault::Refused(MetaError::Split { .. })) => return Ok(Run::Elsewhere),

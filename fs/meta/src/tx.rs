@@ -88,7 +88,7 @@ pub(crate) struct Tx<'a> {
     pub held: bool,
     /// Whether a client has done it already, by its log: who asked for it has gone on.
     pub logged: bool,
-    /// Whether these are a client's own rows, which say nothing of stripes.
+    /// Whether these are a client's own rows, which say nothing of stripes, usage and transactions.
     pub is_copy: bool,
     /// Files of other shards that have lost a name here of which their shards have not been told.
     pub let_go: Vec<InodeId>,
@@ -231,7 +231,7 @@ impl<'a> Tx<'a> {
     }
 
     fn write(&mut self, key: Key, row: Written) {
-        let before = self.writes.insert(key.clone(), row);
+        let before = self.writes.insert(Key::from_slice(&key), row);
         self.undo.push((key, before));
     }
 
@@ -445,6 +445,9 @@ impl<'a> Tx<'a> {
     }
 
     pub fn stripe(&self, stripe: StripeId) -> Result<Option<StripeRecord>, Fault> {
+        if self.is_copy {
+            return Ok(None);
+        }
         let key = self.keys.stripe(stripe);
         match self.writes.get(&key) {
             Some(Some(Row::Stripe(record))) => Ok(Some(**record)),
@@ -458,7 +461,7 @@ impl<'a> Tx<'a> {
 
     /// Where it was wrong it stays so until a check finds it.
     pub fn add_usage(&mut self, fs: FsId, bytes: i64, inodes: i64, saved_bytes: i64) -> Result<(), Fault> {
-        if (bytes, inodes, saved_bytes) != (0, 0, 0) {
+        if !self.is_copy && (bytes, inodes, saved_bytes) != (0, 0, 0) {
             let usage = self.usage(fs)?.changed(bytes, inodes, saved_bytes);
             self.write(self.keys.usage(fs), Some(Row::Usage(usage)));
         }

@@ -2,11 +2,11 @@
 //! operation, and nobody but a test needs them encoded.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use forebay_env::{Key, KvError, Pair, Visitor};
 use forebay_types::{FsId, InodeId, Timestamp};
+use rustc_hash::FxHashMap;
 
 use crate::error::ShardError;
 use crate::key::{self, Keys, Range};
@@ -17,20 +17,43 @@ use crate::tx::{Row, Tx, Writes};
 /// Memory that an inode takes at least, with its number.
 const INODE_BYTES: usize = size_of::<Inode>() + size_of::<InodeId>();
 
+/// Bytes of a key that are compared as numbers.
+const HEAD_BYTES: usize = 32;
+
+/// A key as it is compared soonest, in the order of keys: its first bytes as numbers, with zeros where it has fewer, the others, its length.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Place((u64, u64, u64, u64), Option<Box<[u8]>>, usize);
+
+impl Place {
+    fn of(key: &[u8]) -> Self {
+        let (first, rest) = key.split_at(key.len().min(HEAD_BYTES));
+        let mut head = [0; HEAD_BYTES];
+        head[..first.len()].copy_from_slice(first);
+        Self([0, 8, 16, 24].map(|at| key::number(&head, at)).into(), (!rest.is_empty()).then(|| rest.into()), key.len())
+    }
+
+    fn key(&self) -> Key {
+        let mut key = Key::from_slice(<[u64; 4]>::from(self.0).map(u64::to_be_bytes).as_flattened());
+        key.extend_from_slice(self.1.as_deref().unwrap_or_default());
+        key.truncate(self.2);
+        key
+    }
+}
+
 /// See the module. All inodes are of one filesystem.
 #[derive(Debug)]
 pub(crate) struct Rows {
     keys: Keys,
     fs: FsId,
-    inodes: BTreeMap<InodeId, Arc<Inode>>,
-    others: BTreeMap<Key, Vec<u8>>,
+    inodes: FxHashMap<InodeId, Arc<Inode>>,
+    others: BTreeMap<Place, Vec<u8>>,
     bytes: usize,
 }
 
 impl Rows {
     /// None yet.
     pub fn new(keys: Keys, fs: FsId) -> Self {
-        Self { keys, fs, inodes: BTreeMap::new(), others: BTreeMap::new(), bytes: 0 }
+        Self { keys, fs, inodes: FxHashMap::default(), others: BTreeMap::new(), bytes: 0 }
     }
 
     /// A view of them, as the operation sees them that is carried out at a time, for a cluster of so many shards.
@@ -64,9 +87,9 @@ impl Rows {
         let before = match value {
             Some(value) => {
                 self.bytes += len + value.len();
-                self.others.insert(key, value)
+                self.others.insert(Place::of(&key), value)
             }
-            None => self.others.remove(&key),
+            None => self.others.remove(&Place::of(&key)),
         };
         self.bytes -= before.map_or(0, |before| len + before.len());
     }
@@ -85,7 +108,8 @@ impl Rows {
 
     /// Removes rows that are of no inode's record.
     pub fn remove_range(&mut self, (start, end): &Range) {
-        let keys: Vec<Key> = self.others.range(start.clone()..end.clone()).map(|(key, _)| key.clone()).collect();
+        let keys: Vec<Key> =
+            self.others.range(Place::of(start)..Place::of(end)).map(|(place, _)| place.key()).collect();
         keys.into_iter().for_each(|key| self.set(key, None));
     }
 
@@ -99,8 +123,8 @@ impl Rows {
         (self.keys.inode(self.fs, inode.attr.ino), encode(inode))
     }
 
-    /// Inodes whose rows have keys from one to before another: looks at all, as nobody but a test asks for ranges of them.
-    fn inodes_in(&self, start: &[u8], end: &[u8]) -> impl DoubleEndedIterator<Item = Pair> {
+    /// Inodes whose rows have keys from one to before another, in no order: looks at all, as nobody but a test asks for ranges of them.
+    fn inodes_in(&self, start: &[u8], end: &[u8]) -> impl Iterator<Item = Pair> {
         let (first, after) = self.keys.all(key::INODES);
         let inodes = (start < &after[..] && &first[..] < end).then(|| self.inodes.values());
         let rows = inodes.into_iter().flatten().map(|inode| self.pair(inode));
@@ -108,8 +132,7 @@ impl Rows {
     }
 
     fn others_in(&self, start: &[u8], end: &[u8]) -> impl DoubleEndedIterator<Item = Pair> {
-        let range = self.others.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end)));
-        range.map(|(key, value)| (key.clone(), value.clone()))
+        self.others.range(Place::of(start)..Place::of(end)).map(|(place, value)| (place.key(), value.clone()))
     }
 }
 
@@ -118,13 +141,13 @@ impl Store for Rows {
         if key::is_inode(key) {
             return Ok(self.record(key::ino_of(key)).map(|inode| encode(&**inode)));
         }
-        Ok(self.others.get(key).cloned())
+        Ok(self.others.get(&Place::of(key)).cloned())
     }
 
     fn scan(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
         let mut found: Vec<Pair> = self.others_in(start, end).take(limit).collect();
         let others = found.len();
-        found.extend(self.inodes_in(start, end).take(limit));
+        found.extend(self.inodes_in(start, end));
         if found.len() > others {
             found.sort_unstable();
             found.truncate(limit);
@@ -133,7 +156,7 @@ impl Store for Rows {
     }
 
     fn last(&self, start: &[u8], end: &[u8]) -> Result<Option<Pair>, KvError> {
-        Ok(self.others_in(start, end).next_back().max(self.inodes_in(start, end).next_back()))
+        Ok(self.others_in(start, end).next_back().max(self.inodes_in(start, end).max()))
     }
 
     fn visit(&self, start: &[u8], end: &[u8], visit: &mut Visitor<'_>) -> Result<(), KvError> {

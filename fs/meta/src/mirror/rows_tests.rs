@@ -33,6 +33,16 @@ fn any_key() -> impl Strategy<Value = Key> {
 
 proptest! {
     #[test]
+    fn places_are_in_the_order_of_their_keys(
+        same in proptest::collection::vec(0u8..2, 0..40),
+        ends in proptest::array::uniform2(proptest::collection::vec(0u8..2, 0..4)),
+    ) {
+        let [one, other] = ends.map(|end| [&same[..], &end].concat());
+        prop_assert_eq!(Place::of(&one).cmp(&Place::of(&other)), one.cmp(&other));
+        prop_assert_eq!(Place::of(&one).key().to_vec(), one);
+    }
+
+    #[test]
     fn rows_in_memory_read_as_a_store_that_has_them_encoded(
         written in proptest::collection::vec((0u8..12, 0u8..3, any::<bool>()), 0..40),
         from in any_key(), to in any_key(), limit in 1usize..8,
