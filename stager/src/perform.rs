@@ -197,7 +197,19 @@ impl Performer {
         Ok(Some(match work {
             Work::Import { into, tier, prefix, include, exclude } => {
                 let as_user = Some(tier_user(uid, gid).await?);
-                TaskSpec::Import { fs, into, tier, prefix, uid, gid, mode: 0o440, as_user, include, exclude }
+                TaskSpec::Import {
+                    fs,
+                    into,
+                    tier,
+                    prefix,
+                    uid,
+                    gid,
+                    mode: 0o440,
+                    sealed: true,
+                    as_user,
+                    include,
+                    exclude,
+                }
             }
             Work::Recall { root } => TaskSpec::Recall { fs, root, range: None },
             Work::Export { path, tier, prefix, conflict, manifest, marker, label } => {

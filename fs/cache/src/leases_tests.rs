@@ -28,6 +28,7 @@ fn attr(n: u64, version: u64) -> Attr {
         acl: false,
         capability: false,
         xattrs: false,
+        sealed: false,
         parts: 0,
     }
 }

@@ -59,6 +59,7 @@ fn the_whole_is_what_its_parts_are_together() {
         acl: false,
         capability: false,
         xattrs: false,
+        sealed: false,
         parts: 3,
     };
     let whole = together(attr(4), [attr(5), attr(1)].into_iter());

@@ -49,6 +49,9 @@ pub enum Command {
         url: String,
         /// The directory to import into; made where it is missing.
         path: String,
+        /// Nobody can ever change the bytes of the files that are made, as with those staged for jobs: nodes may read them by passthrough.
+        #[arg(long)]
+        sealed: bool,
     },
     /// Bring cold bytes to the hot tier.
     Recall {
@@ -89,7 +92,9 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         Command::List => list(connection, output).await,
         Command::Tier(command) => tier::run(connection, command, output).await,
         Command::Quota(command) => quota::run(connection, command, output).await,
-        Command::Import { fs, url, path } => import(&connection.filesystem(&fs).await?, &url, &path, output).await,
+        Command::Import { fs, url, path, sealed } => {
+            import(&connection.filesystem(&fs).await?, &url, &path, sealed, output).await
+        }
         Command::Recall { fs, path, range } => {
             let fs = connection.filesystem(&fs).await?;
             let root = find(&fs, &path).await?;
@@ -194,7 +199,7 @@ fn locate<'a>(map: &'a ClusterMap, fs: &Filesystem, url: &str) -> anyhow::Result
     })
 }
 
-async fn import(fs: &Filesystem, url: &str, path: &str, output: &Output) -> anyhow::Result<()> {
+async fn import(fs: &Filesystem, url: &str, path: &str, sealed: bool, output: &Output) -> anyhow::Result<()> {
     let map = fs.cluster().current_map().await?;
     let (tier, prefix) = locate(&map, fs, url)?;
     let into = fs.make_dirs(&Cred::ROOT, path, 0o755).await?;
@@ -210,7 +215,8 @@ async fn import(fs: &Filesystem, url: &str, path: &str, output: &Output) -> anyh
         prefix,
         uid: 0,
         gid: 0,
-        mode: 0o644,
+        mode: if sealed { 0o444 } else { 0o644 },
+        sealed,
         as_user: None,
         include: Vec::new(),
         exclude: Vec::new(),

@@ -29,6 +29,7 @@ fn known() -> Attr {
         acl: false,
         capability: false,
         xattrs: false,
+        sealed: false,
         parts: 0,
     }
 }

@@ -25,6 +25,7 @@ fn attr(version: u64, size: u64) -> Attr {
         acl: false,
         capability: false,
         xattrs: false,
+        sealed: false,
         parts: 0,
     }
 }

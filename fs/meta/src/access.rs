@@ -111,6 +111,11 @@ pub(crate) fn inherit(parent: &Inode, cred: &Cred, new: NewMode, kind: FileKind)
     }
 }
 
+/// Nobody changes the bytes of a sealed file.
+pub(crate) fn need_unsealed(inode: &Inode) -> Result<(), Errno> {
+    if inode.attr.sealed { Err(Errno::NotPermitted) } else { Ok(()) }
+}
+
 #[cfg(test)]
 #[path = "access_tests.rs"]
 mod tests;

@@ -192,6 +192,7 @@ pub(crate) fn born(tx: &Tx<'_>, birth: Birth) -> Inode {
             acl: false,
             capability: false,
             xattrs: false,
+            sealed: false,
             parts: 0,
         },
         class: birth.class,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::ShardError;
 
 /// Version of the encoding of an entry: its first byte.
-pub const ENTRY_VERSION: u8 = 8;
+pub const ENTRY_VERSION: u8 = 9;
 
 /// What a shard is asked to change.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

@@ -337,6 +337,9 @@ impl Reader<'_> {
         }
         let want = if read { READ } else { 0 } | if write { WRITE } else { 0 };
         access::need(&inode, self.cred, want)?;
+        if write {
+            access::need_unsealed(&inode)?;
+        }
         // What the caller has just made it may write, whatever the mode.
         opens.open(self.fs, self.session, ino, write || !read, turn);
         if read && !write && has_extents(inode.attr.kind) && inode.extents <= EXTENTS_WITH_OPEN {

@@ -14,7 +14,7 @@ use crate::split::Names;
 use crate::txn::Plan;
 
 /// Version of the encoding of values: their first byte.
-const VERSION: u8 = 11;
+const VERSION: u8 = 12;
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     // Numbers take less than in memory, most of the time about half.

@@ -37,6 +37,7 @@ fn reading_goes_by_the_first_class_that_fits() {
         acl: false,
         capability: false,
         xattrs: false,
+        sealed: false,
         parts: 0,
     };
     let user = |uid, gid, groups: &[u32]| TierUser { uid, gid, groups: groups.to_vec() };

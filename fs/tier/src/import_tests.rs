@@ -25,6 +25,7 @@ fn attr(kind: FileKind, size: u64) -> Attr {
         acl: false,
         capability: false,
         xattrs: false,
+        sealed: false,
         parts: 0,
     }
 }

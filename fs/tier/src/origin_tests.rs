@@ -25,6 +25,7 @@ fn attr(size: u64, version: u64) -> Attr {
         acl: false,
         capability: false,
         xattrs: false,
+        sealed: false,
         parts: 0,
     }
 }

@@ -67,6 +67,8 @@ pub struct Attr {
     pub capability: bool,
     /// Whether it has extended attributes other than its lists, or has had any: where it has not, nobody needs to look.
     pub xattrs: bool,
+    /// Whether a file's bytes and size never change again, whoever asks (`EPERM`), as with fs-verity. Names and other attributes may.
+    pub sealed: bool,
     /// Into how many parts a directory is split; 0 where it is whole. Of one that is split, size, links and times are
     /// those of its first part, and the others' come on top.
     pub parts: u16,

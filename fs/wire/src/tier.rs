@@ -74,6 +74,8 @@ pub enum TaskSpec {
         gid: u32,
         /// Permission bits of files; directories get execute where files have read.
         mode: u16,
+        /// Whether the files that are made are [sealed](forebay_types::Attr::sealed).
+        sealed: bool,
         /// As whom the source is read; absent for the operator.
         as_user: Option<TierUser>,
         /// Only names matching one of these globs (all where empty).

@@ -235,6 +235,7 @@ fn meta_messages() {
         acl: false,
         capability: false,
         xattrs: true,
+        sealed: false,
         parts: 0,
     };
     check("meta-grant", &Grant { attr, mode: LeaseMode::Shared, for_us: Some(900), after: 5 });

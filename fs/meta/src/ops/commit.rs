@@ -20,8 +20,15 @@ pub(super) struct New<'a> {
 }
 
 /// A regular file whose content the caller may change: it has it open, or owns it (and so could make it writable), or
-/// its mode says so.
+/// its mode says so; and it is not sealed.
 pub(super) fn need_writable(tx: &Tx<'_>, m: &Mutation, ino: InodeId) -> Result<Inode, Fault> {
+    let inode = need_movable(tx, m, ino)?;
+    access::need_unsealed(&inode)?;
+    Ok(inode)
+}
+
+/// The same for who puts its bytes elsewhere. Only the superuser is believed that those of a sealed file stay what they are.
+pub(super) fn need_movable(tx: &Tx<'_>, m: &Mutation, ino: InodeId) -> Result<Inode, Fault> {
     let inode = dir::need_inode(tx, m.fs, ino)?;
     if inode.is_dir() {
         return Err(Errno::IsDirectory.into());
@@ -31,6 +38,9 @@ pub(super) fn need_writable(tx: &Tx<'_>, m: &Mutation, ino: InodeId) -> Result<I
     }
     if !tx.held && !access::owns(&inode, &m.cred) {
         access::need(&inode, &m.cred, WRITE)?;
+    }
+    if m.cred.uid != 0 {
+        access::need_unsealed(&inode)?;
     }
     Ok(inode)
 }

@@ -105,6 +105,7 @@ fn fill(tx: &mut Tx<'_>, m: &Mutation, inode: &mut Inode, content: &NewContent) 
         }
         stripes::admit(tx, m.id, &content.extents, &[])?;
         inode.attr.size = content.size;
+        inode.attr.sealed = content.sealed;
         for extent in &content.extents {
             extents::put(tx, m.fs, inode, extent.clone())?;
         }

@@ -33,7 +33,7 @@ fn cover(extents: &[Extent]) -> Vec<ByteRange> {
 
 pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, swap: &Swap<'_>) -> Result<MetaReply, Fault> {
     let &Swap { expect, replace, receipts, xattr } = swap;
-    let mut inode = commit::need_writable(tx, m, ino)?;
+    let mut inode = commit::need_movable(tx, m, ino)?;
     extents::check(expect)?;
     extents::check(replace)?;
     commit::need_nameable(m, replace)?;

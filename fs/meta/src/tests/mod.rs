@@ -14,6 +14,7 @@ mod namespace;
 mod permissions;
 mod quota;
 mod ragged;
+mod sealed;
 mod sessions;
 mod shapes;
 mod slots;

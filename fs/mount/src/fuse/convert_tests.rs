@@ -92,6 +92,7 @@ fn attr() -> Attr {
         acl: false,
         capability: false,
         xattrs: false,
+        sealed: false,
         parts: 0,
     }
 }

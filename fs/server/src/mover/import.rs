@@ -23,12 +23,13 @@ const AT_ONCE: usize = 16;
 /// Directories remembered; more are looked up again.
 const DIRECTORIES_KEPT: usize = 16_384;
 
-/// Who owns what is made, and the permission bits of files.
+/// Who owns what is made, the permission bits of files, and whether they are sealed.
 #[derive(Clone, Copy)]
 pub(super) struct Ownership {
     pub uid: u32,
     pub gid: u32,
     pub mode: u16,
+    pub sealed: bool,
 }
 
 /// What an import is of.
@@ -137,6 +138,7 @@ impl Import<'_> {
             gid: self.owner.gid,
             mtime: object.mtime,
             size: object.size_bytes,
+            sealed: self.owner.sealed,
             extents: extents(self.tier_id, &object.key, &object.etag, object.size_bytes),
         };
         let mode = self.owner.mode;
@@ -195,7 +197,7 @@ impl Import<'_> {
     }
 
     async fn make_directory(&self, parent: InodeId, name: &str, path: &str, url: &str) -> Result<InodeId, TierError> {
-        let Ownership { uid, gid, mode } = self.owner;
+        let Ownership { uid, gid, mode, .. } = self.owner;
         let mode = directory_mode(mode);
         let made = self
             .work

@@ -162,8 +162,8 @@ fn fs_of(spec: &TaskSpec) -> FsId {
 
 async fn run(work: &Work, spec: TaskSpec) -> Result<(), TierError> {
     match spec {
-        TaskSpec::Import { into, tier, prefix, uid, gid, mode, as_user, include, exclude, .. } => {
-            let owner = import::Ownership { uid, gid, mode };
+        TaskSpec::Import { into, tier, prefix, uid, gid, mode, sealed, as_user, include, exclude, .. } => {
+            let owner = import::Ownership { uid, gid, mode, sealed };
             import::run(work, into, (tier, &prefix), owner, as_user.as_ref(), (&include, &exclude)).await
         }
         TaskSpec::Recall { root, range, .. } => recall::run(work, root, range).await,

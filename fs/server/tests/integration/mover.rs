@@ -61,6 +61,7 @@ impl World {
             uid: 1000,
             gid: 100,
             mode: 0o440,
+            sealed: false,
             as_user: None,
             include: Vec::new(),
             exclude: vec!["*.tmp".into()],

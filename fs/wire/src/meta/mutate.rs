@@ -328,6 +328,8 @@ pub struct NewContent {
     pub size: u64,
     /// Where the bytes are.
     pub extents: Vec<Extent>,
+    /// Whether the file is [sealed](forebay_types::Attr::sealed).
+    pub sealed: bool,
 }
 
 /// Attributes to change; what is absent stays.
