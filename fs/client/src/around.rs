@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_cache::{ReadAround, Strides, part};
-use forebay_types::{ByteRange, InodeId, Location, StripeId, StripeRef};
+use forebay_types::{ByteRange, Extent, InodeId, Location, StripeId, StripeRef};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -44,6 +44,18 @@ impl Surroundings {
 
     fn lock(&self) -> MutexGuard<'_, ReadAround> {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps bytes of a stripe, piece after piece from `start` on.
+    pub fn keep(&self, stripe: StripeId, start: u32, pieces: Vec<Bytes>) {
+        self.lock().keep(stripe, start, pieces);
+        self.some.notify_one();
+    }
+
+    /// The bytes of an extent, if they are here.
+    pub fn at_hand(&self, extent: &Extent) -> Option<Bytes> {
+        let Location::Stripe(at) = extent.location else { return None };
+        self.lock().find(at.stripe, &(at.offset..at.offset + extent.range.len as u32))
     }
 
     /// Bytes of a stripe, if they are here or about to be.
@@ -91,8 +103,7 @@ impl Filesystem {
                 let from = (wanted.start - range.start) as usize;
                 let found = part(&pieces, from..from + len as usize)
                     .ok_or(ReadError::Failed(ClientError::UnexpectedReply { what: "a stripe's bytes" }))?;
-                self.surroundings.lock().keep(at.stripe, range.start, pieces);
-                self.surroundings.some.notify_one();
+                self.surroundings.keep(at.stripe, range.start, pieces);
                 return Ok(vec![found]);
             }
         }
@@ -142,10 +153,7 @@ impl Filesystem {
     async fn bring_near(&self, at: StripeRef, len: u32) {
         let attempts = &mut Attempts::new(Duration::ZERO);
         match timeout(PATIENCE, self.fetch_far(at, len, attempts)).await {
-            Ok(Ok(pieces)) => {
-                self.surroundings.lock().keep(at.stripe, at.offset, pieces);
-                self.surroundings.some.notify_one();
-            }
+            Ok(Ok(pieces)) => self.surroundings.keep(at.stripe, at.offset, pieces),
             // Whoever wants it reads it himself, and says why it cannot be read.
             _ => self.surroundings.lock().give_up(at.stripe, at.offset),
         }

@@ -106,6 +106,29 @@ impl Filesystem {
             parts.truncate(at);
             (wanted, next) = (ByteRange::between(offset, cold.offset), Some(cold.offset));
         }
+        let at_hand =
+            parts.first().filter(|only| only.range == wanted).and_then(|only| self.surroundings.at_hand(only));
+        let found = match at_hand {
+            Some(bytes) => vec![bytes],
+            None => match self.fetch_all(parts, wanted).await {
+                Ok(found) => found,
+                Err(ReadError::Gone) => return Ok(None),
+                Err(ReadError::Failed(error)) => return Err(error),
+            },
+        };
+        if unstored.is_empty() && meanwhile.is_empty() && file.lock().is_clean() {
+            return Ok(Some(Stored { pieces: found, next }));
+        }
+        let mut whole = BytesMut::with_capacity(wanted.len as usize);
+        found.iter().for_each(|piece| whole.extend_from_slice(piece));
+        unstored.read(offset, &mut whole);
+        meanwhile.read(offset, &mut whole);
+        file.lock().unstored(range).read(offset, &mut whole);
+        Ok(Some(Stored { pieces: vec![whole.freeze()], next }))
+    }
+
+    /// The bytes of a range of which these are the extents.
+    async fn fetch_all(&self, parts: Vec<Extent>, wanted: ByteRange) -> Result<Vec<Bytes>, ReadError> {
         let timeout = self.shards.cluster.options().timeout;
         let mut fetched = futures::stream::iter(parts)
             .map(|part| {
@@ -119,23 +142,11 @@ impl Filesystem {
         while let Some((range, pieces)) = fetched.next().await {
             // What is between extents is a hole.
             found.extend(zeros(at, range.offset));
-            match pieces {
-                Ok(pieces) => found.extend(pieces),
-                Err(ReadError::Gone) => return Ok(None),
-                Err(ReadError::Failed(error)) => return Err(error),
-            }
+            found.extend(pieces?);
             at = range.end();
         }
         found.extend(zeros(at, wanted.end()));
-        if unstored.is_empty() && meanwhile.is_empty() && file.lock().is_clean() {
-            return Ok(Some(Stored { pieces: found, next }));
-        }
-        let mut whole = BytesMut::with_capacity(wanted.len as usize);
-        found.iter().for_each(|piece| whole.extend_from_slice(piece));
-        unstored.read(offset, &mut whole);
-        meanwhile.read(offset, &mut whole);
-        file.lock().unstored(range).read(offset, &mut whole);
-        Ok(Some(Stored { pieces: vec![whole.freeze()], next }))
+        Ok(found)
     }
 
     async fn fetch(&self, part: &Extent, attempts: &mut Attempts) -> Result<Vec<Bytes>, ReadError> {

@@ -2,6 +2,9 @@
 //!
 //! Their maps are changed in the client's log, all of a stripe's at once: so the stripe is named by all of them or by none, whatever
 //! becomes of single ones afterwards.
+//!
+//! A stripe of the smallest files stays in memory like one that was [read around](crate::around) one of them: what is unpacked or compiled is read next,
+//! and the kernel keeps no page that was written in part.
 
 use std::sync::Arc;
 
@@ -54,7 +57,7 @@ impl Filesystem {
             return Ok(());
         }
         let Laid { layout, data, extents } = laid_out(stripe, geometry, &all, codec)?;
-        let receipts = match self.stripes.write(stripe, layout, data).await {
+        let receipts = match self.stripes.write(stripe, layout, data.clone()).await {
             Ok(receipts) => receipts,
             Err(failure) => return Err(unnamed.refused(failure)),
         };
@@ -71,6 +74,9 @@ impl Filesystem {
         });
         if self.shards.run_here(&MutateOp::CommitAll { files: files.collect(), receipts }).await? {
             unnamed.named();
+            if there.iter().all(|(taken, _)| taken.buffer.bytes() <= limits::INLINE_MAX as u64) {
+                self.surroundings.keep(stripe, 0, vec![data]);
+            }
             there.into_iter().for_each(|(taken, _lock)| taken.done());
         }
         Ok(())
