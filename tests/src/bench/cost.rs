@@ -3,7 +3,7 @@
 use super::place::{Counter, Place};
 use super::quiet;
 use super::report::Measured;
-use super::usage::Usage;
+use super::usage::{Usage, machine_ticks};
 use crate::error::LabError;
 
 /// What costs are told for.
@@ -23,11 +23,16 @@ pub fn with<T>(
     work: impl FnOnce() -> Result<(T, f64), LabError>,
 ) -> Result<(T, Vec<Measured>), LabError> {
     let (counted, before) = (place.counters()?, Usage::of(place)?);
+    let begun = machine_ticks()?;
     let (done, amount) = work()?;
+    let ended = machine_ticks()?;
     let mut found = Vec::new();
     if place.programs().is_empty() {
         return Ok((done, found));
     }
+    // Near a hundred, processor time is the limit: that of the program and of the kernel for it too.
+    let busy = (ended.0 - begun.0) / (ended.1 - begun.1).max(1.0);
+    found.push(Measured::cost(format!("{metric}_machine_busy"), "%", busy * 100.0));
     let rest = place.rest();
     let waited = quiet::wait(place, &rest)?.as_secs_f64();
     let spent = Usage::of(place)?.since(&before);

@@ -30,6 +30,15 @@ pub struct Usage {
     pub clients: BTreeMap<u32, Process>,
 }
 
+/// Ticks of all processors of the machine since it started: those in which they had something to do, and all.
+pub fn machine_ticks() -> Result<(f64, f64), LabError> {
+    let stat = fs::read_to_string("/proc/stat").context(|| "read /proc/stat".to_owned())?;
+    // user, nice, system, idle, iowait, irq, softirq, steal
+    let ticks: Vec<f64> = stat.split_whitespace().skip(1).take(8).filter_map(|ticks| ticks.parse().ok()).collect();
+    let all: f64 = ticks.iter().sum();
+    Ok((all - ticks.iter().skip(3).take(2).sum::<f64>(), all))
+}
+
 /// What was used between two moments.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Spent {
