@@ -31,7 +31,7 @@ const SEGMENT_BYTES: Range<u64> = (1 << 20)..(64 << 20);
 const SEGMENTS: u64 = 256;
 /// See the module. Who reads a dataset in another order each time misses up to twice its size between two uses of a part, so
 /// a dataset of up to half as many times the cache has its whole share here.
-const PATIENCE: u64 = 4;
+pub(crate) const PATIENCE: u64 = 4;
 /// Most pieces that are remembered, about 100 bytes of memory each.
 const PIECES_MAX: usize = 4 << 20;
 

@@ -96,6 +96,10 @@ fn text(status: &NodeStatus) -> String {
         let (used, capacity) = (bytes(cache.used_bytes), bytes(cache.capacity_bytes));
         lines.push(format!("cache  {used} of {capacity} used; {share} % of {} read were there", bytes(read)));
     }
+    if let Some(copies) = status.passthrough {
+        let (used, capacity) = (bytes(copies.used_bytes), bytes(copies.capacity_bytes));
+        lines.push(format!("passthrough  {} files, {used} of {capacity}; opened {} times", copies.files, copies.opens));
+    }
     if !status.unreachable_hosts.is_empty() {
         lines.push(format!("hosts that do not answer: {}", status.unreachable_hosts.join(", ")));
     }

@@ -52,7 +52,6 @@ pub use cluster::{ClientOptions, Cluster};
 pub use error::ClientError;
 pub use file::wall_clock;
 pub use filesystem::Filesystem;
-pub use forebay_cache::LEAST_BYTES as READ_CACHE_LEAST_BYTES;
 pub use fsck::Summary;
 pub use leases::Beholder;
 pub use mend::{Mend, Mended, Mender};

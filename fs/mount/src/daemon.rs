@@ -19,7 +19,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use crate::fuse::{Front, FuseSession};
+use crate::fuse::FuseSession;
 use crate::mounts;
 use crate::node::{Goodbye, Listener, Service};
 use crate::{MountError, MountOptions, MountSource, cache_file};
@@ -169,8 +169,7 @@ async fn serve(
         return Err(error);
     }
     let runtime = tokio::runtime::Handle::current();
-    let front = Front::new(fs.clone(), &request.options, runtime.clone());
-    let session = match FuseSession::start(front, runtime, &request.source, mountpoint, &request.options) {
+    let session = match FuseSession::start(fs.clone(), runtime, &request.source, mountpoint, &request.options) {
         Ok(session) => session,
         Err(error) => {
             fs.abandon().await;
@@ -179,7 +178,7 @@ async fn serve(
     };
     let (goodbye, mut goodbyes) = mpsc::channel(1);
     let node = listener.map(|listener| {
-        let service = Arc::new(Service::new(fs.clone(), mountpoint, goodbye.clone()));
+        let service = Arc::new(Service::new(fs.clone(), session.passthrough.clone(), mountpoint, goodbye.clone()));
         tokio::spawn(listener.serve(service))
     });
     tracing::info!(source = request.source.text, mountpoint = %mountpoint.display(), "mounted");

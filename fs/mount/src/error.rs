@@ -139,6 +139,14 @@ pub enum MountError {
         /// What happened.
         source: ClientError,
     },
+    /// Copies for passthrough cannot be kept where they are to be.
+    #[error("no passthrough to files in {}: {source}; cache= has to name a directory of a local filesystem, such as ext4, xfs or tmpfs, and not of an overlay", dir.display())]
+    Passthrough {
+        /// The directory.
+        dir: PathBuf,
+        /// What the operating system said.
+        source: io::Error,
+    },
 }
 
 /// Exit code of mount(8) for a failed mount.

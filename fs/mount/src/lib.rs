@@ -4,8 +4,8 @@
 //! down ([`daemon`], [`launch`], what `forebay-client` is made of), and answer the node's own
 //! callers: Prolog, Epilog and `forebay local` ([`node`]).
 //!
-//! Invariants: whatever closed has been flushed; the kernel caches neither names nor attributes (their lifetime is
-//! zero), and pages only until an attribute tells that they are old; every request ends at the client's deadline; no
+//! Invariants: the kernel believes no more than the client does under its leases, and reads by itself only what never changes ([`Passthrough`]);
+//! every request ends at the client's deadline; no
 //! thread that reads requests waits for one. Nothing outside this crate knows FUSE, and this crate knows neither
 //! shards nor drives.
 #![forbid(unsafe_code)]
@@ -18,6 +18,8 @@ pub mod launch;
 pub mod mounts;
 pub mod node;
 mod options;
+mod passthrough;
 
 pub use error::MountError;
 pub use options::{DEFAULT_KEY, DEFAULT_LOG, DEFAULT_PORT, MountOptions, MountSource};
+pub use passthrough::Passthrough;

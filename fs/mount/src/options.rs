@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use forebay_client::READ_CACHE_LEAST_BYTES;
+use forebay_cache::LEAST_BYTES;
 use forebay_types::parse_size;
 use forebay_wire::node::DEFAULT_SOCKET;
 
@@ -103,6 +103,8 @@ pub struct MountOptions {
     pub log: PathBuf,
     /// `cache=DIRECTORY,cache_size=SIZE`: where what was read is kept on this node, and how many bytes of it.
     pub cache: Option<(PathBuf, u64)>,
+    /// `cache=DIRECTORY,passthrough=SIZE`: where whole copies of sealed files are kept, and how many bytes of them, beside those of `cache_size`.
+    pub passthrough: Option<(PathBuf, u64)>,
     /// `read_around=SIZE`: memory for what is read around the bytes that programs ask for here and there; 0 for none. Else a part of
     /// the node's.
     pub read_around: Option<u64>,
@@ -125,6 +127,7 @@ impl Default for MountOptions {
             node_socket: Some(DEFAULT_SOCKET.into()),
             log: DEFAULT_LOG.into(),
             cache: None,
+            passthrough: None,
             read_around: None,
             name: None,
         }
@@ -136,7 +139,7 @@ impl MountOptions {
     /// `sloppy`, options nobody knows are passed over.
     pub fn parse(list: &str, sloppy: bool) -> Result<Self, MountError> {
         let mut options = Self::default();
-        let mut cache = (None, None);
+        let mut cache = (None, None, None);
         for option in list.split(',').filter(|option| !option.is_empty()) {
             let known = match option.split_once('=') {
                 Some(("cache", dir)) => {
@@ -147,6 +150,10 @@ impl MountOptions {
                     cache.1 = Some(cache_size(size, option)?);
                     true
                 }
+                Some(("passthrough", size)) => {
+                    cache.2 = Some(cache_size(size, option)?);
+                    true
+                }
                 Some((key, value)) => options.take_value(key, value, option)?,
                 None => options.take_flag(option),
             };
@@ -154,16 +161,16 @@ impl MountOptions {
                 return Err(unknown(option));
             }
         }
-        options.cache = match cache {
-            (Some(dir), Some(bytes)) => Some((dir, bytes)),
-            (None, None) => None,
-            (dir, _) => {
-                let (option, other) =
-                    if dir.is_some() { ("cache", "cache_size=SIZE") } else { ("cache_size", "cache=DIRECTORY") };
-                return Err(MountError::Option { option: option.into(), reason: format!("needs {other} beside it") });
-            }
+        let alone = |option: &str, other| MountError::Option {
+            option: option.into(),
+            reason: format!("needs {other} beside it"),
         };
-        Ok(options)
+        match cache {
+            (Some(_), None, None) => Err(alone("cache", "cache_size=SIZE or passthrough=SIZE")),
+            (None, Some(_), _) => Err(alone("cache_size", "cache=DIRECTORY")),
+            (None, _, Some(_)) => Err(alone("passthrough", "cache=DIRECTORY")),
+            (dir, parts, files) => Ok(Self { cache: dir.clone().zip(parts), passthrough: dir.zip(files), ..options }),
+        }
     }
 
     fn take_flag(&mut self, option: &str) -> bool {
@@ -220,8 +227,8 @@ fn absolute(path: &str, option: &str) -> Result<PathBuf, MountError> {
 fn cache_size(text: &str, option: &str) -> Result<u64, MountError> {
     let wrong = |reason| MountError::Option { option: option.into(), reason };
     let bytes = parse_size(text).map_err(wrong)?;
-    if bytes < READ_CACHE_LEAST_BYTES {
-        return Err(wrong(format!("must be {} MiB at least", READ_CACHE_LEAST_BYTES >> 20)));
+    if bytes < LEAST_BYTES {
+        return Err(wrong(format!("must be {} MiB at least", LEAST_BYTES >> 20)));
     }
     Ok(bytes)
 }
@@ -230,7 +237,8 @@ fn unknown(option: &str) -> MountError {
     let reason = match option {
         "remount" => "is not supported: umount, then mount with the new options".into(),
         _ => "is not known; there are ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, \
-              log=FILE, node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE, read_around=SIZE, and name=NAME"
+              log=FILE, node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, \
+              read_around=SIZE, and name=NAME"
             .into(),
     };
     MountError::Option { option: option.into(), reason }

@@ -25,7 +25,7 @@ fn wrong_sources_say_what_is_right() {
 #[test]
 fn options_of_ours_and_of_everybody() {
     let options = "rw,noatime,nodiratime,_netdev,noauto,user,x-systemd.automount,x-a=b,timeo=5,key=/k,node_socket=none,log=/l,name=n1,\
-         cache=/nvme,cache_size=2GiB,read_around=0";
+         cache=/nvme,cache_size=2GiB,passthrough=3GiB,read_around=0";
     let options = MountOptions::parse(options, false).unwrap();
     let expected = MountOptions {
         no_atime: true,
@@ -36,6 +36,7 @@ fn options_of_ours_and_of_everybody() {
         log: "/l".into(),
         name: Some("n1".into()),
         cache: Some(("/nvme".into(), 2 << 30)),
+        passthrough: Some(("/nvme".into(), 3 << 30)),
         read_around: Some(0),
         ..MountOptions::default()
     };
@@ -63,6 +64,7 @@ fn wrong_options_are_named() {
         ("colour=red", "there are"),
         ("cache=/nvme", "needs cache_size=SIZE"),
         ("cache_size=1GiB", "needs cache=DIRECTORY"),
+        ("passthrough=1GiB", "needs cache=DIRECTORY"),
         ("cache=nvme,cache_size=1GiB", "absolute path"),
         ("cache=/nvme,cache_size=much", "is not a size"),
         ("cache=/nvme,cache_size=1MiB", "64 MiB at least"),

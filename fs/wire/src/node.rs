@@ -156,6 +156,9 @@ pub struct NodeStatus {
     /// Its read cache, if it has one.
     #[serde(default)]
     pub read_cache: Option<ReadCacheStatus>,
+    /// Its copies of sealed files, if it keeps any and its kernel can read them.
+    #[serde(default)]
+    pub passthrough: Option<PassthroughStatus>,
     /// Hosts of the map that do not answer this client.
     pub unreachable_hosts: Vec<String>,
 }
@@ -171,6 +174,19 @@ pub struct ReadCacheStatus {
     pub hit_bytes: u64,
     /// Bytes that were read from the storage hosts.
     pub miss_bytes: u64,
+}
+
+/// Whole files that a node keeps, and that its kernel reads without asking.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct PassthroughStatus {
+    /// Room for them.
+    pub capacity_bytes: u64,
+    /// What they take, with those that are being copied.
+    pub used_bytes: u64,
+    /// How many there are.
+    pub files: u64,
+    /// How often one was opened since the mount began.
+    pub opens: u64,
 }
 
 /// What Prolog leaves for SPANK in [`DEFAULT_JOB_DIR`]`/<job>.json`.

@@ -107,7 +107,7 @@ fn time(time: SetTime) -> (i64, u32) {
     }
 }
 
-const OPENED: Opened = Opened { handle: Handle(0), flags: 0 };
+const OPENED: Opened = Opened { handle: Handle(0), flags: 0, backing: 0 };
 
 impl Filesystem for Door {
     async fn lookup(&self, _: &Context, node: NodeId, name: Bytes) -> Answer<Entry> {

@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 
 use crate::medium::{Medium, Stat};
 
-const OPENED: Opened = Opened { handle: Handle(0), flags: opened::DIRECT_IO };
+const OPENED: Opened = Opened { handle: Handle(0), flags: opened::DIRECT_IO, backing: 0 };
 const KEEP_SIZE: u32 = nix::libc::FALLOC_FL_KEEP_SIZE.cast_unsigned();
 
 /// How a file is spoilt.

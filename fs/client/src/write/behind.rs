@@ -174,7 +174,7 @@ impl Filesystem {
     }
 
     fn most_behind(&self) -> u64 {
-        self.shards.cluster.options().dirty_limit_bytes / MOST_OF_DIRTY_LIMIT
+        (self.shards.cluster.options().dirty_limit_bytes / MOST_OF_DIRTY_LIMIT).min(limits::UNHEARD_BYTES)
     }
 
     /// Whether a file has bytes that may be written back after it was closed.

@@ -96,6 +96,8 @@ pub mod init {
     pub const INIT_EXT: u64 = 1 << 30;
     /// Files opened for direct I/O may be mapped shared.
     pub const DIRECT_IO_ALLOW_MMAP: u64 = 1 << 36;
+    /// Files may be opened with a backing file, which the kernel reads by itself (Linux 6.9).
+    pub const PASSTHROUGH: u64 = 1 << 37;
 }
 
 /// Flags of an opened file or directory.
@@ -110,4 +112,6 @@ pub mod opened {
     pub const NOFLUSH: u32 = 1 << 5;
     /// Direct writes of one file may be under way together.
     pub const PARALLEL_DIRECT_WRITES: u32 = 1 << 6;
+    /// Bytes are those of the backing file. Not with [`KEEP_CACHE`], nor while the file is open without this.
+    pub const PASSTHROUGH: u32 = 1 << 7;
 }

@@ -72,6 +72,8 @@ pub struct Opened {
     pub handle: Handle,
     /// How the kernel is to treat it, of [`opened`](super::codes::opened).
     pub flags: u32,
+    /// With [`PASSTHROUGH`](super::codes::opened::PASSTHROUGH) the number of its backing file; else 0.
+    pub backing: u32,
 }
 
 /// Space and inodes.
@@ -293,7 +295,7 @@ pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
 
 /// `fuse_open_out`, 16 bytes.
 fn put_opened(out: &mut Vec<u8>, opened: Opened) {
-    out.u64(opened.handle.0).u32(opened.flags).zeros(4);
+    out.u64(opened.handle.0).u32(opened.flags).u32(opened.backing);
 }
 
 /// `fuse_statx_out`, 288 bytes.
@@ -338,7 +340,9 @@ fn put_init(out: &mut Vec<u8>, init: &InitReply) {
     const TIME_UNIT: u32 = 1;
     out.u32(super::codes::MAJOR).u32(init.minor).u32(init.max_readahead).u32(init.flags as u32);
     out.u16(init.max_background).u16(init.congestion_threshold).u32(init.max_write).u32(TIME_UNIT);
-    out.u16(init.max_pages).u16(0).u32((init.flags >> 32) as u32).zeros(4 + 24);
+    // Backing files are of filesystems that are stacked on no other, so that an overlay can be stacked on this one.
+    let stack_depth = u32::from(init.flags & super::codes::init::PASSTHROUGH != 0);
+    out.u16(init.max_pages).u16(0).u32((init.flags >> 32) as u32).u32(stack_depth).zeros(24);
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ fn body(reply: Reply) -> Vec<u8> {
 fn answers_have_the_kernel_s_sizes() {
     let life = Duration::from_millis(1500);
     let entry = Entry { node: NodeId(1025), generation: 2, name_life: life, attr_life: life, attr: attr() };
-    let opened = Opened { handle: Handle(3), flags: 0 };
+    let opened = Opened { handle: Handle(3), flags: 0, backing: 0 };
     let init = InitReply {
         minor: 41,
         max_readahead: 1,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use nix::libc::{ENODEV, ENOENT};
 
 use super::buffer::{Buffer, Buffers};
-use super::{Device, Lane, Port, Received, Ticket, Transport};
+use super::{Backings, Device, Lane, Port, Received, Ticket, Transport};
 use crate::abi::{Encoded, Opcode};
 
 /// An answer of more pieces is copied into one: the kernel takes 1024 at most (`UIO_MAXIOV`), and small ones not sooner than that.
@@ -23,6 +23,12 @@ impl Classic {
     #[must_use]
     pub fn new(device: Device) -> Self {
         Self { device: Arc::new(device) }
+    }
+
+    /// What the kernel is given backing files of this mount by.
+    #[must_use]
+    pub fn backings(&self) -> Backings {
+        Backings(self.device.clone())
     }
 }
 

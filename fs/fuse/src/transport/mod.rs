@@ -5,6 +5,7 @@
 //! (queues of io_uring) fits below it. Invariant: every ticket is used; one that is dropped answers `EIO`, as
 //! a request without an answer would hold its caller for ever.
 
+mod backing;
 mod buffer;
 mod classic;
 mod device;
@@ -17,6 +18,7 @@ use nix::errno::Errno;
 
 use crate::abi::{Encoded, Reply, encode};
 
+pub use backing::{Backing, Backings};
 pub use classic::Classic;
 pub use device::{Device, MountFlags, MountSettings};
 

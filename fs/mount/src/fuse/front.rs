@@ -2,6 +2,7 @@
 //! answers in the kernel's words.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,9 +19,9 @@ use forebay_wire::meta::{DirEntry, NewNode};
 use nix::libc::{O_DIRECT, O_DSYNC, O_NOATIME};
 use tokio::runtime::Handle as Runtime;
 
-use crate::MountOptions;
 use crate::fuse::convert::{self, OpenMode, inode, kernel_attr};
 use crate::fuse::{Ops, writes};
+use crate::{MountOptions, Passthrough};
 
 /// Unit of `statfs`, in bytes.
 const STATFS_UNIT: u32 = 4096;
@@ -30,6 +31,7 @@ const FREE_INODES: u64 = 1 << 32;
 /// A filesystem as the kernel is shown it.
 pub struct Front {
     ops: Ops,
+    passthrough: Option<Arc<Passthrough>>,
     no_atime: bool,
     no_dir_atime: bool,
 }
@@ -37,9 +39,15 @@ pub struct Front {
 impl Front {
     /// In front of a filesystem; the options say which reads leave a trace.
     #[must_use]
-    pub fn new(fs: Filesystem, options: &MountOptions, runtime: Runtime) -> Self {
+    pub fn new(
+        fs: Filesystem,
+        options: &MountOptions,
+        passthrough: Option<Arc<Passthrough>>,
+        runtime: Runtime,
+    ) -> Self {
         Self {
             ops: Ops::new(fs, runtime),
+            passthrough,
             no_atime: options.no_atime,
             no_dir_atime: options.no_atime || options.no_dir_atime,
         }
@@ -103,8 +111,20 @@ impl Front {
     /// The answer to an `open` with these flags.
     fn opened(&self, ino: InodeId, flags: i32) -> Opened {
         let handle = self.ops.new_handle(OpenMode::of(flags).write);
+        if let Some(backing) = self.passthrough.as_ref().and_then(|copies| copies.open(ino)) {
+            // No read is going to be heard of.
+            self.accessed(ino, flags);
+            return Opened { handle, flags: opened::PASSTHROUGH, backing };
+        }
         let direct = if self.ops.appenders.open(ino, handle, flags) { opened::DIRECT_IO } else { 0 };
-        Opened { handle, flags: self.keeps(ino) | direct }
+        Opened { handle, flags: self.keeps(ino) | direct, backing: 0 }
+    }
+
+    /// A file is read that was opened with these flags.
+    fn accessed(&self, ino: InodeId, flags: i32) {
+        if !self.no_atime && flags & O_NOATIME == 0 {
+            self.ops.fs.accessed(ino);
+        }
     }
 
     /// [`refuse`] of what has been found by name before. Programs replace files by renaming others over them: what is gone may have a
@@ -285,12 +305,11 @@ impl forebay_fuse::Filesystem for Front {
     ) -> Result<(Entry, Opened), Errno> {
         let (flags, mode) = (flags.cast_signed(), convert::new_mode(mode, umask));
         let attr = self.ops.tmpfile(at.caller(), inode(node), mode, flags).await.map_err(refuse(at))?;
-        let handle = self.ops.new_handle(OpenMode::of(flags).write);
         // It has no name that could be believed.
         let (kept, life) = self.attributes(at, &attr);
         let node = convert::node(attr.ino);
         let entry = Entry { node, generation: attr.generation, name_life: Duration::ZERO, attr_life: life, attr: kept };
-        Ok((entry, Opened { handle, flags: 0 }))
+        Ok((entry, self.opened(attr.ino, flags)))
     }
 
     async fn read(
@@ -303,10 +322,8 @@ impl forebay_fuse::Filesystem for Front {
         flags: u32,
     ) -> Result<Vec<Bytes>, Errno> {
         self.ops.check_lock(inode(node), handle).map_err(refuse(at))?;
-        if !self.no_atime && flags.cast_signed() & O_NOATIME == 0 {
-            self.ops.fs.accessed(inode(node));
-        }
         let ino = inode(node);
+        self.accessed(ino, flags.cast_signed());
         let before = self.ops.fs.believed(ino).map(|attr| attr.version);
         let pages = self.ops.kernel.uses(ino, offset, size.into());
         let bytes = offset..offset + u64::from(size);
@@ -320,6 +337,9 @@ impl forebay_fuse::Filesystem for Front {
             pages.must_not_be_kept();
         }
         at.hold(pages);
+        if let Some(copies) = &self.passthrough {
+            copies.read(ino, pieces.iter().map(|piece| piece.len() as u64).sum());
+        }
         Ok(pieces)
     }
 
@@ -357,6 +377,9 @@ impl forebay_fuse::Filesystem for Front {
     ) -> Result<(), Errno> {
         let ino = inode(node);
         self.ops.appenders.release(ino, handle);
+        if let Some(copies) = &self.passthrough {
+            copies.release(ino);
+        }
         let (unlocked, released) = tokio::join!(self.ops.unlock_handle(ino, handle, flock), self.ops.fs.release(ino));
         released.and(unlocked).map_err(refuse(at))
     }
@@ -366,7 +389,7 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn opendir(&self, at: &Context, _node: NodeId, _flags: u32) -> Result<Opened, Errno> {
-        Ok(Opened { handle: Handle(self.ops.open_directory(at.caller())), flags: 0 })
+        Ok(Opened { handle: Handle(self.ops.open_directory(at.caller())), flags: 0, backing: 0 })
     }
 
     async fn readdir(

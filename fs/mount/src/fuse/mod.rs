@@ -42,7 +42,6 @@ use forebay_client::{ClientError, Filesystem};
 use forebay_fuse::abi::{Caller, Handle};
 use forebay_types::Cred;
 
-pub use front::Front;
 pub use session::FuseSession;
 
 /// What every operation has: the filesystem, and what is kept between requests.

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use forebay_client::Filesystem;
 use forebay_fuse::abi::codes::init;
 use forebay_fuse::session::{InFlight, SessionError};
 use forebay_fuse::transport::{Classic, Device, MountFlags, MountSettings};
@@ -11,9 +12,9 @@ use forebay_fuse::{Session, Settings};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::fuse::Front;
+use crate::fuse::front::Front;
 use crate::mounts::{self, MountEntry};
-use crate::{MountError, MountOptions, MountSource};
+use crate::{MountError, MountOptions, MountSource, Passthrough};
 
 /// How far the kernel reads ahead of a sequential reader, in KiB.
 const READ_AHEAD_KIB: u32 = 4096;
@@ -26,6 +27,8 @@ pub struct FuseSession {
     pub ended: oneshot::Receiver<io::Result<()>>,
     /// Requests under way.
     pub in_flight: InFlight,
+    /// Where that is wanted, and the kernel can do it.
+    pub passthrough: Option<Arc<Passthrough>>,
 }
 
 fn mount_flags(options: &MountOptions) -> MountFlags {
@@ -42,7 +45,7 @@ fn mount_flags(options: &MountOptions) -> MountFlags {
 impl FuseSession {
     /// Mounts and serves; requests are carried out on `runtime`. Blocks while the kernel and we agree on what we speak.
     pub fn start(
-        front: Front,
+        fs: Filesystem,
         runtime: Handle,
         source: &MountSource,
         mountpoint: &Path,
@@ -71,22 +74,38 @@ impl FuseSession {
         // what is open for appending can be mapped.
         let made = init::POSIX_ACL | init::DONT_MASK | init::HANDLE_KILLPRIV_V2 | init::EXPORT_SUPPORT;
         let flags = made | init::DO_READDIRPLUS | init::READDIRPLUS_AUTO | init::DIRECT_IO_ALLOW_MMAP;
+        let flags = flags | if options.passthrough.is_some() { init::PASSTHROUGH } else { 0 };
         let settings = Settings::default();
         let settings = Settings { timeout: options.timeout, flags: settings.flags | flags, ..settings };
+        let transport = Classic::new(device);
+        let mut passthrough =
+            options.passthrough.clone().map(|room| Passthrough::new(fs.clone(), room, transport.backings()));
+        let front = Front::new(fs, options, passthrough.clone(), runtime.clone());
         let reach_kernel_by = front.reach_kernel_by();
-        let session = Session::start(Classic::new(device), Arc::new(front), settings, runtime);
-        let session = session.map_err(|error| {
+        let unserved = |error| {
             if let Err(error) = entry.unmount(true) {
                 tracing::warn!(%error, "a mount that cannot be served stays");
             }
-            failed(match error {
+            error
+        };
+        let session = Session::start(transport, Arc::new(front), settings, runtime.clone()).map_err(|error| {
+            unserved(failed(match error {
                 SessionError::Io { source, .. } => source,
                 other => io::Error::other(other),
-            })
+            }))
         })?;
         reach_kernel_by(session.notifier, session.agreed.flags);
+        // Nodes of a site have the same options, and not always the same kernel.
+        if passthrough.take_if(|_| session.agreed.flags & init::PASSTHROUGH == 0).is_some() {
+            tracing::warn!(
+                "this kernel has no FUSE passthrough (Linux 6.9, CONFIG_FUSE_PASSTHROUGH): use cache_size= here"
+            );
+        }
+        if let Some(passthrough) = &passthrough {
+            passthrough.start(&runtime).map_err(unserved)?;
+        }
         read_ahead(&entry);
-        Ok(Self { entry, ended: session.ended, in_flight: session.in_flight })
+        Ok(Self { entry, ended: session.ended, in_flight: session.in_flight, passthrough })
     }
 }
 

@@ -67,6 +67,9 @@ impl Service {
         self.mark(attempt.ino, &asked.node, ATTACHED).await?;
         if self.jobs().attached.insert(asked.job) {
             self.fs.begin_job();
+            if let Some(copies) = &self.passthrough {
+                copies.begin_job();
+            }
         }
         let view = self.mountpoint.join("job").join(asked.job.to_string()).display().to_string();
         let env = document.env_at(&view);

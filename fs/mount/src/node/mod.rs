@@ -17,7 +17,7 @@ mod server;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use forebay_client::{ClientError, Filesystem};
 use forebay_types::{Attr, Cred, Errno, InodeId};
@@ -25,6 +25,8 @@ use forebay_wire::map::HostState;
 use forebay_wire::meta::NewNode;
 use forebay_wire::node::{Fault, FaultClass, NodeReply, NodeRequest, NodeStatus};
 use tokio::sync::{mpsc, oneshot};
+
+use crate::Passthrough;
 
 pub use call::{NodeCallError, node_call};
 pub use force::{ForceError, force_unmount};
@@ -46,6 +48,7 @@ pub struct Goodbye {
 /// The service.
 pub struct Service {
     fs: Filesystem,
+    passthrough: Option<Arc<Passthrough>>,
     mountpoint: PathBuf,
     goodbye: mpsc::Sender<Goodbye>,
     jobs: Mutex<Jobs>,
@@ -62,12 +65,17 @@ struct Jobs {
 impl Service {
     /// Of a filesystem mounted at `mountpoint`; requests to end go to `goodbye`.
     #[must_use]
-    pub fn new(fs: Filesystem, mountpoint: &Path, goodbye: mpsc::Sender<Goodbye>) -> Self {
-        Self { fs, mountpoint: mountpoint.into(), goodbye, jobs: Mutex::default() }
+    pub fn new(
+        fs: Filesystem,
+        passthrough: Option<Arc<Passthrough>>,
+        mountpoint: &Path,
+        goodbye: mpsc::Sender<Goodbye>,
+    ) -> Self {
+        Self { fs, passthrough, mountpoint: mountpoint.into(), goodbye, jobs: Mutex::default() }
     }
 
     /// Answers a request.
-    pub(crate) async fn answer(self: std::sync::Arc<Self>, request: NodeRequest) -> NodeReply {
+    pub(crate) async fn answer(self: Arc<Self>, request: NodeRequest) -> NodeReply {
         match request {
             NodeRequest::Attach(asked) => self.attach(asked).await,
             NodeRequest::Detach(asked) => self.detach(asked).await,
@@ -90,6 +98,7 @@ impl Service {
             dirty_bytes: self.fs.dirty_bytes(),
             operations_not_sent: self.fs.operations_not_sent(),
             read_cache: self.fs.read_cache_use(),
+            passthrough: self.passthrough.as_ref().map(|copies| copies.usage()),
             unreachable_hosts: down.map(|host| host.name.clone()).collect(),
         }
     }

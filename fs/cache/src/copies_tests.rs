@@ -1,0 +1,85 @@
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use proptest::prelude::*;
+
+use super::*;
+
+const SIZE: u64 = 1 << 20;
+
+/// Reads files from end to end; how many of them by their copies.
+fn epoch(copies: &mut Copies<()>, files: Range<u64>) -> usize {
+    let read = |ino: &InodeId| {
+        let by_copy = copies.open(*ino).is_some();
+        if !by_copy && copies.read(*ino, SIZE, SIZE) && copies.begin().is_some() {
+            copies.end(*ino, Some(()));
+        }
+        copies.release(*ino);
+        by_copy
+    };
+    files.map(InodeId).filter(read).count()
+}
+
+#[test]
+fn a_dataset_larger_than_the_room_keeps_its_share() {
+    let mut copies = Copies::new(10 * SIZE);
+    assert_eq!(epoch(&mut copies, 0..15), 0);
+    (0..20).for_each(|_| assert_eq!(epoch(&mut copies, 0..15), 10));
+}
+
+#[test]
+fn another_dataset_takes_the_room_in_time_and_that_of_the_next_job_at_once() {
+    let mut copies = Copies::new(10 * SIZE);
+    epoch(&mut copies, 0..10);
+    assert_eq!([(); 5].map(|()| epoch(&mut copies, 10..20)), [0, 0, 0, 0, 10]);
+    copies.begin_job();
+    assert_eq!([(); 2].map(|()| epoch(&mut copies, 20..30)), [0, 10]);
+}
+
+#[test]
+fn nothing_is_copied_of_which_little_is_read_or_that_cannot_fit() {
+    let mut copies = Copies::<()>::new(SIZE);
+    assert!(!copies.read(InodeId(1), SIZE + 1, SIZE));
+    assert!(!copies.read(InodeId(2), SIZE, SIZE / 2 - 1));
+    assert_eq!(copies.begin(), None);
+    assert!(copies.read(InodeId(2), SIZE, 1));
+}
+
+proptest! {
+    #[test]
+    fn opens_of_a_file_agree_and_copies_keep_to_their_room(steps in proptest::collection::vec((0u8..8, 1u64..6), 0..300)) {
+        let mut copies = Copies::new(7 * SIZE);
+        let (mut there, mut making) = (BTreeSet::new(), Vec::new());
+        let mut open: BTreeMap<InodeId, Vec<bool>> = BTreeMap::new();
+        for (step, n) in steps {
+            let (ino, size) = (InodeId(n), n * SIZE);
+            let ways = open.entry(ino).or_default();
+            match step {
+                0 => {
+                    let by_copy = ways.first().copied().unwrap_or(there.contains(&ino));
+                    prop_assert_eq!(copies.open(ino), by_copy.then_some(&ino));
+                    ways.push(by_copy);
+                }
+                1 | 2 if ways.pop().is_some() => copies.release(ino),
+                3 => drop(copies.read(ino, size, size)),
+                4 => {
+                    let Some(begun) = copies.begin() else { continue };
+                    making.push(begun.ino);
+                    for evicted in begun.evicted {
+                        prop_assert!(there.remove(&evicted) && open[&evicted].is_empty());
+                    }
+                }
+                5 | 6 => {
+                    let Some(made) = making.pop() else { continue };
+                    let copy = (n > 1).then_some(made);
+                    copies.end(made, copy);
+                    there.extend(copy);
+                }
+                _ => copies.begin_job(),
+            }
+            let taken: u64 = there.iter().chain(&making).map(|ino| ino.0 * SIZE).sum();
+            prop_assert!(taken <= 7 * SIZE);
+            prop_assert_eq!((copies.usage().used_bytes, copies.usage().files), (taken, there.len() as u64));
+        }
+    }
+}
