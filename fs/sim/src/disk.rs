@@ -4,6 +4,7 @@
 //! whole or not at all, and none is there without those before it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use forebay_env::{Batch, Durability, Kv, KvError, MemoryKv, Pair, Visitor};
 
@@ -17,11 +18,17 @@ pub(crate) struct Disk {
     kv: MemoryKv,
     /// Says that it has flushed when it has not.
     lies: bool,
+    changes: AtomicU64,
 }
 
 impl Disk {
     pub fn new(lies: bool) -> Store {
-        Arc::new(Self { kv: MemoryKv::new(), lies })
+        Arc::new(Self { kv: MemoryKv::new(), lies, changes: AtomicU64::new(0) })
+    }
+
+    /// How often something was written, or flushed.
+    pub fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Relaxed)
     }
 
     /// Power fails.
@@ -50,6 +57,7 @@ impl Kv for Disk {
         self.kv.visit(start, end, visit)
     }
     fn write(&self, batch: Batch, durability: Durability) -> Result<(), KvError> {
+        self.changes.fetch_add(u64::from(!batch.is_empty() || durability == Durability::Flushed), Ordering::Relaxed);
         self.kv.write(batch, if self.lies { Durability::Buffered } else { durability })
     }
 }

@@ -9,7 +9,8 @@
 //!   directions, hosts crash and lose what they had not flushed, hosts and clients stand still, clocks run apart, leaders change, and
 //!   sessions end.
 //! * The world of bytes ([`run_whole`]): drives, the cluster group, what restores redundancy, write-back and packing, and on the same hosts the consensus
-//!   groups and shards of the first world, whose replicas move; see `bytes`. [`run_bytes`] has one copy of each shard instead.
+//!   groups and shards of the first world, whose replicas move; see `bytes`. [`run_bytes`] has one copy of each shard instead. [`run_crashed`] crashes it at one
+//!   effect boundary after the other.
 //!
 //! Around the cores stands what the shells do, without threads: `host` is the twin of `server`'s `metadata` and `client`
 //! that of the `client` crate. Where a shell's rule changes, its twin has to follow; each file names its own.
@@ -36,7 +37,7 @@ mod registry;
 mod workload;
 mod world;
 
-pub use bytes::{run_bytes, run_sound, run_unbuffered, run_uncopied, run_unshared, run_whole};
+pub use bytes::{Victims, run_bytes, run_crashed, run_sound, run_unbuffered, run_uncopied, run_unshared, run_whole};
 pub use check::{Rule, Violation};
 pub use faults::Sabotage;
 pub use world::{Outcome, run, run_killed, run_names, run_unsplit, run_unwritten};

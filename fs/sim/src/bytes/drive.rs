@@ -93,7 +93,11 @@ impl Drive {
 
     fn step(self: &Rc<Self>, input: Input) {
         let mut effects = Vec::new();
+        let is_done = matches!(input, Input::WriteDone { .. } | Input::FlushDone { .. });
         self.core.borrow_mut().step(input, &mut effects);
+        if is_done || effects.iter().any(|effect| matches!(effect, Effect::Write { .. } | Effect::Flush)) {
+            self.world.at_boundary(None);
+        }
         self.perform(effects);
         while let Some(row) = self.core.borrow_mut().next_row() {
             self.device.borrow_mut().keep_row(row);

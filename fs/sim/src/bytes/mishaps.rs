@@ -9,6 +9,7 @@ use forebay_types::{DriveId, HostId, InodeId, SessionId};
 use forebay_wire::cluster::AdminRequest;
 use forebay_wire::meta::MutateOp;
 
+use super::boundaries::Victims;
 use super::drive::IO_DEADLINE_NS;
 use super::programs::Program;
 use super::tasks::Life;
@@ -17,6 +18,8 @@ use crate::net::Node;
 
 /// How often each mishap is drawn for.
 const LOOK_NS: u64 = 100 * MS;
+/// A crash is set for one of so many effect boundaries that come next: more than one stripe and its commit have.
+const BOUNDARIES_AHEAD: u64 = 100;
 
 struct Worker {
     life: Life,
@@ -50,6 +53,7 @@ impl Crew {
     /// Begins everything.
     pub fn begin(world: &Rc<World>, directories: Vec<InodeId>) -> Self {
         let crew = Self { workers: Rc::default(), dead: Rc::default(), errands: Rc::default() };
+        world.boundaries.crash_after.set(world.weather.crash_after);
         for number in 0..world.weather.clients {
             crew.workers.borrow_mut().push(hire(world, number, &directories, Vec::new()));
         }
@@ -64,8 +68,9 @@ impl Crew {
             let world = world_of;
             while !world.calm.get() {
                 world.tasks.sleep(LOOK_NS).await;
-                if world.happens(world.weather.client_mean, LOOK_NS) {
-                    let number = world.dice.borrow_mut().below(u64::from(world.weather.clients)) as u32;
+                let any = || world.dice.borrow_mut().below(u64::from(world.weather.clients)) as u32;
+                let drawn = world.happens(world.weather.client_mean, LOOK_NS).then(any);
+                if let Some(number) = world.boundaries.dead_client.take().or(drawn) {
                     let (life, program) = {
                         let worker = &workers.borrow()[number as usize];
                         (worker.life, worker.program.clone())
@@ -150,14 +155,12 @@ async fn hosts(world: Rc<World>) {
         world.tasks.sleep(LOOK_NS).await;
         let weather = &world.weather;
         if world.happens(weather.crash_mean, LOOK_NS) {
-            let (host, down) =
-                (any_host(&world), world.dice.borrow_mut().between(weather.down_ns / 4, weather.down_ns));
-            world.crash(host);
-            let world = world.clone();
-            world.clone().tasks.spawn(Life::WORLD, async move {
-                world.tasks.sleep(down).await;
-                world.start(host);
-            });
+            world.crash_for_a_while(any_host(&world));
+        }
+        if world.happens(weather.boundary_mean, LOOK_NS) {
+            let mut dice = world.dice.borrow_mut();
+            let victims = if dice.chance(150) { Victims::AllHosts } else { Victims::One };
+            world.boundaries.crash_after.set(Some((dice.below(BOUNDARIES_AHEAD), victims)));
         }
         if world.happens(weather.pause_mean, LOOK_NS)
             && let Some(host) = world.host(any_host(&world))

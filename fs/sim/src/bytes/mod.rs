@@ -14,6 +14,7 @@
 //! one here ([`tasks`]), so twins read like what they are twins of.
 
 mod book;
+mod boundaries;
 mod buffers;
 mod check;
 mod contact;
@@ -45,6 +46,7 @@ use futures::FutureExt;
 use crate::check::Rule;
 use crate::faults::Sabotage;
 use crate::world::Outcome;
+pub use boundaries::Victims;
 use programs::Program;
 use weather::Reach;
 use world::{MS, World};
@@ -113,6 +115,14 @@ pub fn run_bytes(seed: u64, sabotage: Option<Sabotage>) -> Outcome {
 #[must_use]
 pub fn run_whole(seed: u64, sabotage: Option<Sabotage>) -> Outcome {
     run_in(World::new(seed, sabotage, Reach::Copies))
+}
+
+/// A brief [`run_whole`] in which one thing goes wrong: a crash at the effect boundary with this number, from 0 on. None where the run has fewer.
+#[must_use]
+pub fn run_crashed(seed: u64, boundary: u64, victims: Victims, sabotage: Option<Sabotage>) -> Option<Outcome> {
+    let world = World::brief(seed, (boundary, victims), sabotage);
+    let outcome = run_in(world.clone());
+    (world.boundaries.crash_after.get().is_none() || !outcome.violations.is_empty()).then_some(outcome)
 }
 
 /// [`run_whole`] where nothing is copied: what a seed has found then it finds again.

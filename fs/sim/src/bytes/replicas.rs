@@ -211,7 +211,11 @@ impl World {
                 emits: &mut emits,
                 sessions,
             };
+            let before = host.kv.changes();
             act(host, &mut step);
+            if host.kv.changes() != before {
+                self.at_boundary(None);
+            }
             if std::mem::take(&mut host.map_changed) {
                 let state = host.replicas.get(&ShardId(0)).map(|replica| replica.shard.cluster_state());
                 learned = state.and_then(|state| Cluster::load_map(&state).expect("the store works"));

@@ -64,6 +64,7 @@ pub(super) struct Tasks {
     paused: RefCell<BTreeMap<Life, u64>>,
     digest: Cell<Digest>,
     at_once: Cell<u64>,
+    current: Cell<Life>,
     /// How often a task was gone on with.
     pub count: Cell<u64>,
 }
@@ -79,6 +80,7 @@ impl Tasks {
             paused: RefCell::default(),
             digest: Cell::new(Digest::new()),
             at_once: Cell::new(0),
+            current: Cell::new(Life::WORLD),
             count: Cell::new(0),
         })
     }
@@ -91,6 +93,11 @@ impl Tasks {
     /// Of which task went on when.
     pub fn digest(&self) -> u64 {
         self.digest.get().value()
+    }
+
+    /// Whose task goes on now.
+    pub fn current(&self) -> Life {
+        self.current.get()
     }
 
     fn next(&self) -> u64 {
@@ -175,7 +182,10 @@ impl Tasks {
             digest.number(self.now());
             digest.number(task);
             self.digest.set(digest);
-            if going.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
+            self.current.set(life);
+            let polled = going.as_mut().poll(&mut Context::from_waker(&waker));
+            self.current.set(Life::WORLD);
+            if polled.is_ready() {
                 drop(work);
                 self.all.borrow_mut().remove(&task);
                 return;

@@ -3,6 +3,7 @@
 use forebay_cluster::replica_count;
 use forebay_types::Geometry;
 
+use super::boundaries::Victims;
 use super::programs::FILES;
 use super::world::MS;
 use crate::dice::Dice;
@@ -26,7 +27,7 @@ pub(super) enum Reach {
     Shared,
     /// Hosts tell how quick they are and others answer them, one may be slow, and devices may refuse to read single blocks.
     Compared,
-    /// Programs may copy bytes from file to file, over shards.
+    /// Programs may copy bytes from file to file, over shards, and crashes may be at effect boundaries.
     Copies,
 }
 
@@ -99,6 +100,10 @@ pub(super) struct Weather {
     pub refuses: bool,
     /// Whether programs copy bytes from file to file.
     pub copies: bool,
+    /// A crash is set for one of the next effect boundaries.
+    pub boundary_mean: u64,
+    /// One is set from the beginning, after so many.
+    pub crash_after: Option<(u64, Victims)>,
 }
 
 fn sometimes(dice: &mut Dice, low: u64, high: u64) -> u64 {
@@ -174,6 +179,8 @@ impl Weather {
             sluggish: 0,
             refuses: false,
             copies: false,
+            boundary_mean: 0,
+            crash_after: None,
         }
     }
 
@@ -184,7 +191,23 @@ impl Weather {
         let all = Self { replicates: reach >= Reach::Replicas, ..all };
         let all = if reach >= Reach::Shared { all.with_shared(seed) } else { all };
         let all = if reach >= Reach::Compared { all.with_comparisons(seed) } else { all };
-        Self { copies: reach >= Reach::Copies && Dice::new(seed.rotate_left(24)).chance(600), ..all }
+        if reach < Reach::Copies {
+            return all;
+        }
+        let mut dice = Dice::new(seed.rotate_left(24));
+        Self { copies: dice.chance(600), boundary_mean: sometimes(&mut dice, 3_000, 20_000) * MS, ..all }
+    }
+
+    /// So little happens that it can be run once for each effect boundary: one program works for a few seconds, files are packed, and slots move
+    /// away from what is drained. Nothing else goes wrong than that one crash.
+    pub fn brief(mut self, crash: (u64, Victims)) -> Self {
+        (self.geometry, self.hosts, self.drives_per_host) = (Geometry { data: 2, parity: 1 }, 4, 1);
+        (self.segments, self.shards, self.clients, self.chunk_blocks, self.file_bytes) = (12, 1, 1, 4, 256 << 10);
+        (self.active_ns, self.think_ns, self.down_ns) = (4_000 * MS, 250 * MS, 500 * MS);
+        (self.loss, self.crash_mean, self.pause_mean, self.maroon_mean, self.handover_mean) = (0, 0, 0, 0, 0);
+        (self.client_mean, self.rot_mean, self.break_mean, self.joins) = (0, 0, 0, 0);
+        (self.drain_mean, self.drain_ns) = (1_500 * MS, 3_000 * MS);
+        Self { buffers: true, packs: true, replicates: true, shares: true, crash_after: Some(crash), ..self }
     }
 
     /// The same, with hosts that tell of each other.
@@ -233,7 +256,7 @@ impl Weather {
         (self.stuck_mean, self.keeps, self.astray) =
             (0, false, if sabotage == Sabotage::UncheckedRecords { 200 } else { 0 });
         (self.shares, self.compresses, self.copies) = (false, false, false);
-        (self.sluggish, self.refuses) = (0, false);
+        (self.sluggish, self.refuses, self.boundary_mean) = (0, false, 0);
         (self.buffers, self.packs) = (sabotage == Sabotage::OldBytesWin, sabotage == Sabotage::PacksWhatHasChanged);
         if self.buffers || self.packs {
             return self;

@@ -14,6 +14,7 @@ use futures::channel::oneshot;
 use futures::lock::Mutex;
 
 use super::book::Book;
+use super::boundaries::{Boundaries, Victims};
 use super::device::Device;
 use super::group::Led;
 use super::host::Host;
@@ -57,6 +58,7 @@ pub(super) struct World {
     /// The cluster's map as its group has decided last.
     pub newest_map: RefCell<ClusterMap>,
     pub book: RefCell<Book>,
+    pub boundaries: Boundaries,
     pub codec: ReedSolomonCodec,
     pub receipt_key: ReceiptKey,
     machines: RefCell<BTreeMap<HostId, Machine>>,
@@ -78,6 +80,17 @@ impl World {
     pub fn new(seed: u64, sabotage: Option<Sabotage>, reach: Reach) -> Rc<Self> {
         let mut dice = Dice::new(seed);
         let weather = Weather::drawn(&mut dice).with(reach, seed).fit_for(sabotage);
+        Self::in_weather(seed, dice, weather, sabotage)
+    }
+
+    /// The same, small and [brief](Weather::brief).
+    pub fn brief(seed: u64, crash: (u64, Victims), sabotage: Option<Sabotage>) -> Rc<Self> {
+        let mut dice = Dice::new(seed);
+        let weather = Weather::drawn(&mut dice).brief(crash);
+        Self::in_weather(seed, dice, weather, sabotage)
+    }
+
+    fn in_weather(seed: u64, dice: Dice, weather: Weather, sabotage: Option<Sabotage>) -> Rc<Self> {
         let mut uuids = (1_u128..).map(|n| Uuid(n.to_be_bytes()));
         let mut devices: BTreeMap<HostId, BTreeMap<Uuid, Rc<RefCell<Device>>>> = BTreeMap::new();
         let mut hosts = Vec::new();
@@ -108,6 +121,7 @@ impl World {
             metadata,
             newest_map: RefCell::new(map.clone()),
             book: RefCell::default(),
+            boundaries: Boundaries::default(),
             codec: ReedSolomonCodec::new(),
             receipt_key: receipt_key(),
             machines: RefCell::default(),
@@ -233,6 +247,16 @@ impl World {
         self.crash_replicas(id);
     }
 
+    /// A host loses power, and starts again after a while.
+    pub fn crash_for_a_while(self: &Rc<Self>, id: HostId) {
+        let (down, world) = (self.drawn((self.weather.down_ns / 4, self.weather.down_ns)), self.clone());
+        self.crash(id);
+        self.tasks.spawn(Life::WORLD, async move {
+            world.tasks.sleep(down).await;
+            world.start(id);
+        });
+    }
+
     /// Hosts whose devices do not answer, or do not have what they say, lose power: then it shows.
     pub fn expose_unsound(self: &Rc<Self>) {
         let is_unsound = |device: &Rc<RefCell<Device>>| {
@@ -316,6 +340,9 @@ impl World {
             let work = act(host.clone());
             // Nobody may listen any more.
             self.tasks.spawn(host.life, async move { drop(tell.send(work.await)) });
+            if let Node::Client(number) = from {
+                self.at_boundary(Some(number));
+            }
             let answer = hear.await.ok()?;
             self.travel(Node::Host(to), from).await.then_some(answer)
         };

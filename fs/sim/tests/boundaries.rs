@@ -1,0 +1,38 @@
+//! Histories of writing, packing and moving slots, with a crash at each of their effect boundaries in turn.
+
+use forebay_sim::{Outcome, Sabotage, Victims, run_crashed};
+
+/// Histories in which much happens.
+const SEEDS: [u64; 3] = [1, 2, 6];
+
+fn at_each(seed: u64, victims: Victims, sabotage: Option<Sabotage>) -> impl Iterator<Item = Outcome> {
+    (0..).map_while(move |boundary| run_crashed(seed, boundary, victims, sabotage))
+}
+
+fn nothing_is_lost(victims: Victims) {
+    for seed in SEEDS {
+        let mut boundaries = 0;
+        for Outcome { violations, weather, .. } in at_each(seed, victims, None) {
+            assert!(violations.is_empty(), "seed {seed}: {}\n{weather}", violations[0]);
+            boundaries += 1;
+        }
+        assert!(boundaries >= 200, "seed {seed} has only {boundaries} boundaries: take another");
+    }
+}
+
+#[test]
+fn a_host_or_a_client_may_crash_at_every_effect_boundary() {
+    nothing_is_lost(Victims::One);
+}
+
+#[test]
+fn power_may_fail_at_every_effect_boundary() {
+    nothing_is_lost(Victims::AllHosts);
+}
+
+#[test]
+fn drives_that_do_not_flush_are_found_out_at_some_boundary() {
+    assert!(
+        at_each(SEEDS[0], Victims::AllHosts, Some(Sabotage::LyingDrives)).any(|outcome| !outcome.violations.is_empty())
+    );
+}
