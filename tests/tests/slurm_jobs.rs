@@ -89,7 +89,8 @@ const RECORD: &str = "cd $FOREBAY_WORK/results && sha256sum * >/run/lab/shared/r
 #[test]
 fn a_job_finds_its_data_on_all_nodes_and_its_results_arrive() {
     let at = start(false, SMALL);
-    let id = at.submit(&format!("{IN}{SCRATCH}{OUT}"), &format!("{WORK}{RECORD}env | grep ^FOREBAY_ | sort\n"));
+    let spoil = "chmod u+w $FOREBAY_IN_SET/large.bin; echo >>$FOREBAY_IN_SET/large.bin\n";
+    let id = at.submit(&format!("{IN}{SCRATCH}{OUT}"), &format!("{spoil}{WORK}{RECORD}env | grep ^FOREBAY_ | sort\n"));
     at.ends(id, "COMPLETED");
     at.assert_delivered(id, 2);
     let seen = at.output(id);
@@ -98,6 +99,7 @@ fn a_job_finds_its_data_on_all_nodes_and_its_results_arrive() {
     {
         assert!(seen.contains(&line), "{seen}");
     }
+    assert!(seen.contains("large.bin: Operation not permitted"), "a dataset is sealed: {seen}");
     let results = at.cold.objects.join(format!("results/{id}/n1"));
     assert_eq!(std::fs::read_to_string(&results).unwrap(), "n1\nalice\n");
     let owner = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(&results).unwrap());

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_client::{ClientError, Filesystem};
+use forebay_client::{ClientError, ClientOptions, Filesystem};
 use forebay_testbed::directories::{directory, names, read};
 use forebay_testbed::files::pattern;
 use forebay_testbed::{Plan, TIMEOUT, Testbed};
@@ -80,6 +80,27 @@ async fn what_was_closed_is_there_for_everybody() {
     }
     assert_eq!(names(&other, dir).await.len(), FILES as usize / 2);
     wait_clean(&one).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_smallest_files_stay_near_their_writer_and_are_not_read_old() {
+    const SMALL: usize = 3901;
+    let world = Testbed::start(Plan::SIX).await;
+    let options = ClientOptions { read_around_bytes: 64 << 20, ..ClientOptions::default() };
+    let (one, other) = (world.mount_delegating_with("one", options).await, world.mount("other").await);
+    let dir = directory(&one, b"d").await;
+    let mut last = dir;
+    for n in 0..=FILES {
+        last = make(&one, &ROOT, dir, &format!("f{n}"), pattern(SMALL, n)).await.unwrap();
+    }
+    wait_clean(&one).await;
+    assert!(one.bytes_near() > 0);
+    other.open(&ROOT, last, true, true).await.unwrap();
+    other.write(last, 0, pattern(SMALL, 0)).await.unwrap();
+    other.release(last).await.unwrap();
+    for n in 0..=FILES {
+        assert!(read(&one, dir, &format!("f{n}")).await == pattern(SMALL, n % FILES), "f{n}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -193,6 +214,8 @@ async fn a_quota_is_passed_by_what_is_on_its_way_only_and_nothing_of_that_is_los
     let dir = directory(&fs, b"d").await;
     let alice = Cred { uid: 1000, gid: 1000, groups: Vec::new() };
     let owner = Owner::User(alice.uid);
+    // The client has the directory before there is a quota to hear of.
+    make(&fs, &ROOT, dir, "first", pattern(BYTES, 0)).await.unwrap();
     let quota = Quota { hard: Limits { bytes: Some(3 << 20), inodes: None }, ..Quota::default() };
     fs.change_quota(QuotaChange::Set { owner, quota }).await.unwrap();
     let until = Instant::now() + TIMEOUT;

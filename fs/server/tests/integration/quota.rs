@@ -147,12 +147,35 @@ async fn who_removes_a_file_finds_its_room_though_the_last_close_comes_late() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn who_has_less_left_than_a_log_holds_gets_exactly_that() {
+    let testbed = Testbed::start(Plan::THREE).await;
+    let fs = testbed.mount_delegating("client").await;
+    let dir = directory(&fs, fs.root(), "d").await;
+    limit(&fs, Owner::User(1000), hard(None, Some(9))).await;
+    for n in 0..12 {
+        // Beside those of somebody without a limit, which are made in the log.
+        let (hers, his) = (format!("hers{n}"), format!("his{n}"));
+        let made = fs.create(&alice(), dir, hers.as_bytes(), NewNode::File, 0o644, true).await;
+        assert!(if n < 9 { made.is_ok() } else { is_quota(&made) }, "{n}: {made:?}");
+        fs.create(&ROOT, dir, his.as_bytes(), NewNode::File, 0o644, true).await.unwrap();
+    }
+    let (here, _) = fs.readdir(&ROOT, dir, 0, 100, false).await.unwrap();
+    let other = testbed.mount("other").await;
+    assert_eq!(other.readdir(&ROOT, dir, 0, 100, false).await.unwrap().0, here);
+    assert_eq!(here.len(), 2 + 9 + 12);
+    other.unmount().await.unwrap();
+    fs.unmount().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_goes_on_by_itself_passes_the_limit_by_its_log_at_most() {
     let testbed = Testbed::start(Plan::THREE).await;
     let fs = testbed.mount_delegating("client").await;
     let dir = directory(&fs, fs.root(), "d").await;
     let owner = Owner::User(1000);
     let most = 600;
+    // It has the directory before there is a quota to hear of.
+    fs.create(&ROOT, dir, b"first", NewNode::File, 0o644, true).await.unwrap();
     limit(&fs, owner, hard(None, Some(most))).await;
     let mut made = 0_u64;
     let refused = loop {
