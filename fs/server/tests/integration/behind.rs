@@ -89,12 +89,12 @@ async fn the_smallest_files_stay_near_their_writer_and_are_not_read_old() {
     let options = ClientOptions { read_around_bytes: 64 << 20, ..ClientOptions::default() };
     let (one, other) = (world.mount_delegating_with("one", options).await, world.mount("other").await);
     let dir = directory(&one, b"d").await;
-    let mut last = dir;
     for n in 0..=FILES {
-        last = make(&one, &ROOT, dir, &format!("f{n}"), pattern(SMALL, n)).await.unwrap();
+        make(&one, &ROOT, dir, &format!("f{n}"), pattern(SMALL, n)).await.unwrap();
     }
     wait_clean(&one).await;
     assert!(one.bytes_near() > 0);
+    let last = other.lookup(&ROOT, dir, format!("f{FILES}").as_bytes()).await.unwrap().ino;
     other.open(&ROOT, last, true, true).await.unwrap();
     other.write(last, 0, pattern(SMALL, 0)).await.unwrap();
     other.release(last).await.unwrap();
