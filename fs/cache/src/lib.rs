@@ -5,13 +5,14 @@
 //! over an earlier one, also over one handed back after a failed write-back. [`LeaseCache`] keeps what shards have told, for
 //! as long as it may be believed. [`Opens`] counts what is open here, and knows what shards have been told of it. [`HeldLocks`] remembers the locks that shards gave this node's programs. [`Mirrors`] has the
 //! directories that are delegated to this node, and the log of what it has done in them. [`Parts`] knows which part of a
-//! directory that is split a name is in. [`Paces`] says when a read has waited long enough for a drive. [`repack`] says which small
+//! directory that is split a name is in, [`LastFound`] what a name is likely to stand for. [`Paces`] says when a read has waited long enough for a drive. [`repack`] says which small
 //! extents are to be written together. [`OpenAhead`] says which files are opened before anybody asks for them, [`ListAhead`] which directories are listed, [`StatAhead`] whose attributes are told. [`ReadAround`] says when more is read than was asked for, and keeps it, [`Strides`] what is read ahead where a file is read in equal steps. [`ReadCacheIndex`] knows what was read before and is kept on this node, [`Copies`] which whole files are. Knows no I/O, clock or threads.
 #![forbid(unsafe_code)]
 
 mod around;
 mod buffer;
 mod copies;
+mod last_found;
 mod latecomers;
 mod latest;
 mod lay_out;
@@ -32,6 +33,7 @@ mod strides;
 pub use around::{ReadAround, part};
 pub use buffer::WriteBuffer;
 pub use copies::{Copies, ToCopy};
+pub use last_found::LastFound;
 pub use latecomers::Latecomers;
 pub use lay_out::{Laid, lay_out};
 pub use leases::{Attempted, LeaseCache, Target, Ticket, claims};

@@ -526,7 +526,7 @@ fn files_of(mirror: &Mirror) -> Vec<InodeId> {
 /// The name that a mutation takes from what has it.
 fn victim(op: &MutateOp) -> Option<(InodeId, &[u8])> {
     match op {
-        MutateOp::Unlink { parent, name } | MutateOp::Rmdir { parent, name } => Some((*parent, name)),
+        MutateOp::Unlink { parent, name } | MutateOp::Rmdir { parent, name, .. } => Some((*parent, name)),
         MutateOp::Rename { new_parent, new_name, .. } => Some((*new_parent, new_name)),
         _ => None,
     }

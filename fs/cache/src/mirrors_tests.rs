@@ -318,7 +318,7 @@ fn directories_are_asked_for_by_who_works_on_a_whole_tree() {
     assert_eq!(world.mirrors.is_wanted(&mkdir(dir(51)), then), None, "that is another directory");
     assert_eq!(world.mirrors.is_wanted(&unlink(50), then + moment), None, "that was long ago");
     assert_eq!(world.mirrors.is_wanted(&unlink(50), then + moment), Some(dir(50)));
-    let rmdir = MutateOp::Rmdir { parent: dir(49), name: "50".into() };
+    let rmdir = MutateOp::Rmdir { parent: dir(49), name: "50".into(), expected: Vec::new() };
     assert_eq!(world.mirrors.is_wanted(&rmdir, then + moment), Some(dir(49)), "a tree is removed");
     assert_eq!(world.mirrors.is_wanted(&mkdir(dir(52)), then + 2 * moment - 1), Some(dir(52)));
     assert_eq!(world.mirrors.is_wanted(&mkdir(InodeId::ROOT), then + 2 * moment), None, "those are spread");
@@ -366,7 +366,7 @@ fn a_directory_that_was_removed_here_is_not_taken_over_before_its_shard_knows() 
     let mkdir = MutateOp::Mkdir { parent, name: name.clone(), mode: 0o755.into() };
     let Here::Answer(MetaReply::Entry { ino, .. }) = world.mirrors.run(true, &Cred::ROOT, &mkdir, 5) else { panic!() };
     world.send();
-    let rmdir = MutateOp::Rmdir { parent, name };
+    let rmdir = MutateOp::Rmdir { parent, name, expected: Vec::new() };
     assert_eq!(world.mirrors.run(true, &Cred::ROOT, &rmdir, 6), Here::Answer(MetaReply::Done));
     let (name, node, mode) = (Bytes::from("x"), NewNode::File, 0o644.into());
     let op = MutateOp::Create { parent: ino, name, node, mode, exclusive: true, open: false, content: None };

@@ -20,10 +20,16 @@ fn room_is_awaited_for_a_while_after_something_was_given_up() {
 #[test]
 fn what_can_give_space_up_is_removal_replacement_and_cutting_off() {
     let (ino, name) = (InodeId::ROOT, Bytes::from_static(b"n"));
-    let rename =
-        |how| MutateOp::Rename { parent: ino, name: name.clone(), new_parent: ino, new_name: name.clone(), how };
+    let rename = |how| MutateOp::Rename {
+        parent: ino,
+        name: name.clone(),
+        new_parent: ino,
+        new_name: name.clone(),
+        how,
+        expected: Vec::new(),
+    };
     assert!(frees(&MutateOp::Unlink { parent: ino, name: name.clone() }));
-    assert!(frees(&MutateOp::Rmdir { parent: ino, name: name.clone() }));
+    assert!(frees(&MutateOp::Rmdir { parent: ino, name: name.clone(), expected: Vec::new() }));
     assert!(frees(&MutateOp::SetAttr { ino, set: SetAttr { size: Some(0), ..SetAttr::default() } }));
     assert!(!frees(&MutateOp::SetAttr { ino, set: SetAttr { mode: Some(0o600), ..SetAttr::default() } }));
     assert!(frees(&rename(RenameHow::Replace)));

@@ -12,13 +12,13 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::{LeaseCache, Target, Ticket};
+use forebay_cache::{LastFound, LeaseCache, Target, Ticket};
 use forebay_net::call_lease;
 use forebay_types::{Attr, HostId, InodeId, LeaseMode, ShardId, limits};
 use forebay_wire::lease::{Known, LeaseReply, LeaseRequest, Standing};
 use forebay_wire::meta::MetaAnswer;
-use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
+use futures::{FutureExt, StreamExt};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -31,6 +31,8 @@ use crate::parts::Parts;
 const GOOD: Duration = Duration::from_millis(limits::LEASE_MS / 10 * 9);
 /// Longest time a host keeps a poll; several fit into the time of a lease.
 const POLL_WAIT: Duration = Duration::from_millis(2_500);
+/// Polls that wait leave a lease 4 to 6.5 s, and names that are passed on end with that. While any are, it is renewed so often.
+const RENEW_AFTER: Duration = Duration::from_millis(500);
 /// How much longer an answer to a poll may take before the host counts as silent.
 const POLL_SLACK: Duration = Duration::from_millis(1_000);
 /// Pause before a poll that failed is sent again.
@@ -40,8 +42,8 @@ const AT_ONCE: usize = 256;
 
 /// Somebody to whom this client has passed on what it believes: the kernel, behind a mount.
 pub trait Beholder: Send + Sync {
-    /// An inode is not believed any more. Ends when nothing of it is believed there either: neither attributes nor, for a
-    /// directory, names, nor, for a file, bytes.
+    /// An inode is not believed any more from this call on, and what is returned has it forgotten: that ends when nothing of it is
+    /// believed there either, neither attributes nor, for a directory, names, nor, for a file, bytes.
     fn forget(&self, ino: InodeId) -> BoxFuture<'_, ()>;
     /// A directory that is delegated will not be for much longer: what its names stand for is not passed on any more. Ends
     /// when they are not believed there any more, or that takes too long: [`Self::forget`] comes all the same.
@@ -53,10 +55,13 @@ pub trait Beholder: Send + Sync {
 /// See the module.
 pub(crate) struct Leases {
     core: Mutex<LeaseCache>,
+    found: Mutex<LastFound>,
     base: Instant,
     beholder: OnceLock<Arc<dyn Beholder>>,
     /// One introduction to a shard at a time.
     introductions: Mutex<HashMap<ShardId, Arc<tokio::sync::Mutex<()>>>>,
+    /// When the leases of shards may next be renewed before their time.
+    renewals: Mutex<HashMap<ShardId, Instant>>,
     /// Introductions sent so far.
     attempts: AtomicU64,
     /// There is another shard to ask about.
@@ -80,9 +85,11 @@ impl Leases {
             delegations: Arc::new(Delegations::new(delegate, mirror_limit_bytes)),
             parts: Parts::default(),
             core: Mutex::default(),
+            found: Mutex::default(),
             base: Instant::now(),
             beholder: OnceLock::new(),
             introductions: Mutex::default(),
+            renewals: Mutex::default(),
             attempts: AtomicU64::new(0),
             changed: Notify::new(),
         }
@@ -104,6 +111,16 @@ impl Leases {
     /// Until when what a leader grants that hears of us now is good.
     pub fn good_until(&self) -> u64 {
         self.now() + GOOD.as_nanos() as u64
+    }
+
+    /// Whether the leases of a shard may be renewed now, which the caller does then.
+    fn begin_renewal(&self, shard: ShardId) -> bool {
+        let (mut renewals, now) = (self.renewals.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let is_due = renewals.get(&shard).is_none_or(|next| *next <= now);
+        if is_due {
+            renewals.insert(shard, now + RENEW_AFTER);
+        }
+        is_due
     }
 
     pub fn set_beholder(&self, beholder: Arc<dyn Beholder>) {
@@ -189,6 +206,20 @@ impl Leases {
         self.lock().name(dir, name, self.now())
     }
 
+    pub fn last_found(&self) -> MutexGuard<'_, LastFound> {
+        self.found.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What a name is likely to stand for, and the other parts of that.
+    pub fn expected(&self, dir: InodeId, name: &[u8]) -> Vec<InodeId> {
+        let ino = match self.name(dir, name) {
+            Some(believed) => believed.map(|(ino, _)| ino),
+            None if self.delegations.has_directory(dir) => self.delegations.look(|mirrors| mirrors.find(dir, name)),
+            None => self.last_found().of(dir, name),
+        };
+        ino.map_or_else(Vec::new, |ino| [vec![ino], self.parts.others(ino)].concat())
+    }
+
     /// Learns what names stood for when their directory had a version. Nothing of delegated directories: an answer that comes
     /// late does not know what was done here meanwhile, and their version says nothing of that before it is sent.
     pub fn learn_names<'a>(&self, dir: InodeId, version: u64, names: impl Iterator<Item = (&'a Bytes, Target)>) {
@@ -205,11 +236,9 @@ impl Leases {
         self.beholder.get().is_some_and(|beholder| beholder.checks_permissions())
     }
 
-    /// What this client passed on is believed no more. Nobody else knows of parts.
-    pub async fn forget(&self, ino: InodeId) {
-        if let Some(beholder) = self.beholder.get() {
-            beholder.forget(self.parts.home(ino)).await;
-        }
+    /// What this client passed on is believed no more ([`Beholder::forget`]). Nobody else knows of parts.
+    pub fn forget(&self, ino: InodeId) -> impl Future<Output = ()> {
+        OptionFuture::from(self.beholder.get().map(|beholder| beholder.forget(self.parts.home(ino)))).map(drop)
     }
 
     /// This client changes a name, until what is returned is told how it ended, or dropped.
@@ -295,7 +324,38 @@ impl Filesystem {
             return None;
         }
         let owned = leases.delegations.owns(dir, name, target.map(|(ino, _)| ino));
-        owned.then(|| Duration::from_nanos(leases.lock().good_for(dir.shard(), leases.now())))
+        let life = owned.then(|| Duration::from_nanos(leases.lock().good_for(dir.shard(), leases.now())))?;
+        if life + RENEW_AFTER < GOOD && leases.begin_renewal(dir.shard()) {
+            tokio::spawn(self.clone().renew(dir.shard()));
+        }
+        Some(life)
+    }
+
+    /// Has the leases of a shard made good for their whole time, by a poll that does not wait. All else that comes of it is left to the one that does.
+    async fn renew(self, shard: ShardId) -> Option<()> {
+        let (leases, cluster) = (&self.shards.leases, &self.shards.cluster);
+        let (_, number, seen) = leases.lock().standings().into_iter().find(|(of, ..)| *of == shard)?;
+        let peer = cluster.peer(&cluster.leader(&*cluster.known_map()?, shard)?.address);
+        let (shards, good_until) = (vec![Known { shard, number, seen }], leases.good_until());
+        let request = LeaseRequest::Poll { session: self.session(), shards, wait_ms: 0 };
+        if let LeaseReply::Standings(standings) = call_lease(&peer, &request, POLL_SLACK).await.ok()?
+            && matches!(&standings[..], [Standing::Good { revokes, .. }] if revokes.is_empty())
+        {
+            leases.lock().renewed(shard, number, seen, good_until);
+        }
+        Some(())
+    }
+
+    /// Whether this client is going to be told before others change an inode.
+    #[must_use]
+    pub fn has_lease(&self, ino: InodeId) -> bool {
+        self.shards.leases.mode(ino).is_some()
+    }
+
+    /// Whether a file is this client's alone, in a directory that is delegated to it.
+    #[must_use]
+    pub fn is_mirrored(&self, ino: InodeId) -> bool {
+        self.shards.leases.delegations.has_file(ino)
     }
 
     /// Whether a file's attributes change when its shard is told what has been done with it here.

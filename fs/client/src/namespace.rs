@@ -90,6 +90,7 @@ impl Filesystem {
         if let (Some(version), Some(target), true) = (dir, target, is_plain(name)) {
             self.shards.leases.learn_names(parent, version, std::iter::once((name, target)));
         }
+        self.shards.leases.last_found().note(parent, name, target.flatten().map(|(ino, _)| ino));
         if let Some(Some(found)) = target {
             self.note_found(parent, name, found);
         }
@@ -360,8 +361,9 @@ impl Filesystem {
     }
 
     async fn rmdir_in(&self, cred: &Cred, parent: InodeId, name: &[u8]) -> Result<(), ClientError> {
+        let expected = self.shards.leases.expected(parent, name);
         let change = self.shards.leases.change(parent, name);
-        let op = MutateOp::Rmdir { parent, name: Bytes::copy_from_slice(name) };
+        let op = MutateOp::Rmdir { parent, name: Bytes::copy_from_slice(name), expected };
         expect_done(self.shards.mutate(parent.shard(), cred, op).await?)?;
         change.becomes(None);
         Ok(())
@@ -393,7 +395,7 @@ impl Filesystem {
         if let Some(ino) = moved.map(|(ino, _)| ino).or(here) {
             self.settle_closed(ino).await?;
         }
-        let known_to = leases.name(to.0, to.1);
+        let (known_to, expected) = (leases.name(to.0, to.1), leases.expected(to.0, to.1));
         let (from_change, to_change) = (leases.change(from.0, from.1), leases.change(to.0, to.1));
         let op = MutateOp::Rename {
             parent: from.0,
@@ -401,6 +403,7 @@ impl Filesystem {
             new_parent: to.0,
             new_name: Bytes::copy_from_slice(to.1),
             how,
+            expected,
         };
         let answer = self.shards.mutate_answer(from.0.shard(), cred, op, None).await?;
         let now = leases.lock().renamed(from_change.place(), to_change.place(), (how, moved, known_to), &answer);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use forebay_types::{
-    DriveId, Epoch, FsId, Geometry, InodeId, OpId, Owner, PgId, SessionId, ShardId, Space, StripeId, Timestamp,
+    DriveId, Epoch, FsId, Geometry, InodeId, OpId, Owner, PgId, SessionId, Space, StripeId, Timestamp,
 };
 use forebay_wire::meta::{MetaReply, Mutation, PeerStep, TxnId};
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::ShardError;
 
 /// Version of the encoding of an entry: its first byte.
-pub const ENTRY_VERSION: u8 = 9;
+pub const ENTRY_VERSION: u8 = 10;
 
 /// What a shard is asked to change.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -19,11 +19,11 @@ pub enum Input {
     Mutate(Box<Mutation>),
     /// A step of a transaction that another shard (or this one) drives.
     Peer(PeerStep),
-    /// What an [`Errand`](crate::Errand) has come to that began with a step this shard asked for ([`Effect::Send`]).
+    /// What an [`Errand`](crate::Errand) has come to that began with steps this shard asked for ([`Effect::Send`]).
     Answer {
         /// The transaction.
         txn: TxnId,
-        /// The step that was asked for.
+        /// The first step that was asked for.
         step: u32,
         /// What shards have answered to it, and to those after it.
         replies: Vec<MetaReply>,
@@ -173,14 +173,9 @@ pub struct Applied {
 /// What the shell does for a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Begin an [`Errand`](crate::Errand) with a step that a shard (this one too) is to do, and bring back what it comes to. Listed by
+    /// Begin an [`Errand`](crate::Errand) with steps that shards (this one too) are to do, and bring back what it comes to. Listed by
     /// `outbox` until then.
-    Send {
-        /// The shard.
-        to: ShardId,
-        /// The step.
-        step: PeerStep,
-    },
+    Send(crate::Round),
     /// A mutation whose own entry gave no answer has one now: tell everybody who waits for it.
     Reply {
         /// The mutation.

@@ -1,35 +1,35 @@
 //! What the leader of a shard does for a transaction between two entries of the shard's log.
 //!
-//! The log has the step that is waited for. Many transactions go on to the next with the answer alone, and the log need not hear of it:
-//! every shard keeps its answers, so whoever leads next begins with the same step and comes the same way. With what has to be
+//! The log has the round that is waited for. Many transactions go on to the next with the answer alone, and the log need not hear of it:
+//! every shard keeps its answers, so whoever leads next begins with the same round and comes the same way. With what has to be
 //! written here the log is told all answers so far; what does not have to wait for that is another errand, which begins at once.
 //!
-//! Before directories are moved the tree is looked at ([`climb`]).
+//! Before some steps of renames other shards are asked what takes no commit ([`look`]).
 
-mod climb;
+mod look;
 
 use forebay_env::Kv;
 use forebay_types::{Cred, ShardId, Timestamp};
-use forebay_wire::meta::{MetaCall, MetaReply, PeerStep, TxnId};
+use forebay_wire::meta::{MetaCall, MetaReply, TxnId};
 
 use crate::entry::Input;
 use crate::error::ShardError;
 use crate::open::OWN;
 use crate::shard::Shard;
-use crate::txn::Ahead;
-use climb::{Climb, tree_of};
+use crate::txn::{Ahead, Round};
+use look::{Looking, look_of};
 
 /// See the module. Whoever has one asks what it says, again and again, and brings it the answers.
 #[derive(Clone, Debug)]
 pub struct Errand {
-    /// The transaction, and the step that its shard's log waits for.
+    /// The transaction, and the first step that its shard's log waits for.
     name: (TxnId, u32),
     /// Answers to that step and to those after it.
     answers: Vec<MetaReply>,
-    /// The step that is waited for now.
-    to: ShardId,
-    step: PeerStep,
-    climb: Option<Climb>,
+    /// The steps that are waited for now, and their answers so far.
+    round: Round,
+    heard: Vec<Option<MetaReply>>,
+    looking: Option<Looking>,
 }
 
 /// How far an [`Errand`] is.
@@ -47,11 +47,11 @@ pub enum Progress {
 }
 
 impl Errand {
-    /// Begins with a step that a shard has asked for ([`Effect::Send`](crate::Effect::Send)).
+    /// Begins with steps that a shard has asked for ([`Effect::Send`](crate::Effect::Send)).
     #[must_use]
-    pub fn new(to: ShardId, mut step: PeerStep) -> Self {
-        let climb = Climb::before(&mut step);
-        Self { name: (step.txn, step.step), answers: Vec::new(), to, step, climb }
+    pub fn new(mut round: Round) -> Self {
+        let (looking, heard) = (Looking::before(&mut round), vec![None; round.asks.len()]);
+        Self { name: (round.txn, round.first), answers: Vec::new(), round, heard, looking }
     }
 
     /// The transaction, and the step that it began with.
@@ -60,42 +60,41 @@ impl Errand {
         self.name
     }
 
-    /// What is to be asked now, of which shard.
+    /// What has no answer yet, at least one call: its number, and which shard is to be asked. They may be asked for side by side; others
+    /// follow only when all have answers.
     #[must_use]
-    pub fn ask(&self) -> (ShardId, MetaCall) {
-        match &self.climb {
-            Some(climb) => {
-                let (shard, op) = climb.ask();
-                (shard, MetaCall::Read { fs: self.step.fs, session: OWN, cred: Cred::ROOT, op })
-            }
-            None => (self.to, MetaCall::Peer(self.step.clone())),
+    pub fn asks(&self) -> Vec<(usize, ShardId, MetaCall)> {
+        if let Some((shard, op)) = self.looking.as_ref().map(Looking::ask) {
+            return vec![(0, shard, MetaCall::Read { fs: self.round.fs, session: OWN, cred: Cred::ROOT, op })];
         }
+        let open = self.round.steps().enumerate().filter(|(number, _)| self.heard[*number].is_none());
+        open.map(|(number, (to, step))| (number, to, MetaCall::Peer(step))).collect()
     }
 
-    /// What was asked has this answer. What could not be done yet ([`MetaError::Busy`](forebay_wire::meta::MetaError::Busy)) has none, and is asked again.
+    /// The call of this number has this answer. What could not be done yet ([`MetaError::Busy`](forebay_wire::meta::MetaError::Busy)) has none, and is asked again.
     pub fn answered<K: Kv>(
         &mut self,
         shard: &Shard<K>,
         now: Timestamp,
-        reply: MetaReply,
+        (number, reply): (usize, MetaReply),
     ) -> Result<Progress, ShardError> {
-        if let Some(climb) = &mut self.climb {
-            if let (Some(verdict), Some(tree)) = (climb.answered(&reply), tree_of(&mut self.step)) {
-                (tree.refused, self.climb) = (verdict.err(), None);
-            }
+        if let (Some(looking), Some(look)) = (self.looking.take(), look_of(&mut self.round)) {
+            self.looking = looking.answered(&reply, look);
             return Ok(Progress::GoesOn);
         }
-        self.answers.push(reply);
+        self.heard[number] = Some(reply);
+        if self.heard.contains(&None) {
+            return Ok(Progress::GoesOn);
+        }
+        let answers: Vec<MetaReply> = self.answers.drain(..).chain(self.heard.drain(..).flatten()).collect();
         let (txn, step) = self.name;
-        let next = match shard.step_after(txn, step, &self.answers, now)? {
-            Some(Ahead { to, step, writes: false }) => {
-                (self.to, self.step) = (to, step);
-                self.climb = Climb::before(&mut self.step);
+        let next = match shard.round_after(txn, step, &answers, now)? {
+            Some(Ahead { round, writes: false }) => {
+                *self = Self { name: self.name, answers, ..Self::new(round) };
                 return Ok(Progress::GoesOn);
             }
-            ahead => ahead.map(|ahead| Box::new(Self::new(ahead.to, ahead.step))),
+            ahead => ahead.map(|ahead| Box::new(Self::new(ahead.round))),
         };
-        let input = Box::new(Input::Answer { txn, step, replies: std::mem::take(&mut self.answers) });
-        Ok(Progress::Ends { input, next })
+        Ok(Progress::Ends { input: Box::new(Input::Answer { txn, step, replies: answers }), next })
     }
 }

@@ -93,6 +93,7 @@ pub use split::{SPLIT_WINDOW, parts_of};
 pub use staging::{Staging, erase, forget};
 pub use stripes::ERASE_GRACE_SECS;
 pub use telling::{Asked, Asker, Unsaid, may_carry_out, read_now};
+pub use txn::Round;
 
 #[cfg(test)]
 mod tests;

@@ -486,7 +486,7 @@ impl Mirror {
             MutateOp::Mkdir { parent, .. } => {
                 (*parent != InodeId::ROOT && self.has_directory(*parent)).then_some(*parent)
             }
-            MutateOp::Rmdir { parent, name } => {
+            MutateOp::Rmdir { parent, name, .. } => {
                 let known = |dentry: Dentry| self.knows(dentry.ino) && !self.opens.is_open(self.fs, dentry.ino);
                 let may = self.has_directory(*parent) && self.dentry(*parent, name)?.is_none_or(known);
                 may.then_some(*parent)
@@ -535,7 +535,7 @@ impl Mirror {
 
     fn victim(&self, op: &MutateOp) -> Result<Option<InodeId>, ShardError> {
         let (dir, name) = match op {
-            MutateOp::Unlink { parent, name } | MutateOp::Rmdir { parent, name } => (*parent, name),
+            MutateOp::Unlink { parent, name } | MutateOp::Rmdir { parent, name, .. } => (*parent, name),
             MutateOp::Rename { new_parent, new_name, .. } => (*new_parent, new_name),
             _ => return Ok(None),
         };

@@ -328,7 +328,8 @@ impl Reader<'_> {
             return Err(Errno::NoEntry.into());
         }
         match inode.attr.kind {
-            FileKind::Symlink => return Err(Errno::Loop.into()),
+            // For neither it is only kept from going.
+            FileKind::Symlink if read || write => return Err(Errno::Loop.into()),
             FileKind::Directory if write => return Err(Errno::IsDirectory.into()),
             _ => {}
         }

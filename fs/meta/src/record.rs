@@ -2,19 +2,18 @@
 
 use bytes::Bytes;
 use forebay_types::{
-    Acl, Attr, DriveId, Epoch, FileKind, FsId, Geometry, InodeId, LifetimeClass, Location, OpId, SessionId, ShardId,
-    Timestamp,
+    Acl, Attr, DriveId, Epoch, FileKind, Geometry, InodeId, LifetimeClass, Location, OpId, SessionId, Timestamp,
 };
-use forebay_wire::meta::{MetaReply, PeerStep, TxnId};
+use forebay_wire::meta::{MetaReply, TxnId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ShardError;
 use crate::split::Names;
-use crate::txn::Plan;
+use crate::txn::{Plan, Round};
 
 /// Version of the encoding of values: their first byte.
-const VERSION: u8 = 12;
+const VERSION: u8 = 13;
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     // Numbers take less than in memory, most of the time about half.
@@ -164,13 +163,11 @@ pub(crate) enum ReplyRecord {
     Pending(u64),
 }
 
-/// A transaction this shard drives, with the one step it waits for.
+/// A transaction this shard drives, with the steps it waits for.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct TxnRecord {
-    pub fs: FsId,
     /// The mutation that waits for it, where there is one.
     pub client: Option<OpId>,
     pub plan: Plan,
-    pub to: ShardId,
-    pub step: PeerStep,
+    pub round: Round,
 }

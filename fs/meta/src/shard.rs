@@ -135,8 +135,8 @@ impl<K: Kv> Shard<K> {
                 PeerAction::DropLinks { inodes } => {
                     entry.closed.extend(inodes.iter().filter(|ino| !opens.is_open(*fs, **ino)));
                 }
-                PeerAction::PlaceName { parent, name, .. } => {
-                    entry.closed.extend(self.closed(*fs, (*parent, name), opens, now)?);
+                PeerAction::PlaceName(new) => {
+                    entry.closed.extend(self.closed(*fs, (new.parent, &new.name), opens, now)?);
                 }
                 _ => {}
             },
@@ -288,22 +288,22 @@ impl<K: Kv> Shard<K> {
 
     /// Steps that other shards have not answered yet, oldest first, at most `limit`: to be sent after a restart, and
     /// again where an answer does not come.
-    pub fn outbox(&self, limit: usize) -> Result<Vec<(ShardId, PeerStep)>, ShardError> {
+    pub fn outbox(&self, limit: usize) -> Result<Vec<txn::Round>, ShardError> {
         let (start, end) = self.keys.all(b'T');
         let page = self.kv.scan(&start, &end, limit)?;
-        page.iter().map(|(_, bytes)| decode("transaction", bytes).map(|t: TxnRecord| (t.to, t.step))).collect()
+        page.iter().map(|(_, bytes)| decode("transaction", bytes).map(|t: TxnRecord| t.round)).collect()
     }
 
-    /// With which step a transaction of this shard goes on, to be asked of which shard, after answers to the one that its log waits for and to those after
+    /// With which round a transaction of this shard goes on after answers to the one that its log waits for and to those after
     /// it; none where the log has to hear of them first.
-    pub(crate) fn step_after(
+    pub(crate) fn round_after(
         &self,
         txn: TxnId,
         step: u32,
         replies: &[MetaReply],
         now: Timestamp,
     ) -> Result<Option<txn::Ahead>, ShardError> {
-        match txn::step_after(&mut self.view(now), txn, step, replies) {
+        match txn::round_after(&mut self.view(now), txn, step, replies) {
             Ok(next) => Ok(next),
             Err(Fault::Broken(error)) => Err(error),
             Err(Fault::Refused(_)) => Ok(None),
@@ -485,7 +485,7 @@ impl<K: Kv> Export<K> {
 /// The name that a mutation takes from what has it.
 fn victim(op: &MutateOp) -> Option<(InodeId, &[u8])> {
     match op {
-        MutateOp::Unlink { parent, name } | MutateOp::Rmdir { parent, name } => Some((*parent, name)),
+        MutateOp::Unlink { parent, name } | MutateOp::Rmdir { parent, name, .. } => Some((*parent, name)),
         MutateOp::Rename { new_parent, new_name, .. } => Some((*new_parent, new_name)),
         _ => None,
     }

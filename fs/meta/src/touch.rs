@@ -34,7 +34,7 @@ pub fn written(op: &MutateOp) -> Vec<InodeId> {
 #[must_use]
 pub fn moved(op: &MutateOp) -> Vec<(InodeId, &[u8])> {
     match op {
-        MutateOp::Rmdir { parent, name } => vec![(*parent, name)],
+        MutateOp::Rmdir { parent, name, .. } => vec![(*parent, name)],
         MutateOp::Rename { parent, name, new_parent, new_name, .. } => {
             vec![(*parent, name), (*new_parent, new_name)]
         }
@@ -73,28 +73,26 @@ pub fn worked_in(op: &MutateOp) -> BTreeMap<InodeId, u32> {
 #[must_use]
 pub fn directory_of(action: &PeerAction) -> Option<InodeId> {
     match action {
-        PeerAction::KillDirectory { ino, .. }
+        PeerAction::KillDirectory { ino }
         | PeerAction::RemoveDirectory { ino, .. }
         | PeerAction::ReviveDirectory { ino }
         | PeerAction::SetParent { ino, .. }
         | PeerAction::InsertName { parent: ino, .. }
-        | PeerAction::ReserveName { parent: ino, .. }
-        | PeerAction::PlaceName { parent: ino, .. }
         | PeerAction::ReleaseName { parent: ino, .. }
         | PeerAction::TakeNames { dir: ino }
         | PeerAction::SetPart { ino, .. }
         | PeerAction::GiveNames { part: ino, .. }
         | PeerAction::Moved { ino, kind: FileKind::Directory } => Some(*ino),
+        PeerAction::PlaceName(new) => Some(new.parent),
         PeerAction::MakeDirectory { .. }
         | PeerAction::AddLink { .. }
         | PeerAction::DropLink { .. }
         | PeerAction::DropLinks { .. }
-        | PeerAction::CheckTree(_)
+        | PeerAction::Check(_)
         | PeerAction::MoveDone { .. }
         | PeerAction::MakePart { .. }
         | PeerAction::Lend { .. }
         | PeerAction::Return { .. }
-        | PeerAction::MayMove { .. }
         | PeerAction::Moved { .. } => None,
     }
 }

@@ -51,7 +51,6 @@ fn whole_here(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Option<Inode>, Faul
 /// Answers [`forebay_wire::meta::ReadOp::Movable`].
 pub(crate) fn movable(tx: &Tx<'_>, fs: FsId, of: &DirMove, cred: &Cred) -> Result<MetaReply, Fault> {
     let moved = dir::need_living_dir(tx, fs, of.ino)?;
-    access::need_owner(&moved, of.owner)?;
     access::need(&moved, cred, WRITE)?;
     if moved.parent == of.from { Ok(MetaReply::Done) } else { Err(Errno::Again.into()) }
 }

@@ -23,7 +23,7 @@ pub use fsck::{
 pub use mutate::{
     FileBytes, LoggedOp, MutateOp, NewContent, NewNode, RenameHow, SetAttr, SetTime, SharedBytes, XattrWhen,
 };
-pub use peer::{DirMove, Loan, PeerAction, PeerStep, TreeCheck, TxnId};
+pub use peer::{DirMove, Loan, Look, NewName, PeerAction, PeerStep, TxnId};
 pub use quota::{Allowance, Budget, OwnerUsage, QuotaChange, QuotaState};
 pub use read::{Behind, LocksHeld, NamesKnown, OpenInode, ReadOp};
 pub use reply::{Delegated, DirEntry, LiveStripe, MetaError, MetaReply, OpenedFile};

@@ -20,10 +20,10 @@ use forebay_wire::lock::{LockCall, LockRefusal, LockReply, LockRequest};
 use forebay_wire::map::{PlacementGroup, Settings, SlotMove};
 use forebay_wire::meta::{
     Allowance, Behind, Budget, CounterOf, DirMove, FileBytes, Finding, FsckHold, FsckPage, FsckRead, FsckReply,
-    FsckSeen, Grant, Held, InodeFacts, Layout, LiveStripe, Loan, LoansSeen, LocksHeld, MetaAnswer, MetaCall, MetaError,
-    MetaReply, MetaRequest, MovedName, MutateOp, Mutation, NameFacts, NamesKnown, OpenInode, OpenedFile, Part,
-    PartFacts, PeerAction, PeerStep, QuotaChange, QuotaState, ReadOp, Repair, SharedBytes, SplitFacts, SplitOf,
-    StripeCall, TreeCheck, TxnId,
+    FsckSeen, Grant, Held, InodeFacts, Layout, LiveStripe, Loan, LoansSeen, LocksHeld, Look, MetaAnswer, MetaCall,
+    MetaError, MetaReply, MetaRequest, MovedName, MutateOp, Mutation, NameFacts, NamesKnown, NewName, OpenInode,
+    OpenedFile, Part, PartFacts, PeerAction, PeerStep, QuotaChange, QuotaState, ReadOp, Repair, SharedBytes,
+    SplitFacts, SplitOf, StripeCall, TxnId,
 };
 use forebay_wire::raft::{MembersChange, RaftBody, RaftData, RaftEntry, RaftMessage, RaftReply, RaftRequest};
 use forebay_wire::scrub::{ScrubReport, ScrubStatus};
@@ -187,15 +187,13 @@ fn meta_messages() {
     check("meta-split-steps", &steps.map(step).to_vec());
     let (parent, name, kind) = (InodeId::ROOT, "placed".as_bytes().into(), forebay_types::FileKind::Regular);
     let (how, cred) = (forebay_wire::meta::RenameHow::NoReplace, Cred { uid: 1000, gid: 100, groups: vec![4] });
-    let at_once = [
-        PeerAction::RemoveDirectory { ino, owner: Some(1000) },
-        PeerAction::PlaceName { parent, name, ino, kind, how, cred, quota_dir: Some(ino), tree: None },
-    ];
+    let of = DirMove { ino, from: InodeId::new(ShardId(2), 5), into: InodeId::ROOT };
+    let look = Look { cred, owns: vec![(ino, true)], moves: vec![of], refused: Some(Errno::Invalid) };
+    check("meta-check", &step(PeerAction::Check(look.clone())));
+    let new = NewName { parent, name, ino, kind, from: of.from, how, expected: Some(ino), quota_dir: Some(ino), look };
+    let at_once = [PeerAction::RemoveDirectory { ino, owner: Some(1000) }, PeerAction::PlaceName(Box::new(new))];
     check("meta-steps-at-once", &at_once.map(step).to_vec());
-    check("meta-placed", &MetaReply::Placed { home: ino });
-    let of = DirMove { ino, from: InodeId::new(ShardId(2), 5), into: InodeId::ROOT, owner: Some(1000) };
-    let tree = TreeCheck { moves: vec![of], cred: Cred::ROOT, refused: Some(Errno::Invalid) };
-    check("meta-check-tree", &step(PeerAction::CheckTree(tree)));
+    check("meta-placed", &MetaReply::Placed { target: Some((ino, kind)), home: ino });
     let above = ReadOp::Above { txn: TxnId { source: ShardId(1), number: 4 }, ino, child: Some(of.from) };
     let told = MetaReply::Above { path: vec![InodeId::ROOT], parts: vec![of.from] };
     check("meta-above", &(ReadOp::Movable { of, cred: Cred::ROOT }, above, told));

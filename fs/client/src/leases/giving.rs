@@ -61,10 +61,11 @@ impl Filesystem {
         let give = |revoke: Revoke| async move {
             let Revoke { fs, ino, mode, keep, number: revocation } = revoke;
             this.end_turn(ino, mode).await;
+            let forgotten = keep.is_none().then(|| this.shards.leases.forget(ino));
             this.hand_over(ino, keep, Some(revocation)).await;
             let given = Given { fs, ino, keep, number: revocation };
-            if keep.is_none() {
-                this.forget_for(shard, number, given).await;
+            if let Some(forgotten) = forgotten {
+                this.forget_for(shard, number, given, forgotten).await;
             }
             given
         };
@@ -88,8 +89,8 @@ impl Filesystem {
 
     /// Has the beholder forget what was asked for. Where he is held up the leader hears that all is written back, so that it can answer the
     /// calls that he waits for.
-    async fn forget_for(&self, shard: ShardId, number: u64, given: Given) {
-        let mut forgotten = pin!(self.shards.leases.forget(given.ino));
+    async fn forget_for(&self, shard: ShardId, number: u64, given: Given, forgotten: impl Future<Output = ()>) {
+        let mut forgotten = pin!(forgotten);
         if tokio::time::timeout(HELD_UP, &mut forgotten).await.is_err() {
             let so_far = vec![Given { keep: Some(LeaseMode::Shared), ..given }];
             tokio::join!(forgotten, Box::pin(self.tell_given(shard, number, so_far)));
@@ -98,8 +99,9 @@ impl Filesystem {
 
     /// Stops believing an inode unasked: nothing of it is left here or at the beholder.
     async fn stop_believing(&self, ino: InodeId) {
+        let forgotten = self.shards.leases.forget(ino);
         self.hand_over(ino, None, None).await;
-        self.shards.leases.forget(ino).await;
+        forgotten.await;
     }
 
     /// Nothing of an inode is left here but what may be kept, and its shard knows all that was done to it.

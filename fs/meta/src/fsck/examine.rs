@@ -340,7 +340,7 @@ impl<'a> Check<'a> {
     fn txn(&mut self, row: &Row<'_>) {
         let Some(record) = self.read::<TxnRecord>(row) else { return };
         let number = key::number(row.key, 1);
-        if record.step.txn != (TxnId { source: self.me, number }) {
+        if record.round.txn != (TxnId { source: self.me, number }) {
             return self.misplaced(row);
         }
         self.active += 1;

@@ -30,8 +30,9 @@ impl<K: Kv> Shard<K> {
         for loan in &asked {
             seen.recorded.extend(readable::<Loan>(&tx, &tx.keys.loan(loan))?);
         }
-        for record in self.transactions()?.into_iter().filter_map(|(_, record)| record) {
-            if let PeerAction::Lend { loans } | PeerAction::Return { loans } = record.step.action {
+        let records = self.transactions()?.into_iter().filter_map(|(_, record)| record);
+        for (_, action) in records.flat_map(|record| record.round.asks) {
+            if let PeerAction::Lend { loans } | PeerAction::Return { loans } = action {
                 seen.under_way.extend(loans.into_iter().filter(|loan| asked.contains(loan)));
             }
         }

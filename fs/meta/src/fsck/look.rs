@@ -98,7 +98,7 @@ impl<K: Kv> Shard<K> {
         for (number, record) in self.transactions()? {
             seen.txns.extend(asked.contains(&number).then_some(number));
             let of = match record {
-                Some(record) if record.fs == fs => Some(txn::inodes(&tx, &record)?),
+                Some(record) if record.round.fs == fs => Some(txn::inodes(&tx, &record)?),
                 Some(_) => Some(Vec::new()),
                 None => None,
             };

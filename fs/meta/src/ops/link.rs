@@ -33,5 +33,5 @@ pub(super) fn apply(
     let id = txn::begin(tx)?;
     dir::hold(tx, m.fs, parent, name, id);
     let plan = Plan::Link(Link { parent, name: name.clone(), ino });
-    txn::launch(tx, m, id, plan, (ino.shard(), PeerAction::AddLink { ino, quota_dir: dir.quota_dir }))
+    txn::launch(tx, m, id, plan, vec![(ino.shard(), PeerAction::AddLink { ino, quota_dir: dir.quota_dir })])
 }

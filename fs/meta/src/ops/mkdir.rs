@@ -46,5 +46,5 @@ pub(super) fn apply(
     let plan = Plan::Mkdir(Mkdir { parent, name: name.clone(), ino });
     let Inherited { gid, mode, acl, default_acl } = inherited;
     let action = PeerAction::MakeDirectory { ino, parent: home, mode, uid, gid, class, acl, default_acl, quota_dir };
-    txn::launch(tx, m, id, plan, (shard, action))
+    txn::launch(tx, m, id, plan, vec![(shard, action)])
 }

@@ -43,11 +43,11 @@ pub(crate) fn mutate(tx: &mut Tx<'_>, m: &Mutation, placements: &[(PgId, Geometr
         }
         MutateOp::Mkdir { parent, name, mode } => return mkdir::apply(tx, m, *parent, name, *mode),
         MutateOp::Unlink { parent, name } => return unlink::apply(tx, m, *parent, name),
-        MutateOp::Rmdir { parent, name } => return rmdir::apply(tx, m, *parent, name),
-        MutateOp::Rename { parent, name, new_parent, new_name, how } => {
+        MutateOp::Rmdir { parent, name, expected } => return rmdir::apply(tx, m, *parent, name, expected),
+        MutateOp::Rename { parent, name, new_parent, new_name, how, expected } => {
             let from = rename::Place { dir: *parent, name };
             let to = rename::Place { dir: *new_parent, name: new_name };
-            return rename::apply(tx, m, from, to, *how);
+            return rename::apply(tx, m, from, to, *how, expected);
         }
         MutateOp::Link { ino, parent, name } => return link::apply(tx, m, *ino, *parent, name),
         MutateOp::SetAttr { ino, set } => return setattr::apply(tx, m, *ino, set),

@@ -15,7 +15,7 @@ use crate::session::Outcome;
 use crate::split::Names;
 use crate::tree;
 use crate::tx::Tx;
-use crate::txn::{self, Plan, moved::Moved, rename::Rename};
+use crate::txn::{self, Plan, closing::expected_parts, moved::Moved, rename::Rename};
 
 /// A name in a directory.
 #[derive(Clone, Copy)]
@@ -76,6 +76,7 @@ pub(super) fn apply(
     from: Place<'_>,
     to: Place<'_>,
     how: RenameHow,
+    expected: &[InodeId],
 ) -> Result<Outcome, Fault> {
     let dir = dir::need_dir(tx, m.fs, from.dir, &m.cred)?;
     if name::check(from.name)? != NameKind::Plain || name::check(to.name)? != NameKind::Plain {
@@ -91,6 +92,8 @@ pub(super) fn apply(
     }
     access::need(&dir, &m.cred, WRITE)?;
     let owner = access::sticky_owner(&dir, &m.cred);
+    let new = Arrival { to, ino: dentry.ino, kind: dentry.kind, how };
+    let mut replaced = expected.first().copied();
     if to.dir.shard() == tx.me {
         let into = dir::need_dir(tx, m.fs, to.dir, &m.cred)?;
         let (home, new_home) = (dir.home(), into.home());
@@ -105,7 +108,6 @@ pub(super) fn apply(
         if !counts_anew {
             quota::need_same(dir.quota_dir, &into)?;
         }
-        let new = Arrival { to, ino: dentry.ino, kind: dentry.kind, how };
         let found = check_arrival(tx, m.fs, &m.cred, &new)?;
         if found.target.is_some_and(|t| t.ino == dentry.ino) {
             return Ok(Outcome::Done(MetaReply::Done));
@@ -113,6 +115,7 @@ pub(super) fn apply(
         let here = |ino: InodeId| ino.shard() == tx.me;
         let moved_known = here(dentry.ino) || (owner.is_none() && !moves_dir);
         let target = found.target;
+        replaced = target.map(|target| target.ino);
         if how == RenameHow::Exchange {
             let target = target.ok_or(Errno::NoEntry)?;
             if here(dentry.ino)
@@ -138,8 +141,12 @@ pub(super) fn apply(
     if dentry.kind == FileKind::Directory && from.dir != to.dir {
         tree::mark(tx, m.fs, from.dir, dentry.ino, id);
     }
-    let mut plan = Rename::new(m, from, to, (&dentry, &dir), how, owner);
-    let first = plan.first(dir.names == Names::Whole);
+    let mut parts = expected_parts(tx, replaced, expected);
+    if parts.contains(&dentry.ino) || parts.contains(&to.dir) {
+        // Closed, they would be in the rename's own way.
+        parts.clear();
+    }
+    let (plan, first) = Rename::new(&m.cred, (&dir, from.name), &new, &parts);
     txn::launch(tx, m, id, Plan::Rename(Box::new(plan)), first)
 }
 
@@ -151,7 +158,7 @@ fn tell_moved(tx: &mut Tx<'_>, m: &Mutation, dentry: &Dentry) -> Result<Outcome,
     let id = txn::begin(tx)?;
     let moved = Moved { ino: dentry.ino, kind: dentry.kind };
     let first = moved.first();
-    txn::launch(tx, m, id, Plan::Moved(moved), first)
+    txn::launch(tx, m, id, Plan::Moved(moved), vec![first])
 }
 
 fn at_once(

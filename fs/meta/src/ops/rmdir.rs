@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use forebay_types::{Errno, FileKind, InodeId};
-use forebay_wire::meta::{MetaError, MetaReply, Mutation, PeerAction};
+use forebay_wire::meta::{MetaError, MetaReply, Mutation};
 
 use crate::access::{self, WRITE};
 use crate::dir;
@@ -11,9 +11,15 @@ use crate::name::{self, NameKind};
 use crate::session::Outcome;
 use crate::split::Names;
 use crate::tx::Tx;
-use crate::txn::{self, Plan, rmdir::Rmdir};
+use crate::txn::{self, Plan, closing::expected_parts, rmdir::Rmdir};
 
-pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, parent: InodeId, name: &Bytes) -> Result<Outcome, Fault> {
+pub(super) fn apply(
+    tx: &mut Tx<'_>,
+    m: &Mutation,
+    parent: InodeId,
+    name: &Bytes,
+    expected: &[InodeId],
+) -> Result<Outcome, Fault> {
     let mut dir = dir::need_dir(tx, m.fs, parent, &m.cred)?;
     match name::check(name)? {
         NameKind::Plain => {}
@@ -42,6 +48,6 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, parent: InodeId, name: &Bytes
     }
     let id = txn::begin(tx)?;
     dir::hold(tx, m.fs, parent, name, id);
-    let plan = Plan::Rmdir(Box::new(Rmdir::new(parent, name, ino)));
-    txn::launch(tx, m, id, plan, (ino.shard(), PeerAction::RemoveDirectory { ino, owner }))
+    let (plan, first) = Rmdir::new(parent, name, &expected_parts(tx, Some(ino), expected), owner);
+    txn::launch(tx, m, id, Plan::Rmdir(Box::new(plan)), first)
 }

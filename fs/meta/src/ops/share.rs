@@ -39,7 +39,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, shared: &SharedBytes) -> Resu
     let loans: Vec<Loan> = once_each.into_values().collect();
     let lend = PeerAction::Lend { loans: loans.clone() };
     let plan = Borrow { shared, version: file.attr.version, loans };
-    txn::launch(tx, m, txn, Plan::Borrow(Box::new(plan)), (lender, lend))
+    txn::launch(tx, m, txn, Plan::Borrow(Box::new(plan)), vec![(lender, lend)])
 }
 
 fn check(SharedBytes { range, extents, .. }: &SharedBytes) -> Result<(), Errno> {

@@ -41,5 +41,5 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, parent: InodeId, name: &Bytes
     let id = txn::begin(tx)?;
     dir::hold(tx, m.fs, parent, name, id);
     let plan = Plan::Unlink(Unlink { parent, name: name.clone() });
-    txn::launch(tx, m, id, plan, (dentry.ino.shard(), PeerAction::DropLink { ino: dentry.ino, owner }))
+    txn::launch(tx, m, id, plan, vec![(dentry.ino.shard(), PeerAction::DropLink { ino: dentry.ino, owner })])
 }

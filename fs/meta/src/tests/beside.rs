@@ -24,7 +24,7 @@ fn directories(world: &mut World) -> Vec<InodeId> {
 fn rename(from: (InodeId, &str), to: (InodeId, &str)) -> MutateOp {
     let bytes = |name: &str| Bytes::copy_from_slice(name.as_bytes());
     let (name, new_name) = (bytes(from.1), bytes(to.1));
-    MutateOp::Rename { parent: from.0, name, new_parent: to.0, new_name, how: RenameHow::Replace }
+    MutateOp::Rename { parent: from.0, name, new_parent: to.0, new_name, how: RenameHow::Replace, expected: Vec::new() }
 }
 
 /// What applying the last entry that belonged to the last mutation said of directories beside.
@@ -61,7 +61,7 @@ fn the_answer_to_an_rmdir_says_which_directory_is_gone() {
         found == Some((gone, FileKind::Directory))
     });
     let name = Bytes::from(name.unwrap());
-    world.ok(&ROOT, ShardId(0), MutateOp::Rmdir { parent: InodeId::ROOT, name });
+    world.ok(&ROOT, ShardId(0), MutateOp::Rmdir { parent: InodeId::ROOT, name, expected: Vec::new() });
     world.settle();
     assert_eq!(beside(&world), [gone]);
 }

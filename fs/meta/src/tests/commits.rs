@@ -28,7 +28,7 @@ fn apart(world: &mut World) -> (InodeId, InodeId) {
 
 fn rename(from: (InodeId, &'static str), to: (InodeId, &'static str)) -> MutateOp {
     let (parent, new_parent, how) = (from.0, to.0, RenameHow::Replace);
-    MutateOp::Rename { parent, name: name(from.1), new_parent, new_name: name(to.1), how }
+    MutateOp::Rename { parent, name: name(from.1), new_parent, new_name: name(to.1), how, expected: Vec::new() }
 }
 
 /// One after the other, however deep the tree is; three more entries are written beside them or afterwards.
@@ -38,7 +38,11 @@ fn a_directory_moves_in_three_commits() {
     let (from, mut to) = apart(&mut world);
     for depth in 0..5 {
         world.mkdir(&Cred::ROOT, from, "moved", 0o755);
-        assert_eq!(world.commits_awaited(from.shard(), rename((from, "moved"), (to, "there"))), 3, "{depth} deep");
+        assert_eq!(
+            world.commits_awaited(&Cred::ROOT, from.shard(), rename((from, "moved"), (to, "there"))),
+            3,
+            "{depth} deep"
+        );
         let below = ["a", "b", "c", "d", "e", "f", "g"].map(|name| world.mkdir(&Cred::ROOT, to, name, 0o755));
         to = below.into_iter().find(|dir| dir.shard() != from.shard()).expect("directories are spread over shards");
     }
@@ -59,7 +63,7 @@ fn what_two_shards_have_to_do_takes_three_commits() {
     mkdirs.sort_unstable();
     assert_eq!((mkdirs[0], mkdirs[3]), (1, 3), "some are in the shard of the root");
     let mut rmdirs = ["p", "q", "r", "s"].map(|dir| {
-        let op = MutateOp::Rmdir { parent: InodeId::ROOT, name: name(dir) };
+        let op = MutateOp::Rmdir { parent: InodeId::ROOT, name: name(dir), expected: Vec::new() };
         entries(&mut world, root, op)
     });
     rmdirs.sort_unstable();

@@ -108,7 +108,7 @@ impl Client {
                 let dir = self.world.attr(parent);
                 self.mirror.name_made(&dir, &name, entry(&reply), FileKind::Directory).unwrap();
             }
-            MutateOp::Unlink { parent, name } | MutateOp::Rmdir { parent, name } => {
+            MutateOp::Unlink { parent, name } | MutateOp::Rmdir { parent, name, .. } => {
                 let dir = self.world.attr(parent);
                 self.mirror.name_removed(&dir, &name).unwrap();
             }
@@ -139,7 +139,14 @@ impl Client {
                 0 => MutateOp::Unlink { parent: dir, name: name(dice) },
                 1 => {
                     let how = [RenameHow::Replace, RenameHow::Exchange][dice.roll(2) as usize];
-                    MutateOp::Rename { parent: dir, name: name(dice), new_parent: dir, new_name: name(dice), how }
+                    MutateOp::Rename {
+                        parent: dir,
+                        name: name(dice),
+                        new_parent: dir,
+                        new_name: name(dice),
+                        how,
+                        expected: Vec::new(),
+                    }
                 }
                 _ => make(dir, ["f4", "f5", "f6", "f7"][dice.roll(4) as usize], NewNode::File, 0o644),
             };
@@ -224,7 +231,7 @@ fn any_op(dice: &mut Dice, client: &mut Client) -> MutateOp {
         7..=8 => {
             let how = [RenameHow::Replace, RenameHow::NoReplace, RenameHow::Exchange][dice.roll(3) as usize];
             let (new_parent, new_name) = (dirs[dice.roll(2) as usize], name(dice));
-            MutateOp::Rename { parent: dir, name: name(dice), new_parent, new_name, how }
+            MutateOp::Rename { parent: dir, name: name(dice), new_parent, new_name, how, expected: Vec::new() }
         }
         9..=10 => {
             let some = |dice: &mut Dice, one_in: u64| (dice.roll(one_in) == 0).then_some(());
@@ -267,7 +274,7 @@ fn any_op(dice: &mut Dice, client: &mut Client) -> MutateOp {
             MutateOp::SetXattr { ino, name: "user.x".into(), value: "v".into(), when }
         }
         14 => MutateOp::Mkdir { parent: dir, name: name(dice), mode: 0o755.into() },
-        _ => MutateOp::Rmdir { parent: dir, name: name(dice) },
+        _ => MutateOp::Rmdir { parent: dir, name: name(dice), expected: Vec::new() },
     }
 }
 
@@ -391,7 +398,10 @@ fn files_of_others_are_removed_and_renamed_here_once_they_are_adopted() {
     }
     let how = RenameHow::Replace;
     let (name, new_name) = ("f18".into(), "new".into());
-    client.mutate(&Cred::ROOT, MutateOp::Rename { parent: dir, name, new_parent: dir, new_name, how });
+    client.mutate(
+        &Cred::ROOT,
+        MutateOp::Rename { parent: dir, name, new_parent: dir, new_name, how, expected: Vec::new() },
+    );
     assert_eq!(client.log.len(), 16, "all of it was done here");
     // Its bytes are not here: they are read, changed and cut off at the shard.
     let ino = client.mirror.find(dir, b"new").unwrap();

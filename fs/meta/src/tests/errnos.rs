@@ -11,7 +11,14 @@ fn name(text: &str) -> Bytes {
 }
 
 fn rename(parent: InodeId, from: &str, new_parent: InodeId, to: &str) -> MutateOp {
-    MutateOp::Rename { parent, name: name(from), new_parent, new_name: name(to), how: RenameHow::Replace }
+    MutateOp::Rename {
+        parent,
+        name: name(from),
+        new_parent,
+        new_name: name(to),
+        how: RenameHow::Replace,
+        expected: Vec::new(),
+    }
 }
 
 fn table(shards: u16) {
@@ -28,7 +35,7 @@ fn table(shards: u16) {
     let long = "x".repeat(256);
     let mkdir = |parent, n: &str| MutateOp::Mkdir { parent, name: name(n), mode: 0o755.into() };
     let unlink = |parent, n: &str| MutateOp::Unlink { parent, name: name(n) };
-    let rmdir = |parent, n: &str| MutateOp::Rmdir { parent, name: name(n) };
+    let rmdir = |parent, n: &str| MutateOp::Rmdir { parent, name: name(n), expected: Vec::new() };
     let symlink = |target: &str| make(top, "new", NewNode::Symlink(name(target)), 0);
     let size = |size| SetAttr { size: Some(size), ..SetAttr::default() };
     let xattr = |n: &str, when| MutateOp::SetXattr { ino: file, name: name(n), value: name("v"), when };
@@ -142,7 +149,11 @@ fn a_directory_that_is_removed_takes_no_names_and_finds_none() {
         let root = Cred::ROOT;
         let dir = world.mkdir(&root, InodeId::ROOT, "d", 0o755);
         world.read(&root, dir.shard(), &ReadOp::Open { ino: dir, read: true, write: false, turn: 0 }).unwrap();
-        world.ok(&root, InodeId::ROOT.shard(), MutateOp::Rmdir { parent: InodeId::ROOT, name: name("d") });
+        world.ok(
+            &root,
+            InodeId::ROOT.shard(),
+            MutateOp::Rmdir { parent: InodeId::ROOT, name: name("d"), expected: Vec::new() },
+        );
         let make = make(dir, "x", NewNode::File, 0o644);
         assert_eq!(world.errno(&root, dir.shard(), make), Some(Errno::NoEntry));
         assert_eq!(world.attr(dir).nlink, 0);

@@ -129,6 +129,7 @@ fn a_moved_directory_is_checked_by_its_list() {
             new_parent: into,
             new_name: "x".into(),
             how: forebay_wire::meta::RenameHow::Replace,
+            expected: Vec::new(),
         };
         assert_eq!(world.errno(&user(7), S0, op.clone()), Some(Errno::Access), "{shards} shards");
         world.ok(&user(1), moved.shard(), set(moved, ACCESS, &Acl { owner: 7, ..named() }));

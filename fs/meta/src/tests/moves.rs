@@ -2,18 +2,20 @@
 
 use bytes::Bytes;
 use forebay_types::{Cred, Errno, InodeId};
-use forebay_wire::meta::{MetaReply, MutateOp, ReadOp, RenameHow};
+use forebay_wire::meta::{MetaReply, MutateOp, ReadOp, RenameHow, SetAttr};
 use proptest::prelude::*;
 
 use super::world::{FS, World};
 
 const ROOT: Cred = Cred::ROOT;
+/// Names that a directory may have before it is split, where any is.
+const CROWD: u64 = 6;
 
 /// A name in a directory, or in a part of one.
 type Place = (InodeId, Bytes);
 
 fn rename((parent, name): Place, (new_parent, new_name): Place, how: RenameHow) -> MutateOp {
-    MutateOp::Rename { parent, name, new_parent, new_name, how }
+    MutateOp::Rename { parent, name, new_parent, new_name, how, expected: Vec::new() }
 }
 
 /// Makes directories until one is of this shard; that, and its name.
@@ -24,6 +26,7 @@ fn mkdir_of(world: &mut World, parent: InodeId, shard: u16) -> (InodeId, Place) 
         if dir.shard().0 == shard {
             return (dir, (parent, name.into()));
         }
+        world.remove_dir(parent, &name).unwrap();
     }
 }
 
@@ -36,19 +39,94 @@ fn operations_over_shards_wait_for_three_commits() {
     let moved = |from: Place, to: InodeId| (from.0, rename(from, (to, "f".into()), RenameHow::Replace));
     for (asked, op) in [
         moved(dir, deep),
-        (deep, MutateOp::Rmdir { parent: deep, name: "f".into() }),
+        (deep, MutateOp::Rmdir { parent: deep, name: "f".into(), expected: Vec::new() }),
         moved((a, "f".into()), b),
         // Its inode is in a third shard.
         moved((b, "f".into()), c),
         (b, MutateOp::Link { ino: file, parent: b, name: "g".into() }),
         (b, MutateOp::Unlink { parent: b, name: "g".into() }),
     ] {
-        assert_eq!(world.commits_awaited(asked.shard(), op.clone()), 3, "{op:?}");
+        assert_eq!(world.commits_awaited(&ROOT, asked.shard(), op.clone()), 3, "{op:?}");
     }
     let mkdir = |n: u32| MutateOp::Mkdir { parent: a, name: n.to_string().into(), mode: 0o755.into() };
-    assert_eq!((0..8).map(|n| world.commits_awaited(a.shard(), mkdir(n))).max(), Some(3));
+    assert_eq!((0..8).map(|n| world.commits_awaited(&ROOT, a.shard(), mkdir(n))).max(), Some(3));
     world.settle();
     world.check_tree();
+}
+
+/// Something of a user's that is in this shard and has a name in `dir`: a file, an empty directory, or an empty one that is split.
+fn thing_in(world: &mut World, dir: InodeId, shard: u16, kind: usize) -> Place {
+    let (mut ino, mut at) = mkdir_of(world, InodeId::ROOT, shard);
+    let name = at.1.clone();
+    if kind == 0 {
+        (ino, at) = (world.create(&ROOT, ino, "f", 0o644), (ino, "f".into()));
+    } else if kind == 2 {
+        split(world, ino);
+    }
+    world.set(&ROOT, ino, SetAttr { uid: Some(1000), ..SetAttr::default() }).unwrap();
+    let to = place(world, dir, &name);
+    world.ok(&ROOT, at.0.shard(), rename(at, to.clone(), RenameHow::Replace));
+    to
+}
+
+fn split(world: &mut World, dir: InodeId) {
+    assert!((0..=CROWD).all(|n| world.make_file(&ROOT, dir, &n.to_string()).is_ok()));
+    world.settle();
+    assert!(world.learn(dir));
+    assert!((0..=CROWD).all(|n| world.remove_file(&ROOT, dir, &n.to_string()).is_ok()));
+}
+
+/// Wherever the four inodes are, in sticky directories, split or not. Only a directory that an exchange gives another parent takes one more.
+#[test]
+fn renames_wait_for_three_commits_whatever_they_replace() {
+    use RenameHow::{Exchange, Replace};
+    let user = Cred { uid: 1000, gid: 1000, groups: Vec::new() };
+    let replaced = [(0, 0, Replace), (1, 1, Replace), (2, 2, Replace)];
+    let exchanged = [(0, 0, Exchange), (1, 0, Exchange), (0, 1, Exchange), (1, 2, Exchange)];
+    for (n, (moved, target, how)) in (0..96).flat_map(|n| replaced.iter().chain(&exchanged).map(move |case| (n, *case)))
+    {
+        let mut world = World::splitting(4, n.into(), CROWD);
+        let dirs = [1, 1, 2].map(|shard| mkdir_of(&mut world, InodeId::ROOT, shard).0);
+        for dir in dirs {
+            world.set(&ROOT, dir, SetAttr { mode: Some(0o1777), ..SetAttr::default() }).unwrap();
+            if n >= 48 {
+                split(&mut world, dir);
+            }
+        }
+        let into = dirs[usize::from(n / 16 % 3)];
+        let (from, to) = (thing_in(&mut world, dirs[0], n % 4, moved), thing_in(&mut world, into, n / 4 % 4, target));
+        let (shard, op) = (from.0.shard(), rename(from, to.clone(), how));
+        let stranger = Cred { uid: 1001, ..user.clone() };
+        assert_eq!(world.errno(&stranger, shard, op.clone()), Some(Errno::NotPermitted));
+        let most = if how == Exchange && target > 0 && into != dirs[0] { 4 } else { 3 };
+        let commits = world.commits_awaited(&user, shard, op);
+        assert!(commits <= most, "{commits}: {n} {moved} {target} {how:?}");
+        if moved > 0 {
+            let rmdir = MutateOp::Rmdir { parent: to.0, name: to.1, expected: Vec::new() };
+            assert!(world.commits_awaited(&user, to.0.shard(), rmdir) <= 3, "{n} {moved}");
+        }
+        world.settle();
+        world.check_tree();
+    }
+}
+
+#[test]
+fn a_sticky_directory_keeps_what_is_somebody_else_s_whatever_the_client_expects() {
+    let user = Cred { uid: 1001, gid: 1000, groups: Vec::new() };
+    for n in 0..96 {
+        let mut world = World::splitting(4, n.into(), CROWD);
+        let [open, sticky] = [0o777, 0o1777].map(|mode| world.mkdir(&ROOT, InodeId::ROOT, &mode.to_string(), mode));
+        let kind = usize::from(n / 4 % 3);
+        let to = thing_in(&mut world, sticky, n % 4, kind);
+        [World::create, World::mkdir][kind.min(1)](&mut world, &user, open, "own", 0o755);
+        world.trouble = 8;
+        for how in [RenameHow::Replace, RenameHow::Exchange] {
+            let op = rename((open, "own".into()), to.clone(), how);
+            assert_eq!(world.errno(&user, open.shard(), op), Some(Errno::NotPermitted), "{n} {how:?}");
+        }
+        world.settle();
+        world.check_tree();
+    }
 }
 
 #[test]
@@ -57,7 +135,7 @@ fn within_a_tree_of_one_shard_a_directory_is_moved_by_one_commit() {
     let top = mkdir_of(&mut world, InodeId::ROOT, 1).0;
     let [(a, _), (b, name_of_b)] = [(); 2].map(|()| mkdir_of(&mut world, top, 1));
     let (moved, name) = mkdir_of(&mut world, a, 1);
-    assert_eq!(world.commits_awaited(a.shard(), rename(name, (b, "x".into()), RenameHow::Replace)), 1);
+    assert_eq!(world.commits_awaited(&ROOT, a.shard(), rename(name, (b, "x".into()), RenameHow::Replace)), 1);
     let into_itself = rename(name_of_b, (moved, "x".into()), RenameHow::Replace);
     assert_eq!(world.errno(&ROOT, top.shard(), into_itself), Some(Errno::Invalid));
     world.check_tree();
@@ -125,7 +203,14 @@ fn who_moves_a_directory_has_to_be_allowed_to_wherever_it_is() {
             world.mkdir(&ROOT, from, &name, mode);
             let name = Bytes::from(name);
             let how = RenameHow::Replace;
-            let op = MutateOp::Rename { parent: from, name: name.clone(), new_parent: into, new_name: name, how };
+            let op = MutateOp::Rename {
+                parent: from,
+                name: name.clone(),
+                new_parent: into,
+                new_name: name,
+                how,
+                expected: Vec::new(),
+            };
             assert_eq!(world.errno(&user, from.shard(), op), wanted, "{n} {mode:o}");
         }
     }

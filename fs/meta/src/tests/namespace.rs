@@ -154,7 +154,7 @@ fn step(world: &mut World, model: &mut Model) {
                 Some(false) => Some(Errno::NotDirectory),
                 Some(true) => (!empty).then_some(Errno::NotEmpty),
             };
-            assert_eq!(world.errno(&root, shard, MutateOp::Rmdir { parent, name: bytes }), want);
+            assert_eq!(world.errno(&root, shard, MutateOp::Rmdir { parent, name: bytes, expected: Vec::new() }), want);
             if want.is_none() {
                 model.nodes[dir].names.remove(&name);
             }
@@ -176,7 +176,7 @@ fn step(world: &mut World, model: &mut Model) {
             let (to, new) = (one_of(world, &dirs), self::name(world));
             let (new_parent, new_name) = (model.nodes[to].ino, Bytes::from(new.clone()));
             let how = [RenameHow::Replace, RenameHow::Replace, RenameHow::Exchange][world.dice.roll(3) as usize];
-            let op = MutateOp::Rename { parent, name: bytes, new_parent, new_name, how };
+            let op = MutateOp::Rename { parent, name: bytes, new_parent, new_name, how, expected: Vec::new() };
             let got = world.errno(&root, shard, op);
             let want = match how {
                 RenameHow::Exchange => model.exchange(dir, &name, to, &new),
@@ -270,7 +270,8 @@ fn of_two_files_that_want_each_other_s_names_one_is_moved() {
         world.applied.clear();
         for (parent, new_parent) in [(a, b), (b, a)] {
             let (name, how) = (Bytes::from("f"), RenameHow::Replace);
-            let op = MutateOp::Rename { parent, name: name.clone(), new_parent, new_name: name, how };
+            let op =
+                MutateOp::Rename { parent, name: name.clone(), new_parent, new_name: name, how, expected: Vec::new() };
             let mutation = world.mutation(forebay_types::SessionId(9), &root, op);
             world.submit(parent.shard(), crate::Input::Mutate(Box::new(mutation)));
         }
@@ -302,7 +303,7 @@ fn names_moved_by_many_at_once_are_neither_lost_nor_doubled() {
                 0 => (RenameHow::NoReplace, name.clone()),
                 _ => (RenameHow::Exchange, Bytes::from(format!("{kind}{}", world.dice.roll(6)))),
             };
-            let op = MutateOp::Rename { parent: a, name, new_parent: b, new_name: other, how };
+            let op = MutateOp::Rename { parent: a, name, new_parent: b, new_name: other, how, expected: Vec::new() };
             let mutation = world.mutation(forebay_types::SessionId(9), &root, op);
             let input = crate::Input::Mutate(Box::new(mutation.clone()));
             world.submit(a.shard(), input);

@@ -44,12 +44,13 @@ fn a_directory_must_be_searchable_to_be_looked_into_and_writable_to_be_changed()
             new_parent: to,
             new_name: name("y"),
             how: RenameHow::Replace,
+            expected: Vec::new(),
         };
         let refused = [
             unlink.clone(),
             make(dir, "new", NewNode::File, 0o644),
             MutateOp::Mkdir { parent: dir, name: name("new"), mode: 0o755.into() },
-            MutateOp::Rmdir { parent: dir, name: name("s") },
+            MutateOp::Rmdir { parent: dir, name: name("s"), expected: Vec::new() },
             rename(dir, "f", TOP),
         ];
         for op in refused {
@@ -93,10 +94,11 @@ fn in_a_sticky_directory_only_owners_take_names_away() {
             new_parent,
             new_name: name(to),
             how: RenameHow::Replace,
+            expected: Vec::new(),
         };
         for op in [
             MutateOp::Unlink { parent: TOP, name: name("f0") },
-            MutateOp::Rmdir { parent: TOP, name: name("d0") },
+            MutateOp::Rmdir { parent: TOP, name: name("d0"), expected: Vec::new() },
             rename(TOP, "f0", elsewhere, "x"),
             rename(TOP, "d0", TOP, "x"),
             rename(TOP, "d0", elsewhere, "x"),
@@ -108,7 +110,10 @@ fn in_a_sticky_directory_only_owners_take_names_away() {
         assert_eq!(world.errno(&b, elsewhere.shard(), onto), Some(Errno::NotPermitted));
         assert_eq!(world.errno(&a, S0, rename(TOP, "d0", TOP, "d1")), None);
         assert_eq!(world.errno(&a, S0, MutateOp::Unlink { parent: TOP, name: name("f0") }), None);
-        assert_eq!(world.errno(&Cred::ROOT, S0, MutateOp::Rmdir { parent: TOP, name: name("d1") }), None);
+        assert_eq!(
+            world.errno(&Cred::ROOT, S0, MutateOp::Rmdir { parent: TOP, name: name("d1"), expected: Vec::new() }),
+            None
+        );
         world.settle();
         world.check();
         world.check_tree();

@@ -82,7 +82,14 @@ fn name(text: &str) -> Bytes {
 }
 
 fn rename(from: InodeId, old: &str, to: InodeId, new: &str) -> MutateOp {
-    MutateOp::Rename { parent: from, name: name(old), new_parent: to, new_name: name(new), how: RenameHow::Replace }
+    MutateOp::Rename {
+        parent: from,
+        name: name(old),
+        new_parent: to,
+        new_name: name(new),
+        how: RenameHow::Replace,
+        expected: Vec::new(),
+    }
 }
 
 fn assign(world: &mut World, ino: InodeId, from: Option<InodeId>, to: Option<InodeId>) -> Option<Errno> {
@@ -217,6 +224,7 @@ fn a_file_counts_where_it_is_moved_to_and_what_has_more_cannot_be_moved() {
         new_parent,
         new_name: name(new),
         how: RenameHow::Exchange,
+        expected: Vec::new(),
     };
     for op in [
         rename(to, "f2", from, "f"),

@@ -135,7 +135,11 @@ fn whatever_is_renamed_was_changed_then() {
     assert!(dirs.iter().any(|dir| dir.shard() == S0) && dirs.iter().any(|dir| dir.shard() != S0));
     let rename = |world: &mut World, from: (InodeId, &str), to: (InodeId, &str), how| {
         let [name, new_name] = [from.1, to.1].map(|name| Bytes::copy_from_slice(name.as_bytes()));
-        world.ok(&ROOT, from.0.shard(), MutateOp::Rename { parent: from.0, name, new_parent: to.0, new_name, how });
+        world.ok(
+            &ROOT,
+            from.0.shard(),
+            MutateOp::Rename { parent: from.0, name, new_parent: to.0, new_name, how, expected: Vec::new() },
+        );
     };
     for (n, &dir) in dirs.iter().enumerate() {
         let other = dirs[(n + 1) % dirs.len()];
@@ -215,6 +219,7 @@ fn names_that_change_places_keep_their_kinds_and_stickiness() {
             new_parent: two,
             new_name: "y".into(),
             how: RenameHow::Exchange,
+            expected: Vec::new(),
         };
         assert_eq!(world.errno(&b, one.shard(), exchange()), Some(Errno::NotPermitted), "{shards} shards");
         world.ok(&a, one.shard(), exchange());

@@ -80,6 +80,7 @@ pub struct World {
     pub limits: BTreeMap<Owner, Limits>,
     /// How directories are split, as far as the world's client has been told.
     pub layouts: BTreeMap<InodeId, Layout>,
+    expected_before: Vec<InodeId>,
     split_above: u64,
     /// What applying entries came to, in any shard.
     pub applied: Vec<Applied>,
@@ -142,6 +143,7 @@ impl World {
             wanted: Vec::new(),
             limits: BTreeMap::new(),
             layouts: BTreeMap::new(),
+            expected_before: Vec::new(),
             split_above,
             applied: Vec::new(),
             flying: Vec::new(),
@@ -174,7 +176,7 @@ impl World {
         host.opens.settle(&entry);
         for effect in effects {
             match effect {
-                Effect::Send { to: other, step } => self.fly(Flying::Errand(to, Errand::new(other, step))),
+                Effect::Send(round) => self.fly(Flying::Errand(to, Errand::new(round))),
                 Effect::Reply { id, reply } => {
                     self.replies.insert(id, reply);
                 }
@@ -214,9 +216,26 @@ impl World {
         }
     }
 
-    /// Somebody asks a shard for a transaction of another, and goes on with the answer.
-    fn run_errand(&mut self, of: ShardId, mut errand: Errand) {
-        let (to, call) = errand.ask();
+    /// Somebody asks for a transaction of a shard, one of the shards that are to be asked or all, and goes on with the answers.
+    fn run_errand(&mut self, of: ShardId, mut errand: Errand, side_by_side: bool) {
+        let mut asks = errand.asks();
+        if !side_by_side && asks.len() > 1 {
+            asks = vec![asks.swap_remove(self.dice.roll(asks.len() as u64) as usize)];
+        }
+        for (number, to, call) in asks {
+            let Some(reply) = self.ask(to, call) else { return self.resting.push(Flying::Errand(of, errand)) };
+            let come_to = errand.answered(&self.hosts[usize::from(of.0)].shard, self.now, (number, reply)).unwrap();
+            // It has no way to go: who has run the errand leads the shard, or nobody needs it.
+            if let Progress::Ends { input, next } = come_to {
+                self.flying.push(Flying::Input(of, *input));
+                return self.flying.extend(next.map(|next| Flying::Errand(of, *next)));
+            }
+        }
+        self.flying.push(Flying::Errand(of, errand));
+    }
+
+    /// What a shard answers another, unless that has to ask again.
+    fn ask(&mut self, to: ShardId, call: MetaCall) -> Option<MetaReply> {
         let reply = match call {
             MetaCall::Peer(step) => self.submit(to, Input::Peer(step)),
             MetaCall::Read { fs, session, cred, op } => {
@@ -225,19 +244,7 @@ impl World {
             }
             other => panic!("nobody asks another shard for {other:?}"),
         };
-        let heard = reply.filter(|reply| *reply != MetaReply::Error(MetaError::Busy) && !self.is_trouble());
-        let Some(reply) = heard else {
-            return self.resting.push(Flying::Errand(of, errand));
-        };
-        let come_to = errand.answered(&self.hosts[usize::from(of.0)].shard, self.now, reply).unwrap();
-        // It has no way to go: who has run the errand leads the shard, or nobody needs it.
-        match come_to {
-            Progress::GoesOn => self.flying.push(Flying::Errand(of, errand)),
-            Progress::Ends { input, next } => {
-                self.flying.push(Flying::Input(of, *input));
-                self.flying.extend(next.map(|next| Flying::Errand(of, *next)));
-            }
-        }
+        reply.filter(|reply| *reply != MetaReply::Error(MetaError::Busy) && !self.is_trouble())
     }
 
     pub fn reap(&mut self, shard: ShardId) {
@@ -259,7 +266,7 @@ impl World {
         let lives = |what: &Flying| !matches!(what, Flying::Errand(whose, _) if *whose == of);
         self.flying.retain(lives);
         self.resting.retain(lives);
-        self.flying.extend(again.into_iter().map(|(to, step)| Flying::Errand(of, Errand::new(to, step))));
+        self.flying.extend(again.into_iter().map(|round| Flying::Errand(of, Errand::new(round))));
     }
 
     /// Lets one thing happen: a message arrives, or a host crashes, or everything unanswered is sent again.
@@ -274,7 +281,7 @@ impl World {
         if self.flying.is_empty() {
             for host in &self.hosts {
                 let (at, again) = (host.shard.id(), host.shard.outbox(100).unwrap());
-                self.flying.extend(again.into_iter().map(|(to, step)| Flying::Errand(at, Errand::new(to, step))));
+                self.flying.extend(again.into_iter().map(|round| Flying::Errand(at, Errand::new(round))));
                 let orphans = host.shard.orphans(None, 100).unwrap();
                 self.flying.extend(orphans.into_iter().map(|(fs, ino)| Flying::Input(at, Input::Reap { fs, ino })));
             }
@@ -282,27 +289,27 @@ impl World {
         if !self.flying.is_empty() {
             let n = self.dice.roll(self.flying.len() as u64) as usize;
             let what = self.flying.swap_remove(n);
-            self.let_happen(what);
+            self.let_happen(what, false);
         }
     }
 
-    fn let_happen(&mut self, what: Flying) {
+    fn let_happen(&mut self, what: Flying, side_by_side: bool) {
         match what {
             Flying::Input(to, input) => drop(self.submit(to, input)),
-            Flying::Errand(of, errand) => self.run_errand(of, errand),
+            Flying::Errand(of, errand) => self.run_errand(of, errand, side_by_side),
         }
     }
 
     /// How many commits a mutation waits for one after the other, where all take equally long and nothing else takes any time.
-    pub fn commits_awaited(&mut self, to: ShardId, op: MutateOp) -> usize {
+    pub fn commits_awaited(&mut self, cred: &Cred, to: ShardId, op: MutateOp) -> usize {
         self.settle();
-        let mutation = self.mutation(SessionId(7), &Cred::ROOT, op);
+        let mutation = self.mutation(SessionId(7), cred, op);
         let (id, mut commits) = (mutation.id, 1);
         let mut reply = self.submit(to, Input::Mutate(Box::new(mutation)));
         while reply.is_none() {
             let before = self.applied.len();
             for what in std::mem::take(&mut self.flying) {
-                self.let_happen(what);
+                self.let_happen(what, true);
             }
             commits += usize::from(self.applied.len() > before);
             reply = self.replies.get(&id).cloned().or_else(|| self.flying.iter().find_map(|what| self.foreseen(what)));
@@ -333,7 +340,29 @@ impl World {
         panic!("the world does not come to rest: {waits:#?}");
     }
 
-    pub fn mutation(&mut self, session: SessionId, cred: &Cred, op: MutateOp) -> Mutation {
+    /// What a client takes a name to stand for: in a troubled world often nothing, or what other names did.
+    fn expected(&mut self, dir: InodeId, name: &[u8]) -> Vec<InodeId> {
+        let shard = |ino: InodeId| &self.hosts[usize::from(ino.shard().0)].shard;
+        let found = shard(dir).find(FS, dir, name).ok().flatten().map(|(ino, _)| ino);
+        let inode = found.and_then(|ino| shard(ino).view(self.now).inode(FS, ino).ok().flatten());
+        let split = inode.as_ref().and_then(Inode::split);
+        let right: Vec<InodeId> = split.map_or_else(|| found.into_iter().collect(), |split| split.parts.clone());
+        self.expected_before.extend(&right);
+        if self.trouble == 0 || self.expected_before.is_empty() || self.dice.roll(2) == 0 {
+            return right;
+        }
+        let (kept, wrong) = (self.dice.roll(2) as usize, self.dice.roll(3));
+        let any = |_| self.expected_before[self.dice.roll(self.expected_before.len() as u64) as usize];
+        right.into_iter().take(kept).chain((0..wrong).map(any)).collect()
+    }
+
+    pub fn mutation(&mut self, session: SessionId, cred: &Cred, mut op: MutateOp) -> Mutation {
+        if let MutateOp::Rmdir { parent, name, expected }
+        | MutateOp::Rename { new_parent: parent, new_name: name, expected, .. } = &mut op
+            && expected.is_empty()
+        {
+            *expected = self.expected(*parent, name);
+        }
         let sequence = self.sequence.entry(session).or_insert(0);
         *sequence += 1;
         let id = OpId { session, sequence: *sequence };

@@ -1,9 +1,9 @@
 //! Operations over two shards or more.
 //!
 //! The shard that a mutation is sent to drives it: a transaction is a record with a plan (what to do next, by the
-//! answer that came) and the one step it waits for. A step is sent until it is answered, and an answer to a step that
+//! answer that came) and the [`Round`] of steps it waits for. A step is sent until it is answered, and an answer to a step that
 //! is not waited for is a copy and ignored. The other side keeps its answers ([`peer`]), so each step happens once. Steps that
-//! follow from answers alone are asked for before the record says so ([`step_after`]).
+//! follow from answers alone are asked for before the record says so ([`round_after`]).
 //! Names that are between two states are held by the transaction and answer `Busy` to everybody else; a transaction
 //! that finds something held gives up with `Busy`, or waits where that never makes a circle ([`peer`]), so there are no deadlocks.
 
@@ -16,14 +16,13 @@ pub(crate) mod moved;
 pub(crate) mod peer;
 pub(crate) mod rename;
 pub(crate) mod rmdir;
+mod round;
 pub(crate) mod split;
 pub(crate) mod spread;
 pub(crate) mod unlink;
 
-use std::collections::BTreeSet;
-
-use forebay_types::{Errno, FsId, InodeId, SessionId, ShardId};
-use forebay_wire::meta::{MetaError, MetaReply, Mutation, PeerAction, PeerStep, TxnId};
+use forebay_types::{Errno, FsId, InodeId, SessionId};
+use forebay_wire::meta::{MetaError, MetaReply, Mutation, PeerAction, TxnId};
 use serde::{Deserialize, Serialize};
 
 use crate::entry::Effect;
@@ -32,6 +31,8 @@ use crate::key;
 use crate::record::TxnRecord;
 use crate::session::{self, Outcome};
 use crate::tx::Tx;
+use round::Ask;
+pub use round::Round;
 
 /// Most transactions a shard drives at a time; more are `Busy`.
 const ACTIVE_MAX: u32 = 4096;
@@ -53,10 +54,10 @@ pub(crate) enum Plan {
 
 /// What a transaction does next.
 pub(crate) enum Next {
-    /// Ask a shard.
-    Ask(ShardId, PeerAction),
+    /// Ask shards, at least one.
+    Ask(Vec<Ask>),
     /// This is the mutation's answer, and a shard is to be asked for something more that nobody waits for.
-    Tell(MetaReply, ShardId, PeerAction),
+    Tell(MetaReply, Ask),
     /// It is over, and this is the mutation's answer.
     Finish(MetaReply),
 }
@@ -93,33 +94,21 @@ pub(crate) fn unused(tx: &mut Tx<'_>) -> Result<TxnId, Fault> {
     Ok(id)
 }
 
-/// Records a transaction and sends its first step.
-pub(crate) fn launch(
-    tx: &mut Tx<'_>,
-    m: &Mutation,
-    id: TxnId,
-    plan: Plan,
-    (to, action): (ShardId, PeerAction),
-) -> Result<Outcome, Fault> {
-    let step = PeerStep { txn: id, step: 0, forget_below: 0, fs: m.fs, author: m.id.session, now: tx.now, action };
-    send(tx, TxnRecord { fs: m.fs, client: Some(m.id), plan, to, step })?;
-    Ok(Outcome::Pending(id.number))
+/// Records a transaction and sends its first steps.
+pub(crate) fn launch(tx: &mut Tx<'_>, m: &Mutation, txn: TxnId, plan: Plan, asks: Vec<Ask>) -> Result<Outcome, Fault> {
+    let round = Round { txn, first: 0, forget_below: 0, fs: m.fs, author: m.id.session, now: tx.now, asks };
+    send(tx, TxnRecord { client: Some(m.id), plan, round })?;
+    Ok(Outcome::Pending(txn.number))
 }
 
 /// [`launch`] of what nobody waits for.
-pub(crate) fn launch_alone(
-    tx: &mut Tx<'_>,
-    fs: FsId,
-    id: TxnId,
-    plan: Plan,
-    (to, action): (ShardId, PeerAction),
-) -> Result<(), Fault> {
-    let step = PeerStep { txn: id, step: 0, forget_below: 0, fs, author: SessionId(0), now: tx.now, action };
-    send(tx, TxnRecord { fs, client: None, plan, to, step })
+pub(crate) fn launch_alone(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, plan: Plan, ask: Ask) -> Result<(), Fault> {
+    let round = Round { txn, first: 0, forget_below: 0, fs, author: SessionId(0), now: tx.now, asks: vec![ask] };
+    send(tx, TxnRecord { client: None, plan, round })
 }
 
 fn send(tx: &mut Tx<'_>, mut record: TxnRecord) -> Result<(), Fault> {
-    let number = record.step.txn.number;
+    let number = record.round.txn.number;
     let mut counters = tx.counters()?;
     let under_way = (tx.keys.txn(counters.oldest_txn), tx.keys.all(b'T').1);
     let oldest = tx.scan(&under_way, 1)?.first().map_or(number, |(key, _)| key::number(key, 4)).min(number);
@@ -127,43 +116,37 @@ fn send(tx: &mut Tx<'_>, mut record: TxnRecord) -> Result<(), Fault> {
         counters.oldest_txn = oldest;
         tx.put_counters(&counters);
     }
-    record.step.forget_below = oldest;
-    record.step.now = tx.now;
+    record.round.forget_below = oldest;
+    record.round.now = tx.now;
     tx.put(tx.keys.txn(number), &record);
-    tx.effects.push(Effect::Send { to: record.to, step: record.step });
+    tx.effects.push(Effect::Send(record.round));
     Ok(())
 }
 
-/// The record of a transaction that waits for a step.
+/// The record of a transaction that waits for the round that begins with a step.
 fn waiting(tx: &Tx<'_>, id: TxnId, step: u32) -> Result<Option<TxnRecord>, Fault> {
     let found: Option<TxnRecord> = tx.get("transaction", &tx.keys.txn(id.number))?;
-    Ok(found.filter(|record| id.source == tx.me && record.step.step == step))
+    Ok(found.filter(|record| id.source == tx.me && record.round.first == step))
 }
 
-fn turn_to(record: &mut TxnRecord, to: ShardId, action: PeerAction) {
-    record.to = to;
-    record.step.step += 1;
-    record.step.action = action;
-}
-
-/// Goes on with a transaction that waits for a step, after the answers to that and to those that [`step_after`] has told of.
-pub(crate) fn advance(tx: &mut Tx<'_>, id: TxnId, step: u32, replies: &[MetaReply]) -> Result<(), Fault> {
+/// Goes on with a transaction that waits for a round, after the answers to that and to those that [`round_after`] has told of.
+pub(crate) fn advance(tx: &mut Tx<'_>, id: TxnId, step: u32, mut replies: &[MetaReply]) -> Result<(), Fault> {
     let not_done = |reply: &MetaReply| {
         matches!(reply, MetaReply::Error(MetaError::NotServed { .. } | MetaError::Storage { .. } | MetaError::Busy))
     };
     if replies.iter().any(not_done) {
-        // Not an answer: the step stays in the outbox.
+        // Not an answer: the steps stay in the outbox.
         return Ok(());
     }
     let Some(mut record) = waiting(tx, id, step)? else { return Ok(()) };
-    tx.author = Some(record.step.author);
+    tx.author = Some(record.round.author);
     tx.operation = record.client;
-    for reply in replies {
-        match proceed(tx, &mut record, id, reply) {
-            Ok(Next::Ask(to, action)) => turn_to(&mut record, to, action),
-            Ok(Next::Tell(reply, to, action)) => {
+    while let Some(of_round) = replies.split_off(..record.round.asks.len()) {
+        match proceed(tx, &mut record, of_round) {
+            Ok(Next::Ask(asks)) => record.round.turn_to(asks),
+            Ok(Next::Tell(reply, ask)) => {
                 tell(tx, &mut record, &reply)?;
-                turn_to(&mut record, to, action);
+                record.round.turn_to(vec![ask]);
             }
             Ok(Next::Finish(reply)) => {
                 tell(tx, &mut record, &reply)?;
@@ -190,42 +173,46 @@ fn tell(tx: &mut Tx<'_>, record: &mut TxnRecord, reply: &MetaReply) -> Result<()
     Ok(())
 }
 
-/// A step that is asked for before the record says so.
+/// A round that is asked for before the record says so.
 pub(crate) struct Ahead {
-    pub to: ShardId,
-    pub step: PeerStep,
-    /// Something is to be written here meanwhile, which does not wait for the step, nor the step for that.
+    pub round: Round,
+    /// Something is to be written here meanwhile, which does not wait for the round, nor the round for that.
     pub writes: bool,
 }
 
-/// Whether a transaction waits for this step, and has changed all here that its author is to find changed.
+/// Whether a transaction waits for this round, and has changed all here that its author is to find changed.
 pub(crate) fn is_done_here(tx: &Tx<'_>, id: TxnId, step: u32) -> Result<bool, Fault> {
-    let is_done = |record: TxnRecord| matches!(record.plan, Plan::Rename(plan) if plan.has_left());
-    Ok(waiting(tx, id, step)?.is_some_and(is_done))
+    Ok(waiting(tx, id, step)?.is_some_and(|record| match record.plan {
+        Plan::Rename(plan) => plan.has_left(),
+        Plan::Rmdir(plan) => plan.has_left(),
+        _ => false,
+    }))
 }
 
-/// The step with which a transaction goes on after these answers, where nothing has to be written here first, and checks that go by the
+/// The round with which a transaction goes on after these answers, where nothing has to be written here first, and checks that go by the
 /// record still know what it is about.
-pub(crate) fn step_after(tx: &mut Tx<'_>, id: TxnId, step: u32, replies: &[MetaReply]) -> Result<Option<Ahead>, Fault> {
+pub(crate) fn round_after(
+    tx: &mut Tx<'_>,
+    id: TxnId,
+    step: u32,
+    mut replies: &[MetaReply],
+) -> Result<Option<Ahead>, Fault> {
     let Some(mut record) = waiting(tx, id, step)? else { return Ok(None) };
     if !matches!(record.plan, Plan::Rename(_) | Plan::Rmdir(_)) {
         // The others go by what is here, too, which may be something else for the next leader.
         return Ok(None);
     }
-    let about =
-        |tx: &Tx<'_>, record: &TxnRecord| Ok::<_, Fault>(inodes(tx, record)?.into_iter().collect::<BTreeSet<_>>());
-    let before = about(tx, &record)?;
-    for reply in replies {
-        match proceed(tx, &mut record, id, reply) {
-            Ok(Next::Ask(to, action)) if tx.is_empty() || matches!(record.plan, Plan::Rename(_)) => {
-                turn_to(&mut record, to, action)
-            }
+    let known = inodes(tx, &record)?;
+    while let Some(of_round) = replies.split_off(..record.round.asks.len()) {
+        match proceed(tx, &mut record, of_round) {
+            Ok(Next::Ask(asks)) => record.round.turn_to(asks),
             Ok(_) | Err(Fault::Refused(_)) => return Ok(None),
             Err(broken) => return Err(broken),
         }
     }
-    record.step.now = tx.now;
-    Ok((about(tx, &record)? == before).then_some(Ahead { to: record.to, step: record.step, writes: !tx.is_empty() }))
+    record.round.now = tx.now;
+    let is_known = inodes(tx, &record)?.iter().all(|ino| known.contains(ino));
+    Ok(is_known.then_some(Ahead { round: record.round, writes: !tx.is_empty() }))
 }
 
 /// The inodes whose names, links or parts a transaction may be about to change.
@@ -233,18 +220,18 @@ pub(crate) fn inodes(tx: &Tx<'_>, record: &TxnRecord) -> Result<Vec<InodeId>, Sh
     let of_plan = match &record.plan {
         Plan::Mkdir(plan) => vec![plan.ino],
         Plan::Rmdir(plan) => plan.inodes(),
-        Plan::Split(plan) => plan.inodes(tx, record.fs)?,
+        Plan::Split(plan) => plan.inodes(tx, record.round.fs)?,
         Plan::Spread(plan) => plan.inodes(),
         Plan::Link(plan) => vec![plan.ino],
         Plan::Rename(plan) => plan.inodes(),
         Plan::Unlink(_) | Plan::Moved(_) | Plan::LetGo(_) | Plan::Borrow(_) => Vec::new(),
     };
-    let of_step = match &record.step.action {
+    let of_steps = record.round.asks.iter().flat_map(|(_, action)| match action {
         PeerAction::DropLink { ino, .. } | PeerAction::SetPart { ino, .. } => vec![*ino],
         PeerAction::DropLinks { inodes } => inodes.clone(),
         _ => Vec::new(),
-    };
-    Ok(of_plan.into_iter().chain(of_step).collect())
+    });
+    Ok(of_plan.into_iter().chain(of_steps).collect())
 }
 
 /// The directories that a transaction's steps may have changed.
@@ -265,16 +252,21 @@ fn directories(record: &TxnRecord) -> Vec<InodeId> {
     }
 }
 
-fn proceed(tx: &mut Tx<'_>, record: &mut TxnRecord, id: TxnId, reply: &MetaReply) -> Result<Next, Fault> {
-    let fs: FsId = record.fs;
-    let held = *reply == MetaReply::Error(Errno::Again.into());
-    let reply = if held { &MetaReply::Error(MetaError::Busy) } else { reply };
+fn proceed(tx: &mut Tx<'_>, record: &mut TxnRecord, replies: &[MetaReply]) -> Result<Next, Fault> {
+    let Round { fs, txn, .. } = record.round;
+    let meant = |reply: &MetaReply| match reply {
+        MetaReply::Error(MetaError::Posix(Errno::Again)) => MetaReply::Error(MetaError::Busy),
+        reply => reply.clone(),
+    };
+    let replies: Vec<MetaReply> = replies.iter().map(meant).collect();
+    // Most ask one shard at a time.
+    let reply = &replies[0];
     match &mut record.plan {
         Plan::Mkdir(plan) => plan.answered(tx, fs, reply),
-        Plan::Rmdir(plan) => plan.answered(tx, fs, reply),
+        Plan::Rmdir(plan) => plan.answered(tx, fs, &replies),
         Plan::Unlink(plan) => plan.answered(tx, fs, reply),
         Plan::Link(plan) => plan.answered(tx, fs, reply),
-        Plan::Rename(plan) => plan.answered(tx, fs, id, reply),
+        Plan::Rename(plan) => plan.answered(tx, fs, txn, &replies),
         Plan::Split(plan) => plan.answered(tx, fs, reply),
         Plan::Spread(plan) => plan.answered(tx, fs, reply),
         Plan::Moved(plan) => Ok(plan.answered()),

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use forebay_types::{Attr, Errno, FileKind, FsId, InodeId, limits};
-use forebay_wire::meta::{MetaError, MetaReply, PeerAction, PeerStep, RenameHow, TreeCheck, TxnId};
+use forebay_wire::meta::{Look, MetaError, MetaReply, NewName, PeerAction, PeerStep, RenameHow, TxnId};
 
 use super::waits_for;
 use crate::access::{self, Inherited};
@@ -59,8 +59,8 @@ fn is_patient(tx: &Tx<'_>, step: &PeerStep, refusal: &MetaError) -> Result<bool,
     Ok(match &step.action {
         PeerAction::MakePart { .. } | PeerAction::TakeNames { .. } | PeerAction::GiveNames { .. } => true,
         // Who moves a file holds its old name. Of two that want each other's one waits, and never all of a circle.
-        PeerAction::PlaceName { parent, name, kind, .. } if *kind != FileKind::Directory => {
-            let holder = dir::holder(tx, step.fs, *parent, name)?;
+        PeerAction::PlaceName(new) if new.kind != FileKind::Directory => {
+            let holder = dir::holder(tx, step.fs, new.parent, &new.name)?;
             *refusal == MetaError::Busy && holder.is_some_and(|holder| waits_for(step.txn, holder))
         }
         _ => false,
@@ -81,7 +81,7 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
             dir::give_birth(tx, fs, &mut inode)?;
             Ok(MetaReply::Attr(inode.attr))
         }
-        PeerAction::KillDirectory { ino, owner } => kill(tx, fs, txn, *ino, *owner),
+        PeerAction::KillDirectory { ino } => kill(tx, fs, txn, *ino, None),
         PeerAction::ReviveDirectory { ino } => revive(tx, fs, txn, *ino),
         PeerAction::AddLink { ino, quota_dir } => add_link(tx, fs, *ino, *quota_dir).map(MetaReply::Attr),
         PeerAction::RemoveDirectory { ino, owner } => match kill(tx, fs, txn, *ino, *owner)? {
@@ -98,25 +98,7 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
             }
             Ok(MetaReply::Done)
         }
-        PeerAction::ReserveName { .. } => reserve(tx, fs, txn, &step.action),
-        PeerAction::PlaceName { parent, name, ino, kind, .. } => match reserve(tx, fs, txn, &step.action)? {
-            // A directory is closed before it is replaced.
-            MetaReply::Reserved { target, owner, home }
-                if target
-                    .is_none_or(|(old, kind)| tx.me == old.shard() && old != *ino && kind != FileKind::Directory) =>
-            {
-                insert(tx, fs, txn, (*parent, name), (*ino, *kind))?;
-                if let Some((replaced, _)) = target {
-                    drop_link(tx, fs, txn, replaced, owner)?;
-                }
-                // A directory may be delegated to somebody, who has to give it back for that: a step of its own.
-                if ino.shard() == tx.me && *kind != FileKind::Directory {
-                    touch(tx, fs, *ino)?;
-                }
-                Ok(MetaReply::Placed { home })
-            }
-            reserved => Ok(reserved),
-        },
+        PeerAction::PlaceName(new) => place(tx, fs, txn, new),
         PeerAction::InsertName { parent, name, ino, kind } => insert(tx, fs, txn, (*parent, name), (*ino, *kind)),
         PeerAction::ReleaseName { parent, name } => {
             need_held(tx, fs, txn, *parent, name)?;
@@ -134,11 +116,7 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
             touch(tx, fs, *ino)?;
             Ok(MetaReply::Done)
         }
-        PeerAction::MayMove { ino, owner } => {
-            access::need_owner(&dir::need_inode(tx, fs, *ino)?, *owner)?;
-            Ok(MetaReply::Done)
-        }
-        PeerAction::CheckTree(tree) => verdict(tree),
+        PeerAction::Check(look) => verdict(look, |_| true, true).map(|()| MetaReply::Done),
         PeerAction::MoveDone { dir, moved } => tree::unmark(tx, fs, *dir, *moved, txn).map(|()| MetaReply::Done),
         PeerAction::MakePart { ino, dir, index, of, facts } => {
             split::make_part(tx, fs, *ino, (*dir, *index, *of), facts).map(|()| MetaReply::Done)
@@ -153,9 +131,12 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
     }
 }
 
-/// What looking at the tree has come to.
-fn verdict(tree: &TreeCheck) -> Result<MetaReply, Fault> {
-    tree.refused.map_or(Ok(MetaReply::Done), |errno| Err(errno.into()))
+/// What a look has come to, of the owners that `count`, and of the tree where anything `moves` in it.
+fn verdict(look: &Look, count: impl Fn(InodeId) -> bool, moves: bool) -> Result<(), Fault> {
+    if look.owns.iter().any(|&(ino, owns)| count(ino) && !owns) {
+        return Err(Errno::NotPermitted.into());
+    }
+    look.refused.filter(|_| moves).map_or(Ok(()), |errno| Err(errno.into()))
 }
 
 /// One more name for a file, or the first one of a file that was made without.
@@ -202,7 +183,7 @@ fn revive(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, ino: InodeId) -> Result<MetaRep
 }
 
 /// An inode was renamed: it was changed then.
-fn touch(tx: &mut Tx<'_>, fs: FsId, ino: InodeId) -> Result<(), Fault> {
+pub(super) fn touch(tx: &mut Tx<'_>, fs: FsId, ino: InodeId) -> Result<(), Fault> {
     if let Some(mut inode) = tx.inode(fs, ino)? {
         inode.attr.ctime = tx.now;
         tx.put_inode(fs, &mut inode);
@@ -237,34 +218,49 @@ fn insert(
         dir::remove(tx, fs, &mut dir, name, &replaced);
     }
     dir::insert(tx, fs, &mut dir, name, ino, kind);
+    // A directory may be delegated to somebody, who has to give it back for that: a step of its own.
+    if ino.shard() == tx.me && kind != FileKind::Directory {
+        touch(tx, fs, ino)?;
+    }
     Ok(MetaReply::Done)
 }
 
-fn reserve(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, action: &PeerAction) -> Result<MetaReply, Fault> {
-    let (PeerAction::ReserveName { parent, name, ino, kind, how, cred, quota_dir }
-    | PeerAction::PlaceName { parent, name, ino, kind, how, cred, quota_dir, .. }) = action
-    else {
-        return Err(Errno::Invalid.into());
-    };
+/// Does [`PeerAction::PlaceName`].
+fn place(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, new: &NewName) -> Result<MetaReply, Fault> {
+    let NewName { parent, ref name, ino, kind, how, ref look, .. } = *new;
     if name::check(name)? != NameKind::Plain {
         return Err(Errno::Busy.into());
     }
-    let to = Place { dir: *parent, name };
-    let dir = dir::need_dir(tx, fs, *parent, cred)?;
-    quota::need_same(*quota_dir, &dir)?;
-    let found = check_arrival(tx, fs, cred, &Arrival { to, ino: *ino, kind: *kind, how: *how })?;
-    dir::hold(tx, fs, *parent, name, txn);
-    if let Some(target) =
-        found.target.filter(|target| *how == RenameHow::Exchange && target.kind == FileKind::Directory)
-    {
-        tree::mark(tx, fs, *parent, target.ino, txn);
+    let mut dir = dir::need_dir(tx, fs, parent, &look.cred)?;
+    quota::need_same(new.quota_dir, &dir)?;
+    let found = check_arrival(tx, fs, &look.cred, &Arrival { to: Place { dir: parent, name }, ino, kind, how })?;
+    let (old, home, exchanges) = (found.target.map(|old| old.ino), dir.home(), how == RenameHow::Exchange);
+    if old == Some(ino) {
+        return Ok(MetaReply::Done);
     }
     // What is wrong with the new name is said first, as it is where one shard has all of it.
-    if let PeerAction::PlaceName { tree: Some(tree), .. } = action {
-        verdict(tree)?;
+    let kept = found.owner.and(old);
+    verdict(look, |owned| owned == ino || Some(owned) == kept, home != new.from)?;
+    dir::hold(tx, fs, parent, name, txn);
+    let mut target = found.target.map(|old| (old.ino, old.kind));
+    let is_dir = target.is_some_and(|(_, kind)| kind == FileKind::Directory);
+    if let Some((old, _)) = target.take_if(|(old, _)| old.shard() == tx.me && !is_dir && !exchanges) {
+        drop_link(tx, fs, txn, old, found.owner)?;
     }
-    let owner = found.target.and(found.owner);
-    Ok(MetaReply::Reserved { target: found.target.map(|t| (t.ino, t.kind)), owner, home: dir.home() })
+    let must_own = kept.is_some_and(|old| !look.owns.contains(&(old, true)));
+    let moves_dir = is_dir && exchanges && home != new.from;
+    match target {
+        // Checks know by the source's log what is without a name for a moment; and a directory is closed before it is replaced.
+        Some((old, _)) if Some(old) != new.expected || must_own || moves_dir || (is_dir && !exchanges) => {
+            if moves_dir {
+                tree::mark(tx, fs, parent, old, txn);
+            }
+            // Nobody goes on believing the name: the rest of the rename may show before it is inserted.
+            tx.put_inode(fs, &mut dir);
+            Ok(MetaReply::Reserved { target, must_own, home })
+        }
+        _ => insert(tx, fs, txn, (parent, name), (ino, kind)).map(|_| MetaReply::Placed { target, home }),
+    }
 }
 
 fn need_held(tx: &Tx<'_>, fs: FsId, txn: TxnId, dir: InodeId, name: &[u8]) -> Result<(), Fault> {

@@ -1,58 +1,46 @@
-//! Rename over shards.
+//! Rename over shards, in three commits one after the other.
 //!
-//! The source name is held, and a directory [marked](crate::tree). In order, each where it applies: reserve the new name at its directory; see that no
-//! directory would become part of itself; check the moved inode; close a replaced directory, or check a replaced file. From here on nothing can be
-//! refused: insert the new name, which frees it. Then the old name goes here, and meanwhile what was moved is told that it was, a directory its new
-//! parent, and what was replaced is dropped. That is the answer.
+//! 1. The old name is held, and a directory [marked](crate::tree). Then other shards are asked what takes no commit ([`Look`]): who owns what a
+//!    sticky directory has, and whether a directory would become part of itself.
+//! 2. The new name is placed; or it is reserved, while a directory that has it is [closed](super::closing). After that nothing can be refused.
+//! 3. The old name goes here. Meanwhile a reserved name is inserted, what was moved is told so, and what was replaced is dropped.
 //!
-//! Where the name can be taken as it is, which is so for most, it is reserved and inserted in one step, after all that has to be checked. So three
-//! commits are waited for one after the other: the old name is held, the new one placed, the old one removed.
+//! That takes knowing from the start what has the new name, for which the client's word is taken. Where it is something else, the name is reserved,
+//! and what is missing is *prepared* before the last commit. So it is too where a directory gets the old name in another parent, by an exchange:
+//! the tree can be looked at only when that is marked, which is where its name is. A refusal undoes what was done.
 //!
-//! An exchange does the same with what has the new name: it is marked and checked like the moved inode, gets the old name in place of its
-//! removal, and its new parent. Before that point a refusal undoes what was done: release the new name, revive the replaced directory, take the
-//! marks away, free the source name.
-//!
-//! Names are in parts of directories ([`crate::split`]), what is said of directories is said of the whole (`home`).
-//!
-//! Steps go to this shard, too, the same way as to others.
+//! Names are in parts of directories ([`crate::split`]), what is said of directories is said of the whole (`home`). Steps go to this shard, too,
+//! the same way as to others.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use forebay_types::{Cred, Errno, FileKind, FsId, InodeId, ShardId};
-use forebay_wire::meta::{DirMove, MetaError, MetaReply, Mutation, PeerAction, RenameHow, TreeCheck, TxnId};
+use forebay_types::{Cred, Errno, FileKind, FsId, InodeId};
+use forebay_wire::meta::{DirMove, Look, MetaError, MetaReply, NewName, PeerAction, RenameHow, TxnId};
 use serde::{Deserialize, Serialize};
 
-use super::Next;
-use super::closing::{Closed, Closing};
-use crate::dir;
+use super::closing::Closing;
+use super::{Ask, Next};
 use crate::error::Fault;
-use crate::ops::rename::Place;
-use crate::record::{Dentry, Inode};
-use crate::tree;
+use crate::ops::rename::Arrival;
+use crate::record::Inode;
 use crate::tx::Tx;
+use crate::{access, dir, tree};
 
-/// Which answer is waited for.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+/// Which answers are waited for.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 enum State {
-    Reserve,
-    CheckTree,
-    CheckMoved,
+    /// To `PlaceName`, and of what is expected to be replaced.
     Place,
-    TakeTarget,
-    TakePart,
-    Insert,
-    SetParent,
-    SetTargetParent,
-    DropTarget,
-    MoveDone,
-    UndoReserve,
-    UndoTarget,
-    UndoMove,
+    /// To `Check`, where it `checks`, and of what is to be replaced.
+    Prepare { checks: bool },
+    /// The old name is gone.
+    Commit,
+    /// To `MoveDone`; the rename has its answer.
+    Unmark,
+    /// Nothing is renamed, and this is the answer.
+    Undo(Box<MetaReply>),
 }
-
-/// Once the new name is there.
-const AFTER_INSERT: [State; 3] = [State::SetParent, State::SetTargetParent, State::DropTarget];
-/// Once the new name is reserved.
-const AFTER_RESERVE: [State; 4] = [State::CheckTree, State::CheckMoved, State::TakeTarget, State::Insert];
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct Rename {
@@ -67,276 +55,180 @@ pub(crate) struct Rename {
     kind: FileKind,
     how: RenameHow,
     cred: Cred,
-    /// The directory whose quota both directories count for.
-    quota_dir: Option<InodeId>,
-    /// Who must own the moved inode.
-    owner: Option<u32>,
+    expected: Option<InodeId>,
+    /// What has or had the new name, and has to hear of the rename.
     target: Option<(InodeId, FileKind)>,
-    /// Who must own the target.
-    target_owner: Option<u32>,
-    /// Whether the new name is reserved.
+    /// Whether the new name was reserved, and not placed at once.
     reserved: bool,
-    /// Whether the shard that has the new name has told what is there that it was moved.
-    told: bool,
-    /// Whether the tree was looked at before the name was reserved.
-    checked: bool,
-    /// The target, where it is a directory that is to go.
-    closing: Option<Closing>,
-    /// The answer, once it was refused.
-    outcome: MetaReply,
+    closing: Closing,
     state: State,
 }
 
-type Ask = (ShardId, PeerAction);
-
 impl Rename {
-    pub fn new(
-        m: &Mutation,
-        from: Place<'_>,
-        to: Place<'_>,
-        (dentry, dir): (&Dentry, &Inode),
-        how: RenameHow,
-        owner: Option<u32>,
-    ) -> Self {
-        Self {
-            parent: from.dir,
-            name: from.name.clone(),
+    /// Of a name in `dir`, with its first steps. `parts`: what is expected to have the new name, and its other parts.
+    pub fn new(cred: &Cred, (dir, name): (&Inode, &Bytes), new: &Arrival<'_>, parts: &[InodeId]) -> (Self, Vec<Ask>) {
+        let Arrival { to, ino, kind, how } = *new;
+        let (expected, is_dir) = (parts.first().copied(), kind == FileKind::Directory);
+        let this = Self {
+            parent: dir.attr.ino,
+            name: name.clone(),
             new_parent: to.dir,
             new_name: to.name.clone(),
             home: dir.home(),
-            // Of a part, known once the name is reserved.
-            new_home: if to.dir == from.dir { dir.home() } else { to.dir },
-            ino: dentry.ino,
-            kind: dentry.kind,
+            // Of a part, known with the first answer.
+            new_home: if to.dir == dir.attr.ino { dir.home() } else { to.dir },
+            ino,
+            kind,
             how,
-            cred: m.cred.clone(),
-            quota_dir: dir.quota_dir,
-            owner,
+            cred: cred.clone(),
+            expected,
             target: None,
-            target_owner: None,
             reserved: false,
-            told: false,
-            checked: false,
-            closing: None,
-            outcome: MetaReply::Done,
-            state: State::Reserve,
-        }
+            closing: Closing::new(if is_dir && how == RenameHow::Replace { parts } else { &[] }),
+            state: State::Place,
+        };
+        // The new name's shard knows who owns its files, and whether that counts.
+        let is_elsewhere = |target: &InodeId| is_dir || how == RenameHow::Exchange || target.shard() != to.dir.shard();
+        let target = expected.filter(|target| cred.uid != 0 && is_elsewhere(target));
+        let look = this.look(access::sticky_owner(dir, cred).map(|_| ino).into_iter().chain(target));
+        let (parent, name, from, quota_dir) = (to.dir, to.name.clone(), this.home, dir.quota_dir);
+        let new = NewName { parent, name, ino, kind, from, how, expected, quota_dir, look };
+        let mut asks = vec![(parent.shard(), PeerAction::PlaceName(Box::new(new)))];
+        asks.extend(this.closing.asks());
+        (this, asks)
     }
 
-    /// What is moved, and what it replaces or changes places with.
+    /// What is moved, and what it may replace or change places with.
     pub fn inodes(&self) -> Vec<InodeId> {
-        let parts = self.closing.iter().flat_map(|closing| closing.parts().iter().copied());
-        self.target.map(|(target, _)| target).into_iter().chain([self.ino]).chain(parts).collect()
+        let named = [Some(self.ino), self.expected, self.target.map(|(target, _)| target)];
+        named.into_iter().flatten().chain(self.closing.inodes()).collect()
     }
 
-    /// The directories that its steps may change: where the name goes, and what is moved, replaced (with all its parts) or changes
-    /// places.
+    /// The directories that its steps may change: where the name goes, and what is moved, closed or changes places.
     pub fn directories(&self) -> Vec<InodeId> {
-        let parts = self.closing.iter().flat_map(|closing| closing.parts().iter().copied());
         let moved = [Some((self.ino, self.kind)), self.target].into_iter().flatten();
         let moved = moved.filter(|(_, kind)| *kind == FileKind::Directory).map(|(ino, _)| ino);
-        moved.chain([self.new_parent]).chain(parts).collect()
-    }
-
-    /// The first step. `whole`: the directory that the old name is in has no parts.
-    pub fn first(&mut self, whole: bool) -> Ask {
-        // Into another part of the same directory nothing is moved.
-        let is_known = whole || self.parent == self.new_parent || self.kind != FileKind::Directory;
-        // Another name of the same file may take its place whoever owns it.
-        let is_free = self.owner.is_none() || self.moves_dir();
-        let at_once = is_known && is_free && self.how != RenameHow::Exchange;
-        self.go(&[if at_once { State::Place } else { State::Reserve }]).expect("a rename always asks for the new name")
-    }
-
-    fn moves_dir(&self) -> bool {
-        self.kind == FileKind::Directory && self.home != self.new_home
-    }
-
-    /// Whether the target is a directory that gets another parent.
-    fn moves_target_dir(&self) -> bool {
-        let dir = self.target.is_some_and(|(_, kind)| kind == FileKind::Directory);
-        self.how == RenameHow::Exchange && dir && self.home != self.new_home
-    }
-
-    /// Directories that get another parent, where there are any and the tree has not been looked at.
-    fn tree(&self) -> Option<TreeCheck> {
-        let (home, new_home) = (self.home, self.new_home);
-        let moved = DirMove { ino: self.ino, from: home, into: new_home, owner: self.owner };
-        let target = self.target.map(|(ino, _)| DirMove { ino, from: new_home, into: home, owner: self.target_owner });
-        let moved = self.moves_dir().then_some(moved);
-        let moves: Vec<DirMove> = moved.into_iter().chain(target.filter(|_| self.moves_target_dir())).collect();
-        (!self.checked && !moves.is_empty()).then(|| TreeCheck {
-            moves,
-            cred: self.cred.clone(),
-            refused: Some(Errno::Again),
-        })
+        let all: BTreeSet<InodeId> = moved.chain([self.new_parent]).chain(self.closing.inodes()).collect();
+        all.into_iter().collect()
     }
 
     /// Whether the old name is gone.
     pub fn has_left(&self) -> bool {
-        AFTER_INSERT.contains(&self.state)
+        self.state == State::Commit
     }
 
-    /// The step of a state; none where it does not apply.
-    fn ask(&mut self, state: State) -> Option<Ask> {
-        let (parent, name) = (self.new_parent, self.new_name.clone());
-        let (ino, kind) = (self.ino, self.kind);
-        match state {
-            State::Reserve | State::Place => {
-                let (how, cred, quota_dir) = (self.how, self.cred.clone(), self.quota_dir);
-                let action = match state {
-                    State::Place => PeerAction::PlaceName {
-                        parent,
-                        name,
-                        ino,
-                        kind,
-                        how,
-                        cred,
-                        quota_dir,
-                        tree: self.tree().map(Box::new),
-                    },
-                    _ => PeerAction::ReserveName { parent, name, ino, kind, how, cred, quota_dir },
-                };
-                Some((parent.shard(), action))
-            }
-            State::CheckTree => Some((self.parent.shard(), PeerAction::CheckTree(self.tree()?))),
-            // Of a directory that moves, that was looked at with the tree.
-            State::CheckMoved => (self.owner.is_some() && !self.moves_dir())
-                .then(|| (ino.shard(), PeerAction::MayMove { ino, owner: self.owner })),
-            State::TakeTarget => {
-                let (target, kind) = self.target?;
-                let owner = self.target_owner;
-                match kind {
-                    _ if self.moves_target_dir() => None,
-                    FileKind::Directory if self.how != RenameHow::Exchange => {
-                        self.closing = Some(Closing::new(target));
-                        Some((target.shard(), PeerAction::KillDirectory { ino: target, owner }))
-                    }
-                    _ => owner.is_some().then_some((target.shard(), PeerAction::MayMove { ino: target, owner })),
-                }
-            }
-            State::Insert => Some((parent.shard(), PeerAction::InsertName { parent, name, ino, kind })),
-            State::SetParent if self.moves_dir() => {
-                Some((ino.shard(), PeerAction::SetParent { ino, parent: self.new_home }))
-            }
-            // What is here hears of it when its old name goes.
-            State::SetParent => {
-                let hears = self.told || ino.shard() == self.parent.shard();
-                (!hears).then_some((ino.shard(), PeerAction::Moved { ino, kind }))
-            }
-            State::SetTargetParent => {
-                let (ino, kind) = self.target.filter(|_| self.how == RenameHow::Exchange)?;
-                let parent = self.home;
-                let moves = self.moves_target_dir();
-                let action =
-                    if moves { PeerAction::SetParent { ino, parent } } else { PeerAction::Moved { ino, kind } };
-                Some((ino.shard(), action))
-            }
-            State::DropTarget if self.how == RenameHow::Exchange => None,
-            State::DropTarget if self.closing.is_some() => self.closing.as_mut()?.drop_next(),
-            State::DropTarget => self.target.map(|(ino, _)| (ino.shard(), PeerAction::DropLink { ino, owner: None })),
-            State::MoveDone | State::UndoMove => {
-                let (moved, kind) = self.target.filter(|_| self.how == RenameHow::Exchange)?;
-                (kind == FileKind::Directory).then_some((parent.shard(), PeerAction::MoveDone { dir: parent, moved }))
-            }
-            State::UndoReserve => self.reserved.then_some((parent.shard(), PeerAction::ReleaseName { parent, name })),
-            State::UndoTarget => self.closing.as_mut()?.revive(),
-            // What to ask depends on the answer before.
-            State::TakePart => None,
-        }
+    /// What is moved, where it is a directory that gets another parent.
+    fn moved_dir(&self) -> Option<DirMove> {
+        let moves = self.kind == FileKind::Directory && self.home != self.new_home;
+        moves.then_some(DirMove { ino: self.ino, from: self.home, into: self.new_home })
     }
 
-    /// The first of the states that applies.
-    fn go(&mut self, states: &[State]) -> Option<Ask> {
-        for state in states {
-            if let Some(ask) = self.ask(*state) {
-                self.state = *state;
-                return Some(ask);
-            }
-        }
-        None
+    /// The same of what it changes places with.
+    fn exchanged_dir(&self) -> Option<DirMove> {
+        let (ino, kind) = self.target?;
+        let moves = self.how == RenameHow::Exchange && kind == FileKind::Directory && self.home != self.new_home;
+        moves.then_some(DirMove { ino, from: self.new_home, into: self.home })
     }
 
-    pub fn answered(&mut self, tx: &mut Tx<'_>, fs: FsId, id: TxnId, reply: &MetaReply) -> Result<Next, Fault> {
-        if let (true, MetaReply::Error(_)) = (self.can_be_refused(), reply) {
-            return self.give_up(tx, fs, id, reply.clone());
-        }
-        let next = match self.state {
-            State::Reserve | State::Place => match reply {
-                MetaReply::Placed { home } => {
-                    self.new_home = *home;
-                    self.told = self.ino.shard() == self.new_parent.shard() && self.kind != FileKind::Directory;
-                    self.leave(tx, fs)?;
-                    self.go(&AFTER_INSERT)
-                }
-                MetaReply::Reserved { target, owner, home } => {
-                    (self.new_home, self.target, self.target_owner, self.reserved) = (*home, *target, *owner, true);
-                    self.checked = self.state == State::Place;
-                    if target.is_some_and(|(ino, _)| ino == self.ino) {
-                        // Two names of one file: nothing is to be done.
-                        self.target = None;
-                        return self.give_up(tx, fs, id, MetaReply::Done);
-                    }
-                    if self.new_home == self.ino {
-                        // Into a part of itself.
-                        return self.give_up(tx, fs, id, MetaReply::Error(Errno::Invalid.into()));
-                    }
-                    self.go(&AFTER_RESERVE)
-                }
-                _ => return self.odd(tx, fs, id),
-            },
-            State::CheckTree => self.go(&AFTER_RESERVE[1..]),
-            State::CheckMoved => self.go(&AFTER_RESERVE[2..]),
-            State::TakeTarget | State::TakePart => match self.closing.as_mut().map(|closing| closing.answered(reply)) {
-                Some(Closed::Ask(ask)) => {
-                    self.state = State::TakePart;
-                    Some(ask)
-                }
-                Some(Closed::Not(_)) => return self.odd(tx, fs, id),
-                Some(Closed::Whole) | None => self.go(&[State::Insert]),
-            },
-            State::Insert => {
-                self.leave(tx, fs)?;
-                self.go(&AFTER_INSERT)
+    /// What is to be found out: who owns these, and whether the directories that are known to move may.
+    fn look(&self, owned: impl IntoIterator<Item = InodeId>) -> Look {
+        let moves: Vec<DirMove> = self.moved_dir().into_iter().chain(self.exchanged_dir()).collect();
+        let (owns, refused) = (owned.into_iter().map(|ino| (ino, false)), moves.first().map(|_| Errno::Again));
+        Look { cred: self.cred.clone(), owns: owns.collect(), moves, refused }
+    }
+
+    pub fn answered(&mut self, tx: &mut Tx<'_>, fs: FsId, id: TxnId, replies: &[MetaReply]) -> Result<Next, Fault> {
+        let asks = match self.state {
+            State::Place => {
+                // What was refused before the name was reserved says nothing, and is asked for again.
+                self.closing.answered(&replies[1..]);
+                self.placed(tx, fs, &replies[0])?
             }
-            State::SetParent => self.go(&AFTER_INSERT[1..]),
-            State::SetTargetParent => self.go(&AFTER_INSERT[2..]),
-            State::DropTarget if self.closing.is_some() => self.go(&AFTER_INSERT[2..]),
-            State::DropTarget => None,
-            State::MoveDone => return Ok(Next::Finish(MetaReply::Done)),
-            State::UndoReserve => self.go(&[State::UndoTarget, State::UndoMove]),
-            State::UndoTarget => self.go(&[State::UndoTarget, State::UndoMove]),
-            State::UndoMove => None,
+            State::Prepare { checks } => {
+                let (check, of_parts) = replies.split_at(usize::from(checks));
+                let unclosed = self.closing.answered(of_parts);
+                match check.iter().find(|reply| **reply != MetaReply::Done).cloned().or(unclosed) {
+                    Some(why) => self.undo(why),
+                    None => self.prepare(tx, fs, None)?,
+                }
+            }
+            State::Commit | State::Undo(_) => Vec::new(),
+            State::Unmark => return Ok(Next::Finish(MetaReply::Done)),
         };
-        match next {
-            Some((to, action)) => Ok(Next::Ask(to, action)),
-            None => self.end(tx, fs, id),
-        }
+        if asks.is_empty() { self.end(tx, fs, id) } else { Ok(Next::Ask(asks)) }
     }
 
-    fn can_be_refused(&self) -> bool {
-        matches!(
-            self.state,
-            State::Reserve | State::CheckTree | State::CheckMoved | State::Place | State::TakeTarget | State::TakePart
-        )
-    }
-
-    /// An answer that does not fit the step: as good as a refusal.
-    fn odd(&mut self, tx: &mut Tx<'_>, fs: FsId, id: TxnId) -> Result<Next, Fault> {
-        let reason = format!("an answer to {id:?} does not fit its step");
-        self.give_up(tx, fs, id, MetaReply::Error(MetaError::Storage { reason }))
-    }
-
-    fn give_up(&mut self, tx: &mut Tx<'_>, fs: FsId, id: TxnId, outcome: MetaReply) -> Result<Next, Fault> {
-        self.outcome = outcome;
-        match self.go(&[State::UndoReserve, State::UndoTarget, State::UndoMove]) {
-            Some((to, action)) => Ok(Next::Ask(to, action)),
-            None => {
-                // What was refused was the first thing that was asked for.
-                self.state = State::UndoMove;
-                self.end(tx, fs, id)
+    /// Goes on with the answer to `PlaceName`.
+    fn placed(&mut self, tx: &mut Tx<'_>, fs: FsId, reply: &MetaReply) -> Result<Vec<Ask>, Fault> {
+        match *reply {
+            MetaReply::Placed { target, home } => {
+                (self.target, self.new_home) = (target, home);
+                self.closing.aim_at(None);
+                self.commit(tx, fs)
+            }
+            MetaReply::Reserved { target, must_own, home } => {
+                (self.target, self.new_home, self.reserved) = (target, home, true);
+                let target = target.map(|(ino, _)| ino);
+                self.closing
+                    .aim_at(target.filter(|_| self.kind == FileKind::Directory && self.how == RenameHow::Replace));
+                let checks = must_own || self.exchanged_dir().is_some();
+                self.prepare(tx, fs, checks.then(|| self.look(target.filter(|_| must_own))))
+            }
+            // `Done`: they are two names of one file.
+            MetaReply::Done | MetaReply::Error(_) => Ok(self.undo(reply.clone())),
+            _ => {
+                let reason = format!("{reply:?} is no answer to a step of a rename");
+                Ok(self.undo(MetaReply::Error(MetaError::Storage { reason })))
             }
         }
+    }
+
+    /// Asks for what may be refused still, or commits where there is nothing.
+    fn prepare(&mut self, tx: &mut Tx<'_>, fs: FsId, look: Option<Look>) -> Result<Vec<Ask>, Fault> {
+        self.state = State::Prepare { checks: look.is_some() };
+        let check = look.map(|look| (tx.me, PeerAction::Check(look)));
+        let asks: Vec<Ask> = check.into_iter().chain(self.closing.asks()).collect();
+        if asks.is_empty() { self.commit(tx, fs) } else { Ok(asks) }
+    }
+
+    /// The old name goes; what other shards have to do meanwhile.
+    fn commit(&mut self, tx: &mut Tx<'_>, fs: FsId) -> Result<Vec<Ask>, Fault> {
+        self.leave(tx, fs)?;
+        self.state = State::Commit;
+        let (parent, name, ino, kind) = (self.new_parent, self.new_name.clone(), self.ino, self.kind);
+        let mut asks = self.closing.end(true);
+        if self.reserved {
+            asks.push((parent.shard(), PeerAction::InsertName { parent, name, ino, kind }));
+        }
+        let tell = |ino: InodeId, kind, moved: Option<DirMove>| match moved {
+            Some(moved) => (ino.shard(), PeerAction::SetParent { ino, parent: moved.into }),
+            None => (ino.shard(), PeerAction::Moved { ino, kind }),
+        };
+        // What is here hears of it when its old name goes, and a file of the new name's shard when it gets that.
+        let hears = ino.shard() == tx.me || (ino.shard() == parent.shard() && kind != FileKind::Directory);
+        if !hears || self.moved_dir().is_some() {
+            asks.push(tell(ino, kind, self.moved_dir()));
+        }
+        match self.target {
+            Some((ino, kind)) if self.how == RenameHow::Exchange => asks.push(tell(ino, kind, self.exchanged_dir())),
+            Some((_, FileKind::Directory)) | None => {}
+            Some((ino, _)) => asks.push((ino.shard(), PeerAction::DropLink { ino, owner: None })),
+        }
+        Ok(asks)
+    }
+
+    /// Nothing is renamed; what other shards have to take back.
+    fn undo(&mut self, outcome: MetaReply) -> Vec<Ask> {
+        self.state = State::Undo(Box::new(outcome));
+        let (parent, name) = (self.new_parent, self.new_name.clone());
+        let release = self.reserved.then_some((parent.shard(), PeerAction::ReleaseName { parent, name }));
+        release.into_iter().chain(self.unmark()).chain(self.closing.end(false)).collect()
+    }
+
+    /// The step that takes away a mark which the new name's shard has made.
+    fn unmark(&self) -> Option<Ask> {
+        let (dir, moved) = (self.new_parent, self.exchanged_dir()?.ino);
+        Some((dir.shard(), PeerAction::MoveDone { dir, moved }))
     }
 
     /// All is done, or undone, but for what is here.
@@ -344,14 +236,12 @@ impl Rename {
         if self.kind == FileKind::Directory {
             tree::unmark(tx, fs, self.parent, self.ino, id)?;
         }
-        if matches!(self.state, State::UndoReserve | State::UndoTarget | State::UndoMove) {
+        if let State::Undo(outcome) = &self.state {
             dir::release(tx, fs, self.parent, &self.name);
-            return Ok(Next::Finish(self.outcome.clone()));
+            return Ok(Next::Finish((**outcome).clone()));
         }
-        Ok(match self.go(&[State::MoveDone]) {
-            Some((to, action)) => Next::Tell(MetaReply::Done, to, action),
-            None => Next::Finish(MetaReply::Done),
-        })
+        self.state = State::Unmark;
+        Ok(self.unmark().map_or(Next::Finish(MetaReply::Done), |ask| Next::Tell(MetaReply::Done, ask)))
     }
 
     /// The old name goes, or to what had the new one.
@@ -362,12 +252,8 @@ impl Rename {
             dir::insert(tx, fs, &mut parent, &self.name, target, kind);
         }
         // A directory that gets another parent hears of both at once.
-        if self.ino.shard() == tx.me
-            && !self.moves_dir()
-            && let Some(mut moved) = tx.inode(fs, self.ino)?
-        {
-            moved.attr.ctime = tx.now;
-            tx.put_inode(fs, &mut moved);
+        if self.ino.shard() == tx.me && self.moved_dir().is_none() {
+            super::peer::touch(tx, fs, self.ino)?;
         }
         Ok(())
     }

@@ -1,13 +1,13 @@
 //! Rmdir over shards: the name is held here, the directory is removed there if it is empty, the name goes here. One that is
-//! split is marked dying first, with all its parts; then the name goes here, and the directory and its parts go there.
+//! split is [closed](super::closing) first; then the name goes here while the directory and its parts go there.
 
 use bytes::Bytes;
 use forebay_types::{FsId, InodeId};
-use forebay_wire::meta::MetaReply;
+use forebay_wire::meta::{MetaReply, PeerAction};
 use serde::{Deserialize, Serialize};
 
-use super::Next;
-use super::closing::{Closed, Closing};
+use super::closing::Closing;
+use super::{Ask, Next};
 use crate::dir;
 use crate::error::Fault;
 use crate::tx::Tx;
@@ -15,64 +15,67 @@ use crate::tx::Tx;
 /// Which answers are waited for.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 enum State {
+    Remove,
     Close,
     /// It is not removed, for this reason.
     Revive(Box<MetaReply>),
     /// The name is gone.
     Drop,
-    Remove,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct Rmdir {
-    pub parent: InodeId,
-    pub name: Bytes,
-    pub ino: InodeId,
+    parent: InodeId,
+    name: Bytes,
     closing: Closing,
     state: State,
 }
 
 impl Rmdir {
-    /// The first step is `RemoveDirectory`.
-    pub fn new(parent: InodeId, name: &Bytes, ino: InodeId) -> Self {
-        Self { parent, name: name.clone(), ino, closing: Closing::new(ino), state: State::Remove }
+    /// With its first steps. `parts`: the directory, and what others it is expected to have. `owner`: who must own it.
+    pub fn new(parent: InodeId, name: &Bytes, parts: &[InodeId], owner: Option<u32>) -> (Self, Vec<Ask>) {
+        let closing = Closing::new(parts);
+        let mut asks = closing.asks();
+        asks[0].1 = PeerAction::RemoveDirectory { ino: parts[0], owner };
+        (Self { parent, name: name.clone(), closing, state: State::Remove }, asks)
     }
 
     /// The directory and its parts.
     pub fn inodes(&self) -> Vec<InodeId> {
-        self.closing.parts().iter().copied().chain([self.ino]).collect()
+        self.closing.inodes().collect()
     }
 
-    pub fn answered(&mut self, tx: &mut Tx<'_>, fs: FsId, reply: &MetaReply) -> Result<Next, Fault> {
-        if self.state == State::Remove {
-            if *reply == MetaReply::Done {
-                dir::remove_held(tx, fs, self.parent, &self.name)?;
-                return Ok(Next::Finish(MetaReply::Done));
+    /// Whether the name is gone.
+    pub fn has_left(&self) -> bool {
+        self.state == State::Drop
+    }
+
+    pub fn answered(&mut self, tx: &mut Tx<'_>, fs: FsId, replies: &[MetaReply]) -> Result<Next, Fault> {
+        if let State::Remove | State::Close = self.state {
+            let asks = self.closed(tx, fs, replies)?;
+            if !asks.is_empty() {
+                return Ok(Next::Ask(asks));
             }
+        }
+        let State::Revive(why) = &self.state else { return Ok(Next::Finish(MetaReply::Done)) };
+        dir::release(tx, fs, self.parent, &self.name);
+        Ok(Next::Finish((**why).clone()))
+    }
+
+    /// What is left to ask for after steps that were to close it.
+    fn closed(&mut self, tx: &mut Tx<'_>, fs: FsId, replies: &[MetaReply]) -> Result<Vec<Ask>, Fault> {
+        let is_gone = self.state == State::Remove && replies[0] == MetaReply::Done;
+        if let Some(why) = self.closing.answered(replies) {
+            self.state = State::Revive(Box::new(why));
+            return Ok(self.closing.end(false));
+        }
+        let more = self.closing.asks();
+        if !more.is_empty() {
             self.state = State::Close;
+            return Ok(more);
         }
-        if self.state == State::Close {
-            match self.closing.answered(reply) {
-                Closed::Ask((to, action)) => return Ok(Next::Ask(to, action)),
-                Closed::Not(why) => self.state = State::Revive(Box::new(why)),
-                Closed::Whole => {
-                    dir::remove_held(tx, fs, self.parent, &self.name)?;
-                    self.state = State::Drop;
-                }
-            }
-        }
-        let (next, outcome) = match &self.state {
-            State::Revive(why) => (self.closing.revive(), (**why).clone()),
-            _ => (self.closing.drop_next(), MetaReply::Done),
-        };
-        Ok(match next {
-            Some((to, action)) => Next::Ask(to, action),
-            None => {
-                if let State::Revive(_) = self.state {
-                    dir::release(tx, fs, self.parent, &self.name);
-                }
-                Next::Finish(outcome)
-            }
-        })
+        dir::remove_held(tx, fs, self.parent, &self.name)?;
+        self.state = State::Drop;
+        Ok(self.closing.end(true).split_off(usize::from(is_gone)))
     }
 }

@@ -85,7 +85,7 @@ impl SplitUp {
 
     fn ask(&mut self, state: State, (to, action): Ask) -> Next {
         self.state = state;
-        Next::Ask(to, action)
+        Next::Ask(vec![(to, action)])
     }
 
     /// Waited for: what the state says. No step is refused: those that cannot be done yet are asked for again.

@@ -38,7 +38,7 @@ pub(crate) fn after(
     let mut plan = Spread { dir: ino, parts, facts: inode.facts(), mtime, reply };
     let Some(first) = plan.next() else { return Ok(Outcome::Done(plan.reply)) };
     let id = txn::begin(tx)?;
-    txn::launch(tx, m, id, Plan::Spread(Box::new(plan)), first)
+    txn::launch(tx, m, id, Plan::Spread(Box::new(plan)), vec![first])
 }
 
 impl Spread {
@@ -55,7 +55,7 @@ impl Spread {
     /// Waited for: `SetPart`. A part that is gone went with its directory.
     pub fn answered(&mut self, _: &mut Tx<'_>, _: FsId, _: &MetaReply) -> Result<Next, Fault> {
         Ok(match self.next() {
-            Some((to, action)) => Next::Ask(to, action),
+            Some(ask) => Next::Ask(vec![ask]),
             None => Next::Finish(self.reply.clone()),
         })
     }

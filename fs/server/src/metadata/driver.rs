@@ -370,12 +370,12 @@ impl Driver {
         }
         if todo.took_over {
             let steps = read_lock(&replica.served.shard).outbox(usize::MAX).map_err(|error| error.to_string())?;
-            steps.into_iter().for_each(|(to, step)| self.outbox.send(&replica.served, to, step));
+            steps.into_iter().for_each(|round| self.outbox.send(&replica.served, round));
             (self.took_over)(id);
         }
         for effect in todo.effects {
             match effect {
-                Effect::Send { to, step } => self.outbox.send(&replica.served, to, step),
+                Effect::Send(round) => self.outbox.send(&replica.served, round),
                 // Otherwise it goes when its last open ends.
                 Effect::Orphaned { fs, ino } if !replica.served.opens().is_open(fs, ino) => {
                     self.outbox.submit(Work::Input {

@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use forebay_client::Cluster;
-use forebay_meta::{Errand, Progress};
+use forebay_meta::{Errand, Progress, Round};
 use forebay_net::call_meta;
-use forebay_types::{Epoch, ShardId};
-use forebay_wire::meta::{MetaError, MetaReply, MetaRequest, PeerStep, TxnId};
+use forebay_types::Epoch;
+use forebay_wire::meta::{MetaError, MetaReply, MetaRequest, TxnId};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -37,9 +37,9 @@ impl Outbox {
         Self { queue, client, clock, runtime, under_way: Arc::default() }
     }
 
-    /// Sends a step of the shard `from` to shard `to`, unless it is under way already.
-    pub fn send(&self, from: &Arc<Served>, to: ShardId, step: PeerStep) {
-        self.begin(from, Errand::new(to, step));
+    /// Sends steps of the shard `from`, unless they are under way already.
+    pub fn send(&self, from: &Arc<Served>, round: Round) {
+        self.begin(from, Errand::new(round));
     }
 
     fn begin(&self, from: &Arc<Served>, errand: Errand) {
@@ -81,15 +81,18 @@ async fn run(
     mut errand: Errand,
 ) -> Option<Progress> {
     loop {
-        let (shard, call) = errand.ask();
-        let request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };
-        let reply = ask_until_answered(client, request, || queue.upgrade().is_some()).await?;
-        match errand.answered(&read_lock(&from.shard), clock.wall(), reply) {
-            Ok(Progress::GoesOn) => {}
-            Ok(come_to) => return Some(come_to),
-            Err(error) => {
-                tracing::error!(shard = %from.id, %error, "a transaction cannot be read");
-                return None;
+        let ask = |(number, shard, call)| async move {
+            let request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };
+            Some((number, ask_until_answered(client, request, || queue.upgrade().is_some()).await?))
+        };
+        for answer in futures::future::join_all(errand.asks().into_iter().map(ask)).await {
+            match errand.answered(&read_lock(&from.shard), clock.wall(), answer?) {
+                Ok(Progress::GoesOn) => {}
+                Ok(come_to) => return Some(come_to),
+                Err(error) => {
+                    tracing::error!(shard = %from.id, %error, "a transaction cannot be read");
+                    return None;
+                }
             }
         }
     }

@@ -66,7 +66,7 @@ impl Core {
         opens.settle(&entry);
         for effect in effects {
             match effect {
-                Effect::Send { to: other, step } => self.errands.push_back((to, Errand::new(other, step))),
+                Effect::Send(round) => self.errands.push_back((to, Errand::new(round))),
                 Effect::Crowded { fs, dir } if !self.begun => {
                     self.begun = true;
                     self.flying.push_back((to, Input::Split { fs, dir, parts: parts_of(SHARDS) }));
@@ -82,9 +82,11 @@ impl Core {
             self.submit(to, input);
         }
         let Some((of, mut errand)) = self.errands.pop_front() else { return };
-        let (to, MetaCall::Peer(step)) = errand.ask() else { panic!("nothing is looked at before a split") };
+        let (number, to, MetaCall::Peer(step)) = errand.asks().remove(0) else {
+            panic!("nothing is looked at before a split")
+        };
         let reply = self.submit(to, Input::Peer(step)).expect("steps are answered at once");
-        match errand.answered(&self.shards[usize::from(of.0)].0, self.now, reply).unwrap() {
+        match errand.answered(&self.shards[usize::from(of.0)].0, self.now, (number, reply)).unwrap() {
             Progress::Ends { input, .. } => self.flying.push_back((of, *input)),
             Progress::GoesOn => self.errands.push_back((of, errand)),
         }

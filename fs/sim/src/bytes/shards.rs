@@ -142,8 +142,8 @@ impl World {
         let mut todo: VecDeque<(ShardId, Effect)> = effects.into_iter().map(|effect| (shard, effect)).collect();
         while let Some((at, effect)) = todo.pop_front() {
             let more = match effect {
-                Effect::Send { to, step } => {
-                    let come_to = self.run_errand(map, at, Errand::new(to, step), &mut todo);
+                Effect::Send(round) => {
+                    let come_to = self.run_errand(map, at, Errand::new(round), &mut todo);
                     self.apply(map, at, come_to).1
                 }
                 Effect::Reply { id: of, reply: given } => {
@@ -172,13 +172,16 @@ impl World {
         todo: &mut VecDeque<(ShardId, Effect)>,
     ) -> Input {
         loop {
-            let (to, MetaCall::Peer(step)) = errand.ask() else { unreachable!("no directory moves here") };
+            let (number, to, MetaCall::Peer(step)) = errand.asks().remove(0) else {
+                unreachable!("no directory moves here")
+            };
             let (answer, more) = self.apply(map, to, Input::Peer(step));
             todo.extend(more.into_iter().map(|effect| (to, effect)));
             let reply = answer.unwrap_or(MetaReply::Error(MetaError::Busy));
             let now = self.wall();
-            let come_to =
-                errand.answered(&self.one_copy().get(of).borrow().shard, now, reply).expect("the store works");
+            let come_to = errand
+                .answered(&self.one_copy().get(of).borrow().shard, now, (number, reply))
+                .expect("the store works");
             if let Progress::Ends { input, .. } = come_to {
                 return *input;
             }

@@ -171,7 +171,7 @@ impl Watch {
     /// The operation that an entry belongs to.
     fn operation(&mut self, entry: &Entry, applied: &Applied) -> Option<OpId> {
         let sent = applied.effects.iter().filter_map(|effect| match effect {
-            Effect::Send { step, .. } => Some(step.txn),
+            Effect::Send(round) => Some(round.txn),
             _ => None,
         });
         let op = match &entry.input {

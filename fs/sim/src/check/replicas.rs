@@ -37,8 +37,8 @@ pub(crate) fn unrest(hosts: &Hosts, shards: u16) -> Option<String> {
             return Some(format!("{shard} on {} is at {applied} of {last}", behind.id));
         }
         let under_way = leader.shard.outbox(usize::MAX).expect("the store works");
-        if let Some((to, step)) = under_way.first() {
-            return Some(format!("{shard} on {} waits for {to} to do {step:?}", host.id));
+        if let Some(round) = under_way.first() {
+            return Some(format!("{shard} on {} waits for {round:?}", host.id));
         }
         if !leader.book.is_empty() {
             return Some(format!("{shard} on {} has locks of sessions that have ended", host.id));

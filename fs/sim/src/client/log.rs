@@ -32,7 +32,7 @@ fn places(op: &MutateOp) -> Vec<Place> {
         MutateOp::Create { parent, name, .. }
         | MutateOp::Mkdir { parent, name, .. }
         | MutateOp::Unlink { parent, name }
-        | MutateOp::Rmdir { parent, name }
+        | MutateOp::Rmdir { parent, name, .. }
         | MutateOp::Link { parent, name, .. } => vec![(*parent, name.clone())],
         MutateOp::Rename { parent, name, new_parent, new_name, .. } => {
             vec![(*parent, name.clone()), (*new_parent, new_name.clone())]

@@ -218,13 +218,26 @@ impl Client {
             Some(Request::Mutate(set @ MutateOp::SetAttr { ino, .. })) => {
                 [Do::WriteBack(ino)].into_iter().chain(tasks::mutation(set)).collect()
             }
-            Some(Request::Mutate(mutate)) => tasks::mutation(mutate),
+            Some(Request::Mutate(mutate)) => tasks::mutation(self.expecting(mutate, step)),
             None if matches!(op, Op::Sync) => {
                 let written = self.writes.dirty().into_iter().map(Do::WriteBack);
                 written.chain([Do::SendLog, Do::Synced(self.mirrors.logged())]).collect()
             }
             None => Self::to_write(op),
         }
+    }
+
+    /// Says what a name that is to be taken stands for, as if a kernel had looked for it: just now, or before its last change.
+    fn expecting(&self, mut op: MutateOp, step: &Step<'_>) -> MutateOp {
+        if let MutateOp::Rmdir { parent, name, expected }
+        | MutateOp::Rename { new_parent: parent, new_name: name, expected, .. } = &mut op
+            && let Some(writes) = step.watch.names.get(&(self.parts.home(*parent), name.clone()))
+            && let Some((ino, _)) =
+                writes.last().and_then(|last| if writes.len() % 3 == 0 { last.before } else { last.after })
+        {
+            *expected = [vec![ino], self.parts.others(ino)].concat();
+        }
+        op
     }
 
     /// Whether the shard may know that what is closed was open.
@@ -311,9 +324,9 @@ fn request(op: &Op) -> Option<Request> {
         }
         Op::Mkdir { at: (parent, name) } => Request::Mutate(MutateOp::Mkdir { parent, name, mode }),
         Op::Unlink { at: (parent, name) } => Request::Mutate(MutateOp::Unlink { parent, name }),
-        Op::Rmdir { at: (parent, name) } => Request::Mutate(MutateOp::Rmdir { parent, name }),
+        Op::Rmdir { at: (parent, name) } => Request::Mutate(MutateOp::Rmdir { parent, name, expected: Vec::new() }),
         Op::Rename { from: (parent, name), to: (new_parent, new_name), how } => {
-            Request::Mutate(MutateOp::Rename { parent, name, new_parent, new_name, how })
+            Request::Mutate(MutateOp::Rename { parent, name, new_parent, new_name, how, expected: Vec::new() })
         }
         Op::Link { ino, at: (parent, name) } => Request::Mutate(MutateOp::Link { ino, parent, name }),
         Op::SetAttr { ino, mark } => {

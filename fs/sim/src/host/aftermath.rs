@@ -29,7 +29,7 @@ impl Host {
         }
         for effect in todo.effects {
             match effect {
-                Effect::Send { to, step } => steps.push((to, step)),
+                Effect::Send(round) => steps.push(round),
                 // Otherwise it goes when its last open ends.
                 Effect::Orphaned { fs, ino } if !self.replicas[&id].opens.is_open(fs, ino) => {
                     reaps.push(Input::Reap { fs, ino });
@@ -44,7 +44,7 @@ impl Host {
         }
         self.submit_reaps(id, reaps, step);
         crowded.into_iter().for_each(|dir| self.split(id, dir, step));
-        steps.into_iter().for_each(|(to, what)| self.send_step(id, to, what, step));
+        steps.into_iter().for_each(|round| self.begin_errand(id, forebay_meta::Errand::new(round), step));
     }
 
     pub(super) fn submit_reaps(&mut self, shard: ShardId, reaps: Vec<Input>, step: &Step<'_>) {

@@ -1,10 +1,11 @@
 //! Steps that shards ask of each other: sent until they are answered. The twin of `server`'s `metadata/outbox.rs`.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use forebay_meta::{Errand, Progress};
 use forebay_types::{Epoch, HostId, ShardId};
-use forebay_wire::meta::{MetaError, MetaReply, MetaRequest, PeerStep, TxnId};
+use forebay_wire::meta::{MetaError, MetaReply, MetaRequest, TxnId};
 
 use super::{Host, Work};
 use crate::event::{Step, Timer};
@@ -14,11 +15,12 @@ const TIMEOUT_NS: u64 = 2_000_000_000;
 const PAUSE_FIRST_NS: u64 = 5_000_000;
 const PAUSE_LONGEST_NS: u64 = 100_000_000;
 
-struct UnderWay {
-    from: ShardId,
-    errand: Errand,
-    /// The number of the attempt, or of the pause after it.
-    token: u64,
+/// A call of an errand that has no answer yet.
+struct Call {
+    errand: (TxnId, u32),
+    number: usize,
+    request: MetaRequest,
+    /// Nobody in the pause between two attempts.
     asked: Option<HostId>,
     pause_ns: u64,
 }
@@ -26,103 +28,91 @@ struct UnderWay {
 /// See the module.
 #[derive(Default)]
 pub(super) struct Outbox {
-    under_way: BTreeMap<(TxnId, u32), UnderWay>,
+    errands: BTreeMap<(TxnId, u32), (ShardId, Errand)>,
+    /// By the number of the attempt, or of the pause before it.
+    calls: BTreeMap<u64, Call>,
     leaders: BTreeMap<ShardId, HostId>,
     last_token: u64,
 }
 
 impl Outbox {
-    fn by_token(&mut self, token: u64) -> Option<&mut UnderWay> {
-        self.under_way.values_mut().find(|under_way| under_way.token == token)
-    }
-
-    fn next_token(&mut self) -> u64 {
+    fn add(&mut self, call: Call) -> u64 {
         self.last_token += 1;
+        self.calls.insert(self.last_token, call);
         self.last_token
     }
 }
 
 impl Host {
-    /// Sends a step of `from` to shard `to`, unless it is under way already.
-    pub(super) fn send_step(&mut self, from: ShardId, to: ShardId, what: PeerStep, step: &mut Step<'_>) {
-        self.begin_errand(from, Errand::new(to, what), step);
-    }
-
-    fn begin_errand(&mut self, from: ShardId, errand: Errand, step: &mut Step<'_>) {
-        let key = errand.name();
-        if self.outbox.under_way.contains_key(&key) {
-            return;
+    /// Begins an errand of the shard `from`, unless it is under way already.
+    pub(super) fn begin_errand(&mut self, from: ShardId, errand: Errand, step: &mut Step<'_>) {
+        let name = errand.name();
+        if let Entry::Vacant(place) = self.outbox.errands.entry(name) {
+            place.insert((from, errand));
+            self.ask_all(name, step);
         }
-        let token = self.outbox.next_token();
-        let under_way = UnderWay { from, errand, token, asked: None, pause_ns: PAUSE_FIRST_NS };
-        self.outbox.under_way.insert(key, under_way);
-        self.ask_step(token, step);
     }
 
-    fn ask_step(&mut self, token: u64, step: &mut Step<'_>) {
-        let leaders = self.outbox.leaders.clone();
-        let map = self.map.clone();
-        let Some(under_way) = self.outbox.by_token(token) else { return };
-        let (to, call) = under_way.errand.ask();
-        let host = leaders.get(&to).copied().unwrap_or(map.replicas(to)[0]);
-        under_way.asked = Some(host);
-        let request = MetaRequest { shard: to, epoch: Epoch(0), number: 0, call };
+    fn ask_all(&mut self, errand: (TxnId, u32), step: &mut Step<'_>) {
+        for (number, shard, call) in self.outbox.errands[&errand].1.asks() {
+            let request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };
+            self.ask_step(Call { errand, number, request, asked: None, pause_ns: PAUSE_FIRST_NS }, step);
+        }
+    }
+
+    fn ask_step(&mut self, call: Call, step: &mut Step<'_>) {
+        let request = call.request.clone();
+        let host = self.outbox.leaders.get(&request.shard).copied().unwrap_or(self.map.replicas(request.shard)[0]);
+        let token = self.outbox.add(Call { asked: Some(host), ..call });
         step.send(self.node(), Node::Host(host), Body::Call { id: token, request, timeout_ns: TIMEOUT_NS });
         self.after(step, TIMEOUT_NS, Timer::Step(token));
     }
 
     /// A step was answered, or nobody listens there.
     pub(super) fn step_answered(&mut self, token: u64, reply: Option<MetaReply>, step: &mut Step<'_>) {
-        let Some(under_way) = self.outbox.by_token(token) else { return };
-        let (to, asked) = (under_way.errand.ask().0, under_way.asked);
+        let Some(call) = self.outbox.calls.remove(&token) else { return };
+        let (to, asked) = (call.request.shard, call.asked);
         match reply {
             Some(MetaReply::Error(MetaError::NotServed { leader, .. })) => self.not_leader(to, asked, leader),
             Some(MetaReply::Error(MetaError::Busy | MetaError::Storage { .. })) => {}
-            Some(reply) => return self.go_on(token, reply, step),
+            Some(reply) => return self.go_on(&call, reply, step),
             None => self.not_leader(to, asked, None),
         }
-        self.pause_step(token, step);
+        self.pause_step(call, step);
     }
 
-    /// With an answer there is more to ask, or the shard whose transaction it is hears of it.
-    fn go_on(&mut self, token: u64, reply: MetaReply, step: &mut Step<'_>) {
-        let (now, next) = (self.clock.wall(step.now), self.outbox.next_token());
-        let Some(under_way) = self.outbox.by_token(token) else { return };
-        let (from, name) = (under_way.from, under_way.errand.name());
-        (under_way.token, under_way.pause_ns) = (next, PAUSE_FIRST_NS);
+    /// With an answer there is more to wait for or to ask, or the shard whose transaction it is hears of it.
+    fn go_on(&mut self, call: &Call, reply: MetaReply, step: &mut Step<'_>) {
+        let Some(&mut (from, ref mut errand)) = self.outbox.errands.get_mut(&call.errand) else { return };
         let Some(replica) = self.replicas.get(&from) else { return };
-        match under_way.errand.answered(&replica.shard, now, reply).expect("the store works") {
+        let come_to = errand.answered(&replica.shard, self.clock.wall(step.now), (call.number, reply));
+        match come_to.expect("the store works") {
             Progress::Ends { input, next } => {
-                self.outbox.under_way.remove(&name);
+                self.outbox.errands.remove(&call.errand);
                 self.inbox.push_back(Work::Input(from, None, *input, None));
                 if let Some(next) = next {
                     self.begin_errand(from, *next, step);
                 }
             }
-            Progress::GoesOn => self.ask_step(next, step),
+            Progress::GoesOn if self.outbox.calls.values().any(|other| other.errand == call.errand) => {}
+            Progress::GoesOn => self.ask_all(call.errand, step),
         }
     }
 
-    fn pause_step(&mut self, token: u64, step: &mut Step<'_>) {
-        let next = self.outbox.next_token();
-        let Some(under_way) = self.outbox.by_token(token) else { return };
-        let pause = under_way.pause_ns;
-        under_way.pause_ns = (pause * 2).min(PAUSE_LONGEST_NS);
-        (under_way.token, under_way.asked) = (next, None);
-        self.after(step, pause, Timer::Step(next));
+    fn pause_step(&mut self, call: Call, step: &mut Step<'_>) {
+        let pause = call.pause_ns;
+        let token = self.outbox.add(Call { asked: None, pause_ns: (pause * 2).min(PAUSE_LONGEST_NS), ..call });
+        self.after(step, pause, Timer::Step(token));
     }
 
     /// An attempt has taken too long, or a pause is over.
     pub(super) fn step_late(&mut self, token: u64, step: &mut Step<'_>) {
-        let Some(under_way) = self.outbox.by_token(token) else { return };
-        let to = under_way.errand.ask().0;
-        match under_way.asked {
-            Some(asked) => {
-                self.not_leader(to, Some(asked), None);
-                self.pause_step(token, step);
-            }
-            None => self.ask_step(token, step),
+        let Some(call) = self.outbox.calls.remove(&token) else { return };
+        if call.asked.is_none() {
+            return self.ask_step(call, step);
         }
+        self.not_leader(call.request.shard, call.asked, None);
+        self.pause_step(call, step);
     }
 
     fn not_leader(&mut self, shard: ShardId, asked: Option<HostId>, hint: Option<HostId>) {

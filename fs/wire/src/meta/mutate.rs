@@ -53,6 +53,8 @@ pub enum MutateOp {
         parent: InodeId,
         /// The name.
         name: Bytes,
+        /// What the name is taken to stand for, as for [`Self::Rename`].
+        expected: Vec<InodeId>,
     },
     /// Move a name, replacing what has the new one. Sent to the shard of `parent`.
     Rename {
@@ -66,6 +68,9 @@ pub enum MutateOp {
         new_name: Bytes,
         /// What becomes of what has the new name.
         how: RenameHow,
+        /// What the new name is taken to stand for, and after it its other parts where that is a split directory. Their shards are asked
+        /// from the start, which saves commits; the outcome is the same where it is missing or wrong.
+        expected: Vec<InodeId>,
     },
     /// Give a file another name. Sent to the shard of `parent`.
     Link {

@@ -68,20 +68,43 @@ pub struct DirMove {
     pub from: InodeId,
     /// Its new parent, or a part of that.
     pub into: InodeId,
-    /// Where given: this user must own it, else `NotPermitted`.
-    pub owner: Option<u32>,
 }
 
-/// Directories that a step is the last to be refused for. The tree is looked at just before the step is asked for, whose answer, which is kept,
+/// What a step of a rename may be refused for that other shards know. They are asked just before the step is, whose answer, which is kept,
 /// says what came of that.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct TreeCheck {
-    /// Those that move: one, or two that change places.
-    pub moves: Vec<DirMove>,
-    /// Who asks, for the permission to write to each of them.
+pub struct Look {
+    /// Who renames.
     pub cred: Cred,
+    /// Inodes that a sticky directory may keep for their owners, and whether he was found to own each.
+    pub owns: Vec<(InodeId, bool)>,
+    /// Directories that move: none, one, or two that change places.
+    pub moves: Vec<DirMove>,
     /// Why they may not be moved; `Again` until the tree was looked at, and where another move is in the way.
     pub refused: Option<Errno>,
+}
+
+/// The name that a rename gives.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct NewName {
+    /// The directory, or a part of it.
+    pub parent: InodeId,
+    /// The name.
+    pub name: Bytes,
+    /// The inode that is to get it.
+    pub ino: InodeId,
+    /// What that is.
+    pub kind: FileKind,
+    /// The whole directory that it comes from. Within that no directory moves, whatever `look` says.
+    pub from: InodeId,
+    /// What becomes of what has the name.
+    pub how: RenameHow,
+    /// What the source's log takes to have the name.
+    pub expected: Option<InodeId>,
+    /// The directory whose quota the inode counts for; `parent` has to count for the same, else `CrossDevice`.
+    pub quota_dir: Option<InodeId>,
+    /// Who asks, and what else it may be refused for.
+    pub look: Look,
 }
 
 /// What one shard asks of another.
@@ -114,8 +137,6 @@ pub enum PeerAction {
     KillDirectory {
         /// The directory.
         ino: InodeId,
-        /// Where given: refuse with `NotPermitted` unless this user owns it (the sticky bit of the directory it is in).
-        owner: Option<u32>,
     },
     /// A directory marked dying lives again: the removal did not go through.
     ReviveDirectory {
@@ -159,32 +180,14 @@ pub enum PeerAction {
         /// Its new parent.
         parent: InodeId,
     },
-    /// Keep what looking at the tree has come to, where the new name is reserved already (asked of the source itself).
-    CheckTree(TreeCheck),
-    /// A directory that `ReserveName` has marked as moving, for an exchange, has its new parent or stays.
+    /// Keep what a look has come to, where the new name is reserved already (asked of the source itself).
+    Check(Look),
+    /// A directory that `PlaceName` has marked as moving, for an exchange, has its new parent or stays.
     MoveDone {
         /// Where it had its name.
         dir: InodeId,
         /// The directory.
         moved: InodeId,
-    },
-    /// Check that a rename may put a name into a directory, and keep everybody else off the name until `InsertName` or
-    /// `ReleaseName`. Answered with [`MetaReply::Reserved`].
-    ReserveName {
-        /// The directory.
-        parent: InodeId,
-        /// The name.
-        name: Bytes,
-        /// The inode that is to get the name.
-        ino: InodeId,
-        /// What it is.
-        kind: FileKind,
-        /// What becomes of what has the name.
-        how: RenameHow,
-        /// Who asks, for the permission check on the directory.
-        cred: Cred,
-        /// The directory whose quota the inode counts for; the directory has to count for the same, else `CrossDevice`.
-        quota_dir: Option<InodeId>,
     },
     /// The rename does not take place: the name is free again.
     ReleaseName {
@@ -192,13 +195,6 @@ pub enum PeerAction {
         parent: InodeId,
         /// The name.
         name: Bytes,
-    },
-    /// May an inode be moved, or lose its name?
-    MayMove {
-        /// The inode.
-        ino: InodeId,
-        /// Where given: this user must own it, else `NotPermitted`.
-        owner: Option<u32>,
     },
     /// Make a part of a directory that is being split.
     MakePart {
@@ -243,26 +239,10 @@ pub enum PeerAction {
         /// Where given: only this user may, else `NotPermitted`.
         owner: Option<u32>,
     },
-    /// `ReserveName` and `InsertName` in one, for what is not exchanged. What had the name loses a link. Answered with
-    /// [`MetaReply::Placed`]; where what had the name is a directory, or another shard's, it is reserved only, and that is the answer.
-    PlaceName {
-        /// The directory.
-        parent: InodeId,
-        /// The name.
-        name: Bytes,
-        /// The inode that is to get the name.
-        ino: InodeId,
-        /// What it is.
-        kind: FileKind,
-        /// What becomes of what has the name.
-        how: RenameHow,
-        /// Who asks, for the permission check on the directory.
-        cred: Cred,
-        /// The directory whose quota the inode counts for; the directory has to count for the same, else `CrossDevice`.
-        quota_dir: Option<InodeId>,
-        /// Where it is a directory that gets another parent.
-        tree: Option<Box<TreeCheck>>,
-    },
+    /// Check that a rename may put a name into a directory, and do so: [`MetaReply::Placed`]. Where the source has something to see to first,
+    /// everybody else is kept off the name until `InsertName` or `ReleaseName`: [`MetaReply::Reserved`]. [`MetaReply::Done`] where the inode
+    /// has the name already.
+    PlaceName(Box<NewName>),
     /// An inode was renamed: it was changed then. Nothing happens where it is gone by now.
     Moved {
         /// The inode.

@@ -66,8 +66,8 @@ pub enum MetaReply {
     Reserved {
         /// What has the name now and will be replaced, or exchanged.
         target: Option<(InodeId, FileKind)>,
-        /// Where given, only this user may replace it: the directory is sticky.
-        owner: Option<u32>,
+        /// The directory is sticky, and nobody has looked yet whether who renames owns that.
+        must_own: bool,
         /// The directory that the name is reserved in; of a part, what it is a part of.
         home: InodeId,
     },
@@ -132,6 +132,8 @@ pub enum MetaReply {
     Opened(Vec<OpenedFile>),
     /// Between shards: what was renamed has its new name.
     Placed {
+        /// What has lost the name and not heard of it yet.
+        target: Option<(InodeId, FileKind)>,
         /// The directory that the name is in; of a part, what it is a part of.
         home: InodeId,
     },

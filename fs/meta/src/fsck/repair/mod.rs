@@ -136,7 +136,7 @@ fn is_sound(tx: &Tx<'_>, key: &[u8], value: &[u8]) -> bool {
         Some(&key::LOANS) => super::loans::sound(tx.me, key, value).is_some(),
         Some(b'T') => {
             let number = key::number(key, 1);
-            decode::<TxnRecord>("row", value).is_ok_and(|r| r.step.txn == TxnId { source: tx.me, number })
+            decode::<TxnRecord>("row", value).is_ok_and(|r| r.round.txn == TxnId { source: tx.me, number })
         }
         _ => true,
     };

@@ -25,13 +25,27 @@ fn churn(world: &mut World, dirs: &[InodeId], files: &[InodeId]) {
             ),
             1 => MutateOp::Mkdir { parent: a, name: to, mode: 0o755_u16.into() },
             2 => MutateOp::Unlink { parent: a, name: from },
-            3 => MutateOp::Rmdir { parent: a, name: from },
+            3 => MutateOp::Rmdir { parent: a, name: from, expected: Vec::new() },
             4 => {
                 let ino = files[world.dice.roll(files.len() as u64) as usize];
                 MutateOp::Link { ino, parent: b, name: to }
             }
-            5 => MutateOp::Rename { parent: a, name: from, new_parent: b, new_name: to, how: RenameHow::Exchange },
-            _ => MutateOp::Rename { parent: a, name: from, new_parent: b, new_name: to, how: RenameHow::Replace },
+            5 => MutateOp::Rename {
+                parent: a,
+                name: from,
+                new_parent: b,
+                new_name: to,
+                how: RenameHow::Exchange,
+                expected: Vec::new(),
+            },
+            _ => MutateOp::Rename {
+                parent: a,
+                name: from,
+                new_parent: b,
+                new_name: to,
+                how: RenameHow::Replace,
+                expected: Vec::new(),
+            },
         };
         let mutation = world.mutation(SessionId(9), &ROOT, op);
         world.submit(a.shard(), crate::Input::Mutate(Box::new(mutation)));
@@ -102,6 +116,7 @@ fn a_held_name_may_lead_to_what_its_new_name_was_removed_of() {
             new_parent: b,
             new_name: "place".into(),
             how: RenameHow::Exchange,
+            expected: Vec::new(),
         };
         let exchange = world.mutation(SessionId(7), &ROOT, exchange);
         assert_eq!(world.submit(a.shard(), Input::Mutate(Box::new(exchange))), None);

@@ -63,7 +63,7 @@ fn a_directory_whose_names_are_counted_too_low_can_lose_them() {
     remove(&mut tree, sub, "leaf");
     let count = |f: &Finding| matches!(f, Finding::Count { what: Quantity::Names | Quantity::Links, .. });
     assert_repaired(&mut tree.world, count);
-    tree.world.ok(&ROOT, a.shard(), MutateOp::Rmdir { parent: a, name: "sub".into() });
+    tree.world.ok(&ROOT, a.shard(), MutateOp::Rmdir { parent: a, name: "sub".into(), expected: Vec::new() });
     tree.world.settle();
     assert_clean(&mut tree.world);
 }

@@ -59,6 +59,7 @@ fn carry_out(world: &mut World, dirs: &[InodeId; 2], op: &Op) -> String {
                 new_parent: at[1],
                 new_name: new_name.clone().into(),
                 how: *how,
+                expected: Vec::new(),
             };
             done(world.at_names(&ROOT, &[(dirs[*dir], name), (dirs[*new_dir], new_name)], op))
         }

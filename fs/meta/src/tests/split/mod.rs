@@ -88,7 +88,11 @@ impl World {
 
     pub fn remove_dir(&mut self, dir: InodeId, name: &str) -> Result<MetaReply, Errno> {
         let name_bytes = Bytes::copy_from_slice(name.as_bytes());
-        self.at_names(&ROOT, &[(dir, name)], |at| MutateOp::Rmdir { parent: at[0], name: name_bytes.clone() })
+        self.at_names(&ROOT, &[(dir, name)], |at| MutateOp::Rmdir {
+            parent: at[0],
+            name: name_bytes.clone(),
+            expected: Vec::new(),
+        })
     }
 
     pub fn set(&mut self, cred: &Cred, ino: InodeId, set: SetAttr) -> Result<MetaReply, MetaError> {

@@ -229,6 +229,7 @@ fn a_split_directory_is_replaced_by_a_rename() {
         new_parent: at[1],
         new_name: "d".into(),
         how: forebay_wire::meta::RenameHow::Replace,
+        expected: Vec::new(),
     };
     let names = [(InodeId::ROOT, "other"), (InodeId::ROOT, "d")];
     assert_eq!(world.at_names(&ROOT, &names, replace), Err(Errno::NotEmpty));
@@ -256,7 +257,7 @@ fn a_removal_and_a_create_that_meet_do_not_both_succeed() {
         let name = format!("n{seed}");
         let place = world.place(dir, &name);
         let create = world.mutation(SessionId(8), &ROOT, make(place, &name, NewNode::File, 0o644));
-        let op = MutateOp::Rmdir { parent: InodeId::ROOT, name: "d".into() };
+        let op = MutateOp::Rmdir { parent: InodeId::ROOT, name: "d".into(), expected: Vec::new() };
         let remove = world.mutation(SessionId(9), &ROOT, op);
         world.submit(ShardId(0), Input::Mutate(Box::new(remove.clone())));
         for _ in 0..world.dice.roll(12) {
@@ -295,6 +296,7 @@ fn directories_in_a_split_directory_are_in_the_whole_and_not_in_themselves() {
             new_parent: at[1],
             new_name: to.into(),
             how: forebay_wire::meta::RenameHow::Replace,
+            expected: Vec::new(),
         }
     };
     // Of the superuser's alone: who may not write a directory may still give it another name where it is.
@@ -307,6 +309,7 @@ fn directories_in_a_split_directory_are_in_the_whole_and_not_in_themselves() {
             new_parent: at[1],
             new_name: to.into(),
             how: forebay_wire::meta::RenameHow::NoReplace,
+            expected: Vec::new(),
         };
         world.at_names(&USER, &[(dir, from), (dir, to)], op).unwrap();
         assert_eq!(world.look_up(subs[0], ".."), Ok(dir));
@@ -319,6 +322,7 @@ fn directories_in_a_split_directory_are_in_the_whole_and_not_in_themselves() {
             new_parent: at[1],
             new_name: name.into(),
             how: forebay_wire::meta::RenameHow::Replace,
+            expected: Vec::new(),
         };
         assert_eq!(world.at_names(&ROOT, &[(InodeId::ROOT, "d"), (dir, name)], into), Err(Errno::Invalid));
         assert_eq!(world.at_names(&ROOT, &[(InodeId::ROOT, "d"), (subs[3], name)], into), Err(Errno::Invalid));

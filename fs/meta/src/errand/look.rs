@@ -1,4 +1,5 @@
-//! A look at the tree before directories get other parents ([`crate::tree`]): none may become part of itself, and who asks has to be allowed to.
+//! What other shards are asked before a step of a rename: who owns what, and whether directories may get other parents ([`crate::tree`]).
+//! None may become part of itself, and who asks has to be allowed to move it.
 //!
 //! A shard tells as much of the way to the root as it has. Where that leaves the shard, the parent's shards are asked whether the child is marked. Its
 //! move may have ended in between, so at the end each such child is asked for its parent once more.
@@ -6,11 +7,15 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use forebay_types::{Cred, Errno, InodeId, ShardId};
-use forebay_wire::meta::{DirMove, MetaError, MetaReply, PeerAction, PeerStep, ReadOp, TreeCheck, TxnId};
+use forebay_wire::meta::{DirMove, Look, MetaError, MetaReply, PeerAction, ReadOp, TxnId};
+
+use crate::txn::Round;
 
 /// What is to be found out.
 #[derive(Clone, Copy, Debug)]
 enum Question {
+    /// Who owns an inode.
+    Owner(InodeId),
     /// Whether a directory may be moved at all.
     Movable(DirMove),
     /// How the way goes on from `dir`, to which it has come by `child`.
@@ -23,7 +28,7 @@ enum Question {
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(super) struct Climb {
+pub(super) struct Looking {
     txn: TxnId,
     cred: Cred,
     /// The first is being asked.
@@ -32,28 +37,30 @@ pub(super) struct Climb {
     below: BTreeSet<(InodeId, InodeId)>,
 }
 
-/// What a step says of the tree.
-pub(super) fn tree_of(step: &mut PeerStep) -> Option<&mut TreeCheck> {
-    match &mut step.action {
-        PeerAction::CheckTree(tree) => Some(tree),
-        PeerAction::PlaceName { tree, .. } => tree.as_deref_mut(),
+/// What the first step of a round says of that.
+pub(super) fn look_of(round: &mut Round) -> Option<&mut Look> {
+    match &mut round.asks.first_mut()?.1 {
+        PeerAction::Check(look) => Some(look),
+        PeerAction::PlaceName(new) => Some(&mut new.look),
         _ => None,
     }
 }
 
-impl Climb {
-    /// What has to be looked at before a step is asked for.
-    pub fn before(step: &mut PeerStep) -> Option<Self> {
-        let (txn, TreeCheck { moves, cred, .. }) = (step.txn, tree_of(step)?);
+impl Looking {
+    /// What has to be looked at before a round is asked for.
+    pub fn before(round: &mut Round) -> Option<Self> {
+        let (txn, Look { cred, owns, moves, .. }) = (round.txn, look_of(round)?);
         let first = |of: &DirMove| [Question::Movable(*of), Question::Way { moved: of.ino, dir: of.into, child: None }];
-        let (questions, below) =
-            (moves.iter().flat_map(first).collect(), moves.iter().map(|of| (of.ino, of.into)).collect());
-        (!moves.is_empty()).then(|| Self { txn, cred: cred.clone(), questions, below })
+        let owners = owns.iter().map(|(ino, _)| Question::Owner(*ino));
+        let questions: VecDeque<Question> = owners.chain(moves.iter().flat_map(first)).collect();
+        let below = moves.iter().map(|of| (of.ino, of.into)).collect();
+        (!questions.is_empty()).then(|| Self { txn, cred: cred.clone(), questions, below })
     }
 
     /// What to ask of which shard.
     pub fn ask(&self) -> (ShardId, ReadOp) {
         let (ino, child) = match self.questions[0] {
+            Question::Owner(ino) => return (ino.shard(), ReadOp::GetAttr { ino }),
             Question::Movable(of) => return (of.ino.shard(), ReadOp::Movable { of, cred: self.cred.clone() }),
             Question::Way { dir, child, .. } => (dir, child),
             Question::Part { part, child } => (part, Some(child)),
@@ -62,18 +69,24 @@ impl Climb {
         (ino.shard(), ReadOp::Above { txn: self.txn, ino, child })
     }
 
-    /// Whether they may be moved, at the end; `Again` where the tree has changed under the look.
-    pub fn answered(&mut self, reply: &MetaReply) -> Option<Result<(), Errno>> {
+    /// Notes in `look` what an answer tells, `Again` where the tree has changed meanwhile; itself while there is more to ask.
+    pub fn answered(mut self, reply: &MetaReply, look: &mut Look) -> Option<Self> {
         let question = self.questions.pop_front()?;
-        match self.take_in(question, reply) {
-            Ok(()) if !self.questions.is_empty() => None,
-            Ok(()) if self.below.iter().any(|(moved, above)| moved == above) => Some(Err(Errno::Invalid)),
-            verdict => Some(verdict),
-        }
+        look.refused = match self.take_in(question, reply, look) {
+            Ok(()) if !self.questions.is_empty() => return Some(self),
+            Ok(()) if self.below.iter().any(|(moved, above)| moved == above) => Some(Errno::Invalid),
+            verdict => verdict.err(),
+        };
+        None
     }
 
-    fn take_in(&mut self, question: Question, reply: &MetaReply) -> Result<(), Errno> {
+    fn take_in(&mut self, question: Question, reply: &MetaReply, look: &mut Look) -> Result<(), Errno> {
         match (question, reply) {
+            (Question::Owner(ino), reply) => {
+                let owns = matches!(reply, MetaReply::Attr(attr) if attr.uid == self.cred.uid);
+                look.owns.iter_mut().filter(|(asked, _)| *asked == ino).for_each(|(_, found)| *found = owns);
+                Ok(())
+            }
             (Question::Movable(_), MetaReply::Error(MetaError::Posix(errno))) => Err(*errno),
             (Question::Movable(_), MetaReply::Done) | (Question::Part { .. }, MetaReply::Above { .. }) => Ok(()),
             (Question::Still { dir, .. }, MetaReply::Above { path, .. }) if path.first() == Some(&dir) => Ok(()),

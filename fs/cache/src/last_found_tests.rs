@@ -1,0 +1,15 @@
+use super::*;
+
+#[test]
+fn the_last_answer_counts_until_many_others_have_come() {
+    let (mut found, dir, name) = (LastFound::default(), InodeId(1), Bytes::from_static(b"a"));
+    for target in [Some(InodeId(7)), None, Some(InodeId(8))] {
+        found.note(dir, &name, target);
+        assert_eq!((found.of(dir, &name), found.of(dir, b"b")), (target, None));
+    }
+    for _ in 0..MOST {
+        assert_eq!(found.of(dir, &name), Some(InodeId(8)));
+        found.note(InodeId(2), &name, Some(InodeId(9)));
+    }
+    assert_eq!(found.of(dir, &name), None);
+}
