@@ -91,7 +91,7 @@ fn who_is_in_a_folder_that_another_node_removes_is_told_that_there_is_none() {
     let at = start();
     at.run(0, "mkdir left").unwrap();
     let inside = "cd left; touch /run/lab/shared/inside
-        for i in $(seq 600); do [ ! -e /run/lab/shared/removed ] || break; sleep 0.05; done; stat . 2>&1 || true";
+        for i in $(seq 600); do [ ! -e /run/lab/shared/removed ] || break; sleep 0.05; done; stat -c '%h links' .; touch new 2>&1 || true";
     let said = std::thread::scope(|scope| {
         let inside = scope.spawn(|| at.run(0, inside));
         wait::until("somebody is in the folder", TOLD, || {
@@ -102,7 +102,8 @@ fn who_is_in_a_folder_that_another_node_removes_is_told_that_there_is_none() {
         at.run(1, "rmdir left; touch /run/lab/shared/removed").unwrap();
         inside.join().unwrap().unwrap()
     });
-    assert!(said.contains("No such file or directory"), "{said}");
+    // As on a local disk.
+    assert!(said.starts_with("0 links") && said.contains("No such file or directory"), "{said}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! What the ranks of a job do to the same names at the same time, two on each of two nodes: none of them hears of the others but as on a
 //! local filesystem.
 
-use forebay_tests::{ClusterSettings, Mounted};
+use forebay_tests::{ClusterSettings, Mounted, User};
 
 /// The node of each rank.
 const RANKS: [usize; 4] = [0, 0, 1, 1];
@@ -23,9 +23,15 @@ def write(path):
 
 /// Runs a Python program as each rank; all must end well.
 fn race(program: &str) -> Mounted {
+    race_after("true", program)
+}
+
+/// [`race`], after a script of the superuser in the same folder.
+fn race_after(script: &str, program: &str) -> Mounted {
     let at = Mounted::start(2, &ClusterSettings::default()).expect("a cluster, mounted on two nodes");
     // The first command makes the user's folder, which is the superuser's alone until that is done.
-    at.run(0, "true").unwrap();
+    let folder = at.run(0, "pwd").unwrap();
+    at.client(0).shell(&User::root(), &format!("cd {} && {script}", folder.trim())).unwrap();
     std::thread::scope(|scope| {
         for (rank, place) in RANKS.into_iter().enumerate() {
             let at = &at;
@@ -78,6 +84,90 @@ for _ in range(300 if rank % 2 else 1500):
     );
 }
 
+#[test]
+fn a_symlink_that_is_replaced_without_pause_is_never_stale() {
+    race(
+        r#"
+if rank == 0: os.symlink("checkpoint", "latest")
+together()
+for _ in range(300 if rank % 2 else 1500):
+    if rank % 2:
+        os.symlink("checkpoint", f"next{rank}")
+        os.rename(f"next{rank}", "latest")
+    else:
+        assert os.readlink("latest") == "checkpoint"
+"#,
+    );
+}
+
+/// Rank 0 calls `change(file, n)` with n = 1, 2, ...; the others call `check(file, n)` without pause, with an n whose change has ended.
+/// Files are in dispute and nobody has a lease where there is one of them, and leases come and go where there are many.
+fn follow_changes(functions: &str) {
+    race(&format!(
+        r#"{functions}
+import mmap
+board = os.open("/run/lab/shared/board", os.O_CREAT | os.O_RDWR)
+os.ftruncate(board, 4096)
+done = memoryview(mmap.mmap(board, 4096)).cast("q")
+for k, changes in enumerate([600] + [4] * 100):
+    file = os.open(f"file{{k}}", os.O_CREAT | os.O_RDWR)
+    together()
+    end = time.time() + 120
+    while done[k] < changes:
+        assert time.time() < end
+        if rank == 0:
+            change(file, done[k] + 1)
+            done[k] += 1
+        elif done[k]: check(file, done[k])
+"#
+    ));
+}
+
+/// Pages around a request under way stayed until it was answered.
+#[test]
+fn a_read_beside_a_write_of_its_node_sees_what_another_node_has_written() {
+    follow_changes(
+        r#"
+def change(file, n): os.pwrite(file, b"%8d" % n, 0)
+def check(file, n):
+    if rank == 3: os.pwrite(file, b"beside", 20000)
+    else: assert int(os.pread(file, 8, 0)) >= n
+"#,
+    );
+}
+
+/// What was written without a lease stayed in the kernel, which only a new time of the file made it forget.
+#[test]
+fn who_has_written_a_page_in_dispute_sees_in_a_mapping_what_another_node_writes_over_it() {
+    race(
+        r#"
+import mmap
+file = os.open("file", os.O_CREAT | os.O_RDWR)
+os.ftruncate(file, 4096)
+together()
+page = mmap.mmap(file, 4096, prot=mmap.PROT_READ)
+for n in range(1, 100):
+    if rank == n % 2 * 2: os.pwrite(file, bytes([n]) * 4096, 0)
+    together()
+    # A mapping asks nobody, and a page is forgotten just after its request.
+    end = time.time() + 20
+    while rank == 2 - n % 2 * 2 and page[0] != n: assert time.time() < end
+    together()
+"#,
+    );
+}
+
+/// Of two answers with a file's size the kernel kept the first.
+#[test]
+fn all_readers_of_a_node_get_to_the_end_of_what_another_node_has_written() {
+    follow_changes(
+        r#"
+def change(file, n): os.pwrite(file, b"%8d" % n, 8 * n)
+def check(file, n): assert os.pread(file, 8, 8 * n) == b"%8d" % n and os.lseek(file, 0, os.SEEK_END) > 8 * n
+"#,
+    );
+}
+
 /// The kernel sent an append that crossed the end of a page in two parts.
 #[test]
 fn appended_lines_stay_whole() {
@@ -126,6 +216,24 @@ together()
 for n in range(20000):
     os.pwrite(file, b"%8d" % n, 8 * rank)
     assert os.pread(file, 8, 8 * rank) == b"%8d" % n
+"#,
+    );
+}
+
+/// In directories of different shards that belong to somebody else and are sticky, as a site's own are.
+#[test]
+fn what_is_replaced_from_other_directories_is_there_all_the_while() {
+    race_after(
+        "mkdir -m 1777 d0 d1 d2 d3",
+        r#"
+if rank == 0: write("d0/file"), os.mkdir("d0/folder")
+together()
+for _ in range(150 if rank % 2 else 1000):
+    if rank % 2:
+        write(f"d{rank}/file"), os.mkdir(f"d{rank}/folder")
+        for name in "file", "folder": os.rename(f"d{rank}/{name}", f"d0/{name}")
+    else:
+        assert open("d0/file").read() == "abc" and os.stat("d0/folder")
 "#,
     );
 }

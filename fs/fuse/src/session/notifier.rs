@@ -40,6 +40,7 @@ struct Expiring {
 /// Sends notices. Cheap to clone. The threads end when the last clone is gone, or nothing can be written any more.
 #[derive(Clone)]
 pub struct Notifier {
+    port: Arc<dyn Port>,
     queue: mpsc::Sender<Queued>,
     expiring: mpsc::Sender<Expiring>,
     kernel_minor: u32,
@@ -61,7 +62,7 @@ impl Notifier {
             let (port, names) = (port.clone(), names.clone());
             thread(Box::new(move || expire(&*port, &names)))?;
         }
-        Ok(Self { queue, expiring, kernel_minor })
+        Ok(Self { port: port.clone(), queue, expiring, kernel_minor })
     }
 
     /// Whether [`Self::expire_names`] leaves directories where they are.
@@ -108,6 +109,31 @@ impl Notifier {
         known(self.send(Notice::InvalInode { node, offset, length }).await)
     }
 
+    /// What the kernel knows of an inode's attributes is old. That waits for no page, nor behind notices that do.
+    pub async fn inval_attributes(&self, node: NodeId) -> Result<(), Errno> {
+        self.apart(move |port| port.send(0, &Notice::InvalInode { node, offset: -1, length: 0 }.encode())).await
+    }
+
+    /// A file has so many bytes at least. The kernel takes that in any case, where it drops the attributes of an answer if anything has
+    /// happened to the file since it asked. Waits for the last page, like notices of that.
+    ///
+    /// There is no notice for this alone. One that stores bytes makes the file longer before it looks at them, so the last byte is stored from
+    /// where it cannot be read: no page is changed.
+    pub async fn grow(&self, node: NodeId, size: u64) -> Result<(), Errno> {
+        let Some(offset) = size.checked_sub(1) else { return Ok(()) };
+        let head = Notice::Store { node, offset, data: Bytes::from_static(&[0]) }.encode().head;
+        match self.apart(move |port| port.send_faulting(&head)).await {
+            Err(Errno::EFAULT) => Ok(()),
+            told => told,
+        }
+    }
+
+    /// Sends by a thread of its own.
+    async fn apart(&self, send: impl FnOnce(&dyn Port) -> std::io::Result<()> + Send + 'static) -> Result<(), Errno> {
+        let port = self.port.clone();
+        known(tokio::task::spawn_blocking(move || send(&*port).map_err(errno)).await.unwrap_or(Err(Errno::ENODEV)))
+    }
+
     /// A name is old.
     pub async fn inval_entry(&self, parent: NodeId, name: Bytes) -> Result<(), Errno> {
         known(self.send(Notice::InvalEntry { parent, name, expire: false }).await)
@@ -150,12 +176,14 @@ fn expire(port: &dyn Port, expiring: &Receiver<Expiring>) {
     }
 }
 
+fn errno(error: std::io::Error) -> Errno {
+    Errno::from_raw(error.raw_os_error().unwrap_or(nix::libc::EIO))
+}
+
 fn write(port: &dyn Port, notices: &Receiver<Queued>) {
     while let Some((notice, done)) = next(notices) {
-        let sent = port.send(0, &notice.encode());
-        let result = sent.map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(nix::libc::EIO)));
         // Whoever sent it may not care.
-        let _ = done.send(result);
+        let _ = done.send(port.send(0, &notice.encode()).map_err(errno));
     }
 }
 

@@ -69,3 +69,14 @@ async fn kernels_that_throw_names_out_are_known() {
     assert!(!Notifier::start(&port, 37).unwrap().expires_names());
     assert!(Notifier::start(&port, 45).unwrap().expires_names());
 }
+
+#[tokio::test]
+async fn attributes_are_forgotten_while_all_threads_wait_for_pages() {
+    let (_release, held) = std::sync::mpsc::channel();
+    let port: Arc<dyn Port> = Arc::new(Held(Mutex::new(held)));
+    let notifier = Notifier::start(&port, 38).unwrap();
+    for _ in 0..THREADS {
+        tokio::time::timeout(Duration::ZERO, notifier.inval_inode(NodeId(1), 0, 0)).await.unwrap_err();
+    }
+    tokio::time::timeout(Duration::from_secs(20), notifier.inval_attributes(NodeId(4))).await.unwrap().unwrap();
+}

@@ -95,6 +95,10 @@ impl Port for Device {
     fn send(&self, _slot: u64, what: &Encoded) -> io::Result<()> {
         write(self.file(), what)
     }
+
+    fn send_faulting(&self, head: &[u8]) -> io::Result<()> {
+        self.write_faulting(head)
+    }
 }
 
 /// Writes an answer with one call: the kernel takes all or nothing.

@@ -1,5 +1,5 @@
 //! `/dev/fuse`: opened, mounted with, cloned.
-#![allow(unsafe_code, reason = "an ioctl")]
+#![allow(unsafe_code, reason = "an ioctl, and a write that is to fail")]
 
 use std::fs::File;
 use std::io;
@@ -69,5 +69,14 @@ impl Device {
     #[must_use]
     pub fn file(&self) -> &File {
         &self.file
+    }
+
+    /// Writes these bytes and one more from address 0, with one call.
+    pub(super) fn write_faulting(&self, head: &[u8]) -> io::Result<()> {
+        let part = |start: *const u8, iov_len| nix::libc::iovec { iov_base: start.cast_mut().cast(), iov_len };
+        let parts = [part(head.as_ptr(), head.len()), part(std::ptr::null(), 1)];
+        // SAFETY: both parts outlive the call. Only the kernel follows their addresses, to read, and it checks them.
+        nix::errno::Errno::result(unsafe { nix::libc::writev(self.file().as_raw_fd(), parts.as_ptr(), 2) })?;
+        Ok(())
     }
 }

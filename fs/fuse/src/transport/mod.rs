@@ -52,6 +52,11 @@ pub enum Received {
 pub trait Port: Send + Sync {
     /// Writes an answer to what came by `slot`, or a notice.
     fn send(&self, slot: u64, what: &Encoded) -> io::Result<()>;
+
+    /// Sends the head of a notice, and for its one byte of data an address that cannot be read. `EFAULT` where the kernel has come so far.
+    fn send_faulting(&self, _head: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// The right, and the duty, to answer a request.

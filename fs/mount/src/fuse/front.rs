@@ -20,6 +20,7 @@ use nix::libc::{O_DIRECT, O_DSYNC, O_NOATIME};
 use tokio::runtime::Handle as Runtime;
 
 use crate::fuse::convert::{self, OpenMode, inode, kernel_attr};
+use crate::fuse::pages::Use;
 use crate::fuse::{Ops, writes};
 use crate::{MountOptions, Passthrough};
 
@@ -163,7 +164,7 @@ impl forebay_fuse::Filesystem for Front {
     async fn lookup(&self, at: &Context, node: NodeId, name: Bytes) -> Result<Entry, Errno> {
         match self.ops.lookup(at.caller(), inode(node), &name).await {
             Ok(attr) => {
-                self.ops.kernel.until_beyond_doubt(attr.ino).await;
+                self.ops.kernel.pages.settle(&attr).await;
                 if name != "." {
                     self.ops.kernel.place(inode(node), &name, &attr).await;
                 }
@@ -179,9 +180,9 @@ impl forebay_fuse::Filesystem for Front {
         }
     }
 
-    async fn getattr(&self, at: &Context, node: NodeId, _: Option<Handle>) -> Result<(Attr, Duration), Errno> {
-        let attr = self.ops.fs.getattr(inode(node)).await.map_err(self.refuse_found(at))?;
-        self.ops.kernel.until_beyond_doubt(attr.ino).await;
+    async fn getattr(&self, at: &Context, node: NodeId, handle: Option<Handle>) -> Result<(Attr, Duration), Errno> {
+        // With a handle the kernel asks for itself: before it reads, or seeks the end.
+        let attr = self.ops.kernel.attributes(inode(node), handle.is_some()).await.map_err(self.refuse_found(at))?;
         Ok(self.attributes(at, &attr))
     }
 
@@ -198,7 +199,11 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn setattr(&self, at: &Context, node: NodeId, set: SetAttr) -> Result<(Attr, Duration), Errno> {
         let changed = self.ops.set(at.caller(), inode(node), convert::set_attr(&set), set.handle.is_some()).await;
-        changed.map(|attr| self.attributes(at, &attr)).map_err(self.refuse_found(at))
+        let attr = changed.map_err(self.refuse_found(at))?;
+        if set.size.is_some() {
+            Box::pin(self.ops.kernel.cut(&attr)).await;
+        }
+        Ok(self.attributes(at, &attr))
     }
 
     async fn readlink(&self, at: &Context, node: NodeId) -> Result<Bytes, Errno> {
@@ -324,17 +329,20 @@ impl forebay_fuse::Filesystem for Front {
         self.ops.check_lock(inode(node), handle).map_err(refuse(at))?;
         let ino = inode(node);
         self.accessed(ino, flags.cast_signed());
-        let before = self.ops.fs.believed(ino).map(|attr| attr.version);
-        let pages = self.ops.kernel.uses(ino, offset, size.into());
         let bytes = offset..offset + u64::from(size);
+        let pages = self.ops.kernel.pages.uses(ino, offset, size.into(), Use::Read);
+        let before = self.ops.fs.believed(ino).map(|attr| attr.version);
+        if before.is_none() {
+            pages.must_not_keep(bytes.clone());
+        }
         if flags.cast_signed() & O_DIRECT == 0 {
             self.ops.refills.read(ino, bytes.clone(), at.caller().pid);
         }
-        self.ops.writes.until_over(ino, bytes).await;
+        self.ops.writes.until_over(ino, bytes.clone()).await;
         self.ops.fs.reads(handle.0, ino, ByteRange::new(offset, size.into()));
         let pieces = self.ops.fs.read_pieces(ino, offset, size).await.map_err(refuse(at))?;
-        if before.is_none() || before != self.ops.fs.believed(ino).map(|attr| attr.version) {
-            pages.must_not_be_kept();
+        if before != self.ops.fs.believed(ino).map(|attr| attr.version) {
+            pages.must_not_keep(bytes.clone());
         }
         at.hold(pages);
         if let Some(copies) = &self.passthrough {

@@ -9,8 +9,11 @@ use forebay_types::{Attr, ByteRange, Errno, InodeId};
 use forebay_wire::meta::SetAttr;
 
 use crate::fuse::convert::OpenMode;
+use crate::fuse::pages::Use;
 use crate::fuse::{Ops, Outcome};
 
+/// Bytes of the smallest page of any kernel.
+const PAGE: u64 = 4096;
 const KEEP_SIZE: i32 = nix::libc::FALLOC_FL_KEEP_SIZE;
 const PUNCH_HOLE: i32 = nix::libc::FALLOC_FL_PUNCH_HOLE;
 const ZERO_RANGE: i32 = nix::libc::FALLOC_FL_ZERO_RANGE;
@@ -65,26 +68,27 @@ impl Ops {
         let len = data.len() as u64;
         let _under_way = (!from_cache).then(|| self.writes.begin(ino, offset..offset + len));
         let is_overtaken = !from_cache && self.refills.overtook(ino, &(offset..offset + len), at.caller().pid);
+        let pages = Arc::new(self.kernel.pages.uses(ino, offset, len, Use::Write));
+        at.hold(pages.clone());
+        if is_overtaken {
+            pages.must_not_keep(offset..offset + len);
+        } else if !from_cache && !self.fs.has_lease(ino) {
+            // Nobody is going to say when another node writes over it. Of pages that it has not read the kernel keeps those that are written whole.
+            pages.must_not_keep(offset.next_multiple_of(PAGE)..(offset + len) / PAGE * PAGE);
+        }
         if flags.cast_signed() & nix::libc::O_APPEND != 0 && !from_cache {
             // The kernel goes by where it takes the end to be, which other nodes may have moved.
-            let pages = Arc::new(self.kernel.uses_in_doubt(ino, offset, len));
-            at.hold(pages.clone());
+            let doubt = self.kernel.pages.doubt(ino);
+            at.hold(doubt.clone());
             let place = if kill_privileges {
                 self.fs.append_unprivileged(ino, data).await?
             } else {
                 self.fs.append(ino, data).await?
             };
-            if place != offset || is_overtaken {
-                pages.must_not_be_kept();
+            if place != offset {
+                pages.confirms(doubt);
             }
             return Ok(());
-        }
-        if is_overtaken {
-            let pages = self.kernel.uses_in_doubt(ino, offset, len);
-            pages.must_not_be_kept();
-            at.hold(pages);
-        } else {
-            at.hold(self.kernel.uses(ino, offset, len));
         }
         match (from_cache, kill_privileges) {
             (true, _) => self.fs.write_pages(ino, offset, data, self.killed.are_stuck()).await,

@@ -7,32 +7,31 @@
 //! The kernel cannot be made to forget while it uses something: names while an operation in their directory is under
 //! way, pages while they are read or written. Such an operation may itself wait for another node to forget, and a thread
 //! that waits in the kernel for its end can wait for ever when the client is killed. So names are believed for so short a
-//! time that forgetting them is to wait for that; and pages in use are forgotten when their request has been answered.
+//! time that forgetting them is to wait for that; and pages in use are forgotten when their request has been answered ([`Pages`]).
 //!
 //! In directories that are delegated to this client, operations wait for nobody. What it has made there itself may be
 //! believed by name for seconds, while the lease is good. The kernel is made to forget these names while the directory is
 //! still delegated ([`Kernel::forget_names`]); should it hold on to some, they are waited for as they are for the brief ones.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use forebay_client::{Beholder, Filesystem};
+use forebay_client::{Beholder, ClientError, Filesystem};
 use forebay_fuse::session::Notifier;
 use forebay_fuse::{Context, Errno};
 use forebay_types::{Attr, FileKind, InodeId};
 use futures::future::BoxFuture;
-use rustc_hash::FxHashMap;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, OwnedRwLockReadGuard, RwLock};
+use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use tokio::time::sleep_until;
 
-use crate::fuse::convert;
 use crate::fuse::locked::Locked;
+use crate::fuse::pages::{PATIENCE, Pages};
 use crate::fuse::places::Places;
+use crate::fuse::sizes::Sizes;
 use crate::fuse::told::{Names, Told};
-use crate::fuse::under_way::{Begun, UnderWay};
+use crate::fuse::{Outcome, convert};
 
 /// How long the kernel may believe attributes of which this client has something to tell the shard still.
 const UNTOLD_LIFE: Duration = Duration::from_secs(1);
@@ -41,15 +40,8 @@ const NAME_LIFE: Duration = Duration::from_millis(100);
 /// How much less the kernel is told than is waited for: it counts in ticks of up to 10 ms, rounds up at both ends, and begins when the
 /// program that asked runs again.
 const LATE: Duration = Duration::from_millis(35);
-/// Longest wait for the kernel to forget.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Longest wait for it to forget names while their directory is still delegated.
+/// Longest wait for the kernel to forget names while their directory is still delegated.
 const WHILE_DELEGATED: Duration = Duration::from_millis(500);
-/// How long pages are waited for that began to be used meanwhile: most are let go at once.
-const MOMENT: Duration = Duration::from_millis(20);
-/// Pages are locked in units of up to this many bytes, at multiples of their size: a request of a few bytes may hold so
-/// many. No less than the largest request, which bounds the unit.
-const FOLIO: u64 = 2 << 20;
 
 /// What a name stands for.
 type Target = Option<(InodeId, FileKind)>;
@@ -57,53 +49,33 @@ type Target = Option<(InodeId, FileKind)>;
 /// See the module.
 pub(super) struct Kernel {
     fs: Filesystem,
-    notifier: OnceLock<Notifier>,
+    notifier: Arc<OnceLock<Notifier>>,
     runtime: Handle,
     told: Arc<Mutex<Told>>,
     places: Mutex<Places>,
     locked: Locked,
-    /// Ranges being read or written, whose pages are locked.
-    in_use: Mutex<FxHashMap<InodeId, Vec<Arc<Range>>>>,
-    more_in_use: Notify,
-    /// Writes that may leave pages wrong, until the kernel has forgotten those.
-    in_doubt: UnderWay,
+    pub pages: Arc<Pages>,
+    sizes: Sizes,
     /// Read by answers on their way, written by who wants them to have arrived.
     on_their_way: Arc<RwLock<()>>,
 }
 
-/// Bytes of a file, in whole units of what is locked together.
-#[derive(Debug)]
-struct Range {
-    from: u64,
-    to: u64,
-    /// The kernel must not keep them.
-    stale: AtomicBool,
-}
-
-/// A range in use, to be held until its request is answered.
-pub(super) struct InUse {
-    kernel: Arc<Kernel>,
-    ino: InodeId,
-    range: Arc<Range>,
-    doubt: Option<Begun>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Kernel {
     pub fn new(fs: Filesystem, runtime: Handle) -> Arc<Self> {
+        let notifier = Arc::new(OnceLock::new());
         let this = Arc::new(Self {
             fs: fs.clone(),
-            notifier: OnceLock::new(),
+            pages: Pages::new(notifier.clone(), runtime.clone()),
+            notifier,
             runtime,
             told: Arc::default(),
             places: Mutex::default(),
             locked: Locked::default(),
-            in_use: Mutex::default(),
-            more_in_use: Notify::new(),
-            in_doubt: UnderWay::default(),
+            sizes: Sizes::default(),
             on_their_way: Arc::default(),
         });
         fs.set_beholder(this.clone());
@@ -125,8 +97,12 @@ impl Kernel {
 
     /// How long the kernel may believe attributes that it is being told.
     pub fn life_of(&self, at: &Context, attr: &Attr) -> Duration {
+        self.sizes.told(attr);
         let Some(guard) = self.on_its_way() else { return Duration::ZERO };
         let life = self.fs.believes(attr);
+        if self.pages.doubts(attr) {
+            return Duration::ZERO;
+        }
         at.hold(guard);
         // Nobody makes the kernel forget what the client itself changes by telling the shard.
         if life > UNTOLD_LIFE && self.fs.has_more_to_tell(attr.ino) { UNTOLD_LIFE } else { life }
@@ -177,7 +153,12 @@ impl Kernel {
 
     /// The kernel is being told where something is: it forgets first where else it has had that in mind.
     pub async fn place(&self, parent: InodeId, name: &Bytes, attr: &Attr) {
-        let is_elsewhere = attr.kind == FileKind::Directory && lock(&self.places).tell(parent, name, attr.ino);
+        let is_elsewhere = attr.kind == FileKind::Directory && {
+            let mut places = lock(&self.places);
+            let is_elsewhere = places.tell(parent, name, attr.ino);
+            places.found(attr);
+            is_elsewhere
+        };
         if let (true, Some(notifier)) = (is_elsewhere, self.notifier.get()) {
             heard(notifier.prune(convert::node(attr.ino)).await);
         }
@@ -216,25 +197,40 @@ impl Kernel {
         lock(&self.places).forget(ino);
     }
 
-    /// A range is being read or written: for the request to hold until it is answered.
-    pub fn uses(self: &Arc<Self>, ino: InodeId, offset: u64, len: u64) -> InUse {
-        let (from, to) = (offset / FOLIO * FOLIO, (offset.saturating_add(len).div_ceil(FOLIO)).saturating_mul(FOLIO));
-        let range = Arc::new(Range { from, to, stale: AtomicBool::new(false) });
-        lock(&self.in_use).entry(ino).or_default().push(range.clone());
-        self.more_in_use.notify_waiters();
-        InUse { kernel: self.clone(), ino, range, doubt: None }
+    /// Attributes that the kernel has asked for, when it may have them: after that it reads from its pages unasked, as far as it takes the
+    /// file to go. `reads`: that is what it has asked for.
+    pub async fn attributes(&self, ino: InodeId, reads: bool) -> Outcome<Attr> {
+        let size = self.sizes.watch(ino);
+        let attr = match self.fs.getattr(ino).await {
+            Err(gone @ ClientError::Posix(forebay_types::Errno::NoEntry)) => {
+                lock(&self.places).remains(ino).ok_or(gone)?
+            }
+            found => found?,
+        };
+        if attr.kind != FileKind::Regular || !(reads || self.pages.doubts(&attr)) {
+            return Ok(attr);
+        }
+        self.sizes.told(&attr);
+        let settled = Box::pin(async {
+            self.pages.until_beyond_doubt(ino).await;
+            let is_sure = attr.sealed || self.sizes.is_sure(&attr) || self.fs.is_mirrored(ino);
+            if let (false, Some(notifier)) = (is_sure, self.notifier.get()) {
+                self.pages.until_unused(ino, attr.size.saturating_sub(1)).await;
+                size.tell(|size| async move { heard(notifier.grow(convert::node(ino), size).await) }).await;
+            }
+        });
+        if reads {
+            settled.await;
+        } else {
+            let _ = tokio::time::timeout(PATIENCE, settled).await;
+        }
+        Ok(attr)
     }
 
-    /// [`Self::uses`] by a write after which the pages may be wrong.
-    pub fn uses_in_doubt(self: &Arc<Self>, ino: InodeId, offset: u64, len: u64) -> InUse {
-        let mut pages = self.uses(ino, offset, len);
-        pages.doubt = Some(self.in_doubt.begin(ino, 0..u64::MAX));
-        pages
-    }
-
-    /// Ends when no write that has begun leaves a page of a file in doubt: with new attributes the kernel reads its pages unasked.
-    pub async fn until_beyond_doubt(&self, ino: InodeId) {
-        let _ = tokio::time::timeout(PATIENCE, self.in_doubt.until_over(ino, 0..u64::MAX)).await;
+    /// A program of this node has given a file another size.
+    pub async fn cut(&self, attr: &Attr) {
+        // A notice that takes so long has made the file longer by then, and waits for a page.
+        let _ = tokio::time::timeout(PATIENCE, self.sizes.cut(attr)).await;
     }
 
     /// The names in a directory, and an inode's own.
@@ -280,54 +276,16 @@ impl Kernel {
             () = self.locked.until(dir) => {}
         }
     }
-
-    /// Ends when ranges of a file have been in use for a moment that were not before.
-    async fn more_used(&self, ino: InodeId, before: &[Arc<Range>]) {
-        loop {
-            let more = self.more_in_use.notified();
-            let new = |range: &Arc<Range>| !before.iter().any(|known| Arc::ptr_eq(known, range));
-            if lock(&self.in_use).get(&ino).is_some_and(|ranges| ranges.iter().any(new)) {
-                return tokio::time::sleep(MOMENT).await;
-            }
-            more.await;
-        }
-    }
-
-    async fn forget_inode(&self, ino: InodeId) {
-        let Some(notifier) = self.notifier.get() else { return };
-        let in_use = lock(&self.in_use).get(&ino).cloned().unwrap_or_default();
-        let mut ranges: Vec<(u64, u64)> = Vec::with_capacity(in_use.len());
-        for range in &in_use {
-            range.stale.store(true, Ordering::Release);
-            ranges.push((range.from, range.to));
-        }
-        ranges.sort_unstable();
-        let free = async {
-            for (from, to) in gaps(&ranges) {
-                heard(
-                    notifier.inval_inode(convert::node(ino), from as i64, to.map_or(0, |to| (to - from) as i64)).await,
-                );
-            }
-        };
-        // It is being told in any case; what ends is only the wait for it.
-        let enough = tokio::select! {
-            () = free => false,
-            () = self.more_used(ino, &in_use) => true,
-            () = tokio::time::sleep(PATIENCE) => true,
-        };
-        if enough {
-            tracing::debug!(%ino, "pages of the file are in use: the kernel forgets them when they are not");
-        }
-    }
 }
 
 impl Beholder for Kernel {
     fn forget(&self, ino: InodeId) -> BoxFuture<'_, ()> {
+        let doubt = self.pages.doubt(ino);
         Box::pin(async move {
             // Answers that are on their way have been computed from what was believed; they take no time to arrive.
             drop(self.on_their_way.write().await);
             self.forget_all_names(ino).await;
-            self.forget_inode(ino).await;
+            self.pages.forget(ino, doubt).await;
         })
     }
 
@@ -345,57 +303,11 @@ impl Beholder for Kernel {
     }
 }
 
-impl InUse {
-    /// The kernel must not keep the bytes: it forgets them as soon as it has been given them.
-    pub fn must_not_be_kept(&self) {
-        self.range.stale.store(true, Ordering::Release);
-    }
-}
-
-impl Drop for InUse {
-    fn drop(&mut self) {
-        let mut in_use = lock(&self.kernel.in_use);
-        if let Some(ranges) = in_use.get_mut(&self.ino) {
-            ranges.retain(|range| !Arc::ptr_eq(range, &self.range));
-            if ranges.is_empty() {
-                in_use.remove(&self.ino);
-            }
-        }
-        drop(in_use);
-        let Range { from, to, ref stale } = *self.range;
-        if let (true, Some(notifier)) = (stale.load(Ordering::Acquire), self.kernel.notifier.get().cloned()) {
-            let (node, doubt) = (convert::node(self.ino), self.doubt.take());
-            self.kernel.runtime.spawn(async move {
-                heard(notifier.inval_inode(node, from as i64, (to - from) as i64).await);
-                drop(doubt);
-            });
-        }
-    }
-}
-
 /// A mount that is over believes nothing.
-fn heard(result: Result<(), Errno>) {
+pub(super) fn heard(result: Result<(), Errno>) {
     if let Err(error) = result
         && error != Errno::ENODEV
     {
         tracing::debug!(%error, "the kernel was not told to forget");
     }
 }
-
-/// The ranges between sorted ones; the last goes to the end.
-fn gaps(taken: &[(u64, u64)]) -> Vec<(u64, Option<u64>)> {
-    let mut at = 0;
-    let mut gaps = Vec::new();
-    for &(from, to) in taken {
-        if from > at {
-            gaps.push((at, Some(from)));
-        }
-        at = at.max(to);
-    }
-    gaps.push((at, None));
-    gaps
-}
-
-#[cfg(test)]
-#[path = "kernel_tests.rs"]
-mod tests;

@@ -33,13 +33,13 @@ impl Ops {
         for _ in 0..TRIES {
             let (fs, cred) = (self.fs.clone(), self.cred(caller));
             let attr = fs.lookup(&cred, parent, name).await?;
-            if attr.kind != FileKind::Regular {
+            if attr.kind == FileKind::Directory {
                 return Ok(attr);
             }
             let (tell, opened) = tokio::sync::oneshot::channel();
             // By itself: it is closed also where the request is broken off.
             tokio::spawn(async move {
-                let open = fs.open(&cred, attr.ino, true, false).await;
+                let open = fs.open(&cred, attr.ino, attr.kind == FileKind::Regular, false).await;
                 let _ = tell.send(is_gone(&open));
                 if open.is_ok() {
                     // The kernel does not say when a call of a program is over.

@@ -5,10 +5,10 @@
 //! name: that ends with `ESTALE`. So it has to be told before that it may forget the old place, and this is who knows that there is one.
 
 use bytes::Bytes;
-use forebay_types::InodeId;
+use forebay_types::{Attr, InodeId};
 use rustc_hash::FxHashMap;
 
-/// Directories whose places are kept, in about 10 MiB. The kernel may know more; their old places it is not told of.
+/// Directories whose places are kept, in about 30 MiB. The kernel may know more; their old places it is not told of.
 const MOST: usize = 1 << 16;
 
 type Place = (InodeId, Bytes);
@@ -19,6 +19,8 @@ pub(super) struct Places {
     /// The directory that one is in; `None` where this node's own programs may have moved it.
     of: FxHashMap<InodeId, Option<InodeId>>,
     at: FxHashMap<Place, InodeId>,
+    /// Attributes that it was last found with.
+    found: FxHashMap<InodeId, Attr>,
 }
 
 impl Places {
@@ -52,8 +54,21 @@ impl Places {
         self.of.contains_key(&dir)
     }
 
+    /// A directory whose place was told has these attributes.
+    pub fn found(&mut self, attr: &Attr) {
+        if self.has(attr.ino) {
+            self.found.insert(attr.ino, *attr);
+        }
+    }
+
+    /// What is left of a directory that is gone, for who is in it or has just found it: as on a local disk, it is empty and has no links.
+    pub fn remains(&self, dir: InodeId) -> Option<Attr> {
+        self.found.get(&dir).map(|attr| Attr { nlink: 0, size: 0, acl: false, ..*attr })
+    }
+
     /// The kernel has forgotten an inode.
     pub fn forget(&mut self, ino: InodeId) {
+        self.found.remove(&ino);
         if self.of.remove(&ino).is_some() && self.at.len() > 2 * self.of.len() {
             let of = &self.of;
             self.at.retain(|(parent, _), dir| of.get(dir) == Some(&Some(*parent)));

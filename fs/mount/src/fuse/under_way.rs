@@ -13,7 +13,7 @@ struct Work {
     over: Semaphore,
 }
 
-/// See the module. There is about as much of it as there are threads that write.
+/// See the module. There is about as much of it as there are threads that read or write, and leases that are given back.
 #[derive(Clone, Default)]
 pub(super) struct UnderWay(Arc<Mutex<Vec<Arc<Work>>>>);
 
@@ -29,6 +29,11 @@ impl UnderWay {
         let work = Arc::new(Work { ino, bytes, over: Semaphore::new(0) });
         self.lock().push(work.clone());
         Begun(self.clone(), work)
+    }
+
+    /// Whether there is any on a file.
+    pub fn has(&self, ino: InodeId) -> bool {
+        self.lock().iter().any(|work| work.ino == ino)
     }
 
     /// Ends when the work on any of these bytes is over that has begun by now.
