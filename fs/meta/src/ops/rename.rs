@@ -93,7 +93,7 @@ pub(super) fn apply(
     access::need(&dir, &m.cred, WRITE)?;
     let owner = access::sticky_owner(&dir, &m.cred);
     let new = Arrival { to, ino: dentry.ino, kind: dentry.kind, how };
-    let mut replaced = expected.first().copied();
+    let mut replaced = expected.first().copied().filter(|ino| ino.shard().0 < tx.shard_count);
     if to.dir.shard() == tx.me {
         let into = dir::need_dir(tx, m.fs, to.dir, &m.cred)?;
         let (home, new_home) = (dir.home(), into.home());

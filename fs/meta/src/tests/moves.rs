@@ -6,6 +6,7 @@ use forebay_wire::meta::{MetaReply, MutateOp, ReadOp, RenameHow, SetAttr};
 use proptest::prelude::*;
 
 use super::world::{FS, World};
+use crate::txn::closing::expected_parts;
 
 const ROOT: Cred = Cred::ROOT;
 /// Names that a directory may have before it is split, where any is.
@@ -216,4 +217,17 @@ fn who_moves_a_directory_has_to_be_allowed_to_wherever_it_is() {
     }
     world.settle();
     world.check_tree();
+}
+
+#[test]
+fn a_client_s_word_on_a_shard_that_there_is_not_is_dropped_and_what_a_name_says_is_kept() {
+    let mut world = World::new(2, 1);
+    let nowhere = InodeId::new(forebay_types::ShardId(9), 5);
+    let [(_, (parent, name)), (new_parent, _)] = [0, 1].map(|shard| mkdir_of(&mut world, InodeId::ROOT, shard));
+    let (new_name, how, expected) = (name.clone(), RenameHow::Replace, vec![nowhere]);
+    world.ok(&ROOT, parent.shard(), MutateOp::Rename { parent, name, new_parent, new_name, how, expected });
+    let tx = world.hosts[0].shard.view(world.now);
+    assert_eq!(expected_parts(&tx, Some(parent), &[parent, nowhere]), [parent]);
+    // A damaged name must not leave `rmdir` without a step.
+    assert_eq!(expected_parts(&tx, Some(nowhere), &[]), [nowhere]);
 }

@@ -13,8 +13,8 @@ use crate::tx::Tx;
 /// An inode and then its other parts, as far as a client's word on them can be true.
 pub(crate) fn expected_parts(tx: &Tx<'_>, ino: Option<InodeId>, expected: &[InodeId]) -> Vec<InodeId> {
     let others = expected.iter().skip(1).filter(|other| expected.first() == ino.as_ref() && Some(**other) != ino);
-    let all = ino.into_iter().chain(others.copied()).take(parts_of(tx.shard_count).into());
-    all.take_while(|ino| ino.shard().0 < tx.shard_count).collect()
+    let others = others.copied().filter(|other| other.shard().0 < tx.shard_count);
+    ino.into_iter().chain(others).take(parts_of(tx.shard_count).into()).collect()
 }
 
 /// See the module.
