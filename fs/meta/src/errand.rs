@@ -17,7 +17,7 @@ use crate::error::ShardError;
 use crate::open::OWN;
 use crate::shard::Shard;
 use crate::txn::{Ahead, Round};
-use look::{Looking, look_of};
+use look::{Looking, look_of, refrain_where_refused};
 
 /// See the module. Whoever has one asks what it says, again and again, and brings it the answers.
 #[derive(Clone, Debug)]
@@ -80,6 +80,9 @@ impl Errand {
     ) -> Result<Progress, ShardError> {
         if let (Some(looking), Some(look)) = (self.looking.take(), look_of(&mut self.round)) {
             self.looking = looking.answered(&reply, look);
+            if self.looking.is_none() {
+                refrain_where_refused(&mut self.round);
+            }
             return Ok(Progress::GoesOn);
         }
         self.heard[number] = Some(reply);

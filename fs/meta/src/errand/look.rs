@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use forebay_types::{Cred, Errno, InodeId, ShardId};
 use forebay_wire::meta::{DirMove, Look, MetaError, MetaReply, PeerAction, ReadOp, TxnId};
 
-use crate::txn::Round;
+use crate::txn::{Round, peer};
 
 /// What is to be found out.
 #[derive(Clone, Copy, Debug)]
@@ -43,6 +43,15 @@ pub(super) fn look_of(round: &mut Round) -> Option<&mut Look> {
         PeerAction::Check(look) => Some(look),
         PeerAction::PlaceName(new) => Some(&mut new.look),
         _ => None,
+    }
+}
+
+/// A `Check` that is going to be refused takes the place of all steps behind it.
+pub(super) fn refrain_where_refused(round: &mut Round) {
+    if let [(_, PeerAction::Check(look)), behind @ ..] = &mut round.asks[..]
+        && peer::check(look).is_err()
+    {
+        behind.iter_mut().for_each(|(_, action)| *action = PeerAction::Check(look.clone()));
     }
 }
 

@@ -77,7 +77,7 @@ fn split(world: &mut World, dir: InodeId) {
     assert!((0..=CROWD).all(|n| world.remove_file(&ROOT, dir, &n.to_string()).is_ok()));
 }
 
-/// Wherever the four inodes are, in sticky directories, split or not. Only a directory that an exchange gives another parent takes one more.
+/// Wherever the four inodes are, in sticky directories, split or not.
 #[test]
 fn renames_wait_for_three_commits_whatever_they_replace() {
     use RenameHow::{Exchange, Replace};
@@ -99,14 +99,32 @@ fn renames_wait_for_three_commits_whatever_they_replace() {
         let (shard, op) = (from.0.shard(), rename(from, to.clone(), how));
         let stranger = Cred { uid: 1001, ..user.clone() };
         assert_eq!(world.errno(&stranger, shard, op.clone()), Some(Errno::NotPermitted));
-        let most = if how == Exchange && target > 0 && into != dirs[0] { 4 } else { 3 };
         let commits = world.commits_awaited(&user, shard, op);
-        assert!(commits <= most, "{commits}: {n} {moved} {target} {how:?}");
+        assert!(commits <= 3, "{commits}: {n} {moved} {target} {how:?}");
         if moved > 0 {
             let rmdir = MutateOp::Rmdir { parent: to.0, name: to.1, expected: Vec::new() };
             assert!(world.commits_awaited(&user, to.0.shard(), rmdir) <= 3, "{n} {moved}");
         }
         world.settle();
+        world.check_tree();
+    }
+}
+
+/// A leader that comes after some of the last steps finds a directory moved already, which refuses the others.
+#[test]
+fn an_exchange_of_directories_is_carried_through_whatever_later_leaders_find() {
+    for seed in 0..200 {
+        let mut world = World::new(4, seed);
+        let [a, b] = [0, 1].map(|shard| mkdir_of(&mut world, InodeId::ROOT, shard).0);
+        let [(one, from), (other, to)] = [(a, 2), (b, 3)].map(|(dir, shard)| mkdir_of(&mut world, dir, shard));
+        world.settle();
+        world.crashes = 5;
+        world.begin(a.shard(), rename(from.clone(), to.clone(), RenameHow::Exchange));
+        (0..200).for_each(|_| world.happen());
+        world.crashes = 0;
+        world.settle();
+        let found = |(dir, name): Place| world.hosts[usize::from(dir.shard().0)].shard.find(FS, dir, &name).unwrap();
+        assert_eq!([from, to].map(|place| found(place).unwrap().0), [other, one], "{seed}");
         world.check_tree();
     }
 }

@@ -216,12 +216,14 @@ impl World {
         }
     }
 
-    /// Somebody asks for a transaction of a shard, one of the shards that are to be asked or all, and goes on with the answers.
+    /// Somebody asks for a transaction of a shard, one of the shards that are to be asked or all, and goes on with the answers. Who asks all
+    /// gets as far as one commit takes: reads wait for none.
     fn run_errand(&mut self, of: ShardId, mut errand: Errand, side_by_side: bool) {
         let mut asks = errand.asks();
         if !side_by_side && asks.len() > 1 {
             asks = vec![asks.swap_remove(self.dice.roll(asks.len() as u64) as usize)];
         }
+        let goes_on = side_by_side && matches!(asks[..], [(_, _, MetaCall::Read { .. })]);
         for (number, to, call) in asks {
             let Some(reply) = self.ask(to, call) else { return self.resting.push(Flying::Errand(of, errand)) };
             let come_to = errand.answered(&self.hosts[usize::from(of.0)].shard, self.now, (number, reply)).unwrap();
@@ -231,7 +233,7 @@ impl World {
                 return self.flying.extend(next.map(|next| Flying::Errand(of, *next)));
             }
         }
-        self.flying.push(Flying::Errand(of, errand));
+        if goes_on { self.run_errand(of, errand, true) } else { self.flying.push(Flying::Errand(of, errand)) }
     }
 
     /// What a shard answers another, unless that has to ask again.

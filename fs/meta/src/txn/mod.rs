@@ -182,11 +182,15 @@ pub(crate) struct Ahead {
 
 /// Whether a transaction waits for this round, and has changed all here that its author is to find changed.
 pub(crate) fn is_done_here(tx: &Tx<'_>, id: TxnId, step: u32) -> Result<bool, Fault> {
-    Ok(waiting(tx, id, step)?.is_some_and(|record| match record.plan {
+    Ok(waiting(tx, id, step)?.is_some_and(|record| has_left(&record.plan)))
+}
+
+fn has_left(plan: &Plan) -> bool {
+    match plan {
         Plan::Rename(plan) => plan.has_left(),
         Plan::Rmdir(plan) => plan.has_left(),
         _ => false,
-    }))
+    }
 }
 
 /// The round with which a transaction goes on after these answers, where nothing has to be written here first, and checks that go by the
@@ -212,7 +216,9 @@ pub(crate) fn round_after(
     }
     record.round.now = tx.now;
     let is_known = inodes(tx, &record)?.iter().all(|ino| known.contains(ino));
-    Ok(is_known.then_some(Ahead { round: record.round, writes: !tx.is_empty() }))
+    // The end is foreseen only of a round that the record has.
+    let writes = !tx.is_empty() || has_left(&record.plan);
+    Ok(is_known.then_some(Ahead { round: record.round, writes }))
 }
 
 /// The inodes whose names, links or parts a transaction may be about to change.

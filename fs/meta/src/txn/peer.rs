@@ -116,7 +116,7 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
             touch(tx, fs, *ino)?;
             Ok(MetaReply::Done)
         }
-        PeerAction::Check(look) => verdict(look, |_| true, true).map(|()| MetaReply::Done),
+        PeerAction::Check(look) => check(look).map(|()| MetaReply::Done),
         PeerAction::MoveDone { dir, moved } => tree::unmark(tx, fs, *dir, *moved, txn).map(|()| MetaReply::Done),
         PeerAction::MakePart { ino, dir, index, of, facts } => {
             split::make_part(tx, fs, *ino, (*dir, *index, *of), facts).map(|()| MetaReply::Done)
@@ -129,6 +129,11 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
         PeerAction::TakeNames { dir } => split::take_names(tx, fs, *dir).map(|()| MetaReply::Done),
         PeerAction::GiveNames { part, names } => split::give_names(tx, fs, *part, names).map(|()| MetaReply::Done),
     }
+}
+
+/// Does [`PeerAction::Check`].
+pub(crate) fn check(look: &Look) -> Result<(), Fault> {
+    verdict(look, |_| true, true)
 }
 
 /// What a look has come to, of the owners that `count`, and of the tree where anything `moves` in it.

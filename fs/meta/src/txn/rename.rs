@@ -6,8 +6,11 @@
 //! 3. The old name goes here. Meanwhile a reserved name is inserted, what was moved is told so, and what was replaced is dropped.
 //!
 //! That takes knowing from the start what has the new name, for which the client's word is taken. Where it is something else, the name is reserved,
-//! and what is missing is *prepared* before the last commit. So it is too where a directory gets the old name in another parent, by an exchange:
-//! the tree can be looked at only when that is marked, which is where its name is. A refusal undoes what was done.
+//! and what is missing is *prepared* before the last commit. A refusal undoes what was done.
+//!
+//! Where a directory gets the old name in another parent, by an exchange, the tree can be looked at only when that is marked, by the second commit. No
+//! commit is spent on keeping what was found: all that is left is one round [behind a `Check`](PeerAction::Check), so each answer keeps it. Two leaders
+//! may find different things. But what one has found possible stays so while the marks are there: any step that was done decides for all.
 //!
 //! Names are in parts of directories ([`crate::split`]), what is said of directories is said of the whole (`home`). Steps go to this shard, too,
 //! the same way as to others.
@@ -34,6 +37,8 @@ enum State {
     Place,
     /// To `Check`, where it `checks`, and of what is to be replaced.
     Prepare { checks: bool },
+    /// To `Check` and to the [steps of an exchange](Rename::exchange).
+    Exchange,
     /// The old name is gone.
     Commit,
     /// To `MoveDone`; the rename has its answer.
@@ -108,13 +113,14 @@ impl Rename {
     pub fn directories(&self) -> Vec<InodeId> {
         let moved = [Some((self.ino, self.kind)), self.target].into_iter().flatten();
         let moved = moved.filter(|(_, kind)| *kind == FileKind::Directory).map(|(ino, _)| ino);
-        let all: BTreeSet<InodeId> = moved.chain([self.new_parent]).chain(self.closing.inodes()).collect();
+        let left = self.exchanged_dir().map(|_| self.parent);
+        let all: BTreeSet<InodeId> = moved.chain([self.new_parent]).chain(left).chain(self.closing.inodes()).collect();
         all.into_iter().collect()
     }
 
-    /// Whether the old name is gone.
+    /// Whether the old name is gone, or goes by a step.
     pub fn has_left(&self) -> bool {
-        self.state == State::Commit
+        matches!(self.state, State::Exchange | State::Commit)
     }
 
     /// What is moved, where it is a directory that gets another parent.
@@ -152,6 +158,12 @@ impl Rename {
                     None => self.prepare(tx, fs, None)?,
                 }
             }
+            State::Exchange if replies.contains(&MetaReply::Done) => {
+                self.state = State::Commit;
+                let steps = self.exchange().into_iter().zip(&replies[1..]);
+                steps.filter(|(_, reply)| **reply != MetaReply::Done).map(|(step, _)| step).collect()
+            }
+            State::Exchange => self.undo(replies[0].clone()),
             State::Commit | State::Undo(_) => Vec::new(),
             State::Unmark => return Ok(Next::Finish(MetaReply::Done)),
         };
@@ -171,8 +183,12 @@ impl Rename {
                 let target = target.map(|(ino, _)| ino);
                 self.closing
                     .aim_at(target.filter(|_| self.kind == FileKind::Directory && self.how == RenameHow::Replace));
-                let checks = must_own || self.exchanged_dir().is_some();
-                self.prepare(tx, fs, checks.then(|| self.look(target.filter(|_| must_own))))
+                let look = self.look(target.filter(|_| must_own));
+                if self.exchanged_dir().is_none() {
+                    return self.prepare(tx, fs, must_own.then_some(look));
+                }
+                self.state = State::Exchange;
+                Ok([(tx.me, PeerAction::Check(look))].into_iter().chain(self.exchange()).collect())
             }
             // `Done`: they are two names of one file.
             MetaReply::Done | MetaReply::Error(_) => Ok(self.undo(reply.clone())),
@@ -200,21 +216,27 @@ impl Rename {
         if self.reserved {
             asks.push((parent.shard(), PeerAction::InsertName { parent, name, ino, kind }));
         }
-        let tell = |ino: InodeId, kind, moved: Option<DirMove>| match moved {
-            Some(moved) => (ino.shard(), PeerAction::SetParent { ino, parent: moved.into }),
-            None => (ino.shard(), PeerAction::Moved { ino, kind }),
-        };
         // What is here hears of it when its old name goes, and a file of the new name's shard when it gets that.
         let hears = ino.shard() == tx.me || (ino.shard() == parent.shard() && kind != FileKind::Directory);
         if !hears || self.moved_dir().is_some() {
             asks.push(tell(ino, kind, self.moved_dir()));
         }
         match self.target {
-            Some((ino, kind)) if self.how == RenameHow::Exchange => asks.push(tell(ino, kind, self.exchanged_dir())),
+            Some((ino, kind)) if self.how == RenameHow::Exchange => asks.push(tell(ino, kind, None)),
             Some((_, FileKind::Directory)) | None => {}
             Some((ino, _)) => asks.push((ino.shard(), PeerAction::DropLink { ino, owner: None })),
         }
         Ok(asks)
+    }
+
+    /// Two inodes get each other's names, which are both held, and are told so.
+    fn exchange(&self) -> Vec<Ask> {
+        let steps = |parent: InodeId, name: &Bytes, (ino, kind), moved| {
+            [(parent.shard(), PeerAction::InsertName { parent, name: name.clone(), ino, kind }), tell(ino, kind, moved)]
+        };
+        let there = steps(self.new_parent, &self.new_name, (self.ino, self.kind), self.moved_dir());
+        let back = self.target.map(|target| steps(self.parent, &self.name, target, self.exchanged_dir()));
+        there.into_iter().chain(back.into_iter().flatten()).collect()
     }
 
     /// Nothing is renamed; what other shards have to take back.
@@ -256,5 +278,13 @@ impl Rename {
             super::peer::touch(tx, fs, self.ino)?;
         }
         Ok(())
+    }
+}
+
+/// The step that tells an inode that it has another name.
+fn tell(ino: InodeId, kind: FileKind, moved: Option<DirMove>) -> Ask {
+    match moved {
+        Some(moved) => (ino.shard(), PeerAction::SetParent { ino, parent: moved.into }),
+        None => (ino.shard(), PeerAction::Moved { ino, kind }),
     }
 }

@@ -180,7 +180,8 @@ pub enum PeerAction {
         /// Its new parent.
         parent: InodeId,
     },
-    /// Keep what a look has come to, where the new name is reserved already (asked of the source itself).
+    /// Keep what a look has come to, where the new name is reserved already (asked of the source itself). One that refuses is also asked for
+    /// in the place of the other steps of its round: those that were not done by then never are.
     Check(Look),
     /// A directory that `PlaceName` has marked as moving, for an exchange, has its new parent or stays.
     MoveDone {
