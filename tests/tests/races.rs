@@ -149,9 +149,7 @@ page = mmap.mmap(file, 4096, prot=mmap.PROT_READ)
 for n in range(1, 100):
     if rank == n % 2 * 2: os.pwrite(file, bytes([n]) * 4096, 0)
     together()
-    # A mapping asks nobody, and a page is forgotten just after its request.
-    end = time.time() + 20
-    while rank == 2 - n % 2 * 2 and page[0] != n: assert time.time() < end
+    assert rank != 2 - n % 2 * 2 or page[0] == n
     together()
 "#,
     );
@@ -164,6 +162,64 @@ fn all_readers_of_a_node_get_to_the_end_of_what_another_node_has_written() {
         r#"
 def change(file, n): os.pwrite(file, b"%8d" % n, 8 * n)
 def check(file, n): assert os.pread(file, 8, 8 * n) == b"%8d" % n and os.lseek(file, 0, os.SEEK_END) > 8 * n
+"#,
+    );
+}
+
+/// Pages of a file in dispute were read without a lease, and forgotten a moment later.
+#[test]
+fn mappings_and_sendfile_see_what_another_node_has_written() {
+    follow_changes(
+        r#"
+pages, pipe = {}, os.pipe()
+def change(file, n): os.pwrite(file, b"%8d" % n, 0)
+def check(file, n):
+    if file not in pages: pages[file] = mmap.mmap(file, 8, prot=mmap.PROT_READ)
+    assert int(pages[file][:]) >= n
+    assert os.sendfile(pipe[1], file, 0, 8) == 8 and int(os.read(pipe[0], 8)) >= n
+"#,
+    );
+}
+
+/// `fstat` told a size that the kernel had dropped, and who touched what was new got SIGBUS.
+#[test]
+fn a_file_can_be_mapped_as_far_as_fstat_says() {
+    follow_changes(
+        r#"
+def change(file, n): os.pwrite(file, b"%8d" % n, 4096 * n)
+def check(file, n):
+    with mmap.mmap(file, 0, prot=mmap.PROT_READ) as all: assert int(all[-8:]) >= n
+"#,
+    );
+}
+
+/// Pages around a write under way stayed until it was answered.
+#[test]
+fn a_mapping_beside_a_write_of_its_node_sees_what_another_node_has_written() {
+    follow_changes(
+        r#"
+pages = {}
+def change(file, n): os.pwrite(file, b"%8d" % n, 0)
+def check(file, n):
+    if file not in pages: pages[file] = mmap.mmap(file, 8, prot=mmap.PROT_READ)
+    if rank == 3: os.pwrite(file, b"beside", random.choice([100, 20000]))
+    else: assert int(pages[file][:]) >= n
+"#,
+    );
+}
+
+/// The kernel dropped the smaller size, and filled up with zeros to the one that it had.
+#[test]
+fn all_readers_of_a_node_find_the_end_where_another_node_has_cut_a_file_off() {
+    follow_changes(
+        r#"
+def change(file, n):
+    if n == 1: os.pwrite(file, b"x" * 8000, 0)
+    os.ftruncate(file, 8000 - 8 * n)
+def check(file, n):
+    if rank == 1: return os.sched_yield()
+    assert os.pread(file, 64, 8000 - 8 * n - 8) in (b"x" * 8, b"")
+    assert os.lseek(file, 0, os.SEEK_END) <= 8000 - 8 * n
 "#,
     );
 }

@@ -98,6 +98,14 @@ impl WriteBuffer {
         self.pieces.insert(at, piece);
     }
 
+    /// Takes the bytes before `end` out.
+    #[must_use]
+    pub fn take_below(&mut self, end: u64) -> Self {
+        let rest = self.part(ByteRange::between(end, u64::MAX));
+        self.truncate(end);
+        std::mem::replace(self, rest)
+    }
+
     /// Forgets every byte from `size` on.
     pub fn truncate(&mut self, size: u64) {
         self.remove(ByteRange::between(size, u64::MAX));

@@ -25,6 +25,7 @@ fn attr(n: u64, version: u64) -> Attr {
         rdev: 0,
         generation: 0,
         version,
+        truncations: 0,
         acl: false,
         capability: false,
         xattrs: false,

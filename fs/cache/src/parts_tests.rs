@@ -56,6 +56,7 @@ fn the_whole_is_what_its_parts_are_together() {
         rdev: 0,
         generation: 1,
         version: n,
+        truncations: 0,
         acl: false,
         capability: false,
         xattrs: false,

@@ -34,6 +34,9 @@ pub(crate) struct FileState {
     pub error: Option<ClientError>,
     /// Extents known.
     pub known: Windows,
+    /// Truncations that were sent to the shard, and how many of them `dirty` is known to have followed.
+    pub cuts_begun: u64,
+    pub cuts_over: u64,
     /// Opens of this process.
     pub opens: u32,
 }
@@ -145,7 +148,19 @@ impl FileState {
         tell
     }
 
-    fn drop_dirty(&mut self) {
+    /// The shard has cut the file off; how many dirty bytes go with that.
+    pub fn cut(&mut self, size: u64) -> u64 {
+        let before = self.dirty.bytes();
+        self.dirty.truncate(size);
+        if self.dirty.is_empty() {
+            self.drop_dirty();
+        }
+        self.known.clear();
+        self.cuts_over = self.cuts_begun;
+        before - self.dirty.bytes()
+    }
+
+    pub fn drop_dirty(&mut self) {
         self.dirty = WriteBuffer::default();
         self.dirty_since = None;
         self.touch = Touch::default();

@@ -26,6 +26,7 @@ fn known() -> Attr {
         rdev: 0,
         generation: 0,
         version: 1,
+        truncations: 0,
         acl: false,
         capability: false,
         xattrs: false,

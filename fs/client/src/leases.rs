@@ -352,6 +352,12 @@ impl Filesystem {
         self.shards.leases.mode(ino).is_some()
     }
 
+    /// Whether no other node reads or changes an inode without asking this client.
+    #[must_use]
+    pub fn writes_behind(&self, ino: InodeId) -> bool {
+        self.shards.leases.mode(ino) == Some(LeaseMode::Exclusive)
+    }
+
     /// Whether a file is this client's alone, in a directory that is delegated to it.
     #[must_use]
     pub fn is_mirrored(&self, ino: InodeId) -> bool {

@@ -131,6 +131,21 @@ impl Filesystem {
         {
             file.lock().overlay(&mut attr);
         }
+        self.with_access(attr)
+    }
+
+    /// [`Self::seen_here`] of what is believed, as of one moment: bytes whose write-back ended in between would be in neither.
+    fn believed_here(&self, ino: InodeId) -> Option<Attr> {
+        let file = self.files.find(ino);
+        let state = file.as_ref().map(|file| file.lock());
+        let mut attr = self.shards.leases.attr(ino)?;
+        if let Some(state) = state.filter(|_| attr.kind == FileKind::Regular) {
+            state.overlay(&mut attr);
+        }
+        Some(self.with_access(attr))
+    }
+
+    fn with_access(&self, mut attr: Attr) -> Attr {
         if let Some(at) = self.shards.accesses.of(attr.ino).filter(|at| *at >= attr.ctime && attr.access_counts(*at)) {
             attr.atime = at;
         }
@@ -140,13 +155,13 @@ impl Filesystem {
     /// Attributes as this node sees them, where they are believed; not of a directory that is split.
     #[must_use]
     pub fn seen(&self, ino: InodeId) -> Option<Attr> {
-        self.shards.leases.attr(ino).filter(|attr| attr.parts == 0).map(|attr| self.seen_here(attr))
+        self.believed_here(ino).filter(|attr| attr.parts == 0)
     }
 
     /// Attributes of an inode.
     pub async fn getattr(&self, ino: InodeId) -> Result<Attr, ClientError> {
-        if let Some(attr) = self.shards.leases.attr(ino) {
-            return self.whole(self.seen_here(attr)).await;
+        if let Some(attr) = self.believed_here(ino) {
+            return self.whole(attr).await;
         }
         if let Some(attr) = self.stat_with_others(ino).await {
             return self.whole(self.seen_here(attr)).await;
@@ -451,7 +466,7 @@ impl Filesystem {
             }
         };
         self.opened(ino);
-        self.learn_extents(ino, reply);
+        self.learn_extents(ino, 0, reply);
         // Of what is delegated nobody was asked.
         let next = if read && !write && self.may_rest(ino) { self.ahead.lock().opened(ino, cred) } else { None };
         if let Some(next) = next {

@@ -71,7 +71,7 @@ impl Filesystem {
         };
         let inodes = files.as_ref().map(|files| files.iter().map(|file| file.attr.ino).collect::<Vec<_>>());
         for OpenedFile { attr, extents, class, .. } in files.into_iter().flatten() {
-            self.learn_extents(attr.ino, MetaReply::Extents { attr, extents, covered_to: u64::MAX, class });
+            self.learn_extents(attr.ino, 0, MetaReply::Extents { attr, extents, covered_to: u64::MAX, class });
         }
         self.let_rest(inodes.iter().flatten().copied(), known).await;
         self.ahead.lock().ended(&next, turn, inodes.as_deref())

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use forebay_cache::WriteBuffer;
 use forebay_erasure::compress;
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FrameRef, InodeId, Location, StripeRef};
 use forebay_wire::meta::{MetaReply, ReadOp};
@@ -32,6 +33,26 @@ struct Stored {
     pieces: Vec<Bytes>,
     /// Where to go on, if it is not all there is.
     next: Option<u64>,
+}
+
+/// Where the bytes of a range are: each of these counts before the next.
+struct View {
+    /// In buffers when the extents had come.
+    meanwhile: WriteBuffer,
+    /// In buffers before they were asked for.
+    unstored: WriteBuffer,
+    known: KnownExtents,
+    /// Of the file.
+    size: u64,
+}
+
+/// From where extents are asked for: where others may have begun too, so that what is read here and there is known after a few questions.
+fn window(read: ByteRange) -> u64 {
+    read.offset / WINDOW_BYTES * WINDOW_BYTES
+}
+
+fn ahead(begin: u64, read: ByteRange) -> ByteRange {
+    ByteRange::between(begin, read.end().max(begin.saturating_add(LOOK_AHEAD_BYTES)))
 }
 
 impl Filesystem {
@@ -71,19 +92,33 @@ impl Filesystem {
         }
     }
 
+    async fn view(&self, file: &Arc<File>, range: ByteRange) -> Result<View, ClientError> {
+        let mut undisturbed = None;
+        loop {
+            let (unstored, end, cuts) = {
+                let state = file.lock();
+                (state.unstored(range), state.local_size(0), state.cuts_over)
+            };
+            let known = self.extents(file, range).await?;
+            {
+                // Together: what has made the file longer meanwhile may be in no buffer any more when the rest has been fetched.
+                let state = file.lock();
+                if undisturbed.is_some() || cuts == state.cuts_begun || state.local_size(end) == 0 {
+                    let size = state.local_size(known.attr.size.max(end));
+                    return Ok(View { meanwhile: state.unstored(range), unstored, known, size });
+                }
+            }
+            // Buffers from before a truncation and extents from after it would have a hole between them.
+            undisturbed = Some(file.flush_lock.lock().await);
+            let mut state = file.lock();
+            state.cuts_over = state.cuts_begun;
+        }
+    }
+
     /// One attempt; `None` where the extents known have become old.
     async fn read_stored(&self, file: &Arc<File>, range: ByteRange) -> Result<Option<Stored>, ClientError> {
         let offset = range.offset;
-        let (unstored, end) = {
-            let state = file.lock();
-            (state.unstored(range), state.local_size(0))
-        };
-        let known = self.extents(file, range).await?;
-        // Together: what has made the file longer meanwhile may be in no buffer any more when the rest has been fetched.
-        let (meanwhile, size) = {
-            let state = file.lock();
-            (state.unstored(range), state.local_size(known.attr.size.max(end)))
-        };
+        let View { unstored, known, meanwhile, size } = self.view(file, range).await?;
         let all = ByteRange::between(offset, size.min(range.end()));
         // A file of many small pieces may have more in the range than one answer tells of.
         let told = known.range.end();
@@ -182,13 +217,13 @@ impl Filesystem {
         })
     }
 
-    /// Keeps the extents that came with the answer to an `Open`, where it has any: who opens a file is about to read it.
-    pub(crate) fn learn_extents(&self, ino: InodeId, opened: MetaReply) {
-        let MetaReply::Extents { attr, extents, covered_to, class } = opened else { return };
+    /// Keeps the extents that came with an answer, where it has any: those from byte `from` on.
+    pub(crate) fn learn_extents(&self, ino: InodeId, from: u64, reply: MetaReply) {
+        let MetaReply::Extents { attr, extents, covered_to, class } = reply else { return };
         let file = self.files.get(ino);
         let mut state = file.lock();
         if state.flushing.is_none() {
-            let range = ByteRange::between(0, covered_to);
+            let range = ByteRange::between(from, covered_to);
             state.known.add(KnownExtents { range, attr, class, extents: Arc::new(extents) });
         }
     }
@@ -198,12 +233,10 @@ impl Filesystem {
         if let Some(known) = self.believed_extents(file, range) {
             return Ok(known);
         }
-        // From where others may have begun too, so that what is read here and there is known after a few questions.
-        let begin = range.offset / WINDOW_BYTES * WINDOW_BYTES;
-        let ahead = |begin: u64| ByteRange::between(begin, range.end().max(begin.saturating_add(LOOK_AHEAD_BYTES)));
-        let mut known = self.ask_extents(file.ino, ahead(begin)).await?;
+        let begin = window(range);
+        let mut known = self.ask_extents(file.ino, ahead(begin, range)).await?;
         if !known.cover(range) {
-            known = self.ask_extents(file.ino, ahead(range.offset)).await?;
+            known = self.ask_extents(file.ino, ahead(range.offset, range)).await?;
         }
         let mut state = file.lock();
         // Extents of a file that is being flushed are old as soon as they arrive: keep them for this read only.
@@ -211,6 +244,16 @@ impl Filesystem {
             state.known.add(known.clone());
         }
         Ok(known)
+    }
+
+    /// Asks for a lease of a file, also where that is in dispute, as a range is going to be read and kept. Waits until a lease that this client
+    /// is asked for has been given back. False where the shard has none to give; one that it has given may be gone again by now.
+    pub async fn lease_to_keep(&self, ino: InodeId, range: ByteRange) -> Result<bool, ClientError> {
+        let range = ahead(window(range), range);
+        let op = ReadOp::Extents { ino, range, must: true };
+        let answer = self.shards.read_answer(ino.shard(), &Cred::ROOT, op).await?;
+        self.learn_extents(ino, range.offset, answer.reply);
+        Ok(!answer.grants.is_empty() || self.has_lease(ino))
     }
 
     /// The extents known, if they are those of the file as it is: its attributes are believed, and of the same version.
@@ -222,7 +265,7 @@ impl Filesystem {
 
     /// Asks the file's shard for extents and attributes.
     pub(crate) async fn ask_extents(&self, ino: InodeId, range: ByteRange) -> Result<KnownExtents, ClientError> {
-        let op = ReadOp::Extents { ino, range };
+        let op = ReadOp::Extents { ino, range, must: false };
         match self.shards.read(ino.shard(), &Cred::ROOT, op).await? {
             MetaReply::Extents { attr, extents, covered_to, class } => Ok(KnownExtents {
                 range: ByteRange::between(range.offset, covered_to),

@@ -22,24 +22,18 @@ pub struct Allocation {
 }
 
 impl Filesystem {
-    /// Sets a file's size, after writing back what is dirty (what the new size cuts off is not written).
+    /// Sets a file's size, after writing back what is dirty. What the new size cuts off is not written, and stays dirty where this fails.
     pub async fn truncate(&self, cred: &Cred, ino: InodeId, set: SetAttr) -> Result<Attr, ClientError> {
         let Some(size) = set.size else { return self.setattr(cred, ino, set).await };
         let file = self.files.get(ino);
         let _one_at_a_time = file.flush_lock.lock().await;
-        {
-            let mut state = file.lock();
-            let before = state.dirty.bytes();
-            state.dirty.truncate(size);
-            self.files.sub_dirty(before - state.dirty.bytes());
-            state.known.clear();
-        }
-        self.flush_locked(&file).await?;
+        self.flush_below(&file, size).await?;
+        file.lock().cuts_begun += 1;
         let op = MutateOp::SetAttr { ino, set };
-        let result = expect_attr(self.shards.mutate(ino.shard(), cred, op).await?);
-        file.lock().known.clear();
+        let attr = expect_attr(self.shards.mutate(ino.shard(), cred, op).await?)?;
+        self.files.sub_dirty(file.lock().cut(size));
         self.files.forget(ino);
-        result
+        Ok(attr)
     }
 
     /// Makes a range of an open file zeros, or only the file longer (`fallocate`). Space is not set aside, because bytes

@@ -22,6 +22,7 @@ fn attr(version: u64, size: u64) -> Attr {
         rdev: 0,
         generation: 1,
         version,
+        truncations: 0,
         acl: false,
         capability: false,
         xattrs: false,

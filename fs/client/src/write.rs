@@ -285,7 +285,12 @@ impl Filesystem {
 
     /// Writes back a file's dirty bytes; the caller holds its flush lock.
     pub(crate) async fn flush_locked(&self, file: &Arc<File>) -> Result<(), ClientError> {
-        let Some(taken) = self.take_dirty(file) else { return Ok(()) };
+        self.flush_below(file, u64::MAX).await
+    }
+
+    /// [`Self::flush_locked`] of those before byte `end`.
+    pub(crate) async fn flush_below(&self, file: &Arc<File>, end: u64) -> Result<(), ClientError> {
+        let Some(taken) = self.take_dirty(file, end) else { return Ok(()) };
         let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
         let result = loop {
             match Box::pin(self.write_back(&taken)).await {

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use nix::errno::Errno;
 
 use crate::abi::{
-    Attr, CopyRequest, Entry, Handle, HeldLock, IoctlRequest, LockOwner, LockRequest, NodeId, Opened, Reply, SetAttr,
-    SizedValue, StatFs, WriteRequest,
+    Attr, CopyRequest, Entry, Handle, HeldLock, IoctlRequest, LockOwner, LockRequest, NodeId, Opened, ReadRequest,
+    Reply, SetAttr, SizedValue, StatFs, WriteRequest,
 };
 use crate::session::Context;
 
@@ -82,7 +82,7 @@ operations! {
     /// Makes a file without a name in the directory `node`, and opens it.
     tmpfile(flags: u32, mode: u32, umask: u32) -> (Entry, Opened), else EOPNOTSUPP;
     /// Reads up to `size` bytes; fewer only where the file ends.
-    read(handle: Handle, offset: u64, size: u32, flags: u32) -> Vec<Bytes>, else ENOSYS;
+    read(read: ReadRequest) -> Vec<Bytes>, else ENOSYS;
     /// Writes all of the data; the answer is its length.
     write(write: WriteRequest) -> u32, else ENOSYS;
     /// A descriptor is being closed, and with it go the `fcntl` locks of `owner` on the file.

@@ -189,6 +189,7 @@ pub(crate) fn born(tx: &Tx<'_>, birth: Birth) -> Inode {
             // Inode numbers are never reused.
             generation: 1,
             version: 0,
+            truncations: 0,
             acl: false,
             capability: false,
             xattrs: false,

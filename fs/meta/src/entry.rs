@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::ShardError;
 
 /// Version of the encoding of an entry: its first byte.
-pub const ENTRY_VERSION: u8 = 10;
+pub const ENTRY_VERSION: u8 = 11;
 
 /// What a shard is asked to change.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

@@ -375,6 +375,15 @@ impl LeaseTable {
     /// A session that is being told of an inode may believe it, in which way; `None` where it may not. Only after
     /// [`Self::may_read`].
     pub fn share(&mut self, inode: Inode, session: SessionId, now: Nanos) -> Option<LeaseMode> {
+        self.share_as(inode, session, Wish::Gladly, now)
+    }
+
+    /// [`Self::share`], also of a file in dispute.
+    pub fn share_in_dispute(&mut self, inode: Inode, session: SessionId, now: Nanos) -> Option<LeaseMode> {
+        self.share_as(inode, session, Wish::Must, now)
+    }
+
+    fn share_as(&mut self, inode: Inode, session: SessionId, wish: Wish, now: Nanos) -> Option<LeaseMode> {
         if !self.may_hold(session, now) {
             return None;
         }
@@ -382,7 +391,8 @@ impl LeaseTable {
             if let Some(holder) = leases.holders.get(&session) {
                 return holder.giving.is_none().then_some(holder.mode);
             }
-            if now < leases.cool_until || leases.holders.values().any(|holder| holder.giving.is_some()) {
+            let cool = now < leases.cool_until && wish != Wish::Must;
+            if cool || leases.holders.values().any(|holder| holder.giving.is_some()) {
                 return None;
             }
         }
@@ -595,7 +605,7 @@ impl LeaseTable {
     }
 }
 
-/// How much a session wants an exclusive lease.
+/// How much a session wants a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wish {
     /// Only if nobody has to give anything up for it.
@@ -604,7 +614,7 @@ pub enum Wish {
     Gladly,
     /// The same of a directory, which a few may [take from each other](turns).
     InTurn,
-    /// In any case: it cannot write without.
+    /// In any case: it cannot do without.
     Must,
 }
 

@@ -83,7 +83,7 @@ impl Reader<'_> {
                 inodes.iter().for_each(|ino| opens.close(self.fs, self.session, *ino, *turn));
                 Ok(MetaReply::Done)
             }
-            ReadOp::Extents { ino, range } => {
+            ReadOp::Extents { ino, range, .. } => {
                 let held = opens.holds(self.fs, self.session, *ino);
                 self.extents(*ino, *range, held)
             }

@@ -13,7 +13,7 @@ use crate::split::Names;
 use crate::txn::{Plan, Round};
 
 /// Version of the encoding of values: their first byte.
-const VERSION: u8 = 13;
+const VERSION: u8 = 14;
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     // Numbers take less than in memory, most of the time about half.

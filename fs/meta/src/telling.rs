@@ -67,9 +67,13 @@ pub fn read_now<K: Kv>(
     // Whoever has a directory that is to be delegated is asked for all of it at once.
     if let Some(ino) = told_of(op).filter(|ino| here(ino) && !matches!(op, ReadOp::Delegate { .. })) {
         let inode = (by.fs, ino);
-        // Whoever gives up what it believes of a file may wait for pages that are being read, so for this.
-        let late = matches!(op, ReadOp::Extents { .. }) && table.is_giving(inode, by.session);
-        if !late && !table.may_read(inode, by.session, now) {
+        let may = match op {
+            // Whoever gives up what it believes of a file may wait for pages that are being read, so for this; but not for those that
+            // wait for the next lease.
+            ReadOp::Extents { must, .. } if table.is_giving(inode, by.session) => !must,
+            _ => table.may_read(inode, by.session, now),
+        };
+        if !may {
             return Ok(None);
         }
     }
@@ -203,6 +207,10 @@ pub fn read_now<K: Kv>(
             | ReadOp::Introduce { .. }
             | ReadOp::Fsck(_),
         ) => {}
+        (MetaReply::Extents { attr, .. }, ReadOp::Extents { ino, must: true, .. }) => {
+            let mode = grants.table.share_in_dispute((by.fs, *ino), by.session, now);
+            grants.add_as(*ino, Some(attr), mode)?;
+        }
         (MetaReply::Attr(attr) | MetaReply::Extents { attr, .. }, _) if told_of(op) == Some(attr.ino) => {
             grants.shared_as(attr.ino, Some(attr))?;
         }

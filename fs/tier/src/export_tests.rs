@@ -34,6 +34,7 @@ fn reading_goes_by_the_first_class_that_fits() {
         rdev: 0,
         generation: 0,
         version: 1,
+        truncations: 0,
         acl: false,
         capability: false,
         xattrs: false,

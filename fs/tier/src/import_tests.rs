@@ -22,6 +22,7 @@ fn attr(kind: FileKind, size: u64) -> Attr {
         rdev: 0,
         generation: 0,
         version: 1,
+        truncations: 0,
         acl: false,
         capability: false,
         xattrs: false,

@@ -22,6 +22,7 @@ fn attr(size: u64, version: u64) -> Attr {
         rdev: 0,
         generation: 0,
         version,
+        truncations: 0,
         acl: false,
         capability: false,
         xattrs: false,

@@ -60,6 +60,8 @@ pub struct Attr {
     pub generation: u64,
     /// Grows with every change of the inode: equal versions have equal attributes and content.
     pub version: u64,
+    /// How often a file was made shorter; wraps around. While it stays the same, no size that was told is too large.
+    pub truncations: u32,
     /// Whether it has an access control list, or a default one: then mode bits do not say all. Lets a mount answer the
     /// kernel's question for lists, which it asks at every check of permission, without asking the shard.
     pub acl: bool,

@@ -26,7 +26,7 @@ pub mod tier;
 
 /// Version of the network protocol. Both sides of a connection must have the same one. It is part of what the golden
 /// tests here and in `forebay-net` expect.
-pub const VERSION: u16 = 17;
+pub const VERSION: u16 = 18;
 
 /// A body that could not be decoded.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]

@@ -230,6 +230,7 @@ fn meta_messages() {
         rdev: 0,
         generation: 1,
         version: 300,
+        truncations: 0,
         acl: false,
         capability: false,
         xattrs: true,

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_fuse::abi::{
-    Attr, Entry, Handle, Listing, LockKind, LockOwner, LockRequest, NodeId, Opened, Reply, SetAttr, SetTime,
-    SizedValue, StatFs, Time, WriteRequest,
+    Attr, Entry, Handle, Listing, LockKind, LockOwner, LockRequest, NodeId, Opened, ReadRequest, Reply, SetAttr,
+    SetTime, SizedValue, StatFs, Time, WriteRequest,
 };
 use forebay_fuse::transport::{Classic, Device, MountFlags, MountSettings, Transport};
 use forebay_fuse::{Context, Errno, Filesystem, Session, Settings};
@@ -193,7 +193,8 @@ impl Filesystem for Door {
         Ok((self.entry(made), OPENED))
     }
 
-    async fn read(&self, _: &Context, node: NodeId, _: Handle, offset: u64, size: u32, _: u32) -> Answer<Vec<Bytes>> {
+    async fn read(&self, _: &Context, node: NodeId, read: ReadRequest) -> Answer<Vec<Bytes>> {
+        let ReadRequest { offset, size, .. } = read;
         let bytes = self.memory.read(node.0, offset, size)?.into();
         let Some(wire) = &self.wire else { return Ok(vec![bytes]) };
         wire.carry(bytes).await.map(|bytes| vec![bytes]).map_err(|_| Errno::EIO)

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_fuse::abi::codes::{init, opened};
 use forebay_fuse::abi::{
-    Attr, Entry, Handle, Listing, LockOwner, NodeId, Opened, Reply, SetAttr, StatFs, Time, WriteRequest,
+    Attr, Entry, Handle, Listing, LockOwner, NodeId, Opened, ReadRequest, Reply, SetAttr, StatFs, Time, WriteRequest,
 };
 use forebay_fuse::transport::{Classic, Device, MountFlags, MountSettings};
 use forebay_fuse::{Context, Errno, Filesystem, Session, Settings};
@@ -285,15 +285,8 @@ impl Filesystem for Drive {
         Ok((entry(made), OPENED))
     }
 
-    async fn read(
-        &self,
-        _: &Context,
-        node: NodeId,
-        _: Handle,
-        offset: u64,
-        size: u32,
-        _: u32,
-    ) -> Result<Vec<Bytes>, Errno> {
+    async fn read(&self, _: &Context, node: NodeId, read: ReadRequest) -> Result<Vec<Bytes>, Errno> {
+        let ReadRequest { offset, size, .. } = read;
         self.with(|medium| medium.read(node.0, offset, size).map(|bytes| vec![Bytes::copy_from_slice(bytes)]))
     }
 

@@ -23,17 +23,19 @@ pub(super) struct Taken<'a> {
 }
 
 impl Filesystem {
-    /// Takes a file's dirty bytes, if there are any; the caller holds its flush lock.
-    pub(super) fn take_dirty<'a>(&'a self, file: &'a Arc<File>) -> Option<Taken<'a>> {
+    /// Takes a file's dirty bytes before byte `end`, if there are any; the caller holds its flush lock.
+    pub(super) fn take_dirty<'a>(&'a self, file: &'a Arc<File>, end: u64) -> Option<Taken<'a>> {
         let mut state = file.lock();
-        if state.dirty.is_empty() {
+        if state.dirty.pieces().next().is_none_or(|(first, _)| first >= end) {
             return None;
         }
         let behind = self.shards.cluster.options().delegate && state.opens == 0;
-        state.dirty_since = None;
-        let buffer = Arc::new(std::mem::take(&mut state.dirty));
+        let buffer = Arc::new(state.dirty.take_below(end));
         state.flushing = Some(buffer.clone());
-        state.flushing_touch = std::mem::take(&mut state.touch);
+        state.flushing_touch = state.touch;
+        if state.dirty.is_empty() {
+            state.drop_dirty();
+        }
         let (touch, lost) = (state.flushing_touch, file.times_lost());
         Some(Taken { fs: self, file, buffer, touch, behind, lost, done: false })
     }

@@ -38,7 +38,8 @@ impl Filesystem {
                 continue;
             }
             let its = self.class_of(file).await?;
-            let taken = self.take_dirty(file).filter(|taken| taken.behind && *class.get_or_insert(its) == its);
+            let taken =
+                self.take_dirty(file, u64::MAX).filter(|taken| taken.behind && *class.get_or_insert(its) == its);
             held.extend(taken.map(|taken| (taken, lock)));
         }
         // So little goes into the log.

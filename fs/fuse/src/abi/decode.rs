@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::layout::{Reader, Short};
 use super::{
     Caller, CopyRequest, Handle, Header, InitRequest, IoctlRequest, LockKind, LockMode, LockOwner, LockRange,
-    LockRequest, NodeId, Opcode, Operation, Request, SetAttr, SetTime, Time, WriteRequest,
+    LockRequest, NodeId, Opcode, Operation, ReadRequest, Request, SetAttr, SetTime, Time, WriteRequest,
 };
 
 /// Bytes of a header.
@@ -350,7 +350,7 @@ fn reading(opcode: Opcode, r: &mut Reader) -> Result<Operation, Wrong> {
     Ok(match opcode {
         Opcode::Read => {
             let lock_owner = Some(owner).filter(|_| own_flags & HAS_LOCK_OWNER != 0);
-            Operation::Read { handle, offset, size, flags, lock_owner }
+            Operation::Read(ReadRequest { handle, offset, size, flags, lock_owner })
         }
         Opcode::Write => {
             /// `FUSE_WRITE_CACHE`

@@ -19,7 +19,7 @@ pub use directory::Listing;
 pub use notice::Notice;
 pub use operation::{
     Caller, CopyRequest, Handle, Header, InitRequest, IoctlRequest, LockKind, LockMode, LockOwner, LockRange,
-    LockRequest, NodeId, Operation, Request, SetAttr, SetTime, Time, WriteRequest,
+    LockRequest, NodeId, Operation, ReadRequest, Request, SetAttr, SetTime, Time, WriteRequest,
 };
 pub use reply::{
     Attr, Encoded, Entry, HeldLock, InitReply, Opened, REPLY_HEADER_BYTES, Reply, SizedValue, StatFs, encode,

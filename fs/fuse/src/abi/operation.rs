@@ -158,6 +158,21 @@ pub struct WriteRequest {
     pub kill_privileges: bool,
 }
 
+/// Bytes to read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ReadRequest {
+    /// The open file.
+    pub handle: Handle,
+    /// Where they begin.
+    pub offset: u64,
+    /// How many, at most.
+    pub size: u32,
+    /// Flags of the open file, as `open` had them and `fcntl` has changed them.
+    pub flags: u32,
+    /// Whose memory they go to. Nobody's where the kernel reads into its pages, which are locked until the answer.
+    pub lock_owner: Option<LockOwner>,
+}
+
 /// A range to copy from the open file of the request to another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CopyRequest {
@@ -242,7 +257,7 @@ pub enum Operation {
     /// Opens a file; `flags` are those of `open`.
     Open { flags: u32, kill_privileges: bool },
     /// Reads.
-    Read { handle: Handle, offset: u64, size: u32, flags: u32, lock_owner: Option<LockOwner> },
+    Read(ReadRequest),
     /// Writes.
     Write(WriteRequest),
     /// Space and inodes.
@@ -315,7 +330,7 @@ impl Operation {
     #[must_use]
     pub fn moves_data(&self) -> bool {
         match self {
-            Self::Read { .. }
+            Self::Read(_)
             | Self::Write(_)
             | Self::Flush { .. }
             | Self::Fsync { .. }

@@ -87,9 +87,15 @@ pub(super) fn urgency(pid: u32) -> Urgency {
 }
 
 /// Whether a thread is ending: no signal reaches it any more, and nobody sees what it is answered.
-pub(super) fn is_ending(pid: u32) -> bool {
+#[must_use]
+pub fn is_ending(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     flags(&stat).is_some_and(|flags| flags & EXITING != 0)
+}
+
+/// Whether a thread of this process waits where no signal reaches it, as for a page.
+pub(super) fn is_held(thread: nix::unistd::Pid) -> bool {
+    std::fs::read_to_string(format!("/proc/self/task/{thread}/stat")).is_ok_and(|stat| field(&stat, 3) == Some('D'))
 }
 
 /// Whether some thread of this machine has been killed, or is ending, and waits where no signal reaches it.

@@ -251,9 +251,7 @@ async fn perform_on_file<F: Filesystem>(fs: &F, at: &Context, node: NodeId, oper
     use Operation as O;
     match operation {
         O::Open { flags, kill_privileges } => fs.open(at, node, flags, kill_privileges).await.map(Reply::Opened),
-        O::Read { handle, offset, size, flags, .. } => {
-            fs.read(at, node, handle, offset, size, flags).await.map(Reply::Pieces)
-        }
+        O::Read(read) => fs.read(at, node, read).await.map(Reply::Pieces),
         O::Write(write) => fs.write(at, node, write).await.map(Reply::Written),
         O::Flush { handle, lock_owner } => fs.flush(at, node, handle, lock_owner).await.map(done),
         O::Release { handle, flags, flock } => fs.release(at, node, handle, flags, flock).await.map(done),

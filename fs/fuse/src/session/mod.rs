@@ -7,11 +7,13 @@
 //! Invariants: every request is answered once; every wait but that for a lock ends at a deadline, and every one by
 //! a signal; no thread that reads waits for a request, but for room where very many are under way.
 
+mod blocking;
 mod caller;
 mod dispatch;
 mod negotiate;
 mod notifier;
 mod pending;
+mod probe;
 mod requests;
 
 use std::io;
@@ -29,10 +31,12 @@ use crate::transport::{Lane, Received, Transport};
 use dispatch::{Dispatcher, MOST_REQUESTS};
 use requests::Requests;
 
-pub use caller::is_killed_program_stuck;
+pub use blocking::Blocking;
+pub use caller::{is_ending, is_killed_program_stuck};
 pub use negotiate::{Agreed, Settings};
 pub use notifier::Notifier;
 pub use pending::Context;
+pub use probe::{Probe, Probed};
 
 /// Bytes of a request beside its data.
 const REQUEST_FIXED_BYTES: usize = 4096;

@@ -32,12 +32,12 @@ pub(super) struct Giving {
 }
 
 impl Leases {
-    /// Somebody has to give up a lease.
+    /// Somebody has to give up a lease. One that had to be given in spite of a dispute makes that no longer.
     pub(super) fn note_revocation(&mut self, now: Nanos) {
         let is_again = self.revoked_at.is_some_and(|at| now < at.max(self.cool_until) + DISPUTE_NS);
         if !is_again {
             (self.disputes, self.turns) = (0, Turns::default());
-        } else if !self.turns.pay() {
+        } else if now >= self.cool_until && !self.turns.pay() {
             self.cool_until = now + (COOL_DOWN_NS << self.disputes.min(5));
             self.disputes += 1;
             self.turns = Turns::default();

@@ -97,6 +97,7 @@ fn check(tx: &Tx<'_>, m: &Mutation, inode: &Inode, set: &SetAttr) -> Result<(), 
 fn resize(tx: &mut Tx<'_>, m: &Mutation, inode: &mut Inode, size: u64) -> Result<(), Fault> {
     if size < inode.attr.size {
         extents::clear(tx, m.fs, inode, ByteRange::between(size, u64::MAX))?;
+        inode.attr.truncations = inode.attr.truncations.wrapping_add(1);
     }
     inode.attr.size = size;
     inode.attr.mtime = tx.now;

@@ -75,7 +75,7 @@ pub fn extent(offset: u64, len: u64, location: Location) -> Extent {
 }
 
 pub fn map(world: &mut World, ino: InodeId) -> Vec<Extent> {
-    let op = ReadOp::Extents { ino, range: ByteRange::new(0, u64::MAX) };
+    let op = ReadOp::Extents { ino, range: ByteRange::new(0, u64::MAX), must: false };
     match world.read(&Cred::ROOT, ino.shard(), &op) {
         Ok(MetaReply::Extents { extents, covered_to: u64::MAX, .. }) => extents,
         other => panic!("{other:?}"),

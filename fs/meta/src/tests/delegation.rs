@@ -405,7 +405,10 @@ fn files_of_others_are_removed_and_renamed_here_once_they_are_adopted() {
     assert_eq!(client.log.len(), 16, "all of it was done here");
     // Its bytes are not here: they are read, changed and cut off at the shard.
     let ino = client.mirror.find(dir, b"new").unwrap();
-    assert_eq!(client.mirror.read(&Cred::ROOT, &ReadOp::Extents { ino, range: ByteRange::new(0, 10) }), None);
+    assert_eq!(
+        client.mirror.read(&Cred::ROOT, &ReadOp::Extents { ino, range: ByteRange::new(0, 10), must: false }),
+        None
+    );
     elsewhere(&mut client, MutateOp::SetAttr { ino, set: SetAttr { size: Some(3), ..SetAttr::default() } });
     client.check();
     assert_eq!(client.world.hosts[0].shard.find(FS, dir, b"new").unwrap().unwrap().0, ino);

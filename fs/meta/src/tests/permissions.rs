@@ -169,7 +169,7 @@ fn content_is_for_those_the_mode_or_an_open_descriptor_lets() {
     let (owner, member, other) = (user(1, &[]), user(2, &[1]), user(3, &[]));
     let ino = world.create(&owner, TOP, "f", 0o4640);
     let data = || commit(ino, vec![extent(0, 1, forebay_types::Location::Inline("x".into()))], Vec::new());
-    let extents = ReadOp::Extents { ino, range: ByteRange::new(0, 9) };
+    let extents = ReadOp::Extents { ino, range: ByteRange::new(0, 9), must: false };
     let open = |write| ReadOp::Open { ino, read: true, write, turn: 0 };
     assert_eq!(world.errno(&member, S0, data()), Some(Errno::Access));
     assert_eq!(world.read(&other, S0, &extents), Err(Errno::Access));

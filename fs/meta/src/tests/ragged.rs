@@ -149,7 +149,9 @@ fn stripes_of_an_exchange_that_is_refused_are_garbage() {
     let Location::Stripe(at) = replace[0].location else { panic!("{replace:?}") };
     assert_eq!(world.hosts[0].shard.garbage(later, 10).unwrap(), [at.stripe]);
     let range = ByteRange::new(0, 10);
-    let MetaReply::Extents { extents, .. } = world.read(&ROOT, S0, &ReadOp::Extents { ino, range }).unwrap() else {
+    let MetaReply::Extents { extents, .. } =
+        world.read(&ROOT, S0, &ReadOp::Extents { ino, range, must: false }).unwrap()
+    else {
         panic!("no extents")
     };
     assert_eq!(extents, pieces(0, 1, 10));

@@ -160,4 +160,4 @@ pub(super) fn errno(op: &'static str, ino: InodeId, error: &ClientError) -> fore
 
 #[cfg(test)]
 #[path = "convert_tests.rs"]
-mod tests;
+pub(super) mod tests;

@@ -70,7 +70,7 @@ fn flags_of_rename() {
     }
 }
 
-fn attr() -> Attr {
+pub fn attr() -> Attr {
     Attr {
         ino: InodeId::ROOT,
         kind: FileKind::Directory,
@@ -89,6 +89,7 @@ fn attr() -> Attr {
         rdev: 0,
         generation: 1,
         version: 1,
+        truncations: 0,
         acl: false,
         capability: false,
         xattrs: false,

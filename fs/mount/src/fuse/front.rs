@@ -9,18 +9,18 @@ use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem, wall_clock};
 use forebay_fuse::abi::codes::{init, opened};
 use forebay_fuse::abi::{
-    Attr, CopyRequest, Entry, Handle, HeldLock, Listing, LockOwner, LockRequest, NodeId, Opened, Reply, SetAttr,
-    SizedValue, StatFs, WriteRequest,
+    Attr, CopyRequest, Entry, Handle, HeldLock, Listing, LockOwner, LockRequest, NodeId, Opened, ReadRequest, Reply,
+    SetAttr, SizedValue, StatFs, WriteRequest,
 };
-use forebay_fuse::session::Notifier;
+use forebay_fuse::session::{Notifier, Probe};
 use forebay_fuse::{Context, Errno};
-use forebay_types::{ByteRange, InodeId, limits};
+use forebay_types::{InodeId, limits};
 use forebay_wire::meta::{DirEntry, NewNode};
-use nix::libc::{O_DIRECT, O_DSYNC, O_NOATIME};
+use nix::libc::{O_DSYNC, O_NOATIME};
 use tokio::runtime::Handle as Runtime;
 
 use crate::fuse::convert::{self, OpenMode, inode, kernel_attr};
-use crate::fuse::pages::Use;
+use crate::fuse::kernel::NOT_SHORTER;
 use crate::fuse::{Ops, writes};
 use crate::{MountOptions, Passthrough};
 
@@ -55,10 +55,10 @@ impl Front {
     }
 
     /// Takes who can be told what the kernel must not believe any more, and the flags agreed on with it; until then it is let believe nothing.
-    pub fn reach_kernel_by(&self) -> impl FnOnce(Notifier, u64) + use<> {
+    pub fn reach_kernel_by(&self) -> impl FnOnce(Notifier, Arc<Probe>, u64) + use<> {
         let (kernel, appenders) = (self.ops.kernel.clone(), self.ops.appenders.clone());
-        move |notifier, agreed| {
-            kernel.reach_by(notifier);
+        move |notifier, probe, agreed| {
+            kernel.reach_by(notifier, probe);
             if agreed & init::DIRECT_IO_ALLOW_MMAP != 0 {
                 appenders.allow_mapping();
             }
@@ -181,9 +181,14 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn getattr(&self, at: &Context, node: NodeId, handle: Option<Handle>) -> Result<(Attr, Duration), Errno> {
+        if let Some(found) = self.ops.kernel.probed_size(at) {
+            let attr = Box::pin(self.ops.fs.getattr(inode(node))).await.map_err(refuse(at))?;
+            // A greater size would have to wait for pages in doubt, which may wait for this.
+            return if attr.size < found { Ok((kernel_attr(&attr), Duration::ZERO)) } else { Err(NOT_SHORTER) };
+        }
         // With a handle the kernel asks for itself: before it reads, or seeks the end.
-        let attr = self.ops.kernel.attributes(inode(node), handle.is_some()).await.map_err(self.refuse_found(at))?;
-        Ok(self.attributes(at, &attr))
+        let found = self.ops.kernel.attributes(inode(node), at.caller().pid, handle.is_some()).await;
+        Ok(self.attributes(at, &found.map_err(self.refuse_found(at))?))
     }
 
     async fn statx(
@@ -198,11 +203,12 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn setattr(&self, at: &Context, node: NodeId, set: SetAttr) -> Result<(Attr, Duration), Errno> {
-        let changed = self.ops.set(at.caller(), inode(node), convert::set_attr(&set), set.handle.is_some()).await;
+        let change = pin!(self.ops.set(at.caller(), inode(node), convert::set_attr(&set), set.handle.is_some()));
+        let changed = match set.size.map(|size| self.ops.writes.begin(inode(node), size..u64::MAX)) {
+            Some(_under_way) => self.ops.kernel.resizing(inode(node), change).await,
+            None => change.await,
+        };
         let attr = changed.map_err(self.refuse_found(at))?;
-        if set.size.is_some() {
-            Box::pin(self.ops.kernel.cut(&attr)).await;
-        }
         Ok(self.attributes(at, &attr))
     }
 
@@ -317,34 +323,11 @@ impl forebay_fuse::Filesystem for Front {
         Ok((entry, self.opened(attr.ino, flags)))
     }
 
-    async fn read(
-        &self,
-        at: &Context,
-        node: NodeId,
-        handle: Handle,
-        offset: u64,
-        size: u32,
-        flags: u32,
-    ) -> Result<Vec<Bytes>, Errno> {
-        self.ops.check_lock(inode(node), handle).map_err(refuse(at))?;
+    async fn read(&self, at: &Context, node: NodeId, read: ReadRequest) -> Result<Vec<Bytes>, Errno> {
         let ino = inode(node);
-        self.accessed(ino, flags.cast_signed());
-        let bytes = offset..offset + u64::from(size);
-        let pages = self.ops.kernel.pages.uses(ino, offset, size.into(), Use::Read);
-        let before = self.ops.fs.believed(ino).map(|attr| attr.version);
-        if before.is_none() {
-            pages.must_not_keep(bytes.clone());
-        }
-        if flags.cast_signed() & O_DIRECT == 0 {
-            self.ops.refills.read(ino, bytes.clone(), at.caller().pid);
-        }
-        self.ops.writes.until_over(ino, bytes.clone()).await;
-        self.ops.fs.reads(handle.0, ino, ByteRange::new(offset, size.into()));
-        let pieces = self.ops.fs.read_pieces(ino, offset, size).await.map_err(refuse(at))?;
-        if before != self.ops.fs.believed(ino).map(|attr| attr.version) {
-            pages.must_not_keep(bytes.clone());
-        }
-        at.hold(pages);
+        self.ops.check_lock(ino, read.handle).map_err(refuse(at))?;
+        self.accessed(ino, read.flags.cast_signed());
+        let pieces = self.ops.read(at, ino, read).await.map_err(refuse(at))?;
         if let Some(copies) = &self.passthrough {
             copies.read(ino, pieces.iter().map(|piece| piece.len() as u64).sum());
         }
@@ -360,6 +343,7 @@ impl forebay_fuse::Filesystem for Front {
         // What goes past its pages the kernel does not sync by itself.
         let syncs = write.flags.cast_signed() & O_DSYNC != 0 && self.ops.appenders.has(ino, write.handle);
         self.ops.write(at, ino, write).await.map_err(refuse(at))?;
+        self.ops.kernel.written(ino);
         if syncs {
             Box::pin(self.ops.fs.fsync(ino)).await.map_err(refuse(at))?;
         }
@@ -367,9 +351,10 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn flush(&self, at: &Context, node: NodeId, handle: Handle, owner: LockOwner) -> Result<(), Errno> {
-        let unlock = self.ops.unlock_process(inode(node), owner);
+        self.ops.kernel.sizes.closed(inode(node), at.caller().pid);
+        let unlock = pin!(self.ops.unlock_process(inode(node), owner));
         // RELEASE comes after the program goes on: what others are to see then is told now.
-        let flush = async { if writes(handle) { self.ops.fs.close(inode(node)).await } else { Ok(()) } };
+        let flush = pin!(async { if writes(handle) { self.ops.fs.close(inode(node)).await } else { Ok(()) } });
         let (unlocked, flushed) = tokio::join!(unlock, flush);
         self.ops.fs.tell_access(inode(node)).await;
         flushed.and(unlocked).map_err(refuse(at))
@@ -388,7 +373,8 @@ impl forebay_fuse::Filesystem for Front {
         if let Some(copies) = &self.passthrough {
             copies.release(ino);
         }
-        let (unlocked, released) = tokio::join!(self.ops.unlock_handle(ino, handle, flock), self.ops.fs.release(ino));
+        let (unlock, release) = (pin!(self.ops.unlock_handle(ino, handle, flock)), pin!(self.ops.fs.release(ino)));
+        let (unlocked, released) = tokio::join!(unlock, release);
         released.and(unlocked).map_err(refuse(at))
     }
 

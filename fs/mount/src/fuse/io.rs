@@ -9,11 +9,9 @@ use forebay_types::{Attr, ByteRange, Errno, InodeId};
 use forebay_wire::meta::SetAttr;
 
 use crate::fuse::convert::OpenMode;
-use crate::fuse::pages::Use;
+use crate::fuse::pages::Phase;
 use crate::fuse::{Ops, Outcome};
 
-/// Bytes of the smallest page of any kernel.
-const PAGE: u64 = 4096;
 const KEEP_SIZE: i32 = nix::libc::FALLOC_FL_KEEP_SIZE;
 const PUNCH_HOLE: i32 = nix::libc::FALLOC_FL_PUNCH_HOLE;
 const ZERO_RANGE: i32 = nix::libc::FALLOC_FL_ZERO_RANGE;
@@ -65,16 +63,20 @@ impl Ops {
     /// `write`, at the end of the file where the descriptor appends.
     pub(super) async fn write(&self, at: &Context, ino: InodeId, write: WriteRequest) -> Outcome<()> {
         let WriteRequest { offset, data, flags, from_cache, kill_privileges, .. } = write;
-        let len = data.len() as u64;
-        let _under_way = (!from_cache).then(|| self.writes.begin(ino, offset..offset + len));
-        let is_overtaken = !from_cache && self.refills.overtook(ino, &(offset..offset + len), at.caller().pid);
-        let pages = Arc::new(self.kernel.pages.uses(ino, offset, len, Use::Write));
+        let bytes = offset..offset + data.len() as u64;
+        let _under_way = (!from_cache).then(|| self.writes.begin(ino, bytes.clone()));
+        if !from_cache {
+            self.kernel.sizes.writing(ino, at.caller().pid, bytes.end);
+        }
+        let phase = if from_cache { Phase::WritingBack } else { Phase::Writing };
+        let pages = Arc::new(self.kernel.pages.uses(ino, &bytes, phase));
         at.hold(pages.clone());
-        if is_overtaken {
-            pages.must_not_keep(offset..offset + len);
-        } else if !from_cache && !self.fs.has_lease(ino) {
-            // Nobody is going to say when another node writes over it. Of pages that it has not read the kernel keeps those that are written whole.
-            pages.must_not_keep(offset.next_multiple_of(PAGE)..(offset + len) / PAGE * PAGE);
+        if !from_cache && self.refills.overtook(ino, &bytes, at.caller().pid) {
+            pages.must_not_keep();
+        }
+        if !from_cache && !self.fs.has_lease(ino) {
+            // Nobody is going to say when another node writes over it.
+            Box::pin(self.kernel.pages.forget_written(ino, &bytes)).await;
         }
         if flags.cast_signed() & nix::libc::O_APPEND != 0 && !from_cache {
             // The kernel goes by where it takes the end to be, which other nodes may have moved.

@@ -5,9 +5,8 @@
 //! client stops to, [`Kernel::forget`] first lets answers out that are on their way to the kernel, then has it forget.
 //!
 //! The kernel cannot be made to forget while it uses something: names while an operation in their directory is under
-//! way, pages while they are read or written. Such an operation may itself wait for another node to forget, and a thread
-//! that waits in the kernel for its end can wait for ever when the client is killed. So names are believed for so short a
-//! time that forgetting them is to wait for that; and pages in use are forgotten when their request has been answered ([`Pages`]).
+//! way, pages while they are read or written. Such an operation may itself wait for another node to forget. So names are believed for so short a
+//! time that forgetting them is to wait for that; and notices go around pages in use ([`Pages`]).
 //!
 //! In directories that are delegated to this client, operations wait for nobody. What it has made there itself may be
 //! believed by name for seconds, while the lease is good. The kernel is made to forget these names while the directory is
@@ -18,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use forebay_client::{Beholder, ClientError, Filesystem};
-use forebay_fuse::session::Notifier;
+use forebay_fuse::session::{Notifier, Probe};
 use forebay_fuse::{Context, Errno};
 use forebay_types::{Attr, FileKind, InodeId};
 use futures::future::BoxFuture;
@@ -43,6 +42,13 @@ const LATE: Duration = Duration::from_millis(35);
 /// Longest wait for the kernel to forget names while their directory is still delegated.
 const WHILE_DELEGATED: Duration = Duration::from_millis(500);
 
+/// How long a program that has its answer may have to wait for a processor.
+const WAKING: Duration = Duration::from_millis(100);
+/// How often in a row the kernel is made to ask for a smaller size.
+const QUESTIONS: u32 = 16;
+/// The answer to the mount's own question where the kernel's size is not too large.
+pub(super) const NOT_SHORTER: Errno = Errno::EALREADY;
+
 /// What a name stands for.
 type Target = Option<(InodeId, FileKind)>;
 
@@ -50,14 +56,29 @@ type Target = Option<(InodeId, FileKind)>;
 pub(super) struct Kernel {
     fs: Filesystem,
     notifier: Arc<OnceLock<Notifier>>,
+    probe: OnceLock<Arc<Probe>>,
     runtime: Handle,
     told: Arc<Mutex<Told>>,
     places: Mutex<Places>,
     locked: Locked,
     pub pages: Arc<Pages>,
-    sizes: Sizes,
+    pub sizes: Sizes,
     /// Read by answers on their way, written by who wants them to have arrived.
     on_their_way: Arc<RwLock<()>>,
+}
+
+/// Names that expire when this is dropped, with the answer to a rename. The notice waits in the kernel until that has made them.
+struct Expiry {
+    kernel: Arc<Kernel>,
+    dir: InodeId,
+    names: Names,
+}
+
+impl Drop for Expiry {
+    fn drop(&mut self) {
+        let (kernel, dir, names) = (self.kernel.clone(), self.dir, std::mem::take(&mut self.names));
+        self.kernel.runtime.spawn(async move { kernel.expire(dir, names).await });
+    }
 }
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -71,6 +92,7 @@ impl Kernel {
             fs: fs.clone(),
             pages: Pages::new(notifier.clone(), runtime.clone()),
             notifier,
+            probe: OnceLock::new(),
             runtime,
             told: Arc::default(),
             places: Mutex::default(),
@@ -83,9 +105,9 @@ impl Kernel {
     }
 
     /// From now on the kernel can be told; before, it is let believe nothing.
-    pub fn reach_by(&self, notifier: Notifier) {
+    pub fn reach_by(&self, notifier: Notifier, probe: Arc<Probe>) {
         // Once, when the mount begins.
-        let _ = self.notifier.set(notifier);
+        let _ = (self.notifier.set(notifier), self.probe.set(probe));
     }
 
     /// An answer that the kernel may believe is on its way until the guard is dropped; `None` while somebody waits for such
@@ -98,6 +120,14 @@ impl Kernel {
     /// How long the kernel may believe attributes that it is being told.
     pub fn life_of(&self, at: &Context, attr: &Attr) -> Duration {
         self.sizes.told(attr);
+        let life = self.believes(at, attr);
+        if life.is_zero() && attr.kind == FileKind::Regular {
+            self.sizes.shared(attr.ino, attr.size);
+        }
+        life
+    }
+
+    fn believes(&self, at: &Context, attr: &Attr) -> Duration {
         let Some(guard) = self.on_its_way() else { return Duration::ZERO };
         let life = self.fs.believes(attr);
         if self.pages.doubts(attr) {
@@ -192,14 +222,14 @@ impl Kernel {
         lock(&self.places).has(ino)
     }
 
-    /// The kernel has forgotten an inode.
-    pub fn forgotten(&self, ino: InodeId) {
-        lock(&self.places).forget(ino);
+    /// The kernel has forgotten so many of the times that it was told of an inode.
+    pub fn forgotten(&self, ino: InodeId, lookups: u64) {
+        lock(&self.places).forget(ino, lookups);
     }
 
     /// Attributes that the kernel has asked for, when it may have them: after that it reads from its pages unasked, as far as it takes the
     /// file to go. `reads`: that is what it has asked for.
-    pub async fn attributes(&self, ino: InodeId, reads: bool) -> Outcome<Attr> {
+    pub async fn attributes(&self, ino: InodeId, thread: u32, reads: bool) -> Outcome<Attr> {
         let size = self.sizes.watch(ino);
         let attr = match self.fs.getattr(ino).await {
             Err(gone @ ClientError::Posix(forebay_types::Errno::NoEntry)) => {
@@ -207,16 +237,23 @@ impl Kernel {
             }
             found => found?,
         };
-        if attr.kind != FileKind::Regular || !(reads || self.pages.doubts(&attr)) {
+        if attr.kind != FileKind::Regular {
+            return Ok(attr);
+        }
+        let is_early = !reads && self.sizes.may_be_early(&attr, thread);
+        if !(reads || is_early || self.pages.doubts(&attr) || self.sizes.may_be_behind(&attr)) {
             return Ok(attr);
         }
         self.sizes.told(&attr);
         let settled = Box::pin(async {
             self.pages.until_beyond_doubt(ino).await;
-            let is_sure = attr.sealed || self.sizes.is_sure(&attr) || self.fs.is_mirrored(ino);
+            let is_sure = !is_early && (attr.sealed || self.sizes.is_sure(&attr) || self.fs.is_mirrored(ino));
             if let (false, Some(notifier)) = (is_sure, self.notifier.get()) {
-                self.pages.until_unused(ino, attr.size.saturating_sub(1)).await;
-                size.tell(|size| async move { heard(notifier.grow(convert::node(ino), size).await) }).await;
+                let notifier = notifier.clone();
+                heard(size.tell(move |size| async move { notifier.grow(convert::node(ino), size).await }).await);
+            }
+            if reads {
+                self.shorten(&attr).await;
             }
         });
         if reads {
@@ -227,10 +264,61 @@ impl Kernel {
         Ok(attr)
     }
 
-    /// A program of this node has given a file another size.
-    pub async fn cut(&self, attr: &Attr) {
-        // A notice that takes so long has made the file longer by then, and waits for a page.
-        let _ = tokio::time::timeout(PATIENCE, self.sizes.cut(attr)).await;
+    /// Does the work of a request that gives a file another size.
+    pub async fn resizing(&self, ino: InodeId, work: impl Future<Output = Outcome<Attr>>) -> Outcome<Attr> {
+        self.sizes.cutting(ino, PATIENCE);
+        let attr = work.await?;
+        let _ = tokio::time::timeout(PATIENCE, self.sizes.cut(&attr)).await;
+        self.sizes.cutting(ino, Duration::ZERO);
+        Ok(attr)
+    }
+
+    /// A write is being answered. Another node may cut it off before the kernel has made the file as long.
+    pub fn written(&self, ino: InodeId) {
+        if !self.fs.writes_behind(ino) {
+            self.sizes.unsteady(ino, WAKING);
+        }
+    }
+
+    /// Has the kernel know that a file is not as long as it was before it was last cut off. False where that is to be tried again: it takes
+    /// no size while a program of this node changes that.
+    pub async fn shorten(&self, attr: &Attr) -> bool {
+        if self.sizes.is_short_enough(attr) {
+            return true;
+        }
+        let begun = Instant::now();
+        match Box::pin(tokio::time::timeout(PATIENCE, self.probe(attr))).await {
+            Ok(Ok(()) | Err(NOT_SHORTER)) => self.sizes.shortened(attr, begun),
+            Ok(Err(Errno::EBUSY)) => return false,
+            failed => tracing::debug!(ino = %attr.ino, ?failed, "the kernel may take the file to be longer than it is"),
+        }
+        true
+    }
+
+    async fn probe(&self, attr: &Attr) -> Result<(), Errno> {
+        let (notifier, probe) = self.notifier.get().zip(self.probe.get()).ok_or(Errno::ENODEV)?;
+        let file = probe.open(convert::node(attr.ino), attr.generation).await?;
+        // No older size comes after these: notices have arrived, and answers on their way are dropped.
+        self.sizes.cut(attr).await;
+        notifier.inval_attributes(convert::node(attr.ino)).await?;
+        for _ in 0..QUESTIONS {
+            let found = file.size()?;
+            if found <= attr.size {
+                return Ok(());
+            }
+            // The kernel goes on to clear the rest of the last page, which must not have got more by then.
+            let (doubt, mut asked) = (self.pages.doubt(attr.ino), file.ask(found));
+            match asked.unless_held().await {
+                Some(answered) => answered?,
+                None => self.pages.doubt_during(asked, doubt),
+            }
+        }
+        Err(Errno::EBUSY)
+    }
+
+    /// The size that the kernel was found to have, where a request is the mount's own question.
+    pub fn probed_size(&self, at: &Context) -> Option<u64> {
+        self.probe.get()?.found_by(at.caller())
     }
 
     /// The names in a directory, and an inode's own.
@@ -281,6 +369,7 @@ impl Kernel {
 impl Beholder for Kernel {
     fn forget(&self, ino: InodeId) -> BoxFuture<'_, ()> {
         let doubt = self.pages.doubt(ino);
+        self.sizes.shared(ino, self.fs.seen(ino).map_or(0, |attr| attr.size));
         Box::pin(async move {
             // Answers that are on their way have been computed from what was believed; they take no time to arrive.
             drop(self.on_their_way.write().await);

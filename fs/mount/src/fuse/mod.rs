@@ -1,7 +1,7 @@
 //! FUSE: the kernel's requests, translated to calls of the client library and back.
 //!
 //! Job: [`front`] is the filesystem that the FUSE session asks; one file says what each group of operations means
-//! ([`names`], [`attributes`], [`io`], [`directories`], [`xattrs`], [`locks`]), and [`convert`] holds the words of both
+//! ([`names`], [`attributes`], [`io`], [`reads`], [`directories`], [`xattrs`], [`locks`]), and [`convert`] holds the words of both
 //! sides against each other.
 //!
 //! Semantics: the kernel checks permissions with everything it knows of the caller (`default_permissions`), the shard
@@ -29,6 +29,7 @@ mod locks;
 mod names;
 mod pages;
 mod places;
+mod reads;
 mod refills;
 mod second_tries;
 mod session;
@@ -56,7 +57,7 @@ struct Ops {
     killed: killed::Killed,
     second_tries: second_tries::SecondTries,
     kernel: Arc<kernel::Kernel>,
-    /// Writes of programs. The kernel has their bytes in its pages already: one that it drops and reads meanwhile must have them again.
+    /// Writes and truncations of programs. The kernel has written bytes in its pages already: one that it drops and reads meanwhile must have them again.
     writes: under_way::UnderWay,
     refills: refills::Refills,
     last_handle: AtomicU64,

@@ -1,21 +1,23 @@
-//! The kernel's pages of files: no `read` finds one that is older than a write which ended before it.
+//! The kernel's pages of files: nobody finds one that is older than a write which ended before.
 //!
-//! Pages cannot be forgotten while a request reads or writes them, and that may wait for another node, which waits for this one to forget. So a
-//! lease is given back before then. But before the kernel reads from its pages it asks for the file's attributes, unless it believes them.
+//! Mappings and `splice` ask nobody, so pages are filled under a lease, and forgotten before that is given back. The kernel cannot forget those that a
+//! request has locked, and that may wait for another node, which waits for this one. But nobody can read them either: notices go around them
+//! ([`Pages::sweep`]), and what a READ has found under a lease that was given back is not told ([`Phase`]).
 //!
-//! Invariant: every page is as a lease says, or its file is *in doubt*. Attributes of a file in doubt are not believed, and who asks for them
-//! is answered when the pages that were in doubt then have been forgotten.
+//! Where that fails, a file is *in doubt*. Its attributes are not believed then, so the kernel asks for them before a `read`, and is answered when the
+//! pages that were in doubt have been forgotten. Invariant: every page is as a lease says, or its file is in doubt.
 
-use std::ops;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use forebay_fuse::session::Notifier;
+use forebay_fuse::session::{Blocking, Notifier};
 use forebay_types::{Attr, FileKind, InodeId};
+use nix::unistd::{SysconfVar, sysconf};
 use rustc_hash::FxHashMap;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
 
 use crate::fuse::convert;
 use crate::fuse::kernel::{heard, lock};
@@ -23,73 +25,108 @@ use crate::fuse::under_way::{Begun, UnderWay};
 
 /// Longest wait for pages to be forgotten, by all but those who are going to read them.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
-/// Pages are locked in units of up to this many bytes, at multiples of their size: a request of a few bytes may hold so
-/// many. No less than the largest request, which bounds the unit.
-const FOLIO: u64 = 2 << 20;
+/// How long a lease is kept for a READ that has begun under it: beside a node that writes without pause none would end otherwise.
+const READ_PATIENCE: Duration = Duration::from_millis(100);
+/// How long a notice may be held by what no request accounts for, while requests wait: by one that the kernel has not sent yet, or a large folio.
+const UNKNOWN_PATIENCE: Duration = Duration::from_millis(200);
+/// Notices of one sweep that may be left waiting in the kernel. Each has a thread.
+const MOST_HELD: usize = 32;
 
 /// A file is in doubt until the last clone of this is dropped.
 pub(super) type Doubt = Arc<Begun>;
 
-/// What a request does with pages.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Use {
-    Read,
-    Write,
-}
-
-impl Use {
-    /// How long it is waited for before a lease is given back, for the sake of programs that have the file mapped and ask nobody. Writes often
-    /// wait for who wants the lease; reads only for a new leader.
-    fn patience(self) -> Duration {
-        Duration::from_millis(if self == Self::Read { 100 } else { 20 })
-    }
+/// What a request is doing with pages.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Phase {
+    /// A READ has nothing that it may tell.
+    Waiting,
+    /// It is finding bytes under a lease.
+    Reading,
+    /// Its answer is on the way.
+    Answering,
+    /// A program's WRITE. The last page is locked where the kernel does not have the rest of it.
+    Writing,
+    /// A WRITE of mapped pages, as notices themselves cause them.
+    WritingBack,
 }
 
 /// See the module.
 pub(super) struct Pages {
     notifier: Arc<OnceLock<Notifier>>,
     runtime: Handle,
-    /// Ranges being read or written, whose pages are locked.
-    in_use: Mutex<FxHashMap<InodeId, Vec<Arc<Range>>>>,
-    more_in_use: Notify,
+    page_bytes: u64,
+    in_use: Mutex<FxHashMap<InodeId, Vec<Arc<Request>>>>,
+    /// A READ is not [`Phase::Reading`] any more.
+    has_read: Notify,
     in_doubt: UnderWay,
 }
 
-/// Bytes of a file, in whole units of what is locked together.
-struct Range {
-    from: u64,
-    to: u64,
-    by: Use,
-    /// Which of them the kernel must not keep, and who waits for that.
-    stale: Mutex<Vec<(ops::Range<u64>, Doubt)>>,
-    /// Closed when their request has been answered, and they are forgotten if they have to be.
-    over: Semaphore,
+struct Request {
+    /// Whole pages.
+    bytes: Range<u64>,
+    since: Instant,
+    phase: Mutex<Phase>,
 }
 
-/// A range in use, to be held until its request is answered.
+/// Pages in use, to be held until their request is answered.
 pub(super) struct InUse {
     pages: Arc<Pages>,
     ino: InodeId,
-    range: Arc<Range>,
+    request: Arc<Request>,
+    /// There where the kernel must not keep them.
+    doubts: Mutex<Vec<Doubt>>,
+}
+
+/// Bytes whose pages requests may keep locked for long.
+#[derive(Default, Debug)]
+struct Obstacles {
+    /// They have nothing that could be forgotten.
+    empty: Vec<Range<u64>>,
+    /// Only a notice finds out whether they are locked.
+    written: Vec<Range<u64>>,
+}
+
+impl Obstacles {
+    /// What notices are sent of for some bytes, so that none is held up for others.
+    fn around(&self, bytes: &Range<u64>) -> Vec<Range<u64>> {
+        let ends = self.empty.iter().chain(&self.written).flat_map(|range| [range.start, range.end]);
+        let mut ends: Vec<u64> = ends.filter(|end| bytes.contains(end)).chain([bytes.start, bytes.end]).collect();
+        ends.sort_unstable();
+        ends.dedup();
+        let pieces = ends.windows(2).map(|ends| ends[0]..ends[1]);
+        pieces.filter(|piece| !self.empty.iter().any(|range| range.contains(&piece.start))).collect()
+    }
 }
 
 impl Pages {
     pub fn new(notifier: Arc<OnceLock<Notifier>>, runtime: Handle) -> Arc<Self> {
-        let (in_use, more_in_use, in_doubt) = Default::default();
-        Arc::new(Self { notifier, runtime, in_use, more_in_use, in_doubt })
+        let page_bytes = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().map_or(4096, i64::unsigned_abs);
+        let (in_use, has_read, in_doubt) = Default::default();
+        Arc::new(Self { notifier, runtime, page_bytes, in_use, has_read, in_doubt })
     }
 
-    /// A range is being read or written.
-    pub fn uses(self: &Arc<Self>, ino: InodeId, offset: u64, len: u64, by: Use) -> InUse {
-        let (from, to) = (offset / FOLIO * FOLIO, (offset.saturating_add(len).div_ceil(FOLIO)).saturating_mul(FOLIO));
-        let range = Arc::new(Range { from, to, by, stale: Mutex::default(), over: Semaphore::new(0) });
-        lock(&self.in_use).entry(ino).or_default().push(range.clone());
-        self.more_in_use.notify_waiters();
-        InUse { pages: self.clone(), ino, range }
+    /// Bytes are being read or written.
+    pub fn uses(self: &Arc<Self>, ino: InodeId, bytes: &Range<u64>, phase: Phase) -> InUse {
+        let bytes = bytes.start / self.page_bytes * self.page_bytes..bytes.end.next_multiple_of(self.page_bytes);
+        let request = Arc::new(Request { bytes, since: Instant::now(), phase: Mutex::new(phase) });
+        lock(&self.in_use).entry(ino).or_default().push(request.clone());
+        InUse { pages: self.clone(), ino, request, doubts: Mutex::default() }
+    }
+
+    fn requests(&self, ino: InodeId) -> Vec<Arc<Request>> {
+        lock(&self.in_use).get(&ino).cloned().unwrap_or_default()
     }
 
     pub fn doubt(&self, ino: InodeId) -> Doubt {
         Arc::new(self.in_doubt.begin(ino, 0..u64::MAX))
+    }
+
+    /// A doubt lasts until the kernel has done something.
+    pub fn doubt_during(&self, call: Blocking, doubt: Doubt) {
+        self.runtime.spawn(async move {
+            heard(call.end().await);
+            drop(doubt);
+        });
     }
 
     /// Whether these are the attributes of a file in doubt.
@@ -109,119 +146,147 @@ impl Pages {
         }
     }
 
-    /// Ends when the requests are over that hold the page of a byte by now: a notice would wait for them in the kernel.
-    pub async fn until_unused(&self, ino: InodeId, byte: u64) {
-        let mut ranges = lock(&self.in_use).get(&ino).cloned().unwrap_or_default();
-        ranges.retain(|range| (range.from..range.to).contains(&byte));
-        for range in ranges {
-            let _ = range.over.acquire().await;
+    /// Has the kernel forget the attributes and pages of an inode that is not believed any more.
+    pub async fn forget(self: &Arc<Self>, ino: InodeId, doubt: Doubt) {
+        self.end_reading(ino).await;
+        self.forget_bytes(ino, 0..u64::MAX, doubt).await;
+    }
+
+    /// Has it forget what a program is writing without a lease. Of pages that it has not read it keeps those that are written whole.
+    pub async fn forget_written(self: &Arc<Self>, ino: InodeId, bytes: &Range<u64>) {
+        let whole = bytes.start.next_multiple_of(self.page_bytes)..bytes.end / self.page_bytes * self.page_bytes;
+        if !whole.is_empty() {
+            self.forget_bytes(ino, whole, self.doubt(ino)).await;
         }
     }
 
-    /// Has the kernel forget an inode's attributes and pages. Where it holds on to pages this ends all the same, and the doubt lasts.
-    pub async fn forget(&self, ino: InodeId, doubt: Doubt) {
-        let Some(notifier) = self.notifier.get() else { return };
-        let mut in_use = lock(&self.in_use).get(&ino).map_or_else(Vec::new, |ranges| {
-            ranges.iter().for_each(|range| lock(&range.stale).push((range.from..range.to, doubt.clone())));
-            ranges.clone()
-        });
-        let mut taken: Vec<(u64, u64)> = in_use.iter().map(|range| (range.from, range.to)).collect();
-        taken.sort_unstable();
-        let by = notifier.clone();
-        let free = self.runtime.spawn(async move {
-            for (from, to) in gaps(&taken) {
-                heard(by.inval_inode(convert::node(ino), from as i64, to.map_or(0, |to| (to - from) as i64)).await);
+    /// READs that have begun under the last lease end, or begin again under the next.
+    async fn end_reading(&self, ino: InodeId) {
+        let requests = self.requests(ino);
+        let ended = async {
+            loop {
+                let has_read = self.has_read.notified();
+                if requests.iter().all(|request| *lock(&request.phase) != Phase::Reading) {
+                    return;
+                }
+                has_read.await;
             }
-            drop(doubt);
-        });
-        let is_held = tokio::select! {
-            _ = free => false,
-            _ = timeout(PATIENCE, self.until_held(ino, &in_use)) => true,
         };
-        if is_held {
-            tracing::debug!(%ino, "pages of the file are in use: the kernel forgets them when they are not");
-            return heard(notifier.inval_attributes(convert::node(ino)).await);
+        if timeout(READ_PATIENCE, ended).await.is_err() {
+            for request in &requests {
+                request.end_reading(Phase::Waiting);
+            }
         }
-        in_use.retain(|range| range.by == Use::Read);
-        are_over_in_time(&in_use).await;
     }
 
-    /// Ends when a request takes too long that was not there `before`: a notice may be waiting for it.
-    async fn until_held(&self, ino: InodeId, before: &[Arc<Range>]) {
-        loop {
-            let more = self.more_in_use.notified();
-            let mut new = lock(&self.in_use).get(&ino).cloned().unwrap_or_default();
-            new.retain(|range| !before.iter().any(|known| Arc::ptr_eq(known, range)));
-            if !are_over_in_time(&new).await {
-                return;
-            }
-            more.await;
+    /// Where the kernel holds on to pages this ends all the same, and the doubt lasts. Once begun, it goes on if it is dropped.
+    async fn forget_bytes(self: &Arc<Self>, ino: InodeId, bytes: Range<u64>, doubt: Doubt) {
+        let Some(notifier) = self.notifier.get() else { return };
+        let (this, by) = (self.clone(), notifier.clone());
+        let sweep = self.runtime.spawn(async move { this.sweep(&by, ino, bytes, doubt).await });
+        if timeout(PATIENCE, sweep).await.is_err() {
+            tracing::debug!(%ino, "the kernel takes long to forget pages of the file");
+            heard(notifier.inval_attributes(convert::node(ino)).await);
         }
+    }
+
+    /// Sends notices until every page of some bytes is forgotten or locked. One that a request holds up is left to itself, and others go around.
+    async fn sweep(&self, notifier: &Notifier, ino: InodeId, bytes: Range<u64>, doubt: Doubt) {
+        let (mut pieces, mut held) = (self.obstacles(ino).around(&bytes), 0);
+        while let Some(piece) = pieces.pop() {
+            let (mut notice, since) = (notifier.inval_pages(convert::node(ino), piece.clone()).await, Instant::now());
+            while notice.unless_held().await.map(heard).is_none() {
+                let obstacles = self.obstacles(ino);
+                let rest = obstacles.around(&piece);
+                let is_known = rest != std::slice::from_ref(&piece);
+                if is_known && held < MOST_HELD {
+                    pieces.extend(rest);
+                    held += 1;
+                    break;
+                }
+                let others_wait = !(obstacles.empty.is_empty() && obstacles.written.is_empty());
+                let is_written = obstacles.written.iter().any(|range| range.contains(&piece.start));
+                if is_known || is_written || since.elapsed() > if others_wait { UNKNOWN_PATIENCE } else { PATIENCE } {
+                    self.doubt_during(notice, doubt.clone());
+                    break;
+                }
+            }
+        }
+    }
+
+    fn obstacles(&self, ino: InodeId) -> Obstacles {
+        /// Pages that are written back for longer may wait for another node.
+        const WRITE_BACK: Duration = Duration::from_millis(20);
+        let mut all = Obstacles::default();
+        for request in self.requests(ino) {
+            let bytes = request.bytes.clone();
+            match *lock(&request.phase) {
+                Phase::Waiting | Phase::Reading => all.empty.push(bytes),
+                Phase::Writing => all.written.extend([bytes.end.saturating_sub(self.page_bytes)..bytes.end, bytes]),
+                Phase::WritingBack if request.since.elapsed() > WRITE_BACK => all.written.push(bytes),
+                Phase::WritingBack | Phase::Answering => {}
+            }
+        }
+        all
     }
 }
 
-/// Waits for requests as long as there is patience with them.
-async fn are_over_in_time(ranges: &[Arc<Range>]) -> bool {
-    let begun = Instant::now();
-    for range in ranges {
-        // There are no permits: it ends when it is closed.
-        if timeout_at(begun + range.by.patience(), range.over.acquire()).await.is_err() {
-            return false;
+impl Request {
+    /// Whether it was reading still.
+    fn end_reading(&self, next: Phase) -> bool {
+        let mut phase = lock(&self.phase);
+        let was = *phase == Phase::Reading;
+        if was {
+            *phase = next;
         }
+        was
     }
-    true
 }
 
 impl InUse {
-    /// The kernel must not keep these bytes of the request: it forgets them as soon as that is answered.
-    pub fn must_not_keep(&self, bytes: ops::Range<u64>) {
-        if !bytes.is_empty() {
-            lock(&self.range.stale).push((bytes, self.pages.doubt(self.ino)));
-        }
+    /// A READ begins to find bytes, if the file is `believed`: its lease is kept for that.
+    pub fn begin_reading(&self, believed: impl FnOnce() -> Option<Attr>) -> Option<Attr> {
+        let mut phase = lock(&self.request.phase);
+        believed().inspect(|_| *phase = Phase::Reading)
     }
 
-    /// The same of all around them, where they have been in doubt already: who waits for that waits for this too.
+    /// It has found them, and goes on as this says. False where the lease was given back meanwhile: then it is waiting again.
+    pub fn end_reading(&self, next: Phase) -> bool {
+        let was = self.request.end_reading(next);
+        self.pages.has_read.notify_waiters();
+        was
+    }
+
+    /// The kernel must not keep the pages of the request: it forgets them as soon as that is answered.
+    pub fn must_not_keep(&self) {
+        self.confirms(self.pages.doubt(self.ino));
+    }
+
+    /// The same where they have been in doubt already: who waits for that waits for this too.
     pub fn confirms(&self, doubt: Doubt) {
-        lock(&self.range.stale).push((self.range.from..self.range.to, doubt));
+        lock(&self.doubts).push(doubt);
     }
 }
 
 impl Drop for InUse {
     fn drop(&mut self) {
         let mut in_use = lock(&self.pages.in_use);
-        if let Some(ranges) = in_use.get_mut(&self.ino) {
-            ranges.retain(|range| !Arc::ptr_eq(range, &self.range));
-            if ranges.is_empty() {
+        if let Some(requests) = in_use.get_mut(&self.ino) {
+            requests.retain(|request| !Arc::ptr_eq(request, &self.request));
+            if requests.is_empty() {
                 in_use.remove(&self.ino);
             }
         }
         drop(in_use);
-        let doubts = std::mem::take(&mut *lock(&self.range.stale));
-        let stale = doubts.iter().map(|(bytes, _)| bytes.clone()).reduce(|a, b| a.start.min(b.start)..a.end.max(b.end));
-        let Some((stale, notifier)) = stale.and_then(|stale| Some((stale, self.pages.notifier.get()?.clone()))) else {
-            return self.range.over.close();
-        };
-        let (node, range) = (convert::node(self.ino), self.range.clone());
+        self.end_reading(Phase::Answering);
+        let doubts = std::mem::take(&mut *lock(&self.doubts));
+        let Some(notifier) = self.pages.notifier.get().filter(|_| !doubts.is_empty()).cloned() else { return };
+        let (node, bytes) = (convert::node(self.ino), self.request.bytes.clone());
         self.pages.runtime.spawn(async move {
-            heard(notifier.inval_inode(node, stale.start as i64, (stale.end - stale.start) as i64).await);
+            heard(notifier.inval_pages(node, bytes).await.end().await);
             drop(doubts);
-            range.over.close();
         });
     }
-}
-
-/// The ranges between sorted ones; the last goes to the end.
-fn gaps(taken: &[(u64, u64)]) -> Vec<(u64, Option<u64>)> {
-    let mut at = 0;
-    let mut gaps = Vec::new();
-    for &(from, to) in taken {
-        if from > at {
-            gaps.push((at, Some(from)));
-        }
-        at = at.max(to);
-    }
-    gaps.push((at, None));
-    gaps
 }
 
 #[cfg(test)]

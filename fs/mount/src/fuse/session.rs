@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use forebay_client::Filesystem;
 use forebay_fuse::abi::codes::init;
-use forebay_fuse::session::{InFlight, SessionError};
+use forebay_fuse::session::{InFlight, Probe, SessionError};
 use forebay_fuse::transport::{Classic, Device, MountFlags, MountSettings};
 use forebay_fuse::{Session, Settings};
 use tokio::runtime::Handle;
@@ -94,7 +94,8 @@ impl FuseSession {
                 other => io::Error::other(other),
             }))
         })?;
-        reach_kernel_by(session.notifier, session.agreed.flags);
+        let probe = Probe::new(entry.mountpoint.clone(), entry.device.clone());
+        reach_kernel_by(session.notifier, probe, session.agreed.flags);
         // Nodes of a site have the same options, and not always the same kernel.
         if passthrough.take_if(|_| session.agreed.flags & init::PASSTHROUGH == 0).is_some() {
             tracing::warn!(

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use forebay_client::Filesystem;
 use forebay_testbed::directories::make;
 use forebay_testbed::{Plan, Testbed};
-use forebay_types::{Cred, Errno, InodeId, limits};
+use forebay_types::{ByteRange, Cred, Errno, InodeId, limits};
 use forebay_wire::meta::{NewNode, RenameHow, SetAttr};
 use tokio::task::JoinSet;
 
@@ -251,4 +251,57 @@ async fn coherence_outlives_leaders() {
         world.kill(host);
     }
     assert_eq!(&clients[0].read(ino, 0, 6).await.unwrap()[..], format!("{count:06}").as_bytes());
+}
+
+/// What was written behind and lay beyond the new size was thrown away before the shard had answered.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_truncation_that_fails_loses_nothing() {
+    let world = Testbed::start(Plan::SIX).await;
+    let (one, other) = (world.mount("one").await, world.mount("other").await);
+    let stranger = Cred { uid: 7, gid: 7, groups: Vec::new() };
+    for size in [0, 4] {
+        let ino = file(&one, size.to_string().as_bytes()).await;
+        one.write(ino, 0, "all of it".into()).await.unwrap();
+        assert_eq!(one.dirty_bytes(), 9);
+        let cut = SetAttr { size: Some(size), uid: Some(7), ..SetAttr::default() };
+        assert_eq!(errno(one.set(&stranger, ino, cut).await), Some(Errno::NotPermitted));
+        assert_eq!(other.read(ino, 0, 100).await.unwrap(), "all of it");
+    }
+}
+
+/// Readers found what had been there before the last write, or zeros.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_reads_during_a_truncation_finds_the_file_as_it_was_or_as_it_will_be() {
+    let world = Testbed::start(Plan::SIX).await;
+    let one = world.mount("one").await;
+    let ino = file(&one, b"f").await;
+    for _ in 0..50 {
+        one.write(ino, 0, "stored old".into()).await.unwrap();
+        one.fsync(ino).await.unwrap();
+        one.write(ino, 7, "new".into()).await.unwrap();
+        let reads = async {
+            while let Some(found) = Some(one.read(ino, 0, 100).await.unwrap()).filter(|found| !found.is_empty()) {
+                assert_eq!(found, "stored new");
+                tokio::task::yield_now().await;
+            }
+        };
+        let cut = async { one.set(&ROOT, ino, SetAttr { size: Some(0), ..SetAttr::default() }).await.unwrap() };
+        tokio::join!(cut, reads);
+    }
+    assert_eq!(one.dirty_bytes(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn of_a_file_in_dispute_only_who_keeps_its_bytes_gets_a_lease() {
+    let world = Testbed::start(Plan::SIX).await;
+    let (one, other) = (world.mount("one").await, world.mount("other").await);
+    let (ino, mut refused) = (file(&one, b"f").await, 0);
+    for n in 0..10 {
+        one.write(ino, 0, vec![n].into()).await.unwrap();
+        assert!(!other.has_lease(ino), "a write ends when the lease is back");
+        assert_eq!(other.read(ino, 0, 1).await.unwrap()[..], [n]);
+        refused += u32::from(!other.has_lease(ino));
+        assert!(other.lease_to_keep(ino, ByteRange::new(0, 1)).await.unwrap() && other.has_lease(ino));
+    }
+    assert!(refused > 0);
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use forebay_client::Filesystem;
 use forebay_testbed::directories::{directory, leader, make, names, read};
-use forebay_testbed::{Plan, Testbed};
+use forebay_testbed::{Plan, Testbed, until};
 use forebay_types::{Attr, Cred, Errno, InodeId, Timestamp};
 use forebay_wire::meta::{NewNode, RenameHow, SetAttr, SetTime};
 
@@ -267,4 +267,17 @@ async fn a_leader_that_dies_takes_nothing_along() {
         assert_eq!(read(&other, dir, &format!("f{round}-{n}")).await, content(n));
     }
     tokio::time::timeout(Duration::from_secs(60), one.unmount()).await.unwrap().unwrap();
+}
+
+/// Polls that wait leave a lease 6.5 s at most.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_is_renewed_while_names_are_passed_on() {
+    let world = Testbed::start(Plan::SIX).await;
+    let one = world.mount_delegating("one").await;
+    let dir = directory(&one, b"d").await;
+    make(&one, dir, "f", content(1)).await;
+    let file = one.lookup(&ROOT, dir, b"f").await.unwrap();
+    let (target, long, within) = (Some((file.ino, file.kind)), Duration::from_secs(7), Duration::from_secs(30));
+    until("the lease is not new any more", within, async || one.believes_name(dir, b"f", target) < long).await;
+    until("it is renewed", within, async || one.owns_name(dir, b"f", target) > Some(long)).await;
 }

@@ -96,7 +96,7 @@ impl Program {
         let _one_at_a_time = file.flush_lock.lock().await;
         // It may have been written back while this waited.
         let waits = self.unsent_of(ino).is_some_and(|now| Rc::ptr_eq(&now, &file));
-        if waits && !self.flush_locked(ino, &file).await {
+        if waits && !self.flush_below(ino, &file, u64::MAX).await {
             return false;
         }
         if waits && file.dirty.borrow().is_empty() {
@@ -116,8 +116,9 @@ impl Program {
         }
     }
 
-    async fn flush_locked(&self, ino: InodeId, file: &Unsent) -> bool {
-        let taken = std::mem::take(&mut *file.dirty.borrow_mut());
+    /// Writes back what is before byte `end`; the caller holds the flush lock.
+    async fn flush_below(&self, ino: InodeId, file: &Unsent, end: u64) -> bool {
+        let taken = file.dirty.borrow_mut().take_below(end);
         if taken.is_empty() {
             return true;
         }
@@ -183,14 +184,11 @@ impl Program {
     pub async fn cut_after(&self, ino: InodeId, size: u64, cut: impl Future<Output = MetaReply>) {
         let Some(file) = self.unsent_of(ino) else { return drop(cut.await) };
         let _one_at_a_time = file.flush_lock.lock().await;
-        file.dirty.borrow_mut().truncate(size);
-        if self.flush_locked(ino, &file).await {
+        if self.flush_below(ino, &file, size).await {
             cut.await;
+            file.dirty.borrow_mut().truncate(size);
             file.content.borrow_mut().resize(size as usize, 0);
             self.settled(ino, &file);
-        } else {
-            // What was cut off is lost to it, so nobody knows what it is: its writer has been told that it failed.
-            self.unsent.borrow_mut().remove(&ino);
         }
     }
 

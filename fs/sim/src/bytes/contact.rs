@@ -102,7 +102,9 @@ impl Contact {
     /// Where a file's bytes are in a range, or in all of it where that may be believed afterwards.
     pub async fn ask_for_map(&self, ino: InodeId, range: ByteRange) -> Asked {
         let range = if self.world.replicas().is_some() { ByteRange::between(0, u64::MAX) } else { range };
-        let (fs, session, cred, op) = (FS, self.session, Cred::ROOT, ReadOp::Extents { ino, range });
+        // Every other session reads as for a kernel's pages.
+        let must = self.session.0 % 2 == 1;
+        let (fs, session, cred, op) = (FS, self.session, Cred::ROOT, ReadOp::Extents { ino, range, must });
         let was = move |world: &World, reply: &MetaReply| {
             let (book, is_told) = (world.book.borrow(), matches!(reply, MetaReply::Extents { .. }));
             let version = if let MetaReply::Extents { attr, .. } = reply { attr.version } else { 0 };

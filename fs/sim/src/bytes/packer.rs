@@ -108,7 +108,7 @@ impl Host {
 impl Program {
     /// A file's version and its whole map at this moment; nothing where it is gone.
     fn map_now(&self, ino: InodeId) -> Option<(u64, Vec<Extent>)> {
-        let op = ReadOp::Extents { ino, range: ByteRange::between(0, u64::MAX) };
+        let op = ReadOp::Extents { ino, range: ByteRange::between(0, u64::MAX), must: false };
         let read = |shard: &mut AnyShard, opens: &mut _| shard.read(FS, self.session, &Cred::ROOT, &op, opens);
         match self.world().look(ino.shard(), |_, shard, opens| read(shard, opens))? {
             MetaReply::Extents { attr, extents, .. } => Some((attr.version, extents)),

@@ -78,6 +78,8 @@ pub enum ReadOp {
         ino: InodeId,
         /// Which of its bytes.
         range: ByteRange,
+        /// Whether they are going to be kept in any case, as by a kernel: then a lease is waited for, and given also of a file in dispute.
+        must: bool,
     },
     /// Space and inodes of this shard's part of the filesystem: `total_bytes` is what its files' extents cover, and
     /// `free_bytes` is zero.

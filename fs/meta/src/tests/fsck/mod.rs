@@ -201,7 +201,7 @@ pub fn listing(world: &mut World) -> BTreeMap<String, String> {
             let range = forebay_types::ByteRange::new(0, u64::MAX);
             let bytes = match found.kind {
                 FileKind::Regular => {
-                    let op = ReadOp::Extents { ino: found.ino, range };
+                    let op = ReadOp::Extents { ino: found.ino, range, must: false };
                     match world.read(&ROOT, found.ino.shard(), &op) {
                         Ok(MetaReply::Extents { extents, .. }) => format!("{extents:?}"),
                         other => panic!("{path}: {other:?}"),

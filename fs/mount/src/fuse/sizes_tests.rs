@@ -1,0 +1,85 @@
+use std::future::ready;
+
+use futures::FutureExt;
+
+use super::*;
+use crate::fuse::convert::tests::attr;
+
+#[tokio::test]
+async fn a_notice_says_the_newest_size_and_counts_where_it_has_arrived() {
+    let (sizes, newer) = (Sizes::default(), Attr { version: 2, size: 7, ..attr() });
+    for outcome in [Err(Errno::ENOMEM), Ok(())] {
+        let watch = sizes.watch(newer.ino);
+        sizes.told(&newer);
+        sizes.told(&attr());
+        let notice = |size| {
+            assert_eq!(size, 7);
+            ready(outcome)
+        };
+        assert_eq!(watch.tell(notice).await, outcome);
+        assert_eq!((sizes.is_sure(&newer), sizes.is_sure(&attr())), (outcome.is_ok(), false));
+    }
+}
+
+#[tokio::test]
+async fn who_cuts_a_file_off_waits_for_a_notice_whose_request_was_broken_off() {
+    let (sizes, attr, (arrive, arrived)) = (Sizes::default(), attr(), tokio::sync::oneshot::channel());
+    assert!(sizes.watch(attr.ino).tell(|_| arrived.map(Result::unwrap)).now_or_never().is_none());
+    assert!(sizes.cut(&attr).now_or_never().is_none());
+    arrive.send(Ok(())).unwrap();
+    sizes.cut(&attr).await;
+}
+
+#[test]
+fn the_kernel_is_looked_at_once_for_each_truncation() {
+    let (sizes, [never, once, twice]) = (Sizes::default(), [0, 1, 2].map(|truncations| Attr { truncations, ..attr() }));
+    assert!(sizes.is_short_enough(&never) && !sizes.is_short_enough(&once));
+    sizes.shortened(&once, Instant::now());
+    assert!(sizes.is_short_enough(&Attr { version: 9, ..once }) && !sizes.is_short_enough(&twice));
+}
+
+#[test]
+fn and_again_until_what_its_own_programs_do_has_had_its_time() {
+    let (sizes, attr, hour) = (Sizes::default(), attr(), Duration::from_secs(3600));
+    sizes.unsteady(attr.ino, hour);
+    assert!(sizes.is_short_enough(&attr), "nobody has ever cut it off");
+    sizes.cutting(attr.ino, hour);
+    sizes.shortened(&attr, Instant::now());
+    assert!(!sizes.is_short_enough(&attr));
+    sizes.shortened(&attr, Instant::now() + hour);
+    assert!(sizes.is_short_enough(&attr));
+}
+
+#[tokio::test]
+async fn the_kernel_may_be_behind_from_when_others_make_a_file_longer_until_a_notice_has_said_so() {
+    let (sizes, [short, long]) = (Sizes::default(), [1, 2].map(|n| Attr { version: n, size: n, ..attr() }));
+    sizes.told(&short);
+    assert!(!sizes.may_be_behind(&long), "its own programs have made it longer");
+    sizes.shared(short.ino, short.size);
+    let watch = sizes.watch(long.ino);
+    sizes.told(&long);
+    sizes.shared(long.ino, long.size);
+    assert!(sizes.may_be_behind(&long) && !sizes.may_be_behind(&short));
+    watch.tell(|_| ready(Ok(()))).await.unwrap();
+    assert!(!sizes.may_be_behind(&long));
+    sizes.told(&Attr { version: 3, ..short });
+    assert!(sizes.may_be_behind(&Attr { version: 4, ..long }));
+}
+
+#[tokio::test]
+async fn the_size_that_a_write_gives_is_early_for_other_threads_until_it_is_told_or_its_own_goes_on() {
+    let (sizes, attr, [writer, other]) = (Sizes::default(), Attr { size: 7, ..attr() }, [1, 2]);
+    sizes.writing(attr.ino, writer, 3);
+    assert!(!sizes.may_be_early(&attr, other), "it was as long before");
+    sizes.writing(attr.ino, writer, 7);
+    sizes.closed(attr.ino, other);
+    assert!(sizes.may_be_early(&attr, other) && !sizes.may_be_early(&attr, writer));
+    sizes.closed(attr.ino, writer);
+    assert!(!sizes.may_be_early(&attr, other));
+    sizes.writing(attr.ino, writer, 7);
+    let watch = sizes.watch(attr.ino);
+    sizes.told(&attr);
+    sizes.told(&Attr { size: 3, ..attr });
+    watch.tell(|_| ready(Ok(()))).await.unwrap();
+    assert!(!sizes.may_be_early(&attr, other));
+}
