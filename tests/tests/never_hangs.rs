@@ -321,3 +321,22 @@ fn a_mount_whose_client_is_killed_says_so_and_can_be_made_again() {
     at.cluster.mount(&node).unwrap();
     assert_eq!(node.shell(&User::root(), &format!("cat {MOUNT}/f")).unwrap(), "kept\n");
 }
+
+/// A thread that waited in the kernel for a page kept the killed daemon's descriptors open, and with them the request that had the page. Here
+/// another process keeps them.
+#[test]
+fn a_killed_client_whose_descriptors_stay_open_holds_nobody() {
+    let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let program = r#"
+import ctypes, os, sys
+PIDFD_GETFD, daemon = 438, int(sys.argv[1])
+device = min(int(fd) for fd in os.listdir(f"/proc/{daemon}/fd") if os.path.realpath(f"/proc/{daemon}/fd/{fd}") == "/dev/fuse")
+assert ctypes.CDLL(None).syscall(PIDFD_GETFD, os.pidfd_open(daemon), device, 0) >= 0
+os.kill(daemon, 9)
+while True:
+    try: os.statvfs(sys.argv[2])
+    except ConnectionAbortedError: pass
+"#;
+    let said = fails_in_time(at.client(0), &format!("python3 -c '{program}' $(pgrep -x forebay-client) {MOUNT}"));
+    assert!(said.contains("Transport endpoint is not connected"), "{said}");
+}

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 use crate::fuse::FuseSession;
 use crate::mounts;
 use crate::node::{Goodbye, Listener, Service};
-use crate::{MountError, MountOptions, MountSource, cache_file};
+use crate::{MountError, MountOptions, MountSource, cache_file, guard};
 
 /// How long a cluster that does not answer is waited for before a mount fails.
 const CLUSTER_WAIT: Duration = Duration::from_secs(15);
@@ -176,6 +176,9 @@ async fn serve(
             return Err(error);
         }
     };
+    if let Err(error) = guard::start(&session.entry) {
+        tracing::warn!(%error, "no guard (can fusectl be mounted?): a killed daemon may have to be ended by 'umount -f'");
+    }
     let (goodbye, mut goodbyes) = mpsc::channel(1);
     let node = listener.map(|listener| {
         let service = Arc::new(Service::new(fs.clone(), session.passthrough.clone(), mountpoint, goodbye.clone()));

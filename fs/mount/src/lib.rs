@@ -1,7 +1,7 @@
 //! The mount: a filesystem of a cluster under a directory of this node.
 //!
 //! Job: translate between the kernel's FUSE requests and the client library ([`fuse`]), bring a mount up and take it
-//! down ([`daemon`], [`launch`], what `forebay-client` is made of), and answer the node's own
+//! down ([`daemon`], [`launch`], [`guard`], what `forebay-client` is made of), and answer the node's own
 //! callers: Prolog, Epilog and `forebay local` ([`node`]).
 //!
 //! Invariants: the kernel believes no more than the client does under its leases, and reads by itself only what never changes ([`Passthrough`]);
@@ -14,6 +14,7 @@ mod cache_file;
 pub mod daemon;
 mod error;
 pub mod fuse;
+pub mod guard;
 pub mod launch;
 pub mod mounts;
 pub mod node;

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use forebay_mount::daemon::MountRequest;
-use forebay_mount::{MountError, MountOptions, MountSource, daemon, launch};
+use forebay_mount::{MountError, MountOptions, MountSource, daemon, guard, launch};
 use tracing_subscriber::EnvFilter;
 
 /// Mount a Forebay filesystem and serve it
@@ -52,6 +52,9 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
+    if let Some(daemon) = guard::daemon_to_guard() {
+        return ExitCode::from(u8::from(guard::run(daemon).is_err()));
+    }
     forebay_direct::keep_freed_memory();
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,

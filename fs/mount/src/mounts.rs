@@ -1,11 +1,12 @@
 //! What is mounted on this node, from `/proc/self/mountinfo`, and taking mounts down.
 
 use std::ffi::OsString;
-use std::io;
+use std::fs::File;
+use std::io::{self, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-use nix::mount::{MntFlags, umount2};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 /// Type of our mounts as `/proc/mounts` shows it.
 pub const FSTYPE: &str = "fuse.forebay";
@@ -86,8 +87,19 @@ impl MountEntry {
 
     /// Makes every request that is waiting, and every later one, fail at once.
     pub fn abort(&self) -> io::Result<()> {
+        self.abort_switch()?.write_all(b"1")
+    }
+
+    /// The file that does so when it is written to. Mounts its filesystem where nobody has, as systemd would.
+    pub(crate) fn abort_switch(&self) -> io::Result<File> {
         let minor = self.device.split_once(':').map_or("", |(_, minor)| minor);
-        std::fs::write(Path::new(CONNECTIONS).join(minor).join("abort"), b"1")
+        let path = Path::new(CONNECTIONS).join(minor).join("abort");
+        if !path.exists() {
+            let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+            // Where another has just done so it is there; else opening says that it is not.
+            let _ = mount(Some("fusectl"), CONNECTIONS, Some("fusectl"), flags, None::<&str>);
+        }
+        File::options().write(true).open(path)
     }
 
     /// Processes that have files or their working directory there, as `pid (name)`, at most a few.

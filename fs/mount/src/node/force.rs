@@ -45,7 +45,7 @@ pub fn force_unmount(mountpoint: Option<&Path>) -> Result<PathBuf, ForceError> {
         let _ = kill(Pid::from_raw(daemon), Signal::SIGKILL);
     }
     if let Err(error) = entry.abort() {
-        // Not where the control filesystem is not mounted; the daemon's death has done the same.
+        // Not where the control filesystem cannot be mounted; the daemon's death has done the same.
         tracing::info!(%error, "connection not aborted");
     }
     let what = format!("umount -l {}", entry.mountpoint.display());
