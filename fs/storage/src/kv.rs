@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use forebay_env::{Batch, Durability, Kv, KvError, Pair, Visitor};
 use rocksdb::statistics::{StatsLevel, Ticker};
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, DBRawIterator, Options, ReadOptions,
-    WriteBatch, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, DBRawIterator, LruCacheOptions, Options,
+    ReadOptions, WriteBatch, WriteOptions,
 };
 
 /// Bits of a Bloom filter for each key of a table: one look in a hundred for a key that is not there reads a block.
@@ -20,6 +20,9 @@ const BLOOM_BITS: f64 = 10.0;
 const MEMTABLE_BLOOM: f64 = 0.05;
 /// Blocks, indexes and filters of tables that are kept in memory.
 const BLOCK_CACHE_BYTES: usize = 64 << 20;
+/// The cache has two to the power of this many shards. A block has to fit into one, and may hold an entry of a log, of up to 4 MiB: RocksDB's own
+/// 64 shards would never keep that. One thread does nearly all reading.
+const BLOCK_CACHE_SHARD_BITS: i32 = 2;
 
 /// Log files that are written again once nothing needs what they hold. Flushing such a file writes no records of the file system's own,
 /// as one that grows does: that takes half as long.
@@ -85,8 +88,11 @@ impl RocksKv {
         // Much of what is asked for is not there: names about to be made, inodes about to be.
         let mut tables = BlockBasedOptions::default();
         tables.set_bloom_filter(BLOOM_BITS, false);
-        tables.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
-        // An index of a whole table is as large as a part of the cache: it would be read, and thrown away, for each key.
+        let mut cache = LruCacheOptions::default();
+        cache.set_capacity(BLOCK_CACHE_BYTES);
+        cache.set_num_shard_bits(BLOCK_CACHE_SHARD_BITS);
+        tables.set_block_cache(&Cache::new_lru_cache_opts(&cache));
+        // Indexes of whole tables would push each other out of the cache, and be read again for each key.
         tables.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         tables.set_partition_filters(true);
         tables.set_metadata_block_size(INDEX_BLOCK_BYTES);

@@ -145,3 +145,21 @@ fn of_a_log_that_is_written_again_what_survives_is_a_prefix() {
         }
     }
 }
+
+/// The block was larger than a shard of the cache, so it was read and unpacked each time. Entries of logs come right after the rows of shards.
+#[test]
+fn who_looks_at_a_range_before_a_large_value_does_not_read_that_again_and_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let kv = RocksKv::open(dir.path()).unwrap();
+    let mut batch = Batch::default();
+    batch.put(*b"a", *b"row");
+    batch.put(*b"z", vec![7; forebay_types::limits::BODY_MAX_BYTES]);
+    kv.write(batch, Durability::Buffered).unwrap();
+    kv.db.flush().unwrap();
+    let read_by_a_look = || {
+        let before = kv.options.get_ticker_count(Ticker::BlockCacheDataMiss);
+        assert_eq!(kv.scan(b"b", b"c", 1).unwrap(), []);
+        kv.options.get_ticker_count(Ticker::BlockCacheDataMiss) - before
+    };
+    assert_eq!([read_by_a_look(), read_by_a_look()], [1, 0]);
+}
