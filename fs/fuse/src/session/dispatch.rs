@@ -57,7 +57,7 @@ impl<F: Filesystem> Dispatcher<F> {
                 Received::End => return Ok(()),
             };
             if let Some((pending, operation)) = self.take(bytes, ticket) {
-                self.begin(pending.clone(), self.carry_out(pending, operation), &mut place);
+                self.begin(pending.clone(), || self.carry_out(pending, operation), &mut place);
             }
         }
     }
@@ -113,10 +113,16 @@ impl<F: Filesystem> Dispatcher<F> {
     }
 
     /// Carries a request out on this thread as far as it goes without waiting, and the rest on the runtime: what needs
-    /// no waiting is spared the way to another thread. `place` is where that was done the last time, if it is free.
-    fn begin<W: Future<Output = ()> + Send + 'static>(&self, pending: Arc<Pending>, work: W, place: &mut Place<W>) {
+    /// no waiting is spared the way to another thread. `place` is where that was done the last time, if it is free: the work is
+    /// large, and made there so that it is not moved about.
+    fn begin<W: Future<Output = ()> + Send + 'static>(
+        &self,
+        pending: Arc<Pending>,
+        work: impl FnOnce() -> W,
+        place: &mut Place<W>,
+    ) {
         let mut at = place.take().unwrap_or_else(|| Box::pin(None));
-        at.set(Some(work));
+        at.set(Some(work()));
         let mut task = std::task::Context::from_waker(Waker::noop());
         match catch_unwind(AssertUnwindSafe(|| poll_at(&mut at, &mut task).is_ready())) {
             Ok(true) => {

@@ -57,7 +57,7 @@ fn only_work_that_is_done_at_once_leaves_its_place_and_a_panic_is_answered() {
     let (go, mut place) = (Arc::new(Semaphore::new(0)), None);
     let mut begin = |does| {
         let (pending, told) = pending();
-        dispatcher.begin(pending.clone(), work(pending, does, go.clone()), &mut place);
+        dispatcher.begin(pending.clone(), || work(pending, does, go.clone()), &mut place);
         (told, place.is_some())
     };
     for _ in 0..2 {
