@@ -294,6 +294,31 @@ for _ in range(150 if rank % 2 else 1000):
     );
 }
 
+/// Nodes went on believing names that others had exchanged just before or after them, and found one file in two places.
+#[test]
+fn what_is_exchanged_between_directories_is_never_lost_or_doubled() {
+    let at = race(
+        r#"
+import ctypes, errno
+AT_FDCWD, RENAME_EXCHANGE, libc, done = -100, 2, ctypes.CDLL(None, use_errno=True), 0
+for round in range(24):
+    slots = [f"{round}-{n}/slot" for n in range(4)]
+    if rank == 0:
+        for slot in slots: os.mkdir(os.path.dirname(slot)), (write if round % 3 else os.mkdir)(slot)
+    together()
+    for _ in range(random.choice([1, 2, 3, 10])):
+        one, other = random.sample(slots, 2)
+        if libc.renameat2(AT_FDCWD, one.encode(), AT_FDCWD, other.encode(), RENAME_EXCHANGE) == 0: done += 1
+        else: assert ctypes.get_errno() == errno.ESTALE, ctypes.get_errno()
+    together()
+    found = [os.stat(slot).st_ino for slot in slots]
+    assert len(set(found)) == 4, (round, found)
+assert done > 12
+"#,
+    );
+    at.check_sound().unwrap();
+}
+
 #[test]
 fn both_nodes_see_one_tree_after_all_have_moved_and_removed_at_random() {
     let at = race(
@@ -314,4 +339,51 @@ for n in range(1000):
     let [first, second] = [0, 1].map(|place| at.run(place, r"find . -printf '%p %i %n %s\n' | sort").unwrap());
     assert!(first.lines().count() > 20, "{first}");
     assert_eq!(first, second);
+}
+
+/// Each rank asks by name, so that what its node believes shows: a listing would come from the shard.
+#[test]
+fn all_ranks_find_the_same_by_every_name_after_all_have_changed_things_at_random() {
+    race(
+        r#"
+import ctypes, errno, json, stat
+def exchange(one, other): ctypes.CDLL(None).renameat2(-100, one.encode(), -100, other.encode(), 2)
+def append(path):
+    with open(path, "a") as file: file.write(str(random.random()) * random.choice([1, 100, 2000]))
+def chmod(path): os.chmod(path, random.choice([0o700, 0o755, 0o777]))
+def truncate(path): os.truncate(path, random.randrange(5000))
+def label(path): os.setxattr(path, "user.label", b"%d" % random.randrange(1000))
+def list_beside(path): [entry.stat() for entry in os.scandir(os.path.dirname(path))]
+def look(path):
+    for _ in range(10):
+        try:
+            found = os.stat(path)
+            content = open(path).read() if stat.S_ISREG(found.st_mode) else sorted(os.listdir(path))
+            labels = [os.getxattr(path, name).decode() for name in os.listxattr(path)]
+            return [found.st_ino, found.st_mode, found.st_nlink, found.st_size, found.st_ctime_ns, labels, content]
+        except OSError as error:
+            # A kernel follows one directory at a time that has moved.
+            if error.errno != errno.ESTALE: return error.errno
+    raise AssertionError(f"{path} stays stale")
+calls = [(call, 1) for call in (os.mkdir, os.rmdir, os.unlink, write, write, append, chmod, truncate, label, list_beside, look)]
+calls += [(call, 2) for call in (os.rename, os.rename, exchange, exchange, os.link)]
+for round in range(45):
+    tops = [f"{round // 3}-{n}" for n in range(3)]
+    paths = [f"{top}/{name}" for top in tops for name in ("a", "b", "0", "1", "a/0", "b/0")]
+    if round % 3 == 0 and rank == round // 3 % 4:
+        for top in tops: os.makedirs(f"{top}/a"), write(f"{top}/0"), write(f"{top}/1")
+    together()
+    for call, count in random.choices(calls, k=random.choice([0, 1, 3, 10, 30])):
+        try: call(*random.choices(paths, k=count))
+        except OSError as error:
+            refusals = "ENOENT", "EEXIST", "ENOTDIR", "EISDIR", "EINVAL", "ENOTEMPTY", "EPERM", "ESTALE"
+            assert errno.errorcode[error.errno] in refusals, error
+    together()
+    seen = {path: look(path) for path in paths + tops}
+    with open(f"/run/lab/shared/seen-{rank}", "w") as file: json.dump(seen, file)
+    together()
+    for path, first in json.load(open("/run/lab/shared/seen-0")).items():
+        assert seen[path] == first, (round, path, str(seen[path])[:200], str(first)[:200])
+"#,
+    );
 }

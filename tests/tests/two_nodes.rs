@@ -196,6 +196,23 @@ fn what_a_kernel_keeps_of_a_directory_of_its_node_s_own_ends_before_others_chang
     }
 }
 
+/// The kernel believed it for as long as it would have believed the old one, for seconds after another node had changed it.
+#[test]
+fn a_name_that_a_kernel_has_by_a_rename_ends_before_others_change_it() {
+    let at = start();
+    let (mut one, mut other) = (Hand::on(&at, 0), Hand::on(&at, 1));
+    other.does("mkdir theirs");
+    let fill = "cd /mnt/forebay && mkdir -p own/large own/small && touch own/small/x own/large/{1..400}";
+    at.client(0).shell(&User::root(), fill).unwrap();
+    for (old, into) in [(400, "own/small"), (399, "theirs")] {
+        one.does(&format!("rename own/large/{old} {into}/new"));
+        // It was told that there is no such name, which it believes for a second: nobody says when that is over.
+        std::thread::sleep(Duration::from_millis(1200));
+        other.does(&format!("rename {into}/new {into}/newer"));
+        assert_eq!(one.asks(&format!("size {into}/new")), "ENOENT", "{into}");
+    }
+}
+
 #[test]
 fn exactly_one_of_many_makers_on_two_nodes_gets_each_name() {
     let at = start();

@@ -306,12 +306,13 @@ impl LeaseCache {
         answer: &MetaAnswer,
     ) -> [Option<Target>; 2] {
         let alone = |(dir, name): (InodeId, &Bytes)| self.flux.get(&(dir, name.clone())).is_some_and(|flux| !flux.met);
-        let happened = answer.grants.iter().any(|grant| grant.attr.ino == from.0);
-        if from == to || moved.is_none() || !happened || !alone(from) || !alone(to) {
+        let is_renewed = |dir: InodeId| answer.grants.iter().any(|grant| grant.attr.ino == dir);
+        if from == to || moved.is_none() || !is_renewed(from.0) || !alone(from) || !alone(to) {
             return [None, None];
         }
         match how {
-            RenameHow::Exchange => [known, Some(moved)],
+            // Another may have changed the new name just before, and be asking for its directory by now.
+            RenameHow::Exchange => [known.filter(|_| is_renewed(to.0)), Some(moved)],
             RenameHow::Replace | RenameHow::NoReplace => [Some(None), Some(moved)],
         }
     }

@@ -405,6 +405,12 @@ fn what_a_rename_leaves_is_known_only_where_something_has_happened_and_nothing_e
     cache.outdate(dir);
     assert_eq!(after(&cache, RenameHow::Replace, Some(None), &happened), [None, None], "others have changed it");
     assert_eq!(cache.renamed((dir, &a), (dir, &a), (RenameHow::Replace, file, Some(file)), &happened), [None, None]);
+    let (mut cache, other) = (begun(), attr(9, 1));
+    let ticket = cache.begin(SHARD, 0);
+    assert!(cache.take_in(ticket, 7, &Grant { attr: other, mode: LeaseMode::Shared, for_us: None, after: 0 }));
+    cache.begin_change(other.ino, &b);
+    let exchanged = cache.renamed((dir, &a), (other.ino, &b), (RenameHow::Exchange, file, Some(file)), &happened);
+    assert_eq!(exchanged, [None, Some(file)], "nothing says that others have not changed the other directory");
 }
 
 fn for_a_moment(cache: &mut LeaseCache, now: Nanos, version: u64, for_us: u32) -> bool {

@@ -317,13 +317,13 @@ impl Filesystem {
     /// For how long it may be believed what a name stands for that nobody but this client changes, nor, before it was asked, the
     /// inode behind it; `None` where others do, or it stands for something else.
     #[must_use]
-    pub fn owns_name(&self, dir: InodeId, name: &[u8], target: Target) -> Option<Duration> {
+    pub fn owns_name(&self, dir: InodeId, name: &[u8], target: Option<InodeId>) -> Option<Duration> {
         let leases = &self.shards.leases;
         // To change a directory that is split, its parts have to be given back while the kernel holds on to its names.
         if leases.parts.layout(dir).is_some() {
             return None;
         }
-        let owned = leases.delegations.owns(dir, name, target.map(|(ino, _)| ino));
+        let owned = leases.delegations.owns(dir, name, target);
         let life = owned.then(|| Duration::from_nanos(leases.lock().good_for(dir.shard(), leases.now())))?;
         if life + RENEW_AFTER < GOOD && leases.begin_renewal(dir.shard()) {
             tokio::spawn(self.clone().renew(dir.shard()));

@@ -15,7 +15,7 @@ use forebay_fuse::abi::{
 use forebay_fuse::session::{Notifier, Probe};
 use forebay_fuse::{Context, Errno};
 use forebay_types::{InodeId, limits};
-use forebay_wire::meta::{DirEntry, NewNode};
+use forebay_wire::meta::{DirEntry, NewNode, RenameHow};
 use nix::libc::{O_DSYNC, O_NOATIME};
 use tokio::runtime::Handle as Runtime;
 
@@ -157,8 +157,8 @@ impl forebay_fuse::Filesystem for Front {
         self.ops.fs.cluster().answers()
     }
 
-    fn forget(&self, node: NodeId, _lookups: u64) {
-        self.ops.kernel.forgotten(inode(node));
+    fn forget(&self, node: NodeId, lookups: u64) {
+        self.ops.kernel.forgotten(inode(node), lookups);
     }
 
     async fn lookup(&self, at: &Context, node: NodeId, name: Bytes) -> Result<Entry, Errno> {
@@ -275,7 +275,8 @@ impl forebay_fuse::Filesystem for Front {
         let (from, to) = ((inode(node), &name[..]), (inode(new_parent), &new_name[..]));
         let rename = pin!(self.ops.rename(at.caller(), from, to, flags));
         self.ops.kernel.changing(&[from, to], rename).await.map_err(refuse(at))?;
-        self.ops.kernel.moved(from, to);
+        let exchanged = convert::rename_how(flags) == Some(RenameHow::Exchange);
+        self.ops.kernel.moved(at, (from.0, &name), (to.0, &new_name), exchanged);
         Ok(())
     }
 

@@ -29,7 +29,7 @@ use crate::fuse::locked::Locked;
 use crate::fuse::pages::{PATIENCE, Pages};
 use crate::fuse::places::Places;
 use crate::fuse::sizes::Sizes;
-use crate::fuse::told::{Names, Told};
+use crate::fuse::told::{Carried, Name, Names, Told};
 use crate::fuse::{Outcome, convert};
 
 /// How long the kernel may believe attributes of which this client has something to tell the shard still.
@@ -167,7 +167,7 @@ impl Kernel {
         if !self.notifier.get()?.expires_names() {
             return None;
         }
-        let life = self.fs.owns_name(dir, name, target).filter(|life| *life > NAME_LIFE)?;
+        let life = self.fs.owns_name(dir, name, target.map(|(ino, _)| ino)).filter(|life| *life > NAME_LIFE)?;
         let mut told = lock(&self.told);
         let life = life.min(told.worth(dir));
         told.tell(dir, name, target.map(|(ino, _)| ino), Instant::now(), life).then_some(life - LATE)
@@ -195,8 +195,25 @@ impl Kernel {
     }
 
     /// A program of this node has moved something from one of these names to the other, or exchanged them.
-    pub fn moved(&self, from: (InodeId, &[u8]), to: (InodeId, &[u8])) {
-        lock(&self.places).moved(from, to);
+    pub fn moved(self: &Arc<Self>, at: &Context, from: (InodeId, &Bytes), to: (InodeId, &Bytes), exchanged: bool) {
+        lock(&self.places).moved((from.0, from.1), (to.0, to.1));
+        let now = Instant::now();
+        let [there, back] = [from, to].map(|(dir, name)| lock(&self.told).carried(dir, name, now));
+        self.carry(at, to, there, now);
+        if exchanged {
+            self.carry(at, from, back, now);
+        }
+    }
+
+    /// Unless its directory is this client's own, nobody may be going to say when a new name changes: the kernel is told to ask for it again.
+    fn carry(self: &Arc<Self>, at: &Context, (dir, name): (InodeId, &Bytes), carried: Carried, now: Instant) {
+        // Noted first: who gives the directory back from now on finds it.
+        let is_noted = lock(&self.told).carry(dir, name, carried, now);
+        let is_own = |long: &Name| is_noted && self.fs.owns_name(dir, name, long.target).is_some();
+        let until = carried.long.filter(|long| !is_own(long)).map(|long| long.until).max(carried.brief);
+        if let Some(until) = until.filter(|_| self.notifier.get().is_some_and(Notifier::expires_names)) {
+            at.hold(Expiry { kernel: self.clone(), dir, names: vec![(name.clone(), until)] });
+        }
     }
 
     /// Does the work of a request for which the kernel has locked the directories of names, and those that they stand for.

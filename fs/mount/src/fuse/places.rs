@@ -21,6 +21,8 @@ pub(super) struct Places {
     at: FxHashMap<Place, InodeId>,
     /// Attributes that it was last found with.
     found: FxHashMap<InodeId, Attr>,
+    /// How often its place was told, less what the kernel has forgotten.
+    lookups: FxHashMap<InodeId, u64>,
 }
 
 impl Places {
@@ -30,6 +32,7 @@ impl Places {
         if !known && self.of.len().max(self.at.len()) >= MOST {
             return false;
         }
+        *self.lookups.entry(dir).or_default() += 1;
         self.at.insert((parent, name.clone()), dir);
         self.of.insert(dir, Some(parent)).is_some_and(|before| before != Some(parent))
     }
@@ -66,8 +69,14 @@ impl Places {
         self.found.get(&dir).map(|attr| Attr { nlink: 0, size: 0, acl: false, ..*attr })
     }
 
-    /// The kernel has forgotten an inode.
-    pub fn forget(&mut self, ino: InodeId) {
+    /// The kernel has forgotten so many of the times that it was told of an inode. It may have been told again since: of the new place of
+    /// a directory, after it was made to forget the old one.
+    pub fn forget(&mut self, ino: InodeId, lookups: u64) {
+        if let Some(left) = self.lookups.get_mut(&ino).filter(|left| **left > lookups) {
+            *left -= lookups;
+            return;
+        }
+        self.lookups.remove(&ino);
         self.found.remove(&ino);
         if self.of.remove(&ino).is_some() && self.at.len() > 2 * self.of.len() {
             let of = &self.of;

@@ -20,7 +20,7 @@ fn only_a_directory_that_comes_from_elsewhere_is_in_mind_elsewhere() {
     assert_eq!((places.at(OTHER, b"2"), places.at(TOP, b"3")), (None, Some(DIR)));
     assert!(places.tell(OTHER, &name(2), DIR));
     assert!(places.has(DIR) && !places.has(OTHER));
-    places.forget(DIR);
+    places.forget(DIR, u64::MAX);
     assert!(!places.has(DIR) && !places.tell(TOP, &name(1), DIR));
 }
 
@@ -31,7 +31,7 @@ fn what_the_kernel_has_forgotten_takes_no_room() {
         let dir = InodeId(10 + number as u64);
         places.tell(TOP, &name(number), dir);
         assert!(places.at.len() <= MOST && places.of.len() <= MOST);
-        places.forget(dir);
+        places.forget(dir, u64::MAX);
     }
     assert!(places.of.is_empty() && places.at.len() < 3);
     for number in 0..MOST {
@@ -42,4 +42,16 @@ fn what_the_kernel_has_forgotten_takes_no_room() {
         "there is no room to know it"
     );
     assert!(places.tell(OTHER, &name(0), InodeId(10)));
+}
+
+/// The kernel's word that it had forgotten the old place came after the new one was told, which was then taken for forgotten.
+#[test]
+fn a_directory_that_moves_twice_is_known_to_be_elsewhere_both_times() {
+    let (mut places, name, dir) = (Places::default(), Bytes::from_static(b"name"), InodeId(9));
+    assert!(!places.tell(InodeId(1), &name, dir));
+    assert!(places.tell(InodeId(2), &name, dir));
+    places.forget(dir, 1);
+    assert!(places.tell(InodeId(3), &name, dir));
+    places.forget(dir, 2);
+    assert!(!places.has(dir));
 }

@@ -1,7 +1,8 @@
 //! Until when the kernel believes names that it has been told.
 //!
 //! Names are told *briefly*, and end by themselves; or for *long*, and the kernel has to be told that they have ended.
-//! Of the former only the last end in a directory is kept, of the latter each name.
+//! Of the former only the last end in a directory is kept, of the latter each name. What the kernel renames it believes by its new name for as long
+//! as it would have by the old one ([`Carried`]).
 
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,22 @@ const LIFE_PER_NAME: Duration = Duration::from_millis(25);
 /// Names of a directory, each with its end.
 pub(super) type Names = Vec<(Bytes, Instant)>;
 
+/// What a name stands for, if anything, and until when the kernel believes that.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Name {
+    pub target: Option<InodeId>,
+    pub until: Instant,
+}
+
+/// What a rename takes along to the new name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Carried {
+    /// The old one, where it was told for long.
+    pub long: Option<Name>,
+    /// When it ends at the latest, where it may have been told briefly.
+    pub brief: Option<Instant>,
+}
+
 /// See the module.
 #[derive(Default)]
 pub(super) struct Told {
@@ -32,7 +49,7 @@ pub(super) struct Told {
     /// Ends of both kinds that were taken, and are waited for.
     ending: FxHashMap<InodeId, Instant>,
     /// Names told for long, by directory.
-    names: FxHashMap<InodeId, FxHashMap<Bytes, Instant>>,
+    names: FxHashMap<InodeId, FxHashMap<Bytes, Name>>,
     /// The last name told for long of an inode.
     of_inode: FxHashMap<InodeId, (InodeId, Bytes)>,
     /// How many names there are.
@@ -66,13 +83,28 @@ impl Told {
         if self.count.max(self.of_inode.len()) >= MOST_NAMES && !self.sweep(now) {
             return false;
         }
-        if self.names.entry(dir).or_default().insert(name.clone(), now + life).is_none() {
+        if self.names.entry(dir).or_default().insert(name.clone(), Name { target, until: now + life }).is_none() {
             self.count += 1;
         }
         if let Some(ino) = target {
             self.of_inode.insert(ino, (dir, name.clone()));
         }
         true
+    }
+
+    /// What the kernel may believe still of a name that it renames.
+    pub fn carried(&self, dir: InodeId, name: &[u8], now: Instant) -> Carried {
+        let long = self.names.get(&dir).and_then(|names| names.get(name)).copied();
+        let brief = self.in_directory.get(&dir).copied().max(self.ending(dir));
+        Carried { long: long.filter(|name| name.until > now), brief: brief.filter(|until| *until > now) }
+    }
+
+    /// It believes that of a new name; false where there is no room to keep it.
+    pub fn carry(&mut self, dir: InodeId, name: &Bytes, Carried { long, brief }: Carried, now: Instant) -> bool {
+        if let Some(until) = brief {
+            self.tell_briefly(dir, None, now, until - now);
+        }
+        long.is_none_or(|Name { target, until }| self.tell(dir, name, target, now, until - now))
     }
 
     /// Drops what has ended; whether there is room then.
@@ -82,7 +114,7 @@ impl Told {
         }
         self.swept = Some(now);
         for names in self.names.values_mut() {
-            names.retain(|_, until| *until > now);
+            names.retain(|_, name| name.until > now);
         }
         self.names.retain(|_, names| !names.is_empty());
         let names = &self.names;
@@ -112,14 +144,14 @@ impl Told {
 
     /// A directory's names that were told for long. They stay until they have [`Self::ended`]: whoever else needs that waits too.
     pub fn names_in(&self, dir: InodeId) -> Names {
-        self.names.get(&dir).into_iter().flatten().map(|(name, until)| (name.clone(), *until)).collect()
+        self.names.get(&dir).into_iter().flatten().map(|(name, told)| (name.clone(), told.until)).collect()
     }
 
     /// The kernel has heard that names have ended. Those that it was told again meanwhile stay.
     pub fn ended(&mut self, dir: InodeId, names: &Names) {
         let Some(known) = self.names.get_mut(&dir) else { return };
         for (name, until) in names {
-            if known.get(name) == Some(until) {
+            if known.get(name).is_some_and(|told| told.until == *until) {
                 known.remove(name);
                 self.count -= 1;
             }
@@ -132,7 +164,7 @@ impl Told {
     /// The name that was told for long of an inode, and its directory, among whose names it stays.
     pub fn take_name_of(&mut self, ino: InodeId) -> Option<(InodeId, Names)> {
         let (dir, name) = self.of_inode.remove(&ino)?;
-        let until = *self.names.get(&dir)?.get(&name)?;
+        let until = self.names.get(&dir)?.get(&name)?.until;
         Some((dir, vec![(name, until)]))
     }
 }

@@ -64,3 +64,16 @@ fn no_more_names_are_told_than_there_is_room_for_until_some_have_ended() {
     let left: usize = (0..7).map(|dir| told.names_in(InodeId(dir)).len()).sum();
     assert_eq!(left, told.count);
 }
+
+#[test]
+fn a_name_that_is_renamed_is_believed_in_its_new_directory_until_it_would_have_ended() {
+    let (mut told, now) = (Told::default(), Instant::now());
+    let (old, new) = (Bytes::from_static(b"old"), Bytes::from_static(b"new"));
+    told.tell(TOP, &old, Some(OTHER), now, seconds(8));
+    told.tell_briefly(TOP, None, now, seconds(2));
+    told.tell(DIR, &new, None, now, seconds(1));
+    assert!(told.carry(DIR, &new, told.carried(TOP, &old, now), now));
+    assert_eq!(told.take_brief(DIR), Some(now + seconds(2)));
+    assert_eq!(told.take_name_of(OTHER), Some((DIR, vec![(new, now + seconds(8))])));
+    assert_eq!(told.carried(TOP, &old, now + seconds(8)), Carried { long: None, brief: None });
+}

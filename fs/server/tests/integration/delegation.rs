@@ -279,5 +279,5 @@ async fn a_lease_is_renewed_while_names_are_passed_on() {
     let file = one.lookup(&ROOT, dir, b"f").await.unwrap();
     let (target, long, within) = (Some((file.ino, file.kind)), Duration::from_secs(7), Duration::from_secs(30));
     until("the lease is not new any more", within, async || one.believes_name(dir, b"f", target) < long).await;
-    until("it is renewed", within, async || one.owns_name(dir, b"f", target) > Some(long)).await;
+    until("it is renewed", within, async || one.owns_name(dir, b"f", Some(file.ino)) > Some(long)).await;
 }
