@@ -244,7 +244,18 @@ assert len(found) == 800 and [line for line in found if line.startswith(b"%d " %
 /// It saw zeros, and lines of its own node where the other's were.
 #[test]
 fn who_follows_a_log_reads_what_is_in_it() {
-    race(
+    follow_a_log("rb");
+}
+
+/// Who may write too reads from the kernel's pages, as everybody does before Linux 6.6. The last one stayed as it was beside an append.
+#[test]
+fn who_follows_a_log_through_pages_reads_what_is_in_it() {
+    follow_a_log("r+b");
+}
+
+/// One rank of each node appends lines, and the other reads them by a file that it has opened in this mode.
+fn follow_a_log(mode: &str) {
+    race(&format!(
         r#"
 log, seen, end = open("log", "ab", 0), b"", time.time() + 60
 together()
@@ -254,11 +265,13 @@ if rank % 2:
         # Readers are to be at the end when the next line comes.
         time.sleep(0.002)
 else:
-    log = open("log", "rb", 0)
+    log = open("log", "{mode}", 0)
     while len(seen) < 40000 and time.time() < end: seen += log.read(65536)
-    assert seen == open("log", "rb").read()
-"#,
-    );
+    whole = open("log", "rb").read()
+    wrong = [(at, seen[at:at + 50], whole[at:at + 50]) for at in range(0, len(seen), 50) if seen[at:at + 50] != whole[at:at + 50]]
+    assert seen == whole, (len(seen), len(whole), len(wrong), wrong[:1])
+"#
+    ));
 }
 
 /// A page was dropped and read again between the kernel's changing it and its sending the write.

@@ -21,3 +21,14 @@ fn readers_go_past_the_pages_only_while_the_file_is_open_for_appending() {
     appenders.release(LOG, Handle(3));
     assert!(!appenders.open(LOG, Handle(6), O_RDONLY));
 }
+
+#[test]
+fn pages_are_forgotten_for_the_first_append_and_after_each_read() {
+    let appenders = Appenders::default();
+    assert!(appenders.open(LOG, Handle(1), O_WRONLY | O_APPEND));
+    assert_eq!([appenders.take_pages(LOG), appenders.take_pages(LOG)], [true, false]);
+    appenders.paged(LOG);
+    assert!(appenders.take_pages(LOG));
+    appenders.release(LOG, Handle(1));
+    assert!(lock(&appenders.without_pages).is_empty());
+}

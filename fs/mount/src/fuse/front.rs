@@ -341,9 +341,11 @@ impl forebay_fuse::Filesystem for Front {
         if !write.from_cache {
             self.ops.check_lock(ino, write.handle).map_err(refuse(at))?;
         }
+        let past_pages = !write.from_cache && self.ops.appenders.has(ino, write.handle);
         // What goes past its pages the kernel does not sync by itself.
-        let syncs = write.flags.cast_signed() & O_DSYNC != 0 && self.ops.appenders.has(ino, write.handle);
+        let syncs = past_pages && write.flags.cast_signed() & O_DSYNC != 0;
         self.ops.write(at, ino, write).await.map_err(refuse(at))?;
+        self.ops.keep_pages_true(ino, past_pages).await;
         self.ops.kernel.written(ino);
         if syncs {
             Box::pin(self.ops.fs.fsync(ino)).await.map_err(refuse(at))?;

@@ -99,6 +99,16 @@ impl Ops {
         }
     }
 
+    /// After a write. The kernel has no page that lacks it, where it has gone [past them](super::appenders).
+    pub(super) async fn keep_pages_true(&self, ino: InodeId, past_pages: bool) {
+        let pages = &self.kernel.pages;
+        if !past_pages {
+            self.appenders.paged(ino);
+        } else if self.appenders.take_pages(ino) {
+            Box::pin(pages.forget(ino, pages.doubt(ino))).await;
+        }
+    }
+
     /// `copy_file_range`; where the files' bytes cannot be shared the kernel copies them.
     pub(super) async fn copy(
         &self,

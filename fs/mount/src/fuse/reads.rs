@@ -43,6 +43,7 @@ impl Ops {
                 leases += if Box::pin(self.fs.lease_to_keep(ino, range)).await? { 1 } else { LEASES };
                 continue;
             };
+            self.appenders.paged(ino);
             // The kernel fills up with zeros to where it takes the file to end.
             if attr.size < range.end() && !self.kernel.shorten(&attr).await {
                 // What changes the size may wait for other nodes, and they for the lease.
