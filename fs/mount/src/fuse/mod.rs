@@ -10,7 +10,7 @@
 //! client at once, which writes them behind or through. Locks are asked of the shards. Last access is told by what reaches
 //! us, so not by reads of pages the kernel has.
 //!
-//! Where programs race, what the kernel does by itself is not enough, and a small table each makes up for it: [`locked`], [`places`] and
+//! Where programs race, what the kernel does by itself is not enough, and a small table each makes up for it: [`locked`], [`places`], [`told`] and
 //! [`second_tries`] for names; [`appenders`], [`refills`], [`sizes`] and [`under_way`] for pages. `tests/tests/races.rs` has such programs.
 
 mod absent;
