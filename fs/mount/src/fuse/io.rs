@@ -9,7 +9,7 @@ use forebay_types::{Attr, ByteRange, Errno, InodeId};
 use forebay_wire::meta::SetAttr;
 
 use crate::fuse::convert::OpenMode;
-use crate::fuse::pages::Phase;
+use crate::fuse::kernel::pages::Phase;
 use crate::fuse::{Ops, Outcome};
 
 const KEEP_SIZE: i32 = nix::libc::FALLOC_FL_KEEP_SIZE;

@@ -6,12 +6,12 @@
 //!
 //! Semantics: the kernel checks permissions with everything it knows of the caller (`default_permissions`), the shard
 //! again with the ids and groups it is told. What the client believes under its leases the kernel may believe too, and is
-//! made to forget ([`kernel`]): attributes and [`pages`] until then, names for a moment at a time or, in delegated directories, until then. Writes go through to the
+//! made to forget ([`kernel`]): attributes and pages until then, names for a moment at a time or, in delegated directories, until then. Writes go through to the
 //! client at once, which writes them behind or through. Locks are asked of the shards. Last access is told by what reaches
 //! us, so not by reads of pages the kernel has.
 //!
-//! Where programs race, what the kernel does by itself is not enough, and a small table each makes up for it: [`locked`], [`places`], [`told`] and
-//! [`second_tries`] for names; [`appenders`], [`refills`], [`sizes`] and [`under_way`] for pages. `tests/tests/races.rs` has such programs.
+//! Where programs race, what the kernel does by itself is not enough, and a small table each makes up for it: [`second_tries`] for names;
+//! [`appenders`], [`refills`] and [`under_way`] for pages. `tests/tests/races.rs` has such programs.
 
 mod absent;
 mod appenders;
@@ -24,17 +24,12 @@ mod groups;
 mod io;
 mod kernel;
 mod killed;
-mod locked;
 mod locks;
 mod names;
-mod pages;
-mod places;
 mod reads;
 mod refills;
 mod second_tries;
 mod session;
-mod sizes;
-mod told;
 mod under_way;
 mod xattrs;
 

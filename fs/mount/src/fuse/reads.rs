@@ -1,11 +1,11 @@
-//! READ. What goes into the kernel's [pages](super::pages) is read under a lease, and ends early only where the kernel knows that the file does.
+//! READ. What goes into the kernel's [pages](super::kernel::pages) is read under a lease, and ends early only where the kernel knows that the file does.
 
 use bytes::Bytes;
 use forebay_fuse::Context;
 use forebay_fuse::abi::ReadRequest;
 use forebay_types::{ByteRange, InodeId};
 
-use crate::fuse::pages::{InUse, Phase};
+use crate::fuse::kernel::pages::{InUse, Phase};
 use crate::fuse::{Ops, Outcome};
 
 /// How often a lease may come to nothing before it is used, and how often bytes are read under one. Then they are read without.

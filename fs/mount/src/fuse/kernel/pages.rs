@@ -24,7 +24,7 @@ use crate::fuse::kernel::{heard, lock};
 use crate::fuse::under_way::{Begun, UnderWay};
 
 /// Longest wait for pages to be forgotten, by all but those who are going to read them.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(in crate::fuse) const PATIENCE: Duration = Duration::from_secs(2);
 /// How long a lease is kept for a READ that has begun under it: beside a node that writes without pause none would end otherwise.
 const READ_PATIENCE: Duration = Duration::from_millis(100);
 /// How long a notice may be held by what no request accounts for, while requests wait: by one that the kernel has not sent yet, or a large folio.
@@ -33,11 +33,11 @@ const UNKNOWN_PATIENCE: Duration = Duration::from_millis(200);
 const MOST_HELD: usize = 32;
 
 /// A file is in doubt until the last clone of this is dropped.
-pub(super) type Doubt = Arc<Begun>;
+pub(in crate::fuse) type Doubt = Arc<Begun>;
 
 /// What a request is doing with pages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Phase {
+pub(in crate::fuse) enum Phase {
     /// A READ has nothing that it may tell.
     Waiting,
     /// It is finding bytes under a lease.
@@ -51,7 +51,7 @@ pub(super) enum Phase {
 }
 
 /// See the module.
-pub(super) struct Pages {
+pub(in crate::fuse) struct Pages {
     notifier: Arc<OnceLock<Notifier>>,
     runtime: Handle,
     page_bytes: u64,
@@ -69,7 +69,7 @@ struct Request {
 }
 
 /// Pages in use, to be held until their request is answered.
-pub(super) struct InUse {
+pub(in crate::fuse) struct InUse {
     pages: Arc<Pages>,
     ino: InodeId,
     request: Arc<Request>,

@@ -31,7 +31,7 @@ struct Newest {
 
 /// See the module.
 #[derive(Default)]
-pub(super) struct Sizes {
+pub(in crate::fuse) struct Sizes {
     watched: Mutex<FxHashMap<InodeId, Newest>>,
     notices: UnderWay,
     /// Versions whose sizes the kernel has. Within one only its own programs change them.
@@ -47,7 +47,7 @@ pub(super) struct Sizes {
 }
 
 /// What is told of a file is noted until this is dropped.
-pub(super) struct Watch<'a>(&'a Sizes, InodeId);
+pub(in crate::fuse) struct Watch<'a>(&'a Sizes, InodeId);
 
 impl Sizes {
     pub fn watch(&self, ino: InodeId) -> Watch<'_> {

@@ -11,6 +11,14 @@
 //! In directories that are delegated to this client, operations wait for nobody. What it has made there itself may be
 //! believed by name for seconds, while the lease is good. The kernel is made to forget these names while the directory is
 //! still delegated ([`Kernel::forget_names`]); should it hold on to some, they are waited for as they are for the brief ones.
+//!
+//! What it is known to have is kept in a table each: [`told`], [`places`] and [`locked`] of names, [`pages`] and [`sizes`] of files.
+
+mod locked;
+pub(super) mod pages;
+mod places;
+mod sizes;
+mod told;
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -25,12 +33,12 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use tokio::time::sleep_until;
 
-use crate::fuse::locked::Locked;
-use crate::fuse::pages::{PATIENCE, Pages};
-use crate::fuse::places::Places;
-use crate::fuse::sizes::Sizes;
-use crate::fuse::told::{Carried, Name, Names, Told};
 use crate::fuse::{Outcome, convert};
+use locked::Locked;
+use pages::{PATIENCE, Pages};
+use places::Places;
+use sizes::Sizes;
+use told::{Carried, Name, Names, Told};
 
 /// How long the kernel may believe attributes of which this client has something to tell the shard still.
 const UNTOLD_LIFE: Duration = Duration::from_secs(1);
