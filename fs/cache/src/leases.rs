@@ -250,6 +250,18 @@ impl LeaseCache {
         granted
     }
 
+    /// Attributes that a read was answered with, whose grants have been learned, as they may be passed on. A leader tells of a change who has
+    /// not heard yet that his lease is asked for. The change has not ended then, and who is told of it must not be told of the time before it
+    /// afterwards: so the lease counts, and none that is older begins.
+    pub fn in_order(&mut self, told: &Attr, now: Nanos) -> Attr {
+        match self.believed(told.ino, now).filter(|belief| belief.attr.version != UNKNOWN) {
+            Some(Belief { mode: LeaseMode::Shared, attr, .. }) if attr.version < told.version => return *attr,
+            Some(_) => {}
+            None => self.note_told(told),
+        }
+        *told
+    }
+
     /// Learns what a name stood for when its directory had a version.
     pub fn learn_name(&mut self, dir: InodeId, version: u64, name: &Bytes, target: Target) {
         if self.flux.contains_key(&(dir, name.clone())) {

@@ -460,3 +460,18 @@ fn a_lease_is_more_than_a_moment() {
     assert_eq!((cache.attr(dir, 50_000), cache.lasts(dir, 50_000)), (Some(&attr(1, 4)), 999_950_000));
     assert!(!for_a_moment(&mut cache, 60_000, 4, 10));
 }
+
+/// A node told a file's new size, then its old one again, and a mapping of what was new ended by SIGBUS.
+#[test]
+fn who_is_told_of_a_change_before_his_lease_is_asked_for_never_goes_back() {
+    let mut cache = good();
+    learn(&mut cache, 1, 2);
+    assert_eq!(cache.in_order(&attr(1, 3), 0).version, 2, "the lease counts");
+    assert_eq!(cache.in_order(&attr(1, 3), 100).version, 3, "until it has ended");
+
+    let (earlier, later) = (cache.begin(SHARD, 0), cache.begin(SHARD, 0));
+    assert_eq!(cache.in_order(&attr(2, 3), 0).version, 3);
+    cache.end(later);
+    assert!(!cache.learn_as(earlier, 7, &attr(2, 2), LeaseMode::Shared), "its answer was overtaken");
+    assert_eq!(cache.attr(attr(2, 2).ino, 0), None);
+}

@@ -16,7 +16,7 @@ use forebay_cache::{LastFound, LeaseCache, Target, Ticket};
 use forebay_net::call_lease;
 use forebay_types::{Attr, HostId, InodeId, LeaseMode, ShardId, limits};
 use forebay_wire::lease::{Known, LeaseReply, LeaseRequest, Standing};
-use forebay_wire::meta::MetaAnswer;
+use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, ReadOp};
 use futures::future::{BoxFuture, OptionFuture};
 use futures::{FutureExt, StreamExt};
 use tokio::sync::Notify;
@@ -165,14 +165,19 @@ impl Leases {
         futures::stream::iter(shared).for_each_concurrent(AT_ONCE, give_up).await;
     }
 
-    /// Takes in what an answer grants.
-    pub fn learn(&self, ticket: Ticket, number: u64, answer: &MetaAnswer) {
+    /// Takes in what the answer to a call grants, and puts attributes that were asked for [in order](LeaseCache::in_order).
+    pub fn learn(&self, ticket: Ticket, number: u64, call: &MetaCall, answer: &mut MetaAnswer) {
         let mut core = self.lock();
         for grant in &answer.grants {
             core.take_in(ticket, number, grant);
         }
         for ino in &answer.stale {
             core.outdate(*ino);
+        }
+        if let MetaCall::Read { op: ReadOp::GetAttr { .. } | ReadOp::Lookup { .. }, .. } = call
+            && let MetaReply::Attr(attr) | MetaReply::Entry { attr: Some(attr), .. } = &mut answer.reply
+        {
+            *attr = core.in_order(attr, self.now());
         }
     }
 

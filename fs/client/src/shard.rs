@@ -263,8 +263,8 @@ impl Shards {
             let answer = call_meta(&self.cluster.peer(&host.address), &request, timeout).await;
             let error = match answer {
                 Ok(MetaAnswer { reply: MetaReply::Error(error), .. }) if !matches!(error, MetaError::Posix(_)) => error,
-                Ok(answer) => {
-                    self.leases.learn(ticketed.ticket, number, &answer);
+                Ok(mut answer) => {
+                    self.leases.learn(ticketed.ticket, number, &request.call, &mut answer);
                     // What has no name any more rests for nobody.
                     let nameless =
                         answer.grants.iter().filter(|grant| grant.attr.nlink == 0).map(|grant| grant.attr.ino);
