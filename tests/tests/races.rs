@@ -1,7 +1,7 @@
 //! What the ranks of a job do to the same names at the same time, two on each of two nodes: none of them hears of the others but as on a
 //! local filesystem.
 
-use forebay_tests::{ClusterSettings, Mounted, User};
+use forebay_tests::{ClusterSettings, LabError, Mounted, User};
 
 /// The node of each rank.
 const RANKS: [usize; 4] = [0, 0, 1, 1];
@@ -32,12 +32,17 @@ fn race_after(script: &str, program: &str) -> Mounted {
     // The first command makes the user's folder, which is the superuser's alone until that is done.
     let folder = at.run(0, "pwd").unwrap();
     at.client(0).shell(&User::root(), &format!("cd {} && {script}", folder.trim())).unwrap();
-    std::thread::scope(|scope| {
-        for (rank, place) in RANKS.into_iter().enumerate() {
-            let at = &at;
-            scope.spawn(move || at.run(place, &format!("python3 -c '{PRELUDE}{program}' {rank}")).unwrap());
-        }
+    let run = |rank: usize| match at.run(RANKS[rank], &format!("python3 -c '{PRELUDE}{program}' {rank}")) {
+        Ok(_) => None,
+        // Without the program, which would hide it.
+        Err(LabError::CommandFailed { status, output, .. }) => Some(format!("rank {rank}, {status}: {output}")),
+        Err(error) => Some(format!("rank {rank}: {error}")),
+    };
+    let failures: Vec<String> = std::thread::scope(|scope| {
+        let ranks = [0, 1, 2, 3].map(|rank| scope.spawn(move || run(rank)));
+        ranks.into_iter().filter_map(|rank| rank.join().unwrap()).collect()
     });
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
     at
 }
 
@@ -208,7 +213,7 @@ def check(file, n):
     );
 }
 
-/// The kernel dropped the smaller size, and filled up with zeros to the one that it had.
+/// The kernel dropped the smaller size, and filled up with zeros to the one that it had. So it did where a READ had spent its tries under one lease.
 #[test]
 fn all_readers_of_a_node_find_the_end_where_another_node_has_cut_a_file_off() {
     follow_changes(
@@ -218,7 +223,7 @@ def change(file, n):
     os.ftruncate(file, 8000 - 8 * n)
 def check(file, n):
     if rank == 1: return os.sched_yield()
-    assert os.pread(file, 64, 8000 - 8 * n - 8) in (b"x" * 8, b"")
+    assert (found := os.pread(file, 64, 8000 - 8 * n - 8)) in (b"x" * 8, b""), (n, found)
     assert os.lseek(file, 0, os.SEEK_END) <= 8000 - 8 * n
 "#,
     );
@@ -285,6 +290,32 @@ together()
 for n in range(20000):
     os.pwrite(file, b"%8d" % n, 8 * rank)
     assert os.pread(file, 8, 8 * rank) == b"%8d" % n
+"#,
+    );
+}
+
+/// Such a page was forgotten only after the write had been answered.
+#[test]
+fn a_mapping_has_what_its_node_has_written_though_pages_are_dropped_without_pause() {
+    race(
+        r#"
+import mmap
+board, file = (os.open(path, os.O_CREAT | os.O_RDWR) for path in ("/run/lab/shared/board", f"of-node-{rank // 2}"))
+os.ftruncate(board, 4096), os.pwrite(file, b"%8d" % 0, 0)
+together()
+done, page = memoryview(mmap.mmap(board, 4096)).cast("q"), mmap.mmap(file, 8, prot=mmap.PROT_READ)
+end, dropped = time.time() + 120, None
+while (n := done[rank // 2]) < 30000:
+    assert time.time() < end
+    if rank % 2:
+        assert int(page[:]) >= n
+        # A page that lacks a write has to stay until that has returned.
+        if n == dropped: continue
+        dropped = n
+        page.madvise(mmap.MADV_DONTNEED), os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)
+    else:
+        os.pwrite(file, b"%8d" % (n + 1), 0)
+        done[rank // 2] = n + 1
 "#,
     );
 }

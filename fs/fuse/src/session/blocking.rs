@@ -41,10 +41,16 @@ impl Blocking {
     pub async fn unless_held(&mut self) -> Option<Result<(), Errno>> {
         loop {
             self.wait_briefly().await;
-            if self.outcome.is_some() || self.thread.get().is_some_and(|thread| caller::is_held(*thread)) {
+            if self.outcome.is_some() || self.is_held() {
                 return self.outcome;
             }
         }
+    }
+
+    /// Whether it is waiting in the kernel just now.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.thread.get().is_some_and(|thread| caller::is_held(*thread))
     }
 
     /// Waits for what it comes to, however long it is held. `ENODEV` where the runtime is over.

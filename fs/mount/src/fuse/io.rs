@@ -9,7 +9,7 @@ use forebay_types::{Attr, ByteRange, Errno, InodeId};
 use forebay_wire::meta::SetAttr;
 
 use crate::fuse::convert::OpenMode;
-use crate::fuse::kernel::pages::Phase;
+use crate::fuse::kernel::pages::{InUse, Phase};
 use crate::fuse::{Ops, Outcome};
 
 const KEEP_SIZE: i32 = nix::libc::FALLOC_FL_KEEP_SIZE;
@@ -62,41 +62,51 @@ impl Ops {
 
     /// `write`, at the end of the file where the descriptor appends.
     pub(super) async fn write(&self, at: &Context, ino: InodeId, write: WriteRequest) -> Outcome<()> {
-        let WriteRequest { offset, data, flags, from_cache, kill_privileges, .. } = write;
-        let bytes = offset..offset + data.len() as u64;
-        let _under_way = (!from_cache).then(|| self.writes.begin(ino, bytes.clone()));
-        if !from_cache {
-            self.kernel.sizes.writing(ino, at.caller().pid, bytes.end);
-        }
+        let (from_cache, thread) = (write.from_cache, at.caller().pid);
+        let bytes = write.offset..write.offset + write.data.len() as u64;
         let phase = if from_cache { Phase::WritingBack } else { Phase::Writing };
         let pages = Arc::new(self.kernel.pages.uses(ino, &bytes, phase));
         at.hold(pages.clone());
-        if !from_cache && self.refills.overtook(ino, &bytes, at.caller().pid) {
-            pages.must_not_keep();
+        if from_cache {
+            return self.fs.write_pages(ino, write.offset, write.data, self.killed.are_stuck()).await;
         }
-        if !from_cache && !self.fs.has_lease(ino) {
+        let _under_way = self.writes.begin(ino, bytes.clone());
+        self.kernel.sizes.writing(ino, thread, bytes.end);
+        let overtaken = self.refills.overtook(ino, &bytes, thread).then(|| self.kernel.pages.doubt(ino));
+        if !self.fs.has_lease(ino) {
             // Nobody is going to say when another node writes over it.
             Box::pin(self.kernel.pages.forget_written(ino, &bytes)).await;
         }
-        if flags.cast_signed() & nix::libc::O_APPEND != 0 && !from_cache {
-            // The kernel goes by where it takes the end to be, which other nodes may have moved.
-            let doubt = self.kernel.pages.doubt(ino);
-            at.hold(doubt.clone());
-            let place = if kill_privileges {
-                self.fs.append_unprivileged(ino, data).await?
+        let written = self.put(at, ino, write, &pages).await;
+        if let Some(doubt) = overtaken {
+            // Before the answer: a mapping waits for no doubt.
+            Box::pin(self.kernel.pages.forget_some(ino, bytes, doubt)).await;
+        }
+        written
+    }
+
+    /// Gives the client what a program has written.
+    async fn put(&self, at: &Context, ino: InodeId, write: WriteRequest, pages: &InUse) -> Outcome<()> {
+        let WriteRequest { offset, data, flags, kill_privileges, .. } = write;
+        if flags.cast_signed() & nix::libc::O_APPEND == 0 {
+            return if kill_privileges {
+                self.fs.write_unprivileged(ino, offset, data).await
             } else {
-                self.fs.append(ino, data).await?
+                self.fs.write(ino, offset, data).await
             };
-            if place != offset {
-                pages.confirms(doubt);
-            }
-            return Ok(());
         }
-        match (from_cache, kill_privileges) {
-            (true, _) => self.fs.write_pages(ino, offset, data, self.killed.are_stuck()).await,
-            (false, true) => self.fs.write_unprivileged(ino, offset, data).await,
-            (false, false) => self.fs.write(ino, offset, data).await,
+        // The kernel goes by where it takes the end to be, which other nodes may have moved.
+        let doubt = self.kernel.pages.doubt(ino);
+        at.hold(doubt.clone());
+        let place = if kill_privileges {
+            self.fs.append_unprivileged(ino, data).await?
+        } else {
+            self.fs.append(ino, data).await?
+        };
+        if place != offset {
+            pages.confirms(doubt);
         }
+        Ok(())
     }
 
     /// After a write. The kernel has no page that lacks it, where it has gone [past them](super::appenders).

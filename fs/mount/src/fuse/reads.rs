@@ -8,9 +8,8 @@ use forebay_types::{ByteRange, InodeId};
 use crate::fuse::kernel::pages::{InUse, Phase};
 use crate::fuse::{Ops, Outcome};
 
-/// How often a lease may come to nothing before it is used, and how often bytes are read under one. Then they are read without.
-const LEASES: u32 = 32;
-const READS: u32 = 4;
+/// How often a READ may begin under a lease that it comes to nothing with. Beside a node that changes the file without pause, one in seven does.
+const TRIES: u32 = 64;
 
 impl Ops {
     pub(super) async fn read(&self, at: &Context, ino: InodeId, read: ReadRequest) -> Outcome<Vec<Bytes>> {
@@ -22,49 +21,63 @@ impl Ops {
         });
         self.writes.until_over(ino, bytes).await;
         self.fs.reads(handle.0, ino, range);
-        if let Some(pages) = pages {
-            let found = self.read_leased(&pages, ino, range).await?;
-            if found.is_none() {
-                pages.must_not_keep();
-            }
-            at.hold(pages);
-            if let Some(pieces) = found {
-                return Ok(pieces);
-            }
-        }
-        self.fs.read_pieces(ino, offset, size).await
+        let Some(pages) = pages else { return self.fs.read_pieces(ino, offset, size).await };
+        let pieces = match self.read_leased(&pages, ino, range).await? {
+            Some(pieces) => pieces,
+            None => Box::pin(self.read_unleased(&pages, ino, range)).await?,
+        };
+        at.hold(pages);
+        Ok(pieces)
     }
 
     /// `None` where no lease is to be had for long enough.
     async fn read_leased(&self, pages: &InUse, ino: InodeId, range: ByteRange) -> Outcome<Option<Vec<Bytes>>> {
-        let (mut leases, mut reads) = (0, 0);
-        while leases < LEASES && reads < READS {
-            let Some(attr) = pages.begin_reading(|| self.fs.seen(ino)) else {
-                leases += if Box::pin(self.fs.lease_to_keep(ino, range)).await? { 1 } else { LEASES };
-                continue;
-            };
+        let mut is_behind = false;
+        for _ in 0..TRIES {
+            if pages.is_too_slow() {
+                break;
+            }
+            let must_ask = std::mem::take(&mut is_behind) || self.fs.seen(ino).is_none();
+            if must_ask && !Box::pin(self.fs.lease_to_keep(ino, range)).await? {
+                break;
+            }
+            let Some(attr) = pages.begin_reading(|| self.fs.seen(ino)) else { continue };
             self.appenders.paged(ino);
             // The kernel fills up with zeros to where it takes the file to end.
             if attr.size < range.end() && !self.kernel.shorten(&attr).await {
                 // What changes the size may wait for other nodes, and they for the lease.
                 pages.end_reading(Phase::Waiting);
                 self.writes.until_over(ino, 0..u64::MAX).await;
-                leases += 1;
                 continue;
             }
             let pieces = self.fs.read_pieces(ino, range.offset, range.len as u32).await?;
-            let end = range.offset + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
-            if end < attr.size.min(range.end()) {
-                // It has been cut off meanwhile.
+            if end_of(range, &pieces) < attr.size.min(range.end()) {
+                // It has been cut off. The shard says so before this client has heard that its lease is asked for.
                 pages.end_reading(Phase::Waiting);
+                is_behind = true;
             } else if pages.end_reading(Phase::Answering) {
                 if self.fs.believed(ino).is_some_and(|now| now.version != attr.version) {
                     pages.must_not_keep();
                 }
                 return Ok(Some(pieces));
             }
-            reads += 1;
         }
         Ok(None)
     }
+
+    /// Bytes for pages that the kernel forgets as soon as it has them.
+    async fn read_unleased(&self, pages: &InUse, ino: InodeId, range: ByteRange) -> Outcome<Vec<Bytes>> {
+        tracing::debug!(%ino, "pages of the file are filled without a lease");
+        pages.must_not_keep();
+        let pieces = self.fs.read_pieces(ino, range.offset, range.len as u32).await?;
+        if end_of(range, &pieces) < range.end() {
+            self.kernel.shorten(&self.fs.getattr(ino).await?).await;
+        }
+        Ok(pieces)
+    }
+}
+
+/// Where what was read of a range ends.
+fn end_of(range: ByteRange, pieces: &[Bytes]) -> u64 {
+    range.offset + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>()
 }

@@ -8,6 +8,7 @@
 //! pages that were in doubt have been forgotten. Invariant: every page is as a lease says, or its file is in doubt.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ use crate::fuse::under_way::{Begun, UnderWay};
 
 /// Longest wait for pages to be forgotten, by all but those who are going to read them.
 pub(in crate::fuse) const PATIENCE: Duration = Duration::from_secs(2);
-/// How long a lease is kept for a READ that has begun under it: beside a node that writes without pause none would end otherwise.
+/// How long a lease is kept for a READ that has begun under it: beside a node that writes without pause none would end otherwise. It is twice as
+/// long after each lease that the READ has lost so, until that is more than [`PATIENCE`].
 const READ_PATIENCE: Duration = Duration::from_millis(100);
 /// How long a notice may be held by what no request accounts for, while requests wait: by one that the kernel has not sent yet, or a large folio.
 const UNKNOWN_PATIENCE: Duration = Duration::from_millis(200);
@@ -66,6 +68,8 @@ struct Request {
     bytes: Range<u64>,
     since: Instant,
     phase: Mutex<Phase>,
+    /// Leases that were given back while it was reading.
+    lost: AtomicU32,
 }
 
 /// Pages in use, to be held until their request is answered.
@@ -84,9 +88,17 @@ struct Obstacles {
     empty: Vec<Range<u64>>,
     /// Only a notice finds out whether they are locked.
     written: Vec<Range<u64>>,
+    /// They are locked for a moment, and can be read then.
+    answered: Vec<Range<u64>>,
 }
 
 impl Obstacles {
+    /// Whether it is a write that holds up a notice of a piece.
+    fn is_written(&self, piece: &Range<u64>) -> bool {
+        self.written.iter().any(|range| range.contains(&piece.start))
+            && !self.answered.iter().any(|range| range.start < piece.end && piece.start < range.end)
+    }
+
     /// What notices are sent of for some bytes, so that none is held up for others.
     fn around(&self, bytes: &Range<u64>) -> Vec<Range<u64>> {
         let ends = self.empty.iter().chain(&self.written).flat_map(|range| [range.start, range.end]);
@@ -107,8 +119,9 @@ impl Pages {
 
     /// Bytes are being read or written.
     pub fn uses(self: &Arc<Self>, ino: InodeId, bytes: &Range<u64>, phase: Phase) -> InUse {
-        let bytes = bytes.start / self.page_bytes * self.page_bytes..bytes.end.next_multiple_of(self.page_bytes);
-        let request = Arc::new(Request { bytes, since: Instant::now(), phase: Mutex::new(phase) });
+        let bytes = self.whole(bytes);
+        let request =
+            Arc::new(Request { bytes, since: Instant::now(), phase: Mutex::new(phase), lost: AtomicU32::new(0) });
         lock(&self.in_use).entry(ino).or_default().push(request.clone());
         InUse { pages: self.clone(), ino, request, doubts: Mutex::default() }
     }
@@ -148,8 +161,20 @@ impl Pages {
 
     /// Has the kernel forget the attributes and pages of an inode that is not believed any more.
     pub async fn forget(self: &Arc<Self>, ino: InodeId, doubt: Doubt) {
-        self.end_reading(ino).await;
-        self.forget_bytes(ino, 0..u64::MAX, doubt).await;
+        self.forget_some(ino, 0..u64::MAX, doubt).await;
+    }
+
+    /// Has it forget the pages of some bytes, also those that are being filled with what was found by now.
+    pub async fn forget_some(self: &Arc<Self>, ino: InodeId, bytes: Range<u64>, doubt: Doubt) {
+        let bytes = self.whole(&bytes);
+        self.end_reading(ino, &bytes).await;
+        self.forget_bytes(ino, bytes, doubt).await;
+    }
+
+    /// The pages that some bytes are in.
+    fn whole(&self, bytes: &Range<u64>) -> Range<u64> {
+        let end = bytes.end.checked_next_multiple_of(self.page_bytes).unwrap_or(u64::MAX);
+        bytes.start / self.page_bytes * self.page_bytes..end
     }
 
     /// Has it forget what a program is writing without a lease. Of pages that it has not read it keeps those that are written whole.
@@ -160,9 +185,11 @@ impl Pages {
         }
     }
 
-    /// READs that have begun under the last lease end, or begin again under the next.
-    async fn end_reading(&self, ino: InodeId) {
-        let requests = self.requests(ino);
+    /// READs of some bytes that have begun under the last lease end, or begin again under the next.
+    async fn end_reading(&self, ino: InodeId, bytes: &Range<u64>) {
+        let mut requests = self.requests(ino);
+        requests.retain(|request| request.bytes.start < bytes.end && bytes.start < request.bytes.end);
+        let Some(patience) = requests.iter().map(|request| request.patience()).max() else { return };
         let ended = async {
             loop {
                 let has_read = self.has_read.notified();
@@ -172,9 +199,9 @@ impl Pages {
                 has_read.await;
             }
         };
-        if timeout(READ_PATIENCE, ended).await.is_err() {
-            for request in &requests {
-                request.end_reading(Phase::Waiting);
+        if timeout(patience.min(PATIENCE), ended).await.is_err() {
+            for request in requests.iter().filter(|request| request.end_reading(Phase::Waiting)) {
+                request.lost.fetch_add(1, Ordering::Relaxed);
             }
         }
     }
@@ -205,7 +232,8 @@ impl Pages {
                     break;
                 }
                 let others_wait = !(obstacles.empty.is_empty() && obstacles.written.is_empty());
-                let is_written = obstacles.written.iter().any(|range| range.contains(&piece.start));
+                // Not the write holds it where a READ of the page is being answered, or was a moment ago.
+                let is_written = obstacles.is_written(&piece) && notice.is_held();
                 if is_known || is_written || since.elapsed() > if others_wait { UNKNOWN_PATIENCE } else { PATIENCE } {
                     self.doubt_during(notice, doubt.clone());
                     break;
@@ -224,7 +252,8 @@ impl Pages {
                 Phase::Waiting | Phase::Reading => all.empty.push(bytes),
                 Phase::Writing => all.written.extend([bytes.end.saturating_sub(self.page_bytes)..bytes.end, bytes]),
                 Phase::WritingBack if request.since.elapsed() > WRITE_BACK => all.written.push(bytes),
-                Phase::WritingBack | Phase::Answering => {}
+                Phase::Answering => all.answered.push(bytes),
+                Phase::WritingBack => {}
             }
         }
         all
@@ -232,6 +261,10 @@ impl Pages {
 }
 
 impl Request {
+    fn patience(&self) -> Duration {
+        READ_PATIENCE.saturating_mul(2u32.saturating_pow(self.lost.load(Ordering::Relaxed)))
+    }
+
     /// Whether it was reading still.
     fn end_reading(&self, next: Phase) -> bool {
         let mut phase = lock(&self.phase);
@@ -255,6 +288,11 @@ impl InUse {
         let was = self.request.end_reading(next);
         self.pages.has_read.notify_waiters();
         was
+    }
+
+    /// Whether no lease is kept for as long as the READ takes.
+    pub fn is_too_slow(&self) -> bool {
+        self.request.patience() > PATIENCE
     }
 
     /// The kernel must not keep the pages of the request: it forgets them as soon as that is answered.

@@ -4,6 +4,7 @@ use super::*;
 use crate::fuse::convert::tests::attr;
 
 const FILE: InodeId = InodeId::ROOT;
+const ALL: Range<u64> = 0..u64::MAX;
 
 fn pages() -> Arc<Pages> {
     Pages::new(Arc::default(), Handle::current())
@@ -33,13 +34,36 @@ async fn a_lease_is_kept_for_a_read_for_a_while_and_then_that_begins_again() {
     let pages = pages();
     let read = pages.uses(FILE, &(0..1), Phase::Waiting);
     assert_eq!(read.begin_reading(|| None), None);
-    assert!(pages.end_reading(FILE).now_or_never().is_some(), "it waits for the next lease");
+    assert!(pages.end_reading(FILE, &ALL).now_or_never().is_some(), "it waits for the next lease");
     read.begin_reading(|| Some(attr()));
-    pages.end_reading(FILE).await;
+    pages.end_reading(FILE, &ALL).await;
     assert!(!read.end_reading(Phase::Answering));
     read.begin_reading(|| Some(attr()));
-    let mut given_back = std::pin::pin!(pages.end_reading(FILE));
+    let mut given_back = std::pin::pin!(pages.end_reading(FILE, &ALL));
     assert!(given_back.as_mut().now_or_never().is_none());
     assert!(read.end_reading(Phase::Answering));
     assert!(given_back.now_or_never().is_some());
+}
+
+#[tokio::test]
+async fn each_lease_is_kept_for_twice_as_long_as_the_last_that_a_read_has_lost() {
+    let pages = pages();
+    let (read, mut kept) = (pages.uses(FILE, &(0..1), Phase::Waiting), Vec::new());
+    while !read.is_too_slow() {
+        read.begin_reading(|| Some(attr()));
+        kept.push(read.request.patience().as_millis());
+        assert!(pages.end_reading(FILE, &(pages.page_bytes..u64::MAX)).now_or_never().is_some(), "other pages");
+        pages.end_reading(FILE, &ALL).await;
+    }
+    assert_eq!(kept, [100, 200, 400, 800, 1600]);
+}
+
+#[tokio::test]
+async fn a_notice_is_not_left_to_a_write_while_a_read_of_the_page_is_answered() {
+    let pages = pages();
+    let (_write, page) = (pages.uses(FILE, &(8..16), Phase::Writing), 0..pages.page_bytes);
+    let read = pages.uses(FILE, &(0..4 * page.end), Phase::Answering);
+    assert!(!pages.obstacles(FILE).is_written(&page));
+    drop(read);
+    assert!(pages.obstacles(FILE).is_written(&page));
 }
