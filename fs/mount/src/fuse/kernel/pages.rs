@@ -164,11 +164,18 @@ impl Pages {
         self.forget_some(ino, 0..u64::MAX, doubt).await;
     }
 
-    /// Has it forget the pages of some bytes, also those that are being filled with what was found by now.
+    /// Has it forget the pages of some bytes, also those that are being filled with what was found by now. Once begun, it goes on if it is dropped.
     pub async fn forget_some(self: &Arc<Self>, ino: InodeId, bytes: Range<u64>, doubt: Doubt) {
-        let bytes = self.whole(&bytes);
-        self.end_reading(ino, &bytes).await;
-        self.forget_bytes(ino, bytes, doubt).await;
+        let (this, bytes) = (self.clone(), self.whole(&bytes));
+        if self.requests(ino).is_empty() {
+            return self.forget_bytes(ino, bytes, doubt).await;
+        }
+        let forget = self.runtime.spawn(async move {
+            this.end_reading(ino, &bytes).await;
+            this.forget_bytes(ino, bytes, doubt).await;
+        });
+        // It is broken off only with the runtime, and the mount.
+        let _ = forget.await;
     }
 
     /// The pages that some bytes are in.

@@ -67,3 +67,14 @@ async fn a_notice_is_not_left_to_a_write_while_a_read_of_the_page_is_answered() 
     drop(read);
     assert!(pages.obstacles(FILE).is_written(&page));
 }
+
+/// The pages counted as forgotten where a signal had broken an append off.
+#[tokio::test]
+async fn pages_are_forgotten_though_nobody_waits_for_that_any_more() {
+    let pages = pages();
+    let read = pages.uses(FILE, &(0..1), Phase::Waiting);
+    read.begin_reading(|| Some(attr()));
+    assert!(pages.forget(FILE, pages.doubt(FILE)).now_or_never().is_none());
+    timeout(10 * PATIENCE, pages.until_beyond_doubt(FILE)).await.unwrap();
+    assert!(!read.end_reading(Phase::Answering), "it has to begin again");
+}
