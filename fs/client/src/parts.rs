@@ -77,15 +77,15 @@ impl Filesystem {
     }
 
     /// Does something with a name in the part of its directory where it is.
-    pub(crate) async fn placed<T, F>(
+    pub(crate) fn placed<T, F>(
         &self,
         (dir, name): (InodeId, &[u8]),
         act: impl Fn(InodeId) -> F,
-    ) -> Result<T, ClientError>
+    ) -> impl Future<Output = Result<T, ClientError>>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
-        self.placed_both([(dir, name), (dir, name)], |[place, _]| act(place)).await
+        self.placed_both([(dir, name), (dir, name)], move |[place, _]| act(place))
     }
 
     /// [`Self::placed`] with two names.
@@ -103,7 +103,7 @@ impl Filesystem {
             let places = names.map(|(dir, name)| parts.place(dir, name));
             match act(places).await {
                 Err(ClientError::Split { dir }) => {
-                    self.learn_layout(dir).await?;
+                    Box::pin(self.learn_layout(dir)).await?;
                     if names.map(|(dir, name)| parts.place(dir, name)) == places {
                         attempts.pause(ClientError::Split { dir }).await?;
                     }

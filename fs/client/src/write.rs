@@ -290,10 +290,17 @@ impl Filesystem {
 
     /// [`Self::flush_locked`] of those before byte `end`.
     pub(crate) async fn flush_below(&self, file: &Arc<File>, end: u64) -> Result<(), ClientError> {
-        let Some(taken) = self.take_dirty(file, end) else { return Ok(()) };
+        // On the heap: most files that are closed have nothing to write back.
+        match self.take_dirty(file, end) {
+            Some(taken) => Box::pin(self.flush_taken(file, taken)).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn flush_taken(&self, file: &File, taken: Taken<'_>) -> Result<(), ClientError> {
         let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
         let result = loop {
-            match Box::pin(self.write_back(&taken)).await {
+            match self.write_back(&taken).await {
                 // Slots were given to other drives while it was written.
                 Err(error @ ClientError::NotDurable { .. }) => {
                     if attempts.pause(&error).await.is_err() {

@@ -1,6 +1,7 @@
 //! Rows in memory that never outlive their process. Inodes are kept as they are: they are looked at, and changed, by every
 //! operation, and nobody but a test needs them encoded.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -47,13 +48,15 @@ pub(crate) struct Rows {
     fs: FsId,
     inodes: FxHashMap<InodeId, Arc<Inode>>,
     others: BTreeMap<Place, Vec<u8>>,
+    /// The last of these that was looked for, and what was found: an operation asks for its name three or four times.
+    last: RefCell<Option<(Key, Option<Vec<u8>>)>>,
     bytes: usize,
 }
 
 impl Rows {
     /// None yet.
     pub fn new(keys: Keys, fs: FsId) -> Self {
-        Self { keys, fs, inodes: FxHashMap::default(), others: BTreeMap::new(), bytes: 0 }
+        Self { keys, fs, inodes: FxHashMap::default(), others: BTreeMap::new(), last: RefCell::default(), bytes: 0 }
     }
 
     /// A view of them, as the operation sees them that is carried out at a time, for a cluster of so many shards.
@@ -84,6 +87,7 @@ impl Rows {
     /// Sets a row that is of no inode's record, or removes it.
     pub fn set(&mut self, key: Key, value: Option<Vec<u8>>) {
         let len = key.len();
+        self.last.get_mut().take_if(|(last, _)| *last == key);
         let before = match value {
             Some(value) => {
                 self.bytes += len + value.len();
@@ -141,7 +145,10 @@ impl Store for Rows {
         if key::is_inode(key) {
             return Ok(self.record(key::ino_of(key)).map(|inode| encode(&**inode)));
         }
-        Ok(self.others.get(&Place::of(key)).cloned())
+        let mut last = self.last.borrow_mut();
+        last.take_if(|(last, _)| last[..] != *key);
+        let find = || (Key::from_slice(key), self.others.get(&Place::of(key)).cloned());
+        Ok(last.get_or_insert_with(find).1.clone())
     }
 
     fn scan(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {

@@ -55,6 +55,7 @@ proptest! {
                 _ => (KEYS.inode(FS, number(n)), Row::Inode(Arc::new(numbered(n)))),
             };
             let row = keep.then_some(row);
+            prop_assert_eq!(Store::get(&rows, &key).unwrap(), Kv::get(&kv, &key).unwrap());
             let value = row.clone().map(Row::into_bytes);
             kv.write(Batch { writes: vec![(key.clone(), value.clone())] }, Durability::Buffered).unwrap();
             rows.write(Writes::from([(key.clone(), row)])).unwrap();
