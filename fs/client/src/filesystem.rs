@@ -201,6 +201,22 @@ impl Filesystem {
     /// Ends the session without flushing.
     pub async fn abandon(&self) {
         self.background.stop();
+        self.take_leave().await;
         self.shards.session.close(Duration::from_secs(5)).await;
+    }
+
+    /// Ends the session at the shards that it may have leases of. Those that are not reached hear of it by their host's next heartbeat,
+    /// which whoever wants what it had would have to wait for.
+    async fn take_leave(&self) {
+        const PATIENCE: Duration = Duration::from_millis(250);
+        let shards = &self.shards;
+        let known: Vec<_> = shards.leases.lock().standings().map(|(shard, ..)| shard).collect();
+        let tell = |shard| async move {
+            let (number, op) = (shards.session.number()?, MutateOp::EndSession { session: self.session() });
+            shards.call(shard, shards.mutation(number.id, &Cred::ROOT, op)).await
+        };
+        if shards.cluster.options().leases {
+            let _ = tokio::time::timeout(PATIENCE, futures::future::join_all(known.into_iter().map(tell))).await;
+        }
     }
 }

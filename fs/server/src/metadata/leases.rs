@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use forebay_meta::{Applied, Beliefs, Input, LeaseTable};
+use forebay_meta::{Applied, Beliefs, Effect, Input, LeaseTable};
 use forebay_types::{SessionId, ShardId};
 use forebay_wire::lease::{Known, LeaseReply, LeaseRequest, Standing};
 use futures::StreamExt;
@@ -94,12 +94,18 @@ impl LeaseDesk {
         input: &Input,
         apply: impl FnOnce() -> Result<Applied, E>,
     ) -> Result<Applied, E> {
-        self.with(|desk| {
+        let applied = self.with(|desk| {
             let applied = apply()?;
             desk.beliefs.applied(input, &applied, now_ns);
             desk.locks.applied(input);
             Ok(applied)
-        })
+        })?;
+        for effect in &applied.effects {
+            if let Effect::SessionEnded { session } = effect {
+                self.end_session(*session);
+            }
+        }
+        Ok(applied)
     }
 
     /// A session has ended.

@@ -305,3 +305,21 @@ async fn of_a_file_in_dispute_only_who_keeps_its_bytes_gets_a_lease() {
     }
     assert!(refused > 0);
 }
+
+/// Who came to a tree just after its author had unmounted waited for a heartbeat.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_has_unmounted_has_no_leases() {
+    let world = Testbed::start(Plan::SIX).await;
+    let (one, other) = (world.mount_delegating("one").await, world.mount("other").await);
+    let dir = one.mkdir(&ROOT, one.root(), b"d", 0o755).await.unwrap().ino;
+    one.create(&ROOT, dir, b"f", NewNode::File, 0o644, true).await.unwrap();
+    let below = one.mkdir(&ROOT, dir, b"below", 0o755).await.unwrap().ino;
+    // A listing waits for no directory in it, and says nothing of one that somebody else has.
+    let is_told = async || {
+        let (entries, _) = other.readdir(&ROOT, dir, 0, 10, true).await.unwrap();
+        entries.iter().find(|entry| entry.ino == below).unwrap().attr.is_some()
+    };
+    assert!(!is_told().await);
+    one.unmount().await.unwrap();
+    assert!(is_told().await);
+}
