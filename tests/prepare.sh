@@ -33,14 +33,19 @@ install_packages() {
 
 need_root() { [ "$(id -u)" = 0 ] || fail "needs root: it makes namespaces and mounts of its own (and changes nothing outside them)"; }
 
-# Runs program $1 of the tests crate with the other arguments, after building everything.
+# build_and_exec [--release] PROGRAM [ARGUMENT...]: runs a program of the tests crate, after building everything.
 build_and_exec() {
+    local profile=dev folder=debug
+    if [ "$1" = --release ]; then
+        profile=release folder=release
+        shift
+    fi
     local program=$1
     shift
     need_root
     install_packages
     step "build"
-    cargo build --workspace
-    [ -x "$CARGO_TARGET_DIR/debug/$program" ] || fail "the workspace builds no $program: tests/src/bin/$program.rs is missing"
-    exec "$CARGO_TARGET_DIR/debug/$program" "$@"
+    cargo build --workspace --profile "$profile"
+    [ -x "$CARGO_TARGET_DIR/$folder/$program" ] || fail "the workspace builds no $program: tests/src/bin/$program.rs is missing"
+    exec "$CARGO_TARGET_DIR/$folder/$program" "$@"
 }

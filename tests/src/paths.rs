@@ -17,7 +17,7 @@ pub const LOG: &str = "/run/lab/log";
 /// Inside a node: `/etc/slurm` of all nodes.
 pub const SLURM: &str = "/etc/slurm";
 
-/// Folder of the running program's build outputs (`$CARGO_TARGET_DIR/debug`).
+/// Folder of the running program's build outputs (`debug` or `release` in `$CARGO_TARGET_DIR`).
 pub fn build_dir() -> PathBuf {
     let exe = std::env::current_exe().expect("/proc/self/exe is readable");
     let dir = exe.parent().expect("a program lies in a folder");
