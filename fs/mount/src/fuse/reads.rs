@@ -8,7 +8,7 @@ use forebay_types::{ByteRange, InodeId};
 use crate::fuse::kernel::pages::{InUse, Phase};
 use crate::fuse::{Ops, Outcome};
 
-/// How often a READ may begin under a lease that it comes to nothing with. Beside a node that changes the file without pause, one in seven does.
+/// How often a READ may begin under a lease that it comes to nothing with. Beside a node that changes the file without pause, about one in ten does.
 const TRIES: u32 = 64;
 
 impl Ops {
