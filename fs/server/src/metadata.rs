@@ -466,7 +466,6 @@ impl Metadata {
                     opens.end_session(session);
                     read_lock(&served.shard).reaps(&mut opens)
                 };
-                served.leases.end_session(session);
                 this.reap(served.id, reaps);
             }
             this.sessions.lock().unwrap_or_else(PoisonError::into_inner).remove(&session);
