@@ -101,6 +101,12 @@ fn same_seed_same_digest() {
     assert_ne!(check_bytes(1), check_bytes(2));
 }
 
+/// Two names were made in a delegated directory by its shard at once, and the mirror kept the attributes of the answer that came last.
+#[test]
+fn seed_4270411885731497031_follows_two_detours_out_of_order() {
+    check(4_270_411_885_731_497_031);
+}
+
 /// A step that found something held answered `Busy`, which the source's host took for 'not done yet': asked for ever.
 #[test]
 fn seed_1_asks_a_step_for_ever() {

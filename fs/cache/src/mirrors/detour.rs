@@ -103,6 +103,10 @@ impl Mirrors {
     /// The shard has changed a name of a sealed directory; false where that is not understood here.
     fn follow(&mut self, op: &MutateOp, reply: &MetaReply, dir: &Attr) -> Result<bool, ShardError> {
         let Some(shard) = self.shards.get_mut(&dir.ino.shard()) else { return Ok(false) };
+        // Of mutations that are at the shard together nobody here knows the order, and so the places of their names.
+        if shard.mirror.attr(dir.ino).is_none_or(|here| here.version + 1 != dir.version) {
+            return Ok(false);
+        }
         match (op, reply) {
             (MutateOp::Mkdir { name, .. }, MetaReply::Entry { ino, kind, .. })
             | (MutateOp::Create { name, .. }, MetaReply::Entry { ino, kind, created: true, .. }) => {
