@@ -153,16 +153,31 @@ pub(crate) fn give(group: &mut PlacementGroup, index: usize, drive: DriveId, sin
     }
 }
 
-/// Forgets where slots were that are whole now; whether there was any.
+/// Forgets where slots were that are whole now, but for those that have to wait ([`ending`]); whether there was any.
 pub(crate) fn finish(map: &mut ClusterMap, is_whole: &dyn Fn(PgId, u8, Epoch) -> bool) -> bool {
     let mut changed = false;
-    for group in &mut map.groups {
-        let before = group.moves.len();
-        let id = group.id;
-        group.moves.retain(|slot| !is_whole(id, slot.index, slot.since));
-        changed |= group.moves.len() != before;
+    for at in 0..map.groups.len() {
+        let ending = ending(map, &map.groups[at], is_whole);
+        map.groups[at].moves.retain(|slot| !ending.contains(&slot.index));
+        changed |= !ending.is_empty();
     }
     changed
+}
+
+/// The slots of a group that need the drives of before no more: those that are whole, on a host that no slot is still leaving. Else that
+/// host would be the only one to have two chunks of a stripe, and losing it would count twice. Slots that leave each other's hosts end together.
+fn ending(map: &ClusterMap, group: &PlacementGroup, is_whole: &dyn Fn(PgId, u8, Epoch) -> bool) -> Vec<u8> {
+    let host = |drive: &DriveId| map.drive(*drive).map(|drive| drive.host);
+    let (mut ending, mut staying): (Vec<&SlotMove>, Vec<&SlotMove>) =
+        group.moves.iter().partition(|slot| is_whole(group.id, slot.index, slot.since));
+    while let Some(leaving) = staying.pop() {
+        let left: Vec<HostId> = leaving.from.iter().filter_map(host).collect();
+        let has_come = |slot: &mut &SlotMove| {
+            host(&group.drives[usize::from(slot.index)]).is_some_and(|host| left.contains(&host))
+        };
+        staying.extend(ending.extract_if(.., has_come));
+    }
+    ending.into_iter().map(|slot| slot.index).collect()
 }
 
 /// Drives that are away, what the leaders of shards tell of slots on their way, and how fast that goes.

@@ -163,6 +163,32 @@ fn a_slot_is_whole_when_all_shards_have_said_so_of_its_latest_drive() {
 
 /// Found by the simulator: a slot waited for ever for room on the drive that it had been given to, though others were empty.
 #[test]
+fn a_slot_keeps_its_drive_of_before_while_another_one_is_leaving_its_new_host() {
+    let mut map = formed(4, 2, Geometry { data: 2, parity: 1 });
+    let (old, since) = (map.groups[0].drives.clone(), map.epoch.next());
+    let host = |drive: DriveId| map.drive(drive).unwrap().host;
+    let beside = |drive: DriveId| map.drives.iter().find(|d| d.host == host(drive) && d.id != drive).unwrap().id;
+    let free = map.drives.iter().find(|d| old.iter().all(|drive| host(*drive) != d.host)).unwrap().id;
+    let (beside_0, beside_2) = (beside(old[0]), beside(old[2]));
+    let moving_after = |map: &ClusterMap, whole: &[u8]| {
+        let mut map = map.clone();
+        finish(&mut map, &|_, index, _| whole.contains(&index));
+        map.groups[0].moves.iter().map(|slot| slot.index).collect::<Vec<u8>>()
+    };
+    // Each comes to the host that the one before it is leaving.
+    for (index, drive) in [free, beside_0, old[1]].into_iter().enumerate() {
+        give(&mut map.groups[0], index, drive, since);
+    }
+    assert_eq!(moving_after(&map, &[1, 2]), [0, 1, 2]);
+    assert_eq!(moving_after(&map, &[0, 2]), [1, 2]);
+    assert_eq!(moving_after(&map, &[0, 1]), [2]);
+    // In a circle.
+    give(&mut map.groups[0], 0, beside_2, since);
+    assert_eq!(moving_after(&map, &[0, 1]), [0, 1, 2]);
+    assert_eq!(moving_after(&map, &[0, 1, 2]), []);
+}
+
+#[test]
 fn a_slot_that_finds_no_room_goes_elsewhere_and_back_where_there_is_nowhere_else() {
     let mut map = formed(9, 1, Geometry { data: 4, parity: 2 });
     let (pg, old) = (map.groups[0].id, map.groups[0].drives[0]);

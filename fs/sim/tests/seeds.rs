@@ -465,6 +465,13 @@ fn seed_12949875092365628080_of_bytes_has_room_again() {
     check_unshared(12_949_875_092_365_628_080);
 }
 
+/// A slot came to the drive that the other one of its group was still leaving, and was erased where it had been: that drive, which lost
+/// writes, had the only two chunks of a stripe.
+#[test]
+fn seed_11421511882452862782_of_bytes_leaves_both_chunks_to_one_drive() {
+    check_whole(11_421_511_882_452_862_782);
+}
+
 /// Seeds drawn from outside, for `FOREBAY_SIM_SECONDS` (60, or 3 in the profile `fast`); or the one of
 /// `FOREBAY_SIM_SEED`.
 fn fresh_seeds(check: fn(u64) -> u64) {
