@@ -128,7 +128,7 @@ impl Cluster {
 }
 
 impl Filesystem {
-    /// [`Cluster::run_task`], given up after the operation timeout where the task makes no progress for as long.
+    /// [`Cluster::run_task`], given up after ten times the operation timeout.
     pub(crate) async fn run_task(
         &self,
         task: TaskId,

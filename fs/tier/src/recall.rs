@@ -71,6 +71,53 @@ fn cut(run: &Part, part_bytes: u64) -> impl Iterator<Item = Part> {
     })
 }
 
+/// What a recall has yet to do of a range. What it has fetched once it is done with, though that be evicted again: else it would never
+/// end for a file that others write and evict meanwhile.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Left {
+    /// In order, and apart.
+    ranges: Vec<ByteRange>,
+    in_vain: u32,
+}
+
+impl Left {
+    /// Nothing of the range is done.
+    #[must_use]
+    pub fn all_of(range: ByteRange) -> Self {
+        Self { ranges: vec![range], in_vain: 0 }
+    }
+
+    /// What is left of `extents`, which are in order.
+    #[must_use]
+    pub fn among(&self, extents: &[Extent]) -> Vec<Extent> {
+        let mut left = Vec::new();
+        for range in &self.ranges {
+            let first = extents.partition_point(|extent| extent.range.end() <= range.offset);
+            left.extend(extents[first..].iter().map_while(|extent| extent.clip(*range)));
+        }
+        left
+    }
+
+    /// Of `tried` parts, those with these ranges found the file's map changed: they are all that is left.
+    pub fn tried(&mut self, tried: usize, mut overtaken: Vec<ByteRange>) {
+        self.in_vain = if overtaken.len() < tried { 0 } else { self.in_vain + 1 };
+        overtaken.sort_unstable_by_key(|range| range.offset);
+        self.ranges = overtaken;
+    }
+
+    /// Whether all is done.
+    #[must_use]
+    pub fn is_nothing(&self) -> bool {
+        self.ranges.is_empty()
+    }
+
+    /// How many times in a row no part was done.
+    #[must_use]
+    pub fn in_vain(&self) -> u32 {
+        self.in_vain
+    }
+}
+
 /// Bytes among `extents` that are cold.
 #[must_use]
 pub fn cold_bytes(extents: &[Extent]) -> u64 {

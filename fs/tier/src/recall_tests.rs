@@ -45,7 +45,38 @@ fn neighbours_of_one_object_are_one_part_and_others_are_not() {
     assert_eq!(ranges, [(0, 10, 2), (10, 5, 1), (15, 5, 1), (25, 5, 1)]);
 }
 
+/// A recall began anew with the whole range whenever one part had been written to, and found all of it evicted again.
+#[test]
+fn what_is_evicted_behind_a_recall_is_not_fetched_again() {
+    let cold = extents(&[(2, 12, 0)]);
+    let mut left = Left::all_of(ByteRange::new(0, 12));
+    assert_eq!(left.among(&cold), cold);
+    left.tried(3, vec![ByteRange::new(8, 4), ByteRange::new(0, 4)]);
+    let ranges: Vec<ByteRange> = plan(&left.among(&cold), 100).iter().map(Part::object_range).collect();
+    assert_eq!(ranges, [ByteRange::new(0, 4), ByteRange::new(8, 4)]);
+    assert_eq!((left.in_vain(), left.is_nothing()), (0, false));
+    left.tried(2, ranges);
+    assert_eq!(left.in_vain(), 1);
+    left.tried(2, Vec::new());
+    assert_eq!((left.in_vain(), left.is_nothing()), (0, true));
+}
+
 proptest! {
+    #[test]
+    fn what_is_left_is_what_was_overtaken_however_the_map_has_changed(
+        before in prop::collection::vec((0u8..4, 1u64..40, 0u64..2), 0..20),
+        after in prop::collection::vec((0u8..4, 1u64..40, 0u64..2), 0..20),
+        overtakes in any::<u64>(),
+    ) {
+        let (parts, after) = (plan(&extents(&before), 16), extents(&after));
+        let is_overtaken = |(at, _): &(usize, &Part)| overtakes >> (at % 64) & 1 == 1;
+        let overtaken: Vec<ByteRange> = parts.iter().enumerate().filter(is_overtaken).map(|(_, part)| part.range).collect();
+        let mut left = Left::all_of(ByteRange::between(0, u64::MAX));
+        left.tried(parts.len(), overtaken.iter().rev().copied().collect());
+        let expected = overtaken.iter().flat_map(|range| after.iter().filter_map(|extent| extent.clip(*range)));
+        prop_assert_eq!(left.among(&after), expected.collect::<Vec<_>>());
+    }
+
     #[test]
     fn parts_cover_exactly_the_cold_bytes(
         shape in prop::collection::vec((0u8..4, 1u64..40, 0u64..2), 0..20),

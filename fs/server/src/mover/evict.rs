@@ -111,7 +111,7 @@ async fn attempt(
         });
         let (fs, tier) = (fs.clone(), tier.clone());
         let eviction = Eviction { subject, fs, attr, tier_id, tier, origin, known: &known, counted };
-        if each_part(plan(&extents), |part| Box::pin(eviction.part(part))).await? == Moved::LookAgain {
+        if !each_part(&plan(&extents), |part| Box::pin(eviction.part(part.clone()))).await?.is_empty() {
             looks += 1;
             if looks >= LOOKS {
                 return Err(subject.again());

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 
 use forebay_client::Filesystem;
 use forebay_tier::origin::{self, Origin, Tracked};
-use forebay_tier::recall::{Part, cold_bytes, part_bytes, plan};
+use forebay_tier::recall::{Left, Part, cold_bytes, part_bytes, plan};
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FileKind, InodeId, LifetimeClass};
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::TierError;
@@ -49,23 +49,25 @@ async fn attempt(subject: Subject<'_>, range: ByteRange, counted: &Counted<'_>) 
     let fs = subject.work.filesystem().await?;
     let part_bytes = part_bytes(subject.work.stores.geometry().await?);
     let mut at = range.offset;
-    let mut looks = 0;
+    let mut left = Left::all_of(range);
     let mut known: Option<Known> = None;
     while at < range.end() {
         let window = window(range, at);
         let (attr, extents) = subject.look(window).await?;
-        let parts = plan(&extents, part_bytes);
-        counted.set(at - range.offset + (window.len - cold_bytes(&extents).min(window.len)));
+        let to_do = left.among(&extents);
+        let parts = plan(&to_do, part_bytes);
+        counted.set(at - range.offset + (window.len - cold_bytes(&to_do).min(window.len)));
         if !parts.is_empty() {
             if known.is_none() {
                 known = Some(Known::of(&subject, &attr, &extents).await?);
             }
             let known = known.as_ref();
-            if each_part(parts, |part| Box::pin(fetch(subject, &fs, part, known, counted))).await? == Moved::LookAgain {
-                looks += 1;
-                if looks >= LOOKS {
-                    return Err(subject.again());
-                }
+            let overtaken = each_part(&parts, |part| Box::pin(fetch(subject, &fs, part, known, counted))).await?;
+            left.tried(parts.len(), overtaken.iter().map(|part| part.range).collect());
+            if left.in_vain() >= LOOKS {
+                return Err(subject.again());
+            }
+            if !left.is_nothing() {
                 continue;
             }
         }
@@ -73,6 +75,7 @@ async fn attempt(subject: Subject<'_>, range: ByteRange, counted: &Counted<'_>) 
             break;
         }
         at = window.end();
+        left = Left::all_of(ByteRange::between(at, range.end()));
     }
     match known {
         Some(known) => known.record(&subject).await,
@@ -83,7 +86,7 @@ async fn attempt(subject: Subject<'_>, range: ByteRange, counted: &Counted<'_>) 
 async fn fetch(
     subject: Subject<'_>,
     fs: &Filesystem,
-    part: Part,
+    part: &Part,
     known: Option<&Known>,
     counted: &Counted<'_>,
 ) -> Result<Moved, TierError> {
@@ -100,7 +103,7 @@ async fn fetch(
         Err(error) => return Err(subject.work.explain(fs, subject.path, error).await),
     };
     let left = known.and_then(Known::next);
-    let Some(attr) = subject.exchange(fs, part.expect, written, left.as_ref()).await? else {
+    let Some(attr) = subject.exchange(fs, part.expect.clone(), written, left.as_ref()).await? else {
         return Ok(Moved::LookAgain);
     };
     if let Some(known) = known {

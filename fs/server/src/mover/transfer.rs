@@ -90,35 +90,35 @@ pub(super) fn window(range: ByteRange, at: u64) -> ByteRange {
     ByteRange::between(at, range.end().min(at.saturating_add(WINDOW_BYTES)))
 }
 
-/// Moves parts, some at a time. After a failure no more are begun; what is under way comes to its end, since what it
-/// has written would be lost.
-pub(super) async fn each_part<'a, P: Send>(
-    parts: Vec<P>,
-    move_part: impl Fn(P) -> BoxFuture<'a, Result<Moved, TierError>> + Sync,
-) -> Result<Moved, TierError> {
+/// Moves parts, some at a time; those of which the file's map is another by now. After a failure no more are begun; what is under way
+/// comes to its end, since what it has written would be lost.
+pub(super) async fn each_part<'a, P: Sync>(
+    parts: &'a [P],
+    move_part: impl Fn(&'a P) -> BoxFuture<'a, Result<Moved, TierError>> + Sync,
+) -> Result<Vec<&'a P>, TierError> {
     let stop = AtomicBool::new(false);
     let (stop, move_part) = (&stop, &move_part);
-    let mut ends = stream::iter(parts)
-        .map(|part| {
+    let mut ends = stream::iter(0..parts.len())
+        .map(|at| {
             let moving = async move {
                 if stop.load(Ordering::Relaxed) {
-                    return Ok(Moved::LookAgain);
+                    return (at, Ok(Moved::LookAgain));
                 }
-                move_part(part).await.inspect_err(|_| stop.store(true, Ordering::Relaxed))
+                (at, move_part(&parts[at]).await.inspect_err(|_| stop.store(true, Ordering::Relaxed)))
             };
             moving.boxed()
         })
         .buffer_unordered(PARTS_AT_ONCE)
         .boxed();
-    let mut all = Ok(Moved::Done);
-    while let Some(end) = ends.next().await {
-        match (&all, end) {
-            (Ok(_), Err(error)) => all = Err(error),
-            (Ok(_), Ok(Moved::LookAgain)) => all = Ok(Moved::LookAgain),
+    let mut overtaken = Ok(Vec::new());
+    while let Some((at, end)) = ends.next().await {
+        match (&mut overtaken, end) {
+            (Ok(_), Err(error)) => overtaken = Err(error),
+            (Ok(overtaken), Ok(Moved::LookAgain)) => overtaken.push(&parts[at]),
             _ => {}
         }
     }
-    all
+    overtaken
 }
 
 #[cfg(test)]

@@ -9,7 +9,8 @@ fn error() -> TierError {
 #[tokio::test]
 async fn after_a_failure_no_more_parts_are_begun() {
     let begun = AtomicUsize::new(0);
-    let ended = each_part((0..100).collect(), |n: usize| {
+    let parts: Vec<usize> = (0..100).collect();
+    let ended = each_part(&parts, |&n| {
         begun.fetch_add(1, Ordering::Relaxed);
         Box::pin(async move { if n == 2 { Err(error()) } else { Ok(Moved::Done) } })
     })
@@ -19,12 +20,12 @@ async fn after_a_failure_no_more_parts_are_begun() {
 }
 
 #[tokio::test]
-async fn one_part_that_found_another_map_is_enough_to_look_again() {
+async fn parts_that_found_another_map_are_told() {
     let part =
-        |n: u32| Box::pin(async move { Ok(if n == 1 { Moved::LookAgain } else { Moved::Done }) }) as BoxFuture<'_, _>;
-    assert_eq!(each_part(vec![0, 1, 2], part).await, Ok(Moved::LookAgain));
-    assert_eq!(each_part(vec![0, 2], part).await, Ok(Moved::Done));
-    assert_eq!(each_part(vec![], part).await, Ok(Moved::Done));
+        |&n: &u32| Box::pin(async move { Ok(if n == 1 { Moved::LookAgain } else { Moved::Done }) }) as BoxFuture<'_, _>;
+    assert_eq!(each_part(&[0, 1, 2], part).await, Ok(vec![&1]));
+    assert_eq!(each_part(&[0, 2], part).await, Ok(vec![]));
+    assert_eq!(each_part(&[], part).await, Ok(vec![]));
 }
 
 #[test]
