@@ -16,7 +16,7 @@
 //!   [`Mirrors::remove_directory`], the seal is broken; only then its leader hears of it;
 //! * a directory that is asked for [leaves](Mirrors::leave) before that: what its names stand for is not passed on any more;
 //! * a file is given up: where it is open its shard is told so, then [`Mirrors::forget_file`];
-//! * an introduction claims what is being [given](Mirrors::giving) with the rest; after it: [`Mirrors::must_be_lost`],
+//! * an introduction claims what is being [given](Mirrors::giving) with the rest; after it: [`Mirrors::has_overtaken`], [`Mirrors::must_be_lost`],
 //!   [`Mirrors::lose`] where that is so, and [`Mirrors::lost_leases`];
 //! * a batch is sent only while it [is on its way](Mirrors::is_on_its_way), and after a loss the session begins anew with that
 //!   shard's leader ([`LeaseCache::start_over`](crate::LeaseCache::start_over)): what was lost must not be done late, in what is
@@ -388,7 +388,8 @@ impl Mirrors {
         all
     }
 
-    fn being_made(&self, shard: ShardId) -> impl Iterator<Item = InodeId> {
+    /// What the batch makes that is on its way to a shard.
+    pub fn being_made(&self, shard: ShardId) -> impl Iterator<Item = InodeId> {
         let batch = self.shards.get(&shard).and_then(|of| of.on_its_way.as_ref());
         batch.into_iter().flat_map(|batch| &batch.ops).filter_map(|logged| logged.ino)
     }
@@ -471,6 +472,14 @@ impl Mirrors {
         let mut all = files_of(&of.mirror);
         all.extend(of.mirror.directories());
         all
+    }
+
+    /// Whether the answer to an introduction is as good as none, because the answer to a batch has overtaken it: of what [was being
+    /// made](Self::being_made) when it was sent, the leader may have said that it is not `kept` before it had made it.
+    #[must_use]
+    pub fn has_overtaken(&self, was_being_made: &[InodeId], kept: &[InodeId]) -> bool {
+        // A batch is answered as a whole.
+        not_kept(was_being_made, kept).next().is_some_and(|ino| self.being_made(ino.shard()).all(|made| made != ino))
     }
 
     /// Whether nothing that is here of a shard can be kept: its leader lets this session keep of all exclusive leases that it

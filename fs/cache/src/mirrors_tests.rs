@@ -377,6 +377,23 @@ fn a_directory_that_was_removed_here_is_not_taken_over_before_its_shard_knows() 
     assert_eq!(world.mirrors.is_wanted(&op, 10), Some(ino), "its shard says that there is no such directory");
 }
 
+/// Found by the simulator (seed 290593233081317481): a leader whose disk was slow made a batch after it had looked at an introduction, and
+/// answered it first. All that the node had not sent yet was lost.
+#[test]
+fn an_introduction_that_a_batch_has_overtaken_is_made_again() {
+    let (mut world, parent) = two();
+    assert!(matches!(world.create(parent, "a"), Here::Answer(_)));
+    let (shard, batch) = world.mirrors.next_batches().remove(0);
+    let made: Vec<InodeId> = world.mirrors.being_made(shard).collect();
+    assert_eq!(made, [world.mirrors.find(parent, b"a").unwrap()]);
+    assert!(!world.mirrors.has_overtaken(&made, &[parent]), "it is on its way still");
+    let reply = world.at_shard(shard, MutateOp::Logged { ops: batch.ops });
+    assert_eq!(world.mirrors.answered(shard, batch.number, &reply.into()), Sent::Done);
+    assert!(world.mirrors.has_overtaken(&made, &[parent]));
+    assert!(!world.mirrors.has_overtaken(&made, &[parent, made[0]]), "the leader knew of it");
+    assert!(!world.mirrors.has_overtaken(&[], &[parent]), "the next answer counts");
+}
+
 /// Found by the simulator (seed 50000227): the answer to a batch was late, the session introduced itself meanwhile and did not claim
 /// what the batch had made, of which it had a lease by then; what it did there its shard did not take.
 #[test]

@@ -356,6 +356,7 @@ impl Shards {
             let Some(host) = self.cluster.leader(&map, shard) else {
                 return Err(ClientError::Posix(Errno::Stale));
             };
+            let being_made: Vec<InodeId> = self.leases.delegations.look(|mirrors| mirrors.being_made(shard).collect());
             let (good_until, claims) = (self.leases.good_until(), self.claims(shard, good));
             let locks = self.locks_held(shard, self.leases.now() < good);
             // Whatever is opened before this is on the list.
@@ -374,9 +375,15 @@ impl Shards {
             let timeout = attempts.call_timeout().min(SHARD_TIMEOUT);
             match call_meta(&self.cluster.peer(&host.address), &request, timeout).await.map(|answer| answer.reply) {
                 Ok(MetaReply::Introduced { number, exclusive, lost }) => {
-                    lost.iter().for_each(|(ino, lock)| self.lose_lock(*ino, lock));
                     let claimed: Vec<InodeId> = claims.iter().map(|claim| claim.ino).collect();
-                    if self.leases.delegations.look(|mirrors| mirrors.must_be_lost(&claimed, &exclusive)) {
+                    // At one look: the batch may be answered at any moment.
+                    let verdict = self.leases.delegations.look(|mirrors| {
+                        (!mirrors.has_overtaken(&being_made, &exclusive))
+                            .then(|| mirrors.must_be_lost(&claimed, &exclusive))
+                    });
+                    let Some(must_be_lost) = verdict else { continue };
+                    lost.iter().for_each(|(ino, lock)| self.lose_lock(*ino, lock));
+                    if must_be_lost {
                         self.lose_delegations(shard);
                     }
                     for ino in self.leases.delegations.look(|mirrors| mirrors.lost_leases(&claimed, &exclusive)) {

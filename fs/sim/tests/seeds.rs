@@ -101,6 +101,12 @@ fn same_seed_same_digest() {
     assert_ne!(check_bytes(1), check_bytes(2));
 }
 
+/// The answer to a batch overtook that to an introduction, which did not know yet what the batch made: the node took its leases for lost.
+#[test]
+fn seed_290593233081317481_is_introduced_before_its_batch_is_made() {
+    check(290_593_233_081_317_481);
+}
+
 /// Two names were made in a delegated directory by its shard at once, and the mirror kept the attributes of the answer that came last.
 #[test]
 fn seed_4270411885731497031_follows_two_detours_out_of_order() {

@@ -30,6 +30,7 @@ pub(super) struct Introduction {
     pause: u64,
     number: u64,
     claims: Vec<InodeId>,
+    being_made: Vec<InodeId>,
 }
 
 /// A poll of a host under way, or the pause after one.
@@ -56,8 +57,15 @@ impl Client {
         let good = self.cache.begin_introduction(shard);
         self.give_up_shared(shard);
         let until = self.now(step) + TIMEOUT_NS;
-        let introduction =
-            Introduction { good, good_until: 0, until, pause: RETRY_FIRST_NS, number: 0, claims: Vec::new() };
+        let introduction = Introduction {
+            good,
+            good_until: 0,
+            until,
+            pause: RETRY_FIRST_NS,
+            number: 0,
+            claims: Vec::new(),
+            being_made: Vec::new(),
+        };
         self.introductions.insert(shard, introduction);
         self.try_introduction(shard, step);
     }
@@ -80,6 +88,7 @@ impl Client {
         let exclusive: Vec<Behind> = claims(&self.cache, shard, &self.mirrors.giving(shard), good);
         if let Some(introduction) = self.introductions.get_mut(&shard) {
             introduction.claims = exclusive.iter().map(|claim| claim.ino).collect();
+            introduction.being_made = self.mirrors.being_made(shard).collect();
         }
         *self.introduced.entry(shard).or_default() += 1;
         let (inodes, rested) = self.opens.introduce(shard);
@@ -104,6 +113,10 @@ impl Client {
         match reply {
             Some(MetaReply::Introduced { number, exclusive, lost: locks }) => {
                 let Some(introduction) = self.introductions.remove(&shard) else { return };
+                if self.mirrors.has_overtaken(&introduction.being_made, &exclusive) {
+                    self.introductions.insert(shard, introduction);
+                    return self.try_introduction(shard, step);
+                }
                 self.lose_locks(&locks);
                 let lost = self.mirrors.must_be_lost(&introduction.claims, &exclusive);
                 if lost {
