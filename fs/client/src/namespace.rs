@@ -105,9 +105,10 @@ impl Filesystem {
         cred.uid == 0 || self.shards.leases.others_check()
     }
 
-    /// [`Self::entry`] of a name that has been changed, and stands for that now.
+    /// [`Self::entry`] of a name that was to be made. One that was only found is not learned: it may be newer than what is believed of its
+    /// directory.
     async fn entry_now(&self, change: Change, reply: MetaReply) -> Result<NewEntry, ClientError> {
-        if let MetaReply::Entry { ino, kind, .. } = &reply {
+        if let MetaReply::Entry { ino, kind, created: true, .. } = &reply {
             change.becomes(Some((*ino, *kind)));
         }
         self.entry(reply).await

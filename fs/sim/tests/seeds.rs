@@ -101,6 +101,12 @@ fn same_seed_same_digest() {
     assert_ne!(check_bytes(1), check_bytes(2));
 }
 
+/// A name that a create had only found was believed of a directory as it was before that name: it could be looked up and was not listed.
+#[test]
+fn seed_1759623295361201846_believes_a_name_that_its_listing_lacks() {
+    check(1_759_623_295_361_201_846);
+}
+
 /// The answer to a batch overtook that to an introduction, which did not know yet what the batch made: the node took its leases for lost.
 #[test]
 fn seed_290593233081317481_is_introduced_before_its_batch_is_made() {

@@ -179,7 +179,7 @@ impl Client {
             self.parts_changed(*ino);
         }
         match (&doing.placed, found) {
-            (Op::Create { .. } | Op::Mkdir { .. }, Some(Found::Entry { ino, kind, .. })) => {
+            (Op::Create { .. } | Op::Mkdir { .. }, Some(Found::Entry { ino, kind, created: true, .. })) => {
                 now[0] = Some(Some((*ino, *kind)));
             }
             (Op::Unlink { .. } | Op::Rmdir { .. }, Some(Found::Done)) => now[0] = Some(None),
