@@ -27,12 +27,18 @@ const RECALL_BYTES: u64 = 16 << 20;
 const PARTS_AT_ONCE: usize = 16;
 /// Times in a row that an extent map which has become old while it was used is asked for again at once.
 const STALE_RETRIES: u32 = 8;
+/// Times in a row that cold bytes are recalled with [what is around them](RECALL_BYTES). Where they are evicted again before all of that has
+/// come, they are recalled alone.
+const WIDE_RECALLS: u32 = 2;
 
-/// What was read of a range.
-struct Stored {
-    pieces: Vec<Bytes>,
-    /// Where to go on, if it is not all there is.
-    next: Option<u64>,
+/// What an attempt to read a range has come to.
+enum Stored {
+    /// `next`: where to go on, if this is not all there is.
+    Read { pieces: Vec<Bytes>, next: Option<u64> },
+    /// The range begins with these cold bytes, of a file of this size.
+    Cold { range: ByteRange, size: u64 },
+    /// The extents known have become old.
+    Old,
 }
 
 /// Where the bytes of a range are: each of these counts before the next.
@@ -55,6 +61,11 @@ fn ahead(begin: u64, read: ByteRange) -> ByteRange {
     ByteRange::between(begin, read.end().max(begin.saturating_add(LOOK_AHEAD_BYTES)))
 }
 
+/// What is recalled with cold bytes of a file of this size.
+fn around(cold: ByteRange, size: u64) -> ByteRange {
+    ByteRange::between(cold.offset / RECALL_BYTES * RECALL_BYTES, cold.end().next_multiple_of(RECALL_BYTES).min(size))
+}
+
 impl Filesystem {
     /// Reads up to `len` bytes from `offset` on; fewer only where the file ends.
     pub async fn read(&self, ino: InodeId, offset: u64, len: u32) -> Result<Bytes, ClientError> {
@@ -70,26 +81,40 @@ impl Filesystem {
             written.read(offset, &mut whole);
             return Ok(vec![whole.freeze()]);
         }
-        let (mut found, mut rest, mut stale) = (Vec::new(), ByteRange::new(offset, len.into()), 0);
-        let mut patience = None;
+        let (mut found, mut rest) = (Vec::new(), ByteRange::new(offset, len.into()));
+        let (mut stale, mut recalls, mut patience) = (0, 0, None);
         loop {
             match self.read_stored(&file, rest).await? {
-                Some(Stored { pieces, next }) => {
+                Stored::Read { pieces, next } => {
                     found.extend(pieces);
                     let Some(next) = next else { return Ok(found) };
-                    (rest, stale, patience) = (ByteRange::between(next, rest.end()), 0, None);
+                    (rest, stale, recalls, patience) = (ByteRange::between(next, rest.end()), 0, 0, None);
                 }
-                None => {
+                Stored::Cold { range, size } => {
+                    recalls += 1;
+                    let fetched = if recalls <= WIDE_RECALLS {
+                        around(range, size)
+                    } else {
+                        // Before the recall, never between it and the next attempt: that would be the evictor's turn.
+                        self.pause_reading(&mut patience).await?;
+                        range
+                    };
+                    Box::pin(self.recall_for_read(&file, range, fetched)).await?;
+                }
+                Stored::Old => {
                     file.lock().known.clear();
                     stale += 1;
                     if stale > STALE_RETRIES {
-                        let timeout = self.shards.cluster.options().timeout;
-                        let patience = patience.get_or_insert_with(|| Attempts::new(timeout));
-                        patience.pause("the file's bytes are being moved all the time").await?;
+                        self.pause_reading(&mut patience).await?;
                     }
                 }
             }
         }
+    }
+
+    async fn pause_reading(&self, patience: &mut Option<Attempts>) -> Result<(), ClientError> {
+        let patience = patience.get_or_insert_with(|| Attempts::new(self.shards.cluster.options().timeout));
+        patience.pause("the file's bytes are being moved all the time").await
     }
 
     async fn view(&self, file: &Arc<File>, range: ByteRange) -> Result<View, ClientError> {
@@ -115,8 +140,8 @@ impl Filesystem {
         }
     }
 
-    /// One attempt; `None` where the extents known have become old.
-    async fn read_stored(&self, file: &Arc<File>, range: ByteRange) -> Result<Option<Stored>, ClientError> {
+    /// One attempt.
+    async fn read_stored(&self, file: &Arc<File>, range: ByteRange) -> Result<Stored, ClientError> {
         let offset = range.offset;
         let View { unstored, known, meanwhile, size } = self.view(file, range).await?;
         let all = ByteRange::between(offset, size.min(range.end()));
@@ -128,14 +153,13 @@ impl Filesystem {
         }
         let mut wanted = ByteRange::between(offset, next.unwrap_or(all.end()));
         if wanted.is_empty() {
-            return Ok(Some(Stored { pieces: Vec::new(), next }));
+            return Ok(Stored::Read { pieces: Vec::new(), next });
         }
         let mut parts: Vec<Extent> = known.parts(wanted).collect();
         if let Some(at) = parts.iter().position(|part| matches!(part.location, Location::Object(_))) {
             let cold = parts[at].range;
             if cold.offset <= offset {
-                Box::pin(self.recall_for_read(file, cold, known.attr.size)).await?;
-                return Ok(None);
+                return Ok(Stored::Cold { range: cold, size: known.attr.size });
             }
             // What is hot before it is read first: it may have to go again while the rest comes.
             parts.truncate(at);
@@ -147,19 +171,19 @@ impl Filesystem {
             Some(bytes) => vec![bytes],
             None => match self.fetch_all(parts, wanted).await {
                 Ok(found) => found,
-                Err(ReadError::Gone) => return Ok(None),
+                Err(ReadError::Gone) => return Ok(Stored::Old),
                 Err(ReadError::Failed(error)) => return Err(error),
             },
         };
         if unstored.is_empty() && meanwhile.is_empty() && file.lock().is_clean() {
-            return Ok(Some(Stored { pieces: found, next }));
+            return Ok(Stored::Read { pieces: found, next });
         }
         let mut whole = BytesMut::with_capacity(wanted.len as usize);
         found.iter().for_each(|piece| whole.extend_from_slice(piece));
         unstored.read(offset, &mut whole);
         meanwhile.read(offset, &mut whole);
         file.lock().unstored(range).read(offset, &mut whole);
-        Ok(Some(Stored { pieces: vec![whole.freeze()], next }))
+        Ok(Stored::Read { pieces: vec![whole.freeze()], next })
     }
 
     /// The bytes of a range of which these are the extents.
@@ -294,8 +318,8 @@ impl Filesystem {
         }
     }
 
-    /// Brings a cold range of a file to the hot tier, for somebody who wants to read it now.
-    async fn recall_for_read(&self, file: &Arc<File>, cold: ByteRange, size: u64) -> Result<(), ClientError> {
+    /// Brings a cold range of a file to the hot tier, for somebody who wants to read it now; with it all of `fetched`.
+    async fn recall_for_read(&self, file: &Arc<File>, cold: ByteRange, fetched: ByteRange) -> Result<(), ClientError> {
         let _one_at_a_time = file.recall_lock.lock().await;
         file.lock().known.clear();
         let still = self.extents(file, cold).await?;
@@ -303,10 +327,8 @@ impl Filesystem {
         if !still.extents.iter().any(is_cold) {
             return Ok(());
         }
-        let start = cold.offset / RECALL_BYTES * RECALL_BYTES;
-        let end = cold.end().next_multiple_of(RECALL_BYTES).min(size);
-        let spec = TaskSpec::Recall { fs: self.id(), root: file.ino, range: Some(ByteRange::between(start, end)) };
-        tracing::debug!(ino = %file.ino, start, end, "recalling for a read");
+        let spec = TaskSpec::Recall { fs: self.id(), root: file.ino, range: Some(fetched) };
+        tracing::debug!(ino = %file.ino, ?fetched, "recalling for a read");
         self.run_task(crate::task::random_id()?, spec, |_| {}).await?;
         file.lock().known.clear();
         Ok(())
