@@ -101,13 +101,6 @@ fn same_seed_same_digest() {
     assert_ne!(check_bytes(1), check_bytes(2));
 }
 
-/// The check's own mistake: a name was listed from a lease and again from its shard while it was being exchanged, which was applied just
-/// before the listing began and answered after it.
-#[test]
-fn seed_3988463904968792783_lists_a_name_that_is_being_exchanged() {
-    check(3_988_463_904_968_792_783);
-}
-
 /// A name that a create had only found was believed of a directory as it was before that name: it could be looked up and was not listed.
 #[test]
 fn seed_1759623295361201846_believes_a_name_that_its_listing_lacks() {

@@ -72,9 +72,6 @@ pub(crate) fn check(watch: &mut Watch, history: &History) {
             && let Some((end, found)) = &record.end
         {
             reads_of(watch, (n, record, *end), found, &mut names, &mut attrs);
-            if let (Op::ReadDir { dir }, Found::Names(listed)) = (&record.op, found) {
-                check_once(watch, history, (*dir, listed), record);
-            }
         }
     }
     let mut found = Vec::new();
@@ -235,6 +232,7 @@ fn reads_of(
         (Op::Rmdir { at }, Found::Refused(Errno::NotEmpty)) => name(at, of_kind(true)),
         (Op::Rmdir { at }, Found::Refused(Errno::NotDirectory)) => name(at, of_kind(false)),
         (Op::ReadDir { dir }, Found::Names(listed)) => {
+            check_once(watch, *dir, listed, record);
             let known = watch.names.range((*dir, bytes::Bytes::new())..).take_while(|((d, _), _)| d == dir);
             let known: BTreeSet<&bytes::Bytes> = known.map(|((_, name), _)| name).collect();
             for known in known {
@@ -295,22 +293,13 @@ fn is_read(op: &Op) -> bool {
     matches!(op, Op::Lookup { .. } | Op::GetAttr { .. } | Op::ReadDir { .. })
 }
 
-/// A listing has a name once that has not changed meanwhile. For one that begins with what a lease says, a change lasts until it is answered.
-fn check_once(
-    watch: &mut Watch,
-    history: &History,
-    (dir, listed): (InodeId, &[(bytes::Bytes, InodeId)]),
-    record: &Record,
-) {
+/// A listing has a name once that has not changed meanwhile.
+fn check_once(watch: &mut Watch, dir: InodeId, listed: &[(bytes::Bytes, InodeId)], record: &Record) {
     let end = record.end.as_ref().map_or(u64::MAX, |(end, _)| *end);
-    let is_meanwhile = |at: u64, op: Option<OpId>| {
-        let by = op.and_then(|id| history.of(id)).filter(|_| record.believed);
-        at <= end && record.start <= by.map_or(at, |by| history.end_of(by).max(at))
-    };
     let mut seen = BTreeSet::new();
     for (name, _) in listed.iter().filter(|(name, _)| !seen.insert(name)) {
         let writes = watch.names.get(&(dir, name.clone())).into_iter().flatten();
-        if !writes.into_iter().any(|write| is_meanwhile(write.at, write.op)) {
+        if !writes.into_iter().any(|write| (record.start..=end).contains(&write.at)) {
             let detail = format!("{name:?} of {dir} is listed twice, and has not changed: {record:?}");
             return watch.violated(Rule::Linearizable, detail);
         }
