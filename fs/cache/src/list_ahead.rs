@@ -2,7 +2,8 @@
 //!
 //! Whoever goes through a tree lists one directory after the other, in the order in which the one above has them, and waits for a
 //! message each time. So when a second one is listed the one after it is as well, and ever more of them as long as they are asked
-//! for. What a directory had is told once, and only while it is believed to be as it was.
+//! for. What a directory had is told once, and only while it is believed to be as it was. It is told whole or not at all: a shard may
+//! tell of a change while the lease is still good, so a listing that began here and went on there could have a name as it was and as it is.
 //!
 //! Protocol of the shell: [`ListAhead::begins`] when somebody begins to list a directory, which says what to list besides, and
 //! [`ListAhead::take`] for what that has; [`ListAhead::ended`] for each that was listed ahead; [`ListAhead::listed`] with all entries that
@@ -13,7 +14,7 @@ use forebay_wire::meta::DirEntry;
 
 use crate::latest::Latest;
 
-/// Entries of a directory that are asked for ahead, from its beginning.
+/// Most entries of a directory that is listed ahead.
 pub const ENTRIES_AHEAD: u32 = 256;
 /// Directories listed ahead of the one that somebody lists.
 const MOST_AHEAD: u32 = 16;
@@ -44,8 +45,8 @@ pub enum Listed {
     No,
     /// It is being listed.
     UnderWay,
-    /// This; it is not kept any longer.
-    Yes(Beginning),
+    /// All of them, in their order; they are not kept any longer.
+    Yes(Vec<DirEntry>),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -97,9 +98,9 @@ impl ListAhead {
         new
     }
 
-    /// A directory was listed ahead; `None` where nothing is to be kept of it.
+    /// A directory was listed ahead; `None` where that has come to nothing. Nothing is kept of one that has more entries.
     pub fn ended(&mut self, dir: InodeId, had: Option<Beginning>) {
-        if had.is_some() {
+        if had.as_ref().is_some_and(|had| had.end) {
             self.kept.note(dir, had);
         } else {
             self.kept.forget(dir);
@@ -113,7 +114,7 @@ impl ListAhead {
         }
         let kept = self.kept.forget(dir).flatten();
         match kept.filter(|had| had.cred == *cred && Some(had.version) == version) {
-            Some(had) => Listed::Yes(had),
+            Some(had) => Listed::Yes(had.entries),
             None => Listed::No,
         }
     }

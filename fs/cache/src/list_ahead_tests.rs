@@ -24,7 +24,7 @@ fn above(dirs: u64) -> ListAhead {
 }
 
 fn had(version: u64) -> Beginning {
-    Beginning { cred: Cred::ROOT, version, entries: Vec::new(), end: true }
+    Beginning { cred: Cred::ROOT, version, entries: vec![entry("f", dir(version), FileKind::Regular)], end: true }
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn who_goes_through_a_tree_finds_what_comes_next_listed() {
         }
         most = most.max(next.len());
         asked.extend(next);
-        let expected = if n < 2 { Listed::No } else { Listed::Yes(had(1)) };
+        let expected = if n < 2 { Listed::No } else { Listed::Yes(had(1).entries) };
         assert_eq!(ahead.take(dir(n), &Cred::ROOT, Some(1)), expected, "{n}");
     }
     assert_eq!(asked, (2..1000).map(dir).collect::<Vec<_>>(), "each once");
@@ -58,8 +58,17 @@ fn what_a_directory_had_is_told_to_whom_it_was_told_while_it_is_so() {
     }
     let mut ahead = ListAhead::default();
     ahead.ended(dir(1), Some(had(3)));
-    assert_eq!(ahead.take(dir(1), &Cred::ROOT, Some(3)), Listed::Yes(had(3)));
+    assert_eq!(ahead.take(dir(1), &Cred::ROOT, Some(3)), Listed::Yes(had(3).entries));
     assert_eq!(ahead.take(dir(1), &Cred::ROOT, Some(3)), Listed::No, "once");
+}
+
+#[test]
+fn a_listing_does_not_begin_here_and_go_on_at_a_shard() {
+    let mut ahead = above(3);
+    ahead.begins(dir(0));
+    assert_eq!(ahead.begins(dir(1)), [dir(2)]);
+    ahead.ended(dir(2), Some(Beginning { end: false, ..had(1) }));
+    assert_eq!(ahead.take(dir(2), &Cred::ROOT, Some(1)), Listed::No);
 }
 
 proptest! {

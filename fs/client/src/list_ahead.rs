@@ -29,7 +29,7 @@ impl Listings {
 }
 
 impl Filesystem {
-    /// The first entries of a directory, where it was listed ahead. Those that are likely to be listed next are from now on.
+    /// All entries of a directory, where it was listed ahead. Those that are likely to be listed next are from now on.
     pub(crate) async fn listed_ahead(&self, cred: &Cred, dir: InodeId) -> Option<Page> {
         let next = self.listings.lock().begins(dir);
         for dir in next {
@@ -44,9 +44,9 @@ impl Filesystem {
             match listed {
                 // What is done here in a directory that is delegated its version does not tell.
                 Listed::Yes(_) if leases.delegations.has_directory(dir) => return None,
-                Listed::Yes(Beginning { mut entries, end, .. }) => {
+                Listed::Yes(mut entries) => {
                     entries.iter_mut().for_each(|entry| entry.attr = self.seen(entry.ino));
-                    return Some((entries, end));
+                    return Some((entries, true));
                 }
                 Listed::UnderWay if timeout_at(until, news).await.is_ok() => {}
                 Listed::UnderWay | Listed::No => return None,

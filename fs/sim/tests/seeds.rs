@@ -101,6 +101,12 @@ fn same_seed_same_digest() {
     assert_ne!(check_bytes(1), check_bytes(2));
 }
 
+/// A listing began with what was listed ahead and went on at the shard, where a name had been exchanged: it had that name twice.
+#[test]
+fn seed_3988463904968792783_lists_a_name_as_it_was_and_as_it_is() {
+    check(3_988_463_904_968_792_783);
+}
+
 /// A name that a create had only found was believed of a directory as it was before that name: it could be looked up and was not listed.
 #[test]
 fn seed_1759623295361201846_believes_a_name_that_its_listing_lacks() {

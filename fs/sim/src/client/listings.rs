@@ -15,7 +15,7 @@ use crate::faults::Sabotage;
 const AGAIN: u32 = 300;
 
 impl Client {
-    /// The first entries of a directory, where it was listed ahead. Who would wait for that asks the shard here.
+    /// All entries of a directory, where it was listed ahead. Who would wait for that asks the shard here.
     pub(super) fn listed_ahead(&mut self, dir: InodeId, step: &mut Step<'_>) -> Option<Page> {
         for next in self.listings.begins(dir) {
             self.begin_job([Do::ListAhead(next)], step);
@@ -25,7 +25,7 @@ impl Client {
             _ => self.cache.attr(dir, self.now(step)).map(|attr| attr.version),
         };
         match self.listings.take(dir, &Cred::ROOT, version) {
-            Listed::Yes(Beginning { entries, end, .. }) if !self.mirrors.has_directory(dir) => Some((entries, end)),
+            Listed::Yes(entries) if !self.mirrors.has_directory(dir) => Some((entries, true)),
             _ => None,
         }
     }
