@@ -347,3 +347,7 @@ fn joined(mut pieces: Vec<Bytes>) -> Bytes {
         _ => pieces.concat().into(),
     }
 }
+
+#[cfg(test)]
+#[path = "read_tests.rs"]
+mod tests;

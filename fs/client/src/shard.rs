@@ -427,4 +427,4 @@ pub(crate) fn reply(answer: MetaAnswer) -> Result<MetaReply, ClientError> {
 
 #[cfg(test)]
 #[path = "shard_tests.rs"]
-mod tests;
+pub(crate) mod tests;

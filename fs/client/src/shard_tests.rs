@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_net::{ClusterKey, Handler, PeerInfo, Role, Server};
-use forebay_types::{Geometry, InodeId, OpId, SessionId, Uuid};
+use forebay_types::{Compression, Geometry, InodeId, OpId, SessionId, Uuid};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, Formation, FormingHost};
 use forebay_wire::frame::Service;
+use forebay_wire::map::FsEntry;
 
 use super::*;
 use crate::ClientOptions;
@@ -26,11 +27,7 @@ struct Host {
 impl Handler for Host {
     async fn handle(&self, _: &PeerInfo, to: Service, body: Bytes, _: Bytes, _: Duration) -> (Vec<u8>, Bytes) {
         if to == Service::Cluster {
-            let reply = match forebay_wire::decode::<ClusterRequest>(&body) {
-                Ok(ClusterRequest::GetMap { .. }) => ClusterReply::Map(None),
-                _ => ClusterReply::Session { session: SESSION, timeout_ms: 600_000 },
-            };
-            return (forebay_wire::encode(&reply), Bytes::new());
+            return (cluster_answer(&body), Bytes::new());
         }
         let request: MetaRequest = forebay_wire::decode(&body).unwrap();
         let reply = match request.call {
@@ -48,16 +45,31 @@ async fn shards(host: &Arc<Host>) -> (Shards, Server) {
     shards_within(host, Duration::from_secs(20)).await
 }
 
-async fn shards_within(host: &Arc<Host>, timeout: Duration) -> (Shards, Server) {
+/// What a cluster group says whose map never changes.
+pub(crate) fn cluster_answer(request: &Bytes) -> Vec<u8> {
+    forebay_wire::encode(&match forebay_wire::decode::<ClusterRequest>(request) {
+        Ok(ClusterRequest::GetMap { .. }) => ClusterReply::Map(None),
+        _ => ClusterReply::Session { session: SESSION, timeout_ms: 600_000 },
+    })
+}
+
+/// A cluster of this host alone, with one shard and the filesystem `scratch`.
+pub(crate) async fn cluster_of(host: Arc<dyn Handler>, timeout: Duration) -> (Cluster, Server) {
     let key = ClusterKey::from_bytes([1; 32]);
-    let server = Server::bind("127.0.0.1:0".parse().unwrap(), key.clone(), "h", host.clone()).await.unwrap();
+    let server = Server::bind("127.0.0.1:0".parse().unwrap(), key.clone(), "h", host).await.unwrap();
     let address = server.local_addr().to_string();
     let hosts = vec![FormingHost { name: "h".into(), address, drives: vec![(Uuid([1; 16]), 1 << 30)] }];
     let (name, cluster, geometry) = ("t".into(), Uuid([7; 16]), Geometry { data: 1, parity: 0 });
-    let map = forebay_cluster::form(&Formation { name, cluster, geometry, shards: 1, hosts }).unwrap();
+    let mut map = forebay_cluster::form(&Formation { name, cluster, geometry, shards: 1, hosts }).unwrap();
+    map.filesystems.push(FsEntry { id: FsId(1), name: "scratch".into(), compression: Compression::None });
     let options = ClientOptions { timeout, ..ClientOptions::default() };
     let cluster = Cluster::new(Vec::new(), key, Role::Client, "c", options);
     cluster.learn(map);
+    (cluster, server)
+}
+
+async fn shards_within(host: &Arc<Host>, timeout: Duration) -> (Shards, Server) {
+    let (cluster, server) = cluster_of(host.clone(), timeout).await;
     let session = Arc::new(Session::open(&cluster, "c", "scratch").await.unwrap());
     let (opens, leases, files, locks) = (Arc::default(), Arc::default(), Arc::default(), Arc::default());
     let (freed, accesses) = (Arc::default(), Arc::default());

@@ -75,4 +75,4 @@ impl Windows {
 
 #[cfg(test)]
 #[path = "windows_tests.rs"]
-mod tests;
+pub(crate) mod tests;

@@ -2,7 +2,7 @@ use forebay_types::{FileKind, InodeId, Location, Timestamp};
 
 use super::*;
 
-fn attr(version: u64, size: u64) -> Attr {
+pub(crate) fn attr(version: u64, size: u64) -> Attr {
     let time = Timestamp { secs: 1, nanos: 0 };
     Attr {
         ino: InodeId(77),

@@ -1,0 +1,98 @@
+//! Reading a cold file that is evicted again as soon as it has come.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use forebay_net::{Handler, PeerInfo};
+use forebay_types::{LifetimeClass, ObjectRef, TierId};
+use forebay_wire::frame::Service;
+use forebay_wire::meta::{MetaAnswer, MetaCall, MetaRequest};
+use forebay_wire::tier::{Progress, TaskState, TierReply, TierRequest};
+
+use super::*;
+use crate::shard::tests::{cluster_answer, cluster_of};
+use crate::windows::tests::attr;
+
+const CONTENT: &[u8] = b"what was cold";
+const FILE_BYTES: u64 = 4 * RECALL_BYTES;
+/// Where the content is; the file has nothing else.
+const COLD: ByteRange = ByteRange { offset: RECALL_BYTES + 4096, len: CONTENT.len() as u64 };
+const AROUND: ByteRange = ByteRange { offset: RECALL_BYTES, len: RECALL_BYTES };
+
+/// The shard and the mover of one file.
+struct Host {
+    /// A recall of more bytes takes so long that they are cold again when it ends.
+    outruns_evictor: u64,
+    recalls: Mutex<Vec<ByteRange>>,
+}
+
+impl Host {
+    fn extents(&self) -> MetaReply {
+        let is_hot = self.recalls.lock().unwrap().last().is_some_and(|recall| recall.len <= self.outruns_evictor);
+        let object =
+            ObjectRef { tier: TierId(1), key: "k".into(), etag: "e".into(), object_bytes: COLD.len, offset: 0 };
+        let location = if is_hot { Location::Inline(CONTENT.into()) } else { Location::Object(object) };
+        let (attr, extents) = (attr(1, FILE_BYTES), vec![Extent { range: COLD, location }]);
+        MetaReply::Extents { attr, extents, covered_to: u64::MAX, class: LifetimeClass::Dataset }
+    }
+
+    fn recall(&self, request: TierRequest) -> TierReply {
+        let TierRequest::Start { spec, .. } = request else { panic!("{request:?} of a task that is done") };
+        let TaskSpec::Recall { range: Some(range), .. } = *spec else { panic!("{spec:?} for a read") };
+        self.recalls.lock().unwrap().push(range);
+        let (state, bytes) = (TaskState::Done, range.len);
+        let (done_bytes, moved_bytes, saved_bytes) = (bytes, bytes, 0);
+        let done = Progress { version: 1, state, files: 1, done_files: 1, bytes, done_bytes, moved_bytes, saved_bytes };
+        TierReply::Progress(done)
+    }
+}
+
+#[async_trait::async_trait]
+impl Handler for Host {
+    async fn handle(&self, _: &PeerInfo, to: Service, body: Bytes, _: Bytes, _: Duration) -> (Vec<u8>, Bytes) {
+        let answer = match to {
+            Service::Cluster => cluster_answer(&body),
+            Service::Tier => forebay_wire::encode(&self.recall(forebay_wire::decode(&body).unwrap())),
+            Service::Meta => {
+                let reply = match forebay_wire::decode::<MetaRequest>(&body).unwrap().call {
+                    MetaCall::Read { op: ReadOp::Extents { .. }, .. } => self.extents(),
+                    _ => MetaReply::Introduced { number: 1, exclusive: Vec::new(), lost: Vec::new() },
+                };
+                forebay_wire::encode(&MetaAnswer::from(reply))
+            }
+            // Nothing is leased, so nothing is asked for.
+            _ => std::future::pending().await,
+        };
+        (answer, Bytes::new())
+    }
+}
+
+/// What reading the content comes to, and what was recalled for it.
+async fn read_cold(outruns_evictor: u64, timeout: Duration) -> (Result<Bytes, ClientError>, Vec<ByteRange>) {
+    let host = Arc::new(Host { outruns_evictor, recalls: Mutex::default() });
+    let (cluster, _server) = cluster_of(host.clone(), timeout).await;
+    let fs = Filesystem::mount(&cluster, "scratch", "c").await.unwrap();
+    let read = fs.read(attr(1, FILE_BYTES).ino, COLD.offset, COLD.len as u32).await;
+    (read, std::mem::take(&mut *host.recalls.lock().unwrap()))
+}
+
+#[tokio::test]
+async fn cold_bytes_are_recalled_with_what_is_around_them() {
+    let (read, recalls) = read_cold(u64::MAX, Duration::from_secs(20)).await;
+    assert_eq!((&read.unwrap()[..], &recalls[..]), (CONTENT, &[AROUND][..]));
+}
+
+#[tokio::test]
+async fn bytes_that_are_cold_again_before_the_rest_has_come_are_recalled_alone() {
+    let (read, recalls) = read_cold(COLD.len, Duration::from_secs(20)).await;
+    assert_eq!((&read.unwrap()[..], &recalls[..]), (CONTENT, &[AROUND, AROUND, COLD][..]));
+}
+
+#[tokio::test]
+async fn a_read_that_never_finds_its_bytes_hot_ends_and_says_why() {
+    let (read, recalls) = read_cold(0, Duration::from_secs(2)).await;
+    let error = read.unwrap_err();
+    assert!(matches!(&error, ClientError::TimedOut { reason, .. } if reason.contains("being moved")), "{error}");
+    assert_eq!(recalls[..2], [AROUND, AROUND]);
+    assert!(recalls[2..].iter().all(|recall| *recall == COLD), "{recalls:?}");
+}
