@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{InodeId, OpId, SessionId};
-use forebay_wire::meta::{MetaReply, MutateOp, PeerAction, TxnId};
+use forebay_wire::meta::{MetaError, MetaReply, MutateOp, PeerAction, TxnId};
 
 use crate::entry::{Applied, Input};
 use crate::lease::{Barrier, Inode, LeaseTable};
@@ -53,15 +53,20 @@ impl Beliefs {
         Self { table, ..Self::default() }
     }
 
-    /// Whether there is nothing any more that others must give up before this one is told.
-    pub fn may_tell(&mut self, told: Told, now_ns: u64) -> bool {
-        let Some(barriers) = self.unsettled.get_mut(&told) else { return true };
+    /// Whether there is nothing any more that others must give up before this one is told of what was let go ahead in a `term` of the table.
+    /// [`MetaError::Busy`] where the lead has begun anew since, though on the same host: who believed what is not known any more, so it has to be
+    /// asked for again, which waits until all have introduced themselves.
+    pub fn may_tell(&mut self, told: Told, term: u64, now_ns: u64) -> Result<bool, MetaError> {
+        if term != self.table.term() {
+            return Err(MetaError::Busy);
+        }
+        let Some(barriers) = self.unsettled.get_mut(&told) else { return Ok(true) };
         barriers.retain(|barrier| !self.table.settled(barrier, now_ns));
         let may = barriers.is_empty();
         if may {
             self.unsettled.remove(&told);
         }
-        may
+        Ok(may)
     }
 
     /// What a mutation has changed of what its session believed. Those before `acknowledged_below` have been answered.

@@ -1,7 +1,7 @@
 //! What is told of a change, and to whom.
 
 use forebay_types::{Cred, FsId, InodeId, OpId, SessionId, ShardId, Timestamp};
-use forebay_wire::meta::{LoggedOp, MetaReply, MutateOp, Mutation, PeerAction, PeerStep, TxnId};
+use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation, PeerAction, PeerStep, TxnId};
 
 use super::{Beliefs, Told};
 use crate::entry::{Applied, Input};
@@ -23,6 +23,10 @@ fn beliefs() -> Beliefs {
     beliefs
 }
 
+fn may_tell(beliefs: &mut Beliefs, told: Told, now: u64) -> bool {
+    beliefs.may_tell(told, beliefs.table.term(), now).expect("it is the same lead")
+}
+
 fn answer() -> (Input, OpId) {
     let txn = TxnId { source: ShardId(0), number: 7 };
     (Input::Answer { txn, step: 3, replies: vec![MetaReply::Done] }, OpId { session: AUTHOR, sequence: 5 })
@@ -35,7 +39,7 @@ fn an_author_hears_of_what_its_operation_has_changed_elsewhere_until_it_says_tha
     let elsewhere = InodeId::new(ShardId(3), 9);
     let applied = Applied { beside: vec![elsewhere], author: Some(AUTHOR), operation: Some(id), ..Applied::default() };
     beliefs.applied(&input, &applied, 0);
-    assert!(beliefs.may_tell(Told::Mutation(id), 0));
+    assert!(may_tell(&mut beliefs, Told::Mutation(id), 0));
     assert_eq!(Vec::from_iter(beliefs.take_own_changes(id, id.sequence)), [elsewhere]);
     assert_eq!(Vec::from_iter(beliefs.take_own_changes(id, id.sequence)), [elsewhere], "its answer was lost");
     let next = OpId { sequence: 6, ..id };
@@ -57,11 +61,11 @@ fn an_author_gives_up_a_file_that_a_step_changes_and_keeps_a_directory() {
     let applied =
         Applied { changed: vec![file, dir], by_anyone: vec![file], author: Some(AUTHOR), ..Applied::default() };
     beliefs.applied(&Input::Peer(step), &applied, 0);
-    assert!(!beliefs.may_tell(Told::Step(txn, 0), 0), "the author believes the file still");
+    assert!(!may_tell(&mut beliefs, Told::Step(txn, 0), 0), "the author believes the file still");
     assert!(beliefs.table.is_giving(file, AUTHOR) && !beliefs.table.is_giving(dir, AUTHOR));
     let (number, _) = beliefs.table.revokes(AUTHOR, 1).expect("it is known");
     beliefs.table.give(AUTHOR, file, None, number);
-    assert!(beliefs.may_tell(Told::Step(txn, 0), 0));
+    assert!(may_tell(&mut beliefs, Told::Step(txn, 0), 0));
 }
 
 /// Found by the simulator: a directory that its client had made by itself was split before the answer delegated it.
@@ -109,16 +113,26 @@ fn nobody_is_refused_a_name_while_it_may_be_believed_to_be_free() {
     for round in 1..=2 {
         assert!(beliefs.table.share(dir, OTHER, 0).is_some());
         let of_old = refuse(&mut beliefs, 2 * round, 0);
-        assert!(beliefs.may_tell(of_old, 0), "what is believed is true");
+        assert!(may_tell(&mut beliefs, of_old, 0), "what is believed is true");
         beliefs.table.changed(vec![dir], None, 0);
         let told = refuse(&mut beliefs, 2 * round + 1, 0);
-        assert!(!beliefs.may_tell(told, 0));
+        assert!(!may_tell(&mut beliefs, told, 0));
         beliefs.table.give(OTHER, dir, None, round);
-        assert!(beliefs.may_tell(told, 0));
+        assert!(may_tell(&mut beliefs, told, 0));
     }
     // For a moment, by the very one who is refused.
     let end = 500 * MS + beliefs.table.moment(dir, AUTHOR, 500 * MS).expect("it is in dispute");
     beliefs.table.changed(vec![dir], Some(OTHER), 501 * MS);
     let told = refuse(&mut beliefs, 9, 502 * MS);
-    assert!(!beliefs.may_tell(told, end - 1) && beliefs.may_tell(told, end));
+    assert!(!may_tell(&mut beliefs, told, end - 1) && may_tell(&mut beliefs, told, end));
+}
+
+/// Found by the simulator (seed 13536946734088968045): a change that waited for a lease was answered when its host began to lead again, and had
+/// forgotten who believed what.
+#[test]
+fn a_change_is_not_told_of_by_a_later_lead() {
+    let told = Told::Mutation(answer().1);
+    let mut beliefs = Beliefs::new(LeaseTable::new(7, [AUTHOR, OTHER], 0));
+    assert_eq!(beliefs.may_tell(told, 6, 0), Err(MetaError::Busy));
+    assert_eq!(beliefs.may_tell(told, 7, 0), Ok(true));
 }

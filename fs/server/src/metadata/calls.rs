@@ -208,18 +208,19 @@ impl Metadata {
             Ok(false) => return MetaReply::Error(Errno::Stale.into()).into(),
             Err(error) => return unreadable(served, &error).into(),
         }
-        let asked = Asked::of(&mutation);
+        let (asked, term) = (Asked::of(&mutation), claims.term);
         // Also where nobody waits any longer: what is on its way changes what is claimed.
-        let reply = self.submit_holding(served.id, claims.term, Input::Mutate(mutation), (claims, below)).await;
-        self.settled(served, Told::Mutation(id)).await;
-        if id.session == OWN {
-            return reply.into();
-        }
-        served.leases.with(|desk| {
+        let reply = self.submit_holding(served.id, term, Input::Mutate(mutation), (claims, below)).await;
+        let answer = |desk: &mut Desk| {
+            if id.session == OWN {
+                return reply.into();
+            }
             let (shard, now) = (read_lock(&served.shard), self.clock.nanos());
             let answer = asked.answer(&shard, &mut desk.beliefs, now, reply);
             answer.unwrap_or_else(|error| unreadable(served, &error).into())
-        })
+        };
+        let answer = self.settled(served, Told::Mutation(id), term, answer).await;
+        answer.unwrap_or_else(|error| MetaReply::Error(error).into())
     }
 
     async fn peer(&self, served: &Arc<Served>, step: PeerStep) -> MetaReply {
@@ -230,18 +231,29 @@ impl Metadata {
             Ok(claims) => claims,
             Err(error) => return MetaReply::Error(error),
         };
-        let reply = self.submit_holding(served.id, claims.term, Input::Peer(step), claims).await;
-        self.settled(served, told).await;
-        reply
+        let term = claims.term;
+        let reply = self.submit_holding(served.id, term, Input::Peer(step), claims).await;
+        self.settled(served, told, term, |_| reply).await.unwrap_or_else(MetaReply::Error)
     }
 
-    /// Waits until nobody believes any more what was before the changes that this one is to be told of.
-    async fn settled(&self, served: &Served, told: Told) {
-        let mut news = served.leases.watch();
+    /// Waits until nobody believes any more what was before the changes that this one is to be told of, which were let go ahead in `term`; then
+    /// answers, by the desk of that same lead.
+    async fn settled<T>(
+        &self,
+        served: &Served,
+        told: Told,
+        term: u64,
+        answer: impl FnOnce(&mut Desk) -> T,
+    ) -> Result<T, MetaError> {
+        let (mut news, mut answer) = (served.leases.watch(), Some(answer));
         loop {
             let looked_at = self.clock.nanos();
-            if served.leases.with(|desk| desk.beliefs.may_tell(told, looked_at)) {
-                return;
+            let answered = served.leases.with(|desk| {
+                let may = desk.beliefs.may_tell(told, term, looked_at)?;
+                Ok::<_, MetaError>(answer.take_if(|_| may).map(|answer| answer(desk)))
+            })?;
+            if let Some(answered) = answered {
+                return Ok(answered);
             }
             self.until_news(served, &mut news, looked_at).await;
         }

@@ -476,8 +476,12 @@ impl Host {
             Input::Peer(step) => Told::Step(step.txn, step.step),
             _ => return done(reply),
         };
-        if !replica.beliefs.may_tell(told, now) && step.sabotage != Some(Sabotage::AnswersWithoutBarrier) {
-            return stay(call, Stage::Settle(reply));
+        match replica.beliefs.may_tell(told, call.term, now) {
+            Ok(false) if step.sabotage != Some(Sabotage::AnswersWithoutBarrier) => {
+                return stay(call, Stage::Settle(reply));
+            }
+            Ok(_) => {}
+            Err(error) => return refused(error),
         }
         let Input::Mutate(mutation) = input else { return done(reply) };
         let session = mutation.id.session;
