@@ -403,7 +403,7 @@ impl LeaseCache {
 
     /// [`Self::give_up`] by somebody who sees to it that what was written behind the inode is written back, until
     /// [`Self::end_write_back`]. Whether there may be any of that, so that nobody may be told before it is: also where somebody else sees
-    /// to it already. `is_here`: whether it is in a directory that is delegated; the lease may have been asked for before the answer came
+    /// to it already. `is_here`: whether mirrors [answer for it](crate::Mirrors::answers_for); the lease may have been asked for before the answer came
     /// that gives it. `revocation`: the one that asked for it, where one has; what is granted after that counts.
     pub fn begin_write_back(
         &mut self,

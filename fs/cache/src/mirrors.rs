@@ -141,6 +141,9 @@ pub struct Mirrors {
     gone: BTreeMap<InodeId, u64>,
     /// What has been asked for and is here still, until everything is sent.
     giving: BTreeSet<InodeId>,
+    /// What was made here, and whose exclusive lease did not come with the answer, until that is asked for. The shard takes this session to have
+    /// it, also of a file that is not here any more.
+    ungranted: BTreeSet<InodeId>,
     /// Operations that are lost and that nobody has been told of.
     lost: Option<u64>,
     last_batch: u64,
@@ -366,9 +369,16 @@ impl Mirrors {
             && target.is_none_or(|ino| mirror.knows(ino))
     }
 
+    /// Whether something may have been done to an inode here of which its shard has not heard, though no exclusive lease of it was ever granted.
+    #[must_use]
+    pub fn answers_for(&self, ino: InodeId) -> bool {
+        self.attr(ino).is_some() || self.ungranted.contains(&ino)
+    }
+
     /// [`Self::seal`] of what has been asked for: it is going to be forgotten here. `None` where it is not here any more.
     pub fn begin_giving(&mut self, ino: InodeId, now: Nanos) -> Option<Seal> {
         self.end_turn(ino, now);
+        self.ungranted.remove(&ino);
         let seal = self.seal(ino);
         if seal.is_some() {
             self.giving.insert(ino);
@@ -379,11 +389,12 @@ impl Mirrors {
     }
 
     /// What of a shard has been asked for and is here still. A new leader has to hear of it like of what nobody has asked for:
-    /// what was done in it is still to be sent, and can be read here until then. And what is made by a batch on its way: where the
-    /// shard has done that, this session has a lease of it that it does not know of.
+    /// what was done in it is still to be sent, and can be read here until then. And what is made by a batch on its way, or was by one that has not
+    /// brought its lease: where the shard has done that, this session has a lease of it that it does not know of.
     #[must_use]
     pub fn giving(&self, shard: ShardId) -> Vec<InodeId> {
-        let mut all: Vec<InodeId> = self.giving.iter().copied().filter(|ino| ino.shard() == shard).collect();
+        let mut all: Vec<InodeId> =
+            self.giving.union(&self.ungranted).copied().filter(|ino| ino.shard() == shard).collect();
         all.extend(self.being_made(shard).filter(|ino| !self.giving.contains(ino) && self.attr(*ino).is_some()));
         all
     }
@@ -422,6 +433,7 @@ impl Mirrors {
     /// given up.
     pub fn remove_directory(&mut self, dir: InodeId) {
         self.giving.remove(&dir);
+        self.ungranted.remove(&dir);
         self.leaving.remove(&dir);
         let returns = self.turns.were_taken(dir);
         if let Some(shard) = self.shards.get_mut(&dir.shard()) {
@@ -493,9 +505,12 @@ impl Mirrors {
 
     /// Exclusive leases that are lost, of those claimed of a leader that lets this session keep only `kept`. What is here still is not: it
     /// is being made, and its shard has not heard of it. Only after [`Self::lose`], where [that must be](Self::must_be_lost).
-    #[must_use]
-    pub fn lost_leases(&self, claimed: &[InodeId], kept: &[InodeId]) -> Vec<InodeId> {
-        not_kept(claimed, kept).filter(|ino| self.attr(*ino).is_none()).collect()
+    pub fn lost_leases(&mut self, claimed: &[InodeId], kept: &[InodeId]) -> Vec<InodeId> {
+        let lost: Vec<InodeId> = not_kept(claimed, kept).filter(|ino| self.attr(*ino).is_none()).collect();
+        for ino in &lost {
+            self.ungranted.remove(ino);
+        }
+        lost
     }
 
     /// Nothing of a shard is delegated any more, and what it had not heard of is lost; how many operations.
@@ -503,6 +518,7 @@ impl Mirrors {
         self.giving.retain(|ino| ino.shard() != shard);
         self.leaving.retain(|ino| ino.shard() != shard);
         let Some(lost) = self.shards.remove(&shard) else { return 0 };
+        self.ungranted.retain(|ino| ino.shard() != shard || !lost.mirror.knows(*ino));
         let ops = (lost.log.len() + lost.on_its_way.map_or(0, |batch| batch.ops.len())) as u64;
         self.note_lost(ops);
         self.settle_sent();

@@ -421,6 +421,30 @@ fn what_is_being_made_is_claimed_and_need_not_be_kept() {
     assert_eq!(world.mirrors.giving(shard), []);
 }
 
+/// Found by the simulator (seed 14182743802619482781): a shard with too many leases asked for that of a new file at once, which was heard when its
+/// directory had been given back. Others were let at the file without what had been written to it.
+#[test]
+fn a_file_whose_lease_has_not_come_is_answered_for_until_that_is_asked_for_or_lost() {
+    let (mut world, parent) = two();
+    let [asked, lost] = ["asked", "lost"].map(|name| {
+        assert!(matches!(world.create(parent, name), Here::Answer(_)));
+        world.mirrors.find(parent, name.as_bytes()).unwrap()
+    });
+    let (shard, batch) = world.mirrors.next_batches().remove(0);
+    let reply = world.at_shard(shard, MutateOp::Logged { ops: batch.ops });
+    assert_eq!(world.mirrors.answered(shard, batch.number, &reply.into()), Sent::Done);
+    let mirrors = &mut world.mirrors;
+    mirrors.goes_with(parent).into_iter().for_each(|file| mirrors.forget_file(file));
+    mirrors.remove_directory(parent);
+    assert!(mirrors.answers_for(asked) && mirrors.answers_for(lost));
+    assert_eq!(mirrors.giving(shard), [asked, lost], "a new leader has to hear of them");
+    assert!(!mirrors.must_be_lost(&[asked, lost], &[asked]));
+    assert_eq!(mirrors.lost_leases(&[asked, lost], &[asked]), [lost]);
+    assert_eq!(mirrors.giving(shard), [asked]);
+    assert_eq!(mirrors.begin_giving(asked, 0), None);
+    assert!(!mirrors.answers_for(asked) && mirrors.giving(shard).is_empty());
+}
+
 /// What made an empty file at the shard had everybody grow here again, without end where it was bytes that there was no room for.
 #[test]
 fn who_may_not_grow_does_not_before_the_shard_says_so() {
@@ -591,7 +615,7 @@ fn room_is_made_by_the_oldest_files_and_by_no_more_than_it_takes() {
 fn leases_that_are_kept_are_told_from_lost_ones_however_many_there_are() {
     let claimed: Vec<InodeId> = (0..1 << 22).map(InodeId).collect();
     let kept: Vec<InodeId> = claimed.iter().rev().copied().filter(|ino| ino.0 != 7).collect();
-    let mirrors = Mirrors::default();
+    let mut mirrors = Mirrors::default();
     assert_eq!(mirrors.lost_leases(&claimed, &kept), [InodeId(7)]);
     assert!(!mirrors.must_be_lost(&claimed, &kept));
 }

@@ -403,6 +403,11 @@ impl Delegations {
         all
     }
 
+    /// See [`Mirrors::lost_leases`].
+    pub fn lost_leases(&self, claimed: &[InodeId], kept: &[InodeId]) -> Vec<InodeId> {
+        self.lock().core.lost_leases(claimed, kept)
+    }
+
     /// See [`Mirrors::note_awaited`].
     pub fn note_awaited(&self) {
         let now = self.now();

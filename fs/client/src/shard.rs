@@ -386,7 +386,7 @@ impl Shards {
                     if must_be_lost {
                         self.lose_delegations(shard);
                     }
-                    for ino in self.leases.delegations.look(|mirrors| mirrors.lost_leases(&claimed, &exclusive)) {
+                    for ino in self.leases.delegations.lost_leases(&claimed, &exclusive) {
                         self.files.lose(ino);
                         self.leases.forget(ino).await;
                     }

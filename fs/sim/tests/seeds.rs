@@ -101,6 +101,18 @@ fn same_seed_same_digest() {
     assert_ne!(check_bytes(1), check_bytes(2));
 }
 
+/// A change that waited for a lease was answered when its host began to lead again: its author went on believing what was before.
+#[test]
+fn seed_13536946734088968045_is_answered_by_a_later_lead() {
+    check(13_536_946_734_088_968_045);
+}
+
+/// The lease of a new file was asked for before it was granted, and given back without what had been written.
+#[test]
+fn seed_14182743802619482781_gives_back_a_lease_that_it_was_never_granted() {
+    check(14_182_743_802_619_482_781);
+}
+
 /// A listing began with what was listed ahead and went on at the shard, where a name had been exchanged: it had that name twice.
 #[test]
 fn seed_3988463904968792783_lists_a_name_as_it_was_and_as_it_is() {

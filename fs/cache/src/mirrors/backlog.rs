@@ -218,10 +218,10 @@ impl Mirrors {
                 let exclusive = answer.grants.iter().filter(|grant| grant.mode == LeaseMode::Exclusive);
                 let leased: BTreeSet<InodeId> = exclusive.map(|grant| grant.attr.ino).collect();
                 let made = batch.ops.iter().filter_map(|logged| logged.ino);
-                // Whoever had to wait for this answer has asked for their leases before it came.
-                let without: Vec<InodeId> =
-                    made.filter(|ino| !leased.contains(ino) && self.attr(*ino).is_some()).collect();
-                self.giving.extend(without);
+                // Whoever had to wait for this answer has asked for their leases before it came, which this session may be yet to hear.
+                let is_unasked = |ino: &InodeId| self.attr(*ino).is_some() && !self.giving.contains(ino);
+                let without: Vec<InodeId> = made.filter(|ino| !leased.contains(ino) && is_unasked(ino)).collect();
+                self.ungranted.extend(without);
                 Sent::Done
             }
             MetaReply::Error(MetaError::Posix(Errno::Stale)) => {

@@ -46,7 +46,7 @@ impl Leases {
     /// An inode is given up, but for what may be kept. What is returned is there where something may have been written behind it: to be
     /// kept until that has been written back.
     fn give_up(&self, ino: InodeId, keep: Option<LeaseMode>, revocation: Option<u64>) -> Option<WriteBack<'_>> {
-        let is_here = self.delegations.attr(ino).is_some();
+        let is_here = self.delegations.look(|mirrors| mirrors.answers_for(ino));
         let is_behind = self.lock().begin_write_back(ino, keep, is_here, revocation);
         is_behind.then(|| WriteBack { leases: self, ino })
     }

@@ -232,7 +232,7 @@ impl Client {
             self.end_rests([ino], step);
         }
         let is_behind = step.sabotage != Some(Sabotage::KeptBeliefs) && {
-            let is_here = self.mirrors.attr(ino).is_some();
+            let is_here = self.mirrors.answers_for(ino);
             self.cache.begin_write_back(ino, keep, is_here, Some(number))
         };
         let mut todo = Vec::new();
