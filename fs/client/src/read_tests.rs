@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use forebay_net::{Handler, PeerInfo};
-use forebay_types::{LifetimeClass, ObjectRef, TierId};
+use forebay_types::{LifetimeClass, ObjectRef, ShardId, TierId};
 use forebay_wire::frame::Service;
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaRequest};
 use forebay_wire::tier::{Progress, TaskState, TierReply, TierRequest};
@@ -19,6 +19,10 @@ const FILE_BYTES: u64 = 4 * RECALL_BYTES;
 const COLD: ByteRange = ByteRange { offset: RECALL_BYTES + 4096, len: CONTENT.len() as u64 };
 const AROUND: ByteRange = ByteRange { offset: RECALL_BYTES, len: RECALL_BYTES };
 
+fn file() -> InodeId {
+    InodeId::new(ShardId(0), 7)
+}
+
 /// The shard and the mover of one file.
 struct Host {
     /// A recall of more bytes takes so long that they are cold again when it ends.
@@ -32,7 +36,7 @@ impl Host {
         let object =
             ObjectRef { tier: TierId(1), key: "k".into(), etag: "e".into(), object_bytes: COLD.len, offset: 0 };
         let location = if is_hot { Location::Inline(CONTENT.into()) } else { Location::Object(object) };
-        let (attr, extents) = (attr(1, FILE_BYTES), vec![Extent { range: COLD, location }]);
+        let (attr, extents) = (Attr { ino: file(), ..attr(1, FILE_BYTES) }, vec![Extent { range: COLD, location }]);
         MetaReply::Extents { attr, extents, covered_to: u64::MAX, class: LifetimeClass::Dataset }
     }
 
@@ -72,7 +76,7 @@ async fn read_cold(outruns_evictor: u64, timeout: Duration) -> (Result<Bytes, Cl
     let host = Arc::new(Host { outruns_evictor, recalls: Mutex::default() });
     let (cluster, _server) = cluster_of(host.clone(), timeout).await;
     let fs = Filesystem::mount(&cluster, "scratch", "c").await.unwrap();
-    let read = fs.read(attr(1, FILE_BYTES).ino, COLD.offset, COLD.len as u32).await;
+    let read = fs.read(file(), COLD.offset, COLD.len as u32).await;
     (read, std::mem::take(&mut *host.recalls.lock().unwrap()))
 }
 
