@@ -1,9 +1,11 @@
 //! Work on ranges of files that others have to wait for.
 
+use std::collections::hash_map::Entry;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use forebay_types::InodeId;
+use rustc_hash::FxHashMap;
 use tokio::sync::Semaphore;
 
 struct Work {
@@ -13,33 +15,35 @@ struct Work {
     over: Semaphore,
 }
 
-/// See the module. There is about as much of it as there are threads that read or write, and leases that are given back.
+type ByFile = FxHashMap<InodeId, Vec<Arc<Work>>>;
+
+/// See the module. There may be some on thousands of files, whose leases are given back, and every request asks for that on its own.
 #[derive(Clone, Default)]
-pub(super) struct UnderWay(Arc<Mutex<Vec<Arc<Work>>>>);
+pub(super) struct UnderWay(Arc<Mutex<ByFile>>);
 
 /// Work that is over when this is dropped.
 pub(super) struct Begun(UnderWay, Arc<Work>);
 
 impl UnderWay {
-    fn lock(&self) -> MutexGuard<'_, Vec<Arc<Work>>> {
+    fn lock(&self) -> MutexGuard<'_, ByFile> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn begin(&self, ino: InodeId, bytes: Range<u64>) -> Begun {
         let work = Arc::new(Work { ino, bytes, over: Semaphore::new(0) });
-        self.lock().push(work.clone());
+        self.lock().entry(ino).or_default().push(work.clone());
         Begun(self.clone(), work)
     }
 
     /// Whether there is any on a file.
     pub fn has(&self, ino: InodeId) -> bool {
-        self.lock().iter().any(|work| work.ino == ino)
+        self.lock().contains_key(&ino)
     }
 
     /// Ends when the work on any of these bytes is over that has begun by now.
     pub async fn until_over(&self, ino: InodeId, bytes: Range<u64>) {
-        let meets = |work: &&Arc<Work>| work.ino == ino && work.bytes.start < bytes.end && bytes.start < work.bytes.end;
-        let begun: Vec<Arc<Work>> = self.lock().iter().filter(meets).cloned().collect();
+        let meets = |work: &&Arc<Work>| work.bytes.start < bytes.end && bytes.start < work.bytes.end;
+        let begun: Vec<Arc<Work>> = self.lock().get(&ino).into_iter().flatten().filter(meets).cloned().collect();
         for work in begun {
             // There are no permits: it fails, when it is closed.
             let _ = work.over.acquire().await;
@@ -49,7 +53,12 @@ impl UnderWay {
 
 impl Drop for Begun {
     fn drop(&mut self) {
-        self.0.lock().retain(|work| !Arc::ptr_eq(work, &self.1));
+        if let Entry::Occupied(mut of_file) = self.0.lock().entry(self.1.ino) {
+            of_file.get_mut().retain(|work| !Arc::ptr_eq(work, &self.1));
+            if of_file.get().is_empty() {
+                of_file.remove();
+            }
+        }
         self.1.over.close();
     }
 }

@@ -13,8 +13,10 @@ fn a_read_waits_for_the_writes_of_its_bytes_that_came_before_it() {
     }
     let mut read = Box::pin(writes.until_over(FILE, 19..30));
     assert!((&mut read).now_or_never().is_none());
-    let _later = writes.begin(FILE, 20..30);
+    let later = writes.begin(FILE, 20..30);
     drop(earlier);
     assert!(read.now_or_never().is_some());
-    assert_eq!(writes.lock().len(), 1);
+    assert_eq!(writes.lock()[&FILE].len(), 1);
+    drop(later);
+    assert!(!writes.has(FILE));
 }
