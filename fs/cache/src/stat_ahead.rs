@@ -63,10 +63,14 @@ impl StatAhead {
         if self.under_way.contains(&ino) {
             return Missed::UnderWay;
         }
-        let Some(listed) = self.listed.get_mut(&ino.shard()) else { return Missed::Alone };
-        if !listed.remove(&ino) {
+        let Some(listed) = self.listed.get_mut(&ino.shard()).filter(|listed| listed.contains(&ino)) else {
+            // What nobody wants must not keep out for ever what is listed later.
+            if self.count >= MOST_LISTED {
+                (self.listed, self.count) = (BTreeMap::new(), 0);
+            }
             return Missed::Alone;
-        }
+        };
+        listed.remove(&ino);
         self.count -= 1;
         let most = self.next;
         self.next = if most == 0 { FIRST } else { (most * GROWTH).min(limits::INODES_PER_STAT) };

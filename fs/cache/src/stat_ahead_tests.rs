@@ -56,3 +56,16 @@ proptest! {
         }
     }
 }
+
+/// After `ls -f` of a very large directory, nothing was asked for ahead any more on that mount.
+#[test]
+fn files_that_were_listed_in_vain_make_room() {
+    let (mut stats, most) = (StatAhead::default(), MOST_LISTED as u64);
+    let number = |n: u64| InodeId::new(ShardId(3), n);
+    let files = |all: std::ops::Range<u64>| all.map(|n| file(number(n).0)).collect::<Vec<_>>();
+    stats.listed(&files(0..most));
+    assert_eq!(stats.missed(number(most)), Missed::Alone);
+    stats.listed(&files(most + 1..most + 9));
+    assert_eq!(stats.missed(number(most + 1)), Missed::Alone);
+    assert_eq!(stats.missed(number(most + 2)), Missed::Ask((most + 2..most + 9).map(number).collect()));
+}
