@@ -28,6 +28,7 @@ mod adoption;
 mod backlog;
 mod detour;
 mod quota;
+mod room;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -439,36 +440,6 @@ impl Mirrors {
         if let Some(shard) = self.shards.get_mut(&dir.shard()) {
             if returns { shard.mirror.leave_directory(dir) } else { shard.mirror.remove_directory(dir) }
         }
-    }
-
-    /// In mirrors of more than `limit_bytes`, of which everything logged has been sent, only the records of the oldest files are kept, of as
-    /// many as it takes for a quarter of that to be free. Where that is too much still, what may be given back: all files, or where there are none
-    /// the half of the directories that were not changed for longest.
-    pub fn make_room(&mut self, limit_bytes: usize) -> Vec<InodeId> {
-        let is_large = |shard: &OfShard| shard.mirror.bytes() > limit_bytes;
-        let still = |shard: &&mut OfShard| is_large(shard) && !shard.is_pending() && shard.seals == 0;
-        let mut too_many = Vec::new();
-        for shard in self.shards.values_mut().filter(still) {
-            while is_large(shard) && shard.mirror.forget_left() {}
-            let mut files = files_of(&shard.mirror);
-            files.sort_unstable();
-            for ino in &files {
-                if shard.mirror.bytes() <= limit_bytes / 4 * 3 {
-                    break;
-                }
-                shard.mirror.thin_out(*ino);
-            }
-            if is_large(shard) && files.is_empty() {
-                let mut directories: Vec<InodeId> = shard.mirror.directories().collect();
-                directories.sort_by_key(|dir| shard.mirror.attr(*dir).map(|attr| attr.ctime));
-                directories.truncate(directories.len() / 2);
-                files = directories;
-            }
-            if is_large(shard) {
-                too_many.extend(files);
-            }
-        }
-        too_many
     }
 
     /// Bytes kept, of all shards.

@@ -592,7 +592,7 @@ fn room_is_made_by_the_oldest_files_and_by_no_more_than_it_takes() {
         assert!(matches!(here, Here::Answer(MetaReply::Attr(_))), "{here:?}");
     }
     let full = world.mirrors.bytes();
-    assert_eq!(world.mirrors.make_room(full / 2), [], "the shard has not heard of everything");
+    assert_eq!(world.mirrors.make_room(full - 1), [], "the shard has not heard of everything");
     assert_eq!(world.mirrors.bytes(), full);
     while world.mirrors.pending() > 0 {
         world.send();
@@ -642,4 +642,27 @@ fn directories_without_files_make_room_too_the_half_that_was_not_changed_for_lon
     assert_eq!(world.mirrors.make_room(all), []);
     // The root was delegated before anything was made.
     assert_eq!(world.mirrors.make_room(all - 1), [InodeId::ROOT, dirs[3]]);
+}
+
+/// A mirror of one directory grew for as long as files were made in it, and was looked through for files after each of them.
+#[test]
+fn the_only_directory_is_given_back_when_its_names_alone_take_too_much() {
+    let mut world = World::new(1);
+    (0..40).for_each(|n| world.made(&format!("f{n}")));
+    while world.mirrors.pending() > 0 {
+        world.send();
+    }
+    let names = world.mirrors.bytes() - 40 * Mirror::RECORD_BYTES;
+    assert!(!world.mirrors.make_room(2 * names).contains(&InodeId::ROOT), "without its files there is room");
+    assert_eq!(world.mirrors.make_room(names + 1).last(), Some(&InodeId::ROOT));
+}
+
+/// No room was made for as long as a program went on making files: something was always yet to be sent.
+#[test]
+fn a_mirror_that_is_never_still_makes_room_all_the_same() {
+    let mut world = World::new(1);
+    (0..40).for_each(|n| world.made(&format!("f{n}")));
+    let full = world.mirrors.bytes();
+    assert_eq!(world.mirrors.make_room(full / 4 * 3).len(), 40);
+    assert_eq!(world.mirrors.bytes(), full, "nothing goes that its shard has not heard of");
 }

@@ -213,6 +213,12 @@ impl Delegations {
         Seal { of: self.clone(), seal }
     }
 
+    /// See [`Mirrors::seal`].
+    pub fn seal(self: &Arc<Self>, ino: InodeId) -> Option<Seal> {
+        let sealed = self.lock().core.seal(ino);
+        sealed.map(|seal| self.held(seal))
+    }
+
     /// See [`Mirrors::begin_giving`].
     pub fn begin_giving(self: &Arc<Self>, ino: InodeId) -> Option<Seal> {
         let now = self.now();

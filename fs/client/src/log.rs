@@ -489,9 +489,14 @@ impl Filesystem {
 
     /// Where very much is kept, only records of files are, or they, and directories, are for their shards again.
     async fn make_room_in_mirrors(&self) {
-        for ino in self.shards.leases.delegations.make_room() {
-            if let Err(error) = self.shards.give_back(ino).await {
-                return tracing::debug!(%error, "no room was made");
+        let delegations = &self.shards.leases.delegations;
+        for of_shard in delegations.make_room().chunk_by(|one, next| one.shard() == next.shard()) {
+            // Or a program that goes on there would have the log sent for each of them.
+            let _still = of_shard.iter().find_map(|ino| delegations.seal(*ino));
+            for ino in of_shard {
+                if let Err(error) = self.shards.give_back(*ino).await {
+                    return tracing::debug!(%error, "no room was made");
+                }
             }
         }
     }

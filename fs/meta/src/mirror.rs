@@ -73,6 +73,9 @@ pub struct Mirror {
 }
 
 impl Mirror {
+    /// What the record of a file counts for in [`Self::bytes`].
+    pub const RECORD_BYTES: usize = rows::INODE_BYTES;
+
     /// Nothing is delegated yet.
     #[must_use]
     pub fn new(fs: FsId, session: SessionId, shard: ShardId, shard_count: u16) -> Self {

@@ -16,7 +16,7 @@ use crate::store::Store;
 use crate::tx::{Row, Tx, Writes};
 
 /// Memory that an inode takes at least, with its number.
-const INODE_BYTES: usize = size_of::<Inode>() + size_of::<InodeId>();
+pub(super) const INODE_BYTES: usize = size_of::<Inode>() + size_of::<InodeId>();
 
 /// Bytes of a key that are compared as numbers.
 const HEAD_BYTES: usize = 32;
