@@ -279,6 +279,26 @@ fn a_tree_of_sources_goes_in_and_out_with_its_checksums() {
     assert_eq!(run(1, "rm -r source; ls -A | wc -l"), "0\n");
 }
 
+/// Files of one directory, enough for it to be split; with `FOREBAY_DIRECTORY_FILES=1000000` a mount has more than it keeps leases of.
+const DIRECTORY_FILES: u32 = 70_000;
+/// For every so many files of it, each step may take so long.
+const DIRECTORY_PACE: (u32, Duration) = (100_000, Duration::from_secs(300));
+
+#[test]
+fn a_very_large_directory_has_every_file_once_on_another_node() {
+    let files = std::env::var("FOREBAY_DIRECTORY_FILES").map_or(DIRECTORY_FILES, |text| text.parse().unwrap());
+    let at = start(2);
+    at.run(0, "mkdir large").unwrap();
+    let run = |node: usize, script: &str| {
+        let bash = at.client(node).command("/bin/bash").args(["-euo", "pipefail", "-c", script]);
+        let bash = bash.user(&User::alice()).current_dir("/mnt/forebay/alice/large");
+        bash.deadline(DIRECTORY_PACE.1 * files.div_ceil(DIRECTORY_PACE.0)).run().unwrap()
+    };
+    let make = "import sys\nfor name in sys.stdin: open(name.strip(), \"x\").close()";
+    let want = run(0, &format!("seq {files} | python3 -c '{make}'; sync .; seq {files} | sha256sum"));
+    assert_eq!(run(1, "find . -type f -size 0 -printf '%f\\n' | sort -n | sha256sum"), want);
+}
+
 const WRITERS: &str = r#"
 import os, sys
 rank, ranks, rounds, block = int(sys.argv[1]), 4, 24, 37_111

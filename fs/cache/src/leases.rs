@@ -9,6 +9,7 @@
 //! all the while: the answer may be late, and others may have changed the name since.
 
 mod moments;
+mod room;
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,7 @@ use forebay_wire::meta::{Behind, Grant, MetaAnswer, RenameHow};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use moments::Moment;
+pub use room::Old;
 
 /// Nanoseconds of a monotonic clock.
 type Nanos = u64;
@@ -86,6 +88,8 @@ struct Belief {
     mode: LeaseMode,
     attr: Attr,
     names: FxHashMap<Bytes, Target>,
+    /// The ticket of the last call that has granted it.
+    granted_by: u64,
 }
 
 /// More than the number of any revocation.
@@ -239,11 +243,13 @@ impl LeaseCache {
                 }
                 if granted {
                     belief.mode = belief.mode.max(mode);
+                    belief.granted_by = belief.granted_by.max(ticket.number);
                 }
             }
             None if granted => {
                 self.moments.remove(&attr.ino);
-                self.beliefs.insert(attr.ino, Belief { mode, attr: *attr, names: FxHashMap::default() });
+                let belief = Belief { mode, attr: *attr, names: FxHashMap::default(), granted_by: ticket.number };
+                self.beliefs.insert(attr.ino, belief);
             }
             None => {}
         }
@@ -404,20 +410,14 @@ impl LeaseCache {
     /// [`Self::give_up`] by somebody who sees to it that what was written behind the inode is written back, until
     /// [`Self::end_write_back`]. Whether there may be any of that, so that nobody may be told before it is: also where somebody else sees
     /// to it already. `is_here`: whether mirrors [answer for it](crate::Mirrors::answers_for); the lease may have been asked for before the answer came
-    /// that gives it. `revocation`: the one that asked for it, where one has; what is granted after that counts.
-    pub fn begin_write_back(
-        &mut self,
-        ino: InodeId,
-        keep: Option<LeaseMode>,
-        is_here: bool,
-        revocation: Option<u64>,
-    ) -> bool {
+    /// that gives it. `revocation`: the one that asked for it; what is granted after that counts.
+    pub fn begin_write_back(&mut self, ino: InodeId, keep: Option<LeaseMode>, is_here: bool, revocation: u64) -> bool {
         let belief = self.beliefs.get(&ino).filter(|belief| belief.mode == LeaseMode::Exclusive);
         if belief.is_some() || is_here {
             let version = belief.map_or(UNKNOWN, |belief| belief.attr.version);
             self.written_back.entry(ino).or_insert(WriteBack { awaited_by: 0, version });
         }
-        self.give_up_for(ino, keep, revocation.unwrap_or(ANY));
+        self.give_up_for(ino, keep, revocation);
         let under_way = self.written_back.get_mut(&ino);
         under_way.map(|under_way| under_way.awaited_by += 1).is_some()
     }
@@ -514,13 +514,6 @@ impl LeaseCache {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.beliefs.is_empty()
-    }
-
-    /// Some inodes that are believed, those first that are not written behind: for somebody who has to make room.
-    #[must_use]
-    pub fn some(&self, count: usize) -> Vec<InodeId> {
-        let of = |mode| self.beliefs.iter().filter(move |(_, belief)| belief.mode == mode).map(|(ino, _)| *ino);
-        of(LeaseMode::Shared).chain(of(LeaseMode::Exclusive)).take(count).collect()
     }
 }
 

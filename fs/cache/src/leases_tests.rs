@@ -109,7 +109,7 @@ fn a_grant_that_a_revocation_has_overtaken_is_not_believed() {
 fn what_was_granted_after_a_revocation_counts_whatever_comes_first() {
     let mut cache = good();
     let (ino, ticket) = (attr(1, 3).ino, cache.begin(SHARD, 0));
-    assert!(!cache.begin_write_back(ino, None, false, Some(5)));
+    assert!(!cache.begin_write_back(ino, None, false, 5));
     let grant = |after| Grant { attr: attr(1, 3), mode: LeaseMode::Exclusive, for_us: None, after };
     assert!(!cache.take_in(ticket, 7, &grant(4)) && cache.take_in(ticket, 7, &grant(5)));
     // But not where something else was a reason to believe it no more.
@@ -215,16 +215,16 @@ fn what_is_written_back_keeps_everybody_who_gives_it_up_waiting_and_is_claimed_u
     let ticket = cache.begin(SHARD, 0);
     assert!(cache.learn_as(ticket, 7, &attr(1, 5), LeaseMode::Exclusive));
     cache.end(ticket);
-    assert!(cache.begin_write_back(ino, Some(LeaseMode::Shared), false, None));
+    assert!(cache.begin_write_back(ino, Some(LeaseMode::Shared), false, ANY));
     assert_eq!(cache.mode(ino, 50), Some(LeaseMode::Shared));
-    assert!(cache.begin_write_back(ino, None, false, None), "the first is not over");
+    assert!(cache.begin_write_back(ino, None, false, ANY), "the first is not over");
     assert_eq!(cache.mode(ino, 50), None);
     cache.end_write_back(ino);
     assert_eq!(cache.exclusive(SHARD), [(ino, 5)], "a leader must not let others at it");
     cache.end_write_back(ino);
     assert_eq!(cache.exclusive(SHARD), []);
     learn(&mut cache, 1, 6);
-    assert!(!cache.begin_write_back(ino, None, false, None), "nothing is written behind what is shared");
+    assert!(!cache.begin_write_back(ino, None, false, ANY), "nothing is written behind what is shared");
     assert_eq!(cache.exclusive(SHARD), []);
 }
 
@@ -474,4 +474,26 @@ fn who_is_told_of_a_change_before_his_lease_is_asked_for_never_goes_back() {
     cache.end(later);
     assert!(!cache.learn_as(earlier, 7, &attr(2, 2), LeaseMode::Shared), "its answer was overtaken");
     assert_eq!(cache.attr(attr(2, 2).ino, 0), None);
+}
+
+#[test]
+fn room_is_made_of_what_was_granted_longest_ago() {
+    let mut cache = good();
+    [5, 3, 9, 1, 5].into_iter().for_each(|n| learn(&mut cache, n, 1));
+    let numbers = |all: &[Old]| all.iter().map(|old| old.ino.counter()).collect::<Vec<_>>();
+    assert_eq!(numbers(&cache.oldest(9, 0)), [3, 9, 1, 5]);
+    assert_eq!(cache.oldest(9, 100), [], "nobody is there to ask for them");
+    let oldest = cache.oldest(3, 0);
+    assert_eq!(numbers(&oldest), [3, 9, 1]);
+    cache.give_up(oldest[0].ino, None);
+    learn(&mut cache, 9, 2);
+    assert_eq!(oldest.iter().map(|old| cache.is_old(old)).collect::<Vec<_>>(), [false, false, true]);
+}
+
+#[test]
+fn what_was_made_in_a_directory_makes_room_before_that() {
+    let mut cache = good();
+    let (dir, file, ticket) = (attr(1, 1), Attr { kind: FileKind::Regular, ..attr(2, 1) }, cache.begin(SHARD, 0));
+    assert!([dir, file].iter().all(|attr| cache.learn_as(ticket, 7, attr, LeaseMode::Exclusive)));
+    assert_eq!(cache.oldest(1, 0)[0].ino, file.ino);
 }

@@ -35,6 +35,8 @@ pub struct ClientOptions {
     pub dirty_limit_bytes: u64,
     /// Bytes kept of a shard's delegated directories before files in them are their shard's again.
     pub mirror_limit_bytes: usize,
+    /// Inodes believed before the oldest of them are given back.
+    pub most_leases: usize,
     /// Memory for what is read around the bytes that were asked for, where files are read here and there; 0: nothing is.
     pub read_around_bytes: u64,
     /// Whether it may be told to believe what shards say until they ask for that back (leases), and have locks. A new leader of a shard
@@ -51,6 +53,7 @@ impl Default for ClientOptions {
             timeout: Duration::from_secs(60),
             dirty_limit_bytes: 256 << 20,
             mirror_limit_bytes: 64 << 20,
+            most_leases: 1 << 18,
             read_around_bytes: 0,
             leases: true,
             delegate: false,

@@ -70,7 +70,7 @@ impl Filesystem {
                 session,
                 fs: id,
                 opens: Arc::default(),
-                leases: Arc::new(Leases::new(cluster.options().delegate, cluster.options().mirror_limit_bytes)),
+                leases: Arc::new(Leases::new(cluster.options())),
                 files: files.clone(),
                 locks: Arc::default(),
                 freed: Arc::default(),
@@ -90,6 +90,7 @@ impl Filesystem {
         };
         this.background.lock().spawn(this.clone().write_back_old());
         this.background.lock().spawn(this.clone().keep_leases());
+        this.background.lock().spawn(this.clone().keep_leases_few());
         this.background.lock().spawn(this.clone().keep_log_short());
         this.background.lock().spawn(this.clone().keep_telling_accesses());
         this.background.lock().spawn(this.clone().end_kept_accesses());

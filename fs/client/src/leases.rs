@@ -5,6 +5,7 @@
 //! behind is written back; whoever passed the belief on ([`Beholder`]) takes it back; then the leader is told.
 
 mod giving;
+mod room;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,6 +24,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::cluster::ClientOptions;
 use crate::delegation::Delegations;
 use crate::filesystem::Filesystem;
 use crate::parts::Parts;
@@ -66,6 +68,12 @@ pub(crate) struct Leases {
     attempts: AtomicU64,
     /// There is another shard to ask about.
     changed: Notify,
+    /// How many there may be.
+    most: usize,
+    /// There are more.
+    crowded: Notify,
+    /// Some have been given up that were asked for.
+    given: Notify,
     /// What is done here in directories of which there are exclusive leases.
     pub delegations: Arc<Delegations>,
     /// Directories that are split.
@@ -74,15 +82,15 @@ pub(crate) struct Leases {
 
 impl Default for Leases {
     fn default() -> Self {
-        Self::new(false, usize::MAX)
+        Self::new(&ClientOptions::default())
     }
 }
 
 impl Leases {
-    /// Nothing is believed; with `delegate`, directories are asked for.
-    pub fn new(delegate: bool, mirror_limit_bytes: usize) -> Self {
+    /// Nothing is believed.
+    pub fn new(options: &ClientOptions) -> Self {
         Self {
-            delegations: Arc::new(Delegations::new(delegate, mirror_limit_bytes)),
+            delegations: Arc::new(Delegations::new(options.delegate, options.mirror_limit_bytes)),
             parts: Parts::default(),
             core: Mutex::default(),
             found: Mutex::default(),
@@ -92,6 +100,9 @@ impl Leases {
             renewals: Mutex::default(),
             attempts: AtomicU64::new(0),
             changed: Notify::new(),
+            most: options.most_leases,
+            crowded: Notify::new(),
+            given: Notify::new(),
         }
     }
 
@@ -173,6 +184,9 @@ impl Leases {
         }
         for ino in &answer.stale {
             core.outdate(*ino);
+        }
+        if core.len() > self.most {
+            self.crowded.notify_one();
         }
         if let MetaCall::Read { op: ReadOp::GetAttr { .. } | ReadOp::Lookup { .. }, .. } = call
             && let MetaReply::Attr(attr) | MetaReply::Entry { attr: Some(attr), .. } = &mut answer.reply
@@ -399,7 +413,6 @@ impl Filesystem {
                 () = leases.changed.notified() => {}
                 () = tokio::time::sleep_until(end.unwrap_or_else(Instant::now)), if end.is_some() => self.lapse().await,
             }
-            self.make_room();
         }
     }
 

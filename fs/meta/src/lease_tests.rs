@@ -645,3 +645,24 @@ fn who_has_made_something_has_a_lease_of_it_and_is_asked_for_it_where_there_are_
     assert!(table.may_read(inode(2), B, 0) && table.share(inode(2), B, 0).is_none());
     assert!(!table.is_empty());
 }
+
+/// A client that had too many leases gave some back unasked, which took those that it had been granted anew.
+#[test]
+fn a_lease_that_is_offered_stays_until_it_is_asked_for_and_given() {
+    let (mut table, a, _) = two();
+    for round in 1..=3 {
+        assert_eq!(table.exclusive(inode(1), A, Wish::Gladly, 0), Exclusive::Granted, "there is no dispute");
+        // The network may bring an offer twice.
+        (0..2).for_each(|_| table.offered(A, inode(1), 0));
+        assert!(table.writes_behind(inode(1), A) && !table.is_true(inode(1), B, 0));
+        assert_eq!(last(&table, A), round);
+        table.give(A, inode(1), None, round);
+        assert!(table.is_empty());
+    }
+    table.offered(A, inode(2), 0);
+    let asked = *table.revokes(A, a).unwrap().1.last().unwrap();
+    assert_eq!((asked.ino, asked.keep), (inode(2).1, None), "it may believe what it has no lease of here");
+    assert_eq!(table.exclusive(inode(2), A, Wish::Gladly, 0), Exclusive::Granted);
+    table.give(A, inode(2), None, asked.number);
+    assert!(table.writes_behind(inode(2), A), "that was granted since");
+}

@@ -124,6 +124,8 @@ pub(crate) struct Faults {
     pub writing: u32,
     /// Leases that a shard gives.
     pub most_leases: usize,
+    /// Inodes that a client believes before it offers the oldest.
+    pub most_believed: usize,
     /// Whether the last client is one of the hosts' own, which wants no leases: it dies with every host that does.
     pub lodges: bool,
 }
@@ -139,6 +141,8 @@ pub(crate) enum Reach {
     Splits,
     /// Files that are written to, too, and shards that give few leases.
     Writes,
+    /// Clients that have room for few leases, too.
+    Offers,
 }
 
 fn sometimes(dice: &mut Dice, low: u64, high: u64) -> u64 {
@@ -231,6 +235,7 @@ impl Faults {
             looking: false,
             writing: 0,
             most_leases: MOST_LEASES,
+            most_believed: usize::MAX,
             lodges: false,
         }
     }
@@ -239,7 +244,8 @@ impl Faults {
     pub fn with(self, reach: Reach, seed: u64) -> Self {
         let all = if reach >= Reach::Delegation { self.with_delegation(seed) } else { self };
         let all = if reach >= Reach::Splits { all.with_splits(seed) } else { all };
-        if reach >= Reach::Writes { all.with_writes(seed) } else { all }
+        let all = if reach >= Reach::Writes { all.with_writes(seed) } else { all };
+        if reach >= Reach::Offers { all.with_offers(seed) } else { all }
     }
 
     /// Nothing goes wrong but that a daemon is killed every few seconds, and started again.
@@ -307,6 +313,15 @@ impl Faults {
         self.writing = *dice.pick(&[0, 30, 100, 300]);
         if self.writing > 0 && dice.chance(300) {
             self.most_leases = dice.between(2, 20) as usize;
+        }
+        self
+    }
+
+    /// Clients that offer leases. It has dice of its own as well.
+    fn with_offers(mut self, seed: u64) -> Self {
+        let mut dice = Dice::new(seed ^ 0x2545_f491_4f6c_dd1d);
+        if dice.chance(300) {
+            self.most_believed = dice.between(1, 12) as usize;
         }
         self
     }

@@ -82,7 +82,9 @@ impl World {
             }
             let delegates = faults.delegating >> id & 1 == 1;
             let workload = Workload::drawn(id, &faults, delegates, &mut dice);
-            clients.push(Client::new(id, clock, map.clone(), faults.programs, delegates, workload));
+            let mut client = Client::new(id, clock, map.clone(), faults.programs, delegates, workload);
+            client.most_believed = faults.most_believed;
+            clients.push(client);
         }
         if let Some(lodger) = clients.last_mut().filter(|_| faults.lodges) {
             lodger.wants_leases = false;
@@ -530,7 +532,8 @@ pub struct Outcome {
 #[must_use]
 pub fn run(seed: u64, sabotage: Option<Sabotage>) -> Outcome {
     let reach = match sabotage {
-        None | Some(Sabotage::LateWriteBack) => Reach::Writes,
+        None => Reach::Offers,
+        Some(Sabotage::LateWriteBack) => Reach::Writes,
         Some(Sabotage::EarlyMoves) => Reach::Splits,
         Some(_) => Reach::Delegation,
     };
@@ -541,6 +544,12 @@ pub fn run(seed: u64, sabotage: Option<Sabotage>) -> Outcome {
 #[must_use]
 pub fn run_killed(seed: u64) -> Outcome {
     World::in_weather(seed, None, Faults::only_kills).run()
+}
+
+/// [`run`] without clients that offer leases: what a seed has found then it finds again.
+#[must_use]
+pub fn run_unoffered(seed: u64) -> Outcome {
+    World::new(seed, None, Reach::Writes).run()
 }
 
 /// [`run`] without files that are written to: what a seed has found then it finds again.

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use forebay_sim::{
-    Outcome, run, run_bytes, run_killed, run_names, run_sound, run_unbuffered, run_uncopied, run_unshared, run_unsplit,
-    run_unwritten, run_whole,
+    Outcome, run, run_bytes, run_killed, run_names, run_sound, run_unbuffered, run_uncopied, run_unoffered,
+    run_unshared, run_unsplit, run_unwritten, run_whole,
 };
 
 /// Says how to see a failure again, whether a rule was broken or a core has panicked.
@@ -53,6 +53,11 @@ fn check_names(seed: u64) {
 /// A seed of the time when no directory was split.
 fn check_unsplit(seed: u64) {
     clean(seed, run_unsplit(seed));
+}
+
+/// A seed of the time when clients had room for all leases.
+fn check_unoffered(seed: u64) {
+    clean(seed, run_unoffered(seed));
 }
 
 /// A seed of the time when no file was written to.
@@ -104,37 +109,37 @@ fn same_seed_same_digest() {
 /// A change that waited for a lease was answered when its host began to lead again: its author went on believing what was before.
 #[test]
 fn seed_13536946734088968045_is_answered_by_a_later_lead() {
-    check(13_536_946_734_088_968_045);
+    check_unoffered(13_536_946_734_088_968_045);
 }
 
 /// The lease of a new file was asked for before it was granted, and given back without what had been written.
 #[test]
 fn seed_14182743802619482781_gives_back_a_lease_that_it_was_never_granted() {
-    check(14_182_743_802_619_482_781);
+    check_unoffered(14_182_743_802_619_482_781);
 }
 
 /// A listing began with what was listed ahead and went on at the shard, where a name had been exchanged: it had that name twice.
 #[test]
 fn seed_3988463904968792783_lists_a_name_as_it_was_and_as_it_is() {
-    check(3_988_463_904_968_792_783);
+    check_unoffered(3_988_463_904_968_792_783);
 }
 
 /// A name that a create had only found was believed of a directory as it was before that name: it could be looked up and was not listed.
 #[test]
 fn seed_1759623295361201846_believes_a_name_that_its_listing_lacks() {
-    check(1_759_623_295_361_201_846);
+    check_unoffered(1_759_623_295_361_201_846);
 }
 
 /// The answer to a batch overtook that to an introduction, which did not know yet what the batch made: the node took its leases for lost.
 #[test]
 fn seed_290593233081317481_is_introduced_before_its_batch_is_made() {
-    check(290_593_233_081_317_481);
+    check_unoffered(290_593_233_081_317_481);
 }
 
 /// Two names were made in a delegated directory by its shard at once, and the mirror kept the attributes of the answer that came last.
 #[test]
 fn seed_4270411885731497031_follows_two_detours_out_of_order() {
-    check(4_270_411_885_731_497_031);
+    check_unoffered(4_270_411_885_731_497_031);
 }
 
 /// A step that found something held answered `Busy`, which the source's host took for 'not done yet': asked for ever.
@@ -412,38 +417,38 @@ fn seed_50986_makes_a_file_once_more_that_is_closed() {
 /// lease of it.
 #[test]
 fn seed_5_writes_to_a_file_that_is_being_made() {
-    check(5);
+    check_unoffered(5);
 }
 
 /// A client went on in a directory that it had made, and its shard, which gave no more leases, refused what it did there.
 #[test]
 fn seed_11096_goes_on_in_a_directory_of_which_it_has_no_lease() {
-    check(11_096);
+    check_unoffered(11_096);
 }
 
 /// A new leader took a file for open that an entry of the leader before had opened: its client had closed it since.
 #[test]
 fn seed_21928_has_closed_what_an_earlier_leader_opened() {
-    check(21_928);
+    check_unoffered(21_928);
 }
 
 /// A host slept with an introduction, woke, led, and took that for what the client had to say: others were let at what it had got since.
 #[test]
 fn seed_31281_introduced_itself_long_ago() {
-    check(31_281);
+    check_unoffered(31_281);
 }
 
 /// A directory was moved while another client had it delegated: its `ctime` changed before that client was asked for it.
 #[test]
 fn seed_771163_moves_a_directory_that_is_delegated() {
-    check(771_163);
+    check_unoffered(771_163);
 }
 
 /// Somebody removed a directory by its name, which was made while that was on its way: the shard had looked for it before that, and delegated it
 /// after it. What was made there was lost.
 #[test]
 fn seed_600313_removes_a_directory_that_is_being_made() {
-    check(600_313);
+    check_unoffered(600_313);
 }
 
 /// Two parts of a file shared a stripe; the first was packed elsewhere, and slots moved before the second was committed: nothing was left of

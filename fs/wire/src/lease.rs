@@ -2,7 +2,7 @@
 //!
 //! Leases are granted with the answers of service [`meta`](crate::meta). Here a client says that it is alive and is told
 //! what to give up ([`LeaseRequest::Poll`], answered as soon as there is anything, or after [`LeaseRequest::Poll::wait_ms`]),
-//! and says that it has ([`LeaseRequest::Give`]).
+//! and says that it has ([`LeaseRequest::Give`]). What it has no room for it has itself asked for ([`LeaseRequest::Offer`]).
 
 use forebay_types::{FsId, InodeId, LeaseMode, OpId, SessionId, ShardId};
 use serde::{Deserialize, Serialize};
@@ -46,6 +46,20 @@ pub enum LeaseRequest {
         /// The name of its first part.
         round: OpId,
     },
+    /// The session wants to be asked for leases, whether or not the leader knows of them. It gives none back unasked: that might come
+    /// after it was granted anew.
+    Offer {
+        /// The session.
+        session: SessionId,
+        /// The shard.
+        shard: ShardId,
+        /// The number of its introduction.
+        number: u64,
+        /// The filesystem.
+        fs: FsId,
+        /// The inodes.
+        inodes: Vec<InodeId>,
+    },
 }
 
 /// A shard to whose leader a session has introduced itself.
@@ -68,7 +82,7 @@ pub struct Given {
     pub ino: InodeId,
     /// What is kept.
     pub keep: Option<LeaseMode>,
-    /// The revocation that this follows; 0 for none.
+    /// The revocation that this follows.
     pub number: u64,
 }
 

@@ -515,6 +515,8 @@ fn lease_messages() {
     check("lease-poll", &LeaseRequest::Poll { session: SessionId(5), shards, wait_ms: 2500 });
     let leases = vec![Given { fs, ino, keep, number: 5 }];
     check("lease-give", &LeaseRequest::Give { session: SessionId(5), shard: ShardId(7), number: 1 << 32, leases });
+    let (session, shard, inodes) = (SessionId(5), ShardId(7), vec![ino]);
+    check("lease-offer", &LeaseRequest::Offer { session, shard, number: 1 << 32, fs, inodes });
     let revokes = vec![Revoke { fs, ino, mode: LeaseMode::Shared, keep: None, number: 5 }];
     check("lease-standings", &LeaseReply::Standings(vec![Standing::Good { told: 5, revokes }, Standing::Unknown]));
 }

@@ -1,21 +1,16 @@
 //! Giving leases back: nothing of an inode is left here that its shard does not know, nor at whoever it was passed on to.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
 use forebay_net::call_lease;
-use forebay_types::{FsId, InodeId, LeaseMode, ShardId};
+use forebay_types::{InodeId, LeaseMode, ShardId};
 use forebay_wire::lease::{Given, LeaseReply, LeaseRequest, Revoke};
 use futures::StreamExt;
 
 use super::{AT_ONCE, Leases, POLL_PAUSE, POLL_SLACK};
 use crate::filesystem::Filesystem;
 
-/// Most inodes believed before some are given up.
-const MOST_BELIEFS: usize = 1 << 18;
-/// How many are given up then.
-const GIVEN_UP_AT_ONCE: usize = 1 << 12;
 /// Longest wait for an answer that may have brought what is asked for.
 const ANSWER_WAIT: Duration = Duration::from_millis(20);
 /// A beholder that takes longer to forget, and so longer than a kernel believes names briefly, may be waiting for a call of this client.
@@ -45,7 +40,7 @@ impl Leases {
 
     /// An inode is given up, but for what may be kept. What is returned is there where something may have been written behind it: to be
     /// kept until that has been written back.
-    fn give_up(&self, ino: InodeId, keep: Option<LeaseMode>, revocation: Option<u64>) -> Option<WriteBack<'_>> {
+    fn give_up(&self, ino: InodeId, keep: Option<LeaseMode>, revocation: u64) -> Option<WriteBack<'_>> {
         let is_here = self.delegations.look(|mirrors| mirrors.answers_for(ino));
         let is_behind = self.lock().begin_write_back(ino, keep, is_here, revocation);
         is_behind.then(|| WriteBack { leases: self, ino })
@@ -62,7 +57,7 @@ impl Filesystem {
             let Revoke { fs, ino, mode, keep, number: revocation } = revoke;
             this.end_turn(ino, mode).await;
             let forgotten = keep.is_none().then(|| this.shards.leases.forget(ino));
-            this.hand_over(ino, keep, Some(revocation)).await;
+            this.hand_over(ino, keep, revocation).await;
             let given = Given { fs, ino, keep, number: revocation };
             if let Some(forgotten) = forgotten {
                 this.forget_for(shard, number, given, forgotten).await;
@@ -97,15 +92,8 @@ impl Filesystem {
         }
     }
 
-    /// Stops believing an inode unasked: nothing of it is left here or at the beholder.
-    async fn stop_believing(&self, ino: InodeId) {
-        let forgotten = self.shards.leases.forget(ino);
-        self.hand_over(ino, None, None).await;
-        forgotten.await;
-    }
-
     /// Nothing of an inode is left here but what may be kept, and its shard knows all that was done to it.
-    async fn hand_over(&self, ino: InodeId, keep: Option<LeaseMode>, revocation: Option<u64>) {
+    async fn hand_over(&self, ino: InodeId, keep: Option<LeaseMode>, revocation: u64) {
         self.shards.leases.leave(ino).await;
         let behind = self.shards.leases.give_up(ino, keep, revocation);
         if self.shards.leases.delegations.has_file(ino) {
@@ -134,6 +122,7 @@ impl Filesystem {
     async fn tell_given(&self, shard: ShardId, number: u64, leases: Vec<Given>) {
         let request = LeaseRequest::Give { session: self.session(), shard, number, leases };
         let cluster = &self.shards.cluster;
+        self.shards.leases.given.notify_waiters();
         while self.shards.session.check().is_ok() && self.shards.leases.lock().number(shard) == number {
             let Some(map) = cluster.known_map() else { return };
             let Some(host) = cluster.leader(&map, shard) else { return };
@@ -161,35 +150,5 @@ impl Filesystem {
                 leases.forget(ino).await;
             }
         }
-    }
-
-    pub(super) fn make_room(&self) {
-        let given: Vec<InodeId> = {
-            let core = self.shards.leases.lock();
-            if core.len() < MOST_BELIEFS { Vec::new() } else { core.some(GIVEN_UP_AT_ONCE) }
-        };
-        if given.is_empty() {
-            return;
-        }
-        let this = self.clone();
-        tokio::spawn(async move {
-            let mut by_shard: BTreeMap<ShardId, Vec<InodeId>> = BTreeMap::new();
-            given.into_iter().for_each(|ino| by_shard.entry(ino.shard()).or_default().push(ino));
-            for (shard, inodes) in by_shard {
-                this.give_up_freely(shard, inodes).await;
-            }
-        });
-    }
-
-    async fn give_up_freely(&self, shard: ShardId, inodes: Vec<InodeId>) {
-        let number = self.shards.leases.lock().number(shard);
-        self.shards.end_rests_of(inodes.iter().copied());
-        let stop = |ino| self.stop_believing(ino);
-        futures::stream::iter(inodes.clone()).for_each_concurrent(AT_ONCE, stop).await;
-        let fs: FsId = self.id();
-        let given = inodes.iter().map(|&ino| Given { fs, ino, keep: None, number: 0 }).collect();
-        self.tell_given(shard, number, given).await;
-        // What was granted while the leader had not heard of it yet is not held there any more.
-        futures::stream::iter(inodes).for_each_concurrent(AT_ONCE, stop).await;
     }
 }

@@ -4,7 +4,7 @@ use forebay_types::{LeaseMode, SessionId};
 use forebay_wire::lease::Revoke;
 
 use super::turns::Turns;
-use super::{COOL_DOWN_NS, DISPUTE_NS, Holder, Inode, LeaseTable, Leases, Nanos};
+use super::{COOL_DOWN_NS, DISPUTE_NS, Holder, Inode, LeaseTable, Leases, Member, Nanos};
 
 /// Changes that are not to be told of before others have given back their leases.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,8 +46,17 @@ impl Leases {
     }
 }
 
+impl Member {
+    /// It is going to be told of a revocation; the number of that.
+    fn ask(&mut self, (fs, ino): Inode, mode: LeaseMode, keep: Option<LeaseMode>) -> u64 {
+        self.told += 1;
+        self.revokes.push_back(Revoke { fs, ino, mode, keep, number: self.told });
+        self.told
+    }
+}
+
 impl LeaseTable {
-    /// The session has given up its lease, or keeps it as shared, because of a revocation or (0) by itself. Who keeps as shared what he was asked
+    /// The session has given up its lease, or keeps it as shared, because of a revocation or (0) as the inode is gone. Who keeps as shared what he was asked
     /// for altogether is *held up*: changes may be made, and are told of when he has given up the rest.
     pub fn give(&mut self, session: SessionId, inode: Inode, keep: Option<LeaseMode>, number: u64) {
         let Some(leases) = self.inodes.get_mut(&inode) else { return };
@@ -68,6 +77,17 @@ impl LeaseTable {
                 *holder = Holder { mode: LeaseMode::Shared, giving: Some(Giving { is_held_up: true, ..giving }) };
             }
             _ => {}
+        }
+    }
+
+    /// The session has no room for what it believes of an inode: it is asked for that as if somebody else needed it, but that makes no dispute.
+    /// Also where it has no lease here, as of what it has removed: it stops believing only when it is asked.
+    pub fn offered(&mut self, session: SessionId, inode: Inode, now: Nanos) {
+        if self.holds(inode, session) {
+            self.revoke(inode, session, None, now);
+        } else if let Some(member) = self.members.get_mut(&session) {
+            member.ask(inode, LeaseMode::Shared, None);
+            self.revocations += 1;
         }
     }
 
@@ -149,11 +169,9 @@ impl LeaseTable {
         let Some(holder) = self.inodes.get_mut(&inode).and_then(|leases| leases.holders.get_mut(&session)) else {
             return;
         };
-        let mode = holder.mode;
         let Some(member) = self.members.get_mut(&session) else { return };
-        member.told += 1;
+        let number = member.ask(inode, holder.mode, keep);
         self.revocations += 1;
-        holder.giving = Some(Giving { keep, since, number: member.told, shared, is_held_up: false });
-        member.revokes.push_back(Revoke { fs: inode.0, ino: inode.1, mode, keep, number: member.told });
+        holder.giving = Some(Giving { keep, since, number, shared, is_held_up: false });
     }
 }

@@ -147,22 +147,31 @@ impl Metadata {
             }
             LeaseRequest::Entrust { round, parts } => self.entrusted.keep(round, parts),
             LeaseRequest::Withdraw { round } => self.entrusted.withdraw(round),
-            LeaseRequest::Give { session, shard, number, leases } => {
-                // Who asks somebody else than the leader that asked for them has to ask again: that one waits for them.
-                let unknown = || LeaseReply::Standings(vec![Standing::Unknown]);
-                let Some(served) = self.table.get(shard) else { return unknown() };
-                let mut desk = served.leases.lock();
-                if !desk.beliefs.table.knows(session, number) {
-                    return unknown();
-                }
-                leases.iter().for_each(|lease| {
-                    desk.beliefs.table.give(session, (lease.fs, lease.ino), lease.keep, lease.number)
-                });
-                drop(desk);
-                served.leases.notify();
-                LeaseReply::Done
+            LeaseRequest::Give { session, shard, number, leases } => self.change(shard, session, number, |table| {
+                leases.iter().for_each(|lease| table.give(session, (lease.fs, lease.ino), lease.keep, lease.number));
+            }),
+            LeaseRequest::Offer { session, shard, number, fs, inodes } => {
+                self.change(shard, session, number, |table| {
+                    let now = self.clock.nanos();
+                    inodes.iter().for_each(|ino| table.offered(session, (fs, *ino), now));
+                })
             }
         }
+    }
+
+    /// Changes a shard's table for a session that is known there by a number.
+    fn change(&self, shard: ShardId, session: SessionId, number: u64, how: impl FnOnce(&mut LeaseTable)) -> LeaseReply {
+        // Who asks somebody else than the leader that has its leases has to ask again: that one may wait for them.
+        let unknown = || LeaseReply::Standings(vec![Standing::Unknown]);
+        let Some(served) = self.table.get(shard) else { return unknown() };
+        let mut desk = served.leases.lock();
+        if !desk.beliefs.table.knows(session, number) {
+            return unknown();
+        }
+        how(&mut desk.beliefs.table);
+        drop(desk);
+        served.leases.notify();
+        LeaseReply::Done
     }
 
     /// A session is alive, and knows of everything that it says; false where it has to introduce itself.

@@ -26,6 +26,7 @@ mod partition;
 mod power;
 mod quota;
 mod rebuild;
+mod room;
 mod scrub;
 mod split;
 mod stats;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use forebay_cache::claims;
+use forebay_cache::{Old, claims};
 use forebay_types::{Cred, Epoch, HostId, InodeId, LeaseMode, ShardId, limits};
 use forebay_wire::lease::{Given, Known, LeaseReply, LeaseRequest, Revoke, Standing};
 use forebay_wire::meta::{Behind, LocksHeld, MetaCall, MetaError, MetaReply, MetaRequest, ReadOp};
@@ -207,6 +207,18 @@ impl Client {
             }
         }
         self.start_polls(step);
+        self.offer(step);
+    }
+
+    /// Offers the oldest leases, where there are too many. What is not asked for is offered again, so nobody waits for an answer.
+    fn offer(&mut self, step: &mut Step<'_>) {
+        for Old { ino, .. } in self.cache.oldest(self.cache.len().saturating_sub(self.most_believed), self.now(step)) {
+            let (shard, id) = (ino.shard(), self.number());
+            let (session, number) = (self.session, self.cache.number(shard));
+            let request = LeaseRequest::Offer { session, shard, number, fs: FS, inodes: vec![ino] };
+            let offer = Body::Lease { id, request, timeout_ns: POLL_SLACK_NS };
+            step.send(self.node(), Node::Host(self.leader(shard)), offer);
+        }
     }
 
     /// The pause after a poll that failed is over: whoever leads these shards now is found by asking for any of them.
@@ -233,7 +245,7 @@ impl Client {
         }
         let is_behind = step.sabotage != Some(Sabotage::KeptBeliefs) && {
             let is_here = self.mirrors.answers_for(ino);
-            self.cache.begin_write_back(ino, keep, is_here, Some(number))
+            self.cache.begin_write_back(ino, keep, is_here, number)
         };
         let mut todo = Vec::new();
         todo.extend(self.mirrors.has_file(ino).then_some(Do::WriteBack(ino)));

@@ -130,6 +130,8 @@ pub(crate) struct Client {
     pub quiet: bool,
     /// Whether it asks to be given leases.
     pub wants_leases: bool,
+    /// Inodes that it believes before it offers the oldest.
+    pub most_believed: usize,
 }
 
 impl Client {
@@ -175,6 +177,7 @@ impl Client {
             workload,
             quiet: false,
             wants_leases: true,
+            most_believed: usize::MAX,
         }
     }
 

@@ -62,6 +62,14 @@ impl Host {
                 }
                 step.send(self.node(), from, Body::LeaseAnswer { id, reply });
             }
+            // No client waits for the answer.
+            LeaseRequest::Offer { session, shard, number, fs, inodes } => {
+                if let Some(replica) = self.replicas.get_mut(&shard)
+                    && replica.beliefs.table.knows(session, number)
+                {
+                    inodes.into_iter().for_each(|ino| replica.beliefs.table.offered(session, (fs, ino), now));
+                }
+            }
         }
     }
 

@@ -1,0 +1,78 @@
+//! A client believes no more than [`ClientOptions::most_leases`](crate::ClientOptions::most_leases) inodes for long: it offers the oldest
+//! to their leaders, which ask for them, and they are [given back](super::giving) as any other.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use forebay_cache::Old;
+use forebay_net::call_lease;
+use forebay_types::ShardId;
+use forebay_wire::lease::{LeaseReply, LeaseRequest};
+use futures::future::join_all;
+
+use super::{POLL_PAUSE, POLL_SLACK};
+use crate::filesystem::Filesystem;
+
+/// This part of all is made room of each time, as all have to be looked at for that.
+const PART: usize = 16;
+/// Inodes offered together: others who need one of them wait until it is its turn.
+const OFFERED_AT_ONCE: usize = 1024;
+/// Longest wait for what was offered to be asked for. What was not is offered again.
+const ASKED_WITHIN: Duration = Duration::from_secs(2);
+
+impl Filesystem {
+    /// How many inodes are believed.
+    #[must_use]
+    pub fn leases(&self) -> usize {
+        self.shards.leases.lock().len()
+    }
+
+    /// Makes room whenever there are too many leases, for ever.
+    pub(crate) async fn keep_leases_few(self) {
+        let leases = &self.shards.leases;
+        loop {
+            if self.leases() <= leases.most {
+                leases.crowded.notified().await;
+                continue;
+            }
+            let oldest = {
+                let core = leases.lock();
+                core.oldest(core.len().div_ceil(PART), leases.now())
+            };
+            let mut has_made_room = false;
+            for some in oldest.chunks(OFFERED_AT_ONCE) {
+                let mut by_shard: BTreeMap<ShardId, Vec<Old>> = BTreeMap::new();
+                for old in some.iter().filter(|old| leases.lock().is_old(old)) {
+                    by_shard.entry(old.ino.shard()).or_default().push(*old);
+                }
+                let offers = by_shard.into_iter().map(|(shard, old)| self.offer(shard, old));
+                has_made_room |= join_all(offers).await.contains(&Some(()));
+            }
+            if !has_made_room {
+                // Nobody announces when a leader can be reached again.
+                tokio::time::sleep(POLL_PAUSE).await;
+            }
+        }
+    }
+
+    /// Offers leases to a shard's leader, and waits until they are being given back. `None` where they are not.
+    async fn offer(&self, shard: ShardId, mut old: Vec<Old>) -> Option<()> {
+        let (leases, cluster) = (&self.shards.leases, &self.shards.cluster);
+        let peer = cluster.peer(&cluster.leader(&*cluster.known_map()?, shard)?.address);
+        let (number, inodes) = (leases.lock().number(shard), old.iter().map(|old| old.ino).collect());
+        let request = LeaseRequest::Offer { session: self.session(), shard, number, fs: self.id(), inodes };
+        // Polls find out who leads, where this one does not.
+        call_lease(&peer, &request, POLL_SLACK).await.ok().filter(|reply| *reply == LeaseReply::Done)?;
+        let asked = async {
+            loop {
+                let given = leases.given.notified();
+                while old.pop_if(|old| !leases.lock().is_old(old)).is_some() {}
+                if old.is_empty() {
+                    return;
+                }
+                given.await;
+            }
+        };
+        tokio::time::timeout(ASKED_WITHIN, asked).await.ok()
+    }
+}
