@@ -280,6 +280,7 @@ fn a_tree_of_sources_goes_in_and_out_with_its_checksums() {
 }
 
 /// Files of one directory, enough for it to be split; with `FOREBAY_DIRECTORY_FILES=1000000` a mount has more than it keeps leases of.
+/// That takes longer than nextest waits: run it with `cargo test`.
 const DIRECTORY_FILES: u32 = 70_000;
 /// For every so many files of it, each step may take so long.
 const DIRECTORY_PACE: (u32, Duration) = (100_000, Duration::from_secs(300));

@@ -646,7 +646,7 @@ fn who_has_made_something_has_a_lease_of_it_and_is_asked_for_it_where_there_are_
     assert!(!table.is_empty());
 }
 
-/// A client that had too many leases gave some back unasked, which took those that it had been granted anew.
+/// A client that had too many leases gave some back unasked, which could take those that it had been granted anew.
 #[test]
 fn a_lease_that_is_offered_stays_until_it_is_asked_for_and_given() {
     let (mut table, a, _) = two();

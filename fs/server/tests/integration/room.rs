@@ -50,7 +50,7 @@ async fn who_makes_very_many_files_keeps_leases_of_the_last() {
     }
 }
 
-/// A directory was given back unasked and delegated anew before its leader heard of the former: what was done in it then was refused.
+/// A directory that is given back unasked may be delegated anew before its leader hears of the former: what is done in it then would be refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_has_room_for_nothing_loses_nothing() {
     let world = Testbed::start(Plan::SIX).await;
