@@ -190,14 +190,9 @@ impl Lab {
     }
 
     /// Ends the lab and reports what it failed to end.
-    pub fn end(self) -> Result<(), LabError> {
-        self.end_within(END)
-    }
-
-    /// [`Self::end`] of a lab with so many files that removing them takes longer than that waits.
-    pub fn end_within(mut self, deadline: Duration) -> Result<(), LabError> {
+    pub fn end(mut self) -> Result<(), LabError> {
         let complaints = self.complaints();
-        self.keeper.end(&self.inner, deadline)?;
+        self.keeper.end(&self.inner)?;
         if complaints.is_empty() { Ok(()) } else { Err(LabError::Complaints(complaints)) }
     }
 
@@ -219,7 +214,7 @@ impl Lab {
             self.inner.reap();
             std::thread::sleep(Duration::from_millis(100));
         }
-        self.keeper.end(&self.inner, END)
+        self.keeper.end(&self.inner)
     }
 
     /// Lets the lab outlive this process, which should end soon: commands it has started stay its children, and the lab cannot be
@@ -254,7 +249,7 @@ impl Drop for Lab {
         if panicking {
             self.inner.save_logs();
         }
-        if let Err(error) = self.keeper.end(&self.inner, END) {
+        if let Err(error) = self.keeper.end(&self.inner) {
             eprintln!("lab {}: {error}", self.inner.id);
         }
         assert!(complaints.is_empty(), "{}", LabError::Complaints(complaints));
@@ -298,13 +293,13 @@ impl Keeper {
     }
 
     /// Ends the lab once; later calls do nothing.
-    fn end(&mut self, inner: &Inner, deadline: Duration) -> Result<(), LabError> {
+    fn end(&mut self, inner: &Inner) -> Result<(), LabError> {
         self.lifeline = None;
         if std::mem::replace(&mut self.over, true) {
             return Ok(());
         }
         let keeper_log = inner.state.join("log/keeper.log");
-        let status = wait::until("the lab has ended", deadline, || {
+        let status = wait::until("the lab has ended", END, || {
             inner.reap();
             let ended = self.process.try_wait().context(|| "wait for the keeper".to_owned())?;
             Ok(ended.map_or_else(

@@ -27,8 +27,6 @@ const SERVERS: u32 = 6;
 /// How long a peer may take for one step of its start.
 const STEP: Duration = Duration::from_secs(120);
 const UNMOUNTED: Duration = Duration::from_secs(60);
-/// How long a peer's lab may take to be gone. MooseFS leaves three files for each of a tree of 200,000, and a disk removes about 6,000 a second.
-const REMOVED: Duration = Duration::from_secs(600);
 /// Lines of each log that are shown after a failure.
 const TAIL: usize = 4;
 
@@ -145,7 +143,7 @@ impl Running {
 
     /// Ends everything.
     pub fn end(self) -> Result<(), LabError> {
-        self.stage.lab.end_within(REMOVED)
+        self.stage.lab.end()
     }
 }
 
