@@ -507,6 +507,13 @@ fn seed_11421511882452862782_of_bytes_leaves_both_chunks_to_one_drive() {
     check_whole(11_421_511_882_452_862_782);
 }
 
+/// The only host's store stood still for minutes. Programs that asked again and again kept a client of the simulator from renewing its session,
+/// which real ones do apart from everything else: it was ended, and they waited for ever.
+#[test]
+fn seed_1764235886157989264_of_bytes_keeps_its_session_while_no_shard_answers() {
+    check_whole(1_764_235_886_157_989_264);
+}
+
 /// Seeds drawn from outside, for `FOREBAY_SIM_SECONDS` (60, or 3 in the profile `fast`); or the one of
 /// `FOREBAY_SIM_SEED`.
 fn fresh_seeds(check: fn(u64) -> u64) {

@@ -24,6 +24,7 @@ use crate::net::{Body, Node};
 const TIMEOUT_NS: u64 = 1_500 * MS;
 /// A client believes a lease for this part of its time only: clocks run apart.
 const GOOD_NS: u64 = limits::LEASE_MS * MS / 10 * 9;
+const RENEW_NS: u64 = 2_500 * MS;
 const POLL_WAIT_MS: u32 = 2_500;
 const POLL_SLACK_NS: u64 = 1_000 * MS;
 const POLL_PAUSE_NS: u64 = 50 * MS;
@@ -78,6 +79,15 @@ impl Contact {
         if self.world.replicas().is_some() {
             let shards = self.world.shard_ids();
             shards.for_each(|shard| self.world.tasks.spawn(life, self.clone().stay_known(shard)));
+            self.world.tasks.spawn(life, self.clone().renew());
+        }
+    }
+
+    /// Keeps its session, whatever shards answer. The twin of `client`'s `session.rs`.
+    async fn renew(self: Rc<Self>) {
+        while !self.is_over.get() {
+            self.world.renew(self.session);
+            self.world.tasks.sleep(RENEW_NS).await;
         }
     }
 
@@ -248,7 +258,6 @@ impl Contact {
     /// Says to a shard's leader that this client is alive, and gives back what it asks for.
     async fn stay_known(self: Rc<Self>, shard: ShardId) {
         while !self.is_over.get() {
-            self.world.renew(self.session);
             let polled = match self.introduce(shard).await {
                 Some(number) => self.poll(shard, number).await,
                 None => None,
