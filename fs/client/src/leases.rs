@@ -7,6 +7,8 @@
 mod giving;
 mod room;
 
+pub(crate) use room::Ahead;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};

@@ -10,7 +10,7 @@ use forebay_wire::meta::{
 
 use crate::ClientError;
 use crate::filesystem::Filesystem;
-use crate::leases::Change;
+use crate::leases::{Ahead, Change};
 use crate::shard::reply;
 
 /// A name that was found or made.
@@ -194,6 +194,7 @@ impl Filesystem {
         limit: u32,
         with_attrs: bool,
     ) -> Result<(Vec<DirEntry>, bool), ClientError> {
+        let with_attrs = with_attrs && self.has_room(if after == 0 { Ahead::Likely } else { Ahead::Listed(limit) });
         if after == 0
             && with_attrs
             && limit >= ENTRIES_AHEAD

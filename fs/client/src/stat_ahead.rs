@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::Attempts;
 use crate::filesystem::Filesystem;
+use crate::leases::Ahead;
 
 /// Longest wait for many files at once: who wants one of them asks for it alone then.
 const WAIT: Duration = Duration::from_secs(1);
@@ -32,6 +33,9 @@ impl Stats {
 impl Filesystem {
     /// Attributes of an inode, where they are asked for together with others; `None` where it is to be asked for alone.
     pub(crate) async fn stat_with_others(&self, ino: InodeId) -> Option<Attr> {
+        if !self.has_room(Ahead::Likely) {
+            return None;
+        }
         let until = Instant::now() + WAIT;
         loop {
             // Before looking: no news are missed.

@@ -7,6 +7,7 @@ use forebay_net::call_lease;
 use forebay_types::{InodeId, LeaseMode, ShardId};
 use forebay_wire::lease::{Given, LeaseReply, LeaseRequest, Revoke};
 use futures::StreamExt;
+use tokio::sync::mpsc;
 
 use super::{AT_ONCE, Leases, POLL_PAUSE, POLL_SLACK};
 use crate::filesystem::Filesystem;
@@ -64,9 +65,21 @@ impl Filesystem {
             }
             given
         };
-        // Each is told as soon as it is given up, together with those that are by then.
-        let given = futures::stream::iter(revokes).map(give).buffer_unordered(AT_ONCE).ready_chunks(AT_ONCE);
-        given.for_each_concurrent(AT_ONCE, |given| this.tell_given(shard, number, given)).await;
+        // One message is on its way at a time, and the next has all that were given up meanwhile: of thousands each would have its own.
+        let (done, mut given) = mpsc::unbounded_channel();
+        let give_all = async move {
+            let mut all = futures::stream::iter(revokes).map(give).buffer_unordered(AT_ONCE);
+            while let Some(one) = all.next().await {
+                done.send(one).expect("all are waited for");
+            }
+        };
+        let tell_all = async {
+            let mut some = Vec::new();
+            while given.recv_many(&mut some, AT_ONCE).await > 0 {
+                this.tell_given(shard, number, std::mem::take(&mut some)).await;
+            }
+        };
+        tokio::join!(give_all, tell_all);
     }
 
     /// Others have asked for a lease. A directory that has just been delegated is kept for a moment, while something is done there; also one

@@ -1,5 +1,7 @@
 //! A client believes no more than [`ClientOptions::most_leases`](crate::ClientOptions::most_leases) inodes for long: it offers the oldest
 //! to their leaders, which ask for them, and they are [given back](super::giving) as any other.
+//!
+//! A lease is taken sooner than it is given back. So what nobody has asked for yet is told [ahead](Ahead) only while there is room for it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,12 +17,32 @@ use crate::filesystem::Filesystem;
 
 /// This part of all is made room of each time, as all have to be looked at for that.
 const PART: usize = 16;
+/// With this part too many, making room is far behind.
+const FAR_BEHIND: usize = 4;
 /// Inodes offered together: others who need one of them wait until it is its turn.
 const OFFERED_AT_ONCE: usize = 1024;
 /// Longest wait for what was offered to be asked for. What was not is offered again.
 const ASKED_WITHIN: Duration = Duration::from_secs(2);
 
+/// What is told before anybody wants it, and comes with a lease of each file.
+#[derive(Clone, Copy)]
+pub(crate) enum Ahead {
+    /// Attributes that are likely to be wanted: room is made for them, unless that is far behind.
+    Likely,
+    /// Those of the later pages of a listing, so many: most who list a large directory want only names, so nothing has to go for them.
+    Listed(u32),
+}
+
 impl Filesystem {
+    /// Whether there is room for that.
+    pub(crate) fn has_room(&self, ahead: Ahead) -> bool {
+        let most = self.shards.leases.most;
+        match ahead {
+            Ahead::Likely => self.leases() <= most.saturating_add(most / FAR_BEHIND),
+            Ahead::Listed(count) => self.leases() + count as usize <= most,
+        }
+    }
+
     /// How many inodes are believed.
     #[must_use]
     pub fn leases(&self) -> usize {

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_client::{ClientOptions, Filesystem};
-use forebay_testbed::directories::{directory, make, names, read};
+use forebay_testbed::directories::{directory, directory_of, leader, make, names, read};
 use forebay_testbed::{Plan, Testbed, until};
-use forebay_types::{Cred, InodeId};
-use forebay_wire::meta::SetAttr;
+use forebay_types::{Cred, InodeId, ShardId};
+use forebay_wire::meta::{DirEntry, SetAttr};
 
 const ROOT: Cred = Cred::ROOT;
 const SOON: Duration = Duration::from_secs(60);
@@ -75,4 +75,53 @@ async fn who_only_looks_makes_room_too() {
     }
     until("there is room again", SOON, async || looker.leases() <= MOST).await;
     assert!(!looker.has_lease(made[0]) && looker.has_lease(made[made.len() - 1]));
+}
+
+/// Who listed a million files took a lease of each, faster than it could give them back: its memory grew with the directory.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_lists_a_large_directory_takes_no_more_leases_than_it_has_room_for() {
+    const PAGE: u32 = 10;
+    let world = Testbed::start(Plan::SIX).await;
+    let (one, looker) =
+        (world.mount_delegating("one").await, world.mount_delegating_with("looker", with_room_for(MOST)).await);
+    let dir = directory(&one, b"d").await;
+    let made = make_files(&one, dir, 10 * MOST).await;
+    one.unmount().await.unwrap();
+    let (mut listed, mut end) = (Vec::<DirEntry>::new(), false);
+    while !end {
+        let after = listed.last().map_or(0, |entry| entry.cookie);
+        let page = looker.readdir(&ROOT, dir, after, PAGE, true).await.unwrap();
+        listed.extend(page.0);
+        end = page.1;
+        assert!(looker.leases() <= MOST, "{} leases with {} entries", looker.leases(), listed.len());
+    }
+    listed.retain(|entry| entry.name.starts_with(b"f"));
+    assert_eq!(listed.iter().map(|entry| entry.ino).collect::<Vec<_>>(), made);
+    let with_attrs = listed.iter().filter(|entry| entry.attr.is_some()).count();
+    assert!((MOST / 2..=MOST).contains(&with_attrs), "{with_attrs} are told with attributes");
+    for (n, ino) in made.iter().enumerate() {
+        assert_eq!(looker.getattr(*ino).await.unwrap().size, content(n).len() as u64);
+    }
+    until("there is room again", SOON, async || looker.leases() <= MOST).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn room_is_made_though_the_oldest_leases_are_of_a_leader_that_does_not_answer() {
+    let world = Testbed::start_wired(Plan::SIX).await;
+    let (one, looker) = (world.mount("one").await, world.mount_delegating_with("looker", with_room_for(MOST)).await);
+    let (far, near) = (directory_of(&one, ShardId(1)).await, directory_of(&one, ShardId(2)).await);
+    let apart = async || leader(&one, far.shard()).await.0 != leader(&one, near.shard()).await.0;
+    until("leaders are spread", SOON, apart).await;
+    let (old, new) = (make_files(&one, far, MOST / 2).await, make_files(&one, near, 2 * MOST).await);
+    for ino in &old {
+        looker.getattr(*ino).await.unwrap();
+    }
+    world.stall("looker", leader(&one, far.shard()).await.0);
+    for ino in &new {
+        looker.getattr(*ino).await.unwrap();
+    }
+    one.set(&ROOT, old[0], SetAttr { mode: Some(0o604), ..SetAttr::default() }).await.unwrap();
+    assert!(!looker.has_lease(old[0]), "it was changed");
+    until("there is room again", SOON, async || looker.leases() <= MOST).await;
+    assert!(!looker.has_lease(new[0]) && looker.has_lease(new[new.len() - 1]));
 }
