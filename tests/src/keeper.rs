@@ -111,7 +111,7 @@ fn end_hub(hub: &mut Child) -> Result<(), LabError> {
     .map(|_| ())
 }
 
-/// Removes a lab's files. Its mounts were in namespaces that have ended, so nothing can be mounted below.
+/// Removes the files of a lab, or of a node without power. Its mounts were in namespaces that have ended, so nothing can be mounted below.
 pub fn remove(state: &Path) -> Result<(), LabError> {
     match std::fs::remove_dir_all(state) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

@@ -16,6 +16,7 @@ use super::place::Place;
 use super::quiet::Rest;
 use super::usage;
 use crate::error::LabError;
+use crate::keeper;
 use crate::lab::Lab;
 use crate::node::{Node, User};
 use crate::wait::{self, Seen};
@@ -141,9 +142,18 @@ impl Running {
         self.stage.explain(error)
     }
 
-    /// Ends everything.
+    /// Ends everything. Servers may have several files for each that was ever made, as MooseFS frees them slowly. Those are removed here, on all
+    /// disks at once: that takes as long as they are many, and is not what the end of a lab waits for.
     pub fn end(self) -> Result<(), LabError> {
-        self.stage.lab.end()
+        let Stage { lab, servers, .. } = self.stage;
+        // Clients first: none is to wait for a server that has gone.
+        lab.names().iter().rev().try_for_each(|name| lab.power_fail(name))?;
+        let disks: Vec<_> = servers.iter().map(Node::disk).collect();
+        std::thread::scope(|scope| {
+            let threads: Vec<_> = disks.iter().map(|disk| scope.spawn(|| keeper::remove(disk))).collect();
+            threads.into_iter().try_for_each(|thread| thread.join().expect("removing files does not panic"))
+        })?;
+        lab.end()
     }
 }
 
