@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use super::peers::Peer;
 
 /// Groups of figures, in the order they are measured.
-pub const GROUPS: [&str; 12] =
-    ["seq", "rand", "sync", "small", "md", "tree", "memory", "shared", SCALE, PACKING, FAILOVER, DEGRADED];
+pub const GROUPS: [&str; 13] =
+    ["seq", "rand", "sync", "small", "md", "tree", "memory", "shared", SCALE, PACKING, FAILOVER, DEGRADED, DIRECTORY];
 /// Creation with more mounts and shards: measured only when asked for by name.
 pub const SCALE: &str = "scale";
 /// A file that was written at random, before and after it is put together.
@@ -15,8 +15,10 @@ pub const PACKING: &str = "packing";
 pub const FAILOVER: &str = "failover";
 /// Work while hosts are down, and while what one had is restored.
 pub const DEGRADED: &str = "degraded";
+/// One very large directory: measured only when asked for by name.
+pub const DIRECTORY: &str = "directory";
 /// Groups that are Forebay's alone.
-pub const ALONE: [&str; 3] = [PACKING, FAILOVER, DEGRADED];
+pub const ALONE: [&str; 4] = [PACKING, FAILOVER, DEGRADED, DIRECTORY];
 
 const ENTRIES: u32 = 200_000;
 const FILES: u32 = 5000;
@@ -26,7 +28,7 @@ const FILES: u32 = 5000;
 pub struct Options {
     /// File for one JSON line a figure.
     pub json: Option<PathBuf>,
-    /// Only these groups; all but [`SCALE`] where none is named.
+    /// Only these groups; all but [`SCALE`] and [`DIRECTORY`] where none is named.
     pub only: Vec<String>,
     /// Other filesystems to measure beside Forebay.
     pub peers: Vec<Peer>,
@@ -35,7 +37,7 @@ pub struct Options {
     /// Files that each thread creates, looks at, reads and removes. The default is so many that what a client may keep back is a
     /// small part of them.
     pub files: u32,
-    /// Files of the tree that is unpacked and looked through, and inodes that memory is measured with.
+    /// Files of the tree that is unpacked and looked through and of the very large directory, and inodes that memory is measured with.
     pub entries: u32,
 }
 
@@ -71,7 +73,11 @@ impl Options {
 
     /// Whether a group is to be measured.
     pub fn wants(&self, group: &str) -> bool {
-        if self.only.is_empty() { group != SCALE } else { self.only.iter().any(|only| only == group) }
+        if self.only.is_empty() {
+            ![SCALE, DIRECTORY].contains(&group)
+        } else {
+            self.only.iter().any(|only| only == group)
+        }
     }
 }
 

@@ -35,7 +35,7 @@ fn mistakes_are_named() {
 
 #[test]
 fn scaling_is_measured_only_when_named() {
-    assert!(!Options::default().wants(SCALE));
+    assert!(!Options::default().wants(SCALE) && !Options::default().wants(DIRECTORY));
     assert!(Options::default().wants("md"));
     let only = parse("--only scale").expect("valid");
     assert!(only.wants(SCALE) && !only.wants("md"));

@@ -17,6 +17,8 @@ pub struct Process {
     pub cpu_seconds: f64,
     /// Resident memory.
     pub rss_bytes: f64,
+    /// The most that it has been.
+    pub peak_bytes: f64,
     /// Bytes it caused to be written to disk.
     pub written_bytes: f64,
 }
@@ -110,9 +112,11 @@ fn program(pid: u32) -> String {
 /// What a process uses; nothing when it has just ended.
 fn look(pid: u32) -> Process {
     let read = |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
+    let status = read("status");
     Process {
         cpu_seconds: cpu_seconds(&read("stat")).unwrap_or(0.0),
-        rss_bytes: field(&read("status"), "VmRSS").unwrap_or(0.0) * 1024.0,
+        rss_bytes: field(&status, "VmRSS").unwrap_or(0.0) * 1024.0,
+        peak_bytes: field(&status, "VmHWM").unwrap_or(0.0) * 1024.0,
         written_bytes: field(&read("io"), "write_bytes").unwrap_or(0.0),
     }
 }

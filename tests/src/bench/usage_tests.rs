@@ -18,7 +18,7 @@ fn a_field_is_found_by_its_whole_name() {
 
 #[test]
 fn a_process_that_has_come_since_counts_from_its_start() {
-    let process = |cpu_seconds, written_bytes| Process { cpu_seconds, written_bytes, rss_bytes: 1.0 };
+    let process = |cpu_seconds, written_bytes| Process { cpu_seconds, written_bytes, rss_bytes: 1.0, peak_bytes: 1.0 };
     let before = Usage {
         servers: BTreeMap::from([(1, process(5.0, 100.0)), (2, process(9.0, 0.0))]),
         clients: BTreeMap::from([(3, process(1.0, 0.0))]),
