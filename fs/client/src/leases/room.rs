@@ -33,14 +33,20 @@ pub(crate) enum Ahead {
     Listed(u32),
 }
 
+impl Ahead {
+    /// Whether a client has room for it that has so many leases, and should have so many at most.
+    fn fits(self, leases: usize, most: usize) -> bool {
+        match self {
+            Self::Likely => leases <= most.saturating_add(most / FAR_BEHIND),
+            Self::Listed(count) => leases + count as usize <= most,
+        }
+    }
+}
+
 impl Filesystem {
     /// Whether there is room for that.
     pub(crate) fn has_room(&self, ahead: Ahead) -> bool {
-        let most = self.shards.leases.most;
-        match ahead {
-            Ahead::Likely => self.leases() <= most.saturating_add(most / FAR_BEHIND),
-            Ahead::Listed(count) => self.leases() + count as usize <= most,
-        }
+        ahead.fits(self.leases(), self.shards.leases.most)
     }
 
     /// How many inodes are believed.
@@ -98,3 +104,7 @@ impl Filesystem {
         tokio::time::timeout(ASKED_WITHIN, asked).await.ok()
     }
 }
+
+#[cfg(test)]
+#[path = "room_tests.rs"]
+mod tests;
