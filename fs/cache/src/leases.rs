@@ -9,6 +9,7 @@
 //! all the while: the answer may be late, and others may have changed the name since.
 
 mod moments;
+mod names;
 mod room;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,8 @@ use forebay_wire::meta::{Behind, Grant, MetaAnswer, RenameHow};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use moments::Moment;
+pub use names::Learned;
+use names::Names;
 pub use room::Old;
 
 /// Nanoseconds of a monotonic clock.
@@ -29,9 +32,6 @@ pub type Target = Option<(InodeId, FileKind)>;
 
 /// Version of attributes that are not known any more: those of inodes begin with 1.
 const UNKNOWN: u64 = 0;
-/// Most names kept of one directory, and in all.
-const MOST_NAMES: usize = 1 << 17;
-const MOST_NAMES_IN_ALL: usize = 1 << 19;
 
 /// A call under way that may be answered with grants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,7 +87,6 @@ struct Standing {
 struct Belief {
     mode: LeaseMode,
     attr: Attr,
-    names: FxHashMap<Bytes, Target>,
     /// The ticket of the last call that has granted it.
     granted_by: u64,
 }
@@ -105,8 +104,8 @@ pub struct LeaseCache {
     flux: FxHashMap<(InodeId, Bytes), Flux>,
     /// What was written behind, or done in by this client alone, and is given up, until its shard has heard of all that.
     written_back: FxHashMap<InodeId, WriteBack>,
-    /// Names kept in all.
-    names: usize,
+    /// Of directories that there are beliefs of, and of no others.
+    names: Names,
     last_ticket: u64,
 }
 
@@ -248,8 +247,7 @@ impl LeaseCache {
             }
             None if granted => {
                 self.moments.remove(&attr.ino);
-                let belief = Belief { mode, attr: *attr, names: FxHashMap::default(), granted_by: ticket.number };
-                self.beliefs.insert(attr.ino, belief);
+                self.beliefs.insert(attr.ino, Belief { mode, attr: *attr, granted_by: ticket.number });
             }
             None => {}
         }
@@ -269,24 +267,22 @@ impl LeaseCache {
     }
 
     /// Learns what a name stood for when its directory had a version.
-    pub fn learn_name(&mut self, dir: InodeId, version: u64, name: &Bytes, target: Target) {
+    pub fn learn_name(&mut self, dir: InodeId, version: u64, name: &Bytes, target: Target, learned: Learned) {
         if self.flux.contains_key(&(dir, name.clone())) {
             return;
         }
-        let Some(belief) = self.beliefs.get_mut(&dir) else {
+        let Some(belief) = self.beliefs.get(&dir) else {
             return self.learn_name_for_a_moment(dir, version, name, target);
         };
-        if belief.attr.version == version && belief.names.len() < MOST_NAMES && self.names < MOST_NAMES_IN_ALL {
-            self.names += usize::from(belief.names.insert(name.clone(), target).is_none());
+        if belief.attr.version == version {
+            self.names.insert(dir, name, target, learned);
         }
     }
 
     /// This client begins to change a name.
     pub fn begin_change(&mut self, dir: InodeId, name: &Bytes) {
-        let belief = self.beliefs.get_mut(&dir);
-        let believed = belief.is_some();
-        let removed = belief.and_then(|belief| belief.names.remove(name)).is_some();
-        self.names -= usize::from(removed);
+        let believed = self.beliefs.contains_key(&dir);
+        self.names.remove(dir, name);
         let flux = self.flux.entry((dir, name.clone())).or_default();
         flux.met |= flux.changes > 0 || !believed;
         flux.changes += 1;
@@ -303,11 +299,8 @@ impl LeaseCache {
         }
         let met = flux.met;
         self.flux.remove(&key);
-        if let (Some(target), false, Some(belief)) = (now, met, self.beliefs.get_mut(&dir))
-            && belief.names.len() < MOST_NAMES
-            && self.names < MOST_NAMES_IN_ALL
-        {
-            self.names += usize::from(belief.names.insert(name.clone(), target).is_none());
+        if let Some(target) = now.filter(|_| !met && self.beliefs.contains_key(&dir)) {
+            self.names.insert(dir, name, target, Learned::Used);
         }
     }
 
@@ -370,11 +363,10 @@ impl LeaseCache {
     /// What a name stands for, where that is believed.
     #[must_use]
     pub fn name(&self, dir: InodeId, name: &[u8], now: Nanos) -> Option<Target> {
-        let names = match self.believed(dir, now) {
-            Some(belief) => &belief.names,
-            None => self.moment(dir, now)?.1,
-        };
-        names.get(name).copied()
+        match self.believed(dir, now) {
+            Some(_) => self.names.get(dir, name),
+            None => self.moment(dir, now)?.1.get(name).copied(),
+        }
     }
 
     fn believed(&self, ino: InodeId, now: Nanos) -> Option<&Belief> {
@@ -399,8 +391,8 @@ impl LeaseCache {
         match (keep, self.beliefs.get_mut(&ino)) {
             (Some(keep), Some(belief)) => belief.mode = belief.mode.min(keep),
             _ => {
-                let gone = self.beliefs.remove(&ino);
-                self.names -= gone.map_or(0, |belief| belief.names.len());
+                self.beliefs.remove(&ino);
+                self.names.remove_directory(ino);
                 self.flux.iter_mut().filter(|((dir, _), _)| *dir == ino).for_each(|(_, flux)| flux.met = true);
             }
         }

@@ -153,12 +153,12 @@ fn older_attributes_do_not_replace_newer_ones() {
 fn names_are_believed_as_of_their_directory() {
     let mut cache = good();
     let (dir, name) = (attr(1, 0).ino, Bytes::from_static(b"n"));
-    cache.learn_name(dir, 5, &name, None);
+    cache.learn_name(dir, 5, &name, None, Learned::Used);
     assert_eq!(cache.name(dir, b"n", 0), None, "the directory is not believed");
     learn(&mut cache, 1, 5);
-    cache.learn_name(dir, 4, &name, None);
+    cache.learn_name(dir, 4, &name, None, Learned::Used);
     assert_eq!(cache.name(dir, b"n", 0), None, "what was told is older than the directory");
-    cache.learn_name(dir, 5, &name, None);
+    cache.learn_name(dir, 5, &name, None, Learned::Used);
     assert_eq!(cache.name(dir, b"n", 0), Some(None));
     cache.give_up(dir, None);
     learn(&mut cache, 1, 6);
@@ -171,10 +171,10 @@ fn a_name_in_flux_is_not_believed_and_learned_when_its_only_change_is_answered()
     let (dir, name) = (attr(1, 0).ino, Bytes::from_static(b"n"));
     let made = Some((attr(2, 0).ino, FileKind::Regular));
     learn(&mut cache, 1, 5);
-    cache.learn_name(dir, 5, &name, None);
+    cache.learn_name(dir, 5, &name, None, Learned::Used);
     cache.begin_change(dir, &name);
     assert_eq!(cache.name(dir, b"n", 0), None);
-    cache.learn_name(dir, 5, &name, None);
+    cache.learn_name(dir, 5, &name, None, Learned::Used);
     assert_eq!(cache.name(dir, b"n", 0), None);
     cache.end_change(dir, &name, Some(made));
     assert_eq!(cache.name(dir, b"n", 0), Some(made));
@@ -258,35 +258,34 @@ fn a_name_is_not_learned_from_a_change_that_began_before_its_directory_was_belie
     assert_eq!(cache.name(dir, b"n", 50), None);
 }
 
+/// A mount that had listed half a million names learned no others for as long as it believed their directories: it asked for each, each time.
 #[test]
-fn names_are_bounded_in_all() {
-    let mut cache = LeaseCache::default();
-    let shard = InodeId(0).shard();
-    cache.introduced(shard, 1, &[], 1_000);
-    let dirs: Vec<InodeId> = (1..7).map(|n| InodeId::new(shard, n)).collect();
-    for dir in &dirs {
-        let ticket = cache.begin(shard, 0);
-        assert!(cache.learn_as(ticket, 1, &Attr { ino: *dir, ..attr(1, 5) }, LeaseMode::Shared));
-        cache.end(ticket);
-        for n in 0..MOST_NAMES {
-            cache.learn_name(*dir, 5, &Bytes::from(n.to_string()), None);
-        }
+fn names_are_learned_however_many_there_were_before() {
+    const NAMES: usize = 600_000;
+    let name = |n: usize| Bytes::from(n.to_string());
+    for learned in [Learned::Used, Learned::Ahead] {
+        let (mut cache, dir) = (good(), attr(1, 5).ino);
+        learn(&mut cache, 1, 5);
+        (0..NAMES).for_each(|n| cache.learn_name(dir, 5, &name(n), None, learned));
+        assert!((NAMES - 100_000..NAMES).all(|n| cache.name(dir, &name(n), 0) == Some(None)));
+        assert_eq!(cache.name(dir, &name(0), 0), None, "there is no room for all");
     }
-    assert_eq!(cache.names, MOST_NAMES_IN_ALL);
-    assert_eq!(cache.name(dirs[5], b"7", 0), None, "there is no room");
-    cache.give_up(dirs[0], None);
-    assert_eq!(cache.names, MOST_NAMES_IN_ALL - MOST_NAMES);
-    cache.learn_name(dirs[5], 5, &Bytes::from("7"), None);
-    cache.learn_name(dirs[5], 5, &Bytes::from("7"), None);
-    assert_eq!(cache.name(dirs[5], b"7", 0), Some(None));
-    cache.begin_change(dirs[5], &Bytes::from("7"));
-    assert_eq!(cache.names, MOST_NAMES_IN_ALL - MOST_NAMES);
-    cache.end_change(dirs[5], &Bytes::from("7"), Some(None));
-    assert_eq!(cache.names, MOST_NAMES_IN_ALL - MOST_NAMES + 1);
-    for dir in dirs {
-        cache.give_up(dir, None);
-    }
-    assert_eq!(cache.names, 0);
+}
+
+#[test]
+fn names_go_with_the_lease_of_their_directory_and_do_not_come_back_with_the_next() {
+    let (mut cache, dir) = (good(), attr(1, 5).ino);
+    learn(&mut cache, 1, 5);
+    let [used, listed, changed] = ["used", "listed", "changed"].map(Bytes::from);
+    cache.learn_name(dir, 5, &used, None, Learned::Used);
+    cache.learn_name(dir, 5, &listed, None, Learned::Ahead);
+    cache.begin_change(dir, &changed);
+    cache.end_change(dir, &changed, Some(None));
+    let believed = |cache: &LeaseCache| [&used, &listed, &changed].map(|name| cache.name(dir, name, 0));
+    assert_eq!(believed(&cache), [Some(None); 3]);
+    cache.give_up(dir, None);
+    learn(&mut cache, 1, 6);
+    assert_eq!(believed(&cache), [None; 3]);
 }
 
 #[test]
@@ -427,9 +426,9 @@ fn what_is_believed_for_a_moment_is_believed_from_when_it_was_asked_for() {
     cache.introduced(SHARD, 7, &[], 1_000_000_000);
     let (dir, name, child) = (attr(1, 3).ino, Bytes::from_static(b"a"), Some((attr(2, 1).ino, FileKind::Directory)));
     assert!(for_a_moment(&mut cache, 1000, 3, 10));
-    cache.learn_name(dir, 2, &name, None);
+    cache.learn_name(dir, 2, &name, None, Learned::Used);
     assert_eq!(cache.name(dir, b"a", 2000), None, "that was another version");
-    cache.learn_name(dir, 3, &name, child);
+    cache.learn_name(dir, 3, &name, child, Learned::Used);
     assert_eq!((cache.attr(dir, 9999), cache.name(dir, b"a", 9999)), (Some(&attr(1, 3)), Some(child)));
     assert_eq!((cache.attr(dir, 10_000), cache.name(dir, b"a", 10_000)), (None, None));
     // Nobody else is let believe it, nor who asks a little late.

@@ -36,7 +36,7 @@ pub use copies::{Copies, ToCopy};
 pub use last_found::LastFound;
 pub use latecomers::Latecomers;
 pub use lay_out::{Laid, lay_out};
-pub use leases::{Attempted, LeaseCache, Old, Target, Ticket, claims};
+pub use leases::{Attempted, Learned, LeaseCache, Old, Target, Ticket, claims};
 pub use list_ahead::{Beginning, ENTRIES_AHEAD, ListAhead, Listed};
 pub use locks::{HeldLocks, LockNumbers};
 pub use mirrors::{Batch, Detour, Here, Mirrors, Seal, Sent};

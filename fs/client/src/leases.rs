@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::{LastFound, LeaseCache, Target, Ticket};
+use forebay_cache::{LastFound, Learned, LeaseCache, Target, Ticket};
 use forebay_net::call_lease;
 use forebay_types::{Attr, HostId, InodeId, LeaseMode, ShardId, limits};
 use forebay_wire::lease::{Known, LeaseReply, LeaseRequest, Standing};
@@ -243,13 +243,19 @@ impl Leases {
 
     /// Learns what names stood for when their directory had a version. Nothing of delegated directories: an answer that comes
     /// late does not know what was done here meanwhile, and their version says nothing of that before it is sent.
-    pub fn learn_names<'a>(&self, dir: InodeId, version: u64, names: impl Iterator<Item = (&'a Bytes, Target)>) {
+    pub fn learn_names<'a>(
+        &self,
+        dir: InodeId,
+        version: u64,
+        names: impl Iterator<Item = (&'a Bytes, Target)>,
+        learned: Learned,
+    ) {
         let mut core = self.lock();
         // Directories are taken over under the same lock.
         if self.delegations.has_directory(dir) {
             return;
         }
-        names.for_each(|(name, target)| core.learn_name(dir, version, name, target));
+        names.for_each(|(name, target)| core.learn_name(dir, version, name, target, learned));
     }
 
     /// Whether whoever asks checks permissions itself.

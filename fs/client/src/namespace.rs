@@ -2,7 +2,7 @@
 //! attributes because another shard has them, one more to that.
 
 use bytes::Bytes;
-use forebay_cache::{Closed, ENTRIES_AHEAD};
+use forebay_cache::{Closed, ENTRIES_AHEAD, Learned};
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, NewMode};
 use forebay_wire::meta::{
     DirEntry, MetaAnswer, MetaError, MetaReply, MutateOp, NewContent, NewNode, ReadOp, RenameHow,
@@ -88,7 +88,7 @@ impl Filesystem {
             _ => None,
         };
         if let (Some(version), Some(target), true) = (dir, target, is_plain(name)) {
-            self.shards.leases.learn_names(parent, version, std::iter::once((name, target)));
+            self.shards.leases.learn_names(parent, version, std::iter::once((name, target)), Learned::Used);
         }
         self.shards.leases.last_found().note(parent, name, target.flatten().map(|(ino, _)| ino));
         if let Some(Some(found)) = target {

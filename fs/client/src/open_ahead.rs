@@ -4,7 +4,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::{Next, OpenAhead};
+use forebay_cache::{Learned, Next, OpenAhead};
 use forebay_types::{FileKind, InodeId};
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaError, MetaReply, OpenedFile, ReadOp};
 
@@ -58,7 +58,7 @@ impl Filesystem {
             Ok(MetaAnswer { reply: MetaReply::Opened(files), grants, .. }) => {
                 if let Some(grant) = grants.iter().find(|grant| grant.attr.ino == dir) {
                     let names = files.iter().map(|file| (&file.name, Some((file.attr.ino, FileKind::Regular))));
-                    leases.learn_names(dir, grant.attr.version, names);
+                    leases.learn_names(dir, grant.attr.version, names, Learned::Ahead);
                 }
                 Some(files)
             }

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use forebay_cache::together;
+use forebay_cache::{Learned, together};
 use forebay_meta::listing::{Page, PartRead, Turn, Walk};
 use forebay_types::{Attr, Cred, Errno, InodeId};
 use forebay_wire::meta::{DirEntry, Layout, MetaAnswer, MetaError, MetaReply, ReadOp};
@@ -235,7 +235,7 @@ impl Filesystem {
                 if let Some(version) = version {
                     let named = entries.iter().filter(|entry| is_plain(&entry.name));
                     let names = named.map(|entry| (&entry.name, Some((entry.ino, entry.kind))));
-                    self.shards.leases.learn_names(place, version, names);
+                    self.shards.leases.learn_names(place, version, names, Learned::Ahead);
                 }
                 for entry in &mut entries {
                     // Those of a directory that is split are asked for on their own.

@@ -1,7 +1,7 @@
 //! What a client makes of answers: what it learns of names, and what it has open. The twin of `client`'s `namespace.rs`.
 
 use bytes::Bytes;
-use forebay_cache::{Closed, Target};
+use forebay_cache::{Closed, Learned, Target};
 use forebay_types::{Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::{MetaAnswer, MetaError, MetaReply};
 
@@ -159,14 +159,14 @@ impl Client {
             _ => None,
         };
         if let (Some(version), Some(target)) = (version, target) {
-            self.learn_name(*dir, version, name, target);
+            self.learn_name(*dir, version, name, target, Learned::Used);
         }
     }
 
     /// Learns what a name stood for, unless the directory was delegated since: the answer does not know what was done here.
-    pub(super) fn learn_name(&mut self, dir: InodeId, version: u64, name: &Bytes, target: Target) {
+    pub(super) fn learn_name(&mut self, dir: InodeId, version: u64, name: &Bytes, target: Target, learned: Learned) {
         if !self.mirrors.has_directory(dir) {
-            self.cache.learn_name(dir, version, name, target);
+            self.cache.learn_name(dir, version, name, target, learned);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use forebay_cache::{Closed, Next};
+use forebay_cache::{Closed, Learned, Next};
 use forebay_types::{Attr, Cred, FileKind, InodeId, ShardId};
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaError, MetaReply, MutateOp, OpenedFile, ReadOp};
 
@@ -108,7 +108,13 @@ impl Client {
             Some(MetaAnswer { reply: MetaReply::Opened(files), grants, .. }) => {
                 let version = grants.iter().find(|grant| grant.attr.ino == next.dir).map(|grant| grant.attr.version);
                 for OpenedFile { name, attr, .. } in files.iter().filter(|_| version.is_some()) {
-                    self.learn_name(next.dir, version.unwrap_or(0), name, Some((attr.ino, FileKind::Regular)));
+                    self.learn_name(
+                        next.dir,
+                        version.unwrap_or(0),
+                        name,
+                        Some((attr.ino, FileKind::Regular)),
+                        Learned::Ahead,
+                    );
                 }
                 Some(files.iter().map(|file| file.attr.ino).collect())
             }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use forebay_cache::Learned;
 use forebay_meta::listing::{Page, PartRead, Turn, Walk};
 use forebay_types::{Attr, Errno, InodeId};
 use forebay_wire::meta::{Layout, MetaAnswer, MetaError, MetaReply, ReadOp};
@@ -275,7 +276,7 @@ impl Client {
         let MetaAnswer { reply: MetaReply::Entries { entries, end }, grants, .. } = answer else { return None };
         if let Some(version) = grants.iter().find(|g| g.attr.ino == place).map(|grant| grant.attr.version) {
             for entry in &entries {
-                self.learn_name(place, version, &entry.name, Some((entry.ino, entry.kind)));
+                self.learn_name(place, version, &entry.name, Some((entry.ino, entry.kind)), Learned::Ahead);
             }
         }
         Some((entries, end))

@@ -1,0 +1,109 @@
+use std::collections::BTreeMap;
+
+use forebay_types::FileKind;
+use proptest::prelude::*;
+
+use super::*;
+
+const DIR: InodeId = InodeId(1);
+
+fn name(n: usize) -> Bytes {
+    n.to_string().into()
+}
+
+fn learn(names: &mut Names, dir: InodeId, numbers: impl IntoIterator<Item = usize>, learned: Learned) {
+    for n in numbers {
+        names.insert(dir, &name(n), None, learned);
+    }
+}
+
+#[test]
+fn a_long_listing_takes_nothing_from_the_names_that_are_used() {
+    let mut names = Names::with_room_for(40, 80);
+    learn(&mut names, InodeId(2), 0..40, Learned::Used);
+    learn(&mut names, DIR, 0..1000, Learned::Ahead);
+    assert!((0..40).all(|n| names.get(InodeId(2), &name(n)).is_some()));
+}
+
+#[test]
+fn who_looks_at_all_that_he_has_listed_finds_the_last_ones_there_still() {
+    let mut names = Names::with_room_for(40, 80);
+    learn(&mut names, DIR, 0..1000, Learned::Ahead);
+    for n in 0..1000 {
+        if names.get(DIR, &name(n)).is_none() {
+            assert!(n < 940, "{n} is asked for");
+            learn(&mut names, DIR, [n], Learned::Used);
+        }
+    }
+}
+
+#[test]
+fn directories_that_had_many_names_once_take_no_memory_for_them() {
+    let mut names = Names::with_room_for(4000, 4000);
+    for dir in (1..50).map(InodeId) {
+        // One that stays keeps the table.
+        for kept in (1..=dir.0).map(InodeId) {
+            learn(&mut names, kept, [0], Learned::Ahead);
+        }
+        learn(&mut names, dir, 1..2000, Learned::Ahead);
+        if dir.0 % 2 == 0 {
+            (1..2000).for_each(|n| names.remove(dir, &name(n)));
+        }
+        let tables = &names.ahead.directories;
+        assert!(tables.values().map(Table::capacity).sum::<usize>() <= (names.ahead.len + tables.len()) * SLACK);
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Insert(u64, usize, Learned),
+    Remove(u64, usize),
+    RemoveDirectory(u64),
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let learned = prop_oneof![Just(Learned::Used), Just(Learned::Ahead)];
+    prop_oneof![
+        30 => (0..3u64, 0..16usize, learned).prop_map(|(dir, n, learned)| Step::Insert(dir, n, learned)),
+        5 => (0..3u64, 0..16usize).prop_map(|(dir, n)| Step::Remove(dir, n)),
+        1 => (0..3u64).prop_map(Step::RemoveDirectory),
+    ]
+}
+
+proptest! {
+    /// Beside a map that forgets nothing: no name is told otherwise, the young ones are all there, and never more than there is room for.
+    #[test]
+    fn names_are_the_last_that_were_learned_and_no_more_than_there_is_room_for(steps in proptest::collection::vec(step(), 0..200)) {
+        const ROOM: [usize; 2] = [8, 12];
+        let mut names = Names::with_room_for(ROOM[0], ROOM[1]);
+        let (mut model, mut inserted) = (BTreeMap::new(), [0, 0]);
+        for (at, step) in steps.into_iter().enumerate() {
+            match step {
+                Step::Insert(dir, n, learned) => {
+                    let (target, kind) = (Some((InodeId(at as u64), FileKind::Regular)), usize::from(learned == Learned::Ahead));
+                    names.insert(InodeId(dir), &name(n), target, learned);
+                    inserted[kind] += 1;
+                    model.insert((dir, n), (target, kind, inserted[kind]));
+                }
+                Step::Remove(dir, n) => {
+                    names.remove(InodeId(dir), &name(n));
+                    model.remove(&(dir, n));
+                }
+                Step::RemoveDirectory(dir) => {
+                    names.remove_directory(InodeId(dir));
+                    model.retain(|(of, _), _| *of != dir);
+                }
+            }
+            for (dir, n) in (0..3).flat_map(|dir| (0..16).map(move |n| (dir, n))) {
+                match (names.get(InodeId(dir), &name(n)), model.get(&(dir, n))) {
+                    (None, Some((_, kind, number))) => prop_assert!(inserted[*kind] - number > ROOM[*kind] * 3 / 4),
+                    (found, known) => prop_assert_eq!(found, known.map(|(target, ..)| *target)),
+                }
+            }
+            for fifo in [&names.used, &names.ahead] {
+                prop_assert_eq!(fifo.len, fifo.directories.values().map(Table::len).sum::<usize>());
+                prop_assert!(fifo.len <= fifo.most);
+            }
+        }
+    }
+}
