@@ -69,12 +69,22 @@ fn wait_inside(what: &str, child: &NodeChild) {
     .unwrap();
 }
 
-/// Waits until none of these processes gets any further.
-fn wait_standing(children: &[NodeChild]) {
-    let steps = |child: &NodeChild| {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", child.pid())).unwrap_or_default();
-        status.lines().filter(|line| line.contains("ctxt_switches")).collect::<String>()
-    };
+/// How far a program has come that makes system calls: how often it has left the processor.
+fn switches(child: &NodeChild) -> String {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", child.pid())).unwrap_or_default();
+    status.lines().filter(|line| line.contains("ctxt_switches")).collect()
+}
+
+/// How far one has come that only changes memory: its page faults and its time in user mode, fields 10 to 14 of `proc_pid_stat(5)`. Where the
+/// kernel holds it back for too many dirty pages (`balance_dirty_pages`) it is woken five times a second, and gets no further.
+fn faults_and_user_time(child: &NodeChild) -> String {
+    let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.pid())).unwrap();
+    let from_third_field = stat.rsplit_once(") ").unwrap().1;
+    from_third_field.split(' ').collect::<Vec<_>>()[7..=11].join(" ")
+}
+
+/// Waits until none of these processes gets any further, by what `steps` says of each.
+fn wait_standing(children: &[NodeChild], steps: fn(&NodeChild) -> String) {
     let steps = || children.iter().map(steps).collect::<Vec<_>>();
     let (mut last, mut since) = (steps(), Instant::now());
     wait::until("nobody gets any further", SOON, || {
@@ -223,7 +233,7 @@ fn all_who_wait_in_one_folder_end_soon_after_they_are_killed() {
     };
     let children: Vec<NodeChild> = (0..12).map(start).collect();
     kill_all(&mut at.cluster);
-    wait_standing(&children);
+    wait_standing(&children, switches);
     children.iter().for_each(|child| child.signal(Signal::SIGKILL).unwrap());
     let killed = Instant::now();
     for (number, child) in children.iter().enumerate() {
@@ -258,7 +268,7 @@ while True:
     wait::until_true("the file is mapped", SOON, is_mapped).unwrap();
     kill_all(&mut at.cluster);
     std::fs::write(at.lab.shared().join("change"), "").unwrap();
-    wait_standing(std::slice::from_ref(&child));
+    wait_standing(std::slice::from_ref(&child), faults_and_user_time);
     child.signal(Signal::SIGKILL).unwrap();
     let killed = Instant::now();
     child.wait(FEW_SECONDS).unwrap();
