@@ -1,8 +1,8 @@
 //! The names of directories that are believed. There is room for so many, and the oldest go for new ones: a name that is not here is asked for.
 //!
 //! Those that were told [ahead](Learned::Ahead) have room of their own. So a listing of millions takes nothing from the names that programs
-//! use; and who has listed more than there is room for, as `ls -l` does, and asks for those that have gone, does not drive out the ones
-//! that he comes to later.
+//! use in other directories; and who has listed more than there is room for, as `ls -l` does, and asks for those that have gone, does not
+//! drive out the ones that he comes to later.
 
 use bytes::Bytes;
 use forebay_types::InodeId;
