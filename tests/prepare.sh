@@ -8,6 +8,7 @@ export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-auto}"
 
 PACKAGES=(
     build-essential pkg-config protobuf-compiler clang libclang-dev libslurm-dev        # to build
+    libibverbs-dev librdmacm-dev                                      # ... the verbs library
     slurmctld slurmd slurm-client munge fuse3 iproute2                # to run Slurm and mounts in namespaces
     git python3 python3-venv sqlite3 fio attr acl lua5.3 rsync make postgresql  # what the tests run on a mount
     openmpi-bin python3-mpi4py python3-h5py-mpi                       # ... and on several

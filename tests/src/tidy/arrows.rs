@@ -7,7 +7,7 @@ use toml::Table;
 use super::tree::{File, Finding, Tree};
 
 /// The crates of `fs/`, from the innermost out. A crate may depend on those before it.
-const LIST: [&str; 23] = [
+const LIST: [&str; 26] = [
     "types",
     "wire",
     "env",
@@ -19,6 +19,9 @@ const LIST: [&str; 23] = [
     "cache",
     "tier",
     "direct",
+    "rdma",
+    "verbs",
+    "channel",
     "net",
     "storage",
     "object",
@@ -58,7 +61,7 @@ fn check_crate(file: &File, table: &Table) -> Vec<Finding> {
         return Vec::new();
     }
     let Some(allowed) = allowed(name) else {
-        let remedy = "give it a place in the list of tests/src/tidy/arrows.rs and in ARCHITECTURE.md";
+        let remedy = "give it a place in the list of tests/src/tidy/arrows.rs and in docs/internals/overview.md";
         return vec![Finding::new(
             &file.path,
             1,

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use super::tree::{File, Finding, Tree};
 
 /// Everything that may stand visibly at the top.
-const TOP: [&str; 12] = [
+const TOP: [&str; 13] = [
     "Cargo.toml",
     "Cargo.lock",
     "LICENSE",
     "README.md",
     "CHANGELOG.md",
     "rust-toolchain.toml",
+    "docs",
     "fs",
     "prolog",
     "epilog",

@@ -21,6 +21,8 @@ const ALLOWED: [&str; 14] = [
     "BSL-1.0",
     "CDLA-Permissive-2.0",
 ];
+/// Crates that ship a licence file and no SPDX expression: name, version, and the licence in that file.
+const LICENCE_FILE_ONLY: [(&str, &str, &str); 1] = [("rdma-sys", "0.3.0", "MIT")];
 /// Crates that may not be used, with the reason.
 const BANNED: [(&str, &str); 5] = [
     ("bincode", "unmaintained (RUSTSEC-2025-0141): use postcard"),
@@ -42,7 +44,9 @@ fn package(package: &Value) -> Option<Finding> {
     if let Some((_, reason)) = BANNED.iter().find(|(banned, _)| *banned == name) {
         return problem(format!("banned: {reason}"));
     }
-    match package["license"].as_str() {
+    let clarified =
+        LICENCE_FILE_ONLY.iter().find(|(known, version, _)| *known == name && package["version"] == *version);
+    match package["license"].as_str().or(clarified.map(|(_, _, licence)| *licence)) {
         Some(licence) if allows(licence) => None,
         Some(licence) => problem(format!("licence {licence} is not among those allowed: leave it out")),
         None => problem("says no licence: leave it out".to_owned()),

@@ -44,8 +44,8 @@ fn a_crate_without_a_layer_is_found() {
 
 #[test]
 fn a_strange_name_at_the_top_is_found_and_dot_files_are_not() {
-    let tree = Tree::of(&[("docs/x.md", ""), (".ci/run", ""), ("fs/a/src/lib.rs", ""), ("README.md", "")]);
-    assert_eq!(at(&files(&tree)), [("docs", 1)]);
+    let tree = Tree::of(&[("notes/x.md", ""), (".ci/run", ""), ("fs/a/src/lib.rs", ""), ("README.md", "")]);
+    assert_eq!(at(&files(&tree)), [("notes", 1)]);
 }
 
 #[test]

@@ -34,11 +34,12 @@ const IMPURE: [(&str, &str); 9] = [
 const IMPURE_CRATES: [&str; 8] =
     ["tokio", "rand", "getrandom", "rocksdb", "object_store", "fuser", "io-uring", "async-std"];
 /// Folders whose code may be `unsafe`.
-const UNSAFE: [&str; 8] = [
+const UNSAFE: [&str; 9] = [
     "fs/erasure/",
     "fs/direct/src/heap",
-    "fs/net/src/shm",
-    "fs/net/src/rdma",
+    "fs/rdma/",
+    "fs/verbs/",
+    "fs/channel/",
     "fs/storage/",
     "fs/fuse/",
     "fs/bypass/",

@@ -1,0 +1,1 @@
+//! Shared-memory channels between applications and the client daemon: layout, rings and wake-ups.

@@ -1,0 +1,1 @@
+//! Loads the verbs library and wraps its C table in safe types.
