@@ -20,7 +20,9 @@ pub mod mounts;
 pub mod node;
 mod options;
 mod passthrough;
+mod traffic;
 
 pub use error::MountError;
 pub use options::{DEFAULT_KEY, DEFAULT_LOG, DEFAULT_PORT, MountOptions, MountSource};
 pub use passthrough::Passthrough;
+pub use traffic::Traffic;

@@ -201,3 +201,59 @@ pub struct JobState {
     /// A failure SPANK raises in `task_init`.
     pub fault: Option<Fault>,
 }
+
+/// Bytes that a node moved, by the path they took.
+///
+/// The first three count reads and writes between applications and the client daemon; reads that the kernel's page
+/// cache serves are in none of them. The last two count chunk payloads between the daemon and the storage hosts.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+#[serde(default)]
+pub struct PathBytes {
+    /// Through FUSE requests of the main mount.
+    pub fuse_bytes: u64,
+    /// Through FUSE requests of the dataset mount.
+    pub dataset_mount_bytes: u64,
+    /// Through shared-memory channels: the preload library and the C API.
+    pub channel_bytes: u64,
+    /// Chunk payloads over TCP.
+    pub tcp_chunk_bytes: u64,
+    /// Chunk payloads over RDMA.
+    pub rdma_bytes: u64,
+}
+
+impl PathBytes {
+    /// The sum of both, path by path.
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        self.combine(other, u64::saturating_add)
+    }
+
+    /// The bytes moved since the counters stood at `earlier`.
+    #[must_use]
+    pub fn since(self, earlier: Self) -> Self {
+        self.combine(earlier, u64::saturating_sub)
+    }
+
+    fn combine(self, other: Self, with: fn(u64, u64) -> u64) -> Self {
+        Self {
+            fuse_bytes: with(self.fuse_bytes, other.fuse_bytes),
+            dataset_mount_bytes: with(self.dataset_mount_bytes, other.dataset_mount_bytes),
+            channel_bytes: with(self.channel_bytes, other.channel_bytes),
+            tcp_chunk_bytes: with(self.tcp_chunk_bytes, other.tcp_chunk_bytes),
+            rdma_bytes: with(self.rdma_bytes, other.rdma_bytes),
+        }
+    }
+}
+
+/// The paths that a node's data took, and why it did not take the others.
+///
+/// When a job is detached, the daemon stores the report for the time that the job was attached as JSON in
+/// `<node>.paths`, beside the node's `.detached` mark and before it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+#[serde(default)]
+pub struct PathReport {
+    /// Bytes by path.
+    pub bytes: PathBytes,
+    /// Why a path is not in use, by its name: `dataset_mount`, `channel` or `rdma`.
+    pub unused: BTreeMap<String, String>,
+}
