@@ -115,7 +115,7 @@ fn failure(job: &str, command: &str, reason: String) -> SlurmError {
 #[async_trait]
 impl Slurm for SlurmCommands {
     async fn jobs(&self) -> Result<Vec<SlurmJob>, SlurmError> {
-        let output = self.run(&self.squeue, &["--json"], JOBS_MAX_BYTES).await?;
+        let output = self.run(&self.squeue, &["--json", "--all", "--states=all"], JOBS_MAX_BYTES).await?;
         if !output.ok {
             return Err(failure("", "squeue --json", output.stderr));
         }
