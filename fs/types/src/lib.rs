@@ -11,6 +11,7 @@ mod cred;
 mod device;
 mod errno;
 mod extent;
+pub mod frozen;
 mod ids;
 mod lease;
 pub mod limits;
