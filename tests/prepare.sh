@@ -3,7 +3,8 @@
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 # Outside the checkout: RocksDB alone compiles for a quarter of an hour on two cores, so its build outlives a clone.
-export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${XDG_CACHE_HOME:-${HOME:-/root}/.cache}/forebay/target}"
+FOREBAY_CACHE="${XDG_CACHE_HOME:-${HOME:-/root}/.cache}/forebay"
+export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$FOREBAY_CACHE/target}"
 export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-auto}"
 
 PACKAGES=(
@@ -12,6 +13,7 @@ PACKAGES=(
     slurmctld slurmd slurm-client munge fuse3 iproute2                # to run Slurm and mounts in namespaces
     git python3 python3-venv sqlite3 fio attr acl lua5.3 rsync make postgresql  # what the tests run on a mount
     openmpi-bin python3-mpi4py python3-h5py-mpi                       # ... and on several
+    shellcheck                                                        # to check scripts
 )
 
 step() { printf '\n== %s\n' "$*" >&2; }
