@@ -15,17 +15,17 @@ const BLOCK_BYTES: u32 = 128 * 1024;
 const STAT_UNIT: u64 = 512;
 
 /// The inode of a kernel's node id: all are the same but the root's.
-pub(super) fn inode(node: NodeId) -> InodeId {
+pub(crate) fn inode(node: NodeId) -> InodeId {
     if node == NodeId::ROOT { InodeId::ROOT } else { InodeId(node.0) }
 }
 
 /// The node id of an inode.
-pub(super) fn node(ino: InodeId) -> NodeId {
+pub(crate) fn node(ino: InodeId) -> NodeId {
     if ino == InodeId::ROOT { NodeId::ROOT } else { NodeId(ino.0) }
 }
 
 /// What an inode is, as `st_mode` says it.
-pub(super) fn kind(kind: FileKind) -> u32 {
+pub(crate) fn kind(kind: FileKind) -> u32 {
     match kind {
         FileKind::Regular => nix::libc::S_IFREG,
         FileKind::Directory => nix::libc::S_IFDIR,
@@ -38,7 +38,7 @@ pub(super) fn kind(kind: FileKind) -> u32 {
 }
 
 /// Attributes as the kernel takes them.
-pub(super) fn kernel_attr(attr: &Attr) -> abi::Attr {
+pub(crate) fn kernel_attr(attr: &Attr) -> abi::Attr {
     let time = |time: Timestamp| Time { secs: time.secs, nanos: time.nanos };
     abi::Attr {
         ino: node(attr.ino).0,
@@ -146,7 +146,7 @@ const FMODE_EXEC: i32 = 0o40;
 static COMPLAINTS: Complaints = Complaints::new();
 
 /// What an application sees of a failure. One that POSIX has no number for is told to the log, here and only here.
-pub(super) fn errno(op: &'static str, ino: InodeId, error: &ClientError) -> forebay_fuse::Errno {
+pub(crate) fn errno(op: &'static str, ino: InodeId, error: &ClientError) -> forebay_fuse::Errno {
     let errno = error.errno();
     if !matches!(error, ClientError::Posix(_)) {
         let error = error.to_string();

@@ -17,7 +17,7 @@ mod absent;
 mod appenders;
 mod attributes;
 mod complaints;
-mod convert;
+pub(crate) mod convert;
 mod directories;
 mod front;
 mod groups;
@@ -29,7 +29,7 @@ mod names;
 mod reads;
 mod refills;
 mod second_tries;
-mod session;
+pub(crate) mod session;
 mod under_way;
 mod xattrs;
 

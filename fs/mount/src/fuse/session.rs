@@ -31,7 +31,7 @@ pub struct FuseSession {
     pub passthrough: Option<Arc<Passthrough>>,
 }
 
-fn mount_flags(options: &MountOptions) -> MountFlags {
+pub(crate) fn mount_flags(options: &MountOptions) -> MountFlags {
     let flag = |on: bool, flag: MountFlags| if on { flag } else { MountFlags::empty() };
     flag(options.read_only, MountFlags::MS_RDONLY)
         | flag(!options.suid, MountFlags::MS_NOSUID)
@@ -111,7 +111,7 @@ impl FuseSession {
 }
 
 /// The kernel's greeting offers less read-ahead than it can do; a mount without it works, slower.
-fn read_ahead(entry: &MountEntry) {
+pub(crate) fn read_ahead(entry: &MountEntry) {
     let path = format!("/sys/class/bdi/{}/read_ahead_kb", entry.device);
     if let Err(error) = std::fs::write(&path, READ_AHEAD_KIB.to_string()) {
         tracing::info!(path, %error, "read-ahead stays as it is");
