@@ -71,6 +71,11 @@ impl Host for Slurm {
     }
 
     fn machine(&self) -> String {
+        // Epilog looks for the mark under Slurm's name of the node, which need not be its host name. slurmstepd has that
+        // name in its own environment; the job's copy is the user's to set, and may come from the submitting node.
+        if let Some(name) = env::var("SLURMD_NODENAME").ok().filter(|name| !name.is_empty()) {
+            return name;
+        }
         let name = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
         name.split('.').next().unwrap_or_default().to_owned()
     }
