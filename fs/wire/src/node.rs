@@ -257,3 +257,20 @@ pub struct PathReport {
     /// Why a path is not in use, by its name: `dataset_mount`, `channel` or `rdma`.
     pub unused: BTreeMap<String, String>,
 }
+
+impl PathReport {
+    /// The report as lines of text; `size` formats a number of bytes.
+    pub fn lines(&self, size: impl Fn(u64) -> String) -> Vec<String> {
+        let PathBytes { fuse_bytes, dataset_mount_bytes, channel_bytes, tcp_chunk_bytes, rdma_bytes } = self.bytes;
+        let [fuse, datasets, channel] = [fuse_bytes, dataset_mount_bytes, channel_bytes].map(&size);
+        let mut lines = vec![
+            format!("application I/O: {fuse} by FUSE, {datasets} by the dataset mount, {channel} by channels"),
+            format!("chunk I/O: {} by TCP, {} by RDMA", size(tcp_chunk_bytes), size(rdma_bytes)),
+        ];
+        for (path, reason) in &self.unused {
+            let path = if path == "rdma" { "RDMA".into() } else { path.replace('_', " ") };
+            lines.push(format!("{path} not used: {reason}"));
+        }
+        lines
+    }
+}
