@@ -1,5 +1,5 @@
 //! What clusters of many hosts ask of the cluster group: how long its core takes for what comes all the time, and for the loss of a
-//! host, and how large the messages are. `cargo bench -p forebay-cluster` prints it; `fs/ARCHITECTURE.md`, section 12, has the figures.
+//! host, and how large the messages are. `cargo bench -p forebay-cluster` prints it; `docs/performance.md` has the figures.
 
 use std::time::{Duration, Instant};
 

@@ -18,7 +18,7 @@ const MAKER: usize = 0;
 const LOOKER: usize = 1;
 /// Clients that it needs.
 pub const CLIENTS: usize = 2;
-/// Metadata shards: as many as a directory has parts at most. The maker has room for so many names of each (fs/ARCHITECTURE.md 4).
+/// Metadata shards: as many as a directory has parts at most. The maker has room for so many names of each (docs/performance.md).
 pub const SHARDS: u16 = 16;
 /// Names that are read before any of them is looked at, as by `find`.
 const READ_AT_ONCE: usize = 100_000;
