@@ -1,6 +1,6 @@
 # Sourced by tests/run, tests/demo and tests/bench: the workspace's root, the build folder, the Debian packages.
 # shellcheck shell=bash
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 
 # Outside the checkout: RocksDB alone compiles for a quarter of an hour on two cores, so its build outlives a clone.
 FOREBAY_CACHE="${XDG_CACHE_HOME:-${HOME:-/root}/.cache}/forebay"
@@ -13,8 +13,11 @@ PACKAGES=(
     slurmctld slurmd slurm-client munge fuse3 iproute2                # to run Slurm and mounts in namespaces
     git python3 python3-venv sqlite3 fio attr acl lua5.3 rsync make postgresql  # what the tests run on a mount
     openmpi-bin python3-mpi4py python3-h5py-mpi                       # ... and on several
-    shellcheck                                                        # to check scripts
+    shellcheck zstd                                                   # to check scripts; to unpack the released store
 )
+
+# Exit code of tests/slurm-release for a release that cannot be downloaded.
+export SLURM_UNAVAILABLE=3
 
 step() { printf '\n== %s\n' "$*" >&2; }
 fail() { printf '%s: %s\n' "$0" "$*" >&2; exit 1; }
