@@ -210,6 +210,8 @@ pub(crate) fn born(tx: &Tx<'_>, birth: Birth) -> Inode {
         inline: false,
         ragged: false,
         xattr_list_bytes: 0,
+        frozen: false,
+        unknown_extensions: Default::default(),
     }
 }
 

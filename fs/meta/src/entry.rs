@@ -5,6 +5,7 @@ use forebay_types::{
     DriveId, Epoch, FsId, Geometry, InodeId, OpId, Owner, PgId, SessionId, Space, StripeId, Timestamp,
 };
 use forebay_wire::meta::{MetaReply, Mutation, PeerStep, TxnId};
+use forebay_wire::stored::{self, Extensions};
 use serde::{Deserialize, Serialize};
 
 use crate::error::ShardError;
@@ -134,18 +135,13 @@ impl Entry {
     /// The bytes that go into the log.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        forebay_wire::encode_after(vec![ENTRY_VERSION], self)
+        stored::encode(ENTRY_VERSION, self, &Extensions::default())
     }
 
-    /// The inverse of [`Self::encode`].
+    /// The inverse of [`Self::encode`]. Optional extensions are skipped: the log keeps and replicates the original bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self, ShardError> {
-        match bytes.split_first() {
-            Some((&ENTRY_VERSION, body)) => {
-                forebay_wire::decode(body).map_err(|e| ShardError::Corrupt { what: "log entry", reason: e.to_string() })
-            }
-            Some((version, _)) => Err(ShardError::Version { what: "log entry", found: *version }),
-            None => Err(ShardError::Corrupt { what: "log entry", reason: "it is empty".into() }),
-        }
+        let decoded = stored::decode(ENTRY_VERSION, bytes);
+        decoded.map(|(entry, _)| entry).map_err(|error| ShardError::unreadable("log entry", error))
     }
 }
 

@@ -36,3 +36,14 @@ fn an_entry_of_another_version_or_cut_short_is_refused() {
     assert!(matches!(Entry::decode(&bytes), Err(ShardError::Version { found: 1, .. })));
     assert!(matches!(Entry::decode(&[]), Err(ShardError::Corrupt { .. })));
 }
+
+#[test]
+fn an_entry_with_an_unknown_extension_is_refused_only_if_that_is_required() {
+    let with = |tag| {
+        let mut extensions = Extensions::default();
+        extensions.set(tag, Bytes::from_static(b"later"));
+        Entry::decode(&stored::encode(ENTRY_VERSION, &entry(), &extensions))
+    };
+    assert_eq!(with(stored::Tag::optional(7)), Ok(entry()));
+    assert_eq!(with(stored::Tag::required(7)), Err(ShardError::Extension { what: "log entry", number: 7 }));
+}

@@ -3,6 +3,7 @@
 use forebay_env::KvError;
 use forebay_types::Errno;
 use forebay_wire::meta::MetaError;
+use forebay_wire::stored::FormatError;
 
 /// The shard cannot go on: its store failed or holds what this version did not write. Stop serving the shard; open
 /// and recover it again once the store works.
@@ -27,6 +28,14 @@ pub enum ShardError {
         /// The version found.
         found: u8,
     },
+    /// A record with a required extension of a later version.
+    #[error("a {what} needs extension {number}, which this forebayd does not know; run the version that wrote it")]
+    Extension {
+        /// Which kind of record.
+        what: &'static str,
+        /// The extension's number.
+        number: u32,
+    },
     /// Entries must be applied in order.
     #[error("entry {index} cannot be applied after entry {applied}")]
     OutOfOrder {
@@ -35,6 +44,17 @@ pub enum ShardError {
         /// The last one applied.
         applied: u64,
     },
+}
+
+impl ShardError {
+    /// The error for a record of this kind that could not be decoded.
+    pub(crate) fn unreadable(what: &'static str, error: FormatError) -> Self {
+        match error {
+            FormatError::Corrupt(reason) => Self::Corrupt { what, reason },
+            FormatError::Version(found) => Self::Version { what, found },
+            FormatError::Extension(number) => Self::Extension { what, number },
+        }
+    }
 }
 
 impl From<ShardError> for MetaError {

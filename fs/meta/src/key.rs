@@ -37,7 +37,7 @@
 //! | `b` | stripe 16, borrower 2, number 8 | loan of the stripe, in both shards |
 //! | `c` | any | state of the cluster group (shard 0), which its core knows |
 //!
-//! An owner is a letter (`d`, `g`, `u`) and a number of 8 bytes. Values begin with a version byte and go on in postcard, but for `A`, `B`, `R` and `c`.
+//! An owner is a letter (`d`, `g`, `u`) and a number of 8 bytes. Values are those of [`crate::record`], except in `A`, `B`, `R` and `c`.
 
 use forebay_env::Key;
 use forebay_types::{FsId, InodeId, OpId, Owner, PgId, SessionId, ShardId, StripeId, Timestamp};

@@ -50,6 +50,7 @@ pub(crate) fn enforced(op: &MutateOp) -> Enforce {
         | MutateOp::Commit { behind: true, .. }
         | MutateOp::CommitAll { .. }
         | MutateOp::Exchange { .. }
+        | MutateOp::ExchangeAll { .. }
         | MutateOp::Quota(_) => Enforce::No,
         _ => Enforce::Yes,
     }

@@ -1,35 +1,97 @@
-//! What the tables of [`crate::key`] hold.
+//! The rows of the tables in [`crate::key`], and their encoding ([`forebay_wire::stored`]).
+//!
+//! A row is decoded by its version byte and always encoded in the current version, so old rows are converted when they
+//! next change. `docs/internals/formats.md` says how to change a row type.
 
 use bytes::Bytes;
 use forebay_types::{
-    Acl, Attr, DriveId, Epoch, FileKind, Geometry, InodeId, LifetimeClass, Location, OpId, SessionId, Timestamp,
+    Acl, Attr, DriveId, Epoch, FileKind, Geometry, InodeId, LifetimeClass, Location, OpId, SessionId, Space, Timestamp,
 };
-use forebay_wire::meta::{MetaReply, TxnId};
+use forebay_wire::meta::{Loan, MetaReply, QuotaState, TxnId};
+use forebay_wire::stored::{self, Extensions, FormatError, Tag};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ShardError;
+use crate::quota::BudgetRecord;
 use crate::split::Names;
 use crate::txn::{Plan, Round};
 
-/// Version of the encoding of values: their first byte.
-const VERSION: u8 = 14;
+/// The inode is frozen. It has no value.
+const FROZEN: Tag = Tag::required(1);
 
-pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    // Numbers take less than in memory, most of the time about half.
-    let mut bytes = Vec::with_capacity((size_of::<T>() / 2).clamp(16, 160));
-    bytes.push(VERSION);
-    forebay_wire::encode_after(bytes, value)
+/// A type that is stored as a row. Each has golden bytes in `record_tests.rs`.
+pub(crate) trait Record: Serialize + DeserializeOwned {
+    /// The first byte of rows written now. All row types started at 14.
+    const VERSION: u8 = 14;
+
+    /// The extensions to write after the body.
+    fn extensions(&self) -> Extensions {
+        Extensions::default()
+    }
+
+    /// Takes in the extensions read after the body. A type that could not write them back refuses them.
+    fn set_extensions(&mut self, extensions: Extensions) -> Result<(), FormatError> {
+        if extensions == Extensions::default() {
+            return Ok(());
+        }
+        Err(FormatError::Corrupt("bytes follow the body".into()))
+    }
+
+    /// Decodes what follows a version byte other than [`Self::VERSION`]. A type that raises its version decodes each
+    /// earlier one here.
+    fn decode_other(version: u8, _rest: &[u8]) -> Result<Self, FormatError> {
+        Err(FormatError::Version(version))
+    }
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, ShardError> {
-    match bytes.split_first() {
-        Some((&VERSION, body)) => {
-            forebay_wire::decode(body).map_err(|e| ShardError::Corrupt { what, reason: e.to_string() })
+impl Record for BudgetRecord {}
+impl Record for Bytes {}
+impl Record for CookieRecord {}
+impl Record for Counters {}
+impl Record for Dentry {}
+impl Record for ExtentRecord {}
+impl Record for Loan {}
+impl Record for MetaReply {}
+impl Record for QuotaState {}
+impl Record for RaggedRecord {}
+impl Record for ReplyRecord {}
+impl Record for SessionRecord {}
+impl Record for SlotRecord {}
+impl Record for Space {}
+impl Record for StripeRecord {}
+impl Record for TxnId {}
+impl Record for TxnRecord {}
+
+impl Record for Inode {
+    fn extensions(&self) -> Extensions {
+        let mut extensions = self.unknown_extensions.clone();
+        if self.frozen {
+            extensions.set(FROZEN, Bytes::new());
         }
-        Some((version, _)) => Err(ShardError::Version { what, found: *version }),
-        None => Err(ShardError::Corrupt { what, reason: "it is empty".into() }),
+        extensions
     }
+
+    fn set_extensions(&mut self, mut extensions: Extensions) -> Result<(), FormatError> {
+        self.frozen = extensions.take(FROZEN).is_some();
+        self.unknown_extensions = extensions.into_unknown()?;
+        Ok(())
+    }
+}
+
+pub(crate) fn encode<T: Record>(value: &T) -> Vec<u8> {
+    stored::encode(T::VERSION, value, &value.extensions())
+}
+
+pub(crate) fn decode<T: Record>(what: &'static str, bytes: &[u8]) -> Result<T, ShardError> {
+    let decoded = stored::split_version(bytes).and_then(|(version, rest)| {
+        if version != T::VERSION {
+            return T::decode_other(version, rest);
+        }
+        let (mut value, extensions) = stored::decode_body::<T>(rest)?;
+        value.set_extensions(extensions).map(|()| value)
+    });
+    decoded.map_err(|error| ShardError::unreadable(what, error))
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -62,6 +124,12 @@ pub(crate) struct Inode {
     pub ragged: bool,
     /// Bytes of the list of its extended attributes' names, each of which ends in a NUL there.
     pub xattr_list_bytes: u32,
+    /// Whether it belongs to a frozen dataset. Stored as the extension [`FROZEN`].
+    #[serde(skip)]
+    pub frozen: bool,
+    /// Optional extensions that a later version has written; they are written back unchanged.
+    #[serde(skip)]
+    pub unknown_extensions: Extensions,
 }
 
 impl Inode {
@@ -171,3 +239,7 @@ pub(crate) struct TxnRecord {
     pub plan: Plan,
     pub round: Round,
 }
+
+#[cfg(test)]
+#[path = "record_tests.rs"]
+mod tests;

@@ -85,6 +85,9 @@ pub(crate) fn once(
                 }
                 // Whoever tries it again has looked at the map again, and writes other stripes.
                 (_, MutateOp::Exchange { replace, .. }) => stripes::give_up_named(tx, id.session, replace)?,
+                (_, MutateOp::ExchangeAll { files, .. }) => {
+                    files.iter().try_for_each(|file| stripes::give_up_named(tx, id.session, &file.replace))?;
+                }
                 _ => {}
             }
             let reply = MetaReply::Error(error);

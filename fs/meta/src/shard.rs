@@ -183,7 +183,7 @@ impl<K: Kv> Shard<K> {
                 entry.placements = placement.pick(count, *class)?;
                 None
             }
-            MutateOp::CommitAll { receipts, .. } => {
+            MutateOp::CommitAll { receipts, .. } | MutateOp::ExchangeAll { receipts, .. } => {
                 receipts.retain(|receipt| self.config.receipt_key.check_receipt(receipt));
                 None
             }

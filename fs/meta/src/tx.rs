@@ -8,14 +8,12 @@ use std::sync::Arc;
 use forebay_env::{Batch, Key, KvError, Pair};
 use forebay_types::{FsId, InodeId, OpId, SessionId, ShardId, Space, StripeId, Timestamp, limits};
 use forebay_wire::meta::MetaError;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use crate::entry::Effect;
 use crate::error::{Fault, ShardError};
 use crate::key::{self, Keys, Range};
 use crate::ragged;
-use crate::record::{Counters, Inode, StripeRecord, decode, encode};
+use crate::record::{Counters, Inode, Record, StripeRecord, decode, encode};
 use crate::split::SPLIT_WINDOW;
 use crate::store::Store;
 
@@ -40,8 +38,8 @@ impl Row {
     fn bytes(&self) -> Vec<u8> {
         match self {
             Self::Bytes(bytes) => bytes.clone(),
-            Self::Inode(inode) => encode(inode),
-            Self::Stripe(stripe) => encode(stripe),
+            Self::Inode(inode) => encode(&**inode),
+            Self::Stripe(stripe) => encode(&**stripe),
             Self::Usage(usage) => encode(usage),
         }
     }
@@ -235,7 +233,7 @@ impl<'a> Tx<'a> {
         self.undo.push((key, before));
     }
 
-    pub fn put<T: Serialize>(&mut self, key: Key, value: &T) {
+    pub fn put<T: Record>(&mut self, key: Key, value: &T) {
         self.put_raw(key, encode(value));
     }
 
@@ -331,7 +329,7 @@ impl<'a> Tx<'a> {
         Ok(())
     }
 
-    pub fn get<T: DeserializeOwned>(&self, what: &'static str, key: &[u8]) -> Result<Option<T>, Fault> {
+    pub fn get<T: Record>(&self, what: &'static str, key: &[u8]) -> Result<Option<T>, Fault> {
         Ok(self.get_raw(key)?.map(|bytes| decode(what, &bytes)).transpose()?)
     }
 

@@ -88,5 +88,5 @@ async fn other_protocols_are_told_apart() {
 #[test]
 fn golden_proof() {
     let proof = proof(&key(7), b'C', &[&[1; 32], &[2; 32], &[2, 1, b'x']]);
-    assert_eq!(&proof.to_hex()[..32], "0b4622ef7caeca80e18dd07c6fe49279");
+    assert_eq!(&proof.to_hex()[..32], "7a62eca9b9f642236cb8d494a59bcfe9");
 }

@@ -4,7 +4,7 @@
 //! Between hosts and clients: [`meta`] (namespace), [`chunk`] (drives), [`cluster`] (map, sessions, filesystems),
 //! [`tier`] (movers), [`lease`] (what clients may believe), [`lock`] (locks of
 //! programs), [`raft`] (replicas of a shard to each other), each a postcard body behind a fixed header, with bulk bytes as raw payload. On a node:
-//! [`node`] and [`stager`], JSON lines over a unix socket.
+//! [`node`] and [`stager`], JSON lines over a unix socket. [`stored`] is the envelope of records on disk.
 //!
 //! Invariants: a message is refused when its version is not ours ([`VERSION`]); enum variants and struct fields are
 //! only ever appended within a version, which the golden files under `tests/golden` watch. This crate knows no I/O.
@@ -22,11 +22,12 @@ pub mod raft;
 pub mod scrub;
 pub mod stager;
 pub mod stats;
+pub mod stored;
 pub mod tier;
 
 /// Version of the network protocol. Both sides of a connection must have the same one. It is part of what the golden
 /// tests here and in `forebay-net` expect.
-pub const VERSION: u16 = 18;
+pub const VERSION: u16 = 19;
 
 /// A body that could not be decoded.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]

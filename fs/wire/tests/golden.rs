@@ -1,6 +1,5 @@
-//! Golden encodings: what is on the wire today must be readable tomorrow, so these bytes do not change within a
-//! protocol version. A change that is meant comes with a new [`forebay_wire::VERSION`] and new files, written by
-//! running this test with `FOREBAY_WRITE_GOLDEN=1`.
+//! Golden encodings of messages. Many of these types are stored too, so an existing file never changes. Running this
+//! test with `FOREBAY_WRITE_GOLDEN=1` writes the files that are missing.
 
 use std::fmt::Debug;
 use std::path::PathBuf;
@@ -19,10 +18,10 @@ use forebay_wire::lease::{Given, Known, LeaseReply, LeaseRequest, Revoke, Standi
 use forebay_wire::lock::{LockCall, LockRefusal, LockReply, LockRequest};
 use forebay_wire::map::{PlacementGroup, Settings, SlotMove};
 use forebay_wire::meta::{
-    Allowance, Behind, Budget, CounterOf, DirMove, FileBytes, Finding, FsckHold, FsckPage, FsckRead, FsckReply,
-    FsckSeen, Grant, Held, InodeFacts, Layout, LiveStripe, Loan, LoansSeen, LocksHeld, Look, MetaAnswer, MetaCall,
-    MetaError, MetaReply, MetaRequest, MovedName, MutateOp, Mutation, NameFacts, NamesKnown, NewName, OpenInode,
-    OpenedFile, Part, PartFacts, PeerAction, PeerStep, QuotaChange, QuotaState, ReadOp, Repair, SharedBytes,
+    Allowance, Behind, Budget, CounterOf, DirMove, FileBytes, FileExchange, Finding, FsckHold, FsckPage, FsckRead,
+    FsckReply, FsckSeen, Grant, Held, InodeFacts, Layout, LiveStripe, Loan, LoansSeen, LocksHeld, Look, MetaAnswer,
+    MetaCall, MetaError, MetaReply, MetaRequest, MovedName, MutateOp, Mutation, NameFacts, NamesKnown, NewName,
+    OpenInode, OpenedFile, Part, PartFacts, PeerAction, PeerStep, QuotaChange, QuotaState, ReadOp, Repair, SharedBytes,
     SplitFacts, SplitOf, StripeCall, TxnId,
 };
 use forebay_wire::raft::{MembersChange, RaftBody, RaftData, RaftEntry, RaftMessage, RaftReply, RaftRequest};
@@ -37,7 +36,7 @@ fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, value:
     let of_crate = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo or nextest runs this");
     let path = PathBuf::from(of_crate).join("tests/golden").join(format!("{name}.hex"));
     let hex: String = forebay_wire::encode(value).iter().map(|byte| format!("{byte:02x}")).collect();
-    if std::env::var_os("FOREBAY_WRITE_GOLDEN").is_some() {
+    if std::env::var_os("FOREBAY_WRITE_GOLDEN").is_some() && !path.exists() {
         std::fs::write(&path, format!("{hex}\n")).unwrap();
     }
     let golden = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
@@ -121,6 +120,9 @@ fn meta_messages() {
         xattr: Some(("trusted.x".into(), "y".into())),
     };
     check("meta-exchange", &mutation(exchange));
+    let xattr = Some(("trusted.x".into(), "y".into()));
+    let files = vec![FileExchange { ino, expect: extents(), replace: extents(), xattr }];
+    check("meta-exchange-all", &mutation(MutateOp::ExchangeAll { files, receipts: vec![receipt()] }));
     check(
         "meta-give-up-stripes",
         &mutation(MutateOp::GiveUpStripes { stripes: vec![receipt().stripe], settled: true }),

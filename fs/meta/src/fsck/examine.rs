@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use forebay_env::Kv;
 use forebay_types::{FsId, InodeId, ShardId, Space as Counts};
 use forebay_wire::meta::{CounterOf, Finding, FsckHold, FsckPage, Held, NameFacts, Part, QuotaState, TxnId};
-use serde::de::DeserializeOwned;
 
 use super::loans;
 use super::names::Directories;
@@ -19,7 +18,7 @@ use crate::error::ShardError;
 use crate::key;
 use crate::name::{self, NameKind};
 use crate::quota::BudgetRecord;
-use crate::record::{Counters, Dentry, Inode, RaggedRecord, SlotRecord, TxnRecord, decode};
+use crate::record::{Counters, Dentry, Inode, RaggedRecord, Record, SlotRecord, TxnRecord, decode};
 use crate::shard::Export;
 use crate::split::Names;
 
@@ -173,7 +172,7 @@ impl<'a> Check<'a> {
     }
 
     /// What a row's value says; a finding where it cannot be read.
-    fn read<T: DeserializeOwned>(&mut self, row: &Row<'_>) -> Option<T> {
+    fn read<T: Record>(&mut self, row: &Row<'_>) -> Option<T> {
         let read = decode("row", row.value);
         if read.is_err() {
             self.misplaced(row);
@@ -181,7 +180,7 @@ impl<'a> Check<'a> {
         read.ok()
     }
 
-    fn readable<T: DeserializeOwned>(&mut self, row: &Row<'_>) {
+    fn readable<T: Record>(&mut self, row: &Row<'_>) {
         let _: Option<T> = self.read(row);
     }
 

@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use forebay_env::Kv;
 use forebay_types::{FsId, InodeId, Timestamp};
 use forebay_wire::meta::{FsckHold, FsckRead, FsckSeen, Held, InodeFacts, PartFacts, SplitFacts, SplitOf, TxnId};
-use serde::de::DeserializeOwned;
 
 use crate::error::ShardError;
-use crate::record::{Inode, TxnRecord, decode};
+use crate::record::{Inode, Record, TxnRecord, decode};
 use crate::shard::Shard;
 use crate::split::{Names, Part};
 use crate::tx::Tx;
@@ -64,7 +63,7 @@ pub(super) fn split_facts(ino: InodeId, inode: &Inode) -> Option<SplitFacts> {
 }
 
 /// What a row says; nothing where it cannot be read, which the examination finds.
-pub(super) fn readable<T: DeserializeOwned>(tx: &Tx<'_>, key: &[u8]) -> Result<Option<T>, ShardError> {
+pub(super) fn readable<T: Record>(tx: &Tx<'_>, key: &[u8]) -> Result<Option<T>, ShardError> {
     match tx.get_raw(key) {
         Ok(found) => Ok(found.and_then(|bytes| decode("row", &bytes).ok())),
         Err(crate::error::Fault::Broken(error)) => Err(error),

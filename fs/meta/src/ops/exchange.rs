@@ -1,9 +1,9 @@
 //! Map bytes of a file to other extents that hold the same bytes: recall and evict.
 
 use bytes::Bytes;
-use forebay_types::{ByteRange, Errno, Extent, InodeId};
+use forebay_types::{ByteRange, Errno, Extent, InodeId, limits};
 use forebay_wire::chunk::Receipt;
-use forebay_wire::meta::{MetaError, MetaReply, Mutation, XattrWhen};
+use forebay_wire::meta::{FileExchange, MetaError, MetaReply, Mutation, XattrWhen};
 
 use super::{commit, xattr};
 use crate::error::Fault;
@@ -31,6 +31,22 @@ fn cover(extents: &[Extent]) -> Vec<ByteRange> {
     cover
 }
 
+/// Exchanges the extents of several files. The first refusal refuses the whole mutation, which the caller rolls back.
+pub(super) fn apply_all(
+    tx: &mut Tx<'_>,
+    m: &Mutation,
+    files: &[FileExchange],
+    receipts: &[Receipt],
+) -> Result<MetaReply, Fault> {
+    if files.len() > limits::FILES_PER_COMMIT {
+        return Err(Errno::Invalid.into());
+    }
+    for FileExchange { ino, expect, replace, xattr } in files {
+        apply(tx, m, *ino, &Swap { expect, replace, receipts, xattr: xattr.as_ref() })?;
+    }
+    Ok(MetaReply::Done)
+}
+
 pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, swap: &Swap<'_>) -> Result<MetaReply, Fault> {
     let &Swap { expect, replace, receipts, xattr } = swap;
     let mut inode = commit::need_movable(tx, m, ino)?;
@@ -43,7 +59,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, swap: &Swap<'_>
     }
     for range in ranges {
         // One more than can be expected, so that a map cut finer than any answer is not taken for equal.
-        let limit = 2 * forebay_types::limits::EXTENTS_PER_MESSAGE;
+        let limit = 2 * limits::EXTENTS_PER_MESSAGE;
         let there = extents::overlapping(tx, m.fs, ino, range, limit)?;
         let beyond = range.end() > inode.attr.size;
         if beyond || extents::normalize(&there, range) != extents::normalize(expect, range) {

@@ -1,5 +1,7 @@
 //! The map of a file's bytes against an array of where each byte is.
 
+mod exchange_all;
+
 use bytes::Bytes;
 use forebay_types::{
     ByteRange, Codec, Cred, DriveId, Errno, Extent, FrameRef, InodeId, LifetimeClass, Location, ObjectRef, SessionId,

@@ -477,7 +477,7 @@ fn lists_of_a_delegated_directory_are_told_here_and_its_other_attributes_are_not
 fn what_is_reckoned_for_a_name_is_no_less_than_it_takes() {
     let (name, ino, kind) = (Bytes::from(vec![b'x'; 255]), InodeId(u64::MAX), FileKind::Socket);
     let entry = DirEntry { name, ino, kind, cookie: (1 << 41) - 1, attr: None };
-    assert!(crate::record::encode(&entry).len() <= 255 + forebay_types::limits::BYTES_BESIDE_NAME);
+    assert!(forebay_wire::encode(&entry).len() < 255 + forebay_types::limits::BYTES_BESIDE_NAME);
 }
 
 #[test]

@@ -64,6 +64,7 @@ impl MutateOp {
             Self::Repair(repair) => repair.inodes(),
             Self::AccessedAll { files } => files.iter().map(|(ino, _)| *ino).collect(),
             Self::CommitAll { files, .. } => files.iter().map(|file| file.ino).collect(),
+            Self::ExchangeAll { files, .. } => files.iter().map(|file| file.ino).collect(),
             Self::MakeRoot
             | Self::AllocateStripes { .. }
             | Self::GiveUpStripes { .. }

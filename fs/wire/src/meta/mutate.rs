@@ -235,6 +235,27 @@ pub enum MutateOp {
     /// [`MutateOp::CopyRange`] from a file of another shard, which has told where the bytes are (superuser only). Answered with
     /// [`MetaReply::Copied`], which may be of the first bytes only; [`Errno::Stale`] where a stripe is not live any more.
     Share(SharedBytes),
+    /// [`MutateOp::Exchange`] for files of one shard whose new extents share stripes: all or none. Answered with
+    /// [`MetaReply::Done`].
+    ExchangeAll {
+        /// Each file once; at most [`forebay_types::limits::FILES_PER_COMMIT`].
+        files: Vec<FileExchange>,
+        /// Proof that every new stripe is durable.
+        receipts: Vec<Receipt>,
+    },
+}
+
+/// One file of [`MutateOp::ExchangeAll`]. The fields mean the same as in [`MutateOp::Exchange`].
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct FileExchange {
+    /// The file.
+    pub ino: InodeId,
+    /// The extents that the file must still have, in order.
+    pub expect: Vec<Extent>,
+    /// The new extents, which cover the same bytes.
+    pub replace: Vec<Extent>,
+    /// Name and value of an extended attribute to set with them.
+    pub xattr: Option<(Bytes, Bytes)>,
 }
 
 /// Bytes that are stored already, and are to be those of a file too.

@@ -19,7 +19,8 @@ use crate::error::{Fault, ShardError};
 use crate::key::{self, Range};
 use crate::quota::BudgetRecord;
 use crate::record::{
-    CookieRecord, Counters, Dentry, ExtentRecord, Inode, RaggedRecord, SlotRecord, StripeRecord, TxnRecord, decode,
+    CookieRecord, Counters, Dentry, ExtentRecord, Inode, RaggedRecord, Record, SlotRecord, StripeRecord, TxnRecord,
+    decode,
 };
 use crate::split::Names;
 use crate::tx::Tx;
@@ -116,7 +117,7 @@ fn row(tx: &mut Tx<'_>, key: &[u8]) -> Result<(), Fault> {
 
 /// Whether a row can be read and may be where it is. Rows of tables that are not examined count as sound.
 fn is_sound(tx: &Tx<'_>, key: &[u8], value: &[u8]) -> bool {
-    fn reads<T: serde::de::DeserializeOwned>(value: &[u8]) -> bool {
+    fn reads<T: Record>(value: &[u8]) -> bool {
         decode::<T>("row", value).is_ok()
     }
     let readable = match key.first() {

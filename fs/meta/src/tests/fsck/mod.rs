@@ -18,7 +18,7 @@ use super::bytes::{commit, extent, receipts, stripe_at};
 use super::world::{FS, World, entry, make};
 use crate::fsck::{Answer, Ask, Examination, PART_INODES, Scope, Summary};
 use crate::key::{Keys, Slot};
-use crate::record::{decode, encode};
+use crate::record::{Record, decode, encode};
 
 const ROOT: Cred = Cred::ROOT;
 
@@ -123,7 +123,7 @@ impl Rows<'_> {
         self.write(key, None);
     }
 
-    pub fn put<T: serde::Serialize>(&mut self, key: Key, value: &T) {
+    pub fn put<T: Record>(&mut self, key: Key, value: &T) {
         self.write(key, Some(encode(value)));
     }
 
@@ -135,7 +135,7 @@ impl Rows<'_> {
         self.world.hosts[usize::from(self.shard.0)].kv.get(key).unwrap()
     }
 
-    pub fn change<T: serde::Serialize + serde::de::DeserializeOwned>(&mut self, key: Key, change: impl FnOnce(&mut T)) {
+    pub fn change<T: Record>(&mut self, key: Key, change: impl FnOnce(&mut T)) {
         let mut value: T = decode("row", &self.get(&key).expect("a row to change")).unwrap();
         change(&mut value);
         self.put(key, &value);

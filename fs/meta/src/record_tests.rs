@@ -1,0 +1,65 @@
+use super::*;
+use crate::tests::world::inode;
+
+fn with_extension(row: &impl Record, tag: Tag) -> Vec<u8> {
+    let mut extensions = row.extensions();
+    extensions.set(tag, Bytes::from_static(b"later"));
+    stored::encode(14, row, &extensions)
+}
+
+#[test]
+fn a_frozen_inode_is_the_released_row_and_one_required_extension() {
+    let plain = inode(FileKind::Regular, 0o644, 1, 2);
+    let frozen = Inode { frozen: true, ..plain.clone() };
+    assert_eq!(encode(&plain), forebay_wire::encode_after(vec![14], &plain));
+    assert_eq!(encode(&frozen), [encode(&plain), vec![3, 0]].concat());
+    assert_eq!(decode("inode", &encode(&frozen)), Ok(frozen));
+    assert_eq!(decode("inode", &encode(&plain)), Ok(plain));
+}
+
+#[test]
+fn an_unknown_optional_extension_survives_a_change_of_the_inode() {
+    let before = inode(FileKind::Regular, 0o644, 1, 2);
+    let mut read: Inode = decode("inode", &with_extension(&before, Tag::optional(9))).unwrap();
+    (read.attr.mode, read.frozen) = (0o600, true);
+    let after = Inode { frozen: true, ..inode(FileKind::Regular, 0o600, 1, 2) };
+    assert_eq!(encode(&read), with_extension(&after, Tag::optional(9)));
+}
+
+#[test]
+fn an_unknown_required_extension_is_refused() {
+    let row = with_extension(&inode(FileKind::Regular, 0o644, 1, 2), Tag::required(9));
+    assert_eq!(decode::<Inode>("inode", &row), Err(ShardError::Extension { what: "inode", number: 9 }));
+}
+
+#[test]
+fn a_row_type_that_cannot_keep_extensions_refuses_them() {
+    let row = with_extension(&RaggedRecord::default(), Tag::optional(9));
+    assert!(matches!(decode::<RaggedRecord>("ragged file", &row), Err(ShardError::Corrupt { .. })));
+}
+
+/// [`RaggedRecord`] as it would be after gaining a field.
+#[derive(PartialEq, Eq, Serialize, Deserialize, Debug)]
+struct Grown {
+    packed: u64,
+    attempts: u32,
+}
+
+impl Record for Grown {
+    const VERSION: u8 = 15;
+
+    fn decode_other(version: u8, rest: &[u8]) -> Result<Self, FormatError> {
+        match version {
+            14 => stored::decode_body(rest).map(|(RaggedRecord { packed }, _)| Self { packed, attempts: 0 }),
+            _ => Err(FormatError::Version(version)),
+        }
+    }
+}
+
+#[test]
+fn a_row_of_an_earlier_version_is_read_and_rewritten_in_the_current_one() {
+    let read: Grown = decode("row", &encode(&RaggedRecord { packed: 7 })).unwrap();
+    assert_eq!(read, Grown { packed: 7, attempts: 0 });
+    assert_eq!(encode(&read), [15, 7, 0]);
+    assert_eq!(decode::<RaggedRecord>("row", &encode(&read)), Err(ShardError::Version { what: "row", found: 15 }));
+}
