@@ -18,6 +18,7 @@ mod attributes;
 mod cluster;
 mod delegation;
 mod error;
+mod exchange_all;
 mod file;
 mod filesystem;
 mod freed;
@@ -50,6 +51,7 @@ mod write;
 
 pub use cluster::{ClientOptions, Cluster};
 pub use error::ClientError;
+pub use exchange_all::SmallFile;
 pub use file::wall_clock;
 pub use filesystem::Filesystem;
 pub use fsck::Summary;

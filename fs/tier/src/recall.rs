@@ -3,6 +3,9 @@
 //! Only what the map says is cold is fetched, so a recall that was broken off goes on with the rest. Parts are whole
 //! numbers of stripes long, except where the cold bytes end, so that a part becomes full stripes.
 
+mod batch;
+
+pub use batch::{StripeQueue, shares_stripe};
 use forebay_types::{ByteRange, Extent, Geometry, Location, ObjectRef, limits};
 
 /// Aim for the size of a part, in bytes: enough to keep a store busy, little enough to hold several in memory.

@@ -1,13 +1,21 @@
-//! Recall: cold bytes are read from their object and put on drives, then the file's map is exchanged.
+//! Recall: reads cold bytes from their object, writes them to drives, and exchanges the file's extents.
+//!
+//! Small files that are entirely cold wait in a queue per shard and are recalled a stripe at a time ([`batch`]). The
+//! queues hold paths, not data.
 
+mod batch;
+
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use forebay_client::Filesystem;
 use forebay_tier::origin::{self, Origin, Tracked};
-use forebay_tier::recall::{Left, Part, cold_bytes, part_bytes, plan};
+use forebay_tier::recall::{Left, Part, StripeQueue, cold_bytes, part_bytes, plan, shares_stripe};
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FileKind, InodeId, LifetimeClass};
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::TierError;
+use futures::future::FutureExt;
+use futures::stream::{self, StreamExt};
 
 use super::error::is_gone;
 use super::lock;
@@ -15,33 +23,69 @@ use super::task::{Counted, Work};
 use super::transfer::{LOOKS, Moved, Subject, each_part, window};
 use super::walk::{self, Found, How};
 
+/// Concurrent batches once the walk has ended, and concurrent files among those that one batch has left.
+const AT_ONCE: usize = 16;
+
+/// A file that was found and counted, and the range of it to recall.
+struct Wanted<'a> {
+    path: String,
+    ino: InodeId,
+    range: ByteRange,
+    counted: Counted<'a>,
+}
+
+impl Wanted<'_> {
+    fn subject<'a>(&'a self, work: &'a Work) -> Subject<'a> {
+        Subject { work, path: &self.path, ino: self.ino }
+    }
+}
+
 /// Recalls a file, or everything below a directory.
 pub(super) async fn run(work: &Work, root: InodeId, range: Option<ByteRange>) -> Result<(), TierError> {
     let attr = walk::root(work, root).await?;
     let range = range.unwrap_or(ByteRange::between(0, u64::MAX));
-    let how = How { cred: Cred::ROOT, respect_holds: false };
-    walk::each(work, attr, how, |found| {
-        Box::pin(async move {
-            if found.attr.kind == FileKind::Regular
-                && let Err(error) = file(work, &found, range).await
-                && !is_gone(&error)
-            {
-                work.failed(error);
-            }
-        })
-    })
-    .await
+    let geometry = work.retry(|| work.stores.geometry()).await?;
+    let queues = Mutex::new(BTreeMap::new());
+    let visit = |Found { path, attr, .. }: Found| {
+        if attr.kind != FileKind::Regular {
+            return async {}.boxed();
+        }
+        let range = range.intersect(ByteRange::new(0, attr.size)).unwrap_or_default();
+        let file = Wanted { path, ino: attr.ino, range, counted: work.found(range.len) };
+        if attr.cold_bytes == 0 {
+            file.counted.finish();
+            return async {}.boxed();
+        }
+        if !shares_stripe(attr.size) || attr.cold_bytes != attr.size || range.len != attr.size {
+            return recall_file(work, file).boxed();
+        }
+        let mut queues = lock(&queues);
+        let queue = queues.entry(attr.ino.shard()).or_insert_with(|| StripeQueue::new(geometry));
+        recall_batch(work, queue.push(attr.size, file).unwrap_or_default()).boxed()
+    };
+    let walked = walk::each(work, attr, How { cred: Cred::ROOT, respect_holds: false }, visit).await;
+    let mut rest = Vec::new();
+    for queue in lock(&queues).values_mut() {
+        rest.extend(std::iter::from_fn(|| queue.take_stripe()).map(|files| recall_batch(work, files).boxed()));
+    }
+    stream::iter(rest).buffer_unordered(AT_ONCE).collect::<()>().boxed().await;
+    walked
 }
 
-async fn file(work: &Work, found: &Found, range: ByteRange) -> Result<(), TierError> {
-    let wanted = range.intersect(ByteRange::new(0, found.attr.size)).unwrap_or_default();
-    let counted = work.found(wanted.len);
-    let subject = Subject { work, path: &found.path, ino: found.attr.ino };
-    if found.attr.cold_bytes > 0 {
-        work.retry(|| attempt(subject, wanted, &counted)).await?;
+/// Recalls the files of one stripe together, and then each that this has left.
+async fn recall_batch<'a>(work: &'a Work, files: Vec<Wanted<'a>>) {
+    let left: Vec<_> =
+        batch::recall(work, files).await.into_iter().map(|file| recall_file(work, file).boxed()).collect();
+    stream::iter(left).buffer_unordered(AT_ONCE).collect::<()>().boxed().await;
+}
+
+/// Recalls a file into stripes of its own. A failure counts for the task, unless the file is gone.
+async fn recall_file<'a>(work: &'a Work, file: Wanted<'a>) {
+    match work.retry(|| attempt(file.subject(work), file.range, &file.counted)).await {
+        Ok(()) => file.counted.finish(),
+        Err(error) if is_gone(&error) => {}
+        Err(error) => work.failed(error),
     }
-    counted.finish();
-    Ok(())
 }
 
 /// Recalls what is cold of a file by now.

@@ -28,5 +28,6 @@ mod quota;
 mod rebuild;
 mod room;
 mod scrub;
+mod shared_stripes;
 mod split;
 mod stats;

@@ -1,0 +1,121 @@
+//! Writes several small files into a shared stripe and exchanges their extents with one mutation.
+
+use bytes::Bytes;
+use forebay_cache::{Run, lay_out};
+use forebay_types::{Cred, Errno, Extent, InodeId, LifetimeClass, ShardId, limits};
+use forebay_wire::chunk::Receipt;
+use forebay_wire::meta::{FileExchange, MutateOp};
+
+use crate::ClientError;
+use crate::cluster::Attempts;
+use crate::filesystem::Filesystem;
+use crate::pool::Unnamed;
+
+/// After this many stripes found their drives full, the filesystem counts as full.
+const FULL_STRIPES: u32 = 3;
+
+/// One file of [`Filesystem::exchange_all`].
+#[derive(Clone, Debug)]
+pub struct SmallFile {
+    /// The file.
+    pub ino: InodeId,
+    /// The extents that the file must still have for the range of `data`.
+    pub expect: Vec<Extent>,
+    /// The file's bytes from offset 0: at least one, and at most [`limits::CHUNK_MAX_BYTES`].
+    pub data: Bytes,
+    /// Name and value of an extended attribute to set with the exchange, as in [`Filesystem::exchange`].
+    pub xattr: Option<(Bytes, Bytes)>,
+}
+
+/// Durable stripes that no file references yet. Dropping them gives them up.
+#[derive(Default)]
+struct SharedStripes {
+    /// The new extents of each file written so far.
+    extents: Vec<Vec<Extent>>,
+    receipts: Vec<Receipt>,
+    stripes: Vec<Unnamed>,
+}
+
+impl Filesystem {
+    /// [`Self::write_stripes`] and [`Self::exchange`] for up to [`limits::FILES_PER_COMMIT`] different files of one
+    /// shard, which then share stripes. Either all files are exchanged or none; [`Errno::Again`] means that one of them
+    /// no longer has the expected extents.
+    pub async fn exchange_all(&self, class: LifetimeClass, files: &[SmallFile]) -> Result<(), ClientError> {
+        let Some(shard) = files.first().map(|file| file.ino.shard()) else { return Ok(()) };
+        let is_valid =
+            |file: &SmallFile| file.ino.shard() == shard && (1..=limits::CHUNK_MAX_BYTES).contains(&file.data.len());
+        if files.len() > limits::FILES_PER_COMMIT || !files.iter().all(is_valid) {
+            return Err(Errno::Invalid.into());
+        }
+        let SharedStripes { extents, receipts, stripes } = self.write_shared_stripes(shard, class, files).await?;
+        let exchanges = files.iter().zip(extents).map(|(file, replace)| FileExchange {
+            ino: file.ino,
+            expect: file.expect.clone(),
+            replace,
+            xattr: file.xattr.clone(),
+        });
+        let op = MutateOp::ExchangeAll { files: exchanges.collect(), receipts };
+        match self.shards.mutate(shard, &Cred::ROOT, op).await {
+            // Slots moved to other drives during the write, so the caller has to write again with a newer map.
+            Err(ClientError::NotDurable { .. }) => {
+                let attempts = Attempts::new(self.shards.cluster.options().timeout);
+                attempts.refresh(&self.shards.cluster).await;
+                return Err(Errno::Again.into());
+            }
+            reply => reply?,
+        };
+        stripes.into_iter().for_each(Unnamed::named);
+        for cached in files.iter().filter_map(|file| self.files.find(file.ino)) {
+            cached.lock().known.clear();
+        }
+        Ok(())
+    }
+
+    /// Writes whole files into as many stripes as they need; stripes are narrower while hosts are down. A stripe that
+    /// too few drives accept is replaced by another until the deadline.
+    async fn write_shared_stripes(
+        &self,
+        shard: ShardId,
+        class: LifetimeClass,
+        files: &[SmallFile],
+    ) -> Result<SharedStripes, ClientError> {
+        let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
+        let codec = self.shards.cluster.map().await?.compression(self.id()).codec();
+        let (mut written, mut full) = (SharedStripes::default(), 0);
+        while written.extents.len() < files.len() {
+            let (id, geometry, stripe) = self.pool.take(&self.shards, shard, class).await?;
+            let runs = runs_within(&files[written.extents.len()..], usize::from(geometry.data));
+            let laid = lay_out(id, geometry, &runs, codec).map_err(|error| {
+                tracing::error!(%error, "a stripe cannot be laid out");
+                ClientError::Posix(Errno::Io)
+            })?;
+            match self.stripes.write(id, laid.layout, laid.data).await {
+                Ok(receipts) => {
+                    written.extents.extend(laid.extents);
+                    written.receipts.extend(receipts);
+                    written.stripes.push(stripe);
+                }
+                Err(failure) => {
+                    let error = stripe.refused(failure);
+                    full += u32::from(matches!(error, ClientError::Posix(Errno::NoSpace)));
+                    if full >= FULL_STRIPES {
+                        return Err(error);
+                    }
+                    attempts.pause(&error).await.map_err(|_| error)?;
+                    attempts.refresh(&self.shards.cluster).await;
+                }
+            }
+        }
+        Ok(written)
+    }
+}
+
+/// The data of the first files, as many as fit a stripe with this number of data chunks.
+fn runs_within(files: &[SmallFile], data_chunks: usize) -> Vec<Vec<Run>> {
+    let mut free_bytes = data_chunks * limits::CHUNK_MAX_BYTES;
+    let run = |file: &SmallFile| {
+        free_bytes = free_bytes.checked_sub(file.data.len())?;
+        Some(vec![Run { file_offset: 0, pieces: vec![file.data.clone()] }])
+    };
+    files.iter().map_while(run).collect()
+}
