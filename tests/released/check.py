@@ -1,0 +1,204 @@
+"""check.py ARCHIVE: opens a release's stored state with the programs in PATH and compares it with its manifest.
+
+Run by tests/tests/released.rs, as root in namespaces of its own. docs/internals/formats.md describes the archive.
+"""
+
+import errno
+import hashlib
+import json
+import os
+import random
+import stat
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from cluster import COLD, FILESYSTEMS, MOUNTS, Cluster, forebay, run, set_jobs
+
+SCRATCH = MOUNTS / "scratch"
+NEW_DATA = random.Random(1).randbytes(300_000)
+
+
+def sha256(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()
+
+
+def differences(where: str, released: Any, found: Any) -> Iterator[str]:
+    """Compares JSON values. The current programs may report more keys than the release did."""
+    if isinstance(released, dict) and isinstance(found, dict):
+        for key, value in released.items():
+            yield from differences(f"{where} {key}", value, found[key]) if key in found else [f"{where}: no {key}"]
+    elif isinstance(released, list) and isinstance(found, list) and len(released) == len(found):
+        for index, value in enumerate(released):
+            yield from differences(f"{where} {index}", value, found[index])
+    elif released != found:
+        yield f"{where}: was {released!r}, is {found!r}"
+
+
+def expect(where: str, released: Any, found: Any) -> None:
+    wrong = list(differences(where, released, found))
+    assert not wrong, f"{len(wrong)} differences:\n" + "\n".join(wrong[:20])
+
+
+def restore_cold_tier(entries: list[dict[str, Any]]) -> None:
+    """An object's entity tag includes its inode number, so each file takes the blank of that number."""
+    COLD.mkdir(parents=True)
+    run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", str(COLD))
+    last = max(entry["ino"] for entry in entries)
+    blanks: dict[int, Path] = {}
+    for _ in range(last):
+        descriptor, name = tempfile.mkstemp(dir=COLD)
+        blanks[os.fstat(descriptor).st_ino] = Path(name)
+        os.close(descriptor)
+    for entry in sorted(entries, key=lambda entry: str(entry["path"])):
+        path = COLD / entry["path"]
+        if entry["dir"]:
+            path.mkdir()
+        else:
+            assert entry["ino"] in blanks, "tmpfs must number its inodes in order, as it does since Linux 5.9"
+            blanks.pop(entry["ino"]).rename(path).write_bytes(Path("cold", entry["path"]).read_bytes())
+        os.chown(path, entry["uid"], entry["gid"])
+        path.chmod(entry["mode"])
+        os.utime(path, ns=(entry["mtime_ns"], entry["mtime_ns"]))
+    for blank in blanks.values():
+        blank.unlink()
+
+
+def below(path: Path) -> Iterator[Path]:
+    yield path
+    if stat.S_ISDIR(path.lstat().st_mode):
+        for child in path.iterdir():
+            yield from below(child)
+
+
+def attributes(path: Path) -> dict[str, Any]:
+    """An entry as the manifest describes it, without its data."""
+    status = path.lstat()
+    fields = ("ino", "nlink", "uid", "gid", "rdev", "size", "mtime_ns", "ctime_ns")
+    xattrs = {}
+    for name in os.listxattr(path, follow_symlinks=False):
+        if not name.startswith("trusted.forebay."):
+            value = os.getxattr(path, name, follow_symlinks=False)
+            xattrs[name] = f"sha256:{sha256(value)}" if len(value) > 64 else value.hex()
+    target = os.readlink(path) if stat.S_ISLNK(status.st_mode) else None
+    numbers = {field: getattr(status, f"st_{field}") for field in fields}
+    return {**numbers, "mode": f"{status.st_mode:o}", "xattrs": xattrs, "target": target}
+
+
+def check_files(when: str, files: dict[str, dict[str, Any]]) -> None:
+    paths = {
+        str(path.relative_to(MOUNTS)): path for top in (SCRATCH / "tree", MOUNTS / "packed") for path in below(top)
+    }
+    expect(f"{when}: missing or extra paths", [], sorted(paths.keys() ^ files.keys()))
+    found = {name: attributes(path) for name, path in paths.items()}
+    for name, released in files.items():
+        expect(f"{when}: attribute names of {name}", sorted(released["xattrs"]), sorted(found[name]["xattrs"]))
+        if "parts" in released:
+            with paths[name].open("rb") as file:
+                ranges = [part[:2] for part in released["parts"]]
+                found[name]["parts"] = [[at, size, sha256(os.pread(file.fileno(), size, at))] for at, size in ranges]
+    expect(when, files, found)
+    print(f"{when}: {len(files)} entries are as released")
+
+
+def check_cluster(manifest: dict[str, Any]) -> None:
+    expect("cluster id", manifest["cluster"], forebay("status")["id"])
+    commands = {"settings": "cluster set", "filesystems": "fs list", "tiers": "fs tier list scratch"}
+    for key, command in commands.items():
+        expect(key, manifest[key], forebay(command))
+
+
+def check_integrity() -> None:
+    for name in FILESYSTEMS:
+        run("forebay", "fsck", name)
+
+
+def write(path: Path, data: bytes) -> int | None:
+    """Returns the error number if the write fails."""
+    try:
+        with path.open("wb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+    except OSError as error:
+        return error.errno
+    return None
+
+
+def check_writes(files: dict[str, dict[str, Any]]) -> None:
+    """The directory quota and the seal still hold, and new data can be written beside the old."""
+    too_large = SCRATCH / "tree/quota/too-large"
+    expect("a write past the quota", errno.EDQUOT, write(too_large, bytes(2 << 20)))
+    too_large.unlink()
+    changed = attributes(too_large.parent)
+    files["scratch/tree/quota"].update(mtime_ns=changed["mtime_ns"], ctime_ns=changed["ctime_ns"])
+    expect("a write to a sealed file", errno.EPERM, write(SCRATCH / "tree/sealed/file", b"x"))
+    expect("a new file", None, write(SCRATCH / "new", NEW_DATA))
+
+
+def job(number: str) -> Any:
+    answer = forebay(f"job status {number}")
+    return answer[0] if isinstance(answer, list) else answer
+
+
+def check_jobs(cluster: Cluster, manifest: dict[str, Any]) -> None:
+    """Job 102 was running when the release's stager stopped; the current one has to deliver its results."""
+    set_jobs({101: "COMPLETED", 102: "RUNNING"})
+    cluster.start_stager()
+    expect("jobs", manifest["jobs"], {number: job(number) for number in manifest["jobs"]})
+    expect("staged input", manifest["dataset"], sha256((SCRATCH / "job/102/in/data/part0").read_bytes()))
+    set_jobs({101: "COMPLETED", 102: "COMPLETED"})
+    cluster.wait("job 102 is staged out", lambda: job("102")["outputs"][0]["committed"])
+    results = {number: sha256((COLD / "out" / number / "model").read_bytes()) for number in manifest["results"]}
+    expect("results", manifest["results"], results)
+    cluster.stop("stager")
+    print("the running job's results were delivered")
+
+
+def check(archive: str) -> None:
+    run("tar", "--extract", "--numeric-owner", "--use-compress-program=zstd --long=27", "--file", archive)
+    manifest = json.loads(Path("manifest.json").read_text())
+    files = manifest["files"]
+    restore_cold_tier(manifest["cold"])
+    cluster = Cluster()
+
+    # h3 was stopped early, so it catches up from log entries that the release wrote.
+    cluster.start_hosts()
+    check_cluster(manifest)
+    expect("quotas", manifest["quotas"], forebay("fs quota list scratch"))
+    expect("the release's last scrub", {"clean": True}, forebay("scrub --status"))
+    expect("a new scrub", {"clean": True}, forebay("scrub"))
+    check_integrity()
+    expect("a recall", {"moved_bytes": 40960}, forebay("fs recall scratch /tree/imported/to-recall"))
+    with cluster.mounted():
+        check_files("with all hosts", files)
+        check_writes(files)
+        check_jobs(cluster, manifest)
+
+    # Now reads need parity, and every shard needs the replica that caught up.
+    cluster.stop("h1")
+    with cluster.mounted():
+        check_files("without h1", files)
+
+    # The second start reads the records that the first one migrated.
+    cluster.stop("h2", "h3")
+    cluster.start_hosts()
+    for key, command in {"settings": "cluster set", "tiers": "fs tier list scratch"}.items():
+        expect(f"{key} after a restart", manifest[key], forebay(command))
+    with cluster.mounted():
+        check_files("after a restart", files)
+        expect("the new file", sha256(NEW_DATA), sha256((SCRATCH / "new").read_bytes()))
+    check_integrity()
+    print("the state is complete")
+
+
+if __name__ == "__main__":
+    try:
+        check(sys.argv[1])
+    except Exception:
+        for log in sorted(Path.cwd().glob("*.log")):
+            for line in log.read_text(errors="replace").splitlines()[-8:]:
+                print(f"{log.name}: {line}", file=sys.stderr)
+        raise

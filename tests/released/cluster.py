@@ -1,0 +1,141 @@
+"""The three hosts, two mounts and stager that an archived state belongs to.
+
+The state fixes the hosts' addresses and the paths below /run/released. Everything else is relative to the current
+directory, and the programs come from PATH. Processes that are left end with the test's node.
+"""
+
+import json
+import os
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+BASE = Path("/run/released")
+COLD = BASE / "cold"
+MOUNTS = BASE / "mnt"
+PORTS = {"h1": 7441, "h2": 7442, "h3": 7443}
+DRIVES = {"h1": 2, "h2": 1, "h3": 1}
+ADDRESSES = [f"127.0.0.1:{port}" for port in PORTS.values()]
+FILESYSTEMS = ("scratch", "packed")
+WAIT_SECONDS = 90
+
+
+class CommandError(Exception):
+    """A command ended with an error."""
+
+
+def run(*words: str) -> str:
+    done = subprocess.run(words, capture_output=True, text=True, timeout=WAIT_SECONDS, check=False)
+    if done.returncode != 0:
+        raise CommandError(f"{' '.join(words)} ended with {done.returncode}: {done.stdout}{done.stderr}")
+    return done.stdout
+
+
+def forebay(arguments: str) -> Any:
+    return json.loads(run("forebay", "--json", *arguments.split()))
+
+
+class Cluster:
+    """Starts and stops the daemons."""
+
+    def __init__(self) -> None:
+        self.daemons: dict[str, subprocess.Popen[bytes]] = {}
+        here = Path.cwd()
+        Path("site.toml").write_text(
+            f"""schema = 1
+cluster = {{ name = "released", slurm = "22.05" }}
+storage = {{ hosts = {json.dumps(ADDRESSES)}, filesystem = "scratch", key_file = "{here}/cluster.key" }}
+socket = {{ stagerd = "{BASE}/stagerd.sock", node = "{BASE}/node.sock" }}
+store = {{ journal = "{here}/journal" }}
+slurm = {{ poll = "1s", squeue = "{here}/squeue", scontrol = "{here}/scontrol" }}
+node = {{ mount = "{MOUNTS}/scratch" }}
+"""
+        )
+        os.environ["FOREBAY_SITE"] = str(here / "site.toml")
+
+    def start(self, name: str, *words: str) -> None:
+        with open(f"{name}.log", "ab") as log:
+            self.daemons[name] = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def stop(self, *names: str) -> None:
+        stopping = {name: self.daemons.pop(name) for name in names}
+        for daemon in stopping.values():
+            daemon.terminate()
+        for name, daemon in stopping.items():
+            assert daemon.wait(WAIT_SECONDS) == 0, f"{name} stopped with {daemon.returncode}"
+
+    def wait(self, what: str, condition: Callable[[], object]) -> None:
+        deadline, problem = time.monotonic() + WAIT_SECONDS, "not so"
+        while time.monotonic() < deadline:
+            for name, daemon in self.daemons.items():
+                assert daemon.poll() is None, f"{name} ended with {daemon.returncode}"
+            try:
+                if condition():
+                    return
+            except (CommandError, OSError) as error:
+                problem = str(error)
+            time.sleep(0.2)
+        raise TimeoutError(f"{what}: {problem}")
+
+    def start_hosts(self) -> None:
+        """Returns when every drive works and every replica has applied its leader's log."""
+        for (name, count), address in zip(DRIVES.items(), ADDRESSES, strict=True):
+            drives = [f"--drive={name}/drive{n}:48MiB" for n in range(count)]
+            options = [f"--dir={name}", f"--name={name}", f"--listen={address}", "--key=cluster.key"]
+            self.start(name, "forebayd", "--split-above=64", *options, *drives)
+        self.wait("the hosts listen", all_listen)
+        self.wait("the replicas have caught up", is_healthy)
+
+    @contextmanager
+    def mounted(self) -> Iterator[None]:
+        """Mounts each filesystem with a new client, which has nothing cached."""
+        options = f"key={Path.cwd()}/cluster.key,node_socket=none,name=check"
+        for name in FILESYSTEMS:
+            (MOUNTS / name).mkdir(parents=True, exist_ok=True)
+            source = f"{','.join(ADDRESSES)}/{name}"
+            self.start(name, "forebay-client", "--foreground", source, str(MOUNTS / name), "-o", options)
+        self.wait("the filesystems are mounted", lambda: all((MOUNTS / name).is_mount() for name in FILESYSTEMS))
+        yield
+        self.stop(*FILESYSTEMS)
+
+    def start_stager(self) -> None:
+        """The journal names jobs that no real Slurm has, so `squeue` prints what `set_jobs` has written."""
+        scripts = {"squeue": f"exec cat {Path.cwd()}/jobs.json", "scontrol": '[ "$1" = update ]'}
+        for name, line in scripts.items():
+            Path(name).write_text(f"#!/bin/sh\n{line}\n")
+            Path(name).chmod(0o755)
+        self.start("stager", "forebay-stagerd")
+        self.wait("the stager answers", lambda: forebay("job status") is not None)
+
+
+def set_jobs(states: dict[int, str]) -> None:
+    """Lists the archived jobs in these states. The stager recognises a job by its id and submit time."""
+    owner = {"user_id": 2001, "group_id": 2001, "user_name": "alice", "current_working_directory": "/"}
+    job = {"name": "train", "batch_flag": True, "restart_cnt": 0, "priority": 5, "nodes": "rig", "state_reason": "None"}
+    comment = {"admin_comment": "forebay: waiting for data"}
+    jobs = [
+        {**owner, **job, **comment, "job_id": number, "job_state": state, "submit_time": 1795183187 + number}
+        for number, state in states.items()
+    ]
+    Path("jobs.new").write_text(json.dumps({"jobs": jobs, "errors": []}))
+    Path("jobs.new").replace("jobs.json")
+
+
+def all_listen() -> bool:
+    for port in PORTS.values():
+        socket.create_connection(("127.0.0.1", port), timeout=2).close()
+    return True
+
+
+def is_healthy() -> bool:
+    status = forebay("status")
+    for shard in status["shards"]:
+        applied = [replica["applied"] for replica in shard["applied_by"]]
+        if not shard["leader"] or len(applied) != len(shard["replicas"]) or min(applied) != max(applied):
+            return False
+    working = [drive for drive in status["drives"] if drive["active"] and not drive["failure"]]
+    return len(working) == sum(DRIVES.values()) and all(host["up"] for host in status["hosts"])
