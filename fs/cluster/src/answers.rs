@@ -5,14 +5,16 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use forebay_env::{Batch, Pair};
+use forebay_env::{Batch, Kv, KvError};
 use forebay_types::Uuid;
 use forebay_wire::cluster::ClusterReply;
 
+use crate::records::{Table, parse_number};
+
 /// Answers that are kept.
 const KEPT: usize = 256;
-/// Prefix of the keys of answers; a number follows.
-pub(crate) const PREFIX: &[u8] = b"c/answer/";
+/// Request ids and their answers, numbered in order.
+pub(crate) const ANSWERS: Table<(Uuid, ClusterReply)> = Table::new("remembered answer", b"c/answer/");
 
 /// The table.
 #[derive(Debug, Default)]
@@ -21,23 +23,15 @@ pub(crate) struct Answers {
     order: VecDeque<(u64, [u8; 16])>,
 }
 
-fn key(number: u64) -> Vec<u8> {
-    [PREFIX, &number.to_be_bytes()].concat()
-}
-
 impl Answers {
     /// The table as stored.
-    pub fn load(rows: Vec<Pair>) -> Self {
+    pub fn load(kv: &dyn Kv) -> Result<Self, KvError> {
         let mut answers = Self::default();
-        for (key, value) in rows {
-            let number = key.strip_prefix(PREFIX).and_then(|rest| rest.try_into().ok()).map(u64::from_be_bytes);
-            let (Some(number), Ok((id, reply))) = (number, forebay_wire::decode::<(Uuid, ClusterReply)>(&value)) else {
-                continue;
-            };
+        for (number, (id, reply)) in ANSWERS.load(kv, parse_number)? {
             answers.replies.insert(id.0, reply);
             answers.order.push_back((number, id.0));
         }
-        answers
+        Ok(answers)
     }
 
     /// The answer to a request that was answered before.
@@ -48,13 +42,13 @@ impl Answers {
     /// Keeps an answer, in the batch that also keeps what was done.
     pub fn keep(&mut self, id: Uuid, reply: &ClusterReply, stores: &mut Batch) {
         let number = self.order.back().map_or(1, |(last, _)| last + 1);
-        stores.put(key(number), forebay_wire::encode(&(id, reply)));
+        ANSWERS.put(stores, &number.to_be_bytes(), &(id, reply.clone()));
         self.replies.insert(id.0, reply.clone());
         self.order.push_back((number, id.0));
         while self.order.len() > KEPT {
             let Some((oldest, id)) = self.order.pop_front() else { return };
             self.replies.remove(&id);
-            stores.delete(key(oldest));
+            ANSWERS.delete(stores, &oldest.to_be_bytes());
         }
     }
 }

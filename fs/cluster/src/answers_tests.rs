@@ -1,4 +1,4 @@
-use forebay_env::{Durability, Kv, MemoryKv};
+use forebay_env::{Durability, MemoryKv};
 use forebay_types::Epoch;
 
 use super::*;
@@ -12,8 +12,7 @@ fn id(n: u64) -> Uuid {
 }
 
 fn load(kv: &MemoryKv) -> Answers {
-    let end = [PREFIX, &[0xff; 9]].concat();
-    Answers::load(kv.scan(PREFIX, &end, usize::MAX).unwrap())
+    Answers::load(kv).unwrap()
 }
 
 #[test]

@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_env::{Batch, Kv, KvError};
-use forebay_types::{Compression, DriveId, Epoch, FsId, HostId, TierId};
+use forebay_types::{Compression, DriveId, Epoch, FsId, HostId};
 use forebay_wire::chunk::DriveStats;
 use forebay_wire::cluster::{
-    AdminRequest, AttachTier, ClusterError, ClusterReply, ClusterRequest, ClusterStatus, Heartbeat, ReplicaStatus,
+    AdminRequest, ClusterError, ClusterReply, ClusterRequest, ClusterStatus, Heartbeat, ReplicaStatus,
 };
-use forebay_wire::map::{ClusterMap, DriveHealth, DriveState, FsEntry, HostEntry, HostState, Settings, TierEntry};
+use forebay_wire::map::{ClusterMap, DriveHealth, DriveState, FsEntry, HostEntry, HostState, Settings};
+use forebay_wire::stored::Extensions;
 
-use crate::answers::{self, Answers};
+use crate::answers::{ANSWERS, Answers};
 use crate::balance;
 use crate::drives::is_full;
 use crate::form::check_name;
@@ -18,8 +19,10 @@ use crate::health::Health;
 use crate::hosts::Ids;
 use crate::placement;
 use crate::rebuild::Rebuilds;
-use crate::sessions::{self, SESSION_TIMEOUT_MS, Sessions};
+use crate::records::Table;
+use crate::sessions::{SESSION_TIMEOUT_MS, SESSIONS, Sessions};
 use crate::slow::Detector;
+use crate::tiers::{CREDENTIALS, Tiers};
 
 /// A host not heard of for this long is down, in milliseconds. Hosts send a heartbeat at a sixth of it.
 pub const HOST_TIMEOUT_MS: u64 = 3_000;
@@ -30,9 +33,7 @@ const BALANCE_EVERY_MS: u64 = 5_000;
 /// More than half of a drive is never needed for what one host of several had.
 const MOST_SPARE_PERCENT: u8 = 50;
 
-const MAP_KEY: &[u8] = b"c/map";
-const NEXT_TIER_KEY: &[u8] = b"c/next-tier";
-const CREDENTIALS_PREFIX: &str = "c/credentials/";
+pub(crate) const MAP: Table<ClusterMap> = Table::new("cluster map", b"c/map");
 
 /// What a step came to: store the batch (flushed) before the reply leaves.
 #[derive(Debug)]
@@ -57,8 +58,12 @@ pub struct Cluster {
     health: Health,
     pub(crate) rebuilds: Rebuilds,
     answers: Answers,
-    credentials: BTreeMap<TierId, Vec<u8>>,
-    next_tier: u32,
+    pub(crate) tiers: Tiers,
+    /// Optional extensions of the stored map that a later version has written; they are written back unchanged.
+    map_extensions: Extensions,
+    /// Moves records of release 0.1.0 to their versioned keys. It begins the first batch that this core returns, so all
+    /// replicas apply it atomically, at one place in the log, and before any other versioned write.
+    migration: Batch,
     /// When the next look at how evenly drives are filled is due.
     balance_at_ms: u64,
 }
@@ -68,48 +73,39 @@ impl Cluster {
     #[must_use]
     pub fn first_batch(map: &ClusterMap) -> Batch {
         let mut batch = Batch::default();
-        batch.put(MAP_KEY, forebay_wire::encode(map));
+        MAP.put(&mut batch, b"", map);
         batch
     }
 
     /// The stored map; `None` where the store belongs to no cluster yet.
     pub fn load_map(kv: &dyn Kv) -> Result<Option<ClusterMap>, KvError> {
-        let decode = |bytes: Vec<u8>| forebay_wire::decode(&bytes).map_err(|e| KvError { reason: e.to_string() });
-        kv.get(MAP_KEY)?.map(decode).transpose()
+        Ok(MAP.get(kv, b"")?.map(|(map, _)| map))
     }
 
     /// The state as stored, every host and session heard of just now.
     pub fn load(now_ms: u64, kv: &dyn Kv) -> Result<Option<Self>, KvError> {
-        let Some(map) = Self::load_map(kv)? else { return Ok(None) };
-        let end = |prefix: &[u8]| [prefix, &[0xff]].concat();
-        let rows = kv.scan(sessions::PREFIX, &end(sessions::PREFIX), usize::MAX)?;
-        let sessions = Sessions::load(now_ms, kv.get(sessions::NEXT_KEY)?, rows);
-        let prefix = CREDENTIALS_PREFIX.as_bytes();
-        let credentials = kv
-            .scan(prefix, &end(prefix), usize::MAX)?
-            .into_iter()
-            .filter_map(|(key, value)| {
-                let id = std::str::from_utf8(&key[prefix.len()..]).ok()?.parse().ok()?;
-                Some((TierId(id), value))
-            })
-            .collect::<BTreeMap<_, _>>();
-        let rows = kv.scan(answers::PREFIX, &end(answers::PREFIX), usize::MAX)?;
+        let Some((map, map_extensions)) = MAP.get(kv, b"")? else { return Ok(None) };
+        let mut migration = Batch::default();
+        MAP.migrate(kv, &mut migration)?;
+        SESSIONS.migrate(kv, &mut migration)?;
+        ANSWERS.migrate(kv, &mut migration)?;
+        CREDENTIALS.migrate(kv, &mut migration)?;
         let heard_ms = map.hosts.iter().map(|host| (host.id, now_ms)).collect();
-        let next_tier = kv.get(NEXT_TIER_KEY)?.and_then(|bytes| bytes.try_into().ok()).map_or(1, u32::from_be_bytes);
         Ok(Some(Self {
             ids: Ids::load(kv, &map)?,
             slow: Detector::new(&map),
             health: Health::new(now_ms, &map),
             rebuilds: Rebuilds::default(),
-            answers: Answers::load(rows),
+            answers: Answers::load(kv)?,
             map,
-            sessions,
+            sessions: Sessions::load(now_ms, kv)?,
             heard_ms,
             drives: BTreeMap::new(),
             told_by: BTreeMap::new(),
             replicas: BTreeMap::new(),
-            credentials,
-            next_tier,
+            tiers: Tiers::load(kv)?,
+            map_extensions,
+            migration,
             balance_at_ms: now_ms + BALANCE_EVERY_MS,
         }))
     }
@@ -137,7 +133,7 @@ impl Cluster {
     /// Marks hosts not heard of, and those that others cannot reach, as down and ends silent sessions; moves leads away from slow hosts, and replicas to where
     /// they should be, one after the other; gives slots of lost drives to others, and some of full ones to emptier ones.
     pub fn tick(&mut self, now_ms: u64) -> Batch {
-        let mut stores = Batch::default();
+        let mut stores = std::mem::take(&mut self.migration);
         self.sessions.expire(now_ms, &mut stores);
         let heard = &self.heard_ms;
         let silent = |id| now_ms.saturating_sub(heard.get(&id).copied().unwrap_or(0)) > HOST_TIMEOUT_MS;
@@ -187,7 +183,7 @@ impl Cluster {
 
     /// Answers a request. `is_host`: the caller has authenticated as a storage host.
     pub fn handle(&mut self, now_ms: u64, request: ClusterRequest, is_host: bool) -> Outcome {
-        let mut stores = Batch::default();
+        let mut stores = std::mem::take(&mut self.migration);
         let reply = self.answer(now_ms, request, is_host, &mut stores).unwrap_or_else(ClusterReply::Error);
         Outcome { reply, stores }
     }
@@ -208,7 +204,7 @@ impl Cluster {
                 Err(ClusterError::HostsOnly)
             }
             ClusterRequest::Heartbeat(beat) => self.heartbeat(now_ms, beat, stores),
-            ClusterRequest::TierCredentials { tier } => self.tier_credentials(tier),
+            ClusterRequest::TierCredentials { tier } => self.tiers.credentials(tier),
             ClusterRequest::OpenSession { client, fs } => {
                 self.filesystem(&fs)?;
                 let session = self.sessions.open(now_ms, client, fs, stores);
@@ -252,7 +248,8 @@ impl Cluster {
         match request {
             AdminRequest::CreateFs { name, compression } => self.create_fs(name, compression, stores),
             AdminRequest::UpdateFs { name, compression } => self.update_fs(&name, compression, stores),
-            AdminRequest::AttachTier(tier) => self.attach_tier(tier, stores),
+            AdminRequest::AttachTier(tier) => self.attach_tier(tier, None, stores),
+            AdminRequest::ReattachTier { id, tier } => self.attach_tier(tier, Some(id), stores),
             AdminRequest::DetachTier { fs, name } => self.detach_tier(&fs, &name, stores),
             AdminRequest::AddHost(host) => self.add_host(host, stores),
             AdminRequest::DrainHost { name, drain } => self.drain_host(&name, drain, stores),
@@ -305,7 +302,7 @@ impl Cluster {
 
     pub(crate) fn store_map(&mut self, stores: &mut Batch) {
         self.map.epoch = self.map.epoch.next();
-        stores.put(MAP_KEY, forebay_wire::encode(&self.map));
+        MAP.rewrite(stores, b"", &self.map, &self.map_extensions);
     }
 
     fn heartbeat(&mut self, now_ms: u64, beat: Heartbeat, stores: &mut Batch) -> Result<ClusterReply, ClusterError> {
@@ -338,7 +335,7 @@ impl Cluster {
         Ok(ClusterReply::Heartbeat { epoch: self.map.epoch, ended, unwanted })
     }
 
-    fn filesystem(&self, name: &str) -> Result<FsId, ClusterError> {
+    pub(crate) fn filesystem(&self, name: &str) -> Result<FsId, ClusterError> {
         self.map.filesystem(name).map(|fs| fs.id).ok_or_else(|| ClusterError::NoFilesystem {
             name: name.into(),
             have: match self.map.filesystems.as_slice() {
@@ -378,53 +375,6 @@ impl Cluster {
             self.store_map(stores);
         }
         Ok(ClusterReply::Filesystem { fs, epoch: self.map.epoch })
-    }
-
-    fn attach_tier(&mut self, tier: AttachTier, stores: &mut Batch) -> Result<ClusterReply, ClusterError> {
-        check_name("tier", &tier.name)?;
-        let fs = self.filesystem(&tier.fs)?;
-        let url = tier.url.trim_end_matches('/').to_string();
-        let absolute = url.strip_prefix("file://").is_some_and(|path| path.starts_with('/'));
-        let bucket = url.strip_prefix("s3://").is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'));
-        if !absolute && !bucket {
-            return Err(ClusterError::Invalid {
-                reason: format!("'{}' is no tier: give file:///absolute/directory or s3://bucket/prefix", tier.url),
-            });
-        }
-        if self.map.tiers.iter().any(|other| other.fs == fs && other.name == tier.name) {
-            return Err(ClusterError::Exists { what: format!("in filesystem '{}', tier", tier.fs), name: tier.name });
-        }
-        let id = TierId(self.next_tier);
-        self.next_tier += 1;
-        stores.put(NEXT_TIER_KEY, self.next_tier.to_be_bytes());
-        let credentials = forebay_wire::encode(&tier.credentials);
-        stores.put(format!("{CREDENTIALS_PREFIX}{}", id.0), credentials.clone());
-        self.credentials.insert(id, credentials);
-        let AttachTier { name, endpoint, region, .. } = tier;
-        self.map.tiers.push(TierEntry { id, fs, name, url, endpoint, region });
-        self.store_map(stores);
-        Ok(ClusterReply::Tier { tier: id, epoch: self.map.epoch })
-    }
-
-    fn detach_tier(&mut self, fs: &str, name: &str, stores: &mut Batch) -> Result<ClusterReply, ClusterError> {
-        let fs = self.filesystem(fs)?;
-        let found = self.map.tiers.iter().position(|tier| tier.fs == fs && tier.name == name);
-        let Some(at) = found else {
-            return Err(ClusterError::NotFound { what: "tier".into(), name: name.into() });
-        };
-        let tier = self.map.tiers.remove(at);
-        self.credentials.remove(&tier.id);
-        stores.delete(format!("{CREDENTIALS_PREFIX}{}", tier.id.0));
-        self.store_map(stores);
-        Ok(ClusterReply::Done { epoch: self.map.epoch })
-    }
-
-    fn tier_credentials(&self, tier: TierId) -> Result<ClusterReply, ClusterError> {
-        let missing = || ClusterError::NotFound { what: "tier".into(), name: tier.to_string() };
-        let stored = self.credentials.get(&tier).ok_or_else(missing)?;
-        forebay_wire::decode(stored)
-            .map(ClusterReply::Credentials)
-            .map_err(|e| ClusterError::Storage { reason: e.to_string() })
     }
 }
 

@@ -1,8 +1,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use forebay_env::{Durability, MemoryKv};
-use forebay_types::{Compression, Epoch, Geometry, SessionId, Uuid};
-use forebay_wire::cluster::{Formation, FormingHost, NO_ANSWER_US, TierCredentials};
+use forebay_types::{Compression, Epoch, Geometry, SessionId, TierId, Uuid};
+use forebay_wire::cluster::{AttachTier, Formation, FormingHost, NO_ANSWER_US, TierCredentials};
 
 use super::*;
 

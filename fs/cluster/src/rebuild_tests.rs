@@ -185,7 +185,7 @@ fn a_slot_keeps_its_drive_of_before_while_another_one_is_leaving_its_new_host() 
     // In a circle.
     give(&mut map.groups[0], 0, beside_2, since);
     assert_eq!(moving_after(&map, &[0, 1]), [0, 1, 2]);
-    assert_eq!(moving_after(&map, &[0, 1, 2]), []);
+    assert_eq!(moving_after(&map, &[0, 1, 2]), [0_u8; 0]);
 }
 
 #[test]

@@ -5,17 +5,19 @@
 
 use std::collections::BTreeMap;
 
-use forebay_env::{Batch, Pair};
+use forebay_env::{Batch, Kv, KvError};
 use forebay_types::SessionId;
 use serde::{Deserialize, Serialize};
+
+use crate::records::{Table, parse_number};
 
 /// A session not renewed for this long has ended, in milliseconds. Clients renew at a third of it.
 pub const SESSION_TIMEOUT_MS: u64 = 30_000;
 
 /// Key of the next session id.
-pub(crate) const NEXT_KEY: &[u8] = b"c/next-session";
-/// Prefix of the keys of sessions.
-pub(crate) const PREFIX: &[u8] = b"c/session/";
+const NEXT_KEY: &[u8] = b"c/next-session";
+/// Live sessions, by id.
+pub(crate) const SESSIONS: Table<Stored> = Table::new("session", b"c/session/");
 
 /// What is stored of a session.
 #[derive(Clone, Serialize, Deserialize, Debug, PartialEq, Eq)]
@@ -37,23 +39,12 @@ pub(crate) struct Sessions {
     next: u64,
 }
 
-fn key(session: SessionId) -> Vec<u8> {
-    [PREFIX, &session.0.to_be_bytes()].concat()
-}
-
 impl Sessions {
     /// The table as stored, every session renewed now.
-    pub fn load(now_ms: u64, next: Option<Vec<u8>>, rows: Vec<Pair>) -> Self {
-        let number = |bytes: &[u8]| bytes.try_into().map(u64::from_be_bytes).ok();
-        let live = rows
-            .into_iter()
-            .filter_map(|(key, value)| {
-                let id = number(key.strip_prefix(PREFIX)?)?;
-                let stored = forebay_wire::decode(&value).ok()?;
-                Some((SessionId(id), Live { stored, renewed_ms: now_ms }))
-            })
-            .collect();
-        Self { live, next: next.and_then(|bytes| number(&bytes)).unwrap_or(1) }
+    pub fn load(now_ms: u64, kv: &dyn Kv) -> Result<Self, KvError> {
+        let stored = SESSIONS.load(kv, parse_number)?.into_iter();
+        let live = stored.map(|(id, stored)| (SessionId(id), Live { stored, renewed_ms: now_ms })).collect();
+        Ok(Self { live, next: kv.get(NEXT_KEY)?.and_then(|bytes| parse_number(&bytes)).unwrap_or(1) })
     }
 
     pub fn open(&mut self, now_ms: u64, client: String, fs: String, stores: &mut Batch) -> SessionId {
@@ -61,7 +52,7 @@ impl Sessions {
         self.next = id.0 + 1;
         let stored = Stored { client, fs };
         stores.put(NEXT_KEY, self.next.to_be_bytes());
-        stores.put(key(id), forebay_wire::encode(&stored));
+        SESSIONS.put(stores, &id.0.to_be_bytes(), &stored);
         self.live.insert(id, Live { stored, renewed_ms: now_ms });
         id
     }
@@ -79,7 +70,7 @@ impl Sessions {
 
     pub fn close(&mut self, id: SessionId, stores: &mut Batch) {
         if self.live.remove(&id).is_some() {
-            stores.delete(key(id));
+            SESSIONS.delete(stores, &id.0.to_be_bytes());
         }
     }
 

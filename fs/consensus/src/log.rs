@@ -99,7 +99,7 @@ fn bytes_of(numbers: &[u64]) -> Vec<u8> {
     numbers.iter().flat_map(|number| number.to_be_bytes()).collect()
 }
 
-fn encode(entry: &Entry) -> Vec<u8> {
+pub(crate) fn encode(entry: &Entry) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(entry.data.len() + ENTRY_HEAD_BYTES);
     bytes.push(VERSION);
     forebay_wire::encode_after(bytes, &codec::entry_out(entry.clone()))

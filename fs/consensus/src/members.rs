@@ -1,18 +1,26 @@
 //! A group's members: their encoding, and the next step from those there are to those there should be.
 
 use forebay_types::HostId;
-use forebay_wire::DecodeError;
 use forebay_wire::raft::{Members, MembersChange};
+use forebay_wire::stored::{self, Extensions, FormatError};
+
+/// Precedes the version byte. Release 0.1.0 stored no version, and began with the number of voters, which is 0 only
+/// where there are no learners either.
+const VERSIONED: u8 = 0;
+const VERSION: u8 = 1;
 
 /// The bytes a shard keeps beside its state.
 #[must_use]
 pub fn encode_members(members: &Members) -> Vec<u8> {
-    forebay_wire::encode(members)
+    [vec![VERSIONED], stored::encode(VERSION, members, &Extensions::default())].concat()
 }
 
-/// The inverse of [`encode_members`].
-pub fn decode_members(bytes: &[u8]) -> Result<Members, DecodeError> {
-    forebay_wire::decode(bytes)
+/// The inverse of [`encode_members`]; also reads the members of release 0.1.0.
+pub fn decode_members(bytes: &[u8]) -> Result<Members, FormatError> {
+    match bytes {
+        [VERSIONED, 1..=u8::MAX, ..] => stored::decode(VERSION, &bytes[1..]).map(|(members, _)| members),
+        released => forebay_wire::decode(released).map_err(|error| FormatError::Corrupt(error.to_string())),
+    }
 }
 
 /// The one change to make next so that the voters become `wanted`; `None` where they are.
@@ -41,3 +49,7 @@ pub fn next_change(
     let surplus = now.voters.iter().find(|host| !is_wanted(host) && **host != leader);
     surplus.map(|host| MembersChange::Remove(*host))
 }
+
+#[cfg(test)]
+#[path = "members_tests.rs"]
+mod tests;

@@ -1,4 +1,7 @@
+use forebay_golden::Golden;
+
 use super::*;
+use crate::Entry;
 use crate::tests::world::inode;
 
 fn with_extension(row: &impl Record, tag: Tag) -> Vec<u8> {
@@ -62,4 +65,32 @@ fn a_row_of_an_earlier_version_is_read_and_rewritten_in_the_current_one() {
     assert_eq!(read, Grown { packed: 7, attempts: 0 });
     assert_eq!(encode(&read), [15, 7, 0]);
     assert_eq!(decode::<RaggedRecord>("row", &encode(&read)), Err(ShardError::Version { what: "row", found: 15 }));
+}
+
+#[test]
+fn golden_bytes() {
+    fn check<T: Record>(golden: &mut Golden, what: &'static str) {
+        golden.check(what, encode::<T>, |bytes| decode(what, bytes));
+    }
+    let mut golden = Golden::open();
+    check::<Inode>(&mut golden, "inode");
+    check::<Dentry>(&mut golden, "dentry");
+    check::<CookieRecord>(&mut golden, "cookie");
+    check::<ExtentRecord>(&mut golden, "extent");
+    check::<Bytes>(&mut golden, "extended attribute");
+    check::<RaggedRecord>(&mut golden, "ragged file");
+    check::<Counters>(&mut golden, "counters");
+    check::<StripeRecord>(&mut golden, "stripe");
+    check::<Loan>(&mut golden, "loan");
+    check::<SlotRecord>(&mut golden, "slot");
+    check::<Space>(&mut golden, "usage");
+    check::<BudgetRecord>(&mut golden, "budget");
+    check::<QuotaState>(&mut golden, "quota");
+    check::<SessionRecord>(&mut golden, "session");
+    check::<MetaReply>(&mut golden, "answer to a step");
+    check::<ReplyRecord>(&mut golden, "answer to a mutation");
+    check::<TxnId>(&mut golden, "intent");
+    check::<TxnRecord>(&mut golden, "transaction");
+    golden.check("log entry", Entry::encode, Entry::decode);
+    golden.finish();
 }

@@ -72,6 +72,19 @@ pub enum HostError {
     /// The metadata store.
     #[error(transparent)]
     Open(#[from] forebay_storage::kv::OpenError),
+    /// The metadata store was written by a later version.
+    #[error(
+        "{} has format {found}, and this forebayd reads formats up to {supported}: run the version that wrote it, or a later one",
+        path.display()
+    )]
+    NewerFormat {
+        /// The store's directory.
+        path: PathBuf,
+        /// Its format.
+        found: u32,
+        /// The newest format that this program reads.
+        supported: u32,
+    },
     /// The metadata store, later.
     #[error(transparent)]
     Store(#[from] KvError),
@@ -123,8 +136,7 @@ impl Host {
     /// Starts a host: opens its store and its drives, and, if it is in a cluster, serves what the map gives it.
     pub async fn start(config: HostConfig) -> Result<Self, HostError> {
         let io = |what: String| move |source| HostError::Io { what, source };
-        std::fs::create_dir_all(&config.dir).map_err(io(format!("cannot make {}", config.dir.display())))?;
-        let kv = Arc::new(RocksKv::open(&config.dir.join("meta"))?);
+        let kv = Arc::new(crate::store::open(&config.dir)?);
         let known_drives = found::drives(&*kv, &config.drives)?;
         let inner = Arc::new(Inner {
             known_drives,

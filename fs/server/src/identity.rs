@@ -3,14 +3,16 @@
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use forebay_cluster::Table;
 use forebay_env::{Batch, Durability, Kv, KvError};
 use forebay_types::{HostId, Uuid, parse_size};
 use forebay_wire::map::ClusterMap;
 use serde::{Deserialize, Serialize};
 
-const HOST_KEY: &[u8] = b"h/host";
-const MAP_KEY: &[u8] = b"h/map";
-const DRIVES_KEY: &[u8] = b"h/drives";
+const HOST: Table<HostId> = Table::new("host's id", b"h/host");
+/// A copy of the cluster group's map, for the next start.
+const MAP: Table<ClusterMap> = Table::new("host's cluster map", b"h/map");
+const DRIVES: Table<Vec<KnownDrive>> = Table::new("host's list of drives", b"h/drives");
 
 /// A drive named on the command line.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -53,38 +55,45 @@ pub(crate) struct Membership {
     pub map: ClusterMap,
 }
 
-fn decode<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Result<T, KvError> {
-    forebay_wire::decode(bytes).map_err(|e| KvError { reason: e.to_string() })
+/// Adds the writes that move the records of release 0.1.0 to their versioned keys.
+pub(crate) fn migrate(kv: &dyn Kv, batch: &mut Batch) -> Result<(), KvError> {
+    HOST.migrate(kv, batch)?;
+    MAP.migrate(kv, batch)?;
+    DRIVES.migrate(kv, batch)?;
+    // That release knows no store format and reads the drives first. It must stop there, not start as an empty host.
+    DRIVES.block_released_reader(batch);
+    Ok(())
 }
 
 /// The drives known, in the order they were first named.
 pub(crate) fn load_drives(kv: &dyn Kv) -> Result<Vec<KnownDrive>, KvError> {
-    kv.get(DRIVES_KEY)?.map_or(Ok(Vec::new()), |bytes| decode(&bytes))
+    Ok(DRIVES.get(kv, b"")?.unwrap_or_default().0)
 }
 
 pub(crate) fn store_drives(kv: &dyn Kv, drives: &[KnownDrive]) -> Result<(), KvError> {
     let mut batch = Batch::default();
-    batch.put(DRIVES_KEY, forebay_wire::encode(&drives.to_vec()));
+    let (_, extensions) = DRIVES.get(kv, b"")?.unwrap_or_default();
+    DRIVES.rewrite(&mut batch, b"", &drives.to_vec(), &extensions);
     kv.write(batch, Durability::Flushed)
 }
 
 /// The place in a cluster, if the host has one.
 pub(crate) fn load_membership(kv: &dyn Kv) -> Result<Option<Membership>, KvError> {
-    let (Some(host), Some(map)) = (kv.get(HOST_KEY)?, kv.get(MAP_KEY)?) else { return Ok(None) };
-    Ok(Some(Membership { host: decode(&host)?, map: decode(&map)? }))
+    let (Some((host, _)), Some((map, _))) = (HOST.get(kv, b"")?, MAP.get(kv, b"")?) else { return Ok(None) };
+    Ok(Some(Membership { host, map }))
 }
 
 /// The writes that make the host a member.
 pub(crate) fn membership_batch(host: HostId, map: &ClusterMap) -> Batch {
     let mut batch = map_batch(map);
-    batch.put(HOST_KEY, forebay_wire::encode(&host));
+    HOST.put(&mut batch, b"", &host);
     batch
 }
 
 /// The write that keeps a newer map.
 pub(crate) fn map_batch(map: &ClusterMap) -> Batch {
     let mut batch = Batch::default();
-    batch.put(MAP_KEY, forebay_wire::encode(map));
+    MAP.put(&mut batch, b"", map);
     batch
 }
 

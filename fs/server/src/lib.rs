@@ -28,6 +28,7 @@ mod quota;
 mod rebuild;
 mod reconcile;
 mod scrub;
+mod store;
 
 pub use forebay_meta::MOST_LEASES;
 pub use host::{Host, HostConfig, HostError};

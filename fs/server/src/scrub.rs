@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use forebay_cluster::Pace;
+use forebay_cluster::{Pace, Table};
 use forebay_drive::ChunkKey;
 use forebay_env::{Batch, Durability, Kv, KvError};
 use forebay_types::{DriveId, PgId, ShardId, StripeId};
@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 
 use crate::host::Member;
 
-const LAST_KEY: &[u8] = b"h/scrub";
+pub(crate) const LAST_REPORT: Table<ScrubReport> = Table::new("report of the last scrub", b"h/scrub");
 /// One that had to leave something out is done again after this, in milliseconds; so is the first of all.
 const AGAIN_MS: u64 = 3_600_000;
 /// How long a shard that does not answer is asked: longer than an election takes.
@@ -40,8 +40,7 @@ pub(crate) struct Scrubs {
 impl Scrubs {
     /// As the host's store has it.
     pub fn load(kv: &dyn Kv) -> Result<Self, KvError> {
-        let decode = |bytes: &[u8]| forebay_wire::decode(bytes).map_err(|e| KvError { reason: e.to_string() });
-        let last = kv.get(LAST_KEY)?.map(|bytes| decode(&bytes)).transpose()?;
+        let last = LAST_REPORT.get(kv, b"")?.map(|(report, _)| report);
         Ok(Self { status: Mutex::new(ScrubStatus { last, ..ScrubStatus::default() }), wanted: Notify::new() })
     }
 
@@ -122,7 +121,7 @@ impl Scrubber {
         let report = std::mem::take(&mut self.report);
         tracing::info!(?report, "scrub ended");
         let mut batch = Batch::default();
-        batch.put(LAST_KEY, forebay_wire::encode(&report));
+        LAST_REPORT.put(&mut batch, b"", &report);
         if let Err(error) = self.member.kv.write(batch, Durability::Flushed) {
             tracing::warn!(%error, "when the scrub was is not kept: it begins anew when the host starts");
         }

@@ -74,10 +74,8 @@ pub struct RocksKv {
 }
 
 impl RocksKv {
-    /// Opens the database in `path`, creating it where there is none.
-    pub fn open(path: &Path) -> Result<Self, OpenError> {
+    fn options() -> Options {
         let mut options = Options::default();
-        options.create_if_missing(true);
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_write_buffer_size(16 << 20);
         options.set_max_write_buffer_number(3);
@@ -106,6 +104,18 @@ impl RocksKv {
         options.enable_statistics();
         // Counters only, one for each core: no clock is read for them.
         options.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
+        options
+    }
+
+    /// Reads one key of the database in `path` and changes no file. Fails where there is no database.
+    pub fn peek(path: &Path, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        DB::open_for_read_only(&Self::options(), path, false).and_then(|db| db.get(key)).map_err(failed)
+    }
+
+    /// Opens the database in `path`, creating it where there is none.
+    pub fn open(path: &Path) -> Result<Self, OpenError> {
+        let mut options = Self::options();
+        options.create_if_missing(true);
         let db = DB::open(&options, path).map_err(|e| {
             let reason = e.into_string();
             if reason.contains("LOCK") && (reason.contains("lock") || reason.contains("Resource temporarily")) {

@@ -146,6 +146,13 @@ pub enum AdminRequest {
         /// Also where it holds chunks, or cannot be asked, as long as every byte can be had without them.
         force: bool,
     },
+    /// Attach a tier under the id of a detached one, which cold extents still name. Answered like [`Self::AttachTier`].
+    ReattachTier {
+        /// The detached tier's id.
+        id: TierId,
+        /// The tier; its URL may be another than before.
+        tier: AttachTier,
+    },
 }
 
 /// A host's sign of life.

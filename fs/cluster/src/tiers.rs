@@ -1,0 +1,140 @@
+//! Attaches and detaches cold tiers.
+//!
+//! Cold extents name their tier by id, so a tier that comes back must get its old id. Detaching therefore leaves a record
+//! of the tier, without its credentials, and attaching the same place again takes the id from there.
+
+use std::collections::BTreeMap;
+
+use forebay_env::{Batch, Kv, KvError};
+use forebay_types::{FsId, TierId};
+use forebay_wire::cluster::{AttachTier, ClusterError, ClusterReply, TierCredentials};
+use forebay_wire::map::TierEntry;
+
+use crate::cluster::Cluster;
+use crate::form::check_name;
+use crate::records::Table;
+
+const NEXT_KEY: &[u8] = b"c/next-tier";
+pub(crate) const CREDENTIALS: Table<TierCredentials> = Table::new("credentials of a tier", b"c/credentials/");
+pub(crate) const DETACHED: Table<TierEntry> = Table::new("record of a detached tier", b"c/detached/");
+
+/// What the cluster group stores about tiers beside the map.
+pub(crate) struct Tiers {
+    credentials: BTreeMap<TierId, TierCredentials>,
+    detached: BTreeMap<TierId, TierEntry>,
+    next: u32,
+}
+
+fn record_id(tier: TierId) -> Vec<u8> {
+    tier.0.to_string().into_bytes()
+}
+
+fn parse_id(id: &[u8]) -> Option<TierId> {
+    std::str::from_utf8(id).ok()?.parse().ok().map(TierId)
+}
+
+impl Tiers {
+    pub fn load(kv: &dyn Kv) -> Result<Self, KvError> {
+        Ok(Self {
+            credentials: CREDENTIALS.load(kv, parse_id)?.into_iter().collect(),
+            detached: DETACHED.load(kv, parse_id)?.into_iter().collect(),
+            next: kv.get(NEXT_KEY)?.and_then(|bytes| bytes.try_into().ok()).map_or(1, u32::from_be_bytes),
+        })
+    }
+
+    pub fn credentials(&self, tier: TierId) -> Result<ClusterReply, ClusterError> {
+        let missing = || ClusterError::NotFound { what: "tier".into(), name: tier.to_string() };
+        self.credentials.get(&tier).cloned().map(ClusterReply::Credentials).ok_or_else(missing)
+    }
+
+    /// The id of a detached tier at the same place, preferring one of the same name, then the newest; else a new id.
+    fn id_for(&mut self, fs: FsId, url: &str, tier: &AttachTier, stores: &mut Batch) -> TierId {
+        let same_place = |old: &&TierEntry| old.fs == fs && old.url == url && old.endpoint == tier.endpoint;
+        if let Some(old) = self.detached.values().filter(same_place).max_by_key(|old| (old.name == tier.name, old.id)) {
+            return old.id;
+        }
+        self.next += 1;
+        stores.put(NEXT_KEY, self.next.to_be_bytes());
+        TierId(self.next - 1)
+    }
+}
+
+impl Cluster {
+    /// Attaches a tier, under `old_id` if that is given.
+    pub(crate) fn attach_tier(
+        &mut self,
+        tier: AttachTier,
+        old_id: Option<TierId>,
+        stores: &mut Batch,
+    ) -> Result<ClusterReply, ClusterError> {
+        check_name("tier", &tier.name)?;
+        let fs = self.filesystem(&tier.fs)?;
+        let url = tier.url.trim_end_matches('/').to_string();
+        let absolute = url.strip_prefix("file://").is_some_and(|path| path.starts_with('/'));
+        let bucket = url.strip_prefix("s3://").is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'));
+        if !absolute && !bucket {
+            return Err(ClusterError::Invalid {
+                reason: format!("'{}' is no tier: give file:///absolute/directory or s3://bucket/prefix", tier.url),
+            });
+        }
+        if self.map.tiers.iter().any(|other| other.fs == fs && other.name == tier.name) {
+            return Err(ClusterError::Exists { what: format!("in filesystem '{}', tier", tier.fs), name: tier.name });
+        }
+        let id = match old_id {
+            Some(id) => self.check_reusable(id, fs).map(|()| id)?,
+            None => self.tiers.id_for(fs, &url, &tier, stores),
+        };
+        if self.tiers.detached.remove(&id).is_some() {
+            DETACHED.delete(stores, &record_id(id));
+        }
+        let AttachTier { name, endpoint, region, credentials, .. } = tier;
+        CREDENTIALS.put(stores, &record_id(id), &credentials);
+        self.tiers.credentials.insert(id, credentials);
+        let at = self.map.tiers.partition_point(|other| other.id < id);
+        self.map.tiers.insert(at, TierEntry { id, fs, name, url, endpoint, region });
+        self.store_map(stores);
+        Ok(ClusterReply::Tier { tier: id, epoch: self.map.epoch })
+    }
+
+    /// Release 0.1.0 kept no record of detached tiers, so an id that was given out and has no record is accepted.
+    fn check_reusable(&self, id: TierId, fs: FsId) -> Result<(), ClusterError> {
+        let number = id.0;
+        let reason = if number == 0 || number >= self.tiers.next {
+            format!("no tier has ever had id {number}: give the id of a detached tier, or attach without an id")
+        } else if let Some(attached) = self.map.tiers.iter().find(|tier| tier.id == id) {
+            format!(
+                "id {number} belongs to the attached tier '{}': detach that first, or give another id",
+                attached.name
+            )
+        } else if self.tiers.detached.get(&id).is_some_and(|old| old.fs != fs) {
+            format!("id {number} belonged to a tier of another filesystem: attach it there, or give another id")
+        } else {
+            return Ok(());
+        };
+        Err(ClusterError::Invalid { reason })
+    }
+
+    pub(crate) fn detach_tier(
+        &mut self,
+        fs: &str,
+        name: &str,
+        stores: &mut Batch,
+    ) -> Result<ClusterReply, ClusterError> {
+        let fs = self.filesystem(fs)?;
+        let found = self.map.tiers.iter().position(|tier| tier.fs == fs && tier.name == name);
+        let Some(at) = found else {
+            return Err(ClusterError::NotFound { what: "tier".into(), name: name.into() });
+        };
+        let tier = self.map.tiers.remove(at);
+        self.tiers.credentials.remove(&tier.id);
+        CREDENTIALS.delete(stores, &record_id(tier.id));
+        DETACHED.put(stores, &record_id(tier.id), &tier);
+        self.tiers.detached.insert(tier.id, tier);
+        self.store_map(stores);
+        Ok(ClusterReply::Done { epoch: self.map.epoch })
+    }
+}
+
+#[cfg(test)]
+#[path = "tiers_tests.rs"]
+mod tests;

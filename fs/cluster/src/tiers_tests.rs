@@ -1,0 +1,109 @@
+use forebay_env::{Durability, MemoryKv};
+use forebay_types::{Compression, Geometry, Uuid};
+use forebay_wire::cluster::{AdminRequest, ClusterRequest, Formation, FormingHost};
+
+use super::*;
+
+/// A cluster with the filesystems `a` and `b`, whose leader restarts before every request.
+struct World {
+    kv: MemoryKv,
+    requests: u8,
+}
+
+impl World {
+    fn new() -> Self {
+        let host =
+            FormingHost { name: "h".into(), address: "10.0.0.1:7".into(), drives: vec![(Uuid([2; 16]), 1 << 30)] };
+        let (cluster, geometry) = (Uuid([1; 16]), Geometry { data: 1, parity: 0 });
+        let map =
+            crate::form(&Formation { name: "t".into(), cluster, geometry, shards: 1, hosts: vec![host] }).unwrap();
+        let mut world = Self { kv: MemoryKv::new(), requests: 0 };
+        world.kv.write(Cluster::first_batch(&map), Durability::Flushed).unwrap();
+        for name in ["a", "b"] {
+            world.ask(AdminRequest::CreateFs { name: name.into(), compression: Compression::None });
+        }
+        world
+    }
+
+    fn cluster(&self) -> Cluster {
+        Cluster::load(0, &self.kv).unwrap().unwrap()
+    }
+
+    fn ask(&mut self, request: AdminRequest) -> ClusterReply {
+        self.requests += 1;
+        let outcome = self.cluster().handle(0, ClusterRequest::Admin { id: Uuid([self.requests; 16]), request }, true);
+        self.kv.write(outcome.stores, Durability::Flushed).unwrap();
+        outcome.reply
+    }
+
+    /// The tier's id, or the reason for the refusal.
+    fn attach(&mut self, fs: &str, name: &str, url: &str, id: Option<u32>) -> Result<u32, String> {
+        let credentials = TierCredentials { access_key: name.into(), secret_key: "secret".into() };
+        let (fs, name, url, endpoint, region) = (fs.into(), name.into(), url.into(), String::new(), String::new());
+        let tier = AttachTier { fs, name, url, endpoint, region, credentials };
+        let request = match id {
+            Some(id) => AdminRequest::ReattachTier { id: TierId(id), tier },
+            None => AdminRequest::AttachTier(tier),
+        };
+        match self.ask(request) {
+            ClusterReply::Tier { tier, .. } => Ok(tier.0),
+            ClusterReply::Error(error) => Err(error.to_string()),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn detach(&mut self, fs: &str, name: &str) {
+        let reply = self.ask(AdminRequest::DetachTier { fs: fs.into(), name: name.into() });
+        assert!(matches!(reply, ClusterReply::Done { .. }), "{reply:?}");
+    }
+}
+
+#[test]
+fn a_detached_tier_gets_its_id_back_at_the_same_place_only() {
+    let mut world = World::new();
+    assert_eq!(world.attach("a", "cold", "s3://bucket/x", None), Ok(1));
+    world.detach("a", "cold");
+    assert!(world.cluster().tiers.credentials(TierId(1)).is_err(), "a detached tier keeps no secret");
+    assert_eq!(world.attach("b", "cold", "s3://bucket/x", None), Ok(2));
+    assert_eq!(world.attach("a", "cold", "s3://bucket/y", None), Ok(3));
+    assert_eq!(world.attach("a", "renamed", "s3://bucket/x/", None), Ok(1));
+    assert_eq!(world.attach("a", "twin", "s3://bucket/x", None), Ok(4));
+    let cluster = world.cluster();
+    assert_eq!(cluster.map().tiers.iter().map(|tier| tier.id.0).collect::<Vec<_>>(), [1, 2, 3, 4]);
+    assert_eq!(cluster.tiers.credentials[&TierId(1)].access_key, "renamed");
+}
+
+#[test]
+fn among_detached_tiers_of_one_place_the_name_decides_and_then_the_newest() {
+    let mut world = World::new();
+    let names = ["one", "two", "three"];
+    assert_eq!(names.map(|name| world.attach("a", name, "file:///cold", None)), [Ok(1), Ok(2), Ok(3)]);
+    names.iter().for_each(|name| world.detach("a", name));
+    assert_eq!(world.attach("a", "one", "file:///cold", None), Ok(1));
+    assert_eq!(world.attach("a", "other", "file:///cold", None), Ok(3));
+}
+
+#[test]
+fn an_explicit_id_must_be_free_and_of_the_same_filesystem() {
+    let mut world = World::new();
+    world.attach("a", "cold", "file:///cold", None).unwrap();
+    let mut refusal = |fs, id| world.attach(fs, "again", "file:///moved", Some(id)).unwrap_err();
+    assert!(refusal("a", 0).contains("no tier has ever had id 0"));
+    assert!(refusal("a", 2).contains("no tier has ever had id 2"));
+    assert!(refusal("a", 1).contains("the attached tier 'cold'"));
+    world.detach("a", "cold");
+    assert!(world.attach("b", "again", "file:///moved", Some(1)).unwrap_err().contains("another filesystem"));
+    assert_eq!(world.attach("a", "again", "file:///moved", Some(1)), Ok(1));
+    assert_eq!(world.attach("a", "cold", "file:///cold", None), Ok(2), "id 1 is in use again");
+}
+
+#[test]
+fn a_tier_that_was_detached_without_a_record_comes_back_by_its_id() {
+    let mut world = World::new();
+    world.attach("a", "cold", "file:///cold", None).unwrap();
+    world.detach("a", "cold");
+    let mut batch = Batch::default();
+    DETACHED.delete(&mut batch, &record_id(TierId(1)));
+    world.kv.write(batch, Durability::Flushed).unwrap();
+    assert_eq!(world.attach("a", "cold", "file:///cold", Some(1)), Ok(1));
+}
