@@ -1,9 +1,10 @@
-//! Every command of ours that README.md names is one that the programs know.
+//! The installed programs know every subcommand that the manual names.
 
 use std::collections::BTreeSet;
 use std::process::Command;
 
 use forebay_tests::paths;
+use forebay_tests::tidy::Tree;
 
 /// The program and its subcommands, up to the first argument.
 fn command_words(text: &str) -> Option<Vec<String>> {
@@ -14,11 +15,13 @@ fn command_words(text: &str) -> Option<Vec<String>> {
 }
 
 #[test]
-fn subcommands_named_in_the_readme_answer_help() {
-    let text = std::fs::read_to_string(paths::workspace().join("README.md")).expect("README.md is readable");
+fn subcommands_in_the_manual_answer_help() {
+    let tree = Tree::read(&paths::workspace()).expect("the workspace is a git checkout");
+    let pages = tree.files.iter().filter(|file| file.path.ends_with(".md"));
+    let text: String = pages.map(|page| page.text.as_str()).collect();
     let spans = text.lines().flat_map(|line| line.split('`').skip(1).step_by(2));
     let commands: BTreeSet<Vec<String>> = text.lines().map(str::trim).chain(spans).filter_map(command_words).collect();
-    assert!(commands.len() > 8, "the README names our commands: {commands:?}");
+    assert!(commands.len() > 8, "the manual names our commands: {commands:?}");
     let mut unknown = Vec::new();
     for words in commands {
         let program = paths::built(&words[0]).unwrap_or_else(|error| panic!("{error}"));
@@ -27,5 +30,5 @@ fn subcommands_named_in_the_readme_answer_help() {
             unknown.push(format!("{}: {}", words.join(" "), String::from_utf8_lossy(&output.stderr)));
         }
     }
-    assert!(unknown.is_empty(), "README.md names commands that do not exist:\n{}", unknown.join("\n"));
+    assert!(unknown.is_empty(), "the manual names commands that do not exist:\n{}", unknown.join("\n"));
 }

@@ -37,8 +37,18 @@ fn cores_are_pure_and_raw_code_stays_in_its_crates() {
 }
 
 #[test]
-fn the_readme_s_commands_exist() {
+fn commands_in_the_manual_exist() {
     assert_none(&tidy::readme(&tree()));
+}
+
+#[test]
+fn links_in_the_manual_resolve() {
+    assert_none(&tidy::links(&tree()));
+}
+
+#[test]
+fn error_codes_are_documented() {
+    assert_none(&tidy::error_codes(&tree()));
 }
 
 #[test]

@@ -6,6 +6,7 @@
 mod arrows;
 mod files;
 mod licences;
+mod links;
 mod names;
 mod purity;
 mod readme;
@@ -14,6 +15,7 @@ mod tree;
 pub use arrows::check as arrows;
 pub use files::{check as files, long as long_files};
 pub use licences::check as licences;
+pub use links::{check as links, error_codes};
 pub use names::check as names;
 pub use purity::check as purity;
 pub use readme::check as readme;

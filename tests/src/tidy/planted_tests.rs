@@ -134,3 +134,36 @@ fn a_readme_that_names_missing_commands_is_found() {
     tree.files[1].executable = true;
     assert_eq!(at(&readme(&tree)), [("README.md", 3), ("README.md", 5)]);
 }
+
+#[test]
+fn missing_commands_are_found_on_every_page() {
+    let tree = Tree::of(&[("README.md", ""), ("docs/a.md", "1. Run:\n   ```sh\n   forebay-gone\n   ./mine\n   ```\n")]);
+    assert_eq!(at(&readme(&tree)), [("docs/a.md", 3)]);
+}
+
+#[test]
+fn broken_links_anchors_and_paths_are_found() {
+    let page = [
+        "# The `site.toml` file",
+        "[a](../README.md#try-it) [b](#the-sitetoml-file) [c](https://example.org/x) `fs/a/src` `x[0](y)`",
+        "[no file](gone.md)",
+        "[a comment is no heading](../README.md#comment)",
+        "[outside](../../README.md)",
+        "`fs/a/sr`",
+        "```",
+        "[code](gone.md)",
+        "```",
+    ]
+    .join("\n");
+    let readme = "## Try it\n```sh\n# comment\n```\n";
+    let tree = Tree::of(&[("README.md", readme), ("docs/a.md", &page), ("fs/a/src/lib.rs", "")]);
+    assert_eq!(at(&links(&tree)), [3, 4, 5, 6].map(|line| ("docs/a.md", line)));
+}
+
+#[test]
+fn an_undocumented_error_code_is_found() {
+    let source = "fail(\"E-IN-404\");\nfail(\"forebay: E-IN-NEW: text\");\n";
+    let tree =
+        Tree::of(&[("docs/jobs.md", "`E-IN-404`"), ("stager/src/a.rs", source), ("stager/src/a_tests.rs", source)]);
+    assert_eq!(at(&error_codes(&tree)), [("stager/src/a.rs", 2)]);
+}

@@ -1,33 +1,40 @@
-//! The commands of README.md exist.
+//! The commands in the README and the other pages of the manual exist.
 
-use super::tree::{Finding, Tree};
+use super::links::pages;
+use super::tree::{File, Finding, Tree};
 
 const README: &str = "README.md";
 
-/// Checks the first word of each line in the README's shell blocks: scripts of the tree exist and run, our programs are built here.
+/// Checks the first word of each line in `sh` blocks: scripts exist and are executable, and a crate builds each program.
 pub fn check(tree: &Tree) -> Vec<Finding> {
-    let Some(readme) = tree.get(README) else {
+    if tree.get(README).is_none() {
         return vec![Finding::new(README, 1, "is missing: write what this is and the two commands to try it")];
-    };
+    }
     let programs = programs(tree);
+    pages(tree).flat_map(|page| check_page(tree, page, &programs)).collect()
+}
+
+fn check_page(tree: &Tree, page: &File, programs: &[String]) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut in_shell = false;
-    for (number, line) in readme.lines() {
-        if let Some(kind) = line.strip_prefix("```") {
+    for (number, line) in page.lines() {
+        if let Some(kind) = line.trim_start().strip_prefix("```") {
             in_shell = !in_shell && kind == "sh";
             continue;
         }
         let word = line.split_whitespace().next().unwrap_or_default();
+        // Outside the README, `./program` stands for a user's own program.
+        let is_script = word.starts_with("tests/") || (word.starts_with("./") && page.path == README);
         let problem = if !in_shell {
             None
-        } else if word.starts_with("tests/") || word.starts_with("./") {
+        } else if is_script {
             script(tree, word.trim_start_matches("./"))
         } else if word.starts_with("forebay") && !programs.iter().any(|program| program == word) {
             Some(format!("no crate builds the program {word}"))
         } else {
             None
         };
-        found.extend(problem.map(|message| Finding::new(README, number, message + ": mend the README or the program")));
+        found.extend(problem.map(|message| Finding::new(&page.path, number, message + ": fix the page or the program")));
     }
     found
 }
