@@ -342,8 +342,8 @@ fn a_client_that_stands_still_is_passed_by_and_what_it_held_back_does_not_follow
     still.does("pwrite f 0 late");
     at.lab.expect_logged(&[
         "a lease was lost with bytes that were not written back",
-        "write-back failed*made durable while this client could not be reached",
-        "request failed op=\"Fsync\"*made durable while this client could not be reached",
+        "write-back failed*this client was unreachable until its lease expired",
+        "request failed op=\"Fsync\"*this client was unreachable until its lease expired",
     ]);
     at.client(0).shell(&User::root(), "pkill -STOP -x forebay-client").unwrap();
     let since = Instant::now();
@@ -376,7 +376,7 @@ fn a_client_that_stands_still_loses_what_it_did_in_a_directory_of_its_own() {
     at.lab.expect_logged(&[
         "a delegation was lost with operations that were not sent",
         "a lease was lost with bytes that were not written back",
-        "request failed op=*made durable while this client could not be reached",
+        "request failed op=*this client was unreachable until its lease expired",
     ]);
     still.does("open late d/late O_CREAT|O_RDWR");
     at.client(0).shell(&User::root(), "pkill -STOP -x forebay-client").unwrap();
@@ -475,7 +475,7 @@ fn a_lock_that_was_lost_is_no_lock_and_its_holder_is_told() {
     other.does("open f f O_RDWR");
     at.lab.expect_logged(&[
         "a program's lock is lost*others took it while this client could not be reached",
-        "request failed op=\"Write\"*made durable while this client could not be reached",
+        "request failed op=\"Write\"*this client was unreachable until its lease expired",
         "a lease was lost with bytes that were not written back",
     ]);
     at.client(0).shell(&User::root(), "pkill -STOP -x forebay-client").unwrap();

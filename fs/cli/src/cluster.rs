@@ -21,7 +21,7 @@ const FORM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Make a cluster's key, to be copied to every storage host and compute node.
+    /// Generate a cluster key, to copy to every storage host and compute node.
     Keygen {
         /// The file to write; it must not exist.
         file: PathBuf,
@@ -32,18 +32,18 @@ pub enum Command {
     /// Show, add, drain or remove drives.
     #[command(subcommand)]
     Drive(drive::Command),
-    /// Set how redundancy is restored and checked. What is not given stays; without anything it is only shown.
+    /// Show or change the settings for rebuild, scrub, balancing and defragmentation.
     Set(settings::Wanted),
-    /// Make a cluster of hosts whose forebayd run. Asking again after a failure goes on where it stopped.
+    /// Create a cluster from hosts that run forebayd. Run it again to resume after a failure.
     Create {
         /// The cluster's name.
         #[arg(long)]
         name: String,
-        /// Erasure code, data+parity: as many hosts as there is parity may be lost. Needs as many hosts as both together, and twice
-        /// the parity and one more, for names: 1+1 needs three.
+        /// Erasure code as K data + M parity chunks. The cluster survives the loss of M hosts. Requires at least K+M
+        /// hosts for data and 2M+1 for metadata replicas, so 1+1 needs three hosts.
         #[arg(long, value_name = "K+M", default_value = "4+2")]
         ec: Geometry,
-        /// Metadata shards; they can never become more.
+        /// Number of metadata shards. It cannot be changed later.
         #[arg(long, default_value_t = 64)]
         shards: u16,
         /// Addresses of the hosts, HOST:PORT.
@@ -56,7 +56,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
     match command {
         Command::Keygen { file } => {
             ClusterKey::generate()?.save(&file)?;
-            let text = || format!("{} written; copy it to every host, readable by root only", file.display());
+            let text = || format!("wrote {}; copy it to every host and keep it readable by root only", file.display());
             output.print(&json!({ "key_file": file }), text);
             Ok(())
         }
@@ -73,7 +73,8 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             });
             output.print(&value, || {
                 format!(
-                    "cluster '{}' made: {} hosts, {} drives, {} metadata shards on {} hosts each, {}",
+                    "created cluster '{}': {} hosts, {} drives, {} metadata shards with {} replicas each, erasure \
+                     code {}",
                     map.name,
                     map.hosts.len(),
                     map.drives.len(),
@@ -118,7 +119,7 @@ pub async fn create(
     for address in &members {
         match ask(cluster, address, &ClusterRequest::Identify).await? {
             ClusterReply::Identity(identity) => identities.push(identity),
-            other => bail!("{address} answered Identify with {other:?}"),
+            other => bail!("unexpected reply to Identify from {address}: {other:?}"),
         }
     }
     let map = match half_made(cluster, &name, &members, &identities).await? {
@@ -126,7 +127,7 @@ pub async fn create(
         None => {
             let mut uuid = [0; 16];
             getrandom::fill(&mut uuid)
-                .map_err(|e| anyhow::anyhow!("the operating system gives no random numbers: {e}"))?;
+                .map_err(|e| anyhow::anyhow!("cannot get random numbers from the operating system: {e}"))?;
             let hosts = members.iter().zip(identities).map(|(address, identity)| FormingHost {
                 name: identity.name,
                 address: address.clone(),
@@ -155,7 +156,9 @@ async fn half_made(
     let formed = members.iter().zip(identities).find(|(_, identity)| identity.cluster != Uuid::NIL);
     let Some((address, identity)) = formed else { return Ok(None) };
     let reply = ask(cluster, address, &ClusterRequest::GetMap { newer_than: Epoch(0) }).await?;
-    let ClusterReply::Map(Some(map)) = reply else { bail!("host {} has lost its map", identity.name) };
+    let ClusterReply::Map(Some(map)) = reply else {
+        bail!("host {} belongs to a cluster but returned no cluster map", identity.name)
+    };
     let same = map.name == name && map.hosts.iter().map(|host| &host.address).eq(members);
     let complete = identities.iter().all(|identity| identity.cluster == map.cluster);
     if same && !complete {

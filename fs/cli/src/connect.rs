@@ -16,13 +16,13 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// Where the cluster is, and its key. What is not given is read from the site's configuration.
 #[derive(clap::Args, Debug)]
 pub struct Connection {
-    /// Addresses of storage hosts, separated by commas; any of them leads to the rest [env: FOREBAY_HOSTS].
+    /// Comma-separated addresses of storage hosts; one that responds is enough [env: FOREBAY_HOSTS].
     #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT,...")]
     pub hosts: Vec<String>,
     /// File with the cluster's key [env: FOREBAY_KEY].
     #[arg(long, global = true, value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// The site's configuration.
+    /// Path of site.toml [env: FOREBAY_SITE] [default: /etc/forebay/site.toml].
     #[arg(long, global = true, value_name = "FILE")]
     pub site: Option<PathBuf>,
 }

@@ -17,15 +17,15 @@ use crate::output::{Output, bytes, table};
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Show the drives, where they are and how they are.
+    /// List drives with their host, state, usage and latency.
     List,
-    /// Add the drives of a host that the cluster does not have yet: start its forebayd with another --drive before. New
-    /// data goes to all drives from then on.
+    /// Add a host's new drives to the cluster. Restart its forebayd with another --drive first.
     Add {
         /// The host's name.
         host: String,
     },
-    /// Put nothing new on a drive, and move its chunks to others. 'forebay cluster drive list' says when it is empty.
+    /// Stop writing to a drive and move its chunks to other drives. 'forebay cluster drive list' shows when it is
+    /// empty.
     Drain {
         /// The drive, as in drive-7.
         drive: Wanted,
@@ -33,12 +33,11 @@ pub enum Command {
         #[arg(long)]
         cancel: bool,
     },
-    /// Take a drained drive out of the cluster. Refused while anything is left on it.
+    /// Remove a drained drive from the cluster. Fails while data is left on it.
     Remove {
         /// The drive, as in drive-7.
         drive: Wanted,
-        /// Give up its chunks, where every byte can be had without them. They are written anew elsewhere where there is a
-        /// host that can have them.
+        /// Abandon its chunks if all data can be read without them. They are rebuilt once another host can take them.
         #[arg(long)]
         force: bool,
     },
@@ -53,7 +52,7 @@ impl FromStr for Wanted {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let number = text.strip_prefix("drive-").unwrap_or(text).parse();
-        let number = number.map_err(|_| format!("'{text}' is no drive: give its name, as in drive-7"))?;
+        let number = number.map_err(|_| format!("'{text}' is not a drive name; use the form drive-7"))?;
         Ok(Self(DriveId(number)))
     }
 }
@@ -63,7 +62,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
     match command {
         Command::List => {
             let ClusterReply::Status(status) = cluster.ask(&ClusterRequest::Status).await? else {
-                bail!("the cluster answered Status with something else");
+                bail!("unexpected reply from the cluster to Status");
             };
             let all: Vec<Value> = status.map.drives.iter().map(|drive| as_json(&status, drive)).collect();
             output.print(&json!(all), || as_text(&status));
@@ -74,23 +73,23 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
                 added.iter().map(|drive| json!({ "id": drive.id.0, "uuid": drive.uuid.to_string() })).collect();
             output.print(&json!(value), || {
                 let names: Vec<String> = added.iter().map(|drive| drive.id.to_string()).collect();
-                format!("added: {}. New data goes there as soon as the host has opened it", names.join(", "))
+                format!("added: {}. New data is written there once the host has opened them", names.join(", "))
             });
         }
         Command::Drain { drive: Wanted(drive), cancel } => {
             change(&cluster, AdminRequest::DrainDrive { drive, drain: !cancel }).await?;
             output.print(&json!({ "drive": drive.0, "draining": !cancel }), || match cancel {
-                true => format!("{drive} is used like the others again"),
+                true => format!("{drive} is back in service"),
                 false => format!(
-                    "{drive} is being drained: its chunks move to other drives, and nothing new is put on it. What is on it is \
-                     read until it has moved; 'forebay cluster drive list' says when nothing is left"
+                    "{drive} is being drained: it gets no new data, and its chunks stay readable while they move to \
+                     other drives. 'forebay cluster drive list' shows when it is empty"
                 ),
             });
         }
         Command::Remove { drive: Wanted(drive), force } => {
             change(&cluster, AdminRequest::RemoveDrive { drive, force }).await?;
             output.print(&json!({ "drive": drive.0 }), || {
-                format!("{drive} is in the cluster no more: take its --drive from forebayd before it starts again")
+                format!("removed {drive}; drop its --drive option before forebayd next starts")
             });
         }
     }
@@ -100,7 +99,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
 async fn change(cluster: &Cluster, request: AdminRequest) -> anyhow::Result<()> {
     match cluster.administer(request).await? {
         ClusterReply::Done { .. } => Ok(()),
-        _ => bail!("the cluster answered a change of its drives with something else"),
+        _ => bail!("unexpected reply from the cluster to a drive change"),
     }
 }
 
@@ -112,7 +111,7 @@ async fn add(cluster: &Cluster, name: &str) -> anyhow::Result<Vec<DriveEntry>> {
         return Err(UsageError::UnknownHost { host: name.into(), have }.into());
     };
     let ClusterReply::Identity(identity) = ask(cluster, &host.address, &ClusterRequest::Identify).await? else {
-        bail!("it answered Identify with something else");
+        bail!("unexpected reply from the host to Identify");
     };
     let is_new = |map: &ClusterMap, drive: &DriveEntry| map.drive(drive.id).is_none();
     let mut drives = identity.drives;

@@ -17,62 +17,62 @@ use crate::{quota, tier};
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Make a filesystem.
+    /// Create a filesystem.
     Create {
         /// Its name.
         name: String,
-        /// How what is written to it is compressed: none, lz4 or zstd.
+        /// Compression of its data: none, lz4 or zstd.
         #[arg(long, value_name = "HOW", default_value_t)]
         compression: Compression,
     },
-    /// Change how a filesystem is kept.
+    /// Change a filesystem's settings.
     Update {
         /// Its name.
         name: String,
-        /// How what is written to it from now on is compressed: none, lz4 or zstd.
+        /// Compression of data written from now on: none, lz4 or zstd.
         #[arg(long, value_name = "HOW")]
         compression: Compression,
     },
-    /// List filesystems, and what they hold.
+    /// List filesystems and their usage.
     List,
     /// Attach, detach or list cold tiers.
     #[command(subcommand)]
     Tier(tier::Command),
-    /// Limit what users, groups and directories may use.
+    /// Manage quotas for users, groups, directories and jobs.
     #[command(subcommand)]
     Quota(quota::Command),
-    /// Make files for every object below a URL of an attached tier: metadata only, their bytes come when needed.
+    /// Create a file for each object below a URL of an attached tier. Data is recalled when it is first read.
     Import {
         /// The filesystem.
         fs: String,
         /// What to import, as in s3://bucket/prefix/ or file:///dir/.
         url: String,
-        /// The directory to import into; made where it is missing.
+        /// The directory to import into; it is created if it does not exist.
         path: String,
-        /// Nobody can ever change the bytes of the files that are made, as with those staged for jobs: nodes may read them by passthrough.
+        /// Make the files' data immutable, like staged job inputs. Nodes can then read them by passthrough.
         #[arg(long)]
         sealed: bool,
     },
-    /// Bring cold bytes to the hot tier.
+    /// Copy data from the cold tier to the drives.
     Recall {
         /// The filesystem.
         fs: String,
         /// A file, or a directory and everything below it.
         path: String,
-        /// Of a file, only bytes A to B (B not included).
+        /// Only this byte range of a file, from A up to but excluding B.
         #[arg(long, value_name = "A-B", value_parser = parse_range)]
         range: Option<ByteRange>,
     },
-    /// Make sure bytes are in the cold tier and free their hot copy.
+    /// Make sure data is in a cold tier, then free its hot copy.
     Evict {
         /// The filesystem.
         fs: String,
         /// A file, or a directory and everything below it.
         path: String,
-        /// Of a file, only bytes A to B (B not included).
+        /// Only this byte range of a file, from A up to but excluding B.
         #[arg(long, value_name = "A-B", value_parser = parse_range)]
         range: Option<ByteRange>,
-        /// The tier for bytes that have no cold copy yet [default: the only one].
+        /// The tier for data that has no cold copy yet [default: the only attached tier].
         #[arg(long)]
         tier: Option<String>,
     },
@@ -119,10 +119,10 @@ async fn find(fs: &Filesystem, path: &str) -> anyhow::Result<InodeId> {
 pub async fn create(cluster: &Cluster, name: String, compression: Compression, output: &Output) -> anyhow::Result<()> {
     let request = AdminRequest::CreateFs { name: name.clone(), compression };
     let ClusterReply::Filesystem { fs, .. } = cluster.administer(request).await? else {
-        anyhow::bail!("the cluster answered CreateFs with something else");
+        anyhow::bail!("unexpected reply from the cluster to CreateFs");
     };
     let value = json!({ "id": fs.0, "name": name, "compression": compression.to_string() });
-    output.print(&value, || format!("filesystem '{name}' made"));
+    output.print(&value, || format!("created filesystem '{name}'"));
     Ok(())
 }
 
@@ -130,8 +130,8 @@ async fn update(cluster: &Cluster, name: String, compression: Compression, outpu
     cluster.administer(AdminRequest::UpdateFs { name: name.clone(), compression }).await?;
     let value = json!({ "name": name, "compression": compression.to_string() });
     output.print(&value, || match compression {
-        Compression::None => format!("what is written to '{name}' from now on is not compressed"),
-        _ => format!("what is written to '{name}' from now on is compressed with {compression}"),
+        Compression::None => format!("new data in '{name}' is not compressed"),
+        _ => format!("new data in '{name}' is compressed with {compression}"),
     });
     Ok(())
 }
@@ -157,7 +157,7 @@ async fn list(connection: &Connection, output: &Output) -> anyhow::Result<()> {
     });
     output.print(&json!(value.collect::<Vec<_>>()), || {
         if all.is_empty() {
-            return "no filesystem yet: make one with 'forebay fs create NAME'".into();
+            return "no filesystem yet: create one with 'forebay fs create NAME'".into();
         }
         let heading = ["NAME", "USED", "SAVED", "FILES", "COMPRESSION"].map(str::to_owned).to_vec();
         let rows = all.iter().map(|(entry, usage)| {

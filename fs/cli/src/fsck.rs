@@ -13,16 +13,15 @@ const PATHS_MAX: usize = 1000;
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-The filesystem stays in use meanwhile, and what is in use is not taken for damage. Without --repair nothing is changed.
-With --repair nothing is thrown away that could be anybody's data: files and directories that no name leads to any more
-are put into /lost+found, by their inode numbers, where only the superuser finds them. A file that has lost bytes is
-named; read it before you trust it.
+The filesystem can stay in use during the check. Without --repair nothing is changed.
+--repair never discards user data: it moves unreachable files and directories to /lost+found, named by inode number
+and readable by root only. Files that lost data are listed; check their contents before you use them.
 
-Exit codes: 0 nothing was found, or all of it is repaired; 1 something is left; the others are those of 'forebay --help'.")]
+Exit codes: 0 no problems, or all were repaired; 1 problems remain; for the others see 'forebay --help'.")]
 pub struct Arguments {
     /// The filesystem.
     fs: String,
-    /// Repair what is found.
+    /// Repair the problems found.
     #[arg(long)]
     repair: bool,
 }
@@ -78,10 +77,13 @@ fn print(summary: &Summary, paths: &[Option<String>], output: &Output) {
             lines.push(format!("{path}{finding}{state}"));
         }
         if summary.unsettled > 0 {
-            lines.push(format!("{} inodes were in use all the while: their names were not checked", summary.unsettled));
+            lines.push(format!(
+                "{} inodes kept changing, so their directory entries were not checked",
+                summary.unsettled
+            ));
         }
         if !summary.complete {
-            lines.push("leaders changed again and again: not everything was checked".into());
+            lines.push("the check is incomplete because shard leaders kept changing; run it again".into());
         }
         lines.push(format!(
             "{} inodes, {} names in {} shards checked, {} findings, {repaired} repaired",

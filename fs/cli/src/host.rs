@@ -18,21 +18,21 @@ use crate::output::Output;
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Add hosts whose forebayd run, with the cluster's key and an empty directory, to the cluster. Asking again after a
-    /// failure goes on where it stopped.
+    /// Add hosts to the cluster. Each must run forebayd with the cluster key and an empty directory. Run it again to
+    /// resume after a failure.
     ///
-    /// Metadata replicas move onto a new host two shards at a time, and new stripes go to all hosts evenly from then on.
-    /// Stripes that are there already stay where they are, but for those that have lost a host.
+    /// Metadata replicas move to a new host two shards at a time, and new stripes are spread over all hosts. Existing
+    /// data moves when balancing or a rebuild needs it (see 'forebay cluster set').
     Add {
         /// Addresses of the hosts, HOST:PORT.
         #[arg(required = true, value_name = "HOST:PORT")]
         members: Vec<String>,
     },
-    /// Put nothing new on a host, and move its metadata replicas and its chunks to others. 'forebay status' says how far
-    /// that is, and when it is drained.
+    /// Stop writing to a host and move its metadata replicas and chunks to other hosts. 'forebay status' shows the
+    /// progress.
     ///
-    /// What is on its drives is read from there until it is elsewhere. Where no other host can have it, because all have
-    /// chunks of the same stripes already, it stays: add a host first.
+    /// Its data stays readable while it moves. If every other host already holds a chunk of the same stripes, the drain
+    /// cannot finish: add a host first.
     Drain {
         /// The host's name.
         name: String,
@@ -40,12 +40,11 @@ pub enum Command {
         #[arg(long)]
         cancel: bool,
     },
-    /// Take a drained host out of the cluster. Refused while anything is left on it.
+    /// Remove a drained host from the cluster. Fails while data is left on it.
     Remove {
         /// The host's name.
         name: String,
-        /// Give up the chunks on its drives, where every byte can be had without them. They are written anew elsewhere where
-        /// there is a host that can have them.
+        /// Abandon its chunks if all data can be read without them. They are rebuilt once another host can take them.
         #[arg(long)]
         force: bool,
     },
@@ -67,7 +66,8 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             output.print(&json!(value), || {
                 let names: Vec<&str> = added.iter().map(|(_, name, _)| name.as_str()).collect();
                 format!(
-                    "added: {}. Metadata replicas move there by and by ('forebay status -v'), new data goes there from now on",
+                    "added: {}. New data is written there from now on, and metadata replicas move there gradually \
+                     (see 'forebay status -v')",
                     names.join(", ")
                 )
             });
@@ -78,22 +78,24 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             let writing = map.groups.iter().find(|group| group.writable).map(|group| group.geometry.to_string());
             output.print(&json!({ "name": name, "draining": !cancel, "writable_geometry": writing }), || {
                 if cancel {
-                    return format!("host {name} is used like the others again");
+                    return format!("host {name} is back in service");
                 }
                 format!(
-                    "host {name} is being drained: its metadata replicas and its chunks move to other hosts, and nothing new is \
-                     put on its drives. What is on them is read until it has moved. New data is written {}. 'forebay status' \
-                     says when it is drained{}",
-                    writing.as_deref().unwrap_or("by nobody: too few hosts are up"),
-                    if missing_hosts(&map) > 0 { ", and what it waits for: the others are too few to have all names" } else { "" }
+                    "host {name} is being drained: it gets no new data, and its metadata replicas and chunks move to \
+                     other hosts. Its data is read from there until it has moved. New data is written {}. 'forebay \
+                     status' shows when it is drained{}",
+                    writing.as_deref().unwrap_or("once enough hosts are up"),
+                    if missing_hosts(&map) > 0 {
+                        "; too few other hosts are up to take its metadata replicas"
+                    } else {
+                        ""
+                    }
                 )
             });
         }
         Command::Remove { name, force } => {
             changed(&cluster, AdminRequest::RemoveHost { name: name.clone(), force }).await?;
-            output.print(&json!({ "name": name }), || {
-                format!("host {name} is in the cluster no more: stop its forebayd")
-            });
+            output.print(&json!({ "name": name }), || format!("removed host {name}; stop its forebayd"));
         }
     }
     Ok(())
@@ -102,7 +104,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
 /// Takes one host into the map and has it join.
 async fn add(cluster: &Cluster, address: &str) -> anyhow::Result<(HostId, String)> {
     let ClusterReply::Identity(identity) = ask(cluster, address, &ClusterRequest::Identify).await? else {
-        bail!("it answered Identify with something else");
+        bail!("unexpected reply from the host to Identify");
     };
     let map = cluster.current_map().await?;
     let name = identity.name.clone();
@@ -116,7 +118,7 @@ async fn add(cluster: &Cluster, address: &str) -> anyhow::Result<(HostId, String
     }
     let host = FormingHost { name: name.clone(), address: address.into(), drives: identity.drives };
     let ClusterReply::Host { host, .. } = cluster.administer(AdminRequest::AddHost(host)).await? else {
-        bail!("the cluster answered AddHost with something else");
+        bail!("unexpected reply from the cluster to AddHost");
     };
     let map = cluster.current_map().await?;
     ask(cluster, address, &ClusterRequest::Join { map: Box::new((*map).clone()), you: host }).await?;
@@ -126,7 +128,7 @@ async fn add(cluster: &Cluster, address: &str) -> anyhow::Result<(HostId, String
 /// Has the cluster changed; the map after it.
 async fn changed(cluster: &Cluster, request: AdminRequest) -> anyhow::Result<Arc<ClusterMap>> {
     let ClusterReply::Done { .. } = cluster.administer(request).await? else {
-        bail!("the cluster answered a change of its hosts with something else");
+        bail!("unexpected reply from the cluster to a host change");
     };
     Ok(cluster.current_map().await?)
 }

@@ -30,7 +30,7 @@ use clap::{Parser, Subcommand};
 use crate::connect::Connection;
 use crate::output::Output;
 
-/// Forebay: a parallel scratch filesystem that knows Slurm jobs.
+/// Forebay: a parallel scratch filesystem for Slurm clusters.
 #[derive(Parser)]
 #[command(name = "forebay", version, propagate_version = true, after_help = exit::HELP)]
 struct Arguments {
@@ -45,35 +45,35 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Health of the cluster: hosts, drives, filesystems, sessions.
+    /// Show the health of hosts, drives, filesystems and sessions.
     Status {
-        /// Show every drive, placement and session.
+        /// Show every host, shard, drive and session.
         #[arg(long, short)]
         verbose: bool,
     },
-    /// What hosts have counted: requests, flushes and writes of their metadata stores, memory.
+    /// Show each host's counters: requests, metadata flushes and writes, memory.
     Stats {
-        /// Show every count.
+        /// Show every counter.
         #[arg(long, short)]
         verbose: bool,
     },
-    /// Make a cluster, or its key.
+    /// Create a cluster, and manage its hosts, drives and settings.
     #[command(subcommand)]
     Cluster(cluster::Command),
-    /// Make filesystems, attach cold tiers, move data between tiers.
+    /// Manage filesystems, cold tiers and quotas, and move data between tiers.
     #[command(subcommand)]
     Fs(fs::Command),
     /// Check a filesystem's metadata while it is in use, and repair it.
     Fsck(fsck::Arguments),
-    /// Compare all chunks on the storage hosts' drives with what was written.
+    /// Verify the checksums of all chunks on the storage hosts' drives.
     Scrub(scrub::Wanted),
-    /// Look after the staging of jobs.
+    /// Check, follow and retry the staging of jobs.
     #[command(subcommand)]
     Job(job::Command),
-    /// Look after this node's mount.
+    /// Inspect or unmount this node's mount.
     #[command(subcommand)]
     Local(local::Command),
-    /// Try Forebay alone: six hosts in this process, and a mount.
+    /// Try Forebay without Slurm: run six storage hosts and a mount in this process.
     Dev(dev::Arguments),
 }
 
@@ -115,3 +115,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
         }
     }
 }
+
+#[cfg(test)]
+#[path = "main_tests.rs"]
+mod tests;

@@ -102,7 +102,8 @@ fn directive_examples_parse() {
 
 #[test]
 fn mount_examples_parse() {
-    let mounts: Vec<_> = shell_commands().into_iter().filter(|words| words.join(" ").starts_with("mount -t forebay")).collect();
+    let mounts: Vec<_> =
+        shell_commands().into_iter().filter(|words| words.join(" ").starts_with("mount -t forebay")).collect();
     assert!(!mounts.is_empty());
     for words in mounts {
         let mut rest = words[3..].iter();

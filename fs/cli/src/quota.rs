@@ -22,50 +22,50 @@ const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Limit what a user, a group, a job or a directory may use. What is not given has no limit.
+    /// Set the quota of a user, group, job or directory. Limits that you omit are removed.
     Set {
         /// The filesystem.
         fs: String,
         #[command(flatten)]
         whose: Whose,
-        /// Most bytes, as in 50TiB: beyond it is EDQUOT.
+        /// Hard limit on bytes, such as 50TiB. Writes beyond it fail with EDQUOT.
         #[arg(long, value_name = "SIZE", value_parser = size)]
         hard_limit: Option<u64>,
-        /// Bytes that may be passed for the time of --grace.
+        /// Soft limit on bytes, which may be exceeded during the grace period.
         #[arg(long, value_name = "SIZE", value_parser = size)]
         soft_limit: Option<u64>,
-        /// Most files, directories and everything else with an inode.
+        /// Hard limit on inodes (files, directories and others).
         #[arg(long, value_name = "N")]
         hard_files: Option<u64>,
-        /// Files that may be passed for the time of --grace.
+        /// Soft limit on inodes, which may be exceeded during the grace period.
         #[arg(long, value_name = "N")]
         soft_files: Option<u64>,
-        /// How long soft limits may be passed, as in 12h or 7d.
+        /// How long a soft limit may be exceeded, such as 12h or 7d.
         #[arg(long, value_name = "TIME", value_parser = grace, default_value = "7d")]
         grace: u32,
     },
-    /// Take a limit away.
+    /// Remove a quota.
     Unset {
         /// The filesystem.
         fs: String,
         #[command(flatten)]
         whose: Whose,
     },
-    /// Limits, and what is used of them.
+    /// List quotas and their usage.
     List {
         /// The filesystem.
         fs: String,
-        /// Also everybody who has no limit.
+        /// Include owners that have no quota.
         #[arg(long)]
         all: bool,
     },
 }
 
-/// Who is limited.
+/// The owner of a quota.
 #[derive(Args)]
 #[group(required = true, multiple = false)]
 pub struct Whose {
-    /// A directory of the filesystem, as in /projects/team-a, with all that is below it.
+    /// A directory tree, relative to the filesystem's root, such as /projects/team-a.
     #[arg(long)]
     path: Option<String>,
     /// A user, by name or uid.
@@ -74,7 +74,7 @@ pub struct Whose {
     /// A group, by name or gid.
     #[arg(long)]
     group: Option<String>,
-    /// A job, by Slurm's id: its directory, with all that is below it but scratch with a `capacity=` of its own.
+    /// A job, by Slurm id. Covers its directory, except scratch directories with their own `capacity=`.
     #[arg(long, value_name = "ID")]
     job: Option<u32>,
 }
@@ -85,7 +85,7 @@ fn size(text: &str) -> Result<u64, String> {
 
 fn grace(text: &str) -> Result<u32, String> {
     let seconds = parse_duration_s(text).map_err(|error| error.to_string())?;
-    u32::try_from(seconds).map_err(|_| format!("'{text}' is longer than any grace"))
+    u32::try_from(seconds).map_err(|_| format!("grace period '{text}' is too long"))
 }
 
 impl Whose {
@@ -152,7 +152,8 @@ async fn set(fs: &Filesystem, whose: &Whose, quota: Quota, output: &Output) -> a
             0
         }
     };
-    wait(fs, owner, |limited| limited, "not every shard limits it yet: look with 'forebay fs quota list'").await?;
+    wait(fs, owner, |limited| limited, "the quota has not reached every shard yet: check 'forebay fs quota list'")
+        .await?;
     let name = name(fs, owner).await?;
     output.print(&json!({ "owner": name, "limits": limits(&quota), "counted": counted }), || match owner {
         Owner::Directory(_) => format!("{name} is limited; {counted} files and directories count for it"),
@@ -171,8 +172,8 @@ async fn unset(fs: &Filesystem, whose: &Whose, output: &Output) -> anyhow::Resul
         Owner::Directory(dir) => drop(fs.unset_directory_quota(dir).await?),
         _ => fs.change_quota(QuotaChange::Unset { owner }).await?,
     }
-    wait(fs, owner, |limited| !limited, "not every shard has heard of it yet").await?;
-    output.print(&json!({ "owner": name }), || format!("{name} has no limit any more"));
+    wait(fs, owner, |limited| !limited, "the change has not reached every shard yet").await?;
+    output.print(&json!({ "owner": name }), || format!("removed the quota of {name}"));
     Ok(())
 }
 

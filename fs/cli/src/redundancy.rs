@@ -118,8 +118,8 @@ pub fn lines(status: &ClusterStatus) -> Vec<String> {
     let mut lines = Vec::new();
     let (balanced, lost): (Vec<_>, Vec<_>) = slots.iter().partition(|slot| slot.is_whole(&status.map));
     for (what, slots) in [
-        ("REBUILD {} slots of placement groups have new drives", lost),
-        ("BALANCE {} slots of placement groups move to emptier drives", balanced),
+        ("REBUILD {} slots of placement groups are being rebuilt on other drives", lost),
+        ("BALANCE {} slots of placement groups are moving to emptier drives", balanced),
     ] {
         if slots.is_empty() {
             continue;
@@ -128,7 +128,7 @@ pub fn lines(status: &ClusterStatus) -> Vec<String> {
         let percent = (done * 100).checked_div(total).unwrap_or(0);
         let left = left.map_or_else(String::new, |seconds| format!(", about {} left", duration(seconds)));
         lines.push(format!(
-            "{}: {} of {} are there ({percent} %), {}/s{left}",
+            "{}: {} of {} done ({percent} %), {}/s{left}",
             what.replace("{}", &slots.len().to_string()),
             bytes(done),
             bytes(total),
@@ -138,20 +138,20 @@ pub fn lines(status: &ClusterStatus) -> Vec<String> {
         lines.extend(
             stuck
                 .take(REASONS_SHOWN)
-                .map(|(slot, reason)| format!("        slot {} of {} does not get on: {reason}", slot.index, slot.pg)),
+                .map(|(slot, reason)| format!("        slot {} of {} is stalled: {reason}", slot.index, slot.pg)),
         );
     }
     for waiting in &status.rebuild.waiting {
         let drive = name(&status.map, waiting.drive);
         lines.push(match waiting.what {
             WaitsFor::Return { left_ms } => format!(
-                "DEGRADED {drive} is away: its {} slots are given to other drives unless it is back in {}",
+                "DEGRADED {drive} is down: its {} slots will be rebuilt on other drives unless it returns within {}",
                 waiting.slots,
                 duration(left_ms.div_ceil(1000))
             ),
             WaitsFor::Spare => format!(
-                "DEGRADED {drive} has {} slots that no other drive can have: no host that is up is without a chunk of the same \
-                 stripes. Add a host, or bring this one back",
+                "DEGRADED {drive} has {} slots that cannot be rebuilt: every live host already holds a chunk of the \
+                 same stripes. Add a host, or bring this one back",
                 waiting.slots
             ),
         });
@@ -159,13 +159,11 @@ pub fn lines(status: &ClusterStatus) -> Vec<String> {
     lines.extend(shortages(status));
     match status.rebuild.unheard.len() {
         0 => {}
-        n => lines.push(format!("UNKNOWN how many stripes lack chunks in {n} shards: their leaders have not told yet")),
+        n => lines.push(format!("UNKNOWN the leaders of {n} shards have not yet reported their degraded stripes")),
     }
     match lacking(status) {
         0 => {}
-        n => lines.push(format!(
-            "LACKING {n} stripes have fewer chunks than they should: restored when their drives are there"
-        )),
+        n => lines.push(format!("LACKING {n} stripes are missing chunks; they are repaired when their drives are up")),
     }
     lines
 }
@@ -176,8 +174,9 @@ fn shortages(status: &ClusterStatus) -> Vec<String> {
     match missing_hosts(&status.map) {
         0 => {}
         missing => lines.push(format!(
-            "DEGRADED names are to be on {} hosts with {}, and {missing} are missing: replicas on hosts that are down or to be drained \
-             stay there. Add a host, or bring one back",
+            "DEGRADED metadata has {} of {} replicas on usable hosts (erasure code {}); the rest stay on hosts that \
+             are down or draining. Add a host, or bring one back",
+            replica_count(status.map.geometry).saturating_sub(missing),
             replica_count(status.map.geometry),
             status.map.geometry
         )),
@@ -185,8 +184,8 @@ fn shortages(status: &ClusterStatus) -> Vec<String> {
     if let Some(found) = no_room(status) {
         let host = status.map.host(found.host).map_or_else(|| found.host.to_string(), |host| host.name.clone());
         lines.push(format!(
-            "FULL    {} of the {} on {host} would find no room on the others if it were lost: what it has could not all be restored. \
-             Add drives or hosts, or remove files",
+            "FULL    {} of the {} on {host} could not be rebuilt if it failed: the other hosts lack the space. Add \
+             drives or hosts, or remove files",
             bytes(found.homeless_bytes),
             bytes(found.live_bytes)
         ));

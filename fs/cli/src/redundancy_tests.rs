@@ -63,7 +63,7 @@ fn why_something_stays_degraded_is_told() {
     ];
     status.rebuild.lacking = vec![(ShardId(0), 4), (ShardId(1), 3)];
     let said = lines(&status).join("\n");
-    assert!(said.contains("drive-3 of s3 is away: its 24 slots") && said.contains("10 min"), "{said}");
+    assert!(said.contains("drive-3 of s3 is down: its 24 slots") && said.contains("10 min"), "{said}");
     assert!(said.contains("drive-4 of s4 has 9 slots") && said.contains("Add a host"), "{said}");
     assert!(said.contains("drive-99 (removed)") && said.contains("LACKING 7 stripes"), "{said}");
     assert_eq!(as_json(&status)["whole"], false);
@@ -76,7 +76,7 @@ fn names_whose_hosts_are_too_few_are_told_of() {
     assert_eq!(as_json(&status)["metadata_hosts_missing"], 0);
     status.map.hosts[3].draining = true;
     let said = lines(&status).join("\n");
-    assert!(said.contains("on 5 hosts with 4+2, and 1 are missing") && said.contains("Add a host"), "{said}");
+    assert!(said.contains("metadata has 4 of 5 replicas") && said.contains("Add a host"), "{said}");
     assert_eq!(as_json(&status)["metadata_hosts_missing"], 1);
 }
 

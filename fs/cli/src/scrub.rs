@@ -21,15 +21,15 @@ const MISSES_MAX: u32 = 20;
 
 #[derive(Args, Clone, Copy)]
 #[command(after_help = "\
-Hosts do this by themselves from time to time ('forebay cluster set --scrub-every'). What is damaged or missing is restored
-from the other chunks of its stripe; 'forebay status' counts as LACKING what is not restored yet.
+Hosts also scrub on a schedule ('forebay cluster set --scrub-every'). A corrupt or missing chunk is rebuilt from the
+rest of its stripe; 'forebay status' shows stripes that still await repair as LACKING.
 
-Exit codes: 0 nothing was found; 1 something was, or was left out; the others are those of 'forebay --help'.")]
+Exit codes: 0 no problems; 1 chunks were corrupt, missing or skipped; for the others see 'forebay --help'.")]
 pub struct Wanted {
-    /// Say what the last one found and how far the present one is; begin none.
+    /// Show the last scrub's results and the current one's progress, without starting one.
     #[arg(long)]
     status: bool,
-    /// Begin one and do not wait for its end.
+    /// Start a scrub and return without waiting for it.
     #[arg(long, conflicts_with = "status")]
     no_wait: bool,
 }
@@ -108,7 +108,7 @@ async fn ask(cluster: &Cluster, address: &str, begin: bool) -> Result<ScrubStatu
     match call_cluster(&cluster.peer(address), &ClusterRequest::Scrub { begin }, HOST_TIMEOUT).await {
         Ok(ClusterReply::Scrub(status)) => Ok(*status),
         Ok(ClusterReply::Error(error)) => Err(error.to_string()),
-        Ok(other) => Err(format!("Scrub was answered by {other:?}")),
+        Ok(other) => Err(format!("unexpected reply to Scrub: {other:?}")),
         Err(error) => Err(error.to_string()),
     }
 }
@@ -151,10 +151,10 @@ fn as_text(hosts: &[Host]) -> String {
                 rows.push(vec![host.name.clone(), "none yet".into()]);
             }
             Ok(said) => {
-                rows.extend(said.current.as_ref().map(|report| row("under way", report)));
+                rows.extend(said.current.as_ref().map(|report| row("running", report)));
                 rows.extend(said.last.as_ref().map(|report| row("last", report)));
                 let left_out = said.last.iter().flat_map(|report| &report.left_out);
-                notes.extend(left_out.map(|reason| format!("{}: left out: {reason}", host.name)));
+                notes.extend(left_out.map(|reason| format!("{}: skipped: {reason}", host.name)));
             }
         }
     }
@@ -162,7 +162,7 @@ fn as_text(hosts: &[Host]) -> String {
         |host: &&Host| matches!(&host.said, Ok(ScrubStatus { last: Some(last), .. }) if last.damaged + last.absent > 0);
     if hosts.iter().any(|host| found(&host)) {
         notes.push(
-            "what is damaged or absent is restored from the other chunks of its stripe: see LACKING in 'forebay status'"
+            "damaged and absent chunks are rebuilt from the rest of their stripes: see LACKING in 'forebay status'"
                 .into(),
         );
     }

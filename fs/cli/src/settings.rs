@@ -12,27 +12,26 @@ use crate::output::{Output, bytes};
 
 #[derive(Args)]
 pub struct Wanted {
-    /// How long a drive or host that is away is waited for before its chunks are written anew elsewhere, as in 10m.
+    /// How long a drive or host may be down before its chunks are rebuilt elsewhere, such as 10m.
     #[arg(long, value_name = "TIME", value_parser = millis)]
     rebuild_delay: Option<u64>,
-    /// Bytes of chunks that each host writes anew a second at most, as in 200MiB. While drives are busy it is less.
+    /// Maximum rebuild rate per host and second, such as 200MiB. It drops while drives are busy.
     #[arg(long, value_name = "SIZE", value_parser = size)]
     rebuild_rate: Option<u64>,
-    /// Time from the end of a scrub of a host's drives to the next one, as in 14d, or never.
+    /// Time between scrubs of a host's drives, such as 14d, or never.
     #[arg(long, value_name = "TIME", value_parser = millis_or_never)]
     scrub_every: Option<u64>,
-    /// Bytes of chunks that each host reads a second at most, to scrub. While drives are busy it is less.
+    /// Maximum scrub rate per host and second. It drops while drives are busy.
     #[arg(long, value_name = "SIZE", value_parser = size)]
     scrub_rate: Option<u64>,
-    /// Bytes of files in many small pieces that each host writes anew a second at most, to pack them. While drives are busy it is
-    /// less.
+    /// Maximum defragmentation rate per host and second. It drops while drives are busy.
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pack_rate: Option<u64>,
-    /// Chunks move from a drive to one that is emptier by this part of its size, as in 10%, or never.
+    /// Move chunks to a drive that is emptier by this share of its size, such as 10%, or never.
     #[arg(long, value_name = "PERCENT", value_parser = percent_or_never)]
     balance_above: Option<u8>,
-    /// This part of each drive is kept for restoring what lost hosts had, as in 17% for one host of six, or none. Writers are told that there is no
-    /// room when only that is left.
+    /// Share of each drive reserved for rebuilds, such as 17% to cover one host of six, or none. Writes fail with
+    /// ENOSPC when only this reserve is left.
     #[arg(long, value_name = "PERCENT", value_parser = percent_or_none)]
     spare: Option<u8>,
 }
@@ -59,7 +58,7 @@ fn millis_or_never(text: &str) -> Result<u64, String> {
     match text {
         "never" => Ok(0),
         text => match millis(text)? {
-            0 => Err("that is without a pause: give a time, or never".into()),
+            0 => Err("the interval must not be zero: give a duration, or never".into()),
             every => Ok(every),
         },
     }
@@ -87,7 +86,7 @@ pub async fn run(connection: &Connection, wanted: Wanted, output: &Output) -> an
     };
     if settings != known {
         let ClusterReply::Done { .. } = cluster.administer(AdminRequest::Configure(settings)).await? else {
-            bail!("the cluster answered Configure with something else");
+            bail!("unexpected reply from the cluster to Configure");
         };
     }
     let value = json!({

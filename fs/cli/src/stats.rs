@@ -52,7 +52,7 @@ async fn ask(cluster: &Cluster, address: &str) -> Result<HostStats, String> {
     match call_cluster(&cluster.peer(address), &ClusterRequest::HostStats, HOST_TIMEOUT).await {
         Ok(ClusterReply::HostStats(stats)) => Ok(stats),
         Ok(ClusterReply::Error(error)) => Err(error.to_string()),
-        Ok(other) => Err(format!("HostStats was answered by {other:?}")),
+        Ok(other) => Err(format!("unexpected reply to HostStats: {other:?}")),
         Err(error) => Err(error.to_string()),
     }
 }

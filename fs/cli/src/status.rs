@@ -12,7 +12,7 @@ use crate::redundancy;
 pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> anyhow::Result<()> {
     let cluster = connection.cluster()?;
     let ClusterReply::Status(status) = cluster.ask(&ClusterRequest::Status).await? else {
-        anyhow::bail!("the cluster answered Status with something else");
+        anyhow::bail!("unexpected reply from the cluster to Status");
     };
     output.print(&as_json(&status), || as_text(&status, verbose));
     Ok(())
@@ -33,7 +33,7 @@ fn as_json(status: &ClusterStatus) -> Value {
             let stats = status.drives.iter().find(|stats| stats.drive == drive.id);
             json!({
                 "id": drive.id.0, "host": drive.host.0, "active": drive.state == DriveState::Active,
-                "health": format!("{:?}", drive.health).to_lowercase(), "capacity_bytes": drive.capacity_bytes,
+                "health": health_word(drive.health), "capacity_bytes": drive.capacity_bytes,
                 "live_bytes": stats.map(|s| s.live_bytes), "free_bytes": stats.map(|s| s.free_bytes),
                 "chunks": stats.map(|s| s.chunks), "corrupt_chunks": stats.map(|s| s.corrupt_chunks),
                 "written_bytes": stats.map(|s| s.written_bytes), "flushes": stats.map(|s| s.flushes),
@@ -65,7 +65,23 @@ fn as_json(status: &ClusterStatus) -> Value {
     })
 }
 
-/// What a host last said of its replicas.
+/// The JSON value of a drive's health. Scripts match these words, so they must not follow a renamed variant.
+fn health_word(health: DriveHealth) -> &'static str {
+    match health {
+        DriveHealth::Well => "well",
+        DriveHealth::Slow => "slow",
+        DriveHealth::Damaging => "damaging",
+    }
+}
+
+fn drive_state_word(state: DriveState) -> &'static str {
+    match state {
+        DriveState::Active => "Active",
+        DriveState::Failed => "Failed",
+    }
+}
+
+/// The replicas that a host last reported.
 fn replicas(status: &ClusterStatus, host: HostId) -> impl Iterator<Item = &ReplicaStatus> {
     status.replicas.iter().filter(move |(id, _)| *id == host).flat_map(|(_, replicas)| replicas)
 }
@@ -107,7 +123,11 @@ fn slots_on(status: &ClusterStatus, host: HostId) -> usize {
 
 /// How a host stands, for people.
 fn state_of(status: &ClusterStatus, host: &HostEntry) -> String {
-    let mut state = format!("{:?}", host.state);
+    let mut state = match host.state {
+        HostState::Up => "Up",
+        HostState::Down => "Down",
+    }
+    .to_owned();
     if host.draining {
         state += if is_drained(status, host) { ", drained" } else { ", draining" };
     }
@@ -124,9 +144,9 @@ fn draining(status: &ClusterStatus) -> Vec<String> {
         if is_drained(status, host) {
             let next = match chunks_on(status, host.id) {
                 Some(0) => String::new(),
-                _ => format!(" ({chunks} chunks on its drives are of no use any more)"),
+                _ => format!(" ({chunks} chunks on its drives are obsolete)"),
             };
-            return format!("DRAINED {}: nothing that is needed is on it{next}, it can be removed", host.name);
+            return format!("DRAINED {}: it holds no needed data{next} and can be removed", host.name);
         }
         let moving = status
             .map
@@ -134,7 +154,7 @@ fn draining(status: &ClusterStatus) -> Vec<String> {
             .iter()
             .filter(|shard| leader(status, shard.id).is_none_or(|(_, said)| said.voters.contains(&host.id)));
         format!(
-            "DRAINING {}: {} metadata replicas and {} slots of placement groups are still to move; {chunks} chunks on its \
+            "DRAINING {}: {} metadata replicas and {} placement group slots left to move; {chunks} chunks on its \
              drives",
             host.name,
             moving.count(),
@@ -165,7 +185,7 @@ fn as_text(status: &ClusterStatus, verbose: bool) -> String {
         format!("hosts   {} up of {}", map.hosts.len() - down.len(), map.hosts.len()),
         format!("drives  {}, {} free of {} (parity included)", map.drives.len(), bytes(free), bytes(total)),
         format!(
-            "shards  {} on {} hosts each: any {}{} may die",
+            "shards  {} with {} replicas each: any {}{} hosts may fail",
             map.shards.len(),
             map.shards.iter().map(|shard| shard.replicas.len()).min().unwrap_or(0),
             spare_hosts(map),
@@ -196,18 +216,21 @@ fn as_text(status: &ClusterStatus, verbose: bool) -> String {
     };
     for (health, what) in [
         (DriveHealth::Slow, "much slower than others"),
-        (DriveHealth::Damaging, "damaged many chunks within an hour: drain and replace it"),
+        (DriveHealth::Damaging, "corrupted many chunks within an hour: drain and replace it"),
     ] {
         let drives = unwell(health);
         if !drives.is_empty() {
-            lines.push(format!("UNWELL  {drives}: {what}; new data goes elsewhere where there are drives enough"));
+            lines.push(format!("UNWELL  {drives}: {what}; new data avoids it while there are enough other drives"));
         }
     }
     if broken > 0 {
         lines.push(format!("BROKEN  {broken} drives (see -v)"));
     }
     if corrupt > 0 {
-        lines.push(format!("CORRUPT {corrupt} chunks were found damaged since hosts started, and restored unless stripes are LACKING (see -v)"));
+        lines.push(format!(
+            "CORRUPT {corrupt} corrupt chunks found since the hosts started; they are repaired unless LACKING is \
+             shown (see -v)"
+        ));
     }
     for fs in &map.filesystems {
         let tiers: Vec<String> = map
@@ -254,7 +277,7 @@ fn details(status: &ClusterStatus) -> String {
     }
     let mut drives = vec![row(&["DRIVE", "HOST", "STATE", "LIVE", "FREE", "CHUNKS", "CORRUPT", "FAILURE"])];
     for drive in &map.drives {
-        let mut cells = vec![drive.id.to_string(), drive.host.to_string(), format!("{:?}", drive.state)];
+        let mut cells = vec![drive.id.to_string(), drive.host.to_string(), drive_state_word(drive.state).to_owned()];
         if let Some(s) = status.drives.iter().find(|s| s.drive == drive.id) {
             let counts = [s.chunks.to_string(), s.corrupt_chunks.to_string(), s.failure.clone()];
             cells.extend([bytes(s.live_bytes), bytes(s.free_bytes)].into_iter().chain(counts));

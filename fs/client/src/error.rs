@@ -29,7 +29,7 @@ pub enum ClientError {
         reason: String,
     },
     /// The deadline passed while trying again.
-    #[error("no success within {timeout_ms} ms: {reason}")]
+    #[error("timed out after {timeout_ms} ms: {reason}")]
     TimedOut {
         /// The deadline.
         timeout_ms: u64,
@@ -37,13 +37,13 @@ pub enum ClientError {
         reason: String,
     },
     /// Nothing could be written, as too few drives can be written to.
-    #[error("too few drives could be written to for {timeout_ms} ms: 'forebay status' says what is missing")]
+    #[error("too few drives were writable for {timeout_ms} ms: see 'forebay status'")]
     NoPlacement {
         /// The deadline.
         timeout_ms: u64,
     },
     /// Too few drives took the chunks of a stripe, or too few have them.
-    #[error("{stripe}: {have} chunks can be had, {need} are needed: {reason}")]
+    #[error("{stripe}: only {have} chunks are readable, {need} are needed: {reason}")]
     TooFewChunks {
         /// The stripe.
         stripe: StripeId,
@@ -56,7 +56,7 @@ pub enum ClientError {
     },
     /// A shard refused a stripe: the drives that took its chunks have not their slots any more. It is to be written anew, by
     /// a newer map.
-    #[error("{stripe}: {have} of its chunks are where they should be, {need} are needed")]
+    #[error("{stripe}: only {have} chunks are on their assigned drives, {need} are needed")]
     NotDurable {
         /// The stripe.
         stripe: StripeId,
@@ -72,10 +72,10 @@ pub enum ClientError {
         reason: String,
     },
     /// The session has ended: the mount was silent for too long.
-    #[error("this client's session has ended (it was silent for too long): unmount and mount again")]
+    #[error("this client's session has ended because it was unreachable for too long: unmount and mount again")]
     SessionEnded,
     /// A shard could not be told that a session has ended: what the session has on its way may still be carried out.
-    #[error("{shard} cannot be told that {session} has ended, and may still take changes from it: {reason}")]
+    #[error("cannot notify {shard} that {session} has ended, so it may still accept that session's changes: {reason}")]
     NotFenced {
         /// The session.
         session: SessionId,
@@ -86,7 +86,8 @@ pub enum ClientError {
     },
     /// Others may have changed a file while this client could not be reached: what it had not written back is lost.
     #[error(
-        "{ino} was written here and not made durable while this client could not be reached for longer than a lease: that is lost"
+        "lost unsynced writes to {ino}: this client was unreachable until its lease expired; check its connection to \
+         the storage hosts"
     )]
     LeaseLost {
         /// The file.
@@ -95,14 +96,15 @@ pub enum ClientError {
     /// Others may have changed a directory while this client could not be reached: what it had done there and not made
     /// durable is lost.
     #[error(
-        "{ops} operations in directories were done here and not made durable while this client could not be reached for longer than a lease: they are lost"
+        "lost {ops} unsynced directory operations: this client was unreachable until its lease expired; check its \
+         connection to the storage hosts"
     )]
     DelegationLost {
         /// How many.
         ops: u64,
     },
     /// The shard refused what was done here before; a defect.
-    #[error("{failed} of the operations done here were refused by {shard}, the first because: {reason}")]
+    #[error("{shard} rejected {failed} of this client's directory operations; the first error was: {reason}")]
     LogRefused {
         /// The shard.
         shard: ShardId,
@@ -112,19 +114,19 @@ pub enum ClientError {
         reason: forebay_wire::meta::MetaError,
     },
     /// An answer that does not fit the question; a defect of the peer.
-    #[error("{what} was answered by something else")]
+    #[error("unexpected reply to {what}")]
     UnexpectedReply {
         /// The question.
         what: &'static str,
     },
     /// What was asked for is in another part of a split directory. Where that can be found out it is not shown to anybody.
-    #[error("{dir} is split over shards, and what is asked for is in another part")]
+    #[error("{dir} is split across shards, and the entry is in another partition")]
     Split {
         /// The directory.
         dir: InodeId,
     },
     /// Random numbers cannot be had.
-    #[error("the operating system gives no random numbers: {reason}")]
+    #[error("cannot get random numbers from the operating system: {reason}")]
     NoRandom {
         /// What it said.
         reason: String,

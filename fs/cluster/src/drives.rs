@@ -154,17 +154,14 @@ impl Cluster {
         let what = match chunks {
             Some(chunks) => format!("{chunks} chunks are on {it}"),
             None => format!(
-                "what is on {it} is not known (the host is down, or {is} has failed, or it is asked at the moment)"
+                "the contents of {it} are not known (the host is down, {is} has failed, or its report is pending)"
             ),
         };
         let why = match stuck {
-            0 => {
-                "they are being written anew on other drives: wait until 'forebay status' says that redundancy is whole"
-                    .into()
-            }
-            n => format!("for {n} placement groups there is no other host that could have them: add a host"),
+            0 => "they are being rebuilt on other drives: wait until 'forebay status' shows no REBUILD".into(),
+            n => format!("no other host can take them for {n} placement groups: add a host"),
         };
-        Some(format!("{what}, and {why}. --force gives them up where every byte can be had without them"))
+        Some(format!("{what}, and {why}. --force abandons them if all data can be read without them"))
     }
 
     /// Why bytes could be lost with drives. A committed stripe has at least k+1 chunks that were durable, so k
@@ -188,12 +185,10 @@ impl Cluster {
                 let what = match (damaged, self.map.drive_is_up(drive), group.moving(index as u8)) {
                     (true, _, _) => "has damaged chunks",
                     (_, false, _) => "is missing",
-                    (_, _, Some(_)) => "has not all of its chunks yet",
+                    (_, _, Some(_)) => "does not have all of its chunks yet",
                     _ => continue,
                 };
-                return Some(format!(
-                    "{drive} {what}, which has stripes in common with it: without both, bytes could be lost"
-                ));
+                return Some(format!("{drive} {what}, and the two share stripes: losing both could lose data"));
             }
         }
         None

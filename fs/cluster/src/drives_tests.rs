@@ -191,7 +191,7 @@ fn a_broken_drive_can_be_given_up_where_every_byte_can_be_had_without_it() {
     world.ask(AdminRequest::DrainDrive { drive: DriveId(1), drain: true }).unwrap();
     world.pass();
     let reason = world.ask(AdminRequest::RemoveDrive { drive: DriveId(1), force: false }).unwrap_err();
-    assert!(reason.contains("no other host that could have them"), "{reason}");
+    assert!(reason.contains("no other host can take them"), "{reason}");
     world.ask(AdminRequest::RemoveDrive { drive: DriveId(1), force: true }).unwrap();
     let reason = world.ask(AdminRequest::DrainDrive { drive: DriveId(2), drain: true });
     assert_eq!(reason, Ok(()));

@@ -79,8 +79,8 @@ fn too_few_for_names(hosts: usize, code: Geometry) -> String {
         _ => format!("{}+{parity}", hosts - parity),
     };
     format!(
-        "{code} needs {needed} hosts, there are {hosts}: names are kept on {needed}, because whoever is left when {lost} \
-         cannot be reached has to be a majority to go on. Name {} more, or choose a code with less parity (--ec {narrower})",
+        "{code} needs {needed} hosts, there are {hosts}: metadata needs {needed} replicas so that a majority remains \
+         when {lost} cannot be reached. Name {} more, or choose a code with less parity (--ec {narrower})",
         needed - hosts
     )
 }

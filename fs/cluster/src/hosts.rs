@@ -154,7 +154,7 @@ impl Cluster {
                 (false, _) => drain.to_owned(),
                 (true, 0) => "they are still to be moved: wait".to_owned(),
                 (true, missing) => format!(
-                    "no other host can have them, as names need {} hosts that are up with {}: add {missing}",
+                    "no other host can take them, because metadata needs {} live hosts with {}: add {missing}",
                     replica_count(self.map.geometry),
                     self.map.geometry
                 ),

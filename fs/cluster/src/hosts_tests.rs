@@ -341,7 +341,7 @@ fn a_host_is_removed_only_when_nothing_is_on_it() {
     world.drain(3, true);
     world.settle();
     let said = world.refused(3, false);
-    assert!(said.contains("12 chunks") && said.contains("written anew") && said.contains("--force"), "{said}");
+    assert!(said.contains("12 chunks") && said.contains("being rebuilt") && said.contains("--force"), "{said}");
     // Its chunks are elsewhere: what its drives still have does not matter.
     world.rebuilds = true;
     world.settle();
@@ -393,7 +393,7 @@ fn force_gives_up_a_dead_host_once_while_every_byte_can_be_had_without_it() {
     world.drain(6, true);
     world.settle();
     let said = world.refused(6, true);
-    assert!(said.contains("has not all of its chunks yet"), "{said}");
+    assert!(said.contains("does not have all of its chunks yet"), "{said}");
     // When the other one's chunks are all there again there is still no host that could have this one's.
     world.rebuilds = true;
     world.settle();
@@ -499,7 +499,7 @@ fn names_stay_on_three_hosts_when_two_are_left() {
     world.settle();
     assert!((1..=3).all(|n| world.replicas_on(n) == 4), "{:?}", world.groups);
     let said = world.refused(1, true);
-    assert!(said.contains("names need 3 hosts that are up with 1+1: add 1"), "{said}");
+    assert!(said.contains("metadata needs 3 live hosts with 1+1: add 1"), "{said}");
     world.drain(1, false);
     let settings = forebay_wire::map::Settings { rebuild_delay_ms: 1_000, ..Default::default() };
     world.ask(AdminRequest::Configure(settings));

@@ -40,7 +40,7 @@ const GATHERED_BYTES: usize = 256 << 10;
 
 /// Nobody leads from here, or too much is under way: nothing happened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("not proposed: this replica does not lead, or has too much under way")]
+#[error("proposal rejected: this replica is not the leader, or has too many entries in flight")]
 pub struct Refused;
 
 /// A committed entry.

@@ -28,13 +28,13 @@ struct Arguments {
     /// node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE, read_around=SIZE, name=NAME
     #[arg(short, value_name = "OPTIONS")]
     options: Vec<String>,
-    /// Pass over options nobody knows
+    /// Ignore unknown options
     #[arg(short)]
     sloppy: bool,
     /// Check the command line and the mountpoint, and mount nothing
     #[arg(short, conflicts_with = "foreground")]
     fake: bool,
-    /// Say what has been mounted
+    /// Print what was mounted
     #[arg(short)]
     verbose: bool,
     /// Accepted and ignored: there is no mtab to write

@@ -80,7 +80,7 @@ pub(crate) enum Refusal {
     #[error("it has another cluster key: is its key file the cluster's?")]
     Proof,
     /// A role or name that no program of ours sends.
-    #[error("it does not say properly who it is")]
+    #[error("it sent an invalid identity in the handshake")]
     Endpoint,
 }
 

@@ -112,12 +112,12 @@ pub enum LockReply {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, thiserror::Error)]
 pub enum LockRefusal {
     /// Another is in the way (`EAGAIN`).
-    #[error("another lock is in the way")]
+    #[error("a conflicting lock is held")]
     Conflict,
     /// The wait would never end (`EDEADLK`).
-    #[error("those who hold the lock wait for who asks for it")]
+    #[error("waiting for this lock would deadlock")]
     Deadlock,
     /// There are too many (`ENOLCK`).
-    #[error("there are too many locks, of this node or in all")]
+    #[error("too many locks are held, by this node or on the shard")]
     TooMany,
 }

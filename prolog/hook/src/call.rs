@@ -54,7 +54,7 @@ impl Deadline {
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     /// Nobody listens on the socket.
-    #[error("no Forebay client at {}: {source}; start it (systemctl start forebay-client) or look into its log", socket.display())]
+    #[error("no Forebay client at {}: {source}; mount the filesystem, or see the client's log", socket.display())]
     Away {
         /// The socket.
         socket: PathBuf,
@@ -70,7 +70,7 @@ pub enum CallError {
         budget_ms: u64,
     },
     /// Somebody listens who is neither root nor us.
-    #[error("{} belongs to a process of user {uid}, not of root: it is not asked; find out who put it there", socket.display())]
+    #[error("{} belongs to a process of user {uid}, not of root, so it is not used; find out what created it", socket.display())]
     Stranger {
         /// The socket.
         socket: PathBuf,

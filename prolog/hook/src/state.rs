@@ -35,7 +35,7 @@ pub enum StateError {
         uid: u32,
     },
     /// Too long, or not a state.
-    #[error("{} is no job state ({reason}); Prolog and SPANK plugin must be of one version", path.display())]
+    #[error("{} is not a valid job state file ({reason}); the Prolog and the SPANK plugin must be of one version", path.display())]
     Garbled {
         /// The file.
         path: PathBuf,

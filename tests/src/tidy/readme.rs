@@ -34,7 +34,8 @@ fn check_page(tree: &Tree, page: &File, programs: &[String]) -> Vec<Finding> {
         } else {
             None
         };
-        found.extend(problem.map(|message| Finding::new(&page.path, number, message + ": fix the page or the program")));
+        found
+            .extend(problem.map(|message| Finding::new(&page.path, number, message + ": fix the page or the program")));
     }
     found
 }

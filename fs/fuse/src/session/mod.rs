@@ -56,7 +56,7 @@ pub enum SessionError {
     #[error(transparent)]
     Greeting(#[from] DecodeError),
     /// The kernel's first request is not INIT, or there was none.
-    #[error("the kernel does not say hello")]
+    #[error("the kernel sent no FUSE INIT request")]
     NoGreeting,
     /// The kernel speaks a version that is not understood here.
     #[error("the kernel speaks version {major}.{minor} of FUSE, which is too old: version 7.24 (Linux 4.5) is needed")]

@@ -30,7 +30,7 @@ pub enum NodeCallError {
         source: io::Error,
     },
     /// The answer makes no sense.
-    #[error("the Forebay client at {} answered what is no reply ({reason}): install both of one release", socket.display())]
+    #[error("the Forebay client at {} sent an invalid reply ({reason}): install the same release of both programs", socket.display())]
     Garbled {
         /// The socket.
         socket: PathBuf,
