@@ -1,9 +1,9 @@
-//! Making free segments out of half-dead ones.
+//! Segment cleaning: frees segments that are partly dead.
 //!
-//! One victim at a time: its live chunks are read and appended elsewhere under new sequence numbers, its needed tombstones are
-//! written again with their old bounds. When all of that is durable the victim is empty and is freed like any other
-//! segment. Victims are sealed segments that win most for what has to be copied, old ones first; a segment with a damaged chunk is left
-//! alone, so that the chunk's other bytes stay where they can be looked at.
+//! The cleaner empties one victim at a time. It appends the victim's live chunks elsewhere under new sequence numbers,
+//! and rewrites its needed tombstones with their old bounds. Once that is durable, the victim is freed like any other
+//! empty segment. Victims are the sealed segments that gain the most space per byte copied, old ones first. A segment
+//! with a corrupt chunk is left alone, so that the chunk's other blocks remain readable.
 
 use std::collections::BTreeSet;
 
@@ -16,29 +16,30 @@ use crate::layout::RECORD_MAX_BYTES;
 use crate::record::{BLOCK, Chunk, RecordKind, Stream, TOMBSTONES_MAX, Tombstone};
 use crate::space::{Origin, Privilege, RESERVE_PUT, Segment, State};
 
-/// Reads of the cleaner under way at once.
+/// Maximum number of concurrent cleaner reads.
 const MOVES_IN_FLIGHT: usize = 4;
 
-/// What moving a segment's needed content takes.
+/// The work needed to empty one segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CleanPlan {
     /// The segment to empty.
     pub victim: u32,
-    /// Chunks alive in it, with the sequence of their records.
+    /// Its live chunks, each with the sequence number of its record.
     pub moves: Vec<(ChunkKey, u64)>,
     /// Tombstones in it that are still needed.
     pub tombstones: Vec<Tombstone>,
-    /// Bytes that are won by it.
+    /// Bytes that emptying it frees.
     pub dead_bytes: u64,
 }
 
-/// A cleaning under way.
+/// A cleaning in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Cleaning {
     pub(crate) victim: u32,
     queue: Vec<(ChunkKey, u64)>,
     in_flight: usize,
-    /// It ends as soon as nothing is in flight: the next one may have the same victim.
+    /// The cleaning is abandoned. It ends only when no read is in flight, because the next one may pick the same
+    /// victim.
     given_up: bool,
 }
 
@@ -50,7 +51,7 @@ impl Cleaning {
 }
 
 impl DriveCore {
-    /// The segment that is cheapest to empty, where free segments are scarce and there is one worth emptying.
+    /// Picks the best segment to empty, or `None` if free segments are plentiful or no segment is worth the copying.
     #[must_use]
     pub fn plan_clean(&self) -> Option<CleanPlan> {
         if self.space.free.len() + self.space.freeing > RESERVE_PUT + 1 {
@@ -79,11 +80,13 @@ impl DriveCore {
         Some(CleanPlan { victim, moves, tombstones, dead_bytes })
     }
 
-    /// Of segments that can be emptied the one that wins most for what it costs, and what that is in bytes. What has been left of an old one
-    /// will stay, so the room is won for long, and a young one may be deleted yet: this weighs as much (Rosenblum and Ousterhout, 1992).
+    /// Returns the candidate with the best cost-benefit ratio, and the bytes it frees.
+    ///
+    /// Age counts as much as space: data that survived in an old segment is likely to stay, while a young segment may
+    /// still empty by itself (Rosenblum and Ousterhout, 1992).
     fn cheapest(&self, worthy: Vec<(u32, &Segment)>) -> Option<(u32, u64)> {
         let in_use = self.space.segments.iter().filter(|segment| segment.state != State::Free);
-        // With nothing to choose from nothing is sorted: this is asked for with every request to a full drive.
+        // Skip the sort when there is no choice: this runs on every request to a full drive.
         let mut generations: Vec<u64> = in_use.filter(|_| worthy.len() > 1).map(|segment| segment.generation).collect();
         generations.sort_unstable();
         let benefit = |segment: &Segment| {
@@ -95,7 +98,7 @@ impl DriveCore {
         Some((victim, self.space.to_win(segment)))
     }
 
-    /// Starts a cleaning where one is due, and goes on with the one under way.
+    /// Starts a cleaning if one is due, and advances the current one.
     pub(crate) fn clean(&mut self, effects: &mut Vec<Effect>) {
         self.cleaning.take_if(|cleaning| cleaning.given_up && cleaning.in_flight == 0);
         if self.cleaning.is_none() {
@@ -131,7 +134,7 @@ impl DriveCore {
         true
     }
 
-    /// A chunk to move has been read.
+    /// Handles the completed read of a chunk that the cleaner is moving.
     pub(crate) fn moved(
         &mut self,
         key: ChunkKey,
@@ -150,7 +153,7 @@ impl DriveCore {
             self.space.get(victim).immovable |= is_there;
             return;
         };
-        // Deleted or replaced since: a copy with a later sequence would bring it back.
+        // If the chunk was deleted or replaced meanwhile, a copy with a later sequence number would resurrect it.
         if self.failed || self.issued.contains_key(&key) {
             return;
         }

@@ -1,4 +1,4 @@
-//! How much the cleaner copies for what is written, by what is deleted together.
+//! The cleaner's write amplification under different deletion patterns.
 
 use std::collections::VecDeque;
 
@@ -8,10 +8,10 @@ use super::*;
 use crate::core::{ChunkPut, Input};
 use crate::{Layout, Need, Recovered, Scan};
 
-/// Bytes of a chunk: 28 of them fill a segment, where those of a real drive are filled by 1,000.
+/// Chunk size. 28 chunks fill a segment here, against 1,000 on a real drive.
 const CHUNK_BYTES: usize = 8 * BLOCK;
 const SEGMENT_BYTES: u64 = 1 << 20;
-/// As many as it takes for as many lanes as a drive can have; one of 4 TB has 16,000.
+/// Enough segments for the maximum number of lanes. A 4 TB drive has 16,000.
 const SEGMENTS: u64 = 2048;
 static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
 
@@ -26,7 +26,7 @@ impl Dice {
     }
 }
 
-/// A drive whose device does everything at once and keeps nothing.
+/// A drive whose device completes all I/O at once and stores nothing.
 struct Hollow {
     core: DriveCore,
     last: u64,
@@ -75,22 +75,22 @@ impl Hollow {
     }
 }
 
-/// What is written, and deleted together: chunks, files, directories, scratch of jobs.
+/// A workload of groups of chunks that are deleted together: files, directories or job scratch.
 #[derive(Clone, Copy, Debug)]
 struct Load {
     class: LifetimeClass,
     /// How full the drive is, in percent.
     full: usize,
-    /// Chunks that are deleted together, at least and at most.
+    /// Minimum and maximum chunks per group.
     sizes: (usize, usize),
-    /// How many such are being written at a time.
+    /// Number of groups written concurrently.
     at_once: usize,
-    /// Of ten that are deleted, so many are among the tenth that was written last.
+    /// How many of ten deletions hit the newest 10% of the groups.
     young: usize,
 }
 
 impl Load {
-    /// Bytes copied for each byte written, once the drive has been filled as often as it takes to forget how that began.
+    /// Returns the bytes copied per byte written, in the steady state.
     fn copied(self) -> f64 {
         let (mut drive, mut dice) = (Hollow::new(SEGMENTS), Dice(0x1234_5678_9abc_def1));
         let record = (BLOCK + CHUNK_BYTES) as u64;
@@ -135,7 +135,7 @@ impl Load {
     }
 }
 
-/// Chunks one by one, each as likely as any other.
+/// Single chunks, deleted uniformly at random.
 const ANY: Load = Load { class: LifetimeClass::LongLived, full: 80, sizes: (1, 1), at_once: 1, young: 0 };
 
 #[test]
@@ -152,20 +152,20 @@ fn directories_and_large_files_are_hardly_copied() {
 }
 
 #[test]
-fn files_that_mostly_live_shortly_are_hardly_copied() {
+fn short_lived_files_are_hardly_copied() {
     assert!(Load { sizes: (3, 30), at_once: 4, young: 9, ..ANY }.copied() <= 0.3);
 }
 
-/// Nothing says which of them will be there longest, so what is won is what the emptiest segment has lost: 1.7 bytes are copied for each that is
-/// written, whatever is chosen (Desnoyers, "Analytic modeling of SSD write performance", 2012).
+/// With random deletion no policy can predict lifetimes, so any victim choice copies 1.7 bytes per byte written
+/// (Desnoyers, "Analytic modeling of SSD write performance", 2012).
 #[test]
-fn chunks_that_are_deleted_at_random_cost_what_they_must() {
+fn random_deletion_costs_the_analytic_bound() {
     let copied = ANY.copied();
     assert!((1.5..2.0).contains(&copied), "{copied}");
 }
 
 #[test]
-fn a_large_drive_that_is_always_full_can_always_be_deleted_from() {
+fn full_large_drive_accepts_deletes() {
     let (mut drive, mut dice, mut held, mut last) = (Hollow::new(256), Dice(7), Vec::new(), 0);
     for round in 0..2_000 {
         while drive.refused == 0 {

@@ -18,9 +18,9 @@ use crate::row::Tail;
 use crate::segment_scan::Found;
 use crate::space::{Origin, Place, Privilege, Space, State};
 
-/// Names a request of the caller; comes back in [`Effect::Done`] or [`Effect::Read`].
+/// Identifies a caller's request; returned in [`Effect::Done`] or [`Effect::Read`].
 pub type OpNumber = u64;
-/// Names a read.
+/// Identifies a device read.
 pub type ReadNumber = u64;
 
 /// A chunk to store.
@@ -28,83 +28,83 @@ pub type ReadNumber = u64;
 pub struct ChunkPut {
     /// Stripe and index.
     pub key: ChunkKey,
-    /// How the stripe is cut.
+    /// The stripe's erasure code.
     pub geometry: Geometry,
-    /// Map epoch the writer knows.
+    /// The writer's cluster map epoch.
     pub epoch: Epoch,
-    /// The bytes: 1 to 64 blocks of 4096 bytes.
+    /// The data: 1 to 64 blocks of 4096 bytes.
     pub payload: Bytes,
     /// CRC32C of each block; the caller has checked them.
     pub crcs: Vec<u32>,
 }
 
-/// What the drive knows of a chunk it holds.
+/// Metadata of a stored chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChunkInfo {
-    /// How the stripe is cut.
+    /// The stripe's erasure code.
     pub geometry: Geometry,
-    /// Map epoch the writer knew.
+    /// The writer's cluster map epoch.
     pub epoch: Epoch,
     /// Bytes of the whole chunk.
     pub chunk_bytes: u32,
 }
 
-/// What happens to a drive.
+/// A request or an I/O completion for the drive.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// Store a chunk; done when durable.
     Put(OpNumber, ChunkPut),
-    /// Where is a chunk? Answered by [`Effect::Read`] or a refusal.
+    /// Locate a chunk. Answered by [`Effect::Read`] or a refusal.
     Get(OpNumber, ChunkKey),
-    /// Erase chunks; done when durably erased. Chunks that are not there are as good as erased.
+    /// Erase chunks; done when the erasure is durable. A missing chunk counts as erased.
     Delete(OpNumber, Vec<ChunkKey>),
-    /// A [`Effect::Write`] has ended, well or not.
+    /// An [`Effect::Write`] has completed or failed.
     WriteDone {
         /// The write's number.
         number: u64,
         /// Whether all of it was written.
         ok: bool,
     },
-    /// The [`Effect::Flush`] has ended, well or not.
+    /// The [`Effect::Flush`] has completed or failed.
     FlushDone {
         /// Whether everything written before it is durable.
         ok: bool,
     },
-    /// A [`Effect::Read`] has ended and the device will not be read for it again.
+    /// An [`Effect::Read`] has ended, and the caller will not access the device for it again.
     ReadDone {
         /// The read.
         read: ReadNumber,
-        /// What was found.
+        /// The read's result.
         outcome: ReadOutcome,
     },
-    /// Write down what is durable, before the drive is closed; done when that is durable.
+    /// Record the durable sequence number before the drive is closed; done when that record is durable.
     Shutdown(OpNumber),
 }
 
-/// What a read found.
+/// The result of a read.
 #[derive(Clone, Debug)]
 pub enum ReadOutcome {
-    /// The chunk as it was written; for [`Purpose::Move`] with its whole payload and its block CRCs.
+    /// The chunk is intact. For [`Purpose::Move`] this carries its whole payload and block CRCs.
     Good(Option<(Bytes, Vec<u32>)>),
-    /// Something else than was written.
+    /// The data differs from what was written.
     Corrupt,
-    /// The request was given up; nothing is known about the bytes.
+    /// The read was abandoned, so the chunk's state is unknown.
     GivenUp,
 }
 
-/// What a read is for.
+/// The reason for a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// A [`Input::Get`].
+    /// An [`Input::Get`].
     Get(OpNumber),
-    /// The cleaner moves the chunk: read all of it and hand it back.
+    /// The cleaner is moving the chunk: read all of it and return the payload.
     Move,
 }
 
-/// What is to be done.
+/// An action that the device's owner must perform.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Write `head`, then `payload`, at `offset` of the segment. Writes under way together never overlap.
+    /// Write `head`, then `payload`, at `offset` in the segment. Concurrent writes never overlap.
     Write {
         /// Comes back in [`Input::WriteDone`].
         number: u64,
@@ -117,34 +117,34 @@ pub enum Effect {
         /// Whole blocks, or nothing.
         payload: Bytes,
     },
-    /// Make every write that has ended durable. At most one is under way.
+    /// Make every completed write durable. At most one flush is in flight.
     Flush,
-    /// Read the record at `offset`: its header block, then those blocks of the payload that are wanted. The header must
-    /// name `key` and `sequence`, else the chunk is corrupt.
+    /// Read the record at `offset`: its header block, then the requested payload blocks. The chunk is corrupt unless
+    /// the header matches `key` and `sequence`.
     Read {
         /// Comes back in [`Input::ReadDone`].
         read: ReadNumber,
-        /// What for.
+        /// The reason for the read.
         purpose: Purpose,
         /// The chunk.
         key: ChunkKey,
-        /// The record's number.
+        /// The record's sequence number.
         sequence: u64,
         /// The segment.
         segment: u32,
         /// Bytes from the segment's start.
         offset: u32,
-        /// What is known of the chunk.
+        /// The chunk's metadata.
         info: ChunkInfo,
     },
-    /// A request has ended.
+    /// A request has completed.
     Done(OpNumber, Result<Done, Refusal>),
 }
 
-/// How a request ended well.
+/// The result of a successful request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Done {
-    /// Durable.
+    /// The request's effect is durable.
     Durable,
 }
 
@@ -153,33 +153,33 @@ pub enum Done {
 pub enum Refusal {
     /// The chunk is not on the drive.
     NotFound,
-    /// No room, and cleaning cannot make any.
+    /// The drive is full, and cleaning cannot free any space.
     NoSpace,
-    /// The drive has other bytes for the chunk, written under a later map.
+    /// The drive holds different data for this chunk, written under a later cluster map.
     StaleEpoch {
-        /// The epoch of what is there.
+        /// The epoch of the stored chunk.
         held: Epoch,
     },
-    /// The chunk breaks a limit; a defect of the caller.
+    /// The chunk violates a limit, which is a bug in the caller.
     Invalid,
     /// A write or flush of the device has failed; the drive takes no more writes.
     Failed,
 }
 
-/// Figures of a drive. Counts of events are since the core was made.
+/// A drive's statistics. Event counters start when the core is created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CoreStats {
-    /// Bytes that records of chunks can have in all.
+    /// Total bytes available for chunk records.
     pub capacity_bytes: u64,
-    /// Bytes of payload alive.
+    /// Payload bytes of live chunks.
     pub live_bytes: u64,
-    /// Bytes a new chunk can still find room in, now or after cleaning. What is left where a chunk had to be refused is none of it.
+    /// Bytes available to new chunks, now or after cleaning. Excludes space that was left when a chunk was refused.
     pub free_bytes: u64,
-    /// Chunks alive.
+    /// Live chunks.
     pub chunks: u64,
     /// Chunks found corrupt.
     pub corrupt_chunks: u64,
-    /// Of those, chunks that are alive and have not been replaced by good ones.
+    /// Corrupt chunks that are still live and have not been rewritten.
     pub damaged_chunks: u64,
     /// Bytes the cleaner copied.
     pub cleaned_bytes: u64,
@@ -195,7 +195,7 @@ pub struct CoreStats {
     pub free_segments: u32,
 }
 
-/// What becomes true when a write is durable.
+/// A state change that is applied once its write is durable.
 #[derive(Clone, Debug)]
 pub(crate) enum Pending {
     /// A segment has been opened.
@@ -213,7 +213,7 @@ pub(crate) enum Pending {
     Ack(OpNumber),
 }
 
-/// What a key will be once everything issued is durable.
+/// The state that a key will have once all issued writes are durable.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Issued {
     Put { sequence: u64, fingerprint: u64, geometry: Geometry, epoch: Epoch },
@@ -228,43 +228,44 @@ impl Issued {
     }
 }
 
-/// The drive. Give it every input in the order things happen and carry out its effects; see the crate's documentation.
+/// A drive's state machine. Feed it every input in order and perform its effects; see the crate documentation.
 #[derive(Debug)]
 pub struct DriveCore {
     pub(crate) drive: Uuid,
     pub(crate) index: Index,
     pub(crate) space: Space,
-    /// Highest sequence handed out.
+    /// Highest sequence number assigned.
     pub(crate) last: u64,
-    /// Everything up to here is written.
+    /// All writes up to this sequence number have completed.
     pub(crate) written: u64,
-    /// Ended writes after `written`.
+    /// Completed writes with sequence numbers above `written`.
     pub(crate) ended: BTreeSet<u64>,
-    /// Everything up to here is durable.
+    /// All writes up to this sequence number are durable.
     pub(crate) durable: u64,
-    /// The last of the marks that cover what a crash tore, and what was durable before that crash: until all of these
-    /// marks are durable no record may say more, else what is not covered yet would pass for damage.
+    /// The sequence number of the last mark that covers a torn write, and the durable sequence number before the crash.
+    /// Until all those marks are durable, records must report the latter. Otherwise a second crash would make an
+    /// uncovered torn write look like corruption.
     pub(crate) covered: (u64, u64),
-    /// What the flush under way will make durable.
+    /// The sequence number that the flush in flight will make durable.
     pub(crate) flushing: Option<u64>,
-    /// In sequence order.
+    /// State changes that await a flush, in sequence order.
     pub(crate) pending: VecDeque<(u64, Pending)>,
     pub(crate) issued: HashMap<ChunkKey, Issued>,
-    /// Puts that wait for the cleaner; bounded by the caller's own bound on requests under way.
+    /// Puts that wait for the cleaner; bounded by the caller's limit on requests in flight.
     pub(crate) parked: VecDeque<(OpNumber, ChunkPut)>,
     pub(crate) cleaning: Option<Cleaning>,
     pub(crate) reads: HashMap<ReadNumber, (ChunkKey, u64, u32, Purpose)>,
     pub(crate) last_read: ReadNumber,
     pub(crate) failed: bool,
     pub(crate) stats: CoreStats,
-    /// Bytes that no record took when a chunk was last refused, and it found no room in them: they lie in pieces too small.
+    /// Bytes that were unused when a chunk was last refused. They are too fragmented to hold a chunk.
     pub(crate) unusable_bytes: u64,
-    /// Of [`CoreStats::live_bytes`], by placement group; none of zero.
+    /// [`CoreStats::live_bytes`] by placement group, without zero entries.
     pub(crate) group_bytes: BTreeMap<PgId, u64>,
 }
 
 impl DriveCore {
-    /// One thing happens.
+    /// Processes one input and appends the resulting effects.
     pub fn step(&mut self, input: Input, effects: &mut Vec<Effect>) {
         match input {
             Input::Put(op, chunk) => self.put(op, chunk, effects),
@@ -276,26 +277,26 @@ impl DriveCore {
             Input::Shutdown(op) => self.shut_down(op, effects),
         }
         self.settle(effects);
-        // Checking takes time with the size of the drive; small ones, as tests have, show the same mistakes.
+        // The check's cost grows with the drive, and the small drives in tests show the same bugs.
         if cfg!(debug_assertions) && self.index.live.len() + self.index.dead.len() < 256 {
             self.check_invariants();
         }
     }
 
-    /// What is known of a durable chunk.
+    /// Returns the metadata of a durable chunk.
     #[must_use]
     pub fn info(&self, key: ChunkKey) -> Option<ChunkInfo> {
         self.index.live.get(&key).map(info)
     }
 
-    /// Whether a chunk was found damaged, and has not been written anew since.
+    /// Whether a chunk was found corrupt and has not been rewritten since.
     #[must_use]
     pub fn is_damaged(&self, key: ChunkKey) -> bool {
         self.index.live.get(&key).is_some_and(|entry| entry.corrupt)
     }
 
-    /// Chunks alive after `after` in key order, at most `limit`, and whether there are no more. With `intact`, without
-    /// those that were found damaged.
+    /// Returns up to `limit` live chunks after `after` in key order, and whether that is the end. With `intact`, skips
+    /// corrupt chunks.
     #[must_use]
     pub fn list(&self, after: Option<ChunkKey>, limit: usize, intact: bool) -> (Vec<ChunkKey>, bool) {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -305,13 +306,13 @@ impl DriveCore {
         (page, keys.next().is_none())
     }
 
-    /// Bytes of payload alive by placement group, in their order, for each that has any.
+    /// Returns the live payload bytes of each non-empty placement group, in group order.
     #[must_use]
     pub fn groups(&self) -> Vec<(PgId, u64)> {
         self.group_bytes.iter().map(|(pg, bytes)| (*pg, *bytes)).collect()
     }
 
-    /// The drive's figures.
+    /// Returns the drive's statistics.
     #[must_use]
     pub fn stats(&self) -> CoreStats {
         let capacity_bytes = self.space.capacity_bytes();
@@ -331,7 +332,7 @@ impl DriveCore {
         self.failed
     }
 
-    /// How the device is cut.
+    /// Returns the device's segment layout.
     #[must_use]
     pub fn layout(&self) -> Layout {
         self.space.layout
@@ -359,7 +360,8 @@ impl DriveCore {
         }
     }
 
-    /// Content, geometry and epoch of what the key will be; `None` where it will not be, or is damaged.
+    /// Returns the fingerprint, geometry and epoch that the key will have after all issued writes, or `None` if it will
+    /// be absent or is corrupt.
     fn held(&self, key: ChunkKey) -> Option<(u64, Geometry, Epoch)> {
         match self.issued.get(&key) {
             Some(Issued::Put { fingerprint, geometry, epoch, .. }) => Some((*fingerprint, *geometry, *epoch)),
@@ -371,7 +373,7 @@ impl DriveCore {
         }
     }
 
-    /// Appends a chunk that was checked; gives it back where there is no room.
+    /// Appends a validated chunk, or returns it if there is no space.
     pub(crate) fn append_chunk(
         &mut self,
         op: OpNumber,
@@ -395,13 +397,13 @@ impl DriveCore {
         self.issued.insert(key, Issued::Put { sequence, fingerprint, geometry, epoch });
         self.stats.puts += 1;
         self.stats.written_bytes += u64::from(bytes);
-        // Each one that fits says that there is more room than there seemed to be.
+        // Each chunk that fits shows that the estimate of unusable space was too high.
         self.unusable_bytes /= 2;
         Ok(())
     }
 
-    /// Emits the write of a record, and before it that of its segment's header where the segment was free. Returns the
-    /// record's sequence; what follows from the record is for the caller to put into `pending`.
+    /// Emits the write of a record, preceded by the segment header if the segment was free. Returns the record's
+    /// sequence number. The caller must add the record's state change to `pending`.
     pub(crate) fn append(&mut self, place: Place, kind: RecordKind, payload: Bytes, effects: &mut Vec<Effect>) -> u64 {
         let Place { segment, offset, opened } = place;
         if let Some(stream) = opened {
@@ -466,7 +468,7 @@ impl DriveCore {
             let Some(place) = place else {
                 return effects.push(Effect::Done(op, Err(Refusal::NoSpace)));
             };
-            // The record's own sequence is the bound: it comes after the segment header's, where one is written.
+            // The bound is the record's own sequence number, which follows the segment header's if one is written.
             let bound = self.last + 1 + u64::from(place.opened.is_some());
             let entries: Vec<Tombstone> = some.iter().map(|&key| Tombstone { key, bound }).collect();
             let sequence = self.append(place, RecordKind::Tombstones(entries.clone()), Bytes::new(), effects);
@@ -483,8 +485,8 @@ impl DriveCore {
         if self.failed {
             return effects.push(Effect::Done(op, Err(Refusal::Failed)));
         }
-        // The mark tells the next start that everything acknowledged so far is durable, so that damage to it is
-        // reported as damage and not taken for a torn write.
+        // The mark tells the next start that everything acknowledged so far is durable, so later damage to it is
+        // reported as corruption and not mistaken for a torn write.
         if let Some(place) = self.space.place_mark() {
             let sequence = self.append(place, RecordKind::Mark { skip_bytes: 0 }, Bytes::new(), effects);
             self.pending.push_back((sequence, Pending::Mark(place.segment)));

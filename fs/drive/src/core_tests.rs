@@ -71,9 +71,9 @@ proptest! {
     }
 }
 
-/// Found by the simulator: reads of a cleaning that had been given up counted for the next one, of the same segment.
+/// Reads of an abandoned cleaning must not count towards the next cleaning of the same segment.
 #[test]
-fn a_cleaning_that_is_given_up_ends_before_the_next_one_begins() {
+fn abandoned_cleaning_ends_before_the_next() {
     let mut world = World::new();
     let mut n = 0;
     while world.refused.is_empty() {
@@ -81,7 +81,7 @@ fn a_cleaning_that_is_given_up_ends_before_the_next_one_begins() {
         world.drain();
         n += 1;
     }
-    // Only one segment has anything to win.
+    // Only one segment has space to gain.
     world.delete((0..3).map(|n| key(3 * n)).collect());
     while world.reading().len() < 2 {
         assert!(world.advance_writes(), "nothing is cleaned: {:?}", world.core.stats());
@@ -95,7 +95,7 @@ fn a_cleaning_that_is_given_up_ends_before_the_next_one_begins() {
 }
 
 #[test]
-fn puts_that_arrive_during_a_flush_share_the_next_one() {
+fn puts_during_a_flush_share_the_next_one() {
     let mut world = World::new();
     for n in 0..32 {
         world.put(put(key(n), 0, 1));
@@ -129,7 +129,7 @@ fn other_content_replaces_unless_its_map_is_older() {
 }
 
 #[test]
-fn a_full_drive_says_so_keeps_what_it_has_and_can_be_emptied() {
+fn full_drive_refuses_puts_and_can_be_emptied() {
     let mut world = World::new();
     let mut n = 0;
     while world.refused.is_empty() {
@@ -160,10 +160,9 @@ fn a_full_drive_says_so_keeps_what_it_has_and_can_be_emptied() {
     world.crash(9);
 }
 
-/// Found by the simulator: what the cleaner had won was filled again until it had no room to win any, and nothing could be
-/// deleted any more.
+/// Puts must not consume the space that the cleaner needs, or nothing could be deleted any more.
 #[test]
-fn a_drive_that_is_always_full_can_always_be_deleted_from() {
+fn full_drive_accepts_deletes() {
     let mut world = World::new();
     let mut held = Vec::new();
     let mut next = 0;
@@ -205,7 +204,7 @@ fn dropping_a_class_frees_its_segments_without_a_copy() {
 }
 
 #[test]
-fn a_damaged_chunk_is_counted_once_and_the_same_content_repairs_it() {
+fn corrupt_chunk_is_counted_once_and_repaired_by_a_put() {
     let mut world = World::new();
     world.put(put(key(1), 0, 2));
     world.drain();

@@ -1,4 +1,4 @@
-//! From written to durable: what takes effect when a flush ends.
+//! Group commit: applies state changes when the flush that covers their writes completes.
 
 use crate::core::{Done, DriveCore, Effect, Issued, OpNumber, Pending, Refusal};
 use crate::index::{ChunkKey, Entry};
@@ -32,7 +32,7 @@ impl DriveCore {
         }
     }
 
-    /// After every input: seals, frees, cleans, retries and flushes what the input made possible.
+    /// Runs after every input: retries parked puts, cleans, frees sealed segments and starts a flush.
     pub(crate) fn settle(&mut self, effects: &mut Vec<Effect>) {
         if self.failed {
             return;
@@ -108,7 +108,7 @@ impl DriveCore {
         }
     }
 
-    /// A chunk's record is durable: it is what the key names from now on.
+    /// Makes a durable chunk record the key's live record.
     fn land(&mut self, key: ChunkKey, entry: Entry, effects: &mut Vec<Effect>) {
         let segment = self.space.get(entry.segment);
         segment.unapplied -= 1;
@@ -122,7 +122,7 @@ impl DriveCore {
         }
     }
 
-    /// A record that was alive is not any more; it stays on the device until its segment is reused.
+    /// Marks a record dead. It stays on the device until its segment is reused.
     fn die(&mut self, key: ChunkKey, old: &Entry, effects: &mut Vec<Effect>) {
         self.stats.live_bytes -= u64::from(old.payload_bytes);
         let of_group = self.group_bytes.entry(key.0.pg()).or_default();
@@ -134,7 +134,7 @@ impl DriveCore {
         segment.live -= 1;
         segment.live_bytes -= old.record_bytes();
         self.stats.damaged_chunks -= u64::from(old.corrupt);
-        // What could not be moved may have been this.
+        // This corrupt chunk may have been the reason that the segment could not be moved.
         segment.immovable &= !old.corrupt;
         self.index.dead.entry(key).or_default().copies.push(old.segment);
         self.free_if_empty(old.segment, effects);
@@ -165,7 +165,7 @@ impl DriveCore {
         self.free_if_empty(segment, effects);
     }
 
-    /// The header that declares a segment free is durable: nothing in it will ever be read again.
+    /// Releases a segment once its free header is durable. Its old contents are never read again.
     fn freed(&mut self, segment: u32, effects: &mut Vec<Effect>) {
         let old = std::mem::replace(self.space.get(segment), Segment::FREE);
         assert_eq!(old.state, State::Freeing, "segment {segment} was declared free by nobody");
@@ -190,7 +190,7 @@ impl DriveCore {
         self.cleaning.take_if(|cleaning| cleaning.victim == segment);
     }
 
-    /// Panics where the books do not agree with each other.
+    /// Panics if the index, the segment table and the statistics disagree.
     pub fn check_invariants(&self) {
         let mut live = vec![(0u32, 0u64); self.space.segments.len()];
         let mut tombstones = vec![0u32; self.space.segments.len()];

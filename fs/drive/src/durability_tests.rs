@@ -1,11 +1,11 @@
-//! Power fails after every single thing that happens to a drive, and whatever was not flushed is there, is not, or is there in part.
+//! Cuts the power after every step of a history, with each unflushed write lost, torn or kept.
 
 use crate::ChunkKey;
 use crate::world::{Image, World, key, put};
 
-/// Blocks of a chunk of which four fill a segment.
+/// Chunk size in blocks; four such chunks fill a segment.
 const QUARTER: usize = 60;
-/// Writes of which every combination of fates is tried.
+/// Up to this many unflushed writes, every combination of outcomes is tried.
 const ALL_OF: usize = 3;
 
 enum Move {
@@ -15,16 +15,16 @@ enum Move {
         blocks: usize,
     },
     Delete(Vec<u64>),
-    /// Everything under way ends, one after the other.
+    /// Complete all I/O in flight, one at a time.
     Rest,
 }
 
-/// All of one class, so one after the other on the device.
+/// Keys of one class, so that their records are adjacent on the device.
 fn one_class(n: u64) -> ChunkKey {
     key(3 * n)
 }
 
-/// A drive with so little room that it has to be cleaned.
+/// A drive with so little free space that it needs cleaning.
 fn nearly_full() -> Image {
     let mut world = World::new();
     for n in 0..44 {
@@ -34,7 +34,7 @@ fn nearly_full() -> Image {
     world.image()
 }
 
-/// Chunks are put and replaced, deleted, moved by the cleaner; and what that wins is used again.
+/// A history that puts, replaces, deletes and cleans chunks, and reuses the freed space.
 fn history() -> Vec<Move> {
     let small = |n, version| Move::Put { n, version, blocks: 1 + n as usize % 3 };
     let mut moves = vec![small(100, 0), small(101, 0), Move::Rest, small(100, 1), Move::Delete(vec![101]), Move::Rest];
@@ -49,7 +49,8 @@ fn history() -> Vec<Move> {
     moves
 }
 
-/// Plays the history until so many things have happened; whether it was over before. `order`: in which of many orders what is under way ends.
+/// Plays the history for a given number of steps, and returns whether it finished earlier. `order` selects the order in
+/// which I/O completes.
 fn play(world: &mut World, most: usize, order: usize) -> bool {
     let mut happened = 0;
     let mut is_over = || {
@@ -80,7 +81,8 @@ fn play(world: &mut World, most: usize, order: usize) -> bool {
     true
 }
 
-/// What becomes of so many writes: 0 is lost, 1 is torn, 2 is kept. All there is for a few; of more, each by itself beside all others.
+/// Outcomes for a set of writes: 0 is lost, 1 is torn, 2 is kept. Returns every combination for a few writes; for more,
+/// varies one write at a time against the rest.
 fn fates(writes: usize) -> Vec<Vec<u8>> {
     if writes <= ALL_OF {
         let digit = |n: usize, at: usize| (n / 3_usize.pow(at as u32) % 3) as u8;
@@ -130,7 +132,7 @@ fn power_may_fail_at_any_moment() {
                 let next = world.lose_power(|bytes| kept(fates.next().unwrap_or(0), bytes));
                 crashes += 1;
                 if crashes % 4 == 0 {
-                    // And again, while what recovery writes is on its way.
+                    // Cut the power again while recovery's own writes are in flight.
                     next.lose_power(|bytes| kept((crashes / 4 % 3) as u8, bytes)).drain();
                 }
             }

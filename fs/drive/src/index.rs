@@ -1,4 +1,4 @@
-//! What is alive, and what is dead but still on the device.
+//! The in-memory index of live chunks, and of dead records that are still on the device.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -6,21 +6,21 @@ use forebay_types::{Epoch, Geometry, PgId, StripeId};
 
 use crate::record::BLOCK;
 
-/// A chunk's name: its stripe and its index in it.
+/// A chunk's key: its stripe and its index in the stripe.
 pub type ChunkKey = (StripeId, u8);
 
-/// A chunk that is alive.
+/// A live chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Entry {
     pub(crate) segment: u32,
-    /// Of the header block, in bytes from the segment's start.
+    /// Offset of the header block from the segment's start, in bytes.
     pub(crate) offset: u32,
     pub(crate) payload_bytes: u32,
     pub(crate) geometry: Geometry,
     pub(crate) epoch: Epoch,
     pub(crate) fingerprint: u64,
     pub(crate) sequence: u64,
-    /// Found damaged: a put of the same content replaces it instead of being taken for a retry.
+    /// The chunk was found corrupt, so a put of the same content replaces it instead of counting as a retry.
     pub(crate) corrupt: bool,
 }
 
@@ -30,7 +30,7 @@ impl Entry {
     }
 }
 
-/// Records of a key that are dead and in segments not yet reused, and the tombstone that keeps them so.
+/// A key's dead records in segments that have not been reused, and the tombstone that keeps them dead.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Dead {
     /// The segment of each such record.
@@ -46,7 +46,7 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Bytes of payload alive by placement group, counted anew.
+    /// Recomputes the live payload bytes of each placement group.
     pub(crate) fn group_bytes(&self) -> BTreeMap<PgId, u64> {
         let mut bytes = BTreeMap::new();
         for ((stripe, _), entry) in &self.live {

@@ -1,4 +1,4 @@
-//! Where segments lie on a device.
+//! The position and size of segments on a device.
 
 use forebay_types::limits;
 
@@ -21,7 +21,7 @@ const SEGMENT_MAX_BYTES: u64 = 1024 * MIB;
 const SEGMENTS_MIN: u64 = 12;
 const SEGMENTS_WANTED: u64 = 64;
 
-/// Why a device cannot be cut into segments.
+/// Why a device cannot be divided into segments.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LayoutError {
     /// The device is too small.
@@ -29,7 +29,7 @@ pub enum LayoutError {
     TooSmall {
         /// Size of the device in bytes.
         size_bytes: u64,
-        /// Least size in bytes.
+        /// Minimum size in bytes.
         least_bytes: u64,
     },
     /// The segment size is not a power of two from 1 MiB to 1 GiB.
@@ -40,7 +40,7 @@ pub enum LayoutError {
     },
 }
 
-/// How a device is cut. Segment n is the `segment_bytes` bytes from [`Layout::segment_offset`] on.
+/// A device's division into segments. Segment n starts at [`Layout::segment_offset`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Layout {
     /// Bytes of each segment.
@@ -67,7 +67,7 @@ impl Layout {
     /// Segments of the given size.
     ///
     /// # Errors
-    /// The device is too small, or the segment size is none that segments can have.
+    /// The device is too small, or the segment size is invalid.
     pub fn new(size_bytes: u64, segment_bytes: u64) -> Result<Self, LayoutError> {
         if !segment_bytes.is_power_of_two() || !(SEGMENT_MIN_BYTES..=SEGMENT_MAX_BYTES).contains(&segment_bytes) {
             return Err(LayoutError::Segment { segment_bytes });
@@ -92,7 +92,7 @@ impl Layout {
         self.segment_offset(self.segments)
     }
 
-    /// Bytes of a segment that records can have.
+    /// Bytes of a segment that are available for records.
     pub(crate) fn record_bytes(self) -> u64 {
         u64::from(self.segment_bytes) - SEGMENT_HEAD_BYTES as u64
     }

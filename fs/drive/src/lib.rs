@@ -1,42 +1,40 @@
-//! A drive's mind: where chunks go, where they are, when they are durable, what a crash left behind.
+//! The log-structured chunk store of one drive: placement, indexing, durability and crash recovery.
 //!
-//! Job: decide. [`DriveCore::step`] takes one [`Input`] and appends [`Effect`]s; whoever owns the device carries them
-//! out and feeds the outcome back. Nothing here reads, writes, waits, or knows what time it is.
+//! This crate performs no I/O and reads no clock. [`DriveCore::step`] takes one [`Input`] and appends [`Effect`]s. The
+//! device's owner performs them and feeds the results back.
 //!
-//! # On the device
+//! # On-device format
 //!
-//! All integers are little-endian except stripe ids; every block below is [`BLOCK`] (4096) bytes and ends in the CRC32C of the
-//! bytes before it. Every block has a version; an unknown version is refused, never guessed at.
+//! Integers are little-endian, except stripe ids. Each header is one [`BLOCK`] (4096 bytes) that ends in the CRC32C of
+//! the preceding bytes and carries a version. An unknown version is rejected.
 //!
-//! * The first MiB: the [`Superblock`] at 0 and again at 512 KiB.
-//! * Then segments of one size. A segment starts with its [`SegmentHeader`], twice in adjacent blocks, and goes on with
-//!   records, appended in sequence order: a *chunk* (header block, then the payload), *tombstones* (up to
-//!   [`TOMBSTONES_MAX`] keys that are deleted), or a *mark* (nothing but the news of what is durable; it also covers
-//!   what a crash tore).
-//! * Every write of a block takes the drive's next *sequence* number. Each start of the drive goes on far above all
-//!   earlier ones, by a count of starts in the superblock. A segment's *generation* is the sequence its
-//!   header was written with; a record of another generation is left over from an earlier use of the segment. A record
-//!   also carries its own segment and offset, so that bytes of users that look like a record are not taken for one.
-//! * Every record carries the highest sequence that was durable when it was written. After a crash the largest of these
-//!   parts what was promised (damage is reported) from what was not (damage is a torn write and is dropped).
+//! * The first MiB holds the [`Superblock`], at 0 and again at 512 KiB.
+//! * Equal-sized segments follow. A segment starts with two copies of its [`SegmentHeader`], followed by records in
+//!   sequence order. A record is a *chunk* (header block and payload), *tombstones* (up to [`TOMBSTONES_MAX`] deleted
+//!   keys), or a *mark*, which only reports the durable sequence number or covers a torn write.
+//! * Every header write takes the drive's next *sequence* number. Each start continues far above all earlier ones,
+//!   using a start counter in the superblock. A segment's *generation* is the sequence number of its header; a record
+//!   with another generation is left over from an earlier use. A record also stores its own segment and offset, so user
+//!   data that looks like a record is not mistaken for one.
+//! * Every record stores the highest sequence number that was durable when it was written. After a crash, damage up to
+//!   the largest of these is reported as corruption. Damage above it is a torn write and is dropped.
 //!
-//! # What holds
+//! # Invariants
 //!
-//! * A chunk is alive where its sequence is the highest of its key and no tombstone of the key has a higher bound.
-//! * Acknowledgements come in sequence order: everything up to `durable` is on the medium.
-//! * A tombstone stays until no record that it kills is left on the device, and a segment is reused only after a header
-//!   that declares it free is durable, which itself is written only after all that emptied it is durable.
-//! * A failed write or flush ends writing for good: what a device has after a failed flush is unknown.
-//! * Chunks of one lifetime class share segments; tombstones have segments of their own, so that no two segments wait
-//!   for each other. A large drive also keeps chunks of different shards apart, and what its cleaner copied from what is new.
-//!   Only a nearly full drive mixes them.
+//! * A chunk record is live if it has its key's highest sequence number and no tombstone of the key has a higher bound.
+//! * Writes are acknowledged in sequence order: everything up to `durable` is on the medium.
+//! * A tombstone stays until no record that it kills is left on the device. A segment is reused only after its free
+//!   header is durable, and that header is written only after everything that emptied the segment is durable.
+//! * A failed write or flush stops all further writes, because the device's contents are then unknown.
+//! * Chunks of one lifetime class share segments. Tombstones have their own, so that no two segments wait for each
+//!   other. A large drive also separates shards, and cleaner copies from new data. Only a nearly full drive mixes them.
 //!
 //! # The index
 //!
-//! The index is in memory. Of segments that nothing is appended to any more a store beside the drive keeps what is in them, a row each
-//! ([`DriveCore::next_row`]); recovery reads the rest, record by record ([`Scan`]). A row is believed only where the device has the same use of
-//! the segment, with the same last record. So rows may be lost, late, old, or another drive's: that only makes a start longer. Nothing
-//! on the device knows of them.
+//! The index is in memory. An external store caches the contents of each full segment as one row
+//! ([`DriveCore::next_row`]), and recovery scans the other segments record by record ([`Scan`]). A row is trusted only
+//! if the segment on the device has the same generation and last record. A missing, stale or foreign row therefore only
+//! slows the start. Nothing on the device refers to rows.
 #![forbid(unsafe_code)]
 
 mod clean;

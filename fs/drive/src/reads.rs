@@ -1,4 +1,4 @@
-//! Reading: a segment is not reused while a read of it is under way, and damage that a read finds is remembered.
+//! Chunk reads. A segment is not reused while it is being read, and corruption found by a read is recorded.
 
 use crate::core::{ChunkInfo, DriveCore, Effect, OpNumber, Purpose, ReadNumber, ReadOutcome, Refusal};
 use crate::index::{ChunkKey, Entry};

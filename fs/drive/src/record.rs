@@ -1,4 +1,4 @@
-//! Segment headers and records, byte for byte.
+//! The encoding of segment headers and records.
 
 use forebay_erasure::crc::crc32c;
 use forebay_types::{Epoch, Geometry, LifetimeClass, StripeId, Uuid, limits};
@@ -11,7 +11,7 @@ pub const BLOCK: usize = limits::BLOCK_BYTES;
 /// Bytes of a segment's header with its second copy.
 pub const SEGMENT_HEAD_BYTES: usize = 2 * BLOCK;
 
-/// Most keys a tombstone record names.
+/// Maximum number of keys in one tombstone record.
 pub const TOMBSTONES_MAX: usize = 160;
 
 const SEGMENT_MAGIC: [u8; 4] = *b"FBSG";
@@ -20,13 +20,13 @@ const FORMAT_VERSION: u16 = 1;
 const CRC_AT: usize = BLOCK - 4;
 const BLOCKS_MAX: usize = limits::CHUNK_MAX_BYTES / BLOCK;
 
-/// Why a block is not what was looked for.
+/// Why a block cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FormatError {
     /// Another kind of block, or never written.
     #[error("there is no such block here")]
     Magic,
-    /// The checksum does not hold.
+    /// The checksum does not match.
     #[error("the block is damaged")]
     Damaged,
     /// The format is another release's.
@@ -35,7 +35,7 @@ pub enum FormatError {
         /// The version found.
         found: u16,
     },
-    /// The checksum holds and a field has a value it cannot have.
+    /// The checksum matches, but a field has an invalid value.
     #[error("the block's field '{field}' is out of range")]
     Field {
         /// The field.
@@ -65,7 +65,7 @@ impl Writer {
     pub(crate) fn u64(&mut self, v: u64) -> &mut Self {
         self.bytes(&v.to_le_bytes())
     }
-    /// Goes on after what is written already.
+    /// Continues writing after existing bytes.
     pub(crate) fn after(written: Vec<u8>) -> Self {
         Self(written)
     }
@@ -74,7 +74,7 @@ impl Writer {
     }
 }
 
-/// Fills the block with zeros and closes it with its CRC.
+/// Pads the block with zeros and appends its CRC.
 pub(crate) fn seal(writer: Writer) -> Vec<u8> {
     let mut block = writer.0;
     assert!(block.len() <= CRC_AT, "fields of {} bytes do not fit a block", block.len());
@@ -94,7 +94,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn at(block: &'a [u8], at: usize) -> Self {
         Self(block, at)
     }
-    /// What was not read yet.
+    /// Returns the unread bytes.
     pub(crate) fn left(&self) -> &'a [u8] {
         &self.0[self.1..]
     }
@@ -133,7 +133,7 @@ fn open_block(block: &[u8], magic: [u8; 4]) -> Result<Reader<'_>, FormatError> {
     }
 }
 
-/// What a segment's records have in common.
+/// The kind of records that a segment is opened for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Stream {
     /// Chunks of one lifetime class.
@@ -160,7 +160,7 @@ impl Stream {
 /// Whether a segment has records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SegmentUse {
-    /// None; what lies there is left over.
+    /// No records; any contents are stale.
     Free,
     /// Records of a stream.
     Used(Stream),
@@ -172,7 +172,7 @@ pub enum SegmentUse {
 pub struct SegmentHeader {
     /// The segment.
     pub segment: u32,
-    /// What it holds.
+    /// Whether it is free, or which stream it holds.
     pub used: SegmentUse,
     /// The sequence this header was written with.
     pub generation: u64,
@@ -183,7 +183,7 @@ pub struct SegmentHeader {
 }
 
 impl SegmentHeader {
-    /// Both copies, as they are on the device.
+    /// Encodes both copies.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let (used, stream) = match self.used {
@@ -199,7 +199,7 @@ impl SegmentHeader {
     /// Reads one copy.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The block is not a valid segment header.
     pub fn decode(block: &[u8]) -> Result<Self, FormatError> {
         let mut r = open_block(block, SEGMENT_MAGIC)?;
         let used = match (r.u8(), Stream::from_number(r.u8())) {
@@ -213,14 +213,14 @@ impl SegmentHeader {
     }
 }
 
-/// A chunk's description.
+/// The metadata in a chunk record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Chunk {
     /// Stripe and index.
     pub key: ChunkKey,
-    /// How the stripe is cut.
+    /// The stripe's erasure code.
     pub geometry: Geometry,
-    /// Map epoch the writer knew.
+    /// The writer's cluster map epoch.
     pub epoch: Epoch,
     /// CRC32C of each block of the payload; the payload has exactly as many blocks.
     pub crcs: Vec<u32>,
@@ -235,16 +235,16 @@ pub struct Tombstone {
     pub bound: u64,
 }
 
-/// What a record is.
+/// The type and contents of a record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RecordKind {
     /// A chunk; its payload follows the header block.
     Chunk(Chunk),
     /// Deleted keys.
     Tombstones(Vec<Tombstone>),
-    /// News of what is durable. Covers `skip_bytes` bytes after its block, which a crash tore.
+    /// Reports the durable sequence number, and covers `skip_bytes` torn bytes after its block.
     Mark {
-        /// Bytes after the block that belong to nothing, a multiple of [`BLOCK`].
+        /// Unused bytes after the block, a multiple of [`BLOCK`].
         skip_bytes: u32,
     },
 }
@@ -261,11 +261,11 @@ pub struct Record {
     pub offset: u32,
     /// The segment's generation.
     pub generation: u64,
-    /// Its own number.
+    /// The record's sequence number.
     pub sequence: u64,
     /// Everything up to this sequence was durable when it was written.
     pub durable: u64,
-    /// What it is.
+    /// The record's type and contents.
     pub kind: RecordKind,
 }
 
@@ -317,7 +317,7 @@ impl Record {
     /// Reads a header block.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The block is not a valid record header.
     pub fn decode(block: &[u8]) -> Result<Self, FormatError> {
         let mut r = open_block(block, RECORD_MAGIC)?;
         let kind = r.u8();
@@ -349,8 +349,8 @@ impl Record {
     }
 }
 
-/// What tells two contents of one key apart: the block CRCs, folded. Two contents that differ have equal prints with a chance
-/// of about one in four thousand million, and then the first one stays.
+/// Folds a chunk's block CRCs into a value that distinguishes two contents of one key. Different contents collide with
+/// a probability of about 2^-32, and the first one then stays.
 pub(crate) fn fingerprint(crcs: &[u32]) -> u64 {
     let mut table = Vec::with_capacity(4 * crcs.len());
     crcs.iter().for_each(|crc| table.extend_from_slice(&crc.to_le_bytes()));

@@ -1,4 +1,4 @@
-//! From what a scan found to a drive that goes on.
+//! Crash recovery: builds a running drive from the results of a scan.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -13,12 +13,12 @@ use crate::row::{Entries, Tail, is_full};
 use crate::segment_scan::{Found, Item, ScannedSegment, What};
 use crate::space::{Segment, Space, State};
 
-/// Each start hands out sequences from its own number times this: what an earlier start wrote and recovery does not see,
-/// for its segment's header was lost with the power, can never be taken for something new.
+/// Each start assigns sequence numbers from its start count times this value. Records that recovery cannot see, because
+/// their segment header was lost in a power failure, can then never be mistaken for new ones.
 const SEQUENCES_PER_START: u64 = 1 << 40;
 
-/// Bytes that were durable and are no record any more. Which chunk they were is not known; the chunk is missing, and is
-/// rebuilt like any other that is missing.
+/// A range that was durable but no longer holds a valid record. Its chunk is unknown, and is rebuilt like any other
+/// missing chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CorruptRegion {
     /// The segment.
@@ -29,16 +29,16 @@ pub struct CorruptRegion {
     pub bytes: u32,
 }
 
-/// What recovery has to say. Nothing but `torn_records` is expected after a crash.
+/// The findings of recovery. A crash alone causes only `torn_records`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RecoveryReport {
-    /// Chunks alive.
+    /// Live chunks.
     pub chunks: u64,
     /// Records that were being written when the drive lost power, none of them acknowledged, all dropped.
     pub torn_records: u64,
-    /// Damage of what was durable.
+    /// Corruption of durable records.
     pub corrupt: Vec<CorruptRegion>,
-    /// Segments both of whose headers are unreadable. They are taken as free.
+    /// Segments with two unreadable header copies. They are treated as free.
     pub lost_segments: Vec<u32>,
 }
 
@@ -48,17 +48,17 @@ pub struct Recovered {
     pub(crate) layout: Layout,
     drive: Uuid,
     pub(crate) segments: Vec<ScannedSegment>,
-    /// Headers to be written again as they are.
+    /// Segment headers with one bad copy, to be rewritten unchanged.
     uneven: Vec<SegmentHeader>,
     highest: u64,
     pub(crate) durable: u64,
-    /// Segment, offset, bytes, sequence of what is to be covered with marks.
+    /// Segment, offset, length and sequence number of each torn range that needs a mark.
     pub(crate) voids: Vec<(u32, u32, u32, u64)>,
     pub(crate) report: RecoveryReport,
 }
 
 impl Recovered {
-    /// The headers that make every segment of a new drive free, in order: 8192 bytes each, for the segment's start.
+    /// Returns the free header (8192 bytes) for each segment of a new drive, in segment order.
     pub fn first_headers(layout: Layout, drive: Uuid) -> impl Iterator<Item = (u32, Vec<u8>)> {
         (0..layout.segments).map(move |segment| {
             let header = SegmentHeader { segment, used: SegmentUse::Free, generation: 0, durable: 0, drive };
@@ -82,20 +82,20 @@ impl Recovered {
         Self { layout, drive, segments, uneven, highest, durable, voids, report }
     }
 
-    /// What was found wrong; complete once the drive is started.
+    /// Returns the findings; they are complete once the drive has started.
     #[must_use]
     pub fn report(&self) -> &RecoveryReport {
         &self.report
     }
 
-    /// The drive, going on as its start number `starts`, which the superblock already says. The effects cover what was
-    /// torn and free what is empty; they come before any other.
+    /// Starts the drive. `starts` must already be stored in the superblock. The effects cover torn writes and free
+    /// empty segments, and must be performed before any others.
     #[must_use]
     pub fn start(mut self, starts: u32, effects: &mut Vec<Effect>) -> (DriveCore, RecoveryReport) {
         let last = self.highest.max(u64::from(starts) * SEQUENCES_PER_START);
         let (mut index, mut space) = (Index::default(), Space::new(self.layout));
         fill(&mut self.segments, &mut index, &mut space);
-        // Every start is to find and say what is missing there.
+        // Cache no row for a corrupt segment, so that every start finds and reports the damage.
         for region in &self.report.corrupt {
             space.get(region.segment).entries = None;
         }
@@ -148,8 +148,8 @@ impl Recovered {
     }
 }
 
-/// Makes both copies of a segment's header whole before the segment's next header is written: a second power failure
-/// then finds at least one of them. The good copy is written over with what it has already.
+/// Repairs both copies of a segment header before its next header is written, so that a second power failure leaves at
+/// least one. The good copy is overwritten with identical bytes.
 fn rewrite(core: &mut DriveCore, header: SegmentHeader, effects: &mut Vec<Effect>) {
     let (number, segment) = (core.next(), header.segment);
     effects.push(Effect::Write { number, segment, offset: 0, head: header.encode(), payload: Bytes::new() });
@@ -164,7 +164,7 @@ fn rewrite(core: &mut DriveCore, header: SegmentHeader, effects: &mut Vec<Effect
     }
 }
 
-/// Sorts a segment's damage into torn and corrupt, and takes the torn records out.
+/// Classifies a segment's damage as torn or corrupt, and drops the torn records.
 fn judge(
     scanned: &mut ScannedSegment,
     durable: u64,
@@ -175,7 +175,7 @@ fn judge(
     let mut last = scanned.generation;
     let items = std::mem::take(&mut scanned.items);
     let mut following: Vec<u64> = items.iter().map(sequence_of).collect();
-    // For a gap: the sequence of the record after it.
+    // Give each gap the sequence number of the record after it.
     for i in (1..following.len()).rev() {
         if matches!(items[i - 1], Item::Gap { .. }) {
             following[i - 1] = following[i];
@@ -205,13 +205,13 @@ fn sequence_of(item: &Item) -> u64 {
     }
 }
 
-/// Puts what was found into the index: of several records of a key the last is alive, unless a tombstone is younger.
+/// Builds the index. A key's newest record is live unless a tombstone is newer.
 fn fill(scanned: &mut [ScannedSegment], index: &mut Index, space: &mut Space) {
     let (mut tombstones, layout) = (HashMap::new(), space.layout);
     for segment in scanned.iter_mut() {
         let target = space.get(segment.segment);
         let ScannedSegment { generation, end, tail, stream, was_full, .. } = *segment;
-        // Of those that are full the index was told already, as far as it can be.
+        // Full segments already have their rows, where one is possible.
         let entries = (!was_full && !is_full(layout, stream, end)).then(Entries::default);
         *target = Segment { state: State::Sealed, generation, end, entries, ..Segment::FREE };
         for item in std::mem::take(&mut segment.items) {
@@ -269,7 +269,7 @@ fn collect(
     }
 }
 
-/// Goes on with the youngest segment of each stream that has room; everything else is sealed or free.
+/// Reopens each stream's youngest segment that has space. All others are sealed or free.
 fn reopen(scanned: &[ScannedSegment], space: &mut Space) {
     let mut youngest: HashMap<Stream, (u64, u32)> = HashMap::new();
     for segment in scanned {

@@ -23,7 +23,7 @@ fn three() -> World {
 }
 
 #[test]
-fn a_damaged_header_in_the_middle_is_reported_and_the_rest_survives() {
+fn corrupt_header_is_reported_and_the_rest_survives() {
     let mut world = three();
     let at = header_of(&mut world, 3);
     world.medium()[at + 50] ^= 1;
@@ -61,7 +61,7 @@ fn a_torn_last_payload_is_dropped_and_stays_dropped() {
 }
 
 #[test]
-fn one_bad_copy_of_a_segment_header_is_no_loss_and_two_are_reported() {
+fn segment_survives_one_bad_header_copy() {
     let mut world = three();
     let segment = header_of(&mut world, 0) / layout().segment_bytes as usize * layout().segment_bytes as usize;
     world.medium()[segment + 20] ^= 1;
@@ -103,10 +103,10 @@ fn an_unreadable_device_is_not_an_empty_one() {
     assert_eq!(recovered.report().lost_segments.len(), layout().segments as usize);
 }
 
-/// A device refuses all that is read at once where one block of it cannot be read: the second copy of a segment's header was lost with the
-/// first, and with it all that the segment has; and of records behind a damaged one, a whole MiB.
+/// A device fails a whole read if one block is unreadable. That must not lose the second copy of a segment header, or
+/// the MiB of records after a corrupt one.
 #[test]
-fn blocks_that_cannot_be_read_take_no_others_along() {
+fn unreadable_blocks_do_not_hide_their_neighbours() {
     let mut world = three();
     let lost = header_of(&mut world, 3);
     let segment = lost / layout().segment_bytes as usize * layout().segment_bytes as usize;

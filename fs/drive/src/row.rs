@@ -1,14 +1,15 @@
-//! What a scan finds in a segment that is full, as a row for a store beside the drive.
+//! Index rows: the scan result of a full segment, cached in a store outside the drive.
 //!
-//! Nothing is appended to a full segment any more ([`is_full`]), so what is in it stays the same for as long as it has its generation. A row says
-//! just that, and nothing of what has become of the records since: recovery finds that out as it does from the records.
+//! Nothing is appended to a full segment ([`is_full`]), so its records stay the same while it keeps its generation. A
+//! row lists those records but not whether they are live; recovery derives that as it does after a scan.
 //!
-//! Rows may be missing, and they may be of another time than the drive, or of a twin of it. So the last header block of the segment, which
-//! a row knows, is compared with the device's before the row is believed.
+//! A row may be missing, older or newer than the drive, or from a clone of it. Before a row is trusted, its last header
+//! block is therefore compared with the device's.
 //!
-//! A row: version (1) 0, generation 1..9, durable 9..17, last sequence 17..25, offset 25..29 and CRC32C 29..33 of the last header block, end
-//! of the records 33..37, then an entry for each chunk and each tombstone, CRC32C. Integers are as on the device. An entry of a chunk: 1,
-//! stripe, index, blocks of payload, k, m, offset (4 bytes), epoch, fingerprint, sequence (8 each). One of a tombstone: 2, stripe, index, bound.
+//! Layout: version (1) 0, generation 1..9, durable 9..17, last sequence 17..25, offset 25..29 and CRC32C 29..33 of the
+//! last header block, end of the records 33..37, one entry per chunk and tombstone, CRC32C. Integers are encoded as on
+//! the device. Chunk entry: 1, stripe, index, payload blocks, k, m, offset (4 bytes), epoch, fingerprint, sequence (8
+//! bytes each). Tombstone entry: 2, stripe, index, bound.
 
 use forebay_erasure::crc::crc32c;
 use forebay_types::{Epoch, Geometry, StripeId};
@@ -21,7 +22,7 @@ use crate::recovery::Recovered;
 use crate::segment_scan::{Found, Item, ScannedSegment, What};
 use crate::space::{Segment, State};
 
-/// Another one is no row, and the segment is scanned.
+/// A row with another version is ignored, and its segment is scanned.
 const VERSION: u8 = 1;
 const HEAD_BYTES: usize = 37;
 const CHUNK: u8 = 1;
@@ -29,18 +30,18 @@ const CHUNK_BYTES: usize = 48;
 const TOMBSTONE: u8 = 2;
 const TOMBSTONE_BYTES: usize = 25;
 const CRC_BYTES: usize = 4;
-/// Larger ones are not made, for they would be a burden to their store. All chunks that fit into 256 MiB have room; what has more is a
-/// segment full of tombstones, which lie close together and are read quickly.
+/// Larger rows are not created, to spare the store. This is enough for any 256 MiB segment of chunks. Only a segment
+/// full of tombstones exceeds it, and those are contiguous and quick to scan.
 const MAX_BYTES: usize = 4 << 20;
-/// Rows that wait for somebody to take them. There are more only where nobody does, or the store stands still.
+/// Maximum number of rows waiting to be collected. It is reached only if the caller collects none or its store stalls.
 const WAITING_MAX: usize = 16;
 
 /// A row of the index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IndexRow {
-    /// The segment; a row takes the place of the one before.
+    /// The segment. A new row replaces its previous one.
     pub segment: u32,
-    /// What is to be kept of it.
+    /// The encoded row.
     pub bytes: Vec<u8>,
 }
 
@@ -59,7 +60,7 @@ impl Tail {
     }
 }
 
-/// Whether no start of the drive will append to a segment of a stream that ends there.
+/// Whether a segment that ends at `end` is too full for any later start to append to it.
 pub(crate) fn is_full(layout: Layout, stream: Stream, end: u32) -> bool {
     let least = if stream == Stream::Tombstones { BLOCK as u32 } else { RECORD_MAX_BYTES };
     layout.segment_bytes - end < least
@@ -70,7 +71,7 @@ pub(crate) fn is_full(layout: Layout, stream: Stream, end: u32) -> bool {
 pub(crate) struct Entries(Vec<u8>);
 
 impl Entries {
-    /// Adds what is in a record; whether there was room.
+    /// Adds a record's entries, and returns whether the row is still within its size limit.
     pub(crate) fn add(&mut self, found: &Found) -> bool {
         let mut w = Writer::after(std::mem::take(&mut self.0));
         match &found.what {
@@ -98,7 +99,7 @@ impl Entries {
     }
 }
 
-/// A row that was read, before it is believed.
+/// A decoded row that has not yet been checked against the device.
 #[derive(Clone, Debug)]
 pub(crate) struct Row {
     pub(crate) tail: Tail,
@@ -111,7 +112,7 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    /// Reads the row of a segment; nothing where it is damaged, of another release, or not of this use of the segment.
+    /// Decodes a segment's row. Returns `None` if it is corrupt, or has another version or generation.
     pub(crate) fn decode(bytes: &[u8], layout: Layout, segment: u32, stream: Stream, generation: u64) -> Option<Self> {
         let (body, crc) = bytes.split_at_checked(bytes.len().checked_sub(CRC_BYTES)?)?;
         if body.len() < HEAD_BYTES || body[0] != VERSION || crc != crc32c(body).to_le_bytes() {
@@ -144,7 +145,7 @@ impl Row {
         Some(Self { tail, last, durable, end, items })
     }
 
-    /// What a scan of the segment would have come to.
+    /// Converts the row to the result that a scan would have produced.
     pub(crate) fn into_scanned(self, segment: u32, stream: Stream, generation: u64) -> ScannedSegment {
         let Self { tail, end, items, .. } = self;
         ScannedSegment { segment, stream, generation, end, tail, has_row: true, was_full: true, items }
@@ -165,7 +166,7 @@ fn chunk(r: &mut Reader<'_>, segment: u32, end: u32) -> Option<Item> {
 }
 
 impl Segment {
-    /// A record is written to it, or found in it.
+    /// Notes a record that was written to the segment or found in it.
     pub(crate) fn note(&mut self, found: &Found, tail: Tail) {
         if tail.offset >= self.tail.offset {
             (self.tail, self.last) = (tail, found.sequence);
@@ -175,7 +176,7 @@ impl Segment {
 }
 
 impl DriveCore {
-    /// Has a segment that was sealed wait for somebody who keeps rows.
+    /// Queues a sealed segment for [`DriveCore::next_row`].
     pub(crate) fn offer_row(&mut self, segment: u32) {
         if self.space.segments[segment as usize].entries.is_none() {
             return;
@@ -190,10 +191,10 @@ impl DriveCore {
         }
     }
 
-    /// The next row for the index beside the drive, if there is one; each is given once. To be kept without haste: one that is lost costs the
-    /// next start the scan of a segment.
+    /// Returns the next row to store; each is returned once. Rows need no flush, since a lost one only costs the next
+    /// start a segment scan.
     pub fn next_row(&mut self) -> Option<IndexRow> {
-        // Until marks cover what a crash tore, what is durable cannot be told.
+        // Until marks cover all torn writes, the durable sequence number must not be reported.
         if self.failed || self.durable < self.covered.0 {
             return None;
         }
@@ -216,8 +217,8 @@ impl DriveCore {
 }
 
 impl Recovered {
-    /// Rows of the segments that were scanned, are full, and could have been known to the index: it has lost them, or never had them. To be
-    /// kept before the drive starts.
+    /// Returns rows for the full segments that had to be scanned because their rows were missing. Store them before
+    /// starting the drive.
     pub fn rows(&self) -> impl Iterator<Item = IndexRow> {
         self.segments.iter().filter_map(|scanned| self.row(scanned))
     }
@@ -233,7 +234,7 @@ impl Recovered {
         for item in &scanned.items {
             let Item::Record { found, .. } = item else { return None };
             last = last.max(found.sequence);
-            // A chunk that nothing says was durable is looked at again by the next start.
+            // A chunk that is not known to be durable must be verified again at the next start.
             let is_doubtful = matches!(found.what, What::Chunk(..)) && found.sequence > self.durable;
             if is_doubtful || !entries.add(found) {
                 return None;

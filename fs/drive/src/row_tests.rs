@@ -26,7 +26,7 @@ fn header_of(world: &mut World, wanted: ChunkKey) -> usize {
 }
 
 #[test]
-fn of_full_segments_with_rows_only_two_places_are_read() {
+fn segment_with_a_row_needs_two_reads() {
     let mut world = filled();
     let rows = latest(&world.rows);
     assert_eq!(rows.len(), 5, "one segment is being filled still");
@@ -37,7 +37,7 @@ fn of_full_segments_with_rows_only_two_places_are_read() {
 }
 
 #[test]
-fn what_the_store_has_lost_it_is_given_again_and_nothing_else() {
+fn only_lost_rows_are_rebuilt() {
     let mut world = filled();
     let mut rows = latest(&world.rows);
     let lost = rows.pop_first().unwrap();
@@ -54,7 +54,7 @@ fn what_the_store_has_lost_it_is_given_again_and_nothing_else() {
 }
 
 #[test]
-fn no_flipped_bit_of_a_row_goes_unseen_and_no_missing_end() {
+fn corrupt_or_truncated_row_is_rejected() {
     let mut world = filled();
     let good = latest(&world.rows);
     for at in 0..good.values().map(Vec::len).max().unwrap() {
@@ -70,9 +70,9 @@ fn no_flipped_bit_of_a_row_goes_unseen_and_no_missing_end() {
     }
 }
 
-/// A drive was copied, and its store went on with the original.
+/// The drive is an older copy, while the store continued with the original.
 #[test]
-fn rows_of_a_later_time_than_the_drive_do_no_harm() {
+fn rows_newer_than_the_drive_are_harmless() {
     let mut world = World::new();
     let mut copies = Vec::new();
     for n in 0..120 {
@@ -87,7 +87,7 @@ fn rows_of_a_later_time_than_the_drive_do_no_harm() {
     copies.iter().for_each(|medium| same_with_rows(medium, &rows));
 }
 
-/// Two drives went different ways from one copy, and gave the same numbers to different records.
+/// Two clones of a drive diverged and gave the same sequence numbers to different records.
 #[test]
 fn rows_of_a_twin_are_not_believed() {
     let fill = |version| {
@@ -104,7 +104,7 @@ fn rows_of_a_twin_are_not_believed() {
 }
 
 #[test]
-fn damage_in_a_segment_with_a_row_is_found_by_whoever_reads_it() {
+fn reads_find_corruption_behind_a_row() {
     let mut world = filled();
     let at = header_of(&mut world, key(3));
     world.medium()[at + 50] ^= 1;

@@ -1,10 +1,10 @@
-//! Reading a drive after it was closed or lost power.
+//! Scans a drive after a shutdown or a power failure.
 //!
-//! Protocol: ask [`Scan::need`], get that, hand it to [`Scan::feed`] (or `None` where it is not to be had),
-//! until nothing is needed; then [`Scan::finish`]. The device is flushed once before, so that what is found stays.
+//! Flush the device once, so that everything found stays. Then call [`Scan::need`], fetch what it requests and pass it
+//! to [`Scan::feed`] (`None` if it is unavailable). When nothing more is needed, call [`Scan::finish`].
 //!
-//! Each segment is read by a [`SegmentScan`]; whoever can read much at once does all of these side by side, and begins here with
-//! what they have found ([`Scan::of`]). Then the payloads of those chunks are checked that nothing says were durable.
+//! Each segment is read by a [`SegmentScan`]. A caller can run those concurrently and continue with [`Scan::of`].
+//! Finally the scan verifies the payload of each chunk that is not known to be durable.
 
 use forebay_types::Uuid;
 
@@ -20,7 +20,7 @@ enum Phase {
     Finished,
 }
 
-/// A scan under way.
+/// A scan in progress.
 #[derive(Debug)]
 pub struct Scan {
     layout: Layout,
@@ -38,7 +38,7 @@ pub struct Scan {
 }
 
 impl Scan {
-    /// A scan of the whole drive, one segment after the other. `indexed`: whether there is an index that can be asked for rows.
+    /// Starts a sequential scan of the whole drive. `indexed` says whether the caller can supply index rows.
     #[must_use]
     pub fn new(layout: Layout, drive: Uuid, indexed: bool) -> Self {
         let first = SegmentScan::new(layout, drive, 0, indexed);
@@ -47,7 +47,7 @@ impl Scan {
         Self { layout, drive, indexed, phase, segments, lost_segments, uneven, highest: 0, durable: 0 }
     }
 
-    /// What is left to do when every segment was scanned. `parts`: the scans of all segments, ended, in any order.
+    /// Continues from the finished scans of all segments, given in any order.
     #[must_use]
     pub fn of(layout: Layout, drive: Uuid, mut parts: Vec<SegmentScan>) -> Self {
         assert_eq!(parts.len(), layout.segments as usize, "each segment is scanned once");
@@ -67,7 +67,7 @@ impl Scan {
         self.segments.extend(part.found);
     }
 
-    /// What to get next.
+    /// Returns the next thing to fetch.
     #[must_use]
     pub fn need(&self) -> Need {
         match &self.phase {
@@ -82,7 +82,7 @@ impl Scan {
         }
     }
 
-    /// What was got; `None` where it could not be.
+    /// Supplies the requested bytes, or `None` if they are unavailable.
     pub fn feed(&mut self, bytes: Option<&[u8]>) {
         match &mut self.phase {
             Phase::Finished => {}
@@ -113,7 +113,7 @@ impl Scan {
         }
     }
 
-    /// What the drive holds. To be called when nothing is needed any more.
+    /// Returns the drive's contents. Call it once [`Scan::need`] returns [`Need::Nothing`].
     #[must_use]
     pub fn finish(self) -> Recovered {
         assert!(matches!(self.phase, Phase::Finished), "the scan is not over");
@@ -121,7 +121,7 @@ impl Scan {
         Recovered::new(layout, drive, segments, (lost_segments, uneven), highest, durable)
     }
 
-    /// Goes to the next chunk, from the given place on, that nothing says was durable.
+    /// Advances to the next chunk, from the given position, that is not known to be durable.
     fn verify_from(&mut self, segment: usize, item: usize) {
         let mut first = item;
         for (s, scanned) in self.segments.iter().enumerate().skip(segment) {

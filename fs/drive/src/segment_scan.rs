@@ -1,8 +1,9 @@
-//! Reading one segment after the drive was closed or lost power. Segments know nothing of each other, so many can be read at once.
+//! Scans one segment. Segments are independent, so many can be scanned at once.
 //!
-//! The header is read, then what an index beside the drive has of the segment ([`Need::Row`]), if anything; without that, record
-//! headers one after the other. Where a header is not one, the next blocks are searched for a later record of the same
-//! generation: what was skipped is a gap. Where several blocks cannot be read at once they are read one by one, and those that cannot be read are damaged.
+//! The scan reads the header, then the segment's index row ([`Need::Row`]) if there is one, and otherwise each record
+//! header in turn. After an invalid header it searches for a later record of the same generation and reports the
+//! skipped range as a gap. If a multi-block read fails, it reads the blocks one by one and treats the unreadable ones
+//! as corrupt.
 
 use forebay_types::Uuid;
 
@@ -13,13 +14,13 @@ use crate::record::{
 };
 use crate::row::{Row, Tail};
 
-/// Bytes read at a time where records are searched, or lie close together.
+/// Read size when searching for records, or when they are contiguous.
 const LONG_READ_BYTES: u32 = 1024 * 1024;
-/// Bytes searched for a later record before the log is taken to end: far more than one record, and than what can be
-/// in flight when power fails.
+/// How far to search for a later record before assuming that the log has ended. This is far more than one record, and
+/// more than can be in flight when power fails.
 const SEARCH_MAX_BYTES: u32 = 128 * 1024 * 1024;
 
-/// What a scan wants.
+/// The input that a scan needs next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Need {
     /// Bytes of a segment.
@@ -28,7 +29,7 @@ pub enum Need {
         segment: u32,
         /// From its start, in bytes.
         offset: u32,
-        /// How many.
+        /// Length in bytes.
         bytes: u32,
     },
     /// The latest [`IndexRow`](crate::IndexRow) of a segment.
@@ -40,16 +41,16 @@ pub enum Need {
     Nothing,
 }
 
-/// Something between a segment's header and its end.
+/// A record or a gap in a segment.
 #[derive(Clone, Debug)]
 pub(crate) enum Item {
-    /// A record whose header is whole. `intact` is false where its payload was checked and is not.
+    /// A record with a valid header. `intact` is false if its payload failed verification.
     Record { found: Found, intact: bool },
-    /// Bytes that are no record although a later record follows.
+    /// Invalid bytes that are followed by a later record.
     Gap { offset: u32, bytes: u32 },
 }
 
-/// What is kept of a record: not its CRC table, of which there are millions.
+/// A record without its CRC table, which would take too much memory for millions of records.
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
     pub(crate) offset: u32,
@@ -92,9 +93,10 @@ pub(crate) struct ScannedSegment {
     pub(crate) end: u32,
     /// The last record's header block.
     pub(crate) tail: Tail,
-    /// Whether the index has a row of it that still holds.
+    /// Whether it has a valid index row.
     pub(crate) has_row: bool,
-    /// A row says that it was full, though its records do not: to append to it would make that row true again, without what was appended.
+    /// A row says that the segment was full, but its records disagree. Appending could make that row match again, which
+    /// would hide the appended records.
     pub(crate) was_full: bool,
     pub(crate) items: Vec<Item>,
 }
@@ -103,7 +105,7 @@ pub(crate) struct ScannedSegment {
 enum Phase {
     Header,
     Row,
-    /// Whether the row is of what the device has.
+    /// Comparing the row's last record with the device.
     Tail,
     Record {
         offset: u32,
@@ -117,7 +119,7 @@ enum Phase {
     Finished,
 }
 
-/// See [`SegmentScan`]; `bytes` of them in all.
+/// A failed read of `bytes` bytes that is being repeated block by block.
 #[derive(Debug)]
 struct Again {
     offset: u32,
@@ -125,8 +127,8 @@ struct Again {
     got: Vec<u8>,
 }
 
-/// The scan of one segment. Ask [`SegmentScan::need`], get that, hand it to [`SegmentScan::feed`] (or `None` where it is not to be had), until
-/// nothing is needed; then it goes to [`Scan::of`](crate::Scan::of).
+/// The scan of one segment. Call [`SegmentScan::need`] and [`SegmentScan::feed`] until nothing is needed, then pass it
+/// to [`Scan::of`](crate::Scan::of).
 #[derive(Debug)]
 pub struct SegmentScan {
     layout: Layout,
@@ -134,7 +136,7 @@ pub struct SegmentScan {
     pub(crate) segment: u32,
     phase: Phase,
     indexed: bool,
-    /// Blocks that could not be read at once, and those of them that have been read one by one since.
+    /// The failed multi-block read that is being repeated, if any.
     again: Option<Again>,
     row: Option<Row>,
     pub(crate) found: Option<ScannedSegment>,
@@ -149,7 +151,7 @@ pub struct SegmentScan {
 }
 
 impl SegmentScan {
-    /// The scan of a segment. `indexed`: whether there is an index that can be asked for rows.
+    /// Starts the scan of a segment. `indexed` says whether the caller can supply index rows.
     #[must_use]
     pub fn new(layout: Layout, drive: Uuid, segment: u32, indexed: bool) -> Self {
         Self {
@@ -168,7 +170,7 @@ impl SegmentScan {
         }
     }
 
-    /// What to get next.
+    /// Returns the next thing to fetch.
     #[must_use]
     pub fn need(&self) -> Need {
         match &self.again {
@@ -192,18 +194,18 @@ impl SegmentScan {
         }
     }
 
-    /// Tombstones are one block each, one after the other; between headers of chunks lie their payloads.
+    /// Tombstone records are contiguous, so many are read at once. Chunk headers are separated by payloads.
     fn record_read_bytes(&self, offset: u32) -> u32 {
         let is_dense = self.found.as_ref().is_some_and(|found| found.stream == Stream::Tombstones);
         if is_dense { LONG_READ_BYTES.min(self.layout.segment_bytes - offset) } else { BLOCK as u32 }
     }
 
-    /// What was got; `None` where it could not be.
+    /// Supplies the requested bytes, or `None` if they are unavailable.
     pub fn feed(&mut self, bytes: Option<&[u8]>) {
         if let Some(mut again) = self.again.take() {
             match bytes {
                 Some(block) => again.got.extend_from_slice(block),
-                // No block of zeros is a header or a record.
+                // A block of zeros is never a valid header or record.
                 None => again.got.resize(again.got.len() + BLOCK, 0),
             }
             if again.got.len() < again.bytes as usize {
@@ -285,7 +287,7 @@ impl SegmentScan {
         }
     }
 
-    /// Takes the records that begin in what was read from `start` on.
+    /// Consumes the records that begin in `bytes`, which were read at `start`.
     fn feed_records(&mut self, bytes: &[u8], start: u32) {
         while let Phase::Record { offset, last } = self.phase
             && let Some(block) = bytes.get((offset - start) as usize..).and_then(|rest| rest.get(..BLOCK))
@@ -308,7 +310,7 @@ impl SegmentScan {
         self.phase = if is_over { Phase::Finished } else { Phase::Search { from, at, last } };
     }
 
-    /// The record in `block`, if it is this segment's and in its place.
+    /// Decodes `block` if it is a record of this segment and generation, at this offset and newer than `last`.
     fn record(&self, block: &[u8], offset: u32, last: u64) -> Option<Record> {
         let scanned = self.found.as_ref()?;
         let record = Record::decode(block).ok()?;

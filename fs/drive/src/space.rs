@@ -1,4 +1,4 @@
-//! Segments: which are free, which are filled, how much of each is alive.
+//! Space allocation: tracks which segments are free, open or sealed, and how much of each is live.
 
 use std::collections::VecDeque;
 
@@ -12,42 +12,42 @@ use crate::row::{Entries, Tail};
 /// Free segments that puts leave alone: one for tombstones and two for the cleaner, so that deleting and cleaning work
 /// on a full drive.
 pub(crate) const RESERVE_PUT: usize = 3;
-/// With fewer free segments puts wait, also where others have opened segments with room: what the cleaner wins would be filled
-/// again and again until it has no room to win any.
+/// With fewer free segments, puts wait even if an open segment has space. Otherwise they would keep consuming what the
+/// cleaner frees until it has no space to work with.
 const LEAST_FOR_PUTS: usize = 2;
-/// The last free segment is opened only where there is no room in others.
+/// The last free segment is opened only if no open segment has space.
 const RESERVE_OTHERS: usize = 1;
 
-/// Of so many segments one more may be open for each class: half of an open one is empty.
+/// Each class gets one open segment per this many segments, because an open segment is half empty on average.
 const SEGMENTS_A_LANE: usize = 32;
-/// Most segments that are open for new chunks of a class: as many as a cluster has shards, where nothing else is said.
+/// Maximum number of open segments for new chunks of one class; equal to the default number of shards.
 const LANES_MAX: usize = 64;
 
-/// Where a chunk comes from, which says with what others it is likely to be deleted.
+/// A chunk's source, which predicts the chunks that it will be deleted with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Origin {
-    /// A writer. What is in one directory is of one shard, and so is most of what a job writes.
+    /// A client write. A directory belongs to one shard, and so does most of what a job writes.
     Shard(ShardId),
-    /// The cleaner: it has outlived what was written with it.
+    /// A cleaner copy, which has outlived the chunks written with it.
     Cleaner,
 }
 
-/// Who wants room, and so how deep into the reserve it may go.
+/// The purpose of an allocation, which determines how much of the reserve it may use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Privilege {
     Put,
-    /// To delete and to clean, which make room.
+    /// Deleting and cleaning, which free space.
     Relief,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum State {
     Free,
-    /// Appended to.
+    /// Open for appends.
     Open(Stream),
-    /// Full, or not appended to any more.
+    /// Closed for appends.
     Sealed,
-    /// The header that declares it free is on its way.
+    /// Its free header is being written.
     Freeing,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct Segment {
     pub(crate) generation: u64,
     /// Where the next record goes, in bytes.
     pub(crate) end: u32,
-    /// Chunks alive in it.
+    /// Number of live chunks.
     pub(crate) live: u32,
     /// Bytes of their records.
     pub(crate) live_bytes: u64,
@@ -65,16 +65,16 @@ pub(crate) struct Segment {
     pub(crate) tombstones: u32,
     /// Records written to it that are not durable yet.
     pub(crate) unapplied: u32,
-    /// Reads under way.
+    /// Reads in flight.
     pub(crate) readers: u32,
-    /// Holds something that cannot be moved.
+    /// Holds a chunk that the cleaner cannot read.
     pub(crate) immovable: bool,
     /// The key of every durable chunk record in it, dead or alive.
     pub(crate) keys: Vec<ChunkKey>,
     /// Its last record, and that one's sequence.
     pub(crate) tail: Tail,
     pub(crate) last: u64,
-    /// What its row will say, while there can be one: not where it is not known of all that is in it.
+    /// The entries of its index row, or `None` if no complete row can be built.
     pub(crate) entries: Option<Entries>,
 }
 
@@ -95,7 +95,7 @@ impl Segment {
         entries: None,
     };
 
-    /// Nothing in it is needed and nobody looks at it.
+    /// Whether the segment holds nothing needed and has no I/O in flight.
     pub(crate) fn is_freeable(&self) -> bool {
         self.state == State::Sealed
             && self.live == 0
@@ -104,12 +104,12 @@ impl Segment {
             && self.readers == 0
     }
 
-    /// Bytes that moving everything needed out of it would take elsewhere.
+    /// Bytes that its live chunks and needed tombstones would occupy elsewhere.
     pub(crate) fn needed_bytes(&self) -> u64 {
         self.live_bytes + (self.tombstones as usize).div_ceil(TOMBSTONES_MAX) as u64 * BLOCK as u64
     }
 
-    /// Bytes of records that nobody needs.
+    /// Bytes of dead records.
     fn dead_bytes(&self) -> u64 {
         u64::from(self.end).saturating_sub(SEGMENT_HEAD_BYTES as u64 + self.needed_bytes())
     }
@@ -120,7 +120,7 @@ impl Segment {
 pub(crate) struct Place {
     pub(crate) segment: u32,
     pub(crate) offset: u32,
-    /// The segment was free until now: its header has to be written, for this stream.
+    /// Set if the segment was free until now, so its header must be written for this stream.
     pub(crate) opened: Option<Stream>,
 }
 
@@ -129,13 +129,13 @@ pub(crate) struct Space {
     pub(crate) layout: Layout,
     pub(crate) segments: Vec<Segment>,
     pub(crate) free: VecDeque<u32>,
-    /// The segments that are appended to: that of each stream, by its number, and those of more lanes of classes ([`Space::lane`]).
+    /// The open segments: one per stream, by stream number, then the additional lanes ([`Space::lane`]).
     pub(crate) open: Vec<Option<u32>>,
     /// Lanes for new chunks of a class.
     lanes: usize,
-    /// Segments sealed by the last [`Space::place`] calls that nobody has looked at yet.
+    /// Segments sealed by recent [`Space::place`] calls and not yet processed.
     pub(crate) sealed: Vec<u32>,
-    /// Segments sealed whose rows nobody has taken yet.
+    /// Sealed segments whose rows have not been collected.
     pub(crate) without_row: VecDeque<u32>,
     /// Segments in state [`State::Freeing`].
     pub(crate) freeing: usize,
@@ -165,8 +165,8 @@ impl Space {
         self.layout.segment_bytes - self.segments[segment as usize].end >= bytes
     }
 
-    /// Which of the open segments a record goes to. A small drive has one for each stream. A larger one keeps chunks of different
-    /// shards apart, and those that the cleaner copies from new ones: a segment of which everything is deleted costs nothing.
+    /// Chooses the open segment for a record. A small drive has one per stream. A larger one separates shards, and
+    /// cleaner copies from new chunks, because a segment that dies entirely needs no copying.
     fn lane(&self, stream: Stream, origin: Origin) -> usize {
         let own = usize::from(stream.number());
         let at = match origin {
@@ -179,20 +179,20 @@ impl Space {
         Stream::COUNT + own * self.lanes + at - 1
     }
 
-    /// Bytes that emptying a segment wins. The end of a full one, where no record fits, is none of them: it is won nowhere.
+    /// Bytes freed by emptying a segment. A tail too short for a record does not count, since every segment has one.
     pub(crate) fn to_win(&self, segment: &Segment) -> u64 {
         let room = self.layout.segment_bytes.saturating_sub(segment.end);
         segment.dead_bytes() + if room > RECORD_MAX_BYTES { u64::from(room) } else { 0 }
     }
 
-    /// Bytes that can be moved to segments that are open or free, whatever the sizes of their records.
+    /// Bytes that are certain to fit into open and free segments, whatever the record sizes.
     pub(crate) fn room_to_move(&self) -> u64 {
         let open = self.open.iter().flatten().map(|s| self.layout.segment_bytes - self.segments[*s as usize].end);
         let open: u64 = open.map(|room| u64::from(room.saturating_sub(RECORD_MAX_BYTES))).sum();
         open + self.free.len() as u64 * self.layout.record_bytes().saturating_sub(u64::from(RECORD_MAX_BYTES))
     }
 
-    /// Takes room for a record of `bytes` bytes; `None` where there is none for this privilege.
+    /// Allocates `bytes` for a record, or returns `None` if there is no space at this privilege.
     pub(crate) fn place(&mut self, stream: Stream, origin: Origin, bytes: u32, privilege: Privilege) -> Option<Place> {
         let is_put = privilege == Privilege::Put;
         if is_put && self.free.len() < LEAST_FOR_PUTS {
@@ -229,7 +229,7 @@ impl Space {
         *self.get(segment) = Segment { state, end, entries, ..Segment::FREE };
     }
 
-    /// An open segment with room for a block, for a mark.
+    /// Allocates one block for a mark in any open segment.
     pub(crate) fn place_mark(&mut self) -> Option<Place> {
         let segment = self.open.iter().flatten().copied().find(|&s| self.has_room(s, BLOCK as u32))?;
         let target = self.get(segment);
@@ -239,13 +239,13 @@ impl Space {
         Some(Place { segment, offset, opened: None })
     }
 
-    /// Bytes all records of chunks can have together.
+    /// Total bytes available for chunk records.
     pub(crate) fn capacity_bytes(&self) -> u64 {
         let usable = self.segments.len() - RESERVE_PUT - 1;
         usable as u64 * self.layout.record_bytes()
     }
 
-    /// Bytes of [`Self::capacity_bytes`] that no record alive takes.
+    /// Bytes of [`Self::capacity_bytes`] that no live record occupies.
     pub(crate) fn unused_bytes(&self) -> u64 {
         let live: u64 = self.segments.iter().map(|s| s.live_bytes).sum();
         self.capacity_bytes().saturating_sub(live)

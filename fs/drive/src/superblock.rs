@@ -1,4 +1,4 @@
-//! The block that says whose drive this is.
+//! The superblock, which identifies a drive and its cluster.
 
 use forebay_types::{DriveId, Uuid};
 
@@ -10,27 +10,27 @@ const MAGIC: [u8; 8] = *b"FOREBAYD";
 /// The version of the device format that this release writes and reads.
 pub const SUPERBLOCK_VERSION: u16 = 1;
 
-/// Identity and cut of a drive. 4096 bytes: magic 0..8, version 8..10, zero 10..12, cluster 12..28, drive 28..44,
+/// A drive's identity and layout. 4096 bytes: magic 0..8, version 8..10, zero 10..12, cluster 12..28, drive 28..44,
 /// drive id 44..48, segment bytes 48..52, segments 52..56, starts 56..60, zeros, CRC32C 4092..4096.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Superblock {
     /// The cluster the drive belongs to; [`Uuid::NIL`] while it belongs to none.
     pub cluster: Uuid,
-    /// The drive's own identity, for ever.
+    /// The drive's permanent identity.
     pub drive: Uuid,
     /// The drive's number in its cluster; 0 while it belongs to none.
     pub drive_id: DriveId,
-    /// How the device is cut.
+    /// The device's segment layout.
     pub layout: Layout,
-    /// How often the drive was opened for writing. Raised, durably, before each start, so that no start hands out a
-    /// sequence of an earlier one.
+    /// Number of times the drive was opened for writing. It is raised durably before each start, so that sequence
+    /// numbers are never reused.
     pub starts: u32,
 }
 
 /// Why a block is not a superblock this release can use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SuperblockError {
-    /// The block starts with something else.
+    /// The magic number does not match.
     #[error("this is not a Forebay drive")]
     NotADrive,
     /// The format is another release's.
@@ -39,7 +39,7 @@ pub enum SuperblockError {
         /// The version found.
         found: u16,
     },
-    /// The checksum does not hold.
+    /// The checksum does not match, or the layout is invalid.
     #[error("the superblock is damaged")]
     Damaged,
 }
@@ -57,7 +57,7 @@ impl Superblock {
     /// Reads a block.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The block is not a valid superblock of this version.
     pub fn decode(block: &[u8]) -> Result<Self, SuperblockError> {
         if block.len() != BLOCK || block[..8] != MAGIC {
             return Err(SuperblockError::NotADrive);

@@ -1,4 +1,4 @@
-//! Blocks of a chunk that are read: which, and whether they are what was written.
+//! Selects and verifies the blocks of a chunk read.
 
 use std::ops::Range;
 
@@ -7,33 +7,34 @@ use forebay_erasure::crc;
 use crate::index::ChunkKey;
 use crate::record::{BLOCK, Record, RecordKind};
 
-/// Blocks of a chunk that somebody asks for.
+/// The blocks of a chunk that a read requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Wanted {
-    /// Which.
+    /// Block indexes.
     pub blocks: Range<u32>,
-    /// Whether they are compared with what was written.
+    /// Whether to verify their checksums.
     pub checked: bool,
 }
 
 impl Wanted {
-    /// All blocks of a chunk of so many bytes, checked.
+    /// Selects all blocks of a chunk, with verification.
     #[must_use]
     pub fn all_of(chunk_bytes: u32) -> Self {
         Self { blocks: 0..chunk_bytes / BLOCK as u32, checked: true }
     }
 
-    /// Whether there are any, and a chunk of so many bytes has them.
+    /// Whether the range is non-empty and lies within a chunk of this size.
     #[must_use]
     pub fn are_in(&self, chunk_bytes: u32) -> bool {
         !self.blocks.is_empty() && self.blocks.end <= Self::all_of(chunk_bytes).blocks.end
     }
 
-    /// The CRC32C that each was written with, which the chunk's header block says. `payload`: the blocks as they were read.
+    /// Returns the stored CRC32C of each requested block, from the chunk's `header`. `payload` holds the blocks as
+    /// read.
     ///
     /// # Errors
-    /// The first bad block, as far as they are checked. A header that is not the one of this key and record makes every block bad, so
-    /// the first one wanted.
+    /// The index of the first corrupt block, if verification is on. If the header does not match `key` and `sequence`,
+    /// the index of the first requested block.
     pub fn verify(&self, key: ChunkKey, sequence: u64, header: &[u8], payload: &[u8]) -> Result<Vec<u32>, u32> {
         let first = self.blocks.start;
         let record = Record::decode(header).map_err(|_| first)?;

@@ -33,7 +33,7 @@ fn only_what_a_chunk_has_is_read_of_it() {
 }
 
 #[test]
-fn damage_is_found_where_it_is_looked_for_and_a_wrong_header_always() {
+fn verification_finds_bad_blocks_and_wrong_headers() {
     let (header, mut payload) = written();
     let verify = |wanted: Wanted, payload: &[u8]| wanted.verify(key(), 13, &header, payload);
     assert_eq!(verify(wanted(1..3, true), &payload[BLOCK..3 * BLOCK]), Ok(crc::block_crcs(&payload[BLOCK..3 * BLOCK])));

@@ -1,4 +1,4 @@
-//! A device made of memory, with a cache that power failure takes away, and the books of what was promised.
+//! Test harness: an in-memory device with a volatile write cache, and a model of the acknowledged state.
 
 use std::collections::BTreeMap;
 
@@ -41,10 +41,10 @@ pub(crate) fn put(key: ChunkKey, version: u8, blocks: usize) -> ChunkPut {
     ChunkPut { key, geometry: Geometry { data: 4, parity: 2 }, epoch: Epoch(1), payload, crcs }
 }
 
-/// What an operation makes of a key: its content, or nothing.
+/// A key's content after an operation, or `None` if it is deleted.
 type Made = Option<Bytes>;
 
-/// A drive that is switched off, and what it is to have.
+/// A powered-off drive and its expected contents.
 #[derive(Clone)]
 pub(crate) struct Image {
     medium: Vec<u8>,
@@ -60,11 +60,11 @@ struct Write {
 
 pub(crate) struct World {
     pub(crate) core: DriveCore,
-    /// What survives power failure.
+    /// The bytes that survive a power failure.
     medium: Vec<u8>,
-    /// Ended and not flushed.
+    /// Completed writes that are not flushed.
     cached: Vec<Write>,
-    /// Not ended.
+    /// Writes in flight.
     flying: Vec<Write>,
     flush: Option<usize>,
     reads: Vec<Effect>,
@@ -75,18 +75,18 @@ pub(crate) struct World {
     pub(crate) refused: Vec<(OpNumber, Refusal)>,
     pub(crate) report: RecoveryReport,
     starts: u32,
-    /// Every row that the index beside the drive was ever given.
+    /// Every index row ever produced.
     pub(crate) rows: Vec<IndexRow>,
 }
 
-/// What the index has of each segment.
+/// The latest row of each segment.
 pub(crate) type Rows = BTreeMap<u32, Vec<u8>>;
 
 pub(crate) fn latest(rows: &[IndexRow]) -> Rows {
     rows.iter().map(|row| (row.segment, row.bytes.clone())).collect()
 }
 
-/// What is on a medium, with the help of rows or without, and how many bytes were read.
+/// Scans a medium, with or without rows. Also returns the number of bytes read.
 pub(crate) fn recover(medium: &[u8], rows: Option<&Rows>) -> (Recovered, usize) {
     let mut scan = Scan::new(layout(), DRIVE, rows.is_some());
     let mut read = 0;
@@ -103,14 +103,14 @@ pub(crate) fn recover(medium: &[u8], rows: Option<&Rows>) -> (Recovered, usize) 
     }
 }
 
-/// Recovery comes to the same with these rows as without any.
+/// Asserts that recovery gives the same result with and without these rows.
 pub(crate) fn same_with_rows(medium: &[u8], rows: &Rows) {
     let start = |rows: Option<&Rows>| recover(medium, rows).0.start(1 << 20, &mut Vec::new());
     let ((with, report), (without, full_report)) = (start(Some(rows)), start(None));
     assert_eq!(report, full_report);
     assert_eq!((&with.index.live, &with.index.dead), (&without.index.live, &without.index.dead));
     for (number, (one, other)) in with.space.segments.iter().zip(&without.space.segments).enumerate() {
-        // One that was full by its row, and is not, is left as it is instead of being filled.
+        // A segment that a stale row calls full is sealed instead of reopened.
         let state = |segment: &Segment| match segment.state {
             State::Open(_) => State::Sealed,
             other => other,
@@ -125,7 +125,7 @@ fn at(segment: u32, offset: u32) -> usize {
     segment as usize * layout().segment_bytes as usize + offset as usize
 }
 
-/// Numbers below what is asked for (xorshift).
+/// Returns an xorshift generator of numbers below its argument.
 fn dice(seed: u64) -> impl FnMut(u64) -> u64 {
     let mut state = seed | 1;
     move |below| {
@@ -234,7 +234,7 @@ impl World {
         op
     }
 
-    /// The bytes of a chunk as a reader gets them now; `None` where the drive says it has none.
+    /// Reads a chunk, or returns `None` if the drive does not have it.
     pub(crate) fn get(&mut self, key: ChunkKey) -> Option<Result<Bytes, ()>> {
         let op = self.begin(Vec::new());
         let before = self.reads.len();
@@ -280,7 +280,7 @@ impl World {
         good.map(|_| payload).ok_or(())
     }
 
-    /// Ends one thing under way; false where there is nothing.
+    /// Completes one I/O in flight; returns false if there is none.
     pub(crate) fn advance(&mut self, pick: usize) -> bool {
         let choices = self.flying.len() + self.reads.len() + usize::from(self.flush.is_some());
         if choices == 0 {
@@ -304,7 +304,7 @@ impl World {
         true
     }
 
-    /// Ends a write or a flush under way; false where there is none.
+    /// Completes one write or flush; returns false if there is none.
     pub(crate) fn advance_writes(&mut self) -> bool {
         match (self.flying.len(), self.flush) {
             (0, None) => false,
@@ -322,7 +322,7 @@ impl World {
         self.reads.iter().filter_map(key).collect()
     }
 
-    /// The first read under way finds damage.
+    /// Fails the first read in flight as corrupt.
     pub(crate) fn damage_what_is_read(&mut self) -> ChunkKey {
         let Effect::Read { read, key, .. } = self.reads.remove(0) else { panic!("only reads are under way") };
         self.step(Input::ReadDone { read, outcome: ReadOutcome::Corrupt });
@@ -341,7 +341,7 @@ impl World {
         self.drain();
     }
 
-    /// Power fails: of what was not flushed, any part of any write may be on the medium. Then the drive starts again.
+    /// Simulates a power failure and a restart. Any prefix of each unflushed write may reach the medium.
     pub(crate) fn crash(mut self, seed: u64) -> Self {
         self.lose_rows(dice(!seed));
         let mut random = dice(seed);
@@ -352,7 +352,7 @@ impl World {
         })
     }
 
-    /// The store of the rows goes its own ways: it has lost the last ones, or some, or is from long ago.
+    /// Drops the newest rows, the oldest or a random subset, since the row store fails independently.
     fn lose_rows(&mut self, mut random: impl FnMut(u64) -> u64) {
         let lost = random(self.rows.len() as u64 + 1) as usize;
         match random(4) {
@@ -363,13 +363,12 @@ impl World {
         }
     }
 
-    /// Writes that power failure may take away.
+    /// Number of writes that a power failure could lose.
     pub(crate) fn unflushed(&self) -> usize {
         self.cached.len() + self.flying.len()
     }
 
-    /// Power fails, and the drive starts again. `kept`: how many bytes of a write of so many that was not flushed are on the medium, for one
-    /// after the other.
+    /// Simulates a power failure and a restart. `kept` maps each unflushed write's length to the bytes that survive.
     pub(crate) fn lose_power(mut self, mut kept: impl FnMut(usize) -> usize) -> Self {
         for write in self.cached.drain(..).chain(self.flying.drain(..)) {
             let keep = kept(write.bytes.len());
@@ -392,7 +391,7 @@ impl World {
         next
     }
 
-    /// Every key is what was last acknowledged, or what an operation under way makes of it.
+    /// Asserts that each key has its last acknowledged content, or that of an operation in flight.
     pub(crate) fn check(&mut self) {
         let unsure: Vec<(ChunkKey, Made)> = self.open_ops.values().flatten().cloned().collect();
         for (key, sure) in self.acked.clone() {

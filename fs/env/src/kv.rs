@@ -10,18 +10,18 @@ use std::sync::{Arc, Mutex};
 
 use smallvec::SmallVec;
 
-/// A key. Nearly all are short: these are compared, and copied, where they are, without going to another place in memory.
+/// A key. Nearly all keys are short, so they are stored inline and compared without a pointer chase.
 pub type Key = SmallVec<[u8; 32]>;
 
-/// A store that failed. The caller must not assume that the batch was, or was not, written.
+/// A store failure. A failed batch may or may not have been written.
 #[derive(Debug, Clone, thiserror::Error, PartialEq, Eq)]
 #[error("key-value store: {reason}")]
 pub struct KvError {
-    /// What the store said.
+    /// The store's error message.
     pub reason: String,
 }
 
-/// When a batch survives a crash.
+/// When a batch becomes durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Durability {
     /// Before `write` returns.
@@ -43,12 +43,12 @@ impl Batch {
         self.writes.push((key.as_ref().into(), Some(value.into())));
     }
 
-    /// Deletes a key; one that is not there stays away.
+    /// Deletes a key; a missing key is not an error.
     pub fn delete(&mut self, key: impl AsRef<[u8]>) {
         self.writes.push((key.as_ref().into(), None));
     }
 
-    /// Whether there is nothing in it.
+    /// Whether the batch has no writes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty()
@@ -58,7 +58,7 @@ impl Batch {
 /// A key and its value.
 pub type Pair = (Key, Vec<u8>);
 
-/// The door.
+/// The interface through which cores use a key-value store.
 pub trait Kv: Send + Sync {
     /// The value of a key.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError>;
@@ -69,15 +69,15 @@ pub trait Kv: Send + Sync {
     /// The last key with `start <= key < end`, with its value.
     fn last(&self, start: &[u8], end: &[u8]) -> Result<Option<Pair>, KvError>;
 
-    /// Visits every key with `start <= key < end`, in order, as of the moment of the call: what is written meanwhile is
-    /// not seen. Ends early when `visit` says false.
+    /// Visits every key with `start <= key < end` in order, from a snapshot taken at the call. Stops when `visit`
+    /// returns false.
     fn visit(&self, start: &[u8], end: &[u8], visit: &mut Visitor<'_>) -> Result<(), KvError>;
 
     /// Writes a batch.
     fn write(&self, batch: Batch, durability: Durability) -> Result<(), KvError>;
 }
 
-/// Is shown a key and its value, and says whether to go on.
+/// Receives a key and its value, and returns whether to continue.
 pub type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> bool + 'a;
 
 impl<T: Kv + ?Sized> Kv for &T {
@@ -116,7 +116,7 @@ impl<T: Kv + ?Sized> Kv for Arc<T> {
     }
 }
 
-/// The keys of a store that begin with a prefix, as a store of their own.
+/// A view of the keys under one prefix as a separate store.
 #[derive(Clone, Debug)]
 pub struct Prefixed<K> {
     kv: K,
@@ -161,7 +161,7 @@ impl<K: Kv> Kv for Prefixed<K> {
     }
 }
 
-/// The twin of the real store: in memory, able to crash.
+/// An in-memory fake of the real store that can simulate crashes.
 #[derive(Default)]
 pub struct MemoryKv {
     inner: Mutex<Memory>,
@@ -181,7 +181,7 @@ impl MemoryKv {
         Self::default()
     }
 
-    /// Crashes: of the batches not flushed, the first `keep` survive.
+    /// Simulates a crash in which only the first `keep` unflushed batches survive.
     pub fn crash(&self, keep: usize) {
         let mut inner = self.lock();
         let pending = std::mem::take(&mut inner.pending);
@@ -191,7 +191,7 @@ impl MemoryKv {
         inner.now = inner.durable.clone();
     }
 
-    /// Batches that a crash could lose.
+    /// Number of batches that a crash could lose.
     #[must_use]
     pub fn unflushed(&self) -> usize {
         self.lock().pending.len()
@@ -243,7 +243,7 @@ impl Kv for MemoryKv {
 
     fn visit(&self, start: &[u8], end: &[u8], visit: &mut Visitor<'_>) -> Result<(), KvError> {
         let all = self.scan(start, end, usize::MAX)?;
-        // Whether the visitor wants to go on is its own affair.
+        // An early stop is not an error.
         let _ = all.iter().all(|(key, value)| visit(key, value));
         Ok(())
     }

@@ -1,7 +1,7 @@
-//! The doors through which Forebay's cores see the outside world, as traits.
+//! The I/O traits that Forebay's pure cores depend on.
 //!
-//! Job: name what a core may ask of its surroundings, and nothing more, so that a test can put a twin in place of the
-//! real thing. Real doors live in `net`, `storage` and `object`. Does not know who stands on either side.
+//! Each trait exposes only what a core needs, so that tests can substitute a fake. The real implementations are in the
+//! crates that perform I/O, such as `storage`.
 #![forbid(unsafe_code)]
 
 pub mod kv;

@@ -1,8 +1,8 @@
-//! Why directives are refused.
+//! Errors for invalid directives.
 
 use std::fmt;
 
-/// Stable code of a refusal; documented, matched by scripts, never renamed.
+/// A stable error code. Codes are documented and matched by scripts, so they are never renamed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, serde::Serialize, serde::Deserialize)]
 pub enum Code {
     /// The text is not of the form `verb argument key=value`.
@@ -14,25 +14,25 @@ pub enum Code {
     /// The verb has no such key.
     #[serde(rename = "E-DIR-KEY")]
     Key,
-    /// A value is not what its key takes.
+    /// A value is invalid for its key.
     #[serde(rename = "E-DIR-VALUE")]
     Value,
-    /// A name is not usable, or names nothing.
+    /// A name is invalid or undeclared.
     #[serde(rename = "E-DIR-NAME")]
     Name,
     /// A shell variable where only `%` substitutions work.
     #[serde(rename = "E-DIR-VAR")]
     Variable,
-    /// An argument is missing or one too many.
+    /// An argument is missing or superfluous.
     #[serde(rename = "E-DIR-ARGUMENT")]
     Argument,
-    /// The same thing is said twice.
+    /// A key, name or destination is repeated.
     #[serde(rename = "E-DIR-DUPLICATE")]
     Duplicate,
-    /// Known to the design, not available in this release.
+    /// A reserved word that this release does not implement.
     #[serde(rename = "E-DIR-UNSUPPORTED")]
     Unsupported,
-    /// More text or statements than are read.
+    /// Too much text, or too many statements.
     #[serde(rename = "E-DIR-LIMIT")]
     Limit,
 }
@@ -62,11 +62,11 @@ impl fmt::Display for Code {
     }
 }
 
-/// What is wrong with one value, before it is known where the value stands.
+/// An invalid value, without its position in the text.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{text}; {remedy} ({code})")]
 pub struct ValueError {
-    /// What kind of wrong.
+    /// The error code.
     pub code: Code,
     /// What is wrong, naming the thing.
     pub text: String,
@@ -84,11 +84,11 @@ impl ValueError {
     }
 }
 
-/// Why a script or an option text is refused: the first thing that is wrong with it.
+/// The first error in a script or an option text.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, serde::Serialize, serde::Deserialize)]
 #[error("{}column {column}: {text}; {remedy} ({code})", Where(*line))]
 pub struct DirectiveError {
-    /// What kind of wrong.
+    /// The error code.
     pub code: Code,
     /// Line of the script, from 1; 0 in option text.
     pub line: u32,
@@ -111,10 +111,10 @@ impl fmt::Display for Where {
     }
 }
 
-/// Why a `%` substitution gives nothing usable for this job.
+/// Why a `%` substitution cannot be expanded for a job.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ExpandError {
-    /// `%a` in a job that is no array task.
+    /// `%a` in a job that is not an array task.
     #[error("'{template}' uses %a, but the job is not an array task; submit with --array or use %j")]
     NotAnArrayTask {
         /// The text being expanded.
@@ -138,7 +138,7 @@ pub enum ExpandError {
         /// What is wrong with it.
         reason: ValueError,
     },
-    /// The expanded text is no valid target.
+    /// The expanded text is not a valid URI or path.
     #[error("'{template}' becomes '{expanded}', and {reason}")]
     Shape {
         /// The text being expanded.

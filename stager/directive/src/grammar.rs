@@ -1,14 +1,14 @@
-//! The verbs and keys as data: the parser reads this table, and so does the generator of `job_submit.lua`.
+//! The table of verbs and keys, shared by the parser and the generator of `job_submit.lua`.
 
 use crate::choice::{Commit, Conflict, Gate, Notify, OnError, Ready, Version, When};
 
 /// Magic word at the start of a directive line.
 pub const MAGIC: &str = "#FOREBAY";
-/// Most bytes of statement text that are read, script lines and option text together.
+/// Maximum bytes of statement text, in script lines and option text together.
 pub const MAX_TEXT_BYTES: usize = 64 * 1024;
-/// Most statements that are read.
+/// Maximum number of statements.
 pub const MAX_STATEMENTS: usize = 256;
-/// Most bytes of leading comments that are searched for directives.
+/// Maximum bytes of leading comments that are searched for directives.
 pub const MAX_HEAD_BYTES: usize = 1024 * 1024;
 /// Longest name, in bytes.
 pub const MAX_NAME_BYTES: usize = 64;
@@ -16,7 +16,7 @@ pub const MAX_NAME_BYTES: usize = 64;
 pub const MAX_TARGET_BYTES: usize = 4096;
 /// Letters that may follow `%` in a URI or path; `%%` is a percent sign.
 pub const SUBSTITUTIONS: &[char] = &['A', 'a', 'j', 'u', 'x', 'd'];
-/// Variables of an input, after its own name: no other input may have a name that ends in one of these.
+/// Suffixes of an input's environment variables. No input may be named like another plus one of these.
 pub const INPUT_VARIABLES: &[&str] = &["VERSION", "FILES", "BYTES", "READY"];
 
 /// One verb: a statement is the verb, its arguments and its keys.
@@ -24,26 +24,26 @@ pub const INPUT_VARIABLES: &[&str] = &["VERSION", "FILES", "BYTES", "READY"];
 pub struct Verb {
     /// The word.
     pub name: &'static str,
-    /// Whether this release does it; a verb it does not is refused by name.
+    /// Whether this release implements it; an unimplemented verb is rejected by name.
     pub supported: bool,
-    /// Words without a key, all of them required.
+    /// Positional arguments, all of them required.
     pub arguments: &'static [Argument],
     /// Keys it takes.
     pub keys: &'static [Key],
-    /// A statement that is right.
+    /// A valid example, for error messages.
     pub example: &'static str,
 }
 
-/// One word without a key.
+/// A positional argument.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Argument {
     /// What it is called in messages.
     pub name: &'static str,
-    /// What it may be.
+    /// Its type.
     pub kind: ArgumentKind,
 }
 
-/// What a word without a key may be.
+/// The type of a positional argument.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ArgumentKind {
     /// `s3://bucket/prefix/` or `file:///path/`.
@@ -57,11 +57,11 @@ pub enum ArgumentKind {
 pub struct Key {
     /// The word before `=`.
     pub name: &'static str,
-    /// What may follow it.
+    /// The type of its value.
     pub kind: KeyKind,
 }
 
-/// What the value of a key may be.
+/// The type of a key's value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyKind {
     /// Letters, digits, `.`, `_` and `-`.
@@ -74,21 +74,21 @@ pub enum KeyKind {
     Patterns,
     /// One of a few words.
     Choice {
-        /// Words that work.
+        /// Supported keywords.
         now: &'static [&'static str],
-        /// Words that are known and do not work in this release.
+        /// Reserved keywords that this release does not implement.
         later: Later,
     },
-    /// The key is known and does nothing in this release, so it is refused.
+    /// The key is reserved but not implemented, so it is rejected.
     Unsupported,
 }
 
-/// Words that a later release will know.
+/// Keywords reserved for a later release.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Later {
-    /// These.
+    /// The listed words.
     Words(&'static [&'static str]),
-    /// Whatever else is written.
+    /// Every word that is not supported now.
     AnyOther,
 }
 
@@ -180,20 +180,20 @@ pub const VERBS: &[Verb] = &[
     Verb { name: "use", supported: false, arguments: &[], keys: &[], example: "" },
 ];
 
-/// The verb of a word.
+/// Looks up a verb by name.
 #[must_use]
 pub fn verb(name: &str) -> Option<&'static Verb> {
     VERBS.iter().find(|verb| verb.name == name)
 }
 
 impl Verb {
-    /// The key of a word.
+    /// Looks up one of the verb's keys by name.
     #[must_use]
     pub fn key(&self, name: &str) -> Option<&'static Key> {
         self.keys.iter().find(|key| key.name == name)
     }
 
-    /// The keys that this release does something with.
+    /// Returns the keys that this release implements.
     pub fn supported_keys(&self) -> impl Iterator<Item = &'static str> + use<> {
         self.keys.iter().filter(|key| key.kind != KeyKind::Unsupported).map(|key| key.name)
     }

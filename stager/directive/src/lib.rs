@@ -1,11 +1,11 @@
-//! What a user may ask Forebay for: `#FOREBAY` lines at the head of a job script, and the text of `--forebay=`.
+//! The parser for `#FOREBAY` lines in job scripts and for the text of `--forebay=`.
 //!
-//! Job: turn text into [`Directives`], or into one [`DirectiveError`] that names line, column, the nearest known word
-//! and the remedy; print directives back; expand `%` substitutions once the job is known. Invariants: nothing panics
-//! on any text; what is printed parses to the same directives; every size and duration is exact; whatever is not
-//! understood, or not supported yet, is refused and never ignored. The words themselves are data in [`grammar`],
-//! because the same rules are also generated for Slurm's own job submission. This crate knows no I/O, no clock and
-//! no Slurm.
+//! Parsing yields [`Directives`], or one [`DirectiveError`] with the line, the column, the nearest known word and a
+//! remedy. The crate also prints directives and expands `%` substitutions. It performs no I/O.
+//!
+//! No input causes a panic, printed directives parse to the same value, sizes and durations are exact, and unknown or
+//! unsupported words are rejected, never ignored. The vocabulary is a table in [`grammar`], because `job_submit.lua` is
+//! generated from the same rules.
 //!
 //! ```
 //! use forebay_directive::Directives;

@@ -8,14 +8,14 @@ use crate::statement::{Directives, Input, Options, Output, Scratch};
 use crate::value::{print_duration, print_size};
 
 impl fmt::Display for Directives {
-    /// One `#FOREBAY` line a statement, each ending in a newline.
+    /// Prints one newline-terminated `#FOREBAY` line per statement.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.statements().iter().try_for_each(|statement| writeln!(f, "{MAGIC} {statement}"))
     }
 }
 
 impl Directives {
-    /// The same in the form of `--forebay=`.
+    /// Prints the statements as the text of `--forebay=`.
     #[must_use]
     pub fn to_option_text(&self) -> String {
         self.statements().join("; ")

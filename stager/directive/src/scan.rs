@@ -1,4 +1,4 @@
-//! From text to words: finds directive lines at the head of a script, cuts statements into words.
+//! The tokenizer: finds directive lines at the head of a script and splits statements into words.
 //!
 //! Columns count characters from 1, from the start of the line (or of the option text).
 
@@ -77,7 +77,7 @@ impl Scanned {
     }
 
     fn directive_line(&mut self, number: u32, line: &str, rest: &str) -> Result<(), DirectiveError> {
-        // `#FOREBAY_...` belongs to others, as `#FOREBAY_BB` does.
+        // `#FOREBAY_...` lines, such as `#FOREBAY_BB`, are not directives.
         if rest.starts_with('_') {
             return Ok(());
         }
@@ -142,7 +142,7 @@ impl Scanned {
     }
 }
 
-/// Where in the text the scanner stands.
+/// The scanner's position in the text.
 struct Cursor<'a> {
     text: &'a str,
     at: usize,
@@ -162,7 +162,7 @@ impl Cursor<'_> {
         }
     }
 
-    /// Reads one word; the cursor stands on its first character.
+    /// Reads the word that starts at the cursor.
     fn word(&mut self) -> Result<Word, Found> {
         let start = self.at;
         let key = self.key();
@@ -175,7 +175,7 @@ impl Cursor<'_> {
         Ok(Word { column, key, value, value_column })
     }
 
-    /// Reads `key=` if that is what stands here.
+    /// Reads `key=` if it is at the cursor.
     fn key(&mut self) -> Option<String> {
         let rest = &self.text[self.at..];
         let end = rest.find(|c: char| !(c.is_ascii_alphanumeric() || matches!(c, '_' | '-')))?;

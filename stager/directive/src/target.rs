@@ -1,4 +1,4 @@
-//! Where data comes from and goes to: URIs, paths in a scratch, and the `%` substitutions in both.
+//! Sources and destinations: URIs, scratch paths, and the `%` substitutions in both.
 
 use std::fmt;
 
@@ -13,12 +13,12 @@ const PATH_REMEDY: &str = "write the scratch's name, a colon and a relative path
 const COMPONENT_REMEDY: &str = "write a path without '//', '.' and '..'";
 const SUBSTITUTION_REMEDY: &str = "use %A %a %j %u %x %d, or %% for a percent sign";
 
-/// What the substitutions stand for in one job.
+/// The values of the substitutions for one job.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Substitutions {
     /// `%j`: the job's id.
     pub job: u32,
-    /// `%A`: the array's job id; the job's own where it is no array task.
+    /// `%A`: the array's job id, or the job's own if it is not an array task.
     pub array_job: Option<u32>,
     /// `%a`: the array task's index.
     pub array_task: Option<u32>,
@@ -178,7 +178,7 @@ fn place(text: &str) -> Result<Place, ValueError> {
 pub struct Uri(String);
 
 impl Uri {
-    /// Checks the form; whether anything is there is another question.
+    /// Validates the syntax, without checking that the target exists.
     pub fn parse(text: &str) -> Result<Self, ValueError> {
         check_template(text)?;
         place(text)?;
@@ -198,7 +198,7 @@ impl Uri {
         body.rsplit('/').next().unwrap_or("")
     }
 
-    /// The place it is for one job.
+    /// Expands the substitutions for one job.
     pub fn resolve(&self, with: &Substitutions) -> Result<Place, ExpandError> {
         let expanded = expand(&self.0, with)?;
         place(&expanded).map_err(|reason| ExpandError::Shape { template: self.0.clone(), expanded, reason })

@@ -48,7 +48,7 @@ fn split_leading(text: &str, set: impl Fn(char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c| !set(c)).unwrap_or(text.len()))
 }
 
-/// Bytes of a capacity: an integer and a unit, because Slurm itself reads it and knows no decimals.
+/// Parses a capacity into bytes. It must be an integer and a unit, because Slurm's size syntax has no decimals.
 pub fn parse_capacity(text: &str) -> Result<u64, ValueError> {
     let (digits, suffix) = split_leading(text, |c| c.is_ascii_digit());
     let unit = unit_of(suffix);
@@ -63,7 +63,7 @@ pub fn parse_capacity(text: &str) -> Result<u64, ValueError> {
     }
 }
 
-/// Bytes of a size: decimals and no unit (or `B`, plain bytes) are allowed; a fraction of a byte is cut off.
+/// Parses a size into bytes, rounding down. Decimals are allowed, and no unit or `B` means bytes.
 pub fn parse_size_bytes(text: &str) -> Result<u64, ValueError> {
     let (number, suffix) = split_leading(text, |c| c.is_ascii_digit() || c == '.');
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -83,7 +83,7 @@ pub fn parse_size_bytes(text: &str) -> Result<u64, ValueError> {
     u64::try_from(bytes).map_err(|_| overflow())
 }
 
-/// Seconds of a duration.
+/// Parses a duration into seconds.
 pub fn parse_duration_s(text: &str) -> Result<u64, ValueError> {
     let (digits, suffix) = split_leading(text, |c| c.is_ascii_digit());
     let unit = DURATION_UNITS.iter().find(|(unit, _)| *unit == suffix).map(|(_, seconds)| *seconds);
@@ -98,7 +98,7 @@ pub fn parse_duration_s(text: &str) -> Result<u64, ValueError> {
         .ok_or_else(|| bad(format!("duration '{text}' is more than 3650d"), DURATION_REMEDY))
 }
 
-/// The shortest exact way to write a size with a unit; plain bytes where no unit divides it.
+/// Prints a size in its shortest exact form, or in bytes if no unit divides it.
 #[must_use]
 pub fn print_size(bytes: u64) -> String {
     const PRINTED: [(&str, u64); 10] = [
@@ -121,7 +121,7 @@ pub fn print_size(bytes: u64) -> String {
         .map_or_else(|| format!("{bytes}B"), |(n, name)| format!("{n}{name}"))
 }
 
-/// The duration in its largest exact unit.
+/// Prints a duration in its largest exact unit.
 #[must_use]
 pub fn print_duration(seconds: u64) -> String {
     for (name, unit) in [("d", 86_400), ("h", 3_600), ("m", 60)] {
@@ -132,7 +132,7 @@ pub fn print_duration(seconds: u64) -> String {
     format!("{seconds}s")
 }
 
-/// Whether `name` may name a scratch, an input or a marker.
+/// Checks that `name` is valid for a scratch directory, an input or a marker.
 pub fn check_name(name: &str) -> Result<(), ValueError> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if name.is_empty() || name.len() > MAX_NAME_BYTES || !name.chars().all(allowed) || name == "." || name == ".." {
