@@ -1,11 +1,11 @@
-//! Clocks that run apart, within what the design promises: leases end a tenth earlier at clients than at leaders, and what
-//! a leader believes of its lead ends a fiftieth earlier than followers wait.
+//! Drifting clocks, within the margins that the protocols allow: a lease ends 10% earlier at the client than at the
+//! leader, and a leader lease ends 2% before followers may vote.
 
 use forebay_types::Timestamp;
 
 use crate::dice::Dice;
 
-/// The wall clock's time when the world begins.
+/// The wall-clock time at the start of a run.
 const EPOCH_NS: i128 = 1_000_000 * 1_000_000_000;
 
 /// A node's monotonic and wall clocks.
@@ -28,30 +28,30 @@ impl Clock {
         }
     }
 
-    /// A clock that is wrong beyond every promise: it runs at a third of the speed.
+    /// Returns a clock that violates the drift bound by running at 1/3 speed.
     pub fn broken(self) -> Self {
         Self { drift_ppm: -666_000, ..self }
     }
 
-    /// Nanoseconds of the monotonic clock at a moment of the world.
+    /// Returns the monotonic clock's reading at a simulation time.
     pub fn nanos(&self, world_ns: u64) -> u64 {
         let drift = i128::from(world_ns) * i128::from(self.drift_ppm) / 1_000_000;
         (i128::from(self.base_ns) + i128::from(world_ns) + drift) as u64
     }
 
-    /// The wall clock's time at a moment of the world.
+    /// Returns the wall clock's reading at a simulation time.
     pub fn wall(&self, world_ns: u64) -> Timestamp {
         Timestamp::from_nanos(EPOCH_NS + i128::from(self.nanos(world_ns) - self.base_ns) + i128::from(self.wall_ns))
     }
 
-    /// How long a time by this clock takes in the world: it has passed by then, or who is woken too early would ask to be woken
-    /// again in no time at all.
+    /// Converts a duration on this clock to simulation time, rounding up. A timer that fired early would be set again
+    /// for zero time, forever.
     pub fn in_world(&self, nanos: u64) -> u64 {
         if self.drift_ppm == 0 {
             return nanos;
         }
         let speed = (1_000_000 + self.drift_ppm) as u128;
-        // One more: `nanos` rounds as well.
+        // Add one, because `nanos` rounds too.
         ((u128::from(nanos) + 1) * 1_000_000).div_ceil(speed) as u64
     }
 }

@@ -1,4 +1,4 @@
-//! The only source of randomness: what a seed decides, it decides again.
+//! The simulator's only source of randomness, so that a seed always replays the same run.
 
 /// A seeded stream of numbers: splitmix64 (Steele, Lea and Flood, 2014).
 #[derive(Clone, Debug)]
@@ -17,7 +17,7 @@ impl Dice {
         z ^ (z >> 31)
     }
 
-    /// A number below `sides`; 0 where there are none.
+    /// Returns a number below `sides`, or 0 if `sides` is 0.
     pub fn below(&mut self, sides: u64) -> u64 {
         self.next() % sides.max(1)
     }
@@ -27,17 +27,17 @@ impl Dice {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    /// Whether something happens that happens so many times in a thousand.
+    /// Returns true with probability `per_mille` / 1000.
     pub fn chance(&mut self, per_mille: u32) -> bool {
         self.below(1000) < u64::from(per_mille)
     }
 
-    /// One of these, which must not be none.
+    /// Picks an element of a non-empty slice.
     pub fn pick<'a, T>(&mut self, of: &'a [T]) -> &'a T {
         &of[self.below(of.len() as u64) as usize]
     }
 
-    /// About `mean`: from half of it to one and a half times.
+    /// Returns a number between 0.5 and 1.5 times `mean`.
     pub fn around(&mut self, mean: u64) -> u64 {
         self.between(mean / 2, mean + mean / 2)
     }

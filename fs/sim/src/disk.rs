@@ -1,7 +1,6 @@
-//! A host's store: what a crash leaves of it is what was flushed, and of the batches written since, the first few.
+//! A host's metadata store. A crash keeps all flushed batches and a prefix of the later ones.
 //!
-//! That is the contract of [`forebay_env::kv`], and what a write-ahead log does whose end is torn: a batch is there as a
-//! whole or not at all, and none is there without those before it.
+//! This is the contract of [`forebay_env::kv`], and the behaviour of a write-ahead log with a torn tail.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,10 +12,10 @@ use crate::dice::Dice;
 /// Shared by the cores of a host.
 pub(crate) type Store = Arc<Disk>;
 
-/// See the module.
+/// An in-memory store that can crash.
 pub(crate) struct Disk {
     kv: MemoryKv,
-    /// Says that it has flushed when it has not.
+    /// Flushes are acknowledged but not performed.
     lies: bool,
     changes: AtomicU64,
 }
@@ -26,12 +25,12 @@ impl Disk {
         Arc::new(Self { kv: MemoryKv::new(), lies, changes: AtomicU64::new(0) })
     }
 
-    /// How often something was written, or flushed.
+    /// Number of writes and flushes so far.
     pub fn changes(&self) -> u64 {
         self.changes.load(Ordering::Relaxed)
     }
 
-    /// Power fails.
+    /// Simulates a power failure.
     pub fn crash(&self, dice: &mut Dice) {
         let keep = dice.below(self.kv.unflushed() as u64 + 1);
         self.kv.crash(keep as usize);

@@ -1,4 +1,4 @@
-//! What happens in the world, and what a node may do about it.
+//! Events, timers, and the context in which a node handles them.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::faults::{Faults, Sabotage};
 use crate::history::History;
 use crate::net::{Body, Node, Packet};
 
-/// What a node asked to be woken for.
+/// The reason for a node's wake-up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Timer {
     Tick,
@@ -21,24 +21,24 @@ pub(crate) enum Timer {
     Heartbeat,
     FetchLate(ShardId, HostId),
     SettleIn(ShardId, u64),
-    /// A step of another shard's transaction.
+    /// A timeout or backoff of a cross-shard transaction step.
     Step(u64),
-    /// Calls look at the clock.
+    /// Calls check their deadlines.
     Look,
     Call(u64),
     Program(usize, u64),
     Ask(Who, u64),
-    /// A program looks again where a name is.
+    /// A program retries an operation on a split directory.
     PlaceAgain(usize, u64),
-    /// A program has waited for a lock for long enough.
+    /// A program's lock wait is interrupted.
     Patience(u64),
-    /// A lock could not be given back.
+    /// A failed lock release is retried.
     Insist(u64),
-    /// Others have waited for a delegated directory for as long as they should.
+    /// A revoked delegation's time slice has ended.
     Turn(Known, Revoke),
-    /// What was done in delegated directories has been kept back for long enough.
+    /// The operation log is due.
     Log,
-    /// What was written to a file has been kept back for long enough.
+    /// A file's dirty data is due.
     WriteOld(InodeId),
     Introduce(ShardId, u64),
     Poll(HostId, u64),
@@ -46,7 +46,7 @@ pub(crate) enum Timer {
     Renew,
 }
 
-/// What goes wrong, or right again.
+/// A fault, or the recovery from one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fault {
     Crash,
@@ -58,13 +58,13 @@ pub(crate) enum Fault {
     HandOver,
     LoseSession,
     LoseRow,
-    /// A host is cut off from the others and stands still, and so does a client.
+    /// A host and a client are both isolated and paused.
     Maroon,
 }
 
 pub(crate) enum Event {
     Arrives(Box<Packet>),
-    /// Raft messages of a shard from one host to another are known to be lost.
+    /// A host learns that its Raft messages to another were lost.
     Lost {
         host: HostId,
         to: HostId,
@@ -76,11 +76,11 @@ pub(crate) enum Event {
         timer: Timer,
     },
     Fault(Fault),
-    /// A check of all shards puts its next question.
+    /// The background `fsck` sends its next request.
     Inspects,
 }
 
-/// Something that will happen; in order of time, and at one time in the order in which it was decided.
+/// A scheduled event, ordered by time and then by scheduling order.
 pub(crate) struct Scheduled {
     pub at: u64,
     pub number: u64,
@@ -104,13 +104,13 @@ impl Ord for Scheduled {
     }
 }
 
-/// What a node has done.
+/// An effect of a node's step.
 pub(crate) enum Emit {
     Send(Box<Packet>),
     After { nanos: u64, node: Node, life: u32, timer: Timer },
 }
 
-/// What a node may use while it does one thing.
+/// The context available to a node during one step.
 pub(crate) struct Step<'a> {
     pub now: u64,
     pub dice: &'a mut Dice,
@@ -118,9 +118,9 @@ pub(crate) struct Step<'a> {
     pub history: &'a mut History,
     pub faults: &'a Faults,
     pub sabotage: Option<Sabotage>,
-    /// Where stripes go that are allocated.
+    /// Chooses placement groups for new stripes.
     pub placement: &'a dyn Placement,
-    /// Sessions that have ended, whether or not anybody knows.
+    /// Sessions that have ended, whether or not any node knows.
     pub ended: &'a BTreeSet<SessionId>,
     pub emits: &'a mut Vec<Emit>,
     pub sessions: &'a mut u64,
@@ -135,7 +135,7 @@ impl Step<'_> {
         self.emits.push(Emit::After { nanos, node, life, timer });
     }
 
-    /// A session that was never there before.
+    /// Returns a new session id.
     pub fn next_session(&mut self) -> SessionId {
         *self.sessions += 1;
         SessionId(*self.sessions)

@@ -1,7 +1,7 @@
-//! What goes wrong in a run: a random subset of all faults, each with a random intensity.
+//! The fault profile of a metadata run: a random subset of all faults, each with a random intensity.
 //!
-//! A run with everything at its worst gets nothing done, and some bugs show only while most things work; so every seed
-//! draws its own weather ("swarm testing", Groce et al., 2012).
+//! A run with every fault at its worst makes no progress, and some bugs show only while most things work. Each seed
+//! therefore draws its own profile ("swarm testing", Groce et al., 2012).
 
 use forebay_meta::MOST_LEASES;
 
@@ -9,64 +9,65 @@ use crate::dice::Dice;
 
 const MS: u64 = 1_000_000;
 
-/// Something of the simulated hosts or clients that is broken on purpose, to see that a checker notices.
+/// A deliberate bug in the simulated hosts or clients, used to test that a checker detects it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sabotage {
-    /// Stores say that they have flushed when they have not.
+    /// Metadata stores acknowledge flushes without performing them.
     LyingDisks,
-    /// Mutations are answered while others still believe what was before.
+    /// Mutations are answered before other clients' leases are revoked.
     AnswersWithoutBarrier,
-    /// Clients say that they have given up leases and go on believing.
+    /// Clients release leases but keep using their caches.
     KeptBeliefs,
-    /// Clients believe for ever what they may believe for a moment.
+    /// Clients never expire entries cached under a short TTL.
     EndlessMoments,
     /// Clients' clocks run at a third of their speed.
     SlowClocks,
     /// A retry is sent as a new mutation.
     FreshNumbers,
-    /// Leaders grant exclusive leases whoever has others.
+    /// Leaders grant exclusive leases despite conflicting ones.
     SharedExclusives,
     /// New leaders do not send what is in their shard's outbox.
     ForgottenOutbox,
     /// Leaders forget what is open.
     ForgottenOpens,
-    /// Clients do not say that files are closed which have rested.
+    /// Clients never send deferred closes.
     UntoldCloses,
-    /// Names of orphans are not reaped.
+    /// Orphans are never deleted.
     KeptOrphans,
     /// One replica's store loses a row.
     LostRow,
-    /// Leaders answer reads without being certain that they lead.
+    /// Leaders serve reads without confirming their leadership.
     UnconfirmedReads,
-    /// Clients send what is lost of a log, and leaders take it from who has not the directories any more that it is about.
+    /// Clients send lost operation logs, and leaders accept them without the delegation.
     LogsFromAnybody,
-    /// New leaders give locks before all have said what they have.
+    /// New leaders grant locks before all sessions have reclaimed theirs.
     EarlyLocks,
-    /// New leaders do not know who may have lost locks to others.
+    /// New leaders forget which sessions may have lost locks.
     ForgottenDisplacements,
-    /// Clients give a directory back before what they have done in it is sent.
+    /// Clients release a delegation before sending its operations.
     EarlyHandBack,
-    /// Clients give a file back before what was written to it is with its shard.
+    /// Clients release a file's lease before committing its data.
     LateWriteBack,
-    /// Clients take all names of a directory for moved as soon as it is being split.
+    /// Clients assume that all entries have moved as soon as a split starts.
     EarlyMoves,
-    /// Clients tell what a directory had when it was listed ahead, whatever it has become.
+    /// Clients return prefetched listings even if the directory has changed.
     OldListings,
-    /// Drives say that they have flushed when they have not.
+    /// Drives acknowledge flushes without performing them.
     LyingDrives,
-    /// Drives hand out the record that they find where another one should be, if it is whole.
+    /// Drives return any valid record found at a location, without checking its identity.
     UncheckedRecords,
-    /// Leaders do not tell their shards that slots of placement groups have other drives.
+    /// Leaders do not log that slots have moved to other drives.
     UntoldSlots,
-    /// Hosts erase chunks of slots that their drives do not have by the map that they had when they started.
+    /// Hosts erase chunks according to the map that they had at startup.
     ErasesByOldMaps,
-    /// Clients whose write-back has failed put those bytes over what was written since.
+    /// After a failed write-back, clients put the old data over newer writes.
     OldBytesWin,
-    /// Hosts that pack a file put what it was in the place of what it has become.
+    /// Defragmentation replaces extents without checking that the file is unchanged.
     PacksWhatHasChanged,
 }
 
-/// The weather of a run. Times are in nanoseconds; a mean of 0 is never.
+/// The cluster shape, workload and fault rates of a run. Times are in nanoseconds; a mean interval of 0 disables that
+/// fault.
 #[derive(Clone, Debug)]
 pub(crate) struct Faults {
     pub hosts: u32,
@@ -81,7 +82,7 @@ pub(crate) struct Faults {
     pub loss: u32,
     pub duplicates: u32,
     pub delay_ns: (u64, u64),
-    /// How often, in a thousand messages, and for how long at most, one is late.
+    /// Delayed messages per thousand, and their maximum delay.
     pub late: u32,
     pub late_ns: u64,
     pub partition_mean: u64,
@@ -90,7 +91,7 @@ pub(crate) struct Faults {
     pub down_ns: u64,
     /// Hosts that may be down at once.
     pub most_down: usize,
-    /// Whether a host that is down always says so to those who call it, as it does where only its daemon was killed.
+    /// Whether a host that is down always refuses connections, as when only its daemon was killed.
     pub refuses: bool,
     pub pause_mean: u64,
     pub pause_ns: u64,
@@ -100,48 +101,49 @@ pub(crate) struct Faults {
     pub drift_ppm: u32,
     pub wall_ms: u64,
     pub flush_ns: (u64, u64),
-    /// How often, in a thousand flushes, one takes up to `stall_ns`.
+    /// Flushes per thousand that stall for up to `stall_ns`.
     pub stalls: u32,
     pub stall_ns: u64,
     /// Applied entries a leader keeps in its log.
     pub log_kept: u64,
-    /// Clients that ask for directories, by a bit each, and how often, in a thousand operations, one is about locks.
+    /// A bit mask of the clients that request delegations, and lock operations per thousand.
     pub delegating: u64,
     pub locking: u32,
-    /// How often a host is cut off from the others and stands still together with a client, and for how long.
+    /// Mean interval and duration of isolating and pausing a host together with a client.
     pub maroon_mean: u64,
     pub maroon_ns: u64,
-    /// Directories with more names are split, so many names at a time.
+    /// The entry count above which directories split, and the entries moved per step.
     pub split_above: u64,
     pub split_window: usize,
-    /// Entries that a program asks for at once.
+    /// Entries per page of a listing.
     pub listed_at_once: u32,
-    /// How often, in a thousand operations, a program begins to fill or to empty a directory.
+    /// Operations per thousand that start filling or emptying a directory.
     pub sweeping: u32,
-    /// Whether programs look more often than they change: who is to miss that a name has moved has to believe it.
+    /// Whether programs read more than they change, since only a cached name can go stale.
     pub looking: bool,
-    /// How often, in a thousand operations, one writes to a file.
+    /// Writes per thousand operations.
     pub writing: u32,
-    /// Leases that a shard gives.
+    /// Maximum leases per shard.
     pub most_leases: usize,
-    /// Inodes that a client believes before it offers the oldest.
+    /// Number of inodes that a client caches before it offers the oldest leases.
     pub most_believed: usize,
-    /// Whether the last client is one of the hosts' own, which wants no leases: it dies with every host that does.
+    /// Whether the last client is a host's own session, which takes no leases and dies whenever a host does.
     pub lodges: bool,
 }
 
-/// What is simulated beside changes of names: more and more over time, so that a seed that has found something goes on doing so.
+/// The features that a run includes. Each level adds to the one before, so that a regression seed can replay with the
+/// features that it was found with.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Reach {
-    /// Nothing.
+    /// Namespace operations only.
     Names,
-    /// Directories that are delegated, and locks.
+    /// Delegation and locks.
     Delegation,
-    /// Directories that are split, too.
+    /// Directory splits.
     Splits,
-    /// Files that are written to, too, and shards that give few leases.
+    /// File writes, and shards with few leases.
     Writes,
-    /// Clients that have room for few leases, too.
+    /// Clients with small lease caches.
     Offers,
 }
 
@@ -150,13 +152,13 @@ fn sometimes(dice: &mut Dice, low: u64, high: u64) -> u64 {
 }
 
 impl Faults {
-    /// The weather in which something that is broken matters soon.
+    /// Adjusts the profile so that an injected bug shows quickly.
     pub fn fit_for(mut self, sabotage: Option<Sabotage>) -> Self {
         if sabotage == Some(Sabotage::UnconfirmedReads) {
-            // A leader that has slept through its successor's election wakes together with a client that has as well, and that
-            // the successor has waited for in vain: it is asked before it hears of anybody.
+            // A leader that slept through its successor's election wakes together with a client that the successor has
+            // timed out. The client then calls it before it learns of the successor.
             (self.maroon_mean, self.maroon_ns, self.active_ns) = (20_000 * MS, 14_000 * MS, 90_000 * MS);
-            // Whoever waits for a host when it falls asleep asks another when it wakes: programs think most of the time.
+            // Programs mostly idle, because a call in flight when the host falls asleep would move on to another host.
             (self.hosts, self.clients, self.programs, self.names, self.think_ns) = (3, 4, 3, 2, 100 * MS);
             (self.partition_mean, self.crash_mean, self.pause_mean, self.client_pause_mean) = (0, 0, 0, 0);
             (self.handover_mean, self.session_loss_mean) = (0, 0);
@@ -165,7 +167,7 @@ impl Faults {
             self.delegating = u64::MAX;
         }
         if sabotage == Some(Sabotage::LogsFromAnybody) {
-            // Clients stand still for so long that what is delegated to them is given to others.
+            // Pause clients long enough for their delegations to pass to others.
             (self.client_pause_mean, self.pause_ns, self.active_ns) = (6_000 * MS, 20_000 * MS, 60_000 * MS);
         }
         if sabotage == Some(Sabotage::LateWriteBack) {
@@ -179,12 +181,12 @@ impl Faults {
             (self.locking, self.handover_mean) = (600, 3_000 * MS);
         }
         if sabotage == Some(Sabotage::ForgottenDisplacements) {
-            // Others take what a client has that stands still, and give it back, and another host leads when it wakes.
+            // Others take and release a paused client's locks, and the leader changes before it wakes.
             (self.locking, self.handover_mean, self.hosts, self.clients) = (800, 4_000 * MS, 3, 3);
             (self.client_pause_mean, self.pause_ns, self.active_ns) = (6_000 * MS, 25_000 * MS, 180_000 * MS);
         }
         if sabotage == Some(Sabotage::SlowClocks) {
-            // Clients stand still for longer than leaders wait for them, and go on believing the few names that all are at.
+            // Clients pause for longer than their leases, and keep caching the few names that all clients use.
             (self.client_pause_mean, self.pause_ns, self.active_ns) = (6_000 * MS, 20_000 * MS, 30_000 * MS);
             (self.clients, self.programs, self.names, self.think_ns, self.locking) = (4, 3, 2, 50 * MS, 0);
         }
@@ -240,7 +242,7 @@ impl Faults {
         }
     }
 
-    /// All that is simulated.
+    /// Enables the features up to `reach`.
     pub fn with(self, reach: Reach, seed: u64) -> Self {
         let all = if reach >= Reach::Delegation { self.with_delegation(seed) } else { self };
         let all = if reach >= Reach::Splits { all.with_splits(seed) } else { all };
@@ -248,7 +250,7 @@ impl Faults {
         if reach >= Reach::Offers { all.with_offers(seed) } else { all }
     }
 
-    /// Nothing goes wrong but that a daemon is killed every few seconds, and started again.
+    /// A profile whose only fault is that a daemon is killed and restarted every few seconds.
     pub fn only_kills(self) -> Self {
         Self {
             lodges: true,
@@ -272,7 +274,7 @@ impl Faults {
         }
     }
 
-    /// What programs do beside changing names. It has dice of its own, so that a seed has the same weather with and without.
+    /// Adds delegation and locks. Uses a separate generator, so that the rest of the profile is unchanged.
     fn with_delegation(mut self, seed: u64) -> Self {
         let mut dice = Dice::new(seed ^ 0x5bd1_e995_c2b2_ae35);
         self.locking = *dice.pick(&[0, 0, 50, 400]);
@@ -280,13 +282,13 @@ impl Faults {
         self.maroon_ns = *dice.pick(&[3_000, 14_000]) * MS;
         self.delegating = if dice.chance(600) { dice.next() } else { 0 };
         if self.delegating != 0 {
-            // Nothing has to be waited for in a directory that is delegated: programs would do nothing else.
+            // Delegated operations never wait, so without think time they would dominate the run.
             self.think_ns = self.think_ns.max(100 * MS);
         }
         self
     }
 
-    /// Directories that grow and are split. It has dice of its own as well.
+    /// Adds directory splits, from a separate generator.
     fn with_splits(mut self, seed: u64) -> Self {
         let mut dice = Dice::new(seed ^ 0x94d0_49bb_1331_11eb);
         if !dice.chance(400) {
@@ -301,13 +303,13 @@ impl Faults {
         if self.delegating != 0 {
             self.think_ns = self.think_ns.max(100 * MS);
         }
-        // With one shard there is nobody to share names with.
+        // A split needs at least two shards.
         self.shards = self.shards.max(dice.between(2, 4) as u16);
         self.looking = !dice.chance(700);
         self
     }
 
-    /// Files that are written to. It has dice of its own as well.
+    /// Adds file writes, from a separate generator.
     fn with_writes(mut self, seed: u64) -> Self {
         let mut dice = Dice::new(seed ^ 0xd6e8_feb8_6659_fd93);
         self.writing = *dice.pick(&[0, 30, 100, 300]);
@@ -317,7 +319,7 @@ impl Faults {
         self
     }
 
-    /// Clients that offer leases. It has dice of its own as well.
+    /// Adds small lease caches, from a separate generator.
     fn with_offers(mut self, seed: u64) -> Self {
         let mut dice = Dice::new(seed ^ 0x2545_f491_4f6c_dd1d);
         if dice.chance(300) {

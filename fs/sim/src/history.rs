@@ -1,4 +1,4 @@
-//! What clients asked for and what they were told, with the time of each: the histories that checkers look at.
+//! The history that the checkers examine: each client operation with its result and times.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use forebay_wire::meta::RenameHow;
 
 use crate::check::log::Logs;
 
-/// What is delegated of a shard to a session, when so much had been done by itself.
+/// A session's delegated tree of one shard, after a given number of local operations.
 pub(crate) type Seen = (SessionId, ShardId, u64);
 
 /// A name in a directory.
@@ -40,12 +40,12 @@ pub(crate) enum Op {
         ino: InodeId,
         at: Place,
     },
-    /// Changes a file's attributes to ones that no other operation gives any.
+    /// Sets attributes to values that are unique to this operation.
     SetAttr {
         ino: InodeId,
         mark: i64,
     },
-    /// Writes to a file what no other operation writes.
+    /// Writes data that is unique to this operation.
     Write {
         ino: InodeId,
     },
@@ -65,17 +65,17 @@ pub(crate) enum Op {
     Close {
         ino: InodeId,
     },
-    /// Says again to the shard that a file is open.
+    /// Reports an open file to the shard again.
     Reopen {
         ino: InodeId,
     },
-    /// Says to the shard that a file is not open, where that is not certain.
+    /// Reports a file as closed after an open with an unknown outcome.
     Forget {
         ino: InodeId,
     },
-    /// Makes everything safe that was done before.
+    /// Makes all earlier operations durable.
     Sync,
-    /// Takes a lock, at once or within a time.
+    /// Takes a lock, either without waiting or with a timeout.
     Lock {
         ino: InodeId,
         wish: Wish,
@@ -85,13 +85,13 @@ pub(crate) enum Op {
         ino: InodeId,
         wish: Wish,
     },
-    /// Gives back all that a program has locked of a file, as closing it does.
+    /// Releases all of a program's locks on a file, as closing it does.
     CloseLocks {
         ino: InodeId,
     },
 }
 
-/// A lock that is wished for.
+/// A requested lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Wish {
     pub kind: LockKind,
@@ -100,7 +100,7 @@ pub(crate) struct Wish {
     pub mode: LockMode,
 }
 
-/// What a client was told.
+/// An operation's result.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Found {
     Entry {
@@ -110,11 +110,11 @@ pub(crate) enum Found {
         created: bool,
     },
     Attr(Box<Attr>),
-    /// Of each part of a directory that is split, and whether the client believed it.
+    /// The attributes of each partition of a split directory, and whether they came from the cache.
     Parts(Vec<(Attr, bool)>),
     Names(Vec<(Bytes, InodeId)>),
     Done,
-    /// Something done before a sync is lost.
+    /// A sync reported lost operations.
     Lost,
     Refused(Errno),
 }
@@ -124,28 +124,28 @@ pub(crate) enum Found {
 pub(crate) struct Record {
     pub client: u32,
     pub op: Op,
-    /// When it was asked for.
+    /// When it started.
     pub start: u64,
-    /// When it was answered, and how; none where nobody knows whether it happened.
+    /// Its end time and result, or `None` if the outcome is unknown.
     pub end: Option<(u64, Found)>,
-    /// Answered from what the client believed.
+    /// It was answered from the client's cache.
     pub believed: bool,
-    /// Answered from that, or done in it.
+    /// The delegated tree that it read or changed.
     pub mirror: Option<Seen>,
-    /// Attributes of parts of a directory were told from these.
+    /// The delegated trees that supplied attributes of partitions.
     pub part_mirrors: Vec<Seen>,
-    /// It is in that session's log, by that number.
+    /// It is in the operation log, at the position given by `mirror`.
     pub logged: bool,
-    /// Others may have missed it until then.
+    /// Other clients may have missed it until this time.
     pub doubtful_until: Option<u64>,
-    /// What a shard was last told of something written by, and when its client has heard that it was.
+    /// For a write: the last mutation that carried it, and when the client learned of its commit.
     pub commit: Option<OpId>,
     pub told_at: Option<u64>,
-    /// Something written that others may miss: its client could not be sure of its lease before its shard had heard of it.
+    /// A write that others may miss, because its lease expired before it was committed.
     pub in_doubt: bool,
 }
 
-/// All of them, in the order in which they were asked for.
+/// All operations, in starting order.
 #[derive(Default)]
 pub(crate) struct History {
     pub records: Vec<Record>,
@@ -171,7 +171,7 @@ impl History {
         self.records.len() - 1
     }
 
-    /// The operation is sent as this mutation.
+    /// Associates an operation with the mutation that carries it.
     pub fn name(&mut self, record: usize, id: OpId) {
         self.by_id.insert(id, record);
     }
@@ -185,7 +185,7 @@ impl History {
         self.by_id.get(&id).copied()
     }
 
-    /// The longest time that an operation took, or has taken by now, of clients that count. Left out are those that wait for other programs' locks.
+    /// Returns the longest duration so far of any operation of the selected clients, excluding lock waits.
     pub fn longest_ns(&self, now: u64, counts: impl Fn(u32) -> bool) -> u64 {
         let waits = self.records.iter().filter(|record| !matches!(record.op, Op::Lock { .. }) && counts(record.client));
         waits
@@ -194,18 +194,18 @@ impl History {
             .unwrap_or(0)
     }
 
-    /// Operations of which others may not have known for a while after they were answered.
+    /// Marks the operations that may have been invisible to others for a while after their reply.
     pub fn doubt(&mut self, logs: &Logs) {
         for record in self.records.iter_mut().filter(|record| record.logged) {
             record.doubtful_until = record.mirror.and_then(|seen| logs.doubtful_until(seen));
         }
     }
 
-    /// Until when an operation's effects may begin to show.
+    /// Returns the latest time at which an operation may take effect.
     pub fn end_of(&self, record: usize) -> u64 {
         let Record { op, end, doubtful_until, told_at, .. } = &self.records[record];
         if matches!(op, Op::Write { .. }) {
-            // Its shard hears of it after who wrote it has gone on.
+            // A buffered write reaches the shard after it has returned.
             return told_at.unwrap_or(u64::MAX);
         }
         end.as_ref().map_or(u64::MAX, |(end, _)| doubtful_until.map_or(*end, |doubtful| doubtful.max(*end)))

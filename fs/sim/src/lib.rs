@@ -1,24 +1,22 @@
 //! A deterministic simulator of a whole cluster.
 //!
-//! Job: run the real cores in virtual time from one seed, in worlds in which nearly everything goes wrong, and check what must hold ([`Rule`])
-//! all the same. A seed decides everything, and a seed that breaks a rule is a bug report. What goes on for ever is one too: a run has a
-//! bound. The program `survey` runs many seeds and says what each has found.
+//! It runs the real cores in virtual time under heavy faults, and checks their invariants ([`Rule`]). One seed
+//! determines a run, so a failing seed is a complete bug report. A run that exceeds its event limit also fails. The
+//! `survey` program runs many seeds and reports each failure.
 //!
-//! * The world of names ([`run`]): consensus groups, shards, lease tables and locks on hosts; leases, delegated directories with their
-//!   log, directories that are split, files that are written behind, and locks at clients. Messages are lost, doubled, late and out of order, links break in one or both
-//!   directions, hosts crash and lose what they had not flushed, hosts and clients stand still, clocks run apart, leaders change, and
-//!   sessions end.
-//! * The world of bytes ([`run_whole`]): drives, the cluster group, what restores redundancy, write-back and packing, and on the same hosts the consensus
-//!   groups and shards of the first world, whose replicas move; see `bytes`. [`run_bytes`] has one copy of each shard instead. [`run_crashed`] crashes it at one
-//!   effect boundary after the other.
+//! * The metadata simulation ([`run`]) covers Raft, shards, leases, locks, delegation, directory splits and write-back.
+//!   Messages are lost, duplicated, delayed and reordered; links break in one or both directions; hosts crash and lose
+//!   unflushed writes; processes stall; clocks drift; leaders change; and sessions end.
+//! * The data-path simulation ([`run_whole`], in `bytes`) adds drives, the cluster group, rebuild and defragmentation,
+//!   and moves replicas. [`run_bytes`] uses unreplicated shards instead, and [`run_crashed`] crashes at one chosen
+//!   effect boundary.
 //!
-//! Around the cores stands what the shells do, without threads: `host` is the twin of `server`'s `metadata` and `client`
-//! that of the `client` crate. Where a shell's rule changes, its twin has to follow; each file names its own.
+//! The I/O shells are modelled, not run: `host` models `server`'s `metadata`, and `client` models the `client` crate.
+//! When a rule in a shell changes, its model must follow. Each file names the code that it models.
 //!
-//! That checkers notice is checked too: [`Sabotage`] breaks hosts, clients or stores on purpose.
+//! [`Sabotage`] injects bugs to prove that the checkers detect them.
 //!
-//! Not simulated: files of others that are adopted, cold tiers. The kernel is not there either: a client
-//! forgets at once.
+//! Not simulated: acquiring other clients' files in a delegated directory, cold tiers, and the kernel's caches.
 #![forbid(unsafe_code)]
 
 mod bytes;

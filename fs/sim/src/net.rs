@@ -1,4 +1,5 @@
-//! The network: what is sent arrives, once, twice or never, now or later, in any order; links break in one direction or both.
+//! The simulated network. Messages can be lost, duplicated, delayed and reordered, and links can break in one or both
+//! directions.
 
 use std::collections::BTreeSet;
 
@@ -11,27 +12,27 @@ use forebay_wire::raft::RaftMessage;
 use crate::dice::Dice;
 use crate::faults::Faults;
 
-/// Who sends and receives.
+/// A network endpoint.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Node {
     Host(HostId),
     Client(u32),
-    /// What the cluster group knows of sessions: always there, not always reached.
+    /// The session registry, which never fails but can be unreachable.
     Registry,
 }
 
 /// Rows of a shard's state.
 pub(crate) type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// What is sent.
+/// A message.
 #[derive(Clone, Debug)]
 pub(crate) enum Body {
     Raft(RaftMessage),
-    /// Send me the state of a shard.
+    /// Requests a shard's snapshot.
     FetchState(ShardId),
-    /// It; none where there is no replica.
+    /// A shard's snapshot, or `None` if the host has no replica.
     State(ShardId, Option<Rows>),
-    /// A call, by the caller's number for it, and how long its caller waits.
+    /// A call, with the caller's id for it and the caller's timeout.
     Call {
         id: u64,
         request: MetaRequest,
@@ -59,25 +60,25 @@ pub(crate) enum Body {
         id: u64,
         reply: LockReply,
     },
-    /// Nobody listens there.
+    /// The connection was refused or closed.
     Refused {
         id: u64,
     },
-    /// A session's sign of life.
+    /// A session renewal.
     Renew(SessionId),
-    /// A host's sign of life, with the sessions that its shards remember.
+    /// A host's heartbeat, with the sessions that its shards know.
     Heartbeat(Vec<SessionId>),
-    /// Those of them that have ended.
+    /// The sessions from a heartbeat that have ended.
     Ended(Vec<SessionId>),
 }
 
 impl Body {
-    /// Whether it may arrive twice: Raft's messages are of the kind that may, calls go over connections.
+    /// Whether it may be duplicated. Raft messages may; calls use connections and may not.
     pub fn may_double(&self) -> bool {
         matches!(self, Self::Raft(_))
     }
 
-    /// For the digest.
+    /// A number that identifies the message type in the digest.
     pub fn tag(&self) -> u64 {
         match self {
             Self::Raft(message) => 0x100 + u64::from(message.shard.0),
@@ -97,7 +98,7 @@ impl Body {
     }
 }
 
-/// Something on its way.
+/// A message in flight.
 #[derive(Clone, Debug)]
 pub(crate) struct Packet {
     pub from: Node,
@@ -105,16 +106,16 @@ pub(crate) struct Packet {
     pub body: Body,
 }
 
-/// See the module.
+/// The state of all links.
 #[derive(Default)]
 pub(crate) struct Net {
     blocked: BTreeSet<(Node, Node)>,
-    /// Nothing goes wrong any more.
+    /// Fault injection has stopped.
     pub calm: bool,
 }
 
 impl Net {
-    /// After how long each copy of a packet arrives; none where it is lost.
+    /// Returns the delay of each copy of a packet; empty if it is lost.
     pub fn copies(&self, dice: &mut Dice, faults: &Faults, packet: &Packet) -> Vec<u64> {
         let delay = |dice: &mut Dice| dice.between(faults.delay_ns.0, faults.delay_ns.1);
         if packet.from == packet.to {
@@ -144,7 +145,7 @@ impl Net {
         }
     }
 
-    /// Breaks links: between a node and all others, between two sides, or of two nodes in one direction.
+    /// Partitions the network: isolates one node, splits it in two, or breaks one direction of one link.
     pub fn part(&mut self, dice: &mut Dice, nodes: &[Node]) {
         self.heal();
         let side: BTreeSet<Node> = match dice.below(4) {

@@ -1,5 +1,5 @@
-//! What the cluster group knows of sessions: who is alive, and whose session has ended. A stand-in for `cluster`'s core,
-//! which has simulations of its own: it is always right, and not always reached.
+//! Tracks which sessions are alive. It stands in for the `cluster` core, which is simulated separately, and is always
+//! right but not always reachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::net::Body;
 /// A session that is silent for this long has ended.
 const SILENCE_NS: u64 = 30_000_000_000;
 
-/// See the module.
+/// The last renewal of each session, and the sessions that have ended.
 #[derive(Default)]
 pub(crate) struct Registry {
     heard: BTreeMap<SessionId, u64>,
@@ -19,7 +19,7 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    /// Takes a message in; the answer.
+    /// Handles a message and returns its reply, if any.
     pub fn receive(&mut self, body: Body, now: u64) -> Option<Body> {
         let silent = |(_, heard): &(&SessionId, &u64)| **heard + SILENCE_NS <= now;
         let late: Vec<SessionId> = self.heard.iter().filter(silent).map(|(session, _)| *session).collect();

@@ -1,4 +1,4 @@
-//! What programs ask for: operations on few names in few directories, so that clients get into each other's way.
+//! Generates operations on a few names in a few directories, so that clients conflict.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,11 +10,11 @@ use crate::dice::Dice;
 use crate::faults::Faults;
 use crate::history::{Found, Op, Place, Wish};
 
-/// Directories and files that a client keeps in mind.
+/// Number of directories and files that a client remembers.
 const DIRECTORIES: usize = 6;
 const FILES: usize = 8;
 
-/// What a client's programs know of, and what they do.
+/// A client's known inodes and its mix of operations.
 pub(crate) struct Workload {
     client: u32,
     names: u64,
@@ -23,15 +23,14 @@ pub(crate) struct Workload {
     files: Vec<InodeId>,
     /// How often each kind of operation is chosen.
     weights: [u64; 12],
-    /// Directories that this client has made, where it keeps to itself now and then; and syncs.
+    /// The client's own directories, if it sometimes works there alone and syncs.
     own: Option<Vec<InodeId>>,
-    /// How often, in a thousand operations, one is about locks, and on how many shards.
+    /// Lock operations per thousand, and the number of shards that they use.
     locking: (u32, u16),
-    /// How often, in a thousand operations, it begins to fill or to empty a directory; the operations of that which are left; and
-    /// where directories have been made.
+    /// Operations per thousand that start filling or emptying a directory, and the remaining operations of that sweep.
     sweeping: u32,
     sweep: VecDeque<Op>,
-    /// How often, in a thousand operations, one writes to a file that is open.
+    /// Writes to open files per thousand operations.
     writing: u32,
     places: BTreeMap<InodeId, Place>,
 }
@@ -40,7 +39,7 @@ impl Workload {
     pub fn drawn(client: u32, faults: &Faults, delegates: bool, dice: &mut Dice) -> Self {
         let mut weights = [0; 12];
         weights.iter_mut().for_each(|weight| *weight = *dice.pick(&[0, 1, 4, 4, 10]));
-        // Without these nothing is there.
+        // Without creates and `mkdir` there would be nothing to operate on.
         weights[0] = weights[0].max(4);
         weights[1] = weights[1].max(1);
         if faults.looking {
@@ -62,8 +61,7 @@ impl Workload {
         }
     }
 
-    /// Most names of a directory come, or all that it has go and then itself: what is done by single operations seldom comes
-    /// to that.
+    /// Plans to fill a directory, or to empty and remove it. Random operations rarely do either.
     fn begin_sweep(&mut self, dice: &mut Dice) {
         let dir = *dice.pick(&self.directories);
         if dice.chance(600) { self.fill(dir, dice) } else { self.empty(dir) }
@@ -96,7 +94,7 @@ impl Workload {
         }
     }
 
-    /// The next operation. `open`: what the client has open.
+    /// Chooses the next operation. `open` lists the client's open files.
     pub fn choose(&mut self, dice: &mut Dice, open: &[InodeId]) -> Op {
         if self.locking.0 > 0 && dice.chance(self.locking.0) {
             return self.lock(dice);
@@ -110,7 +108,7 @@ impl Workload {
         if self.sweeping > 0 && self.sweep.is_empty() && dice.chance(self.sweeping) {
             self.begin_sweep(dice);
         }
-        // In between others go on.
+        // Interleave other operations with the sweep.
         if !self.sweep.is_empty()
             && dice.chance(800)
             && let Some(op) = self.sweep.pop_front()
@@ -152,7 +150,7 @@ impl Workload {
         }
     }
 
-    /// Something about locks, on few files: for shards it is all the same whether there are any.
+    /// Chooses a lock operation on one of a few inodes. Shards do not require them to exist.
     fn lock(&self, dice: &mut Dice) -> Op {
         let shard = ShardId(dice.below(self.locking.1.into()) as u16);
         let ino = InodeId::new(shard, dice.between(1, 2));
@@ -173,11 +171,11 @@ impl Workload {
         }
     }
 
-    /// An operation was answered.
+    /// Updates the known inodes from an operation's result.
     pub fn learn(&mut self, op: &Op, found: &Found, dice: &mut Dice) {
         if let (Op::Mkdir { at }, Found::Entry { ino, .. }) = (op, found) {
             self.places.insert(*ino, at.clone());
-            // Nobody else knows of it yet: it may come to its end.
+            // No other client knows it yet, so the sweep can run to completion.
             if self.sweeping > 0 && self.sweep.is_empty() && dice.chance(100) {
                 self.fill(*ino, dice);
                 self.empty(*ino);
@@ -189,7 +187,7 @@ impl Workload {
         match (op, found) {
             (_, Found::Entry { ino, kind: FileKind::Directory, .. }) => {
                 keep(&mut self.directories, *ino, DIRECTORIES, dice);
-                // The root is where everybody meets.
+                // Always keep the root, where all clients meet.
                 self.directories[0] = InodeId::ROOT;
             }
             (_, Found::Entry { ino, .. }) => keep(&mut self.files, *ino, FILES, dice),

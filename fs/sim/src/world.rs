@@ -1,4 +1,4 @@
-//! The world of names: virtual time, and everything that happens in it in one order, decided by the seed.
+//! The metadata simulation: its event queue in virtual time, in an order fixed by the seed.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -21,14 +21,14 @@ use crate::registry::Registry;
 use crate::workload::Workload;
 
 const MS: u64 = 1_000_000;
-/// Longest time until everything has come to rest, and how often that is looked for.
+/// Time limit for reaching quiescence, and the interval between checks.
 const REST_NS: u64 = 240_000 * MS;
 const LOOK_NS: u64 = 500 * MS;
-/// Things that happen in a run at most, and at one moment: there is no rest beyond that.
+/// Maximum events in a run and at one instant. Beyond them the run counts as livelocked.
 const MOST_EVENTS: u64 = 20_000_000;
 const MOST_AT_ONCE: u64 = 100_000;
 
-/// See the module.
+/// One run of the metadata simulation.
 pub(crate) struct World {
     pub now: u64,
     pub watch: Watch,
@@ -48,9 +48,9 @@ pub(crate) struct World {
     paused: BTreeMap<Node, u64>,
     digest: Digest,
     inspector: Inspector,
-    /// Things that have happened at this moment.
+    /// Events processed at the current instant.
     at_once: u64,
-    /// It goes on and on.
+    /// The run has exceeded an event limit.
     stuck: bool,
 }
 
@@ -59,7 +59,7 @@ impl World {
         Self::in_weather(seed, sabotage, |drawn| drawn.with(reach, seed).fit_for(sabotage))
     }
 
-    /// `weather`: what becomes of the weather that the seed has drawn.
+    /// Creates a run; `weather` adjusts the fault profile that the seed draws.
     fn in_weather(seed: u64, sabotage: Option<Sabotage>, weather: impl FnOnce(Faults) -> Faults) -> Self {
         let mut dice = Dice::new(seed);
         let faults = weather(Faults::drawn(&mut dice));
@@ -135,7 +135,7 @@ impl World {
         }
     }
 
-    /// A fault happens again some time.
+    /// Schedules the next occurrence of a fault.
     fn again(&mut self, fault: Fault) {
         let mean = match fault {
             Fault::Crash => self.faults.crash_mean,
@@ -191,7 +191,7 @@ impl World {
         self.emit();
     }
 
-    /// Lets what was decided take its course.
+    /// Dispatches the effects of the last step.
     fn emit(&mut self) {
         for emit in std::mem::take(&mut self.emits) {
             match emit {
@@ -213,7 +213,7 @@ impl World {
         }
     }
 
-    /// Lets everything happen until a moment.
+    /// Processes events until the given time.
     fn until(&mut self, end: u64) {
         while self.queue.peek().is_some_and(|Reverse(next)| next.at <= end) && !self.stuck {
             let Some(Reverse(Scheduled { at, event, .. })) = self.queue.pop() else { break };
@@ -272,13 +272,13 @@ impl World {
         }
     }
 
-    /// A check of all shards, which are in use, puts its next question; it finds nothing.
+    /// Sends the next request of the background `fsck`, which must find nothing.
     fn inspect(&mut self) {
         let (now, hosts) = (self.now, &mut self.hosts);
         let found = self.inspector.ask(|shard, question, pages| {
             let mut all = hosts.values_mut();
             let (leader, replica) = all.find_map(|host| Some((host.id, host.certain(shard, now)?)))?;
-            // Nobody uses a filesystem before its first leader has made the root.
+            // A filesystem is not used before its first leader has created the root.
             let has_root = replica.shard.attr(FS, InodeId::ROOT).expect("the store works").is_some();
             if shard == InodeId::ROOT.shard() && !has_root {
                 return None;
@@ -388,7 +388,7 @@ impl World {
                 self.registry.ended.insert(self.clients[client].session);
             }
             Fault::Maroon => {
-                // Somebody who leads, where anybody does.
+                // Prefer a host that leads a shard.
                 let mut all = self.hosts.values();
                 let leader = all.find(|host| host.up && host.replicas.values().any(Replica::leads));
                 let host = leader.map_or(host, |host| host.id);
@@ -409,7 +409,7 @@ impl World {
         self.faults.lodges.then(|| self.faults.clients - 1)
     }
 
-    /// Hosts that are down.
+    /// Number of hosts that are down.
     fn down(&self) -> usize {
         self.hosts.values().filter(|host| !host.up).count()
     }
@@ -424,7 +424,7 @@ impl World {
         }
     }
 
-    /// Nothing goes wrong any more.
+    /// Stops injecting faults, and restores all hosts and links.
     fn calm(&mut self) {
         self.net.calm = true;
         self.net.heal();
@@ -435,7 +435,7 @@ impl World {
         self.clients.iter_mut().for_each(|client| client.quiet = true);
     }
 
-    /// Lets time pass until it is so; otherwise says why it is not.
+    /// Advances time until `unrest` returns `None`, and otherwise reports its reason as a violation.
     fn rest(&mut self, unrest: impl Fn(&Self) -> Option<String>) {
         let end = self.now + REST_NS;
         while let Some(reason) = unrest(self) {
@@ -453,7 +453,7 @@ impl World {
         self.clients.iter().find(|client| !client.is_idle()).map(Client::waits_for)
     }
 
-    /// Every client looks at everything once more.
+    /// Has every client read all directories and inodes once more.
     fn look_at_everything(&mut self) {
         let directories: BTreeSet<_> = self.watch.names.keys().map(|(dir, _)| *dir).collect();
         let listings = directories.iter().map(|dir| Op::ReadDir { dir: *dir });
@@ -465,7 +465,7 @@ impl World {
         }
     }
 
-    /// Runs from the beginning to the end.
+    /// Runs the simulation and its final checks.
     pub fn run(mut self) -> Outcome {
         self.until(self.faults.active_ns);
         self.calm();
@@ -503,32 +503,32 @@ impl World {
     }
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outcome {
-    /// Of everything that happened.
+    /// A digest of all events.
     pub digest: u64,
-    /// Operations that clients asked for.
+    /// Operations started.
     pub operations: usize,
-    /// Of those, how many were answered.
+    /// Operations answered.
     pub answered: usize,
-    /// Of those, how many from what a client believed.
+    /// Operations answered from a client's cache.
     pub believed: usize,
-    /// Things that happened.
+    /// Events processed.
     pub events: u64,
     /// Virtual time that passed, in milliseconds.
     pub virtual_ms: u64,
-    /// Longest time that an operation took which waits for no lock of another program, of a client that did not die; in milliseconds of virtual time, of the world of
-    /// names.
+    /// The longest operation of a surviving client, excluding lock waits, in virtual milliseconds. Metadata simulation
+    /// only.
     pub longest_ms: u64,
-    /// What went wrong in the world, as the seed decided.
+    /// A description of the seed's fault profile.
     pub weather: String,
-    /// Rules that were broken.
+    /// Violated invariants.
     pub violations: Vec<Violation>,
 }
 
-/// Runs the world of names of a seed. With `sabotage` something in it is broken on purpose, and directories are split, and files written to, only
-/// where that is about them: what is broken is to be seen soon.
+/// Runs the metadata simulation for a seed. With an injected bug, splits and writes are enabled only if the bug
+/// concerns them, so that it shows quickly.
 #[must_use]
 pub fn run(seed: u64, sabotage: Option<Sabotage>) -> Outcome {
     let reach = match sabotage {
@@ -540,31 +540,31 @@ pub fn run(seed: u64, sabotage: Option<Sabotage>) -> Outcome {
     World::new(seed, sabotage, reach).run()
 }
 
-/// Runs the world of names of a seed where nothing goes wrong but that daemons are killed, one at a time.
+/// Runs the metadata simulation with no faults except daemons killed one at a time.
 #[must_use]
 pub fn run_killed(seed: u64) -> Outcome {
     World::in_weather(seed, None, Faults::only_kills).run()
 }
 
-/// [`run`] without clients that offer leases: what a seed has found then it finds again.
+/// [`run`] without lease offers, so that older regression seeds replay unchanged.
 #[must_use]
 pub fn run_unoffered(seed: u64) -> Outcome {
     World::new(seed, None, Reach::Writes).run()
 }
 
-/// [`run`] without files that are written to: what a seed has found then it finds again.
+/// [`run`] without file writes, so that older regression seeds replay unchanged.
 #[must_use]
 pub fn run_unwritten(seed: u64) -> Outcome {
     World::new(seed, None, Reach::Splits).run()
 }
 
-/// [`run`] without directories that are split: what a seed has found then it finds again.
+/// [`run`] without directory splits, so that older regression seeds replay unchanged.
 #[must_use]
 pub fn run_unsplit(seed: u64) -> Outcome {
     World::new(seed, None, Reach::Delegation).run()
 }
 
-/// [`run`] with programs that only change names at shards: what a seed has found then it finds again.
+/// [`run`] with only undelegated namespace operations, so that older regression seeds replay unchanged.
 #[must_use]
 pub fn run_names(seed: u64) -> Outcome {
     World::new(seed, None, Reach::Names).run()

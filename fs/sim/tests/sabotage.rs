@@ -1,13 +1,13 @@
-//! The checkers notice: something is broken on purpose, and the right rule is seen broken, soon.
+//! Injects bugs, and checks that the right invariant fails within a few seeds.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use forebay_sim::{Outcome, Rule, Sabotage, run, run_bytes, run_whole};
 
-/// Seeds tried at most.
+/// Maximum number of seeds to try.
 const SEEDS: u64 = 60;
 
-/// A rule of these is broken within a few seeds, or a core itself refuses to go on.
+/// Asserts that within a few seeds one of `rules` is violated or, if `panics`, a core panics.
 fn noticed(sabotage: Sabotage, rules: &[Rule], panics: bool) {
     noticed_within(SEEDS, sabotage, rules, panics);
 }
@@ -55,7 +55,7 @@ fn moments_that_do_not_end_are_noticed() {
 }
 
 #[test]
-fn files_given_back_before_they_are_written_back_are_noticed() {
+fn release_before_write_back_is_noticed() {
     noticed(Sabotage::LateWriteBack, &[Rule::WritesSeen], false);
 }
 
@@ -99,9 +99,9 @@ fn a_row_that_one_replica_has_lost_is_noticed() {
     noticed(Sabotage::LostRow, &[Rule::FsckClean, Rule::ReplicasAgree], false);
 }
 
-/// A leader that slept through its successor's election must be asked by a client that slept through the successor's wait for it,
-/// within the quarter of a second in which it has neither ended leases nor noticed that nobody follows it: the weather sees to
-/// that (`Fault::Maroon`), and without it this was not noticed in 60 seeds.
+/// This needs a leader that slept through its successor's election, and a client that slept through the successor's
+/// wait for it. The client must call within the 0.25 s before the old leader expires leases or notices that it has no
+/// followers. `Fault::Maroon` arranges that; without it 60 seeds do not find the bug.
 #[test]
 fn reads_of_a_leader_that_is_none_are_noticed() {
     noticed(Sabotage::UnconfirmedReads, &[Rule::Linearizable], false);
@@ -110,17 +110,17 @@ fn reads_of_a_leader_that_is_none_are_noticed() {
 #[test]
 fn a_log_of_who_has_the_directory_no_more_is_noticed() {
     let rules = [Rule::LogAgrees, Rule::Linearizable, Rule::Namespace, Rule::SyncedStays];
-    // Rare: who lists a directory asks its holder for what that has made, so few logs come after their directory was lost.
+    // This is rare: a listing makes the holder send its log first, so few logs arrive after their delegation is lost.
     noticed_within(4 * SEEDS, Sabotage::LogsFromAnybody, &rules, true);
 }
 
 #[test]
-fn a_directory_given_back_before_its_log_is_sent_is_noticed() {
+fn release_before_log_is_sent_is_noticed() {
     noticed(Sabotage::EarlyHandBack, &[Rule::Linearizable, Rule::LogAgrees, Rule::SyncedStays], true);
 }
 
 #[test]
-fn names_asked_for_where_they_are_not_yet_are_noticed() {
+fn early_routing_to_partitions_is_noticed() {
     noticed(Sabotage::EarlyMoves, &[Rule::Linearizable, Rule::Namespace, Rule::TreeWhole], true);
 }
 
@@ -130,12 +130,12 @@ fn listings_that_are_not_true_any_more_are_noticed() {
 }
 
 #[test]
-fn leaders_that_do_not_know_who_has_lost_locks_are_noticed() {
+fn forgotten_lock_losses_are_noticed() {
     noticed(Sabotage::ForgottenDisplacements, &[Rule::LocksExclusive], false);
 }
 
 #[test]
-fn locks_given_before_all_have_said_what_they_have_are_noticed() {
+fn locks_granted_before_reclaim_are_noticed() {
     noticed(Sabotage::EarlyLocks, &[Rule::LocksExclusive], false);
 }
 
@@ -150,7 +150,7 @@ fn records_in_the_place_of_others_are_noticed() {
 }
 
 #[test]
-fn proofs_of_drives_that_have_lost_their_slots_are_noticed() {
+fn receipts_of_replaced_drives_are_noticed() {
     noticed_by(run_bytes, SEEDS, Sabotage::UntoldSlots, &[Rule::BytesRight, Rule::ComesToRest], false);
 }
 
@@ -169,7 +169,7 @@ fn files_packed_though_they_have_changed_are_noticed() {
     noticed_by(run_bytes, SEEDS, Sabotage::PacksWhatHasChanged, &[Rule::BytesRight], false);
 }
 
-/// Of stores that lie, what a majority had acknowledged is gone with the power: files are what they were, or there is no majority.
+/// With lying stores a power failure loses entries that a majority acknowledged, so files revert or no majority forms.
 #[test]
 fn disks_that_lie_are_noticed_where_there_are_bytes() {
     let rules = [Rule::BytesRight, Rule::ReplicasAgree, Rule::ComesToRest, Rule::WritesSeen];

@@ -1,4 +1,4 @@
-//! Directories, what is in them, and who leads their shards.
+//! Test helpers for directories, their files and their shards' leaders.
 
 use std::time::Duration;
 
@@ -11,17 +11,17 @@ use tokio::time::Instant;
 const ROOT: Cred = Cred::ROOT;
 /// How long a shard may be without a leader: far longer than an election takes.
 const LEADERLESS: Duration = Duration::from_secs(60);
-/// Time between questions who leads.
+/// Interval between leader queries.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Names of one page of a listing, where nobody says otherwise.
+/// Default number of entries per listing page.
 const PAGE: u32 = 100;
 
-/// Makes a directory in the root that everybody may use.
+/// Creates a world-writable directory in the root.
 pub async fn directory(fs: &Filesystem, name: &[u8]) -> InodeId {
     fs.mkdir(&ROOT, fs.root(), name, 0o777).await.unwrap().ino
 }
 
-/// Makes directories in the root until one is of this shard.
+/// Creates directories in the root until one lands on the given shard.
 pub async fn directory_of(fs: &Filesystem, shard: ShardId) -> InodeId {
     for n in 0..1000 {
         let dir = directory(fs, format!("{}.{n}", shard.0).as_bytes()).await;
@@ -54,7 +54,7 @@ pub async fn names(fs: &Filesystem, dir: InodeId) -> Vec<String> {
     names_by(fs, dir, PAGE).await
 }
 
-/// [`names`], with so many of them in a page.
+/// [`names`] with the given page size.
 pub async fn names_by(fs: &Filesystem, dir: InodeId, page: u32) -> Vec<String> {
     let (mut all, mut after) = (Vec::new(), 0);
     loop {
@@ -68,7 +68,7 @@ pub async fn names_by(fs: &Filesystem, dir: InodeId, page: u32) -> Vec<String> {
     }
 }
 
-/// The leader of a shard: its place among the hosts, and its term.
+/// Returns a shard's leader as a host index, and its term.
 pub async fn leader(fs: &Filesystem, shard: ShardId) -> (usize, u64) {
     let end = Instant::now() + LEADERLESS;
     loop {

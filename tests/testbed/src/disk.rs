@@ -1,8 +1,7 @@
-//! A disk whose power can fail: [`Medium`], mounted.
+//! A mounted [`Medium`]: a disk that can lose power or silently corrupt writes.
 //!
-//! It can also spoil what is written to it, and say that all is well. With the power off every call fails with EIO, so that what programs do while they notice changes nothing any more.
-//! Needs root and `/dev/fuse`. Everything is read and written past the page cache: what the programs see is what the
-//! medium has.
+//! With the power off every call fails with EIO, so nothing changes after the failure. It needs root and `/dev/fuse`.
+//! All I/O bypasses the page cache, so programs see exactly what the medium holds.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,27 +22,27 @@ use crate::medium::{Medium, Stat};
 const OPENED: Opened = Opened { handle: Handle(0), flags: opened::DIRECT_IO, backing: 0 };
 const KEEP_SIZE: u32 = nix::libc::FALLOC_FL_KEEP_SIZE.cast_unsigned();
 
-/// How a file is spoilt.
+/// How a file is corrupted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Spoil {
-    /// One bit of it is another.
+    /// One bit is flipped.
     Flip,
-    /// Only the first half of what is written first is kept.
+    /// Only the first half of the first write is kept.
     Cut,
-    /// When it is given another name, zeros have that instead: somebody else has written it.
+    /// When it gets another name, that name holds zeros, as if another writer had replaced it.
     Replace,
 }
 
 struct State {
     medium: Medium,
     on: bool,
-    /// Files that begin like this are spoilt.
+    /// Files with this prefix are corrupted.
     spoil: Option<(Vec<u8>, Spoil)>,
-    /// The file that is being cut.
+    /// The file that is being truncated by [`Spoil::Cut`].
     cut: Option<u64>,
-    /// Files of this name are not synced for now.
+    /// Syncs of files with this name are blocked.
     held: Option<Vec<u8>>,
-    /// Syncs that wait for that.
+    /// Number of blocked syncs.
     waiting: usize,
 }
 
@@ -98,7 +97,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Mounts an empty one. Has to be called in a runtime.
+    /// Mounts an empty disk. Must be called within a Tokio runtime.
     #[must_use]
     pub fn mount() -> Self {
         let dir = tempfile::tempdir().expect("a temporary folder");
@@ -114,7 +113,7 @@ impl Disk {
         };
         device.mount(dir.path(), &how).expect("root may mount");
         let defaults = Settings::default();
-        // Locks are the kernel's affair.
+        // Let the kernel handle locks.
         let flags = defaults.flags & !(init::POSIX_LOCKS | init::FLOCK_LOCKS);
         let runtime = tokio::runtime::Handle::current();
         let session = Session::start(Classic::new(device), drive.clone(), Settings { flags, ..defaults }, runtime);
@@ -127,7 +126,7 @@ impl Disk {
         self.dir.path()
     }
 
-    /// From now on files that begin with `begins` are spoilt when they are written.
+    /// Corrupts files written from now on whose contents start with `begins`.
     pub fn spoil(&self, begins: &[u8], how: Spoil) {
         self.drive.lock().spoil = Some((begins.to_vec(), how));
     }
@@ -137,7 +136,7 @@ impl Disk {
         self.drive.lock().held = Some(name.as_bytes().to_vec());
     }
 
-    /// Syncs that are kept waiting.
+    /// Number of blocked syncs.
     #[must_use]
     pub fn syncs_held(&self) -> usize {
         self.drive.lock().waiting
@@ -149,7 +148,7 @@ impl Disk {
         self.drive.let_go.notify_waiters();
     }
 
-    /// The power fails: what was not synced may be lost, which of it `seed` says, and nothing works any more.
+    /// Cuts the power. `seed` decides which unsynced writes are lost, and all further calls fail.
     pub fn lose_power(&self, seed: u64) {
         let mut state = self.drive.lock();
         let mut number = seed | 1;
@@ -171,7 +170,7 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // A test that fails leaves users behind: they must not wait for the process that they keep from ending.
+        // A failed test leaves users of the mount behind, which must not block the process from exiting.
         let _ = umount2(self.dir.path(), MntFlags::MNT_FORCE | MntFlags::MNT_DETACH);
     }
 }
@@ -335,7 +334,7 @@ impl Filesystem for Drive {
         let mut listing = Listing::new(size);
         let names = self.with(|medium| medium.list(node.0))?;
         for (cookie, (stat, name)) in (1..).zip(names).skip(after as usize) {
-            // The kernel has the two that stand for the directory itself and its parent already.
+            // The kernel already has nodes for `.` and `..`.
             let own = name == b"." || name == b"..";
             let node = if own { NodeId(0) } else { NodeId(stat.ino) };
             let added = match plus {

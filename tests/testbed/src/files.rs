@@ -15,7 +15,7 @@ use crate::{TIMEOUT, Testbed};
 
 const ROOT: Cred = Cred::ROOT;
 
-/// So many bytes, no block of which is in any other file (splitmix64 of Steele, Lea and Flood, 2014).
+/// Returns `len` bytes whose blocks are unique to `seed` (splitmix64 of Steele, Lea and Flood, 2014).
 #[must_use]
 pub fn pattern(len: usize, seed: u32) -> Bytes {
     let word = |i: usize| {
@@ -27,13 +27,13 @@ pub fn pattern(len: usize, seed: u32) -> Bytes {
     (0..len.div_ceil(8)).flat_map(word).take(len).collect::<Vec<u8>>().into()
 }
 
-/// What a file has in it.
+/// Returns the contents of test file `number`.
 #[must_use]
 pub fn content(number: u32) -> Bytes {
     pattern([300_000, 20_000, 1_400_000, 70_000][number as usize % 4], number)
 }
 
-/// Makes a file; it is durable then.
+/// Writes a test file durably.
 pub async fn write_file(fs: &Filesystem, number: u32) {
     let name = format!("f{number}");
     let entry = fs.create(&ROOT, fs.root(), name.as_bytes(), NewNode::File, 0o644, true).await;
@@ -44,7 +44,7 @@ pub async fn write_file(fs: &Filesystem, number: u32) {
     fs.release(ino).await.unwrap();
 }
 
-/// Makes the first files.
+/// Writes the first `count` test files.
 pub async fn write_files(fs: &Filesystem, count: u32) {
     for number in 0..count {
         write_file(fs, number).await;
@@ -61,21 +61,21 @@ pub async fn check_file(fs: &Filesystem, number: u32) {
     fs.release(attr.ino).await.unwrap();
 }
 
-/// Writes and reads files until it is stopped; how many there are then.
+/// A background task that writes and verifies files until it is stopped.
 pub struct Writer {
     stop: Arc<AtomicBool>,
     task: tokio::task::JoinHandle<u32>,
 }
 
 impl Writer {
-    /// Writes and reads; `first` files are there already.
+    /// Starts writing; `first` files already exist.
     #[must_use]
     pub fn start(fs: &Filesystem, first: u32) -> Self {
         let (fs, stop) = (fs.clone(), Arc::new(AtomicBool::new(false)));
         let stopped = stop.clone();
         let task = tokio::spawn(async move {
             let mut next = first;
-            // The drives are small: they take some minutes of this.
+            // At this pace the small drives last for some minutes.
             let mut pace = tokio::time::interval(Duration::from_millis(150));
             while !stopped.load(Ordering::Relaxed) {
                 pace.tick().await;
@@ -88,7 +88,7 @@ impl Writer {
         Self { stop, task }
     }
 
-    /// Ends it.
+    /// Stops writing, and returns the number of files.
     pub async fn end(self) -> u32 {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await.expect("no error and no wrong byte")
@@ -96,7 +96,7 @@ impl Writer {
 }
 
 impl Testbed {
-    /// Reads the first files as somebody who has nothing cached, and compares.
+    /// Verifies the first `count` files through a new client with an empty cache.
     pub async fn check_files(&self, count: u32) {
         let reader = self.mount("reader").await;
         for number in 0..count {
@@ -105,7 +105,7 @@ impl Testbed {
         reader.unmount().await.unwrap();
     }
 
-    /// The chunks that the drive of a host says it has.
+    /// Lists the chunks on a host's drive.
     pub async fn chunks(&self, n: usize) -> Vec<(StripeId, u8)> {
         let peer = self.cluster("lister").peer(&self.addresses()[n]);
         let (mut all, mut after) = (Vec::new(), None);

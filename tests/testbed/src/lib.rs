@@ -1,9 +1,8 @@
-//! A whole cluster in one process, over loopback TCP: the ground that tests of its clients stand on.
+//! A whole cluster in one process, over loopback TCP, for tests of its clients.
 //!
-//! Job: start hosts in a temporary folder or on a [`Disk`] whose power can fail, form a cluster of them, make one
-//! filesystem in it and, where it is wanted, attach a folder as its cold tier; kill and restart hosts, and cut them off
-//! from each other. Everything ends with the [`Testbed`]. For tests only, so whatever goes wrong is a panic that says
-//! what. Does not know namespaces and processes: that is `forebay-tests`.
+//! A [`Testbed`] starts hosts in a temporary folder or on a [`Disk`] that can lose power, forms a cluster, and creates
+//! one filesystem, optionally with a cold tier. Tests can kill, restart and partition hosts. Dropping it stops
+//! everything, and any failure is a panic. For real processes and namespaces, see `forebay-tests`.
 #![forbid(unsafe_code)]
 
 pub mod directories;
@@ -38,25 +37,25 @@ pub const FILESYSTEM: &str = "scratch";
 /// Pause between two attempts to start a host again.
 const RESTART_PAUSE: Duration = Duration::from_millis(20);
 
-/// What a cluster is made of.
+/// The shape of a test cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     /// Storage hosts, with a drive each.
     pub hosts: usize,
-    /// How stripes are cut.
+    /// The erasure code.
     pub geometry: Geometry,
     /// Metadata shards.
     pub shards: u16,
     /// Size of a drive.
     pub drive_bytes: u64,
-    /// Most leases of a shard.
+    /// Maximum leases per shard.
     pub most_leases: usize,
     /// A directory with more names is split.
     pub split_above: u64,
 }
 
 impl Plan {
-    /// The least that has parity: three hosts, 2+1.
+    /// The smallest cluster with parity: three hosts, 2+1.
     pub const THREE: Self = Self {
         hosts: 3,
         geometry: Geometry { data: 2, parity: 1 },
@@ -65,7 +64,7 @@ impl Plan {
         most_leases: MOST_LEASES,
         split_above: limits::NAMES_PER_DIRECTORY_PART,
     };
-    /// What the demo has too: six hosts, 4+2.
+    /// Six hosts with 4+2, as in the demo.
     pub const SIX: Self = Self { hosts: 6, geometry: Geometry { data: 4, parity: 2 }, shards: 8, ..Self::THREE };
     /// Two hosts more than stripes are wide.
     pub const EIGHT: Self = Self { hosts: 8, ..Self::SIX };
@@ -75,17 +74,17 @@ impl Plan {
 pub struct Testbed {
     /// Folder of everything that is stored.
     dir: PathBuf,
-    /// The same, where it is ours.
+    /// The temporary folder, if the testbed owns it.
     _own: Option<tempfile::TempDir>,
     plan: Plan,
     key: ClusterKey,
     hosts: Vec<Option<Host>>,
     /// Where each host listens.
     listens: Vec<String>,
-    /// Where the map says it does.
+    /// The hosts' addresses in the cluster map.
     addresses: Vec<String>,
     wires: Option<Wires>,
-    /// How many drives hosts have beside their first.
+    /// Number of additional drives on each host.
     more_drives: BTreeMap<usize, usize>,
 }
 
@@ -95,12 +94,12 @@ impl Testbed {
         Self::start_in(plan, None, None).await
     }
 
-    /// [`Self::start`] with wires between the hosts that [`Self::cut_off`] cuts.
+    /// [`Self::start`] with forwarders between the hosts, so that [`Self::cut_off`] works.
     pub async fn start_wired(plan: Plan) -> Self {
         Self::start_in(plan, None, Some(Wires::new())).await
     }
 
-    /// [`Self::start`] on a disk, which must be there until the testbed has gone.
+    /// [`Self::start`] on a disk, which must outlive the testbed.
     pub async fn start_on(plan: Plan, disk: &Disk) -> Self {
         Self::start_in(plan, Some(disk), None).await
     }
@@ -231,7 +230,7 @@ impl Testbed {
         tier
     }
 
-    /// Has lost drives waited for so long, and as much restored a second by each host.
+    /// Sets the rebuild delay and each host's rebuild rate.
     pub async fn restore(&self, delay: Duration, bytes_per_sec: u64) {
         let rebuild_delay_ms = delay.as_millis() as u64;
         self.configure(Settings { rebuild_delay_ms, rebuild_bytes_per_sec: bytes_per_sec, ..Settings::default() })
@@ -244,14 +243,14 @@ impl Testbed {
         assert!(matches!(reply, Ok(ClusterReply::Done { .. })), "not configured: {reply:?}");
     }
 
-    /// How the cluster stands.
+    /// Returns the cluster's status.
     pub async fn status(&self) -> ClusterStatus {
         let reply = self.cluster("watcher").ask(&ClusterRequest::Status).await;
         let Ok(ClusterReply::Status(status)) = reply else { panic!("no status: {reply:?}") };
         *status
     }
 
-    /// Waits until the cluster stands as wanted.
+    /// Waits until the cluster's status satisfies `wanted`.
     pub async fn wait_status(
         &self,
         what: &str,
@@ -287,7 +286,7 @@ impl Testbed {
                 Ok(ClusterReply::Map(Some(_)))
             ) {
                 assert!(Instant::now() < until, "{address} does not know the map of {epoch}");
-                // Hosts hear of maps with their heartbeats, and tell nobody.
+                // Hosts learn of maps from heartbeats and announce nothing, so poll.
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
@@ -309,12 +308,12 @@ impl Testbed {
         self.cut_off_but_for(hosts, &[]);
     }
 
-    /// [`Self::cut_off`], where these others are reached still.
+    /// [`Self::cut_off`], except that `friends` stay reachable.
     pub fn cut_off_but_for(&self, hosts: &[usize], friends: &[usize]) {
         self.wires.as_ref().expect("started with wires").cut(hosts, friends);
     }
 
-    /// Lets nothing pass any more between the client of this name and a host, and tells neither.
+    /// Silently blocks all traffic between the named client and a host.
     pub fn stall(&self, client: &str, host: usize) {
         self.wires.as_ref().expect("started with wires").stall(client, host);
     }
@@ -324,7 +323,7 @@ impl Testbed {
         self.hosts[n] = None;
     }
 
-    /// Starts a host again with one more drive, which is not the cluster's yet; its folder has it as `drive-2` and so on.
+    /// Restarts a host with one more drive, not yet added to the cluster. The files are named `drive-2` and so on.
     pub async fn equip(&mut self, n: usize) {
         self.kill(n);
         *self.more_drives.entry(n).or_default() += 1;
@@ -337,13 +336,13 @@ impl Testbed {
         self.config(n, &self.listens[n]).drives[0].path.clone()
     }
 
-    /// The folder of a host's metadata store: whoever opens it has to kill the host before.
+    /// Returns the folder of a host's metadata store. Kill the host before opening it.
     #[must_use]
     pub fn store(&self, n: usize) -> PathBuf {
         self.config(n, &self.listens[n]).dir.join("meta")
     }
 
-    /// Starts a host again that was killed, where it was.
+    /// Restarts a killed host at the same address.
     pub async fn restart(&mut self, n: usize) {
         let config = self.config(n, &self.listens[n]);
         let until = Instant::now() + TIMEOUT;
@@ -359,12 +358,12 @@ impl Testbed {
     }
 }
 
-/// Waits until something is so that hosts and clients announce to nobody.
+/// Polls until a condition holds.
 pub async fn until(what: &str, within: Duration, is_so: impl AsyncFn() -> bool) {
     let end = Instant::now() + within;
     while !is_so().await {
         assert!(Instant::now() < end, "not within {within:?}: {what}");
-        // So it has to be asked again and again.
+        // No event announces the condition, so poll.
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

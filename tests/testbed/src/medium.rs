@@ -1,8 +1,7 @@
-//! Files in memory, and what of them a power failure takes away.
+//! An in-memory filesystem that loses unsynced writes in a power failure.
 //!
-//! Model: names, modes and the space that was set aside are durable at once, as where a journal keeps them; content is
-//! when the file has been synced. Of what was written since, a power failure leaves the writes up to some point, per
-//! file, and perhaps a part of the next one.
+//! Names, modes and allocated space are durable at once, as with a journal. Contents are durable after a sync. A power
+//! failure keeps a prefix of each file's later writes, and possibly part of the next one.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,10 +9,10 @@ use nix::errno::Errno;
 
 /// Node of the root directory.
 pub const ROOT: u64 = 1;
-/// What is written of a block is written whole.
+/// Writes of one sector are atomic.
 const SECTOR_BYTES: usize = 512;
 
-/// What `stat` tells.
+/// A node's attributes.
 #[derive(Clone, Copy, Debug)]
 pub struct Stat {
     /// The node.
@@ -29,14 +28,14 @@ struct Node {
     mode: u32,
     parent: u64,
     names: BTreeMap<Vec<u8>, u64>,
-    /// A directory that was removed takes no names any more.
+    /// A removed directory accepts no new entries.
     removed: bool,
     data: Vec<u8>,
-    /// What takes back the writes since the last sync, oldest first.
+    /// Undo records for the writes since the last sync, oldest first.
     undo: Vec<Undo>,
 }
 
-/// Takes one write back.
+/// The undo record of one write.
 #[derive(Debug)]
 struct Undo {
     at: usize,
@@ -53,14 +52,14 @@ impl Node {
         self.mode & nix::libc::S_IFMT == nix::libc::S_IFDIR
     }
 
-    /// Remembers what stands from `at` to `end` now.
+    /// Saves the current bytes from `at` to `end`.
     fn remember(&mut self, at: usize, end: usize) {
         let old_len = self.data.len();
         let old = self.data[at.min(old_len)..end.min(old_len)].to_vec();
         self.undo.push(Undo { at, old, old_len });
     }
 
-    /// Takes the last write back, but for its first bytes.
+    /// Undoes the last write, except for its first `but` bytes.
     fn take_back(&mut self, but: usize) {
         let Some(Undo { at, old, old_len }) = self.undo.pop() else { return };
         if but == 0 {
@@ -72,7 +71,7 @@ impl Node {
     }
 }
 
-/// See the module.
+/// The files and directories of a disk.
 #[derive(Debug)]
 pub struct Medium {
     nodes: HashMap<u64, Node>,
@@ -103,7 +102,7 @@ impl Medium {
         self.nodes.get_mut(&ino).ok_or(Errno::ESTALE)
     }
 
-    /// What has a name.
+    /// Looks up a name.
     pub fn lookup(&self, dir: u64, name: &[u8]) -> Result<Stat, Errno> {
         self.stat(*self.node(dir)?.names.get(name).ok_or(Errno::ENOENT)?)
     }
@@ -155,7 +154,7 @@ impl Medium {
         }
     }
 
-    /// Removes a name. What had it stays for whoever has it open.
+    /// Removes a name. The node stays usable for open handles.
     pub fn remove(&mut self, dir: u64, name: &[u8]) -> Result<(), Errno> {
         let ino = self.lookup(dir, name)?.ino;
         let node = self.node_mut(ino)?;
@@ -214,7 +213,7 @@ impl Medium {
         Ok(())
     }
 
-    /// Sets space aside: a file is at least so large from now on, power failure or not.
+    /// Allocates space; the file keeps at least this size even after a power failure.
     pub fn allocate(&mut self, ino: u64, size: u64) -> Result<(), Errno> {
         let node = self.node_mut(ino)?;
         let size = node.data.len().max(size as usize);
@@ -229,7 +228,7 @@ impl Medium {
         Ok(())
     }
 
-    /// The power fails: `random(n)` is a number below `n`.
+    /// Simulates a power failure. `random(n)` must return a number below `n`.
     pub fn lose_power(&mut self, random: &mut dyn FnMut(usize) -> usize) {
         let mut files: Vec<u64> = self.nodes.keys().copied().collect();
         files.sort_unstable();
@@ -237,7 +236,7 @@ impl Medium {
             let Some(node) = self.nodes.get_mut(&ino).filter(|node| !node.is_dir() && !node.undo.is_empty()) else {
                 continue;
             };
-            // As often as not nothing is left of it, as where one cache holds everything.
+            // Half of the time lose every unsynced write, as with a single large cache.
             let keep = if random(2) == 0 { 0 } else { random(node.undo.len() + 1) };
             while node.undo.len() > keep + 1 {
                 node.take_back(0);

@@ -1,4 +1,4 @@
-//! Whether a cluster has lost anything: what every test of failures ends with.
+//! The final check of every failure test: the cluster has lost nothing.
 
 use std::time::Duration;
 
@@ -9,14 +9,13 @@ use tokio::time::Instant;
 
 use crate::{TIMEOUT, Testbed};
 
-/// How long restoring and reading the little that there is may take, on a machine that does much else.
+/// Time limit for rebuilding and scrubbing a test's data on a busy machine.
 const SOON: Duration = Duration::from_secs(120);
-/// Between looks at a scrub, whose end nobody announces.
+/// Interval between polls of a scrub.
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Testbed {
-    /// Waits until nothing is being restored, then has all chunks compared with what was written, and names, extents and counts
-    /// with each other: nothing is missing, nothing is damaged. All hosts have to run.
+    /// Waits for rebuilds to finish, then asserts that a scrub and `fsck` find nothing. All hosts must be running.
     pub async fn assert_sound(&self) {
         let map = self.wait_whole(SOON).await.map;
         let is_member = |n: &usize| map.hosts.iter().any(|host| host.address == self.addresses()[*n]);
@@ -31,7 +30,7 @@ impl Testbed {
         checker.unmount().await.unwrap_or_else(|error| panic!("the checker's session: {error}"));
     }
 
-    /// What a scrub of a host finds.
+    /// Scrubs a host and returns the report.
     pub async fn scrub(&self, n: usize) -> ScrubReport {
         let before = self.ask_scrub(n, true).await;
         let until = Instant::now() + SOON;
@@ -47,7 +46,7 @@ impl Testbed {
         }
     }
 
-    /// How the scrub of a host stands; has one begin where none is under way, if that is asked for.
+    /// Returns a host's scrub status. With `begin`, starts a scrub if none is running.
     pub async fn ask_scrub(&self, n: usize, begin: bool) -> ScrubStatus {
         let peer = self.cluster("scrubber").peer(&self.addresses()[n]);
         match call_cluster(&peer, &ClusterRequest::Scrub { begin }, TIMEOUT).await {

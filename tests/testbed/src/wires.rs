@@ -1,8 +1,9 @@
-//! The wires between hosts, which can be cut: a forwarder in front of each host, whose address the map has.
+//! Network partitions between hosts, made by a forwarder in front of each host. The map holds the forwarders'
+//! addresses.
 //!
-//! A host that is cut off reaches no other host and is reached by none. Clients reach all of them: that is what makes
-//! a leader that has been deposed, and does not know, dangerous. Who is at the near end is read from the handshake
-//! (see [`forebay_net::handshake`]), which is not encrypted.
+//! A host that is cut off cannot exchange messages with other hosts. Clients still reach it, which is what makes a
+//! deposed leader dangerous. The forwarder identifies the caller from the unencrypted handshake (see
+//! [`forebay_net::handshake`]).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Bytes with which both sides open: magic, version, nonce.
+/// Size of each side's opening message: magic, version and nonce.
 const HELLO_BYTES: usize = 8 + 2 + 32;
 const PROOF_BYTES: usize = 32;
 
@@ -27,14 +28,14 @@ fn number(name: &[u8]) -> Option<usize> {
     std::str::from_utf8(name).ok()?.strip_prefix('h')?.parse().ok()
 }
 
-/// Which hosts do not reach each other.
+/// The current partition.
 #[derive(Default, Debug)]
 struct Cut {
-    /// They reach nobody
+    /// The isolated hosts.
     hosts: BTreeSet<usize>,
-    /// but these.
+    /// The hosts that they can still reach.
     friends: BTreeSet<usize>,
-    /// A client, and the host to which its wire stands still.
+    /// A client and a host whose connection is stalled.
     stalled: Option<(String, usize)>,
 }
 
@@ -45,7 +46,7 @@ impl Cut {
     }
 }
 
-/// See the module. Everything is cut when it is dropped.
+/// The forwarders of a cluster. Dropping it closes all connections.
 #[derive(Debug)]
 pub(crate) struct Wires {
     cut: watch::Sender<Cut>,
@@ -57,14 +58,14 @@ impl Wires {
         Self { cut: watch::Sender::default(), forwarders: JoinSet::new() }
     }
 
-    /// An address that leads to host `to`, which listens at `target`.
+    /// Starts a forwarder to host `to` at `target`, and returns its address.
     pub async fn lead_to(&mut self, to: usize, target: SocketAddr) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port for the forwarder");
         let address = listener.local_addr().expect("a listening port has an address");
         let cut = self.cut.subscribe();
         self.forwarders.spawn(async move {
             let mut bridges = JoinSet::new();
-            // Connections that fail are tried again by whoever made them.
+            // The connecting side retries failed connections.
             while let Ok((near, _)) = listener.accept().await {
                 while bridges.try_join_next().is_some() {}
                 bridges.spawn(bridge(near, to, target, cut.clone()));
@@ -79,7 +80,7 @@ impl Wires {
         self.cut.send_modify(|cut| (cut.hosts, cut.friends) = (set(hosts), set(friends)));
     }
 
-    /// Nothing passes between a client and a host any more, and neither is told.
+    /// Silently blocks all traffic between a client and a host.
     pub fn stall(&self, client: &str, host: usize) {
         self.cut.send_modify(|cut| cut.stalled = Some((client.into(), host)));
     }
@@ -112,7 +113,7 @@ async fn bridge(mut near: TcpStream, to: usize, target: SocketAddr, mut cut: wat
         _ = cut.wait_for(|cut| apart(cut) || cut.stalled == ends) => {}
         forwarded = copy_bidirectional(&mut near, &mut far) => return forwarded.map(drop),
     }
-    // Both ends stay open while it stands still.
+    // Keep both ends open during the stall.
     let _ = cut.wait_for(|cut| cut.stalled != ends).await;
     Ok(())
 }

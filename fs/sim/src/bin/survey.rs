@@ -1,6 +1,8 @@
-//! For whoever looks for bugs: `survey [bytes|copies|killed] [FIRST [COUNT]]` runs that many seeds (100) from the first one (1) on, in the world
-//! of names, in that of bytes, in that of bytes with one copy of each shard, or in one where only daemons are killed, and says of each what it has
-//! found, instead of stopping at that.
+//! `survey [bytes|copies|killed] [FIRST [COUNT]]` runs COUNT seeds (100) starting at FIRST (1), and reports every
+//! failure instead of stopping at the first.
+//!
+//! By default it runs the metadata simulation. `bytes` selects the data-path simulation, `copies` the same with
+//! unreplicated shards, and `killed` a simulation whose only faults are killed daemons.
 
 use std::panic::catch_unwind;
 use std::process::ExitCode;

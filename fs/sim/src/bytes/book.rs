@@ -1,4 +1,4 @@
-//! What programs have written, and which drives have said that they have it: what everything is held against.
+//! The oracle: what applications wrote and which drives acknowledged each chunk. All checks compare against it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,52 +13,52 @@ use super::world::MS;
 use crate::check::news::CarriedOut;
 use crate::check::{Rule, Violation};
 
-/// For so long it is known what a file was before a change: a leader that has answered may have to become sure first that it leads.
+/// How long old file versions are kept. A leader may have to confirm its leadership before its reply goes out.
 const KEPT_NS: u64 = 2_000 * MS;
 
 /// A stripe as it was written.
 pub(super) struct Written {
     pub layout: StripeLayout,
-    /// All chunks, parity too.
+    /// All chunks, including parity.
     pub chunks: Vec<Bytes>,
-    /// Whether a file has named it.
+    /// Whether a file has ever referenced it.
     committed: bool,
 }
 
-/// What a file was before a change.
+/// An undo record for one change to a file.
 struct Before {
     at_ns: u64,
-    /// The version that the change has given it.
+    /// The file's version after the change.
     version: u64,
     len: usize,
-    /// What was in the place of what was changed, and where.
+    /// The overwritten data, by offset.
     pieces: Vec<(usize, Vec<u8>)>,
 }
 
-/// What is known of a file's past.
+/// A file's recent history.
 #[derive(Default)]
 struct Past {
     changes: VecDeque<Before>,
-    /// What it was before this version nobody knows any more.
+    /// The oldest version that can still be reconstructed.
     since: u64,
-    /// The last change whose author has heard that it is done.
+    /// The version of the last change that was acknowledged to its originator.
     ended: u64,
 }
 
-/// See the module.
+/// The expected state of all files and chunks.
 #[derive(Default)]
 pub(super) struct Book {
-    /// The bytes that each file has.
+    /// The contents of each file.
     pub files: BTreeMap<InodeId, Vec<u8>>,
     past: BTreeMap<InodeId, Past>,
     pub stripes: BTreeMap<StripeId, Written>,
-    /// Drives that have each chunk, by their word and as far as nothing has happened to them.
+    /// The drives that acknowledged each chunk and have not lost it since.
     held: BTreeMap<ChunkKey, BTreeSet<DriveId>>,
-    /// Those that have lost what they had given their word for, and have not been given it again.
+    /// The drives that lost an acknowledged chunk and have not received it again.
     lost: BTreeMap<ChunkKey, BTreeSet<DriveId>>,
-    /// A drive whose writes go astray. Nobody knows what it has, so no other one may lose anything.
+    /// A drive that loses or misdirects writes. Its contents are unknown, so no other drive may lose anything.
     pub unsound: Option<DriveId>,
-    /// What was carried out, with the files that it has changed and the versions that these have by it.
+    /// Applied mutations, with the files that they changed and the resulting versions.
     done: BTreeMap<OpId, Vec<(InodeId, u64)>>,
     pub operations: usize,
     pub answered: usize,
@@ -74,7 +74,7 @@ impl Book {
         self.stripes.insert(stripe, Written { layout, chunks, committed: false });
     }
 
-    /// The bytes that an extent names.
+    /// Returns the data that an extent references.
     fn bytes_of(&self, extent: &Extent) -> Vec<u8> {
         let len = extent.range.len as usize;
         let data_of = |at: &StripeRef| -> Vec<u8> {
@@ -94,7 +94,7 @@ impl Book {
         }
     }
 
-    /// Notes what is in some places of a file before a change.
+    /// Saves ranges of a file before a change.
     fn remember(&mut self, ino: InodeId, version: u64, now: u64, places: impl Iterator<Item = (usize, usize)>) {
         let Some(file) = self.files.get(&ino) else { return };
         let piece = |(start, end): (usize, usize)| (start, file[start.min(file.len())..end.min(file.len())].to_vec());
@@ -106,7 +106,7 @@ impl Book {
         }
     }
 
-    /// What a file was when it had a version; nothing where it is gone, or nobody knows any more.
+    /// Returns a file's contents at a version, or `None` if the file is gone or that version is forgotten.
     pub fn file_at(&self, ino: InodeId, version: u64) -> Option<Vec<u8>> {
         let mut file = self.files.get(&ino)?.clone();
         let Some(past) = self.past.get(&ino) else { return Some(file) };
@@ -120,7 +120,7 @@ impl Book {
         (version >= past.since).then_some(file)
     }
 
-    /// The author of a mutation has heard that it is done.
+    /// Records that a mutation's originator has received its reply.
     pub fn told(&mut self, id: OpId) {
         for (ino, version) in self.done.get(&id).into_iter().flatten() {
             let past = self.past.entry(*ino).or_default();
@@ -128,12 +128,12 @@ impl Book {
         }
     }
 
-    /// The version that a file has at least for whoever begins to read it.
+    /// The minimum version that a read starting now must see.
     pub fn ended(&self, ino: InodeId) -> u64 {
         self.past.get(&ino).map_or(0, |past| past.ended)
     }
 
-    /// A shard has carried out a mutation, or has answered it again.
+    /// Records that a shard applied a mutation or repeated its reply.
     pub fn carried_out(&mut self, CarriedOut { mutation, reply, versions }: &CarriedOut, now: u64) {
         if matches!(reply, MetaReply::Error(_)) || self.done.contains_key(&mutation.id) {
             return;
@@ -204,7 +204,7 @@ impl Book {
         }
     }
 
-    /// A drive has said that a chunk is durable.
+    /// Records that a drive acknowledged a chunk as durable.
     pub fn keeps(&mut self, drive: DriveId, key: ChunkKey) {
         self.held.entry(key).or_default().insert(drive);
         self.lost.entry(key).or_default().remove(&drive);
@@ -227,9 +227,9 @@ impl Book {
         self.lost.entry(key).or_default().insert(drive);
     }
 
-    /// Whether all that is promised to stay would stay, if a drive lost everything: a stripe that files name has as many chunks as it
-    /// takes elsewhere, each where it is looked for; and of one that is being written no more than one chunk is lost that
-    /// counts for it, as it may be committed with one more than it takes.
+    /// Whether the durability guarantee would hold if this drive lost everything. Each committed stripe must keep
+    /// enough chunks on drives where readers look. A stripe being written may lose at most one acknowledged chunk,
+    /// because it can be committed with only one chunk to spare.
     pub fn can_lose(&self, map: &ClusterMap, drive: DriveId) -> bool {
         if self.unsound.is_some_and(|unsound| unsound != drive) {
             return false;
@@ -262,7 +262,7 @@ impl Book {
         })
     }
 
-    /// Nobody names a stripe any more, and its chunks are gone.
+    /// Forgets a stripe that is unreferenced and erased.
     pub fn forget(&mut self, stripe: StripeId) {
         self.stripes.remove(&stripe);
     }

@@ -1,8 +1,8 @@
 //! Crashes at effect boundaries.
 //!
-//! A crash at a time drawn by dice hardly ever falls between a write and its flush, or between a flush and the next step. So the places are counted at
-//! which what a crash leaves behind becomes something else: a write or a flush of a drive is begun or done, a host's metadata store is written to or flushed, a
-//! client's call arrives. A crash can be set for any of them by its number.
+//! A crash at a random time rarely falls between a write and its flush, or just after the flush. This module therefore
+//! counts the points at which a crash's outcome changes: a drive write or flush starts or ends, a metadata store is
+//! written or flushed, or a client's call arrives. A crash can be scheduled at any of them by number.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -10,29 +10,29 @@ use std::rc::Rc;
 use super::tasks::Life;
 use super::world::{MS, World};
 
-/// How long who is to crash stands still at most: longer than it takes until it is ended.
+/// How long a victim is paused; longer than it takes to kill it.
 const DYING_NS: u64 = 1_000 * MS;
 
-/// Who crashes at a boundary.
+/// The processes that crash at a boundary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Victims {
-    /// The host or the client whose effect it is.
+    /// The host or client that caused the effect.
     One,
     /// All hosts lose power.
     AllHosts,
 }
 
-/// The crash that is set.
+/// The scheduled crash.
 #[derive(Default)]
 pub(super) struct Boundaries {
-    /// How many boundaries are passed before it.
+    /// The number of boundaries left before the crash.
     pub crash_after: Cell<Option<(u64, Victims)>>,
-    /// A client that has come to its end, for whoever hires the next.
+    /// A crashed client that must be replaced.
     pub dead_client: Cell<Option<u32>>,
 }
 
 impl World {
-    /// The task that goes on now, which is of a host or of the client with this number, is at a boundary.
+    /// Counts a boundary reached by the current task, which belongs to a host or to the given client.
     pub fn at_boundary(self: &Rc<Self>, client: Option<u32>) {
         let (set, life) = (&self.boundaries.crash_after, self.tasks.current());
         let Some((left, victims)) = set.get().filter(|_| life != Life::WORLD && !self.calm.get()) else { return };
@@ -40,7 +40,7 @@ impl World {
         if left > 0 {
             return;
         }
-        // Cores are in use: nothing can be ended from here, only kept from going on.
+        // The cores are borrowed here, so tasks can only be paused, not killed.
         let stop = |life| self.tasks.pause(life, self.tasks.now() + DYING_NS);
         if victims == Victims::One && client.is_some() {
             stop(life);

@@ -1,5 +1,5 @@
-//! What programs have written and their shards have not heard of yet. The twin of `client`'s `write.rs` and `write/taken.rs`, and, for
-//! what of it is read, of `read.rs`; what is kept, and how it goes out, are the client's cores.
+//! Client write-back. Models `client`'s `write.rs`, `write/taken.rs` and the dirty-data part of `read.rs`, using the
+//! client's real buffering and packing cores.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,19 +14,19 @@ use super::programs::{Program, Put, TIMEOUT_NS};
 use super::world::MS;
 use crate::faults::Sabotage;
 
-/// Bytes that have been dirty for longer are written back without being asked for.
+/// Data that has been dirty for this long is flushed in the background.
 const DIRTY_AGE_NS: u64 = 5_000 * MS;
-/// Of so many stripes, one is given up as its deadline has passed.
+/// One stripe write in this many is abandoned as timed out.
 const LATE: u64 = 8;
-/// Most bytes of a stripe: what the narrowest group has room for.
+/// Maximum data per stripe: the capacity of the narrowest placement group.
 const STRIPE_BYTES: usize = limits::CHUNK_MAX_BYTES;
 
-/// A file with bytes that its shard has not heard of, or had not a moment ago.
+/// A file that has, or just had, uncommitted data.
 pub(super) struct Unsent {
     dirty: RefCell<WriteBuffer>,
-    /// On their way to drives.
+    /// Data being flushed.
     flushing: RefCell<WriteBuffer>,
-    /// What the file is for its writer.
+    /// The file's contents as its writer sees them.
     content: RefCell<Vec<u8>>,
     flush_lock: Mutex<()>,
 }
@@ -46,7 +46,7 @@ impl Unsent {
         self.dirty.borrow_mut().write(offset, data);
     }
 
-    /// Puts what is not stored yet over what is.
+    /// Overlays uncommitted data on stored data.
     fn overlay(&self, offset: u64, bytes: &mut [u8]) {
         self.flushing.borrow().read(offset, bytes);
         self.dirty.borrow().read(offset, bytes);
@@ -62,7 +62,7 @@ impl Program {
         self.unsent.borrow().get(&ino).cloned()
     }
 
-    /// Writes, and goes on; sometimes after the bytes are safe.
+    /// Writes into the buffer, and sometimes flushes it.
     pub async fn write_behind(&self) {
         let ((ino, _), range) = (self.own_file(), self.range());
         let data = self.new_bytes(range.len);
@@ -74,7 +74,7 @@ impl Program {
         }
     }
 
-    /// Writes back what has been dirty for long, until the world is calm.
+    /// Flushes old dirty data periodically until faults stop.
     pub async fn write_back_old(self: Rc<Self>) {
         while !self.world().calm.get() {
             let after = self.dice(DIRTY_AGE_NS);
@@ -90,11 +90,11 @@ impl Program {
         }
     }
 
-    /// Makes a file's bytes durable; then it is what its writer knows. False where there is no room for them.
+    /// Makes a file's dirty data durable. Returns false if there is no space.
     pub async fn flush(&self, ino: InodeId) -> bool {
         let Some(file) = self.unsent_of(ino) else { return true };
         let _one_at_a_time = file.flush_lock.lock().await;
-        // It may have been written back while this waited.
+        // Another task may have flushed it while this one waited.
         let waits = self.unsent_of(ino).is_some_and(|now| Rc::ptr_eq(&now, &file));
         if waits && !self.flush_below(ino, &file, u64::MAX).await {
             return false;
@@ -105,7 +105,7 @@ impl Program {
         true
     }
 
-    /// Everything written to a file is with its shard.
+    /// Checks and forgets a file whose writes are all committed.
     fn settled(&self, ino: InodeId, file: &Unsent) {
         self.unsent.borrow_mut().remove(&ino);
         let (book, content) = (self.world().book.borrow(), file.content.borrow());
@@ -116,7 +116,7 @@ impl Program {
         }
     }
 
-    /// Writes back what is before byte `end`; the caller holds the flush lock.
+    /// Flushes the dirty data before offset `end`. The caller holds the flush lock.
     async fn flush_below(&self, ino: InodeId, file: &Unsent, end: u64) -> bool {
         let taken = file.dirty.borrow_mut().take_below(end);
         if taken.is_empty() {
@@ -160,7 +160,7 @@ impl Program {
             }
             extents.sort_by_key(|extent| extent.range.offset);
             match self.commit(ino, extents, receipts).await {
-                // Slots have been given to others since: it is written anew.
+                // A slot has moved since the write, so the stripe must be rewritten.
                 MetaReply::Error(MetaError::NotDurable { .. }) => {
                     self.mutate(ino.shard(), MutateOp::GiveUpStripes { stripes, settled: false }).await;
                 }
@@ -173,14 +173,14 @@ impl Program {
         }
     }
 
-    /// Drives do not take it before its deadline; its writer goes on meanwhile.
+    /// Simulates a stripe write that times out while the application keeps writing.
     async fn wait_in_vain<T>(&self) -> Option<T> {
         let nanos = self.dice(TIMEOUT_NS / 10);
         self.world().tasks.sleep(nanos).await;
         None
     }
 
-    /// Sets a file's size with `cut`, after what is left of its dirty bytes.
+    /// Flushes the dirty data below `size`, then truncates the file with `cut`.
     pub async fn cut_after(&self, ino: InodeId, size: u64, cut: impl Future<Output = MetaReply>) {
         let Some(file) = self.unsent_of(ino) else { return drop(cut.await) };
         let _one_at_a_time = file.flush_lock.lock().await;
@@ -192,14 +192,14 @@ impl Program {
         }
     }
 
-    /// Nobody wants a file's bytes any more.
+    /// Discards a file's dirty data.
     pub async fn drop_unsent(&self, ino: InodeId) {
         let Some(file) = self.unsent_of(ino) else { return };
         let _one_at_a_time = file.flush_lock.lock().await;
         self.unsent.borrow_mut().remove(&ino);
     }
 
-    /// Reads a file of its own: with what it has written, and nobody else knows.
+    /// Reads one of the program's own files, including its uncommitted writes.
     pub async fn read_own(&self) {
         let ((ino, _), range) = (self.own_file(), self.range());
         let before = self.unsent_of(ino);
@@ -207,7 +207,7 @@ impl Program {
             before.as_ref().map(|file| (file.flushing.borrow().part(range), file.dirty.borrow().part(range)));
         let Ok(Some(mut bytes)) = self.read(ino, range, TIMEOUT_NS).await else { return };
         let (Some(file), Some((flushing, dirty))) = (before, unstored) else { return };
-        // Its only writer waits for this.
+        // The file's only writer is waiting for this read.
         let content = file.content.borrow();
         let end = content.len().min(range.end() as usize);
         let wanted = &content[end.min(range.offset as usize)..end];

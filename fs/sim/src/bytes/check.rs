@@ -1,5 +1,5 @@
-//! What must hold at rest: every stripe in use has its chunks where they should be, drives have nothing else, and files have
-//! the bytes that were written.
+//! Checks of the quiescent state: every live stripe has its chunks on the right drives, drives hold nothing else, and
+//! files contain what was written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -13,11 +13,11 @@ use super::world::{FS, MS, World};
 use crate::check::Rule;
 use crate::check::examine::Inspector;
 
-/// Far longer than anything takes where nothing goes wrong.
+/// Far longer than any operation takes without faults.
 const PATIENCE_NS: u64 = 120_000 * MS;
 const END_OF_TIME: Timestamp = Timestamp { secs: i64::MAX / 2, nanos: 0 };
 
-/// What every drive should have.
+/// Returns the chunks that each drive should hold.
 fn wanted(world: &World) -> BTreeMap<DriveId, BTreeSet<ChunkKey>> {
     let map = world.true_map();
     let mut wanted: BTreeMap<DriveId, BTreeSet<ChunkKey>> =
@@ -35,7 +35,7 @@ fn wanted(world: &World) -> BTreeMap<DriveId, BTreeSet<ChunkKey>> {
     wanted
 }
 
-/// What a shard has left to do about its stripes.
+/// Describes a shard's remaining work on stripes, if any.
 fn unfinished(shard: &AnyShard) -> Option<String> {
     if let Some(stripe) = shard.garbage(END_OF_TIME, 1).expect("the store works").first() {
         return Some(format!("{stripe} is garbage"));
@@ -44,7 +44,7 @@ fn unfinished(shard: &AnyShard) -> Option<String> {
     (count > 0).then(|| format!("{count} stripes of {} lack chunks: {:?}", shard.id(), shard.lacking(None, 1)))
 }
 
-/// Why the world is not at rest.
+/// Returns why the cluster is not yet quiescent.
 pub(super) fn unrest(world: &World) -> Option<String> {
     let map = world.true_map();
     if let Some(host) = map.hosts.iter().find(|host| world.map_of(host.id).epoch != map.epoch) {
@@ -74,14 +74,14 @@ pub(super) fn unrest(world: &World) -> Option<String> {
             return Some(format!("{drive} {has} {key:?}: {:?}", map.group(key.0.pg())));
         }
     }
-    // Each host has gone through its chunks since, and found nothing.
+    // Every host must have completed a clean scrub since the faults stopped.
     map.hosts.iter().filter_map(|entry| world.host(entry.id)).find_map(|host| match &*host.scrubs.borrow() {
         (0 | 1, _) if world.weather.scrubs => Some(format!("{} has not gone through its drives", host.id)),
         (_, found) => found.first().map(|found| format!("{}: {found}", host.id)),
     })
 }
 
-/// `forebay fsck`, again and again while the world is in use: it finds nothing.
+/// Runs `fsck` repeatedly during the workload; it must find nothing.
 pub(super) async fn inspect(world: Rc<World>) {
     let mut inspector = Inspector::new(FS, world.weather.shards, world.weather.active_ns);
     while !world.calm.get() {
@@ -93,7 +93,7 @@ pub(super) async fn inspect(world: Rc<World>) {
     }
 }
 
-/// Looks at everything once more.
+/// Runs the final checks.
 pub(super) async fn at_rest(world: &World, reader: &Program) {
     for shard in world.shard_ids() {
         let found = world.look(shard, |_, shard, _| shard.fsck().expect("the store works"));

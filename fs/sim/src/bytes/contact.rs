@@ -1,6 +1,5 @@
-//! How a client has shards answer it. Where they are replicated it looks for their leaders, makes itself known to them, stays so, and gives
-//! back what they ask for: the twin of `client`'s `shard.rs` and `leases.rs`, with the client's core of what it may believe. It believes
-//! where files' bytes are.
+//! A client's connection to the shards: finds leaders, registers, renews leases and releases revoked ones. Models
+//! `client`'s `shard.rs` and `leases.rs` around the real lease cache, and caches extent maps.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -20,16 +19,16 @@ use super::world::{FS, MS, World};
 use crate::host::next_replica;
 use crate::net::{Body, Node};
 
-/// Longest wait for one answer of a shard.
+/// Timeout of one shard call.
 const TIMEOUT_NS: u64 = 1_500 * MS;
-/// A client believes a lease for this part of its time only: clocks run apart.
+/// A client trusts a lease for only part of its duration, because clocks drift.
 const GOOD_NS: u64 = limits::LEASE_MS * MS / 10 * 9;
 const RENEW_NS: u64 = 2_500 * MS;
 const POLL_WAIT_MS: u32 = 2_500;
 const POLL_SLACK_NS: u64 = 1_000 * MS;
 const POLL_PAUSE_NS: u64 = 50 * MS;
 
-/// Where a file's bytes are, as its shard said, and what they were then.
+/// An extent map from a shard, with the file's contents at that moment.
 pub(super) struct Told {
     pub version: u64,
     pub extents: Vec<Extent>,
@@ -37,25 +36,25 @@ pub(super) struct Told {
     pub file: Vec<u8>,
 }
 
-/// What a shard says of a file.
+/// The result of requesting a file's extents.
 pub(super) enum Asked {
     Told(Rc<Told>),
-    /// It is not there any more.
+    /// The file no longer exists.
     Gone,
-    /// Nobody says.
+    /// No shard replied.
     Nothing,
 }
 
-/// See the module.
+/// One session's state towards the shards.
 pub(super) struct Contact {
     world: Rc<World>,
     node: Node,
     session: SessionId,
     cache: RefCell<LeaseCache>,
     leaders: RefCell<BTreeMap<ShardId, HostId>>,
-    /// One introduction at a time.
+    /// Allows one registration at a time.
     introducing: Mutex<()>,
-    /// The session has ended, and it has heard of that.
+    /// The client has learned that its session ended.
     is_over: Cell<bool>,
     maps: RefCell<BTreeMap<InodeId, Rc<Told>>>,
 }
@@ -74,7 +73,7 @@ impl Contact {
         })
     }
 
-    /// Makes itself known, and stays so for as long as a life goes on.
+    /// Spawns the tasks that keep the session registered for the duration of `life`.
     pub fn begin(self: &Rc<Self>, life: Life) {
         if self.world.replicas().is_some() {
             let shards = self.world.shard_ids();
@@ -83,7 +82,7 @@ impl Contact {
         }
     }
 
-    /// Keeps its session, whatever shards answer. The twin of `client`'s `session.rs`.
+    /// Renews the session independently of shard replies. Models `client`'s `session.rs`.
     async fn renew(self: Rc<Self>) {
         while !self.is_over.get() {
             self.world.renew(self.session);
@@ -91,7 +90,7 @@ impl Contact {
         }
     }
 
-    /// One attempt to have a shard answer a call; `note` is asked about the answer when and where it is given.
+    /// Makes one attempt at a shard call. `note` inspects the reply at the time and place it is produced.
     pub async fn ask<T: 'static>(
         &self,
         shard: ShardId,
@@ -109,10 +108,10 @@ impl Contact {
         self.world.ask_leader(self.node, shard, answer).await?
     }
 
-    /// Where a file's bytes are in a range, or in all of it where that may be believed afterwards.
+    /// Fetches the extents of a range, or of the whole file if they can be cached.
     pub async fn ask_for_map(&self, ino: InodeId, range: ByteRange) -> Asked {
         let range = if self.world.replicas().is_some() { ByteRange::between(0, u64::MAX) } else { range };
-        // Every other session reads as for a kernel's pages.
+        // Half of the sessions read as if filling the kernel's page cache.
         let must = self.session.0 % 2 == 1;
         let (fs, session, cred, op) = (FS, self.session, Cred::ROOT, ReadOp::Extents { ino, range, must });
         let was = move |world: &World, reply: &MetaReply| {
@@ -131,7 +130,7 @@ impl Contact {
         }
     }
 
-    /// Where a file's bytes are, if that is believed.
+    /// Returns a file's cached extent map if its lease is valid.
     pub fn believed_map(&self, ino: InodeId) -> Option<Rc<Told>> {
         let version = self.cache.borrow().attr(ino, self.world.tasks.now())?.version;
         self.maps.borrow().get(&ino).filter(|told| told.version == version).cloned()
@@ -151,7 +150,7 @@ impl Contact {
         }
     }
 
-    /// Calls whom it takes for a shard's leader.
+    /// Calls the presumed leader of a shard.
     async fn call<T: 'static>(
         &self,
         shard: ShardId,
@@ -194,7 +193,7 @@ impl Contact {
         answer
     }
 
-    /// Learns what an answer grants; nothing where the shard's leader does not know this client.
+    /// Records the leases that a reply grants. Returns `None` if the session is not registered with the leader.
     fn learn(&self, shard: ShardId, number: u64, ticket: Ticket, answer: MetaAnswer) -> Option<MetaReply> {
         if let MetaReply::Error(MetaError::NotIntroduced { .. }) = &answer.reply {
             self.start_over(shard, number);
@@ -208,7 +207,7 @@ impl Contact {
         Some(answer.reply)
     }
 
-    /// The introduction with this number does not count any more.
+    /// Discards the registration with this number.
     fn start_over(&self, shard: ShardId, number: u64) {
         let mut cache = self.cache.borrow_mut();
         if cache.number(shard) == number {
@@ -223,7 +222,7 @@ impl Contact {
         }
     }
 
-    /// The number by which a shard's leader knows this session, after an introduction where it has to be.
+    /// Returns the session's registration number at a shard's leader, registering first if needed.
     async fn introduce(&self, shard: ShardId) -> Option<u64> {
         let known = || Some(self.cache.borrow().number(shard)).filter(|number| *number != 0);
         if let Some(number) = known() {
@@ -242,7 +241,7 @@ impl Contact {
         let call = MetaCall::Read { fs: FS, session: self.session, cred: Cred::ROOT, op };
         match self.call(shard, self.world.next_number(), call, |_, _| ()).await?.0.reply {
             MetaReply::Introduced { number, .. } => {
-                // Answers of an earlier leader may have come in between.
+                // Replies from an earlier leader may have arrived meanwhile.
                 self.give_up_shared(shard);
                 self.cache.borrow_mut().introduced(shard, number, &[], good_until);
                 Some(number)
@@ -255,7 +254,7 @@ impl Contact {
         }
     }
 
-    /// Says to a shard's leader that this client is alive, and gives back what it asks for.
+    /// Polls a shard's leader to renew leases, and releases the ones that it revokes.
     async fn stay_known(self: Rc<Self>, shard: ShardId) {
         while !self.is_over.get() {
             let polled = match self.introduce(shard).await {
@@ -294,7 +293,7 @@ impl Contact {
         if !revokes.is_empty() {
             self.give_back(shard, number, &revokes).await?;
         }
-        // What was not given back is asked for again.
+        // The leader repeats any revocation that was not answered.
         self.cache.borrow_mut().renewed(shard, number, told, good_until);
         Some(())
     }
@@ -312,7 +311,7 @@ impl Contact {
 }
 
 impl World {
-    /// What the one copy of a shard says to a call; nothing where the host does not lead it.
+    /// Answers a call from an unreplicated shard, or returns `None` if the host does not lead it.
     async fn answer_from_copy(self: &Rc<Self>, host: HostId, shard: ShardId, call: MetaCall) -> Option<MetaReply> {
         match call {
             MetaCall::Mutate(mutation) => Some(self.submit(host, shard, Input::Mutate(mutation)).await),

@@ -1,4 +1,4 @@
-//! A drive's device: a medium, and a cache that power failure takes away; and what its host's store knows of it.
+//! A simulated device with a volatile write cache, and the index rows that its host stores for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,45 +8,45 @@ use forebay_types::Uuid;
 
 use crate::dice::Dice;
 
-/// Power fails in the middle of a write between sectors of so many bytes.
+/// A power failure tears writes at multiples of this size.
 const SECTOR: usize = 512;
 
-/// Whole blocks, one after the other.
+/// A write of consecutive whole blocks.
 struct Write {
     first: u64,
     bytes: Bytes,
 }
 
-/// See the module.
+/// A device's contents and injected faults.
 pub(super) struct Device {
     pub uuid: Uuid,
     layout: Layout,
-    /// How often a drive was opened on it.
+    /// Number of times a drive was opened on it.
     pub starts: u32,
-    /// What survives power failure, by number of the block; zeros where nothing was written.
+    /// The blocks that survive a power failure, by block number. Unwritten blocks are zero.
     medium: BTreeMap<u64, Bytes>,
     /// Blocks of the medium that cannot be read until they are written again.
     unreadable: BTreeSet<u64>,
-    /// Ended and not flushed, in their order.
+    /// Completed but unflushed writes, in order.
     cached: Vec<Write>,
-    /// Not ended, by the core's number.
+    /// Writes in flight, by the core's write number.
     flying: BTreeMap<u64, Write>,
-    /// It answers with errors only.
+    /// Every I/O fails.
     pub broken: bool,
-    /// It says that it has flushed when it has not.
+    /// Flushes are acknowledged but not performed.
     lies: bool,
-    /// How many of a thousand writes go astray.
+    /// Lost or misdirected writes per thousand.
     pub astray: u32,
-    /// It does not answer before.
+    /// I/O hangs until this time.
     pub stuck_until: u64,
     /// Every row of the drive's index that the host's store was given.
     rows: Vec<IndexRow>,
-    /// Blocks have rotted, or were not written where they should be: who reads all headers finds out more.
+    /// Blocks were corrupted or misdirected, so a full scan can find more than the index rows show.
     damaged: bool,
 }
 
 impl Device {
-    /// A new drive's device, with so many segments of 1 MiB.
+    /// Creates a formatted device with `segments` segments of 1 MiB.
     pub fn new(uuid: Uuid, segments: u64, lies: bool) -> Self {
         let layout = Layout::new((segments + 1) << 20, 1 << 20).expect("it is large enough");
         let mut device = Self {
@@ -101,7 +101,7 @@ impl Device {
         self.flying.insert(number, write);
     }
 
-    /// A write that is under way does not happen, or lands elsewhere; nobody is told.
+    /// Silently drops or misdirects a write in flight.
     pub fn lead_astray(&mut self, number: u64, dice: &mut Dice) {
         self.damaged = true;
         let segment_blocks = u64::from(self.layout.segment_bytes) / BLOCK as u64;
@@ -114,13 +114,13 @@ impl Device {
             0..=3 => write.bytes = Bytes::new(),
             4 => write.first = segment * segment_blocks,
             5 => write.first = segment * segment_blocks + dice.below(segment_blocks),
-            // In the place of another, all the blocks of which may be whole afterwards.
+            // Overwrite another record, which can leave all its blocks with valid checksums.
             _ if !records.is_empty() => write.first = *dice.pick(&records),
             _ => {}
         }
     }
 
-    /// A write has ended; whether it went well.
+    /// Completes a write, and returns whether it succeeded.
     pub fn end_write(&mut self, number: u64) -> bool {
         if !self.broken
             && let Some(write) = self.flying.remove(&number)
@@ -130,7 +130,7 @@ impl Device {
         !self.broken
     }
 
-    /// What a flush that begins now makes durable.
+    /// Returns the number of writes that a flush starting now covers.
     pub fn begin_flush(&self) -> usize {
         self.cached.len()
     }
@@ -144,7 +144,7 @@ impl Device {
         !self.broken
     }
 
-    /// Whole blocks as a reader gets them now; nothing where the device fails.
+    /// Reads whole blocks, or returns `None` on a device error.
     pub fn read(&self, segment: u32, offset: u32, bytes: usize) -> Option<Bytes> {
         let first = self.block(segment, offset);
         let mut out = Vec::with_capacity(bytes);
@@ -161,7 +161,7 @@ impl Device {
         (!self.broken).then(|| out.into())
     }
 
-    /// Of what was not flushed any part of any write may be there afterwards. It answers again.
+    /// Simulates a power failure, which keeps any prefix of each unflushed write and ends a hang.
     pub fn lose_power(&mut self, dice: &mut Dice) {
         self.stuck_until = 0;
         let flying = std::mem::take(&mut self.flying).into_values();
@@ -176,8 +176,8 @@ impl Device {
         self.lose_rows();
     }
 
-    /// The store has lost what it was given last, or some of all, or is from another time. Dice of its own, so that nothing else in a seed
-    /// depends on it.
+    /// Drops the newest index rows, the oldest or a random subset. Uses its own generator, so that the rest of a seed's
+    /// run is unaffected.
     fn lose_rows(&mut self) {
         let mut dice = Dice::new(u128::from_be_bytes(self.uuid.0) as u64 ^ (u64::from(self.starts) << 32));
         let some = dice.below(self.rows.len() as u64 + 1) as usize;
@@ -193,23 +193,23 @@ impl Device {
         self.rows.push(row);
     }
 
-    /// Bits of a block of the medium turn over.
+    /// Flips a bit in a block of the medium.
     pub fn rot(&mut self, segment: u32, offset: u32, dice: &mut Dice) {
         let number = self.block(segment, offset);
-        // It may still be in the cache, and is written over then.
+        // If the block is still in the cache, the flush overwrites the damage.
         let mut block = self.medium.get(&number).map_or_else(|| vec![0; BLOCK], |old| old.to_vec());
         block[dice.below(BLOCK as u64) as usize] ^= 1 << dice.below(8);
         self.medium.insert(number, block.into());
         self.damaged = true;
     }
 
-    /// A block of the medium cannot be read any more.
+    /// Makes a block unreadable.
     pub fn refuse(&mut self, segment: u32, offset: u32) {
         self.unreadable.insert(self.block(segment, offset));
         self.damaged = true;
     }
 
-    /// What opening the drive finds. With rows it is the same as without, on a device that keeps its promises.
+    /// Scans the device. On a healthy device the result must be the same with and without index rows.
     pub fn scan(&mut self) -> Recovered {
         if !self.damaged && !self.broken && !self.lies {
             let chunks = |indexed| {

@@ -1,4 +1,4 @@
-//! A drive that is open: the real core on a simulated device. The twin of `storage`'s `drive/engine.rs`.
+//! An open drive: the real core on a simulated device. Models `storage`'s `drive/engine.rs`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -19,10 +19,10 @@ use super::tasks::Life;
 use super::world::{MS, World};
 use crate::faults::Sabotage;
 
-/// Longest time that a device may take before its drive is given up: `IO_DEADLINE` of `storage`.
+/// A drive is closed if an I/O takes longer than this; equal to `IO_DEADLINE` in `storage`.
 pub(super) const IO_DEADLINE_NS: u64 = 30_000 * MS;
 
-/// Where a record is, and how many blocks its payload has.
+/// A record's segment, offset and number of payload blocks.
 pub(super) type Place = (u32, u32, u32);
 
 /// The bytes of blocks, and their checksums.
@@ -31,7 +31,7 @@ pub(super) type Blocks = (Bytes, Vec<u32>);
 enum Waiting {
     Change(Sender<Result<(), Refusal>>),
     Get(ChunkKey, Wanted, Sender<Result<Blocks, ChunkError>>),
-    /// Only where it is.
+    /// Only the record's location is wanted.
     Locate(Sender<Place>),
 }
 
@@ -45,7 +45,7 @@ struct Reading {
     info: ChunkInfo,
 }
 
-/// See the module.
+/// A drive core with its device and pending requests.
 pub(super) struct Drive {
     pub id: DriveId,
     world: Rc<World>,
@@ -56,11 +56,11 @@ pub(super) struct Drive {
     last_op: Cell<OpNumber>,
     failure: RefCell<String>,
     times: Cell<DeviceTimes>,
-    /// Its device did not answer, and is asked no more.
+    /// The device timed out and receives no more I/O.
     closed: Cell<bool>,
 }
 
-/// The checksums of blocks by the record that is in their place, whichever it is.
+/// Returns the blocks' checksums from whichever record is at that location, without checking its identity.
 fn found_there(wanted: &Wanted, head: &[u8], payload: &[u8]) -> Option<Vec<u32>> {
     let RecordKind::Chunk(chunk) = Record::decode(head).ok()?.kind else { return None };
     let crcs = chunk.crcs.get(wanted.blocks.start as usize..wanted.blocks.end as usize)?.to_vec();
@@ -68,7 +68,7 @@ fn found_there(wanted: &Wanted, head: &[u8], payload: &[u8]) -> Option<Vec<u32>>
 }
 
 impl Drive {
-    /// Opens what is on a device, which may have lost power.
+    /// Opens a drive, running crash recovery.
     pub fn open(world: &Rc<World>, life: Life, id: DriveId, device: Rc<RefCell<Device>>) -> Rc<Self> {
         let mut effects = Vec::new();
         device.borrow_mut().starts += 1;
@@ -136,7 +136,7 @@ impl Drive {
                     }
                 }
                 Effect::Done(op, result) => match self.waiting.borrow_mut().remove(&op) {
-                    // Nobody may wait any more.
+                    // The caller may have stopped waiting.
                     Some(Waiting::Change(reply)) => drop(reply.send(result.map(drop))),
                     Some(Waiting::Get((stripe, index), _, reply)) => {
                         let failed = |refusal| match refusal {
@@ -158,7 +158,7 @@ impl Drive {
         }
     }
 
-    /// Goes on when the device is done.
+    /// Runs `then` when the simulated I/O completes.
     fn after_io(self: &Rc<Self>, reads: bool, then: impl Future<Output = ()> + 'static) {
         let (me, took, begun) = (self.clone(), self.world.io_nanos(self.id), self.world.tasks.now());
         self.world.tasks.spawn(self.life, async move {
@@ -177,7 +177,7 @@ impl Drive {
         self.times.set(times);
     }
 
-    /// Waits for a device that is stuck; false where it is not waited for any more.
+    /// Waits for a hung device. Returns false if the deadline passes or the drive is closed.
     async fn answers(&self, since: u64) -> bool {
         let deadline = since + IO_DEADLINE_NS;
         while !self.closed.get() {
@@ -194,7 +194,7 @@ impl Drive {
         false
     }
 
-    /// The device answers no more: everyone is told, nothing is waited for.
+    /// Closes the drive after a timeout and fails all pending requests.
     fn give_up(&self) {
         self.closed.set(true);
         for waiting in self.waiting.take().into_values() {
@@ -210,7 +210,7 @@ impl Drive {
         ChunkError::Failed { drive: self.id, reason: reason.into() }
     }
 
-    /// Whether it was given up.
+    /// Whether the drive was closed after a timeout.
     pub fn is_closed(&self) -> bool {
         self.closed.get()
     }
@@ -222,7 +222,7 @@ impl Drive {
         ok
     }
 
-    /// The blocks to read; nothing where the caller asked for others than there are, or for none.
+    /// Returns the blocks to read, or `None` if the request's range is empty or out of bounds.
     fn wanted(&self, reading: &Reading) -> Option<Wanted> {
         let ((segment, offset), all) = (reading.place, Wanted::all_of(reading.info.chunk_bytes));
         let Purpose::Get(op) = reading.purpose else { return Some(all) };
@@ -315,7 +315,7 @@ impl Drive {
         answer.await.unwrap_or_else(|_| Err(self.failed("the drive is closed")))
     }
 
-    /// Where a chunk's record is; nothing where it is not there.
+    /// Returns the location of a chunk's record, if the drive has it.
     pub fn locate(self: &Rc<Self>, key: ChunkKey) -> Option<Place> {
         let (reply, mut answer) = oneshot::channel();
         let op = self.begin(Waiting::Locate(reply));
@@ -323,14 +323,14 @@ impl Drive {
         answer.try_recv().ok().flatten()
     }
 
-    /// Whether a chunk is there with these bytes, at this moment.
+    /// Whether the device currently holds the chunk with these checksums.
     pub fn has(self: &Rc<Self>, key: ChunkKey, crcs: &[u32]) -> bool {
         let Some((segment, offset, blocks)) = self.locate(key) else { return false };
         let payload = self.device.borrow().read(segment, offset + BLOCK as u32, blocks as usize * BLOCK);
         payload.is_some_and(|payload| crc::verify(&payload, crcs).is_ok())
     }
 
-    /// Chunks after `after`, and whether there are no more; nothing where the drive was given up.
+    /// Lists chunks after `after`, and whether that is the end. Returns `None` if the drive is closed.
     pub fn list(&self, after: Option<ChunkKey>, limit: usize, intact: bool) -> Option<(Vec<ChunkKey>, bool)> {
         (!self.closed.get()).then(|| self.core.borrow().list(after, limit, intact))
     }

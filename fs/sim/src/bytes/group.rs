@@ -1,4 +1,4 @@
-//! The cluster group: its core, on the host that leads shard 0, whose log keeps what the core decides. The twin of `server`'s
+//! The cluster group: its real core, on the leader of shard 0, persisted in that shard's log. Models `server`'s
 //! `cluster_service.rs`.
 
 use std::rc::Rc;
@@ -17,11 +17,11 @@ use super::metadata::{Metadata, OUTSIDE};
 use super::world::{MS, World};
 use crate::net::Node;
 
-/// The cluster group's leader stood still where it has not looked for so long.
+/// A gap this long between ticks means that the leader itself was stalled.
 const STOOD_STILL_MS: u64 = 5_000;
-/// Pause of an administrator whom nobody answers.
+/// An administrator's delay before retrying.
 const AGAIN_NS: u64 = 500 * MS;
-/// The shard whose group the cluster group is.
+/// The shard that hosts the cluster group.
 const SHARD: ShardId = ShardId(0);
 
 /// The core, in the term in which it was loaded.
@@ -31,11 +31,11 @@ pub(super) struct Led {
 }
 
 impl World {
-    /// Asks the cluster group, which is led from where shard 0 is.
+    /// Sends a request to the leader of shard 0.
     pub async fn ask_group(self: &Rc<Self>, from: Node, request: ClusterRequest) -> Option<ClusterReply> {
         let asked = |host: Rc<Host>| async move {
             if let Metadata::OneCopy(_) = host.world.metadata {
-                // As long as its log takes.
+                // Simulate the log's flush latency.
                 host.world.tasks.sleep(host.world.flush_nanos()).await;
             }
             host.world.leads(host.id, SHARD)?;
@@ -44,7 +44,8 @@ impl World {
         self.ask_leader(from, SHARD, asked).await?
     }
 
-    /// What the cluster group answers on a host, after its log has what it has decided; nothing where the host does not lead it.
+    /// Handles a request on a host and replies once its effects are logged. Returns `None` if the host is not the
+    /// leader.
     async fn handle(self: &Rc<Self>, host: HostId, request: ClusterRequest) -> Option<ClusterReply> {
         let handle = |core: &mut Cluster, now_ms| {
             let outcome = core.handle(now_ms, request, true);
@@ -53,14 +54,14 @@ impl World {
         self.with_group(host, handle).await
     }
 
-    /// An administrator's request, each a new one; what it came to, or why it was refused.
+    /// Sends a new administrative request, and returns the reply or the reason for refusal.
     pub async fn administer(self: &Rc<Self>, request: AdminRequest) -> Result<ClusterReply, String> {
         let id = Uuid(u128::from(self.next_number()).to_be_bytes());
         let request = ClusterRequest::Admin { id, request };
         let reply = match (&self.metadata, self.leader(SHARD)) {
             (Metadata::OneCopy(_), None) => None,
             (Metadata::OneCopy(_), Some(leader)) => self.handle(leader, request).await,
-            // By the same name until it is answered: it may have been done.
+            // Retry with the same id, because the request may already have been applied.
             (Metadata::Replicated(_), _) => loop {
                 match self.ask_group(OUTSIDE, request.clone()).await {
                     None => self.tasks.sleep(AGAIN_NS).await,
@@ -75,8 +76,8 @@ impl World {
         }
     }
 
-    /// Has the core on a host do something, and its log keep what that comes to; nothing where the host does not lead the group, or does
-    /// not any more by then.
+    /// Runs `act` on a host's core and logs the result. Returns `None` if the host is not the leader, or loses
+    /// leadership meanwhile.
     async fn with_group<T>(
         self: &Rc<Self>,
         host: HostId,
@@ -95,12 +96,12 @@ impl World {
         if self.keep(host, stores).await && self.leads(host, SHARD) == Some(term) {
             return Some(answer);
         }
-        // The next leader's begins with what the log has.
+        // The next leader reloads the core from the log.
         *led = None;
         None
     }
 
-    /// Puts what the core has decided into the log; whether it is there.
+    /// Logs the core's decisions, and returns whether they were committed.
     async fn keep(self: &Rc<Self>, host: HostId, stores: Batch) -> bool {
         if stores.is_empty() {
             return self.read_led(host, SHARD, |_| ()).is_some();
@@ -115,7 +116,7 @@ impl World {
         kept == MetaReply::Done
     }
 
-    /// Time goes on for the cluster group, if a host leads it.
+    /// Advances the cluster group's clock, if this host leads it.
     pub async fn tick_group(self: &Rc<Self>, host: HostId, since_ms: u64) {
         let tick = |core: &mut Cluster, now_ms| {
             if since_ms >= STOOD_STILL_MS {
@@ -123,11 +124,11 @@ impl World {
             }
             ((), core.tick(now_ms))
         };
-        // What is not kept now is decided again, here or by the next leader.
+        // A decision that is not logged now is made again, here or by the next leader.
         self.with_group(host, tick).await;
     }
 
-    /// The map as the log has it.
+    /// Returns the latest committed cluster map.
     pub fn true_map(&self) -> ClusterMap {
         self.newest_map.borrow().clone()
     }

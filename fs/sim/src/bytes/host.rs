@@ -1,5 +1,5 @@
-//! A host while it runs: its drives' chunk service, and what it does by itself. The twin of `server`'s `drives.rs`, `damage.rs`,
-//! `garbage.rs`, `reconcile.rs`, `scrub.rs` and `heartbeat.rs`; without their paces, as time costs nothing here.
+//! A running storage host: its chunk service and background tasks. Models `server`'s `drives.rs`, `damage.rs`,
+//! `garbage.rs`, `reconcile.rs`, `scrub.rs` and `heartbeat.rs`, without rate limits.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,21 +25,21 @@ use crate::net::Node;
 
 const BEAT_NS: u64 = 500 * MS;
 const SECOND_NS: u64 = 1_000 * MS;
-/// Longest wait for an answer that says how quick a host is.
+/// Timeout of a latency probe.
 const ANSWER_NS: u64 = 1_000 * MS;
 const LOOK_NS: u64 = 1_000 * MS;
-/// Shards are asked about all stripes again after this: sooner than in earnest, so that it matters.
+/// Interval between checks of all stripes with their shards; shorter than in production so that runs exercise it.
 const ASK_AGAIN_NS: u64 = 40_000 * MS;
 const SCRUB_EVERY_NS: u64 = 30_000 * MS;
 const LISTED: usize = 64;
 
-/// Keeps what is erased by a map and what is put and told by others apart.
+/// A lock that separates erasing by the cluster map from puts and listings.
 #[derive(Default)]
 struct Gate {
     inside: Cell<u32>,
-    /// Whether somebody erases, or waits to.
+    /// Whether an eraser holds the lock or waits for it.
     alone: Cell<bool>,
-    /// The latest epoch of anybody who has put or listed.
+    /// The highest epoch of any put or listing.
     seen: Cell<u64>,
 }
 
@@ -48,7 +48,7 @@ struct Slot {
     gate: Gate,
 }
 
-/// Leaves the gate.
+/// Releases the shared lock when dropped.
 struct Inside(Rc<Slot>);
 
 impl Drop for Inside {
@@ -65,20 +65,20 @@ impl Drop for Alone {
     }
 }
 
-/// See the module.
+/// The volatile state of one run of a host.
 pub(super) struct Host {
     pub id: HostId,
     pub life: Life,
     pub world: Rc<World>,
     pub map: RefCell<Rc<ClusterMap>>,
     slots: RefCell<BTreeMap<DriveId, Rc<Slot>>>,
-    /// Chunks found lost or damaged, that their shards have not been told of.
+    /// Lost or corrupt chunks that have not been reported to their shards.
     untold: RefCell<BTreeSet<(DriveId, ChunkKey)>>,
     pub progress: RefCell<BTreeMap<SlotKey, SlotProgress>>,
     pub lacking: RefCell<BTreeMap<ShardId, u64>>,
-    /// How quickly others answer it.
+    /// Latency of other hosts' replies.
     pulse: RefCell<Pulse>,
-    /// Scrubs that have ended, and what the last one found wrong, or why it had to leave something out.
+    /// Number of completed scrubs, and what the last one found or skipped.
     pub scrubs: RefCell<(u64, Vec<String>)>,
 }
 
@@ -127,7 +127,7 @@ impl Host {
         self.slots.borrow().get(&drive).map(|slot| slot.drive.clone())
     }
 
-    /// Whether it has given up a drive.
+    /// Whether any drive was closed after a timeout.
     pub fn has_closed_drives(&self) -> bool {
         self.slots.borrow().values().any(|slot| slot.drive.is_closed())
     }
@@ -147,7 +147,7 @@ impl Host {
         }
     }
 
-    /// Waits until it is so, looking more rarely where it takes long, as with a drive that does not answer.
+    /// Polls until the condition holds, less often during long waits such as for a hung drive.
     async fn wait_until(&self, is_so: impl Fn() -> bool) {
         let mut looks = 0;
         while !is_so() {
@@ -195,14 +195,14 @@ impl Host {
             other => ChunkError::Failed { drive, reason: format!("{other:?}") },
         })?;
         self.untold.borrow_mut().remove(&(drive, key));
-        // It is not written where it is there already, which may not be as the drive believes.
+        // The drive skips a put of a chunk that it has indexed, but that copy may be silently damaged.
         if slot.drive.has(key, &crcs) {
             self.world.book.borrow_mut().keeps(drive, key);
         }
         Ok(self.world.receipt_key.seal_receipt(drive, stripe, index, bytes))
     }
 
-    /// Reads blocks of a chunk; with `checked`, what is damaged is found here.
+    /// Reads blocks of a chunk. With `checked`, the host verifies them and notices corruption.
     pub async fn get(self: Rc<Self>, get: GetChunk, checked: bool) -> Result<Blocks, ChunkError> {
         let GetChunk { drive, stripe, index, first_block, blocks } = get;
         if !self.may_have(drive, (stripe, index)) {
@@ -229,12 +229,12 @@ impl Host {
     /// Erases chunks.
     pub async fn delete(self: Rc<Self>, drive: DriveId, keys: Vec<ChunkKey>) -> bool {
         let Ok(slot) = self.slot(drive) else { return false };
-        // Whether or not anybody hears that it was done.
+        // The erasure counts even if the reply is lost.
         self.world.book.borrow_mut().erases(drive, &keys);
         slot.drive.delete(keys).await.is_ok()
     }
 
-    /// Chunks of a drive after `after`, without damaged ones, and whether there are no more.
+    /// Lists a drive's intact chunks after `after`, and whether that is the end.
     pub async fn list(
         self: Rc<Self>,
         drive: DriveId,
@@ -254,7 +254,7 @@ impl Host {
         self.world.shard_ids().filter(|shard| self.world.leads(self.id, *shard).is_some()).collect()
     }
 
-    /// Signs of life, and newer maps.
+    /// Sends heartbeats and fetches newer maps.
     async fn beat(self: Rc<Self>) {
         loop {
             self.world.tasks.sleep(BEAT_NS).await;
@@ -288,7 +288,7 @@ impl Host {
         }
     }
 
-    /// Finds out how quickly others answer: by messages of their own, where in earnest those of the replicas tell it.
+    /// Measures other hosts' latency with probes. Production derives it from Raft traffic.
     async fn ask_others(self: Rc<Self>) {
         loop {
             self.world.tasks.sleep(BEAT_NS).await;
@@ -318,7 +318,7 @@ impl Host {
         }
     }
 
-    /// Tells shards of chunks that are lost.
+    /// Reports lost chunks to their shards.
     async fn tell_damage(self: Rc<Self>) {
         loop {
             self.world.tasks.sleep(LOOK_NS).await;
@@ -335,7 +335,7 @@ impl Host {
         }
     }
 
-    /// Has a shard restore what it counts on of chunks that a drive has lost; which that is.
+    /// Reports a drive's lost chunks to a shard, and returns those that the shard relied on and will rebuild.
     async fn tell_lost(&self, shard: ShardId, drive: DriveId, chunks: Vec<ChunkKey>) -> Option<Vec<ChunkKey>> {
         let tell = move |host: Rc<Host>| async move {
             let map = host.map();
@@ -358,7 +358,7 @@ impl Host {
         self.world.ask_leader(Node::Host(self.id), shard, tell).await?
     }
 
-    /// Erases stripes that nothing names any more, of shards that are led from here.
+    /// Erases the unreferenced stripes of shards that this host leads.
     async fn collect_garbage(self: Rc<Self>) {
         let mut partly: BTreeMap<StripeId, BTreeSet<(u8, DriveId)>> = BTreeMap::new();
         loop {
@@ -375,7 +375,7 @@ impl Host {
         }
     }
 
-    /// Erases what can be reached; the stripes of which nothing is left.
+    /// Erases the reachable chunks, and returns the stripes that are now fully erased.
     async fn erase(
         &self,
         stripes: &[StripeId],
@@ -418,7 +418,7 @@ impl Host {
         done
     }
 
-    /// Erases chunks of slots that drives do not have any more, and of stripes that are no more.
+    /// Erases chunks of slots that have moved away and of stripes that no longer exist.
     async fn reconcile(self: Rc<Self>) {
         let (mut done, mut asked): (Option<Rc<ClusterMap>>, Option<u64>) = (None, None);
         let stored = self.map();
@@ -477,7 +477,7 @@ impl Host {
         }
     }
 
-    /// Erases chunks of stripes that are no more; whether all shards have answered.
+    /// Erases chunks of stripes that no longer exist. Returns whether all shards replied.
     async fn erase_gone(&self, slot: &Rc<Slot>, chunks: Vec<ChunkKey>) -> bool {
         let mut of_shard: BTreeMap<ShardId, Vec<ChunkKey>> = BTreeMap::new();
         chunks.into_iter().for_each(|key| of_shard.entry(key.0.shard()).or_default().push(key));
@@ -503,7 +503,7 @@ impl Host {
         complete
     }
 
-    /// Goes through the chunks of its drives again and again.
+    /// Scrubs the host's drives repeatedly.
     async fn scrub(self: Rc<Self>) {
         if !self.world.weather.scrubs {
             return;
@@ -528,7 +528,7 @@ impl Host {
         }
     }
 
-    /// What is wrong with the chunks of a shard in a slot.
+    /// Scrubs one shard's chunks in a slot, and describes any problem.
     async fn scrub_slot(&self, drive: DriveId, pg: PgId, index: u8, shard: ShardId) -> Option<String> {
         let live = move |host: Rc<Host>| async move {
             let all =
@@ -553,7 +553,7 @@ impl Host {
         told.is_none_or(|lost| !lost.is_empty()).then(|| format!("{drive} has lost {lost:?}"))
     }
 
-    /// The cluster group's clock, where it is led from here.
+    /// Ticks the cluster group while this host leads it.
     async fn run_group(self: Rc<Self>) {
         let mut looked = self.world.tasks.now();
         loop {

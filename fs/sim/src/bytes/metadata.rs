@@ -1,5 +1,5 @@
-//! What this world wants of metadata, whichever way shards are kept: in one copy each ([`super::shards`]), or by replicas on the hosts
-//! ([`super::replicas`]).
+//! The data-path simulation's interface to metadata, over either unreplicated shards ([`super::shards`]) or Raft
+//! replicas ([`super::replicas`]).
 
 use std::rc::Rc;
 
@@ -19,20 +19,20 @@ use crate::net::Node;
 
 pub(super) type AnyShard = Shard<Store>;
 
-/// Longest wait for a shard's leader.
+/// Timeout of a call to a shard's leader.
 const ASK_NS: u64 = 3_000 * MS;
-/// Pause before whoever leads a shard is looked for again.
+/// Delay before looking for a shard's leader again.
 const AGAIN_NS: u64 = 50 * MS;
-/// Who sees to the cluster from outside.
+/// The node that administrative requests come from.
 pub(super) const OUTSIDE: Node = Node::Client(u32::MAX);
 
-/// See the module.
+/// The metadata implementation of a run.
 pub(super) enum Metadata {
     OneCopy(Shards),
     Replicated(Box<Replicas>),
 }
 
-/// The refusal of who does not lead.
+/// The reply of a host that is not the leader.
 pub(super) fn not_served(shard: ShardId) -> MetaReply {
     MetaReply::Error(MetaError::NotServed { shard, epoch: Epoch(0), leader: None })
 }
@@ -42,7 +42,7 @@ impl World {
         (0..self.weather.shards).map(ShardId)
     }
 
-    /// Who leads a shard, if anybody does.
+    /// Returns a shard's leader, if it has one.
     pub fn leader(&self, shard: ShardId) -> Option<HostId> {
         match &self.metadata {
             Metadata::OneCopy(shards) => shards.leader(shard),
@@ -58,7 +58,7 @@ impl World {
         }
     }
 
-    /// What a shard says that a host leads beyond doubt.
+    /// Reads a shard on a host whose leadership is confirmed.
     pub fn read_led<T>(&self, host: HostId, shard: ShardId, read: impl FnOnce(&AnyShard) -> T) -> Option<T> {
         match &self.metadata {
             Metadata::OneCopy(shards) => shards.read_led(host, shard, read),
@@ -66,7 +66,7 @@ impl World {
         }
     }
 
-    /// What a shard says as it is applied on a host, whoever leads it.
+    /// Reads a host's applied state of a shard, whether or not it leads.
     pub fn read_applied<T>(&self, host: HostId, shard: ShardId, read: impl FnOnce(&AnyShard) -> T) -> Option<T> {
         match &self.metadata {
             Metadata::OneCopy(shards) => Some(read(&shards.get(shard).borrow().shard)),
@@ -74,7 +74,7 @@ impl World {
         }
     }
 
-    /// Looks at a shard as it is now, with who leads it; nothing where nobody can say.
+    /// Inspects a shard's current state and leader. Returns `None` if no replica is authoritative.
     pub fn look<T>(
         &self,
         shard: ShardId,
@@ -86,7 +86,7 @@ impl World {
         }
     }
 
-    /// What a host says of its replicas with its signs of life.
+    /// Returns the replica status that a host sends with its heartbeats.
     pub fn replica_status(&self, host: HostId) -> Vec<ReplicaStatus> {
         match &self.metadata {
             Metadata::OneCopy(shards) => shards.status(host, &self.true_map()),
@@ -102,7 +102,7 @@ impl World {
         }
     }
 
-    /// Has a shard that a host leads carry something out, after its log has it.
+    /// Logs and applies an input on a shard that the host leads.
     pub async fn submit(self: &Rc<Self>, host: HostId, shard: ShardId, input: Input) -> MetaReply {
         match &self.metadata {
             Metadata::OneCopy(_) => self.submit_to_copy(host, shard, input).await,
@@ -110,8 +110,8 @@ impl World {
         }
     }
 
-    /// Has whoever leads a shard carry out an operation of the world's own, and waits until that is done. It may have been done before where
-    /// nobody has answered.
+    /// Runs one of the simulator's own operations on a shard's leader, retrying until it is answered. An unanswered
+    /// attempt may also have taken effect.
     pub async fn carry_out(self: &Rc<Self>, shard: ShardId, op: MutateOp) -> MetaReply {
         let own = |sequence| {
             let (id, op) = (OpId { session: OWN, sequence }, op.clone());
@@ -121,7 +121,7 @@ impl World {
             return self.carry_out_by(&self.true_map(), shard, own(self.next_number()));
         }
         loop {
-            // Hosts' own are named by the time as well, and older ones count as answered.
+            // As for hosts' own operations, the sequence number comes from the clock, and older ones count as answered.
             let input = own(self.wall().as_nanos() as u64 + self.next_number() % MS);
             let submit = |host: Rc<Host>| async move { host.world.submit(host.id, shard, input).await };
             match self.ask_leader(OUTSIDE, shard, submit).await {
@@ -132,7 +132,7 @@ impl World {
         }
     }
 
-    /// Has the leader of a shard do something.
+    /// Runs `act` on a shard's leader.
     pub async fn ask_leader<T: 'static, F: Future<Output = T> + 'static>(
         self: &Rc<Self>,
         from: Node,
@@ -143,7 +143,7 @@ impl World {
         self.call(from, leader, ASK_NS, act).await
     }
 
-    /// The first replica that has applied an entry tells of it.
+    /// Updates the oracle when the first replica applies an entry.
     pub fn hear(&self, news: News) {
         let mut book = self.book.borrow_mut();
         match news {

@@ -1,4 +1,4 @@
-//! Who works in the world of bytes, and what happens to it.
+//! Starts the data-path simulation's clients and injects its faults.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -16,9 +16,9 @@ use super::tasks::Life;
 use super::world::{MS, World};
 use crate::net::Node;
 
-/// How often each mishap is drawn for.
+/// Interval at which each kind of fault is drawn.
 const LOOK_NS: u64 = 100 * MS;
-/// A crash is set for one of so many effect boundaries that come next: more than one stripe and its commit have.
+/// A crash is scheduled within this many effect boundaries, which is more than one stripe and its commit have.
 const BOUNDARIES_AHEAD: u64 = 100;
 
 struct Worker {
@@ -27,17 +27,17 @@ struct Worker {
     done: Rc<Cell<bool>>,
 }
 
-/// Programs, and those that have died.
+/// The running programs, and the sessions of crashed ones.
 pub(super) struct Crew {
     workers: Rc<RefCell<Vec<Worker>>>,
     dead: Rc<RefCell<Vec<SessionId>>>,
     errands: Errands,
 }
 
-/// What administrators are still at, and why it does not get on.
+/// Unfinished administrative tasks, each with its last refusal.
 type Errands = Rc<RefCell<BTreeMap<String, String>>>;
 
-/// Asks until it is done.
+/// Repeats an administrative request until it succeeds.
 async fn insist(world: &Rc<World>, errands: &Errands, what: &str, ask: impl Fn() -> Option<AdminRequest>) {
     while let Some(request) = ask() {
         match world.administer(request).await {
@@ -50,7 +50,7 @@ async fn insist(world: &Rc<World>, errands: &Errands, what: &str, ask: impl Fn()
 }
 
 impl Crew {
-    /// Begins everything.
+    /// Starts the clients and the fault injectors.
     pub fn begin(world: &Rc<World>, directories: Vec<InodeId>) -> Self {
         let crew = Self { workers: Rc::default(), dead: Rc::default(), errands: Rc::default() };
         world.boundaries.crash_after.set(world.weather.crash_after);
@@ -77,15 +77,15 @@ impl Crew {
                     };
                     world.tasks.end(life);
                     if world.weather.buffers || world.weather.replicates {
-                        // What it has on its way must not come after what its successor does.
+                        // Its requests in flight must not land after its successor's.
                         end_session(&world, program.session).await;
                     }
                     dead.borrow_mut().push(program.session);
-                    // Whoever is next goes on with its files: else there would be more and more of them.
+                    // The successor takes over its files, to keep the number of files bounded.
                     let next = hire(&world, number, &directories, program.files());
                     workers.borrow_mut()[number as usize] = next;
                 }
-                // Some are ended while others work.
+                // End some dead sessions while the workload runs.
                 let ended = if world.dice.borrow_mut().chance(20) { dead.borrow_mut().pop() } else { None };
                 if let Some(session) = ended {
                     end_session(&world, session).await;
@@ -95,7 +95,7 @@ impl Crew {
         crew
     }
 
-    /// Nothing goes wrong any more, and everybody is there.
+    /// Stops injecting faults, and restores all hosts and links.
     pub fn calm(&self, world: &Rc<World>) {
         world.calm.set(true);
         world.reach_all();
@@ -104,14 +104,14 @@ impl Crew {
         world.hosts().into_iter().for_each(|host| world.start(host));
     }
 
-    /// What is still to be done.
+    /// Describes unfinished work, if any.
     pub fn is_busy(&self) -> Option<String> {
         let errand = self.errands.borrow().first_key_value().map(|(what, reason)| format!("{what}: {reason}"));
         let works = self.workers.borrow().iter().any(|worker| !worker.done.get());
         errand.or_else(|| works.then(|| "programs wait for something".into()))
     }
 
-    /// All sessions that there were.
+    /// Returns every session that the run has created.
     pub fn sessions(&self, world: &World) -> Vec<SessionId> {
         let mut all = self.dead.borrow().clone();
         all.extend(self.workers.borrow().iter().map(|worker| worker.program.session));
@@ -135,7 +135,7 @@ fn hire(world: &Rc<World>, number: u32, directories: &[InodeId], files: Vec<(Ino
     Worker { life, program, done }
 }
 
-/// Ends a session; nothing of it is carried out afterwards.
+/// Ends a session, so that none of its requests is applied afterwards.
 pub(super) async fn end_session(world: &Rc<World>, session: SessionId) {
     world.note_ended(session);
     for shard in world.shard_ids() {
@@ -148,7 +148,7 @@ fn any_host(world: &World) -> HostId {
     *world.dice.borrow_mut().pick(&hosts)
 }
 
-/// Hosts crash, stand still, and are cut off; others join.
+/// Crashes, pauses and partitions hosts, and adds new ones.
 async fn hosts(world: Rc<World>) {
     let mut joins = world.weather.joins;
     while !world.calm.get() {
@@ -182,7 +182,7 @@ async fn hosts(world: Rc<World>) {
     }
 }
 
-/// Blocks rot, and drives break and are replaced, where all that is promised to be safe stays so.
+/// Corrupts blocks and breaks drives, but only while the durability guarantee still holds.
 async fn drives(world: Rc<World>, errands: Errands) {
     while !world.calm.get() {
         world.tasks.sleep(LOOK_NS).await;
@@ -202,7 +202,7 @@ async fn drives(world: Rc<World>, errands: Errands) {
             errands.borrow_mut().insert(format!("replace {}", entry.id), String::new());
             world.tasks.spawn(Life::WORLD, replace(world.clone(), entry.host, entry.id, errands.clone()));
         } else if !held.is_empty() {
-            // One block, or many where a part of the medium goes.
+            // Corrupt one block, or many to simulate a failed region.
             let count = if world.dice.borrow_mut().chance(300) { world.dice.borrow_mut().between(2, 20) } else { 1 };
             for _ in 0..count {
                 let mut dice = world.dice.borrow_mut();
@@ -223,7 +223,7 @@ async fn drives(world: Rc<World>, errands: Errands) {
     }
 }
 
-/// Drives stop answering: for a while, or until somebody starts their host again.
+/// Hangs drives, either temporarily or until their host restarts.
 async fn stalls(world: Rc<World>) {
     while !world.calm.get() {
         world.tasks.sleep(LOOK_NS).await;
@@ -231,7 +231,7 @@ async fn stalls(world: Rc<World>) {
             continue;
         }
         let entry = world.dice.borrow_mut().pick(&world.true_map().drives).clone();
-        // A host that starts again has its devices start again too.
+        // Restarting a host also resets its devices.
         let device = world.host(entry.host).and_then(|_| world.device(entry.host, entry.uuid));
         let Some(device) = device else { continue };
         let noticed = {
@@ -253,7 +253,7 @@ async fn stalls(world: Rc<World>) {
     }
 }
 
-/// An administrator puts another drive in the place of a broken one.
+/// Replaces a broken drive as an administrator would.
 async fn replace(world: Rc<World>, host: HostId, broken: DriveId, errands: Errands) {
     let after = world.dice.borrow_mut().between(1_000 * MS, 30_000 * MS);
     world.tasks.sleep(after).await;
@@ -264,7 +264,7 @@ async fn replace(world: Rc<World>, host: HostId, broken: DriveId, errands: Erran
         Some(AdminRequest::AddDrives { host, drives: vec![new] })
     };
     insist(&world, &errands, &what, add).await;
-    // Refused while it is needed; and somebody else may take it back before it is gone.
+    // Removal is refused while the drive is needed, and another task may cancel the drain meanwhile.
     let remove = || {
         let is_drained = world.true_map().drive(broken)?.draining;
         Some(match is_drained {
@@ -278,7 +278,7 @@ async fn replace(world: Rc<World>, host: HostId, broken: DriveId, errands: Erran
     }
 }
 
-/// Hosts and drives are drained, and taken back.
+/// Drains hosts and drives, and cancels the drains.
 async fn drains(world: Rc<World>, errands: Errands) {
     while !world.calm.get() {
         world.tasks.sleep(LOOK_NS).await;

@@ -1,17 +1,16 @@
-//! Bytes and drives of a whole cluster, in a world of their own.
+//! The data-path simulation: file data and drives of a whole cluster.
 //!
-//! Drives, the cluster group with what it decides about placement, rebuilds, balance and health, the shards with what they know of
-//! stripes, what clients keep back of what was written and what they keep of what they read, and what is packed are the real cores.
-//! Around them hosts crash and lose what their devices had not flushed, stand still, are cut off, are
-//! drained and join; leaders change; messages get lost; drives break and are replaced, stop answering, or do not write what they say
-//! that they have written, and blocks of them rot: but never so much at once that more is lost than was promised to be safe.
+//! It runs the real cores of drives, of the cluster group (placement, rebuild, balancing, health), of shards' stripe
+//! accounting, and of client write-back, read caching and defragmentation. Hosts crash and lose unflushed writes,
+//! stall, are partitioned, drain and join. Leaders change and messages are lost. Drives break, hang, lose writes and
+//! corrupt blocks. Faults never exceed what the erasure code must survive.
 //!
-//! What must hold: a read tells the bytes that were written there, whatever has happened to the drives since; and at rest
-//! every stripe that a file names has all of its chunks where they should be, and drives have nothing else ([`check`]).
+//! Every read must return the data that was written. Once the cluster is quiescent, every referenced stripe must have
+//! all its chunks on the right drives, and drives must hold nothing else ([`check`]).
 //!
-//! Metadata is there in two ways ([`metadata`]): as it is in earnest, replicas of shards on the hosts that have the drives, which crash, stand still and
-//! are cut off with them ([`replicas`]); or simple, a shard being one copy that its leaders share ([`shards`]). What is a task in a shell is
-//! one here ([`tasks`]), so twins read like what they are twins of.
+//! [`metadata`] is either replicated on the hosts and subject to their faults, as in production ([`replicas`]), or one
+//! shared copy per shard ([`shards`]). Each production task is also a task here ([`tasks`]), so the models read like
+//! the code that they stand for.
 
 mod book;
 mod boundaries;
@@ -51,11 +50,11 @@ use programs::Program;
 use weather::Reach;
 use world::{MS, World};
 
-/// Longest time until everything has come to rest, and how often that is looked for.
+/// Time limit for reaching quiescence, and the interval between checks.
 const REST_NS: u64 = 900_000 * MS;
 const LOOK_NS: u64 = 1_000 * MS;
 
-/// The root, and a directory in each shard: files are in the shard of theirs.
+/// Creates the root and one directory per shard. Files live in their directory's shard.
 async fn directories(world: Rc<World>) -> Vec<InodeId> {
     world.carry_out(InodeId::ROOT.shard(), MutateOp::MakeRoot).await;
     let mut found = vec![InodeId::ROOT];
@@ -74,8 +73,8 @@ async fn directories(world: Rc<World>) -> Vec<InodeId> {
     found
 }
 
-/// Does what comes before everything else, and lets time pass until it is done; nothing where that does not happen. With one copy of each
-/// shard it takes no time.
+/// Runs setup work to completion, advancing time as needed. Returns `None` if it never completes. With unreplicated
+/// shards it takes no time.
 fn first<T: 'static>(world: &Rc<World>, mut work: impl Future<Output = T> + Unpin + 'static) -> Option<T> {
     if let Some(done) = (&mut work).now_or_never() {
         return Some(done);
@@ -87,7 +86,7 @@ fn first<T: 'static>(world: &Rc<World>, mut work: impl Future<Output = T> + Unpi
     done.take()
 }
 
-/// Lets time pass until it is so; otherwise says why it is not.
+/// Advances time until `unrest` returns `None`, and otherwise reports its reason as a violation.
 fn rest(world: &World, unrest: impl Fn() -> Option<String>) {
     let end = world.tasks.now() + REST_NS;
     while let Some(reason) = unrest() {
@@ -105,19 +104,20 @@ fn rest(world: &World, unrest: impl Fn() -> Option<String>) {
     }
 }
 
-/// Runs the world of bytes of a seed. With `sabotage` something in it is broken on purpose.
+/// Runs the data-path simulation for a seed with unreplicated shards, optionally with an injected bug.
 #[must_use]
 pub fn run_bytes(seed: u64, sabotage: Option<Sabotage>) -> Outcome {
     run_in(World::new(seed, sabotage, Reach::Devices))
 }
 
-/// [`run_bytes`] with the metadata that there is in earnest: replicas of shards on the hosts that have the drives.
+/// Like [`run_bytes`], but with shards replicated on the hosts as in production.
 #[must_use]
 pub fn run_whole(seed: u64, sabotage: Option<Sabotage>) -> Outcome {
     run_in(World::new(seed, sabotage, Reach::Copies))
 }
 
-/// A brief [`run_whole`] in which one thing goes wrong: a crash at the effect boundary with this number, from 0 on. None where the run has fewer.
+/// A short [`run_whole`] whose only fault is a crash at the given effect boundary, counted from 0. Returns `None` if
+/// the run has fewer boundaries.
 #[must_use]
 pub fn run_crashed(seed: u64, boundary: u64, victims: Victims, sabotage: Option<Sabotage>) -> Option<Outcome> {
     let world = World::brief(seed, (boundary, victims), sabotage);
@@ -125,25 +125,25 @@ pub fn run_crashed(seed: u64, boundary: u64, victims: Victims, sabotage: Option<
     (world.boundaries.crash_after.get().is_none() || !outcome.violations.is_empty()).then_some(outcome)
 }
 
-/// [`run_whole`] where nothing is copied: what a seed has found then it finds again.
+/// [`run_whole`] without copies between files, so that older regression seeds replay unchanged.
 #[must_use]
 pub fn run_uncopied(seed: u64) -> Outcome {
     run_in(World::new(seed, None, Reach::Compared))
 }
 
-/// [`run_whole`] with a stripe for each file, as it is: what a seed has found then it finds again.
+/// [`run_whole`] without shared stripes or compression, so that older regression seeds replay unchanged.
 #[must_use]
 pub fn run_unshared(seed: u64) -> Outcome {
     run_in(World::new(seed, None, Reach::Replicas))
 }
 
-/// [`run_bytes`] with devices that do what they say or say that they cannot: what a seed has found then it finds again.
+/// [`run_bytes`] without silent device faults, so that older regression seeds replay unchanged.
 #[must_use]
 pub fn run_sound(seed: u64) -> Outcome {
     run_in(World::new(seed, None, Reach::Buffers))
 }
 
-/// [`run_sound`] with programs that wait for all that they write, and nobody who packs: what a seed has found then it finds again.
+/// [`run_sound`] without write-back or defragmentation, so that older regression seeds replay unchanged.
 #[must_use]
 pub fn run_unbuffered(seed: u64) -> Outcome {
     run_in(World::new(seed, None, Reach::Waiting))

@@ -1,4 +1,4 @@
-//! What a client keeps of what it reads, and when it waits no longer for a drive. The twin of `client`'s `around.rs` and `stripe/hedge.rs`.
+//! A client's read-around cache and hedged reads. Models `client`'s `around.rs` and `stripe/hedge.rs`.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -13,16 +13,16 @@ use futures::future::{Either, select};
 use super::stripes::{Caller, ChunkFailure, ReadError, failure};
 use super::world::World;
 
-/// Bytes kept at most: little, so that much is read from drives again.
+/// Cache capacity; small, so that many reads go to the drives.
 const KEPT_BYTES: u64 = 2 << 20;
 
-/// See the module.
+/// One client's read-around cache and latency statistics.
 pub(super) struct Near {
     around: RefCell<ReadAround>,
     paces: RefCell<Paces>,
 }
 
-/// Tells how long a drive took, when it is dropped: then it has answered, or nobody waits for it any more.
+/// Records a drive's latency when dropped, that is, when the drive has replied or the read is abandoned.
 struct Timing<'a> {
     near: &'a Near,
     world: &'a World,
@@ -43,7 +43,7 @@ impl Near {
         Self { around: RefCell::new(ReadAround::new(KEPT_BYTES)), paces: RefCell::default() }
     }
 
-    /// Reads `len` bytes of a stripe, or finds them here; all around them where that pays.
+    /// Reads `len` bytes of a stripe through the cache, widening the read if the policy says so.
     pub async fn read(&self, caller: &Caller, map: &ClusterMap, at: StripeRef, len: u32) -> Result<Vec<u8>, ReadError> {
         let wanted: Range<u32> = at.offset..at.offset + len;
         if let Some(found) = self.around.borrow_mut().find(at.stripe, &wanted) {
@@ -52,7 +52,7 @@ impl Near {
         let data_bytes = u32::from(at.geometry.data) * at.chunk_bytes;
         let range = self.around.borrow_mut().widen(at.stripe, data_bytes, wanted.clone());
         if range != wanted {
-            // Where not all of it can be had, what is wanted may be.
+            // If the wider read fails, the requested range may still be readable.
             let all = StripeRef { offset: range.start, ..at };
             if let Ok(read) = caller.read_far(map, all, range.end - range.start).await {
                 let (pieces, from) = (vec![Bytes::from(read)], (wanted.start - range.start) as usize);
@@ -64,8 +64,8 @@ impl Near {
         caller.read_far(map, at, len).await
     }
 
-    /// What a drive sends, or, where that fails or takes much longer than other drives do, what is rebuilt `otherwise`, whichever is
-    /// there first.
+    /// Returns the drive's reply. If that fails or is much slower than usual, reconstructs the data with `otherwise`
+    /// and returns whichever finishes first.
     pub async fn quickest<R: Future<Output = Result<Bytes, ReadError>>>(
         &self,
         world: &World,

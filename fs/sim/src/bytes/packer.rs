@@ -1,5 +1,8 @@
-//! Packing, by the leaders of shards. The twin of `server`'s `packer.rs` and `packer/sparse.rs`, and of `client`'s `repack.rs`. Sooner than in
-//! earnest, so that it matters: any file is packed where that makes fewer extents of it, and stripes are emptied whatever that wins.
+//! Defragmentation and stripe compaction on shard leaders. Models `server`'s `packer.rs` and `packer/sparse.rs`, and
+//! `client`'s `repack.rs`.
+//!
+//! To exercise them more than production would, any file is rewritten if that reduces its extents, and sparse stripes
+//! are compacted however little that frees.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -18,10 +21,10 @@ use crate::net::Node;
 
 const INTERVAL_NS: u64 = 1_000 * MS;
 const PAGE: usize = 16;
-/// Most bytes of a part: what the narrowest group has room for.
+/// Maximum data per part: the capacity of the narrowest placement group.
 const STRIPE_BYTES: u64 = limits::CHUNK_MAX_BYTES as u64;
 
-/// A host is packing, until this is dropped.
+/// Marks a host as defragmenting until dropped.
 struct AtWork(Rc<World>);
 
 impl AtWork {
@@ -48,7 +51,7 @@ impl Host {
         while !self.world.calm.get() {
             self.world.tasks.sleep(INTERVAL_NS).await;
             if self.world.calm.get() {
-                // Everything may be taken to be at rest by now, and sessions have ended.
+                // The cluster may already count as quiescent, with all sessions ended.
                 break;
             }
             let _at_work = AtWork::begin(&self.world);
@@ -60,7 +63,7 @@ impl Host {
         }
     }
 
-    /// One of the shard's files, and those that it lists as ragged.
+    /// Defragments one arbitrary file of the shard, and those that it lists as fragmented.
     async fn pack_shard(&self, shard: ShardId, packer: &Program) {
         let ragged = |shard: &AnyShard| shard.ragged(None, PAGE).expect("the store works").0;
         let Some(listed) = self.world.read_led(self.id, shard, ragged) else { return };
@@ -79,7 +82,7 @@ impl Host {
         }
     }
 
-    /// Writes anew what is left in some of the shard's sparse stripes.
+    /// Rewrites the live data of some of the shard's sparse stripes.
     async fn thin_out(&self, shard: ShardId, packer: &Program) {
         let sparse = |shard: &AnyShard| {
             let mut stripes = SparseStripes::default();
@@ -106,7 +109,7 @@ impl Host {
 }
 
 impl Program {
-    /// A file's version and its whole map at this moment; nothing where it is gone.
+    /// Returns a file's current version and extents, or `None` if it is gone.
     fn map_now(&self, ino: InodeId) -> Option<(u64, Vec<Extent>)> {
         let op = ReadOp::Extents { ino, range: ByteRange::between(0, u64::MAX), must: false };
         let read = |shard: &mut AnyShard, opens: &mut _| shard.read(FS, self.session, &Cred::ROOT, &op, opens);
@@ -116,7 +119,7 @@ impl Program {
         }
     }
 
-    /// Packs one part of a file; its version after that, nothing where it could not be done.
+    /// Rewrites one part of a file. Returns the new version, or `None` on failure.
     async fn repack(&self, ino: InodeId, part: Part) -> Option<u64> {
         let data = self.fetch(&part.expect, part.range).await.ok()?;
         let runs = vec![run(part.range, data.into())];
@@ -129,7 +132,7 @@ impl Program {
         };
         match self.mutate(ino.shard(), MutateOp::Exchange { ino, expect, replace, receipts, xattr: None }).await {
             MetaReply::Attr(attr) => Some(attr.version),
-            // Somebody has changed it, it is gone, or slots have been given to others since.
+            // The file has changed or is gone, or a slot has moved since the write.
             _ => {
                 self.mutate(ino.shard(), MutateOp::GiveUpStripes { stripes: vec![stripe], settled: false }).await;
                 None

@@ -1,4 +1,5 @@
-//! What programs do with bytes: write, read, copy, cut, remove. Each has files of its own that it writes, and reads everybody's.
+//! The workload: programs that write, read, copy, truncate and remove files. Each writes only its own files and reads
+//! all.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,45 +28,45 @@ use crate::check::Rule;
 use crate::dice::Dice;
 use crate::net::Node;
 
-/// Files that a program writes at most.
+/// Maximum number of files per program.
 pub(super) const FILES: usize = 4;
 /// Longest pause between two attempts.
 const PAUSE_NS: u64 = 500 * MS;
-/// A read is given up after this.
+/// Timeout of a read.
 pub(super) const TIMEOUT_NS: u64 = 60_000 * MS;
 
-/// What was put into a stripe: what names it, and the drives' words.
+/// A written stripe, with the extents that reference it and the drives' receipts.
 pub(super) struct Put<E> {
     pub stripe: StripeId,
     pub extents: E,
     pub receipts: Vec<Receipt>,
 }
 
-/// Bytes that go to a place of a file.
+/// Builds a run that writes `data` to a range of a file.
 pub(super) fn run(range: ByteRange, data: Bytes) -> Run {
     Run { file_offset: range.offset, pieces: vec![data] }
 }
 
-/// A program, which is a client of its own.
+/// A simulated application with its own client session.
 pub(super) struct Program {
     pub session: SessionId,
     pub contact: Rc<Contact>,
     caller: Caller,
     map: RefCell<Rc<ClusterMap>>,
     sequence: Cell<u64>,
-    /// Mutations that are not answered.
+    /// Sequence numbers of unanswered mutations.
     under_way: RefCell<BTreeSet<u64>>,
     files: RefCell<Vec<(InodeId, Bytes)>>,
     /// Stripes allocated ahead.
     pool: RefCell<Vec<(StripeId, Geometry)>>,
     /// A directory of each shard.
     directories: Vec<InodeId>,
-    /// Files that it has written to and their shards have not heard of.
+    /// Files with uncommitted writes.
     pub unsent: RefCell<BTreeMap<InodeId, Rc<Unsent>>>,
 }
 
 impl Program {
-    /// `files`: those that it goes on with, and their names.
+    /// Creates a program that takes over the given named files.
     pub fn new(world: &Rc<World>, node: Node, directories: Vec<InodeId>, files: Vec<(InodeId, Bytes)>) -> Rc<Self> {
         let near = world.weather.keeps.then(|| Rc::new(Near::new()));
         let session = SessionId(world.next_number());
@@ -113,7 +114,7 @@ impl Program {
         }
     }
 
-    /// Does one thing after the other until the world is calm.
+    /// Runs random operations until faults stop.
     pub async fn run(self: Rc<Self>) {
         while !self.world().calm.get() {
             let think = self.dice(self.world().weather.think_ns);
@@ -140,7 +141,7 @@ impl Program {
         }
     }
 
-    /// Has a shard change something, until it says what came of it.
+    /// Sends a mutation, retrying until the shard replies.
     pub async fn mutate(&self, shard: ShardId, op: MutateOp) -> MetaReply {
         self.sequence.set(self.sequence.get() + 1);
         let id = OpId { session: self.session, sequence: self.sequence.get() };
@@ -187,10 +188,10 @@ impl Program {
         files[self.dice(files.len() as u64) as usize].clone()
     }
 
-    /// Bytes that nobody else writes.
+    /// Generates unique data.
     pub fn new_bytes(&self, len: u64) -> Bytes {
         let mut dice = self.world().dice.borrow_mut();
-        // Each word so often that this gets smaller, or once.
+        // Repeat each word if the data should be compressible.
         let times = if self.world().weather.compresses { 16 } else { 1 };
         let word = |dice: &mut Dice| std::iter::repeat_n(dice.next().to_le_bytes(), times).flatten();
         let mut bytes: Vec<u8> = (0..len.div_ceil(8 * times as u64)).flat_map(|_| word(&mut dice)).collect();
@@ -198,7 +199,7 @@ impl Program {
         bytes.into()
     }
 
-    /// A stripe of a shard, of those allocated ahead or of new ones.
+    /// Takes a preallocated stripe of the shard, allocating more if needed.
     async fn take(&self, shard: ShardId) -> Option<(StripeId, Geometry)> {
         let map = self.map();
         self.pool.borrow_mut().retain(|(stripe, _)| map.group(stripe.pg()).is_some_and(|group| group.writable));
@@ -219,7 +220,8 @@ impl Program {
         }
     }
 
-    /// Puts files' bytes into a stripe that is allocated for them; tried with others until drives take one. Nothing where there is no room.
+    /// Writes several files' data into one stripe, trying other stripes until one reaches its quorum. Returns `None` if
+    /// there is no space.
     pub async fn put_all(&self, shard: ShardId, files: &[Vec<Run>]) -> Option<Put<Vec<Vec<Extent>>>> {
         for _ in 0..100 {
             let (stripe, geometry) = self.take(shard).await?;
@@ -238,7 +240,7 @@ impl Program {
         None
     }
 
-    /// The same for one file.
+    /// Writes one file's data into a stripe.
     pub async fn put(&self, shard: ShardId, runs: Vec<Run>) -> Option<Put<Vec<Extent>>> {
         let Put { stripe, extents, receipts } = self.put_all(shard, &[runs]).await?;
         Some(Put { stripe, extents: extents.into_iter().flatten().collect(), receipts })
@@ -251,7 +253,7 @@ impl Program {
         self.mutate(ino.shard(), commit).await
     }
 
-    /// A range to write: any, or whole blocks.
+    /// Picks a range to write, either unaligned or in whole blocks.
     pub fn range(&self) -> ByteRange {
         let most = self.world().weather.chunk_blocks * limits::BLOCK_BYTES as u64 * 2;
         let unit = if self.dice(2) == 0 { 1 } else { limits::BLOCK_BYTES as u64 };
@@ -273,7 +275,7 @@ impl Program {
             let put = self.put(ino.shard(), vec![run(range, data.clone())]).await;
             let Some(Put { stripe, extents, receipts }) = put else { return };
             match self.commit(ino, extents, receipts).await {
-                // Slots have been given to others since: it is written anew.
+                // A slot has moved since the write, so the stripe must be rewritten.
                 MetaReply::Error(MetaError::NotDurable { .. }) => {
                     self.mutate(ino.shard(), MutateOp::GiveUpStripes { stripes: vec![stripe], settled: false }).await;
                 }
@@ -298,7 +300,7 @@ impl Program {
             let extents = extents.iter().filter_map(|extent| extent.clip(part)).collect();
             let reply = self.commit(ino, extents, receipts.clone()).await;
             if matches!(reply, MetaReply::Error(_)) {
-                // Not durable by now, or too long after the first part was written over.
+                // The stripe is no longer durable, or was freed because its first part was overwritten long ago.
                 return;
             }
             if self.dice(4) == 0 {
@@ -308,7 +310,7 @@ impl Program {
         }
     }
 
-    /// Parts of all its files of a shard share a stripe, and are committed together.
+    /// Writes parts of all its files on one shard into a shared stripe, and commits them together.
     async fn write_together(&self) {
         let shard = self.own_file().0.shard();
         let files: Vec<InodeId> = self.files().into_iter().map(|(ino, _)| ino).filter(|i| i.shard() == shard).collect();
@@ -331,7 +333,7 @@ impl Program {
         };
         let files = files.iter().zip(extents).map(bytes).collect();
         match self.mutate(shard, MutateOp::CommitAll { files, receipts }).await {
-            // Slots have been given to others since: nothing of it was written.
+            // A slot has moved since the write, so nothing was committed.
             MetaReply::Error(MetaError::NotDurable { .. }) => {
                 self.mutate(shard, MutateOp::GiveUpStripes { stripes: vec![stripe], settled: false }).await;
             }
@@ -340,7 +342,7 @@ impl Program {
         }
     }
 
-    /// A part of anybody's file becomes one of its own. The twin of `client`'s `copy_range`.
+    /// Copies a range of any file into one of its own. Models `client`'s `copy_range`.
     async fn copy(&self) {
         let (Some(from), (ino, _), range) = (self.any_file(), self.own_file(), self.range()) else { return };
         if !self.flush(ino).await {
@@ -353,7 +355,7 @@ impl Program {
         let offset = self.dice(self.world().weather.file_bytes - range.len);
         let shared = SharedBytes::of(&told.extents, range, (ino, offset), false);
         match self.mutate(ino.shard(), MutateOp::Share(shared)).await {
-            // Or they were written over meanwhile.
+            // `Stale` means that the source was overwritten meanwhile.
             MetaReply::Copied { .. } | MetaReply::Error(MetaError::Posix(Errno::Stale)) => {}
             other => self.violated(format!("{range:?} of {from} was not copied: {other:?}")),
         }
@@ -372,7 +374,7 @@ impl Program {
         let parent = self.directories.iter().copied().find(|dir| dir.shard() == ino.shard());
         let Some(parent) = parent else { return };
         self.drop_unsent(ino).await;
-        // Readers find it gone.
+        // From here on, readers may find the file missing.
         self.world().book.borrow_mut().files.remove(&ino);
         self.mutate(parent.shard(), MutateOp::Unlink { parent, name }).await;
     }
@@ -385,13 +387,13 @@ impl Program {
     async fn read_any(&self) {
         if let Some(ino) = self.any_file() {
             let range = self.range();
-            // It may be gone, or not be had in time.
+            // The file may be gone, or the read may time out.
             let _ = self.read(ino, range, TIMEOUT_NS).await;
         }
     }
 
-    /// Reads bytes of a file and compares them with what it had when its shard said where they are, which is what it had when the read
-    /// began, or later; none where it is gone. Fails, and says why, where they could not be had in time.
+    /// Reads a range and compares it with the file's contents when its extents were fetched, which must be no older
+    /// than the start of the read. Returns `Ok(None)` if the file is gone, and the reason if the read times out.
     pub async fn read(&self, ino: InodeId, range: ByteRange, timeout_ns: u64) -> Result<Option<Vec<u8>>, String> {
         let until = self.world().tasks.now() + timeout_ns;
         let mut failure = String::from("nobody says where its bytes are");

@@ -1,4 +1,4 @@
-//! Restoring redundancy, by the leaders of shards. The twin of `server`'s `rebuild.rs` and `rebuild/pass.rs`.
+//! Rebuild on shard leaders. Models `server`'s `rebuild.rs` and `rebuild/pass.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -21,7 +21,7 @@ pub(super) type SlotKey = (ShardId, PgId, u8, Epoch);
 
 const INTERVAL_NS: u64 = 500 * MS;
 const AGAIN_NS: u64 = 2_000 * MS;
-/// Stripes looked at in one go: few, so that more than one page is needed.
+/// Stripes per page; small, so that runs need several pages.
 const PAGE: usize = 16;
 
 enum Ended {
@@ -37,7 +37,7 @@ struct Slot {
     failed: bool,
 }
 
-/// What failed is left alone until then.
+/// The earliest time at which each failed rebuild is retried.
 type NotBefore = BTreeMap<(ShardId, Option<PgId>), u64>;
 
 fn mend_of(facts: &StripeFacts, missing: Vec<u8>) -> Mend {
@@ -110,7 +110,7 @@ impl Host {
         }
     }
 
-    /// Makes sure that the shard's log knows which drives slots have; whether it does.
+    /// Logs the slots' new drives in the shard, and returns whether they are logged.
     async fn tell_slots(&self, shard: ShardId, map: &ClusterMap) -> bool {
         if self.world.sabotage == Some(Sabotage::UntoldSlots) {
             return true;
@@ -134,7 +134,7 @@ impl Host {
         true
     }
 
-    /// Restores stripes that were committed with fewer chunks than they should have, and can lose `can_lose` more at most.
+    /// Repairs degraded stripes that can lose at most `can_lose` more chunks.
     async fn mend_lacking(&self, shard: ShardId, map: &ClusterMap, can_lose: i32, not_before: &mut NotBefore) {
         if not_before.contains_key(&(shard, None)) || self.lacking.borrow().get(&shard) == Some(&0) {
             return;
@@ -186,7 +186,7 @@ impl Host {
         }
     }
 
-    /// Restores what is missing of a shard's stripes in the slots of a group that are on their way.
+    /// Rebuilds a shard's missing chunks in the moving slots of one group.
     async fn restore(&self, shard: ShardId, map: &ClusterMap, need: Need<'_>) -> Ended {
         let mut slots = self.slots_to_restore(shard, map, need.group);
         if slots.is_empty() {
@@ -266,7 +266,7 @@ impl Host {
         self.tell_mended(shard, in_place).await;
     }
 
-    /// The stripes, of those from the first to the last, whose chunk `index` a drive has.
+    /// Returns the stripes from `first` to `last` for which the drive holds chunk `index`.
     async fn held(
         &self,
         map: &ClusterMap,
@@ -290,7 +290,7 @@ impl Host {
         }
     }
 
-    /// Says of each slot whether it is whole, as far as this shard goes.
+    /// Reports for each slot whether this shard's chunks are all in place.
     fn judge(&self, shard: ShardId, pg: PgId, slots: Vec<Slot>) -> Ended {
         let mut ended = Ended::Whole;
         for Slot { key, done_bytes, failed, .. } in slots {

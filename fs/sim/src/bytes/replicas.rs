@@ -1,6 +1,7 @@
-//! Metadata shards as they are in earnest: replicas on the hosts that have the drives, kept equal by consensus groups ([`crate::host`]).
-//! They crash, stand still and are cut off with their hosts, and lose what their stores had not flushed. What a host's metadata wants to do
-//! later is a task of that host, and its messages go over this world's network.
+//! Replicated metadata shards, as in production: Raft groups ([`crate::host`]) on the hosts that have the drives.
+//!
+//! Replicas crash, stall and are partitioned with their hosts, and lose unflushed writes. Their timers are tasks of the
+//! host, and their messages use this simulation's network.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -31,12 +32,12 @@ use crate::host::{Host, Map};
 use crate::net::{Body, Node, Packet};
 use crate::registry::Registry;
 
-/// How many times as long as others the metadata store of a slow host takes.
+/// The factor by which a slow host's metadata store is slower.
 const SLUGGISH: u64 = 40;
-/// How often leaders are drawn for that hand over.
+/// Interval at which leadership transfers are drawn.
 const LOOK_NS: u64 = 100 * MS;
 
-/// All that a step of a host's metadata may change.
+/// The state that a metadata step can change.
 struct State {
     hosts: BTreeMap<HostId, Host>,
     watch: Watch,
@@ -45,10 +46,10 @@ struct State {
     sessions: u64,
 }
 
-/// See the module.
+/// The metadata replicas of all hosts.
 pub(super) struct Replicas {
     state: RefCell<State>,
-    /// Who waits on a host for what its metadata answers, by the number of the call.
+    /// Local callers that await a reply, by host and call number.
     waiting: RefCell<BTreeMap<(HostId, u64), Sender<Body>>>,
     faults: Faults,
     clocks: RefCell<Dice>,
@@ -98,7 +99,7 @@ impl Replicas {
         Clock::drawn(&mut self.clocks.borrow_mut(), self.faults.drift_ppm, self.faults.wall_ms)
     }
 
-    /// Who leads a shard: of those who believe it, the last one elected.
+    /// Returns the most recently elected of the hosts that consider themselves a shard's leader.
     pub fn leader(&self, shard: ShardId) -> Option<HostId> {
         let state = self.state.borrow();
         let leading = state.hosts.values().filter_map(|host| Some((host.replicas.get(&shard)?.lead.ready?, host.id)));
@@ -132,7 +133,7 @@ impl Replicas {
         Some(look(Some(leader), &mut replica.shard, &mut replica.opens))
     }
 
-    /// How long the metadata store of a host took of late, in microseconds.
+    /// Returns the recent flush latency of a host's metadata store, in microseconds.
     pub fn flush_us(&self, host: HostId, second: u64) -> u32 {
         self.state.borrow().hosts.get(&host).map_or(0, |host| host.pulse.flush_us(second))
     }
@@ -158,7 +159,7 @@ impl Replicas {
         self.state.borrow().hosts[&host].clock.wall(now)
     }
 
-    /// Why replicas are not at rest.
+    /// Returns why the replicas are not yet quiescent.
     pub fn unrest(&self, map: &ClusterMap) -> Option<String> {
         let state = self.state.borrow();
         for shard in &map.shards {
@@ -183,7 +184,7 @@ impl Replicas {
 }
 
 impl World {
-    /// The replicas, where shards have any.
+    /// Returns the replicas, or `None` if shards are unreplicated.
     pub fn replicas(&self) -> Option<&Replicas> {
         match &self.metadata {
             Metadata::OneCopy(_) => None,
@@ -191,7 +192,7 @@ impl World {
         }
     }
 
-    /// Has a host's metadata do something now, and lets what comes of it take its course.
+    /// Runs one step of a host's metadata and dispatches its effects.
     fn step(self: &Rc<Self>, id: HostId, act: impl FnOnce(&mut Host, &mut Step<'_>)) {
         let Some(replicas) = self.replicas() else { return };
         let (map, mut emits, mut learned) = (self.map_of(id), Vec::new(), None);
@@ -228,7 +229,7 @@ impl World {
         }
     }
 
-    /// What was noticed about replicas counts here.
+    /// Passes the replica checkers' events and violations to the oracle.
     fn hear_replicas(&self) {
         let Some(replicas) = self.replicas() else { return };
         let (news, violations) = {
@@ -239,7 +240,7 @@ impl World {
         self.book.borrow_mut().violations.extend(violations);
     }
 
-    /// At rest replicas are equal, and everything is reachable by its names.
+    /// Checks that quiescent replicas are equal and that every inode is reachable.
     pub fn check_replicas(&self) {
         let Some(replicas) = self.replicas() else { return };
         {
@@ -269,7 +270,7 @@ impl World {
         }
     }
 
-    /// Gives an answer to who waits for it on the host itself; what is for others comes back.
+    /// Delivers a reply to a local caller, or returns the packet if it is for another node.
     fn answer_here(&self, id: HostId, packet: Packet) -> Option<Packet> {
         let call = match &packet.body {
             Body::Answer { id, .. } | Body::LeaseAnswer { id, .. } => *id,
@@ -277,7 +278,7 @@ impl World {
         };
         let waits = self.replicas()?.waiting.borrow_mut().remove(&(id, call));
         match waits {
-            // Nobody may listen any more.
+            // The caller may have stopped waiting.
             Some(tell) => drop(tell.send(packet.body)),
             None => return Some(packet),
         }
@@ -306,7 +307,7 @@ impl World {
         }
     }
 
-    /// Messages of replicas that are lost are known to be, after a while.
+    /// Tells the sender of a lost Raft message about the loss, after a delay.
     async fn lose(self: &Rc<Self>, body: Body) {
         let Body::Raft(message) = body else { return };
         let after = self.dice.borrow_mut().between(MS, 1_000 * MS);
@@ -317,7 +318,7 @@ impl World {
         });
     }
 
-    /// Has a host's metadata do something that it answers; nothing where the host ends before.
+    /// Runs a metadata step that produces a reply. Returns `None` if the host crashes first.
     async fn answered(self: &Rc<Self>, id: HostId, ask: impl FnOnce(&mut Host, u64, &mut Step<'_>)) -> Option<Body> {
         let (call, (tell, hear)) = (self.next_number(), oneshot::channel());
         self.replicas()?.waiting.borrow_mut().insert((id, call), tell);
@@ -325,7 +326,8 @@ impl World {
         hear.await.ok()
     }
 
-    /// Calls a host's metadata from elsewhere: `body` is the call with its number, `note` is asked about the answer there.
+    /// Calls a host's metadata over the network. `body` builds the call from its number, and `note` inspects the reply
+    /// on that host.
     pub async fn call_replicas<T: 'static>(
         self: &Rc<Self>,
         from: Node,
@@ -343,7 +345,7 @@ impl World {
         self.call(from, to, patience_ns, ask).await?
     }
 
-    /// [`Self::submit`]; it is answered when the log has it, and it was applied.
+    /// [`Self::submit`] for replicated shards; replies once the entry is committed and applied.
     pub(super) async fn submit_to_log(self: &Rc<Self>, host: HostId, shard: ShardId, input: Input) -> MetaReply {
         match self.answered(host, |metadata, call, step| metadata.submit(call, shard, input, step)).await {
             Some(Body::Answer { answer, .. }) => answer.reply,
@@ -351,7 +353,7 @@ impl World {
         }
     }
 
-    // What happens to a host happens to its replicas.
+    // Starts a host's replicas when the host starts.
 
     pub(super) fn start_replicas(self: &Rc<Self>, id: HostId) {
         let map = self.map_of(id);
@@ -365,7 +367,7 @@ impl World {
         replicas.waiting.borrow_mut().retain(|(host, _), _| *host != id);
     }
 
-    /// A host has another map.
+    /// Passes a new cluster map to a host's replicas.
     pub(super) fn tell_replicas(&self, id: HostId, map: &ClusterMap) {
         let Some(replicas) = self.replicas() else { return };
         if let Some(host) = replicas.state.borrow_mut().hosts.get_mut(&id) {
@@ -373,33 +375,33 @@ impl World {
         }
     }
 
-    /// A host joins, which has no replicas yet.
+    /// Adds a new host without replicas.
     pub(super) fn add_replicas(&self, id: HostId, map: &ClusterMap) {
         let Some(replicas) = self.replicas() else { return };
         let host = Host::new(id, Disk::new(replicas.lies), replicas.clock(), map_of(map));
         replicas.state.borrow_mut().hosts.insert(id, host);
     }
 
-    /// The cluster group says that replicas on a host are members of their groups no more.
+    /// Drops the replicas that the cluster group reports as removed from their groups.
     pub(super) fn drop_replicas(self: &Rc<Self>, id: HostId, unwanted: Vec<UnwantedReplica>) {
         unwanted.into_iter().for_each(|replica| self.step(id, |host, step| host.unwanted(replica, step)));
     }
 
-    /// A session is alive.
+    /// Renews a session.
     pub fn renew(&self, session: SessionId) {
         if let Some(replicas) = self.replicas() {
             replicas.state.borrow_mut().registry.receive(Body::Renew(session), self.tasks.now());
         }
     }
 
-    /// Hosts hear with their signs of life that a session has ended.
+    /// Marks a session as ended; hosts learn of it from heartbeat replies.
     pub fn note_ended(&self, session: SessionId) {
         if let Some(replicas) = self.replicas() {
             replicas.state.borrow_mut().registry.ended.insert(session);
         }
     }
 
-    /// Leaders hand over now and then.
+    /// Triggers occasional leadership transfers.
     pub async fn hand_over(self: Rc<Self>) {
         loop {
             self.tasks.sleep(LOOK_NS).await;

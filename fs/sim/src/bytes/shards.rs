@@ -1,5 +1,5 @@
-//! Metadata shards in one copy each, which whoever leads it works with, and their leaders. Leaders die, hand over, and are late to know
-//! that they lead no more.
+//! Unreplicated metadata shards: one copy each, used by whichever host leads it. Leaders crash, transfer leadership,
+//! and learn late that they were replaced.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -21,7 +21,7 @@ use crate::host::receipt_key;
 /// How long a shard has no leader after it has lost one.
 const ELECTION_NS: (u64, u64) = (300 * MS, 3_000 * MS);
 
-/// The writable groups of a host's map, in turn: the twin of `server`'s `placement.rs`.
+/// Round-robin placement over the writable groups of a host's map. Models `server`'s `placement.rs`.
 pub(super) struct MapPlacement<'a> {
     pub map: &'a ClusterMap,
     pub turn: &'a Cell<usize>,
@@ -39,7 +39,7 @@ impl Placement for MapPlacement<'_> {
     }
 }
 
-/// A shard with who leads it.
+/// A shard and its leader.
 pub(super) struct Led {
     pub shard: AnyShard,
     pub opens: OpenTable,
@@ -83,7 +83,7 @@ impl Shards {
         (led.leader == Some(host)).then_some(led.term)
     }
 
-    /// What a shard says that a host leads.
+    /// Reads a shard if the host leads it.
     pub fn read_led<T>(&self, host: HostId, id: ShardId, read: impl FnOnce(&AnyShard) -> T) -> Option<T> {
         self.leads(host, id)?;
         Some(read(&self.get(id).borrow().shard))
@@ -94,7 +94,7 @@ impl Shards {
         look(*leader, shard, opens)
     }
 
-    /// A host has the replicas that the map gives it, at once.
+    /// Returns a host's replica status as if it had every assigned replica at once.
     pub fn status(&self, host: HostId, map: &ClusterMap) -> Vec<ReplicaStatus> {
         let its = map.shards.iter().filter(|shard| shard.replicas.contains(&host));
         its.map(|entry| {
@@ -121,7 +121,7 @@ impl World {
         Timestamp { secs: 1_000_000 + (now / 1_000_000_000) as i64, nanos: (now % 1_000_000_000) as u32 }
     }
 
-    /// [`Self::submit`]; that its log has it is a matter of time only.
+    /// [`Self::submit`] for unreplicated shards; logging is only a delay.
     pub(super) async fn submit_to_copy(&self, host: HostId, shard: ShardId, input: Input) -> MetaReply {
         let term = self.leads(host, shard);
         self.tasks.sleep(self.flush_nanos()).await;
@@ -132,7 +132,7 @@ impl World {
         self.carry_out_by(&map, shard, input)
     }
 
-    /// Carries an input out, with all that follows from it in other shards.
+    /// Applies an input, and every step that it causes on other shards.
     pub(super) fn carry_out_by(&self, map: &ClusterMap, shard: ShardId, input: Input) -> MetaReply {
         let id = match &input {
             Input::Mutate(mutation) => Some(mutation.id),
@@ -163,7 +163,7 @@ impl World {
         shards
     }
 
-    /// Asks other shards for a transaction of one; what that has to hear of it.
+    /// Runs a transaction's steps on other shards, and returns the result as an input for its source shard.
     fn run_errand(
         &self,
         map: &ClusterMap,
@@ -201,7 +201,7 @@ impl World {
         (applied.reply, applied.effects)
     }
 
-    /// Sees to a shard having a leader, for ever: one of the hosts that have a replica, while most of them are there.
+    /// Keeps electing a leader among a shard's replica hosts while a majority of them is up.
     pub async fn elect(self: Rc<Self>, id: ShardId) {
         let Metadata::OneCopy(shards) = &self.metadata else { return };
         loop {

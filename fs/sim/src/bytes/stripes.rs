@@ -1,5 +1,5 @@
-//! Stripes on drives: put with parity, read in ranges, rebuilt from any k chunks, mended. The twin of `client`'s `stripe.rs` and
-//! `mend.rs`, for clients and for hosts alike.
+//! Stripe I/O for clients and hosts: writes with parity, ranged reads, reconstruction and repair. Models `client`'s
+//! `stripe.rs` and `mend.rs`.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -20,30 +20,30 @@ use super::near::Near;
 use super::world::{MS, World};
 use crate::net::Node;
 
-/// Longest wait for a drive.
+/// Timeout of a drive call.
 const CALL_NS: u64 = 5_000 * MS;
-/// Until then all drives that were asked have answered, or will not.
+/// By this time every drive call has completed or timed out.
 const NO_HURRY_NS: u64 = 2 * CALL_NS;
 
-/// Who puts and gets chunks.
+/// A node that writes and reads chunks.
 #[derive(Clone)]
 pub(super) struct Caller {
     pub world: Rc<World>,
     pub node: Node,
-    /// What a client keeps and knows; hosts, and clients in some seeds, do without.
+    /// The client's read cache and hedging state; absent for hosts, and for clients in some seeds.
     pub near: Option<Rc<Near>>,
     pub latecomers: Rc<RefCell<Latecomers>>,
 }
 
 /// Why bytes of a stripe could not be read.
 pub(super) enum ReadError {
-    /// The drives that should have it do not.
+    /// The assigned drives do not have the stripe.
     Gone,
-    /// Fewer chunks than it takes can be had now.
+    /// Too few chunks are readable at the moment.
     TooFew(String),
 }
 
-/// A chunk that was asked for and not had.
+/// A failed chunk read.
 pub(super) struct ChunkFailure {
     not_found: bool,
     reason: String,
@@ -53,14 +53,14 @@ pub(super) fn failure(reason: &str) -> ChunkFailure {
     ChunkFailure { not_found: false, reason: reason.into() }
 }
 
-/// What is wanted of chunks of a stripe.
+/// The blocks to read from a stripe's chunks.
 pub(super) struct Wants {
     pub stripe: StripeId,
     pub geometry: Geometry,
     pub blocks: Range<u32>,
 }
 
-/// What is to be restored of a stripe.
+/// The chunks of a stripe to repair.
 pub(super) struct Mend {
     pub stripe: StripeId,
     pub geometry: Geometry,
@@ -69,7 +69,7 @@ pub(super) struct Mend {
 }
 
 impl Caller {
-    /// All chunks of a stripe.
+    /// Splits data into chunks and adds parity.
     pub fn chunks(&self, layout: StripeLayout, data: &Bytes) -> Vec<Bytes> {
         let size = layout.chunk_bytes as usize;
         let mut chunks: Vec<Bytes> =
@@ -80,8 +80,7 @@ impl Caller {
         chunks
     }
 
-    /// Puts a stripe on its drives; where fewer than a write quorum of its chunks became durable, whether nothing of it is still on its way
-    /// to one.
+    /// Writes a stripe to its drives. If it misses the write quorum, the error says whether all its puts have ended.
     pub async fn write(
         &self,
         map: &ClusterMap,
@@ -138,7 +137,7 @@ impl Caller {
         let host = map.drive(drive).ok_or_else(|| failure("the drive is not in the map"))?.host;
         let count = blocks.end - blocks.start;
         let get = GetChunk { drive, stripe, index, first_block: blocks.start, blocks: count };
-        // The drive looks only where what it sent is not what was written.
+        // Ask the drive to verify only after a checksum mismatch.
         for checked in [false, true] {
             let get = get.clone();
             match self
@@ -181,7 +180,7 @@ impl Caller {
         Err(failed)
     }
 
-    /// Gets as many chunks as it takes to compute the others, but for those in `without`.
+    /// Fetches enough chunks to reconstruct the rest, skipping those in `without`.
     async fn gather(
         &self,
         map: &ClusterMap,
@@ -268,7 +267,7 @@ impl Caller {
                 }
                 Some(_) => rebuild(failure("its drive is down")).await?,
                 None => {
-                    // As where its drive has been slow.
+                    // Sometimes skip the drive, as if it had been slow.
                     let avoids = self.world.dice.borrow_mut().chance(100);
                     let sent = if there && !avoids { get().await } else { Err(failure("its drive is down")) };
                     match sent {
@@ -282,7 +281,7 @@ impl Caller {
         Ok(out)
     }
 
-    /// Restores what is missing of a stripe; the drives' words, and whether that is all.
+    /// Repairs a stripe's missing chunks. Returns the receipts, and whether all were repaired.
     pub async fn mend(&self, map: &ClusterMap, mend: &Mend) -> (Vec<Receipt>, bool) {
         let Some(group) = map.group(mend.stripe.pg()) else { return (Vec::new(), false) };
         let is_up = |index: &&u8| map.drive_is_up(group.drives[usize::from(**index)]);
@@ -296,7 +295,7 @@ impl Caller {
         (receipts, all)
     }
 
-    /// As drives that had the slots before have them, or computed.
+    /// Copies the missing chunks from the slots' previous drives, or reconstructs them.
     async fn missing_chunks(
         &self,
         map: &ClusterMap,

@@ -1,4 +1,4 @@
-//! Tasks in virtual time: one goes on at a time, in an order that the seed decides. What is a task in a shell is one here.
+//! A deterministic executor in virtual time. One task runs at a time, in an order fixed by the seed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -12,12 +12,12 @@ use futures::future::{Either, select};
 
 use crate::digest::Digest;
 
-/// What ends together: the tasks of one start of a host, or of a client.
+/// A group of tasks that are killed together: one run of a host or a client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Life(u64);
 
 impl Life {
-    /// The world's own, which never ends.
+    /// The simulator's own tasks, which are never killed.
     pub const WORLD: Self = Self(0);
 }
 
@@ -25,17 +25,17 @@ type Work = Pin<Box<dyn Future<Output = ()>>>;
 
 struct Task {
     life: Life,
-    /// Who has begun it.
+    /// Where the task was spawned.
     by: &'static Location<'static>,
-    /// One for all times, so that who waits is known again.
+    /// The task's only waker, so that a repeated wait can be recognised.
     waker: Waker,
-    /// None while it is gone on with.
+    /// `None` while the task is being polled.
     work: Option<Work>,
 }
 
 type Queue = Arc<Mutex<VecDeque<u64>>>;
 
-/// Tasks gone on with at one moment at most, and in all: there is no rest beyond that.
+/// Maximum polls at one instant and in total. Beyond them the run counts as livelocked.
 const MOST_AT_ONCE: u64 = 1_000_000;
 const MOST: u64 = 100_000_000;
 
@@ -54,7 +54,7 @@ impl Wake for Woken {
     }
 }
 
-/// See the module.
+/// The executor's tasks, timers and clock.
 pub(super) struct Tasks {
     now: Cell<u64>,
     last: Cell<u64>,
@@ -65,7 +65,7 @@ pub(super) struct Tasks {
     digest: Cell<Digest>,
     at_once: Cell<u64>,
     current: Cell<Life>,
-    /// How often a task was gone on with.
+    /// Total number of polls.
     pub count: Cell<u64>,
 }
 
@@ -85,17 +85,17 @@ impl Tasks {
         })
     }
 
-    /// Nanoseconds since the world began.
+    /// Nanoseconds since the start of the run.
     pub fn now(&self) -> u64 {
         self.now.get()
     }
 
-    /// Of which task went on when.
+    /// A digest of the order and times in which tasks ran.
     pub fn digest(&self) -> u64 {
         self.digest.get().value()
     }
 
-    /// Whose task goes on now.
+    /// The group of the running task.
     pub fn current(&self) -> Life {
         self.current.get()
     }
@@ -117,23 +117,23 @@ impl Tasks {
         lock(&self.ready).push_back(task);
     }
 
-    /// All tasks of a life end where they are.
+    /// Kills all tasks of a group.
     pub fn end(&self, life: Life) {
         let mut all = self.all.borrow_mut();
         let ended: Vec<u64> = all.iter().filter(|(_, task)| task.life == life).map(|(task, _)| *task).collect();
         let ended: Vec<Task> = ended.into_iter().filter_map(|task| all.remove(&task)).collect();
-        // What they had may wake others, or begin something.
+        // Dropping a task can wake or spawn others, so release the borrow first.
         drop(all);
         drop(ended);
     }
 
-    /// Everything ends.
+    /// Kills all tasks.
     pub fn clear(&self) {
         drop(std::mem::take(&mut *self.all.borrow_mut()));
         drop(std::mem::take(&mut *self.timers.borrow_mut()));
     }
 
-    /// Nothing of a life goes on until then.
+    /// Pauses a group's tasks until the given time.
     pub fn pause(&self, life: Life, until: u64) {
         self.paused.borrow_mut().insert(life, until);
     }
@@ -142,7 +142,7 @@ impl Tasks {
         self.paused.borrow_mut().clear();
     }
 
-    /// Lets time pass; where it does not, as something goes on without end, says what.
+    /// Runs tasks until `end`. On a livelock, returns a description of the spinning task.
     pub fn run_until(&self, end: u64) -> Result<(), String> {
         loop {
             let next = lock(&self.ready).pop_front();
@@ -191,7 +191,7 @@ impl Tasks {
                 return;
             }
         }
-        // It may have ended meanwhile, by its own doing.
+        // The task may have killed its own group.
         if let Some(task) = self.all.borrow_mut().get_mut(&task) {
             task.work = work;
         }
@@ -201,7 +201,7 @@ impl Tasks {
         Sleep { tasks: self.clone(), until: self.now() + nanos, known: None }
     }
 
-    /// What comes of something within a time.
+    /// Runs `work` with a timeout.
     pub async fn within<T>(self: &Rc<Self>, nanos: u64, work: impl Future<Output = T>) -> Option<T> {
         match select(pin!(work), self.sleep(nanos)).await {
             Either::Left((value, _)) => Some(value),
@@ -210,11 +210,11 @@ impl Tasks {
     }
 }
 
-/// Ends when the time has come.
+/// A timer future.
 pub(super) struct Sleep {
     tasks: Rc<Tasks>,
     until: u64,
-    /// Who is woken then.
+    /// The waker that is registered for the deadline.
     known: Option<Waker>,
 }
 

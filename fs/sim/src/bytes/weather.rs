@@ -1,4 +1,4 @@
-//! What goes wrong with bytes in a run, drawn by its seed as in [`crate::faults`].
+//! The fault profile of a data-path run, drawn from its seed as in [`crate::faults`].
 
 use forebay_cluster::replica_count;
 use forebay_types::Geometry;
@@ -9,43 +9,45 @@ use super::world::MS;
 use crate::dice::Dice;
 use crate::faults::Sabotage;
 
-/// Segments that a drive leaves to its cleaner, about.
+/// Approximate number of segments that a drive reserves for its cleaner.
 const KEPT_FREE: u64 = 4;
 
-/// What there is in a run. More has come with time, and a seed finds again what it found when there was less.
+/// The features that a run includes. Each level adds to the one before, so that a regression seed can replay with the
+/// features that it was found with.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Reach {
-    /// Programs wait for all that they write.
+    /// Every write is synchronous.
     Waiting,
-    /// They may go on before, and files may be packed.
+    /// Write-back and defragmentation.
     Buffers,
-    /// Writes may go astray, and drives stop answering; clients keep what they read, and do not wait for late drives.
+    /// Misdirected writes, hung drives, read caching and hedged reads.
     Devices,
-    /// Shards are replicated.
+    /// Replicated shards.
     Replicas,
-    /// Files may share stripes, and be compressed.
+    /// Shared stripes and compression.
     Shared,
-    /// Hosts tell how quick they are and others answer them, one may be slow, and devices may refuse to read single blocks.
+    /// Latency reports, a slow host, and unreadable blocks.
     Compared,
-    /// Programs may copy bytes from file to file, over shards, and crashes may be at effect boundaries.
+    /// Cross-shard copies, and crashes at effect boundaries.
     Copies,
 }
 
-/// Times are in nanoseconds; a mean of 0 is never.
+/// The cluster shape, workload and fault rates of a run. Times are in nanoseconds; a mean interval of 0 disables that
+/// fault.
 #[derive(Clone, Debug)]
 pub(super) struct Weather {
     pub geometry: Geometry,
     pub hosts: u32,
     pub drives_per_host: u32,
-    /// Segments of 1 MiB of each drive.
+    /// Number of 1 MiB segments per drive.
     pub segments: u64,
     pub shards: u16,
     pub clients: u32,
     pub active_ns: u64,
     pub think_ns: u64,
-    /// Most blocks of a chunk, about.
+    /// Approximate maximum blocks per chunk.
     pub chunk_blocks: u64,
-    /// Most bytes of a file.
+    /// Maximum file size.
     pub file_bytes: u64,
     pub loss: u32,
     pub delay_ns: (u64, u64),
@@ -58,51 +60,51 @@ pub(super) struct Weather {
     pub maroon_mean: u64,
     pub maroon_ns: u64,
     pub handover_mean: u64,
-    /// A client dies.
+    /// Mean interval between client crashes.
     pub client_mean: u64,
-    /// A block of a drive rots.
+    /// Mean interval between block corruptions.
     pub rot_mean: u64,
-    /// A drive breaks, and is replaced.
+    /// Mean interval between drive failures, each followed by a replacement.
     pub break_mean: u64,
-    /// A host or a drive is drained for a while.
+    /// Mean interval between temporary drains of a host or drive.
     pub drain_mean: u64,
     pub drain_ns: u64,
-    /// Hosts that join.
+    /// Number of hosts that join.
     pub joins: u32,
     pub rebuild_delay_ms: u64,
     pub balance_above_percent: u8,
-    /// Whether hosts look for damage.
+    /// Whether hosts scrub.
     pub scrubs: bool,
-    /// Whether programs go on before what they have written is with its shard.
+    /// Whether clients use write-back.
     pub buffers: bool,
-    /// Whether hosts pack files.
+    /// Whether hosts defragment files.
     pub packs: bool,
-    /// How many of a thousand writes of one drive do not happen, or land elsewhere on it, though it says that they are done; and which
-    /// drive that is, in the order of the first map.
+    /// Writes per thousand that one drive acknowledges but loses or misdirects, and that drive's index in the first
+    /// map.
     pub astray: u32,
     pub unsound: u32,
-    /// Whether clients keep what they read, and do not wait for late drives.
+    /// Whether clients cache and hedge reads.
     pub keeps: bool,
-    /// A drive stops answering, for so long at most or until its host starts again.
+    /// Mean interval between drive hangs, and the longest hang that ends without a host restart.
     pub stuck_mean: u64,
     pub stuck_ns: u64,
     /// Whether shards have replicas on the hosts.
     pub replicates: bool,
     /// Whether files share stripes.
     pub shares: bool,
-    /// Whether what is written can be compressed, and is.
+    /// Whether data is compressible and compressed.
     pub compresses: bool,
-    /// Whether hosts tell how quick they are, and the others.
+    /// Whether hosts report their own and others' latency.
     pub compares: bool,
-    /// The host whose metadata store takes much longer than others do, if there is one.
+    /// The host with a slow metadata store, or 0 for none.
     pub sluggish: u32,
-    /// Whether blocks that rot can be such that cannot be read at all.
+    /// Whether corrupt blocks can also be unreadable.
     pub refuses: bool,
     /// Whether programs copy bytes from file to file.
     pub copies: bool,
-    /// A crash is set for one of the next effect boundaries.
+    /// Mean interval between crashes scheduled at an upcoming effect boundary.
     pub boundary_mean: u64,
-    /// One is set from the beginning, after so many.
+    /// A crash scheduled from the start, after this many boundaries.
     pub crash_after: Option<(u64, Victims)>,
 }
 
@@ -113,11 +115,12 @@ fn sometimes(dice: &mut Dice, low: u64, high: u64) -> u64 {
 impl Weather {
     pub fn drawn(dice: &mut Dice) -> Self {
         let mut weather = Self::any(dice);
-        // What files name takes a part of the drives at most, so that there is always room to restore it.
+        // Limit file data to a fraction of the drives, so that there is always space to rebuild.
         let (hosts, drives) = (u64::from(weather.hosts), u64::from(weather.drives_per_host));
         let files = u64::from(weather.clients) * FILES as u64;
         weather.file_bytes = (((hosts * drives * weather.segments) << 20) / files / 8).clamp(256 << 10, 2 << 20);
-        // The smallest files are too much for the fewest and smallest drives, so these are larger: programs never give up where there is no room.
+        // Even the smallest files overfill the smallest clusters, and programs retry forever without space, so enlarge
+        // those drives.
         let (data, all) =
             (u64::from(weather.geometry.data), u64::from(weather.geometry.data + weather.geometry.parity));
         let of_a_drive = ((files * weather.file_bytes * all / data / hosts / drives) >> 20) + 1;
@@ -135,7 +138,7 @@ impl Weather {
         let io = dice.between(MS / 20, 2 * MS);
         Self {
             geometry,
-            // Names need more hosts than bytes where there is as much parity as data.
+            // Metadata needs more hosts than data when there is as much parity as data.
             hosts: (geometry.width() + dice.below(3) as usize).max(replica_count(geometry)) as u32,
             drives_per_host: dice.between(1, 2) as u32,
             segments: *dice.pick(&[12, 16, 40]),
@@ -184,7 +187,7 @@ impl Weather {
         }
     }
 
-    /// All that is simulated.
+    /// Enables the features up to `reach`.
     pub fn with(self, reach: Reach, seed: u64) -> Self {
         let all = if reach >= Reach::Buffers { self.with_buffers(seed) } else { self };
         let all = if reach >= Reach::Devices { all.with_devices(seed) } else { all };
@@ -198,8 +201,8 @@ impl Weather {
         Self { copies: dice.chance(600), boundary_mean: sometimes(&mut dice, 3_000, 20_000) * MS, ..all }
     }
 
-    /// So little happens that it can be run once for each effect boundary: one program works for a few seconds, files are packed, and slots move
-    /// away from what is drained. Nothing else goes wrong than that one crash.
+    /// A run short enough to repeat for each effect boundary: one program works for a few seconds, with defragmentation
+    /// and drains. The one crash is its only fault.
     pub fn brief(mut self, crash: (u64, Victims)) -> Self {
         (self.geometry, self.hosts, self.drives_per_host) = (Geometry { data: 2, parity: 1 }, 4, 1);
         (self.segments, self.shards, self.clients, self.chunk_blocks, self.file_bytes) = (12, 1, 1, 4, 256 << 10);
@@ -210,44 +213,44 @@ impl Weather {
         Self { buffers: true, packs: true, replicates: true, shares: true, crash_after: Some(crash), ..self }
     }
 
-    /// The same, with hosts that tell of each other.
+    /// Adds latency reports, a slow host and unreadable blocks.
     fn with_comparisons(self, seed: u64) -> Self {
         let mut dice = Dice::new(seed.rotate_left(8));
         let sluggish = if dice.chance(300) { dice.between(1, self.hosts.into()) as u32 } else { 0 };
         Self { compares: true, sluggish, refuses: dice.chance(500), ..self }
     }
 
-    /// The same, where files may share stripes and be compressed.
+    /// Adds shared stripes and compression.
     fn with_shared(self, seed: u64) -> Self {
         let mut dice = Dice::new(seed.rotate_left(48));
         Self { shares: dice.chance(600), compresses: dice.chance(400), ..self }
     }
 
-    /// The same, where programs may go on before what they have written is with its shard, and hosts may pack files.
+    /// Adds write-back and defragmentation.
     fn with_buffers(self, seed: u64) -> Self {
-        // Drawn apart, so that all else is as it was.
+        // Use a separate generator, so that the rest of the profile is unchanged.
         let mut dice = Dice::new(seed.rotate_left(32));
         Self { buffers: dice.chance(700), packs: dice.chance(500), ..self }
     }
 
-    /// The same, with devices that do worse than to lose what they have. They have dice of their own as well.
+    /// Adds silent device faults and hangs, also from a separate generator.
     fn with_devices(mut self, seed: u64) -> Self {
         let mut dice = Dice::new(seed.rotate_left(16));
         let (goes_astray, astray) = (dice.chance(350), *dice.pick(&[2, 20, 200]));
-        // Without parity nothing may be lost.
+        // Without parity no loss can be survived.
         self.astray = if goes_astray && self.geometry.parity > 0 { astray } else { 0 };
         self.unsound = dice.below(u64::from(self.hosts * self.drives_per_host)) as u32;
         self.stuck_mean = sometimes(&mut dice, 15_000, 60_000) * MS;
         self.stuck_ns = *dice.pick(&[1_000, 10_000, 40_000]) * MS;
         self.keeps = dice.chance(500);
         if dice.chance(200) {
-            // Large enough to keep what is of different shards apart.
+            // Enough segments for the drive to separate shards.
             self.segments = 96;
         }
         self
     }
 
-    /// The weather in which something that is broken matters soon.
+    /// Adjusts the profile so that an injected bug shows quickly.
     pub fn fit_for(mut self, sabotage: Option<Sabotage>) -> Self {
         let Some(sabotage) = sabotage else { return self };
         (self.geometry, self.hosts, self.drives_per_host) = (Geometry { data: 2, parity: 1 }, 5, 1);
@@ -262,7 +265,7 @@ impl Weather {
             return self;
         }
         if !matches!(sabotage, Sabotage::LyingDrives | Sabotage::LyingDisks) {
-            // Slots move all the time, and what is lost by that nobody finds but who wants to read it.
+            // Move slots constantly, and leave any resulting loss for readers to find.
             (self.drain_mean, self.drain_ns) = (4_000 * MS, 4_000 * MS);
             (self.rot_mean, self.break_mean, self.scrubs) = (0, 0, false);
         }

@@ -1,4 +1,4 @@
-//! The world of bytes: hosts with their drives, the cluster group, messages, and what goes wrong.
+//! The state of the data-path simulation: hosts, drives, the cluster group and the network.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +32,7 @@ pub(super) use crate::host::FS;
 
 pub(super) const MS: u64 = 1_000_000;
 
-/// A host, whether or not it runs.
+/// A host's persistent state, and its process if it is running.
 struct Machine {
     devices: BTreeMap<Uuid, Rc<RefCell<Device>>>,
     /// The map that it has stored.
@@ -48,14 +48,14 @@ impl Machine {
     }
 }
 
-/// See the module.
+/// One run of the data-path simulation.
 pub(super) struct World {
     pub tasks: Rc<Tasks>,
     pub dice: RefCell<Dice>,
     pub weather: Weather,
     pub sabotage: Option<Sabotage>,
     pub metadata: Metadata,
-    /// The cluster's map as its group has decided last.
+    /// The latest committed cluster map.
     pub newest_map: RefCell<ClusterMap>,
     pub book: RefCell<Book>,
     pub boundaries: Boundaries,
@@ -63,9 +63,9 @@ pub(super) struct World {
     pub receipt_key: ReceiptKey,
     machines: RefCell<BTreeMap<HostId, Machine>>,
     marooned: RefCell<BTreeSet<Node>>,
-    /// Nothing goes wrong any more.
+    /// Fault injection has stopped.
     pub calm: Cell<bool>,
-    /// Sessions of hosts that pack, and how many of them are at it.
+    /// The sessions of defragmenting hosts, and how many are working now.
     pub packers: RefCell<Vec<SessionId>>,
     pub packing: Cell<u32>,
     numbers: Cell<u64>,
@@ -83,7 +83,7 @@ impl World {
         Self::in_weather(seed, dice, weather, sabotage)
     }
 
-    /// The same, small and [brief](Weather::brief).
+    /// A new cluster for a [short](Weather::brief) run.
     pub fn brief(seed: u64, crash: (u64, Victims), sabotage: Option<Sabotage>) -> Rc<Self> {
         let mut dice = Dice::new(seed);
         let weather = Weather::drawn(&mut dice).brief(crash);
@@ -150,7 +150,7 @@ impl World {
         world
     }
 
-    /// A filesystem, and settings that fit the weather.
+    /// Creates a filesystem and applies the profile's settings.
     pub async fn set_up(self: &Rc<Self>) {
         let settings = Settings {
             rebuild_delay_ms: self.weather.rebuild_delay_ms,
@@ -168,7 +168,7 @@ impl World {
         self.numbers.get()
     }
 
-    /// Whether something that happens every so often does so within a time.
+    /// Draws whether an event with the given mean interval occurs within `within_ns`.
     pub fn happens(&self, mean_ns: u64, within_ns: u64) -> bool {
         mean_ns > 0 && !self.calm.get() && self.dice.borrow_mut().below(mean_ns) < within_ns
     }
@@ -177,12 +177,12 @@ impl World {
         self.dice.borrow_mut().between(least, most)
     }
 
-    /// How long a store takes to make something durable.
+    /// Draws a store's flush latency.
     pub fn flush_nanos(&self) -> u64 {
         self.drawn(self.weather.flush_ns)
     }
 
-    /// How long the device of a drive takes; those with some numbers are slow.
+    /// Draws a device's I/O latency. Some drive ids are always slow.
     pub fn io_nanos(&self, drive: DriveId) -> u64 {
         let slow = if drive.0 % 7 == 3 && !self.calm.get() { 40 } else { 1 };
         self.drawn(self.weather.io_ns) * slow
@@ -247,7 +247,7 @@ impl World {
         self.crash_replicas(id);
     }
 
-    /// A host loses power, and starts again after a while.
+    /// Crashes a host and restarts it after a delay.
     pub fn crash_for_a_while(self: &Rc<Self>, id: HostId) {
         let (down, world) = (self.drawn((self.weather.down_ns / 4, self.weather.down_ns)), self.clone());
         self.crash(id);
@@ -257,7 +257,7 @@ impl World {
         });
     }
 
-    /// Hosts whose devices do not answer, or do not have what they say, lose power: then it shows.
+    /// Crashes the hosts with hung or lying devices, so that recovery exposes their damage.
     pub fn expose_unsound(self: &Rc<Self>) {
         let is_unsound = |device: &Rc<RefCell<Device>>| {
             let device = device.borrow();
@@ -282,7 +282,7 @@ impl World {
         found
     }
 
-    /// Another host joins the cluster; nothing where its group cannot be asked.
+    /// Adds a host to the cluster. Returns `None` if the cluster group is unreachable.
     pub async fn join(self: &Rc<Self>) -> Option<()> {
         let number = self.next_number() as u32 % 1_000_000;
         let device = Device::new(Uuid(u128::from(self.next_number()).to_be_bytes()), self.weather.segments, false);
@@ -309,7 +309,7 @@ impl World {
         self.marooned.borrow_mut().clear();
     }
 
-    /// Whether a message gets there, after its time.
+    /// Waits for a message's delay, and returns whether it arrives.
     pub async fn travel(&self, from: Node, to: Node) -> bool {
         let delay = self.drawn(self.weather.delay_ns);
         if from == to {
@@ -322,7 +322,7 @@ impl World {
         !cut && !lost
     }
 
-    /// Has a host do something; nothing where no answer comes in time. It may have been done all the same.
+    /// Runs `act` on a host as an RPC. Returns `None` on a timeout, in which case it may still have run.
     pub async fn call<T: 'static, F: Future<Output = T> + 'static>(
         self: &Rc<Self>,
         from: Node,
@@ -338,7 +338,7 @@ impl World {
             let host = self.host(to)?;
             let (tell, hear) = oneshot::channel();
             let work = act(host.clone());
-            // Nobody may listen any more.
+            // The caller may have stopped waiting.
             self.tasks.spawn(host.life, async move { drop(tell.send(work.await)) });
             if let Node::Client(number) = from {
                 self.at_boundary(Some(number));
@@ -348,13 +348,13 @@ impl World {
         };
         let answer = self.tasks.within(patience_ns, asked).await.flatten();
         if answer.is_none() && self.dice.borrow_mut().chance(500) {
-            // Nobody says that it is lost.
+            // A lost message shows only as a timeout.
             self.tasks.sleep(until.saturating_sub(self.tasks.now())).await;
         }
         answer
     }
 
-    /// Everything ends.
+    /// Kills all tasks and hosts.
     pub fn end(&self) {
         self.tasks.clear();
         self.machines.borrow_mut().clear();

@@ -1,5 +1,5 @@
-//! Leases at one moment: where a client believes with an exclusive lease, no other believes anything. A client whose session
-//! was ended by force does not count: it is shut out from changing anything, and believes until it hears of it.
+//! Checks that no client caches an inode while another holds an exclusive lease on it. A fenced client is exempt: it
+//! cannot change anything, and keeps caching until it learns of the fence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use forebay_types::{InodeId, LeaseMode, SessionId};
 use super::{Rule, Watch};
 use crate::client::Client;
 
-/// Compares what all clients believe at this moment, each by its own clock.
+/// Compares all clients' valid leases at this instant, each judged by its own clock.
 pub(crate) fn check(watch: &mut Watch, clients: &[Client], ended: &BTreeSet<SessionId>, shards: u16) {
     let mut believed: BTreeMap<InodeId, Vec<(u32, LeaseMode)>> = BTreeMap::new();
     for client in clients.iter().filter(|client| !ended.contains(&client.session)) {

@@ -1,22 +1,20 @@
-//! Linearizability of registers: names in directories, and attributes of inodes.
+//! Checks linearizability per register: each directory entry, and each inode's attributes.
 //!
-//! A namespace as a whole is too large a state for a search over all orders of concurrent operations. What makes it
-//! tractable: the order in which a register got its values is known, as it is the order of its shard's log. What is left of
-//! Wing and Gong's search is then a walk without choices: at each value, take every read that saw it and that nothing
-//! unfinished has to precede; then go on to the next value, which must not overtake anything either. A write is placed
-//! between the moment when the first replica applied it and the answer to its operation; where there was no answer, at any
-//! time after that.
+//! A whole namespace is too large for a search over all orders of concurrent operations. Here the order of a register's
+//! values is known from its shard's log, which reduces Wing and Gong's search to a walk. At each value, it consumes
+//! every read that saw the value and that no unfinished operation must precede, then advances to the next value under
+//! the same condition. A write takes effect between its first application and its reply, or at any later time if there
+//! was no reply.
 //!
-//! What is promised is a little less than linearizability, and that is what is checked: a session that is asked for a lease may
-//! be told of the change before it has given it back, so the client may tell the old value from its lease after it was told
-//! the new one; the change has not ended then. Likewise the change's own client before its answer, and whoever is refused
-//! something because of the change, other than a name that is taken. So what leaders tell is one history, and what a client tells from its leases is held
-//! against the reads in it of others, but for those during the client's own changes: it is never older than a write that has
-//! ended, or than what others have read.
+//! Forebay promises slightly less than linearizability. Before a change has completed, a session can see it while still
+//! holding the revoked lease, and then serve the old value from that lease. The same applies to the originator before
+//! its reply, and to a caller that is refused because of the change, unless the refusal is for an existing name.
+//! Leaders' replies are therefore checked as one history. Each client's cached reads are checked against other clients'
+//! reads in it, except during its own changes: a cached value is never older than a completed write or another client's
+//! read.
 //!
-//! Limits: each register stands alone. That an operation changes two names at one moment (a rename over directories) is not
-//! claimed by Forebay, and not checked; that a listing is of one moment is, as it constrains each name by its own interval,
-//! checked name by name only. A refusal that can have several reasons (`NoEntry` of a rename, say) says nothing here.
+//! Registers are checked independently, so neither the atomicity of a rename across directories nor that of a listing
+//! is checked. A refusal with several possible causes, such as `NoEntry` from a rename, adds no constraint.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -26,11 +24,11 @@ use forebay_wire::meta::RenameHow;
 use super::{Rule, Target, Watch};
 use crate::history::{Found, History, Op, Place, Record};
 
-/// What a read allows a register to have been.
+/// The register values that are consistent with a read.
 #[derive(Clone)]
 enum Saw<V> {
     This(V),
-    /// Anything of which this is true.
+    /// Any value that satisfies the predicate.
     Any(fn(&V) -> bool),
 }
 
@@ -48,7 +46,7 @@ struct Read<V> {
     record: usize,
     client: u32,
     believed: bool,
-    /// Not a change that was refused, unless because its name was taken.
+    /// False for a refused change, unless it was refused because the name exists.
     is_read: bool,
     start: u64,
     end: u64,
@@ -103,7 +101,7 @@ fn write<V>(at: u64, by: Option<(usize, &Record)>, history: &History, value: V) 
 
 type Stuck = (String, Option<usize>);
 
-/// The walk over what leaders told, and for each client that over what it believed and what others have read.
+/// Walks the leaders' replies, then each client's cached reads together with the other clients' reads.
 fn walks<V: Clone + PartialEq + std::fmt::Debug>(
     writes: &[Write<Option<V>>],
     reads: &[Read<Option<V>>],
@@ -126,7 +124,7 @@ fn walks<V: Clone + PartialEq + std::fmt::Debug>(
     Ok(())
 }
 
-/// What is wrong, with the last few writes before.
+/// Describes a violation, with the last few writes before it.
 fn describe(
     register: &str,
     (what, record): &Stuck,
@@ -145,15 +143,16 @@ fn describe(
     lines.join("\n")
 }
 
-/// See the module. The error says where it got stuck, and with which operation.
+/// Performs the walk described in the module documentation. The error names the position and the operation at which it
+/// got stuck.
 fn walk<V: PartialEq + std::fmt::Debug>(
     writes: &[Write<Option<V>>],
     mut all: Vec<Read<Option<V>>>,
 ) -> Result<(), Stuck> {
-    // Those that begin after something that has to come first has ended need not be looked at yet.
+    // Reads that start after some required predecessor has ended need not be considered yet.
     all.sort_by_key(|read| read.start);
     let (mut all, mut reads) = (VecDeque::from(all), Vec::new());
-    // The earliest end of a write and all after it.
+    // For each write, the earliest end among it and all later writes.
     let mut later = vec![u64::MAX; writes.len() + 1];
     for n in (0..writes.len()).rev() {
         later[n] = later[n + 1].min(writes[n].end);
@@ -198,7 +197,7 @@ fn of_kind(directory: bool) -> Saw<Target> {
     }
 }
 
-/// What an answered operation says of registers.
+/// Records the constraints that a completed operation puts on registers.
 fn reads_of(
     watch: &mut Watch,
     (n, record, end): (usize, &Record, u64),
@@ -217,7 +216,7 @@ fn reads_of(
         (Op::Create { at, .. }, Found::Entry { ino, kind, created: false, .. }) => {
             name(at, Saw::This(Some((*ino, *kind))));
         }
-        // Where the directory itself is gone so are all its names.
+        // A removed directory has no entries, so this also holds if the directory is gone.
         (Op::Lookup { at } | Op::Unlink { at } | Op::Rmdir { at }, Found::Refused(Errno::NoEntry)) => {
             name(at, Saw::This(None));
         }
@@ -251,7 +250,7 @@ fn reads_of(
     attr_of(watch, (n, record, end), found, attrs);
 }
 
-/// What an answered operation says of attributes.
+/// Records the constraints that a completed operation puts on attributes.
 fn attr_of(
     watch: &mut Watch,
     (n, record, end): (usize, &Record, u64),
@@ -267,7 +266,7 @@ fn attr_of(
     let told: Vec<(Attr, bool)> = match found {
         Found::Attr(attr) => vec![(**attr, believed)],
         Found::Entry { attr, .. } => attr.iter().map(|attr| (*attr, believed)).collect(),
-        // Each is told for itself: of a directory as a whole not more is claimed.
+        // Check each partition separately; nothing is promised about their sum.
         Found::Parts(parts) => parts.clone(),
         _ => Vec::new(),
     };
@@ -293,7 +292,7 @@ fn is_read(op: &Op) -> bool {
     matches!(op, Op::Lookup { .. } | Op::GetAttr { .. } | Op::ReadDir { .. })
 }
 
-/// A listing has a name once that has not changed meanwhile.
+/// Checks that a listing repeats no name that was unchanged during it.
 fn check_once(watch: &mut Watch, dir: InodeId, listed: &[(bytes::Bytes, InodeId)], record: &Record) {
     let end = record.end.as_ref().map_or(u64::MAX, |(end, _)| *end);
     let mut seen = BTreeSet::new();
@@ -306,7 +305,7 @@ fn check_once(watch: &mut Watch, dir: InodeId, listed: &[(bytes::Bytes, InodeId)
     }
 }
 
-/// Equal versions have equal attributes.
+/// Checks that attributes match the logged ones of the same version.
 fn check_content(watch: &mut Watch, attr: &Attr, record: &Record) {
     let writes = watch.attrs.get(&attr.ino).into_iter().flatten();
     let known = writes.filter_map(|write| write.attr).find(|known| known.version == attr.version);

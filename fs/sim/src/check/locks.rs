@@ -1,6 +1,6 @@
-//! Locks at one moment: no two programs believe in locks that cannot be held together, while both their clients can be sure of
-//! being known. A client that cannot be sure may have lost its locks and not heard of it yet; but once it is known again it must
-//! have, where another has had one that is in the way.
+//! Checks that no two programs hold conflicting locks while both clients' leases are valid. A client whose leases
+//! expired may have lost locks without knowing. Once it has registered again, it must know of every lock that it lost
+//! to another client.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use forebay_types::{FileLock, InodeId, SessionId};
 use super::{Rule, Watch};
 use crate::client::Client;
 
-/// A lock that others have taken while its client could not be sure.
+/// A lock that another client took while its holder's leases were expired.
 #[derive(Clone, Debug)]
 pub(crate) struct Taken {
     ino: InodeId,
@@ -24,7 +24,7 @@ struct Believed {
     good: bool,
 }
 
-/// Compares what all programs believe at this moment, each by its client's clock.
+/// Compares all programs' locks at this instant, each judged by its client's clock.
 pub(crate) fn check(watch: &mut Watch, clients: &[Client], ended: &BTreeSet<SessionId>, shards: u16) {
     let mut all: Vec<Believed> = Vec::new();
     for client in clients.iter().filter(|client| !ended.contains(&client.session)) {
@@ -49,7 +49,7 @@ pub(crate) fn check(watch: &mut Watch, clients: &[Client], ended: &BTreeSet<Sess
         all.iter().find(|other| other.ino == ino && other.lock.same_owner(lock) && other.lock.overlaps(lock))
     };
     watch.taken.retain(|taken| {
-        // It was given back, or heard of.
+        // The lock was released, or its holder knows of the loss.
         let Some(believed) = has(taken.ino, &taken.lock) else { return false };
         if !believed.good {
             return true;

@@ -1,9 +1,10 @@
-//! What clients did by themselves in directories delegated to them, held against what their shards come to when they do it
-//! again: they come to the same; a part that is never done is the last one, but for the parts of one round; what a sync has
-//! said is safe has been done; and what was lost its author hears of with its next sync.
+//! Checks clients' operation logs against the shards' replay.
 //!
-//! A change counts from the moment when the client made it: nobody else can look in between. That is checked by others, since
-//! what they see has to fit in ([`super::linear`]).
+//! The replay must give the same result. Only the end of a log may be lost, though batches of one round may be lost
+//! independently. Synced operations must have been replayed, and the next sync must report any loss.
+//!
+//! A delegated change takes effect when the client makes it, because no other client can look in between.
+//! [`super::linear`] checks that through the other clients' reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use forebay_wire::meta::MetaError;
 use super::{Rule, Target, Watch};
 use crate::history::{Place, Record};
 
-/// Something that was done.
+/// An operation that a client ran locally.
 #[derive(Clone, Debug)]
 pub(crate) struct Did {
     shard: ShardId,
@@ -25,9 +26,9 @@ pub(crate) struct Did {
     done: bool,
     lost_at: Option<u64>,
     told: bool,
-    /// Its client could not be sure of its lease any more before its shard had heard of it.
+    /// The client's lease expired before the shard received it.
     pub in_doubt: bool,
-    /// When its shard did it.
+    /// When the shard replayed it.
     pub done_at: Option<u64>,
 }
 
@@ -43,28 +44,28 @@ impl Did {
     }
 }
 
-/// The name of an operation that is in a log.
+/// Returns the id of a logged operation.
 fn name(session: SessionId, number: u64) -> OpId {
     OpId { session, sequence: 1 << 63 | number }
 }
 
-/// See the module.
+/// Every session's logged operations.
 #[derive(Default)]
 pub(crate) struct Logs {
     sessions: BTreeMap<SessionId, BTreeMap<u64, Did>>,
-    /// What is in each batch.
+    /// The operation numbers in each batch.
     batches: BTreeMap<OpId, Vec<u64>>,
     done: BTreeSet<OpId>,
 }
 
 impl Logs {
-    /// A client has done something by itself; the operation's name.
+    /// Records a local operation and returns its id.
     pub fn did(&mut self, session: SessionId, number: u64, did: Did) -> OpId {
         self.sessions.entry(session).or_default().insert(number, did);
         name(session, number)
     }
 
-    /// A part of a log is sent.
+    /// Records that a batch was sent.
     pub fn sent(&mut self, batch: OpId, round: u64, numbers: &[u64]) {
         let all = self.sessions.entry(batch.session).or_default();
         for number in numbers {
@@ -75,13 +76,13 @@ impl Logs {
         self.batches.insert(batch, numbers.to_vec());
     }
 
-    /// Whether anything of a shard's part has not been done that nobody knows to be lost.
+    /// Whether a shard has operations outstanding that are neither replayed nor known to be at risk.
     pub fn is_open(&self, session: SessionId, shard: ShardId) -> bool {
         let all = self.sessions.get(&session).into_iter().flat_map(BTreeMap::values);
         all.into_iter().any(|did| did.shard == shard && !did.done && did.lost_at.is_none() && !did.in_doubt)
     }
 
-    /// Nothing more of a shard's part is going to be sent.
+    /// Records that a shard's operations up to `until` will never be sent.
     pub fn lost(&mut self, session: SessionId, shard: ShardId, until: u64, now: u64) {
         let all = self.sessions.entry(session).or_default();
         let of_shard = all.range_mut(..=until).filter(|(_, did)| did.shard == shard && !did.done);
@@ -90,7 +91,7 @@ impl Logs {
         }
     }
 
-    /// A session is over: what it had not sent is lost with it.
+    /// Records that a session ended, losing its unsent operations.
     pub fn session_over(&mut self, session: SessionId, now: u64) {
         let all = self.sessions.entry(session).or_default();
         for did in all.values_mut().filter(|did| !did.done) {
@@ -99,35 +100,35 @@ impl Logs {
         }
     }
 
-    /// A sync has said that something is lost.
+    /// Records that a sync reported a loss.
     pub fn told(&mut self, session: SessionId) {
         let all = self.sessions.entry(session).or_default();
         all.values_mut().filter(|did| did.lost_at.is_some()).for_each(|did| did.told = true);
     }
 
-    /// A client is not sure of its leases of a shard any more.
+    /// Records that a client's leases on a shard expired.
     pub fn in_doubt(&mut self, session: SessionId, shard: ShardId) {
         let all = self.sessions.entry(session).or_default();
         let of_shard = all.values_mut().filter(|did| did.shard == shard && !did.done);
         of_shard.for_each(|did| did.in_doubt = true);
     }
 
-    /// What up to a place has not been done, though a sync has said so.
+    /// Describes an operation up to `until` that a sync reported durable but that was not replayed.
     pub fn unsynced(&self, session: SessionId, until: u64) -> Option<String> {
         let mut all = self.sessions.get(&session)?.range(..=until);
         let (number, did) = all.find(|(_, did)| !did.done && !did.told)?;
         Some(format!("a sync said that {number} of {session} is safe: {did:?}"))
     }
 
-    /// Whether what was seen in a mirror at a time, when so much was logged, may never have been: something in it was lost after
-    /// that. A loss before that has taken the mirror along.
+    /// Whether a delegated tree, as read at time `at` after `logged` operations, contained an operation that was later
+    /// lost. An earlier loss would have discarded that tree.
     fn is_lost(&self, (session, shard, logged): (SessionId, ShardId, u64), at: u64) -> bool {
         let Some(all) = self.sessions.get(&session) else { return false };
         let lost = |did: &Did| did.shard == shard && !did.done && did.lost_at.is_none_or(|lost| lost >= at);
         all.range(..=logged).any(|(_, did)| lost(did))
     }
 
-    /// Whether an operation counts: it, or what it has seen, was not lost.
+    /// Whether an operation should be checked: neither it nor anything it saw was lost.
     pub fn counts(&self, record: &Record) -> bool {
         let end = record.end.as_ref().map_or(record.start, |(end, _)| *end);
         if record.part_mirrors.iter().any(|seen| self.is_lost(*seen, end)) {
@@ -143,13 +144,13 @@ impl Logs {
         }
     }
 
-    /// Whether something in a log may be missed by others, or is lost: its client could not be sure of its leases.
+    /// Whether a logged operation was lost, or may be invisible to others because its client's leases expired.
     pub fn is_doubtful(&self, op: OpId) -> bool {
         let did = self.sessions.get(&op.session).and_then(|all| all.get(&(op.sequence & !(1 << 63))));
         op.sequence >> 63 == 1 && did.is_some_and(|did| did.in_doubt || did.lost_at.is_some())
     }
 
-    /// Until when others may not have seen an operation after it was answered, if that is later.
+    /// Returns when an operation became visible to others, if its lease expired before that.
     pub fn doubtful_until(&self, (session, _, number): (SessionId, ShardId, u64)) -> Option<u64> {
         let did = self.sessions.get(&session).and_then(|all| all.get(&number))?;
         did.done_at.filter(|_| did.in_doubt)
@@ -157,7 +158,7 @@ impl Logs {
 }
 
 impl Watch {
-    /// A shard has done a batch. `failed`: the places in it that it refused, and why.
+    /// Records that a shard replayed a batch. `failed` holds the positions that it refused, with the errors.
     pub(super) fn log_done(&mut self, batch: OpId, failed: &[(u32, MetaError)]) {
         if !self.log.done.insert(batch) {
             return;

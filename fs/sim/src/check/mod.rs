@@ -1,17 +1,18 @@
-//! Checkers: what must hold whatever happens.
+//! Checkers for the invariants that must hold under any faults.
 //!
-//! While the world runs, [`Watch`] notes what every log entry changes when the first replica applies it, and that every
-//! other replica comes to the same. That gives each *register* (a name in a directory, or an inode's attributes) its order
-//! of values, which is the order of the log of the shard that it is in. At the end, histories of clients are held against it:
+//! During a run, [`Watch`] records what each log entry changes when the first replica applies it, and checks that the
+//! other replicas agree. This gives every *register* (a directory entry, or an inode's attributes) its order of values.
+//! The clients' histories are checked against that at the end:
 //!
-//! * [`namespace`]: every operation has changed exactly those names that POSIX says, and by its answer, once;
+//! * [`namespace`]: each operation changed exactly the names that POSIX and its reply imply, once;
 //! * [`linear`]: every register is linearizable;
-//! * [`replicas`]: replicas are equal, [`forebay_meta::Shard::fsck`] finds nothing, the tree is whole, no orphan is left;
-//! * [`examine`]: `forebay fsck` finds nothing, while the world runs and at rest;
-//! * [`leases`], while the world runs: no two clients believe with an exclusive lease among them;
-//! * [`locks`], likewise: no two programs believe in locks that cannot be held together;
-//! * [`log`]: what clients did by themselves their shards come to as well, in order, and what was synced is safe;
-//! * [`writes`]: what was written to a file is seen by whoever reads it afterwards.
+//! * [`replicas`]: replicas are equal, [`forebay_meta::Shard::fsck`] finds nothing, the tree is connected, and no
+//!   orphan is left;
+//! * [`examine`]: `forebay fsck` finds nothing, during the run and afterwards;
+//! * [`leases`], during the run: an exclusive lease excludes all others;
+//! * [`locks`], during the run: no conflicting locks are held;
+//! * [`log`]: shards replay delegated operations in order with the same result, and synced ones are durable;
+//! * [`writes`]: a completed write is visible to every later read.
 
 pub(crate) mod examine;
 pub(crate) mod leases;
@@ -36,12 +37,12 @@ use crate::disk::Store;
 use crate::history::Place;
 use crate::host::{FS, nothing_open};
 
-/// A rule that was broken.
+/// A violated invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Which.
+    /// The invariant.
     pub rule: Rule,
-    /// How.
+    /// What was observed.
     pub detail: String,
 }
 
@@ -51,44 +52,44 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What must hold.
+/// An invariant that the simulator checks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Rule {
-    /// Replicas come to the same with the same entry, and end with the same state.
+    /// Replicas get the same result from each entry, and end in the same state.
     ReplicasAgree,
     /// The checks of a shard's own tables find nothing.
     FsckClean,
-    /// Every operation changes what POSIX says that it changes, by its answer.
+    /// Each operation changes what POSIX and its reply imply.
     Namespace,
     /// No operation happens twice, however often it is sent.
     ExactlyOnce,
     /// Every read sees what was written before it, and time does not run backwards.
     Linearizable,
-    /// While a session has an exclusive lease nobody else believes anything.
+    /// While a session holds an exclusive lease, no other session caches the inode.
     LeasesExclusive,
     /// No two programs have locks that cannot be held together, unless one of them has been told that its lock is lost.
     LocksExclusive,
-    /// Its shard comes to what a client has come to by itself in a directory delegated to it.
+    /// The shard's replay of a delegated operation gives the client's result.
     LogAgrees,
-    /// What was synced is done; what was not may be lost, the last first, and its author hears of it with its next sync.
+    /// Synced operations are durable. Others may be lost, newest first, and the next sync reports it.
     SyncedStays,
-    /// What was written to a file is in it for whoever looks afterwards, on any node.
+    /// A completed write is visible to later reads on any node.
     WritesSeen,
     /// A file that is open does not vanish.
     OpenFilesStay,
-    /// Once nothing goes wrong any more everything comes to rest.
+    /// After faults stop, the cluster becomes quiescent.
     ComesToRest,
-    /// At rest everything is reachable by its names, and there are no orphans.
+    /// When quiescent, every inode is reachable and there are no orphans.
     TreeWhole,
-    /// A read tells the bytes that were written there, and no others.
+    /// A read returns exactly the data that was written.
     BytesRight,
-    /// At rest all chunks of what files name are where they should be, as they were written.
+    /// When quiescent, every chunk of every referenced stripe is intact and on its assigned drive.
     RedundancyWhole,
-    /// At rest drives count as much as they have of what files name.
+    /// When quiescent, each drive's usage matches the referenced chunks that it holds.
     SpaceCounted,
 }
 
-/// What a name stands for.
+/// The inode that a name refers to, if any.
 pub(crate) type Target = Option<(InodeId, FileKind)>;
 
 /// A change of a name.
@@ -100,7 +101,7 @@ pub(crate) struct NameWrite {
     pub after: Target,
 }
 
-/// A change of an inode's attributes; none where it is gone.
+/// A change of an inode's attributes; `None` if the inode was deleted.
 #[derive(Clone, Debug)]
 pub(crate) struct AttrWrite {
     pub at: u64,
@@ -110,31 +111,31 @@ pub(crate) struct AttrWrite {
 
 pub(crate) type Listing = BTreeMap<Bytes, (InodeId, FileKind)>;
 
-/// See the module.
+/// The recorded order of all register values, and the violations found so far.
 #[derive(Default)]
 pub(crate) struct Watch {
     pub now: u64,
     pub names: BTreeMap<Place, Vec<NameWrite>>,
     pub attrs: BTreeMap<InodeId, Vec<AttrWrite>>,
     pub violations: Vec<Violation>,
-    /// What applying each entry of each shard came to.
+    /// A digest of each entry's result, by shard and index.
     entries: BTreeMap<ShardId, BTreeMap<u64, u64>>,
     listings: BTreeMap<InodeId, Listing>,
-    /// The directory of each part of one that is split, and its parts but the first.
+    /// For split directories: each partition's directory, and each directory's additional partitions.
     homes: BTreeMap<InodeId, InodeId>,
     parts: BTreeMap<InodeId, Vec<InodeId>>,
     /// The operations that transactions carry out.
     transactions: BTreeMap<TxnId, OpId>,
-    /// Mutations whose transactions go on, where there are news.
+    /// Mutations with unfinished transactions; tracked only if `news` is enabled.
     pending: BTreeMap<OpId, Mutation>,
     pub log: log::Logs,
     pub taken: Vec<locks::Taken>,
-    /// What was carried out, for who keeps a book of it; none where nobody does.
+    /// Applied changes for the data-path oracle, or `None` if there is no oracle.
     pub news: Option<Vec<news::News>>,
 }
 
 impl Watch {
-    /// One that also tells what was carried out.
+    /// Creates a watch that also collects applied changes.
     pub fn with_news() -> Self {
         Self { news: Some(Vec::new()), ..Self::default() }
     }
@@ -143,7 +144,7 @@ impl Watch {
         self.violations.push(Violation { rule, detail });
     }
 
-    /// A replica has passed over an entry that says nothing to its shard.
+    /// Records that a replica skipped an entry without shard content.
     pub fn passed(&mut self, shard: ShardId, at: LogPosition, members: Option<&[u8]>) {
         let mut digest = Digest::new();
         digest.number(at.term);
@@ -151,7 +152,7 @@ impl Watch {
         self.note(shard, at, digest.value(), "an entry without content");
     }
 
-    /// A replica has applied an entry; whether it was the first.
+    /// Records an entry's digest, and returns whether this replica applied it first.
     fn note(&mut self, shard: ShardId, at: LogPosition, digest: u64, what: &str) -> bool {
         let known = self.entries.entry(shard).or_default();
         match known.get(&at.index) {
@@ -210,7 +211,7 @@ impl Watch {
         for (_, ino) in applied.changed.iter().filter(|(fs, _)| *fs == FS) {
             let attr = shard.attr(FS, *ino).expect("the store works");
             let last = self.attrs.get_mut(ino).and_then(|writes| writes.last_mut());
-            // It may be open for somebody, for all that the leader knows: then it has no name, and is there.
+            // The leader may consider it open, in which case it still exists without a name.
             let orphan = attr.filter(|attr| attr.nlink == 0 && log.is_some());
             if let (Some(last), Some(_)) = (last, orphan) {
                 last.attr = last.attr.or(orphan);
@@ -259,12 +260,12 @@ impl Watch {
         }
     }
 
-    /// The directory as everybody sees it: of a part, what it is a part of.
+    /// Maps a partition to its directory, and any other inode to itself.
     pub fn home(&self, ino: InodeId) -> InodeId {
         self.homes.get(&ino).copied().unwrap_or(ino)
     }
 
-    /// What a name stands for in the other parts of a directory: one that is on its way is in two.
+    /// Looks a name up in the directory's other partitions. A moving entry is in two of them.
     fn elsewhere(&self, part: InodeId, name: &[u8]) -> Target {
         let home = self.home(part);
         let parts = self.parts.get(&home).into_iter().flatten().chain([&home]);

@@ -1,8 +1,7 @@
-//! The model of a POSIX namespace: what each operation may have changed, by its answer.
+//! A model of a POSIX namespace that checks each operation's effects against its reply.
 //!
-//! It is a model by effects. For every operation the names that were changed on its behalf are compared with those that
-//! POSIX says it changes: an operation that was refused changed none, one whose answer nobody got changed none or all. Names
-//! that nobody asked to be changed must not change.
+//! The names changed on an operation's behalf must be those that POSIX specifies. A refused operation changes none, and
+//! an unanswered one changes none or all. No name may change without an operation.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +11,7 @@ use forebay_wire::meta::RenameHow;
 use super::{Rule, Target, Watch};
 use crate::history::{Found, History, Op, Place, Record};
 
-/// A name with what it stood for before and after.
+/// A name with its targets before and after.
 type Change = (Place, Target, Target);
 
 /// Checks every operation.
@@ -43,7 +42,7 @@ pub(crate) fn check(watch: &mut Watch, history: &History) {
     attributes(watch, history);
 }
 
-/// Why the changes of an operation are not those that it should have made.
+/// Returns the violation if an operation's changes do not match its reply.
 fn judge(record: &Record, changed: &[Change]) -> Option<(Rule, &'static str)> {
     let mut places: Vec<&Place> = changed.iter().map(|(place, ..)| place).collect();
     places.sort();
@@ -69,7 +68,7 @@ fn is_directory(target: Target) -> bool {
     target.is_some_and(|(_, kind)| kind == FileKind::Directory)
 }
 
-/// Whether these are the changes of an operation that succeeded. `found`: its answer, where it is known.
+/// Whether these changes match a successful operation. `found` is its reply, if known.
 fn fits(op: &Op, found: Option<&Found>, changed: &[Change]) -> bool {
     let one = match changed {
         [(place, before, after)] => Some((place, *before, *after)),
@@ -110,7 +109,7 @@ fn fits(op: &Op, found: Option<&Found>, changed: &[Change]) -> bool {
     }
 }
 
-/// Whether these are the changes of a rename. None is right where both names stand for the same inode.
+/// Whether these changes match a rename. No change is correct if both names refer to the same inode.
 fn renamed(from: &Place, to: &Place, how: RenameHow, changed: &[Change]) -> bool {
     if changed.is_empty() {
         return how != RenameHow::NoReplace;
@@ -126,7 +125,7 @@ fn renamed(from: &Place, to: &Place, how: RenameHow, changed: &[Change]) -> bool
     }
 }
 
-/// Every change of attributes that a program asked for was made once, and is what it asked for.
+/// Checks that each requested attribute change was applied once and as requested.
 fn attributes(watch: &mut Watch, history: &History) {
     let mut counts: BTreeMap<usize, u32> = BTreeMap::new();
     let mut found = Vec::new();
@@ -135,7 +134,7 @@ fn attributes(watch: &mut Watch, history: &History) {
             let Some(record) = write.op.and_then(|id| history.of(id)) else { continue };
             let Op::SetAttr { ino: asked, mark } = &history.records[record].op else { continue };
             if asked != ino && *asked == watch.home(*ino) {
-                // Parts follow what they are parts of.
+                // Partitions copy their directory's attributes.
                 continue;
             }
             *counts.entry(record).or_default() += 1;

@@ -1,4 +1,4 @@
-//! What the first replica that applies an entry tells of it to who keeps a book of files' bytes, and of the cluster.
+//! Events that the first replica to apply an entry reports to the data-path oracle.
 
 use std::collections::BTreeMap;
 
@@ -9,24 +9,24 @@ use forebay_types::{FsId, InodeId, OpId, StripeId};
 use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::{MetaReply, MutateOp, Mutation};
 
-/// See the module.
+/// An applied change that the oracle must know of.
 pub(crate) enum News {
-    /// A mutation was carried out, or answered again.
+    /// A mutation was applied, or its reply was repeated.
     CarriedOut(Box<CarriedOut>),
-    /// Nothing is left of these.
+    /// These stripes were fully erased.
     Erased(Vec<StripeId>),
-    /// The cluster group has decided.
+    /// The cluster group committed a new map.
     Map(Box<ClusterMap>),
 }
 
-/// A mutation with its answer, and the versions that the files have by it whose bytes it changes.
+/// A mutation with its reply, and the resulting versions of the files whose data it changed.
 pub(crate) struct CarriedOut {
     pub mutation: Mutation,
     pub reply: MetaReply,
     pub versions: Vec<(InodeId, u64)>,
 }
 
-/// The files whose bytes, or whose map, a mutation changes.
+/// Returns the files whose data or extent map a mutation changes.
 fn files_of(op: &MutateOp) -> Vec<InodeId> {
     match op {
         MutateOp::Commit { ino, .. } | MutateOp::Exchange { ino, .. } | MutateOp::SetAttr { ino, .. } => vec![*ino],
@@ -37,7 +37,7 @@ fn files_of(op: &MutateOp) -> Vec<InodeId> {
 }
 
 impl CarriedOut {
-    /// What a shard that has just carried it out says.
+    /// Builds the event from the shard that just applied the mutation.
     pub fn of<K: Kv>(shard: &Shard<K>, mutation: &Mutation, reply: &MetaReply) -> Self {
         let attr = |fs: FsId, ino| shard.attr(fs, ino).expect("the store works");
         let version = |ino| attr(mutation.fs, ino).map_or(0, |attr| attr.version);
@@ -47,7 +47,8 @@ impl CarriedOut {
 }
 
 impl News {
-    /// What there is to tell of an entry that a shard has just applied. `pending`: mutations whose transactions go on.
+    /// Returns the event for an entry that was just applied, if any. `pending` holds the mutations with unfinished
+    /// transactions.
     pub fn of<K: Kv>(
         shard: &Shard<K>,
         entry: &Entry,

@@ -1,4 +1,4 @@
-//! Replicas of shards: each by itself, each with the others, and all shards together once they are at rest.
+//! Checks each replica alone, replicas against each other, and all shards together once they are quiescent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::host::{FS, Host, Replica, nothing_open, rows};
 
 type Hosts = BTreeMap<HostId, Host>;
 
-/// Checks the tables of a replica by themselves, which hold at any moment.
+/// Checks a replica's internal consistency, which must hold at any moment.
 pub(crate) fn fsck(watch: &mut Watch, host: HostId, replica: &Replica) {
     match replica.shard.fsck() {
         Ok(findings) if findings.is_empty() => {}
@@ -24,12 +24,12 @@ pub(crate) fn fsck(watch: &mut Watch, host: HostId, replica: &Replica) {
     }
 }
 
-/// Why the hosts are not at rest: nothing is under way, every replica has everything, no orphan is left.
+/// Returns why the hosts are not quiescent: work is in flight, a replica lags, or an orphan is left.
 pub(crate) fn unrest(hosts: &Hosts, shards: u16) -> Option<String> {
     for shard in (0..shards).map(ShardId) {
         let all = || hosts.values().filter_map(|host| Some((host, host.replicas.get(&shard)?)));
         let Some((host, leader)) = leader(hosts, shard) else { return Some(format!("{shard} has no leader")) };
-        // Who has been elected and has handed over again leads no more, while one of before has not heard of any of that.
+        // A stale leader may not know of a successor that was elected and has already handed over again.
         let furthest = all().map(|(_, replica)| replica.shard.applied().index).max();
         let last = leader.group.standing().last.max(furthest.unwrap_or(0));
         if let Some((behind, replica)) = all().find(|(_, replica)| replica.shard.applied().index < last) {
@@ -51,20 +51,20 @@ pub(crate) fn unrest(hosts: &Hosts, shards: u16) -> Option<String> {
     None
 }
 
-/// Who leads a shard. One that has handed over may not have heard yet that another leads.
+/// Returns a shard's leader with the highest term, since a former one may not know yet that it was replaced.
 fn leader(hosts: &Hosts, shard: ShardId) -> Option<(&Host, &Replica)> {
     let replicas = hosts.values().filter_map(|host| Some((host, host.replicas.get(&shard)?)));
     replicas.filter(|(_, replica)| replica.leads()).max_by_key(|(_, replica)| replica.group.standing().term)
 }
 
-/// An inode that has lost its last name and is kept though no program has it open.
+/// Describes an inode that is kept without a name although no program has it open.
 pub(crate) fn kept(hosts: &Hosts, shards: u16, is_open: impl Fn(InodeId) -> bool) -> Option<String> {
     let leaders = (0..shards).filter_map(|shard| leader(hosts, ShardId(shard)));
     let orphans = leaders.flat_map(|(_, leader)| leader.shard.orphans(None, usize::MAX).expect("the store works"));
     orphans.map(|(_, ino)| ino).find(|ino| !is_open(*ino)).map(|ino| format!("{ino} is kept, which nobody has open"))
 }
 
-/// Checks everything, at rest.
+/// Runs all checks of the quiescent state.
 pub(crate) fn at_rest(watch: &mut Watch, hosts: &mut Hosts, shards: u16) {
     for shard in (0..shards).map(ShardId) {
         let mut first = None;
@@ -100,7 +100,7 @@ fn examine(watch: &mut Watch, hosts: &mut Hosts, shards: u16) {
     }
 }
 
-/// The parts of a directory, itself first.
+/// Returns a directory's partitions, starting with the directory itself.
 fn parts(hosts: &Hosts, dir: InodeId) -> Option<Layout> {
     let op = ReadOp::Layout { dir };
     match leader(hosts, dir.shard())?.1.shard.read(FS, SessionId(0), &Cred::ROOT, &op, &mut nothing_open()) {
@@ -109,7 +109,7 @@ fn parts(hosts: &Hosts, dir: InodeId) -> Option<Layout> {
     }
 }
 
-/// All names of a directory, wherever they are: each is in one place, and what is said of the whole is true.
+/// Returns a directory's entries from all partitions, checking that each is in only one and that the totals are right.
 fn whole(watch: &mut Watch, hosts: &Hosts, (dir, all): (InodeId, &[InodeId])) -> Listing {
     let (mut names, mut attrs) = (Listing::new(), Vec::new());
     for part in all {

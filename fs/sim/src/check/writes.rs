@@ -1,8 +1,8 @@
-//! What was written to a file is in it for whoever looks after that, on any node, whether or not its shard had heard of it by then: the
-//! promise that a lease to write behind must not break.
+//! Checks that write-back preserves coherence: a completed write is visible on every node, even before its shard has
+//! it.
 //!
-//! A write that its client was not sure of any more before its shard had heard of it may be missed, or lost: its writer is told. What was
-//! never told to a shard, as the file was gone, nobody may have seen the file without.
+//! A write whose lease expired before it was committed may be missed or lost, and its writer is told. If a write was
+//! never committed because the file was removed, no reader may have seen the file without it.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub(crate) fn check(watch: &mut Watch, history: &History) {
     for record in history.records.iter().filter(|record| watch.log.counts(record)) {
         let attr = match &record.end {
             Some((_, Found::Attr(attr))) => &**attr,
-            // Clients ask for what they have linked by itself.
+            // After a link, clients fetch the attributes separately.
             Some((_, Found::Entry { attr: Some(attr), .. })) if !matches!(record.op, Op::Link { .. }) => attr,
             _ => continue,
         };

@@ -1,4 +1,4 @@
-//! What a client makes of answers: what it learns of names, and what it has open. The twin of `client`'s `namespace.rs`.
+//! Processes replies: updates cached entries and open files. Models `client`'s `namespace.rs`.
 
 use bytes::Bytes;
 use forebay_cache::{Closed, Learned, Target};
@@ -11,16 +11,16 @@ use super::tasks::Do;
 use crate::event::Step;
 use crate::history::{Found, Op, Place, Seen};
 
-/// What was believed of the names that an operation changes when it began.
+/// The cached state of the names that an operation changes, as of its start.
 #[derive(Default)]
 pub(super) struct Changing {
     places: Vec<Place>,
-    /// What a rename moves, and what it finds.
+    /// A rename's source, and its known target.
     moved: Target,
     known_to: Option<Target>,
 }
 
-/// An answer as histories have it.
+/// Converts a reply to its form in the history.
 pub(super) fn found(reply: &MetaReply) -> Found {
     match reply {
         MetaReply::Entry { ino, kind, attr, created } => {
@@ -36,11 +36,11 @@ pub(super) fn found(reply: &MetaReply) -> Found {
 }
 
 impl Client {
-    /// Answers from what is believed, where that can be.
+    /// Answers an operation from the cache, if possible.
     pub(super) fn answer_here(&self, op: &Op, step: &Step<'_>) -> Option<(Found, Option<Seen>)> {
         let now = self.now(step);
         match op {
-            // Those of delegated directories are asked for where they are.
+            // Lookups in delegated directories go to the delegated tree.
             Op::Lookup { at: (dir, name) } if self.mirrors.has_directory(self.parts.place(*dir, name)) => None,
             Op::Lookup { at: (dir, name) } => {
                 let found = match self.cache.name(self.parts.place(*dir, name), name, now)? {
@@ -50,7 +50,7 @@ impl Client {
                 Some((found, None))
             }
             Op::GetAttr { ino } => match self.mirrors.attr(*ino) {
-                // Those of its other parts are gathered.
+                // A split directory's attributes must be gathered from its partitions.
                 Some(attr) if attr.parts > 0 => None,
                 Some(attr) => {
                     let seen = (self.session, ino.shard(), self.mirrors.logged());
@@ -71,7 +71,7 @@ impl Client {
         }
     }
 
-    /// The names that an operation changes are in flux until [`Self::conclude`].
+    /// Marks the names that an operation changes as uncertain until [`Self::conclude`].
     pub(super) fn begin_changes(&mut self, op: &Op, step: &Step<'_>) -> Changing {
         let now = self.now(step);
         let mut changing = Changing::default();
@@ -93,7 +93,7 @@ impl Client {
         changing
     }
 
-    /// An operation has ended.
+    /// Updates the client's state after an operation has ended.
     pub(super) fn conclude(
         &mut self,
         n: usize,
@@ -116,7 +116,7 @@ impl Client {
                 if self.introduced.get(&ino.shard()).copied().unwrap_or(0) == doing.introductions {
                     self.shard_knows_open(*ino, step);
                 } else {
-                    // A new leader was told what is open meanwhile, and may not have heard of it.
+                    // The client registered with a new leader meanwhile, which may not know of this open.
                     self.then(n, Op::Reopen { ino: *ino });
                 }
             }
@@ -130,7 +130,7 @@ impl Client {
                 }
             }
             (Op::Reopen { ino }, Some(Found::Attr(_))) => self.shard_knows_open(*ino, step),
-            // It may have been carried out all the same, or been on the list for a new leader.
+            // The open may still have been applied, or reported to a new leader.
             (Op::Open { ino, .. }, _) => {
                 if matches!(self.end_open(*ino, None), Closed::Ends { .. }) {
                     self.then(n, Op::Forget { ino: *ino });
@@ -143,7 +143,7 @@ impl Client {
         }
     }
 
-    /// A program has looked for a name, and may open what has it.
+    /// Notes a lookup, since the program may open the file next.
     pub(super) fn note_found(&mut self, placed: &Op, found: &Found) {
         if let (Op::Lookup { at: (dir, name) }, Found::Entry { ino, kind: FileKind::Regular, .. }) = (placed, found) {
             self.ahead.found(*dir, name, *ino);
@@ -163,19 +163,19 @@ impl Client {
         }
     }
 
-    /// Learns what a name stood for, unless the directory was delegated since: the answer does not know what was done here.
+    /// Caches a name's target, unless the directory was delegated meanwhile: the reply would not reflect local changes.
     pub(super) fn learn_name(&mut self, dir: InodeId, version: u64, name: &Bytes, target: Target, learned: Learned) {
         if !self.mirrors.has_directory(dir) {
             self.cache.learn_name(dir, version, name, target, learned);
         }
     }
 
-    /// Names are not in flux any more.
+    /// Ends the uncertainty of an operation's names.
     pub(super) fn end_changes(&mut self, doing: &Doing, found: Option<&Found>, answer: Option<&MetaAnswer>) {
         let changing = &doing.changing;
         let mut now: Vec<Option<Target>> = vec![None; changing.places.len()];
         if let Op::SetAttr { ino, .. } = &doing.placed {
-            // Whether or not it was carried out.
+            // Invalidate whether or not it was applied.
             self.parts_changed(*ino);
         }
         match (&doing.placed, found) {

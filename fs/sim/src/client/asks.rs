@@ -1,5 +1,4 @@
-//! Calls to shards, tried again until they are answered or the deadline passes. The twin of `Shards::call_in` in `client`'s
-//! `shard.rs`.
+//! Shard calls, retried until they are answered or time out. Models `Shards::call_in` in `client`'s `shard.rs`.
 
 use forebay_cache::Attempted;
 use forebay_types::{Epoch, OpId, ShardId};
@@ -13,22 +12,22 @@ use crate::faults::Sabotage;
 use crate::host::FS;
 use crate::net::{Body, Node};
 
-/// What is asked.
+/// A request to a shard.
 #[derive(Clone)]
 enum Call {
     Meta(MetaCall),
-    /// About a lock, by the call's number.
+    /// A lock call, with its number.
     Lock(u64, LockCall),
 }
 
-/// A call under way.
+/// A call in progress, across its attempts.
 pub(super) struct Ask {
     pub shard: ShardId,
     call: Call,
     until: u64,
     pause: u64,
     state: State,
-    /// The pause's number.
+    /// Identifies the current backoff timer.
     number: u64,
     attempted: Attempted,
 }
@@ -36,7 +35,7 @@ pub(super) struct Ask {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Called,
-    /// Until the session is known to the shard's leader; then perhaps a pause.
+    /// Waiting for the session to register with the leader, optionally followed by a backoff.
     Introducing {
         pause: bool,
     },
@@ -44,26 +43,26 @@ enum State {
 }
 
 impl Ask {
-    /// How far it is.
+    /// Describes the call's state.
     pub fn describe(&self) -> String {
         format!("at {}, {:?}", self.shard, self.state)
     }
 }
 
 impl Client {
-    /// Asks a shard. Nothing else is under way for whoever asks.
+    /// Starts a shard call. The caller must have no other call in progress.
     pub(super) fn ask_shard(&mut self, who: Who, shard: ShardId, call: MetaCall, until: u64, step: &mut Step<'_>) {
         self.begin_ask(who, shard, Call::Meta(call), until, step);
     }
 
-    /// What was just asked is not asked again.
+    /// Disables retries of the call that was just started.
     pub(super) fn only_once(&mut self, who: Who) {
         if let Some(ask) = self.asks.get_mut(&who) {
             ask.pause = ask.until;
         }
     }
 
-    /// [`Self::ask_shard`] about a lock.
+    /// [`Self::ask_shard`] for a lock call.
     pub(super) fn ask_lock(
         &mut self,
         who: Who,
@@ -123,7 +122,7 @@ impl Client {
         self.after(step, timeout_ns, Timer::Call(id));
     }
 
-    /// Sends what was sent before as something new.
+    /// Gives a retried mutation a new id, as if it were a new operation.
     fn renumber(&mut self, who: Who, step: &mut Step<'_>) {
         let Who::Program(n) = who else { return };
         self.last_sequence += 1;
@@ -156,7 +155,7 @@ impl Client {
             _ => None,
         };
         if let (Some(MetaError::Split { dir }), Who::Program(_)) = (&error, who) {
-            // Nothing has happened: the name is in another part of its directory.
+            // The call had no effect: the name is in another partition.
             self.end_ticket(&call);
             if let Some(task) = self.task(who) {
                 task.split = Some(*dir);
@@ -225,7 +224,7 @@ impl Client {
         self.pause(who, step);
     }
 
-    /// Waits before the next attempt, or gives up.
+    /// Backs off before the next attempt, or fails the call at its deadline.
     fn pause(&mut self, who: Who, step: &mut Step<'_>) {
         let (now, number) = (self.now(step), self.number());
         let Some(ask) = self.asks.get_mut(&who) else { return };
@@ -244,7 +243,7 @@ impl Client {
         }
     }
 
-    /// An introduction to a shard's leader has ended in some way: whoever waited for it goes on.
+    /// Resumes the calls that waited for a registration, whatever its outcome.
     pub(super) fn introduction_over(&mut self, shard: ShardId, step: &mut Step<'_>) {
         let now = self.now(step);
         let all: Vec<Who> = self.asks.iter().filter(|(_, ask)| ask.shard == shard).map(|(who, _)| *who).collect();
@@ -260,7 +259,7 @@ impl Client {
         }
     }
 
-    /// It is over; without an answer nobody knows how.
+    /// Ends a call. Without a reply its outcome is unknown.
     fn ask_over(&mut self, who: Who, answer: Option<MetaAnswer>, step: &mut Step<'_>) {
         let Some(ask) = self.asks.remove(&who) else { return };
         let beside = |op: &MutateOp| matches!(op, MutateOp::Rename { .. } | MutateOp::Rmdir { .. });

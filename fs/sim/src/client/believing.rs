@@ -1,5 +1,5 @@
-//! Leases: introductions to leaders, staying alive with them, giving back what they ask for. The twin of `client`'s
-//! `leases.rs` and of `Shards::introduce` in its `shard.rs`.
+//! The client's side of leases: registering with leaders, renewing, and releasing revoked leases. Models `client`'s
+//! `leases.rs` and `Shards::introduce` in its `shard.rs`.
 
 use std::collections::BTreeMap;
 
@@ -15,15 +15,15 @@ use crate::faults::Sabotage;
 use crate::host::FS;
 use crate::net::{Body, Node};
 
-/// A client believes a lease for this part of its time only: clocks run apart.
+/// A client trusts a lease for only part of its duration, because clocks drift.
 const GOOD_NS: u64 = limits::LEASE_MS * 1_000_000 / 10 * 9;
 const POLL_WAIT_MS: u32 = 2_500;
 const POLL_SLACK_NS: u64 = 1_000_000_000;
 pub(super) const POLL_PAUSE_NS: u64 = 50_000_000;
 
-/// An introduction to a shard's leader under way.
+/// A registration with a shard's leader in progress.
 pub(super) struct Introduction {
-    /// Until when the leases from before were good.
+    /// When the previous leases expire.
     good: u64,
     good_until: u64,
     until: u64,
@@ -33,7 +33,7 @@ pub(super) struct Introduction {
     being_made: Vec<InodeId>,
 }
 
-/// A poll of a host under way, or the pause after one.
+/// A lease poll in flight, or the backoff after one.
 pub(super) struct Polling {
     known: Vec<Known>,
     good_until: u64,
@@ -41,7 +41,7 @@ pub(super) struct Polling {
     number: u64,
 }
 
-/// A lease that is being given back.
+/// A lease release in progress.
 pub(super) struct Give {
     shard: ShardId,
     introduction: u64,
@@ -49,7 +49,7 @@ pub(super) struct Give {
 }
 
 impl Client {
-    /// Introduces the session to the leader of a shard. `number` is that of the introduction that does not count any more.
+    /// Registers the session with a shard's leader. `number` is the registration that became invalid.
     pub(super) fn introduce(&mut self, shard: ShardId, number: u64, step: &mut Step<'_>) {
         if self.introductions.contains_key(&shard) || self.cache.number(shard) != number {
             return;
@@ -125,7 +125,7 @@ impl Client {
                 for ino in self.mirrors.lost_leases(&introduction.claims, &exclusive) {
                     self.lose_writes(ino, step);
                 }
-                // Answers of an earlier leader may have come in between.
+                // Replies from an earlier leader may have arrived meanwhile.
                 self.give_up_shared(shard);
                 self.cache.introduced(shard, number, &exclusive, introduction.good_until);
                 if lost {
@@ -158,7 +158,7 @@ impl Client {
         }
     }
 
-    /// Asks every host about the shards that it leads and is not asked about yet.
+    /// Polls each host for the shards that it leads and that no poll covers yet.
     pub(super) fn start_polls(&mut self, step: &mut Step<'_>) {
         let mut wanted: BTreeMap<HostId, Vec<Known>> = BTreeMap::new();
         for (shard, number, seen) in self.cache.standings() {
@@ -184,7 +184,7 @@ impl Client {
         }
     }
 
-    /// A poll was answered, or was not.
+    /// Handles a poll's reply or timeout.
     pub(super) fn polled(&mut self, host: HostId, reply: Option<LeaseReply>, step: &mut Step<'_>) {
         let Some(poll) = self.polls.get_mut(&host) else { return };
         let standings = match reply {
@@ -210,7 +210,7 @@ impl Client {
         self.offer(step);
     }
 
-    /// Offers the oldest leases, where there are too many. What is not asked for is offered again, so nobody waits for an answer.
+    /// Offers the oldest leases if there are too many. Offers are repeated until revoked, so they need no reply.
     fn offer(&mut self, step: &mut Step<'_>) {
         for Old { ino, .. } in self.cache.oldest(self.cache.len().saturating_sub(self.most_believed), self.now(step)) {
             let (shard, id) = (ino.shard(), self.number());
@@ -221,7 +221,7 @@ impl Client {
         }
     }
 
-    /// The pause after a poll that failed is over: whoever leads these shards now is found by asking for any of them.
+    /// After a failed poll's backoff, calls each of its shards to find the current leaders.
     pub(super) fn poll_wakes(&mut self, host: HostId, number: u64, step: &mut Step<'_>) {
         if self.polls.get(&host).is_none_or(|poll| poll.number != number) {
             return;
@@ -255,7 +255,7 @@ impl Client {
             todo.retain(|next| matches!(next, Do::GiveBack(_)));
         }
         todo.extend(is_behind.then_some(Do::EndWriteBack(ino)));
-        // Now and then a kernel holds it up.
+        // Sometimes simulate a kernel that delays the release.
         if keep.is_none() && number % 7 == 0 {
             let keep = Some(LeaseMode::Shared);
             todo.push(Do::Tell(known.shard, known.number, Given { fs, ino, keep, number }));
@@ -264,14 +264,14 @@ impl Client {
         self.begin_job(todo, step);
     }
 
-    /// A leader is told that a lease is given up.
+    /// Starts releasing a lease.
     pub(super) fn begin_telling(&mut self, shard: ShardId, introduction: u64, given: Given, step: &mut Step<'_>) {
         let id = self.number();
         self.gives.insert(id, Give { shard, introduction, given });
         self.tell_given(id, step);
     }
 
-    /// Tells a leader, until it has taken that or knows this session by another number.
+    /// Sends a release, retrying until the leader accepts it or the registration changes.
     pub(super) fn tell_given(&mut self, give: u64, step: &mut Step<'_>) {
         let Some(Give { shard, introduction, given }) = self.gives.get(&give) else { return };
         let (shard, number, given) = (*shard, *introduction, *given);
@@ -286,7 +286,7 @@ impl Client {
         self.after(step, POLL_SLACK_NS, Timer::Call(id));
     }
 
-    /// Takes back what was believed of shards whose leases have run out.
+    /// Invalidates the cache for shards whose leases have expired.
     pub(super) fn lapse(&mut self, step: &Step<'_>) {
         let mut late = self.cache.lapse(self.now(step));
         late.sort_unstable();

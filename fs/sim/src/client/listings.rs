@@ -1,4 +1,4 @@
-//! Directories that are listed before a program asks for them. The twin of `client`'s `list_ahead.rs`.
+//! Directory listing prefetch. Models `client`'s `list_ahead.rs`.
 
 use forebay_cache::{Beginning, Listed};
 use forebay_meta::listing::Page;
@@ -11,11 +11,11 @@ use super::{Client, Who};
 use crate::event::Step;
 use crate::faults::Sabotage;
 
-/// Of a thousand listings, so many directories are listed ahead again: programs here seldom go through a tree.
+/// Listings per thousand that are prefetched again, since the simulated programs rarely walk a tree.
 const AGAIN: u32 = 300;
 
 impl Client {
-    /// All entries of a directory, where it was listed ahead. Who would wait for that asks the shard here.
+    /// Returns a directory's prefetched listing, if it is ready. The model does not wait for one in flight.
     pub(super) fn listed_ahead(&mut self, dir: InodeId, step: &mut Step<'_>) -> Option<Page> {
         for next in self.listings.begins(dir) {
             self.begin_job([Do::ListAhead(next)], step);
@@ -30,7 +30,7 @@ impl Client {
         }
     }
 
-    /// A shard has told entries of a directory.
+    /// Notes a listing received from a shard.
     pub(super) fn note_listed(&mut self, dir: InodeId, page: &Page, step: &mut Step<'_>) {
         self.listings.listed(&page.0);
         if step.dice.chance(AGAIN) {

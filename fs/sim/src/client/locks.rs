@@ -1,4 +1,4 @@
-//! Locks that programs take, wait for, give up and lose. The twin of `client`'s `locks.rs`, around the real
+//! File locks: acquiring, waiting, releasing and losing them. Models `client`'s `locks.rs` around the real
 //! [`forebay_cache::HeldLocks`].
 
 use forebay_cache::{HeldLocks, LockNumbers};
@@ -10,11 +10,11 @@ use super::{Client, TIMEOUT_NS, Who};
 use crate::event::{Step, Timer};
 use crate::history::{Found, Op, Wish};
 
-/// How long a host keeps a call that waits for a lock.
+/// How long a host holds a waiting lock call before it replies.
 pub(super) const LOCK_WAIT_NS: u64 = 2_500_000_000;
 const INSIST_PAUSE_NS: u64 = 1_000_000_000;
 
-/// Something about a lock that is under way.
+/// A lock operation in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Locking {
     shard: ShardId,
@@ -27,14 +27,14 @@ pub(super) struct Locking {
 
 #[derive(Clone, Debug)]
 enum What {
-    /// A program asks for it; by this name where it waits.
+    /// A program requests a lock; `wait` identifies its place in the queue.
     Take { program: usize, lock: FileLock, wait: Option<u64> },
-    /// It is given back, and a program waits for that, or nobody.
+    /// A release, with the program that waits for it, if any.
     Give { program: Option<usize>, call: LockCall },
 }
 
 impl Client {
-    /// The owner, the process and the open file of a program's locks.
+    /// The id that serves as owner, process and open file of a program's locks.
     fn owner(program: usize) -> u64 {
         program as u64 + 1
     }
@@ -45,7 +45,7 @@ impl Client {
         FileLock { session: self.session, kind, owner, handle: owner, first, last, mode, pid: owner as u32 }
     }
 
-    /// What this client's programs believe to have locked, with whether its leases are good.
+    /// Returns the locks that the programs consider held, each with whether the client's leases are valid.
     pub fn locks(&self, world_ns: u64, shards: u16) -> Vec<(InodeId, FileLock, bool)> {
         let now = self.clock.nanos(world_ns);
         let all = (0..shards).map(ShardId).flat_map(|shard| {
@@ -56,8 +56,8 @@ impl Client {
         all.collect()
     }
 
-    /// Whether its owner has asked for a weaker lock in the place of one, and may have it without knowing: its program does nothing
-    /// until it hears of that, or that the shard has taken the wish back.
+    /// Whether the owner has requested a downgrade that may already have taken effect. Its program is blocked until the
+    /// downgrade or its withdrawal is confirmed.
     fn is_being_weakened(&self, ino: InodeId, held: &FileLock) -> bool {
         self.locking.values().any(|locking| match &locking.what {
             What::Take { lock, .. } | What::Give { program: Some(_), call: LockCall::Withdraw { lock, .. } } => {
@@ -68,7 +68,7 @@ impl Client {
         })
     }
 
-    /// What a program has to give back at the end.
+    /// Returns an unlock for a lock that the program still holds at the end.
     pub(super) fn left_locked(&self, program: usize) -> Option<Op> {
         let (owner, shards) = (Self::owner(program), self.map.shards.len() as u16);
         let mut all = (0..shards).map(ShardId).flat_map(|shard| self.held.of_shard(shard));
@@ -86,7 +86,7 @@ impl Client {
             Op::Lock { ino, wish, patience_ns } => {
                 let owner = Self::owner(program);
                 if self.settling.contains_key(&(*ino, owner)) {
-                    // Looked at again when that is settled.
+                    // Retry once the pending release has completed.
                     return self.wait_for_lock(program);
                 }
                 if self.held.is_lost(*ino, owner) {
@@ -94,7 +94,7 @@ impl Client {
                 }
                 let lock = self.lock_of(program, wish);
                 if patience_ns.is_some() && lock.kind == LockKind::Flock {
-                    // It is given up while another is waited for.
+                    // `flock` releases the old lock while it waits for the new one.
                     self.held.clear(*ino, &lock.span());
                 }
                 let wait = patience_ns.map(|_| {
@@ -147,8 +147,8 @@ impl Client {
         number
     }
 
-    /// The first call of those that give back an owner's locks: they are made one after the other, or a lock that is given up for
-    /// the one that was had before could come back after that has been given back.
+    /// Returns an owner's oldest pending release. Releases run in order; otherwise a withdrawal that restores an
+    /// earlier lock could arrive after that lock's release.
     fn first_to_give(&self, of: (InodeId, u64)) -> Option<u64> {
         let gives = |locking: &Locking| matches!(locking.what, What::Give { .. }) && (locking.ino, locking.owner) == of;
         self.locking.iter().find(|(_, locking)| gives(locking)).map(|(id, _)| *id)
@@ -160,7 +160,7 @@ impl Client {
         self.begin_lock_call(ino, owner, What::Give { program: Some(program), call }, step);
     }
 
-    /// Asks the shard, by a new number.
+    /// Sends the request under a new call number.
     fn ask_for_lock(&mut self, id: u64, step: &mut Step<'_>) {
         let Some(mut locking) = self.locking.get(&id).cloned() else { return };
         let shard = locking.shard;
@@ -186,19 +186,19 @@ impl Client {
         self.ask_lock(Who::Lock(id), shard, (op, call), until, step);
     }
 
-    /// Every call to a shard below this number has been answered, or its answer does not matter.
+    /// Every lock call to the shard below this number is answered or irrelevant.
     pub(super) fn locks_answered_below(&self, shard: ShardId) -> u64 {
         self.lock_numbers.get(&shard).map_or(1, LockNumbers::answered_below)
     }
 
-    /// What asking has come to; by an answer of the leader that knows the session by a number.
+    /// Handles a lock call's outcome. The reply comes with the registration number that the leader used.
     pub(super) fn lock_over(&mut self, id: u64, reply: Option<(LockReply, u64)>, step: &mut Step<'_>) {
         let Some(locking) = self.locking.get(&id).cloned() else { return };
         let shard = locking.shard;
         match (locking.what, reply) {
             (What::Take { program, lock, .. }, Some((LockReply::Held, number))) => {
                 if self.cache.number(shard) != number {
-                    // It has introduced itself since.
+                    // The session has registered again since.
                     return self.ask_for_lock(id, step);
                 }
                 self.held.hold(locking.ino, lock);
@@ -227,7 +227,8 @@ impl Client {
                 if let (LockCall::Withdraw { ino, before, lock, .. }, LockReply::Done) = (&call, &reply) {
                     let has = self.held.within(*ino, &lock.span());
                     if has != *before {
-                        // A leader has said meanwhile that some of it is lost, and has given it back now all the same.
+                        // A leader reported part of it lost meanwhile, but the withdrawal has restored it, so release
+                        // it again.
                         has.iter().for_each(|lock| {
                             self.held.lose(*ino, lock);
                         });
@@ -249,7 +250,7 @@ impl Client {
                 What::Give { program: Some(program), call: LockCall::Withdraw { ino, before, lock, wait, asked } },
                 None,
             ) => {
-                // It waits no longer: what it may have lost is lost.
+                // The program stops waiting, so treat every lock that may be lost as lost.
                 for lock in &before {
                     self.held.lose(ino, lock);
                 }
@@ -263,7 +264,7 @@ impl Client {
         }
     }
 
-    /// Gives back at the shard what is lost here: nobody does later.
+    /// Releases at the shard a lock that is lost locally, since nothing else would.
     fn unlock_lost(&mut self, ino: InodeId, lock: &FileLock, step: &mut Step<'_>) {
         *self.settling.entry((ino, lock.owner)).or_default() += 1;
         let call = LockCall::Unlock { ino, span: lock.span() };
@@ -282,8 +283,8 @@ impl Client {
         }
     }
 
-    /// A program waits no longer: a signal has come. Nobody who holds nothing is disturbed once all is quiet, to see that its wait
-    /// ends.
+    /// Interrupts a waiting program with a signal. After faults stop, a program that holds no lock is not interrupted,
+    /// so that the checker sees its wait end.
     pub(super) fn impatient(&mut self, id: u64, step: &mut Step<'_>) {
         let Some(Locking { what: What::Take { lock, .. }, .. }) = self.locking.get(&id) else { return };
         if self.quiet && !self.held.holds_any(lock.pid) {
@@ -298,11 +299,11 @@ impl Client {
         let What::Take { program, lock, wait } = locking.what else { return };
         let before = self.held.within(locking.ino, &lock.span());
         let (ino, asked) = (locking.ino, locking.op);
-        // Who may have a weaker lock than it believes hears of the signal when it is known which.
+        // A program that may have been downgraded sees the signal only once the outcome is known.
         let weakened = lock.mode == LockMode::Shared && before.iter().any(|before| before.mode == LockMode::Exclusive);
         let call = LockCall::Withdraw { ino, lock, wait: wait.unwrap_or(0), asked, before };
         *self.settling.entry((ino, locking.owner)).or_default() += 1;
-        // Its number is waited for no more, and the withdrawal is one of its own.
+        // Retire the request's number; the withdrawal gets its own.
         self.numbers(locking.shard).over(asked);
         let waits = weakened.then_some(program);
         self.begin_lock_call(ino, locking.owner, What::Give { program: waits, call }, step);
@@ -331,7 +332,7 @@ impl Client {
         }
     }
 
-    /// Others have taken these.
+    /// Marks locks as taken by other clients.
     pub(super) fn lose_locks(&mut self, lost: &[(InodeId, FileLock)]) {
         for (ino, lock) in lost {
             self.held.lose(*ino, lock);
@@ -343,7 +344,7 @@ impl Client {
         self.goes_on(Who::Program(program), None, step);
     }
 
-    /// Locks end with their session.
+    /// Drops all locks when the session ends.
     pub(super) fn forget_locks(&mut self) {
         self.held = HeldLocks::default();
         self.lock_numbers.clear();
@@ -351,7 +352,7 @@ impl Client {
         self.settling.clear();
     }
 
-    /// Whether nothing is under way.
+    /// Whether no lock operation is in progress.
     pub(super) fn locks_settled(&self) -> bool {
         self.locking.is_empty()
     }

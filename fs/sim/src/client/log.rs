@@ -1,5 +1,5 @@
-//! The log of what was done in delegated directories: kept in the real core, sent in rounds, and told to the checkers. The twin
-//! of `send_log` and what is around it in `client`'s `log.rs`.
+//! The operation log of delegated directories: kept by the real core, sent in rounds, and reported to the checkers.
+//! Models `send_log` in `client`'s `log.rs`.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +17,11 @@ use crate::history::{Found, Place};
 /// Pause before a log that could not be sent is tried again.
 const SEND_PAUSE_NS: u64 = 1_000_000_000;
 
-/// A round under way.
+/// A round of batches in flight.
 #[derive(Default)]
 pub(super) struct Round {
     number: u64,
-    /// Shards that have not answered, with what was sent to them.
+    /// Shards that have not replied.
     waits: BTreeSet<ShardId>,
     failed: bool,
 }
@@ -42,14 +42,14 @@ fn places(op: &MutateOp) -> Vec<Place> {
 }
 
 impl Client {
-    /// What has a name here, as far as that is known.
+    /// Returns a name's local target, if known.
     fn target(&self, (dir, name): &Place, now: u64) -> Target {
         let ino = self.mirrors.find(*dir, name)?;
         Some((ino, self.mirrors.attr(ino).or_else(|| self.cache.attr(ino, now).copied())?.kind))
     }
 
-    /// Whether a name that is to go in a delegated directory is the only one of a file of another shard, which nobody here uses: then
-    /// it can go here. The twin of what `adopt_for` begins with.
+    /// Whether the name being removed is the only link of an unused file on another shard, so that it can be removed
+    /// locally. Models the start of `adopt_for`.
     pub(super) fn may_lose_lone(&mut self, op: &MutateOp, now: u64) -> bool {
         let (MutateOp::Unlink { parent, .. }, Some(ino)) = (op, self.mirrors.victim_elsewhere(op)) else {
             return false;
@@ -62,7 +62,7 @@ impl Client {
         may
     }
 
-    /// Carries a mutation out in the mirror, and notes what that has changed for when its shard does it again.
+    /// Runs a mutation on the delegated tree, and records its effects for comparison with the shard's replay.
     pub(super) fn run_in_mirror(&mut self, who: Who, good: bool, op: &MutateOp, step: &mut Step<'_>) -> Here {
         let (now, places) = (self.now(step), places(op));
         let before: Vec<Target> = places.iter().map(|place| self.target(place, now)).collect();
@@ -98,7 +98,7 @@ impl Client {
         here
     }
 
-    /// A read was answered from a mirror.
+    /// Records that a read was served from a delegated tree.
     pub(super) fn note_mirror_read(&mut self, who: Who, shard: ShardId, step: &mut Step<'_>) {
         let Who::Program(n) = who else { return };
         if let Some(record) = self.record_of(n) {
@@ -114,7 +114,7 @@ impl Client {
         }
     }
 
-    /// What has been in the log for too long is sent.
+    /// Sends the log if it is due.
     pub(super) fn log_wakes(&mut self, step: &mut Step<'_>) {
         self.log_armed = false;
         let now = self.now(step);
@@ -126,7 +126,7 @@ impl Client {
         self.arm_log(step);
     }
 
-    /// Sends the next round, unless one is under way.
+    /// Sends the next round, unless one is in flight.
     pub(super) fn send_log(&mut self, step: &mut Step<'_>) {
         if !self.round.waits.is_empty() {
             return;
@@ -156,11 +156,11 @@ impl Client {
         }
     }
 
-    /// A shard has answered its part of a round, or has not.
+    /// Handles a shard's reply to its batch, or the lack of one.
     pub(super) fn batch_over(&mut self, shard: ShardId, answer: Option<MetaAnswer>, step: &mut Step<'_>) {
         let Some(number) = self.on_its_way.remove(&shard) else { return };
         match answer {
-            // Lost while it was on its way, which was said.
+            // The batch was declared lost while in flight, and that has been reported.
             None if !self.mirrors.is_on_its_way(shard, number) => {
                 if let Some((id, _)) = self.batches.remove(&number) {
                     self.unanswered.remove(&id.sequence);
@@ -204,11 +204,11 @@ impl Client {
         self.send_log(step);
     }
 
-    /// The log has been sent further, or (`failed`) could not be.
+    /// Wakes the tasks that wait for the log, after it has advanced or `failed` to.
     pub(super) fn log_moved(&mut self, failed: bool, step: &mut Step<'_>) {
         for who in self.waiting(|waits| matches!(waits, Waits::Log(_))) {
             let sent = self.mirrors.sent();
-            // Others that went on may have taken it along.
+            // A task that resumed earlier may have ended this one.
             let Some(task) = self.task(who) else { continue };
             if !matches!(task.waits, Waits::Log(until) if failed || sent >= until) {
                 continue;
@@ -221,7 +221,7 @@ impl Client {
         }
     }
 
-    /// Nothing of a shard is delegated any more.
+    /// Drops all delegations of a shard.
     pub(super) fn lose_delegations(&mut self, shard: ShardId, step: &mut Step<'_>) {
         self.forget_delegations(shard, step);
         self.start_over(shard, step);
@@ -236,13 +236,13 @@ impl Client {
         self.believe_no_more(&all);
     }
 
-    /// Whoever waited for what is lost looks again.
+    /// Wakes the tasks that waited for lost delegations.
     pub(super) fn delegations_lost(&mut self, step: &mut Step<'_>) {
         self.seals_gone(step);
         self.log_moved(false, step);
     }
 
-    /// Whether what was sent last to a shard is not lost.
+    /// Whether the last batch sent to a shard is still considered in flight.
     pub(super) fn is_on_its_way(&self, shard: ShardId) -> bool {
         self.on_its_way.get(&shard).is_some_and(|number| self.mirrors.is_on_its_way(shard, *number))
     }
@@ -253,21 +253,21 @@ impl Client {
         }
     }
 
-    /// Something is lost that may be on its way to its shard all the same: the session begins anew there.
+    /// Registers again, because a batch that was declared lost may still be in flight.
     fn start_over(&mut self, shard: ShardId, step: &mut Step<'_>) {
         if self.cache.start_over(shard) {
             self.introduce(shard, 0, step);
         }
     }
 
-    /// Whoever waited for a seal of what is lost looks again.
+    /// Wakes the tasks that waited for a lost frozen tree.
     fn seals_gone(&mut self, step: &mut Step<'_>) {
         for who in self.waiting(|waits| waits == Waits::News) {
             self.looks_again(who, Waits::News, step);
         }
     }
 
-    /// Everything done before a sync has been sent, or not: what was lost is told.
+    /// Completes a sync and reports any lost operations.
     pub(super) fn synced(&mut self, who: Who, until: u64, step: &mut Step<'_>) {
         let Who::Program(n) = who else { return };
         let sent = self.mirrors.sent() >= until;

@@ -1,6 +1,8 @@
-//! A client: a session, programs that ask for things, and what it believes, held in the real lease core. What goes on
-//! around that core is the twin of `client`'s `shard.rs` ([`asks`]), `log.rs` ([`tasks`] and [`log`]), `leases.rs` ([`believing`]),
-//! `opens.rs` ([`opens`]), `write.rs` ([`writes`]), `parts.rs` ([`split`]) and `list_ahead.rs` ([`listings`]).
+//! A model of the client: a session, its programs, and the real lease cache.
+//!
+//! The surrounding code models `client`'s `shard.rs` ([`asks`]), `log.rs` ([`tasks`] and [`log`]), `leases.rs`
+//! ([`believing`]), `opens.rs` ([`opens`]), `write.rs` ([`writes`]), `parts.rs` ([`split`]) and `list_ahead.rs`
+//! ([`listings`]).
 
 mod answers;
 mod asks;
@@ -34,29 +36,29 @@ use programs::Program;
 use tasks::Task;
 use writes::Writes;
 
-/// Longest wait for one answer of a shard.
+/// Timeout of one attempt at a shard call.
 const SHARD_TIMEOUT_NS: u64 = 1_500_000_000;
 const RETRY_FIRST_NS: u64 = 10_000_000;
 const RETRY_LONGEST_NS: u64 = 250_000_000;
 /// Deadline of an operation.
 const TIMEOUT_NS: u64 = 60_000_000_000;
-/// A leader takes what it does not know to be open for closed after a little longer than this.
+/// Slightly less than the time after which a new leader treats unreported files as closed.
 const INTRODUCTIONS_NS: u64 = 44_000_000_000;
 const RENEW_NS: u64 = 10_000_000_000;
 
-/// Who asks a shard, for one thing after the other.
+/// A requester, which has at most one shard call in progress.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Who {
     Program(usize),
-    /// Something of the client's own.
+    /// A background task of the client.
     Job(u64),
-    /// The log, of the shard.
+    /// The operation log for one shard.
     Batch(ShardId),
-    /// Something about locks.
+    /// A lock operation.
     Lock(u64),
 }
 
-/// What a call is for.
+/// The purpose of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum For {
     Ask(Who),
@@ -65,20 +67,20 @@ enum For {
     Give(u64),
 }
 
-/// A call under way.
+/// A call in flight.
 struct OutCall {
     purpose: For,
     host: HostId,
     shard: ShardId,
-    /// For what may be granted with the answer.
+    /// The ticket under which the reply may grant leases.
     ticket: Option<Ticket>,
     number: u64,
 }
 
-/// See the module.
+/// One simulated client.
 pub(crate) struct Client {
     pub id: u32,
-    /// Which of its sessions this is.
+    /// Counts the client's sessions.
     pub life: u32,
     pub session: SessionId,
     pub clock: Clock,
@@ -88,49 +90,49 @@ pub(crate) struct Client {
     last_sequence: u64,
     unanswered: BTreeSet<u64>,
     calls: BTreeMap<u64, OutCall>,
-    /// Numbers of calls, timers and what else has to be told apart.
+    /// The last id given to a call, timer or job.
     last_number: u64,
     introductions: BTreeMap<ShardId, Introduction>,
-    /// How often it has begun to introduce itself.
+    /// Number of registrations started with each shard.
     introduced: BTreeMap<ShardId, u64>,
     polls: BTreeMap<HostId, Polling>,
     gives: BTreeMap<u64, Give>,
     opens: Opens,
     ahead: OpenAhead,
     listings: ListAhead,
-    /// Since when a shard is known to know that an inode is open, and nothing may make it vanish.
+    /// When the shard confirmed each open inode, after which it must not vanish.
     open_since: BTreeMap<InodeId, u64>,
-    /// When the leader of a shard was last known to know the session.
+    /// When each shard's leader last confirmed the session.
     known_at: BTreeMap<ShardId, u64>,
     programs: Vec<Program>,
     asks: BTreeMap<Who, Ask>,
     jobs: BTreeMap<u64, Task>,
-    /// Whether it asks for directories.
+    /// Whether it requests delegations.
     delegates: bool,
     mirrors: Mirrors,
     /// Directories that are split.
     parts: Parts,
-    /// Parts of the log that are sent until they are answered, each with its name.
+    /// Log batches that are resent until answered, each with its operation id.
     batches: BTreeMap<u64, (OpId, MetaCall)>,
     on_its_way: BTreeMap<ShardId, u64>,
     round: Round,
     log_armed: bool,
-    /// Numbers of mutations that set inode numbers aside.
+    /// Sequence numbers of mutations that reserve inode numbers.
     reserving: BTreeMap<Who, u64>,
-    /// What is closed, and was open here only.
+    /// Closed inodes that the shard never knew to be open.
     untold: BTreeSet<InodeId>,
     writes: Writes,
     held: HeldLocks,
     lock_numbers: BTreeMap<ShardId, LockNumbers>,
     locking: BTreeMap<u64, Locking>,
-    /// Locks of owners that are being given back.
+    /// Pending lock releases, by inode and owner.
     settling: BTreeMap<(InodeId, u64), u32>,
     workload: Workload,
-    /// Begins nothing any more.
+    /// Starts no new operations.
     pub quiet: bool,
-    /// Whether it asks to be given leases.
+    /// Whether it accepts leases.
     pub wants_leases: bool,
-    /// Inodes that it believes before it offers the oldest.
+    /// Number of inodes that it caches before it offers the oldest leases.
     pub most_believed: usize,
 }
 
@@ -181,7 +183,7 @@ impl Client {
         }
     }
 
-    /// Begins a session. What was under way in the one before may have happened or not.
+    /// Starts a new session. Operations in flight in the previous one may or may not have taken effect.
     pub fn start(&mut self, step: &mut Step<'_>) {
         self.life += 1;
         step.watch.log.session_over(self.session, step.now);
@@ -217,7 +219,7 @@ impl Client {
         }
     }
 
-    /// What it believes at this moment, and in which way.
+    /// Returns its valid leases at this instant.
     pub fn beliefs(&self, world_ns: u64, shards: u16) -> Vec<(InodeId, LeaseMode)> {
         let now = self.clock.nanos(world_ns);
         let all = (0..shards).flat_map(|shard| self.cache.of_shard(ShardId(shard)));
@@ -228,7 +230,7 @@ impl Client {
         modes.into_iter().collect()
     }
 
-    /// Whether no program does anything.
+    /// Whether it has no work in progress.
     pub fn is_idle(&self) -> bool {
         self.programs.iter().all(Program::is_idle)
             && self.jobs.is_empty()
@@ -237,7 +239,7 @@ impl Client {
             && self.writes.is_clean()
     }
 
-    /// What its programs wait for.
+    /// Describes what its programs and jobs wait for.
     pub fn waits_for(&self) -> String {
         let mut all: Vec<String> = self.programs.iter().filter_map(Program::waits_for).collect();
         all.extend(self.jobs.values().map(|job| format!("{:?} before {:?}", job.waits, job.todo)));
@@ -262,7 +264,7 @@ impl Client {
         self.last_number
     }
 
-    /// The leader of a shard knows the session: what it has open stays, unless it was away for too long.
+    /// Notes that a leader confirmed the session. Its open files are protected unless it was unreachable for too long.
     fn known_to(&mut self, shard: ShardId, step: &Step<'_>) {
         let last = self.known_at.insert(shard, step.now).unwrap_or(step.now);
         if step.now >= last + INTRODUCTIONS_NS {
@@ -332,7 +334,7 @@ impl Client {
         }
     }
 
-    /// A time has come.
+    /// Handles a timer.
     pub fn wake(&mut self, timer: Timer, step: &mut Step<'_>) {
         self.lapse(step);
         match timer {

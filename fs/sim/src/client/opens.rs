@@ -1,4 +1,5 @@
-//! What a client has open. The twin of `client`'s `opens.rs` and `ahead.rs`, and of `open` and `release` in its `namespace.rs`.
+//! Open files, deferred closes and open prefetch. Models `client`'s `opens.rs` and `open_ahead.rs`, and `open` and
+//! `release` in its `namespace.rs`.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +14,11 @@ use crate::event::Step;
 use crate::faults::Sabotage;
 use crate::host::FS;
 
-/// Longest wait for files that no program has asked for.
+/// Timeout of an open prefetch.
 const NEXT_WAIT_NS: u64 = 2_000_000_000;
 
 impl Client {
-    /// A program opens an inode; the attributes that this is answered with where its shard need not be asked.
+    /// Opens an inode. Returns its attributes if no shard call is needed.
     pub(super) fn open(&mut self, ino: InodeId, write: bool, step: &Step<'_>) -> Option<Attr> {
         let is_known = self.opens.open(ino, write);
         let attr = self.named_here(ino, step).filter(|_| is_known)?;
@@ -32,7 +33,7 @@ impl Client {
         self.end_open(ino, rest_from)
     }
 
-    /// An inode is open once less. `rest_from`: the time, where it may rest.
+    /// Drops one open of an inode. `rest_from` is the current time if the close may be deferred.
     pub(super) fn end_open(&mut self, ino: InodeId, rest_from: Option<u64>) -> Closed {
         let closed = self.opens.close(ino, rest_from);
         if closed != Closed::StaysOpen {
@@ -55,14 +56,14 @@ impl Client {
         self.opens.is_open(ino)
     }
 
-    /// The shard has been told that an inode is open.
+    /// Notes that the shard knows an inode to be open.
     pub(super) fn shard_knows_open(&mut self, ino: InodeId, step: &Step<'_>) {
         if self.opens.is_open(ino) {
             self.open_since.entry(ino).or_insert(step.now);
         }
     }
 
-    /// An inode was not there.
+    /// Checks that an inode reported missing was not protected by an open.
     pub(super) fn missing(&self, ino: InodeId, start: u64, step: &mut Step<'_>) {
         let open = self.open_since.get(&ino).is_some_and(|since| *since <= start);
         let known = self.known_at.get(&ino.shard()).is_some_and(|at| step.now < at + INTRODUCTIONS_NS);
@@ -72,13 +73,13 @@ impl Client {
         }
     }
 
-    /// The rest of these ends; their shards hear that they are closed, and nobody waits for that.
+    /// Sends the deferred closes of these inodes in the background.
     pub(super) fn end_rests(&mut self, inodes: impl IntoIterator<Item = InodeId>, step: &mut Step<'_>) {
         let ended: Vec<InodeId> = inodes.into_iter().filter(|ino| self.opens.end_rest(*ino)).collect();
         self.tell_closed(ended, step);
     }
 
-    /// The rest of those ends that have rested for too long, or are too many.
+    /// Sends the deferred closes that are too old or too many.
     pub(super) fn end_long_rests(&mut self, step: &mut Step<'_>) {
         let now = self.now(step);
         let ended = self.opens.end_long_rests(now);
@@ -88,7 +89,7 @@ impl Client {
         }
     }
 
-    /// Has a shard open what programs are likely to ask for next.
+    /// Asks a shard to open the files that programs are likely to open next.
     pub(super) fn open_next(&mut self, who: Who, next: Next, step: &mut Step<'_>) -> Flow {
         let (shard, turn) = (next.dir.shard(), self.number());
         let known = self.introduced.get(&shard).copied().unwrap_or(0);
@@ -102,7 +103,7 @@ impl Client {
         flow
     }
 
-    /// It has, or was not heard.
+    /// Handles an open prefetch's reply or timeout.
     pub(super) fn opened_next(&mut self, who: Who, next: &Next, (turn, known): (u64, u64), step: &mut Step<'_>) {
         let files = match self.task(who).and_then(|task| task.got.take()) {
             Some(MetaAnswer { reply: MetaReply::Opened(files), grants, .. }) => {
@@ -142,7 +143,7 @@ impl Client {
         }
     }
 
-    /// What a mutation takes a name from rests no more: its shard hears that first.
+    /// Sends the deferred close of a file before a mutation removes its name.
     pub(super) fn end_rest_behind(&mut self, op: &MutateOp, step: &Step<'_>) -> Option<Do> {
         let (MutateOp::Unlink { parent, name } | MutateOp::Rename { new_parent: parent, new_name: name, .. }) = op
         else {

@@ -1,4 +1,4 @@
-//! Programs of a client: each asks for one thing after the other.
+//! A client's programs, each of which runs one operation at a time.
 
 use std::collections::VecDeque;
 
@@ -16,28 +16,28 @@ use crate::history::{Found, Op};
 #[derive(Default)]
 pub(super) struct Program {
     doing: Option<Doing>,
-    /// What it does before anything else.
+    /// Operations to run before any random ones.
     next: VecDeque<Op>,
     number: u64,
 }
 
-/// An operation under way.
+/// An operation in progress.
 pub(super) struct Doing {
     pub record: usize,
     pub op: Op,
-    /// The same with the parts of directories where names are asked for.
+    /// The operation with each directory replaced by the partition that holds the name.
     pub placed: Op,
     pub pausing: Pausing,
     pub changing: Changing,
-    /// How often the session had introduced itself to the shard's leaders when it was sent.
+    /// The session's registration count at the shard when the operation was sent.
     pub introductions: u64,
     sequence: Option<u64>,
     pub task: Task,
-    /// What it came to, where no shard's answer says that.
+    /// Its result, if that does not come from a shard's reply.
     found: Option<Found>,
 }
 
-/// When to look again where an operation's names are.
+/// The backoff before looking up an operation's partitions again.
 pub(super) struct Pausing {
     pub ns: u64,
     pub until: u64,
@@ -50,7 +50,7 @@ impl Program {
         self.doing.is_none() && self.next.is_empty()
     }
 
-    /// The operation that it waits for, and for what of it.
+    /// Describes its current operation and what that waits for.
     pub fn waits_for(&self) -> Option<String> {
         let doing = self.doing.as_ref()?;
         Some(format!("{:?}: {:?} before {:?}", doing.op, doing.task.waits, doing.task.todo))
@@ -61,7 +61,7 @@ impl Program {
         self.doing.as_ref().map(|doing| doing.task.waits)
     }
 
-    /// Whether it opens or closes an inode: nobody else does then, or writes to it.
+    /// Whether it is opening or closing the inode of `op`, which excludes other opens, closes and writes.
     fn handles(&self, op: &Op) -> bool {
         let of = |op: &Op| match op {
             Op::Open { ino, .. } | Op::Close { ino } | Op::Reopen { ino } | Op::Forget { ino } => Some((*ino, true)),
@@ -76,7 +76,7 @@ impl Program {
 }
 
 impl Client {
-    /// A program does nothing for a while.
+    /// Schedules a program's next operation after its think time.
     pub(super) fn rest(&mut self, n: usize, step: &mut Step<'_>) {
         let number = self.number();
         self.programs[n].number = number;
@@ -84,7 +84,7 @@ impl Client {
         self.after(step, think, Timer::Program(n, number));
     }
 
-    /// Has the first program do these, one after the other.
+    /// Queues operations for the first program.
     pub fn ask(&mut self, ops: impl IntoIterator<Item = Op>, step: &mut Step<'_>) {
         self.programs[0].next.extend(ops);
         if self.programs[0].doing.is_none() {
@@ -92,7 +92,7 @@ impl Client {
         }
     }
 
-    /// A program does this next.
+    /// Queues an operation for a program.
     pub(super) fn then(&mut self, n: usize, op: Op) {
         self.programs[n].next.push_back(op);
     }
@@ -129,7 +129,7 @@ impl Client {
             self.note_found(&placed, &found);
             step.history.records[record].believed = true;
             step.history.records[record].mirror = mirror;
-            // Who was shut out and does not know it yet may be wrong.
+            // A fenced client that does not know it yet may give stale results.
             if !step.ended.contains(&self.session) {
                 step.history.end(record, step.now, found);
             }
@@ -170,7 +170,7 @@ impl Client {
         }
     }
 
-    /// An operation is given up that is going to begin again elsewhere.
+    /// Abandons an attempt that will restart on other partitions.
     pub(super) fn end_attempt(&mut self, n: usize) {
         let Some(mut doing) = self.programs[n].doing.take() else { return };
         if let Some(sequence) = doing.sequence.take() {
@@ -181,7 +181,7 @@ impl Client {
         self.programs[n].doing = Some(doing);
     }
 
-    /// An operation begins again on these parts of directories.
+    /// Restarts an operation on the given partitions.
     pub(super) fn begin_attempt(&mut self, n: usize, placed: Op, step: &Step<'_>) {
         let changing = self.begin_changes(&placed, step);
         let (introductions, task) = (self.introductions_to(&placed), Task::of(self.todo(&placed, step)));
@@ -203,7 +203,7 @@ impl Client {
         shard.and_then(|ino| self.introduced.get(&ino.shard())).copied().unwrap_or(0)
     }
 
-    /// What has to be done for an operation.
+    /// Returns the steps of an operation.
     fn todo(&self, op: &Op, step: &Step<'_>) -> Vec<Do> {
         match request(op) {
             Some(Request::Read(ReadOp::ReadDir { dir, .. })) => split::list(dir),
@@ -211,10 +211,10 @@ impl Client {
                 Some(first) => vec![Do::Gather(Box::new(first), true)],
                 None => vec![Do::ReadHere(read.clone()), Do::Read(read), Do::Answered, Do::GatherTold],
             },
-            // Nobody has told the shard that it is open.
+            // The shard never learned that it was open.
             Some(Request::Read(read @ ReadOp::Close { .. })) if !self.was_told(op) => vec![Do::ReadHere(read)],
             Some(Request::Read(read)) => vec![Do::ReadHere(read.clone()), Do::Read(read), Do::Answered],
-            // What is set by hand must not be overtaken by what was written before.
+            // Flush first, so that earlier writes cannot overwrite explicitly set attributes.
             Some(Request::Mutate(set @ MutateOp::SetAttr { ino, .. })) => {
                 [Do::WriteBack(ino)].into_iter().chain(tasks::mutation(set)).collect()
             }
@@ -227,7 +227,8 @@ impl Client {
         }
     }
 
-    /// Says what a name that is to be taken stands for, as if a kernel had looked for it: just now, or before its last change.
+    /// Sets the expected target of a name to be replaced, as a kernel's lookup would: either current, or from before
+    /// its last change.
     fn expecting(&self, mut op: MutateOp, step: &Step<'_>) -> MutateOp {
         if let MutateOp::Rmdir { parent, name, expected }
         | MutateOp::Rename { new_parent: parent, new_name: name, expected, .. } = &mut op
@@ -252,24 +253,24 @@ impl Client {
         self.programs[n].doing.as_mut().map(|doing| &mut doing.task)
     }
 
-    /// What a program does.
+    /// Returns a program's current operation.
     pub(super) fn op_of(&self, n: usize) -> Option<Op> {
         self.programs[n].doing.as_ref().map(|doing| doing.op.clone())
     }
 
-    /// What a program's operation came to.
+    /// Sets the result of a program's operation.
     pub(super) fn set_found(&mut self, n: usize, found: Option<Found>) {
         if let Some(doing) = &mut self.programs[n].doing {
             doing.found = found;
         }
     }
 
-    /// What a program's operation is called in the history.
+    /// Returns the history index of a program's operation.
     pub(super) fn record_of(&self, n: usize) -> Option<usize> {
         self.programs[n].doing.as_ref().map(|doing| doing.record)
     }
 
-    /// A program's operation is sent as this mutation.
+    /// Records the mutation id under which an operation is sent.
     pub(super) fn name_call(&mut self, who: Who, id: OpId, step: &mut Step<'_>) {
         let n = match who {
             Who::Program(n) => n,
@@ -281,7 +282,7 @@ impl Client {
         step.history.name(doing.record, id);
     }
 
-    /// An operation is over; without an answer nobody knows how.
+    /// Ends an operation. Without a reply its outcome is unknown.
     pub(super) fn finish(&mut self, n: usize, step: &mut Step<'_>) {
         let Some(doing) = self.programs[n].doing.take() else { return };
         if let Some(sequence) = doing.sequence {
@@ -289,13 +290,13 @@ impl Client {
         }
         let answer = doing.task.answer.as_ref();
         let found = match &doing.op {
-            // Nothing has to be said to the shard.
+            // The shard needs no notification.
             op @ Op::Close { .. } if answer.is_none() && !self.was_told(op) => Some(Found::Done),
             _ => doing.found.clone().or_else(|| answer.map(|answer| answers::found(&answer.reply))),
         };
         if let Some(found) = &found {
             step.history.records[doing.record].believed |= doing.task.here;
-            // Who was shut out and does not know it yet may be wrong.
+            // A fenced client that does not know it yet may give stale results.
             if !doing.task.here || !step.ended.contains(&self.session) {
                 step.history.end(doing.record, step.now, found.clone());
             }
@@ -314,7 +315,7 @@ enum Request {
     Mutate(MutateOp),
 }
 
-/// What is asked of the shards, if anything is.
+/// Returns the shard request for an operation, if it needs one.
 fn request(op: &Op) -> Option<Request> {
     let mode = NewMode::from(0o755);
     Some(match op.clone() {
@@ -331,7 +332,7 @@ fn request(op: &Op) -> Option<Request> {
         Op::Link { ino, at: (parent, name) } => Request::Mutate(MutateOp::Link { ino, parent, name }),
         Op::SetAttr { ino, mark } => {
             let mtime = Some(SetTime::At(Timestamp { secs: mark, nanos: 0 }));
-            // Parts of a directory that is split follow its mode.
+            // Also change the mode, which a split directory must copy to its partitions.
             let mode = Some(0o700 | (mark & 0o77) as u16);
             Request::Mutate(MutateOp::SetAttr { ino, set: SetAttr { mtime, mode, ..SetAttr::default() } })
         }
@@ -345,7 +346,7 @@ fn request(op: &Op) -> Option<Request> {
     })
 }
 
-/// Whether an answer says that something is not there.
+/// Whether a result is `ENOENT`.
 pub(super) fn is_missing(found: Option<&Found>) -> bool {
     matches!(found, Some(Found::Refused(forebay_types::Errno::NoEntry)))
 }

@@ -1,5 +1,5 @@
-//! Directories that are split: names go to the part that has them, and the whole is put together. The twin of `client`'s
-//! `parts.rs`; what is known of splits is kept in the real [`forebay_cache::Parts`].
+//! Split directories: routes names to their partitions, and merges attributes and listings. Models `client`'s
+//! `parts.rs` around the real [`forebay_cache::Parts`].
 
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use crate::event::{Step, Timer};
 use crate::faults::Sabotage;
 use crate::history::{Found, Op, Place};
 
-/// `.` and `..` have the first two places.
+/// `.` and `..` take the first two cookies.
 pub(super) const BEFORE_NAMES: u64 = 2;
 
-/// A listing of a directory under way.
+/// A directory listing in progress.
 #[derive(Default)]
 pub(super) struct Listing {
     names: Vec<(Bytes, InodeId)>,
-    /// A page of one that is split.
+    /// The page being assembled, for a split directory.
     page: Option<SplitPage>,
 }
 
@@ -33,13 +33,13 @@ struct SplitPage {
     pages: Vec<Page>,
 }
 
-/// What is done for a listing after a place.
+/// Returns the steps of a listing.
 pub(super) fn list(dir: InodeId) -> Vec<Do> {
     vec![Do::List(dir, BEFORE_NAMES)]
 }
 
 impl Client {
-    /// The operation on the parts of directories where its names are.
+    /// Rewrites an operation to address the partitions that hold its names.
     pub(super) fn placed(&self, op: &Op) -> Op {
         let place = |(dir, name): &Place| (self.parts.place(*dir, name), name.clone());
         let mut placed = op.clone();
@@ -56,7 +56,7 @@ impl Client {
         placed
     }
 
-    /// Finds out how a directory is split.
+    /// Fetches a directory's partition layout.
     pub(super) fn learn_layout(&mut self, who: Who, dir: InodeId, step: &mut Step<'_>) -> Flow {
         let call = self.read_of(ReadOp::Layout { dir });
         self.first(who, [Do::Learned(dir)]);
@@ -78,7 +78,7 @@ impl Client {
         }
     }
 
-    /// Nothing is left to do for a program's operation, which came to this.
+    /// Ends a program's operation with this result.
     fn over(&mut self, who: Who, found: Found) -> Flow {
         let Who::Program(n) = who else { return Flow::Fail };
         self.set_found(n, Some(found));
@@ -88,8 +88,7 @@ impl Client {
         Flow::On
     }
 
-    /// A name of a program's operation is not where it was asked for: where it is has to be found out, and then the operation
-    /// begins again.
+    /// Handles a name that is in another partition: fetches the layout, then restarts the operation.
     pub(super) fn misplaced(&mut self, n: usize, dir: InodeId, step: &mut Step<'_>) {
         self.end_attempt(n);
         if let Some(task) = self.task_of_program(n) {
@@ -98,7 +97,7 @@ impl Client {
         self.drive(Who::Program(n), step);
     }
 
-    /// Begins an operation again, where that is any use yet.
+    /// Restarts an operation, after a backoff if its partitions are unchanged.
     pub(super) fn place_again(&mut self, who: Who, step: &mut Step<'_>) -> Flow {
         let Who::Program(n) = who else { return Flow::Fail };
         let Some(op) = self.op_of(n) else { return Flow::Fail };
@@ -121,14 +120,14 @@ impl Client {
         Flow::On
     }
 
-    /// A pause is over.
+    /// Resumes an operation after its backoff.
     pub(super) fn place_wakes(&mut self, n: usize, number: u64, step: &mut Step<'_>) {
         if self.doing(n).is_some_and(|doing| doing.pausing.number == number) {
             self.looks_again(Who::Program(n), Waits::Pause, step);
         }
     }
 
-    /// This client has changed a directory: what its other parts have of that is not known.
+    /// Invalidates a directory's other partitions after this client changed it.
     pub(super) fn parts_changed(&mut self, dir: InodeId) {
         for part in self.parts.others(dir) {
             self.cache.outdate(part);
@@ -137,7 +136,7 @@ impl Client {
 
     // Attributes.
 
-    /// What is known here of an inode.
+    /// Returns an inode's locally known attributes.
     fn known(&self, ino: InodeId, now: u64) -> Option<Attr> {
         match self.mirrors.attr(ino) {
             Some(attr) => self.cache.is_good(ino.shard(), now).then_some(attr),
@@ -146,12 +145,12 @@ impl Client {
         }
     }
 
-    /// What is known of a directory's first part, if that is split.
+    /// Returns the known attributes of a directory's first partition, if it is split.
     pub(super) fn known_first(&self, ino: InodeId, now: u64) -> Option<Attr> {
         self.known(ino, now).filter(|attr| attr.parts > 0)
     }
 
-    /// Attributes of a part that is delegated were told.
+    /// Records that attributes were read from a delegated partition.
     fn note_part_seen(&mut self, who: Who, part: InodeId, step: &mut Step<'_>) {
         let Who::Program(n) = who else { return };
         if let (Some(record), true) = (self.record_of(n), self.mirrors.has_directory(part)) {
@@ -160,7 +159,7 @@ impl Client {
         }
     }
 
-    /// What is believed of all parts of a directory that is split; none where not all of it is.
+    /// Returns the cached attributes of all partitions, or `None` unless all are cached.
     pub(super) fn believed_parts(&self, first: Attr, now: u64) -> Option<Found> {
         let others = self.parts.layout(first.ino)?.parts[1..].to_vec();
         let believed = |part: &InodeId| !self.mirrors.has_directory(*part) && !self.mirrors.is_gone(*part);
@@ -170,7 +169,7 @@ impl Client {
         Some(Found::Parts(all?.into_iter().map(|attr| (attr, true)).collect()))
     }
 
-    /// A shard has told a directory's attributes: where that is split, those of its other parts are wanted as well.
+    /// After a directory's attributes arrive, fetches those of its other partitions if it is split.
     pub(super) fn gather_told(&mut self, who: Who) -> Flow {
         match self.task(who).and_then(|task| task.answer.as_ref()).map(|answer| &answer.reply) {
             Some(MetaReply::Attr(attr)) if attr.parts > 0 => {
@@ -217,7 +216,7 @@ impl Client {
                 }
                 Flow::On
             }
-            // It has gone with its directory.
+            // The partition was removed with its directory.
             Some(MetaReply::Error(MetaError::Posix(Errno::NoEntry))) => Flow::On,
             Some(MetaReply::Error(MetaError::Posix(errno))) => self.over(who, Found::Refused(errno)),
             _ => Flow::Fail,
@@ -231,7 +230,7 @@ impl Client {
 
     // Listings.
 
-    /// Asks for the entries after a place, of all parts where that is known to be split.
+    /// Requests the entries after a cookie, from all partitions if the directory is known to be split.
     pub(super) fn list(&mut self, who: Who, dir: InodeId, after: u64, step: &mut Step<'_>) -> Flow {
         let limit = step.faults.listed_at_once;
         if after == BEFORE_NAMES
@@ -247,13 +246,13 @@ impl Client {
                 let read = ReadOp::ReadDir { dir, after, limit, with_attrs: true };
                 self.first(who, [Do::ReadHere(read.clone()), Do::Read(read), Do::Listed(dir, after)])
             }
-            // Once all have moved, less has to be asked.
+            // Refresh the layout: a finished split needs fewer requests.
             Some(layout) if layout.until.is_some() => self.first(who, [Do::Learn(dir), Do::ListParts(dir, after)]),
             Some(_) => self.first(who, [Do::ListParts(dir, after)]),
         }
     }
 
-    /// A directory that is whole, as far as this client knows, has told a page.
+    /// Handles a page of a directory that the client took to be unsplit.
     pub(super) fn listed(&mut self, who: Who, dir: InodeId, after: u64, step: &mut Step<'_>) -> Flow {
         let got = self.take_got(who);
         if let Some(split) = self.task(who).and_then(|task| task.split.take()) {
@@ -271,7 +270,7 @@ impl Client {
         self.take_page(who, dir, after, page)
     }
 
-    /// Entries of a part; their names are believed where that is granted.
+    /// Extracts a partition's entries, and caches them if a lease was granted.
     pub(super) fn entries_of(&mut self, place: InodeId, answer: MetaAnswer) -> Option<Page> {
         let MetaAnswer { reply: MetaReply::Entries { entries, end }, grants, .. } = answer else { return None };
         if let Some(version) = grants.iter().find(|g| g.attr.ino == place).map(|grant| grant.attr.version) {
@@ -293,9 +292,9 @@ impl Client {
         self.first(who, [Do::List(dir, after)])
     }
 
-    /// Begins a page of a directory that is split.
+    /// Starts a page of a split directory.
     pub(super) fn list_parts(&mut self, who: Who, dir: InodeId, after: u64, step: &Step<'_>) -> Flow {
-        // It was removed since.
+        // The directory was removed meanwhile.
         let Some(layout) = self.parts.layout(dir) else { return self.over(who, Found::Refused(Errno::NoEntry)) };
         if let Some(task) = self.task(who) {
             let walk = Walk::new(after, step.faults.listed_at_once);
@@ -333,7 +332,7 @@ impl Client {
     pub(super) fn part_read(&mut self, who: Who, part: usize, ino: InodeId) -> Flow {
         let page = match self.take_got(who) {
             Some(MetaAnswer { reply: MetaReply::Error(MetaError::Posix(errno)), .. }) => {
-                // It has gone with its directory.
+                // The partition was removed with its directory.
                 if errno != Errno::NoEntry || part == 0 {
                     return self.over(who, Found::Refused(errno));
                 }

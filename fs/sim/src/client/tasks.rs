@@ -1,5 +1,5 @@
-//! What programs and the client itself do, one step after the other, where some steps have to wait: the twin of `client`'s
-//! `log.rs` and of `mutate` and `read` in its `shard.rs`. What is decided is decided in the real [`forebay_cache::Mirrors`].
+//! Runs the operations of programs and of the client as sequences of steps, some of which wait. Models `client`'s
+//! `log.rs`, and `mutate` and `read` in its `shard.rs`. The real [`forebay_cache::Mirrors`] makes the decisions.
 
 use std::collections::VecDeque;
 
@@ -15,77 +15,78 @@ use crate::event::Step;
 use crate::faults::Sabotage;
 use crate::host::FS;
 
-/// Longest wait for a directory that others have to give back first.
+/// Timeout for a delegation that another client must release first.
 const DELEGATION_WAIT_NS: u64 = 500_000_000;
-/// Inode numbers asked for at once; few, so that it happens.
+/// Inode numbers reserved at once; few, so that runs exhaust them.
 const NUMBERS_AT_ONCE: u32 = 16;
 
-/// One step.
+/// One step of a task.
 #[derive(Clone, Debug)]
 pub(super) enum Do {
-    /// A mutation is carried out here, if it can be.
+    /// Run a mutation locally, if possible.
     Here(MutateOp),
-    /// A read is answered from what is delegated, if it can be.
+    /// Serve a read from the delegated tree, if possible.
     ReadHere(ReadOp),
     AskFor(InodeId),
     AskedFor(InodeId),
     Reserve(ShardId),
     Reserved,
     SendLog,
-    /// What is here of what a mutation is about stands still from now on.
+    /// Freeze the delegated state that a mutation concerns, before falling back to the shard.
     Detour(MutateOp),
     InTheWay(MutateOp),
-    /// The shard is asked.
+    /// Send a read to the shard.
     Read(ReadOp),
     Mutate(MutateOp),
     Answered,
     EndDetour(MutateOp),
-    /// What a mutation takes a name from rests no more.
+    /// Send the deferred close of a file whose name the mutation removes.
     EndRestBehind(MutateOp),
-    /// A shard hears that inodes are closed, as of a turn.
+    /// Report closed inodes to a shard, with the sequence number of the close.
     TellClosed(ShardId, Vec<InodeId>, u64),
-    /// A shard is asked to open files that no program has asked for.
+    /// Prefetch opens.
     OpenNext(Next),
-    /// That was in this turn, when the session had introduced itself so often.
+    /// Finish an open prefetch, given its sequence number and the registration count when it was sent.
     OpenedNext(Next, u64, u64),
-    /// A program writes to a file, and goes on at once where it may.
+    /// Buffer a write, if the client holds the exclusive lease.
     TakeIn(InodeId),
-    /// It has asked for that.
+    /// Handle the reply to an exclusive lease request.
     Wished,
     KeepDirty(InodeId),
     WrittenThrough(InodeId),
-    /// What was written to a file so far is known to its shard.
+    /// Commit everything written to the file so far.
     WriteBack(InodeId),
     EndWriteBack(InodeId),
     GiveUpFile(InodeId),
-    /// The shard was told that it is open, where it is.
+    /// Drop a file from the delegated tree, after the shard has learned whether it is open.
     ForgetFile(InodeId),
     GiveUpDirectory(InodeId),
     RemoveDirectory(InodeId),
-    /// Everything of an inode that was asked for goes to its shard.
+    /// Send everything about a revoked inode to its shard.
     GiveBack(InodeId),
-    /// Seals are broken.
+    /// Unfreeze the delegated state.
     Unseal,
-    /// Its leader hears that a lease is given up.
+    /// Release a lease at its leader.
     Tell(ShardId, u64, Given),
-    /// Everything done before has been sent, or was lost.
+    /// Finish a sync: all earlier operations were sent or lost.
     Synced(u64),
-    /// Finds out how a directory is split.
+    /// Fetch a directory's partition layout.
     Learn(InodeId),
     Learned(InodeId),
-    /// The operation begins again where its names are.
+    /// Restart the operation on the right partitions.
     PlaceAgain,
-    /// Puts the attributes of a directory that is split together; whether those of the first part are believed.
+    /// Gather the attributes of a split directory's partitions. The flag of `Gather` says whether the first partition's
+    /// came from the cache.
     GatherTold,
     Gather(Box<Attr>, bool),
     AttrOf(InodeId),
     AttrTold,
     Gathered,
-    /// Lists a directory from a place on.
+    /// List a directory after a cookie.
     List(InodeId, u64),
     Listed(InodeId, u64),
     ListParts(InodeId, u64),
-    /// Asks for the first entries of a directory that no program has asked for.
+    /// Prefetch a directory's first entries.
     ListAhead(InodeId),
     ListedAhead(InodeId),
     Walk(InodeId, u64),
@@ -93,49 +94,49 @@ pub(super) enum Do {
     PartRead(usize, InodeId),
 }
 
-/// What is left to do.
+/// A task's remaining steps and intermediate results.
 #[derive(Default)]
 pub(super) struct Task {
     pub todo: VecDeque<Do>,
     pub waits: Waits,
-    /// The answer of the shard, or from here.
+    /// The task's final reply.
     pub answer: Option<MetaAnswer>,
-    /// Whether it is from here.
+    /// Whether that reply was produced locally.
     pub here: bool,
-    /// What the last call was answered.
+    /// The reply to the last call.
     pub got: Option<MetaAnswer>,
-    /// The directory of which that was said to be split.
+    /// The directory that the last reply reported as split.
     pub split: Option<InodeId>,
-    /// Attributes of parts of a directory, and whether they are believed.
+    /// The attributes of partitions so far, each with whether it came from the cache.
     pub gathered: Vec<(Attr, bool)>,
     pub listing: Listing,
     seals: Vec<Seal>,
     directories: Vec<InodeId>,
     asked: bool,
-    /// Whether it was found out that a name is the only one of a file elsewhere, or not.
+    /// Whether the task has checked if the name is the only link of a file on another shard.
     lone: bool,
-    /// Whether a detour has begun.
+    /// Whether a fallback to the shard has begun.
     detours: bool,
-    /// What is to be given back.
+    /// The inode whose lease is being released.
     gives: Option<InodeId>,
 }
 
-/// What for.
+/// What a task waits for.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(super) enum Waits {
     #[default]
     Nothing,
-    /// An answer.
+    /// A shard's reply.
     Ask,
-    /// The log has been sent up to a place.
+    /// The operation log, to be sent up to this position.
     Log(u64),
-    /// A seal is broken.
+    /// Frozen delegated state, to be unfrozen.
     News,
-    /// What is on its way of a file is known to its shard, or could not be told.
+    /// A flush of this file, to succeed or fail.
     File(InodeId),
-    /// A lock is had, or given back.
+    /// A lock operation.
     Lock,
-    /// A pause.
+    /// A backoff timer.
     Pause,
 }
 
@@ -145,11 +146,11 @@ impl Task {
     }
 }
 
-/// What becomes of a step.
+/// The outcome of a step.
 pub(super) enum Flow {
     On,
     Wait(Waits),
-    /// It cannot be done: what is left to do is to be undone.
+    /// The step failed; only cleanup steps remain.
     Fail,
 }
 
@@ -162,14 +163,14 @@ impl Client {
         }
     }
 
-    /// Begins something of the client's own.
+    /// Starts a background task.
     pub(super) fn begin_job(&mut self, todo: impl IntoIterator<Item = Do>, step: &mut Step<'_>) {
         let job = self.number();
         self.jobs.insert(job, Task::of(todo));
         self.drive(Who::Job(job), step);
     }
 
-    /// An answer came, or none.
+    /// Resumes a task with a reply, or with `None` after a timeout.
     pub(super) fn goes_on(&mut self, who: Who, answer: Option<MetaAnswer>, step: &mut Step<'_>) {
         let Some(task) = self.task(who) else { return };
         task.got = answer;
@@ -177,7 +178,7 @@ impl Client {
         self.drive(who, step);
     }
 
-    /// Does one thing after the other, as far as it goes.
+    /// Runs a task's steps until one has to wait.
     pub(super) fn drive(&mut self, who: Who, step: &mut Step<'_>) {
         loop {
             let Some(task) = self.task(who) else { return };
@@ -207,7 +208,7 @@ impl Client {
         }
     }
 
-    /// What was begun is brought to an end, without an answer.
+    /// Fails a task without a reply, keeping only its cleanup steps.
     pub(super) fn fail(&mut self, who: Who, step: &mut Step<'_>) {
         let Some(task) = self.task(who) else { return };
         (task.answer, task.here) = (None, false);
@@ -221,7 +222,7 @@ impl Client {
         }
     }
 
-    /// Does these next.
+    /// Inserts steps at the front of a task.
     pub(super) fn first(
         &mut self,
         who: Who,
@@ -256,7 +257,7 @@ impl Client {
         MetaCall::Read { fs: FS, session: self.session, cred: Cred::ROOT, op }
     }
 
-    /// A mutation by its next number.
+    /// Builds a mutation with the session's next sequence number.
     pub(super) fn mutation_of(&mut self, op: MutateOp) -> (OpId, MetaCall) {
         self.last_sequence += 1;
         self.unanswered.insert(self.last_sequence);
@@ -478,14 +479,14 @@ impl Client {
         let good = self.cache.is_good(ino.shard(), self.now(step)) || matches!(op, ReadOp::Close { .. });
         let held = matches!(op, ReadOp::ReadDir { dir, .. } if self.opens.is_open(*dir));
         match self.mirrors.read(good, held, &Cred::ROOT, op) {
-            // A shard that was told hears of the end, too.
+            // A shard that knew of the open must also learn of the close.
             Here::Answer(_) if matches!(op, ReadOp::Close { .. }) => Flow::On,
             Here::Answer(reply) => {
                 self.note_mirror_read(who, ino.shard(), step);
                 let Some(task) = self.task(who) else { return Flow::On };
                 task.here = true;
                 if matches!(op, ReadOp::ReadDir { .. } | ReadOp::ReadPart { .. }) {
-                    // A page: the shard is not asked for it.
+                    // The page is served locally, so skip the shard call.
                     task.got = Some(reply.into());
                     task.todo.pop_front();
                 } else {
@@ -514,7 +515,8 @@ impl Client {
         let answer = self.task(who).and_then(|task| task.got.take());
         match answer.as_ref().map(|answer| (answer, &answer.reply)) {
             Some((answer, MetaReply::Delegated(delegated))) => {
-                // Nobody has asked for it back since: whoever does looks for it there after that.
+                // Accept the delegation only if it was not revoked meanwhile; a later revocation will find the
+                // delegated tree.
                 if self.cache.may_take_over(dir, answer, now) {
                     let shards = self.map.shards.len() as u16;
                     let added = self.mirrors.add((FS, self.session), dir, shards, delegated, now);
@@ -528,7 +530,7 @@ impl Client {
 
     fn give_back_delegated(&mut self, who: Who, ino: InodeId, step: &mut Step<'_>) -> Flow {
         let Some(seal) = self.mirrors.begin_giving(ino, self.now(step)) else {
-            // It is still there for its shard, which must not do anything with it before it hears that it was removed.
+            // The shard still has the inode, and must receive its removal before it may touch it.
             let is_gone = self.mirrors.is_gone(ino);
             return self.first(who, is_gone.then_some(Do::SendLog));
         };
@@ -544,7 +546,7 @@ impl Client {
         self.first(who, [Do::SendLog, give_up, Do::Unseal])
     }
 
-    /// Seals were broken: who waited for that looks again.
+    /// Wakes the other tasks that waited for frozen state.
     fn unsealed(&mut self, who: Who, step: &mut Step<'_>) {
         let others = self.waiting(|waits| waits == Waits::News);
         for other in others.into_iter().filter(|other| *other != who) {
@@ -552,7 +554,7 @@ impl Client {
         }
     }
 
-    /// Whoever waits for something goes on, if it waits for that still.
+    /// Resumes a task if it is still waiting for `for_what`.
     pub(super) fn looks_again(&mut self, who: Who, for_what: Waits, step: &mut Step<'_>) {
         if let Some(task) = self.task(who).filter(|task| task.waits == for_what) {
             task.waits = Waits::Nothing;
@@ -560,7 +562,7 @@ impl Client {
         }
     }
 
-    /// Those that wait for something.
+    /// Returns the tasks whose wait matches the predicate.
     pub(super) fn waiting(&self, what: impl Fn(Waits) -> bool) -> Vec<Who> {
         let programs = self.programs.iter().enumerate();
         let programs = programs.filter(|(_, program)| program.waits().is_some_and(&what)).map(|(n, _)| Who::Program(n));
@@ -569,17 +571,17 @@ impl Client {
     }
 }
 
-/// What has to be done for a mutation.
+/// Returns the steps of a mutation.
 pub(super) fn mutation(op: MutateOp) -> Vec<Do> {
     let steps = [Do::Here, Do::EndRestBehind, Do::Detour, Do::Mutate, Do::EndDetour];
     let [here, closed, detour, mutate, end] = steps.map(|step| step(op.clone()));
     vec![here, closed, detour, mutate, Do::Answered, end, Do::Unseal]
 }
 
-/// The shard that a mutation is for.
+/// Returns the shard that handles a mutation.
 fn shard_of(op: &MutateOp) -> Option<ShardId> {
     match op {
-        // The name's shard drives it.
+        // The new name's shard drives a link.
         MutateOp::Link { parent, .. } => Some(parent.shard()),
         op => op.inodes().first().map(|ino| ino.shard()),
     }

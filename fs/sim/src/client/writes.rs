@@ -1,5 +1,5 @@
-//! What programs write to files: under an exclusive lease they go on at once, and their shard hears of it later, but before anybody else is
-//! let at the file. The twin of `client`'s `write.rs` and of `leases/giving.rs`.
+//! Write-back of file data. Under an exclusive lease a write returns at once, and is committed before another client
+//! can access the file. Models `client`'s `write.rs` and `leases/giving.rs`.
 
 use std::collections::BTreeMap;
 
@@ -13,21 +13,21 @@ use crate::check::Rule;
 use crate::event::{Step, Timer};
 use crate::history::{Found, Op};
 
-/// What is written is kept back for no longer than this.
+/// Maximum age of dirty data.
 const DIRTY_AGE_NS: u64 = 5_000_000_000;
-/// Bytes of one write, and places in a file that are written to.
+/// The size of a write, and the number of offsets that writes use.
 const WRITE_BYTES: u64 = 8;
 const PLACES: u64 = 4;
 
-/// What a client keeps of a file that it has written to. Writes are known by their place in the history.
+/// A file's uncommitted writes, identified by their index in the history.
 #[derive(Default)]
 struct File {
     dirty: Vec<usize>,
-    /// On their way to the shard.
+    /// Writes being committed.
     flushing: Vec<usize>,
-    /// Times that its exclusive lease was lost.
+    /// Number of times its exclusive lease was lost.
     lost: u64,
-    /// It is going to be written back some time.
+    /// A write-back timer is set.
     armed: bool,
 }
 
@@ -37,27 +37,27 @@ impl File {
     }
 }
 
-/// See the module.
+/// A client's uncommitted writes.
 #[derive(Default)]
 pub(super) struct Writes {
     files: BTreeMap<InodeId, File>,
-    /// Jobs that write a file back, with how often its lease had been lost.
+    /// Write-back jobs, each with its file and that file's `lost` count at the start.
     jobs: BTreeMap<u64, (InodeId, u64)>,
 }
 
 impl Writes {
-    /// Whether shards know everything.
+    /// Whether all writes are committed.
     pub fn is_clean(&self) -> bool {
         self.files.values().all(|file| file.all().next().is_none())
     }
 
-    /// Files of which they do not.
+    /// Returns the files with uncommitted writes.
     pub fn dirty(&self) -> Vec<InodeId> {
         self.files.iter().filter(|(_, file)| file.all().next().is_some()).map(|(ino, _)| *ino).collect()
     }
 }
 
-/// What is written by a number of the history.
+/// Builds the commit for the write with this history index.
 fn commit(ino: InodeId, write: usize) -> MutateOp {
     let range = ByteRange::new(write as u64 % PLACES * WRITE_BYTES, WRITE_BYTES);
     let location = Location::Inline(Bytes::copy_from_slice(&(write as u64).to_le_bytes()));
@@ -73,7 +73,7 @@ fn commit(ino: InodeId, write: usize) -> MutateOp {
 }
 
 impl Client {
-    /// What may be done with a file by itself.
+    /// Returns the client's effective lease on a file, counting delegation.
     fn lease_of(&self, ino: InodeId, step: &Step<'_>) -> Option<LeaseMode> {
         let now = self.now(step);
         if self.mirrors.has_file(ino) && self.cache.is_good(ino.shard(), now) {
@@ -82,7 +82,7 @@ impl Client {
         self.cache.mode(ino, now)
     }
 
-    /// A program's write is taken in, if it may go on then.
+    /// Buffers and completes a write if the client holds the exclusive lease.
     pub(super) fn take_in(&mut self, who: Who, ino: InodeId, step: &mut Step<'_>) -> Flow {
         if self.lease_of(ino, step) == Some(LeaseMode::Exclusive) {
             self.keep_dirty(who, ino, step);
@@ -91,7 +91,7 @@ impl Client {
         Flow::On
     }
 
-    /// The right to write behind was asked for.
+    /// Handles the reply to an exclusive lease request.
     pub(super) fn wished(&mut self, who: Who) -> Flow {
         let answer = self.task(who).and_then(|task| task.got.take());
         match answer.map(|answer| answer.reply) {
@@ -102,7 +102,7 @@ impl Client {
         Flow::On
     }
 
-    /// A program waits for its write no longer.
+    /// Completes a program's write.
     fn written(&mut self, who: Who, found: Found) {
         let Who::Program(n) = who else { return };
         self.set_found(n, Some(found));
@@ -119,7 +119,7 @@ impl Client {
         self.arm_write_back(ino, step);
     }
 
-    /// A program that may not go on before has waited until its shard knows what it wrote.
+    /// Completes a write-through once its commit has ended.
     pub(super) fn written_through(&mut self, who: Who, ino: InodeId) -> Flow {
         let Who::Program(n) = who else { return Flow::On };
         let write = self.record_of(n);
@@ -137,7 +137,7 @@ impl Client {
         }
     }
 
-    /// What has been dirty for too long, or was closed, is written back.
+    /// Starts the write-back of a file that is closed or has been dirty too long.
     pub(super) fn write_old(&mut self, ino: InodeId, step: &mut Step<'_>) {
         if let Some(file) = self.writes.files.get_mut(&ino) {
             file.armed = false;
@@ -145,7 +145,7 @@ impl Client {
         }
     }
 
-    /// Waits until everything written to a file so far is known to its shard.
+    /// Waits until all of a file's writes so far are committed.
     pub(super) fn write_back(&mut self, who: Who, ino: InodeId, step: &mut Step<'_>) -> Flow {
         let Some(file) = self.writes.files.get_mut(&ino) else { return Flow::On };
         if file.flushing.is_empty() {
@@ -169,7 +169,7 @@ impl Client {
         }
     }
 
-    /// What is written back is sent as this mutation.
+    /// Records the mutation id under which a write-back is sent.
     pub(super) fn name_write_back(&self, job: u64, id: OpId, step: &mut Step<'_>) {
         let Some(file) = self.writes.jobs.get(&job).and_then(|(ino, _)| self.writes.files.get(ino)) else { return };
         for write in &file.flushing {
@@ -178,20 +178,20 @@ impl Client {
         }
     }
 
-    /// Whether a job writes back what nobody may any more: others may have written since.
+    /// Whether a write-back job has lost its lease, so that others may have written since.
     pub(super) fn is_fenced(&self, who: Who) -> bool {
         let Who::Job(job) = who else { return false };
         let Some((ino, lost)) = self.writes.jobs.get(&job) else { return false };
         self.writes.files.get(ino).is_none_or(|file| file.lost != *lost)
     }
 
-    /// A job has ended that may have written something back.
+    /// Handles the end of a job that may have been a write-back.
     pub(super) fn job_over(&mut self, job: u64, answer: Option<MetaAnswer>, step: &mut Step<'_>) {
         let Some((ino, lost)) = self.writes.jobs.remove(&job) else { return };
         let Some(file) = self.writes.files.get_mut(&ino) else { return };
         let writes = std::mem::take(&mut file.flushing);
         let is_done = match answer.map(|answer| answer.reply) {
-            // Or removed meanwhile.
+            // `NoEntry` means that the file was removed meanwhile.
             Some(MetaReply::Attr(_) | MetaReply::Done | MetaReply::Error(MetaError::Posix(Errno::NoEntry))) => true,
             Some(reply) => {
                 let detail = format!("what client {} wrote to {ino} was answered {reply:?}", self.id);
@@ -203,31 +203,31 @@ impl Client {
         if is_done {
             writes.iter().for_each(|write| step.history.records[*write].told_at = Some(step.now));
         } else if file.lost == lost {
-            // Others are let at the file all the same, and its writer is told.
+            // The lease is released anyway, and the writer gets an error.
             writes.iter().for_each(|write| step.history.records[*write].in_doubt = true);
             file.dirty.splice(..0, writes);
             self.arm_write_back(ino, step);
         }
         for who in self.waiting(|waits| waits == Waits::File(ino)) {
             if let Some(task) = self.task(who).filter(|_| !is_done) {
-                // It is not tried again for them.
+                // Waiting tasks do not retry it.
                 task.todo.pop_front();
             }
             self.looks_again(who, Waits::File(ino), step);
         }
     }
 
-    /// This client is not sure of its leases of a shard any more: others may miss what it has not heard of.
+    /// Marks a shard's uncommitted writes as possibly invisible, after the leases there expired.
     pub(super) fn writes_in_doubt(&self, shard: ShardId, step: &mut Step<'_>) {
         let files = self.writes.files.iter().filter(|(ino, _)| ino.shard() == shard);
         files.flat_map(|(_, file)| file.all()).for_each(|write| step.history.records[write].in_doubt = true);
     }
 
-    /// The exclusive lease of a file is lost, and what was written under it.
+    /// Discards a file's uncommitted writes after its exclusive lease was lost.
     pub(super) fn lose_writes(&mut self, ino: InodeId, step: &mut Step<'_>) {
         let Some(file) = self.writes.files.get_mut(&ino) else { return };
         file.lost += 1;
-        // Nobody misses what was written to a file that is gone.
+        // Writes to a removed file cannot be missed.
         let is_there = step.watch.attrs.get(&ino).and_then(|all| all.last()).is_some_and(|last| last.attr.is_some());
         for write in file.all() {
             let record = &mut step.history.records[write];
@@ -240,13 +240,13 @@ impl Client {
         file.dirty.clear();
     }
 
-    /// A session is over, and what it had not written back.
+    /// Discards all uncommitted writes when the session ends.
     pub(super) fn forget_writes(&mut self, step: &mut Step<'_>) {
         let files = std::mem::take(&mut self.writes).files;
         files.values().flat_map(File::all).for_each(|write| step.history.records[write].in_doubt = true);
     }
 
-    /// What has to be done for a write.
+    /// Returns the steps of a write.
     pub(super) fn to_write(op: &Op) -> Vec<Do> {
         let Op::Write { ino } = *op else { return Vec::new() };
         let wish = ReadOp::Exclusive { ino, must: false };

@@ -1,4 +1,4 @@
-//! What a host sees to after entries were applied: steps of other shards, orphans, and what a new leader has to do.
+//! A host's follow-up work after applying entries: cross-shard steps, orphans, and a new leader's duties.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ impl Host {
         for effect in todo.effects {
             match effect {
                 Effect::Send(round) => steps.push(round),
-                // Otherwise it goes when its last open ends.
+                // An open orphan is deleted at its last close instead.
                 Effect::Orphaned { fs, ino } if !self.replicas[&id].opens.is_open(fs, ino) => {
                     reaps.push(Input::Reap { fs, ino });
                 }
@@ -53,7 +53,7 @@ impl Host {
         }
     }
 
-    /// Sessions had time to say what they have open: the other orphans go.
+    /// Ends the grace period in which sessions report open files, and deletes the remaining orphans.
     pub(super) fn settle_in(&mut self, shard: ShardId, term: u64, step: &mut Step<'_>) {
         let Some(replica) = self.replicas.get_mut(&shard).filter(|r| r.lead.ready == Some(term)) else { return };
         replica.opens.complete();

@@ -1,5 +1,5 @@
-//! Calls of the meta service: who may be answered when, and what may be believed of the answer. The twin of `server`'s
-//! `metadata/calls.rs`, where each call is a task; here each is looked at whenever something has happened.
+//! The metadata service: when a call may be answered, and which leases its reply grants. Models `server`'s
+//! `metadata/calls.rs`. There each call is a task; here all calls are polled after every event.
 
 use forebay_meta::touch::{directory_of, moved, written};
 use forebay_meta::{Asked, Asker, Claim, Input, LocksIntroduced, Told, Unsaid, may_carry_out, read_now};
@@ -16,30 +16,30 @@ use crate::net::{Body, Node};
 
 /// A call that has not been answered.
 pub(super) struct Call {
-    /// Who waits, and their number for it; nobody for the host's own.
+    /// The caller and its call id, or `None` for the host's own calls.
     from: Option<(Node, u64)>,
     shard: ShardId,
     number: u64,
     what: What,
     stage: Stage,
-    /// Nobody waits any longer.
+    /// The caller's deadline.
     until_ns: u64,
-    /// Nobody does, and it is carried out all the same: what it claims stays claimed until then.
+    /// The caller has timed out, but the change still proceeds and keeps its claims.
     detached: bool,
-    /// Inodes that nobody else may begin to write behind meanwhile, and in which term.
+    /// The term of the claims, and the inodes on which no other session may get an exclusive lease meanwhile.
     term: u64,
     claims: Vec<InodeId>,
     below: Vec<InodeId>,
-    /// Directories in which it moves or removes something by its name.
+    /// Directories in which it renames or removes an entry.
     moving: Vec<InodeId>,
-    /// What others have not said yet that a read waits for.
+    /// The flushes of other sessions that a read waits for.
     unsaid: Unsaid,
     /// What the driver answered.
     pub replied: Option<MetaReply>,
 }
 
 impl Call {
-    /// Who waits, and their number for it.
+    /// Returns the caller and its call id.
     pub fn caller(&self) -> Option<(Node, u64)> {
         self.from
     }
@@ -69,11 +69,11 @@ pub(super) enum What {
 
 enum Stage {
     Begin,
-    /// A session joins.
+    /// A session is registering.
     Join(Permit),
-    /// A read looks.
+    /// A read is being evaluated.
     Look(Permit),
-    /// It has an answer that may be given once it is confirmed that this host leads.
+    /// The reply awaits confirmation of this host's leadership.
     Confirm {
         permit: Permit,
         asked_ns: u64,
@@ -83,11 +83,11 @@ enum Stage {
     Claim,
     ClaimBelow,
     Submitted,
-    /// It has an answer that may be given once nobody believes any more what was before.
+    /// The reply awaits the revocation of stale leases.
     Settle(MetaReply),
 }
 
-/// What looking at a call came to.
+/// The result of polling a call.
 enum Look {
     Wait,
     Next,
@@ -103,7 +103,7 @@ fn refused(error: impl Into<MetaError>) -> Look {
 }
 
 impl Host {
-    /// Takes a call in.
+    /// Accepts a call.
     pub(super) fn call(&mut self, from: Node, id: u64, request: MetaRequest, timeout_ns: u64, step: &mut Step<'_>) {
         let MetaRequest { shard, number, call, .. } = request;
         let what = match call {
@@ -118,7 +118,7 @@ impl Host {
         self.begin_call(Some((from, id)), shard, number, what, timeout_ns, step);
     }
 
-    /// Whether a change of the host's own is under way.
+    /// Whether a matching change of the host's own is in progress.
     pub(super) fn is_under_way(&self, is_it: impl Fn(&Input) -> bool) -> bool {
         self.calls
             .values()
@@ -145,8 +145,7 @@ impl Host {
         self.after(step, timeout_ns, Timer::Look);
     }
 
-    /// The cluster group says that a session has ended: tells the shards that are led from here, with the next signs of
-    /// life again where that fails.
+    /// Queues an ended session for the shards that this host leads. A failure is retried after the next heartbeat.
     pub(super) fn end_session(&mut self, session: SessionId) {
         if self.sessions.contains(&session) {
             self.ending.insert(session);
@@ -164,7 +163,7 @@ impl Host {
         }
     }
 
-    /// Looks at every call; whether any has got on.
+    /// Polls every call, and returns whether any made progress.
     pub(super) fn poll_calls(&mut self, step: &mut Step<'_>) -> bool {
         self.end_sessions(step);
         let mut moved = false;
@@ -211,13 +210,13 @@ impl Host {
         moved
     }
 
-    /// The host's own word to a shard that a session has ended was carried out, or was not.
+    /// Handles the result of the host's own request to end a session.
     fn note_ended(&mut self, call: &Call, reply: &MetaReply, step: &mut Step<'_>) {
         let What::Change { input: Input::Mutate(mutation), .. } = &call.what else { return };
         let (MutateOp::EndSession { session }, None) = (&mutation.op, call.from) else { return };
         let session = *session;
         if matches!(reply, MetaReply::Error(_)) {
-            // The next leader, or this one, is told with its next sign of life.
+            // This leader or the next one learns of it again from a heartbeat reply.
             self.sessions.insert(session);
             return;
         }
@@ -337,7 +336,7 @@ impl Host {
         to(call, Stage::Confirm { permit, asked_ns: now, until_ns: now + CONFIRM_WAIT_NS, answer })
     }
 
-    /// Whether a call of a session can be looked at: its leases are known here, and so are everybody else's.
+    /// Admits a call if its session is registered and the leader knows all other sessions' leases.
     fn admit(&mut self, call: &Call, session: SessionId, now: u64) -> Result<(), MetaError> {
         let table = &mut self.replicas.get_mut(&call.shard).ok_or(MetaError::Busy)?.beliefs.table;
         if session != OWN && !table.hears(session, call.number) {
@@ -377,7 +376,7 @@ impl Host {
         self.confirm(call, permit, now, answer, step)
     }
 
-    /// Waits until nobody else writes behind what a change names.
+    /// Waits until no other session holds an exclusive lease on the inodes that a change names.
     fn claim(&mut self, call: &mut Call, now: u64) -> Look {
         let What::Change { fs, input } = &call.what else { return Look::Wait };
         let (fs, shard) = (*fs, call.shard);
@@ -397,11 +396,11 @@ impl Host {
         if matches!(input, Input::Peer(_) | Input::Split { .. }) && replica.beliefs.table.awaits(now) {
             return refused(MetaError::Busy);
         }
-        // Whoever has led here waits for nobody any more: others know better.
+        // A former leader stops waiting, so that the client tries the new one.
         if replica.lead.ready != Some(replica.beliefs.table.term()) {
             return done(replica.not_served());
         }
-        // What was claimed of an earlier leader, though it was this host, is claimed no more.
+        // Claims from an earlier term are void, even if this host led in it.
         if replica.beliefs.table.term() != call.term {
             call.term = replica.beliefs.table.term();
             (call.claims, call.below, call.moving) = (Vec::new(), Vec::new(), Vec::new());
@@ -427,7 +426,7 @@ impl Host {
         to(call, Stage::ClaimBelow)
     }
 
-    /// Directories of this shard that a mutation moves or removes by a name are claimed too.
+    /// Also claims this shard's directories that a mutation renames or removes by name.
     fn claim_below(&mut self, id: u64, call: &mut Call, now: u64, step: &Step<'_>) -> Look {
         let What::Change { fs, input } = &call.what else { return Look::Wait };
         let (fs, shard, input) = (*fs, call.shard, input.clone());
@@ -467,7 +466,7 @@ impl Host {
         to(call, Stage::Submitted)
     }
 
-    /// Answers a change once nobody believes any more what was before.
+    /// Answers a change once all stale leases are revoked.
     fn settled(&mut self, call: &mut Call, reply: MetaReply, now: u64, step: &mut Step<'_>) -> Look {
         let What::Change { input, .. } = &call.what else { return Look::Wait };
         let Some(replica) = self.replicas.get_mut(&call.shard) else { return Look::Wait };

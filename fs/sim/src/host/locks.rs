@@ -1,4 +1,4 @@
-//! Locks of programs: the real book, and who waits on this host to hear. The twin of `server`'s `metadata/locks.rs`.
+//! The lock service: the real lock table and the calls that wait on this host. Models `server`'s `metadata/locks.rs`.
 
 use forebay_meta::{Input, LockCaller, LockOutcome, WaitId};
 use forebay_types::{SessionId, ShardId};
@@ -22,23 +22,23 @@ pub(super) struct LockWait {
 }
 
 enum Stage {
-    /// The book is asked.
+    /// The request is to be applied to the lock table.
     Look,
-    /// Until the log says of these that they may lose locks.
+    /// Waiting for the log to record that these sessions may lose locks.
     Record(Vec<SessionId>),
-    /// Until the wait is over; whether it is.
+    /// Waiting for the lock; true once it is granted.
     Listen(bool),
-    /// What is to be answered once it is certain that this host leads; asked when, and until when.
+    /// The reply awaits confirmation of leadership, with the request time and the deadline.
     Confirm(LockReply, u64, u64),
 }
 
 impl LockWait {
-    /// Who waits, and their number for it.
+    /// Returns the caller and its call id.
     pub fn caller(&self) -> (Node, u64) {
         (self.from, self.id)
     }
 
-    /// What it waits for, by the name it has at the shard.
+    /// Returns the id of its wait in the lock table, if it waits.
     fn wait(&self) -> Option<WaitId> {
         match self.request.call {
             LockCall::Wait { wait, .. } => Some((self.request.session, wait)),
@@ -69,7 +69,7 @@ impl Host {
         self.after(step, wait_ns, Timer::Look);
     }
 
-    /// Looks at every call, until none gets on.
+    /// Polls every call until none makes progress.
     pub(super) fn poll_locks(&mut self, step: &mut Step<'_>) {
         let mut moved = true;
         while moved {
@@ -87,7 +87,7 @@ impl Host {
         }
     }
 
-    /// Whether a call got on; none where it is answered.
+    /// Returns whether a call made progress, or `None` if it was answered.
     fn look_at_lock(&mut self, wait: &mut LockWait, step: &mut Step<'_>) -> Option<bool> {
         let now = self.now(step);
         let Some(replica) = self.replicas.get_mut(&wait.request.shard) else {
@@ -148,13 +148,13 @@ impl Host {
         }
     }
 
-    /// What the book has to say to the leader after this one.
+    /// Logs the lock table's records for later leaders.
     pub(super) fn put_into_log(&mut self, shard: ShardId, inputs: impl IntoIterator<Item = Input>) {
         let term = self.replicas.get(&shard).and_then(|replica| replica.lead.ready);
         self.inbox.extend(inputs.into_iter().map(|input| Work::Input(shard, term, input, None)));
     }
 
-    /// These have their locks now.
+    /// Wakes the waiters that have been granted their locks.
     pub(super) fn tell_lock(&mut self, gone_on: &[WaitId]) {
         for wait in &mut self.locks {
             if let Stage::Listen(told) = &mut wait.stage
@@ -166,7 +166,7 @@ impl Host {
         }
     }
 
-    /// Ends what silent sessions hold others up with.
+    /// Expires the locks and waits of silent sessions that block others.
     pub(super) fn expire_locks(&mut self, step: &Step<'_>) {
         let now = self.now(step);
         let (mut all, mut first) = (Vec::new(), Vec::new());

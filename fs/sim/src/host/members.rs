@@ -1,4 +1,5 @@
-//! Replicas come and go with the map, one member of a group at a time. The twin of what `server`'s `metadata/driver.rs` does about that.
+//! Adds and removes replicas to follow the map, one group member at a time. Models the same logic in `server`'s
+//! `metadata/driver.rs`.
 
 use forebay_consensus::{Group, next_change};
 use forebay_env::{Batch, Durability, Kv};
@@ -16,7 +17,7 @@ impl Host {
         for shard in (0..self.map.shards.len() as u16).map(ShardId) {
             let is_here = Group::exists(&self.kv, shard).expect("the store works");
             if !is_here {
-                // What an erasure that was interrupted has left.
+                // Clean up after an interrupted erasure.
                 forebay_meta::erase(&*self.kv, shard).expect("the store works");
             }
             let replicas = self.map.replicas(shard);
@@ -26,7 +27,7 @@ impl Host {
         }
     }
 
-    /// Makes sure that there is a replica, which may be new: then it waits to be sent a state. `preferred`: it should lead.
+    /// Opens a replica if it is not open. A new one waits for a snapshot. `preferred` means that it should lead.
     pub(super) fn open(&mut self, shard: ShardId, preferred: bool, faults: &Faults) {
         if self.replicas.contains_key(&shard) {
             return;
@@ -43,7 +44,7 @@ impl Host {
         self.replicas.insert(shard, replica);
     }
 
-    /// Brings members and leaders nearer to what the map says.
+    /// Moves membership and leadership one step towards the map.
     pub(super) fn balance(&mut self, now_ns: u64, faults: &Faults) {
         for shard in (0..self.map.shards.len() as u16).map(ShardId) {
             if self.map.replicas(shard).contains(&self.id) {
@@ -64,9 +65,9 @@ impl Host {
                 continue;
             }
             match next_change(&members, wanted, self.id, &|host| replica.group.caught_up(host)) {
-                // What it said before it was removed may still be on its way.
+                // Messages from its former replica may still be in flight.
                 Some(MembersChange::AddLearner(host)) if replica.removed_lately(host, now_ns) => {}
-                // Refused while the one before is under way.
+                // Refused while the previous change is in progress.
                 Some(change) => drop(replica.group.change_members(change)),
                 None => {}
             }

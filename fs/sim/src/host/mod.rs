@@ -1,7 +1,7 @@
-//! A storage host: the real cores of its metadata, put together as `server`'s `metadata/driver.rs` does, without threads.
+//! A storage host's real metadata cores, driven as in `server`'s `metadata/driver.rs` but without threads.
 //!
-//! One driver takes in what has arrived, stores what all replicas must keep with one flush, sends, applies, answers; while
-//! it flushes, which takes time, the next batch gathers, and calls ([`calls`]) go on beside it from what is applied.
+//! The driver receives, persists all replicas with one flush, sends, applies and replies. During the flush the next
+//! batch accumulates, and [`calls`] are served from applied state.
 
 mod aftermath;
 mod calls;
@@ -39,27 +39,27 @@ use replica::Waiter;
 
 /// The filesystem of the simulation.
 pub(crate) const FS: FsId = FsId(1);
-/// The session of what hosts do by themselves.
+/// The session of hosts' own mutations.
 pub(crate) const OWN: SessionId = SessionId(0);
-/// Time between the ticks of all groups, and the least that passes between two that count.
+/// The tick interval of all groups, and the minimum gap between two ticks that count.
 pub(crate) const TICK_NS: u64 = 50_000_000;
 const SECOND_NS: u64 = 1_000_000_000;
 const TICK_LEAST_NS: u64 = 45_000_000;
 const CONFIRM_TICKS: u32 = 2;
 const BALANCE_TICKS: u32 = 20;
 const LEAD_TICKS: u32 = 100;
-/// Ticks between looks for leases that have run out.
+/// Ticks between checks for expired leases.
 const LAPSE_TICKS: u32 = 5;
-/// A new leader leaves orphans alone for this long, and looks for more this often.
+/// A new leader's grace period for orphans, and the interval between later sweeps.
 const INTRODUCTIONS_NS: u64 = 45_000_000_000;
 const SWEEP_NS: u64 = 600_000_000_000;
 const HEARTBEAT_NS: u64 = 500_000_000;
 const FETCH_NS: u64 = 10_000_000_000;
 const OWN_ANSWERS_KEPT_NS: u64 = 60_000_000_000;
-/// Longest wait for what a host has its own shards do.
+/// Timeout of a host's own mutations.
 const OWN_WAIT_NS: u64 = 60_000_000_000;
 
-/// There is nowhere to put stripes, as in a world that has no bytes.
+/// A placement without drives, for the metadata simulation.
 pub(crate) struct NoDrives;
 
 impl Placement for NoDrives {
@@ -68,12 +68,12 @@ impl Placement for NoDrives {
     }
 }
 
-/// What all receipts of drives are sealed with.
+/// The key that signs all drive receipts.
 pub(crate) fn receipt_key() -> ReceiptKey {
     ReceiptKey::derive(b"simulated")
 }
 
-/// What every host knows of the cluster: which hosts have which shard, and should lead it (the first).
+/// The cluster map: each shard's hosts, with the preferred leader first.
 #[derive(Clone, Debug)]
 pub(crate) struct Map {
     pub shards: Vec<Vec<HostId>>,
@@ -86,29 +86,29 @@ impl Map {
 }
 
 enum Work {
-    /// For a shard; in a term only, where that is named: in it has been claimed what it is about.
+    /// An input for a shard. If a term is given, the input's claims were made in it, and it is valid only then.
     Input(ShardId, Option<u64>, Input, Waiter),
     Raft(RaftMessage),
     Tick,
     Unreachable(ShardId, HostId),
     Fetched(ShardId, HostId, Option<Rows>),
-    /// A replica here is no member of its group any more.
+    /// A local replica was removed from its group.
     Unwanted(UnwantedReplica),
 }
 
-/// See the module.
+/// One simulated host's metadata.
 pub(crate) struct Host {
     pub id: HostId,
     pub kv: Store,
     pub clock: Clock,
     pub map: Map,
-    /// Which of its lives this is: what was begun in an earlier one is forgotten.
+    /// Counts restarts, so that timers from an earlier run are ignored.
     pub life: u32,
     pub up: bool,
-    /// Whether callers are told at once when nobody listens.
+    /// Whether calls are refused at once while the host is down.
     pub refuses: bool,
     pub replicas: BTreeMap<ShardId, Replica>,
-    /// The cluster group has decided on another map than this host was given.
+    /// The cluster group has committed a newer map than this host has.
     pub map_changed: bool,
     inbox: VecDeque<Work>,
     flushing: Option<Vec<(ShardId, Outcome)>>,
@@ -123,9 +123,9 @@ pub(crate) struct Host {
     last_tick_ns: u64,
     /// The sequence number of its last own mutation.
     last_own: u64,
-    /// How quick its store was of late.
+    /// Recent latency of its store.
     pub pulse: Pulse,
-    /// Its store takes so many times as long as others.
+    /// The factor by which its store is slower than others.
     pub sluggish: u64,
 }
 
@@ -172,7 +172,7 @@ impl Host {
         }
     }
 
-    /// Begins to run, with what the store has.
+    /// Starts the host from the contents of its store.
     pub fn start(&mut self, step: &mut Step<'_>) {
         self.up = true;
         self.pulse = Pulse::default();
@@ -182,7 +182,7 @@ impl Host {
         self.after(step, heartbeat, Timer::Heartbeat);
     }
 
-    /// Power fails: all that is left is what the store keeps.
+    /// Simulates a power failure, keeping only what the store preserves.
     pub fn crash(&mut self, step: &mut Step<'_>) {
         if step.faults.refuses {
             self.hang_up(step);
@@ -202,7 +202,7 @@ impl Host {
         self.last_tick_ns = 0;
     }
 
-    /// Connections end with the daemon: whoever waits for an answer hears that there will be none.
+    /// Closes connections as a killed daemon does, so that waiting callers fail at once.
     fn hang_up(&self, step: &mut Step<'_>) {
         let calls = self.calls.values().filter_map(Call::caller);
         for (to, id) in calls.chain(self.polls.iter().map(Poll::caller)).chain(self.locks.iter().map(LockWait::caller))
@@ -211,7 +211,7 @@ impl Host {
         }
     }
 
-    /// A row of the shards' states vanishes from the store.
+    /// Deletes a row of shard state, as an injected bug.
     pub fn lose_row(&self) {
         let rows = self.kv.scan(b"m", b"o", usize::MAX).expect("the store works");
         if let Some((key, _)) = rows.into_iter().rev().find(|(key, _)| matches!(key.get(3), Some(b'D' | b'K'))) {
@@ -231,7 +231,7 @@ impl Host {
 
     /// A mutation of the host's own.
     fn own(&mut self, fs: FsId, op: MutateOp, step: &Step<'_>) -> Input {
-        // No two have one name: the second would be answered as the first, and not be done.
+        // Ids must be unique: a second mutation with the same id would get the first one's reply and not run.
         let sequence = (self.clock.wall(step.now).as_nanos() as u64).max(self.last_own + 1);
         self.last_own = sequence;
         let id = OpId { session: OWN, sequence };
@@ -239,7 +239,7 @@ impl Host {
         Input::Mutate(Box::new(Mutation { fs, id, acknowledged_below, cred: Cred::ROOT, op }))
     }
 
-    /// A shard's replica, if it leads beyond doubt at a moment of the world.
+    /// Returns a shard's replica if its leadership is confirmed at the given simulation time.
     pub fn certain(&mut self, shard: ShardId, world_ns: u64) -> Option<&mut Replica> {
         let now = self.clock.nanos(world_ns);
         let replica = self.replicas.get_mut(&shard).filter(|_| self.up)?;
@@ -275,7 +275,7 @@ impl Host {
         self.pump(step);
     }
 
-    /// A time has come.
+    /// Handles a timer.
     pub fn wake(&mut self, timer: Timer, step: &mut Step<'_>) {
         match timer {
             Timer::Tick => {
@@ -294,23 +294,23 @@ impl Host {
                 step.send(self.node(), Node::Registry, Body::Heartbeat(sessions));
                 self.after(step, HEARTBEAT_NS, Timer::Heartbeat);
             }
-            // Where it came all the same, nothing is being fetched.
+            // If the snapshot has arrived meanwhile, this has no effect.
             Timer::FetchLate(shard, from) => self.inbox.push_back(Work::Fetched(shard, from, None)),
             Timer::SettleIn(shard, term) => self.settle_in(shard, term, step),
             Timer::Step(token) => self.step_late(token, step),
-            // Calls and polls look at the clock themselves.
+            // Calls and polls check their own deadlines.
             _ => {}
         }
         self.pump(step);
     }
 
-    /// Has a shard that is led from here carry out an input of the host's own, which is answered as a call with this number is.
+    /// Submits one of the host's own inputs to a shard that it leads, and answers it as call `id`.
     pub fn submit(&mut self, id: u64, shard: ShardId, input: Input, step: &mut Step<'_>) {
         self.begin_call(Some((self.node(), id)), shard, 0, What::Change { fs: FS, input }, OWN_WAIT_NS, step);
         self.pump(step);
     }
 
-    /// The cluster group says that a replica here is no member of its group any more.
+    /// Handles the cluster group's report that a local replica was removed from its group.
     pub fn unwanted(&mut self, replica: UnwantedReplica, step: &mut Step<'_>) {
         self.inbox.push_back(Work::Unwanted(replica));
         self.pump(step);
@@ -322,7 +322,7 @@ impl Host {
         self.pump(step);
     }
 
-    /// Does all that can be done now.
+    /// Runs the driver until it has to wait.
     fn pump(&mut self, step: &mut Step<'_>) {
         loop {
             while self.flushing.is_none() {
@@ -391,7 +391,7 @@ impl Host {
 
     fn tick(&mut self, step: &mut Step<'_>) {
         let now = self.now(step);
-        // Ticks that come late are not made up for: time that seems to pass too fast would break promises.
+        // Missed ticks are not made up, because time that seems to pass too fast would break the leader lease.
         if now.saturating_sub(self.last_tick_ns) < TICK_LEAST_NS {
             return;
         }
@@ -415,7 +415,7 @@ impl Host {
         }
     }
 
-    /// Hands a shard over to any host, as one that is slow does.
+    /// Transfers leadership of its shards to a host, as a slow leader does.
     pub fn hand_over(&mut self, to: HostId, step: &mut Step<'_>) {
         for replica in self.replicas.values_mut() {
             if replica.leads() && replica.group.caught_up(to) {
@@ -425,7 +425,7 @@ impl Host {
         self.pump(step);
     }
 
-    /// Stores, sends and applies once; whether there was anything to do.
+    /// Runs one iteration of persist, send and apply. Returns whether there was any work.
     fn turn(&mut self, step: &mut Step<'_>) -> bool {
         let (mut batch, mut flush, mut under_way) = (Batch::default(), false, Vec::new());
         for (id, replica) in &mut self.replicas {
@@ -507,7 +507,7 @@ fn not_served(shard: ShardId, leader: Option<HostId>) -> MetaReply {
     MetaReply::Error(MetaError::NotServed { shard, epoch: forebay_types::Epoch(0), leader })
 }
 
-/// A table for looking at a shard without opening anything.
+/// An empty open-file table, for inspecting a shard.
 pub(crate) fn nothing_open() -> OpenTable {
     OpenTable::new()
 }

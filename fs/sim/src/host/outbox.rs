@@ -1,4 +1,4 @@
-//! Steps that shards ask of each other: sent until they are answered. The twin of `server`'s `metadata/outbox.rs`.
+//! Sends cross-shard transaction steps until they are answered. Models `server`'s `metadata/outbox.rs`.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -15,21 +15,21 @@ const TIMEOUT_NS: u64 = 2_000_000_000;
 const PAUSE_FIRST_NS: u64 = 5_000_000;
 const PAUSE_LONGEST_NS: u64 = 100_000_000;
 
-/// A call of an errand that has no answer yet.
+/// An unanswered step of a transaction.
 struct Call {
     errand: (TxnId, u32),
     number: usize,
     request: MetaRequest,
-    /// Nobody in the pause between two attempts.
+    /// The host being called, or `None` during a backoff.
     asked: Option<HostId>,
     pause_ns: u64,
 }
 
-/// See the module.
+/// The transactions that this host drives, and their steps in flight.
 #[derive(Default)]
 pub(super) struct Outbox {
     errands: BTreeMap<(TxnId, u32), (ShardId, Errand)>,
-    /// By the number of the attempt, or of the pause before it.
+    /// Keyed by the token of the current attempt or backoff.
     calls: BTreeMap<u64, Call>,
     leaders: BTreeMap<ShardId, HostId>,
     last_token: u64,
@@ -44,7 +44,7 @@ impl Outbox {
 }
 
 impl Host {
-    /// Begins an errand of the shard `from`, unless it is under way already.
+    /// Starts driving a transaction of shard `from`, unless it is already running.
     pub(super) fn begin_errand(&mut self, from: ShardId, errand: Errand, step: &mut Step<'_>) {
         let name = errand.name();
         if let Entry::Vacant(place) = self.outbox.errands.entry(name) {
@@ -68,7 +68,7 @@ impl Host {
         self.after(step, TIMEOUT_NS, Timer::Step(token));
     }
 
-    /// A step was answered, or nobody listens there.
+    /// Handles a step's reply, or a refused connection.
     pub(super) fn step_answered(&mut self, token: u64, reply: Option<MetaReply>, step: &mut Step<'_>) {
         let Some(call) = self.outbox.calls.remove(&token) else { return };
         let (to, asked) = (call.request.shard, call.asked);
@@ -81,7 +81,7 @@ impl Host {
         self.pause_step(call, step);
     }
 
-    /// With an answer there is more to wait for or to ask, or the shard whose transaction it is hears of it.
+    /// Feeds a reply to its transaction, which then waits, sends more steps, or reports to its source shard.
     fn go_on(&mut self, call: &Call, reply: MetaReply, step: &mut Step<'_>) {
         let Some(&mut (from, ref mut errand)) = self.outbox.errands.get_mut(&call.errand) else { return };
         let Some(replica) = self.replicas.get(&from) else { return };
@@ -105,7 +105,7 @@ impl Host {
         self.after(step, pause, Timer::Step(token));
     }
 
-    /// An attempt has taken too long, or a pause is over.
+    /// Handles an attempt's timeout or the end of a backoff.
     pub(super) fn step_late(&mut self, token: u64, step: &mut Step<'_>) {
         let Some(call) = self.outbox.calls.remove(&token) else { return };
         if call.asked.is_none() {
@@ -124,7 +124,7 @@ impl Host {
     }
 }
 
-/// Whom to ask after one that does not lead.
+/// Returns the replica to try after one that is not the leader.
 pub(crate) fn next_replica(replicas: &[HostId], asked: Option<HostId>) -> HostId {
     let at = asked.and_then(|asked| replicas.iter().position(|host| *host == asked));
     replicas[at.map_or(0, |at| (at + 1) % replicas.len())]

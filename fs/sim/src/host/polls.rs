@@ -1,4 +1,4 @@
-//! The lease service: who is alive, what is asked for, what is given back. The twin of `server`'s `metadata/leases.rs`.
+//! The lease service: renewals, revocations and releases. Models `server`'s `metadata/leases.rs`.
 
 use forebay_types::SessionId;
 use forebay_wire::lease::{Known, LeaseReply, LeaseRequest, Standing};
@@ -8,7 +8,7 @@ use super::lead::{CONFIRM_WAIT_NS, Permit};
 use crate::event::{Step, Timer};
 use crate::net::{Body, Node};
 
-/// A poll that waits for something to tell.
+/// A long poll that waits for a revocation.
 pub(super) struct Poll {
     from: Node,
     id: u64,
@@ -16,12 +16,12 @@ pub(super) struct Poll {
     shards: Vec<(Known, bool)>,
     arrived_ns: u64,
     until_ns: u64,
-    /// Waits for confirmations only: permits with what is to be said, and until when.
+    /// Set once only leadership confirmations are missing: the read permits, the request time and the deadline.
     ending: Option<(Vec<Option<Permit>>, u64, u64)>,
 }
 
 impl Poll {
-    /// Who waits, and their number for it.
+    /// Returns the caller and its call id.
     pub fn caller(&self) -> (Node, u64) {
         (self.from, self.id)
     }
@@ -73,7 +73,7 @@ impl Host {
         }
     }
 
-    /// A session is alive, and knows of everything that it says; false where it has to introduce itself.
+    /// Renews a session's leases and acknowledges the revocations it has seen. Returns false if it must register again.
     fn renew(&mut self, session: SessionId, known: Known, now: u64) -> bool {
         let Some(replica) = self.replicas.get_mut(&known.shard) else { return false };
         let is_known = replica.beliefs.table.renew(session, known.number, known.seen, now);
@@ -82,7 +82,7 @@ impl Host {
         is_known
     }
 
-    /// Answers the polls that have something to tell, or whose time is over.
+    /// Answers the polls that have revocations to deliver or have timed out.
     pub(super) fn poll_polls(&mut self, step: &mut Step<'_>) {
         let now = self.now(step);
         for mut poll in std::mem::take(&mut self.polls) {
@@ -114,8 +114,7 @@ impl Host {
         })
     }
 
-    /// How the session stands, where this host has led the shard beyond doubt when the session was heard of; not yet
-    /// known where that is to be confirmed.
+    /// Returns the session's lease status on each shard, or `None` while this host's leadership is still unconfirmed.
     fn standings(&self, poll: &Poll, now: u64) -> Option<Vec<Standing>> {
         let (permits, asked, until) = poll.ending.as_ref()?;
         let mut standings = Vec::with_capacity(permits.len());

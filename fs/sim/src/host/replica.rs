@@ -1,4 +1,4 @@
-//! A shard's replica: the consensus group, the state, who waits for what. The twin of `server`'s `metadata/replica.rs`.
+//! A shard's replica: its Raft group, its state and its waiting callers. Models `server`'s `metadata/replica.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,9 +17,9 @@ use crate::disk::Store;
 use crate::event::Step;
 use crate::faults::Sabotage;
 
-/// The log is cut when so many more than those to be kept are there.
+/// The log is truncated when it has this many entries beyond those to keep.
 const LOG_SLACK: u64 = 4;
-/// A host that was removed from the group comes back after this long at the earliest: no message of its former replica is on its way then.
+/// Minimum time before a removed host rejoins the group, so that no message of its former replica is in flight.
 const RETURN_AFTER_NS: u64 = 30_000_000_000;
 
 /// The call of this host that waits for an answer.
@@ -31,7 +31,7 @@ struct Proposed {
     waiter: Waiter,
 }
 
-/// What the host has to see to after a turn.
+/// Follow-up work for the host after a driver iteration.
 #[derive(Default)]
 pub(crate) struct Todo {
     pub effects: Vec<Effect>,
@@ -40,7 +40,7 @@ pub(crate) struct Todo {
     pub took_over: bool,
 }
 
-/// See the module.
+/// One replica of a shard.
 pub(crate) struct Replica {
     pub id: ShardId,
     pub shard: Shard<Store>,
@@ -69,7 +69,7 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    /// `log_kept`: applied entries that stay in the log; `most_leases`: those that it gives where it leads.
+    /// Opens a replica. `log_kept` is the number of applied entries to keep, and `most_leases` its lease limit.
     pub fn open(
         kv: Store,
         config: ShardConfig,
@@ -108,7 +108,7 @@ impl Replica {
         }
     }
 
-    /// Whether a host was a member of the group not long ago and is none now.
+    /// Whether a host was recently removed from the group.
     pub fn removed_lately(&self, host: HostId, now_ns: u64) -> bool {
         self.removed.get(&host).is_some_and(|at| now_ns < at + RETURN_AFTER_NS)
     }
@@ -120,7 +120,7 @@ impl Replica {
         self.removed.extend(gone.map(|host| (host, now_ns)));
     }
 
-    /// Whether inputs are taken.
+    /// Whether it leads and accepts inputs.
     pub fn leads(&self) -> bool {
         matches!(self.leading, Some((_, true)))
     }
@@ -129,7 +129,7 @@ impl Replica {
         self.answers.extend(waiter.map(|waiter| (waiter, reply)));
     }
 
-    /// What to say to whoever asks the wrong replica.
+    /// The reply to a request that this replica cannot serve.
     pub fn not_served(&self) -> MetaReply {
         match self.group.standing().leader {
             Some(leader) if leader == self.me => MetaReply::Error(MetaError::Busy),
@@ -169,7 +169,7 @@ impl Replica {
         }
     }
 
-    /// Hands the lead to another host. From now on a read needs a confirmation of its own, and will get none.
+    /// Transfers leadership. From now on each read needs its own confirmation, which it will not get.
     pub fn hand_over(&mut self, to: HostId) {
         self.led_ticks = 0;
         self.confirmed_ns = None;
@@ -177,7 +177,7 @@ impl Replica {
         self.group.hand_over(to);
     }
 
-    /// A state has been fetched from `leader`.
+    /// Accepts a snapshot fetched from `leader`.
     pub fn fetched(&mut self, leader: HostId, staging: Staging) {
         let (at, members) = staging.received(&*self.kv).expect("a whole state was received");
         let members = decode_members(&members).expect("written by this crate");
@@ -185,7 +185,7 @@ impl Replica {
         self.group.install(leader, at, &members);
     }
 
-    /// Collects what must be stored; whether it must be flushed.
+    /// Adds the state to persist to `batch`, and returns whether it needs a flush.
     pub fn collect(&mut self, batch: &mut Batch, out: &mut Outcome) -> bool {
         let flush = self.group.collect(batch, out);
         let staged = self.staged.take();
@@ -195,7 +195,7 @@ impl Replica {
         flush
     }
 
-    /// What was collected is stored: applies what is committed.
+    /// Applies committed entries once the collected state is persisted.
     pub fn settle(&mut self, out: &mut Outcome, now_ns: u64, step: &mut Step<'_>) -> Todo {
         let before = self.group.standing().members;
         self.group.persisted(out);
@@ -225,7 +225,7 @@ impl Replica {
     }
 
     fn apply(&mut self, at: LogPosition, bytes: &Bytes, todo: &mut Todo, now_ns: u64, step: &mut Step<'_>) {
-        // What another leader put in the place of ours: whoever waits asks again, with the same name.
+        // Another leader replaced these entries; their callers retry with the same ids.
         while let Some(lost) =
             self.proposed.pop_front_if(|ours| ours.at.index < at.index || ours.at.index == at.index && ours.at != at)
         {
@@ -243,7 +243,8 @@ impl Replica {
         }
         if self.leading.is_some() && ours {
             self.opens.settle(&entry);
-            // What an earlier leader has let sessions open they say themselves: they may have closed it since.
+            // Opens from an earlier leader's entries are not recorded, since they may be closed by now. Sessions report
+            // them instead.
             for effect in &applied.effects {
                 if let Effect::Opened { fs, session, ino } = effect
                     && step.sabotage != Some(Sabotage::ForgottenOpens)
@@ -272,7 +273,7 @@ impl Replica {
         }
     }
 
-    /// Nobody waits for the entry that only notes the end of a transaction.
+    /// Replies before the entry that only records a transaction's end is applied.
     fn answer_early(&mut self, txn: Option<TxnId>, now_ns: u64) {
         let last = txn.and_then(|txn| self.proposed.iter().rfind(|ours| ours.entry.input.answered() == Some(txn)));
         let Some(Proposed { entry, .. }) = last else { return };
@@ -287,7 +288,7 @@ impl Replica {
         self.answer(lost.waiter, MetaReply::Error(error));
     }
 
-    /// Notices the beginning and the end of this replica's lead.
+    /// Handles gaining and losing leadership.
     fn note_role(&mut self) {
         let standing = self.group.standing();
         let leads = standing.leads.then_some(standing.term);
@@ -303,13 +304,13 @@ impl Replica {
         self.confirmed_ns = None;
         self.led_ticks = 0;
         if leads.is_some() {
-            // Its first entry stands right after the group's beginning: nobody has led before.
+            // Its first entry directly follows the group's start, so there was no earlier leader.
             let first = standing.last <= FIRST.index + 1;
             self.opens = if first { OpenTable::new() } else { OpenTable::after_failover() };
         }
     }
 
-    /// Tells everybody else on the host how the replica stands.
+    /// Publishes the replica's leadership state to the rest of the host.
     pub fn publish(&mut self, todo: &mut Todo, now_ns: u64, sabotage: Option<Sabotage>) {
         self.note_role();
         let standing = self.group.standing();

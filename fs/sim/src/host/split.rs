@@ -1,4 +1,4 @@
-//! Directories that get too large for one shard are split. The twin of `server`'s `metadata/calls/split.rs`.
+//! Starts the split of large directories. Models `server`'s `metadata/calls/split.rs`.
 
 use forebay_meta::{Input, parts_of};
 use forebay_types::{InodeId, ShardId};
@@ -7,12 +7,11 @@ use super::calls::What;
 use super::{FS, Host};
 use crate::event::Step;
 
-/// Longest wait for a directory that is delegated; with the next name that is made in it another begins.
+/// Timeout for a delegation to be released. The next create in the directory starts another attempt.
 const PATIENCE_NS: u64 = 60_000_000_000;
 
 impl Host {
-    /// Splits a directory of a shard that is led from here, once it is delegated to nobody. What is said again while
-    /// that is under way is nothing new.
+    /// Splits a directory once it is not delegated. Repeated requests are ignored while the split is pending.
     pub(super) fn split(&mut self, shard: ShardId, dir: InodeId, step: &mut Step<'_>) {
         let is_this = |input: &Input| matches!(input, Input::Split { dir: other, .. } if *other == dir);
         if self.is_under_way(is_this) {
