@@ -5,8 +5,11 @@
 //! Prolog never ran, when nothing is mounted, and once more after the node was booted again. An Epilog that fails
 //! drains its node, so this one fails only when the daemon has proven a fault of this very node. What is left undone
 //! otherwise, the stager finds and finishes. It takes at most the budget (`[flush] epilog_budget`, 20 s).
+//!
+//! On the controller the same program is Slurm's job completion hook; see [`completion`].
 #![forbid(unsafe_code)]
 
+mod completion;
 mod detach;
 
 use std::process::ExitCode;
@@ -21,8 +24,14 @@ fn main() -> ExitCode {
     for problem in problems {
         eprintln!("forebay-epilog: {problem}");
     }
+    let var = |name: &str| std::env::var(name).ok();
+    if completion::is_requested(var) {
+        let Err(error) = completion::record(&settings.endings_dir, var) else { return ExitCode::SUCCESS };
+        eprintln!("forebay-epilog: cannot record the job's ending in {}: {error}", settings.endings_dir.display());
+        return ExitCode::FAILURE;
+    }
     let deadline = Deadline::start(settings.budget);
-    match detach::run(&settings, |name| std::env::var(name).ok(), deadline) {
+    match detach::run(&settings, var, deadline) {
         detach::Verdict::Done => ExitCode::SUCCESS,
         detach::Verdict::Drain => ExitCode::FAILURE,
     }

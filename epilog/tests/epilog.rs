@@ -129,3 +129,22 @@ fn a_late_epilog_leaves_the_next_attempts_state() {
     assert!(node.epilog("10000", ENV).status.success());
     assert_eq!(node.states().read(43).unwrap().unwrap().restart, 2);
 }
+
+#[test]
+fn on_the_controller_it_records_the_endings_of_the_stager_s_jobs_only() {
+    let dir = tempfile::tempdir().unwrap();
+    let (site, endings) = (dir.path().join("site.toml"), dir.path().join("journal-endings"));
+    std::fs::write(&site, format!("[store]\njournal = \"{}/journal/\"\n", dir.path().display())).unwrap();
+    std::fs::create_dir(&endings).unwrap();
+    std::fs::write(endings.join("43"), "").unwrap();
+    let complete = |job: &str, state: &str| {
+        let env = [("JOBID", job), ("SUBMIT", "17"), ("UID", "2001"), ("JOBSTATE", state), ("NODES", "n[1-2]")];
+        let mut hook = Command::new(env!("CARGO_BIN_EXE_forebay-epilog"));
+        hook.arg("--site").arg(&site).env_clear().envs(env).output().unwrap().status.success()
+    };
+    assert!(complete("43", "REQUEUED") && complete("43", "TIMEOUT") && complete("44", "COMPLETED"));
+    assert!(!complete("../43", "COMPLETED"));
+    let recorded = std::fs::read_to_string(endings.join("43")).unwrap();
+    assert_eq!(recorded, "43|17|2001|REQUEUED|n[1-2]\n43|17|2001|TIMEOUT|n[1-2]\n");
+    assert_eq!(std::fs::read_dir(&endings).unwrap().count(), 1);
+}

@@ -16,7 +16,7 @@ use forebay_wire::stager::{
 };
 use serde::Serialize;
 
-use crate::core::short_size;
+use crate::core::{printable, short_size};
 use crate::reached::{Reached, reached};
 
 /// Longest answer, in bytes.
@@ -259,7 +259,7 @@ fn table(jobs: &[JobStatus]) -> String {
             out,
             "{:>10} {:<16} {:>3} {phase:<10} {:<12} {}",
             job.job,
-            job.name,
+            printable(&job.name),
             job.restart + 1,
             job.slurm_state,
             job.comment
@@ -272,7 +272,7 @@ fn one(job: &JobStatus) -> String {
     let mut out = format!(
         "job {} ({})  attempt {}  {}  Slurm says {}\n{}\n",
         job.job,
-        job.name,
+        printable(&job.name),
         job.restart + 1,
         phase(job.phase),
         job.slurm_state,

@@ -3,19 +3,19 @@
 //! One task owns the core. Effects run as tasks of their own and answer over a bounded channel. A journal that cannot
 //! be written ends the daemon: going on would promise what may be forgotten.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use forebay_wire::stager::{JobReport, JobStatus, Refusal};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::core::{Action, Core, Effect, EffectId, Input, Millis, Slot};
+use crate::core::{Action, Core, Effect, EffectId, Input, Millis, Record, Slot, SlurmJob};
 use crate::fs::StagingFs;
 use crate::journal::{Journal, JournalError};
 use crate::perform::Performer;
 use crate::settings::Settings;
-use crate::slurm::{Slurm, SlurmError};
+use crate::slurm::{Listing, Slurm, SlurmError};
 
 /// Answers that may wait to be taken in.
 const QUEUE: usize = 1024;
@@ -55,7 +55,8 @@ pub enum Told {
 
 enum Event {
     Input(Input),
-    List(Result<Vec<crate::core::SlurmJob>, SlurmError>),
+    List(Result<Listing, SlurmError>),
+    Endings(Vec<SlurmJob>),
     Asked(Caller, Question, oneshot::Sender<Told>),
 }
 
@@ -111,6 +112,11 @@ pub struct Daemon {
     changed: watch::Sender<u64>,
     stops: HashMap<(crate::core::JobKey, Slot), watch::Sender<bool>>,
     slurm_down: bool,
+    /// Jobs whose ending Slurm is asked to record.
+    watched: HashSet<u32>,
+    /// Final entries of jobs that Slurm no longer lists, to be added to the next list.
+    ended: Vec<SlurmJob>,
+    seeking_endings: bool,
 }
 
 impl Daemon {
@@ -130,8 +136,28 @@ impl Daemon {
         let handle = Handle { events: events.clone(), changed: seen };
         let performer = Arc::new(Performer::new(slurm.clone(), fs));
         let (poll, stops) = (settings.poll, HashMap::new());
-        let daemon =
-            Self { core, journal, clock, performer, slurm, poll, events, queue, changed, stops, slurm_down: false };
+        let mut watched = HashSet::new();
+        for job in core.records().map(|record| record.key.job) {
+            let wanted = core.find(job).is_some_and(Record::active);
+            slurm.watch(job, wanted);
+            watched.extend(wanted.then_some(job));
+        }
+        let daemon = Self {
+            core,
+            journal,
+            clock,
+            performer,
+            slurm,
+            poll,
+            events,
+            queue,
+            changed,
+            stops,
+            slurm_down: false,
+            watched,
+            ended: Vec::new(),
+            seeking_endings: false,
+        };
         Ok((daemon, handle))
     }
 
@@ -146,10 +172,10 @@ impl Daemon {
         tokio::pin!(shutdown);
         self.step(Input::Tick)?;
         let mut next_list = Instant::now();
-        let mut listing = false;
+        let (mut listing, mut list_began) = (false, Instant::now());
         loop {
             if !listing && Instant::now() >= next_list {
-                listing = true;
+                (listing, list_began) = (true, Instant::now());
                 let (slurm, events) = (self.slurm.clone(), self.events.clone());
                 tokio::spawn(async move {
                     let list = slurm.jobs().await;
@@ -165,7 +191,13 @@ impl Daemon {
                     Some(Event::List(list)) => {
                         listing = false;
                         next_list = Instant::now() + self.poll;
+                        let jobs = list.as_ref().map_or(0, |listing| listing.jobs.len());
                         self.take_list(list)?;
+                        tracing::debug!(jobs, elapsed_ms = list_began.elapsed().as_millis(), "polled Slurm");
+                    }
+                    Some(Event::Endings(ended)) => {
+                        self.seeking_endings = false;
+                        self.ended = ended;
                     }
                     Some(Event::Asked(caller, question, reply)) => {
                         let told = self.answer(caller, &question)?;
@@ -183,13 +215,16 @@ impl Daemon {
         deadline.unwrap_or(LONGEST_PAUSE).min(LONGEST_PAUSE).min(at_most).max(Duration::from_millis(1))
     }
 
-    fn take_list(&mut self, list: Result<Vec<crate::core::SlurmJob>, SlurmError>) -> Result<(), JournalError> {
+    fn take_list(&mut self, list: Result<Listing, SlurmError>) -> Result<(), JournalError> {
         match list {
-            Ok(jobs) => {
+            Ok(listing) => {
                 if std::mem::take(&mut self.slurm_down) {
                     tracing::info!("Slurm answers again");
                 }
-                self.step(Input::Snapshot(jobs))
+                let jobs = self.complete(listing);
+                self.step(Input::Snapshot(jobs))?;
+                self.seek_endings();
+                Ok(())
             }
             Err(error) => {
                 if !std::mem::replace(&mut self.slurm_down, true) {
@@ -197,6 +232,40 @@ impl Daemon {
                 }
                 Ok(())
             }
+        }
+    }
+
+    /// Adds to a list what is known about our jobs that it lacks: a recorded ending, or the last entry that was readable.
+    fn complete(&mut self, Listing { mut jobs, unreadable }: Listing) -> Vec<SlurmJob> {
+        for record in unreadable.iter().filter_map(|job| self.core.find(*job)) {
+            tracing::warn!(job = record.key.job, "Slurm's entry for the job is not understood; keeping the last one");
+            jobs.push(record.seen.clone());
+        }
+        if !self.ended.is_empty() {
+            let listed: HashSet<u32> = jobs.iter().map(|job| job.job).collect();
+            jobs.extend(self.ended.drain(..).filter(|job| !listed.contains(&job.job)));
+        }
+        jobs
+    }
+
+    /// Looks up how jobs ended that have left Slurm's list unobserved. The polls go on meanwhile: slurmdbd may be slow.
+    fn seek_endings(&mut self) {
+        let missing: Vec<SlurmJob> = self.core.missing_without_ending().cloned().collect();
+        if missing.is_empty() || std::mem::replace(&mut self.seeking_endings, true) {
+            return;
+        }
+        let (slurm, events) = (self.slurm.clone(), self.events.clone());
+        tokio::spawn(async move {
+            let _ = events.send(Event::Endings(slurm.endings(&missing).await)).await;
+        });
+    }
+
+    /// Has Slurm record the ending of a job for as long as its record is active.
+    fn update_watch(&mut self, job: u32) {
+        let wanted = self.core.find(job).is_some_and(Record::active);
+        let changed = if wanted { self.watched.insert(job) } else { self.watched.remove(&job) };
+        if changed {
+            self.slurm.watch(job, wanted);
         }
     }
 
@@ -209,7 +278,8 @@ impl Daemon {
         self.journal.write(&effects)?;
         for effect in effects {
             match effect {
-                Effect::Journal(_) | Effect::Forget(_) => {}
+                Effect::Journal(record) => self.update_watch(record.key.job),
+                Effect::Forget(key) => self.update_watch(key.job),
                 Effect::CancelTask(id) => {
                     if let Some(stop) = self.stops.get(&(id.key, id.slot)) {
                         let _ = stop.send(true);

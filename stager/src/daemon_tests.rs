@@ -18,12 +18,21 @@ use crate::server::Server;
 #[derive(Default)]
 struct OneJob {
     job: Mutex<SlurmJob>,
+    watched: Mutex<bool>,
 }
 
 #[async_trait]
 impl Slurm for OneJob {
-    async fn jobs(&self) -> Result<Vec<SlurmJob>, SlurmError> {
-        Ok(vec![self.job.lock().unwrap().clone()])
+    async fn jobs(&self) -> Result<Listing, SlurmError> {
+        // As with a short MinJobAge: an ended job is gone before the next poll.
+        let job = self.job.lock().unwrap().clone();
+        Ok(Listing { jobs: Vec::from_iter(job.state.ending().is_none().then_some(job)), unreadable: Vec::new() })
+    }
+    fn watch(&self, _: u32, wanted: bool) {
+        *self.watched.lock().unwrap() = wanted;
+    }
+    async fn endings(&self, _: &[SlurmJob]) -> Vec<SlurmJob> {
+        Vec::from_iter(self.watched.lock().unwrap().then(|| self.job.lock().unwrap().clone()))
     }
     async fn script(&self, _: u32) -> Result<Option<String>, SlurmError> {
         Ok(Some("#FOREBAY in s3://b/d/ as=d\n#FOREBAY scratch\n#FOREBAY out work:r s3://b/r/\n".into()))
@@ -42,7 +51,11 @@ impl Slurm for OneJob {
         Ok(())
     }
     async fn set_admin_comment(&self, _: &JobRef, text: &str) -> Result<(), SlurmError> {
-        self.job.lock().unwrap().admin_comment = text.into();
+        let mut job = self.job.lock().unwrap();
+        if job.state.ending().is_some() {
+            return Err(SlurmError::NotThere { job: job.job.to_string(), reason: "Job has already finished".into() });
+        }
+        job.admin_comment = text.into();
         Ok(())
     }
     async fn split(&self, _: u32, _: &[u32], _: &str) -> Result<(), SlurmError> {
@@ -89,6 +102,9 @@ impl StagingFs for Remembers {
     async fn nodes(&self, _: u32, _: u32) -> Result<Vec<NodeMark>, FsError> {
         Ok(vec![NodeMark { node: "n1".into(), detached: true }])
     }
+    async fn paths(&self, _: u32) -> Result<BTreeMap<String, forebay_wire::node::PathReport>, FsError> {
+        Err(FsError::Unreachable { reason: "results must arrive without the counters".into() })
+    }
     async fn resolve(&self, _: &str, _: &str) -> Result<Option<InodeId>, FsError> {
         Ok(Some(InodeId(6)))
     }
@@ -129,7 +145,7 @@ async fn a_job_is_staged_through_the_doors_and_its_user_follows_it_on_the_socket
         admin_comment: forebay_directive::mark::COMMENT_WAITING.into(),
         ..SlurmJob::default()
     };
-    let slurm = Arc::new(OneJob { job: Mutex::new(job) });
+    let slurm = Arc::new(OneJob { job: Mutex::new(job), ..OneJob::default() });
     let fs = Arc::new(Remembers::default());
     let settings = Settings { policy: crate::core::Policy::default(), poll: Duration::from_millis(20) };
     let journal = Journal::new(Arc::new(MemoryKv::new()));

@@ -5,7 +5,9 @@
 //! of the network, is replaced.
 
 mod calls;
+mod paths;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use async_trait::async_trait;
 use forebay_client::{ClientError, ClientOptions, Cluster, Filesystem};
 use forebay_net::{ClusterKey, Role};
 use forebay_types::{Cred, FsId, InodeId, SessionId, TaskId, Uuid};
+use forebay_wire::node::PathReport;
 use forebay_wire::tier::{Progress, TaskSpec, TierError, TierReply, TierRequest, TierUser};
 use tokio::sync::Mutex;
 
@@ -165,6 +168,12 @@ impl StagingFs for ForebayFs {
         let calls = self.calls().await?;
         let written = calls.replace(job, name, content).await;
         self.said(calls.fs.session(), format!("{JOBS}/{job}/{CONTROL}/{name}"), written).await
+    }
+
+    async fn paths(&self, job: u32) -> Result<BTreeMap<String, PathReport>, FsError> {
+        let calls = self.calls().await?;
+        let sums = paths::read(&calls, job).await;
+        self.said(calls.fs.session(), format!("{JOBS}/{job}/{CONTROL}/nodes"), sums).await
     }
 
     async fn nodes(&self, job: u32, restart: u32) -> Result<Vec<NodeMark>, FsError> {

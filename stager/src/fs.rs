@@ -3,9 +3,11 @@
 //! Contract: every call may be repeated and may have happened already. Nothing here deletes but a removal task
 //! ([`forebay_wire::tier::TaskSpec::Remove`]), which the core asks for only when a job's references have ended.
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
 use forebay_types::{Errno, FsId, InodeId, TaskId, TierId, Uuid};
-use forebay_wire::node::FaultClass;
+use forebay_wire::node::{FaultClass, PathReport};
 use forebay_wire::stager::Problem;
 use forebay_wire::tier::{Progress, TaskSpec, TierError, TierUser};
 
@@ -94,6 +96,8 @@ pub trait StagingFs: Send + Sync {
     async fn move_view(&self, job: u32, to: &str) -> Result<(), FsError>;
     /// Replaces a file of the view's [`CONTROL`] in one step, so that a reader never sees half of it.
     async fn write_control(&self, job: u32, name: &str, content: &[u8]) -> Result<(), FsError>;
+    /// The nodes' path reports, summed for each directory of marks in the view.
+    async fn paths(&self, job: u32) -> Result<BTreeMap<String, PathReport>, FsError>;
     /// Nodes that have attached an attempt.
     async fn nodes(&self, job: u32, restart: u32) -> Result<Vec<NodeMark>, FsError>;
     /// What is at a path below `<JOBS>/<view>`; `None` where nothing is. The path is the user's: no link in it is

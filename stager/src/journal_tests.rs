@@ -46,3 +46,10 @@ fn a_damaged_record_is_refused() {
     kv.write(batch, Durability::Flushed).unwrap();
     assert!(matches!(Journal::new(kv).load(), Err(JournalError::Damaged { .. })));
 }
+
+#[test]
+fn a_record_of_the_first_release_loads_and_its_skipped_output_can_be_retried() {
+    let value = [&[RECORD_VERSION][..], include_bytes!("../samples/record-released.json")].concat();
+    let core = Core::recover(Policy::default(), vec![decode(b"job", &value).unwrap()], 10_000);
+    assert_eq!(core.may_retry(core.find(7).unwrap()), Ok(()));
+}

@@ -1,5 +1,6 @@
 //! Performs effects through the doors. Knows no record: everything needed is in the action.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -167,7 +168,13 @@ impl Performer {
                 self.call(Doing::In, written).await.map(|()| Answer::Done)
             }
             Action::ReadNodes { job, restart } => {
-                self.call(Doing::Out, fs.nodes(job, restart)).await.map(Answer::Nodes)
+                let marks = self.call(Doing::Out, fs.nodes(job, restart)).await?;
+                // After the marks, as a node writes its report before its mark. Counters never hold up results.
+                let paths = self.call(Doing::Out, fs.paths(job)).await.unwrap_or_else(|problem| {
+                    tracing::warn!(job, "cannot read the nodes' path reports: {}", problem.text);
+                    BTreeMap::new()
+                });
+                Ok(Answer::Nodes(marks, paths))
             }
             Action::DropHold { dataset, job } => {
                 self.call(Doing::In, fs.drop_hold(dataset, job)).await.map(|()| Answer::Done)
@@ -204,7 +211,8 @@ impl Performer {
                     prefix,
                     uid,
                     gid,
-                    mode: 0o440,
+                    // Datasets are frozen, so chmod +x cannot take effect: every file is executable from the start.
+                    mode: 0o550,
                     sealed: true,
                     as_user,
                     include,

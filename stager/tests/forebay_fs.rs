@@ -146,6 +146,22 @@ async fn holds_marks_and_control_files_may_be_asked_for_twice() {
     }
     let nodes = stager.nodes(7, 1).await.unwrap();
     assert_eq!(nodes, [mark("n1", false), mark("n2", false), mark("n3", false)]);
+    let reports = [
+        ("1", "n1", r#"{"bytes":{"fuse_bytes":1},"unused":{"rdma":"no device"}}"#),
+        ("1", "n2", r#"{"bytes":{"fuse_bytes":2,"later_path_bytes":9}}"#),
+        ("1", "n3", r#"{"bytes":{"fuse_b"#),
+        ("10", "n4", r#"{"bytes":{"fuse_bytes":4}}"#),
+    ];
+    for (marks, node, json) in reports {
+        let (marks, name) = (world.attr(&format!("/job/7/.forebay/nodes/{marks}")).await.ino, format!("{node}.paths"));
+        let file = world.fs.create(&ROOT, marks, name.as_bytes(), NewNode::File, 0o644, true).await.unwrap().attr.ino;
+        world.fs.write(file, 0, json.into()).await.unwrap();
+        world.fs.fsync(file).await.unwrap();
+    }
+    let paths = stager.paths(7).await.unwrap();
+    let sums: Vec<_> = paths.iter().map(|(marks, sum)| (marks.as_str(), sum.bytes.fuse_bytes)).collect();
+    assert_eq!((sums, paths["1"].unused["rdma"].as_str()), (vec![("1", 3), ("10", 4)], "no device"));
+    assert!(stager.paths(8).await.unwrap().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,14 +4,30 @@
 //! to every user); the daemon takes the caller's identity from the socket's peer credentials and answers only for the
 //! caller's own jobs (root: every job).
 
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
 use serde::{Deserialize, Serialize};
 
-use crate::node::FaultClass;
+use crate::node::{FaultClass, PathBytes};
 
 /// Version of this protocol.
 pub const VERSION: u32 = 1;
 /// Where `forebay-stagerd` listens unless `site.toml` says otherwise (`[socket] stagerd`).
 pub const DEFAULT_SOCKET: &str = "/run/forebay/stagerd.sock";
+/// Where `forebay-stagerd` keeps its journal unless `site.toml` says otherwise (`[store] journal`).
+pub const DEFAULT_JOURNAL: &str = "/var/lib/forebay/stagerd";
+
+/// The directory, beside the stager's journal, in which Slurm's job completion hook records how jobs ended.
+///
+/// The stager creates an empty file, named by the job id, for each job that it follows. Whenever an attempt of such a
+/// job ends, the hook appends the line `job id|submit time|user id|state|nodes`.
+#[must_use]
+pub fn endings_dir(journal: &Path) -> PathBuf {
+    let mut name = journal.file_name().unwrap_or_default().to_owned();
+    name.push("-endings");
+    journal.with_file_name(name)
+}
 
 /// What a caller sends.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -264,6 +280,20 @@ pub struct JobReport {
     /// Bytes that took no space because others were compressed: of outputs that were copied, and of everything the job had once that
     /// is removed.
     pub saved_bytes: u64,
+    /// The paths that the job's data took.
+    #[serde(default)]
+    pub paths: JobPaths,
     /// The report as text.
     pub text: String,
+}
+
+/// The traffic of a job's nodes while the job was attached, summed over nodes and attempts.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct JobPaths {
+    /// Bytes by path.
+    #[serde(flatten)]
+    pub bytes: PathBytes,
+    /// Why a path was not in use on some node, by the path's name.
+    #[serde(default)]
+    pub unused: BTreeMap<String, String>,
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use forebay_wire::node::{DEFAULT_JOB_DIR, DEFAULT_SOCKET};
+use forebay_wire::stager::{DEFAULT_JOURNAL, endings_dir};
 
 /// Where the site's configuration is unless `--site` says otherwise.
 pub const DEFAULT_SITE: &str = "/etc/forebay/site.toml";
@@ -43,6 +44,8 @@ pub struct Settings {
     pub socket: PathBuf,
     /// Directory of job state files.
     pub job_dir: PathBuf,
+    /// On the controller: the directory in which the endings of jobs are recorded for the stager.
+    pub endings_dir: PathBuf,
     /// Longest time the hook may take.
     pub budget: Duration,
 }
@@ -75,6 +78,7 @@ impl Settings {
         let settings = Self {
             socket: flags.socket.or_else(|| text("socket", "node").map(PathBuf::from)).unwrap_or(DEFAULT_SOCKET.into()),
             job_dir: flags.job_dir.unwrap_or(DEFAULT_JOB_DIR.into()),
+            endings_dir: endings_dir(Path::new(text("store", "journal").as_deref().unwrap_or(DEFAULT_JOURNAL))),
             budget: flags.budget.or(budget).unwrap_or(default),
         };
         (settings, problems)

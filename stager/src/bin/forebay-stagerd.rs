@@ -57,11 +57,11 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     std::fs::create_dir_all(path).with_context(|| format!("[store] journal {}", path.display()))?;
     let kv = RocksKv::open(path).context("the journal ([store] journal in site.toml)")?;
     let fs = connect(&config).await?;
-    let slurm = Arc::new(SlurmCommands::new(
-        config.slurm.squeue.clone(),
-        config.slurm.scontrol.clone(),
-        config.slurm.conf.clone(),
-    ));
+    let slurm = Arc::new(
+        SlurmCommands::new(config.slurm.squeue.clone(), config.slurm.scontrol.clone(), config.slurm.conf.clone())
+            .recording_beside(path)
+            .context("the directory of job endings, beside [store] journal")?,
+    );
     let (daemon, handle) = Daemon::new(settings, Journal::new(Arc::new(kv)), slurm, fs.clone())?;
     let server = Server::bind(&socket, handle, daemon.performer())?;
     tracing::info!(socket = %socket.display(), cluster = config.cluster.name, "serving");

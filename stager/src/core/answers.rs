@@ -125,7 +125,7 @@ impl Turn<'_> {
             }
             (Slot::Release, _) => (self.record.held, self.record.release) = (false, Release::Unseen),
             (Slot::CancelJob, _) => self.record.on_error = OnError::Hold,
-            (Slot::Nodes, Answer::Nodes(marks)) => self.nodes_read(marks),
+            (Slot::Nodes, Answer::Nodes(marks, paths)) => self.nodes_read(marks, paths),
             (Slot::DropHold(index), _) => {
                 if let Some(input) = self.record.inputs.get_mut(index as usize) {
                     input.dropped = true;

@@ -100,7 +100,9 @@ impl Turn<'_> {
             }
         }
         let current = (self.record.phase(), self.record.attempt);
-        if self.live.status_for.get(&self.record.key) != Some(&current) {
+        // A write in flight has the older phase; its answer brings the record here again.
+        let writing = self.live.runs(&self.record.key, Slot::Control(ControlFile::Status));
+        if !writing && self.live.status_for.get(&self.record.key) != Some(&current) {
             self.live.status_for.insert(self.record.key.clone(), current);
             self.want(Slot::Control(ControlFile::Status));
             if self.record.stage == Stage::Done {

@@ -5,7 +5,7 @@ use forebay_wire::tier::TaskState;
 
 use crate::core::effect::Slot;
 use crate::core::ids::Millis;
-use crate::core::live::Live;
+use crate::core::live::{Live, QUEUE_PLACE_MAX};
 use crate::core::plan::MARK;
 use crate::core::policy::Policy;
 use crate::core::record::{OutputState, Record, Stage};
@@ -62,7 +62,8 @@ fn staging(record: &Record, live: &Live, policy: &Policy, now: Millis) -> String
     }
     let missing = totals.bytes.saturating_sub(totals.ready_bytes);
     if let Some(place) = live.queue_place(&record.key).filter(|_| live.running(&record.key).is_empty()) {
-        return format!("queued #{place}, {} missing", short_size(missing));
+        let or_later = if place == QUEUE_PLACE_MAX { "+" } else { "" };
+        return format!("queued #{place}{or_later}, {} missing", short_size(missing));
     }
     let percent = (u128::from(totals.ready_bytes) * 100).checked_div(u128::from(totals.bytes)).unwrap_or(0);
     let mut text = format!("{percent}% {}/{}", short_size(totals.ready_bytes), short_size(totals.bytes));
@@ -125,11 +126,15 @@ pub(crate) fn of(record: &Record, live: &Live, policy: &Policy, now: Millis) -> 
                 format!("waiting since {}, {}", clock(retry.since_ms, policy), retry.problem.text)
             })
         }
+        JobPhase::Ready if record.seen.held_by_admin() => "data ready, but an administrator holds the job".to_owned(),
         JobPhase::Ready => "data ready".to_owned(),
         JobPhase::Bound | JobPhase::Running => "running".to_owned(),
         JobPhase::Flushing => "waiting for the nodes to write their data".to_owned(),
         JobPhase::Sealed | JobPhase::Outgoing => "copying results".to_owned(),
         JobPhase::Parked => parked(record),
+        JobPhase::Done if record.outputs.iter().any(|output| record.skipped_for_unknown_ending(output)) => {
+            format!("OUT=KEPT the job's ending is unknown; to copy its results: forebay job retry {job}")
+        }
         JobPhase::Done | JobPhase::Closed => return clip(&last_word(record, live)),
         JobPhase::Cancelling => "cancelled, releasing data".to_owned(),
     };

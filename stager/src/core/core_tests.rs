@@ -178,6 +178,7 @@ fn a_job_with_the_id_of_an_older_one_gets_a_view_of_its_own_and_takes_nothing_fr
         world.start(7);
         let older = world.core.records().next().unwrap().key.clone();
         world.input(Input::Retry(older));
+        world.settle();
         world.now += 62 * 24 * 3_600_000;
         world.settle();
         assert_eq!(world.views.iter().collect::<Vec<_>>(), ["7"], "{what}");

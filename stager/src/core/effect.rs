@@ -1,7 +1,10 @@
 //! What the core asks the shell to do, and what comes back.
 
+use std::collections::BTreeMap;
+
 use forebay_directive::Conflict;
 use forebay_types::{InodeId, TaskId, TierId, Uuid};
+use forebay_wire::node::PathReport;
 use forebay_wire::stager::Problem;
 use forebay_wire::tier::Progress;
 use serde::{Deserialize, Serialize};
@@ -353,8 +356,8 @@ pub enum Answer {
     Finished(Progress),
     /// Answer to [`Action::Run`]: what was to be exported does not exist.
     NothingThere,
-    /// Answer to [`Action::ReadNodes`].
-    Nodes(Vec<NodeMark>),
+    /// Answer to [`Action::ReadNodes`]: the attempt's marks, and the path reports summed for each directory of marks.
+    Nodes(Vec<NodeMark>, BTreeMap<String, PathReport>),
 }
 
 /// What a source or destination looks like.

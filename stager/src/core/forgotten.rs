@@ -48,6 +48,7 @@ impl Turn<'_> {
     /// Whether the job may run as far as is known: until a list has shown that, nobody is told that its data is ready.
     pub(super) fn is_being_released(&self) -> bool {
         self.record.stage == Stage::Ready
+            && !self.record.seen.held_by_admin()
             && (self.record.held || matches!(self.record.release, Release::Unseen | Release::Doubted))
     }
 

@@ -9,6 +9,9 @@ use crate::core::effect::Slot;
 use crate::core::ids::{JobKey, Millis};
 use crate::core::slurm_job::SlurmJob;
 
+/// Places in the transfer queue are counted up to here; exact ones would cost a scan of the queue for every job in it.
+pub(crate) const QUEUE_PLACE_MAX: usize = 100;
+
 /// Effects under way, transfers that wait for their turn, progress, deadlines.
 #[derive(Default, Debug)]
 pub(crate) struct Live {
@@ -95,10 +98,11 @@ impl Live {
         self.queue.iter().min_by_key(|(id, (since, uid))| (rank(uid), *since, *id)).map(|(id, _)| id.clone())
     }
 
-    /// Place of a job's transfers in the queue, from 1.
+    /// Place of a job's transfers in the queue, from 1 to [`QUEUE_PLACE_MAX`].
     pub fn queue_place(&self, key: &JobKey) -> Option<usize> {
-        let since = self.queue.iter().filter(|((k, _), _)| k == key).map(|(_, (since, _))| *since).min()?;
-        Some(1 + self.queue.values().filter(|(other, _)| *other < since).count())
+        let of_job = self.queue.range((key.clone(), Slot::Script)..).take_while(|((k, _), _)| k == key);
+        let since = of_job.map(|(_, (since, _))| *since).min()?;
+        Some(1 + self.queue.values().filter(|(other, _)| *other < since).take(QUEUE_PLACE_MAX - 1).count())
     }
 
     /// Forgets a job.

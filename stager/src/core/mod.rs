@@ -17,6 +17,7 @@ mod effect;
 mod forgotten;
 mod ids;
 mod live;
+mod paths;
 mod plan;
 mod policy;
 mod record;
@@ -44,11 +45,13 @@ pub use effect::{
     ViewSpec, Work,
 };
 pub use ids::{JobKey, Millis, TaskKind, dataset_id, task_id};
+pub use paths::add_report;
 pub use plan::{MARK, read_directives, substitutions, user_problem};
 pub use policy::Policy;
 pub use record::{InputRecord, NodeRecord, OutputRecord, OutputState, RECORD_VERSION, Record, Release, Retry, Stage};
 pub use slurm_job::{Ending, SlurmJob, SlurmState};
 pub use stage_out::selects;
+pub use status::printable;
 
 use live::Live;
 use turn::Turn;
@@ -180,6 +183,12 @@ impl Core {
         self.by_job.get(&job).and_then(|key| self.records.get(key))
     }
 
+    /// The last known entries of the jobs that have left Slurm's list before their ending was seen.
+    pub fn missing_without_ending(&self) -> impl Iterator<Item = &SlurmJob> {
+        let missing = self.records.values().filter(|record| record.missing_since_ms.is_some());
+        missing.filter(|record| record.awaits_ending()).map(|record| &record.seen)
+    }
+
     /// Every record.
     pub fn records(&self) -> impl Iterator<Item = &Record> {
         self.records.values()
@@ -238,6 +247,9 @@ impl Record {
 #[cfg(test)]
 #[path = "order_tests.rs"]
 mod order_tests;
+#[cfg(test)]
+#[path = "slurm_tests.rs"]
+mod slurm_tests;
 #[cfg(test)]
 #[path = "core_tests.rs"]
 mod tests;

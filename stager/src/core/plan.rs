@@ -171,6 +171,7 @@ pub fn new_record(
         started: false,
         resumed: false,
         nodes: Vec::new(),
+        paths: Default::default(),
         nodes_read_ms: None,
         ended_ms: None,
         ending: None,

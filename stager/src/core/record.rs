@@ -3,8 +3,11 @@
 //! Invariant: what has to be done for a job follows from its record alone. Whatever was under way at a crash is asked
 //! for again, so nothing about running effects is kept.
 
+use std::collections::BTreeMap;
+
 use forebay_directive::{Conflict, Gate, OnError, When};
 use forebay_types::{InodeId, Uuid};
+use forebay_wire::node::PathReport;
 use forebay_wire::stager::{JobPhase, Problem};
 use serde::{Deserialize, Serialize};
 
@@ -228,6 +231,9 @@ pub struct Record {
     pub resumed: bool,
     /// Nodes that attached this attempt.
     pub nodes: Vec<NodeRecord>,
+    /// The nodes' traffic by path, summed for each start of the job and keyed by [`Self::marks`].
+    #[serde(default)]
+    pub paths: BTreeMap<String, PathReport>,
     /// When the nodes were last looked at since the attempt ended.
     pub nodes_read_ms: Option<Millis>,
     /// When Slurm said how the attempt ended.

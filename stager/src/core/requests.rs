@@ -27,7 +27,10 @@ impl Core {
         let stuck_out = record.stage == Stage::Outgoing && (record.parked_ms.is_some() || !record.retries.is_empty());
         let lost = record.stage == Stage::Done
             && record.view
-            && record.outputs.iter().any(|output| output.state == OutputState::Dropped);
+            && record
+                .outputs
+                .iter()
+                .any(|output| output.state == OutputState::Dropped || record.skipped_for_unknown_ending(output));
         if stuck_in || stuck_out || lost {
             return Ok(());
         }
@@ -68,6 +71,12 @@ impl Turn<'_> {
             self.record.wait_since_ms = self.now;
             self.record.restage = true;
             return self.enter(Stage::Resolving);
+        }
+        // Only once all else is settled: retrying a parked log must not also publish results of unknown worth.
+        for index in 0..self.record.outputs.len() {
+            if self.record.stage == Stage::Done && self.record.skipped_for_unknown_ending(&self.record.outputs[index]) {
+                self.record.outputs[index].state = OutputState::Selected;
+            }
         }
         let stuck = |state| matches!(state, OutputState::Parked | OutputState::Dropped);
         for output in self.record.outputs.iter_mut().filter(|output| stuck(output.state)) {

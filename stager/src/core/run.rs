@@ -1,9 +1,12 @@
 //! From a job that may start to one that has left its nodes, following what Slurm shows.
 
+use std::collections::BTreeMap;
+
 use forebay_directive::When;
+use forebay_wire::node::PathReport;
 
 use crate::core::effect::{NodeMark, Slot};
-use crate::core::record::{NodeRecord, OutputState, Record, Stage};
+use crate::core::record::{NodeRecord, OutputRecord, OutputState, Record, Stage};
 use crate::core::slurm_job::{Ending, SlurmJob, SlurmState};
 use crate::core::turn::Turn;
 
@@ -22,11 +25,31 @@ impl Record {
         }
         self.note_lost_start(&job);
         self.note_release(&job);
+        self.note_admin_release(&job);
         if job.restart == self.attempt {
             let has_nodes = job.state.on_nodes() || (job.state.ending().is_some() && !job.nodes.is_empty());
             self.started |= has_nodes;
         }
         self.seen = job;
+    }
+
+    /// Slurm has one hold a job, so an administrator who lifts their own has lifted the stager's too.
+    fn note_admin_release(&mut self, job: &SlurmJob) {
+        if self.seen.held_by_admin() && !job.held {
+            self.hold_wanted |= self.before_ready() && job.state == SlurmState::Pending;
+            self.held = false;
+        }
+    }
+
+    /// Whether the stager still has to learn how this attempt ends.
+    pub(super) fn awaits_ending(&self) -> bool {
+        self.stage <= Stage::Running || (self.stage == Stage::Flushing && self.ending.is_none())
+    }
+
+    /// Whether the output was skipped only because the job's ending is unknown.
+    pub(super) fn skipped_for_unknown_ending(&self, output: &OutputRecord) -> bool {
+        let exportable = output.probed.is_some() && output.when != When::Requeue;
+        self.ending == Some(Ending::Unknown) && output.state == OutputState::Skipped && exportable
     }
 
     fn wants_requeue_outputs(&self) -> bool {
@@ -67,7 +90,9 @@ impl Turn<'_> {
         self.record.blocked = None;
         self.record.held = false;
         self.record.hold_wanted = false;
-        if !self.record.started && !self.record.resumed {
+        // A job that was ready can have run, ended and been forgotten while the stager was stopped.
+        let unobserved = self.record.stage == Stage::Ready && ending == Some(Ending::Unknown);
+        if !self.record.started && !self.record.resumed && !unobserved {
             return self.enter(Stage::Cancelling);
         }
         self.enter(Stage::Flushing);
@@ -85,10 +110,8 @@ impl Turn<'_> {
     /// Slurm's list no longer has the job. What ran is never taken for a success.
     fn follow_missing(&mut self) {
         let Some(since) = self.record.missing_since_ms else { return };
-        let touched = self.record.started || self.record.resumed;
-        let undecided = self.record.stage <= Stage::Running
-            || (self.record.stage == Stage::Flushing && self.record.ending.is_none());
-        if !undecided {
+        let touched = self.record.started || self.record.resumed || self.record.stage == Stage::Ready;
+        if !self.record.awaits_ending() {
             return;
         }
         let patience = if self.is_replaced() {
@@ -130,7 +153,7 @@ impl Turn<'_> {
                 if !self.record.wants_requeue_outputs() {
                     return self.begin_attempt(next);
                 }
-                self.record.hold_wanted = true;
+                self.record.hold_wanted = !self.record.seen.held_by_admin();
                 self.enter(Stage::Flushing);
                 self.learn_ending(Ending::Requeue);
             }
@@ -138,7 +161,7 @@ impl Turn<'_> {
                 if !self.record.wants_requeue_outputs() {
                     return self.begin_attempt(next);
                 }
-                self.record.hold_wanted = true;
+                self.record.hold_wanted = !self.record.seen.held_by_admin();
                 self.learn_ending(Ending::Requeue);
             }
             Stage::Flushing | Stage::Sealed => {}
@@ -215,7 +238,7 @@ impl Turn<'_> {
         if let Some(read) = self.record.nodes_read_ms {
             let over_at = ended.saturating_add(self.policy.flush_budget_ms);
             if self.record.nodes.iter().all(|node| node.detached) || self.now >= over_at {
-                return self.enter(Stage::Sealed);
+                return self.flushed();
             }
             let again_at = read.saturating_add(self.policy.flush_poll_ms).min(over_at);
             if self.now < again_at {
@@ -227,8 +250,25 @@ impl Turn<'_> {
         }
     }
 
-    /// Takes over which nodes are attached.
-    pub(super) fn nodes_read(&mut self, marks: Vec<NodeMark>) {
+    /// Goes on to the outputs, unless neither Slurm nor any node shows that the job has run.
+    fn flushed(&mut self) {
+        self.record.started |= !self.record.nodes.is_empty();
+        if self.record.started || self.record.resumed || self.record.ending != Some(Ending::Unknown) {
+            return self.enter(Stage::Sealed);
+        }
+        if self.is_replaced() {
+            return self.enter(Stage::Cancelling);
+        }
+        // Nothing is exported unasked, but the scratch stays as it does after every unknown ending.
+        for output in &mut self.record.outputs {
+            output.state = OutputState::Skipped;
+        }
+        self.enter(Stage::Outgoing);
+    }
+
+    /// Takes over which nodes are attached, and the traffic of those that have detached.
+    pub(super) fn nodes_read(&mut self, marks: Vec<NodeMark>, paths: BTreeMap<String, PathReport>) {
+        self.record.paths.extend(paths);
         self.record.nodes =
             marks.into_iter().map(|mark| NodeRecord { node: mark.node, detached: mark.detached }).collect();
         self.record.nodes_read_ms = Some(self.now);

@@ -21,6 +21,9 @@ pub struct SlurmJob {
     pub het_leader: Option<u32>,
     /// State.
     pub state: SlurmState,
+    /// For a job that is completing: the state it ends in, where Slurm's list says so.
+    #[serde(default)]
+    pub ends_as: Option<SlurmState>,
     /// User id.
     pub uid: u32,
     /// Group id.
@@ -44,6 +47,14 @@ pub struct SlurmJob {
 }
 
 impl SlurmJob {
+    /// Whether it has a hold that the stager must not lift: `scontrol hold` by an operator, `scontrol requeuehold`, or
+    /// Slurm's own after too many requeues. The stager's holds are all `JobHeldUser`.
+    #[must_use]
+    pub fn held_by_admin(&self) -> bool {
+        let reasons = ["JobHeldAdmin", "JobHoldMaxRequeue", "job requeued in", "job_requeued_in"];
+        self.held && reasons.iter().any(|reason| self.reason.starts_with(reason))
+    }
+
     /// Whether an attempt is on its way from its nodes, or has left them.
     #[must_use]
     pub fn leaves_its_nodes(&self) -> bool {
@@ -84,7 +95,8 @@ impl SlurmState {
     #[must_use]
     pub fn from_word(word: &str) -> Option<Self> {
         Some(match word {
-            "PENDING" | "REQUEUED" | "REQUEUE_FED" | "REQUEUE_HOLD" | "SPECIAL_EXIT" | "RESV_DEL_HOLD" => Self::Pending,
+            "PENDING" | "REQUEUED" | "REQUEUE_FED" | "REQUEUE_HOLD" | "SPECIAL_EXIT" | "RESV_DEL_HOLD"
+            | "EXPEDITING" => Self::Pending,
             "CONFIGURING" | "POWER_UP_NODE" => Self::Configuring,
             "RUNNING" | "RESIZING" | "SIGNALING" => Self::Running,
             "SUSPENDED" | "STOPPED" => Self::Suspended,

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use crate::core::Core;
+use crate::core::comment::shows;
 use crate::core::effect::{Action, Answer, Effect, EffectId, Failure, Slot};
 use crate::core::ids::{JobKey, Millis};
 use crate::core::plan::{is_marked, new_record, option_text, read_directives};
-use crate::core::record::{Record, Stage};
+use crate::core::record::{Record, Release, Stage};
 use crate::core::slurm_job::{SlurmJob, SlurmState};
 
 impl Core {
@@ -18,10 +19,12 @@ impl Core {
             ids.insert(job.job);
             match self.record_of(&job) {
                 Some(key) => {
-                    self.touch(now, &key, effects, |turn| {
-                        turn.record.observe(&job);
-                        turn.note_comment();
-                    });
+                    if !self.waits_unchanged(&key, &job) {
+                        self.touch(now, &key, effects, |turn| {
+                            turn.record.observe(&job);
+                            turn.note_comment();
+                        });
+                    }
                     listed.insert(key);
                 }
                 None => unknown.push(job),
@@ -38,6 +41,16 @@ impl Core {
             self.consider(now, job, effects);
         }
         self.fetch_scripts(effects);
+    }
+
+    /// Whether the job only waits for nodes, as it did at the last poll. Most of a long queue does, and needs no work.
+    fn waits_unchanged(&self, key: &JobKey, job: &SlurmJob) -> bool {
+        self.records.get(key).is_some_and(|record| {
+            let released = record.stage == Stage::Ready && record.release == Release::Seen;
+            let commented = !record.comments || shows(&job.admin_comment, &record.comment.0);
+            let listed = record.missing_since_ms.is_none() && record.seen == *job;
+            released && commented && listed && !self.live.untold.contains_key(key)
+        })
     }
 
     /// The record a job belongs to. A requeue changes the submit time and raises the restart count; another submit

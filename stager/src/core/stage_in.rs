@@ -150,7 +150,7 @@ impl Turn<'_> {
     /// Inputs are there: first the nodes may attach, then Slurm may start the job.
     pub(super) fn ready(&mut self) {
         let holding = self.live.runs(&self.record.key, Slot::Hold);
-        if self.record.held && !holding && self.attach_is_written() {
+        if self.record.held && !holding && !self.record.seen.held_by_admin() && self.attach_is_written() {
             self.want(Slot::Release);
         }
     }

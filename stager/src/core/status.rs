@@ -1,11 +1,13 @@
 //! Records as users see them: status, report.
 
-use forebay_wire::stager::{InputStatus, JobPhase, JobReport, JobStatus, OutputStatus};
+use forebay_wire::stager::{InputStatus, JobPhase, JobReport, JobStatus, OutputStatus, Problem};
 
 use crate::core::comment::{self, short_size};
 use crate::core::effect::Slot;
 use crate::core::ids::Millis;
 use crate::core::live::Live;
+use crate::core::paths;
+use crate::core::plan::user_problem;
 use crate::core::policy::Policy;
 use crate::core::record::{OutputState, Record, Stage};
 
@@ -59,17 +61,29 @@ fn output_status(record: &Record, live: &Live, index: usize) -> OutputStatus {
         done_files,
         done_bytes,
         committed: output.state == OutputState::Committed,
-        problem: output.problem.clone(),
+        problem: output.problem.clone().or_else(|| record.skipped_for_unknown_ending(output).then(|| unknown(record))),
     }
+}
+
+fn unknown(record: &Record) -> Problem {
+    let remedy = match record.view {
+        true => format!("check the results in the job's scratch; forebay job retry {} copies them", record.key.job),
+        false => "the scratch has expired; run the job again".to_owned(),
+    };
+    user_problem("E-OUT-UNKNOWN", "not copied, because Slurm no longer knows how the job ended", remedy)
+}
+
+/// Escapes control characters, so that a user's text cannot add lines to a table or drive the terminal.
+#[must_use]
+pub fn printable(text: &str) -> String {
+    text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
 }
 
 /// The job as `forebay job status` shows it.
 pub(crate) fn job_status(record: &Record, live: &Live, policy: &Policy, now: Millis) -> JobStatus {
     let waiting = || record.retries.iter().find(|retry| retry.slot.stages_in()).map(|retry| retry.problem.clone());
-    let lost = || {
-        let troubled = record.outputs.iter().find(|output| output.problem.is_some());
-        troubled.and_then(|output| output.problem.clone()).filter(|_| record.stage >= Stage::Outgoing)
-    };
+    let outputs: Vec<_> = (0..record.outputs.len()).map(|index| output_status(record, live, index)).collect();
+    let lost = || outputs.iter().find_map(|output| output.problem.clone()).filter(|_| record.stage >= Stage::Outgoing);
     JobStatus {
         job: record.key.job,
         name: record.seen.name.clone(),
@@ -80,7 +94,7 @@ pub(crate) fn job_status(record: &Record, live: &Live, policy: &Policy, now: Mil
         comment: comment::of(record, live, policy, now),
         problem: record.blocked.clone().or_else(waiting).or_else(lost),
         inputs: (0..record.inputs.len()).map(|index| input_status(record, live, index)).collect(),
-        outputs: (0..record.outputs.len()).map(|index| output_status(record, live, index)).collect(),
+        outputs,
         view: if record.view { record.view_path(&policy.mount) } else { String::new() },
         eta_s: comment::eta_s(record, live, now),
     }
@@ -110,6 +124,7 @@ pub(crate) fn report(record: &Record, live: &Live, policy: &Policy, now: Millis)
         stage_out_s: between(record, &[Sealed, Outgoing], &[Done, Closed], now),
         recalled_bytes: totals(record, live).moved_bytes,
         saved_bytes: compressed(record).1,
+        paths: paths::total(record),
         text: String::new(),
         status,
     };
@@ -135,7 +150,7 @@ fn text(record: &Record, report: &JobReport) -> String {
         format!(
             "Forebay report  job {} ({})  attempt {}  {state}  nodes {}",
             status.job,
-            status.name,
+            printable(&status.name),
             record.attempt + 1,
             report.nodes.len()
         ),
@@ -164,6 +179,7 @@ fn text(record: &Record, report: &JobReport) -> String {
             OutputState::Waiting => "waiting",
             OutputState::Selected => "copying",
             OutputState::Committed => "COMMITTED",
+            OutputState::Skipped if record.skipped_for_unknown_ending(kept) => "NOT COPIED",
             OutputState::Skipped => "not asked for",
             OutputState::Nothing => "nothing there",
             OutputState::Dropped => "FAILED",
@@ -181,6 +197,9 @@ fn text(record: &Record, report: &JobReport) -> String {
     if report.saved_bytes > 0 {
         let (bytes, saved) = compressed(record);
         lines.push(format!(" compression saved {} of {}", short_size(saved), short_size(bytes)));
+    }
+    if !record.paths.is_empty() {
+        lines.extend(paths::lines(&report.paths));
     }
     lines.push(format!(" timings  flush {:.1}s  out {:.1}s", report.flush_s, report.stage_out_s));
     lines.join("\n") + "\n"

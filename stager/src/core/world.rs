@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{InodeId, TierId, Uuid};
-use forebay_wire::node::FaultClass;
+use forebay_wire::node::{FaultClass, PathReport};
 use forebay_wire::tier::{Progress, TaskState};
 
 use super::*;
@@ -37,6 +37,8 @@ pub struct World {
     pub nothing_written: bool,
     pub attach: BTreeMap<u32, AttachDocument>,
     pub nodes: BTreeMap<(u32, String), Vec<NodeMark>>,
+    /// The nodes' path reports, summed for each directory of marks.
+    pub paths: BTreeMap<String, PathReport>,
     /// Names below `/job`.
     pub views: BTreeSet<String>,
     pub holds: BTreeSet<(Uuid, u32)>,
@@ -96,6 +98,7 @@ impl World {
             nothing_written: false,
             attach: BTreeMap::new(),
             nodes: BTreeMap::new(),
+            paths: BTreeMap::new(),
             views: BTreeSet::new(),
             holds: BTreeSet::new(),
             exported: vec![],
@@ -116,6 +119,7 @@ impl World {
             gid: 1000,
             batch: true,
             held: true,
+            reason: "JobHeldUser".into(),
             name: "train".into(),
             admin_comment: forebay_directive::mark::COMMENT_WAITING.into(),
             ..SlurmJob::default()
@@ -294,8 +298,18 @@ impl World {
         self.core.find(job).unwrap().phase()
     }
 
+    /// The admin comment that Slurm accepted last, or the one in `forebay job status` once Slurm accepts none.
     pub fn comment(&self, job: u32) -> String {
+        if self.jobs.get(&job).is_none_or(|entry| entry.state.ending().is_some()) {
+            return self.core.status(self.core.find(job).unwrap(), self.now).comment;
+        }
         self.comments.iter().rev().find(|(of, _)| *of == job).map(|(_, text)| text.clone()).unwrap_or_default()
+    }
+
+    /// Holds a job for this reason, or releases it.
+    pub fn set_hold(&mut self, job: u32, reason: Option<&str>) {
+        let entry = self.jobs.get_mut(&job).unwrap();
+        (entry.held, entry.reason) = (reason.is_some(), reason.unwrap_or("None").into());
     }
 
     fn entry(&mut self, reference: &JobRef) -> Option<&mut SlurmJob> {
@@ -338,14 +352,15 @@ impl World {
                 let document = self.attach.get(&id).expect("released without a view");
                 assert!(document.view.ends_with(&format!("/job/{id}")));
                 self.released.push(id);
-                if let Some(entry) = self.entry(&job) {
-                    entry.held = false;
+                // As root's release does, whoever has placed the hold.
+                if self.entry(&job).is_some() {
+                    self.set_hold(id, None);
                 }
                 Ok(Answer::Done)
             }
             Action::Hold(job) => {
-                if let Some(entry) = self.entry(&job) {
-                    entry.held = entry.state == SlurmState::Pending;
+                if let Some(entry) = self.entry(&job).filter(|entry| entry.state == SlurmState::Pending) {
+                    (entry.held, entry.reason) = (true, "JobHeldUser".into());
                 }
                 Ok(Answer::Done)
             }
@@ -357,9 +372,10 @@ impl World {
             }
             Action::Comment { job, text } => {
                 assert!(text.chars().count() <= 300, "{text}");
-                self.comments.push((job.0.parse().unwrap(), text.clone()));
-                if let Some(entry) = self.entry(&job) {
-                    entry.admin_comment = text;
+                // Slurm answers "Job has already finished" for an ended job, which the performer takes for done.
+                if let Some(entry) = self.entry(&job).filter(|entry| entry.state.ending().is_none()) {
+                    entry.admin_comment.clone_from(&text);
+                    self.comments.push((job.0.parse().unwrap(), text));
                 }
                 Ok(Answer::Done)
             }
@@ -368,7 +384,7 @@ impl World {
                     *of == job && marks.split('.').next() == Some(restart.to_string().as_str())
                 };
                 let marks = self.nodes.iter().filter(|(of, _)| of_attempt(of)).flat_map(|(_, marks)| marks);
-                Ok(Answer::Nodes(marks.cloned().collect()))
+                Ok(Answer::Nodes(marks.cloned().collect(), self.paths.clone()))
             }
             Action::DropHold { dataset, job } => {
                 self.holds.remove(&(dataset, job));

@@ -1,31 +1,41 @@
 //! Slurm through its own commands: no shell, a deadline, bounded output.
 
-use std::path::PathBuf;
+use std::io::Read;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
 use crate::core::{JobRef, SlurmJob};
-use crate::slurm::{Slurm, SlurmError, parse_jobs};
+use crate::slurm::endings::{EndingFiles, Recording, SACCT_FORMAT, final_entry};
+use crate::slurm::{Listing, Slurm, SlurmError, compact, parse_jobs};
 
 /// Longest time a command may take.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Most bytes of a job list: 100,000 jobs at 4 KiB each.
-const JOBS_MAX_BYTES: u64 = 512 << 20;
-/// Most bytes of a script; Slurm itself allows 4 MiB.
-const SCRIPT_MAX_BYTES: u64 = 8 << 20;
+/// Most bytes of a job list in JSON: about 65,000 jobs.
+const JSON_MAX_BYTES: usize = 512 << 20;
+/// Most bytes of a script, a configuration or accounting records; Slurm itself allows a script 4 MiB.
+const TEXT_MAX_BYTES: usize = 8 << 20;
 /// Most bytes of messages.
-const MESSAGE_MAX_BYTES: u64 = 64 << 10;
+const MESSAGE_MAX_BYTES: usize = 64 << 10;
+/// Most job ids in one call of `sacct`.
+const SACCT_JOBS: usize = 200;
+/// Prefixes of inherited variables that would filter or reformat what the commands do.
+const FOREIGN_VARIABLES: [&str; 5] = ["SQUEUE_", "SCONTROL_", "SCANCEL_", "SACCT_", "SLURM_CLUSTERS"];
 
 /// Slurm's commands on this machine.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct SlurmCommands {
     squeue: PathBuf,
     scontrol: PathBuf,
     conf: PathBuf,
+    ending_files: Option<EndingFiles>,
+    config_read: AtomicBool,
+    uses_json: AtomicBool,
 }
 
 struct Output {
@@ -34,50 +44,163 @@ struct Output {
     stderr: String,
 }
 
-async fn read_bounded(from: Option<impl AsyncRead + Unpin>, most: u64) -> std::io::Result<Vec<u8>> {
-    let mut out = Vec::new();
-    if let Some(from) = from {
-        from.take(most + 1).read_to_end(&mut out).await?;
-    }
-    Ok(out)
+fn cannot_run(program: &Path, reason: &std::io::Error) -> SlurmError {
+    SlurmError::Program { program: program.display().to_string(), reason: reason.to_string() }
+}
+
+fn malformed(program: &Path, reason: String) -> SlurmError {
+    SlurmError::Malformed { command: program.display().to_string(), reason }
+}
+
+/// Runs a command and passes its output to `take` piece by piece; the result's `stdout` is empty.
+async fn stream(
+    mut command: Command,
+    mut take: impl FnMut(&[u8]) -> Result<(), String> + Send,
+) -> Result<Output, SlurmError> {
+    let program = PathBuf::from(command.as_std().get_program());
+    let cannot = |error| cannot_run(&program, &error);
+    let mut child = command.spawn().map_err(cannot)?;
+    let (Some(mut stdout), Some(mut stderr)) = (child.stdout.take(), child.stderr.take()) else {
+        return Err(malformed(&program, "it has no output".into()));
+    };
+    let output = async {
+        let mut piece = vec![0; 64 << 10];
+        loop {
+            match stdout.read(&mut piece).await.map_err(cannot)? {
+                0 => return Ok(()),
+                length => take(&piece[..length]).map_err(|reason| malformed(&program, reason))?,
+            }
+        }
+    };
+    let messages = async {
+        let mut kept = Vec::new();
+        (&mut stderr).take(MESSAGE_MAX_BYTES as u64).read_to_end(&mut kept).await.map_err(cannot)?;
+        tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await.map_err(cannot)?;
+        Ok::<_, SlurmError>(String::from_utf8_lossy(&kept).trim().replace('\n', "; "))
+    };
+    let whole = async {
+        let ((), stderr) = tokio::try_join!(output, messages)?;
+        Ok(Output { ok: child.wait().await.map_err(cannot)?.success(), stdout: Vec::new(), stderr })
+    };
+    let late = |_| SlurmError::Down { reason: format!("{} took more than {} s", program.display(), TIMEOUT.as_secs()) };
+    tokio::time::timeout(TIMEOUT, whole).await.map_err(late)?
+}
+
+fn random() -> Result<u64, SlurmError> {
+    let (source, mut bytes) = (Path::new("/dev/urandom"), [0; 8]);
+    let read = std::fs::File::open(source).and_then(|mut file| file.read_exact(&mut bytes));
+    read.map(|()| u64::from_le_bytes(bytes)).map_err(|error| cannot_run(source, &error))
 }
 
 impl SlurmCommands {
-    /// Commands at these paths, with `SLURM_CONF` set to `conf`.
+    /// Commands at these paths, with `SLURM_CONF` set to `conf`. `scancel` and `sacct` lie beside `scontrol`.
     #[must_use]
     pub fn new(squeue: PathBuf, scontrol: PathBuf, conf: PathBuf) -> Self {
-        Self { squeue, scontrol, conf }
+        Self { squeue, scontrol, conf, ending_files: None, config_read: false.into(), uses_json: false.into() }
     }
 
-    async fn run(&self, program: &PathBuf, args: &[&str], most: u64) -> Result<Output, SlurmError> {
-        let name = program.display().to_string();
-        let cannot = |reason: std::io::Error| SlurmError::Program { program: name.clone(), reason: reason.to_string() };
-        let mut child = Command::new(program)
-            .args(args)
-            .env("SLURM_CONF", &self.conf)
-            .env("LC_ALL", "C")
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .map_err(cannot)?;
-        let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
-        let whole = async {
-            let (out, err) = tokio::try_join!(read_bounded(stdout, most), read_bounded(stderr, MESSAGE_MAX_BYTES))?;
-            if out.len() as u64 > most {
-                return Err(std::io::Error::other(format!("more than {most} bytes of output")));
-            }
-            Ok((child.wait().await?, out, err))
-        };
-        match tokio::time::timeout(TIMEOUT, whole).await {
-            Err(_) => Err(SlurmError::Down { reason: format!("{name} took more than {} s", TIMEOUT.as_secs()) }),
-            Ok(Err(error)) => Err(cannot(error)),
-            Ok(Ok((status, stdout, stderr))) => {
-                let stderr = String::from_utf8_lossy(&stderr).trim().replace('\n', "; ");
-                Ok(Output { ok: status.success(), stdout, stderr })
+    /// Has the job completion hook record endings beside the stager's journal.
+    pub fn recording_beside(self, journal: &Path) -> std::io::Result<Self> {
+        let dir = forebay_wire::stager::endings_dir(journal);
+        let named = |error: std::io::Error| std::io::Error::new(error.kind(), format!("{}: {error}", dir.display()));
+        Ok(Self { ending_files: Some(EndingFiles::open(dir.clone()).map_err(named)?), ..self })
+    }
+
+    fn command(&self, program: &Path, args: &[&str]) -> Command {
+        let mut command = Command::new(program);
+        for (name, _) in std::env::vars_os() {
+            if FOREIGN_VARIABLES.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+                command.env_remove(name);
             }
         }
+        command.args(args).env("SLURM_CONF", &self.conf);
+        command.envs([("LC_ALL", "C"), ("TZ", "UTC0"), ("SLURM_TIME_FORMAT", "%s")]);
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+        command
+    }
+
+    async fn run(&self, program: &Path, args: &[&str], most: usize) -> Result<Output, SlurmError> {
+        let mut stdout = Vec::new();
+        let keep = |piece: &[u8]| {
+            stdout.extend_from_slice(piece);
+            if stdout.len() > most { Err(format!("more than {most} bytes of output")) } else { Ok(()) }
+        };
+        let output = stream(self.command(program, args), keep).await?;
+        Ok(Output { stdout, ..output })
+    }
+
+    /// Lists all jobs, or at least those that `job` names: compactly, or as JSON where squeue cannot do that.
+    async fn list(&self, job: Option<&JobRef>) -> Result<Listing, SlurmError> {
+        let only = job.map(|job| format!("--jobs={}", job.0));
+        // Since 24.05 squeue leaves ended jobs out of every format unless they are asked for.
+        let args: Vec<&str> = ["--all", "--states=all"].into_iter().chain(only.as_deref()).collect();
+        let name = job.map_or("", |job| job.0.as_str());
+        let error = match self.list_compact(name, &args).await {
+            Err(error @ (SlurmError::Refused { .. } | SlurmError::Malformed { .. })) => error,
+            other => return other,
+        };
+        let output = self.run(&self.squeue, &[&["--json"][..], &args].concat(), JSON_MAX_BYTES).await?;
+        if !output.ok {
+            return Err(failure(name, "squeue --json", output.stderr));
+        }
+        let listing = parse_jobs(&output.stdout).map_err(|error| malformed(&self.squeue, error.to_string()))?;
+        if !self.uses_json.swap(true, Ordering::Relaxed) {
+            tracing::warn!(%error, "squeue gave no compact job list; using --json, which is slow for long queues");
+        }
+        Ok(listing)
+    }
+
+    async fn list_compact(&self, job: &str, args: &[&str]) -> Result<Listing, SlurmError> {
+        let mut parser = compact::Parser::new(random()?);
+        // Without --array, squeue merges pending tasks that have job records of their own into their array's line.
+        let mut command = self.command(&self.squeue, &[args, &["--array", "--sort=i"]].concat());
+        // Not an argument: every user of this host can read those, and the separator has to be secret.
+        command.env("SQUEUE_FORMAT2", parser.format());
+        let output = stream(command, |piece| parser.feed(piece)).await?;
+        if !output.ok {
+            return Err(failure(job, "squeue", output.stderr));
+        }
+        parser.finish().map_err(|reason| malformed(&self.squeue, reason))
+    }
+
+    /// Whether an administrator holds the job, or a component of it, at this moment; the last poll may be seconds old.
+    async fn admin_holds(&self, job: &JobRef) -> Result<bool, SlurmError> {
+        let named =
+            |entry: &SlurmJob| JobRef::of(entry) == *job || entry.het_leader.is_some_and(|id| id.to_string() == job.0);
+        Ok(self.list(Some(job)).await?.jobs.iter().any(|entry| entry.held_by_admin() && named(entry)))
+    }
+
+    /// Once: lets Slurm's user record endings, and warns where nothing records them.
+    async fn prepare_recording(&self) {
+        let Some(files) = self.ending_files.as_ref().filter(|_| !self.config_read.load(Ordering::Relaxed)) else {
+            return;
+        };
+        let Ok(output) = self.run(&self.scontrol, &["show", "config"], TEXT_MAX_BYTES).await else { return };
+        self.config_read.store(output.ok, Ordering::Relaxed);
+        let Some(recording) = Recording::parse(&String::from_utf8_lossy(&output.stdout)) else { return };
+        if let Err(error) = files.give_to(recording.slurm_uid) {
+            tracing::warn!(%error, ?files, "cannot give the directory of job endings to SlurmUser");
+        }
+        if !recording.configured {
+            tracing::warn!(
+                "Slurm has neither slurmdbd nor the JobCompType and JobCompLoc of `forebay-site gen slurm.conf`: the \
+                 ending of a job is lost if the stager does not see it within MinJobAge"
+            );
+        }
+    }
+
+    /// Accounting records of the jobs; empty where the site has no slurmdbd, or it does not answer.
+    async fn accounted(&self, jobs: &[&SlurmJob]) -> String {
+        let ids: Vec<String> = jobs.iter().map(|job| job.job.to_string()).collect();
+        let ids = format!("--jobs={}", ids.join(","));
+        let args = ["--allocations", "--duplicates", "--noheader", "--parsable2", SACCT_FORMAT, &ids];
+        let reason = match self.run(&self.scontrol.with_file_name("sacct"), &args, TEXT_MAX_BYTES).await {
+            Ok(output) if output.ok => return String::from_utf8_lossy(&output.stdout).into_owned(),
+            Ok(output) => output.stderr,
+            Err(error) => error.to_string(),
+        };
+        tracing::debug!(reason, "sacct has no answer");
+        String::new()
     }
 
     /// Runs `scontrol` on a job, reading from its messages whose fault a failure is.
@@ -100,8 +223,20 @@ fn failure(job: &str, command: &str, reason: String) -> SlurmError {
         "no longer pending",
         "Job is pending execution",
     ];
-    const DOWN: [&str; 6] =
-        ["Unable to contact", "Connection refused", "timed out", "Communication", "Socket", "resolve"];
+    const DOWN: [&str; 11] = [
+        "Unable to contact",
+        "Connection refused",
+        "Connection reset",
+        "timed out",
+        "Communication",
+        "Socket",
+        "resolve",
+        // What `scontrol release`, `hold` and `update` say when no controller listens.
+        "Unexpected message received",
+        "Zero Bytes were transmitted",
+        "in standby mode",
+        "temporarily unavailable",
+    ];
     let says = |words: &[&str]| words.iter().any(|word| reason.to_lowercase().contains(&word.to_lowercase()));
     if says(&GONE) {
         SlurmError::NotThere { job: job.into(), reason }
@@ -114,19 +249,39 @@ fn failure(job: &str, command: &str, reason: String) -> SlurmError {
 
 #[async_trait]
 impl Slurm for SlurmCommands {
-    async fn jobs(&self) -> Result<Vec<SlurmJob>, SlurmError> {
-        let output = self.run(&self.squeue, &["--json", "--all", "--states=all"], JOBS_MAX_BYTES).await?;
-        if !output.ok {
-            return Err(failure("", "squeue --json", output.stderr));
+    async fn jobs(&self) -> Result<Listing, SlurmError> {
+        let listing = self.list(None).await?;
+        self.prepare_recording().await;
+        Ok(listing)
+    }
+
+    fn watch(&self, job: u32, wanted: bool) {
+        let Some(files) = &self.ending_files else { return };
+        if let Err(error) = if wanted { files.create(job) } else { files.remove(job) } {
+            tracing::warn!(job, %error, ?files, "cannot create or remove the file for the job's ending");
         }
-        parse_jobs(&output.stdout)
-            .map_err(|error| SlurmError::Malformed { command: "squeue --json".into(), reason: error.to_string() })
+    }
+
+    async fn endings(&self, missing: &[SlurmJob]) -> Vec<SlurmJob> {
+        let (mut ended, mut unrecorded) = (Vec::new(), Vec::new());
+        for seen in missing {
+            let recorded = self.ending_files.as_ref().and_then(|files| final_entry(&files.read(seen.job), seen));
+            match recorded.or_else(|| seen.ends_as.map(|state| SlurmJob { state, ..seen.clone() })) {
+                Some(entry) => ended.push(entry),
+                None => unrecorded.push(seen),
+            }
+        }
+        for jobs in unrecorded.chunks(SACCT_JOBS) {
+            let lines = self.accounted(jobs).await;
+            ended.extend(jobs.iter().filter_map(|seen| final_entry(&lines, seen)));
+        }
+        ended
     }
 
     async fn script(&self, job: u32) -> Result<Option<String>, SlurmError> {
         let job = job.to_string();
         let args = ["write", "batch_script", &job, "-"];
-        let output = self.run(&self.scontrol, &args, SCRIPT_MAX_BYTES).await?;
+        let output = self.run(&self.scontrol, &args, TEXT_MAX_BYTES).await?;
         // scontrol of 22.05 exits with 0 when it has failed, so its messages count.
         if !output.ok || (output.stdout.is_empty() && !output.stderr.is_empty()) {
             return match failure(&job, "scontrol write batch_script", output.stderr) {
@@ -138,11 +293,19 @@ impl Slurm for SlurmCommands {
     }
 
     async fn release(&self, job: &JobRef) -> Result<(), SlurmError> {
+        // Root's release lifts every kind of hold.
+        if self.admin_holds(job).await? {
+            return Err(SlurmError::AdminHold { job: job.0.clone() });
+        }
         self.control(&job.0, &["release", &job.0]).await
     }
 
     async fn hold(&self, job: &JobRef) -> Result<(), SlurmError> {
-        self.control(&job.0, &["hold", &job.0]).await
+        // `uhold` keeps the stager's holds apart from an administrator's, but would turn one of those into a user hold.
+        if self.admin_holds(job).await? {
+            return Ok(());
+        }
+        self.control(&job.0, &["uhold", &job.0]).await
     }
 
     async fn cancel(&self, job: &JobRef) -> Result<(), SlurmError> {

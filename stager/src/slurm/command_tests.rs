@@ -1,4 +1,5 @@
 use super::*;
+use crate::core::SlurmState;
 
 #[test]
 fn messages_say_whose_fault_it_is() {
@@ -6,6 +7,7 @@ fn messages_say_whose_fault_it_is() {
     assert!(matches!(kind("Invalid job id specified for job 99"), SlurmError::NotThere { .. }));
     assert!(matches!(kind("Job has already finished for job 2"), SlurmError::NotThere { .. }));
     assert!(matches!(kind("Unable to contact slurm controller (connect failure)"), SlurmError::Down { .. }));
+    assert!(matches!(kind("Unexpected message received for job 7"), SlurmError::Down { .. }));
     assert!(matches!(kind("Access/permission denied"), SlurmError::Refused { .. }));
 }
 
@@ -19,6 +21,65 @@ async fn a_program_that_is_not_there_is_named_with_the_setting() {
 #[tokio::test]
 async fn output_over_the_limit_is_refused() {
     let slurm = SlurmCommands::new("/bin/echo".into(), "/bin/echo".into(), "/nowhere/conf".into());
-    let error = slurm.run(&"/bin/echo".into(), &["0123456789"], 5).await.map(|_| ()).unwrap_err();
+    let error = slurm.run(Path::new("/bin/echo"), &["0123456789"], 5).await.map(|_| ()).unwrap_err();
     assert!(error.to_string().contains("more than 5 bytes"), "{error}");
+}
+
+/// Commands that are these shell scripts, run in `dir`. A child process writes them: a file that this process had open
+/// for writing while another test forks could not be executed.
+fn scripted(dir: &Path, scripts: &[(&str, &str)]) -> SlurmCommands {
+    for (name, body) in scripts {
+        let write = "printf '#!/bin/sh\\ncd %s\\n%s\\n' \"$PWD\" \"$2\" >\"$1\" && chmod +x \"$1\"";
+        let mut shell = std::process::Command::new("/bin/sh");
+        assert!(shell.args(["-c", write, "sh", name, body]).current_dir(dir).status().unwrap().success());
+    }
+    SlurmCommands::new(dir.join("squeue"), dir.join("scontrol"), dir.join("slurm.conf"))
+}
+
+const HELD_BY_ADMIN: &str = r#"echo '{"jobs":[{"job_id":7,"submit_time":1,"user_id":1,"group_id":1,
+    "job_state":"PENDING","priority":0,"state_reason":"JobHeldAdmin"}]}'"#;
+
+#[tokio::test]
+async fn json_is_the_fallback_unless_the_controller_is_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let jobs = async |without_json: &str| {
+        let squeue = format!("[ $1 = --json ] || {{ {without_json}; }}\n{HELD_BY_ADMIN}");
+        scripted(dir.path(), &[("squeue", &squeue)]).jobs().await.map(|listing| listing.jobs.len())
+    };
+    for without_json in ["echo Invalid job format specification >&2; exit 1", "echo other text; exit 0", "exit 0"] {
+        assert_eq!(jobs(without_json).await, Ok(1), "{without_json}");
+    }
+    let down = jobs("echo Unable to contact slurm controller >&2; exit 1").await;
+    assert!(matches!(down, Err(SlurmError::Down { .. })), "{down:?}");
+}
+
+#[tokio::test]
+async fn an_admin_hold_newer_than_the_last_poll_is_neither_lifted_nor_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let slurm = scripted(dir.path(), &[("squeue", HELD_BY_ADMIN), ("scontrol", "echo \"$@\" >>called")]);
+    let (held, other) = (JobRef("7".into()), JobRef("8".into()));
+    assert_eq!(slurm.release(&held).await, Err(SlurmError::AdminHold { job: "7".into() }));
+    slurm.hold(&held).await.unwrap();
+    slurm.hold(&other).await.unwrap();
+    slurm.release(&other).await.unwrap();
+    assert_eq!(std::fs::read_to_string(dir.path().join("called")).unwrap(), "uhold 8\nrelease 8\n");
+}
+
+#[tokio::test]
+async fn endings_come_from_the_hook_then_the_last_entry_then_accounting() {
+    let dir = tempfile::tempdir().unwrap();
+    let sacct = "case \"$*\" in *--jobs=3,4) echo '3|0|0|CANCELLED by 0|n1';; esac";
+    let slurm = scripted(dir.path(), &[("sacct", sacct)]).recording_beside(&dir.path().join("journal")).unwrap();
+    let file = dir.path().join("journal-endings/1");
+    slurm.watch(1, true);
+    assert!(file.exists());
+    std::fs::write(&file, "1|0|0|COMPLETED|n1\n").unwrap();
+    // As a restarted stager does.
+    slurm.watch(1, true);
+    let mut missing = [1, 2, 3, 4].map(|job| SlurmJob { job, ..SlurmJob::default() });
+    missing[1].ends_as = Some(SlurmState::Timeout);
+    let states: Vec<_> = slurm.endings(&missing).await.iter().map(|entry| (entry.job, entry.state)).collect();
+    assert_eq!(states, [(1, SlurmState::Completed), (2, SlurmState::Timeout), (3, SlurmState::Cancelled)]);
+    slurm.watch(1, false);
+    assert!(!file.exists());
 }

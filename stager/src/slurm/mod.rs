@@ -4,6 +4,8 @@
 //! Slurm does not know (any more) is an answer, not a failure of ours.
 
 mod command;
+mod compact;
+mod endings;
 mod parse;
 
 pub use command::SlurmCommands;
@@ -38,6 +40,12 @@ pub enum SlurmError {
         /// What Slurm said.
         reason: String,
     },
+    /// An administrator holds the job, so the stager did not release it.
+    #[error("job {job} is held by an administrator, who has to release it")]
+    AdminHold {
+        /// The job, as it was named.
+        job: String,
+    },
     /// The program could not be run.
     #[error("{program} cannot be run: {reason}; set [slurm] squeue and scontrol in site.toml")]
     Program {
@@ -56,16 +64,30 @@ pub enum SlurmError {
     },
 }
 
+/// Slurm's job list.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Listing {
+    /// The entries that were understood.
+    pub jobs: Vec<SlurmJob>,
+    /// Ids of the other entries: these jobs exist, but their state is not known.
+    pub unreadable: Vec<u32>,
+}
+
 /// Slurm.
 #[async_trait]
 pub trait Slurm: Send + Sync {
     /// Every job the controller knows, ended ones included as long as it keeps them.
-    async fn jobs(&self) -> Result<Vec<SlurmJob>, SlurmError>;
+    async fn jobs(&self) -> Result<Listing, SlurmError>;
+    /// Starts or stops having a job's ending recorded for [`Self::endings`].
+    fn watch(&self, job: u32, wanted: bool);
+    /// The final entries of jobs that the controller no longer lists, given their last known entries. A job whose ending
+    /// is recorded nowhere is left out.
+    async fn endings(&self, missing: &[SlurmJob]) -> Vec<SlurmJob>;
     /// A job's script; `None` where it has none.
     async fn script(&self, job: u32) -> Result<Option<String>, SlurmError>;
-    /// Lets a held job start.
+    /// Lets a held job start, unless an administrator holds it.
     async fn release(&self, job: &JobRef) -> Result<(), SlurmError>;
-    /// Keeps a pending job from starting.
+    /// Keeps a pending job from starting, with a user hold; an administrator's hold stays as it is.
     async fn hold(&self, job: &JobRef) -> Result<(), SlurmError>;
     /// Cancels a job.
     async fn cancel(&self, job: &JobRef) -> Result<(), SlurmError>;

@@ -1,9 +1,13 @@
 //! Reading `squeue --json`, from 22.05 (plain values) to the later shapes (`{"set", "infinite", "number"}`, lists of
-//! states). Unknown fields are ignored; a job without an id, a user or a known state is left out and counted.
+//! states). Unknown fields are ignored; a job without a user or a known state is listed as unreadable.
+//!
+//! This list costs squeue about 150 KiB of memory a job, so it is only the fallback for the compact one.
 
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::core::{SlurmJob, SlurmState};
+use crate::slurm::Listing;
 
 /// Output that is no job list.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -23,29 +27,47 @@ pub enum ParseError {
         /// The errors as JSON.
         errors: String,
     },
-    /// Most entries could not be read, so that jobs would look as if they were gone.
-    #[error("{unread} of {all} jobs are not understood")]
-    Unread {
-        /// Entries not understood.
-        unread: usize,
-        /// All entries.
-        all: usize,
-    },
+    /// An entry has no job id, so any job could look as if it were gone.
+    #[error("an entry has no job_id")]
+    NoId,
 }
 
-/// Reads a job list. Any entry that cannot be read spoils the list: a job left out would look as if it were gone.
-pub fn parse_jobs(text: &[u8]) -> Result<Vec<SlurmJob>, ParseError> {
-    let document: Value = serde_json::from_slice(text).map_err(|e| ParseError::Json { reason: e.to_string() })?;
-    if let Some(errors) = document.get("errors").and_then(Value::as_array).filter(|errors| !errors.is_empty()) {
-        return Err(ParseError::Reported { errors: Value::from(errors.clone()).to_string() });
+#[derive(Deserialize)]
+struct Document {
+    #[serde(default)]
+    errors: Value,
+    jobs: Option<Vec<Entry>>,
+}
+
+/// One entry, reduced as soon as it is read, so that the whole list is never held as a tree.
+#[derive(Deserialize)]
+#[serde(from = "Value")]
+struct Entry {
+    id: Option<u32>,
+    job: Option<SlurmJob>,
+}
+
+impl From<Value> for Entry {
+    fn from(value: Value) -> Self {
+        Self { id: number(value.get("job_id")).and_then(|id| u32::try_from(id).ok()), job: job(&value) }
     }
-    let jobs = document.get("jobs").and_then(Value::as_array).ok_or(ParseError::NoJobs)?;
-    let read: Vec<SlurmJob> = jobs.iter().filter_map(job).collect();
-    let unread = jobs.len() - read.len();
-    if unread > 0 {
-        return Err(ParseError::Unread { unread, all: jobs.len() });
+}
+
+/// Reads a job list. Slurm copies the bytes of names into it, which need not be UTF-8.
+pub fn parse_jobs(text: &[u8]) -> Result<Listing, ParseError> {
+    let document: Document =
+        serde_json::from_str(&String::from_utf8_lossy(text)).map_err(|e| ParseError::Json { reason: e.to_string() })?;
+    if document.errors.as_array().is_some_and(|errors| !errors.is_empty()) {
+        return Err(ParseError::Reported { errors: document.errors.to_string() });
     }
-    Ok(read)
+    let mut listing = Listing::default();
+    for entry in document.jobs.ok_or(ParseError::NoJobs)? {
+        match entry.job {
+            Some(job) => listing.jobs.push(job),
+            None => listing.unreadable.push(entry.id.ok_or(ParseError::NoId)?),
+        }
+    }
+    Ok(listing)
 }
 
 /// A number in any of the shapes Slurm has printed it in.
@@ -63,8 +85,8 @@ fn text(value: Option<&Value>) -> String {
     value.and_then(Value::as_str).unwrap_or_default().to_owned()
 }
 
-/// The state: flags such as `COMPLETING` come beside the base state, and say more than it.
-fn state(value: Option<&Value>) -> Option<SlurmState> {
+/// The state, and how a job that is completing ends: flags such as `COMPLETING` come beside the base state.
+fn state(value: Option<&Value>) -> Option<(SlurmState, Option<SlurmState>)> {
     let words: Vec<&str> = match value? {
         Value::String(word) => vec![word.as_str()],
         Value::Array(words) => words.iter().filter_map(Value::as_str).collect(),
@@ -72,7 +94,9 @@ fn state(value: Option<&Value>) -> Option<SlurmState> {
     };
     let known: Vec<SlurmState> = words.iter().filter_map(|word| SlurmState::from_word(word)).collect();
     let flag = |state| known.contains(&state).then_some(state);
-    flag(SlurmState::Completing).or(flag(SlurmState::Configuring)).or(known.first().copied())
+    let base = *known.first()?;
+    let state = flag(SlurmState::Completing).or(flag(SlurmState::Configuring)).unwrap_or(base);
+    Some((state, (state == SlurmState::Completing && base.ending().is_some()).then_some(base)))
 }
 
 fn job(value: &Value) -> Option<SlurmJob> {
@@ -83,6 +107,8 @@ fn job(value: &Value) -> Option<SlurmJob> {
     // An array of one task has no other entry than this.
     let only_task = pending.split('%').next().and_then(|task| task.trim_matches(['[', ']']).parse().ok());
     let offset = id("het_job_offset").unwrap_or(0);
+    let (state, ends_as) = state(value.get("job_state"))?;
+    let description = Some(text(value.get("state_description"))).filter(|description| !description.is_empty());
     Some(SlurmJob {
         job: id("job_id")?,
         submit_s: number(value.get("submit_time"))?,
@@ -91,17 +117,18 @@ fn job(value: &Value) -> Option<SlurmJob> {
         array_task: array_job.and_then(|_| id("array_task_id").or(only_task)),
         array_pending: if only_task.is_some() { String::new() } else { pending },
         het_leader: set("het_job_id").filter(|_| offset != 0 && offset != u32::MAX),
-        state: state(value.get("job_state"))?,
+        state,
+        ends_as,
         uid: id("user_id")?,
         gid: id("group_id")?,
         user: text(value.get("user_name")),
         name: text(value.get("name")),
         work_dir: text(value.get("current_working_directory")),
         admin_comment: text(value.get("admin_comment")),
-        batch: value.get("batch_flag").is_some_and(|flag| flag.as_bool() == Some(true) || flag.as_u64() == Some(1)),
+        batch: value.get("batch_flag").is_some_and(|flag| flag.as_bool() == Some(true) || flag.as_u64() > Some(0)),
         held: number(value.get("priority")) == Some(0),
         nodes: text(value.get("nodes")),
-        reason: text(value.get("state_reason")),
+        reason: description.unwrap_or_else(|| text(value.get("state_reason"))),
     })
 }
 

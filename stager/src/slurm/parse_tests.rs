@@ -2,7 +2,7 @@ use super::*;
 
 #[test]
 fn jobs_of_22_05_are_read() {
-    let jobs = parse_jobs(include_bytes!("../../samples/squeue-22.05.json")).unwrap();
+    let jobs = parse_jobs(include_bytes!("../../samples/squeue-22.05.json")).unwrap().jobs;
     let held = jobs.iter().find(|job| job.job == 1).unwrap();
     assert!(held.held && held.batch);
     assert_eq!(held.admin_comment, "forebay: hello there 100% \"x\"");
@@ -18,7 +18,7 @@ fn jobs_of_22_05_are_read() {
 
 #[test]
 fn jobs_of_later_releases_are_read() {
-    let jobs = parse_jobs(include_bytes!("../../samples/squeue-v0.0.43.json")).unwrap();
+    let jobs = parse_jobs(include_bytes!("../../samples/squeue-v0.0.43.json")).unwrap().jobs;
     assert!(jobs[0].held && jobs[0].batch && jobs[0].array_job.is_none() && jobs[0].het_leader.is_none());
     assert_eq!((jobs[1].array_job, jobs[1].array_task, jobs[1].restart), (Some(90), Some(7), 2));
     assert_eq!(jobs[1].state, SlurmState::Completing, "the flag says more than the base state");
@@ -26,9 +26,20 @@ fn jobs_of_later_releases_are_read() {
 }
 
 #[test]
-fn an_entry_that_is_not_understood_spoils_the_list() {
-    let text = br#"{"jobs":[{"job_id":1,"submit_time":1,"user_id":1,"group_id":1,"job_state":"NEW_WORD"}]}"#;
-    assert_eq!(parse_jobs(text), Err(ParseError::Unread { unread: 1, all: 1 }));
+fn an_odd_entry_does_not_spoil_the_others() {
+    let text = b"{\"jobs\":[{\"job_id\":1,\"submit_time\":1,\"user_id\":1,\"group_id\":1,\"job_state\":\"NEW_WORD\"},
+        {\"job_id\":2,\"submit_time\":1,\"user_id\":1,\"group_id\":1,\"job_state\":\"PENDING\",\"name\":\"caf\xe9\"}]}";
+    let listing = parse_jobs(text).unwrap();
+    assert_eq!((listing.unreadable, listing.jobs[0].name.as_str()), (vec![1], "caf\u{fffd}"));
+    assert_eq!(parse_jobs(br#"{"jobs":[{"name":"x"}]}"#), Err(ParseError::NoId));
+}
+
+#[test]
+fn a_completing_job_keeps_its_base_state() {
+    let text =
+        br#"{"jobs":[{"job_id":1,"submit_time":1,"user_id":1,"group_id":1,"job_state":["TIMEOUT","COMPLETING"]}]}"#;
+    let job = &parse_jobs(text).unwrap().jobs[0];
+    assert_eq!((job.state, job.ends_as), (SlurmState::Completing, Some(SlurmState::Timeout)));
 }
 
 #[test]
@@ -43,6 +54,6 @@ fn an_array_of_one_task_is_that_task() {
     let text =
         br#"{"jobs":[{"job_id":13,"submit_time":1,"user_id":1,"group_id":1,"job_state":"PENDING","array_job_id":13,
         "array_task_id":null,"array_task_string":"5%1"}]}"#;
-    let jobs = parse_jobs(text).unwrap();
+    let jobs = parse_jobs(text).unwrap().jobs;
     assert_eq!((jobs[0].array_job, jobs[0].array_task, jobs[0].array_pending.as_str()), (Some(13), Some(5), ""));
 }

@@ -1,0 +1,31 @@
+//! The paths that a job's data took: sums of the nodes' reports, and their lines in the job report.
+
+use forebay_wire::node::PathReport;
+use forebay_wire::stager::JobPaths;
+
+use crate::core::comment::short_size;
+use crate::core::record::Record;
+use crate::core::status::printable;
+
+/// Adds a report to a sum. Of several reasons why a path was not in use, the first stays.
+pub fn add_report(sum: &mut PathReport, report: &PathReport) {
+    sum.bytes = sum.bytes.plus(report.bytes);
+    for (path, reason) in &report.unused {
+        sum.unused.entry(path.clone()).or_insert_with(|| reason.clone());
+    }
+}
+
+/// The sum over all nodes and attempts.
+pub(super) fn total(record: &Record) -> JobPaths {
+    let mut sum = PathReport::default();
+    for report in record.paths.values() {
+        add_report(&mut sum, report);
+    }
+    JobPaths { bytes: sum.bytes, unused: sum.unused }
+}
+
+/// The lines of the text report.
+pub(super) fn lines(paths: &JobPaths) -> Vec<String> {
+    let report = PathReport { bytes: paths.bytes, unused: paths.unused.clone() };
+    report.lines(short_size).iter().map(|line| format!(" {}", printable(line))).collect()
+}

@@ -1,0 +1,140 @@
+//! Holds that are not the stager's, endings that it did not see, and the nodes' path reports.
+
+use forebay_wire::node::{PathBytes, PathReport};
+use forebay_wire::stager::{JobPhase, JobStatus};
+
+use super::world::{SCRIPT, World};
+use super::*;
+
+fn ready_world(script: &str) -> World {
+    let mut world = World::new();
+    world.submit(7, script);
+    world.settle();
+    world
+}
+
+fn status(world: &World) -> JobStatus {
+    world.core.status(world.core.find(7).unwrap(), world.now)
+}
+
+fn retry(world: &mut World) {
+    let record = world.core.find(7).unwrap();
+    assert_eq!(world.core.may_retry(record), Ok(()));
+    world.input(Input::Retry(record.key.clone()));
+    world.settle();
+}
+
+/// Slurm forgets the job, and nothing has recorded its ending.
+fn purge(world: &mut World) {
+    world.detach(7);
+    world.jobs.clear();
+    world.settle();
+    world.now += world.policy.unknown_after_ms;
+    world.settle();
+}
+
+fn held_while_staging() -> World {
+    let mut world = World::new();
+    world.store_down = true;
+    world.submit(7, SCRIPT);
+    world.settle();
+    world.set_hold(7, Some("JobHeldAdmin"));
+    world.settle();
+    world
+}
+
+#[test]
+fn an_admin_hold_stays_until_the_admin_lifts_it() {
+    let mut world = held_while_staging();
+    world.store_down = false;
+    world.settle();
+    assert_eq!((world.phase(7), world.jobs[&7].reason.as_str()), (JobPhase::Ready, "JobHeldAdmin"));
+    assert_eq!(world.comment(7), "forebay: data ready, but an administrator holds the job");
+    world.set_hold(7, None);
+    world.settle();
+    assert_eq!((world.comment(7).as_str(), world.released.len()), ("forebay: data ready", 0));
+}
+
+#[test]
+fn a_job_that_an_admin_frees_before_its_data_is_there_is_held_again() {
+    let mut world = held_while_staging();
+    world.set_hold(7, None);
+    world.settle();
+    assert_eq!(world.jobs[&7].reason, "JobHeldUser");
+    world.store_down = false;
+    world.settle();
+    assert_eq!((world.phase(7), world.jobs[&7].held), (JobPhase::Ready, false));
+}
+
+#[test]
+fn a_job_requeued_into_a_hold_stays_held_after_its_checkpoint_is_out() {
+    let mut world = ready_world(&format!("{SCRIPT}#FOREBAY out work:ckpt/ s3://b/ckpt/%j/ when=requeue\n"));
+    world.start(7);
+    world.set_hold(7, Some("job requeued in held state"));
+    world.requeue(7);
+    world.settle();
+    assert_eq!((world.phase(7), world.exported.len(), world.jobs[&7].held), (JobPhase::Ready, 1, true));
+}
+
+#[test]
+fn retry_exports_what_an_unknown_ending_skipped() {
+    let mut world = ready_world(&format!("{SCRIPT}#FOREBAY out work:ckpt/ s3://b/ckpt/%j/ when=requeue\n"));
+    world.start(7);
+    purge(&mut world);
+    let before = status(&world);
+    assert_eq!((before.phase, before.problem.unwrap().code.as_str()), (JobPhase::Done, "E-OUT-UNKNOWN"));
+    assert!(before.comment.contains("forebay job retry 7") && world.exported.is_empty(), "{}", before.comment);
+    retry(&mut world);
+    assert_eq!((status(&world).problem, &world.exported[..]), (None, &[(7, "work/res".to_owned())][..]));
+    assert!(world.core.may_retry(world.core.find(7).unwrap()).is_err());
+}
+
+#[test]
+fn retry_does_not_export_what_a_known_failure_skipped() {
+    let mut world = ready_world(SCRIPT);
+    world.start(7);
+    world.end(7, SlurmState::Failed);
+    world.settle();
+    assert!(world.core.may_retry(world.core.find(7).unwrap()).is_err());
+}
+
+#[test]
+fn a_job_that_ran_entirely_unobserved_keeps_its_scratch() {
+    for nodes_marked in [true, false] {
+        let mut world = ready_world(&format!("{SCRIPT}#FOREBAY out work:log/ s3://b/log/%j/ when=always\n"));
+        world.unwatched = true;
+        if nodes_marked {
+            world.start(7);
+        }
+        purge(&mut world);
+        assert_eq!((world.phase(7), world.exported.len()), (JobPhase::Done, usize::from(nodes_marked)));
+        assert!(world.views.contains("7") && world.holds.is_empty());
+        retry(&mut world);
+        assert_eq!(world.exported.len(), 2);
+    }
+}
+
+#[test]
+fn the_report_sums_paths_over_attempts_and_survives_a_restart() {
+    let mut world = ready_world(SCRIPT);
+    let report = |fuse_bytes, unused: &[(&str, &str)]| PathReport {
+        bytes: PathBytes { fuse_bytes, rdma_bytes: 1, ..PathBytes::default() },
+        unused: unused.iter().map(|(path, why)| ((*path).to_owned(), (*why).to_owned())).collect(),
+    };
+    world.start(7);
+    world.paths.insert("0".into(), report(1024, &[("channel", "not\nloaded")]));
+    world.requeue(7);
+    world.settle();
+    world.start(7);
+    world.paths.insert("1".into(), report(2048, &[]));
+    world.end(7, SlurmState::Completed);
+    world.settle();
+    world.restart();
+    let report = world.core.report(world.core.find(7).unwrap(), world.now);
+    let expected = serde_json::json!({
+        "fuse_bytes": 3072, "dataset_mount_bytes": 0, "channel_bytes": 0, "tcp_chunk_bytes": 0, "rdma_bytes": 2,
+        "unused": {"channel": "not\nloaded"},
+    });
+    assert_eq!(serde_json::to_value(&report).unwrap()["paths"], expected);
+    assert!(report.text.contains("3.0K by FUSE") && report.text.contains("not used: not\\nloaded"), "{}", report.text);
+}

@@ -1,0 +1,32 @@
+//! Reads the `<node>.paths` reports that nodes leave beside their marks when they detach a job.
+
+use std::collections::BTreeMap;
+
+use forebay_client::ClientError;
+use forebay_types::Cred;
+use forebay_wire::node::PathReport;
+
+use crate::core::add_report;
+use crate::forebay_fs::calls::Calls;
+use crate::fs::{CONTROL, JOBS};
+
+/// Most bytes of a report that are read.
+const REPORT_MAX_BYTES: u32 = 64 << 10;
+
+/// Sums the reports in each directory of marks of a job. A report that cannot be read is left out.
+pub(super) async fn read(calls: &Calls, job: u32) -> Result<BTreeMap<String, PathReport>, ClientError> {
+    let mut sums = BTreeMap::new();
+    let Some(nodes) = calls.find(&format!("{JOBS}/{job}/{CONTROL}/nodes")).await? else { return Ok(sums) };
+    for marks in calls.fs.list(&Cred::ROOT, nodes.ino).await? {
+        let entries = calls.fs.list(&Cred::ROOT, marks.ino).await?;
+        for file in entries.iter().filter(|entry| entry.name.ends_with(b".paths")) {
+            let content = calls.fs.read_all(file.ino, REPORT_MAX_BYTES).await;
+            let Some(report) = content.ok().and_then(|json| serde_json::from_slice::<PathReport>(&json).ok()) else {
+                tracing::info!(job, file = %String::from_utf8_lossy(&file.name), "a node's path report is unreadable");
+                continue;
+            };
+            add_report(sums.entry(String::from_utf8_lossy(&marks.name).into_owned()).or_default(), &report);
+        }
+    }
+    Ok(sums)
+}
