@@ -6,7 +6,7 @@ use std::process::Command;
 
 use crate::error::{Context, LabError};
 
-/// One text file.
+/// One file.
 #[derive(Clone, Debug)]
 pub struct File {
     /// Path below the workspace's root, with `/`.
@@ -84,12 +84,12 @@ impl Tree {
     }
 }
 
-/// A listed file that is gone from the working tree, or is no text, is none of the rules' business.
+/// Returns `None` for a file that is gone from the working tree. A binary file gets empty text, so that links to it resolve.
 fn read_file(root: &Path, name: &str) -> Option<File> {
     use std::os::unix::fs::PermissionsExt;
     let path = root.join(name);
     let mode = std::fs::metadata(&path).ok()?.permissions().mode();
-    let text = String::from_utf8(std::fs::read(&path).ok()?).ok()?;
+    let text = String::from_utf8(std::fs::read(&path).ok()?).unwrap_or_default();
     Some(File { path: name.to_owned(), text, executable: mode & 0o111 != 0 })
 }
 
