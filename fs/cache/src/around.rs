@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use forebay_types::StripeId;
 
 use crate::latest::Latest;
@@ -82,12 +82,12 @@ impl ReadAround {
         }
     }
 
-    /// Bytes of a stripe, if they are here.
-    pub fn find(&mut self, stripe: StripeId, wanted: &Range<u32>) -> Option<Bytes> {
+    /// Bytes of a stripe, if they are here: as slices of what is kept, so that the caller can [`join`] them without its lock.
+    pub fn find(&mut self, stripe: StripeId, wanted: &Range<u32>) -> Option<Vec<Bytes>> {
         let region = (stripe, wanted.start / REGION_BYTES);
         let kept = self.kept.get_mut(&region)?;
         let from = wanted.start.checked_sub(kept.start)? as usize;
-        let found = part(&kept.pieces, from..from + wanted.len())?;
+        let found = slices(&kept.pieces, from..from + wanted.len())?;
         self.turn += 1;
         self.by_use.remove(&kept.used);
         self.by_use.insert(self.turn, region);
@@ -183,19 +183,30 @@ impl ReadAround {
 /// A part of what pieces are one after the other, which is copied only where no piece has all of it; `None` where it ends after them.
 #[must_use]
 pub fn part(pieces: &[Bytes], range: Range<usize>) -> Option<Bytes> {
-    let (mut start, mut joined) = (0, BytesMut::new());
+    slices(pieces, range).map(join)
+}
+
+/// The slices of consecutive pieces that make up `range`; `None` if it ends after them.
+#[must_use]
+pub fn slices(pieces: &[Bytes], range: Range<usize>) -> Option<Vec<Bytes>> {
+    let (mut start, mut found) = (0, Vec::new());
     for piece in pieces {
         let (from, to) = (range.start.max(start), range.end.min(start + piece.len()));
-        if from == range.start && to == range.end {
-            return Some(piece.slice(from - start..to - start));
-        }
         if from < to {
-            joined.reserve(range.len() - joined.len());
-            joined.extend_from_slice(&piece[from - start..to - start]);
+            found.push(piece.slice(from - start..to - start));
         }
         start += piece.len();
     }
-    (joined.len() == range.len()).then(|| joined.freeze())
+    (range.end <= start).then_some(found)
+}
+
+/// The pieces one after the other, copied only if there are several.
+#[must_use]
+pub fn join(pieces: Vec<Bytes>) -> Bytes {
+    match <[Bytes; 1]>::try_from(pieces) {
+        Ok([one]) => one,
+        Err(pieces) => pieces.concat().into(),
+    }
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ fn content(stripe: StripeId, range: Range<u32>) -> Bytes {
 
 /// Reads as the shell does; the bytes, and how many came from drives.
 fn read(around: &mut ReadAround, stripe: StripeId, len: u32, wanted: Range<u32>) -> (Bytes, u64) {
-    if let Some(bytes) = around.find(stripe, &wanted) {
+    if let Some(bytes) = around.find(stripe, &wanted).map(join) {
         return (bytes, 0);
     }
     let range = around.widen(stripe, len, wanted.clone());
@@ -35,7 +35,7 @@ fn a_region_is_read_as_a_whole_the_second_time() {
     assert_eq!(around.widen(stripe(1), len, 4096..8192), 4096..8192);
     assert_eq!(around.widen(stripe(1), len, 0..4096), 0..1 << 20);
     around.keep(stripe(1), 0, vec![content(stripe(1), 0..1 << 20)]);
-    assert_eq!(around.find(stripe(1), &(9000..9100)), Some(content(stripe(1), 9000..9100)));
+    assert_eq!(around.find(stripe(1), &(9000..9100)).map(join), Some(content(stripe(1), 9000..9100)));
     let over_the_edge = (1 << 20) - 9..(1 << 20) + 9;
     assert_eq!(around.find(stripe(1), &over_the_edge), None);
     assert_eq!(around.widen(stripe(1), len, over_the_edge.clone()), over_the_edge);
@@ -85,13 +85,13 @@ fn what_is_read_ahead_is_expected_once_and_then_here_or_given_up() {
     let wanted = 70_000..74_096;
     around.keep(stripe(1), wanted.start, vec![content(stripe(1), wanted.clone())]);
     assert!(!around.is_coming(stripe(1), &wanted) && !around.expect(stripe(1), 70_000));
-    assert_eq!(around.find(stripe(1), &(71_000..72_000)), Some(content(stripe(1), 71_000..72_000)));
+    assert_eq!(around.find(stripe(1), &(71_000..72_000)).map(join), Some(content(stripe(1), 71_000..72_000)));
     assert_eq!(around.find(stripe(1), &(69_000..70_001)), None);
     assert_eq!(around.find(stripe(1), &(74_000..74_097)), None);
     // More of the region takes its place.
     around.keep(stripe(1), 0, vec![content(stripe(1), 0..1 << 20)]);
     assert_eq!((around.bytes(), around.by_use.len()), (MIB, 1));
-    assert_eq!(around.find(stripe(1), &(69_000..70_001)), Some(content(stripe(1), 69_000..70_001)));
+    assert_eq!(around.find(stripe(1), &(69_000..70_001)).map(join), Some(content(stripe(1), 69_000..70_001)));
     assert!(!ReadAround::new(0).expect(stripe(1), 0));
 }
 

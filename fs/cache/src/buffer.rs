@@ -124,6 +124,31 @@ impl WriteBuffer {
         part
     }
 
+    /// The first `len` bytes that it holds from offset `from` on, if it has that many without a gap.
+    #[must_use]
+    pub fn contiguous(&self, from: u64, len: u64) -> Option<Self> {
+        let covers = self.pieces.range(..=from).next_back().is_some_and(|(at, piece)| at + piece.len() as u64 > from);
+        let start = if covers { from } else { *self.pieces.range(from..).next()?.0 };
+        // Cheap, and the usual reason: a writer has not come that far yet.
+        if self.end() - start < len {
+            return None;
+        }
+        Some(self.part(ByteRange::new(start, len))).filter(|part| part.bytes == len)
+    }
+
+    /// Whether it holds every byte of `other`, with the same value.
+    #[must_use]
+    pub fn holds(&self, other: &Self) -> bool {
+        other.pieces().all(|(start, theirs)| {
+            let part = self.part(ByteRange::new(start, theirs.len() as u64));
+            let is_same = |(at, ours): (u64, &Bytes)| {
+                let theirs = &theirs[(at - start) as usize..][..ours.len()];
+                std::ptr::eq(theirs, &ours[..]) || theirs == &ours[..]
+            };
+            part.bytes == theirs.len() as u64 && part.pieces().all(is_same)
+        })
+    }
+
     /// Copies the bytes it holds of `offset ..` into `out`, and returns whether it holds all of them.
     pub fn read(&self, offset: u64, out: &mut [u8]) -> bool {
         let wanted = ByteRange::new(offset, out.len() as u64);

@@ -98,3 +98,27 @@ fn single_bytes_are_put_together() {
     assert_eq!((scattered.bytes(), scattered.pieces().count()), (1000, 1000));
     assert!(scattered.memory_bytes() > 100_000);
 }
+
+#[test]
+fn a_contiguous_part_starts_at_the_first_byte_held_and_has_no_gap() {
+    let mut buffer = WriteBuffer::default();
+    buffer.write(10, "abcdef".into());
+    buffer.write(20, "ghij".into());
+    let end = |from, len| buffer.contiguous(from, len).map(|part| part.end());
+    assert_eq!([end(0, 6), end(12, 4), end(16, 4)], [Some(16), Some(16), Some(24)]);
+    assert_eq!([end(0, 7), end(21, 4), end(24, 1), end(u64::MAX, 1)], [None; 4]);
+}
+
+#[test]
+fn a_buffer_holds_a_snapshot_until_a_byte_of_it_changes_or_goes() {
+    let mut buffer = WriteBuffer::default();
+    buffer.write(0, "abcdef".into());
+    let snapshot = buffer.part(ByteRange::new(1, 4));
+    buffer.write(6, "ghijkl".into());
+    buffer.write(2, "c".into());
+    assert!(buffer.holds(&snapshot));
+    let mut changed = buffer.clone();
+    changed.write(4, "E".into());
+    buffer.truncate(4);
+    assert!(!changed.holds(&snapshot) && !buffer.holds(&snapshot));
+}

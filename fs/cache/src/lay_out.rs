@@ -1,13 +1,16 @@
 //! How bytes of files lie in a stripe, and what names them there.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use forebay_erasure::{LayoutError, StripeLayout, compress};
 use forebay_types::{ByteRange, Codec, Extent, FrameRef, Geometry, Location, StripeId, StripeRef, limits};
 
-use crate::Run;
+use crate::{Run, join};
 
 /// Runs of fewer bytes are not compressed: stripes are of whole blocks of each chunk, so little would be won.
 const COMPRESSED_FROM_BYTES: u64 = limits::INLINE_MAX as u64;
+
+/// The source of padding.
+static ZEROS: [u8; limits::BLOCK_BYTES] = [0; limits::BLOCK_BYTES];
 
 /// What is put into a stripe, and what names it in each file.
 #[derive(Clone, Debug)]
@@ -20,6 +23,15 @@ pub struct Laid {
     pub extents: Vec<Vec<Extent>>,
 }
 
+/// The data of a stripe as slices of the buffers that it came from.
+#[derive(Clone, Debug)]
+pub struct StripePieces {
+    /// How the stripe is cut.
+    pub layout: StripeLayout,
+    /// One after the other, as many bytes as the layout has, padding included.
+    pub pieces: Vec<Bytes>,
+}
+
 /// Each file's runs end to end, compressed where that is worth it, and zeros where there is nothing.
 ///
 /// # Errors
@@ -30,20 +42,37 @@ pub fn lay_out(
     files: &[Vec<Run>],
     codec: Option<Codec>,
 ) -> Result<Laid, LayoutError> {
+    let (StripePieces { layout, pieces }, extents) = lay_out_pieces(stripe, geometry, files, codec)?;
+    // Always a copy: a caller may keep the data for long, and a slice would keep its whole buffer.
+    Ok(Laid { layout, data: pieces.concat().into(), extents })
+}
+
+/// [`lay_out`] without copying the data together.
+///
+/// # Errors
+/// No bytes, or more than a stripe can have.
+pub fn lay_out_pieces(
+    stripe: StripeId,
+    geometry: Geometry,
+    files: &[Vec<Run>],
+    codec: Option<Codec>,
+) -> Result<(StripePieces, Vec<Vec<Extent>>), LayoutError> {
     let files: Vec<Vec<Piece>> =
         files.iter().map(|runs| runs.iter().flat_map(|run| pieces(run, codec)).collect()).collect();
     let sizes: Vec<usize> = files.iter().map(|pieces| pieces.iter().map(Piece::stored_bytes).sum()).collect();
     let (layout, offsets) = StripeLayout::for_several(geometry, &sizes)?;
-    let mut data = BytesMut::with_capacity(layout.data_bytes() as usize);
+    let (mut data, mut end) = (Vec::new(), 0);
     let mut placed: Vec<(u32, usize, Vec<Piece>)> =
         offsets.into_iter().zip(files).enumerate().map(|(n, (offset, pieces))| (offset, n, pieces)).collect();
     let mut extents = vec![Vec::new(); placed.len()];
     placed.sort_unstable_by_key(|(offset, ..)| *offset);
     for (offset, n, pieces) in placed {
-        data.resize(offset as usize, 0);
+        data.extend(zeros(offset - end));
+        end = offset;
         for piece in pieces {
-            let at = StripeRef { stripe, geometry, chunk_bytes: layout.chunk_bytes, offset: data.len() as u32 };
-            piece.stored.iter().for_each(|stored| data.extend_from_slice(stored));
+            let at = StripeRef { stripe, geometry, chunk_bytes: layout.chunk_bytes, offset: end };
+            end += piece.stored_bytes() as u32;
+            data.extend(piece.stored);
             let location = match piece.compressed {
                 None => Location::Stripe(at),
                 Some((codec, blocks)) => {
@@ -54,8 +83,13 @@ pub fn lay_out(
             extents[n].push(Extent { range: piece.range, location });
         }
     }
-    data.resize(layout.data_bytes() as usize, 0);
-    Ok(Laid { layout, data: data.freeze(), extents })
+    data.extend(zeros(layout.data_bytes() - end));
+    Ok((StripePieces { layout, pieces: data }, extents))
+}
+
+fn zeros(len: u32) -> impl Iterator<Item = Bytes> {
+    let len = len as usize;
+    (0..len).step_by(ZEROS.len()).map(move |at| Bytes::from_static(&ZEROS[..ZEROS.len().min(len - at)]))
 }
 
 /// A part of a run, as it is put into a stripe.
@@ -81,10 +115,7 @@ fn pieces(run: &Run, codec: Option<Codec>) -> Vec<Piece> {
     let Some(codec) = codec.filter(|_| run.len() >= COMPRESSED_FROM_BYTES) else {
         return vec![plain(run.file_offset, run.pieces.clone())];
     };
-    let whole: Bytes = match run.pieces.as_slice() {
-        [one] => one.clone(),
-        pieces => pieces.concat().into(),
-    };
+    let whole = join(run.pieces.clone());
     let mut out: Vec<Piece> = Vec::new();
     for start in (0..whole.len()).step_by(limits::FRAME_MAX_BYTES) {
         let part = whole.slice(start..whole.len().min(start + limits::FRAME_MAX_BYTES));

@@ -30,12 +30,12 @@ pub mod repack;
 mod stat_ahead;
 mod strides;
 
-pub use around::{ReadAround, part};
+pub use around::{ReadAround, join, part, slices};
 pub use buffer::WriteBuffer;
 pub use copies::{Copies, ToCopy};
 pub use last_found::LastFound;
 pub use latecomers::Latecomers;
-pub use lay_out::{Laid, lay_out};
+pub use lay_out::{Laid, StripePieces, lay_out, lay_out_pieces};
 pub use leases::{Attempted, Learned, LeaseCache, Old, Target, Ticket, claims};
 pub use list_ahead::{Beginning, ENTRIES_AHEAD, ListAhead, Listed};
 pub use locks::{HeldLocks, LockNumbers};

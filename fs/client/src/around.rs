@@ -5,7 +5,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::{ReadAround, Strides, part};
+use forebay_cache::{ReadAround, Strides, join, part};
+use forebay_direct::BufferPool;
 use forebay_types::{ByteRange, Extent, InodeId, Location, StripeId, StripeRef};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -46,8 +47,9 @@ impl Surroundings {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps bytes of a stripe, piece after piece from `start` on.
+    /// Keeps bytes of a stripe, piece after piece from `start` on: outside the buffer pool, which they would drain.
     pub fn keep(&self, stripe: StripeId, start: u32, pieces: Vec<Bytes>) {
+        let pieces = pieces.into_iter().map(|piece| BufferPool::global().copy_out(piece)).collect();
         self.lock().keep(stripe, start, pieces);
         self.some.notify_one();
     }
@@ -55,11 +57,12 @@ impl Surroundings {
     /// The bytes of an extent, if they are here.
     pub fn at_hand(&self, extent: &Extent) -> Option<Bytes> {
         let Location::Stripe(at) = extent.location else { return None };
-        self.lock().find(at.stripe, &(at.offset..at.offset + extent.range.len as u32))
+        let found = self.lock().find(at.stripe, &(at.offset..at.offset + extent.range.len as u32));
+        found.map(join)
     }
 
     /// Bytes of a stripe, if they are here or about to be.
-    async fn find(&self, stripe: StripeId, wanted: &Range<u32>) -> Option<Bytes> {
+    async fn find(&self, stripe: StripeId, wanted: &Range<u32>) -> Option<Vec<Bytes>> {
         let until = Instant::now() + PATIENCE;
         loop {
             // Before looking: no news are missed.
@@ -85,8 +88,8 @@ impl Filesystem {
         attempts: &mut Attempts,
     ) -> Result<Vec<Bytes>, ReadError> {
         let wanted = at.offset..at.offset + len;
-        if let Some(bytes) = self.surroundings.find(at.stripe, &wanted).await {
-            return Ok(vec![bytes]);
+        if let Some(pieces) = self.surroundings.find(at.stripe, &wanted).await {
+            return Ok(pieces);
         }
         if let Some(cache) = self.read_cache.get()
             && let Some(kept) = cache.read(at.stripe, wanted.clone()).await

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use forebay_types::limits::BLOCK_BYTES;
 
-use crate::pool::Pool;
+use crate::arena::Allocation;
 
 /// Most buffers that are kept for the next.
 const SPARE: usize = 32;
@@ -20,11 +20,11 @@ pub struct AlignedBuffer {
 
 /// Where the memory goes when nobody uses it any more.
 #[derive(Debug)]
-pub(crate) enum Home {
+enum Home {
     Nowhere,
     Spares(Spares),
-    /// To its place there.
-    Pool(Pool, u16),
+    /// The bytes are this range of a pool, and `memory` is empty.
+    Pool(Allocation),
 }
 
 impl AlignedBuffer {
@@ -34,7 +34,7 @@ impl AlignedBuffer {
         Self::in_memory(vec![0; len + BLOCK_BYTES], len, Home::Nowhere)
     }
 
-    pub(crate) fn in_memory(memory: Vec<u8>, len: usize, home: Home) -> Self {
+    fn in_memory(memory: Vec<u8>, len: usize, home: Home) -> Self {
         let start = memory.as_ptr().align_offset(BLOCK_BYTES);
         assert!(start < BLOCK_BYTES, "a byte address can always be rounded up to a block");
         Self { memory, start, len, home }
@@ -46,8 +46,8 @@ impl AlignedBuffer {
         Self::zeroed(parts.iter().map(|part| part.len()).sum()).filled_with(parts)
     }
 
-    pub(crate) fn home(&self) -> &Home {
-        &self.home
+    pub(crate) fn in_pool(allocation: Allocation, len: usize) -> Self {
+        Self { memory: Vec::new(), start: 0, len, home: Home::Pool(allocation) }
     }
 
     /// The parts, one after the other; they have as many bytes as the buffer.
@@ -65,23 +65,26 @@ impl AlignedBuffer {
 
 impl AsRef<[u8]> for AlignedBuffer {
     fn as_ref(&self) -> &[u8] {
-        &self.memory[self.start..self.start + self.len]
+        match &self.home {
+            Home::Pool(allocation) => &allocation.bytes()[..self.len],
+            Home::Nowhere | Home::Spares(_) => &self.memory[self.start..self.start + self.len],
+        }
     }
 }
 
 impl AsMut<[u8]> for AlignedBuffer {
     fn as_mut(&mut self) -> &mut [u8] {
-        &mut self.memory[self.start..self.start + self.len]
+        match &mut self.home {
+            Home::Pool(allocation) => &mut allocation.bytes_mut()[..self.len],
+            Home::Nowhere | Home::Spares(_) => &mut self.memory[self.start..self.start + self.len],
+        }
     }
 }
 
 impl Drop for AlignedBuffer {
     fn drop(&mut self) {
-        let memory = std::mem::take(&mut self.memory);
-        match &self.home {
-            Home::Nowhere => {}
-            Home::Spares(spares) => spares.keep(memory),
-            Home::Pool(pool, place) => pool.put_back(*place, memory),
+        if let Home::Spares(spares) = &self.home {
+            spares.keep(std::mem::take(&mut self.memory));
         }
     }
 }

@@ -1,66 +1,190 @@
-//! A fixed number of buffers that stay where they are in memory, so that a kernel can be told of them once for all.
+//! The process's buffer pool: the memory that file data passes through.
+//!
+//! The pool is one contiguous, page-aligned mapping, so a device (RDMA, io_uring) can register it once. Taking a buffer
+//! never waits: when the pool has no room, the buffer comes from the heap and [`PoolStats::heap_fallbacks`] counts it.
+//!
+//! Memory is reused without being cleared. A [`PoolBuffer`] therefore shows only the bytes that were put into it, which
+//! keeps one user's old data out of another's file or padding. Data that stays for long, such as a cache's, must be
+//! [copied out](BufferPool::copy_out), or it would drain the pool.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use forebay_types::limits::BLOCK_BYTES;
+use bytes::Bytes;
 
-use crate::buffer::{AlignedBuffer, Home};
+use crate::arena::Arena;
+use crate::buffer::AlignedBuffer;
+use crate::sizing::Sizing;
 
-/// Who needs less than this part of a buffer gets none: a little may be kept for as long as a lot.
-const LEAST_PART: usize = 4;
+/// [`BufferPool::trim`] leaves this much in place for the next burst.
+const KEPT_BYTES: usize = 32 << 20;
 
-/// Buffers that nobody uses, each with its number.
-type Free = Vec<(u16, Vec<u8>)>;
+static GLOBAL: OnceLock<BufferPool> = OnceLock::new();
 
-/// See the module. Clones are the same pool.
-#[derive(Clone, Debug)]
-pub struct Pool {
-    free: Arc<Mutex<Free>>,
-    bytes: usize,
+/// A pool of page-aligned buffers of any size.
+#[derive(Debug)]
+pub struct BufferPool {
+    arena: Arc<Arena>,
+    heap_fallbacks: AtomicU64,
+    copied_bytes: AtomicU64,
 }
 
-impl Pool {
-    /// So many buffers of so many bytes.
+/// A pool's size and use.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PoolStats {
+    /// Size of the pool.
+    pub capacity_bytes: u64,
+    /// Bytes in buffers that are in use.
+    pub used_bytes: u64,
+    /// Buffers that came from the heap because the pool had no room.
+    pub heap_fallbacks: u64,
+    /// Bytes copied by `copy_in` and `copy_out`, or reported with [`BufferPool::count_copy`].
+    pub copied_bytes: u64,
+}
+
+impl BufferPool {
+    /// The pool of this process, created on first use with [`Sizing::pool_bytes`] of this machine.
     #[must_use]
-    pub fn new(count: u16, bytes: usize) -> Self {
-        let free = (0..count).map(|place| (place, vec![0; bytes + BLOCK_BYTES])).collect();
-        Self { free: Arc::new(Mutex::new(free)), bytes }
+    pub fn global() -> &'static Self {
+        GLOBAL.get_or_init(|| Self::new(Sizing::of_this_machine().pool_bytes as usize))
     }
 
-    fn free(&self) -> std::sync::MutexGuard<'_, Free> {
-        self.free.lock().unwrap_or_else(PoisonError::into_inner)
+    /// A separate pool. It takes address space only, until buffers are used.
+    #[must_use]
+    pub fn new(bytes: usize) -> Self {
+        Self { arena: Arc::new(Arena::new(bytes)), heap_fallbacks: AtomicU64::new(0), copied_bytes: AtomicU64::new(0) }
     }
 
-    /// `len` bytes that are to be overwritten, all of them: they are what somebody had there before. Nothing where all buffers are in use, or
-    /// none is of about that size. The buffer is free again when it is dropped.
+    /// An empty buffer with room for exactly `capacity` bytes.
     #[must_use]
-    pub fn take(&self, len: usize) -> Option<AlignedBuffer> {
-        if !(self.bytes / LEAST_PART..=self.bytes).contains(&len) {
-            return None;
+    pub fn take(&self, capacity: usize) -> PoolBuffer {
+        PoolBuffer { memory: self.take_for_overwrite(capacity), filled: 0 }
+    }
+
+    /// `len` bytes with old contents, for a device read: the caller overwrites all of them or discards the buffer.
+    #[must_use]
+    pub fn take_for_overwrite(&self, len: usize) -> AlignedBuffer {
+        match self.arena.allocate(len) {
+            Some(allocation) => AlignedBuffer::in_pool(allocation, len),
+            None => {
+                self.heap_fallbacks.fetch_add(1, Ordering::Relaxed);
+                AlignedBuffer::zeroed(len)
+            }
         }
-        let (place, memory) = self.free().pop()?;
-        Some(AlignedBuffer::in_memory(memory, len, Home::Pool(self.clone(), place)))
     }
 
-    /// All its buffers, in the order of their places. Nothing where one is in use.
+    /// A copy of `data` in a buffer of the pool.
     #[must_use]
-    pub fn take_all(&self) -> Vec<AlignedBuffer> {
-        let mut all: Vec<AlignedBuffer> = std::iter::from_fn(|| self.take(self.bytes)).collect();
-        all.sort_unstable_by_key(|buffer| self.place_of(buffer));
-        all
+    pub fn copy_in(&self, data: &[u8]) -> Bytes {
+        self.count_copy(data.len());
+        let mut buffer = self.take(data.len());
+        buffer.extend_from_slice(data);
+        buffer.freeze()
     }
 
-    /// The number of a buffer of this pool, from 0 on; buffers of others have none.
+    /// The same bytes outside the pool: a copy if they are in it.
     #[must_use]
-    pub fn place_of(&self, buffer: &AlignedBuffer) -> Option<u16> {
-        match buffer.home() {
-            Home::Pool(pool, place) if Arc::ptr_eq(&pool.free, &self.free) => Some(*place),
-            _ => None,
+    pub fn copy_out(&self, data: Bytes) -> Bytes {
+        if !self.contains(&data) {
+            return data;
+        }
+        self.count_copy(data.len());
+        Bytes::copy_from_slice(&data)
+    }
+
+    /// Records that the caller copied `len` payload bytes which a device or the kernel could have placed directly.
+    pub fn count_copy(&self, len: usize) {
+        self.copied_bytes.fetch_add(len as u64, Ordering::Relaxed);
+    }
+
+    /// Whether all of `data` lies in the pool's mapping.
+    #[must_use]
+    pub fn contains(&self, data: &[u8]) -> bool {
+        let capacity = self.arena.capacity_bytes();
+        let offset = data.as_ptr().addr().checked_sub(self.arena.base().addr());
+        offset.is_some_and(|offset| offset < capacity && data.len() <= capacity - offset)
+    }
+
+    /// Address and length of the first `most_bytes` of the mapping (`usize::MAX`: all), to register with a device. The
+    /// range is valid as long as the pool, and is never trimmed from now on. Buffers are taken from the front first.
+    #[must_use]
+    pub fn pin(&self, most_bytes: usize) -> (*mut u8, usize) {
+        let len = most_bytes.min(self.arena.capacity_bytes());
+        self.arena.pin(len);
+        (self.arena.base(), len)
+    }
+
+    /// Returns unused pages to the kernel, except for the first 32 MiB and what is pinned; says how many bytes.
+    pub fn trim(&self) -> usize {
+        self.arena.trim(KEPT_BYTES)
+    }
+
+    /// Current size and use.
+    #[must_use]
+    pub fn stats(&self) -> PoolStats {
+        PoolStats {
+            capacity_bytes: self.arena.capacity_bytes() as u64,
+            used_bytes: self.arena.used_bytes() as u64,
+            heap_fallbacks: self.heap_fallbacks.load(Ordering::Relaxed),
+            copied_bytes: self.copied_bytes.load(Ordering::Relaxed),
         }
     }
+}
 
-    pub(crate) fn put_back(&self, place: u16, memory: Vec<u8>) {
-        self.free().push((place, memory));
+/// A page-aligned buffer that is filled from the front. Its address never changes. `as_ref` gives the filled part.
+#[derive(Debug)]
+pub struct PoolBuffer {
+    memory: AlignedBuffer,
+    filled: usize,
+}
+
+impl PoolBuffer {
+    /// Bytes filled.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.filled
+    }
+
+    /// Whether nothing is filled.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.filled == 0
+    }
+
+    /// The room after the filled part, for `read` or a device to write into; then call [`Self::advance`]. It has old
+    /// contents, which the caller must not read.
+    pub fn unfilled(&mut self) -> &mut [u8] {
+        &mut self.memory.as_mut()[self.filled..]
+    }
+
+    /// Counts `len` more bytes as filled. The caller has overwritten all of them through [`Self::unfilled`].
+    ///
+    /// # Panics
+    /// There is less room.
+    pub fn advance(&mut self, len: usize) {
+        assert!(len <= self.unfilled().len(), "a buffer cannot be filled beyond its capacity");
+        self.filled += len;
+    }
+
+    /// Appends `data`.
+    ///
+    /// # Panics
+    /// There is less room.
+    pub fn extend_from_slice(&mut self, data: &[u8]) {
+        self.unfilled()[..data.len()].copy_from_slice(data);
+        self.filled += data.len();
+    }
+
+    /// The filled part. The memory returns to the pool when the last clone or slice is dropped.
+    #[must_use]
+    pub fn freeze(self) -> Bytes {
+        Bytes::from_owner(self)
+    }
+}
+
+impl AsRef<[u8]> for PoolBuffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.memory.as_ref()[..self.filled]
     }
 }
 

@@ -87,6 +87,21 @@ impl ReedSolomonCodec {
         Self::default()
     }
 
+    /// [`Codec::encode`] into the caller's buffers, one per parity chunk. Overwrites every byte of them.
+    ///
+    /// # Errors
+    /// The counts or lengths of the chunks do not fit the geometry.
+    pub fn encode_into(&self, geometry: Geometry, data: &[&[u8]], parity: &mut [&mut [u8]]) -> Result<(), CodecError> {
+        check_geometry(geometry)?;
+        check_count(geometry, data.len(), usize::from(geometry.data))?;
+        check_count(geometry, parity.len(), usize::from(geometry.parity))?;
+        common_length(data.iter().copied().chain(parity.iter().map(|chunk| &chunk[..])).enumerate())?;
+        if geometry.parity > 0 {
+            self.matrix(geometry)?.encode_sep(data, parity).expect("counts and lengths were checked above");
+        }
+        Ok(())
+    }
+
     fn matrix(&self, geometry: Geometry) -> Result<Arc<ReedSolomon>, CodecError> {
         if let Some(found) = self.matrices.read().unwrap_or_else(PoisonError::into_inner).get(&geometry) {
             return Ok(Arc::clone(found));
@@ -131,15 +146,9 @@ fn common_length<'a>(chunks: impl Iterator<Item = (usize, &'a [u8])>) -> Result<
 
 impl Codec for ReedSolomonCodec {
     fn encode(&self, geometry: Geometry, data: &[&[u8]]) -> Result<Vec<Vec<u8>>, CodecError> {
-        check_geometry(geometry)?;
-        check_count(geometry, data.len(), usize::from(geometry.data))?;
-        let bytes = common_length(data.iter().copied().enumerate())?;
-        if geometry.parity == 0 {
-            return Ok(Vec::new());
-        }
+        let bytes = data.first().map_or(0, |chunk| chunk.len());
         let mut parity = vec![vec![0; bytes]; usize::from(geometry.parity)];
-        let matrix = self.matrix(geometry)?;
-        matrix.encode_sep(data, &mut parity).expect("counts and lengths were checked above");
+        self.encode_into(geometry, data, &mut parity.iter_mut().map(Vec::as_mut_slice).collect::<Vec<_>>())?;
         Ok(parity)
     }
 

@@ -90,3 +90,12 @@ fn wrong_input_is_named() {
     assert_eq!(codec.reconstruct(g, &mut chunks, &[3]), Err(CodecError::Index { geometry: g, index: 3 }));
     assert_eq!(codec.reconstruct(g, &mut chunks, &[0]), Ok(()), "what is present needs no rebuilding");
 }
+
+#[test]
+fn parity_does_not_depend_on_what_its_buffers_held() {
+    let (codec, geometry) = (ReedSolomonCodec::new(), Geometry { data: 2, parity: 2 });
+    let data: [&[u8]; 2] = [&[0; 4096], &[9; 4096]];
+    let (mut first, mut second) = (vec![0xee; 4096], vec![0x55; 4096]);
+    codec.encode_into(geometry, &data, &mut [&mut first[..], &mut second[..]]).unwrap();
+    assert_eq!(codec.encode(geometry, &data).unwrap(), [first, second]);
+}

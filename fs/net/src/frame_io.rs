@@ -1,13 +1,14 @@
 //! Frames in and out of a byte stream.
 //!
 //! Out: frames that wait together leave in one vectored write, their bodies and payloads uncopied. In: headers and
-//! small parts come through one buffer, the rest of a large part is read straight to where it stays. Nothing is
-//! filled with zeroes first, and a part of a block or more begins on a block boundary, as direct I/O asks.
+//! small parts come through one buffer, the rest of a large part is read straight to where it stays. A payload is
+//! received into the process's buffer pool, on a block boundary, so a drive can write it without a copy.
 
 use std::io::{self, IoSlice};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use forebay_direct::BufferPool;
 use forebay_types::limits;
 use forebay_wire::frame::{FrameError, HEADER_BYTES, Header, Kind, Service};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -149,7 +150,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             let body = self.take(pending.header.body_bytes as usize).await?;
             // Before the payload: its length is only to be believed once the checksum agrees.
             Header::verify(&pending.raw, &body)?;
-            let payload = self.take(pending.header.payload_bytes as usize).await?;
+            let payload = self.take_payload(pending.header.payload_bytes as usize).await?;
             Ok((body, payload))
         })
         .await
@@ -160,7 +161,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         if len == 0 {
             return Ok(Bytes::new());
         }
-        let mut part = if len < limits::BLOCK_BYTES { BytesMut::with_capacity(len) } else { on_block_boundary(len) };
+        let mut part = BytesMut::with_capacity(len);
         loop {
             let have = self.buffer.len().min(len - part.len());
             part.extend_from_slice(&self.buffer[..have]);
@@ -180,6 +181,26 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
+    /// Like [`Self::take`], but into the pool. Bodies stay on the heap because caches keep slices of them for long.
+    async fn take_payload(&mut self, len: usize) -> io::Result<Bytes> {
+        if len == 0 {
+            return Ok(Bytes::new());
+        }
+        let pool = BufferPool::global();
+        let mut payload = pool.take(len);
+        let have = self.buffer.len().min(len);
+        payload.extend_from_slice(&self.buffer[..have]);
+        self.buffer.advance(have);
+        pool.count_copy(have);
+        while payload.len() < len {
+            match self.io.read(payload.unfilled()).await? {
+                0 => return Err(cut_short()),
+                got => payload.advance(got),
+            }
+        }
+        Ok(payload.freeze())
+    }
+
     /// Reads what there is into the buffer.
     async fn fill(&mut self) -> io::Result<usize> {
         if self.buffer.capacity() - self.buffer.len() < HEADER_BYTES || self.buffer.is_empty() {
@@ -191,15 +212,6 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
 fn cut_short() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed in the middle of a message")
-}
-
-/// An empty buffer that has room for `len` bytes and begins on a block boundary.
-fn on_block_boundary(len: usize) -> BytesMut {
-    let mut buffer = BytesMut::with_capacity(len + limits::BLOCK_BYTES);
-    let skip = buffer.as_ptr().align_offset(limits::BLOCK_BYTES);
-    buffer.resize(skip, 0);
-    buffer.advance(skip);
-    buffer
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ async fn frames_of_every_size_come_out_as_they_went_in() {
             let pending = from.header().await.unwrap().unwrap();
             let (body, payload) = from.parts(&pending).await.unwrap();
             assert_eq!((&body, &payload), (&frame.body, &frame.payload));
-            assert!(payload.len() < limits::BLOCK_BYTES || payload.as_ptr().align_offset(limits::BLOCK_BYTES) == 0);
+            assert!(payload.is_empty() || payload.as_ptr().align_offset(limits::BLOCK_BYTES) == 0);
         }
         assert!(from.header().await.unwrap().is_none());
     };

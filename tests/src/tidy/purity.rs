@@ -34,9 +34,10 @@ const IMPURE: [(&str, &str); 9] = [
 const IMPURE_CRATES: [&str; 8] =
     ["tokio", "rand", "getrandom", "rocksdb", "object_store", "fuser", "io-uring", "async-std"];
 /// Folders whose code may be `unsafe`.
-const UNSAFE: [&str; 9] = [
+const UNSAFE: [&str; 10] = [
     "fs/erasure/",
     "fs/direct/src/heap",
+    "fs/direct/src/arena",
     "fs/rdma/",
     "fs/verbs/",
     "fs/channel/",

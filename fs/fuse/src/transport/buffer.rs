@@ -3,65 +3,33 @@
 //! A request that fills much of its buffer keeps it: its data is used where it lies, and the buffer comes back when
 //! nobody does any more. A small one is copied out, so that little data does not hold a large buffer.
 
-use std::sync::{Arc, Mutex, PoisonError};
-
 use bytes::Bytes;
+use forebay_direct::{BufferPool, PoolBuffer};
 
-/// Spare buffers kept.
-const SPARE: usize = 16;
-
-/// Buffers of one size.
-#[derive(Debug)]
-pub(super) struct Buffers {
-    bytes: usize,
-    spare: Mutex<Vec<Vec<u8>>>,
-}
-
-impl Buffers {
-    pub fn new(bytes: usize) -> Arc<Self> {
-        Arc::new(Self { bytes, spare: Mutex::default() })
-    }
-
-    pub fn take(self: &Arc<Self>) -> Buffer {
-        let spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        Buffer { memory: spare.unwrap_or_else(|| vec![0; self.bytes]), home: self.clone() }
-    }
-}
-
-/// One of them.
+/// Room for one request, from a pool.
 #[derive(Debug)]
 pub(super) struct Buffer {
-    memory: Vec<u8>,
-    home: Arc<Buffers>,
+    pool: &'static BufferPool,
+    memory: PoolBuffer,
 }
 
 impl Buffer {
+    pub fn new(pool: &'static BufferPool, bytes: usize) -> Self {
+        Self { pool, memory: pool.take(bytes) }
+    }
+
     pub fn memory(&mut self) -> &mut [u8] {
-        &mut self.memory
+        self.memory.unfilled()
     }
 
-    /// The first `len` bytes; what they need not be kept in is for the next request.
+    /// The first `len` bytes, which were just read into [`Self::memory`]. The buffer is then ready for the next request.
     pub fn fill(&mut self, len: usize) -> Bytes {
-        if len < self.memory.len() / 2 {
-            return Bytes::copy_from_slice(&self.memory[..len]);
+        let bytes = self.memory().len();
+        if len < bytes / 2 {
+            return Bytes::copy_from_slice(&self.memory()[..len]);
         }
-        let full = std::mem::replace(self, self.home.take());
-        Bytes::from_owner(full).slice(..len)
-    }
-}
-
-impl AsRef<[u8]> for Buffer {
-    fn as_ref(&self) -> &[u8] {
-        &self.memory
-    }
-}
-
-impl Drop for Buffer {
-    fn drop(&mut self) {
-        let mut spare = self.home.spare.lock().unwrap_or_else(PoisonError::into_inner);
-        if spare.len() < SPARE {
-            spare.push(std::mem::take(&mut self.memory));
-        }
+        self.memory.advance(len);
+        std::mem::replace(&mut self.memory, self.pool.take(bytes)).freeze()
     }
 }
 

@@ -1,9 +1,13 @@
 use super::*;
 
+fn pool() -> &'static BufferPool {
+    Box::leak(Box::new(BufferPool::new(1 << 20)))
+}
+
 #[test]
 fn large_requests_are_not_copied_and_their_buffer_comes_back() {
-    let buffers = Buffers::new(1000);
-    let mut buffer = buffers.take();
+    let pool = pool();
+    let mut buffer = Buffer::new(pool, 1000);
     buffer.memory()[..3].copy_from_slice(b"abc");
     let at = buffer.memory().as_ptr();
     let large = buffer.fill(500);
@@ -11,25 +15,17 @@ fn large_requests_are_not_copied_and_their_buffer_comes_back() {
     assert_ne!(buffer.memory().as_ptr(), at);
     let part = large.slice(1..2);
     drop(large);
-    assert!(buffers.spare.lock().unwrap().is_empty());
+    assert_ne!(Buffer::new(pool, 1000).memory().as_ptr(), at);
     drop(part);
-    assert_eq!(buffers.take().memory().as_ptr(), at);
+    assert_eq!(Buffer::new(pool, 1000).memory().as_ptr(), at);
 }
 
 #[test]
 fn small_requests_are_copied() {
-    let buffers = Buffers::new(1000);
-    let mut buffer = buffers.take();
+    let pool = pool();
+    let mut buffer = Buffer::new(pool, 1000);
     buffer.memory()[..3].copy_from_slice(b"abc");
     let at = buffer.memory().as_ptr();
     assert_eq!(buffer.fill(3), &b"abc"[..]);
     assert_eq!(buffer.memory().as_ptr(), at);
-}
-
-#[test]
-fn few_buffers_are_kept() {
-    let buffers = Buffers::new(10);
-    let many: Vec<Buffer> = (0..SPARE + 5).map(|_| buffers.take()).collect();
-    drop(many);
-    assert_eq!(buffers.spare.lock().unwrap().len(), SPARE);
 }

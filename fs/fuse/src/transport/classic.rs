@@ -4,9 +4,10 @@ use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use forebay_direct::BufferPool;
 use nix::libc::{ENODEV, ENOENT};
 
-use super::buffer::{Buffer, Buffers};
+use super::buffer::Buffer;
 use super::{Backings, Device, Lane, Port, Received, Ticket, Transport};
 use crate::abi::{Encoded, Opcode};
 
@@ -34,12 +35,11 @@ impl Classic {
 
 impl Transport for Classic {
     fn first(&mut self, buffer_bytes: usize) -> io::Result<Box<dyn Lane>> {
-        Ok(Box::new(Descriptor::new(self.device.clone(), &Buffers::new(buffer_bytes))))
+        Ok(Box::new(Descriptor::new(self.device.clone(), buffer_bytes)))
     }
 
     fn more(&mut self, lanes: usize, buffer_bytes: usize) -> io::Result<Vec<Box<dyn Lane>>> {
-        let buffers = Buffers::new(buffer_bytes);
-        let lane = |device| Box::new(Descriptor::new(Arc::new(device), &buffers)) as Box<dyn Lane>;
+        let lane = |device| Box::new(Descriptor::new(Arc::new(device), buffer_bytes)) as Box<dyn Lane>;
         (0..lanes).map(|_| self.device.another().map(lane)).collect()
     }
 
@@ -55,8 +55,8 @@ struct Descriptor {
 }
 
 impl Descriptor {
-    fn new(device: Arc<Device>, buffers: &Arc<Buffers>) -> Self {
-        Self { device, buffer: buffers.take() }
+    fn new(device: Arc<Device>, buffer_bytes: usize) -> Self {
+        Self { device, buffer: Buffer::new(BufferPool::global(), buffer_bytes) }
     }
 }
 

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use super::threads::Threads;
 use super::uring::Uring;
-use forebay_direct::{AlignedBuffer, Pool};
+use bytes::Bytes;
+use forebay_direct::AlignedBuffer;
 
 /// What moves the bytes between memory and a drive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -27,8 +28,8 @@ pub(super) const IN_FLIGHT_MAX: usize = 128;
 /// One operation.
 #[derive(Debug)]
 pub(super) enum Io {
-    /// Write all of the buffer at a position of the file.
-    Write { at: u64, buffer: AlignedBuffer },
+    /// Write the buffer and then the payload, which is empty or starts on a block boundary, at a position of the file.
+    Write { at: u64, buffer: AlignedBuffer, payload: Bytes },
     /// Fill the buffer from a position of the file.
     Read { at: u64, buffer: AlignedBuffer },
     /// Make what was written durable.
@@ -57,10 +58,6 @@ pub(super) trait Device {
     /// The time by which it is judged how long operations take.
     fn now(&self) -> Instant {
         Instant::now()
-    }
-    /// Buffers that it reads into and writes from sooner than with others.
-    fn buffers(&self) -> Option<Pool> {
-        None
     }
 }
 

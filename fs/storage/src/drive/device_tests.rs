@@ -1,3 +1,5 @@
+use forebay_direct::BufferPool;
+
 use super::*;
 use crate::drive::polled;
 use crate::drive::uring::Extras;
@@ -42,7 +44,7 @@ fn what_is_written_is_read() {
     for (engine, mut device, _file) in engines() {
         for n in 0..300u64 {
             let buffer = AlignedBuffer::of(&[&[n as u8; 8192]]);
-            device.begin(n, Io::Write { at: n * 8192, buffer });
+            device.begin(n, Io::Write { at: n * 8192, buffer, payload: Bytes::new() });
         }
         let failure = finish(&mut *device, 300).into_iter().find_map(|completion| completion.result.err());
         assert!(failure.is_none(), "{engine}: {failure:?}");
@@ -59,29 +61,21 @@ fn what_is_written_is_read() {
 }
 
 #[test]
-fn buffers_that_the_device_knows_carry_what_others_do() {
-    const BYTES: usize = 130 * 4096 / 2;
+fn a_header_and_its_payload_are_read_back_into_registered_and_other_buffers() {
+    const BYTES: usize = 65 * 4096;
+    let pool = BufferPool::global();
     for (engine, mut device, _file) in engines() {
-        let (known, mut plain) = (device.buffers(), 0);
-        let mut buffer = || {
-            known.as_ref().and_then(|pool| pool.take(BYTES)).unwrap_or_else(|| {
-                plain += 1;
-                AlignedBuffer::zeroed(BYTES)
-            })
-        };
-        // All are held until the end, so there are not enough.
-        let mut held = Vec::new();
-        for n in 0..40_u64 {
-            let at = n * BYTES as u64;
-            device.begin(n, Io::Write { at, buffer: buffer().filled_with(&[&[n as u8 + 1; BYTES]]) });
+        for n in 1..=8_u8 {
+            let (at, head, payload) = (u64::from(n) * BYTES as u64, [n; 4096], vec![!n; BYTES - 4096]);
+            device.begin(0, Io::Write { at, buffer: AlignedBuffer::of(&[&head]), payload: pool.copy_in(&payload) });
             assert!(finish(&mut *device, 1).remove(0).result.unwrap().is_none());
-            device.begin(n, Io::Read { at, buffer: buffer() });
-            device.begin(n + 1000, Io::Read { at, buffer: buffer() });
-            held.extend(finish(&mut *device, 2).into_iter().map(|ended| (n, ended.result.unwrap().unwrap())));
+            device.begin(1, Io::Read { at, buffer: pool.take_for_overwrite(BYTES) });
+            device.begin(2, Io::Read { at, buffer: AlignedBuffer::zeroed(BYTES) });
+            for ended in finish(&mut *device, 2) {
+                let read = ended.result.unwrap().unwrap();
+                assert!(read.as_ref() == [&head[..], &payload].concat(), "{engine}, read {}", ended.id);
+            }
         }
-        assert!(held.iter().all(|(n, read)| read.as_ref() == [*n as u8 + 1; BYTES]), "{engine}");
-        let known = known.map_or(0, |_| 120 - plain);
-        assert!(plain > 0 && (known == 0 || known > 60), "{engine}: {known} known, {plain} others");
     }
 }
 
@@ -93,7 +87,7 @@ fn what_cannot_be_polled_is_used_as_ever() {
         return eprintln!("skipped: io_uring is not to be had here");
     };
     assert!(polled::try_out(&file).is_none());
-    device.begin(1, Io::Write { at: 0, buffer: AlignedBuffer::of(&[&[7; 4096]]) });
+    device.begin(1, Io::Write { at: 0, buffer: AlignedBuffer::of(&[&[7; 4096]]), payload: Bytes::new() });
     finish(&mut *device, 1).remove(0).result.unwrap();
     device.begin(2, Io::Read { at: 0, buffer: AlignedBuffer::zeroed(4096) });
     assert_eq!(finish(&mut *device, 1).remove(0).result.unwrap().unwrap().as_ref(), [7; 4096]);

@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use forebay_direct::{AlignedBuffer, Pool, Spares};
+use forebay_direct::{AlignedBuffer, BufferPool};
 use forebay_drive::{
     BLOCK, ChunkInfo, ChunkKey, ChunkPut, DriveCore, Effect, Input, OpNumber, Purpose, ReadNumber, ReadOutcome,
     Recovered, RecoveryReport, Refusal, Wanted,
@@ -102,9 +102,6 @@ pub(super) struct Engine {
     closers: Vec<Reply<()>>,
     failure: String,
     times: DeviceTimes,
-    /// Buffers that the device knows; where all are in use others do.
-    known: Option<Pool>,
-    spares: Spares,
     /// Keeps rows of the index beside the drive, if anybody does.
     rows: Option<RowWriter>,
 }
@@ -122,7 +119,6 @@ impl Engine {
         let mut engine = Self {
             path,
             core,
-            known: device.buffers(),
             device,
             inbox,
             waiting: BTreeMap::new(),
@@ -134,7 +130,6 @@ impl Engine {
             closers: Vec::new(),
             failure: String::new(),
             times: DeviceTimes::default(),
-            spares: Spares::default(),
             rows,
         };
         engine.perform(effects);
@@ -264,8 +259,7 @@ impl Engine {
             match effect {
                 Effect::Write { number, segment, offset, head, payload } => {
                     let at = self.core.layout().segment_offset(segment) + u64::from(offset);
-                    let buffer = self.buffer(head.len() + payload.len()).filled_with(&[&head, &payload]);
-                    self.begin(Errand::Write(number), Io::Write { at, buffer });
+                    self.begin(Errand::Write(number), write_record(at, &head, payload));
                 }
                 Effect::Flush => self.begin(Errand::Flush, Io::Flush),
                 Effect::Read { read, purpose, key, sequence, segment, offset, info } => {
@@ -281,12 +275,6 @@ impl Engine {
                 Effect::Done(op, result) => self.answer(op, result.map(|_| ())),
             }
         }
-    }
-
-    /// `len` bytes that are to be overwritten, all of them.
-    fn buffer(&self, len: usize) -> AlignedBuffer {
-        let known = self.known.as_ref().and_then(|pool| pool.take(len));
-        known.unwrap_or_else(|| self.spares.take(len))
     }
 
     fn begin(&mut self, errand: Errand, io: Io) {
@@ -317,12 +305,12 @@ impl Engine {
         let wanted = blocks.len() * BLOCK;
         if blocks.start == 0 {
             reading.missing = 1;
-            self.begin(Errand::Read(read, 0), Io::Read { at, buffer: self.buffer(BLOCK + wanted) });
+            self.begin(Errand::Read(read, 0), Io::Read { at, buffer: buffer(BLOCK + wanted) });
         } else {
             reading.missing = 2;
-            self.begin(Errand::Read(read, 0), Io::Read { at, buffer: self.buffer(BLOCK) });
+            self.begin(Errand::Read(read, 0), Io::Read { at, buffer: buffer(BLOCK) });
             let at = at + BLOCK as u64 * (1 + u64::from(blocks.start));
-            self.begin(Errand::Read(read, 1), Io::Read { at, buffer: self.buffer(wanted) });
+            self.begin(Errand::Read(read, 1), Io::Read { at, buffer: buffer(wanted) });
         }
         self.readings.insert(read, reading);
     }
@@ -443,6 +431,18 @@ impl Engine {
         // Who asks from now on hears at once that the drive is closed, however long it takes to let go of the device.
         self.inbox = sync_channel(0).1;
     }
+}
+
+/// `len` bytes that are to be overwritten, all of them.
+fn buffer(len: usize) -> AlignedBuffer {
+    BufferPool::global().take_for_overwrite(len)
+}
+
+/// The write of a header and its payload. The payload goes to the device from where it is, unless it is unaligned.
+fn write_record(at: u64, head: &[u8], payload: Bytes) -> Io {
+    let is_usable = payload.is_empty() || payload.as_ptr().addr().is_multiple_of(BLOCK);
+    let payload = if is_usable { payload } else { BufferPool::global().copy_in(&payload) };
+    Io::Write { at, buffer: buffer(head.len()).filled_with(&[head]), payload }
 }
 
 impl Reading {

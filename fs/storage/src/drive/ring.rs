@@ -2,25 +2,27 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 
-use forebay_direct::{AlignedBuffer, Pool};
+use forebay_direct::{AlignedBuffer, BufferPool};
 use io_uring::{IoUring, opcode, squeue, types};
 
 use super::device::IN_FLIGHT_MAX;
 
-/// Buffers that the kernel is told of, for each drive, and their size: a chunk's header and the most that it can have. That is 17 MB of
-/// locked memory.
-const BUFFERS: u16 = 64;
-const BUFFER_BYTES: usize = forebay_types::limits::CHUNK_MAX_BYTES + forebay_types::limits::BLOCK_BYTES;
+/// How much of the process's buffer pool is registered. The kernel locks it in memory, and the pool uses its front first.
+const REGISTERED_BYTES: usize = 32 << 20;
+
+/// The parts of a vectored write.
+pub(super) type Vectors = [libc::iovec; 2];
 
 pub(super) struct Ring {
     pub(super) uring: IoUring,
     fd: types::Fd,
     /// The kernel has the file in its own table, as number 0.
     knows_file: bool,
-    /// Buffers that the kernel keeps in place.
-    pub(super) buffers: Option<Pool>,
+    /// Addresses of the registered buffer, number 0; empty if there is none.
+    registered: Range<usize>,
 }
 
 impl Ring {
@@ -29,7 +31,7 @@ impl Ring {
         // One entry more than operations: the poll on the wake-up socket.
         let entries = 2 * IN_FLIGHT_MAX as u32;
         let uring = if polled { IoUring::builder().setup_iopoll().build(entries)? } else { IoUring::new(entries)? };
-        Ok(Self { uring, fd: types::Fd(file.as_raw_fd()), knows_file: false, buffers: None })
+        Ok(Self { uring, fd: types::Fd(file.as_raw_fd()), knows_file: false, registered: 0..0 })
     }
 
     /// Tells the kernel of the file, so that it does not look it up for each operation; goes on without where it does not want to know.
@@ -42,17 +44,11 @@ impl Ring {
 
     /// Has the kernel keep buffers in place; goes on without where that is more than may be locked.
     pub(super) fn register_buffers(&mut self) {
-        let pool = Pool::new(BUFFERS, BUFFER_BYTES);
-        let mut all = pool.take_all();
-        let place = |buffer: &mut AlignedBuffer| libc::iovec {
-            iov_base: buffer.as_mut().as_mut_ptr().cast(),
-            iov_len: BUFFER_BYTES,
-        };
-        let places: Vec<libc::iovec> = all.iter_mut().map(place).collect();
-        // SAFETY: the memory is there as long as the pool, which `self` has longer than the ring; where it is handed out longer than that, the
-        // kernel has no operation on it.
-        match unsafe { self.uring.submitter().register_buffers(&places) } {
-            Ok(()) => self.buffers = Some(pool),
+        let (start, len) = BufferPool::global().pin(REGISTERED_BYTES);
+        let region = libc::iovec { iov_base: start.cast(), iov_len: len };
+        // SAFETY: the process's pool is never unmapped, and pinning keeps these pages in place.
+        match unsafe { self.uring.submitter().register_buffers(&[region]) } {
+            Ok(()) => self.registered = start.addr()..start.addr() + len,
             Err(error) => tracing::debug!(%error, "io_uring goes on without registered buffers"),
         }
     }
@@ -86,14 +82,18 @@ impl Ring {
         self.uring.completion().map(|entry| (entry.user_data(), entry.result())).collect()
     }
 
-    /// To write what is left of a buffer.
-    pub(super) fn write(&self, buffer: &AlignedBuffer, done: usize, at: u64) -> squeue::Entry {
-        let rest = &buffer.as_ref()[done..];
-        let (start, len, at) = (rest.as_ptr(), rest.len() as u32, at + done as u64);
-        self.for_file(match self.place(buffer) {
-            Some(place) => opcode::WriteFixed::new(self.fd, start, len, place).offset(at).build(),
-            None => opcode::Write::new(self.fd, start, len).offset(at).build(),
-        })
+    /// To write what is left of two parts after `done` bytes. The entry points to `vectors`, which this fills in.
+    pub(super) fn write(&self, parts: [&[u8]; 2], done: usize, at: u64, vectors: &mut Vectors) -> squeue::Entry {
+        let (mut skip, mut count) = (done, 0);
+        for part in parts {
+            let rest = &part[skip.min(part.len())..];
+            skip = skip.saturating_sub(part.len());
+            if !rest.is_empty() {
+                vectors[count] = libc::iovec { iov_base: rest.as_ptr().cast_mut().cast(), iov_len: rest.len() };
+                count += 1;
+            }
+        }
+        self.for_file(opcode::Writev::new(self.fd, vectors.as_ptr(), count as u32).offset(at + done as u64).build())
     }
 
     /// To read what is missing in a buffer.
@@ -111,9 +111,10 @@ impl Ring {
         self.for_file(opcode::Fsync::new(self.fd).flags(types::FsyncFlags::DATASYNC).build())
     }
 
-    /// The buffer's number with this ring's kernel; buffers of others have none.
+    /// The number of the registered buffer, if `buffer` lies in it.
     fn place(&self, buffer: &AlignedBuffer) -> Option<u16> {
-        self.buffers.as_ref().and_then(|pool| pool.place_of(buffer))
+        let Range { start, end } = buffer.as_ref().as_ptr_range();
+        (self.registered.contains(&start.addr()) && end.addr() <= self.registered.end).then_some(0)
     }
 
     fn for_file(&self, entry: squeue::Entry) -> squeue::Entry {

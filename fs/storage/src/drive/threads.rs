@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -59,7 +59,10 @@ fn work_through(file: &File, todo: &Mutex<Receiver<(u64, Io)>>, done: &SyncSende
             return;
         };
         let result = match io {
-            Io::Write { at, buffer } => file.write_all_at(buffer.as_ref(), at).map(|()| None),
+            Io::Write { at, buffer, payload } => {
+                let mut parts = [IoSlice::new(buffer.as_ref()), IoSlice::new(&payload)];
+                forebay_direct::write_parts_at(file, &mut parts, at).map(|()| None)
+            }
             Io::Read { at, mut buffer } => file.read_exact_at(buffer.as_mut(), at).map(|()| Some(buffer)),
             Io::Flush => file.sync_data().map(|()| None),
         };

@@ -9,14 +9,14 @@ use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use forebay_direct::Pool;
 use io_uring::{opcode, types};
 
 use super::device::{Completion, Device, IN_FLIGHT_MAX, Io, Waker};
 use super::polled;
-use super::ring::Ring;
+use super::ring::{Ring, Vectors};
 
 /// User data of the poll on the wake-up socket; operations count up from 0 and never get here.
 const WAKE: u64 = u64::MAX;
@@ -34,6 +34,8 @@ pub(super) struct Extras {
 
 struct Flying {
     io: Io,
+    /// What the entry of a write points to; boxed so that it stays in place.
+    vectors: Box<Vectors>,
     /// Bytes already moved.
     done: usize,
     /// Whether it went to the ring that polls.
@@ -56,6 +58,8 @@ pub(super) struct Uring {
     woken: UnixStream,
     wake: Arc<UnixStream>,
     wake_is_armed: bool,
+    /// A wake-up is in the socket, so more of them need no system call.
+    wake_is_sent: Arc<AtomicBool>,
 }
 
 impl Uring {
@@ -82,7 +86,19 @@ impl Uring {
         woken.set_nonblocking(true)?;
         wake.set_nonblocking(true)?;
         let (flying, backlog, wake, polls) = (HashMap::new(), VecDeque::new(), Arc::new(wake), polled.is_some());
-        Ok(Self { ring, polled, polls, polling: 0, _file: file, flying, backlog, woken, wake, wake_is_armed: false })
+        Ok(Self {
+            ring,
+            polled,
+            polls,
+            polling: 0,
+            _file: file,
+            flying,
+            backlog,
+            woken,
+            wake,
+            wake_is_armed: false,
+            wake_is_sent: Arc::default(),
+        })
     }
 
     fn submit(&mut self, id: u64, mut flying: Flying) -> io::Result<()> {
@@ -90,14 +106,16 @@ impl Uring {
         let is_polled = self.polls && !matches!(flying.io, Io::Flush);
         let ring = self.polled.as_mut().filter(|_| is_polled).unwrap_or(&mut self.ring);
         let entry = match &mut flying.io {
-            Io::Write { at, buffer } => ring.write(buffer, done, *at),
+            Io::Write { at, buffer, payload } => {
+                ring.write([buffer.as_ref(), &payload[..]], done, *at, &mut flying.vectors)
+            }
             Io::Read { at, buffer } => ring.read(buffer, done, *at),
             Io::Flush => ring.flush(),
         };
         flying.polled = is_polled;
         self.flying.insert(id, flying);
         self.polling += usize::from(is_polled);
-        // SAFETY: the entry's buffer, where it has one, lies on the heap and is owned by `self.flying` until the kernel reports the
+        // SAFETY: the entry's buffers and vectors, where it has any, do not move and are owned by `self.flying` until the kernel reports the
         // operation's end; the file lives as long as `self`.
         unsafe { ring.push(&entry.user_data(id)) }
     }
@@ -132,6 +150,8 @@ impl Uring {
                 self.wake_is_armed = false;
                 let mut byte = [0; 64];
                 while self.woken.read(&mut byte).is_ok_and(|n| n == byte.len()) {}
+                // The engine looks at its inbox after this, so it sees the requests of callers that sent no wake-up.
+                self.wake_is_sent.swap(false, Ordering::AcqRel);
             } else if let Some(flying) = self.flying.remove(&id) {
                 self.end(id, flying, result, ended)?;
             }
@@ -142,7 +162,8 @@ impl Uring {
     /// An operation has ended, or has to go on.
     fn end(&mut self, id: u64, mut flying: Flying, result: i32, ended: &mut Vec<Completion>) -> io::Result<()> {
         let wanted = match &flying.io {
-            Io::Write { buffer, .. } | Io::Read { buffer, .. } => buffer.as_ref().len(),
+            Io::Write { buffer, payload, .. } => buffer.as_ref().len() + payload.len(),
+            Io::Read { buffer, .. } => buffer.as_ref().len(),
             Io::Flush => 0,
         };
         let is_refused = result == -libc::EOPNOTSUPP && flying.polled;
@@ -183,7 +204,8 @@ impl Uring {
 
 impl Device for Uring {
     fn begin(&mut self, id: u64, io: Io) {
-        self.backlog.push_back((id, Flying { io, done: 0, polled: false }));
+        let vectors = Box::new([libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 }; 2]);
+        self.backlog.push_back((id, Flying { io, vectors, done: 0, polled: false }));
     }
 
     fn wait(&mut self, most: Duration, ended: &mut Vec<Completion>) -> io::Result<()> {
@@ -203,14 +225,13 @@ impl Device for Uring {
         self.reap(ended).map(drop)
     }
 
-    fn buffers(&self) -> Option<Pool> {
-        self.polled.as_ref().unwrap_or(&self.ring).buffers.clone()
-    }
-
     fn waker(&self) -> Waker {
-        let wake = Arc::clone(&self.wake);
-        // Where the socket is full the wake-up is already on its way.
-        Arc::new(move || drop((&*wake).write(&[1])))
+        let (wake, is_sent) = (Arc::clone(&self.wake), Arc::clone(&self.wake_is_sent));
+        Arc::new(move || {
+            if !is_sent.swap(true, Ordering::AcqRel) && (&*wake).write(&[1]).is_err() {
+                is_sent.store(false, Ordering::Release);
+            }
+        })
     }
 }
 

@@ -1,0 +1,178 @@
+//! The pool's memory: one anonymous mapping, handed out in page-aligned ranges.
+//!
+//! Allocation is first fit from the lowest address, so the kernel backs only as much of the mapping as was ever in use
+//! at one time. Invariant: each byte belongs either to the free list or to exactly one [`Allocation`].
+
+use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
+use std::ptr::NonNull;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use forebay_types::limits::BLOCK_BYTES;
+use nix::sys::mman::{MapFlags, MmapAdvise, ProtFlags, madvise, mmap_anonymous, munmap};
+
+/// Trimming works in multiples of this, which every page size divides.
+const TRIM_UNIT_BYTES: usize = 2 << 20;
+
+#[derive(Debug)]
+pub(crate) struct Arena {
+    base: NonNull<u8>,
+    len: usize,
+    ranges: Mutex<Ranges>,
+    /// Length of the prefix that a device may have pinned. Locked for the whole of a trim.
+    pinned: Mutex<usize>,
+}
+
+#[derive(Debug, Default)]
+struct Ranges {
+    /// Length of each free range by its offset. No two are adjacent.
+    free: BTreeMap<usize, usize>,
+    used_bytes: usize,
+    /// End of the highest range that was handed out since the last trim.
+    touched_end: usize,
+}
+
+// SAFETY: the arena only does arithmetic on `base`; the bytes are reached through allocations, which do not overlap.
+unsafe impl Send for Arena {}
+// SAFETY: as above, and the bookkeeping is behind mutexes.
+unsafe impl Sync for Arena {}
+
+impl Arena {
+    /// Maps `bytes`, rounded down to whole blocks. The arena is empty if the kernel refuses.
+    pub fn new(bytes: usize) -> Self {
+        let wanted = NonZeroUsize::new(bytes / BLOCK_BYTES * BLOCK_BYTES);
+        let (base, len) = wanted.and_then(|len| Some((map(len)?, len.get()))).unwrap_or((NonNull::dangling(), 0));
+        let free = (len > 0).then_some((0, len)).into_iter().collect();
+        Self { base, len, ranges: Mutex::new(Ranges { free, ..Ranges::default() }), pinned: Mutex::new(0) }
+    }
+
+    pub fn base(&self) -> *mut u8 {
+        self.base.as_ptr()
+    }
+
+    pub fn capacity_bytes(&self) -> usize {
+        self.len
+    }
+
+    pub fn used_bytes(&self) -> usize {
+        self.ranges().used_bytes
+    }
+
+    fn ranges(&self) -> MutexGuard<'_, Ranges> {
+        self.ranges.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The lowest free range of at least `bytes`, if there is one.
+    pub fn allocate(self: &Arc<Self>, bytes: usize) -> Option<Allocation> {
+        let len = bytes.max(1).checked_next_multiple_of(BLOCK_BYTES)?;
+        let mut ranges = self.ranges();
+        let (&offset, &room) = ranges.free.iter().find(|(_, room)| **room >= len)?;
+        ranges.free.remove(&offset);
+        if room > len {
+            ranges.free.insert(offset + len, room - len);
+        }
+        ranges.used_bytes += len;
+        ranges.touched_end = ranges.touched_end.max(offset + len);
+        Some(Allocation { arena: Arc::clone(self), offset, len })
+    }
+
+    /// Exempts the first `bytes` from trimming for good.
+    pub fn pin(&self, bytes: usize) {
+        let mut pinned = self.pinned.lock().unwrap_or_else(PoisonError::into_inner);
+        *pinned = bytes.max(*pinned);
+    }
+
+    /// Returns the pages of free ranges beyond the first `keep_bytes` to the kernel, and says how many bytes that was.
+    pub fn trim(&self, keep_bytes: usize) -> usize {
+        // A device keeps using the old pages of a pinned range, so the process would no longer see what it transfers.
+        let pinned = self.pinned.lock().unwrap_or_else(PoisonError::into_inner);
+        let from = keep_bytes.max(*pinned).min(self.len);
+        // Out of the free list meanwhile, so that allocations do not wait for the system calls.
+        let idle = self.ranges().take_idle(from);
+        for &(offset, len) in &idle {
+            // SAFETY: the range lies in the mapping, and is in no allocation and not in the free list. Failure only
+            // leaves the pages in place.
+            let _ = unsafe { madvise(self.base.add(offset).cast(), len, MmapAdvise::MADV_DONTNEED) };
+            self.ranges().release(offset, len);
+        }
+        idle.iter().map(|(_, len)| len).sum()
+    }
+}
+
+fn map(len: NonZeroUsize) -> Option<NonNull<u8>> {
+    let access = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
+    // SAFETY: a new private mapping at an address that the kernel chooses aliases nothing.
+    let base = unsafe { mmap_anonymous(None, len, access, MapFlags::MAP_PRIVATE | MapFlags::MAP_NORESERVE) }.ok()?;
+    // SAFETY: the advice changes no content. It keeps users' data out of core dumps.
+    let _ = unsafe { madvise(base, len.get(), MmapAdvise::MADV_DONTDUMP) };
+    Some(base.cast())
+}
+
+impl Drop for Arena {
+    fn drop(&mut self) {
+        if self.len > 0 {
+            // SAFETY: this is the mapping that `new` made, and every allocation holds the arena, so none is left.
+            let _ = unsafe { munmap(self.base.cast(), self.len) };
+        }
+    }
+}
+
+impl Ranges {
+    /// Adds a range to the free list, merged with its neighbours.
+    fn release(&mut self, offset: usize, len: usize) {
+        let end = offset + len + self.free.remove(&(offset + len)).unwrap_or(0);
+        let before = self.free.range(..offset).next_back().filter(|(at, len)| **at + **len == offset);
+        let start = before.map_or(offset, |(at, _)| *at);
+        self.free.insert(start, end - start);
+    }
+
+    /// Removes from the free list, and returns, the whole trim units from `from` on that may have been touched.
+    fn take_idle(&mut self, from: usize) -> Vec<(usize, usize)> {
+        let touched_end = self.touched_end.next_multiple_of(TRIM_UNIT_BYTES);
+        let mut idle = Vec::new();
+        for (offset, len) in self.free.clone() {
+            let start = offset.max(from).next_multiple_of(TRIM_UNIT_BYTES);
+            let end = (offset + len).min(touched_end) / TRIM_UNIT_BYTES * TRIM_UNIT_BYTES;
+            if start >= end {
+                continue;
+            }
+            self.free.remove(&offset);
+            self.free
+                .extend([(offset, start - offset), (end, offset + len - end)].into_iter().filter(|left| left.1 > 0));
+            if end == touched_end {
+                self.touched_end = start;
+            }
+            idle.push((start, end - start));
+        }
+        idle
+    }
+}
+
+/// A range of an arena, free again when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Allocation {
+    arena: Arc<Arena>,
+    offset: usize,
+    len: usize,
+}
+
+impl Allocation {
+    pub fn bytes(&self) -> &[u8] {
+        // SAFETY: the range lies in the mapping, which `self.arena` keeps; anonymous memory is initialised; and only this
+        // allocation has the range.
+        unsafe { std::slice::from_raw_parts(self.arena.base().add(self.offset), self.len) }
+    }
+
+    pub fn bytes_mut(&mut self) -> &mut [u8] {
+        // SAFETY: as in `bytes`, and `&mut self` excludes every other reference to the range.
+        unsafe { std::slice::from_raw_parts_mut(self.arena.base().add(self.offset), self.len) }
+    }
+}
+
+impl Drop for Allocation {
+    fn drop(&mut self) {
+        let mut ranges = self.arena.ranges();
+        ranges.used_bytes -= self.len;
+        ranges.release(self.offset, self.len);
+    }
+}
