@@ -5,13 +5,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use forebay_cache::WriteBuffer;
-use forebay_types::{Attr, ByteRange, InodeId, Timestamp};
+use forebay_types::{Attr, ByteRange, InodeId, Timestamp, limits};
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
 use crate::ClientError;
 use crate::windows::Windows;
-use crate::write::Followers;
+use crate::write::{Followers, Prewritten};
+
+/// The table of files is split by inode into so many maps, each with its own lock.
+const TABLE_SHARDS: usize = 32;
 
 /// Changing part of a file's state.
 #[derive(Default)]
@@ -20,6 +23,12 @@ pub(crate) struct FileState {
     pub dirty: WriteBuffer,
     /// On its way to drives: still read from here.
     pub flushing: Option<Arc<WriteBuffer>>,
+    /// Stripes that hold data of `dirty` and that the next flush may commit.
+    pub prewritten: Option<Prewritten>,
+    /// Memory of the data in `dirty` that is being prewritten or has been.
+    pub prewritten_bytes: u64,
+    /// The application has overwritten prewritten data, so prewriting does not pay for this file.
+    pub overwrites: bool,
     /// When the oldest byte of `dirty` was written.
     pub dirty_since: Option<Instant>,
     /// What the shard is to be told about the bytes of `dirty`.
@@ -70,7 +79,9 @@ pub(crate) struct File {
     pub ino: InodeId,
     state: Mutex<FileState>,
     /// Held while dirty bytes go out, or the size is changed: one at a time.
-    pub flush_lock: tokio::sync::Mutex<()>,
+    pub flush_lock: Arc<tokio::sync::Mutex<()>>,
+    /// Tells a running write-back that there is more to prewrite.
+    pub dirtied: tokio::sync::Notify,
     lost: AtomicU64,
     locks_lost: AtomicU64,
     /// Held while a cold range is recalled: one at a time.
@@ -160,7 +171,19 @@ impl FileState {
         before - self.dirty.bytes()
     }
 
+    /// Memory of the dirty data that has not been sent to drives.
+    pub fn unsent_bytes(&self) -> u64 {
+        self.dirty.memory_bytes().saturating_sub(self.prewritten_bytes)
+    }
+
+    /// Takes the prewritten stripes out; dropping them gives them up.
+    pub fn take_prewritten(&mut self) -> Option<Prewritten> {
+        self.prewritten_bytes = 0;
+        self.prewritten.take()
+    }
+
     pub fn drop_dirty(&mut self) {
+        self.take_prewritten();
         self.dirty = WriteBuffer::default();
         self.dirty_since = None;
         self.touch = Touch::default();
@@ -180,7 +203,7 @@ impl FileState {
 /// Files by inode, and the dirty bytes of all of them.
 #[derive(Default)]
 pub(crate) struct Files {
-    by_ino: Mutex<FxHashMap<InodeId, Arc<File>>>,
+    by_ino: [Mutex<FxHashMap<InodeId, Arc<File>>>; TABLE_SHARDS],
     dirty_bytes: AtomicU64,
     /// When bytes of a file that was closed already could not be written back.
     failed_behind: Mutex<Option<Instant>>,
@@ -195,23 +218,24 @@ impl Files {
             Arc::new(File {
                 ino,
                 state: Mutex::default(),
-                flush_lock: tokio::sync::Mutex::default(),
+                flush_lock: Arc::default(),
+                dirtied: tokio::sync::Notify::new(),
                 lost: AtomicU64::new(0),
                 locks_lost: AtomicU64::new(0),
                 recall_lock: tokio::sync::Mutex::default(),
             })
         };
-        self.lock().entry(ino).or_insert_with(new).clone()
+        self.table(ino).entry(ino).or_insert_with(new).clone()
     }
 
     /// The file of an inode, where it is remembered.
     pub fn find(&self, ino: InodeId) -> Option<Arc<File>> {
-        self.lock().get(&ino).cloned()
+        self.table(ino).get(&ino).cloned()
     }
 
     /// Forgets a file that is neither open nor dirty.
     pub fn forget(&self, ino: InodeId) {
-        let mut files = self.lock();
+        let mut files = self.table(ino);
         let Some(file) = files.get(&ino) else { return };
         let state = file.lock();
         let idle = state.opens == 0 && state.is_clean() && state.error.is_none();
@@ -267,7 +291,11 @@ impl Files {
 
     /// Every file remembered.
     pub fn all(&self) -> Vec<Arc<File>> {
-        self.lock().values().cloned().collect()
+        let mut all = Vec::new();
+        for table in &self.by_ino {
+            all.extend(table.lock().unwrap_or_else(PoisonError::into_inner).values().cloned());
+        }
+        all
     }
 
     /// Dirty bytes of all files, those on their way included.
@@ -285,8 +313,10 @@ impl Files {
         self.dirty_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    fn lock(&self) -> MutexGuard<'_, FxHashMap<InodeId, Arc<File>>> {
-        self.by_ino.lock().unwrap_or_else(PoisonError::into_inner)
+    fn table(&self, ino: InodeId) -> MutexGuard<'_, FxHashMap<InodeId, Arc<File>>> {
+        // The low bits name the metadata shard, which all files of a directory share.
+        let number = ino.0 ^ (ino.0 >> limits::SHARD_BITS);
+        self.by_ino[number as usize % TABLE_SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,18 +1,22 @@
 //! Stripe ids allocated ahead, so that a write does not wait for one.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use forebay_types::{Cred, Geometry, LifetimeClass, ShardId, StripeId};
+use forebay_wire::chunk::{BATCH_ALLOCATION_STRIPES, CHUNKS_PER_BATCH};
 use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::{MetaReply, MutateOp};
 
 use crate::ClientError;
+use crate::cluster::Attempts;
 use crate::shard::Shards;
 use crate::stripe::WriteFailure;
 
-/// Ids asked for at once.
-const BATCH: u32 = 16;
+/// Ids allocated at once for stripes that are written one by one.
+const SINGLE_ALLOCATION_STRIPES: u32 = 16;
+/// With ids left for fewer batches than this, more are allocated.
+const LOW_BATCHES: usize = 8;
 
 /// A stripe that was taken to be written. Where this is dropped before the stripe is [named](Self::named), its shard is told that nothing will name it: who
 /// tries again writes another one, and drives have no room for both.
@@ -24,6 +28,10 @@ pub(crate) struct Unnamed {
 }
 
 impl Unnamed {
+    fn new(shards: &Shards, stripe: StripeId) -> Self {
+        Self { shards: shards.clone(), stripe: Some(stripe), settled: false }
+    }
+
     /// The map of a file names it, or somebody else sees to that.
     pub fn named(mut self) {
         self.stripe = None;
@@ -38,9 +46,10 @@ impl Unnamed {
 
 impl Drop for Unnamed {
     fn drop(&mut self) {
-        let Some(stripe) = self.stripe else { return };
+        // Without a runtime the session is ending, and the shard then reclaims the stripe by itself.
+        let (Some(stripe), Ok(runtime)) = (self.stripe, tokio::runtime::Handle::try_current()) else { return };
         let (shards, settled) = (self.shards.clone(), self.settled);
-        tokio::spawn(async move {
+        runtime.spawn(async move {
             let op = MutateOp::GiveUpStripes { stripes: vec![stripe], settled };
             if let Err(error) = shards.mutate(stripe.shard(), &Cred::ROOT, op).await {
                 tracing::debug!(%stripe, %error, "its chunks are erased when the session has ended");
@@ -51,10 +60,32 @@ impl Drop for Unnamed {
 
 type Allocated = VecDeque<(StripeId, Geometry)>;
 
+/// Ids for batches of stripes, of one shard and lifetime class.
+#[derive(Default)]
+struct BatchIds {
+    /// Each entry's stripes are in one placement group.
+    free: Mutex<VecDeque<Vec<(StripeId, Geometry)>>>,
+    /// Held during an allocation, so that concurrent batches share it.
+    allocating: tokio::sync::Mutex<()>,
+}
+
+impl BatchIds {
+    fn free(&self) -> MutexGuard<'_, VecDeque<Vec<(StripeId, Geometry)>>> {
+        self.free.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn take(&self, map: &ClusterMap) -> Option<Vec<(StripeId, Geometry)>> {
+        let mut free = self.free();
+        free.retain(|ids| map.group(ids[0].0.pg()).is_some_and(|group| group.writable));
+        free.pop_front()
+    }
+}
+
 /// Ids not used yet, by shard and lifetime class.
 #[derive(Default)]
 pub(crate) struct StripePool {
     free: Mutex<HashMap<(ShardId, LifetimeClass), Allocated>>,
+    batches: Mutex<HashMap<(ShardId, LifetimeClass), Arc<BatchIds>>>,
 }
 
 impl StripePool {
@@ -66,7 +97,48 @@ impl StripePool {
         class: LifetimeClass,
     ) -> Result<(StripeId, Geometry, Unnamed), ClientError> {
         let (stripe, geometry) = self.take_one(shards, shard, class).await?;
-        Ok((stripe, geometry, Unnamed { shards: shards.clone(), stripe: Some(stripe), settled: false }))
+        Ok((stripe, geometry, Unnamed::new(shards, stripe)))
+    }
+
+    /// One to [`CHUNKS_PER_BATCH`] stripes of one group that can be written.
+    pub async fn take_batch(
+        &self,
+        shards: &Shards,
+        shard: ShardId,
+        class: LifetimeClass,
+    ) -> Result<Vec<(StripeId, Geometry, Unnamed)>, ClientError> {
+        let (map, ids) = (shards.cluster.map().await?, self.batch_ids(shard, class));
+        let mut found = ids.take(&map);
+        if found.is_none() {
+            let turn = async { Ok(ids.allocating.lock().await) };
+            let attempts = Attempts::new(shards.cluster.options().timeout);
+            let _allocating = attempts.within("the shard allocates no stripes", turn).await?;
+            found = ids.take(&map);
+            if found.is_none() {
+                let mut fresh = allocate_batches(shards, shard, class).await?;
+                found = fresh.pop_front();
+                ids.free().extend(fresh);
+            }
+        }
+        let found = found.ok_or(ClientError::UnexpectedReply { what: "AllocateStripes" })?;
+        Ok(found.into_iter().map(|(stripe, geometry)| (stripe, geometry, Unnamed::new(shards, stripe))).collect())
+    }
+
+    /// Allocates ids for later batches if few are left.
+    pub async fn allocate_ahead(&self, shards: &Shards, shard: ShardId, class: LifetimeClass) {
+        let ids = self.batch_ids(shard, class);
+        if ids.free().len() >= LOW_BATCHES {
+            return;
+        }
+        let Ok(_allocating) = ids.allocating.try_lock() else { return };
+        match allocate_batches(shards, shard, class).await {
+            Ok(fresh) => ids.free().extend(fresh),
+            Err(error) => tracing::debug!(%shard, %error, "no stripes were allocated ahead"),
+        }
+    }
+
+    fn batch_ids(&self, shard: ShardId, class: LifetimeClass) -> Arc<BatchIds> {
+        self.batches.lock().unwrap_or_else(PoisonError::into_inner).entry((shard, class)).or_default().clone()
     }
 
     async fn take_one(
@@ -79,11 +151,7 @@ impl StripePool {
         if let Some(found) = self.take_free(shard, class, &map) {
             return Ok(found);
         }
-        let op = MutateOp::AllocateStripes { count: BATCH, class };
-        let MetaReply::Stripes { stripes, geometries } = shards.mutate(shard, &Cred::ROOT, op).await? else {
-            return Err(ClientError::UnexpectedReply { what: "AllocateStripes" });
-        };
-        let mut fresh: Allocated = stripes.into_iter().zip(geometries).collect();
+        let mut fresh: Allocated = allocate(shards, shard, class, SINGLE_ALLOCATION_STRIPES).await?.into();
         let first = fresh.pop_front().ok_or(ClientError::UnexpectedReply { what: "AllocateStripes" })?;
         let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
         free.entry((shard, class)).or_default().extend(fresh);
@@ -97,4 +165,26 @@ impl StripePool {
         queue.retain(|(stripe, _)| map.group(stripe.pg()).is_some_and(|group| group.writable));
         queue.pop_front()
     }
+}
+
+async fn allocate(
+    shards: &Shards,
+    shard: ShardId,
+    class: LifetimeClass,
+    count: u32,
+) -> Result<Vec<(StripeId, Geometry)>, ClientError> {
+    match shards.mutate(shard, &Cred::ROOT, MutateOp::AllocateStripes { count, class }).await? {
+        MetaReply::Stripes { stripes, geometries } => Ok(stripes.into_iter().zip(geometries).collect()),
+        _ => Err(ClientError::UnexpectedReply { what: "AllocateStripes" }),
+    }
+}
+
+async fn allocate_batches(
+    shards: &Shards,
+    shard: ShardId,
+    class: LifetimeClass,
+) -> Result<VecDeque<Vec<(StripeId, Geometry)>>, ClientError> {
+    let ids = allocate(shards, shard, class, BATCH_ALLOCATION_STRIPES).await?;
+    let groups = ids.chunk_by(|one, next| one.0.pg() == next.0.pg());
+    Ok(groups.flat_map(|group| group.chunks(CHUNKS_PER_BATCH)).map(<[_]>::to_vec).collect())
 }

@@ -4,25 +4,30 @@
 //! on none: they are asked in this order, and that none has it says nothing of the stripe.
 
 mod hedge;
+mod put;
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_cache::{Latecomers, Paces};
 use forebay_erasure::{Codec, Piece, ReedSolomonCodec, StripeLayout, crc};
 use forebay_net::{Peer, call_chunk};
 use forebay_types::{DriveId, Geometry, StripeId, StripeRef};
-use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest, GetChunk, PutChunk, Receipt};
+use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest, GetChunk};
 use forebay_wire::map::{ClusterMap, PlacementGroup};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::Semaphore;
+
+pub(crate) use put::WriteFailure;
 
 use crate::cluster::Attempts;
 use crate::{ClientError, Cluster};
+
+/// A client has one batch of stripes in flight for so many bytes of its dirty limit, and at least [`LEAST_BATCHES`].
+const DIRTY_BYTES_PER_BATCH: u64 = 16 << 20;
+const LEAST_BATCHES: u64 = 8;
 
 /// Reads and writes stripes.
 #[derive(Clone)]
@@ -31,6 +36,8 @@ pub(crate) struct Stripes {
     codec: Arc<ReedSolomonCodec>,
     paces: Arc<Mutex<Paces>>,
     latecomers: Arc<Mutex<Latecomers>>,
+    /// Limits the batches in flight of all files, so that many writers do not make the drives' replies time out.
+    pub batch_slots: Arc<Semaphore>,
     uses_spare: bool,
 }
 
@@ -63,40 +70,12 @@ impl From<String> for ChunkFailure {
     }
 }
 
-/// One chunk that was sent and is not durable.
-pub(crate) struct PutFailure {
-    /// Whether its drive is full.
-    full: bool,
-    /// Whether its drive has refused it: otherwise it may still come to it.
-    refused: bool,
-    pub reason: String,
-}
-
-impl From<String> for PutFailure {
-    fn from(reason: String) -> Self {
-        Self { full: false, refused: false, reason }
-    }
-}
-
-/// A stripe of which fewer than a write quorum of chunks became durable.
-#[derive(Debug)]
-pub(crate) struct WriteFailure {
-    pub error: ClientError,
-    /// Whether nothing of it is still on its way to a drive.
-    pub settled: bool,
-}
-
-impl From<ClientError> for WriteFailure {
-    /// It failed before anything was sent.
-    fn from(error: ClientError) -> Self {
-        Self { error, settled: true }
-    }
-}
-
 impl Stripes {
     pub fn new(cluster: Cluster) -> Self {
         let (codec, paces, latecomers) = (Arc::new(ReedSolomonCodec::new()), Arc::default(), Arc::default());
-        Self { cluster, codec, paces, latecomers, uses_spare: false }
+        let batches = (cluster.options().dirty_limit_bytes / DIRTY_BYTES_PER_BATCH).max(LEAST_BATCHES);
+        let batch_slots = Arc::new(Semaphore::new(batches as usize));
+        Self { cluster, codec, paces, latecomers, batch_slots, uses_spare: false }
     }
 
     /// Writes also where only room is left that is kept for what lost drives had.
@@ -106,100 +85,6 @@ impl Stripes {
 
     fn latecomers(&self) -> std::sync::MutexGuard<'_, Latecomers> {
         self.latecomers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Puts a stripe of `layout.data_bytes()` bytes on its drives. Fails, with nothing named by metadata, where fewer
-    /// than a write quorum of its chunks became durable.
-    pub async fn write(&self, id: StripeId, layout: StripeLayout, data: Bytes) -> Result<Vec<Receipt>, WriteFailure> {
-        let map = self.cluster.map().await?;
-        let geometry = layout.geometry;
-        let chunks = self.chunks(layout, data)?;
-        let Some(group) = map.group(id.pg()) else {
-            return Err(ClientError::UnexpectedReply { what: "a stripe's placement group" }.into());
-        };
-        let mut puts: FuturesUnordered<_> = chunks
-            .into_iter()
-            .zip(&group.drives)
-            .enumerate()
-            .map(|(index, (chunk, &drive))| {
-                let put = self.put(&map, (id, index as u8), geometry, drive, chunk);
-                async move { (drive, put.await) }
-            })
-            .collect();
-        let mut missing: BTreeSet<DriveId> = group.drives.iter().copied().collect();
-        let (mut receipts, mut failures, mut until) = (Vec::new(), Vec::new(), None);
-        loop {
-            let next = match until {
-                Some(until) => timeout_at(until, puts.next()).await,
-                None => Ok(puts.next().await),
-            };
-            // All have answered, or what is missing is restored later.
-            let Ok(Some((drive, put))) = next else { break };
-            missing.remove(&drive);
-            match put {
-                Ok(receipt) => receipts.push(receipt),
-                Err(failure) => failures.push(failure),
-            }
-            if until.is_none() && receipts.len() >= geometry.write_quorum() {
-                until = Some(Instant::now() + Duration::from_nanos(self.latecomers().patience(&missing)));
-            }
-        }
-        self.latecomers().note(&group.drives, &missing);
-        if !failures.is_empty() || !missing.is_empty() {
-            // By an old map every stripe would lack the same chunk.
-            self.cluster.suspect_map();
-        }
-        if receipts.len() >= geometry.write_quorum() {
-            return Ok(receipts);
-        }
-        let settled = failures.iter().all(|failure| failure.refused);
-        if failures.iter().any(|failure| failure.full) {
-            return Err(WriteFailure { error: ClientError::Posix(forebay_types::Errno::NoSpace), settled });
-        }
-        let reason = failures.into_iter().next_back().map_or_else(String::new, |failure| failure.reason);
-        let (have, need) = (receipts.len(), geometry.write_quorum());
-        Err(WriteFailure { error: ClientError::TooFewChunks { stripe: id, have, need, reason }, settled })
-    }
-
-    fn chunks(&self, layout: StripeLayout, data: Bytes) -> Result<Vec<Bytes>, ClientError> {
-        let size = layout.chunk_bytes as usize;
-        let mut chunks: Vec<Bytes> =
-            (0..usize::from(layout.geometry.data)).map(|i| data.slice(i * size..(i + 1) * size)).collect();
-        let slices: Vec<&[u8]> = chunks.iter().map(|chunk| &chunk[..]).collect();
-        let parity = self.codec.encode(layout.geometry, &slices).map_err(|error| {
-            tracing::error!(%error, "parity cannot be computed");
-            ClientError::Posix(forebay_types::Errno::Io)
-        })?;
-        chunks.extend(parity.into_iter().map(Bytes::from));
-        Ok(chunks)
-    }
-
-    /// Puts a chunk onto a drive.
-    pub async fn put(
-        &self,
-        map: &ClusterMap,
-        (stripe, index): (StripeId, u8),
-        geometry: Geometry,
-        drive: DriveId,
-        chunk: Bytes,
-    ) -> Result<Receipt, PutFailure> {
-        let peer = map.drive(drive).and_then(|d| self.cluster.host(map, d.host));
-        let peer = peer.ok_or_else(|| PutFailure::from(format!("{drive} is not in the map")))?;
-        let crcs = crc::block_crcs(&chunk);
-        let put = PutChunk { drive, stripe, index, geometry, epoch: map.epoch, crcs };
-        let request = if self.uses_spare { ChunkRequest::PutSpare(put) } else { ChunkRequest::Put(put) };
-        match call_chunk(&peer, &request, chunk, self.cluster.call_timeout()).await {
-            Ok((ChunkReply::Put(receipt), _)) => {
-                self.cluster.count_answer();
-                Ok(receipt)
-            }
-            Ok((ChunkReply::Error(error), _)) => {
-                let full = matches!(error, ChunkError::NoSpace { .. });
-                Err(PutFailure { full, refused: true, reason: error.to_string() })
-            }
-            Ok(_) => Err(format!("{drive} answered a put with something else").into()),
-            Err(error) => Err(error.to_string().into()),
-        }
     }
 
     /// Reads `len` bytes of a stripe's data from `at.offset` on: a piece of each chunk, in order. Tried again until `attempts` are over.

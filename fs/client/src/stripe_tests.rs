@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use forebay_net::{ClusterKey, Handler, PeerInfo, Role, Server};
 use forebay_types::{Geometry, LifetimeClass, ShardId, Uuid};
+use forebay_wire::chunk::{PutChunk, Receipt};
 use forebay_wire::cluster::{ClusterReply, Formation, FormingHost};
 use forebay_wire::frame::Service;
 use forebay_wire::map::{HostState, SlotMove};
@@ -39,6 +40,8 @@ pub(crate) enum Fault {
     Stalls,
     /// It takes no more chunks.
     Full,
+    /// It has room only for chunks of one block.
+    FullForLarge,
 }
 
 const FAULTS: [Fault; 6] = [Fault::Broken, Fault::Empty, Fault::Flips, Fault::Rots, Fault::WrongSums, Fault::Short];
@@ -56,17 +59,19 @@ pub(crate) struct Drives {
 }
 
 impl Drives {
-    async fn put(&self, put: PutChunk, payload: Bytes) -> ChunkReply {
+    async fn put(&self, put: PutChunk, payload: Bytes) -> Result<Receipt, ChunkError> {
         let PutChunk { drive, stripe, index, .. } = put;
         let fault = self.faults.lock().unwrap().get(&drive).copied();
         match fault {
-            Some(Fault::Full) => return ChunkReply::Error(ChunkError::NoSpace { drive }),
+            Some(Fault::Full) => return Err(ChunkError::NoSpace { drive }),
+            Some(Fault::FullForLarge) if payload.len() > BLOCK => return Err(ChunkError::NoSpace { drive }),
             Some(Fault::Stalls) => return std::future::pending().await,
             _ => {}
         }
+        crc::verify(&payload, &put.crcs).map_err(|error| ChunkError::Invalid { reason: error.to_string() })?;
         let chunk_bytes = payload.len() as u32;
         self.chunks.lock().unwrap().insert((drive, stripe, index), payload);
-        ChunkReply::Put(Receipt { drive, stripe, index, chunk_bytes, seal: [0; 16] })
+        Ok(Receipt { drive, stripe, index, chunk_bytes, seal: [0; 16] })
     }
 
     async fn answer(&self, get: &GetChunk, checked: bool) -> (ChunkReply, Bytes) {
@@ -103,7 +108,7 @@ impl Drives {
                 payload.truncate(payload.len() - BLOCK);
                 crcs.pop();
             }
-            Some(Fault::Stalls | Fault::Full) | None => {}
+            Some(Fault::Stalls | Fault::Full | Fault::FullForLarge) | None => {}
         }
         (ChunkReply::Got { crcs }, payload.into())
     }
@@ -117,7 +122,17 @@ impl Handler for Drives {
             return (forebay_wire::encode(&ClusterReply::Map(None)), Bytes::new());
         }
         let (reply, bytes) = match forebay_wire::decode::<ChunkRequest>(&body) {
-            Ok(ChunkRequest::Put(put)) => (self.put(put, payload).await, Bytes::new()),
+            Ok(ChunkRequest::Put(put)) => {
+                (self.put(put, payload).await.map_or_else(ChunkReply::Error, ChunkReply::Put), Bytes::new())
+            }
+            Ok(ChunkRequest::PutBatch { chunks, .. }) => {
+                let (mut rest, mut results) = (payload, Vec::new());
+                for put in chunks {
+                    let chunk = rest.split_to(put.crcs.len() * BLOCK);
+                    results.push(self.put(put, chunk).await);
+                }
+                (ChunkReply::PutBatch(results), Bytes::new())
+            }
             Ok(ChunkRequest::Get(get)) => self.answer(&get, false).await,
             Ok(ChunkRequest::GetChecked(get)) => {
                 self.checked.fetch_add(1, Ordering::Relaxed);
@@ -145,7 +160,7 @@ impl Bench {
         Self::with_timeout(Duration::from_millis(100)).await
     }
 
-    async fn with_timeout(timeout: Duration) -> Self {
+    pub async fn with_timeout(timeout: Duration) -> Self {
         let (key, drives) = (ClusterKey::from_bytes([1; 32]), Arc::new(Drives::default()));
         let server = Server::bind("127.0.0.1:0".parse().unwrap(), key.clone(), "all", drives.clone()).await.unwrap();
         let host = |n: u8| FormingHost {

@@ -3,6 +3,7 @@
 mod abreast;
 mod behind;
 mod pages;
+mod stream;
 mod stripes;
 mod taken;
 mod together;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_cache::{Packed, pack};
+use forebay_direct::BufferPool;
 use forebay_types::{Attr, Cred, Errno, Extent, InodeId, LeaseMode, LifetimeClass, ShardId, limits};
 use forebay_wire::meta::{MutateOp, ReadOp};
 use futures::stream::FuturesUnordered;
@@ -20,6 +22,7 @@ use futures::{FutureExt, StreamExt};
 use tokio::time::Instant;
 
 pub(crate) use behind::Followers;
+pub(crate) use stream::Prewritten;
 pub use stripes::Written;
 use taken::Taken;
 
@@ -32,8 +35,11 @@ use crate::{ClientError, namespace};
 
 /// A file with this many dirty bytes starts to write them back.
 const FLUSH_AT_BYTES: u64 = 8 << 20;
-/// A writer waits while its file has this many dirty bytes and is being written back.
-const WAIT_AT_BYTES: u64 = 32 << 20;
+/// A writer waits while its file has this part of the node's dirty limit unsent, within these bounds.
+const FILE_PART_OF_DIRTY_LIMIT: u64 = 8;
+const FILE_DIRTY_LIMIT_BYTES: (u64, u64) = (32 << 20, 128 << 20);
+/// After so many ticks of the write-back timer without dirty data, unused pages of the buffer pool are released.
+const TRIM_AFTER_TICKS: u32 = 30;
 /// Files written back side by side where all are.
 const FILES_AT_ONCE: usize = 16;
 /// Dirty bytes older than this are written back without being asked for.
@@ -114,7 +120,7 @@ impl Filesystem {
         Ok(Some(self.take_in(&mut state, offset, data.clone())))
     }
 
-    /// How much memory the file's dirty bytes take then.
+    /// How much memory the file's unsent bytes take then.
     fn take_in(&self, state: &mut FileState, offset: u64, data: Bytes) -> u64 {
         let before = state.dirty.bytes();
         state.dirty.write(offset, data);
@@ -123,7 +129,7 @@ impl Filesystem {
         state.dirty_since.get_or_insert_with(Instant::now);
         self.files.add_dirty(after);
         self.files.sub_dirty(before);
-        state.dirty.memory_bytes()
+        state.unsent_bytes()
     }
 
     /// Writes bytes that every node sees when this ends.
@@ -142,20 +148,42 @@ impl Filesystem {
         self.flush_locked(file).await
     }
 
-    async fn flush_where_much(&self, file: &Arc<File>, dirty: u64) -> Result<(), ClientError> {
-        if self.is_too_much(dirty) {
-            // Writers of a file that cannot be written back must be told, not kept taking memory.
+    async fn flush_where_much(&self, file: &Arc<File>, unsent: u64) -> Result<(), ClientError> {
+        if self.is_over_dirty_limit() {
             return self.flush_file(file).await;
         }
-        if dirty >= FLUSH_AT_BYTES && file.flush_lock.try_lock().is_ok() {
-            self.flush_behind(file.clone());
+        if unsent >= self.file_dirty_limit_bytes() {
+            file.dirtied.notify_one();
+            let lock = file.flush_lock.clone().lock_owned().await;
+            if file.lock().error.is_some() {
+                // Writers of a file that cannot be written back must be told, not kept taking memory.
+                return self.ignore_removed(file, self.flush_locked(file).await);
+            }
+            // The sender only closes. Until then the next write would find the file over its limit still.
+            let _ = self.start_write_back(file.clone(), lock).await;
+        } else if unsent >= FLUSH_AT_BYTES
+            && let Ok(lock) = file.flush_lock.clone().try_lock_owned()
+        {
+            drop(self.start_write_back(file.clone(), lock));
+        } else if unsent >= FLUSH_AT_BYTES / 2 {
+            file.dirtied.notify_one();
         }
         Ok(())
     }
 
-    /// Whether who writes to a file with so many dirty bytes has to wait until they are written back.
-    fn is_too_much(&self, dirty: u64) -> bool {
-        dirty >= WAIT_AT_BYTES || self.files.dirty_bytes() > self.shards.cluster.options().dirty_limit_bytes
+    /// Unsent bytes of one file at which its writer waits.
+    fn file_dirty_limit_bytes(&self) -> u64 {
+        let (least, most) = FILE_DIRTY_LIMIT_BYTES;
+        (self.shards.cluster.options().dirty_limit_bytes / FILE_PART_OF_DIRTY_LIMIT).clamp(least, most)
+    }
+
+    fn is_over_dirty_limit(&self) -> bool {
+        self.files.dirty_bytes() > self.shards.cluster.options().dirty_limit_bytes
+    }
+
+    /// Whether the writer of a file with so many unsent bytes has to wait.
+    fn is_too_much(&self, unsent: u64) -> bool {
+        unsent >= self.file_dirty_limit_bytes() || self.is_over_dirty_limit()
     }
 
     /// Writes a file back while its writer goes on, who is told of a failure later.
@@ -219,6 +247,7 @@ impl Filesystem {
     pub(crate) async fn write_back_old(self) {
         let mut timer = tokio::time::interval(DIRTY_AGE / 5);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut clean_ticks = 0;
         let (mut busy, mut rounds) = (BTreeSet::new(), FuturesUnordered::new());
         loop {
             tokio::select! {
@@ -227,6 +256,11 @@ impl Filesystem {
                     busy.remove(&shard);
                     continue;
                 }
+            }
+            clean_ticks = if self.files.dirty_bytes() == 0 { clean_ticks + 1 } else { 0 };
+            if clean_ticks == TRIM_AFTER_TICKS {
+                clean_ticks = 0;
+                tokio::task::spawn_blocking(|| BufferPool::global().trim());
             }
             let mut old: BTreeMap<ShardId, Vec<Arc<File>>> = BTreeMap::new();
             for file in self.files.all() {
@@ -273,7 +307,12 @@ impl Filesystem {
 
     async fn flush_file(&self, file: &Arc<File>) -> Result<(), ClientError> {
         let _one_at_a_time = file.flush_lock.lock().await;
-        match self.flush_locked(file).await {
+        self.ignore_removed(file, self.flush_locked(file).await)
+    }
+
+    /// The result of a flush, which is success if the file was closed and removed.
+    fn ignore_removed(&self, file: &File, flushed: Result<(), ClientError>) -> Result<(), ClientError> {
+        match flushed {
             // Removed while its bytes were on their way, or before that: nobody wants them.
             Err(ClientError::Posix(Errno::NoEntry)) if file.lock().opens == 0 => {
                 self.files.drop_dirty(file.ino);
@@ -297,10 +336,11 @@ impl Filesystem {
         }
     }
 
-    async fn flush_taken(&self, file: &File, taken: Taken<'_>) -> Result<(), ClientError> {
+    async fn flush_taken(&self, file: &File, mut taken: Taken<'_>) -> Result<(), ClientError> {
+        let mut prewritten = taken.prewritten.take();
         let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
         let result = loop {
-            match self.write_back(&taken).await {
+            match self.write_back(&taken, prewritten.take()).await {
                 // Slots were given to other drives while it was written.
                 Err(error @ ClientError::NotDurable { .. }) => {
                     if attempts.pause(&error).await.is_err() {
@@ -323,10 +363,10 @@ impl Filesystem {
         result
     }
 
-    async fn write_back(&self, taken: &Taken<'_>) -> Result<(), ClientError> {
+    async fn write_back(&self, taken: &Taken<'_>, mut prewritten: Option<Prewritten>) -> Result<(), ClientError> {
         let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
         loop {
-            match self.write_back_once(taken).await {
+            match self.write_back_once(taken, prewritten.take()).await {
                 // There may be room in a moment.
                 Err(error @ ClientError::Posix(Errno::Quota))
                     if self.shards.freed.is_awaited(self.shards.leases.now()) =>
@@ -338,22 +378,28 @@ impl Filesystem {
         }
     }
 
-    async fn write_back_once(&self, taken: &Taken<'_>) -> Result<(), ClientError> {
+    async fn write_back_once(&self, taken: &Taken<'_>, prewritten: Option<Prewritten>) -> Result<(), ClientError> {
         let file = taken.file;
         let map = self.shards.cluster.map().await?;
         let full = usize::from(map.geometry.data) * limits::CHUNK_MAX_BYTES;
-        let parts = pack(&taken.buffer, full);
+        let (reused, parts) = match prewritten {
+            Some(prewritten) => {
+                let mut rest = (*taken.buffer).clone();
+                (prewritten.reuse(file, &mut rest), pack(&rest, full))
+            }
+            None => (Vec::new(), pack(&taken.buffer, full)),
+        };
         let has_stripes = parts.iter().any(|part| matches!(part, Packed::Stripe(_)));
         // Only stripes are of a class, so for what is in none nobody is asked which that is.
         let class = if has_stripes { self.class_of(file).await? } else { LifetimeClass::default() };
         // Where its writer waits, its shard hears of what goes into stripes at once, so of the file before that: while its bytes are
         // on their way.
-        let for_shard = !taken.behind && has_stripes;
+        let for_shard = !taken.behind && (has_stripes || !reused.is_empty());
         let let_go = async { if for_shard { self.shards.let_go(file.ino).await } else { Ok(()) } };
         let (written, let_go) = tokio::join!(self.write_parts(file.ino, class, parts), let_go);
         let_go?;
         let mut ready = Written::default();
-        for part in written? {
+        for part in reused.into_iter().chain(written?) {
             if ready.extents.len() + part.extents.len() > limits::EXTENTS_PER_MESSAGE / 4 {
                 self.commit(taken, std::mem::take(&mut ready)).await?;
             }

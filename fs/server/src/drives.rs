@@ -16,7 +16,9 @@ use forebay_env::{Key, Kv, Prefixed};
 use forebay_meta::ReceiptKey;
 use forebay_storage::drive::{self, Drive, DriveError, IoEngine, OpenDrive, OpenError};
 use forebay_types::{DriveId, Epoch, Uuid, limits};
-use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest, DriveStats, GetChunk, PutChunk};
+use forebay_wire::chunk::{
+    CHUNKS_PER_BATCH, ChunkError, ChunkReply, ChunkRequest, DriveStats, GetChunk, PutChunk, Receipt,
+};
 use forebay_wire::map::DriveEntry;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
@@ -222,10 +224,9 @@ impl Drives {
     /// Answers a request, with bulk bytes both ways.
     pub async fn handle(&self, request: ChunkRequest, payload: Bytes) -> (ChunkReply, Bytes) {
         let reply = match request {
-            ChunkRequest::Put(put) if !self.has_room(put.drive, payload.len()) => {
-                Err(ChunkError::NoSpace { drive: put.drive })
-            }
-            ChunkRequest::Put(put) | ChunkRequest::PutSpare(put) => self.put(put, payload).await,
+            ChunkRequest::Put(put) => self.put(put, payload, false).await.map(ChunkReply::Put),
+            ChunkRequest::PutSpare(put) => self.put(put, payload, true).await.map(ChunkReply::Put),
+            ChunkRequest::PutBatch { chunks, spare } => self.put_batch(chunks, payload, spare).await,
             ChunkRequest::Get(get) => return got(self.get(get, false).await),
             ChunkRequest::GetChecked(get) => return got(self.get(get, true).await),
             ChunkRequest::Delete { drive, chunks } => self.delete(drive, chunks).await,
@@ -253,9 +254,34 @@ impl Drives {
         has_room
     }
 
-    async fn put(&self, put: PutChunk, payload: Bytes) -> Result<ChunkReply, ChunkError> {
+    /// Stores the chunks concurrently, so that they share a flush.
+    async fn put_batch(
+        &self,
+        chunks: Vec<PutChunk>,
+        mut payload: Bytes,
+        spare: bool,
+    ) -> Result<ChunkReply, ChunkError> {
+        let len = |put: &PutChunk| put.crcs.len() * limits::BLOCK_BYTES;
+        let (count, bytes) = (chunks.len(), chunks.iter().map(len).sum::<usize>());
+        if !(1..=CHUNKS_PER_BATCH).contains(&count) || bytes != payload.len() {
+            let reason = format!("a batch of {count} chunks with checksums for {bytes} of {} bytes", payload.len());
+            return Err(ChunkError::Invalid { reason });
+        }
+        let mut puts = Vec::with_capacity(count);
+        for put in chunks {
+            let chunk = payload.split_to(len(&put));
+            puts.push(self.put(put, chunk, spare));
+        }
+        Ok(ChunkReply::PutBatch(futures::future::join_all(puts).await))
+    }
+
+    /// With `spare`, the chunk may use the space that is reserved for rebuilds.
+    async fn put(&self, put: PutChunk, payload: Bytes, spare: bool) -> Result<Receipt, ChunkError> {
         let PutChunk { drive, stripe, index, geometry, epoch, crcs } = put;
         let bytes = payload.len();
+        if !spare && !self.has_room(drive, bytes) {
+            return Err(ChunkError::NoSpace { drive });
+        }
         if bytes == 0 || !bytes.is_multiple_of(limits::BLOCK_BYTES) || bytes > limits::CHUNK_MAX_BYTES {
             return Err(ChunkError::Invalid { reason: format!("a chunk of {bytes} bytes") });
         }
@@ -271,7 +297,7 @@ impl Drives {
         }
         self.working(drive)?.put(chunk).await.map_err(|error| chunk_error(drive, error))?;
         self.damage.mended(drive, key);
-        Ok(ChunkReply::Put(self.receipt_key.seal_receipt(drive, stripe, index, bytes as u32)))
+        Ok(self.receipt_key.seal_receipt(drive, stripe, index, bytes as u32))
     }
 
     async fn get(&self, get: GetChunk, checked: bool) -> Result<(Vec<u32>, Bytes), ChunkError> {

@@ -4,11 +4,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use forebay_meta::Placement;
 use forebay_types::{Geometry, LifetimeClass, PgId};
+use forebay_wire::chunk::{BATCH_ALLOCATION_STRIPES, CHUNKS_PER_BATCH};
 use forebay_wire::meta::MetaError;
 
 use crate::peers::SharedMap;
 
-/// Round robin over the writable groups of the newest map.
+/// Round robin over the writable groups of the newest map. A large allocation gets several stripes of each group in a
+/// row, so that the client can send a drive their chunks in one request.
 pub(crate) struct MapPlacement {
     map: SharedMap,
     turn: AtomicUsize,
@@ -27,9 +29,10 @@ impl Placement for MapPlacement {
         if writable.is_empty() {
             return Err(MetaError::NoPlacement);
         }
-        let first = self.turn.fetch_add(count as usize, Ordering::Relaxed);
+        let in_a_row = if count >= BATCH_ALLOCATION_STRIPES { CHUNKS_PER_BATCH } else { 1 };
+        let first = self.turn.fetch_add((count as usize).div_ceil(in_a_row), Ordering::Relaxed);
         Ok((0..count as usize)
-            .map(|n| writable[first.wrapping_add(n) % writable.len()])
+            .map(|n| writable[first.wrapping_add(n / in_a_row) % writable.len()])
             .map(|group| (group.id, group.geometry))
             .collect())
     }

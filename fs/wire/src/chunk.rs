@@ -4,8 +4,13 @@
 //! each block travels in the body and is checked by the receiver, whichever way the bytes go. A drive sends what it has, with the
 //! sums that were written: who finds that they do not fit has the drive look ([`ChunkRequest::GetChecked`]).
 
-use forebay_types::{DeviceTimes, DriveId, Epoch, Geometry, PgId, StripeId};
+use forebay_types::{DeviceTimes, DriveId, Epoch, Geometry, PgId, StripeId, limits};
 use serde::{Deserialize, Serialize};
+
+/// Most chunks of a [`ChunkRequest::PutBatch`]: as many of the largest as fit into one payload.
+pub const CHUNKS_PER_BATCH: usize = limits::PAYLOAD_MAX_BYTES / limits::CHUNK_MAX_BYTES;
+/// An allocation of at least so many stripes is for batches: each [`CHUNKS_PER_BATCH`] in a row share a placement group.
+pub const BATCH_ALLOCATION_STRIPES: u32 = 64;
 
 /// What a drive can be asked.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -40,6 +45,14 @@ pub enum ChunkRequest {
     /// [`Self::Put`] also where only room is left that is kept for restoring what was on lost drives
     /// ([`spare_percent`](crate::map::Settings::spare_percent)): for that, and for what wins room.
     PutSpare(PutChunk),
+    /// Store up to [`CHUNKS_PER_BATCH`] chunks, each of which succeeds or fails by itself; answered when all have. The
+    /// payload is the chunks one after the other, each with one block per checksum.
+    PutBatch {
+        /// The chunks.
+        chunks: Vec<PutChunk>,
+        /// Whether each is a [`Self::PutSpare`] instead of a [`Self::Put`].
+        spare: bool,
+    },
 }
 
 /// A chunk to store.
@@ -97,6 +110,8 @@ pub enum ChunkReply {
     Stats(Vec<DriveStats>),
     /// Refused.
     Error(ChunkError),
+    /// The result of each chunk of a batch, in order.
+    PutBatch(Vec<Result<Receipt, ChunkError>>),
 }
 
 /// A drive's word that a chunk is durable, sealed with the cluster's key: metadata names no bytes without it.

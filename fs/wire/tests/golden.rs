@@ -346,6 +346,7 @@ fn chunk_messages() {
         epoch: Epoch(12),
         crcs: vec![1, u32::MAX],
     };
+    check("chunk-put-batch", &ChunkRequest::PutBatch { chunks: vec![put.clone(); 2], spare: true });
     check("chunk-put", &ChunkRequest::Put(put));
     let get = GetChunk { drive: DriveId(2), stripe: stripe(), index: 0, first_block: 3, blocks: 61 };
     check("chunk-get", &ChunkRequest::Get(get.clone()));
@@ -353,6 +354,8 @@ fn chunk_messages() {
     let list = ChunkRequest::List { drive: DriveId(2), epoch: Epoch(12), after: Some((stripe(), 5)), limit: 4096 };
     check("chunk-list", &list);
     check("chunk-receipt", &ChunkReply::Put(receipt()));
+    let results = vec![Ok(receipt()), Err(ChunkError::NoSpace { drive: DriveId(2) })];
+    check("chunk-receipts", &ChunkReply::PutBatch(results));
     let corrupt = ChunkError::Corrupt { drive: DriveId(2), stripe: stripe(), index: 0, block: 3 };
     check("chunk-corrupt", &ChunkReply::Error(corrupt));
 }

@@ -1,6 +1,6 @@
 //! Parts of one piece of work, carried out by as many threads as there are.
 
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 
 use crate::ClientError;
 
@@ -26,18 +26,22 @@ pub(super) async fn abreast<P, T: Send + 'static, F: Future<Output = Result<T, C
         {
             under_way.spawn(async move { (place, part.await) });
         }
-        match under_way.join_next().await {
-            Some(Ok((place, result))) => done.push((place, result?)),
-            Some(Err(ended)) => match ended.try_into_panic() {
-                Ok(panic) => std::panic::resume_unwind(panic),
-                // The whole runtime ends, and this with it.
-                Err(_) => std::future::pending().await,
-            },
-            None => break,
-        }
+        let Some(ended) = under_way.join_next().await else { break };
+        let (place, result) = task_result(ended).await;
+        done.push((place, result?));
     }
     done.sort_unstable_by_key(|(place, _)| *place);
     Ok(done.into_iter().map(|(_, result)| result).collect())
+}
+
+/// What a task returned; its panic goes on in the caller.
+pub(super) async fn task_result<T>(ended: Result<T, JoinError>) -> T {
+    match ended.map_err(JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The whole runtime ends, and this with it.
+        Err(Err(_)) => std::future::pending().await,
+    }
 }
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! Bytes to drives: what is small goes inline, the rest into stripes.
 
 use bytes::Bytes;
-use forebay_cache::{Laid, Packed, Run, WriteBuffer, lay_out, pack};
+use forebay_cache::{Laid, Packed, Run, WriteBuffer, join, lay_out, lay_out_pieces, pack};
+use forebay_direct::BufferPool;
+use forebay_erasure::LayoutError;
 use forebay_types::{ByteRange, Codec, Errno, Extent, Geometry, InodeId, LifetimeClass, Location, StripeId, limits};
-use forebay_wire::chunk::Receipt;
+use forebay_wire::chunk::{CHUNKS_PER_BATCH, Receipt};
 
 use super::abreast::abreast;
 use crate::ClientError;
@@ -11,8 +13,8 @@ use crate::cluster::Attempts;
 use crate::filesystem::Filesystem;
 use crate::pool::Unnamed;
 
-/// Stripes of one file under way at once.
-const STRIPES_AT_ONCE: usize = 8;
+/// Batches of one file in flight at once: 32 stripes.
+pub(super) const BATCHES_AT_ONCE: usize = 8;
 /// After so many stripes that found full drives the filesystem counts as full.
 const FULL_STRIPES: u32 = 3;
 
@@ -40,6 +42,37 @@ impl From<Extent> for Written {
     }
 }
 
+/// A unit of work for one task.
+enum Job {
+    Single(Packed),
+    /// The runs of each of [`CHUNKS_PER_BATCH`] stripes.
+    Batch(Vec<Vec<Run>>),
+}
+
+/// Stripes in batches; the parts that fill no batch go one by one.
+fn jobs(parts: Vec<Packed>) -> Vec<Job> {
+    let (mut jobs, mut batch) = (Vec::new(), Vec::new());
+    for part in parts {
+        match part {
+            Packed::Stripe(runs) => batch.push(runs),
+            Packed::Inline(_) => jobs.push(Job::Single(part)),
+        }
+        if batch.len() == CHUNKS_PER_BATCH {
+            jobs.push(Job::Batch(std::mem::take(&mut batch)));
+        }
+    }
+    jobs.extend(batch.into_iter().map(|runs| Job::Single(Packed::Stripe(runs))));
+    jobs
+}
+
+/// How long the data of one stripe is still retried.
+#[derive(Clone, Copy)]
+struct Retries {
+    attempts: Attempts,
+    /// Stripes that found full drives.
+    full: u32,
+}
+
 impl Filesystem {
     /// Puts parts of a file's bytes where they belong, several at once.
     pub(super) async fn write_parts(
@@ -48,55 +81,121 @@ impl Filesystem {
         class: LifetimeClass,
         parts: Vec<Packed>,
     ) -> Result<Vec<Written>, ClientError> {
-        let write = |part| {
+        let write = |job| {
             let this = self.clone();
-            async move { this.write_part(ino, class, part).await }
+            async move { this.write_job(ino, class, job).await }
         };
-        abreast(parts, STRIPES_AT_ONCE, write).await
+        Ok(abreast(jobs(parts), BATCHES_AT_ONCE, write).await?.into_iter().flatten().collect())
     }
 
-    async fn write_part(&self, ino: InodeId, class: LifetimeClass, part: Packed) -> Result<Written, ClientError> {
-        match part {
-            Packed::Inline(runs) => {
+    async fn write_job(&self, ino: InodeId, class: LifetimeClass, job: Job) -> Result<Vec<Written>, ClientError> {
+        let retries = Retries { attempts: Attempts::new(self.shards.cluster.options().timeout), full: 0 };
+        match job {
+            Job::Single(Packed::Inline(runs)) => {
                 let extents = runs.into_iter().flat_map(inline_extents).collect();
-                Ok(Written { extents, ..Written::default() })
+                Ok(vec![Written { extents, ..Written::default() }])
             }
-            Packed::Stripe(runs) => self.write_runs(ino, class, runs).await,
+            Job::Single(Packed::Stripe(runs)) => Ok(vec![self.write_runs(ino, class, runs, retries).await?]),
+            Job::Batch(stripes) => self.write_batch(ino, class, stripes, retries).await,
         }
+    }
+
+    /// Writes stripes of one placement group with one request per drive. Data whose stripe fails, or does not hold all
+    /// of it, continues in stripes of its own.
+    async fn write_batch(
+        &self,
+        ino: InodeId,
+        class: LifetimeClass,
+        stripes: Vec<Vec<Run>>,
+        retries: Retries,
+    ) -> Result<Vec<Written>, ClientError> {
+        let codec = self.shards.cluster.map().await?.compression(self.id()).codec();
+        let ids = self.pool.take_batch(&self.shards, ino.shard(), class).await?;
+        let (mut stripes, mut batch, mut sent) = (stripes.into_iter(), Vec::new(), Vec::new());
+        for ((id, geometry, stripe), runs) in ids.into_iter().zip(&mut stripes) {
+            let (now, later) = split(runs, usize::from(geometry.data) * limits::CHUNK_MAX_BYTES);
+            let (data, extents) =
+                lay_out_pieces(id, geometry, std::slice::from_ref(&now), codec).map_err(bad_layout)?;
+            batch.push((id, data));
+            sent.push((stripe, extents, now, later));
+        }
+        let send = async {
+            let slot = async { Ok(self.stripes.batch_slots.acquire().await) };
+            let _slot = retries.attempts.within("the drives do not finish earlier writes", slot).await?;
+            self.stripes.write_batch(batch).await
+        };
+        let (results, ()) = tokio::join!(send, self.pool.allocate_ahead(&self.shards, ino.shard(), class));
+        let mut done = Vec::new();
+        let mut left: Vec<(Vec<Run>, Option<ClientError>)> = stripes.map(|runs| (runs, None)).collect();
+        for ((stripe, extents, now, later), result) in sent.into_iter().zip(results?) {
+            match result {
+                Ok(receipts) => {
+                    done.push(Written {
+                        extents: extents.into_iter().flatten().collect(),
+                        receipts,
+                        stripes: vec![stripe],
+                    });
+                    left.extend((!later.is_empty()).then_some((later, None)));
+                }
+                Err(failure) => left.push((now.into_iter().chain(later).collect(), Some(stripe.refused(failure)))),
+            }
+        }
+        let mut rest = Vec::new();
+        for (runs, error) in left {
+            rest.push(async move {
+                let mut retries = retries;
+                if let Some(error) = error {
+                    self.before_retry(&mut retries, error).await?;
+                }
+                self.write_runs(ino, class, runs, retries).await
+            });
+        }
+        done.extend(futures::future::try_join_all(rest).await?);
+        Ok(done)
     }
 
     /// Writes runs into one stripe, or into several where the group of the day has narrower ones. Stripes that too few
     /// drives took are given up, and others allocated, until the deadline, or until the drives of several are full.
-    async fn write_runs(&self, ino: InodeId, class: LifetimeClass, runs: Vec<Run>) -> Result<Written, ClientError> {
-        let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
+    async fn write_runs(
+        &self,
+        ino: InodeId,
+        class: LifetimeClass,
+        runs: Vec<Run>,
+        mut retries: Retries,
+    ) -> Result<Written, ClientError> {
         let codec = self.shards.cluster.map().await?.compression(self.id()).codec();
-        let mut full = 0;
         let mut rest = runs;
         let mut done = Written::default();
         while !rest.is_empty() {
             let (id, geometry, stripe) = self.pool.take(&self.shards, ino.shard(), class).await?;
             let (now, later) = split(rest, usize::from(geometry.data) * limits::CHUNK_MAX_BYTES);
-            let laid = laid_out(id, geometry, std::slice::from_ref(&now), codec)?;
-            match self.stripes.write(id, laid.layout, laid.data).await {
+            let (data, extents) =
+                lay_out_pieces(id, geometry, std::slice::from_ref(&now), codec).map_err(bad_layout)?;
+            match self.stripes.write_pieces(id, data).await {
                 Ok(receipts) => {
-                    done.extents.extend(laid.extents.into_iter().flatten());
+                    done.extents.extend(extents.into_iter().flatten());
                     done.receipts.extend(receipts);
                     done.stripes.push(stripe);
                     rest = later;
                 }
                 Err(failure) => {
-                    let error = stripe.refused(failure);
-                    full += u32::from(matches!(error, ClientError::Posix(Errno::NoSpace)));
-                    if full >= FULL_STRIPES {
-                        return Err(error);
-                    }
-                    attempts.pause(&error).await.map_err(|_| error)?;
-                    attempts.refresh(&self.shards.cluster).await;
+                    self.before_retry(&mut retries, stripe.refused(failure)).await?;
                     rest = now.into_iter().chain(later).collect();
                 }
             }
         }
         Ok(done)
+    }
+
+    /// Pauses and refreshes the map after a stripe failed with `error`; returns that error if no retry is left.
+    async fn before_retry(&self, retries: &mut Retries, error: ClientError) -> Result<(), ClientError> {
+        retries.full += u32::from(matches!(error, ClientError::Posix(Errno::NoSpace)));
+        if retries.full >= FULL_STRIPES {
+            return Err(error);
+        }
+        retries.attempts.pause(&error).await.map_err(|_| error)?;
+        retries.attempts.refresh(&self.shards.cluster).await;
+        Ok(())
     }
 
     /// Puts bytes of a file on drives without naming them in its map yet: little goes inline, more into stripes of
@@ -153,17 +252,17 @@ pub(super) fn laid_out(
     files: &[Vec<Run>],
     codec: Option<Codec>,
 ) -> Result<Laid, ClientError> {
-    lay_out(stripe, geometry, files, codec).map_err(|error| {
-        tracing::error!(%error, "a stripe cannot be laid out");
-        ClientError::Posix(Errno::Io)
-    })
+    lay_out(stripe, geometry, files, codec).map_err(bad_layout)
+}
+
+fn bad_layout(error: LayoutError) -> ClientError {
+    tracing::error!(%error, "a stripe cannot be laid out");
+    ClientError::Posix(Errno::Io)
 }
 
 fn inline_extents(run: Run) -> Vec<Extent> {
-    let data: Bytes = match <[Bytes; 1]>::try_from(run.pieces) {
-        Ok([one]) => one,
-        Err(pieces) => pieces.concat().into(),
-    };
+    // Metadata caches keep inline data for long.
+    let data = BufferPool::global().copy_out(join(run.pieces));
     vec![Extent { range: ByteRange::new(run.file_offset, data.len() as u64), location: Location::Inline(data) }]
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use forebay_cache::WriteBuffer;
 use tokio::time::Instant;
 
+use super::Prewritten;
 use crate::file::{File, Touch};
 use crate::filesystem::Filesystem;
 
@@ -19,6 +20,8 @@ pub(super) struct Taken<'a> {
     pub behind: bool,
     /// Times the file's lease had been lost when they were taken.
     pub lost: u64,
+    /// Stripes that may already hold some of them.
+    pub prewritten: Option<Prewritten>,
     done: bool,
 }
 
@@ -31,13 +34,14 @@ impl Filesystem {
         }
         let behind = self.shards.cluster.options().delegate && state.opens == 0;
         let buffer = Arc::new(state.dirty.take_below(end));
+        let prewritten = state.take_prewritten();
         state.flushing = Some(buffer.clone());
         state.flushing_touch = state.touch;
         if state.dirty.is_empty() {
             state.drop_dirty();
         }
         let (touch, lost) = (state.flushing_touch, file.times_lost());
-        Some(Taken { fs: self, file, buffer, touch, behind, lost, done: false })
+        Some(Taken { fs: self, file, buffer, touch, behind, lost, prewritten, done: false })
     }
 }
 

@@ -31,3 +31,4 @@ mod scrub;
 mod shared_stripes;
 mod split;
 mod stats;
+mod streaming;

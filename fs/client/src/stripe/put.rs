@@ -1,0 +1,243 @@
+//! Writing stripes: parity, one request per drive, and the wait for a write quorum.
+//!
+//! Up to [`CHUNKS_PER_BATCH`] stripes of one placement group form a batch, and each drive gets its chunks of all of them
+//! in one request. Every stripe still has its own receipts, and succeeds or fails by itself.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use forebay_cache::{StripePieces, slices};
+use forebay_direct::{BufferPool, PoolBuffer};
+use forebay_erasure::{StripeLayout, crc};
+use forebay_net::call_chunk;
+use forebay_types::{DriveId, Errno, Geometry, StripeId};
+use forebay_wire::chunk::{CHUNKS_PER_BATCH, ChunkError, ChunkReply, ChunkRequest, PutChunk, Receipt};
+use forebay_wire::map::ClusterMap;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, timeout_at};
+
+use super::Stripes;
+use crate::ClientError;
+
+/// One chunk that was sent and is not durable.
+#[derive(Clone)]
+pub(crate) struct PutFailure {
+    /// Whether its drive is full.
+    full: bool,
+    /// Whether its drive has refused it: otherwise it may still come to it.
+    refused: bool,
+    pub reason: String,
+}
+
+impl From<String> for PutFailure {
+    fn from(reason: String) -> Self {
+        Self { full: false, refused: false, reason }
+    }
+}
+
+impl From<ChunkError> for PutFailure {
+    fn from(error: ChunkError) -> Self {
+        Self { full: matches!(error, ChunkError::NoSpace { .. }), refused: true, reason: error.to_string() }
+    }
+}
+
+/// A stripe of which fewer than a write quorum of chunks became durable.
+#[derive(Debug)]
+pub(crate) struct WriteFailure {
+    pub error: ClientError,
+    /// Whether nothing of it is still on its way to a drive.
+    pub settled: bool,
+}
+
+impl From<ClientError> for WriteFailure {
+    /// It failed before anything was sent.
+    fn from(error: ClientError) -> Self {
+        Self { error, settled: true }
+    }
+}
+
+/// The drives' replies for one stripe.
+#[derive(Clone, Default)]
+struct Replies {
+    receipts: Vec<Receipt>,
+    failures: Vec<PutFailure>,
+}
+
+impl Replies {
+    fn result(self, stripe: StripeId, need: usize) -> Result<Vec<Receipt>, WriteFailure> {
+        let Self { receipts, failures } = self;
+        if receipts.len() >= need {
+            return Ok(receipts);
+        }
+        let settled = failures.iter().all(|failure| failure.refused);
+        if failures.iter().any(|failure| failure.full) {
+            return Err(WriteFailure { error: ClientError::Posix(Errno::NoSpace), settled });
+        }
+        let reason = failures.into_iter().next_back().map_or_else(String::new, |failure| failure.reason);
+        Err(WriteFailure { error: ClientError::TooFewChunks { stripe, have: receipts.len(), need, reason }, settled })
+    }
+}
+
+impl Stripes {
+    /// Puts a stripe of `layout.data_bytes()` bytes on its drives. Fails, with nothing named by metadata, where fewer
+    /// than a write quorum of its chunks became durable.
+    pub async fn write(&self, id: StripeId, layout: StripeLayout, data: Bytes) -> Result<Vec<Receipt>, WriteFailure> {
+        self.write_pieces(id, StripePieces { layout, pieces: vec![data] }).await
+    }
+
+    /// [`Self::write`] of data that is in several buffers.
+    pub async fn write_pieces(&self, id: StripeId, data: StripePieces) -> Result<Vec<Receipt>, WriteFailure> {
+        self.write_batch(vec![(id, data)]).await?.remove(0)
+    }
+
+    /// Writes 1 to [`CHUNKS_PER_BATCH`] stripes of one placement group, and returns the result of each in order. The
+    /// outer error means that nothing was sent.
+    pub async fn write_batch(
+        &self,
+        stripes: Vec<(StripeId, StripePieces)>,
+    ) -> Result<Vec<Result<Vec<Receipt>, WriteFailure>>, ClientError> {
+        let map = self.cluster.map().await?;
+        let (pg, geometry) = (stripes[0].0.pg(), stripes[0].1.layout.geometry);
+        let fits = |(id, data): &(StripeId, StripePieces)| id.pg() == pg && data.layout.geometry == geometry;
+        let is_batch = stripes.len() <= CHUNKS_PER_BATCH && stripes.iter().all(fits);
+        let Some(group) = map.group(pg).filter(|_| is_batch) else {
+            return Err(ClientError::UnexpectedReply { what: "a stripe's placement group" });
+        };
+        let payloads = self.payloads(geometry, &stripes)?;
+        let sizes: Vec<(StripeId, usize)> =
+            stripes.into_iter().map(|(id, data)| (id, data.layout.chunk_bytes as usize)).collect();
+        let mut puts = FuturesUnordered::new();
+        for (index, (payload, &drive)) in payloads.into_iter().zip(&group.drives).enumerate() {
+            let put = self.put_chunks(&map, (drive, index as u8), geometry, &sizes, payload);
+            puts.push(async move { (drive, put.await) });
+        }
+        let mut missing: BTreeSet<DriveId> = group.drives.iter().copied().collect();
+        let (mut replies, mut until) = (vec![Replies::default(); sizes.len()], None);
+        loop {
+            let next = match until {
+                Some(until) => timeout_at(until, puts.next()).await,
+                None => Ok(puts.next().await),
+            };
+            // All have answered, or what is missing is restored later.
+            let Ok(Some((drive, results))) = next else { break };
+            missing.remove(&drive);
+            for (stripe, result) in replies.iter_mut().zip(results) {
+                match result {
+                    Ok(receipt) => stripe.receipts.push(receipt),
+                    Err(failure) => stripe.failures.push(failure),
+                }
+            }
+            if until.is_none() && replies.iter().all(|stripe| stripe.receipts.len() >= geometry.write_quorum()) {
+                until = Some(Instant::now() + Duration::from_nanos(self.latecomers().patience(&missing)));
+            }
+        }
+        self.latecomers().note(&group.drives, &missing);
+        if !missing.is_empty() || replies.iter().any(|stripe| !stripe.failures.is_empty()) {
+            // By an old map every stripe would lack the same chunk.
+            self.cluster.suspect_map();
+        }
+        Ok(replies
+            .into_iter()
+            .zip(&sizes)
+            .map(|(stripe, (id, _))| stripe.result(*id, geometry.write_quorum()))
+            .collect())
+    }
+
+    /// For each slot of the group, data first: its chunk of every stripe, one after the other.
+    fn payloads(&self, geometry: Geometry, stripes: &[(StripeId, StripePieces)]) -> Result<Vec<Bytes>, ClientError> {
+        let failed = |reason: String| {
+            tracing::error!(reason, "parity cannot be computed");
+            ClientError::Posix(Errno::Io)
+        };
+        let sizes = || stripes.iter().map(|(_, data)| data.layout.chunk_bytes as usize);
+        let mut payloads = Vec::with_capacity(geometry.width());
+        for index in 0..usize::from(geometry.data) {
+            let mut pieces = Vec::new();
+            for ((id, data), size) in stripes.iter().zip(sizes()) {
+                let chunk = slices(&data.pieces, index * size..(index + 1) * size);
+                pieces.extend(chunk.ok_or_else(|| failed(format!("{id} has less data than its layout")))?);
+            }
+            payloads.push(gather(pieces));
+        }
+        let mut parity: Vec<PoolBuffer> =
+            (0..geometry.parity).map(|_| BufferPool::global().take(sizes().sum())).collect();
+        let mut at = 0;
+        for size in sizes() {
+            let data: Vec<&[u8]> = payloads.iter().map(|payload| &payload[at..at + size]).collect();
+            let mut chunks: Vec<&mut [u8]> = parity.iter_mut().map(|buffer| &mut buffer.unfilled()[..size]).collect();
+            self.codec.encode_into(geometry, &data, &mut chunks).map_err(|error| failed(error.to_string()))?;
+            parity.iter_mut().for_each(|buffer| buffer.advance(size));
+            at += size;
+        }
+        payloads.extend(parity.into_iter().map(PoolBuffer::freeze));
+        Ok(payloads)
+    }
+
+    /// Puts a chunk onto a drive.
+    pub async fn put(
+        &self,
+        map: &ClusterMap,
+        (stripe, index): (StripeId, u8),
+        geometry: Geometry,
+        drive: DriveId,
+        chunk: Bytes,
+    ) -> Result<Receipt, PutFailure> {
+        let sizes = [(stripe, chunk.len())];
+        self.put_chunks(map, (drive, index), geometry, &sizes, chunk).await.remove(0)
+    }
+
+    /// Sends a drive chunk `index` of each stripe in one request, and returns one result per stripe. `sizes` cuts the payload.
+    async fn put_chunks(
+        &self,
+        map: &ClusterMap,
+        (drive, index): (DriveId, u8),
+        geometry: Geometry,
+        sizes: &[(StripeId, usize)],
+        payload: Bytes,
+    ) -> Vec<Result<Receipt, PutFailure>> {
+        let all_fail = |failure: PutFailure| vec![Err(failure); sizes.len()];
+        let Some(peer) = map.drive(drive).and_then(|d| self.cluster.host(map, d.host)) else {
+            return all_fail(format!("{drive} is not in the map").into());
+        };
+        let (mut chunks, mut at) = (Vec::with_capacity(sizes.len()), 0);
+        for &(stripe, size) in sizes {
+            let crcs = crc::block_crcs(&payload[at..at + size]);
+            chunks.push(PutChunk { drive, stripe, index, geometry, epoch: map.epoch, crcs });
+            at += size;
+        }
+        let request = match <[PutChunk; 1]>::try_from(chunks) {
+            Ok([put]) if self.uses_spare => ChunkRequest::PutSpare(put),
+            Ok([put]) => ChunkRequest::Put(put),
+            Err(chunks) => ChunkRequest::PutBatch { chunks, spare: self.uses_spare },
+        };
+        let results = match call_chunk(&peer, &request, payload, self.cluster.call_timeout()).await {
+            Ok((ChunkReply::Put(receipt), _)) if sizes.len() == 1 => vec![Ok(receipt)],
+            Ok((ChunkReply::PutBatch(results), _)) if results.len() == sizes.len() => results,
+            Ok((ChunkReply::Error(error), _)) => return all_fail(error.into()),
+            Ok(_) => return all_fail(format!("{drive} answered a put with something else").into()),
+            Err(error) => return all_fail(error.to_string().into()),
+        };
+        if results.iter().any(Result::is_ok) {
+            self.cluster.count_answer();
+        }
+        results.into_iter().map(|result| result.map_err(PutFailure::from)).collect()
+    }
+}
+
+/// The pieces one after the other: in a buffer of the pool, unless there is only one.
+fn gather(pieces: Vec<Bytes>) -> Bytes {
+    match <[Bytes; 1]>::try_from(pieces) {
+        Ok([one]) => one,
+        Err(pieces) => {
+            let mut buffer = BufferPool::global().take(pieces.iter().map(Bytes::len).sum());
+            pieces.iter().for_each(|piece| buffer.extend_from_slice(piece));
+            buffer.freeze()
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "put_tests.rs"]
+mod tests;
