@@ -46,6 +46,10 @@ PriorityFlags=ACCRUE_ALWAYS
 # job_submit.lua lies beside slurm.conf: `forebay-site gen job_submit`.
 JobSubmitPlugins=lua
 JobRequeue=1
+# Records how jobs end while the stager is stopped, so the epilog program must be on the controller too. A site with a
+# JobCompType of its own keeps that; the stager then asks sacct.
+JobCompType=jobcomp/script
+JobCompLoc={libexec}/epilog
 "
     )
 }

@@ -30,6 +30,8 @@ fn slurm_conf_has_what_the_hooks_need() {
         ("SchedulerParameters", "nohold_on_prolog_fail"),
         ("JobSubmitPlugins", "lua"),
         ("JobRequeue", "1"),
+        ("JobCompType", "jobcomp/script"),
+        ("JobCompLoc", "/opt/fb/epilog"),
     ] {
         assert_eq!(keys.get(key), Some(&value), "{text}");
     }

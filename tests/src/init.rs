@@ -23,6 +23,7 @@ use nix::unistd::Pid;
 
 use crate::error::{Context, LabError};
 use crate::node::User;
+use crate::slurm_release;
 use crate::spec::{self, NodeSpec};
 
 const NO_DATA: Option<&str> = None;
@@ -31,7 +32,9 @@ const NO_DATA: Option<&str> = None;
 pub fn hub(state: &Path) -> Result<(), LabError> {
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET).context(|| "make the hub's namespaces".to_owned())?;
     private_mounts()?;
-    drop_foreign_mounts(&[state.to_owned(), crate::paths::build_dir()]);
+    let mut needed = vec![state.to_owned(), crate::paths::build_dir()];
+    needed.extend(slurm_tree(state));
+    drop_foreign_mounts(&needed);
     tell_ready()?;
     reap(true)
 }
@@ -71,7 +74,11 @@ pub fn node(state: &Path, name: &str) -> Result<(), LabError> {
     let home = node.state.join("home");
     bind(&home, Path::new("/home"))?;
     etc(&node, &dir)?;
-    sbin(&dir)?;
+    let slurm = slurm_tree(state);
+    sbin(&dir, slurm.as_deref())?;
+    if let Some(tree) = &slurm {
+        replace_slurm(tree, &dir)?;
+    }
     for (target, mode) in [("/mnt", "755"), ("/tmp", "1777"), ("/dev/shm", "1777")] {
         tmpfs(Path::new(target), mode)?;
     }
@@ -125,28 +132,45 @@ fn stage_run(node: &NodeSpec, dir: &Path) -> Result<PathBuf, LabError> {
     Ok(run)
 }
 
-/// Lays a layer of the node's own over a folder of this machine.
-fn overlay(target: &str, layers: &Path) -> Result<(), LabError> {
+/// Lays a writable layer of the node's own over a folder of this machine, with the files of `between` between the two.
+fn overlay(target: &str, between: Option<&Path>, layers: &Path) -> Result<(), LabError> {
     tmpfs(layers, "755")?;
     let (upper, work) = (layers.join("upper"), layers.join("work"));
     for path in [&upper, &work] {
         fs::create_dir(path).context(|| format!("make {}", path.display()))?;
     }
-    let options = format!("lowerdir={target},upperdir={},workdir={}", upper.display(), work.display());
+    let lower = between.map_or_else(|| target.to_owned(), |between| format!("{}:{target}", between.display()));
+    let options = format!("lowerdir={lower},upperdir={},workdir={}", upper.display(), work.display());
     mount(Some("overlay"), target, Some("overlay"), MsFlags::empty(), Some(options.as_str()))
         .context(|| format!("overlay {target}"))
 }
 
+/// The `usr` of the lab's Slurm release, unless that is the installed one.
+fn slurm_tree(state: &Path) -> Option<PathBuf> {
+    fs::read_link(state.join(slurm_release::LINK)).ok()
+}
+
+/// Puts the commands and libraries of another Slurm release in place of the installed ones. They include a newer C library, on
+/// which this machine's programs run as well.
+fn replace_slurm(tree: &Path, dir: &Path) -> Result<(), LabError> {
+    let libraries = format!("lib/{}-linux-gnu", std::env::consts::ARCH);
+    overlay("/usr/bin", Some(&tree.join("bin")), &dir.join("bin"))?;
+    overlay(&format!("/usr/{libraries}"), Some(&tree.join(&libraries)), &dir.join("lib"))?;
+    // Slurm tries every plugin in this folder and complains of those of another release, so none may show through.
+    let plugins = Path::new(&libraries).join("slurm-wlm");
+    bind(&tree.join(&plugins), &Path::new("/usr").join(plugins))
+}
+
 /// `mount -t forebay` looks for `/sbin/mount.forebay`, and nowhere else.
-fn sbin(dir: &Path) -> Result<(), LabError> {
-    overlay("/usr/sbin", &dir.join("sbin"))?;
+fn sbin(dir: &Path, slurm: Option<&Path>) -> Result<(), LabError> {
+    overlay("/usr/sbin", slurm.map(|tree| tree.join("sbin")).as_deref(), &dir.join("sbin"))?;
     let link = Path::new("/usr/sbin/mount.forebay");
     symlink(Path::new(crate::paths::BIN).join(crate::cluster::CLIENT_PROGRAM), link)
         .context(|| format!("link {}", link.display()))
 }
 
 fn etc(node: &NodeSpec, dir: &Path) -> Result<(), LabError> {
-    overlay("/etc", &dir.join("etc"))?;
+    overlay("/etc", None, &dir.join("etc"))?;
     let hosts = node
         .hosts
         .iter()

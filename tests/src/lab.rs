@@ -26,6 +26,7 @@ use crate::keeper;
 use crate::logs::Expected;
 use crate::node::{Node, NodeChild, User};
 use crate::ns::{Namespaces, children_of};
+use crate::slurm_release::SlurmRelease;
 use crate::spec::{self, LabRecord, NodeSpec};
 use crate::{paths, wait};
 
@@ -42,12 +43,19 @@ const END: Duration = Duration::from_secs(90);
 pub struct Builder {
     names: Vec<String>,
     binds: Vec<(String, PathBuf, bool)>,
+    slurm_release: Option<SlurmRelease>,
 }
 
 impl Builder {
     /// Adds the controller `ctl` and compute nodes `n1` … `nN` (the nodes only; [`crate::Slurm::start`] starts Slurm on them).
     pub fn slurm_nodes(self, count: u32) -> Self {
         (1..=count).fold(self.node(CONTROLLER), |builder, n| builder.node(&format!("n{n}")))
+    }
+
+    /// Gives all nodes this Slurm release instead of [`SlurmRelease::from_env`].
+    pub fn slurm_release(mut self, release: SlurmRelease) -> Self {
+        self.slurm_release = Some(release);
+        self
     }
 
     /// Adds storage hosts `s1` … `sN`.
@@ -74,10 +82,12 @@ impl Builder {
         }
         paths::require("ip", "iproute2")?;
         let program = paths::built(PROGRAM)?;
+        let slurm_release = self.slurm_release.map_or_else(SlurmRelease::from_env, Ok)?;
         sweep();
         let id = new_id();
         let state = spec::state_dir(&id);
         make_state(&state)?;
+        slurm_release.link_into(&state)?;
         let keeper = Keeper::start(&program, &id).inspect_err(|_| {
             // Nothing runs: without a keeper the files are the only thing to take back.
             let _ = keeper::remove(&state);
@@ -98,7 +108,7 @@ impl Builder {
         let shared = Shared { record, children: Vec::new() };
         let inner =
             Inner { id, state, program, hosts, binds, expected: Expected::default(), shared: Mutex::new(shared) };
-        let lab = Lab { inner: Arc::new(inner), keeper };
+        let lab = Lab { inner: Arc::new(inner), keeper, slurm_release };
         lab.inner.start_hub_network()?;
         lab.inner.boot(&self.names)?;
         Ok(lab)
@@ -109,6 +119,7 @@ impl Builder {
 pub struct Lab {
     inner: Arc<Inner>,
     keeper: Keeper,
+    slurm_release: SlurmRelease,
 }
 
 impl Lab {
@@ -120,6 +131,11 @@ impl Lab {
     /// Name of this lab, unique on this machine.
     pub fn id(&self) -> &str {
         &self.inner.id
+    }
+
+    /// The Slurm release that its nodes have.
+    pub fn slurm_release(&self) -> &SlurmRelease {
+        &self.slurm_release
     }
 
     /// The node `name`; panics on a name the lab was not built with, which is a mistake in the test.

@@ -25,6 +25,15 @@ const LIBEXEC: &str = "/etc/slurm/forebay";
 const UP: Duration = Duration::from_secs(60);
 const ASK: Duration = Duration::from_secs(30);
 
+/// What a test adds to the configuration of its site.
+#[derive(Clone, Debug, Default)]
+pub struct SiteSettings {
+    /// More lines of slurm.conf. A key set here replaces the lab's own, but must not be one that `forebay-site` generates.
+    pub slurm_conf: String,
+    /// More sections of site.toml.
+    pub site_toml: String,
+}
+
 /// A running site.
 pub struct Site {
     /// Its Slurm.
@@ -37,8 +46,13 @@ pub struct Site {
 impl Site {
     /// Mounts the cluster's filesystem on the lab's compute nodes and starts Slurm and the stager.
     pub fn start(lab: &Lab, cluster: &Cluster) -> Result<Self, LabError> {
+        Self::start_with(lab, cluster, &SiteSettings::default())
+    }
+
+    /// Like [`Self::start`], with additions to the configuration.
+    pub fn start_with(lab: &Lab, cluster: &Cluster, more: &SiteSettings) -> Result<Self, LabError> {
         let controller = lab.node(CONTROLLER);
-        let text = site_toml(cluster);
+        let text = site_toml(lab, cluster) + &more.site_toml;
         let is_compute = |name: &String| name.starts_with('n');
         let nodes: Vec<Node> = lab.names().iter().filter(|name| is_compute(name)).map(|name| lab.node(name)).collect();
         for node in nodes.iter().chain([&controller]) {
@@ -51,7 +65,7 @@ impl Site {
         let generated =
             |what: &str| own_program(&controller, "forebay-site")?.args(["gen", what, "--file", SITE_FILE]).run();
         let settings = SlurmSettings {
-            fragment: merged(&generated("slurm.conf")?),
+            fragment: merged(&generated("slurm.conf")?) + &more.slurm_conf,
             plugstack: generated("plugstack")?,
             job_submit_lua: Some(generated("job_submit")?),
             files: Vec::new(),
@@ -134,7 +148,7 @@ fn configure(node: &Node, text: &str) -> Result<(), LabError> {
     Ok(())
 }
 
-fn site_toml(cluster: &Cluster) -> String {
+fn site_toml(lab: &Lab, cluster: &Cluster) -> String {
     let hosts = cluster.addresses().iter().map(|host| format!("{host:?}")).collect::<Vec<_>>().join(", ");
     format!(
         "\
@@ -156,12 +170,12 @@ mount = \"{MOUNT}\"
 backoff = [\"1s\", \"2s\"]
 [paths]
 libexec = \"{LIBEXEC}\"
-spank = \"{}/libspank_forebay.so\"
+spank = \"{}\"
 bin = \"{}\"
 ",
         cluster.filesystem(),
         paths::DISK,
-        paths::BIN,
+        lab.slurm_release().plugin().display(),
         paths::BIN,
     )
 }

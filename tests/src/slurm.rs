@@ -57,6 +57,15 @@ impl Slurm {
         &self.nodes
     }
 
+    /// The version that the running controller reports, as in `24.11.5`.
+    pub fn version(&self) -> Result<String, LabError> {
+        let config = self.command(&User::root(), "scontrol").args(["show", "config"]).run()?;
+        let value = config.lines().find_map(|line| line.strip_prefix("SLURM_VERSION")?.split_once('='));
+        let (_, version) =
+            value.ok_or_else(|| LabError::Slurm("scontrol show config has no SLURM_VERSION".to_owned()))?;
+        Ok(version.trim().to_owned())
+    }
+
     /// A command of Slurm (or anything else), to be run on the controller as `user`.
     pub fn command(&self, user: &User, program: &str) -> NodeCommand {
         self.controller.command(program).user(user).deadline(ASK)
@@ -224,6 +233,10 @@ fn write_config(lab: &Lab, settings: &SlurmSettings, nodes: &[String]) -> Result
     let address = lab.node(CONTROLLER).address().to_string();
     let mut files = settings.files.clone();
     files.push(("slurm.conf".to_owned(), slurm_conf(settings, CONTROLLER, &address, nodes)));
+    if !lab.slurm_release().is_installed() {
+        // Newer releases otherwise ask systemd for a control group, and nodes have no systemd.
+        files.push(("cgroup.conf".to_owned(), "CgroupPlugin=disabled\n".to_owned()));
+    }
     // A file without any line makes every command complain.
     files.push(("plugstack.conf".to_owned(), format!("# SPANK plugins\n{}", settings.plugstack)));
     files.extend(settings.job_submit_lua.iter().map(|text| ("job_submit.lua".to_owned(), text.clone())));
