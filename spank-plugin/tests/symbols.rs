@@ -9,13 +9,13 @@ fn library() -> PathBuf {
     // target/debug/deps/symbols-…
     let target = test.ancestors().nth(3).unwrap();
     let built = Command::new(env!("CARGO"))
-        .args(["build", "--quiet", "-p", "forebay-spank-plugin", "--target-dir"])
+        .args(["build", "--quiet", "--profile", "plugin", "-p", "forebay-spank-plugin", "--target-dir"])
         .arg(target)
         .current_dir(std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo or nextest runs this"))
         .status()
         .unwrap();
     assert!(built.success());
-    target.join("debug/libspank_forebay.so")
+    target.join("plugin/libspank_forebay.so")
 }
 
 #[test]

@@ -57,7 +57,7 @@ fn refused(at: &Mounted, args: &[&str]) -> String {
 }
 
 #[test]
-fn a_host_added_under_load_carries_the_cluster_when_others_die() {
+fn long_a_host_added_under_load_carries_the_cluster_when_others_die() {
     let mut at = Mounted::start(2, &mirror(4, 1, 4)).unwrap();
     let big = "head -c 6000000 /dev/urandom >big; sync big; sha256sum <big >/run/lab/shared/sum";
     at.run(0, big).unwrap();
@@ -151,7 +151,7 @@ print("all well")
 "#;
 
 #[test]
-fn a_host_that_was_away_for_longer_than_the_log_is_kept_catches_up_under_load() {
+fn long_a_host_that_was_away_for_longer_than_the_log_is_kept_catches_up_under_load() {
     let mut at = Mounted::start(1, &mirror(3, 0, 1)).unwrap();
     let work = Churn::start(&at).unwrap();
     work.wait_progress().unwrap();
@@ -200,7 +200,7 @@ fn a_host_that_was_away_for_longer_than_the_log_is_kept_catches_up_under_load() 
 }
 
 #[test]
-fn a_slow_host_gives_its_leads_away_and_gets_them_back_once() {
+fn long_a_slow_host_gives_its_leads_away_and_gets_them_back_once() {
     let mut at = Mounted::start(1, &mirror(4, 0, 8)).unwrap();
     let work = Churn::start(&at).unwrap();
     at.wait_status("every host leads its share", |status| {

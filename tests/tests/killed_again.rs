@@ -117,7 +117,7 @@ fn restore(at: &Mounted) {
 }
 
 #[test]
-fn fio_finds_what_it_wrote_while_hosts_are_killed_and_drives_damaged_again_and_again() {
+fn long_fio_finds_what_it_wrote_while_hosts_are_killed_and_drives_damaged_again_and_again() {
     let mut at = Mounted::start(1, &ClusterSettings::default()).unwrap();
     at.lab.expect_logged(&[
         "chunk is damaged; it is restored from the others of its stripe",
@@ -197,7 +197,7 @@ fn check_ledger(at: &Mounted) -> u64 {
 }
 
 #[test]
-fn what_was_synced_is_there_whenever_the_client_is_killed() {
+fn long_what_was_synced_is_there_whenever_the_client_is_killed() {
     let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
     let node = at.client(0).clone();
     let mut turn = 0;

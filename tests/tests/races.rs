@@ -90,7 +90,7 @@ for _ in range(300 if rank % 2 else 1500):
 }
 
 #[test]
-fn a_symlink_that_is_replaced_without_pause_is_never_stale() {
+fn long_a_symlink_that_is_replaced_without_pause_is_never_stale() {
     race(
         r#"
 if rank == 0: os.symlink("checkpoint", "latest")
@@ -143,7 +143,7 @@ def check(file, n):
 
 /// What was written without a lease stayed in the kernel, which only a new time of the file made it forget.
 #[test]
-fn who_has_written_a_page_in_dispute_sees_in_a_mapping_what_another_node_writes_over_it() {
+fn long_who_has_written_a_page_in_dispute_sees_in_a_mapping_what_another_node_writes_over_it() {
     race(
         r#"
 import mmap
@@ -162,7 +162,7 @@ for n in range(1, 100):
 
 /// Of two answers with a file's size the kernel kept the first.
 #[test]
-fn all_readers_of_a_node_get_to_the_end_of_what_another_node_has_written() {
+fn long_all_readers_of_a_node_get_to_the_end_of_what_another_node_has_written() {
     follow_changes(
         r#"
 def change(file, n): os.pwrite(file, b"%8d" % n, 8 * n)
@@ -188,7 +188,7 @@ def check(file, n):
 
 /// `fstat` told a size that the kernel had dropped, and who touched what was new got SIGBUS.
 #[test]
-fn a_file_can_be_mapped_as_far_as_fstat_says() {
+fn long_a_file_can_be_mapped_as_far_as_fstat_says() {
     follow_changes(
         r#"
 def change(file, n): os.pwrite(file, b"%8d" % n, 4096 * n)
@@ -200,7 +200,7 @@ def check(file, n):
 
 /// Pages around a write under way stayed until it was answered.
 #[test]
-fn a_mapping_beside_a_write_of_its_node_sees_what_another_node_has_written() {
+fn long_a_mapping_beside_a_write_of_its_node_sees_what_another_node_has_written() {
     follow_changes(
         r#"
 pages = {}
@@ -215,7 +215,7 @@ def check(file, n):
 
 /// The kernel dropped the smaller size, and filled up with zeros to the one that it had. So it did where a READ had spent its tries under one lease.
 #[test]
-fn all_readers_of_a_node_find_the_end_where_another_node_has_cut_a_file_off() {
+fn long_all_readers_of_a_node_find_the_end_where_another_node_has_cut_a_file_off() {
     follow_changes(
         r#"
 def change(file, n):
@@ -254,7 +254,7 @@ fn who_follows_a_log_reads_what_is_in_it() {
 
 /// Who may write too reads from the kernel's pages, as everybody does before Linux 6.6. The last one stayed as it was beside an append.
 #[test]
-fn who_follows_a_log_through_pages_reads_what_is_in_it() {
+fn long_who_follows_a_log_through_pages_reads_what_is_in_it() {
     follow_a_log("r+b");
 }
 
@@ -281,7 +281,7 @@ else:
 
 /// A page was dropped and read again between the kernel's changing it and its sending the write.
 #[test]
-fn who_shares_a_page_reads_what_he_has_written() {
+fn long_who_shares_a_page_reads_what_he_has_written() {
     race(
         r#"
 file = os.open(f"of-node-{rank // 2}", os.O_CREAT | os.O_RDWR)
@@ -296,7 +296,7 @@ for n in range(20000):
 
 /// Such a page was forgotten only after the write had been answered.
 #[test]
-fn a_mapping_has_what_its_node_has_written_though_pages_are_dropped_without_pause() {
+fn long_a_mapping_has_what_its_node_has_written_though_pages_are_dropped_without_pause() {
     race(
         r#"
 import mmap
@@ -322,7 +322,7 @@ while (n := done[rank // 2]) < 30000:
 
 /// In directories of different shards that belong to somebody else and are sticky, as a site's own are.
 #[test]
-fn what_is_replaced_from_other_directories_is_there_all_the_while() {
+fn long_what_is_replaced_from_other_directories_is_there_all_the_while() {
     race_after(
         "mkdir -m 1777 d0 d1 d2 d3",
         r#"
@@ -364,7 +364,7 @@ assert done > 12
 }
 
 #[test]
-fn both_nodes_see_one_tree_after_all_have_moved_and_removed_at_random() {
+fn long_both_nodes_see_one_tree_after_all_have_moved_and_removed_at_random() {
     let at = race(
         r#"
 import errno
@@ -387,7 +387,7 @@ for n in range(1000):
 
 /// Each rank asks by name, so that what its node believes shows: a listing would come from the shard.
 #[test]
-fn all_ranks_find_the_same_by_every_name_after_all_have_changed_things_at_random() {
+fn long_all_ranks_find_the_same_by_every_name_after_all_have_changed_things_at_random() {
     race(
         r#"
 import ctypes, errno, json, stat

@@ -30,7 +30,7 @@ fn verify(at: &Mounted) {
 }
 
 #[test]
-fn hosts_are_killed_and_others_when_it_is_whole_again() {
+fn long_hosts_are_killed_and_others_when_it_is_whole_again() {
     let settings = ClusterSettings { hosts: 8, shards: 8, drive_mib: 1024, ..ClusterSettings::default() };
     let mut at = Mounted::start(2, &settings).unwrap();
     let set = at.cluster.ask(&["cluster", "set", "--rebuild-delay", "2s", "--rebuild-rate", "64MiB"]).unwrap();

@@ -238,7 +238,7 @@ fn a_pending_job_shows_its_reason_and_progress_and_takes_no_node() {
 }
 
 #[test]
-fn a_requeued_job_finds_its_scratch_which_has_its_capacity_and_delivers_once() {
+fn long_a_requeued_job_finds_its_scratch_which_has_its_capacity_and_delivers_once() {
     let at = start(false, SMALL);
     let body = format!(
         "if [ \"${{FOREBAY_RESUMED:-0}}\" = 0 ]; then
@@ -265,7 +265,7 @@ fn a_requeued_job_finds_its_scratch_which_has_its_capacity_and_delivers_once() {
 }
 
 #[test]
-fn a_job_that_slurm_has_forgotten_to_have_run_runs_again() {
+fn long_a_job_that_slurm_has_forgotten_to_have_run_runs_again() {
     let mut at = start(false, SMALL);
     let directives = format!("#FOREBAY in COLD/late/ as=set\n{SCRATCH}{OUT}");
     let id = at.submit(&directives, &format!("echo runs >>/run/lab/shared/runs\n{WORK}{RECORD}"));

@@ -9,8 +9,8 @@ fn at_each(seed: u64, victims: Victims, sabotage: Option<Sabotage>) -> impl Iter
     (0..).map_while(move |boundary| run_crashed(seed, boundary, victims, sabotage))
 }
 
-fn nothing_is_lost(victims: Victims) {
-    for seed in SEEDS {
+fn nothing_is_lost(seeds: &[u64], victims: Victims) {
+    for &seed in seeds {
         let mut boundaries = 0;
         for Outcome { violations, weather, .. } in at_each(seed, victims, None) {
             assert!(violations.is_empty(), "seed {seed}: {}\n{weather}", violations[0]);
@@ -22,12 +22,18 @@ fn nothing_is_lost(victims: Victims) {
 
 #[test]
 fn a_host_or_a_client_may_crash_at_every_effect_boundary() {
-    nothing_is_lost(Victims::One);
+    nothing_is_lost(&SEEDS[..1], Victims::One);
 }
 
 #[test]
 fn power_may_fail_at_every_effect_boundary() {
-    nothing_is_lost(Victims::AllHosts);
+    nothing_is_lost(&SEEDS[..1], Victims::AllHosts);
+}
+
+#[test]
+fn long_more_histories_survive_a_crash_at_every_effect_boundary() {
+    nothing_is_lost(&SEEDS[1..], Victims::One);
+    nothing_is_lost(&SEEDS[1..], Victims::AllHosts);
 }
 
 #[test]

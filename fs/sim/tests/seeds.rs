@@ -1,4 +1,4 @@
-//! Seeds: those that once found something, and fresh ones.
+//! Simulator runs: seeds that once found a bug, a fixed range of seeds, and fresh seeds for `tests/run --long`.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -14,19 +14,19 @@ impl Drop for Replay {
     fn drop(&mut self) {
         let Self(seed, test) = self;
         if std::thread::panicking() {
-            eprintln!("to replay: FOREBAY_SIM_SEED={seed} cargo nextest run -p forebay-sim {test}");
+            eprintln!("to replay: FOREBAY_SIM_SEED={seed} cargo test -p forebay-sim {test}");
         }
     }
 }
 
 fn check(seed: u64) -> u64 {
-    let _replay = Replay(seed, "fresh_seeds_of_names");
+    let _replay = Replay(seed, "long_fresh_seeds_of_names");
     clean(seed, run(seed, None))
 }
 
 /// Names and bytes together.
 fn check_whole(seed: u64) -> u64 {
-    let _replay = Replay(seed, "fresh_seeds_of_bytes");
+    let _replay = Replay(seed, "long_fresh_seeds_of_bytes");
     clean(seed, run_whole(seed, None))
 }
 
@@ -514,17 +514,31 @@ fn seed_1764235886157989264_of_bytes_keeps_its_session_while_no_shard_answers() 
     check_whole(1_764_235_886_157_989_264);
 }
 
-/// Seeds drawn from outside, for `FOREBAY_SIM_SECONDS` (60, or 3 in the profile `fast`); or the one of
-/// `FOREBAY_SIM_SEED`.
+/// Seeds of the ordinary run, which must give the same result every time.
+const FIXED_SEEDS: std::ops::Range<u64> = 4..16;
+
+#[test]
+fn fixed_seeds_of_names() {
+    for seed in FIXED_SEEDS {
+        check(seed);
+    }
+}
+
+#[test]
+fn fixed_seeds_of_bytes() {
+    for seed in FIXED_SEEDS {
+        check_whole(seed);
+    }
+}
+
+/// Runs seeds taken from the clock for `FOREBAY_SIM_SECONDS` (default 60), or only the seed `FOREBAY_SIM_SEED`.
 fn fresh_seeds(check: fn(u64) -> u64) {
     if let Ok(seed) = std::env::var("FOREBAY_SIM_SEED") {
         check(seed.parse().expect("FOREBAY_SIM_SEED is a number"));
         return;
     }
-    let fast = std::env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile == "fast");
     let seconds = match std::env::var("FOREBAY_SIM_SECONDS") {
         Ok(seconds) => seconds.parse().expect("FOREBAY_SIM_SECONDS is a number"),
-        Err(_) if fast => 3,
         Err(_) => 60,
     };
     let since = Instant::now();
@@ -539,11 +553,11 @@ fn fresh_seeds(check: fn(u64) -> u64) {
 }
 
 #[test]
-fn fresh_seeds_of_names() {
+fn long_fresh_seeds_of_names() {
     fresh_seeds(check);
 }
 
 #[test]
-fn fresh_seeds_of_bytes() {
+fn long_fresh_seeds_of_bytes() {
     fresh_seeds(check_whole);
 }

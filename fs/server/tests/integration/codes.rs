@@ -130,6 +130,6 @@ async fn eight_and_two() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sixteen_and_four() {
+async fn long_sixteen_and_four() {
     outlives_any_loss_that_it_promises_to(20, 16, 4).await;
 }

@@ -203,7 +203,7 @@ fn run(count: usize, split_above: u64) {
 }
 
 #[test]
-fn two_hundred_thousand_names_are_split_as_they_come_and_all_are_listed() {
+fn long_two_hundred_thousand_names_are_split_as_they_come_and_all_are_listed() {
     // Or as many as one likes, split where they would be.
     match std::env::var("FOREBAY_LARGE_DIRECTORY") {
         Ok(count) => run(count.parse().unwrap(), limits::NAMES_PER_DIRECTORY_PART),

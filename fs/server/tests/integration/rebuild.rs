@@ -48,7 +48,7 @@ async fn two_hosts_die_under_writes_then_two_others_when_it_is_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hosts_die_at_any_time_also_while_it_is_rebuilt() {
+async fn long_hosts_die_at_any_time_also_while_it_is_rebuilt() {
     let mut world = Testbed::start(Plan::EIGHT).await;
     // Slow enough that it is never done before the next one dies.
     world.restore(DELAY, 256 << 10).await;
@@ -284,7 +284,7 @@ async fn chunks_of_stripes_that_are_no_more_are_erased_when_the_host_starts() {
 
 /// The leaders of all shards change while it is rebuilt: the next ones go on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rebuild_goes_on_when_leaders_change() {
+async fn long_a_rebuild_goes_on_when_leaders_change() {
     let mut world = Testbed::start(Plan::EIGHT).await;
     world.restore(DELAY, 256 << 10).await;
     let fs = world.mount("one").await;
