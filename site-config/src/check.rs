@@ -11,6 +11,7 @@ use toml::de::{DeTable, DeValue};
 
 use crate::error::{Fault, SiteError};
 use crate::schema::SiteConfig;
+use crate::value::DatasetMount;
 
 /// Keys and sections of the design that this release does nothing with, and what holds instead.
 const LATER: &[(&str, &str)] = &[
@@ -230,7 +231,28 @@ fn impossible(text: &str, tree: &toml::Spanned<DeTable<'_>>, config: &SiteConfig
     if config.stage_in.max_transfers == 0 {
         refuse("stage_in", "max_transfers", "no transfer could ever start".to_owned(), "write at least 1");
     }
+    if let Some((key, what, remedy)) = impossible_bypass(config) {
+        refuse("bypass", key, what.to_owned(), remedy);
+    }
     faults
+}
+
+/// The first key of `[bypass]` that cannot work, with the cause and the remedy.
+fn impossible_bypass(config: &SiteConfig) -> Option<(&'static str, &'static str, &'static str)> {
+    let has = |path: &Path, separators: &[char]| path.to_string_lossy().contains(separators);
+    let main = &config.node.mount;
+    match &config.bypass.dataset_mount {
+        _ if has(&config.bypass.library, &[':']) => {
+            Some(("library", "a colon would split the path in LD_PRELOAD", "use a path without one"))
+        }
+        DatasetMount::At(path) if has(path, &[',', ':']) => {
+            Some(("dataset_mount", "a comma or colon would split the path in mount options", "use a path without one"))
+        }
+        DatasetMount::At(path) if path.starts_with(main) || main.starts_with(path) => {
+            Some(("dataset_mount", "one mount would lie inside the other", "choose a folder beside [node] mount"))
+        }
+        _ => None,
+    }
 }
 
 /// One setting that is not the default.

@@ -1,13 +1,15 @@
-//! Configuration for Slurm and systemd, made from a [`SiteConfig`].
+//! Configuration for Slurm, systemd and container runtimes, made from a [`SiteConfig`].
 //!
 //! Everything here is text in, text out; asking the installed Slurm for its version is the caller's work.
 
+mod containers;
 mod lua;
 mod systemd;
 
-use crate::schema::SiteConfig;
+use crate::schema::{SiteConfig, Socket};
 use crate::value::SlurmVersion;
 
+pub use containers::{apptainer, enroot};
 pub use lua::job_submit;
 pub use systemd::{Unit, systemd};
 
@@ -57,12 +59,19 @@ JobCompLoc={libexec}/epilog
 /// The line of `plugstack.conf` that loads the SPANK plugin.
 #[must_use]
 pub fn plugstack(config: &SiteConfig) -> String {
+    let mut arguments = format!("bypass_library={}", config.bypass.library.display());
+    if config.bypass.preload {
+        arguments.push_str(" bypass=on");
+    }
+    if config.socket.node != Socket::default().node {
+        arguments.push_str(&format!(" socket={}", config.socket.node.display()));
+    }
     format!(
         "\
 # Forebay's line of plugstack.conf, by `forebay-site gen plugstack`. It has to be on every host that submits or runs
 # jobs. `required`, so that a wrong --forebay= is refused at submission; the plugin never fails a hook that would
 # drain a node.
-required {}
+required {} {arguments}
 ",
         config.paths.spank.display()
     )

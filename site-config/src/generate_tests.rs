@@ -52,7 +52,43 @@ fn slurm_never_kills_a_hook_within_its_budget() {
 fn plugstack_loads_the_plugin() {
     let text = plugstack(&config("paths = { spank = \"/usr/lib/x/spank_forebay.so\" }\n"));
     let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
-    assert_eq!(lines, ["required /usr/lib/x/spank_forebay.so"]);
+    assert_eq!(lines, ["required /usr/lib/x/spank_forebay.so bypass_library=/usr/lib64/libforebay_bypass.so"]);
+    let text = plugstack(&config("bypass = { preload = true, library = \"/b.so\" }\nsocket = { node = \"/n\" }\n"));
+    assert!(text.ends_with("spank_forebay.so bypass_library=/b.so bypass=on socket=/n\n"), "{text}");
+}
+
+fn settings(text: &str) -> Vec<&str> {
+    text.lines().filter(|line| !line.starts_with('#')).collect()
+}
+
+#[test]
+fn containers_get_both_mounts_and_the_library_at_their_host_paths() {
+    let site = config("node = { mount = \"/fb/\" }\nbypass = { library = \"/b.so\" }\n");
+    assert_eq!(settings(&apptainer(&site)), ["bind path = /fb/", "bind path = /fb-datasets", "bind path = /b.so"]);
+    assert_eq!(
+        settings(&enroot(&site)),
+        [
+            "/fb/ /fb/ none x-create=dir,bind,rw,nosuid,nodev,nofail,silent",
+            "/fb-datasets /fb-datasets none x-create=dir,bind,ro,nosuid,nodev,nofail,silent",
+            "/b.so /b.so none x-create=file,bind,ro,nosuid,nodev,nofail,silent",
+        ]
+    );
+}
+
+#[test]
+fn the_dataset_mount_and_rdma_reach_the_mount_unit_and_the_containers() {
+    for (keys, options, binds) in [
+        ("", "node.sock\n", 3),
+        ("dataset_mount = \"none\", rdma = \"off\"", "node.sock,datasets=none,rdma=off\n", 2),
+        ("dataset_mount = \"/sets\", rdma = \"require\"", "node.sock,datasets=/sets,rdma=require\n", 3),
+    ] {
+        let site = config(&format!("bypass = {{ {keys} }}\n"));
+        let unit = systemd(&site, "/site.toml").pop().unwrap().content;
+        assert!(unit.contains(options), "{unit}");
+        for text in [apptainer(&site), enroot(&site)] {
+            assert_eq!((settings(&text).len(), text.contains("/sets")), (binds, keys.contains("/sets")), "{text}");
+        }
+    }
 }
 
 #[test]

@@ -15,7 +15,7 @@ mod value;
 pub use check::{Difference, differences};
 pub use error::{Fault, SiteError};
 pub use schema::{
-    Cluster, Commit, Flush, Gate, GateKind, Node, Notify, Paths, SiteConfig, Slurm, Socket, StageIn, StageOut, Storage,
-    Store,
+    Bypass, Cluster, Commit, Flush, Gate, GateKind, Node, Notify, Paths, Rdma, SiteConfig, Slurm, Socket, StageIn,
+    StageOut, Storage, Store,
 };
-pub use value::{Backoff, Endpoint, Retries, Seconds, SlurmVersion};
+pub use value::{Backoff, DatasetMount, Endpoint, Retries, Seconds, SlurmVersion};

@@ -33,7 +33,8 @@ enum Task {
     /// Print generated configuration to standard output.
     ///
     /// slurm.conf: lines to include from slurm.conf. plugstack: the line of plugstack.conf. job_submit:
-    /// job_submit.lua, to lie beside slurm.conf. systemd: units, each after a comment with its name.
+    /// job_submit.lua, to lie beside slurm.conf. systemd: units, each after a comment with its name. apptainer:
+    /// bind lines for apptainer.conf. enroot: a file for /etc/enroot/mounts.d.
     Gen {
         /// What to generate.
         what: What,
@@ -71,6 +72,10 @@ enum What {
     JobSubmit,
     #[value(name = "systemd")]
     Systemd,
+    #[value(name = "apptainer")]
+    Apptainer,
+    #[value(name = "enroot")]
+    Enroot,
 }
 
 fn main() -> ExitCode {
@@ -131,6 +136,8 @@ fn produce(what: What, path: &Path, dir: Option<&Path>, json: bool) -> anyhow::R
         }
         What::Plugstack => vec![("plugstack.conf".to_owned(), generate::plugstack(&config))],
         What::JobSubmit => vec![("job_submit.lua".to_owned(), generate::job_submit())],
+        What::Apptainer => vec![("apptainer.conf".to_owned(), generate::apptainer(&config))],
+        What::Enroot => vec![("50-forebay.fstab".to_owned(), generate::enroot(&config))],
         What::Systemd => {
             let site = std::path::absolute(path).context("the path of site.toml")?;
             let units = generate::systemd(&config, &site.to_string_lossy());

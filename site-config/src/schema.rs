@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::error::SiteError;
-use crate::value::{Backoff, Endpoint, Retries, Seconds, SlurmVersion};
+use crate::value::{Backoff, DatasetMount, Endpoint, Retries, Seconds, SlurmVersion};
 
 /// Everything `site.toml` says, defaults filled in.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -47,6 +47,9 @@ pub struct SiteConfig {
     /// `[paths]`
     #[serde(default)]
     pub paths: Paths,
+    /// `[bypass]`
+    #[serde(default)]
+    pub bypass: Bypass,
 }
 
 impl SiteConfig {
@@ -76,9 +79,23 @@ impl SiteConfig {
         std::env::var_os(Self::PATH_VARIABLE).map_or_else(|| PathBuf::from(Self::DEFAULT_PATH), PathBuf::from)
     }
 
+    /// Where compute nodes have the dataset mount; `None` if the site has turned it off.
+    #[must_use]
+    pub fn dataset_mount(&self) -> Option<PathBuf> {
+        match &self.bypass.dataset_mount {
+            DatasetMount::Auto => {
+                let mut path = self.node.mount.components().as_path().as_os_str().to_owned();
+                path.push("-datasets");
+                Some(path.into())
+            }
+            DatasetMount::Off => None,
+            DatasetMount::At(path) => Some(path.clone()),
+        }
+    }
+
     /// Every path, with its section and key.
-    pub(crate) fn every_path(&self) -> [(&'static str, &'static str, &Path); 11] {
-        [
+    pub(crate) fn every_path(&self) -> Vec<(&'static str, &'static str, &Path)> {
+        let mut paths: Vec<(_, _, &Path)> = vec![
             ("storage", "key_file", &self.storage.key_file),
             ("socket", "stagerd", &self.socket.stagerd),
             ("socket", "node", &self.socket.node),
@@ -90,7 +107,12 @@ impl SiteConfig {
             ("paths", "libexec", &self.paths.libexec),
             ("paths", "spank", &self.paths.spank),
             ("paths", "bin", &self.paths.bin),
-        ]
+            ("bypass", "library", &self.bypass.library),
+        ];
+        if let DatasetMount::At(path) = &self.bypass.dataset_mount {
+            paths.push(("bypass", "dataset_mount", path));
+        }
+        paths
     }
 
     /// A configuration of nothing but defaults; what has no default is empty.
@@ -109,6 +131,7 @@ impl SiteConfig {
             node: Node::default(),
             notify: Notify::default(),
             paths: Paths::default(),
+            bypass: Bypass::default(),
         }
     }
 }
@@ -282,4 +305,29 @@ section! {
         /// Directory of `forebay`, `forebayd`, `forebay-stagerd` and `forebay-client`.
         bin: PathBuf = "/usr/bin".into(),
     }
+}
+section! {
+    /// `[bypass]`: the fast paths of compute nodes.
+    Bypass {
+        /// Whether every job gets the library, as if it had `--forebay-bypass`.
+        preload: bool = false,
+        /// `libforebay_bypass.so` on compute nodes.
+        library: PathBuf = "/usr/lib64/libforebay_bypass.so".into(),
+        /// Where staged datasets are mounted read-only.
+        dataset_mount: DatasetMount = DatasetMount::Auto,
+        /// Whether compute nodes move chunks over RDMA.
+        rdma: Rdma = Rdma::Auto,
+    }
+}
+
+/// Values of the mount option `rdma`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Rdma {
+    /// RDMA where it works, otherwise TCP.
+    Auto,
+    /// TCP only.
+    Off,
+    /// A node without RDMA does not mount.
+    Require,
 }

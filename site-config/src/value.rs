@@ -161,6 +161,41 @@ impl fmt::Display for Endpoint {
     }
 }
 
+/// Where the dataset mount is: "auto", "none" or a path.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum DatasetMount {
+    /// Beside the main mount, with `-datasets` appended to its name.
+    Auto,
+    /// There is none; jobs read their datasets through the main mount.
+    Off,
+    /// At this path.
+    At(std::path::PathBuf),
+}
+
+impl TryFrom<String> for DatasetMount {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        match text.as_str() {
+            "auto" => Ok(Self::Auto),
+            "none" => Ok(Self::Off),
+            path if path.starts_with('/') => Ok(Self::At(path.into())),
+            _ => Err(format!("'{text}' is not a mount point; write \"auto\", \"none\" or an absolute path")),
+        }
+    }
+}
+
+impl From<DatasetMount> for String {
+    fn from(mount: DatasetMount) -> Self {
+        match mount {
+            DatasetMount::Auto => "auto".to_owned(),
+            DatasetMount::Off => "none".to_owned(),
+            DatasetMount::At(path) => path.to_string_lossy().into_owned(),
+        }
+    }
+}
+
 /// A version of Slurm, or "auto".
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]

@@ -61,6 +61,8 @@ fn everything_is_generated() {
         ("plugstack", "required /usr/lib64/slurm/spank_forebay.so"),
         ("job_submit", "function slurm_job_submit("),
         ("systemd", "# mnt-forebay.mount: compute nodes"),
+        ("apptainer", "bind path = /mnt/forebay-datasets"),
+        ("enroot", "/mnt/forebay-datasets /mnt/forebay-datasets none"),
     ] {
         let out = site(&["gen", what], Some(&example()));
         assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));

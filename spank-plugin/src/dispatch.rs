@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::host::{Context, Host};
 use crate::options::{self, PluginArgs};
-use crate::{submit, task};
+use crate::{bypass, submit, task};
 
 /// Answer to Slurm: all is well.
 pub const OK: i32 = 0;
@@ -49,7 +49,10 @@ fn take(hook: Hook, host: &mut dyn Host, args: &PluginArgs) -> i32 {
         (_, Context::Other) => Ok(()),
         (Hook::Init, _) => init(host, args),
         (Hook::InitPostOpt, Context::Allocator | Context::Local) => submit::check(host, &options::kept()),
-        (Hook::TaskInitPrivileged, Context::Remote) => task::prepare(host, args, &options::kept()),
+        (Hook::TaskInitPrivileged, Context::Remote) => {
+            let chosen = options::kept();
+            task::prepare(host, args, &chosen).map(|()| bypass::prepare(host, args, &chosen))
+        }
         (Hook::InitPostOpt | Hook::TaskInitPrivileged, _) => Ok(()),
     };
     match result {
@@ -66,7 +69,8 @@ pub struct Refused;
 fn init(host: &mut dyn Host, args: &PluginArgs) -> Result<(), Refused> {
     for arg in &args.unknown {
         host.log_error(&format!(
-            "forebay: plugstack.conf: {arg:?} is not understood; known are job_dir=/DIRECTORY and socket=/PATH"
+            "forebay: plugstack.conf: {arg:?} is not understood; known are job_dir=/DIRECTORY, socket=/PATH, \
+             bypass_library=/PATH and bypass=on|off"
         ));
     }
     host.register_options().map_err(|code| {

@@ -25,7 +25,7 @@ pub trait Host {
     fn restart(&self) -> Option<u32>;
     /// Number of the task within the node, from 0.
     fn local_task(&self) -> Option<u32>;
-    /// Name of the machine this runs on, without its domain.
+    /// Slurm's name of this node.
     fn machine(&self) -> String;
     /// A variable of the task's environment.
     fn getenv(&self, name: &str) -> Option<String>;
@@ -33,8 +33,8 @@ pub trait Host {
     fn setenv(&mut self, name: &str, value: &str) -> Result<(), i32>;
     /// Registers the plugin's options with the program; on failure, Slurm's error code.
     fn register_options(&mut self) -> Result<(), i32>;
-    /// Removes from the program's own environment what starts with `prefix`.
-    fn forget_own_env(&mut self, prefix: &str);
+    /// Removes from the program's own environment what starts with `prefix`, except the variable `keep`.
+    fn forget_own_env(&mut self, prefix: &str, keep: &str);
     /// Prints a line where the user sees it.
     fn tell_user(&mut self, line: &str);
     /// Writes an error to the program's log; commands print it.

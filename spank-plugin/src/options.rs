@@ -9,6 +9,8 @@ use forebay_wire::node::{DEFAULT_JOB_DIR, DEFAULT_SOCKET};
 pub const SPEC: i32 = 1;
 /// Number of `--forebay-strict`.
 pub const STRICT: i32 = 2;
+/// Number of `--forebay-bypass`.
+pub const BYPASS: i32 = 3;
 
 /// Options the user gave.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -17,10 +19,12 @@ pub struct Chosen {
     pub spec: Option<String>,
     /// Whether `--forebay-strict` was given.
     pub strict: bool,
+    /// Whether `--forebay-bypass` was given.
+    pub bypass: bool,
 }
 
 /// Slurm hands options to a callback that has no handle, so they must be kept here until the next hook.
-static CHOSEN: Mutex<Chosen> = Mutex::new(Chosen { spec: None, strict: false });
+static CHOSEN: Mutex<Chosen> = Mutex::new(Chosen { spec: None, strict: false, bypass: false });
 
 /// Keeps one option; `false` when there is no such option or its value is missing.
 pub fn keep(number: i32, value: Option<&str>) -> bool {
@@ -28,6 +32,7 @@ pub fn keep(number: i32, value: Option<&str>) -> bool {
     match (number, value) {
         (SPEC, Some(spec)) => chosen.spec = Some(spec.to_owned()),
         (STRICT, _) => chosen.strict = true,
+        (BYPASS, _) => chosen.bypass = true,
         _ => return false,
     }
     true
@@ -45,6 +50,10 @@ pub struct PluginArgs {
     pub job_dir: PathBuf,
     /// `socket=`: where the node's client daemon listens.
     pub socket: PathBuf,
+    /// `bypass_library=`: path of `libforebay_bypass.so`.
+    pub bypass_library: Option<String>,
+    /// `bypass=on`: every job gets the library, as if it had `--forebay-bypass`.
+    pub bypass: bool,
     /// What is not understood.
     pub unknown: Vec<String>,
 }
@@ -52,11 +61,23 @@ pub struct PluginArgs {
 impl PluginArgs {
     /// Reads the arguments.
     pub fn parse(args: &[String]) -> Self {
-        let mut parsed = Self { job_dir: DEFAULT_JOB_DIR.into(), socket: DEFAULT_SOCKET.into(), unknown: Vec::new() };
+        let mut parsed = Self {
+            job_dir: DEFAULT_JOB_DIR.into(),
+            socket: DEFAULT_SOCKET.into(),
+            bypass_library: None,
+            bypass: false,
+            unknown: Vec::new(),
+        };
         for arg in args {
             match arg.split_once('=') {
                 Some(("job_dir", path)) if path.starts_with('/') => parsed.job_dir = path.into(),
                 Some(("socket", path)) if path.starts_with('/') => parsed.socket = path.into(),
+                // A colon would split the path in LD_PRELOAD.
+                Some(("bypass_library", path)) if path.starts_with('/') && !path.contains(':') => {
+                    parsed.bypass_library = Some(path.to_owned());
+                }
+                Some(("bypass", "on")) => parsed.bypass = true,
+                Some(("bypass", "off")) => parsed.bypass = false,
                 _ => parsed.unknown.push(arg.clone()),
             }
         }

@@ -5,8 +5,9 @@ use std::path::Path;
 fn the_last_text_given_counts() {
     assert_eq!(kept(), Chosen::default());
     assert!(keep(SPEC, Some("scratch")) && keep(SPEC, Some("in s3://org/set/ as=set")) && keep(STRICT, None));
-    assert_eq!(kept(), Chosen { spec: Some("in s3://org/set/ as=set".to_owned()), strict: true });
-    assert!(!keep(SPEC, None) && !keep(3, None));
+    assert_eq!(kept(), Chosen { spec: Some("in s3://org/set/ as=set".to_owned()), strict: true, bypass: false });
+    assert!(keep(BYPASS, None) && kept().bypass);
+    assert!(!keep(SPEC, None) && !keep(4, None));
 }
 
 #[test]
@@ -16,4 +17,7 @@ fn arguments_of_plugstack_conf() {
     assert_eq!(args.socket, Path::new(DEFAULT_SOCKET));
     assert_eq!(args.job_dir, Path::new("/srv/job"));
     assert_eq!(args.unknown, ["strict=yes", "job_dir=rel"]);
+    let wrong = ["bypass=yes", "bypass_library=b.so", "bypass_library=/a:b.so"].map(str::to_owned);
+    let args = PluginArgs::parse(&wrong);
+    assert_eq!((args.bypass, args.bypass_library, args.unknown), (false, None, wrong.to_vec()));
 }

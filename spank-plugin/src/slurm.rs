@@ -9,8 +9,8 @@ use crate::numbers;
 use crate::options;
 use crate::sys::{self, Handle, SpankOption};
 
-/// Longest value of a variable that is looked at, in bytes.
-const MAX_VALUE: usize = 1024;
+/// Longest value of a variable, in bytes. Linux starts no program with a longer one, so no usable value is cut short.
+const MAX_VALUE: usize = 128 << 10;
 
 /// A handle that Slurm gave us, for the time of one call.
 pub struct Slurm {
@@ -82,7 +82,7 @@ impl Host for Slurm {
 
     fn getenv(&self, name: &str) -> Option<String> {
         let name = c_string(name);
-        let mut buffer = [0u8; MAX_VALUE];
+        let mut buffer = vec![0u8; MAX_VALUE];
         let len = (MAX_VALUE - 1) as c_int;
         // SAFETY: the name ends with a NUL, and at most `len` bytes of the buffer are written, which is longer.
         let code = unsafe { sys::spank_getenv(self.handle, name.as_ptr(), buffer.as_mut_ptr().cast::<c_char>(), len) };
@@ -116,6 +116,14 @@ impl Host for Slurm {
                 val: options::STRICT,
                 cb: Some(option_given),
             },
+            SpankOption {
+                name: c"forebay-bypass".as_ptr(),
+                arginfo: ptr::null(),
+                usage: c"preload Forebay's kernel-bypass library into the job's tasks".as_ptr(),
+                has_arg: 0,
+                val: options::BYPASS,
+                cb: Some(option_given),
+            },
         ];
         for mut option in options {
             // SAFETY: the handle is that of the running call; Slurm copies the option, whose strings are static.
@@ -124,9 +132,9 @@ impl Host for Slurm {
         Ok(())
     }
 
-    fn forget_own_env(&mut self, prefix: &str) {
+    fn forget_own_env(&mut self, prefix: &str, keep: &str) {
         for name in env::vars_os().map(|(name, _)| name) {
-            if name.to_string_lossy().starts_with(prefix) {
+            if name.to_string_lossy().starts_with(prefix) && name != keep {
                 // SAFETY: sbatch and salloc have one thread when they call plugins, and Slurm reads `environ` anew.
                 unsafe { env::remove_var(name) };
             }

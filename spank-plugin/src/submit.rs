@@ -2,6 +2,7 @@
 
 use forebay_directive::Directives;
 
+use crate::bypass;
 use crate::dispatch::Refused;
 use crate::host::{Context, Host};
 use crate::options::Chosen;
@@ -13,7 +14,7 @@ pub const OUR_ENV: &str = "FOREBAY_";
 /// one, where they would name its data, or claim directives that the new job does not have.
 pub fn check(host: &mut dyn Host, chosen: &Chosen) -> Result<(), Refused> {
     if host.context() == Context::Allocator {
-        host.forget_own_env(OUR_ENV);
+        host.forget_own_env(OUR_ENV, bypass::SWITCH);
     }
     let Some(spec) = &chosen.spec else { return Ok(()) };
     let problem = match Directives::from_option(spec) {

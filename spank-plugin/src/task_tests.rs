@@ -76,8 +76,8 @@ impl Host for Fake {
         assert!(!self.panics, "as a bug would");
         self.registers
     }
-    fn forget_own_env(&mut self, prefix: &str) {
-        self.forgotten.push(prefix.to_owned());
+    fn forget_own_env(&mut self, prefix: &str, keep: &str) {
+        self.forgotten.push(format!("{prefix} except {keep}"));
     }
     fn tell_user(&mut self, line: &str) {
         self.told.push(line.to_owned());
@@ -87,11 +87,11 @@ impl Host for Fake {
     }
 }
 
-const NOTHING: Chosen = Chosen { spec: None, strict: false };
-const STRICT: Chosen = Chosen { spec: None, strict: true };
+const NOTHING: Chosen = Chosen { spec: None, strict: false, bypass: false };
+const STRICT: Chosen = Chosen { spec: None, strict: true, bypass: false };
 
 fn spec() -> Chosen {
-    Chosen { spec: Some("scratch".to_owned()), strict: false }
+    Chosen { spec: Some("scratch".to_owned()), ..NOTHING }
 }
 
 fn view() -> JobState {
@@ -115,7 +115,7 @@ fn left(state: Option<&JobState>) -> tempfile::TempDir {
 }
 
 fn args(dir: &Path) -> PluginArgs {
-    PluginArgs { job_dir: dir.join("job"), socket: dir.join("node.sock"), unknown: Vec::new() }
+    PluginArgs { job_dir: dir.join("job"), socket: dir.join("node.sock"), ..PluginArgs::parse(&[]) }
 }
 
 /// Prepares a task where there is a state, or none, and no daemon.

@@ -30,7 +30,7 @@ const ASK: Duration = Duration::from_secs(30);
 pub struct SiteSettings {
     /// More lines of slurm.conf. A key set here replaces the lab's own, but must not be one that `forebay-site` generates.
     pub slurm_conf: String,
-    /// More sections of site.toml.
+    /// More lines of site.toml: keys of `[bypass]`, which is the lab's last section, and then other sections.
     pub site_toml: String,
 }
 
@@ -172,10 +172,13 @@ backoff = [\"1s\", \"2s\"]
 libexec = \"{LIBEXEC}\"
 spank = \"{}\"
 bin = \"{}\"
+[bypass]
+library = \"{}/libforebay_bypass.so\"
 ",
         cluster.filesystem(),
         paths::DISK,
         lab.slurm_release().plugin().display(),
+        paths::BIN,
         paths::BIN,
     )
 }

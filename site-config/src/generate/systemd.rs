@@ -1,6 +1,7 @@
 //! Units: a storage daemon a drive directory, the stager, and the mount of compute nodes.
 
-use crate::schema::SiteConfig;
+use crate::schema::{Rdma, SiteConfig};
+use crate::value::DatasetMount;
 
 /// One file below `/etc/systemd/system`.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
@@ -80,6 +81,15 @@ WantedBy=multi-user.target
 
 fn mount(config: &SiteConfig) -> Unit {
     let hosts: Vec<String> = config.storage.hosts.iter().map(ToString::to_string).collect();
+    let datasets = match &config.bypass.dataset_mount {
+        DatasetMount::Auto => String::new(),
+        other => format!(",datasets={}", String::from(other.clone())),
+    };
+    let rdma = match config.bypass.rdma {
+        Rdma::Auto => "",
+        Rdma::Off => ",rdma=off",
+        Rdma::Require => ",rdma=require",
+    };
     let content = format!(
         "\
 [Unit]
@@ -93,8 +103,10 @@ Before=slurmd.service
 What={}/{}
 Where={}
 Type=forebay
-Options=_netdev,key={},node_socket={}
+Options=_netdev,key={},node_socket={}{datasets}{rdma}
 TimeoutSec=60
+# RDMA locks the client's buffers in memory.
+LimitMEMLOCK=infinity
 
 [Install]
 WantedBy=multi-user.target

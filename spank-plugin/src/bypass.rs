@@ -1,0 +1,70 @@
+//! On a node, right before a task: add the bypass library to its `LD_PRELOAD`.
+//!
+//! The library only makes I/O faster, so nothing here ever fails a task.
+
+use std::path::Path;
+
+use crate::host::Host;
+use crate::options::{Chosen, PluginArgs};
+
+/// The user's switch: `0` keeps the library out, whatever the job or the site asks for.
+pub const SWITCH: &str = "FOREBAY_BYPASS";
+const PRELOAD: &str = "LD_PRELOAD";
+/// Set once the user has been warned. Later steps of the job inherit it and do not repeat the warning.
+const WARNED: &str = "FOREBAY_WARNED_OF_BYPASS";
+
+/// Appends the library to the task's `LD_PRELOAD` if `--forebay-bypass` or the site asks for it.
+pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &Chosen) {
+    if !chosen.bypass && !args.bypass {
+        return;
+    }
+    let off = host.getenv(SWITCH).as_deref() == Some("0");
+    let Some(library) = &args.bypass_library else {
+        if !off {
+            warn(host, "plugstack.conf names no bypass_library");
+        }
+        return;
+    };
+    let present = Path::new(library).is_file();
+    if !off && !present {
+        warn(host, &format!("{library} is missing"));
+    }
+    // A step inherits the batch script's value, which may come from another node. With a missing library in it, the dynamic loader
+    // would print an error in every process.
+    let old = host.getenv(PRELOAD).unwrap_or_default();
+    let Some(new) = edit(&old, library, present && !off) else { return };
+    if old.contains(char::REPLACEMENT_CHARACTER) {
+        warn(host, "LD_PRELOAD is not UTF-8 text and is left as it is");
+    } else if let Err(code) = host.setenv(PRELOAD, &new) {
+        warn(host, &format!("Slurm refuses to set LD_PRELOAD (error {code})"));
+    }
+}
+
+/// The list `preload` with or without `library`; `None` if it needs no change. The loader splits it at colons and spaces.
+fn edit(preload: &str, library: &str, wanted: bool) -> Option<String> {
+    let entries = || preload.split([':', ' ']).filter(|entry| !entry.is_empty());
+    if entries().any(|entry| entry == library) == wanted {
+        return None;
+    }
+    let others = entries().filter(|entry| *entry != library);
+    Some(others.chain(wanted.then_some(library)).collect::<Vec<_>>().join(":"))
+}
+
+fn warn(host: &mut dyn Host, cause: &str) {
+    if host.getenv(WARNED).is_some() {
+        return;
+    }
+    if host.local_task().unwrap_or(0) == 0 {
+        let node = host.machine();
+        host.tell_user(&format!(
+            "forebay: the bypass library is not loaded on node {node}: {cause}. The job runs, with its I/O through the kernel. \
+             Tell your site, or set {SWITCH}=0."
+        ));
+    }
+    // If this fails, the next step only repeats the warning.
+    let _ = host.setenv(WARNED, "1");
+}
+
+#[cfg(test)]
+#[path = "bypass_tests.rs"]
+mod tests;
