@@ -1,23 +1,22 @@
-//! One job of the demo: submitted, watched while it waits, followed to its end, its results looked at.
+//! The demo's job: submission, the wait for its data, its end, and the check of its results.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::Value;
 
 use super::cold::ColdTier;
 use super::record::{JobRecord, checks};
-use super::screen::Screen;
+use super::screen::{Screen, size};
 use super::verify;
 use crate::error::{Context, LabError};
 use crate::lab::Lab;
 use crate::node::User;
 use crate::site::Site;
-use crate::slurm::Job;
 use crate::wait;
 
-const WAITS: Duration = Duration::from_secs(120);
-const RUNS: Duration = Duration::from_secs(150);
+const WAITS: Duration = Duration::from_secs(300);
+const RUNS: Duration = Duration::from_secs(300);
+const DELIVERED: Duration = Duration::from_secs(180);
 const RELEASED: Duration = Duration::from_secs(60);
 
 /// What the demo's jobs run in.
@@ -41,9 +40,8 @@ impl Stage<'_> {
         Ok(id)
     }
 
-    /// Watches a job until it has left the queue's waiting part: no node may be taken meanwhile.
+    /// Waits until the job is no longer pending, and checks that no node is allocated meanwhile.
     pub fn watch_pending(&self, id: u32, record: &mut JobRecord) -> Result<(), LabError> {
-        let mut shown = BTreeSet::new();
         wait::until(&format!("job {id} has its data and starts"), WAITS, || {
             // The nodes first: a job that is still pending afterwards had none when they were looked at.
             let taken = self.taken_nodes()?;
@@ -59,8 +57,7 @@ impl Stage<'_> {
             let status = self.site.status(id).unwrap_or_default();
             let line = format!("squeue: {} {} | {comment}", job.state(), job.reason());
             for line in [line, status_line(&status)] {
-                if !line.is_empty() && shown.insert(line.clone()) {
-                    self.screen.note(&line);
+                if !line.is_empty() && !record.pending_comments.contains(&line) {
                     record.pending_comments.push(line);
                 }
             }
@@ -71,42 +68,48 @@ impl Stage<'_> {
             self.screen.progress(ready, bytes, "recalled");
             Ok(wait::Seen::NotYet(format!("{comment}\n{status}")))
         })?;
-        self.screen.note(&format!("no node was taken in {} looks at the queue", record.pending_samples));
+        self.screen.note(&format!("job {id} starts; no node was allocated while it waited"));
         Ok(())
     }
 
-    /// Waits for a job's end and the delivery of its results, and looks at everything.
-    pub fn finish(&self, id: u32, mut record: JobRecord) -> Result<JobRecord, LabError> {
+    /// Waits for the job's end and reads what its tasks counted.
+    pub fn await_end(&self, id: u32, record: &mut JobRecord) -> Result<(), LabError> {
         let job = self.site.slurm.wait_job_end(id, RUNS)?;
         record.job = id;
         record.state = job.state().to_owned();
         let output = self.lab.shared().join(format!("job-{id}.out"));
         let said = std::fs::read_to_string(&output).context(|| format!("read {}", output.display()))?;
         record.checks = checks(&said);
-        self.screen.note(&format!("job {id} ended {} on {}", job.state(), job.field("NodeList")));
-        said.lines().filter(|line| line.starts_with("CHECK ")).for_each(|line| self.screen.note(line));
         if job.state() != "COMPLETED" || record.checks.len() != 2 {
             return Err(LabError::Slurm(format!("job {id} failed; its output:\n{said}\n{}", job.text)));
         }
-        self.site
-            .job(&User::root(), &["wait", &id.to_string(), "--for", "out", "--timeout", "90"])?
-            .deadline(RUNS)
-            .run()?;
+        for check in &record.checks {
+            let (node, files, bytes, errors) = (&check.node, check.files, size(check.bytes), check.checksum_errors);
+            self.screen.note(&format!("{node} read {files} files ({bytes}) in each epoch; {errors} checksum errors"));
+        }
+        Ok(())
+    }
+
+    /// Waits until the job's results are delivered, verifies them, and waits until its scratch is removed.
+    pub fn await_results(&self, record: &mut JobRecord) -> Result<(), LabError> {
+        let id = record.job;
+        let timeout = DELIVERED.as_secs().to_string();
+        let wait = self.site.job(&User::root(), &["wait", &id.to_string(), "--for", "out", "--timeout", &timeout])?;
+        wait.deadline(2 * DELIVERED).run()?;
         let dir = self.cold.objects.join("results").join(id.to_string());
         let verdict = verify::results(&dir, &self.lab.shared().join(format!("results-{id}.sha256")))?;
         (record.out_objects, record.out_verified) = (verdict.objects, verdict.verified);
         self.screen.note(&format!(
-            "results: {} objects in {}/results/{id}/, {} verified against the job's own list and the manifest",
+            "{} objects in {}/results/{id}/; {} match the job's checksums and the manifest",
             verdict.objects, self.cold.url, verdict.verified
         ));
         if verdict.missing > 0 || !verdict.marked {
             return Err(LabError::Lab(format!("delivered incomplete results of job {id}: {verdict:?}")));
         }
-        self.await_release(id, &job)?;
-        Ok(record)
+        self.await_release(id)
     }
 
-    /// Prints the stager's report and keeps it.
+    /// Prints the stager's report and adds it to the record.
     pub fn report(&self, record: &mut JobRecord) -> Result<(), LabError> {
         let id = record.job.to_string();
         self.screen.note(&self.site.job(&User::alice(), &["report", &id])?.run()?);
@@ -115,16 +118,14 @@ impl Stage<'_> {
     }
 
     /// Waits until the job's scratch and view are gone from the filesystem and its references with them.
-    fn await_release(&self, id: u32, job: &Job) -> Result<(), LabError> {
+    fn await_release(&self, id: u32) -> Result<(), LabError> {
         let node = self.lab.node(&self.site.slurm.nodes()[0]);
         let view = format!("{}/job/{id}", crate::cluster::MOUNT);
         self.site.wait_phase(id, &["CLOSED"], RELEASED)?;
         wait::until(&format!("the scratch of job {id} is released"), RELEASED, || {
             let list = node.command("ls").args(["-a", &view]).output()?;
-            Ok(if list.status.success() { wait::Seen::NotYet(list.stdout + &job.text) } else { wait::Seen::Yes(()) })
-        })?;
-        self.screen.note(&format!("the scratch of job {id} and its references are released"));
-        Ok(())
+            Ok(if list.status.success() { wait::Seen::NotYet(list.stdout) } else { wait::Seen::Yes(()) })
+        })
     }
 
     fn taken_nodes(&self) -> Result<String, LabError> {
@@ -144,7 +145,7 @@ fn status_line(status: &Value) -> String {
     let files =
         |key: &str| status["inputs"].as_array().into_iter().flatten().filter_map(|i| i[key].as_u64()).sum::<u64>();
     let (ready, bytes) = ready_bytes(status);
-    let (hot, all) = (super::screen::size(ready), super::screen::size(bytes));
+    let (hot, all) = (size(ready), size(bytes));
     format!("forebay job status: {phase}, {} of {} files, {hot} of {all} hot", files("ready_files"), files("files"))
 }
 

@@ -1,7 +1,8 @@
-//! The demo: a job's data from the cold tier through a real Slurm and back, while storage hosts die.
+//! The demo: a two-node training job on a real Slurm. It reads a staged dataset, writes a checkpoint with the bypass library, and
+//! has its results delivered while two storage hosts are down.
 //!
-//! One file a part: [`dataset`], [`cold`], [`scripts`] (what the user writes), [`job`], [`verify`], [`record`] (`--json`), [`screen`]
-//! and [`interrupt`]. This file has the order of things. Every figure it reports is measured.
+//! This file has the order of the steps. The parts are [`dataset`], [`cold`], [`scripts`] (what the user writes), [`job`],
+//! [`verify`], [`record`] (`--json`), [`screen`] and [`interrupt`]. Every reported figure is measured.
 
 pub mod cold;
 pub mod dataset;
@@ -13,16 +14,18 @@ pub mod scripts;
 pub mod verify;
 
 use std::hash::{BuildHasher, RandomState};
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
 use crate::cluster::{Cluster, ClusterSettings};
-use crate::error::LabError;
+use crate::error::{Context, LabError};
 use crate::lab::Lab;
 use crate::node::User;
 use crate::site::Site;
+use crate::slurm_release::SlurmRelease;
 use crate::wait;
 use cold::ColdTier;
 use dataset::Recipe;
@@ -32,14 +35,17 @@ use screen::{Screen, size};
 
 const HOSTS: u32 = 6;
 const NODES: u32 = 2;
-const FIRST: Recipe = Recipe { seed: 1, small_files: 1200, large_mib: 256 };
-const SECOND: Recipe = Recipe { seed: 2, small_files: 200, large_mib: 48 };
+const DATASET: Recipe = Recipe { seed: 1, small_files: 2000, large_mib: 256 };
+/// `tests/demo` has the same default.
+const DEFAULT_SLURM: &str = "24.11";
 const RUNNING: Duration = Duration::from_secs(120);
 const DETECTED: Duration = Duration::from_secs(60);
 
 /// What the demo was asked for.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
+    /// The Slurm release to run, as in `26.05`, instead of the default.
+    pub slurm: Option<String>,
     /// The cold tier is an S3 server.
     pub s3: bool,
     /// Where to write what happened.
@@ -48,10 +54,10 @@ pub struct Options {
     pub keep: bool,
 }
 
-/// Runs the demo. The result is what was not as it should be.
+/// Runs the demo. Returns the checks that failed.
 pub fn run(options: &Options) -> Result<Vec<String>, LabError> {
     let screen = Screen::new();
-    let builder = Lab::builder().slurm_nodes(NODES).storage_hosts(HOSTS);
+    let builder = Lab::builder().slurm_release(choose_slurm(options, &screen)).slurm_nodes(NODES).storage_hosts(HOSTS);
     let lab = if options.s3 { builder.node(cold::NODE) } else { builder }.start()?;
     // Hosts are killed here on purpose; the tests are stricter.
     lab.expect_anything_logged();
@@ -91,34 +97,47 @@ pub fn run(options: &Options) -> Result<Vec<String>, LabError> {
         record.write(path)?;
     }
     if faults.is_empty() {
-        screen.note(&format!("all as it should be, in {:.1} s", record.seconds));
+        screen.note(&format!("All checks passed in {:.1} s", record.seconds));
     }
     Ok(faults)
 }
 
+/// The release asked for, or the installed one if `tests/slurm-release` could not prepare it.
+fn choose_slurm(options: &Options, screen: &Screen) -> SlurmRelease {
+    let version = options.slurm.as_deref().unwrap_or(DEFAULT_SLURM);
+    SlurmRelease::find(version).unwrap_or_else(|_| {
+        screen.note(&format!("Slurm {version} is not available here, so the demo uses the installed Slurm."));
+        SlurmRelease::installed()
+    })
+}
+
 fn play(lab: &Lab, options: &Options, screen: &Screen, record: &mut Record) -> Result<(), LabError> {
-    screen.step("Six storage hosts, 4+2 erasure coding");
+    screen.step("Start six storage hosts with 4+2 erasure coding");
     let mut cluster = Cluster::start(lab, &ClusterSettings { drive_mib: 1024, ..ClusterSettings::default() })?;
-    screen.note(&cluster.forebay(&cluster.hosts()[0])?.arg("status").run()?);
-    screen.step(if options.s3 { "A cold tier: an S3 server" } else { "A cold tier: a folder" });
+
+    screen.step(&format!("Put a dataset in the cold tier ({})", if options.s3 { "an S3 server" } else { "a folder" }));
     let cold = ColdTier::start(lab, options.s3)?;
-    screen.note(&cold.attach(&cluster)?);
-    let first = lay(lab, &cold, screen, "dataset", &FIRST)?;
-    lay(lab, &cold, screen, "second", &SECOND)?;
-    screen.step("A real Slurm: a controller and two compute nodes, configured by forebay-site from one site.toml");
+    cold.attach(&cluster)?;
+    let name = scripts::DATASET;
+    let made = DATASET.lay(&cold.folder(lab, name)?, &lab.shared().join(format!("{name}.sha256")))?;
+    cold.publish(name)?;
+    screen.note(&format!("{}/{name}/: {} files, {}", cold.url, made.files, size(made.bytes)));
+
+    screen.step("Start Slurm with two compute nodes, configured by forebay-site from one site.toml");
     let site = Site::start(lab, &cluster)?;
-    screen.note(&site.slurm.command(&User::alice(), "sinfo").run()?);
-    let put = format!("cat >{0} && chmod +x {0}", scripts::PROGRAM);
-    lab.node("n1").command("/bin/bash").args(["-euc", &put]).user(&User::alice()).input(scripts::TASK).run()?;
-    let stage = Stage { lab, site: &site, cold: &cold, screen };
-    screen.step("A job whose data is cold: it waits in the queue, not on nodes");
-    record.add(first_job(&stage, first)?);
-    screen.step("A second job, and two storage hosts die while it runs");
-    let second = second_job(&stage, &mut cluster, record)?;
-    record.add(second);
+    record.slurm_version = site.slurm.version()?;
+    screen.note(&format!("Slurm {}", record.slurm_version));
+
+    let mut job = JobRecord::default();
+    let outcome = train(&Stage { lab, site: &site, cold: &cold, screen }, &mut cluster, record, &mut job);
+    record.add(job);
+    outcome?;
+    if let Some(check) =
+        record.jobs[0].checks.iter().find(|check| (check.files, check.bytes) != (made.files, made.bytes))
+    {
+        return Err(LabError::Lab(format!("has a dataset of {made:?}, but a node read {check:?}")));
+    }
     record.nodes_drained = site.slurm.drained_nodes()?.len() as u64;
-    screen.step("Reports");
-    record.jobs.iter_mut().try_for_each(|job| stage.report(job))?;
     if options.keep {
         let down = cluster.down()?;
         cluster.restart(&down.iter().map(String::as_str).collect::<Vec<_>>())?;
@@ -126,68 +145,58 @@ fn play(lab: &Lab, options: &Options, screen: &Screen, record: &mut Record) -> R
     Ok(())
 }
 
-fn lay(lab: &Lab, cold: &ColdTier, screen: &Screen, name: &str, recipe: &Recipe) -> Result<dataset::Made, LabError> {
-    let made = recipe.lay(&cold.folder(lab, name)?, &lab.shared().join(format!("{name}.sha256")))?;
-    let listed = cold.publish(name)?;
-    let (url, files, bytes) = (&cold.url, made.files, size(made.bytes));
-    screen.note(&format!("{url}/{name}/: {files} files, {bytes}, checksums recorded, {}", listed.trim()));
-    Ok(made)
-}
-
-fn first_job(stage: &Stage<'_>, made: dataset::Made) -> Result<JobRecord, LabError> {
-    let script = scripts::batch(&stage.cold.url, "dataset", "plain");
-    stage.screen.note(&script);
+/// Runs the job from submission to report.
+fn train(stage: &Stage<'_>, cluster: &mut Cluster, record: &mut Record, job: &mut JobRecord) -> Result<(), LabError> {
+    let screen = stage.screen;
+    screen.step("Submit a training job; it waits in the queue while its dataset is staged");
+    let put = format!("cat >{0} && chmod +x {0}", scripts::PROGRAM);
+    stage.lab.node("n1").command("/bin/bash").args(["-euc", &put]).user(&User::alice()).input(scripts::TASK).run()?;
+    let script = scripts::batch(&stage.cold.url);
+    screen.note(&script);
     let id = stage.submit(&script)?;
-    let mut record = JobRecord::default();
-    stage.watch_pending(id, &mut record)?;
-    let record = stage.finish(id, record)?;
-    for check in &record.checks {
-        if (check.files, check.bytes) != (made.files, made.bytes) {
-            return Err(LabError::Lab(format!("laid down {made:?}, but {check:?} was seen")));
-        }
-    }
-    Ok(record)
+    stage.watch_pending(id, job)?;
+
+    screen.step("Kill two storage hosts during the first epoch");
+    record.hosts_killed = kill_two_hosts(stage, cluster, id)?;
+
+    screen.step("The job reads two shuffled epochs and writes a checkpoint with the bypass library");
+    stage.await_end(id, job)?;
+
+    screen.step("Deliver the results to the cold tier and verify them");
+    stage.await_results(job)?;
+
+    screen.step("Show the job's report");
+    stage.report(job)
 }
 
-fn second_job(stage: &Stage<'_>, cluster: &mut Cluster, record: &mut Record) -> Result<JobRecord, LabError> {
-    let id = stage.submit(&scripts::batch(&stage.cold.url, "second", "outlast"))?;
-    let mut job = JobRecord::default();
-    stage.watch_pending(id, &mut job)?;
-    let markers: Vec<PathBuf> = stage
-        .site
-        .slurm
-        .nodes()
-        .iter()
-        .map(|node| stage.lab.shared().join(format!("{}.{node}", scripts::RUNNING)))
-        .collect();
-    wait::until(&format!("both nodes of job {id} read and write"), RUNNING, || {
+/// Waits until both tasks are in their first epoch and kills two hosts. Returns how many died of SIGKILL.
+fn kill_two_hosts(stage: &Stage<'_>, cluster: &mut Cluster, id: u32) -> Result<u64, LabError> {
+    let shared = stage.lab.shared();
+    let is_training = |node: &String| shared.join(format!("{}.{node}", scripts::RUNNING)).exists();
+    wait::until(&format!("both tasks of job {id} read the dataset"), RUNNING, || {
         let state = stage.site.slurm.job(id)?;
         if state.is_over() {
-            return Err(LabError::Slurm(format!("job {id} ended before hosts could be killed: {}", state.text)));
+            let output = std::fs::read_to_string(shared.join(format!("job-{id}.out"))).unwrap_or_default();
+            return Err(LabError::Slurm(format!("job {id} ended early; its output:\n{output}\n{}", state.text)));
         }
-        let there = markers.iter().all(|marker| marker.exists());
-        Ok(if there { wait::Seen::Yes(()) } else { wait::Seen::NotYet(state.text) })
+        let training = stage.site.slurm.nodes().iter().all(is_training);
+        Ok(if training { wait::Seen::Yes(()) } else { wait::Seen::NotYet(state.text) })
     })?;
     let victims = draw_two(&cluster.names());
     let victims = [victims[0].as_str(), victims[1].as_str()];
+    let mut killed = 0;
     for host in victims {
-        let status = cluster.daemon(host).kill()?;
-        let by_kill = std::os::unix::process::ExitStatusExt::signal(&status) == Some(Signal::SIGKILL as i32);
-        record.hosts_killed += u64::from(by_kill);
+        killed += u64::from(cluster.daemon(host).kill()?.signal() == Some(Signal::SIGKILL as i32));
     }
-    stage.screen.note(&format!(
-        "SIGKILL to {} while job {id} runs (any two of the six, drawn at random; data is 4+2, metadata on five each)",
-        victims.join(" and ")
-    ));
+    // The job goes on at once, before the cluster has noticed.
+    let marker = shared.join(scripts::KILLED);
+    std::fs::write(&marker, "").context(|| format!("write {}", marker.display()))?;
     cluster.wait_down(&victims, DETECTED)?;
-    stage.screen.note(&cluster.forebay(&cluster.hosts()[0])?.arg("status").run()?);
-    let killed = stage.lab.shared().join(scripts::KILLED);
-    std::fs::write(&killed, "")
-        .map_err(|source| LabError::Io { what: format!("write {}", killed.display()), source })?;
-    stage.finish(id, job)
+    stage.screen.note(&format!("SIGKILL to {}, chosen at random; they stay down", victims.join(" and ")));
+    Ok(killed)
 }
 
-/// Two of these names, in order, drawn anew each time.
+/// Two of these names, chosen at random, in order.
 fn draw_two(names: &[String]) -> [String; 2] {
     // The keys of a new hasher are random (std::collections::hash_map::RandomState).
     let number = RandomState::new().hash_one(0_u8) as usize;
@@ -197,7 +206,7 @@ fn draw_two(names: &[String]) -> [String; 2] {
 }
 
 fn explain(screen: &Screen, id: &str) {
-    screen.step("Everything stays up");
+    screen.step("Leave everything running");
     screen.note(&format!(
         "\
 a shell on a compute node:   forebay-lab shell {id} n1 --user alice
@@ -205,7 +214,7 @@ a shell on the controller:   forebay-lab shell {id} ctl
 the filesystem:              ls /mnt/forebay            (on n1 and n2)
 the cluster:                 forebay --site /etc/forebay/site.toml status     (on ctl)
 jobs:                        sbatch, squeue; forebay job status               (on ctl)
-the end:                     forebay-lab down {id}
+to stop it:                  forebay-lab down {id}
 forebay-lab is {}",
         crate::paths::build_dir().join(crate::lab::PROGRAM).display()
     ));

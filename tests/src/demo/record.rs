@@ -10,12 +10,18 @@ use crate::footprint::Leftovers;
 /// The file's contents.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Record {
+    /// The version that the running Slurm controller reported, as in `24.11.5`.
+    pub slurm_version: String,
     /// What Slurm said of the jobs: `COMPLETED`, or the first state that is another.
     pub job_state: String,
     /// Files of the first job's dataset, as its nodes counted them.
     pub in_files: u64,
     /// Their bytes.
     pub in_bytes: u64,
+    /// Bytes that the nodes' clients served through the dataset mount, from the job's report.
+    pub dataset_mount_bytes: u64,
+    /// Bytes that went through shared-memory channels instead of FUSE, from the job's report.
+    pub bypass_bytes: u64,
     /// Files that did not read back as they should on a node, in all jobs.
     pub checksum_errors: u64,
     /// Storage hosts that died by SIGKILL while a job ran.
@@ -77,7 +83,7 @@ pub struct NodeCheck {
 }
 
 impl Record {
-    /// Takes a job's figures over.
+    /// Adds a job's figures to the totals.
     pub fn add(&mut self, job: JobRecord) {
         if self.job_state.is_empty() || self.job_state == "COMPLETED" {
             self.job_state = job.state.clone();
@@ -86,14 +92,21 @@ impl Record {
             (self.in_files, self.in_bytes) = job.checks.first().map_or((0, 0), |check| (check.files, check.bytes));
         }
         self.checksum_errors += job.checks.iter().map(|check| check.checksum_errors).sum::<u64>();
+        let path_bytes = |key: &str| job.report["paths"][key].as_u64().unwrap_or(0);
+        self.dataset_mount_bytes += path_bytes("dataset_mount_bytes");
+        self.bypass_bytes += path_bytes("channel_bytes");
         self.out_objects += job.out_objects;
         self.out_verified += job.out_verified;
         self.jobs.push(job);
     }
 
-    /// Everything that is not as it should be.
+    /// Every figure that is wrong.
     pub fn faults(&self) -> Vec<String> {
-        let mut faults: Vec<String> = self.error.iter().cloned().collect();
+        // After a step has failed, the figures of the later steps are missing and say nothing more.
+        if let Some(error) = &self.error {
+            return vec![error.clone()];
+        }
+        let mut faults = Vec::new();
         let mut expect = |holds: bool, text: String| {
             if !holds {
                 faults.push(text);
@@ -101,6 +114,8 @@ impl Record {
         };
         expect(self.job_state == "COMPLETED", format!("a job ended {}", self.job_state));
         expect(self.checksum_errors == 0, format!("{} checksum errors", self.checksum_errors));
+        expect(self.dataset_mount_bytes > 0, "the job read nothing through the dataset mount".to_owned());
+        expect(self.bypass_bytes > 0, "the job moved nothing through the bypass library".to_owned());
         expect(self.hosts_killed == 2, format!("{} storage hosts were killed, not 2", self.hosts_killed));
         expect(self.out_objects > 0, "no results in the cold tier".to_owned());
         let unverified = self.out_objects - self.out_verified;

@@ -6,7 +6,8 @@ fn good() -> Record {
     for job in [1, 2] {
         let checks = vec![check("n1"), check("n2")];
         let state = "COMPLETED".to_owned();
-        record.add(JobRecord { job, state, checks, out_objects: 3, out_verified: 3, ..JobRecord::default() });
+        let report = serde_json::json!({ "paths": { "dataset_mount_bytes": 200, "channel_bytes": 50 } });
+        record.add(JobRecord { job, state, checks, report, out_objects: 3, out_verified: 3, ..JobRecord::default() });
     }
     record
 }
@@ -15,12 +16,15 @@ fn good() -> Record {
 fn figures_of_jobs_add_up() {
     let record = good();
     assert_eq!((record.in_files, record.in_bytes, record.out_objects, record.out_verified), (10, 100, 6, 6));
+    assert_eq!((record.dataset_mount_bytes, record.bypass_bytes), (400, 100));
     assert_eq!(record.faults(), Vec::<String>::new());
 }
 
 #[test]
 fn every_figure_that_is_wrong_is_a_fault() {
-    let spoil: [fn(&mut Record); 8] = [
+    let spoil: [fn(&mut Record); 10] = [
+        |r| r.dataset_mount_bytes = 0,
+        |r| r.bypass_bytes = 0,
         |r| r.error = Some("step 4".to_owned()),
         |r| r.job_state = "FAILED".to_owned(),
         |r| r.checksum_errors = 1,
