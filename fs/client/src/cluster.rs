@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use forebay_net::{ClusterKey, Connector, NetError, Peer, Role, call_cluster};
+use forebay_net::{ChunkTraffic, ClusterKey, Connector, NetError, Peer, RdmaMode, Role, call_cluster};
 use forebay_types::{Epoch, HostId, ShardId};
 use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
 use forebay_wire::map::{ClusterMap, HostState};
@@ -159,6 +159,25 @@ impl Cluster {
     #[must_use]
     pub fn answers(&self) -> u64 {
         self.shared.answers.load(Ordering::Relaxed)
+    }
+
+    /// Lets chunk reads and writes use RDMA; without this call they use TCP. Call it once, after the cluster has
+    /// answered. Fails only under [`RdmaMode::Require`]: unless every host that is up accepts a link.
+    pub async fn use_rdma(&self, mode: RdmaMode) -> Result<(), ClientError> {
+        let mut hosts = Vec::new();
+        if mode == RdmaMode::Require {
+            let map = self.map().await?;
+            let up = map.hosts.iter().filter(|host| host.state != HostState::Down);
+            hosts.extend(up.map(|host| self.peer(&host.address)));
+        }
+        let started = self.shared.connector.use_rdma(mode, &hosts).await;
+        started.map_err(|error| ClusterError::Invalid { reason: error.to_string() }.into())
+    }
+
+    /// The chunk payload bytes moved so far, by transport, and why RDMA is not in use with every host.
+    #[must_use]
+    pub fn chunk_traffic(&self) -> ChunkTraffic {
+        self.shared.connector.chunk_traffic()
     }
 
     /// A host has answered.

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_wire::chunk::{ChunkReply, ChunkRequest};
+use forebay_types::limits::BLOCK_BYTES;
+use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::frame::Service;
 use forebay_wire::lease::{LeaseReply, LeaseRequest};
@@ -14,6 +15,7 @@ use forebay_wire::tier::{TierReply, TierRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::connection::Answer;
 use crate::error::NetError;
 use crate::peer::Peer;
 
@@ -23,14 +25,35 @@ pub async fn call_meta(peer: &Peer, request: &MetaRequest, deadline: Duration) -
 }
 
 /// Asks a drive at `peer`, with the bytes to store where it is told to store; waits at most `deadline`. Beside the
-/// reply are the bytes read.
+/// reply are the bytes read. Requests that move chunk bytes use RDMA where there is a link.
 pub async fn call_chunk(
     peer: &Peer,
     request: &ChunkRequest,
     payload: Bytes,
     deadline: Duration,
 ) -> Result<(ChunkReply, Bytes), NetError> {
-    call(peer, Service::Chunk, request, payload, deadline).await
+    let is_put = !payload.is_empty();
+    let reply_bytes = match request {
+        ChunkRequest::Get(get) | ChunkRequest::GetChecked(get) => get.blocks as usize * BLOCK_BYTES,
+        _ if is_put => 0,
+        _ => return call(peer, Service::Chunk, request, payload, deadline).await,
+    };
+    let (answer, repeated) = peer.transfer(forebay_wire::encode(request), payload, reply_bytes, deadline).await?;
+    let (reply, payload) = decode(peer, answer)?;
+    // Writers take a refusal to mean that the chunk will never be stored, but the copy sent over RDMA still may be.
+    if let Some(error) = refusal(&reply).filter(|_| is_put && repeated) {
+        let reason = format!("the RDMA link failed, and the repeated request was refused: {error}");
+        return Err(NetError::Unknown { peer: peer.address().to_owned(), reason });
+    }
+    Ok((reply, payload))
+}
+
+fn refusal(reply: &ChunkReply) -> Option<&ChunkError> {
+    match reply {
+        ChunkReply::Error(error) => Some(error),
+        ChunkReply::PutBatch(results) => results.iter().find_map(|result| result.as_ref().err()),
+        _ => None,
+    }
 }
 
 /// Asks the cluster service at `peer`; waits at most `deadline`.
@@ -71,7 +94,10 @@ async fn call<Q: Serialize, R: DeserializeOwned>(
     payload: Bytes,
     deadline: Duration,
 ) -> Result<(R, Bytes), NetError> {
-    let answer = peer.call(service, forebay_wire::encode(request), payload, deadline).await?;
+    decode(peer, peer.call(service, forebay_wire::encode(request), payload, deadline).await?)
+}
+
+fn decode<R: DeserializeOwned>(peer: &Peer, answer: Answer) -> Result<(R, Bytes), NetError> {
     // It did answer, but what it did cannot be told.
     let unknown = |e: forebay_wire::DecodeError| NetError::Unknown {
         peer: peer.address().to_owned(),

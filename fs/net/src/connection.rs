@@ -12,7 +12,7 @@ use bytes::Bytes;
 use forebay_wire::frame::{FrameError, Kind, Service};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -22,6 +22,7 @@ use crate::handshake::{self, Endpoint, Role};
 use crate::key::ClusterKey;
 use crate::outlet::{Leaving, Outlet};
 use crate::peer::Peer;
+use crate::rdma::{ChunkTraffic, RdmaMode, RdmaRequired, Transport};
 use crate::socket;
 
 /// Most requests in flight on a connection.
@@ -32,13 +33,35 @@ const IN_FLIGHT: usize = 256;
 pub struct Connector {
     key: ClusterKey,
     us: Endpoint,
+    transport: Arc<Transport>,
 }
 
 impl Connector {
     /// Connections made with this will say that we are `name`, in `role`.
     #[must_use]
     pub fn new(key: ClusterKey, role: Role, name: impl Into<String>) -> Self {
-        Self { key, us: Endpoint { role, name: name.into() } }
+        Self { key, us: Endpoint { role, name: name.into() }, transport: Arc::default() }
+    }
+
+    /// Lets the peers of this connector and its clones move chunks over RDMA; the first call decides. Fails only under
+    /// [`RdmaMode::Require`]: without a usable device, or if one of `hosts` answers over TCP but accepts no link, or if
+    /// none of them answers.
+    pub async fn use_rdma(&self, mode: RdmaMode, hosts: &[Peer]) -> Result<(), RdmaRequired> {
+        self.transport.start(mode, hosts.iter().map(|host| host.route().clone()).collect()).await
+    }
+
+    /// The chunk payload bytes that its peers have moved, by transport.
+    #[must_use]
+    pub fn chunk_traffic(&self) -> ChunkTraffic {
+        self.transport.traffic()
+    }
+
+    pub(crate) fn transport(&self) -> &Transport {
+        &self.transport
+    }
+
+    pub(crate) fn key(&self) -> &ClusterKey {
+        &self.key
     }
 
     /// A handle for the host at `address` (`name:port`, `1.2.3.4:port` or `[::1]:port`) that connects when first
@@ -86,6 +109,8 @@ pub struct Connection {
 struct Shared {
     address: String,
     waiting: Mutex<Waiting>,
+    /// Becomes true when the connection closes.
+    ended: watch::Sender<bool>,
 }
 
 #[derive(Default, Debug)]
@@ -125,7 +150,8 @@ impl Connection {
     fn start(stream: TcpStream, address: &str, them: Endpoint) -> Self {
         let (read, write) = stream.into_split();
         let outlet = Arc::new(Outlet::new(write));
-        let shared = Arc::new(Shared { address: address.to_owned(), waiting: Mutex::default() });
+        let ended = watch::Sender::new(false);
+        let shared = Arc::new(Shared { address: address.to_owned(), waiting: Mutex::default(), ended });
         let reader = tokio::spawn(read_answers(FrameReader::new(read), shared.clone()));
         let writer = tokio::spawn(write_requests(outlet.clone(), shared.clone()));
         let tasks = [reader.abort_handle(), writer.abort_handle()];
@@ -144,6 +170,12 @@ impl Connection {
         self.shared.lock().closed.is_none()
     }
 
+    /// Waits until the connection has closed.
+    pub(crate) async fn closed(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.shared.ended.subscribe().wait_for(|ended| *ended).await;
+    }
+
     /// Tells without asking for an answer, after all that was told before; whether there was room. It may be lost with the connection.
     pub fn tell(&self, service: Service, body: Vec<u8>) -> bool {
         let frame = Frame::new(service, Kind::Notice, 0, Duration::ZERO, body, Bytes::new());
@@ -159,6 +191,22 @@ impl Connection {
         payload: Bytes,
         deadline: Duration,
     ) -> Result<Answer, NetError> {
+        self.request(service, Kind::Request, body, payload, deadline).await
+    }
+
+    /// Requests an offer for an RDMA link, which ends with this connection.
+    pub(crate) async fn request_offer(&self, deadline: Duration) -> Result<Answer, NetError> {
+        self.request(Service::Chunk, Kind::RdmaOffer, Vec::new(), Bytes::new(), deadline).await
+    }
+
+    async fn request(
+        &self,
+        service: Service,
+        kind: Kind,
+        body: Vec<u8>,
+        payload: Bytes,
+        deadline: Duration,
+    ) -> Result<Answer, NetError> {
         let refuse = |e: FrameError| NetError::Frame { peer: self.shared.address.clone(), error: Arc::new(e) };
         check(&body, &payload).map_err(refuse)?;
         let until = Instant::now() + deadline;
@@ -169,7 +217,7 @@ impl Connection {
         };
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let left = until.saturating_duration_since(Instant::now());
-        let frame = Frame::new(service, Kind::Request, id, left, body, payload).map_err(refuse)?;
+        let frame = Frame::new(service, kind, id, left, body, payload).map_err(refuse)?;
         let mut waiter = self.shared.register(id)?;
         if !self.outlet.put(Queued { id: Some(id), frame, shared: self.shared.clone() }) {
             return waiter.leave("the connection is closed");
@@ -249,6 +297,7 @@ impl Shared {
             return;
         }
         waiting.closed = Some(reason.to_owned());
+        self.ended.send_replace(true);
         for (_, caller) in waiting.callers.drain() {
             // A caller who has left does not mind.
             let _ = caller.answer.send(Err(self.lost(caller.sent, reason)));

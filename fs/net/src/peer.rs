@@ -8,12 +8,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use forebay_types::limits::PAYLOAD_MAX_BYTES;
 use forebay_wire::frame::Service;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::connection::{Answer, Connection, Connector};
 use crate::error::NetError;
+use crate::rdma::{Attempt, Route};
 
 /// After a failed attempt to connect, how long calls fail without another.
 const BACKOFF: Duration = Duration::from_millis(100);
@@ -31,6 +33,7 @@ struct Shared {
     /// The first is for everything but chunks, which take the others in turn; all share the one where there is one.
     lanes: Vec<Lane>,
     turn: AtomicUsize,
+    route: Arc<Route>,
 }
 
 #[derive(Debug)]
@@ -53,7 +56,12 @@ enum State {
 impl Peer {
     pub(crate) fn new(connector: Connector, address: String, lanes: usize) -> Self {
         let lanes = (0..lanes.max(1)).map(|_| Lane { state: Mutex::new(State::Idle) }).collect();
-        Self { shared: Arc::new(Shared { connector, address, lanes, turn: AtomicUsize::new(0) }) }
+        let route = Route::new(connector.clone(), address.clone());
+        Self { shared: Arc::new(Shared { connector, address, lanes, turn: AtomicUsize::new(0), route }) }
+    }
+
+    pub(crate) fn route(&self) -> &Arc<Route> {
+        &self.shared.route
     }
 
     /// The host's address.
@@ -81,6 +89,48 @@ impl Peer {
             }
         };
         connection.call(service, body, payload, until.saturating_duration_since(Instant::now())).await
+    }
+
+    /// Sends an idempotent chunk request over RDMA, or else over TCP, and counts its payload bytes. The reply's
+    /// payload has at most `reply_bytes`. Beside the answer is whether the host may also have got it over RDMA before.
+    pub(crate) async fn transfer(
+        &self,
+        body: Vec<u8>,
+        payload: Bytes,
+        reply_bytes: usize,
+        deadline: Duration,
+    ) -> Result<(Answer, bool), NetError> {
+        let (until, sent_bytes) = (Instant::now() + deadline, payload.len());
+        let transport = self.shared.connector.transport();
+        // TCP refuses what is over the limits.
+        let attempt = if sent_bytes.max(reply_bytes) <= PAYLOAD_MAX_BYTES {
+            self.shared.route.call(&body, &payload, reply_bytes, until).await
+        } else {
+            Attempt::NotSent
+        };
+        let repeated = match attempt {
+            Attempt::Answered(answer) => {
+                transport.count_rdma(sent_bytes + answer.payload.len());
+                return Ok((answer, false));
+            }
+            Attempt::NotSent => false,
+            Attempt::Unknown => true,
+        };
+        let unknown = |reason| NetError::Unknown { peer: self.shared.address.clone(), reason };
+        let left = until.saturating_duration_since(Instant::now());
+        if repeated && left.is_zero() {
+            return Err(unknown(format!("no answer over RDMA within {} ms", deadline.as_millis())));
+        }
+        match self.call(Service::Chunk, body, payload, left).await {
+            Ok(answer) => {
+                transport.count_tcp(sent_bytes + answer.payload.len());
+                Ok((answer, repeated))
+            }
+            Err(error) if repeated && !error.may_have_happened() => {
+                Err(unknown(format!("the RDMA link failed, and then {error}")))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Tells without asking for an answer, where there is a connection that has room for it; whether there was. It may be lost.

@@ -7,7 +7,7 @@
 //! only [`Server::shutdown`]'s grace running out, or dropping the server, breaks it off.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use tokio::time::timeout;
 use crate::frame_io::{FRAMES_PER_WRITE, Frame, FrameReader, ReadError, write_frames};
 use crate::handshake::{self, Endpoint, Refusal, Role};
 use crate::key::ClusterKey;
+use crate::rdma::RdmaPort;
 use crate::socket;
 
 /// How long a closing connection waits for the peer to have read what was said last.
@@ -96,6 +97,7 @@ struct Shared {
     us: Endpoint,
     handler: Arc<dyn Handler>,
     limits: ServerLimits,
+    rdma: Arc<RdmaPort>,
     handshakes: Arc<Semaphore>,
     connections: Arc<Semaphore>,
 }
@@ -119,6 +121,19 @@ impl Server {
         handler: Arc<dyn Handler>,
         limits: ServerLimits,
     ) -> io::Result<Self> {
+        let rdma = Arc::new(RdmaPort::off(key.clone()));
+        Self::bind_with_rdma(addr, key, name, handler, limits, rdma).await
+    }
+
+    /// Listens at `addr`, and offers callers links at `rdma` for their chunk requests.
+    pub async fn bind_with_rdma(
+        addr: SocketAddr,
+        key: ClusterKey,
+        name: impl Into<String>,
+        handler: Arc<dyn Handler>,
+        limits: ServerLimits,
+        rdma: Arc<RdmaPort>,
+    ) -> io::Result<Self> {
         let listener = TcpListener::bind(addr)
             .await
             .map_err(|e| io::Error::new(e.kind(), format!("cannot listen at {addr}: {e}")))?;
@@ -129,6 +144,7 @@ impl Server {
             us: Endpoint { role: Role::Host, name: name.into() },
             handler,
             limits,
+            rdma,
             handshakes: Arc::new(Semaphore::new(limits.handshakes)),
             connections: Arc::new(Semaphore::new(limits.connections)),
         });
@@ -240,9 +256,14 @@ struct Line {
     answers: mpsc::Sender<Outgoing>,
     /// Tells the reader that the connection is of no use any more.
     broken: Arc<Notify>,
+    /// The address of this host that the peer connected to.
+    reached: IpAddr,
+    /// Dropping it ends the RDMA links that were offered on this connection.
+    open: watch::Sender<()>,
 }
 
 async fn serve(stream: TcpStream, peer: Arc<PeerInfo>, shared: Arc<Shared>, mut stopping: watch::Receiver<bool>) {
+    let reached = stream.local_addr().map_or(IpAddr::from([0; 4]), |local| local.ip());
     let (read, write) = stream.into_split();
     let (answers, outgoing) = mpsc::channel(shared.limits.requests_per_connection);
     let broken = Arc::new(Notify::new());
@@ -250,7 +271,7 @@ async fn serve(stream: TcpStream, peer: Arc<PeerInfo>, shared: Arc<Shared>, mut 
     writer.spawn(write_answers(outgoing, write, broken.clone()));
     let mut handlers = JoinSet::new();
     let mut from = FrameReader::new(read);
-    let line = Line { peer, shared, answers, broken };
+    let line = Line { peer, shared, answers, broken, reached, open: watch::Sender::new(()) };
     let intact = tokio::select! {
         () = stopped(&mut stopping) => true,
         () = line.broken.notified() => false,
@@ -302,6 +323,10 @@ async fn read_requests(
             let _ = line.shared.handler.handle(&line.peer, header.service, body, payload, deadline).await;
             continue;
         }
+        if header.kind == Kind::RdmaOffer {
+            offer_link(line, header, room, handlers).await?;
+            continue;
+        }
         let asked = Asked {
             header,
             body,
@@ -310,8 +335,21 @@ async fn read_requests(
             answers: line.answers.clone(),
             finish: Finish { broken: line.broken.clone(), answered: false },
         };
-        handlers.spawn(answer(line.shared.handler.clone(), line.peer.clone(), asked));
+        handlers.spawn(answer(line.shared.clone(), line.peer.clone(), asked));
     }
+}
+
+/// Replies with an RDMA offer, and starts the task that serves the link.
+async fn offer_link(line: &Line, header: Header, room: Room, handlers: &mut JoinSet<()>) -> Result<(), FrameError> {
+    let (offer, ticket) = line.shared.rdma.offer(line.reached);
+    if let Some(ticket) = ticket {
+        handlers.spawn(ticket.serve(line.shared.handler.clone(), line.peer.clone(), line.open.subscribe()));
+    }
+    let body = forebay_wire::encode(&offer);
+    let frame = Frame::new(header.service, Kind::Reply, header.request_id, Duration::ZERO, body, Bytes::new())?;
+    // Refused only if the writer has ended, which ends the connection.
+    let _ = line.answers.send(Outgoing { frame, _room: room }).await;
+    Ok(())
 }
 
 /// A request that has been read, and what its task needs beside.
@@ -324,10 +362,13 @@ struct Asked {
     finish: Finish,
 }
 
-async fn answer(handler: Arc<dyn Handler>, peer: Arc<PeerInfo>, asked: Asked) {
+async fn answer(shared: Arc<Shared>, peer: Arc<PeerInfo>, asked: Asked) {
     let Asked { header, body, payload, room, answers, mut finish } = asked;
     let deadline = Duration::from_millis(header.deadline_ms.into());
-    let (body, payload) = handler.handle(&peer, header.service, body, payload, deadline).await;
+    let (body, payload) = shared.handler.handle(&peer, header.service, body, payload, deadline).await;
+    if header.service == Service::Chunk {
+        shared.rdma.count_tcp(header.payload_bytes as usize + payload.len());
+    }
     match Frame::new(header.service, Kind::Reply, header.request_id, Duration::ZERO, body, payload) {
         Ok(frame) => {
             finish.answered = true;

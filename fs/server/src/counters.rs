@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use forebay_net::Role;
+use forebay_direct::BufferPool;
+use forebay_net::{Role, ServedChunks};
 use forebay_storage::kv::KvStats;
 use forebay_wire::chunk::DriveStats;
 use forebay_wire::frame::Service;
@@ -72,6 +73,7 @@ impl Counters {
         for (service, counted) in Service::ALL.into_iter().zip(&self.requests) {
             counts.extend(stats::requests(service).into_iter().zip(counted.iter().map(now)));
         }
+        let pool = BufferPool::global().stats();
         counts.extend([
             (stats::REQUEST_BYTES, now(&self.request_bytes)),
             (stats::ANSWER_BYTES, now(&self.answer_bytes)),
@@ -86,10 +88,27 @@ impl Counters {
             (stats::DRIVE_WRITTEN_BYTES, sum(|drive| drive.written_bytes)),
             (stats::DRIVE_CLEANED_BYTES, sum(|drive| drive.cleaned_bytes)),
             (stats::DRIVE_FLUSHES, sum(|drive| drive.flushes)),
+            (stats::PAYLOAD_COPIED_BYTES, pool.copied_bytes),
+            (stats::POOL_BYTES, pool.capacity_bytes),
+            (stats::POOL_USED_BYTES, pool.used_bytes),
+            (stats::POOL_HEAP_FALLBACKS, pool.heap_fallbacks),
         ]);
         let counts = counts.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         HostStats { name: name.to_owned(), counts }
     }
+}
+
+/// The counts of served chunks by transport, under their names.
+pub(crate) fn by_transport(served: ServedChunks) -> impl Iterator<Item = (String, u64)> {
+    let counts = [
+        (stats::TCP_CHUNK_BYTES, served.tcp_bytes),
+        (stats::RDMA_BYTES, served.rdma_bytes),
+        (stats::RDMA_REQUESTS, served.rdma_requests),
+        (stats::RDMA_POSTS, served.posts),
+        (stats::RDMA_REGISTRATIONS, served.registrations),
+        (stats::RDMA_COPIED_BYTES, served.copied_bytes),
+    ];
+    counts.into_iter().map(|(name, value)| (name.to_owned(), value))
 }
 
 /// Resident memory of this process; 0 where the operating system does not say.

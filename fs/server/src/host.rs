@@ -8,7 +8,7 @@ use std::time::Duration;
 use forebay_client::{ClientOptions, Cluster as Client};
 use forebay_env::{Durability, Kv, KvError};
 use forebay_meta::{ReceiptKey, ShardError};
-use forebay_net::{ClusterKey, KeyError, Role, Server};
+use forebay_net::{ClusterKey, KeyError, RdmaMode, RdmaPort, RdmaRequired, Role, Server, ServerLimits};
 use forebay_storage::drive::{self, OpenError};
 use forebay_storage::kv::RocksKv;
 use forebay_types::{Epoch, FsId, HostId, InodeId, ShardId};
@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 use crate::clock::Clock;
 use crate::cluster_service::ClusterGroup;
-use crate::counters::Counters;
+use crate::counters::{self, Counters};
 use crate::drives::Drives;
 use crate::found;
 use crate::identity::{self, DriveSpec, KnownDrive, Membership};
@@ -94,6 +94,9 @@ pub enum HostError {
     /// A metadata shard.
     #[error(transparent)]
     Shard(#[from] ShardError),
+    /// RDMA is required and does not work.
+    #[error(transparent)]
+    Rdma(#[from] RdmaRequired),
     /// No randomness.
     #[error("the operating system gives no random numbers: {0}")]
     Random(getrandom::Error),
@@ -104,6 +107,8 @@ pub(crate) struct Inner {
     pub config: HostConfig,
     pub known_drives: Vec<KnownDrive>,
     pub counters: Arc<Counters>,
+    rdma_mode: RdmaMode,
+    rdma: Arc<RdmaPort>,
     kv: Arc<RocksKv>,
     clock: Arc<Clock>,
     member: OnceLock<Arc<Member>>,
@@ -133,12 +138,24 @@ pub struct Host {
 }
 
 impl Host {
-    /// Starts a host: opens its store and its drives, and, if it is in a cluster, serves what the map gives it.
+    /// Starts a host that uses only TCP.
     pub async fn start(config: HostConfig) -> Result<Self, HostError> {
+        Self::start_with_rdma(config, RdmaMode::Off).await
+    }
+
+    /// Starts a host: opens its store and its drives, and, if it is in a cluster, serves what the map gives it.
+    pub async fn start_with_rdma(config: HostConfig, rdma_mode: RdmaMode) -> Result<Self, HostError> {
         let io = |what: String| move |source| HostError::Io { what, source };
         let kv = Arc::new(crate::store::open(&config.dir)?);
         let known_drives = found::drives(&*kv, &config.drives)?;
+        let rdma = Arc::new(RdmaPort::open(rdma_mode, config.listen.ip(), config.key.clone()).await?);
+        match rdma.listening() {
+            Ok(addresses) => tracing::info!(?addresses, "serving chunks over RDMA and TCP"),
+            Err(reason) => tracing::info!(reason, "serving chunks over TCP, without RDMA"),
+        }
         let inner = Arc::new(Inner {
+            rdma_mode,
+            rdma: rdma.clone(),
             known_drives,
             counters: Arc::new(Counters::new()),
             kv: kv.clone(),
@@ -152,7 +169,7 @@ impl Host {
             inner.become_member(membership).await?;
         }
         let (listen, key, name) = (inner.config.listen, inner.config.key.clone(), inner.config.name.clone());
-        let server = Server::bind(listen, key, name, inner.clone())
+        let server = Server::bind_with_rdma(listen, key, name, inner.clone(), ServerLimits::default(), rdma)
             .await
             .map_err(io(format!("host {} cannot serve", inner.config.name)))?;
         Ok(Self { inner, server })
@@ -184,7 +201,9 @@ impl Inner {
             Some(member) => member.drives.stats().await,
             None => Vec::new(),
         };
-        self.counters.tell(&self.config.name, self.kv.stats(), &drives)
+        let mut stats = self.counters.tell(&self.config.name, self.kv.stats(), &drives);
+        stats.counts.extend(counters::by_transport(self.rdma.served()));
+        stats
     }
 
     /// The host's part in a cluster, if it has one.
@@ -230,6 +249,9 @@ impl Inner {
         let options = ClientOptions { leases: false, ..ClientOptions::default() };
         let client = Client::new(seeds, key, Role::Host, name, options);
         client.learn((*shared.get()).clone());
+        // For rebuilds and movers. Other hosts may not have started yet, so no link to them can be required.
+        let outgoing = if self.rdma_mode == RdmaMode::Off { RdmaMode::Off } else { RdmaMode::Auto };
+        client.use_rdma(outgoing).await.expect("only a required RDMA can fail");
         let drives = Drives::new(receipt_key.clone(), shared.clone(), self.kv.clone());
         open_drives(&drives, &self.known_drives, &map, id)?;
         let mut seed = [0; 8];

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Parser;
-use forebay_net::ClusterKey;
+use forebay_net::{ClusterKey, RdmaMode};
 use forebay_server::{DriveSpec, Host, HostConfig, MOST_LEASES};
 use forebay_types::limits;
 use tracing_subscriber::EnvFilter;
@@ -35,6 +35,9 @@ struct Arguments {
     /// Split directories with more names than this over metadata shards, the same on all hosts; or never.
     #[arg(long, value_name = "NAMES", default_value_t = limits::NAMES_PER_DIRECTORY_PART, value_parser = names_or_never)]
     split_above: u64,
+    /// Move chunks over RDMA: auto (where it works, else TCP), off, or require (do not start without it).
+    #[arg(long, value_name = "MODE", default_value_t = RdmaMode::Auto)]
+    rdma: RdmaMode,
 }
 
 fn names_or_never(text: &str) -> Result<u64, String> {
@@ -70,18 +73,18 @@ fn main() -> anyhow::Result<()> {
     let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build();
     let runtime = runtime.context("no runtime")?;
-    runtime.block_on(serve(config))
+    runtime.block_on(serve(config, arguments.rdma))
 }
 
 fn host_name() -> std::io::Result<String> {
     Ok(std::fs::read_to_string("/proc/sys/kernel/hostname")?.trim().to_string())
 }
 
-async fn serve(config: HostConfig) -> anyhow::Result<()> {
+async fn serve(config: HostConfig, rdma: RdmaMode) -> anyhow::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let host = Host::start(config).await?;
+    let host = Host::start_with_rdma(config, rdma).await?;
     tracing::info!(address = %host.address(), "listening");
     tokio::select! {
         _ = terminate.recv() => {}

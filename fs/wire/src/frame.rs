@@ -9,6 +9,8 @@
 //! All integers little-endian. The body (postcard) follows, then the payload, raw: its own bytes carry checksums of
 //! their own (one CRC32C each 4 KiB, in the body).
 
+pub mod rdma;
+
 use forebay_types::limits;
 
 use crate::VERSION;
@@ -53,6 +55,8 @@ pub enum Kind {
     Reply = 2,
     /// Tells, and is not answered. Those of one connection are taken in one after the other.
     Notice = 3,
+    /// Requests an RDMA link for chunks. The server itself replies, with an [`rdma::Offer`].
+    RdmaOffer = 4,
 }
 
 /// A decoded header.
@@ -142,6 +146,7 @@ impl Header {
             1 => Kind::Request,
             2 => Kind::Reply,
             3 => Kind::Notice,
+            4 => Kind::RdmaOffer,
             n => return field("kind", n.into()),
         };
         let (body_bytes, payload_bytes) = (u32_at(16), u32_at(20));

@@ -1,6 +1,6 @@
 //! What a host counts of itself, by name. The names are all here.
 //!
-//! A count only grows while a host runs, and begins at 0 when it starts; [`MEMORY_BYTES`] is what it is now. Counting is
+//! A count only grows while a host runs, and begins at 0 when it starts; memory and pool sizes are current values. Counting is
 //! never waited for, so counts of one moment may be a little apart.
 
 use serde::{Deserialize, Serialize};
@@ -37,6 +37,26 @@ pub const DRIVE_FLUSHES: &str = "drive_flushes";
 pub const REQUEST_BYTES: &str = "request_bytes";
 /// Bytes of answers, without headers.
 pub const ANSWER_BYTES: &str = "answer_bytes";
+/// Bytes of chunks that the process itself copied between the network and its drives.
+pub const PAYLOAD_COPIED_BYTES: &str = "payload_copied_bytes";
+/// Size of the process's buffer pool.
+pub const POOL_BYTES: &str = "pool_bytes";
+/// Bytes of the pool that are in use now.
+pub const POOL_USED_BYTES: &str = "pool_used_bytes";
+/// Buffers that came from the heap because the pool had no room.
+pub const POOL_HEAP_FALLBACKS: &str = "pool_heap_fallbacks";
+/// Chunk payload bytes that the host received or sent back over TCP.
+pub const TCP_CHUNK_BYTES: &str = "tcp_chunk_bytes";
+/// Chunk payload bytes that the host received or sent back over RDMA.
+pub const RDMA_BYTES: &str = "rdma_bytes";
+/// Chunk requests that arrived over RDMA.
+pub const RDMA_REQUESTS: &str = "rdma_requests";
+/// Posts to send queues for those requests; a chain of work requests is one post.
+pub const RDMA_POSTS: &str = "rdma_posts";
+/// Memory registrations for serving them.
+pub const RDMA_REGISTRATIONS: &str = "rdma_registrations";
+/// Bytes of their replies that had to be copied into registered memory.
+pub const RDMA_COPIED_BYTES: &str = "rdma_copied_bytes";
 
 /// Requests that came in for a service, from clients and from other hosts.
 #[must_use]

@@ -1,0 +1,74 @@
+//! The link logic over real verbs, on the software device of the guest that `tests/guest/run` boots.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use forebay_direct::BufferPool;
+use forebay_rdma::{Access, Counts};
+
+use super::bed::{Bed, CHUNK, HostSide, exchange, load, patient, until};
+use super::transport::Enabled;
+use super::{RdmaMode, verbs};
+
+/// Set for the copy of this test that runs in the guest.
+const IN_GUEST: &str = "FOREBAY_TEST_IN_GUEST";
+
+#[test]
+fn long_links_work_on_a_software_device() {
+    if std::env::var_os(IN_GUEST).is_some() {
+        return tokio::runtime::Runtime::new().unwrap().block_on(in_guest());
+    }
+    let runner = Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap()).join("../../tests/guest/run");
+    let mut guest = Command::new(runner);
+    guest.args(["--", "env", &format!("{IN_GUEST}=1")]).arg(std::env::current_exe().unwrap());
+    let output = guest.args(["--nocapture", "long_links_work_on_a_software_device"]).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && said.contains("1 passed"), "{said}");
+}
+
+async fn in_guest() {
+    let (serving, calling) = (Arc::new(Counts::default()), Arc::new(Counts::default()));
+    let fabric = verbs::open(RdmaMode::Auto, Access::Private, serving.clone()).await;
+    let host = HostSide { fabric, ip: [0, 0, 0, 0].into(), counts: serving, handler: None };
+    let fabric = verbs::open(RdmaMode::Auto, Access::Exposed, calling.clone()).await.unwrap();
+    let bed = Bed::start(host, Enabled { fabric, timing: patient() }).await;
+    bed.require().await.unwrap();
+
+    bed.check_every_size_travels_over_rdma().await;
+    bed.check_more_callers_than_credits_wait_their_turn().await;
+    let served = bed.port.served();
+    assert_eq!(calling.posts.load(Ordering::Relaxed), served.rdma_requests, "one post per request by the caller");
+    assert!(served.posts <= 2 * served.rdma_requests, "{served:?}");
+    bed.check_only_a_fresh_offer_with_the_right_key_is_accepted().await;
+    bed.check_a_bad_request_ends_only_its_own_link().await;
+    assert_eq!((calling.registrations.load(Ordering::Relaxed), bed.port.served().registrations), (1, 1));
+
+    // Calls are abandoned while their writes are on the way.
+    for round in 0..4 {
+        let mut abandoned = load(&bed.peer, 5000..5024);
+        abandoned.join_next().await;
+        drop(abandoned);
+        assert!(load(&bed.peer, round * 24..(round + 1) * 24).join_all().await.iter().all(Result::is_ok));
+    }
+    assert_eq!(bed.bytes().0, 0, "{}", bed.unused());
+
+    remove_the_device_under_load(&bed).await;
+    assert_eq!(bed.patterns.wrong.load(Ordering::SeqCst), 0);
+    drop(bed);
+    until("all buffers are back in the pool", || BufferPool::global().stats().used_bytes == 0).await;
+}
+
+async fn remove_the_device_under_load(bed: &Bed) {
+    // It does not end before this process has: rxe waits for its users, and librdmacm keeps devices open.
+    #[allow(clippy::zombie_processes, reason = "the guest powers off")]
+    let _removal = Command::new("rdma").args(["link", "delete", "rxe0"]).spawn().unwrap();
+    while bed.bytes().0 == 0 {
+        assert!(load(&bed.peer, 0..48).join_all().await.iter().all(Result::is_ok));
+    }
+    assert!(!bed.unused().is_empty());
+    let before = bed.bytes();
+    exchange(bed.peer.clone(), 1, CHUNK, 0).await.unwrap();
+    assert_eq!(bed.bytes(), (before.0 + CHUNK, before.1));
+}

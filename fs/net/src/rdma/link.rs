@@ -1,0 +1,144 @@
+//! The calling side of one RDMA link: a task that owns the queue pair and the memory of every request on it.
+
+use std::future::poll_fn;
+use std::time::Duration;
+
+use bytes::Bytes;
+use forebay_rdma::Completed;
+use forebay_wire::frame::rdma::{INLINE_BYTES, MESSAGE_BYTES, Outcome, Payload, Remote, Reply, Request};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, MissedTickBehavior};
+
+use super::Timing;
+use super::credits::{Credits, Expired};
+use super::fabric::{QueuePair, Target};
+use super::route::Attempt;
+use crate::connection::{Answer, Connection};
+
+/// A request that waits for a credit.
+pub(super) struct Call {
+    pub body: Bytes,
+    pub payload: Bytes,
+    /// Most bytes in the reply's payload.
+    pub reply_bytes: usize,
+    pub until: Instant,
+    pub caller: oneshot::Sender<Attempt>,
+}
+
+/// What a request in flight holds.
+struct Held {
+    caller: oneshot::Sender<Attempt>,
+    source: Option<Bytes>,
+    target: Option<(Box<dyn Target>, Remote)>,
+}
+
+/// A connected link. Dropping it destroys the queue pair, and only then frees the memory of its requests.
+pub(super) struct Link {
+    pair: Box<dyn QueuePair>,
+    credits: Credits<Held>,
+    /// The authenticated connection that the offer came over. Either side ends the link when it ends.
+    connection: Connection,
+    started: Instant,
+}
+
+impl Link {
+    pub fn new(pair: Box<dyn QueuePair>, connection: Connection) -> Self {
+        Self { pair, credits: Credits::new(), connection, started: Instant::now() }
+    }
+
+    /// Carries calls until the link fails, which is an error, or is no longer needed.
+    pub async fn run(&mut self, calls: &mut mpsc::Receiver<Call>, timing: &Timing) -> Result<(), String> {
+        let mut tick = tokio::time::interval(timing.tick);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let next_id = self.credits.next_id();
+            tokio::select! {
+                completed = poll_fn(|context| self.pair.poll_next(context)) => {
+                    if let Completed::Received(message) = completed.map_err(|error| error.to_string())? {
+                        self.receive(&message)?;
+                    }
+                }
+                call = calls.recv(), if next_id.is_some() => match call.zip(next_id) {
+                    Some((call, id)) => self.send(id, call)?,
+                    None => return Ok(()),
+                },
+                _ = tick.tick() => {
+                    match self.credits.check(self.started.elapsed(), timing, |held| held.caller.is_closed()) {
+                        Some(Expired::Idle) => return Ok(()),
+                        Some(Expired::Abandoned) => return Err("too many RDMA requests got no reply".to_owned()),
+                        Some(Expired::Silent) => return Err("the host stopped replying over RDMA".to_owned()),
+                        None => {}
+                    }
+                }
+                () = self.connection.closed() => return Err("the link's TCP connection ended".to_owned()),
+            }
+        }
+    }
+
+    fn send(&mut self, id: u64, call: Call) -> Result<(), String> {
+        if call.caller.is_closed() {
+            return Ok(());
+        }
+        let Some((message, source, target)) = self.prepare(id, &call) else {
+            // The caller may have left just now.
+            let _ = call.caller.send(Attempt::NotSent);
+            return Ok(());
+        };
+        self.credits.take(self.started.elapsed(), Held { caller: call.caller, source, target });
+        self.pair.send(id, message, None).map_err(|error| error.to_string())
+    }
+
+    /// The message for a call and the memory that it names, unless the pool is full or the message too long.
+    #[allow(clippy::type_complexity, reason = "the two optional fields of `Held`")]
+    fn prepare(&self, id: u64, call: &Call) -> Option<(Vec<u8>, Option<Bytes>, Option<(Box<dyn Target>, Remote)>)> {
+        let (source, payload) = if call.payload.len() <= INLINE_BYTES {
+            (None, Payload::Inline(call.payload.clone()))
+        } else {
+            let (source, remote) = self.pair.registered(call.payload.clone())?;
+            (Some(source), Payload::Remote(remote))
+        };
+        let target = if call.reply_bytes <= INLINE_BYTES { None } else { Some(self.pair.target(call.reply_bytes)?) };
+        let left: Duration = call.until.saturating_duration_since(Instant::now());
+        let message = forebay_wire::encode(&Request {
+            id,
+            deadline_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
+            body: call.body.clone(),
+            payload,
+            target: target.as_ref().map(|(_, remote)| *remote),
+        });
+        (message.len() <= MESSAGE_BYTES).then_some((message, source, target))
+    }
+
+    fn receive(&mut self, message: &[u8]) -> Result<(), String> {
+        let Reply { id, outcome } = forebay_wire::decode(message).map_err(|error| error.to_string())?;
+        let held = self.credits.replied(self.started.elapsed(), id);
+        let held = held.ok_or_else(|| format!("the host replied to request {id}, which is not in flight"))?;
+        let attempt = match outcome {
+            Outcome::UseTcp { handled: false } => Attempt::NotSent,
+            Outcome::UseTcp { handled: true } => Attempt::Unknown,
+            Outcome::Done { body, payload: Payload::Inline(payload) } => Attempt::Answered(Answer { body, payload }),
+            Outcome::Done { body, payload: Payload::Remote(written) } => match held.target {
+                Some((target, given)) if written.address == given.address && written.len <= given.len => {
+                    Attempt::Answered(Answer { body, payload: target.into_bytes(written.len as usize) })
+                }
+                _ => return Err(format!("the host replied to request {id} with memory that it was not given")),
+            },
+        };
+        // A caller that has left does not mind.
+        let _ = held.caller.send(attempt);
+        Ok(())
+    }
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        let destroyed = self.pair.destroy();
+        for Held { caller, source, target } in self.credits.drain() {
+            if !destroyed {
+                std::mem::forget((source, target));
+            }
+            // A caller that has left does not mind.
+            let _ = caller.send(Attempt::Unknown);
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! A host's side of one RDMA link.
+//!
+//! The host starts every transfer: an RDMA READ for a request's payload, and an RDMA WRITE chained to the reply for
+//! the reply's. As over TCP, a request that has reached the handler is carried out even if the link ends.
+
+use std::collections::HashMap;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use forebay_direct::BufferPool;
+use forebay_rdma::{Completed, VerbsError};
+use forebay_types::limits::{BLOCK_BYTES, PAYLOAD_MAX_BYTES};
+use forebay_wire::frame::Service;
+use forebay_wire::frame::rdma::{CREDITS, INLINE_BYTES, MESSAGE_BYTES, Outcome, Payload, Remote, Reply, Request};
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::task::{JoinError, JoinSet};
+
+use super::fabric::QueuePair;
+use super::port::Shared;
+use crate::server::{Handler, PeerInfo};
+
+/// Why a host ends a link.
+#[derive(Debug, thiserror::Error)]
+enum Fault {
+    #[error(transparent)]
+    Verbs(#[from] VerbsError),
+    #[error(transparent)]
+    Decode(#[from] forebay_wire::DecodeError),
+    #[error("a request ended without a reply: {0}")]
+    Handler(#[from] JoinError),
+    #[error("the caller broke the protocol: {0}")]
+    Protocol(&'static str),
+}
+
+/// What a request needs from the queue pair next. A permit is one of the host's transfers.
+enum Step {
+    Read(Request, Remote, OwnedSemaphorePermit),
+    Reply { id: u64, body: Bytes, payload: Bytes, write: Option<(Remote, OwnedSemaphorePermit)> },
+}
+
+struct Served {
+    pair: Box<dyn QueuePair>,
+    port: Arc<Shared>,
+    handler: Arc<dyn Handler>,
+    peer: Arc<PeerInfo>,
+    steps: JoinSet<Step>,
+    /// By request id.
+    reading: HashMap<u64, (Request, OwnedSemaphorePermit)>,
+    writing: HashMap<u64, OwnedSemaphorePermit>,
+    /// Requests whose replies have not been posted.
+    unanswered: usize,
+    /// Replies that have not completed.
+    unsent: usize,
+}
+
+/// Serves a link until it fails or the sender of `open` is dropped.
+pub(super) async fn run(
+    pair: Box<dyn QueuePair>,
+    port: Arc<Shared>,
+    handler: Arc<dyn Handler>,
+    peer: Arc<PeerInfo>,
+    open: watch::Receiver<()>,
+) {
+    let (steps, reading, writing) = (JoinSet::new(), HashMap::new(), HashMap::new());
+    let mut link = Served { pair, port, handler, peer, steps, reading, writing, unanswered: 0, unsent: 0 };
+    match link.run(open).await {
+        Ok(()) => {}
+        Err(Fault::Verbs(error)) => tracing::debug!(name = link.peer.name, %error, "RDMA link lost"),
+        Err(error) => tracing::warn!(name = link.peer.name, %error, "RDMA link closed"),
+    }
+    let mut steps = std::mem::take(&mut link.steps);
+    // Frees the link's permits, for which its own steps may be waiting.
+    drop(link);
+    while steps.join_next().await.is_some() {}
+}
+
+impl Served {
+    async fn run(&mut self, mut open: watch::Receiver<()>) -> Result<(), Fault> {
+        loop {
+            tokio::select! {
+                completed = poll_fn(|context| self.pair.poll_next(context)) => self.complete(completed?)?,
+                Some(step) = self.steps.join_next() => self.perform(step?)?,
+                _ = open.changed() => return Ok(()),
+            }
+        }
+    }
+
+    fn complete(&mut self, completed: Completed) -> Result<(), Fault> {
+        match completed {
+            Completed::Received(message) => self.receive(forebay_wire::decode(&message)?)?,
+            Completed::Read(id, payload) => {
+                let (request, _permit) = self.reading.remove(&id).ok_or(Fault::Protocol("a repeated request id"))?;
+                self.handle(request, payload);
+            }
+            Completed::Sent(id) => {
+                self.unsent -= 1;
+                self.writing.remove(&id);
+            }
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self, request: Request) -> Result<(), Fault> {
+        // A caller can use a credit again before the completion of the reply that returned it has been seen here.
+        if self.unanswered >= CREDITS || self.unsent > 2 * CREDITS {
+            return Err(Fault::Protocol("more requests than credits"));
+        }
+        self.unanswered += 1;
+        self.port.rdma_requests.fetch_add(1, Ordering::Relaxed);
+        match request.payload.clone() {
+            // Handlers get a payload of a block or more on a block boundary, as over TCP.
+            Payload::Inline(payload) if payload.len() >= BLOCK_BYTES => {
+                self.handle(request, BufferPool::global().copy_in(&payload));
+            }
+            Payload::Inline(payload) => self.handle(request, payload),
+            Payload::Remote(from) if !(1..=PAYLOAD_MAX_BYTES).contains(&(from.len as usize)) => {
+                return Err(Fault::Protocol("a payload that is empty or over the limit"));
+            }
+            Payload::Remote(from) => match self.port.transfers.clone().try_acquire_owned() {
+                Ok(permit) => self.perform(Step::Read(request, from, permit))?,
+                Err(_) => {
+                    let port = self.port.clone();
+                    self.steps.spawn(async move { Step::Read(request, from, permit(&port).await) });
+                }
+            },
+        }
+        Ok(())
+    }
+
+    fn handle(&mut self, request: Request, payload: Bytes) {
+        let (port, handler, peer) = (self.port.clone(), self.handler.clone(), self.peer.clone());
+        port.rdma_bytes.fetch_add(payload.len() as u64, Ordering::Relaxed);
+        self.steps.spawn(async move {
+            let deadline = Duration::from_millis(request.deadline_ms.into());
+            let (body, payload) = handler.handle(&peer, Service::Chunk, request.body, payload, deadline).await;
+            let write = match request.target {
+                Some(to) if (INLINE_BYTES + 1..=to.len as usize).contains(&payload.len()) => {
+                    Some((Remote { len: payload.len() as u32, ..to }, permit(&port).await))
+                }
+                _ => None,
+            };
+            Step::Reply { id: request.id, body: body.into(), payload, write }
+        });
+    }
+
+    fn perform(&mut self, step: Step) -> Result<(), Fault> {
+        match step {
+            Step::Read(request, from, permit) => {
+                if !self.pair.read(request.id, from)? {
+                    return self.decline(request.id, false);
+                }
+                self.reading.insert(request.id, (request, permit));
+                Ok(())
+            }
+            Step::Reply { id, body, payload, write: Some((to, permit)) } => {
+                let Some((data, _)) = self.pair.registered(payload) else { return self.decline(id, true) };
+                self.writing.insert(id, permit);
+                self.reply(id, body, Payload::Remote(to), Some((data, to)))
+            }
+            Step::Reply { id, payload, .. } if payload.len() > INLINE_BYTES => self.decline(id, true),
+            Step::Reply { id, body, payload, .. } => self.reply(id, body, Payload::Inline(payload), None),
+        }
+    }
+
+    fn reply(&mut self, id: u64, body: Bytes, payload: Payload, write: Option<(Bytes, Remote)>) -> Result<(), Fault> {
+        let bytes = match &payload {
+            Payload::Inline(payload) => payload.len() as u64,
+            Payload::Remote(written) => written.len.into(),
+        };
+        let message = forebay_wire::encode(&Reply { id, outcome: Outcome::Done { body, payload } });
+        if message.len() > MESSAGE_BYTES {
+            return self.decline(id, true);
+        }
+        self.port.rdma_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.send(id, message, write)
+    }
+
+    fn decline(&mut self, id: u64, handled: bool) -> Result<(), Fault> {
+        self.send(id, forebay_wire::encode(&Reply { id, outcome: Outcome::UseTcp { handled } }), None)
+    }
+
+    fn send(&mut self, id: u64, message: Vec<u8>, write: Option<(Bytes, Remote)>) -> Result<(), Fault> {
+        self.unanswered -= 1;
+        self.unsent += 1;
+        Ok(self.pair.send(id, message, write)?)
+    }
+}
+
+async fn permit(port: &Shared) -> OwnedSemaphorePermit {
+    port.transfers.clone().acquire_owned().await.expect("never closed")
+}

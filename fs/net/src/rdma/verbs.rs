@@ -1,0 +1,98 @@
+//! The fabric of real devices.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use forebay_rdma::{Access, Adapter, Completed, Counts, PrivateData, VerbsError};
+use forebay_wire::frame::rdma::Remote;
+
+use super::fabric::{ConnectRequest, Fabric, Listener, QueuePair, Target};
+use super::{RdmaMode, TURNED_OFF};
+
+/// Opens this machine's devices, or says why RDMA is not used.
+pub(super) async fn open(mode: RdmaMode, access: Access, counts: Arc<Counts>) -> Result<Arc<dyn Fabric>, String> {
+    if mode == RdmaMode::Off {
+        return Err(TURNED_OFF.to_owned());
+    }
+    // A machine without a device starts no thread, loads no library and pins no memory.
+    forebay_rdma::find_device().map_err(|error| error.to_string())?;
+    match tokio::task::spawn_blocking(move || Adapter::open(access, counts)).await {
+        Ok(Ok(adapter)) => Ok(Arc::new(Devices(adapter))),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(error) => Err(format!("opening the RDMA devices was interrupted: {error}")),
+    }
+}
+
+struct Devices(Arc<Adapter>);
+
+#[async_trait::async_trait]
+impl Fabric for Devices {
+    async fn connect(
+        &self,
+        peer: SocketAddr,
+        private_data: &PrivateData,
+    ) -> Result<(Box<dyn QueuePair>, PrivateData), VerbsError> {
+        let (pair, theirs) = self.0.connect(peer, private_data).await?;
+        Ok((Box::new(pair), theirs))
+    }
+
+    fn listen(&self, ip: IpAddr) -> Result<Box<dyn Listener>, VerbsError> {
+        Ok(Box::new(forebay_rdma::Listener::bind(&self.0, ip)?))
+    }
+}
+
+#[async_trait::async_trait]
+impl Listener for forebay_rdma::Listener {
+    fn addresses(&self) -> Vec<SocketAddr> {
+        Self::addresses(self).to_vec()
+    }
+
+    async fn request(&mut self) -> Result<Box<dyn ConnectRequest>, VerbsError> {
+        Ok(Box::new(forebay_rdma::Listener::request(self).await?))
+    }
+}
+
+impl ConnectRequest for forebay_rdma::ConnectRequest {
+    fn private_data(&self) -> PrivateData {
+        *Self::private_data(self)
+    }
+
+    fn accept(self: Box<Self>, private_data: &PrivateData) -> Result<Box<dyn QueuePair>, VerbsError> {
+        Ok(Box::new(Self::accept(*self, private_data)?))
+    }
+}
+
+impl QueuePair for forebay_rdma::QueuePair {
+    fn registered(&self, data: Bytes) -> Option<(Bytes, Remote)> {
+        Self::registered(self, data)
+    }
+
+    fn target(&self, len: usize) -> Option<(Box<dyn Target>, Remote)> {
+        let (target, remote) = Self::target(self, len)?;
+        Some((Box::new(target), remote))
+    }
+
+    fn read(&mut self, tag: u64, from: Remote) -> Result<bool, VerbsError> {
+        Self::read(self, tag, from)
+    }
+
+    fn send(&mut self, tag: u64, message: Vec<u8>, write: Option<(Bytes, Remote)>) -> Result<(), VerbsError> {
+        Self::send(self, tag, message, write)
+    }
+
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Completed, VerbsError>> {
+        Self::poll_next(self, context)
+    }
+
+    fn destroy(&mut self) -> bool {
+        Self::destroy(self)
+    }
+}
+
+impl Target for forebay_rdma::Target {
+    fn into_bytes(self: Box<Self>, len: usize) -> Bytes {
+        Self::into_bytes(*self, len)
+    }
+}
