@@ -8,7 +8,7 @@ use forebay_wire::meta::SetAttr;
 use crate::fuse::{Ops, Outcome};
 
 /// Set-user-id and set-group-id bits.
-const PRIVILEGE_BITS: u16 = 0o6000;
+pub(super) const PRIVILEGE_BITS: u16 = 0o6000;
 
 impl Ops {
     /// Changes attributes; `descriptor` says that it comes from `ftruncate`, whose descriptor has been checked when it

@@ -3,14 +3,15 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem, wall_clock};
 use forebay_fuse::abi::codes::{init, opened};
 use forebay_fuse::abi::{
-    Attr, CopyRequest, Entry, Handle, HeldLock, Listing, LockOwner, LockRequest, NodeId, Opened, ReadRequest, Reply,
-    SetAttr, SizedValue, StatFs, WriteRequest,
+    Attr, CopyRequest, Entry, Handle, HeldLock, IoctlRequest, Listing, LockOwner, LockRequest, NodeId, Opened,
+    ReadRequest, Reply, SetAttr, SizedValue, StatFs, WriteRequest,
 };
 use forebay_fuse::session::{Notifier, Probe};
 use forebay_fuse::{Context, Errno};
@@ -21,8 +22,8 @@ use tokio::runtime::Handle as Runtime;
 
 use crate::fuse::convert::{self, OpenMode, inode, kernel_attr};
 use crate::fuse::kernel::NOT_SHORTER;
-use crate::fuse::{Ops, writes};
-use crate::{MountOptions, Passthrough};
+use crate::fuse::{Channels, Ops, writes};
+use crate::{MountOptions, Passthrough, Traffic};
 
 /// Unit of `statfs`, in bytes.
 const STATFS_UNIT: u32 = 4096;
@@ -31,7 +32,11 @@ const FREE_INODES: u64 = 1 << 32;
 
 /// A filesystem as the kernel is shown it.
 pub struct Front {
-    ops: Ops,
+    ops: Arc<Ops>,
+    /// Bytes read and written, by path.
+    pub traffic: Arc<Traffic>,
+    /// The shared-memory channels of applications.
+    pub channels: Arc<Channels>,
     passthrough: Option<Arc<Passthrough>>,
     no_atime: bool,
     no_dir_atime: bool,
@@ -46,8 +51,11 @@ impl Front {
         passthrough: Option<Arc<Passthrough>>,
         runtime: Runtime,
     ) -> Self {
+        let (ops, traffic) = (Arc::new(Ops::new(fs, runtime.clone())), Arc::<Traffic>::default());
         Self {
-            ops: Ops::new(fs, runtime),
+            channels: Channels::new(ops.clone(), traffic.clone(), options, runtime),
+            ops,
+            traffic,
             passthrough,
             no_atime: options.no_atime,
             no_dir_atime: options.no_atime || options.no_dir_atime,
@@ -109,9 +117,10 @@ impl Front {
         }
     }
 
-    /// The answer to an `open` with these flags.
-    fn opened(&self, ino: InodeId, flags: i32) -> Opened {
+    /// The answer to an `open` with these flags. `is_new`: it has created an empty file.
+    fn opened(&self, ino: InodeId, flags: i32, is_new: bool) -> Opened {
         let handle = self.ops.new_handle(OpenMode::of(flags).write);
+        self.ops.open_files.open((ino, handle), flags, is_new);
         if let Some(backing) = self.passthrough.as_ref().and_then(|copies| copies.open(ino)) {
             // No read is going to be heard of.
             self.accessed(ino, flags);
@@ -204,8 +213,8 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn setattr(&self, at: &Context, node: NodeId, set: SetAttr) -> Result<(Attr, Duration), Errno> {
         let change = pin!(self.ops.set(at.caller(), inode(node), convert::set_attr(&set), set.handle.is_some()));
-        let changed = match set.size.map(|size| self.ops.writes.begin(inode(node), size..u64::MAX)) {
-            Some(_under_way) => self.ops.kernel.resizing(inode(node), change).await,
+        let changed = match set.size {
+            Some(size) => self.ops.resize(inode(node), size, at.caller().pid, change).await,
             None => change.await,
         };
         let attr = changed.map_err(self.refuse_found(at))?;
@@ -290,7 +299,7 @@ impl forebay_fuse::Filesystem for Front {
     async fn open(&self, at: &Context, node: NodeId, flags: u32, _kill_privileges: bool) -> Result<Opened, Errno> {
         let mode = OpenMode::of(flags.cast_signed());
         self.ops.open(at.caller(), inode(node), mode).await.map_err(self.refuse_found(at))?;
-        Ok(self.opened(inode(node), flags.cast_signed()))
+        Ok(self.opened(inode(node), flags.cast_signed(), false))
     }
 
     async fn create(
@@ -304,7 +313,7 @@ impl forebay_fuse::Filesystem for Front {
     ) -> Result<(Entry, Opened), Errno> {
         let (flags, mode) = (flags.cast_signed(), convert::new_mode(mode, umask));
         let attr = self.ops.create(at.caller(), inode(node), &name, mode, flags).await.map_err(refuse(at))?;
-        Ok((self.entry(at, node, &name, &attr), self.opened(attr.ino, flags)))
+        Ok((self.entry(at, node, &name, &attr), self.opened(attr.ino, flags, attr.size == 0)))
     }
 
     async fn tmpfile(
@@ -321,7 +330,7 @@ impl forebay_fuse::Filesystem for Front {
         let (kept, life) = self.attributes(at, &attr);
         let node = convert::node(attr.ino);
         let entry = Entry { node, generation: attr.generation, name_life: Duration::ZERO, attr_life: life, attr: kept };
-        Ok((entry, self.opened(attr.ino, flags)))
+        Ok((entry, self.opened(attr.ino, flags, true)))
     }
 
     async fn read(&self, at: &Context, node: NodeId, read: ReadRequest) -> Result<Vec<Bytes>, Errno> {
@@ -329,8 +338,10 @@ impl forebay_fuse::Filesystem for Front {
         self.ops.check_lock(ino, read.handle).map_err(refuse(at))?;
         self.accessed(ino, read.flags.cast_signed());
         let pieces = self.ops.read(at, ino, read).await.map_err(refuse(at))?;
+        let bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
+        self.traffic.fuse_bytes.fetch_add(bytes, Ordering::Relaxed);
         if let Some(copies) = &self.passthrough {
-            copies.read(ino, pieces.iter().map(|piece| piece.len() as u64).sum());
+            copies.read(ino, bytes);
         }
         Ok(pieces)
     }
@@ -345,6 +356,7 @@ impl forebay_fuse::Filesystem for Front {
         // What goes past its pages the kernel does not sync by itself.
         let syncs = past_pages && write.flags.cast_signed() & O_DSYNC != 0;
         self.ops.write(at, ino, write).await.map_err(refuse(at))?;
+        self.traffic.fuse_bytes.fetch_add(size.into(), Ordering::Relaxed);
         self.ops.keep_pages_true(ino, past_pages).await;
         self.ops.kernel.written(ino);
         if syncs {
@@ -375,6 +387,10 @@ impl forebay_fuse::Filesystem for Front {
         self.ops.appenders.release(ino, handle);
         if let Some(copies) = &self.passthrough {
             copies.release(ino);
+        }
+        if self.ops.open_files.release((ino, handle)) && writes(handle) {
+            // A killed program can leave a write in its channel.
+            self.ops.writes.until_over(ino, 0..u64::MAX).await;
         }
         let (unlock, release) = (pin!(self.ops.unlock_handle(ino, handle, flock)), pin!(self.ops.fs.release(ino)));
         let (unlocked, released) = tokio::join!(unlock, release);
@@ -492,6 +508,10 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn lseek(&self, at: &Context, node: NodeId, _handle: Handle, offset: u64, whence: u32) -> Result<u64, Errno> {
         self.ops.seek(inode(node), offset.cast_signed(), whence.cast_signed()).await.map_err(refuse(at))
+    }
+
+    async fn ioctl(&self, at: &Context, _node: NodeId, ioctl: IoctlRequest) -> Result<(i32, Bytes), Errno> {
+        self.channels.ioctl(at, ioctl).await
     }
 
     async fn copy_file_range(&self, at: &Context, node: NodeId, copy: CopyRequest) -> Result<u64, Errno> {

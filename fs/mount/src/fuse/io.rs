@@ -47,6 +47,26 @@ impl Ops {
         truncated.map(Some)
     }
 
+    /// Does the work of a request by `thread` that gives a file another size.
+    pub(super) async fn resize(
+        &self,
+        ino: InodeId,
+        size: u64,
+        thread: u32,
+        change: impl Future<Output = Outcome<Attr>>,
+    ) -> Outcome<Attr> {
+        let resizing = self.open_files.begin_resize(ino, size);
+        if resizing.may_have_writes {
+            self.writes.until_over(ino, 0..u64::MAX).await;
+        }
+        let _under_way = self.writes.begin(ino, size..u64::MAX);
+        let attr = self.kernel.resizing(ino, change).await?;
+        if attr.size == size {
+            resizing.finish(thread);
+        }
+        Ok(attr)
+    }
+
     /// `fallocate`. The kernel does not say whether the caller may keep set-id bits: the superuser may.
     pub(super) async fn allocate(
         &self,
@@ -64,6 +84,7 @@ impl Ops {
     pub(super) async fn write(&self, at: &Context, ino: InodeId, write: WriteRequest) -> Outcome<()> {
         let (from_cache, thread) = (write.from_cache, at.caller().pid);
         let bytes = write.offset..write.offset + write.data.len() as u64;
+        self.open_files.cover(ino, bytes.end, !from_cache);
         let phase = if from_cache { Phase::WritingBack } else { Phase::Writing };
         let pages = Arc::new(self.kernel.pages.uses(ino, &bytes, phase));
         at.hold(pages.clone());

@@ -2,7 +2,7 @@
 //!
 //! Job: [`front`] is the filesystem that the FUSE session asks; one file says what each group of operations means
 //! ([`names`], [`attributes`], [`io`], [`reads`], [`directories`], [`xattrs`], [`locks`]), and [`convert`] holds the words of both
-//! sides against each other.
+//! sides against each other. [`channel`] serves the reads and writes that bypass the kernel.
 //!
 //! Semantics: the kernel checks permissions with everything it knows of the caller (`default_permissions`), the shard
 //! again with the ids and groups it is told. What the client believes under its leases the kernel may believe too, and is
@@ -16,6 +16,7 @@
 mod absent;
 mod appenders;
 mod attributes;
+mod channel;
 mod complaints;
 pub(crate) mod convert;
 mod directories;
@@ -40,6 +41,7 @@ use forebay_client::{ClientError, Filesystem};
 use forebay_fuse::abi::{Caller, Handle};
 use forebay_types::Cred;
 
+pub use channel::{Channels, FrozenFile, FrozenFiles};
 pub use session::FuseSession;
 
 /// What every operation has: the filesystem, and what is kept between requests.
@@ -55,13 +57,16 @@ struct Ops {
     /// Writes and truncations of programs. The kernel has written bytes in its pages already: one that it drops and reads meanwhile must have them again.
     writes: under_way::UnderWay,
     refills: refills::Refills,
+    open_files: channel::open_files::OpenFiles,
     last_handle: AtomicU64,
 }
 
 impl Ops {
     fn new(fs: Filesystem, runtime: tokio::runtime::Handle) -> Self {
+        let kernel = kernel::Kernel::new(fs.clone(), runtime);
         Self {
-            kernel: kernel::Kernel::new(fs.clone(), runtime),
+            open_files: channel::open_files::OpenFiles::new(kernel.pages.page_bytes),
+            kernel,
             fs,
             listings: directories::Listings::default(),
             groups: groups::GroupCache::default(),

@@ -19,6 +19,7 @@ impl Ops {
             self.refills.read(ino, bytes.clone(), at.caller().pid);
             self.kernel.pages.uses(ino, &bytes, Phase::Waiting)
         });
+        self.open_files.cover(ino, bytes.end, false);
         self.writes.until_over(ino, bytes).await;
         self.fs.reads(handle.0, ino, range);
         let Some(pages) = pages else { return self.fs.read_pieces(ino, offset, size).await };

@@ -12,9 +12,10 @@ use forebay_fuse::{Session, Settings};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use crate::fuse::Channels;
 use crate::fuse::front::Front;
 use crate::mounts::{self, MountEntry};
-use crate::{MountError, MountOptions, MountSource, Passthrough};
+use crate::{MountError, MountOptions, MountSource, Passthrough, Traffic};
 
 /// How far the kernel reads ahead of a sequential reader, in KiB.
 const READ_AHEAD_KIB: u32 = 4096;
@@ -29,6 +30,10 @@ pub struct FuseSession {
     pub in_flight: InFlight,
     /// Where that is wanted, and the kernel can do it.
     pub passthrough: Option<Arc<Passthrough>>,
+    /// Bytes that applications have read and written, by path.
+    pub traffic: Arc<Traffic>,
+    /// The shared-memory channels of applications.
+    pub channels: Arc<Channels>,
 }
 
 pub(crate) fn mount_flags(options: &MountOptions) -> MountFlags {
@@ -81,6 +86,7 @@ impl FuseSession {
         let mut passthrough =
             options.passthrough.clone().map(|room| Passthrough::new(fs.clone(), room, transport.backings()));
         let front = Front::new(fs, options, passthrough.clone(), runtime.clone());
+        let (traffic, channels) = (front.traffic.clone(), front.channels.clone());
         let reach_kernel_by = front.reach_kernel_by();
         let unserved = |error| {
             if let Err(error) = entry.unmount(true) {
@@ -106,7 +112,7 @@ impl FuseSession {
             passthrough.start(&runtime).map_err(unserved)?;
         }
         read_ahead(&entry);
-        Ok(Self { entry, ended: session.ended, in_flight: session.in_flight, passthrough })
+        Ok(Self { entry, ended: session.ended, in_flight: session.in_flight, passthrough, traffic, channels })
     }
 }
 

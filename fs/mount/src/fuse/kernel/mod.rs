@@ -305,6 +305,20 @@ impl Kernel {
         }
     }
 
+    /// Tells the kernel of a write that bypassed it: the file may be longer, and its times have changed. The size is sent
+    /// at once, because a mapping does not ask for it.
+    pub async fn report_bypassed_write(&self, ino: InodeId) {
+        let Some(notifier) = self.notifier.get() else { return };
+        let (size, node) = (self.sizes.watch(ino), convert::node(ino));
+        if let Ok(attr) = self.fs.getattr(ino).await {
+            self.sizes.told(&attr);
+            let notifier = notifier.clone();
+            heard(size.tell(move |size| async move { notifier.grow(node, size).await }).await);
+        }
+        heard(notifier.inval_attributes(node).await);
+        self.written(ino);
+    }
+
     /// Has the kernel know that a file is not as long as it was before it was last cut off. False where that is to be tried again: it takes
     /// no size while a program of this node changes that.
     pub async fn shorten(&self, attr: &Attr) -> bool {

@@ -56,7 +56,7 @@ pub(in crate::fuse) enum Phase {
 pub(in crate::fuse) struct Pages {
     notifier: Arc<OnceLock<Notifier>>,
     runtime: Handle,
-    page_bytes: u64,
+    pub page_bytes: u64,
     in_use: Mutex<FxHashMap<InodeId, Vec<Arc<Request>>>>,
     /// A READ is not [`Phase::Reading`] any more.
     has_read: Notify,

@@ -1,0 +1,219 @@
+//! The open files of the main mount, and which requests of a channel may bypass the kernel for them.
+//!
+//! The rule for writes: *a bypassed write never touches a page that the kernel may hold.* For a file that was created or
+//! emptied on this node, the *mark* is the end of the highest page that a READ or WRITE has covered since. For any other
+//! file it is infinite. A write checks the mark and enters [`UnderWay`] under one lock, and a READ raises the mark under
+//! that lock before it waits for writes. So either the write is refused, or the READ returns its bytes.
+//!
+//! The rule for reads: no handle of the node can write the file, so no dirty mapped page is missed.
+
+use std::ops::Range;
+use std::sync::{Mutex, MutexGuard};
+
+use forebay_channel::control::ChannelId;
+use forebay_fuse::abi::Handle;
+use forebay_types::InodeId;
+use nix::libc::{O_ACCMODE, O_RDONLY, O_RDWR, O_WRONLY};
+use rustc_hash::FxHashMap;
+
+use super::Refusal;
+use crate::fuse::kernel::lock;
+use crate::fuse::under_way::{Begun, UnderWay};
+
+/// Every READ and WRITE takes one of these locks.
+const PARTS: usize = 16;
+/// Marks are kept after the last close, because programs create a file and open it again. A part of the table drops
+/// those of closed files after this many closes.
+const CLOSES_PER_SWEEP: usize = 1024;
+const INFINITE: u64 = u64::MAX;
+
+/// An open file description.
+pub(in crate::fuse) type OpenId = (InodeId, Handle);
+
+struct OpenHandle {
+    access: i32,
+    channels: Vec<ChannelId>,
+}
+
+/// The kernel orders its own writes against truncation with the inode's lock, which bypassed writes do not take.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Resize {
+    None,
+    Running,
+    /// The kernel sets its size and drops pages only when this thread runs again.
+    Answered(u32),
+}
+
+struct OpenFile {
+    handles: FxHashMap<u64, OpenHandle>,
+    writers: usize,
+    mark: u64,
+    resize: Resize,
+}
+
+/// Where the writes of a bound handle can bypass. See the fields of `forebay_channel::control::Binding`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::fuse) struct WriteMark {
+    pub write_from: u64,
+    pub kernel_first_bytes: u64,
+}
+
+#[derive(Default)]
+struct Part {
+    files: FxHashMap<InodeId, OpenFile>,
+    closes: usize,
+}
+
+/// A table of the files that are open, and of new files that were closed lately.
+pub(in crate::fuse) struct OpenFiles {
+    parts: [Mutex<Part>; PARTS],
+    page_bytes: u64,
+}
+
+/// A change of size in progress. If it is dropped unfinished, the kernel may have kept its pages.
+pub(in crate::fuse) struct Resizing<'a> {
+    files: &'a OpenFiles,
+    ino: InodeId,
+    answered: Option<u32>,
+    /// Whether a bypassed write may be in flight.
+    pub may_have_writes: bool,
+}
+
+impl OpenFiles {
+    pub fn new(page_bytes: u64) -> Self {
+        Self { parts: Default::default(), page_bytes }
+    }
+
+    fn part(&self, ino: InodeId) -> MutexGuard<'_, Part> {
+        lock(&self.parts[ino.0 as usize % PARTS])
+    }
+
+    /// Records a handle with the flags of its `open`. `is_new`: the file has just been created, so it has no pages.
+    pub fn open(&self, (ino, handle): OpenId, flags: i32, is_new: bool) {
+        let (mut part, access, mark) = (self.part(ino), flags & O_ACCMODE, if is_new { 0 } else { INFINITE });
+        let first = || OpenFile { handles: FxHashMap::default(), writers: 0, mark, resize: Resize::None };
+        let file = part.files.entry(ino).or_insert_with(first);
+        file.handles.insert(handle.0, OpenHandle { access, channels: Vec::new() });
+        file.writers += usize::from(access != O_RDONLY);
+    }
+
+    /// Forgets a handle. Returns whether a channel had it, whose last write may be in flight.
+    pub fn release(&self, (ino, handle): OpenId) -> bool {
+        let mut part = self.part(ino);
+        let Some(file) = part.files.get_mut(&ino) else { return false };
+        let Some(released) = file.handles.remove(&handle.0) else { return false };
+        file.writers -= usize::from(released.access != O_RDONLY);
+        if file.handles.is_empty() && file.mark == INFINITE {
+            part.files.remove(&ino);
+        } else if file.handles.is_empty() {
+            part.closes += 1;
+            if part.closes.is_multiple_of(CLOSES_PER_SWEEP) {
+                part.files.retain(|other, file| *other == ino || !file.handles.is_empty());
+            }
+        }
+        !released.channels.is_empty()
+    }
+
+    /// Records a READ or WRITE that ends at `end`. `is_write_call`: it comes from a system call that writes, which the
+    /// kernel has ordered after any earlier truncation.
+    pub fn cover(&self, ino: InodeId, end: u64, is_write_call: bool) {
+        if let Some(file) = self.part(ino).files.get_mut(&ino) {
+            file.mark = file.mark.max(end.checked_next_multiple_of(self.page_bytes).unwrap_or(INFINITE));
+            if is_write_call && file.resize != Resize::Running {
+                file.resize = Resize::None;
+            }
+        }
+    }
+
+    /// Stops bypassed writes while a file's size changes. Emptying it resets the mark.
+    pub fn begin_resize(&self, ino: InodeId, size: u64) -> Resizing<'_> {
+        let mut may_have_writes = false;
+        if let Some(file) = self.part(ino).files.get_mut(&ino) {
+            may_have_writes = file.mark != INFINITE;
+            file.resize = Resize::Running;
+            if size == 0 {
+                file.mark = 0;
+            }
+        }
+        Resizing { files: self, ino, answered: None, may_have_writes }
+    }
+
+    /// Binds a handle to `channel` until it is released, on behalf of `thread`. Returns where its writes can bypass, or
+    /// `None` for a handle that cannot write. `is_open` says which channels still exist.
+    pub fn bind(
+        &self,
+        (ino, handle): OpenId,
+        channel: Option<ChannelId>,
+        thread: u32,
+        is_open: impl Fn(ChannelId) -> bool,
+    ) -> Result<Option<WriteMark>, Refusal> {
+        let mut part = self.part(ino);
+        let file = part.files.get_mut(&ino).ok_or(Refusal::NotBound(ino))?;
+        let open = file.handles.get_mut(&handle.0).ok_or(Refusal::NotBound(ino))?;
+        if let Some(channel) = channel.filter(|channel| !open.channels.contains(channel)) {
+            open.channels.retain(|channel| is_open(*channel));
+            open.channels.push(channel);
+        }
+        if file.resize == Resize::Answered(thread) {
+            file.resize = Resize::None;
+        }
+        let kernel_first_bytes = if file.resize == Resize::None { 0 } else { self.page_bytes };
+        match file.mark {
+            _ if open.access == O_RDONLY => Ok(None),
+            INFINITE => Err(Refusal::NotNew(ino)),
+            write_from => Ok(Some(WriteMark { write_from, kernel_first_bytes })),
+        }
+    }
+
+    /// Admits a write of a channel and enters it in `writes`.
+    pub fn begin_write(
+        &self,
+        channel: ChannelId,
+        open: OpenId,
+        bytes: Range<u64>,
+        writes: &UnderWay,
+    ) -> Result<Begun, Refusal> {
+        let (part, ino) = (self.part(open.0), open.0);
+        let file = bound(&part, channel, open, O_WRONLY)?;
+        match file.mark {
+            INFINITE => Err(Refusal::NotNew(ino)),
+            mark if bytes.start < mark => Err(Refusal::BelowMark(ino)),
+            _ if file.resize != Resize::None => Err(Refusal::Resizing(ino)),
+            _ => Ok(writes.begin(ino, bytes)),
+        }
+    }
+
+    /// Admits a read of a channel.
+    pub fn check_read(&self, channel: ChannelId, open: OpenId) -> Result<(), Refusal> {
+        let part = self.part(open.0);
+        if bound(&part, channel, open, O_RDONLY)?.writers > 0 { Err(Refusal::OpenForWriting(open.0)) } else { Ok(()) }
+    }
+}
+
+/// Finds a file whose handle is bound to `channel` and allows `access`.
+fn bound(part: &Part, channel: ChannelId, (ino, handle): OpenId, access: i32) -> Result<&OpenFile, Refusal> {
+    let allows = |open: &OpenHandle| [access, O_RDWR].contains(&open.access) && open.channels.contains(&channel);
+    part.files.get(&ino).filter(|file| file.handles.get(&handle.0).is_some_and(allows)).ok_or(Refusal::NotBound(ino))
+}
+
+impl Resizing<'_> {
+    /// The file has the size that was asked for, and `thread` is about to be told.
+    pub fn finish(mut self, thread: u32) {
+        self.answered = Some(thread);
+    }
+}
+
+impl Drop for Resizing<'_> {
+    fn drop(&mut self) {
+        if let Some(file) = self.files.part(self.ino).files.get_mut(&self.ino) {
+            file.resize = self.answered.map_or(Resize::None, Resize::Answered);
+            if self.answered.is_none() {
+                file.mark = INFINITE;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "open_files_tests.rs"]
+mod tests;

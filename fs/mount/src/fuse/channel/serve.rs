@@ -1,0 +1,157 @@
+//! The thread that serves a channel.
+//!
+//! It runs a read until that would wait, and leaves the rest to the runtime. It runs writes to their end, one after the
+//! other, so that a file grows without holes and a full write buffer holds the application back.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use forebay_channel::RING_ENTRIES;
+use forebay_channel::daemon::Received;
+use forebay_channel::entry::{CHAINED, MORE, Operation, Outcome, Request};
+use forebay_channel::sys::Deadline;
+use forebay_fuse::abi::NodeId;
+use forebay_types::InodeId;
+use nix::libc::{EINVAL, EIO};
+use tokio::sync::Semaphore;
+
+use super::transfer::PIECE_BYTES;
+use super::{Channel, Refusal};
+use crate::fuse::convert;
+
+/// How often an idle thread checks that its application still exists.
+const CHECK_INTERVAL_MS: u32 = 1000;
+/// Checks without a request after which a channel of the preload library is closed.
+const IDLE_CHECKS: u32 = 60;
+/// The most bytes that one channel's reads can hold in the daemon.
+const READ_BUDGET_BYTES: u32 = 16 << 20;
+/// A read counts as at least this large, and from this size on it takes longer than a wake-up.
+const SMALL_READ_BYTES: u32 = READ_BUDGET_BYTES / RING_ENTRIES;
+
+/// Starts the thread. A `persistent` channel is not closed for being idle.
+pub(super) fn start(channel: Channel, persistent: bool) -> std::io::Result<()> {
+    let read_budget = Arc::new(Semaphore::new(READ_BUDGET_BYTES as usize));
+    let server = Server { channel: Arc::new(channel), read_budget, is_chain_intact: false, unreported: None };
+    std::thread::Builder::new().name("channel".into()).spawn(move || server.run(persistent)).map(drop)
+}
+
+struct Server {
+    channel: Arc<Channel>,
+    read_budget: Arc<Semaphore>,
+    /// Whether the last write was done in full.
+    is_chain_intact: bool,
+    /// A file that has been written since the kernel last heard of its size.
+    unreported: Option<InodeId>,
+}
+
+impl Server {
+    fn run(mut self, persistent: bool) {
+        let channel = self.channel.clone();
+        let (endpoint, uid, _within) = (&channel.endpoint, channel.uid, channel.channels.runtime.enter());
+        let (mut check_at, mut idle_checks) = (Deadline::after_ms(CHECK_INTERVAL_MS), 0);
+        loop {
+            match endpoint.receive() {
+                Received::Entry(tag, request) => {
+                    idle_checks = 0;
+                    match request {
+                        Ok(request) if request.operation == Operation::Write => self.write(tag, request),
+                        Ok(request) => self.read(tag, request),
+                        Err(problem) => {
+                            channel.channels.note(Refusal::Malformed { uid, problem });
+                            self.is_chain_intact = false;
+                            endpoint.complete(tag, Outcome::Failed(EINVAL));
+                        }
+                    }
+                }
+                Received::Empty if check_at.has_passed() => {
+                    self.report_size();
+                    (check_at, idle_checks) = (Deadline::after_ms(CHECK_INTERVAL_MS), idle_checks.min(IDLE_CHECKS) + 1);
+                    if endpoint.is_abandoned() || (!persistent && idle_checks > IDLE_CHECKS && endpoint.close_if_idle())
+                    {
+                        break;
+                    }
+                }
+                Received::Empty => {
+                    endpoint.notify();
+                    endpoint.sleep(check_at);
+                }
+                Received::Overrun => break channel.channels.note(Refusal::Overrun { uid }),
+                Received::Closed => break,
+            }
+        }
+        self.report_size();
+    }
+
+    fn write(&mut self, tag: u64, request: Request) {
+        let (channel, ino) = (self.channel.clone(), convert::inode(NodeId(request.inode)));
+        channel.endpoint.notify();
+        if self.unreported != Some(ino) {
+            self.report_size();
+        }
+        let mut outcome = Outcome::Refused;
+        if self.is_chain_intact || request.flags & CHAINED == 0 {
+            outcome = channel.channels.runtime.block_on(channel.until_deadline(channel.write(request)));
+        }
+        if outcome != Outcome::Refused {
+            self.unreported = Some(ino);
+        }
+        self.is_chain_intact = outcome == Outcome::Done(request.len);
+        // The application's call returns after the last piece of its chain, or after one that breaks the chain.
+        if !self.is_chain_intact || request.flags & MORE == 0 {
+            self.report_size();
+        }
+        channel.endpoint.complete(tag, outcome);
+        channel.endpoint.notify();
+    }
+
+    fn report_size(&mut self) {
+        if let Some(ino) = self.unreported.take() {
+            let channels = &self.channel.channels;
+            channels.runtime.block_on(channels.ops.kernel.report_bypassed_write(ino));
+        }
+    }
+
+    fn read(&self, tag: u64, request: Request) {
+        let (channel, runtime) = (self.channel.clone(), &self.channel.channels.runtime);
+        let cost = request.len.clamp(SMALL_READ_BYTES, PIECE_BYTES);
+        let permit = self.read_budget.clone().try_acquire_many_owned(cost).ok().or_else(|| {
+            channel.endpoint.notify();
+            runtime.block_on(self.read_budget.clone().acquire_many_owned(cost)).ok()
+        });
+        let mut work = Box::pin(async move { channel.read(request).await });
+        if let Poll::Ready(outcome) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            self.channel.endpoint.complete(tag, outcome);
+            if request.len >= SMALL_READ_BYTES {
+                self.channel.endpoint.notify();
+            }
+            return;
+        }
+        let mut completion = Completion { channel: self.channel.clone(), tag, outcome: Outcome::Failed(EIO) };
+        runtime.spawn(async move {
+            let outcome = completion.channel.until_deadline(work).await;
+            completion.outcome = outcome;
+            drop((completion, permit));
+        });
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.channel.endpoint.close();
+        self.channel.endpoint.notify();
+    }
+}
+
+/// Completes a request on drop, so that a task that panics leaves no application waiting.
+struct Completion {
+    channel: Arc<Channel>,
+    tag: u64,
+    outcome: Outcome,
+}
+
+impl Drop for Completion {
+    fn drop(&mut self) {
+        self.channel.endpoint.complete(self.tag, self.outcome);
+        self.channel.endpoint.notify();
+    }
+}

@@ -1,0 +1,168 @@
+//! Carries out a channel's reads and writes, piece by piece.
+
+use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use forebay_channel::entry::{NO_ACCESS_TIME, Operation, Outcome, Request};
+use forebay_client::ClientError;
+use forebay_direct::BufferPool;
+use forebay_fuse::abi::{Handle, NodeId};
+use forebay_types::ByteRange;
+
+use super::open_files::OpenId;
+use super::{Channel, Refusal};
+use crate::fuse::attributes::PRIVILEGE_BITS;
+use crate::fuse::convert;
+
+/// The most bytes that a request holds in the daemon's memory at a time.
+pub(super) const PIECE_BYTES: u32 = 1 << 20;
+/// Timeouts that a request may take while the cluster keeps answering, as for FUSE requests.
+const MAX_TIMEOUTS: u32 = 10;
+
+/// Why a piece was not transferred.
+enum Stop {
+    Refused(Refusal),
+    Failed(ClientError),
+}
+
+impl From<Refusal> for Stop {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+impl From<ClientError> for Stop {
+    fn from(error: ClientError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+fn open_id(request: &Request) -> OpenId {
+    (convert::inode(NodeId(request.inode)), Handle(request.handle))
+}
+
+/// The piece of a request that follows its first `done` bytes.
+fn piece(request: Request, done: u32) -> Request {
+    let (offset, len) = (request.offset + u64::from(done), (request.len - done).min(PIECE_BYTES));
+    Request { offset, len, buffer: request.buffer + done, ..request }
+}
+
+impl Channel {
+    /// Gives up on a request when the cluster has not answered anything for the mount's timeout.
+    pub(super) async fn until_deadline(&self, work: impl Future<Output = Outcome>) -> Outcome {
+        let (mut work, cluster) = (pin!(work), self.channels.ops.fs.cluster());
+        for _ in 0..MAX_TIMEOUTS {
+            let answers = cluster.answers();
+            match tokio::time::timeout(self.channels.timeout, &mut work).await {
+                Ok(outcome) => return outcome,
+                Err(_) if cluster.answers() == answers => break,
+                Err(_) => {}
+            }
+        }
+        Outcome::Failed(nix::libc::ETIMEDOUT)
+    }
+
+    pub(super) async fn write(&self, request: Request) -> Outcome {
+        let mut done = 0;
+        while done < request.len {
+            let piece = piece(request, done);
+            match self.write_piece(piece).await {
+                Ok(()) => done += piece.len,
+                Err(stop) => match self.outcome("channel write", &request, stop) {
+                    Outcome::Refused if done > 0 => break,
+                    outcome => return outcome,
+                },
+            }
+        }
+        self.count(done)
+    }
+
+    async fn write_piece(&self, piece: Request) -> Result<(), Stop> {
+        let (ops, (ino, handle), len) = (&self.channels.ops, open_id(&piece), piece.len as usize);
+        if self.channels.is_sync_mount {
+            return Err(Refusal::SyncMount.into());
+        }
+        let bytes = piece.offset..piece.offset + u64::from(piece.len);
+        let _under_way = ops.open_files.begin_write(self.id, (ino, handle), bytes, &ops.writes)?;
+        ops.check_lock(ino, handle)?;
+        // Only the kernel knows whether the writer may keep these bits.
+        if ops.fs.seen(ino).is_some_and(|attr| attr.mode & PRIVILEGE_BITS != 0) {
+            return Err(Refusal::SetId(ino).into());
+        }
+        // Checksums and parity need bytes that the application cannot change: a stripe may hold other users' files.
+        let mut copy = BufferPool::global().take(len);
+        self.endpoint.copy_out(piece.buffer as usize, &mut copy.unfilled()[..len]);
+        copy.advance(len);
+        if self.uid == 0 {
+            Ok(ops.fs.write(ino, piece.offset, copy.freeze()).await?)
+        } else {
+            Ok(ops.fs.write_unprivileged(ino, piece.offset, copy.freeze()).await?)
+        }
+    }
+
+    pub(super) async fn read(&self, request: Request) -> Outcome {
+        let mut done = 0;
+        while done < request.len {
+            let (piece, before) = (piece(request, done), done);
+            let found = match request.operation {
+                Operation::Read => self.read_open(piece).await,
+                _ => self.read_frozen(piece).await.map_err(Stop::Refused),
+            };
+            match found {
+                Ok(parts) => {
+                    for part in parts {
+                        self.endpoint.copy_in((request.buffer + done) as usize, &part);
+                        done += part.len() as u32;
+                    }
+                }
+                Err(stop) => return self.outcome("channel read", &request, stop),
+            }
+            if done - before < piece.len {
+                break;
+            }
+        }
+        self.count(done)
+    }
+
+    async fn read_open(&self, piece: Request) -> Result<Vec<Bytes>, Stop> {
+        let (ops, (ino, handle)) = (&self.channels.ops, open_id(&piece));
+        ops.open_files.check_read(self.id, (ino, handle))?;
+        ops.check_lock(ino, handle)?;
+        if !self.channels.no_atime && piece.flags & NO_ACCESS_TIME == 0 {
+            ops.fs.accessed(ino);
+        }
+        let range = ByteRange::new(piece.offset, piece.len.into());
+        ops.writes.until_over(ino, range.offset..range.end()).await;
+        ops.fs.reads(handle.0, ino, range);
+        Ok(ops.fs.read_pieces(ino, piece.offset, piece.len).await?)
+    }
+
+    async fn read_frozen(&self, piece: Request) -> Result<Vec<Bytes>, Refusal> {
+        let (uid, node) = (self.uid, NodeId(piece.inode));
+        let not_frozen = || Refusal::NotFrozen { uid, node: node.0 };
+        let files = self.channels.frozen.get().ok_or_else(not_frozen)?;
+        if piece.operation == Operation::FetchFrozen {
+            let file = files.file(uid, node).await.ok().filter(|file| file.size == u64::from(piece.len));
+            if !file.ok_or_else(not_frozen)?.fetch_whole {
+                return Err(Refusal::PageCacheIsBetter);
+            }
+        }
+        files.read(uid, node, piece.offset, piece.len).await.map_err(|_| not_frozen())
+    }
+
+    fn count(&self, bytes: u32) -> Outcome {
+        self.channels.traffic.channel_bytes.fetch_add(bytes.into(), Relaxed);
+        Outcome::Done(bytes)
+    }
+
+    fn outcome(&self, what: &'static str, request: &Request, stop: Stop) -> Outcome {
+        match stop {
+            Stop::Refused(refusal) => {
+                self.channels.note(refusal);
+                Outcome::Refused
+            }
+            Stop::Failed(error) => Outcome::Failed(convert::errno(what, open_id(request).0, &error) as i32),
+        }
+    }
+}
