@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use forebay_tests::posix::preload;
 use forebay_tests::{ClusterSettings, Mounted, User, wait};
 
 /// Space of what was removed is free when nobody can be reading it any more, half a minute later.
@@ -10,7 +11,7 @@ const ERASED: Duration = Duration::from_secs(90);
 const TOLD: Duration = Duration::from_secs(20);
 
 fn start() -> Mounted {
-    Mounted::start(2, &ClusterSettings::default()).expect("a cluster, mounted on two nodes")
+    preload::start(2, &ClusterSettings::default()).expect("a cluster, mounted on two nodes")
 }
 
 const PRIVATE: &str = r#"
@@ -144,4 +145,11 @@ fn df_follows_what_is_written_and_removed() {
     wait_used("df says what was written", TOLD, WRITTEN..WRITTEN + WRITTEN / 8);
     at.run(1, "rm f").unwrap();
     wait_used("df says what was removed", ERASED, -WRITTEN / 8..WRITTEN / 8);
+}
+
+forebay_tests::preloaded_tests! {
+    long_private_mappings = private_mappings_show_the_file_and_never_change_it,
+    long_handles = handles_outlive_the_mount_and_are_stale_when_the_file_is_gone,
+    long_removed_folder = who_is_in_a_folder_that_another_node_removes_is_told_that_there_is_none,
+    long_df = df_follows_what_is_written_and_removed,
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use forebay_tests::cluster::MOUNT;
 use forebay_tests::node::own_program;
+use forebay_tests::posix::preload;
 use forebay_tests::{ClusterSettings, Mounted, User, paths};
 
 const LONG: Duration = Duration::from_secs(300);
@@ -19,7 +20,7 @@ fn play(at: &Mounted, folders: &[&str]) -> String {
 
 #[test]
 fn every_rule_holds_on_one_mount_on_two_in_turn_and_on_a_local_filesystem() {
-    let at = Mounted::start(1, &ClusterSettings::default()).expect("a cluster, mounted");
+    let at = preload::start(1, &ClusterSettings::default()).expect("a cluster, mounted");
     println!("local: {}", play(&at, &["--local", paths::DISK]));
     println!("one mount: {}", play(&at, &[MOUNT]));
     let second = at.cluster.mount_again(at.client(0)).unwrap();
@@ -59,7 +60,7 @@ fn pjdfstest(at: &Mounted, folder: &str, other: &str) -> (BTreeSet<String>, Vec<
 
 #[test]
 fn pjdfstest_passes_on_a_mount_what_it_passes_on_a_local_filesystem() {
-    let at = Mounted::start(1, &ClusterSettings::default()).expect("a cluster, mounted");
+    let at = preload::start(1, &ClusterSettings::default()).expect("a cluster, mounted");
     std::fs::write(at.lab.shared().join("pjdfstest.toml"), SYSTEM).unwrap();
     let (mount, disk) = (format!("{MOUNT}/pjdfstest"), format!("{}/pjdfstest", paths::DISK));
     let (local, _) = pjdfstest(&at, &disk, paths::SHARED);
@@ -68,4 +69,9 @@ fn pjdfstest_passes_on_a_mount_what_it_passes_on_a_local_filesystem() {
     // A FUSE filesystem cannot say how many links a file may have, and without that the test is left out.
     let lacks: Vec<&String> = local.difference(&here).filter(|name| *name != "link::link_count_max").collect();
     assert!(lacks.is_empty(), "{lacks:?}");
+}
+
+forebay_tests::preloaded_tests! {
+    long_rules = every_rule_holds_on_one_mount_on_two_in_turn_and_on_a_local_filesystem,
+    long_pjdfstest = pjdfstest_passes_on_a_mount_what_it_passes_on_a_local_filesystem,
 }

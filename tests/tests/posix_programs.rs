@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use forebay_tests::posix::preload;
 use forebay_tests::{ClusterSettings, Mounted, User};
 
 fn start(clients: u32) -> Mounted {
-    Mounted::start(clients, &ClusterSettings { drive_mib: 1024, ..ClusterSettings::default() })
+    preload::start(clients, &ClusterSettings { drive_mib: 1024, ..ClusterSettings::default() })
         .expect("a cluster, mounted")
 }
 
@@ -251,7 +252,7 @@ with tarfile.open("/tmp/source.tar", "w") as tar:
 "#;
 
 #[test]
-fn a_tree_of_sources_goes_in_and_out_with_its_checksums() {
+fn long_a_tree_of_sources_goes_in_and_out_with_its_checksums() {
     let files = std::env::var("FOREBAY_SOURCE_FILES").ok().and_then(|text| text.parse().ok()).unwrap_or(SOURCE_FILES);
     let deadline = SOURCE_PACE.1 * files.div_ceil(SOURCE_PACE.0);
     let at = start(2);
@@ -286,7 +287,7 @@ const DIRECTORY_FILES: u32 = 70_000;
 const DIRECTORY_PACE: (u32, Duration) = (100_000, Duration::from_secs(300));
 
 #[test]
-fn a_very_large_directory_has_every_file_once_on_another_node() {
+fn long_a_very_large_directory_has_every_file_once_on_another_node() {
     let files = std::env::var("FOREBAY_DIRECTORY_FILES").map_or(DIRECTORY_FILES, |text| text.parse().unwrap());
     let at = start(2);
     at.run(0, "mkdir large").unwrap();
@@ -351,4 +352,19 @@ fn rsync_copies_links_lists_and_attributes() {
     assert_eq!(said.lines().next(), Some("0"), "{said}");
     assert_eq!(said.lines().last(), Some("0"), "{said}");
     assert!(said.contains("user:bob:rwx") && said.contains("blue") && said.contains("\n3\n"), "{said}");
+}
+
+forebay_tests::preloaded_tests! {
+    long_repositories = repositories_and_archives_come_through_whole,
+    long_databases = databases_and_scripts_behave_as_on_a_local_filesystem,
+    fio = fio_reads_back_what_it_wrote,
+    long_archive = an_archive_of_a_thousand_files_goes_in_and_out_unchanged,
+    long_project = a_project_is_built_and_only_what_changed_is_built_again,
+    long_database_server = a_database_server_keeps_what_it_acknowledged,
+    long_write_ahead_log = two_processes_share_a_write_ahead_log,
+    long_shared_database = two_nodes_share_a_database,
+    long_source_tree = long_a_tree_of_sources_goes_in_and_out_with_its_checksums,
+    long_large_directory = long_a_very_large_directory_has_every_file_once_on_another_node,
+    long_many_writers = many_writers_on_two_nodes_fill_one_file,
+    long_rsync = rsync_copies_links_lists_and_attributes,
 }

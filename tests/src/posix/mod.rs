@@ -11,6 +11,7 @@ pub mod actor;
 mod calls;
 pub mod cases;
 pub mod crew;
+pub mod preload;
 pub mod run;
 pub mod script;
 
