@@ -3,10 +3,13 @@
 Run by tests/tests/released.rs, as root in namespaces of its own. docs/internals/formats.md describes the archive.
 """
 
+import contextlib
 import errno
+import grp
 import hashlib
 import json
 import os
+import pwd
 import random
 import stat
 import sys
@@ -103,11 +106,27 @@ def check_files(when: str, files: dict[str, dict[str, Any]]) -> None:
     print(f"{when}: {len(files)} entries are as released")
 
 
-def check_cluster(manifest: dict[str, Any]) -> None:
+def owner_here(owner: str) -> str:
+    """The release listed quota owners by number, because its machine had no names for them."""
+    kind, _, number = owner.partition(" ")
+    with contextlib.suppress(KeyError):
+        if kind == "user":
+            return f"user {pwd.getpwuid(int(number)).pw_name}"
+        if kind == "group":
+            return f"group {grp.getgrgid(int(number)).gr_name}"
+    return owner
+
+
+def check_settings(manifest: dict[str, Any]) -> None:
     expect("cluster id", manifest["cluster"], forebay("status")["id"])
-    commands = {"settings": "cluster set", "filesystems": "fs list", "tiers": "fs tier list scratch"}
-    for key, command in commands.items():
-        expect(key, manifest[key], forebay(command))
+    expect("settings", manifest["settings"], forebay("cluster set"))
+    expect("tiers", manifest["tiers"], forebay("fs tier list scratch"))
+
+
+def check_usage(manifest: dict[str, Any]) -> None:
+    expect("filesystems", manifest["filesystems"], forebay("fs list"))
+    quotas = [{**quota, "owner": owner_here(quota["owner"])} for quota in manifest["quotas"]]
+    expect("quotas", quotas, forebay("fs quota list scratch"))
 
 
 def check_integrity() -> None:
@@ -166,8 +185,8 @@ def check(archive: str) -> None:
 
     # h3 was stopped early, so it catches up from log entries that the release wrote.
     cluster.start_hosts()
-    check_cluster(manifest)
-    expect("quotas", manifest["quotas"], forebay("fs quota list scratch"))
+    check_settings(manifest)
+    check_usage(manifest)
     expect("the release's last scrub", {"clean": True}, forebay("scrub --status"))
     expect("a new scrub", {"clean": True}, forebay("scrub"))
     check_integrity()
@@ -185,8 +204,7 @@ def check(archive: str) -> None:
     # The second start reads the records that the first one migrated.
     cluster.stop("h2", "h3")
     cluster.start_hosts()
-    for key, command in {"settings": "cluster set", "tiers": "fs tier list scratch"}.items():
-        expect(f"{key} after a restart", manifest[key], forebay(command))
+    check_settings(manifest)
     with cluster.mounted():
         check_files("after a restart", files)
         expect("the new file", sha256(NEW_DATA), sha256((SCRATCH / "new").read_bytes()))
