@@ -33,21 +33,23 @@ impl<T> StripeQueue<T> {
         if self.files.len() < limits::FILES_PER_COMMIT { None } else { self.take_stripe() }
     }
 
-    /// Removes the oldest file and, in order, every other one that still fits its stripe. Neighbours in a directory
-    /// therefore stay together, and later small files fill the gaps. Returns `None` if the queue is empty.
+    /// Removes the oldest file and the others that fit its stripe, trying those closest in size first: all chunks of a
+    /// stripe have one length, so uneven files would waste space. Returns `None` if the queue is empty.
     pub fn take_stripe(&mut self) -> Option<Vec<T>> {
-        let mut sizes = Vec::new();
-        let mut joins = |size: u64| {
+        let oldest = self.files.first()?.0;
+        let mut candidates: Vec<(usize, u64)> = self.files.iter().map(|(size, _)| *size).enumerate().collect();
+        candidates.sort_by_key(|(_, size)| size.abs_diff(oldest));
+        let (mut sizes, mut chosen) = (Vec::new(), vec![false; self.files.len()]);
+        for (index, size) in candidates {
             let at = sizes.partition_point(|other| *other >= size);
             sizes.insert(at, size);
-            let fits = sizes.len() == 1 || fullest_chunk(&sizes, self.data_chunks) <= CHUNK_BYTES;
-            if !fits {
+            chosen[index] = index == 0 || fullest_chunk(&sizes, self.data_chunks) <= CHUNK_BYTES;
+            if !chosen[index] {
                 sizes.remove(at);
             }
-            fits
-        };
-        let taken: Vec<T> = self.files.extract_if(.., |(size, _)| joins(*size)).map(|(_, file)| file).collect();
-        (!taken.is_empty()).then_some(taken)
+        }
+        let mut chosen = chosen.into_iter();
+        Some(self.files.extract_if(.., |_| chosen.next() == Some(true)).map(|(_, file)| file).collect())
     }
 }
 

@@ -63,7 +63,7 @@ fn a_file_takes_at_most_1_2_chunk_requests_and_little_space_is_lost() {
             let payload: u64 = sizes.iter().sum();
             let case = format!("{data} data chunks, {least} to {most} KiB");
             assert!(chunks * 10 <= sizes.len() * 12, "{case}: {chunks} chunks for {} files", sizes.len());
-            assert!(bytes * 100 <= payload * 115, "{case}: {bytes} bytes for {payload}");
+            assert!(bytes * 100 <= payload * 110, "{case}: {bytes} bytes for {payload}");
         }
     }
 }
