@@ -60,14 +60,22 @@ impl<'de> de::Deserializer<'de> for &mut Sampler {
 
     numbers!(deserialize_u16 visit_u16 u16, deserialize_u32 visit_u32 u32, deserialize_u64 visit_u64 u64);
     numbers!(deserialize_u128 visit_u128 u128, deserialize_i32 visit_i32 i32, deserialize_i64 visit_i64 i64);
-    serde::forward_to_deserialize_any!(i8 i16 f32 f64 char unit unit_struct map identifier ignored_any);
+    serde::forward_to_deserialize_any!(i8 i16 f32 f64 char map identifier ignored_any);
 
     fn is_human_readable(&self) -> bool {
         false
     }
 
-    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
-        Err(de::Error::custom("the sampler cannot make this kind of field yet"))
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        Err(de::Error::custom(format!("the sampler cannot make {} yet", &visitor as &dyn de::Expected)))
+    }
+
+    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_unit()
+    }
+
+    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_unit()
     }
 
     fn deserialize_u8<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
