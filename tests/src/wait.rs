@@ -19,6 +19,16 @@ pub enum Seen<T> {
 pub fn until<T>(
     what: &str,
     deadline: Duration,
+    look: impl FnMut() -> Result<Seen<T>, LabError>,
+) -> Result<T, LabError> {
+    until_every(POLL, what, deadline, look)
+}
+
+/// Like [`until`], with this pause between two checks: for checks that would take processor time from what they wait for.
+pub fn until_every<T>(
+    pause: Duration,
+    what: &str,
+    deadline: Duration,
     mut look: impl FnMut() -> Result<Seen<T>, LabError>,
 ) -> Result<T, LabError> {
     let start = Instant::now();
@@ -28,7 +38,7 @@ pub fn until<T>(
             Seen::NotYet(last_seen) if start.elapsed() >= deadline => {
                 return Err(LabError::Deadline { what: what.to_owned(), waited: start.elapsed(), last_seen });
             }
-            Seen::NotYet(_) => std::thread::sleep(POLL),
+            Seen::NotYet(_) => std::thread::sleep(pause),
         }
     }
 }

@@ -14,6 +14,8 @@ use crate::node::User;
 use crate::site::Site;
 use crate::wait;
 
+/// Pause between two checks of the job. Each starts several programs, on the processors that the cluster needs.
+pub(super) const POLL: Duration = Duration::from_millis(400);
 const WAITS: Duration = Duration::from_secs(300);
 const RUNS: Duration = Duration::from_secs(300);
 const DELIVERED: Duration = Duration::from_secs(180);
@@ -42,7 +44,7 @@ impl Stage<'_> {
 
     /// Waits until the job is no longer pending, and checks that no node is allocated meanwhile.
     pub fn watch_pending(&self, id: u32, record: &mut JobRecord) -> Result<(), LabError> {
-        wait::until(&format!("job {id} has its data and starts"), WAITS, || {
+        wait::until_every(POLL, &format!("job {id} has its data and starts"), WAITS, || {
             // The nodes first: a job that is still pending afterwards had none when they were looked at.
             let taken = self.taken_nodes()?;
             let job = self.site.slurm.job(id)?;
@@ -74,7 +76,10 @@ impl Stage<'_> {
 
     /// Waits for the job's end and reads what its tasks counted.
     pub fn await_end(&self, id: u32, record: &mut JobRecord) -> Result<(), LabError> {
-        let job = self.site.slurm.wait_job_end(id, RUNS)?;
+        let job = wait::until_every(POLL, &format!("job {id} has ended"), RUNS, || {
+            let job = self.site.slurm.job(id)?;
+            Ok(if job.is_over() { wait::Seen::Yes(job) } else { wait::Seen::NotYet(job.text) })
+        })?;
         record.job = id;
         record.state = job.state().to_owned();
         let output = self.lab.shared().join(format!("job-{id}.out"));

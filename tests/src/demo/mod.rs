@@ -173,7 +173,7 @@ fn train(stage: &Stage<'_>, cluster: &mut Cluster, record: &mut Record, job: &mu
 fn kill_two_hosts(stage: &Stage<'_>, cluster: &mut Cluster, id: u32) -> Result<u64, LabError> {
     let shared = stage.lab.shared();
     let is_training = |node: &String| shared.join(format!("{}.{node}", scripts::RUNNING)).exists();
-    wait::until(&format!("both tasks of job {id} read the dataset"), RUNNING, || {
+    wait::until_every(job::POLL, &format!("both tasks of job {id} read the dataset"), RUNNING, || {
         let state = stage.site.slurm.job(id)?;
         if state.is_over() {
             let output = std::fs::read_to_string(shared.join(format!("job-{id}.out"))).unwrap_or_default();
