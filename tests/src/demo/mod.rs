@@ -8,6 +8,7 @@ pub mod cold;
 pub mod dataset;
 pub mod interrupt;
 pub mod job;
+pub mod rdma;
 pub mod record;
 pub mod screen;
 pub mod scripts;
