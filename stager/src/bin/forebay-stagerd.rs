@@ -1,5 +1,7 @@
 //! `forebay-stagerd`: brings jobs' data in before they start and their results out after they end.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -54,7 +56,10 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let mut settings = Settings::of(&config);
     settings.policy.utc_offset_s = utc_offset_s().await;
     let path = &config.store.journal;
-    std::fs::create_dir_all(path).with_context(|| format!("[store] journal {}", path.display()))?;
+    // The journal names every user's jobs, sources and destinations.
+    std::fs::create_dir_all(path)
+        .and_then(|()| std::fs::set_permissions(path, Permissions::from_mode(0o700)))
+        .with_context(|| format!("[store] journal {}", path.display()))?;
     let kv = RocksKv::open(path).context("the journal ([store] journal in site.toml)")?;
     let fs = connect(&config).await?;
     let slurm = Arc::new(
