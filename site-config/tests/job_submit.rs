@@ -242,6 +242,8 @@ const LINES: &[&str] = &[
     "#FOREBAY out work:results/ s3://b/results/%j/",
     "#FOREBAY out work: file:///out when=always conflict=version required=no marker=DONE",
     "#FOREBAY out fast:r s3://b/fast",
+    "#FOREBAY out out: s3://b/box/",
+    "#FOREBAY out out:r s3://b/box/",
     "#FOREBAY out work:../x s3://b/",
     "#FOREBAY out work:/x s3://b/",
     "#FOREBAY out results s3://b/",

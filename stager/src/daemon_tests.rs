@@ -108,6 +108,9 @@ impl StagingFs for Remembers {
     async fn resolve(&self, _: &str, _: &str) -> Result<Option<InodeId>, FsError> {
         Ok(Some(InodeId(6)))
     }
+    async fn holds_files(&self, _: &str, _: &str) -> Result<bool, FsError> {
+        Ok(false)
+    }
     async fn jobs_directory(&self) -> Result<InodeId, FsError> {
         Ok(InodeId(7))
     }
@@ -184,7 +187,8 @@ async fn a_job_is_staged_through_the_doors_and_its_user_follows_it_on_the_socket
         assert!(client.report(7).unwrap().text.contains("COMMITTED"));
     });
     asked.await.unwrap();
-    let exports = |spec: &TaskSpec| matches!(spec, TaskSpec::Export { root: InodeId(6), .. });
+    let exports =
+        |spec: &TaskSpec| matches!(spec, TaskSpec::Deliver(out) if out.view == InodeId(6) && out.path == "work/r");
     assert!(fs.tasks.lock().unwrap().values().any(exports));
     assert!(fs.control.lock().unwrap().contains_key("attach.json"));
     stop.send(()).unwrap();

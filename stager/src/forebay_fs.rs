@@ -189,6 +189,13 @@ impl StagingFs for ForebayFs {
         Ok(self.said(calls.fs.session(), path, found).await?.map(|attr| attr.ino))
     }
 
+    async fn holds_files(&self, view: &str, path: &str) -> Result<bool, FsError> {
+        let path = format!("{JOBS}/{view}/{path}");
+        let calls = self.calls().await?;
+        let found = calls.holds_files(&path).await;
+        self.said(calls.fs.session(), path, found).await
+    }
+
     async fn jobs_directory(&self) -> Result<InodeId, FsError> {
         let calls = self.calls().await?;
         let attr = calls.fs.make_dirs(&ROOT, JOBS, 0o755).await;

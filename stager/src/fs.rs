@@ -103,6 +103,8 @@ pub trait StagingFs: Send + Sync {
     /// What is at a path below `<JOBS>/<view>`; `None` where nothing is. The path is the user's: no link in it is
     /// followed.
     async fn resolve(&self, view: &str, path: &str) -> Result<Option<InodeId>, FsError>;
+    /// Whether anything but empty directories is at a path below `<JOBS>/<view>`. No link is followed.
+    async fn holds_files(&self, view: &str, path: &str) -> Result<bool, FsError>;
     /// The directory [`JOBS`], made where it is not there.
     async fn jobs_directory(&self) -> Result<InodeId, FsError>;
     /// Starts a task on some storage host, or joins it; where that host is lost, on another.
@@ -151,7 +153,10 @@ pub fn problem_of(error: &FsError, doing: Doing) -> Problem {
             TierError::Forbidden { .. } => user("403", "get access to it"),
             TierError::Changed { .. } => user("CHANGED", "leave the source alone while it is staged"),
             TierError::Exists { .. } => user("EXISTS", "remove it, or use conflict=overwrite or conflict=version"),
+            TierError::BadName { .. } if doing == Doing::Out => user("NAME", "rename or remove it"),
             TierError::BadName { .. } => user("NAME", "rename it, or leave it out with exclude="),
+            TierError::NoOutput { .. } => user("NOPATH", "move the results to that path"),
+            TierError::NotCopyable { .. } => user("COPY", "replace, rename or remove it in the scratch"),
             TierError::NoTier { .. } => user("TIER", "use a source or destination below an attached tier"),
             TierError::Filesystem { errno, .. } => of_errno(*errno, &user, &infra),
             TierError::Invalid { .. } => user("INVALID", "correct the directive"),

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use forebay_directive::Conflict;
+use forebay_directive::{Conflict, Output};
 use forebay_types::TaskId;
 use forebay_wire::node::FaultClass;
 use forebay_wire::stager::Problem;
-use forebay_wire::tier::{self, Progress, TaskSpec, TaskState, TierError, TierUser};
+use forebay_wire::tier::{self, Delivery, Progress, TaskSpec, TaskState, TierError, TierUser};
 use tokio::sync::{Semaphore, watch};
 
-use crate::core::{Action, Answer, JobRef, Probed, Work, user_problem};
-use crate::fs::{Doing, FsError, StagingFs, problem_of};
+use crate::core::{Action, Answer, JobRef, MANIFEST, Probed, Work, export_prefix, user_problem};
+use crate::fs::{Doing, FsError, Located, StagingFs, problem_of};
 use crate::slurm::{Slurm, SlurmError};
 use crate::standstill::Standstill;
 
@@ -183,14 +183,28 @@ impl Performer {
         }
     }
 
+    /// Finds a URI's tier.
+    async fn locate(&self, uri: &str, doing: Doing) -> Result<Located, Problem> {
+        self.call(doing, self.fs.locate(uri)).await?.ok_or_else(|| {
+            let code = if doing == Doing::Out { "E-OUT-TIER" } else { "E-IN-TIER" };
+            let text = format!("{uri} is not below any tier attached to the filesystem");
+            user_problem(code, text, "use one that `forebay fs tier list` shows")
+        })
+    }
+
+    /// Fails where a job has left files in `$FOREBAY_OUT`.
+    async fn check_drop_box(&self, view: &str, shown: &str) -> Result<(), Problem> {
+        if !self.call(Doing::Out, self.fs.holds_files(view, Output::DROP_BOX)).await? {
+            return Ok(());
+        }
+        let text = format!("no 'out out:' line names the files in $FOREBAY_OUT ({shown})");
+        Err(user_problem("E-OUT-UNCLAIMED", text, "move them elsewhere"))
+    }
+
     /// Finds a URI's tier and looks at it.
     pub async fn probe(&self, uri: &str, user: TierUser, write: bool) -> Result<Probed, Problem> {
         let doing = if write { Doing::Out } else { Doing::In };
-        let Some(at) = self.call(doing, self.fs.locate(uri)).await? else {
-            let code = if write { "E-OUT-TIER" } else { "E-IN-TIER" };
-            let text = format!("{uri} is not below any tier attached to the filesystem");
-            return Err(user_problem(code, text, "use one that `forebay fs tier list` shows"));
-        };
+        let at = self.locate(uri, doing).await?;
         // No deadline: listing millions of objects takes minutes, and the door ends what comes no further.
         let _slot = self.probe_slots.acquire().await;
         let found = self.fs.probe(&at, user, write).await.map_err(|error| problem_of(&error, doing))?;
@@ -220,16 +234,30 @@ impl Performer {
                 }
             }
             Work::Recall { root } => TaskSpec::Recall { fs, root, range: None },
-            Work::Export { path, tier, prefix, conflict, manifest, marker, label } => {
-                let Some(root) = self.call(Doing::Out, self.fs.resolve(view, &path)).await? else { return Ok(None) };
-                let as_user = Some(tier_user(uid, gid).await?);
-                let conflict = match conflict {
-                    Conflict::Fail => tier::Conflict::Fail,
-                    // Each attempt has a prefix of its own, so what is there is ours.
-                    Conflict::Overwrite | Conflict::Version => tier::Conflict::Overwrite,
-                };
-                TaskSpec::Export { fs, root, tier, prefix, as_user, conflict, manifest, marker, label }
+            Work::Export { path, view_path, uri, conflict, attempt, marker, label, id, job } => {
+                let Some(view) = self.call(Doing::Out, self.fs.resolve(view, "")).await? else { return Ok(None) };
+                let Located { tier, prefix } = self.locate(&uri, Doing::Out).await?;
+                TaskSpec::Deliver(Box::new(Delivery {
+                    fs,
+                    view,
+                    view_path,
+                    path,
+                    tier,
+                    prefix: export_prefix(&prefix, conflict, attempt),
+                    as_user: tier_user(uid, gid).await?,
+                    conflict: match conflict {
+                        Conflict::Fail => tier::Conflict::Fail,
+                        Conflict::Overwrite => tier::Conflict::Overwrite,
+                        Conflict::Version => tier::Conflict::Version,
+                    },
+                    manifest: MANIFEST.into(),
+                    marker,
+                    label,
+                    id,
+                    tag: format!("job-{job}"),
+                }))
             }
+            Work::CheckDropBox { shown } => return self.check_drop_box(view, &shown).await.map(|()| None),
             Work::RemoveView => {
                 let parent = self.call(Doing::Out, self.fs.jobs_directory()).await?;
                 TaskSpec::Remove { fs, parent, name: view.into() }

@@ -71,6 +71,7 @@ fn tier(error: &TierError) -> u8 {
         TierError::Unavailable { .. } | TierError::TooManyTasks { .. } => 8,
         TierError::Invalid { .. } | TierError::NoTier { .. } | TierError::BadName { .. } => 2,
         TierError::Exists { .. } | TierError::Verify { .. } => 6,
+        TierError::NoOutput { .. } | TierError::NotCopyable { .. } => 6,
         TierError::Filesystem { errno, .. } => posix(*errno).unwrap_or(5),
         TierError::Held { .. } | TierError::NoTask => 5,
     }

@@ -6,6 +6,7 @@ pub use forebay_meta::fsck::Summary;
 use forebay_meta::fsck::{Answer, Ask, Examination};
 use forebay_types::{Cred, Errno, FileKind, InodeId, ShardId};
 use forebay_wire::meta::{Finding, FsckRead, FsckReply, MetaReply, MutateOp, ReadOp};
+use forebay_wire::tier::ColdFile;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -116,7 +117,37 @@ impl Filesystem {
         Some(path)
     }
 
-    async fn path_of_any(&self, ino: InodeId) -> Option<String> {
+    /// Calls `found` once for each file and cold tier that holds bytes of the file. Reads the shards' extent tables, so
+    /// it also finds files that are renamed meanwhile, or unlinked and still open.
+    pub async fn cold_files(&self, mut found: impl FnMut(ColdFile)) -> Result<(), ClientError> {
+        let map = self.shards.cluster.current_map().await?;
+        for shard in &map.shards {
+            // The entries of the latest inode, which the next page may add to.
+            let mut latest: Vec<ColdFile> = Vec::new();
+            let mut position = Some((InodeId(0), 0));
+            while let Some(from) = position {
+                let reply = self.shards.read(shard.id, &Cred::ROOT, ReadOp::Fsck(FsckRead::ColdFiles { from })).await?;
+                let unexpected = || ClientError::UnexpectedReply { what: "cold files" };
+                let MetaReply::Fsck(reply) = reply else { return Err(unexpected()) };
+                let FsckReply::ColdFiles { files, next } = *reply else { return Err(unexpected()) };
+                for file in files {
+                    if latest.first().is_some_and(|first| first.ino != file.ino) {
+                        latest.drain(..).for_each(&mut found);
+                    }
+                    match latest.iter_mut().find(|known| known.tier == file.tier) {
+                        Some(known) => known.bytes += file.bytes,
+                        None => latest.push(file),
+                    }
+                }
+                position = next;
+            }
+            latest.into_iter().for_each(&mut found);
+        }
+        Ok(())
+    }
+
+    /// The path of an inode. `None` for a file that is unlinked, or has left the directory it was created in.
+    pub async fn path_of_any(&self, ino: InodeId) -> Option<String> {
         if ino == self.root() {
             return Some("/".into());
         }

@@ -92,6 +92,7 @@ impl Cluster {
                 }
                 TierReply::Error(error) => return Err(error.into()),
                 probed @ TierReply::Probed { .. } => return Ok(probed),
+                TierReply::Fenced { .. } => return Err(ClientError::UnexpectedReply { what: "a probe" }),
             }
         }
     }
@@ -150,7 +151,7 @@ fn progress(reply: TierReply) -> Result<Progress, ClientError> {
     match reply {
         TierReply::Progress(progress) => Ok(progress),
         TierReply::Error(error) => Err(error.into()),
-        TierReply::Probed { .. } => Err(ClientError::UnexpectedReply { what: "a task" }),
+        TierReply::Probed { .. } | TierReply::Fenced { .. } => Err(ClientError::UnexpectedReply { what: "a task" }),
     }
 }
 

@@ -8,6 +8,11 @@ use crate::name;
 /// Objects up to this size, in bytes, are read back after they were written.
 pub const READ_BACK_MAX_BYTES: u64 = 8 << 20;
 
+/// Added to the name of a result that is called like the export's manifest or marker.
+const SET_ASIDE: &str = ".earlier";
+/// Most names that are tried for a manifest, marker or version.
+const NAMES_MAX: u32 = 100;
+
 /// Contents, as they are read.
 #[derive(Clone, Debug, Default)]
 pub struct Digest(blake3::Hasher);
@@ -54,6 +59,17 @@ impl Keys {
         Self { prefix, beside }
     }
 
+    /// The keys for an output called `name`, with a version `suffix` added to the prefix. A single file keeps its name
+    /// below a prefix that [is a directory](is_directory).
+    #[must_use]
+    pub fn for_output(kind: FileKind, name: &str, prefix: &str, suffix: &str) -> Self {
+        let versioned = format!("{}{suffix}", name::trim(prefix));
+        if kind != FileKind::Directory && is_directory(prefix) {
+            return Self::new(kind, &name::join(&versioned, name));
+        }
+        Self::new(kind, &versioned)
+    }
+
     /// The key of a file, by its path below the root (empty for the root itself).
     #[must_use]
     pub fn file(&self, path: &str) -> String {
@@ -71,6 +87,40 @@ impl Keys {
     pub fn shown<'a>(&'a self, path: &'a str) -> &'a str {
         if path.is_empty() { name::split(&self.prefix).1 } else { path }
     }
+}
+
+/// Whether a destination prefix is written as a directory.
+#[must_use]
+pub fn is_directory(prefix: &str) -> bool {
+    prefix.is_empty() || prefix.ends_with('/')
+}
+
+/// The suffixes to try, in order, until a name is free: none, `.TAG`, `.TAG.2` and so on. Only the first without a tag.
+#[must_use]
+pub fn suffixes(tag: &str) -> Vec<String> {
+    let suffix = |n| match n {
+        0 => String::new(),
+        1 => format!(".{tag}"),
+        n => format!(".{tag}.{n}"),
+    };
+    (0..if tag.is_empty() { 1 } else { NAMES_MAX }).map(suffix).collect()
+}
+
+/// The name of a manifest or marker with a suffix, which goes before `.json`.
+#[must_use]
+pub fn with_suffix(name: &str, suffix: &str) -> String {
+    name.strip_suffix(".json").map_or_else(|| format!("{name}{suffix}"), |stem| format!("{stem}{suffix}.json"))
+}
+
+/// Where a result goes below the destination. A top-level name that is `reserved` for the export's own manifest or
+/// marker gets `.earlier` added. So does a name that an earlier export renamed, so that no two results share a path.
+#[must_use]
+pub fn set_aside(path: &str, reserved: [&str; 2]) -> String {
+    let (first, rest) = path.split_at(path.find('/').unwrap_or(path.len()));
+    let collides = |name: &str| {
+        !name.is_empty() && first.strip_prefix(name).is_some_and(|added| added.trim_end_matches(SET_ASIDE).is_empty())
+    };
+    if reserved.into_iter().any(collides) { format!("{first}{SET_ASIDE}{rest}") } else { path.to_owned() }
 }
 
 #[cfg(test)]

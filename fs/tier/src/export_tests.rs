@@ -57,3 +57,36 @@ fn a_digest_does_not_depend_on_how_the_bytes_came() {
     assert_eq!(one.text(), two.text());
     assert_eq!(Digest::default().text(), "af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262");
 }
+
+#[test]
+fn a_file_sent_to_a_directory_lands_in_it() {
+    let key = |prefix, suffix| {
+        let keys = Keys::for_output(FileKind::Regular, "m.pt", prefix, suffix);
+        [keys.file(""), keys.beside("_m")]
+    };
+    assert_eq!(key("res/7/", ""), ["res/7/m.pt", "res/7/_m"]);
+    assert_eq!(key("", ""), ["m.pt", "_m"]);
+    assert_eq!(key("res/best.pt", ""), ["res/best.pt", "res/_m"]);
+    assert_eq!(key("res.attempt-0/", ".job-8"), ["res.attempt-0.job-8/m.pt", "res.attempt-0.job-8/_m"]);
+    assert_eq!(Keys::for_output(FileKind::Directory, "results", "res/", "").file("a"), "res/a");
+}
+
+#[test]
+fn a_name_that_is_taken_gets_the_tag() {
+    let names: Vec<_> = suffixes("job-7").iter().take(3).map(|suffix| with_suffix("_m.json", suffix)).collect();
+    assert_eq!(names, ["_m.json", "_m.job-7.json", "_m.job-7.2.json"]);
+    assert_eq!(with_suffix("DONE", ".job-7"), "DONE.job-7");
+    assert_eq!(suffixes(""), [""]);
+}
+
+#[test]
+fn results_named_like_the_manifest_or_marker_move_aside_and_stay_distinct() {
+    let moved = |path| set_aside(path, ["_m.json", "DONE"]);
+    assert_eq!(moved("_m.json"), "_m.json.earlier");
+    assert_eq!(moved("_m.json.earlier"), "_m.json.earlier.earlier");
+    assert_eq!(moved("DONE/a"), "DONE.earlier/a");
+    for kept in ["", "sub/DONE", "DONE.txt", "a.earlier"] {
+        assert_eq!(moved(kept), kept);
+    }
+    assert_eq!(set_aside(".earlier", ["", ""]), ".earlier");
+}

@@ -2,8 +2,8 @@
 //!
 //! Job: say which path an object's key becomes ([`name`], [`glob`], [`import`]), which parts of a file are fetched
 //! ([`recall`]) or given up ([`evict`]), when a cold copy is known to be the file's ([`origin`]), who keeps data hot
-//! ([`hold`]), what an export reads and writes ([`export`], [`manifest`], [`pieces`]), and how far a task is ([`progress`], [`table`],
-//! [`backoff`]).
+//! ([`hold`]), what an export reads and writes ([`export`], [`link`], [`manifest`], [`pieces`]), how far a task is
+//! ([`progress`], [`table`], [`backoff`]), and which tasks must wait while a tier is detached ([`fence`]).
 //!
 //! Invariants: every plan is computed from what is there now, so a task started again goes on where it was; a part
 //! covers bytes that are neighbours both in the file and where they come from, and names exactly the extents that must
@@ -13,9 +13,11 @@
 pub mod backoff;
 pub mod evict;
 pub mod export;
+pub mod fence;
 pub mod glob;
 pub mod hold;
 pub mod import;
+pub mod link;
 pub mod manifest;
 pub mod name;
 pub mod origin;

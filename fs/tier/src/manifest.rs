@@ -3,6 +3,8 @@
 //! JSON, entries ordered by path, so that the same export writes the same bytes. Times are seconds and nanoseconds
 //! since 1970 UTC, permission bits octal.
 
+use std::collections::HashSet;
+
 use forebay_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -18,12 +20,18 @@ pub struct Manifest {
     pub version: u32,
     /// What the export was asked to carry along.
     pub label: String,
+    /// Tells apart exports with one label; empty in manifests of release 0.1.0.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub id: String,
     /// Files, each an object.
     pub files: Vec<FileEntry>,
     /// Directories that are empty, of which objects would tell nothing.
     pub directories: Vec<DirectoryEntry>,
-    /// Symbolic links, which are not followed.
+    /// Symbolic links that were not replaced by a copy of their target.
     pub symlinks: Vec<SymlinkEntry>,
+    /// Paths of pipes, sockets and devices, which have no contents to copy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub special_files: Vec<String>,
 }
 
 /// A file.
@@ -61,6 +69,9 @@ pub struct SymlinkEntry {
     pub path: String,
     /// What it points to.
     pub target: String,
+    /// Path of the target below the export's root, where the export has copied it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resolves_to: Option<String>,
 }
 
 /// The marker, written last.
@@ -70,13 +81,52 @@ pub struct Marker {
     pub version: u32,
     /// What the export was asked to carry along.
     pub label: String,
+    /// [`Manifest::id`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub id: String,
+    /// Name of the manifest, where that is not the usual one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manifest: Option<String>,
     /// Files in the manifest.
     pub files: u64,
     /// Their bytes.
     pub bytes: u64,
 }
 
+/// The export that wrote a manifest, a marker or a claim.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Author {
+    /// [`Manifest::label`].
+    pub label: String,
+    /// [`Manifest::id`].
+    #[serde(default)]
+    pub id: String,
+}
+
+impl Author {
+    /// Whether this export, or an interrupted run of it, wrote `text`. Without an id in the text, the label decides.
+    #[must_use]
+    pub fn wrote(&self, text: &[u8]) -> bool {
+        serde_json::from_slice::<Self>(text)
+            .is_ok_and(|other| other.label == self.label && (other.id.is_empty() || other.id == self.id))
+    }
+
+    /// The text that reserves a version until its manifest replaces it. It does not decode as a manifest.
+    #[must_use]
+    pub fn claim(&self) -> Vec<u8> {
+        text(self)
+    }
+}
+
 impl Manifest {
+    /// Whether an export that overwrites has outdated the manifest `old`: it has replaced one of its files, or `old`
+    /// lists none.
+    #[must_use]
+    pub fn outdates(&self, old: &Self) -> bool {
+        let paths: HashSet<&str> = self.files.iter().map(|file| file.path.as_str()).collect();
+        old.files.is_empty() || old.files.iter().any(|file| paths.contains(file.path.as_str()))
+    }
+
     /// A manifest of nothing yet.
     #[must_use]
     pub fn new(label: &str) -> Self {
@@ -89,6 +139,7 @@ impl Manifest {
         self.files.sort_by(|a, b| a.path.cmp(&b.path));
         self.directories.sort_by(|a, b| a.path.cmp(&b.path));
         self.symlinks.sort_by(|a, b| a.path.cmp(&b.path));
+        self.special_files.sort();
         text(self)
     }
 
@@ -104,6 +155,8 @@ impl Manifest {
         Marker {
             version: VERSION,
             label: self.label.clone(),
+            id: self.id.clone(),
+            manifest: None,
             files: self.files.len() as u64,
             bytes: self.files.iter().map(|file| file.size).sum(),
         }
@@ -111,6 +164,12 @@ impl Manifest {
 }
 
 impl Marker {
+    /// Reads a marker; `None` where it is none of this version.
+    #[must_use]
+    pub fn decode(text: &[u8]) -> Option<Self> {
+        serde_json::from_slice(text).ok().filter(|marker: &Self| marker.version == VERSION)
+    }
+
     /// The marker as text.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

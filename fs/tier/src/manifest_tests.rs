@@ -16,7 +16,7 @@ fn golden_manifest_and_marker() {
     let mut manifest = Manifest::new("job 7 attempt 0");
     manifest.files = vec![file("b", 2), file("a/c", 3)];
     manifest.directories = vec![DirectoryEntry { path: "empty".into(), mode: 0o750 }];
-    manifest.symlinks = vec![SymlinkEntry { path: "link".into(), target: "a/c".into() }];
+    manifest.symlinks = vec![SymlinkEntry { path: "link".into(), target: "a/c".into(), resolves_to: None }];
     let text = r#"{
   "version": 1,
   "label": "job 7 attempt 0",
@@ -76,4 +76,26 @@ fn the_order_things_were_found_in_does_not_show() {
     one.files = vec![file("a", 1), file("b", 2), file("a/b", 3)];
     other.files = one.files.iter().rev().cloned().collect();
     assert_eq!(one.encode(), other.encode());
+}
+
+#[test]
+fn an_export_recognises_its_own_manifest_marker_and_claim() {
+    let author = |id: &str| Author { label: "c/7 attempt 0".into(), id: id.into() };
+    let mut manifest = Manifest { id: "a".into(), ..Manifest::new("c/7 attempt 0") };
+    for text in [manifest.encode(), manifest.marker().encode(), author("a").claim()] {
+        assert!(author("a").wrote(&text) && !author("b").wrote(&text));
+    }
+    assert_eq!(Manifest::decode(&author("a").claim()), None);
+    let released = br#"{"version": 1, "label": "c/7 attempt 0", "files": 2, "bytes": 5}"#;
+    assert!(author("a").wrote(released));
+    assert_eq!(Marker::decode(released).map(|marker| (marker.files, marker.manifest)), Some((2, None)));
+    assert!(!author("a").wrote(&Manifest::new("c/8 attempt 0").encode()) && !author("a").wrote(b"a result"));
+}
+
+#[test]
+fn a_manifest_is_outdated_only_by_an_export_of_one_of_its_files() {
+    let of =
+        |paths: &[&str]| Manifest { files: paths.iter().map(|path| file(path, 1)).collect(), ..Manifest::new("x") };
+    assert!(of(&["a", "b"]).outdates(&of(&["b", "c"])) && of(&["a"]).outdates(&of(&[])));
+    assert!(!of(&["a"]).outdates(&of(&["b"])));
 }

@@ -105,6 +105,11 @@ impl<T: Clone> TaskTable<T> {
         self.slots.get(&id).map(|slot| &slot.task).ok_or(TierError::NoTask)
     }
 
+    /// The specifications of the tasks that run.
+    pub fn running_specs(&self) -> impl Iterator<Item = &TaskSpec> {
+        self.slots.values().filter(|slot| slot.state == SlotState::Running).map(|slot| &slot.spec)
+    }
+
     /// Every task that runs.
     pub fn running(&self) -> impl Iterator<Item = &T> {
         self.slots.values().filter(|slot| slot.state == SlotState::Running).map(|slot| &slot.task)

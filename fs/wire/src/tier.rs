@@ -42,6 +42,18 @@ pub enum TierRequest {
         /// Whether it is to be written to rather than read.
         write: bool,
     },
+    /// Refuse tasks that could make files depend on a tier, so that its use can be checked before it is detached.
+    /// Answered with [`TierReply::Fenced`].
+    Fence {
+        /// The filesystem.
+        fs: FsId,
+        /// The tier.
+        tier: TierId,
+        /// Names the fence; the same token renews it.
+        token: Uuid,
+        /// How long the fence lasts from now; 0 lifts it.
+        hold_ms: u32,
+    },
 }
 
 /// On whose behalf a mover reads or writes a cold tier.
@@ -133,6 +145,53 @@ pub enum TaskSpec {
         /// Its name.
         name: String,
     },
+    /// Export an output of a job.
+    Deliver(Box<Delivery>),
+}
+
+/// An export of a path in a job's view. Symbolic links are followed inside the view, with the user's permissions.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Delivery {
+    /// The filesystem.
+    pub fs: FsId,
+    /// The view's directory.
+    pub view: InodeId,
+    /// Absolute path at which the job saw the view; absolute links into the view begin with it.
+    pub view_path: String,
+    /// Path of the output below the view.
+    pub path: String,
+    /// The tier.
+    pub tier: TierId,
+    /// Key prefix below the tier's root. A single file is put below a prefix that is empty or ends in `/`, and becomes
+    /// the object of that name otherwise.
+    pub prefix: String,
+    /// The job's user.
+    pub as_user: TierUser,
+    /// What to do where a key exists already.
+    pub conflict: Conflict,
+    /// Name of the manifest.
+    pub manifest: String,
+    /// Name of the marker.
+    pub marker: String,
+    /// Text that the manifest carries, as in the job and attempt.
+    pub label: String,
+    /// Tells apart deliveries with one label: the outputs of a job, and jobs whose id Slurm has reused.
+    pub id: String,
+    /// Added to the name of a manifest, marker or version that another delivery has taken, as in `job-7`.
+    pub tag: String,
+}
+
+/// The bytes of one file that are only in one cold tier.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ColdFile {
+    /// The file.
+    pub ino: InodeId,
+    /// The tier.
+    pub tier: TierId,
+    /// How many bytes.
+    pub bytes: u64,
+    /// Key of the first object that holds some of them.
+    pub key: String,
 }
 
 /// What an export does where a key exists already.
@@ -142,6 +201,8 @@ pub enum Conflict {
     Fail,
     /// Replace it.
     Overwrite,
+    /// Write to a prefix that no other export has used.
+    Version,
 }
 
 /// What movers answer.
@@ -162,6 +223,13 @@ pub enum TierReply {
     },
     /// Refused.
     Error(TierError),
+    /// Answer to [`TierRequest::Fence`].
+    Fenced {
+        /// Tasks that the fence would refuse and that were running before it.
+        running: u32,
+        /// Whether the fence has been in place without a gap since the previous request with this token.
+        renewed: bool,
+    },
 }
 
 /// How far a task is.
@@ -292,6 +360,20 @@ pub enum TierError {
     #[error("{reason}")]
     Invalid {
         /// What is wrong.
+        reason: String,
+    },
+    /// The job left nothing at the path of an output.
+    #[error("{path} does not exist")]
+    NoOutput {
+        /// The path, as `scratch:path`.
+        path: String,
+    },
+    /// A part of an output that cannot be copied.
+    #[error("{path} {reason}")]
+    NotCopyable {
+        /// The path.
+        path: String,
+        /// What it is.
         reason: String,
     },
 }

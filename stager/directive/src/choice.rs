@@ -82,7 +82,7 @@ choice! {
         Fail = "fail",
         /// The old object is replaced.
         Overwrite = "overwrite",
-        /// The new objects get the suffix `.attempt-N`.
+        /// The destination gets the suffix `.attempt-N`, and also `.job-ID` where that is taken; nothing is overwritten.
         Version = "version",
     }
 }

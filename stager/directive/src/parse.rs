@@ -170,7 +170,8 @@ impl Reader {
         let directives = self.directives;
         for (output, (line, column)) in directives.outputs.iter().zip(self.output_places) {
             let scratch = output.path.scratch();
-            if !directives.scratch.iter().any(|declared| declared.name == scratch) {
+            let is_drop_box = scratch == Output::DROP_BOX && output.path.path().is_empty();
+            if !is_drop_box && !directives.scratch.iter().any(|declared| declared.name == scratch) {
                 let text = format!("'{}' names a scratch that is not declared", output.path);
                 let remedy = format!("add '#FOREBAY scratch name={scratch}'");
                 return Err(ValueError::new(Code::Name, text, remedy).at(line, column));

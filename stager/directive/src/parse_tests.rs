@@ -193,3 +193,10 @@ proptest! {
         prop_assert_eq!((refused.code, refused.column as usize), (Code::Variable, lead.chars().count() + 1));
     }
 }
+
+#[test]
+fn the_whole_drop_box_can_be_an_output_without_a_scratch() {
+    let parse = |line: &str| Directives::from_script_and_option(&format!("#!/bin/sh\n#FOREBAY {line}\n"), "");
+    assert_eq!(parse("out out: s3://b/r/").unwrap().outputs[0].path.scratch(), Output::DROP_BOX);
+    assert_eq!(parse("out out:part s3://b/r/").unwrap_err().code, Code::Name);
+}

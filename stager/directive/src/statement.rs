@@ -13,7 +13,8 @@ pub struct Directives {
     pub scratch: Vec<Scratch>,
     /// `in` statements, in the order written; names are unique, also as variables.
     pub inputs: Vec<Input>,
-    /// `out` statements, in the order written; destinations are unique and every path names a declared scratch.
+    /// `out` statements, in the order written; destinations are unique and every path names a declared scratch,
+    /// or all of [`Output::DROP_BOX`].
     pub outputs: Vec<Output>,
     /// All `opt` statements together.
     pub options: Options,
@@ -84,6 +85,8 @@ pub struct Output {
 impl Output {
     /// `marker=` where none is given.
     pub const DEFAULT_MARKER: &'static str = "_FOREBAY_SUCCESS";
+    /// The directory `$FOREBAY_OUT` of every view. `out:` names all of it, without a `scratch` statement.
+    pub const DROP_BOX: &'static str = "out";
 }
 
 /// How the job is treated.

@@ -1,13 +1,13 @@
 //! What an effect of a record does, in full; derived from the record when it is performed.
 
-use forebay_directive::Conflict;
+use forebay_directive::{Conflict, Output};
 
 use crate::core::comment;
 use crate::core::effect::{Action, ControlFile, JobRef, Probed, Slot, Work};
 use crate::core::ids::{Millis, TaskKind, task_id};
 use crate::core::live::Live;
 use crate::core::policy::Policy;
-use crate::core::record::{OutputRecord, Record};
+use crate::core::record::Record;
 use crate::core::{attach, status};
 
 /// Name of the manifest of an output, below its prefix.
@@ -34,7 +34,7 @@ pub(crate) fn action_of(record: &Record, slot: Slot, live: &Live, policy: &Polic
         }
         Slot::View => Action::CreateView(record.view_spec()),
         Slot::Aside => Action::MoveView { job, to: record.name_aside() },
-        Slot::Import(_) | Slot::Recall(_) | Slot::Export(_) | Slot::Remove => run(record, slot)?,
+        Slot::Import(_) | Slot::Recall(_) | Slot::Export(_) | Slot::Remove => run(record, slot, policy)?,
         Slot::Control(ControlFile::Attach) => {
             Action::Control { job, file: ControlFile::Attach, json: attach::document(record, policy) }
         }
@@ -60,7 +60,7 @@ pub(crate) fn action_of(record: &Record, slot: Slot, live: &Live, policy: &Polic
     })
 }
 
-fn run(record: &Record, slot: Slot) -> Option<Action> {
+fn run(record: &Record, slot: Slot, policy: &Policy) -> Option<Action> {
     let (kind, index, work) = match slot {
         Slot::Import(index) => {
             let input = record.inputs.get(index as usize)?;
@@ -72,39 +72,44 @@ fn run(record: &Record, slot: Slot) -> Option<Action> {
             let root = record.inputs.get(index as usize)?.inode?;
             (TaskKind::Recall, index, Work::Recall { root })
         }
-        Slot::Export(index) => (TaskKind::Export, index, export(record, record.outputs.get(index as usize)?)?),
+        Slot::Export(index) => (TaskKind::Export, index, export(record, index, policy)?),
         _ => (TaskKind::Remove, 0, Work::RemoveView),
     };
     let task = task_id(&record.key, record.attempt, kind, index, record.round);
     Some(Action::Run { task, view: record.view_name(), uid: record.seen.uid, gid: record.seen.gid, work })
 }
 
-/// The object key prefix of an output; with `conflict=version` each attempt has its own.
+/// The object key prefix of an output. With `conflict=version` it names the attempt; the mover adds the job's id where
+/// another job has used that prefix.
 #[must_use]
 pub fn export_prefix(prefix: &str, conflict: Conflict, attempt: u32) -> String {
     if conflict != Conflict::Version {
         return prefix.to_owned();
     }
-    let suffix = format!(".attempt-{attempt}");
-    match prefix.strip_suffix('/') {
-        Some(body) => format!("{body}{suffix}/"),
-        None => format!("{prefix}{suffix}"),
-    }
+    let slash = if prefix.is_empty() || prefix.ends_with('/') { "/" } else { "" };
+    format!("{}.attempt-{attempt}{slash}", prefix.trim_end_matches('/'))
 }
 
-fn export(record: &Record, output: &OutputRecord) -> Option<Work> {
-    let Probed { tier, prefix, .. } = output.probed.clone()?;
+fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
+    let output = record.outputs.get(index as usize)?;
+    if output.is_drop_box_check() {
+        return Some(Work::CheckDropBox { shown: format!("{}/{}", record.view_path(&policy.mount), Output::DROP_BOX) });
+    }
     let path = match output.path.trim_end_matches('/') {
         "" => output.scratch.clone(),
         below => format!("{}/{below}", output.scratch),
     };
+    let job = record.key.job;
     Some(Work::Export {
         path,
-        tier,
-        prefix: export_prefix(&prefix, output.conflict, record.attempt),
+        // The job's own path: its links do not change when the view is moved aside.
+        view_path: format!("{}/job/{job}", policy.mount.trim_end_matches('/')),
+        uri: output.uri.clone(),
         conflict: output.conflict,
-        manifest: MANIFEST.into(),
+        attempt: record.attempt,
         marker: output.marker.clone(),
-        label: format!("{}/{} attempt {}", record.key.cluster, record.key.job, record.attempt),
+        label: format!("{}/{job} attempt {}", record.key.cluster, record.attempt),
+        id: format!("{} out {index}", record.key),
+        job,
     })
 }

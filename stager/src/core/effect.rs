@@ -185,18 +185,27 @@ pub enum Work {
     Export {
         /// Path below the view.
         path: String,
-        /// The tier.
-        tier: TierId,
-        /// Key prefix below the tier's root.
-        prefix: String,
+        /// Absolute path at which the job saw its view.
+        view_path: String,
+        /// The destination. Its tier is looked up for each run, as it may have been attached again since submission.
+        uri: String,
         /// What happens where a key exists.
         conflict: Conflict,
-        /// Key of the manifest below the prefix.
-        manifest: String,
-        /// Key of the marker below the prefix.
+        /// The attempt, which names a version.
+        attempt: u32,
+        /// Name of the marker.
         marker: String,
         /// Text the manifest carries.
         label: String,
+        /// Tells this export from others with the same label.
+        id: String,
+        /// The job's id, for names that another job has taken.
+        job: u32,
+    },
+    /// Answers [`Answer::NothingThere`] if `$FOREBAY_OUT` holds no file, and fails otherwise.
+    CheckDropBox {
+        /// Its absolute path, for the message.
+        shown: String,
     },
     /// The view, with everything below.
     RemoveView,

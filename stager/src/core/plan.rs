@@ -163,6 +163,7 @@ pub fn new_record(
         view_begun: false,
         aside: false,
         restage: false,
+        drop_box_checked: false,
         held,
         hold_wanted: false,
         release: Release::Never,

@@ -213,6 +213,9 @@ pub struct Record {
     pub aside: bool,
     /// Whether holds are dropped before inputs are looked at again.
     pub restage: bool,
+    /// Whether `$FOREBAY_OUT` was found empty after the attempt ended.
+    #[serde(default)]
+    pub drop_box_checked: bool,
     /// Whether the job is held on our behalf.
     pub held: bool,
     /// Whether the job must be held before Slurm starts it again.

@@ -190,6 +190,7 @@ impl Turn<'_> {
         record.ending = None;
         record.parked_ms = None;
         record.remove_at_ms = None;
+        record.outputs.retain(|output| !output.is_drop_box_check());
         for output in &mut record.outputs {
             output.state = OutputState::Waiting;
             output.committed = None;

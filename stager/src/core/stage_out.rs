@@ -1,13 +1,20 @@
 //! From a job that has ended to outputs delivered or parked.
+//!
+//! A scratch is removed before its `keep` time only if every output is committed, every node has flushed, and
+//! `$FOREBAY_OUT` holds nothing that no output names. That last check runs as one more output at the end of the list,
+//! so that it is retried, parked and reported like the others; it leaves the list once it finds nothing.
 
-use forebay_directive::When;
+use forebay_directive::{Conflict, Output, When};
 use forebay_wire::stager::Problem;
 
 use crate::core::effect::Slot;
 use crate::core::plan::user_problem;
-use crate::core::record::{OutputState, Stage};
+use crate::core::record::{OutputRecord, OutputState, Stage};
 use crate::core::slurm_job::Ending;
 use crate::core::turn::Turn;
+
+/// Code of the problem of an output whose path does not exist.
+const NO_PATH: &str = "E-OUT-NOPATH";
 
 /// Whether an output is copied after this end of its job.
 #[must_use]
@@ -21,11 +28,37 @@ pub fn selects(when: When, ending: Ending) -> bool {
     }
 }
 
+impl OutputRecord {
+    /// Whether this stands for the check of `$FOREBAY_OUT` and not for an `out` line.
+    #[must_use]
+    pub fn is_drop_box_check(&self) -> bool {
+        self.uri.is_empty()
+    }
+
+    fn drop_box_check() -> Self {
+        Self {
+            scratch: Output::DROP_BOX.into(),
+            path: String::new(),
+            uri: String::new(),
+            when: When::Always,
+            conflict: Conflict::Fail,
+            required: true,
+            marker: String::new(),
+            probed: None,
+            state: OutputState::Selected,
+            committed: None,
+            saved_bytes: 0,
+            problem: None,
+        }
+    }
+}
+
 impl Turn<'_> {
     /// Selects outputs by how the attempt ended.
     pub(super) fn sealed(&mut self) {
         let ending = self.record.ending.unwrap_or(Ending::Unknown);
         let has_view = self.record.view;
+        self.record.drop_box_checked = false;
         for output in &mut self.record.outputs {
             let chosen = has_view && output.probed.is_some() && selects(output.when, ending);
             output.state = if chosen { OutputState::Selected } else { OutputState::Skipped };
@@ -36,6 +69,11 @@ impl Turn<'_> {
     pub(super) fn outgoing(&mut self) {
         if !self.has_made_room() {
             return;
+        }
+        self.plan_drop_box_check();
+        // Release 0.1.0 recorded a missing path as `Nothing`, which was reported as a success.
+        for output in self.record.outputs.iter_mut().filter(|output| output.state == OutputState::Nothing) {
+            output.state = OutputState::Dropped;
         }
         for index in 0..self.record.outputs.len() {
             if self.record.outputs[index].state == OutputState::Selected {
@@ -63,11 +101,27 @@ impl Turn<'_> {
         }
     }
 
+    /// Adds the check of `$FOREBAY_OUT` to the outputs where it is due.
+    fn plan_drop_box_check(&mut self) {
+        let record = &mut *self.record;
+        if record.next_attempt.is_some() {
+            // The next attempt continues with the same view.
+            return record.outputs.retain(|output| !output.is_drop_box_check());
+        }
+        let is_scratch = record.scratch.iter().any(|scratch| scratch.name == Output::DROP_BOX);
+        let is_listed = record.outputs.iter().any(|output| output.scratch == Output::DROP_BOX);
+        if record.view && !record.drop_box_checked && !is_scratch && !is_listed {
+            record.outputs.push(OutputRecord::drop_box_check());
+        }
+    }
+
     /// Everything asked for is done: decides how long the scratch stays.
     fn finish(&mut self) {
-        let delivered = |state| matches!(state, OutputState::Committed | OutputState::Nothing);
         let record = &self.record;
-        let all_out = !record.outputs.is_empty() && record.outputs.iter().all(|output| delivered(output.state));
+        let committed = record.outputs.iter().all(|output| output.state == OutputState::Committed);
+        // A node that missed its flush budget may still write files that the copies do not have.
+        let flushed = record.nodes.iter().all(|node| node.detached);
+        let all_out = !record.outputs.is_empty() && committed && flushed;
         let keep_ms = if record.ending == Some(Ending::Unknown) {
             record.keep_s.saturating_mul(1000).max(self.policy.keep_parked_ms)
         } else if all_out && !record.keep_claimed {
@@ -80,20 +134,35 @@ impl Turn<'_> {
         self.enter(Stage::Done);
     }
 
-    /// An output cannot be delivered without somebody mending something.
+    /// An output cannot be delivered until its user or the operator fixes something.
     pub(super) fn output_refused(&mut self, index: u32, problem: Problem) {
+        if problem.code == NO_PATH {
+            return self.output_nothing(index);
+        }
         if let Some(output) = self.record.outputs.get_mut(index as usize) {
             output.state = if output.required { OutputState::Parked } else { OutputState::Dropped };
             output.problem = Some(problem);
         }
     }
 
-    /// The job left nothing at an output's path.
+    /// The job left nothing at an output's path. That is a failure, and the scratch stays for its `keep` time. It is not
+    /// parked: a job that crashed before its first checkpoint would hold space for weeks, and block its own requeue.
     pub(super) fn output_nothing(&mut self, index: u32) {
-        if let Some(output) = self.record.outputs.get_mut(index as usize) {
-            let text = format!("{}:{} does not exist", output.scratch, output.path);
-            output.problem = Some(user_problem("E-OUT-NOPATH", text, "check where the job writes its results"));
-            output.state = OutputState::Nothing;
+        let job = self.record.key.job;
+        let Some(output) = self.record.outputs.get_mut(index as usize) else { return };
+        if output.is_drop_box_check() {
+            self.record.outputs.pop();
+            self.record.drop_box_checked = true;
+            return;
         }
+        let hint = if output.path.contains(['*', '?', '[']) { " (wildcards are not expanded)" } else { "" };
+        let text = format!("{}:{} does not exist{hint}", output.scratch, output.path);
+        let remedy = format!("move the results to that path while the scratch is kept, then: forebay job retry {job}");
+        output.problem = Some(user_problem(NO_PATH, text, remedy));
+        output.state = OutputState::Dropped;
     }
 }
+
+#[cfg(test)]
+#[path = "stage_out_tests.rs"]
+mod tests;

@@ -406,7 +406,7 @@ impl World {
     }
 
     fn run(&mut self, id: &EffectId, view: &str, work: Work) -> Result<Answer, Failure> {
-        if self.store_down && work != Work::RemoveView {
+        if self.store_down && !matches!(work, Work::RemoveView | Work::CheckDropBox { .. }) {
             return Err(infra());
         }
         match work {
@@ -425,6 +425,7 @@ impl World {
                 self.exported.push((id.key.job, path));
                 Ok(Answer::Finished(finished(3, 30)))
             }
+            Work::CheckDropBox { .. } => Ok(Answer::NothingThere),
             Work::RemoveView => {
                 let owed = self.owed.remove(view).unwrap_or_default();
                 assert!(owed.is_empty(), "I1: {} removes what the user has not got: {owed:?}", id.key);

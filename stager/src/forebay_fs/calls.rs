@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem};
+use forebay_directive::Output;
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, LifetimeClass, Limits, Owner, Quota, Uuid};
 use forebay_wire::meta::{NewNode, RenameHow, SetAttr, XattrWhen};
 
@@ -11,6 +12,8 @@ use crate::core::{NodeMark, ViewSpec};
 use crate::fs::{CONTROL, DATASETS, DATASETS_FROM_INPUT, JOBS, hold_attribute};
 
 const ROOT: Cred = Cred::ROOT;
+/// Most directories that are searched for a file.
+const EMPTY_DIRECTORIES_MAX: u32 = 256;
 
 /// A session on the filesystem, as the superuser. Every call may be repeated.
 #[derive(Clone)]
@@ -23,7 +26,12 @@ impl Calls {
     pub async fn ensure_dataset(&self, dataset: Uuid, owner: (u32, u32)) -> Result<InodeId, ClientError> {
         let parent = self.fs.make_dirs(&ROOT, DATASETS, 0o755).await?.ino;
         let class = Some(LifetimeClass::Dataset);
-        self.directory(parent, &dataset.to_string(), owner, 0o500, class).await.map(|attr| attr.ino)
+        let dir = self.directory(parent, &dataset.to_string(), owner, 0o500, class).await?.ino;
+        match self.fs.setxattr(&ROOT, dir, forebay_types::frozen::XATTR.as_bytes(), b"1", XattrWhen::Always).await {
+            // Release 0.1.0 filled it for a job that is still queued or running: it stays unfrozen.
+            Ok(()) | Err(ClientError::Posix(Errno::NotEmpty)) => Ok(dir),
+            Err(error) => Err(error),
+        }
     }
 
     /// Keeps a dataset hot for a job.
@@ -78,6 +86,25 @@ impl Calls {
         }
     }
 
+    /// Whether anything but empty directories is at a path. A tree too large to look through counts as holding files.
+    pub async fn holds_files(&self, path: &str) -> Result<bool, ClientError> {
+        let Some(top) = self.find(path).await? else { return Ok(false) };
+        let mut waiting = vec![(top.ino, top.kind)];
+        for _ in 0..EMPTY_DIRECTORIES_MAX {
+            if waiting.iter().any(|(_, kind)| *kind != FileKind::Directory) {
+                return Ok(true);
+            }
+            let Some((dir, _)) = waiting.pop() else { return Ok(false) };
+            let (entries, end) = self.fs.readdir(&ROOT, dir, 0, EMPTY_DIRECTORIES_MAX, false).await?;
+            if !end {
+                return Ok(true);
+            }
+            let named = entries.iter().filter(|entry| !matches!(&entry.name[..], b"." | b".."));
+            waiting.extend(named.map(|entry| (entry.ino, entry.kind)));
+        }
+        Ok(true)
+    }
+
     async fn link(&self, dir: InodeId, name: &str, target: &str) -> Result<(), ClientError> {
         if let Some(found) = self.lookup(dir, name).await? {
             if found.kind == FileKind::Symlink && self.fs.readlink(&ROOT, found.ino).await? == target.as_bytes() {
@@ -99,7 +126,7 @@ impl Calls {
                 self.limit(made.ino, bytes).await?;
             }
         }
-        self.directory(top, "out", owner, 0o700, Some(LifetimeClass::Job)).await?;
+        self.directory(top, Output::DROP_BOX, owner, 0o700, Some(LifetimeClass::Job)).await?;
         self.directory(top, CONTROL, (0, 0), 0o755, None).await?;
         let inputs = self.directory(top, "in", (0, 0), 0o755, None).await?.ino;
         for input in &view.inputs {

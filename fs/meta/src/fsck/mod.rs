@@ -17,6 +17,7 @@ mod plan;
 pub(crate) mod repair;
 mod space;
 mod splits;
+mod tiers;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};

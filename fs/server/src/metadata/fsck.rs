@@ -135,6 +135,10 @@ impl Metadata {
                 Ok(seen) => MetaReply::Fsck(Box::new(FsckReply::Loans(seen))),
                 Err(error) => MetaReply::Error(error.into()),
             },
+            FsckRead::ColdFiles { from } => match read_lock(&served.shard).cold_files(fs, from) {
+                Ok(page) => MetaReply::Fsck(Box::new(page)),
+                Err(error) => MetaReply::Error(error),
+            },
             FsckRead::Look { watch, inodes, moving, txns, holds } => {
                 let seen = read_lock(&served.shard).look(watch, fs, &inodes, &moving, (&txns, &holds));
                 match seen {

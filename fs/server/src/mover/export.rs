@@ -1,22 +1,31 @@
 //! Export: files are copied to plain objects, each is verified, then the manifest is written, and last the marker.
+//!
+//! `source` finds what has to be copied, and `commit` chooses the destination and writes manifest and marker. An export
+//! succeeds only if every file was copied: the stager removes a job's scratch on that answer.
 
+mod commit;
+mod source;
+
+use std::collections::HashSet;
 use std::sync::Mutex;
 
 use bytes::Bytes;
+use forebay_client::Filesystem;
 use forebay_object::{ObjectMeta, PutMode, Tier};
-use forebay_tier::export::{Digest, Keys, READ_BACK_MAX_BYTES, may_read};
-use forebay_tier::manifest::{DirectoryEntry, FileEntry, Manifest, READ_MAX_BYTES, SymlinkEntry};
+use forebay_tier::export::{Digest, Keys, READ_BACK_MAX_BYTES, may_read, set_aside};
+use forebay_tier::manifest::{Author, DirectoryEntry, FileEntry, Manifest, SymlinkEntry};
 use forebay_tier::pieces::pieces;
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FileKind, InodeId, TierId};
-use forebay_wire::tier::{Conflict, TierError, TierUser};
+use forebay_wire::tier::{Conflict, Delivery, TierError, TierUser};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 
+use self::commit::Destination;
+use self::source::{Item, Source, View};
 use super::lock;
 use super::task::{Counted, Work};
 use super::transfer::{PIECE_BYTES, Subject, window};
-use super::walk::{self, Found, How};
 
-/// Where to, and how.
+/// Where to, and how. The fields are those of [`Delivery`].
 pub(super) struct To {
     pub tier: TierId,
     pub prefix: String,
@@ -25,108 +34,141 @@ pub(super) struct To {
     pub manifest: String,
     pub marker: String,
     pub label: String,
+    pub id: String,
+    /// Empty where the export has no other names to fall back on.
+    pub tag: String,
+}
+
+impl To {
+    fn cred(&self) -> Cred {
+        let cred = |user: &TierUser| Cred { uid: user.uid, gid: user.gid, groups: user.groups.clone() };
+        self.as_user.as_ref().map_or(Cred::ROOT, cred)
+    }
+
+    fn author(&self) -> Author {
+        Author { label: self.label.clone(), id: self.id.clone() }
+    }
+
+    /// Where a result goes below the destination.
+    fn place(&self, path: &str) -> String {
+        set_aside(path, [&self.manifest, &self.marker])
+    }
 }
 
 /// An export under way.
 struct Export<'a> {
     work: &'a Work,
-    tier: Tier,
+    tier: &'a Tier,
     to: &'a To,
-    keys: Keys,
+    keys: &'a Keys,
     manifest: Mutex<Manifest>,
 }
 
-/// Exports a file, or everything below a directory.
+/// Exports a file, or everything below a directory. Links are recorded and not followed.
 pub(super) async fn run(work: &Work, root: InodeId, to: To) -> Result<(), TierError> {
-    let attr = walk::root(work, root).await?;
-    let keys = Keys::new(attr.kind, &to.prefix);
-    if attr.kind != FileKind::Directory && keys.file("").is_empty() {
+    let source = Source::at(work, to.cred(), root).await?;
+    if source.kind() != FileKind::Directory && forebay_tier::name::trim(&to.prefix).is_empty() {
         return Err(TierError::Invalid { reason: "an export of a file needs a prefix: it is the object's key".into() });
     }
+    export(work, &source, "", &to).await
+}
+
+/// Exports an output of a job.
+pub(super) async fn deliver(work: &Work, delivery: Delivery) -> Result<(), TierError> {
+    let Delivery { view, view_path, path, tier, prefix, as_user, conflict, manifest, marker, label, id, tag, .. } =
+        delivery;
+    let to = To { tier, prefix, as_user: Some(as_user), conflict, manifest, marker, label, id, tag };
+    let source = Source::in_view(work, to.cred(), View { ino: view, path: view_path }, &path).await?;
+    export(work, &source, &to.place(forebay_tier::name::split(&path).1), &to).await
+}
+
+/// `name` is what a single file is called in a destination directory.
+async fn export(work: &Work, source: &Source<'_>, name: &str, to: &To) -> Result<(), TierError> {
     let tier = work.retry(|| work.tier(to.tier)).await?;
-    if let Some(user) = &to.as_user {
-        let directory = keys.beside("");
-        work.retry(|| tier.check_access(user, &directory, true)).await?;
+    let destination = Destination::choose(work, &tier, to, source.kind(), name).await?;
+    let manifest = Mutex::new(Manifest { id: to.id.clone(), ..Manifest::new(&to.label) });
+    let export = Export { work, tier: &tier, to, keys: &destination.keys, manifest };
+    // Checked before anything is written, so that an earlier job's results are not mixed with a part of this job's.
+    let taken = destination.files_of_another().await?;
+    let (export, taken) = (&export, &taken);
+    if !taken.is_empty() {
+        source.each(&|path, item| Box::pin(export.check_free(taken, path, item))).await?;
     }
-    let manifest = Mutex::new(Manifest::new(&to.label));
-    let export = Export { work, tier, to: &to, keys, manifest };
-    let mode = work.retry(|| export.manifest_mode()).await?;
-    let cred = to.as_user.as_ref().map_or(Cred::ROOT, |user| Cred {
-        uid: user.uid,
-        gid: user.gid,
-        groups: user.groups.clone(),
-    });
-    let how = How { cred, respect_holds: false };
-    let visited = &export;
-    walk::each(work, attr, how, |found| {
-        Box::pin(async move {
-            if let Err(error) = visited.visit(&found).await {
-                work.failed(error);
-            }
-        })
-    })
-    .await?;
+    if !work.task.has_failures() {
+        source.each(&|path, item| Box::pin(export.visit(path, item))).await?;
+    }
     if work.task.has_failures() {
         return Ok(());
     }
-    export.complete(mode).await
+    let manifest = std::mem::take(&mut *lock(&export.manifest));
+    destination.commit(manifest).await
+}
+
+/// BLAKE3 of an object, in hexadecimal.
+async fn digest_of(tier: &Tier, object: &ObjectMeta) -> Result<String, TierError> {
+    let mut digest = Digest::default();
+    let mut at = 0;
+    while at < object.size_bytes {
+        let range = ByteRange::new(at, PIECE_BYTES.min(object.size_bytes - at));
+        digest.update(&tier.get_range(&object.key, &object.etag, range).await?);
+        at = range.end();
+    }
+    Ok(digest.text())
 }
 
 impl Export<'_> {
-    /// How the manifest may be written: an earlier attempt of this export, which its label tells, may be replaced.
-    async fn manifest_mode(&self) -> Result<PutMode, TierError> {
-        let key = self.keys.beside(&self.to.manifest);
-        if self.to.conflict == Conflict::Overwrite || self.to.manifest.is_empty() {
-            return Ok(PutMode::Overwrite);
+    /// Fails where a file would go to one of the `taken` paths, and the object is still there.
+    async fn check_free(&self, taken: &HashSet<String>, path: String, item: Item) -> Result<(), TierError> {
+        let path = self.to.place(&path);
+        if !matches!(item, Item::File(_)) || !taken.contains(self.keys.shown(&path)) {
+            return Ok(());
         }
-        let meta = match self.tier.head(&key).await {
-            Err(TierError::Missing { .. }) => return Ok(PutMode::Create),
-            found => found?,
-        };
-        let text = match meta.size_bytes <= READ_MAX_BYTES {
-            true => self.tier.get_range(&key, &meta.etag, ByteRange::new(0, meta.size_bytes)).await?,
-            false => Bytes::new(),
-        };
-        match Manifest::decode(&text) {
-            Some(manifest) if manifest.label == self.to.label => Ok(PutMode::Overwrite),
-            _ => Err(TierError::Exists { url: self.tier.url(&key) }),
+        let key = self.keys.file(&path);
+        match self.work.retry(|| self.tier.head(&key)).await {
+            Ok(_) => Err(TierError::Exists { url: self.tier.url(&key) }),
+            Err(TierError::Missing { .. }) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 
-    async fn visit(&self, found: &Found) -> Result<(), TierError> {
-        let shown = self.keys.shown(&found.path).to_owned();
-        let key = self.keys.file(&found.path);
-        let bad = |reason: &str| TierError::BadName { url: self.tier.url(&key), reason: reason.to_owned() };
-        if !found.exact {
-            return Err(bad("its name is not UTF-8"));
-        }
-        match found.attr.kind {
-            FileKind::Regular => self.file(found, key, shown).await,
-            FileKind::Symlink => {
-                let ino = found.attr.ino;
-                let read = |fs: forebay_client::Filesystem| async move { fs.readlink(&Cred::ROOT, ino).await };
-                let target = self.work.retry_on_fs(&found.path, read).await?;
-                let target = String::from_utf8(target.to_vec()).map_err(|_| bad("its target is not UTF-8"))?;
-                lock(&self.manifest).symlinks.push(SymlinkEntry { path: shown, target });
-                Ok(())
+    async fn visit(&self, path: String, item: Item) -> Result<(), TierError> {
+        let placed = self.to.place(&path);
+        let shown = self.keys.shown(&placed).to_owned();
+        match item {
+            Item::File(attr) => return self.file(&attr, &self.keys.file(&placed), shown).await,
+            Item::Link { target, resolves_to } => {
+                let resolves_to = resolves_to.map(|path| self.to.place(&path));
+                lock(&self.manifest).symlinks.push(SymlinkEntry { path: shown, target, resolves_to });
             }
-            FileKind::Directory if found.empty && !found.path.is_empty() => {
-                let entry = DirectoryEntry { path: shown, mode: found.attr.mode };
-                lock(&self.manifest).directories.push(entry);
-                Ok(())
+            Item::EmptyDirectory { mode } => {
+                lock(&self.manifest).directories.push(DirectoryEntry { path: shown, mode })
             }
-            // Pipes, sockets and devices have no bytes; directories that are not empty show in their files' paths.
-            _ => Ok(()),
+            Item::Special => lock(&self.manifest).special_files.push(shown),
         }
+        Ok(())
     }
 
-    async fn file(&self, found: &Found, key: String, shown: String) -> Result<(), TierError> {
-        let counted = self.work.found_stored(&found.attr);
-        if !may_read(&found.attr, self.to.as_user.as_ref()) {
-            return Err(TierError::Filesystem { path: shown, errno: Errno::Access });
+    /// Fails unless the user may read the file. Only the filesystem can evaluate an access control list.
+    async fn check_readable(&self, attr: &Attr, path: &str) -> Result<(), TierError> {
+        let (cred, ino) = (&self.to.cred(), attr.ino);
+        if attr.acl {
+            let open = |fs: Filesystem| async move {
+                fs.open(cred, ino, true, false).await?;
+                fs.release(ino).await
+            };
+            return self.work.retry_on_fs(path, open).await;
         }
-        let subject = Subject { work: self.work, path: &found.path, ino: found.attr.ino };
-        let (attr, object, digest) = self.work.retry(|| self.copy(subject, &key, &counted)).await?;
+        if may_read(attr, self.to.as_user.as_ref()) {
+            return Ok(());
+        }
+        Err(TierError::Filesystem { path: path.to_owned(), errno: Errno::Access })
+    }
+
+    async fn file(&self, attr: &Attr, key: &str, shown: String) -> Result<(), TierError> {
+        let counted = self.work.found_stored(attr);
+        self.check_readable(attr, &shown).await?;
+        let subject = Subject { work: self.work, path: &shown, ino: attr.ino };
+        let (attr, object, digest) = self.work.retry(|| self.copy(subject, key, &counted)).await?;
         counted.finish();
         lock(&self.manifest).files.push(FileEntry {
             path: shown,
@@ -157,7 +199,7 @@ impl Export<'_> {
             })
             .boxed();
         let mode = match self.to.conflict {
-            Conflict::Fail => PutMode::Create,
+            Conflict::Fail | Conflict::Version => PutMode::Create,
             Conflict::Overwrite => PutMode::Overwrite,
         };
         let user = self.to.as_user.as_ref();
@@ -174,7 +216,7 @@ impl Export<'_> {
         if there.etag != put.etag {
             return Err(verify("somebody else has written it since".to_owned()));
         }
-        if attr.size <= READ_BACK_MAX_BYTES && self.digest_of(&there).await? != digest {
+        if attr.size <= READ_BACK_MAX_BYTES && digest_of(self.tier, &there).await? != digest {
             return Err(verify("it reads back as something else".to_owned()));
         }
         Ok((attr, there, digest))
@@ -188,7 +230,11 @@ impl Export<'_> {
         key: &str,
         url: String,
     ) -> Result<(Attr, ObjectMeta, String), TierError> {
-        let there = self.tier.head(key).await?;
+        let there = match self.tier.head(key).await {
+            // A directory has the name.
+            Err(TierError::Missing { .. }) => return Err(TierError::Exists { url }),
+            there => there?,
+        };
         if there.size_bytes != attr.size {
             return Err(TierError::Exists { url });
         }
@@ -198,61 +244,10 @@ impl Export<'_> {
             digest.update(&bytes?);
         }
         let digest = digest.text();
-        if self.digest_of(&there).await? != digest {
+        if digest_of(self.tier, &there).await? != digest {
             return Err(TierError::Exists { url });
         }
         Ok((attr, there, digest))
-    }
-
-    async fn digest_of(&self, object: &ObjectMeta) -> Result<String, TierError> {
-        let mut digest = Digest::default();
-        let mut at = 0;
-        while at < object.size_bytes {
-            let range = ByteRange::new(at, PIECE_BYTES.min(object.size_bytes - at));
-            digest.update(&self.tier.get_range(&object.key, &object.etag, range).await?);
-            at = range.end();
-        }
-        Ok(digest.text())
-    }
-
-    /// The manifest, then the marker.
-    async fn complete(&self, mode: PutMode) -> Result<(), TierError> {
-        let (manifest, marker) = {
-            let mut manifest = lock(&self.manifest);
-            (Bytes::from(manifest.encode()), Bytes::from(manifest.marker().encode()))
-        };
-        if !self.to.manifest.is_empty() {
-            self.work.retry(|| self.put_text(&self.to.manifest, &manifest, mode)).await?;
-        }
-        if !self.to.marker.is_empty() {
-            // Who has the manifest may have the marker too.
-            self.work.retry(|| self.put_text(&self.to.marker, &marker, PutMode::Overwrite)).await?;
-        }
-        Ok(())
-    }
-
-    async fn put_text(&self, key: &str, text: &Bytes, mode: PutMode) -> Result<(), TierError> {
-        let key = self.keys.beside(key);
-        let data = stream::iter([Ok(text.clone())]);
-        let put = self.tier.put(&key, data, Some(text.len() as u64), mode, self.to.as_user.as_ref()).await;
-        let put = match put {
-            // An attempt that was broken off may have written it after all.
-            Err(TierError::Exists { url }) => {
-                let there = self.tier.head(&key).await?;
-                if there.size_bytes != text.len() as u64 {
-                    return Err(TierError::Exists { url });
-                }
-                there
-            }
-            put => put?,
-        };
-        let mut wanted = Digest::default();
-        wanted.update(text);
-        if self.digest_of(&put).await? != wanted.text() {
-            let reason = "it reads back as something else".to_owned();
-            return Err(TierError::Verify { url: self.tier.url(&key), reason });
-        }
-        Ok(())
     }
 }
 

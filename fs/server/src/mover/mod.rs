@@ -25,12 +25,13 @@ mod transfer;
 mod walk;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use forebay_client::Cluster;
+use forebay_tier::fence::{self, Fences};
 use forebay_tier::progress::Outcome;
 use forebay_tier::table::{Started, TableLimits, TaskTable};
-use forebay_types::{FsId, TaskId};
+use forebay_types::{FsId, TaskId, TierId, Uuid};
 use forebay_wire::tier::{Progress, TaskSpec, TaskState, TierError, TierReply, TierRequest};
 use tokio::task::JoinSet;
 
@@ -51,6 +52,9 @@ pub struct Mover {
     table: Table,
     running: Mutex<JoinSet<()>>,
     probes: Probes,
+    /// Locked before `table`, so that no task starts between setting a fence and counting the running tasks.
+    fences: Mutex<Fences>,
+    started: Instant,
 }
 
 /// Says how a task ended, also when it broke off.
@@ -87,6 +91,8 @@ impl Mover {
             table: Arc::new(Mutex::new(TaskTable::new(LIMITS))),
             running: Mutex::default(),
             probes: Probes::default(),
+            fences: Mutex::default(),
+            started: Instant::now(),
         })
     }
 
@@ -100,16 +106,42 @@ impl Mover {
                 task.progress()
             }),
             TierRequest::Probe { tier, prefix, as_user, write } => {
+                if let Err(error) = lock(&self.fences).admit_probe(self.now_ms(), tier) {
+                    return TierReply::Error(error);
+                }
                 let source = Source { tier, prefix, user: as_user, write };
                 return self.probes.probe(&self.stores, source).await.unwrap_or_else(TierReply::Error);
+            }
+            TierRequest::Fence { fs, tier, token, hold_ms } => {
+                return self.fence(fs, tier, token, hold_ms).await.unwrap_or_else(TierReply::Error);
             }
         };
         progress.map_or_else(TierReply::Error, TierReply::Progress)
     }
 
+    fn now_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
+    }
+
+    async fn fence(&self, fs: FsId, tier: TierId, token: Uuid, hold_ms: u32) -> Result<TierReply, TierError> {
+        if hold_ms == 0 {
+            // The next task must not find a detached tier in this host's copy of the map.
+            self.stores.refresh_map().await?;
+        }
+        let mut fences = lock(&self.fences);
+        let renewed = fences.set(self.now_ms(), token, (fs, tier), hold_ms);
+        let running = lock(&self.table).running_specs().filter(|spec| fence::uses(spec, fs, tier)).count() as u32;
+        Ok(TierReply::Fenced { running, renewed })
+    }
+
     fn start(&self, id: TaskId, spec: TaskSpec) -> Result<Progress, TierError> {
         let make = |before: Option<&Arc<Task>>| Arc::new(Task::new(before.map_or(0, |task| task.progress().version)));
-        let task = match lock(&self.table).start(id, &spec, make)? {
+        let started = {
+            let fences = lock(&self.fences);
+            fences.admit(self.now_ms(), &spec)?;
+            lock(&self.table).start(id, &spec, make)?
+        };
+        let task = match started {
             Started::Joined(task) => return Ok(task.progress()),
             Started::New(task) => task,
         };
@@ -157,6 +189,7 @@ fn fs_of(spec: &TaskSpec) -> FsId {
         | TaskSpec::Evict { fs, .. }
         | TaskSpec::Export { fs, .. }
         | TaskSpec::Remove { fs, .. } => *fs,
+        TaskSpec::Deliver(delivery) => delivery.fs,
     }
 }
 
@@ -169,9 +202,11 @@ async fn run(work: &Work, spec: TaskSpec) -> Result<(), TierError> {
         TaskSpec::Recall { root, range, .. } => recall::run(work, root, range).await,
         TaskSpec::Evict { root, range, tier, .. } => evict::run(work, root, range, tier).await,
         TaskSpec::Export { root, tier, prefix, as_user, conflict, manifest, marker, label, .. } => {
-            let to = export::To { tier, prefix, as_user, conflict, manifest, marker, label };
+            let (id, tag) = (String::new(), String::new());
+            let to = export::To { tier, prefix, as_user, conflict, manifest, marker, label, id, tag };
             export::run(work, root, to).await
         }
+        TaskSpec::Deliver(delivery) => export::deliver(work, *delivery).await,
         TaskSpec::Remove { parent, name, .. } => remove::run(work, parent, &name).await,
     }
 }

@@ -145,7 +145,11 @@ async fn see(stores: &Stores, look: &Look) -> Result<TierReply, TierError> {
     let Source { tier, prefix, user, write } = &look.source;
     let tier = stores.tier(*tier).await?;
     if let Some(user) = user {
-        tier.check_access(user, name::trim(prefix), *write).await?;
+        // A destination that is an object already is replaced, or left, in its directory.
+        let is_object =
+            *write && tier.url("").starts_with("file:") && matches!(single(&tier, prefix).await, Ok(Some(_)));
+        let place = if is_object { name::split(prefix).0 } else { name::trim(prefix) };
+        tier.check_access(user, place, *write).await?;
     }
     let mut pin = Pin::default();
     if *write {

@@ -91,6 +91,11 @@ impl Stores {
         Ok(tier)
     }
 
+    /// Fetches the current cluster map.
+    pub async fn refresh_map(&self) -> Result<(), TierError> {
+        self.cluster.current_map().await.map(drop).map_err(|error| error::filesystem("", error))
+    }
+
     /// The erasure code that new stripes have.
     pub async fn geometry(&self) -> Result<forebay_types::Geometry, TierError> {
         let map = self.cluster.map().await.map_err(|error| error::filesystem("", error))?;

@@ -111,10 +111,16 @@ pub(super) async fn holder(work: &Work, path: &str, ino: InodeId) -> Result<Opti
 
 /// The next page of a directory. One that cannot be read is a failure of the task, but ends nothing else.
 async fn fill(work: &Work, how: &How, level: &mut Level) {
-    let (dir, after) = (level.found.attr.ino, level.after);
+    let (dir, owner, after) = (level.found.attr.ino, level.found.attr.uid, level.after);
     let read = |fs: forebay_client::Filesystem| {
         let cred = how.cred.clone();
-        async move { fs.readdir(&cred, dir, after, PAGE, true).await }
+        async move {
+            // Listing needs only read permission, but the files of another user's directory also need search permission.
+            if after == 0 && cred.uid != 0 && cred.uid != owner {
+                fs.lookup(&cred, dir, b".").await?;
+            }
+            fs.readdir(&cred, dir, after, PAGE, true).await
+        }
     };
     match work.retry_on_fs(&level.found.path, read).await {
         Ok((entries, end)) => {

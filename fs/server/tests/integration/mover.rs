@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_testbed::{Disk, Plan, Spoil, Testbed};
-use forebay_types::{Attr, Compression, Cred, Errno, InodeId, TierId};
+use forebay_types::{Attr, ByteRange, Compression, Cred, Errno, Extent, InodeId, Location, ObjectRef, TierId};
 use forebay_wire::cluster::AdminRequest;
-use forebay_wire::meta::{NewNode, XattrWhen};
+use forebay_wire::meta::{NewContent, NewNode, XattrWhen};
 use forebay_wire::tier::{Conflict, Progress, TaskSpec, TaskState, TierError, TierReply, TierRequest, TierUser};
 
 const ROOT: Cred = Cred::ROOT;
@@ -401,4 +401,30 @@ async fn a_tree_is_removed_and_removing_it_again_is_nothing() {
     assert!((MIB as u64 / 2..MIB as u64).contains(&removed.saved_bytes), "compression has saved {removed:?}");
     assert!(matches!(world.fs.resolve(&ROOT, "data").await, Err(ClientError::Posix(Errno::NoEntry))));
     assert_eq!(world.run(spec).await.unwrap().files, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cold_files_are_found_across_pages_and_after_they_are_unlinked() {
+    let world = World::new().await;
+    let ino = world.write(world.fs.root(), "open", &pattern(1, 1)).await;
+    world.fs.open(&ROOT, ino, true, true).await.unwrap();
+    // More extents than one page of the scan has.
+    let cold = |n: u64| {
+        let (key, etag) = ("object".into(), "etag".into());
+        let location =
+            Location::Object(ObjectRef { tier: world.tier, key, etag, object_bytes: 1 << 20, offset: n * 2 });
+        Extent { range: ByteRange::new(n * 2, 1), location }
+    };
+    let mtime = world.attr("open").await.mtime;
+    for name in ["a", "b"] {
+        let extents = (0..700).map(cold).collect();
+        let content = NewContent { uid: 0, gid: 0, mtime, size: 1400, sealed: false, extents };
+        world.fs.import(world.fs.root(), name.as_bytes(), 0o644, content).await.unwrap();
+    }
+    world.run(world.evict(ino)).await.unwrap();
+    world.fs.unlink(&ROOT, world.fs.root(), b"open").await.unwrap();
+    let mut found = Vec::new();
+    world.fs.cold_files(|file| found.push((file.tier, file.bytes))).await.unwrap();
+    found.sort_unstable();
+    assert_eq!(found, [(world.tier, 1), (world.tier, 700), (world.tier, 700)]);
 }

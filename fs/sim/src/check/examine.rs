@@ -49,6 +49,7 @@ impl Pages {
                 FsckReply::Watching
             }
             FsckRead::Loans { loans } => FsckReply::Loans(shard.look_at_loans(loans).expect("the store works")),
+            FsckRead::ColdFiles { from } => shard.cold_files(fs, *from).expect("the store works"),
             FsckRead::Look { watch, inodes, moving, txns, holds } => {
                 FsckReply::Seen(shard.look(*watch, fs, inodes, moving, (txns, holds)).expect("the store works"))
             }

@@ -13,6 +13,7 @@ use forebay_types::{FileKind, FsId, InodeId};
 use serde::{Deserialize, Serialize};
 
 use super::{Loan, PartFacts, TxnId};
+use crate::tier::ColdFile;
 pub use finding::{CounterOf, Finding, Quantity};
 pub use repair::Repair;
 
@@ -87,6 +88,12 @@ pub enum FsckRead {
         /// At most [`Self::INODES_MAX`].
         loans: Vec<Loan>,
     },
+    /// A page of the files that have bytes in cold tiers, unlinked ones included. Answered with
+    /// [`FsckReply::ColdFiles`].
+    ColdFiles {
+        /// Inode and file offset of the first extent to look at.
+        from: (InodeId, u64),
+    },
 }
 
 impl FsckRead {
@@ -105,6 +112,13 @@ pub enum FsckReply {
     Seen(FsckSeen),
     /// What is known of loans.
     Loans(LoansSeen),
+    /// Files that have bytes in cold tiers.
+    ColdFiles {
+        /// The files, ordered by inode. A file at the end of a page may continue on the next.
+        files: Vec<ColdFile>,
+        /// Where the next page begins; absent after the last.
+        next: Option<(InodeId, u64)>,
+    },
 }
 
 /// A part of what an examination finds.

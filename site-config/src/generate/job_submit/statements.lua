@@ -152,7 +152,8 @@ local function read_directives(script, option)
    end
    for _, path in ipairs(all.paths) do
       local scratch = path.value:match("^[^:]*")
-      if not contains(all.scratch, scratch) then
+      -- "out:" is all of $FOREBAY_OUT, which every job has.
+      if path.value ~= "out:" and not contains(all.scratch, scratch) then
          refuse(path.value_at, "E-DIR-NAME", "'" .. path.value .. "' names a scratch that is not declared",
             "add '#FOREBAY scratch name=" .. scratch .. "'")
       end

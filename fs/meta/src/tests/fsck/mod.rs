@@ -81,6 +81,7 @@ impl World {
                         FsckReply::Watching
                     }
                     FsckRead::Loans { loans } => FsckReply::Loans(host.shard.look_at_loans(loans).unwrap()),
+                    FsckRead::ColdFiles { from } => host.shard.cold_files(FS, *from).unwrap(),
                     FsckRead::Look { watch, inodes, moving, txns, holds } => {
                         FsckReply::Seen(host.shard.look(*watch, FS, inodes, moving, (txns, holds)).unwrap())
                     }

@@ -1,0 +1,33 @@
+//! Which files have bytes in cold tiers, read from the extent table page by page.
+
+use forebay_env::Kv;
+use forebay_types::{FsId, InodeId, Location, Timestamp};
+use forebay_wire::meta::{FsckReply, MetaError};
+use forebay_wire::tier::ColdFile;
+
+use crate::key;
+use crate::record::{ExtentRecord, decode};
+use crate::shard::Shard;
+
+/// Extents read for one reply. The shard applies no log entry meanwhile.
+const PAGE: usize = 1024;
+
+impl<K: Kv> Shard<K> {
+    /// Answers [`FsckRead::ColdFiles`](forebay_wire::meta::FsckRead::ColdFiles).
+    pub fn cold_files(&self, fs: FsId, (ino, offset): (InodeId, u64)) -> Result<FsckReply, MetaError> {
+        let tx = self.view(Timestamp::default());
+        let rows = tx.scan(&(tx.keys.extent(fs, ino, offset), tx.keys.of_fs(b'E', fs).1), PAGE + 1)?;
+        let position = |row: &[u8]| (InodeId(key::number(row, 8)), key::number(row, 16));
+        let mut files: Vec<ColdFile> = Vec::new();
+        for (row, value) in rows.iter().take(PAGE) {
+            let ExtentRecord { len, location } = decode("extent", value)?;
+            let Location::Object(object) = location else { continue };
+            let (ino, _) = position(row);
+            match files.last_mut() {
+                Some(last) if (last.ino, last.tier) == (ino, object.tier) => last.bytes += len,
+                _ => files.push(ColdFile { ino, tier: object.tier, bytes: len, key: object.key }),
+            }
+        }
+        Ok(FsckReply::ColdFiles { files, next: rows.get(PAGE).map(|(row, _)| position(row)) })
+    }
+}
