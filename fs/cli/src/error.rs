@@ -35,6 +35,14 @@ pub enum UsageError {
         /// Its tiers.
         have: String,
     },
+    /// A tier cannot be detached yet.
+    #[error("tier '{tier}' is in use and stays attached: {reason}")]
+    TierInUse {
+        /// The tier.
+        tier: String,
+        /// What needs it, and what to do.
+        reason: String,
+    },
     /// No host of that name.
     #[error("there is no host '{host}'; there are: {have}")]
     UnknownHost {

@@ -1,9 +1,13 @@
 //! `forebay fs tier`: cold tiers of filesystems.
 
+mod detach;
+mod usage;
+
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use clap::Subcommand;
+use forebay_types::TierId;
 use forebay_wire::cluster::{AdminRequest, AttachTier, ClusterReply, TierCredentials};
 use serde_json::json;
 
@@ -30,13 +34,24 @@ pub enum Command {
         /// For s3: file with the lines access_key=... and secret_key=..., readable by its owner only.
         #[arg(long, value_name = "FILE")]
         credentials: Option<PathBuf>,
+        /// Take the id of a detached tier, which 'forebay fs tier usage' shows [default: the id that this URL had].
+        #[arg(long)]
+        id: Option<u32>,
     },
-    /// Detach a tier that no file needs any more.
+    /// Detach a tier that no file, job or transfer needs any more.
     Detach {
         /// The filesystem.
         fs: String,
         /// The tier's name.
         name: String,
+        /// Detach it even if it is needed: files with bytes in it are unreadable until it is attached again.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Show how many files have bytes only in each tier, detached tiers included.
+    Usage {
+        /// The filesystem.
+        fs: String,
     },
     /// List the tiers of a filesystem.
     List {
@@ -48,18 +63,35 @@ pub enum Command {
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
     let cluster = connection.cluster()?;
     match command {
-        Command::Attach { fs, name, url, endpoint, region, credentials } => {
+        Command::Attach { fs, name, url, endpoint, region, credentials, id } => {
             let credentials =
                 credentials.map_or_else(|| Ok(TierCredentials::default()), |file| read_credentials(&file))?;
             let tier = AttachTier { fs, name: name.clone(), url: url.clone(), endpoint, region, credentials };
-            let ClusterReply::Tier { tier, .. } = cluster.administer(AdminRequest::AttachTier(tier)).await? else {
+            let request = match id {
+                Some(id) => AdminRequest::ReattachTier { id: TierId(id), tier },
+                None => AdminRequest::AttachTier(tier),
+            };
+            let ClusterReply::Tier { tier, .. } = cluster.administer(request).await? else {
                 bail!("the cluster answered AttachTier with something else");
             };
             output
                 .print(&json!({ "id": tier.0, "name": name, "url": url }), || format!("tier '{name}' attached: {url}"));
         }
-        Command::Detach { fs, name } => {
-            cluster.administer(AdminRequest::DetachTier { fs, name: name.clone() }).await?;
+        Command::Usage { fs } => {
+            let fs = connection.filesystem(&fs).await?;
+            let shown = usage::show(&fs, output).await;
+            fs.abandon().await;
+            shown?;
+        }
+        Command::Detach { fs, name, force } => {
+            if force {
+                cluster.administer(AdminRequest::DetachTier { fs, name: name.clone() }).await?;
+            } else {
+                let fs = connection.filesystem(&fs).await?;
+                let detached = detach::if_unused(&fs, &name).await;
+                fs.abandon().await;
+                detached?;
+            }
             output.print(&json!({ "name": name }), || format!("tier '{name}' detached"));
         }
         Command::List { fs } => {
