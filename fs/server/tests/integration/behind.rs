@@ -109,8 +109,10 @@ async fn files_that_are_closed_at_a_time_share_stripes_and_are_whole_for_others(
     let (one, other) = (world.mount_delegating("one").await, world.mount("other").await);
     let dir = directory(&one, b"d").await;
     let mut files = Vec::new();
-    for n in 0..FILES {
-        files.push(make(&one, &ROOT, dir, &format!("f{n}"), pattern(BYTES, n)).await.unwrap());
+    // Generated first: files share a stripe only if they are closed faster than drives store them.
+    let contents: Vec<_> = (0..FILES).map(|n| pattern(BYTES, n)).collect();
+    for (n, content) in contents.into_iter().enumerate() {
+        files.push(make(&one, &ROOT, dir, &format!("f{n}"), content).await.unwrap());
     }
     wait_clean(&one).await;
     let mut stripes = BTreeSet::new();
