@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use forebay_client::Filesystem;
+use forebay_direct::Sizing;
 use forebay_fuse::abi::codes::init;
 use forebay_fuse::session::{InFlight, Probe, SessionError};
 use forebay_fuse::transport::{Classic, Device, MountFlags, MountSettings};
@@ -80,7 +81,7 @@ impl FuseSession {
         let made = init::POSIX_ACL | init::DONT_MASK | init::HANDLE_KILLPRIV_V2 | init::EXPORT_SUPPORT;
         let flags = made | init::DO_READDIRPLUS | init::READDIRPLUS_AUTO | init::DIRECT_IO_ALLOW_MMAP;
         let flags = flags | if options.passthrough.is_some() { init::PASSTHROUGH } else { 0 };
-        let settings = Settings::default();
+        let settings = Settings { readers: Sizing::of_this_machine().fuse_readers, ..Settings::default() };
         let settings = Settings { timeout: options.timeout, flags: settings.flags | flags, ..settings };
         let transport = Classic::new(device);
         let mut passthrough =
