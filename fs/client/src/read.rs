@@ -187,7 +187,7 @@ impl Filesystem {
     }
 
     /// The bytes of a range of which these are the extents.
-    async fn fetch_all(&self, parts: Vec<Extent>, wanted: ByteRange) -> Result<Vec<Bytes>, ReadError> {
+    pub(crate) async fn fetch_all(&self, parts: Vec<Extent>, wanted: ByteRange) -> Result<Vec<Bytes>, ReadError> {
         let timeout = self.shards.cluster.options().timeout;
         let mut fetched = futures::stream::iter(parts)
             .map(|part| {

@@ -19,12 +19,15 @@ const PERMISSIONS: u16 = 0o777;
 /// The extended attribute in which file capabilities are.
 pub(crate) const CAPABILITY: &[u8] = b"security.capability";
 
-/// Whether mode bits and access control list give the caller all of `want`. The superuser may do everything here: whether a file may be
-/// executed is decided where it is executed.
+/// Whether mode bits and access control list give the caller all of `want`. A frozen inode is never writable. The
+/// superuser may do everything here: whether a file may be executed is decided where it is executed.
 pub(crate) fn may(inode: &Inode, cred: &Cred, want: u16) -> bool {
     let attr = &inode.attr;
     if cred.uid == 0 {
         return true;
+    }
+    if inode.frozen && want & WRITE != 0 {
+        return false;
     }
     let bits = if cred.uid == attr.uid {
         attr.mode >> 6
@@ -78,6 +81,7 @@ pub(crate) fn drop_privileges(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, seti
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Inherited {
     pub gid: u32,
+    /// Permission bits, and [`forebay_types::frozen::MODE_BIT`].
     pub mode: u16,
     pub acl: Option<Box<Acl>>,
     pub default_acl: Option<Box<Acl>>,
@@ -86,7 +90,7 @@ pub(crate) struct Inherited {
 /// Group, mode and access control lists of what is made in a directory.
 pub(crate) fn inherit(parent: &Inode, cred: &Cred, new: NewMode, kind: FileKind) -> Inherited {
     let is_dir = kind == FileKind::Directory;
-    let mut mode = new.mode & 0o7777;
+    let mut mode = new.mode & 0o7777 | crate::frozen::mode_bit(parent);
     let mut gid = cred.gid;
     if parent.attr.mode & SETGID != 0 {
         gid = parent.attr.gid;

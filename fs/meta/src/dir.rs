@@ -168,6 +168,7 @@ pub(crate) fn need_room_for_dir(parent: &Inode) -> Result<(), Errno> {
 /// A new inode, not written yet.
 pub(crate) fn born(tx: &Tx<'_>, birth: Birth) -> Inode {
     let Inherited { gid, mode, acl, default_acl } = birth.inherited;
+    let (mode, frozen) = crate::frozen::split_mode(mode);
     let dir = birth.kind == FileKind::Directory;
     Inode {
         attr: Attr {
@@ -210,7 +211,7 @@ pub(crate) fn born(tx: &Tx<'_>, birth: Birth) -> Inode {
         inline: false,
         ragged: false,
         xattr_list_bytes: 0,
-        frozen: false,
+        frozen,
         unknown_extensions: Default::default(),
     }
 }

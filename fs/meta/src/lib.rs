@@ -44,6 +44,7 @@ mod entry;
 mod errand;
 mod error;
 mod extents;
+mod frozen;
 pub mod fsck;
 mod key;
 mod lease;

@@ -386,6 +386,8 @@ impl Mirror {
             | ReadOp::Layout { .. }
             | ReadOp::Above { .. }
             | ReadOp::Movable { .. }
+            | ReadOp::FrozenInodes { .. }
+            | ReadOp::FrozenLookup { .. }
             | ReadOp::Fsck(_) => false,
         };
         if !here {

@@ -18,10 +18,10 @@ use crate::quota;
 use crate::record::{CookieRecord, Inode, decode, encode};
 use crate::shard::{Shard, has_extents};
 use crate::tx::Tx;
-use crate::{dir, extents, tree};
+use crate::{dir, extents, frozen, tree};
 
 /// Most bytes of inline extents in one answer.
-const INLINE_PER_REPLY: u64 = 1 << 20;
+pub(crate) const INLINE_PER_REPLY: u64 = 1 << 20;
 /// Whoever opens a file to read it is told its whole map where that has no more extents.
 const EXTENTS_WITH_OPEN: u64 = 16;
 
@@ -119,6 +119,8 @@ impl Reader<'_> {
             ReadOp::GetAttrs { .. } => Ok(MetaReply::Done),
             ReadOp::Above { txn, ino, child } => tree::above(&self.tx, self.fs, *txn, *ino, *child),
             ReadOp::Movable { of, cred } => tree::movable(&self.tx, self.fs, of, cred),
+            ReadOp::FrozenInodes { inodes } => frozen::inodes(self, inodes),
+            ReadOp::FrozenLookup { parent, name } => frozen::lookup(self, *parent, name),
         }
     }
 
@@ -209,7 +211,7 @@ impl Reader<'_> {
         dir::need_inode(&self.tx, self.fs, ino)
     }
 
-    fn lookup(&self, parent: InodeId, name: &Bytes) -> Result<MetaReply, Fault> {
+    pub fn lookup(&self, parent: InodeId, name: &Bytes) -> Result<MetaReply, Fault> {
         let dir = dir::need_dir(&self.tx, self.fs, parent, self.cred)?;
         let (ino, kind) = match name::check(name)? {
             NameKind::Dot => (parent, FileKind::Directory),

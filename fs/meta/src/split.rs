@@ -137,7 +137,7 @@ impl Inode {
         let attr = &self.attr;
         PartFacts {
             version: attr.version,
-            mode: attr.mode,
+            mode: attr.mode | crate::frozen::mode_bit(self),
             uid: attr.uid,
             gid: attr.gid,
             class: self.class,
@@ -276,7 +276,8 @@ pub(crate) fn set_part(
         return Ok(());
     }
     part.version = facts.version;
-    (inode.attr.mode, inode.attr.uid, inode.attr.gid) = (facts.mode, facts.uid, facts.gid);
+    (inode.attr.mode, inode.frozen) = crate::frozen::split_mode(facts.mode);
+    (inode.attr.uid, inode.attr.gid) = (facts.uid, facts.gid);
     (inode.acl, inode.default_acl) = (facts.acl.clone(), facts.default_acl.clone());
     (inode.class, inode.quota_dir) = (facts.class, facts.quota_dir);
     inode.attr.mtime = mtime.unwrap_or(inode.attr.mtime);

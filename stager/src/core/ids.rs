@@ -73,9 +73,12 @@ pub fn task_id(key: &JobKey, attempt: u32, kind: TaskKind, index: u32, round: u3
 }
 
 /// Name of a dataset: one version of one selection of one source, private to one user.
+///
+/// The first part of the digest differs from that of release 0.1.0. Its datasets are not frozen, so a job may have
+/// changed them, and a new job must not use them.
 #[must_use]
 pub fn dataset_id(uid: u32, uri: &str, include: &[String], exclude: &[String], pin: &str) -> Uuid {
     let join = |list: &[String]| list.iter().flat_map(|text| [text.as_bytes(), b"\0"]).flatten().copied().collect();
     let (include, exclude): (Vec<u8>, Vec<u8>) = (join(include), join(exclude));
-    Uuid(digest(&[b"forebay dataset 1", &uid.to_le_bytes(), uri.as_bytes(), &include, &exclude, pin.as_bytes()]))
+    Uuid(digest(&[b"forebay dataset 2", &uid.to_le_bytes(), uri.as_bytes(), &include, &exclude, pin.as_bytes()]))
 }

@@ -10,12 +10,12 @@ use crate::session::Outcome;
 use crate::shard::has_extents;
 use crate::tx::Tx;
 use crate::txn::spread;
-use crate::{dir, extents};
+use crate::{dir, extents, frozen};
 
 pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, set: &SetAttr) -> Result<Outcome, Fault> {
     let mut inode = dir::need_inode(tx, m.fs, ino)?;
     check(tx, m, &inode, set)?;
-    if *set == SetAttr::default() {
+    if *set == SetAttr::default() || frozen::skips(&inode, &m.cred, set)? {
         return Ok(Outcome::Done(MetaReply::Attr(inode.attr)));
     }
     if let Some(size) = set.size {

@@ -1,7 +1,7 @@
 //! Extended attributes.
 
 use bytes::Bytes;
-use forebay_types::{Cred, Errno, FileKind, FsId, InodeId, limits};
+use forebay_types::{Cred, Errno, FileKind, FsId, InodeId, frozen, limits};
 use forebay_wire::meta::{MetaReply, Mutation, XattrWhen};
 
 use crate::access::{self, CAPABILITY, SETGID, STICKY, WRITE};
@@ -46,6 +46,7 @@ pub(crate) fn space(name: &[u8]) -> Result<Space, Errno> {
 fn need_change(inode: &Inode, cred: &Cred, name: &[u8]) -> Result<(), Errno> {
     let owner = access::owns(inode, cred);
     match space(name)? {
+        _ if inode.frozen && cred.uid != 0 => Err(Errno::NotPermitted),
         Space::User => {
             let dir = inode.is_dir();
             if !dir && inode.attr.kind != FileKind::Regular {
@@ -102,7 +103,13 @@ pub(super) fn set(
         need_short(value)?;
         return set_acl(tx, m, inode, space, value);
     }
-    put(tx, m, &mut inode, (name, value), when)?;
+    if name == frozen::XATTR {
+        need_change(&inode, &m.cred, name)?;
+        crate::frozen::freeze(tx, m.fs, &mut inode)?;
+        put(tx, m, &mut inode, (name, &Bytes::from_static(b"1")), when)?;
+    } else {
+        put(tx, m, &mut inode, (name, value), when)?;
+    }
     Ok(Outcome::Done(changed(tx, m, inode)))
 }
 
@@ -174,6 +181,9 @@ pub(super) fn remove(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, name: &Bytes) 
     need_change(&inode, &m.cred, name)?;
     if let space @ (Space::AccessAcl | Space::DefaultAcl) = space(name)? {
         return set_acl(tx, m, inode, space, &[]);
+    }
+    if inode.frozen && name == frozen::XATTR {
+        return Err(Errno::NotPermitted.into());
     }
     let key = tx.keys.xattr(m.fs, ino, name);
     if tx.get_raw(&key)?.is_none() {

@@ -6,6 +6,7 @@ mod bytes;
 mod commits;
 mod delegation;
 mod errnos;
+mod frozen;
 mod fsck;
 mod lists;
 mod loans;

@@ -9,6 +9,7 @@ impl ReadOp {
     pub fn inode(&self) -> Option<InodeId> {
         match self {
             Self::Lookup { parent: ino, .. }
+            | Self::FrozenLookup { parent: ino, .. }
             | Self::ReadDir { dir: ino, .. }
             | Self::ReadPart { part: ino, .. }
             | Self::Layout { dir: ino }
@@ -31,6 +32,7 @@ impl ReadOp {
             | Self::Owners { .. }
             | Self::Adopt { .. }
             | Self::GetAttrs { .. }
+            | Self::FrozenInodes { .. }
             | Self::CloseAll { .. }
             // Its place is nobody's secret.
             | Self::Above { .. }

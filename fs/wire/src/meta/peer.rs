@@ -116,7 +116,7 @@ pub enum PeerAction {
         ino: InodeId,
         /// Its parent.
         parent: InodeId,
-        /// Permission bits, as they are to be.
+        /// Permission bits, as they are to be, and [`forebay_types::frozen::MODE_BIT`].
         mode: u16,
         /// Owner.
         uid: u32,

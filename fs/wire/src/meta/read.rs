@@ -210,6 +210,20 @@ pub enum ReadOp {
         /// Who must have write permission on it, else `Access`.
         cred: Cred,
     },
+    /// Attributes and short extent maps of [frozen](forebay_types::frozen) inodes, without leases. Only for the
+    /// superuser. Answered with [`MetaReply::Frozen`], which leaves out inodes that are missing or not frozen.
+    FrozenInodes {
+        /// Inodes of this shard, at most [`forebay_types::frozen::INODES_PER_REQUEST`].
+        inodes: Vec<InodeId>,
+    },
+    /// [`Self::Lookup`] and [`Self::FrozenInodes`] in one request. If another shard has the inode, the answer is
+    /// [`MetaReply::Entry`] without attributes.
+    FrozenLookup {
+        /// The directory.
+        parent: InodeId,
+        /// The name.
+        name: Bytes,
+    },
 }
 
 /// What a session knows of the names of a directory that is not delegated to it any more.

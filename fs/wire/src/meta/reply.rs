@@ -1,6 +1,7 @@
 //! What a shard answers.
 
 use bytes::Bytes;
+use forebay_types::frozen::FrozenInode;
 use forebay_types::{
     Attr, Epoch, Errno, Extent, FileKind, FileLock, Geometry, HostId, InodeId, LifetimeClass, Owner, SessionId,
     ShardId, Space, Statfs, StripeId, Timestamp,
@@ -145,6 +146,8 @@ pub enum MetaReply {
         /// Its own parts but the first, where it is split.
         parts: Vec<InodeId>,
     },
+    /// The frozen inodes among those requested.
+    Frozen(Vec<FrozenInode>),
 }
 
 /// A stripe that is in use, for whoever checks its chunks.

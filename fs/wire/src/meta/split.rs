@@ -68,7 +68,7 @@ impl Layout {
 pub struct PartFacts {
     /// The directory's version: of two, the later counts.
     pub version: u64,
-    /// Permission bits.
+    /// Permission bits, and [`forebay_types::frozen::MODE_BIT`].
     pub mode: u16,
     /// Owner.
     pub uid: u32,
