@@ -1,5 +1,7 @@
 //! The usual stage of a filesystem test: storage hosts, six unless set otherwise, and clients with the filesystem mounted; no Slurm.
 
+pub mod staged;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

@@ -100,6 +100,11 @@ fn text(status: &NodeStatus) -> String {
         let (used, capacity) = (bytes(copies.used_bytes), bytes(copies.capacity_bytes));
         lines.push(format!("passthrough  {} files, {used} of {capacity}; opened {} times", copies.files, copies.opens));
     }
+    if let Some(datasets) = &status.dataset_mount {
+        let (at, index) = (&datasets.mountpoint, bytes(datasets.index_bytes));
+        lines.push(format!("datasets  on {at}; {} FUSE requests, index {index}", datasets.requests));
+    }
+    lines.extend(status.paths.lines(bytes));
     if !status.unreachable_hosts.is_empty() {
         lines.push(format!("hosts that do not answer: {}", status.unreachable_hosts.join(", ")));
     }

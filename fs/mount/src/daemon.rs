@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_client::{ClientError, ClientOptions, Cluster, Filesystem};
+use forebay_direct::Sizing;
 use forebay_net::{ClusterKey, NetError, Role};
 use forebay_wire::cluster::ClusterError;
 use forebay_wire::node::{Fault, FaultClass};
@@ -19,10 +20,11 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
+use crate::datasets::DatasetMount;
 use crate::fuse::FuseSession;
-use crate::mounts;
-use crate::node::{Goodbye, Listener, Service};
-use crate::{MountError, MountOptions, MountSource, cache_file, guard};
+use crate::mounts::{self, MountEntry};
+use crate::node::{DataPaths, Goodbye, Listener, Service};
+use crate::{Datasets, MountError, MountOptions, MountSource, cache_file, guard};
 
 /// How long a cluster that does not answer is waited for before a mount fails.
 const CLUSTER_WAIT: Duration = Duration::from_secs(15);
@@ -32,8 +34,6 @@ const TRY_AGAIN: Duration = Duration::from_millis(300);
 const GRACE: Duration = Duration::from_secs(5);
 /// How long the mount may still be in use when it is to end: by programs that are just ending.
 const LETTING_GO: Duration = Duration::from_secs(1);
-/// Threads that carry requests out: at least, and at most.
-const WORKERS: (usize, usize) = (1, 4);
 
 /// Memory for what is read around others, unless a mount says otherwise: this part of the node's, within these limits.
 const READ_AROUND_PART: u64 = 32;
@@ -65,9 +65,8 @@ pub fn run(request: &MountRequest, ready: impl FnOnce()) -> Result<(), MountErro
     let mountpoint = check_mountpoint(&request.mountpoint)?;
     let key = ClusterKey::load(&request.options.key)?;
     // Threads that read the kernel's requests carry out what needs no waiting: these do the rest.
-    let workers = std::thread::available_parallelism().map_or(WORKERS.0, |n| (n.get() / 2).clamp(WORKERS.0, WORKERS.1));
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(workers)
+        .worker_threads(Sizing::of_this_machine().workers)
         .enable_all()
         .build()
         .map_err(|source| MountError::Start { what: "the runtime".into(), source })?;
@@ -115,7 +114,14 @@ fn cluster_error(source: ClientError) -> MountError {
 async fn reach(request: &MountRequest, key: ClusterKey, name: &str) -> Result<Cluster, MountError> {
     let MountOptions { timeout: operation, sync, read_around, .. } = request.options;
     let read_around_bytes = read_around.unwrap_or_else(usual_read_around);
-    let options = ClientOptions { timeout: operation, delegate: !sync, read_around_bytes, ..ClientOptions::default() };
+    let dirty_limit_bytes = Sizing::of_this_machine().dirty_limit_bytes;
+    let options = ClientOptions {
+        timeout: operation,
+        delegate: !sync,
+        read_around_bytes,
+        dirty_limit_bytes,
+        ..ClientOptions::default()
+    };
     let patience = request.options.timeout.min(CLUSTER_WAIT);
     let until = Instant::now() + patience;
     let cluster = Cluster::new(request.source.seeds.clone(), key, Role::Client, name, options);
@@ -140,10 +146,14 @@ async fn reach(request: &MountRequest, key: ClusterKey, name: &str) -> Result<Cl
     }
 }
 
-fn usual_read_around() -> u64 {
+/// The node's physical memory, whatever the daemon's own cgroup allows it.
+pub(crate) fn node_memory_bytes() -> u64 {
     let of = |what| sysconf(what).ok().flatten().and_then(|value| u64::try_from(value).ok()).unwrap_or(0);
-    let memory = of(SysconfVar::_PHYS_PAGES) * of(SysconfVar::PAGE_SIZE);
-    (memory / READ_AROUND_PART).clamp(READ_AROUND_BYTES.0, READ_AROUND_BYTES.1)
+    of(SysconfVar::_PHYS_PAGES) * of(SysconfVar::PAGE_SIZE)
+}
+
+fn usual_read_around() -> u64 {
+    (node_memory_bytes() / READ_AROUND_PART).clamp(READ_AROUND_BYTES.0, READ_AROUND_BYTES.1)
 }
 
 fn client_name(options: &MountOptions) -> String {
@@ -159,6 +169,7 @@ async fn serve(
 ) -> Result<(), MountError> {
     let name = client_name(&request.options);
     let cluster = reach(request, key, &name).await?;
+    cluster.use_rdma(request.options.rdma).await.map_err(cluster_error)?;
     let signals = |source| MountError::Start { what: "signal handlers".into(), source };
     let mut stop =
         [signal(SignalKind::terminate()).map_err(signals)?, signal(SignalKind::interrupt()).map_err(signals)?];
@@ -176,17 +187,26 @@ async fn serve(
             return Err(error);
         }
     };
+    let datasets = match mount_datasets(&fs, &session, request) {
+        Ok(datasets) => datasets,
+        Err(error) => {
+            Mount { fs, session, datasets: None, timeout: request.options.timeout }.finish(End::Forced).await?;
+            return Err(error);
+        }
+    };
     if let Err(error) = guard::start(&session.entry) {
         tracing::warn!(%error, "no guard (can fusectl be mounted?): a killed daemon may have to be ended by 'umount -f'");
     }
     let (goodbye, mut goodbyes) = mpsc::channel(1);
     let node = listener.map(|listener| {
-        let service = Arc::new(Service::new(fs.clone(), session.passthrough.clone(), mountpoint, goodbye.clone()));
-        tokio::spawn(listener.serve(service))
+        let (traffic, channels) = (session.traffic.clone(), session.channels.clone());
+        let paths = DataPaths { cluster: cluster.clone(), traffic, channels, datasets: datasets.clone() };
+        let service = Service::new(fs.clone(), session.passthrough.clone(), paths, mountpoint, goodbye.clone());
+        tokio::spawn(listener.serve(Arc::new(service)))
     });
     tracing::info!(source = request.source.text, mountpoint = %mountpoint.display(), "mounted");
     ready();
-    let mut mount = Mount { fs, session, timeout: request.options.timeout };
+    let mut mount = Mount { fs, session, datasets: datasets.ok(), timeout: request.options.timeout };
     let end = mount.until_end(&mut stop, &mut goodbyes).await;
     let result = mount.finish(end).await;
     if let Some(node) = node {
@@ -197,16 +217,42 @@ async fn serve(
     result
 }
 
+/// Starts the dataset mount, or says why jobs do without it. Fails only if `datasets=` named the directory.
+fn mount_datasets(
+    fs: &Filesystem,
+    session: &FuseSession,
+    request: &MountRequest,
+) -> Result<Result<Arc<DatasetMount>, String>, MountError> {
+    let dir = match request.options.dataset_directory(&session.entry.mountpoint) {
+        Ok(dir) => dir,
+        Err(reason) => return Ok(Err(reason.into())),
+    };
+    match DatasetMount::start(fs, session, request, &dir) {
+        Err(error) if request.options.datasets == Datasets::Beside => {
+            tracing::warn!(%error, "jobs will read their inputs through the main mount");
+            Ok(Err(error.to_string()))
+        }
+        started => started.map(Ok),
+    }
+}
+
 fn cache_reads(fs: &Filesystem, options: &MountOptions) -> Result<(), MountError> {
     let Some((dir, bytes)) = &options.cache else { return Ok(()) };
     let file = cache_file::make(dir, *bytes)?;
     fs.cache_reads(file, *bytes).map_err(|source| MountError::Cache { dir: dir.clone(), source })
 }
 
+/// The processes that use a mount.
+async fn holders(entry: &MountEntry) -> Vec<String> {
+    let entry = entry.clone();
+    tokio::task::spawn_blocking(move || entry.holders()).await.unwrap_or_default()
+}
+
 /// A mount that is up.
 struct Mount {
     fs: Filesystem,
     session: FuseSession,
+    datasets: Option<Arc<DatasetMount>>,
     timeout: Duration,
 }
 
@@ -249,14 +295,21 @@ impl Mount {
         };
         flushed
             .map_err(|reason| infra("E-FLUSH", format!("not everything can be flushed: {reason}; --force loses it")))?;
+        let busy = |entry: &MountEntry, holders: Vec<String>| {
+            let by = if holders.is_empty() { String::new() } else { format!(" by {}", holders.join(", ")) };
+            infra("E-MOUNT-BUSY", format!("{} is in use{by}; end them, or use --force", entry.mountpoint.display()))
+        };
+        // The dataset mount is only inspected here: it must stay mounted if the main mount turns out to be busy.
+        if let Some(entry) = self.datasets.as_ref().map(|datasets| datasets.entry()) {
+            let holders = holders(entry).await;
+            if !holders.is_empty() {
+                return Err(busy(entry, holders));
+            }
+        }
         match self.unmount(false).await {
             Ok(()) => Ok(()),
             Err(error) if error.raw_os_error() == Some(EBUSY) => {
-                let entry = self.session.entry.clone();
-                let holders = tokio::task::spawn_blocking(move || entry.holders()).await.unwrap_or_default();
-                let by = if holders.is_empty() { String::new() } else { format!(" by {}", holders.join(", ")) };
-                let at = self.session.entry.mountpoint.display();
-                Err(infra("E-MOUNT-BUSY", format!("{at} is in use{by}; end them, or use --force")))
+                Err(busy(&self.session.entry, holders(&self.session.entry).await))
             }
             Err(error) => Err(infra("E-MOUNT-UMOUNT", format!("umount failed: {error}"))),
         }
@@ -282,6 +335,10 @@ impl Mount {
     }
 
     async fn finish(self, end: End) -> Result<(), MountError> {
+        if let Some(datasets) = self.datasets.clone() {
+            // It logs its own failure.
+            let _ = tokio::task::spawn_blocking(move || datasets.unmount()).await;
+        }
         match end {
             End::Unmounted => {}
             End::Asked => {

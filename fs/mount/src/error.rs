@@ -139,6 +139,18 @@ pub enum MountError {
         /// What happened.
         source: ClientError,
     },
+    /// The dataset mount cannot be set up.
+    #[error(
+        "cannot mount datasets on {}: {source}; mount option datasets=DIRECTORY names another empty directory, and \
+         datasets=none turns the dataset mount off",
+        dir.display()
+    )]
+    Datasets {
+        /// Its mountpoint.
+        dir: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
     /// Copies for passthrough cannot be kept where they are to be.
     #[error("no passthrough to files in {}: {source}; cache= has to name a directory of a local filesystem, such as ext4, xfs or tmpfs, and not of an overlay", dir.display())]
     Passthrough {

@@ -12,6 +12,7 @@
 
 mod cache_file;
 pub mod daemon;
+mod datasets;
 mod error;
 pub mod fuse;
 pub mod guard;
@@ -23,6 +24,6 @@ mod passthrough;
 mod traffic;
 
 pub use error::MountError;
-pub use options::{DEFAULT_KEY, DEFAULT_LOG, DEFAULT_PORT, MountOptions, MountSource};
+pub use options::{DEFAULT_KEY, DEFAULT_LOG, DEFAULT_PORT, Datasets, MountOptions, MountSource};
 pub use passthrough::Passthrough;
 pub use traffic::Traffic;

@@ -5,13 +5,19 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 /// Type of our mounts as `/proc/mounts` shows it.
 pub const FSTYPE: &str = "fuse.forebay";
 /// What comes after `fuse.` in it.
 pub const SUBTYPE: &str = "forebay";
+/// The same for a dataset mount.
+pub const DATASETS_SUBTYPE: &str = "forebay-datasets";
+/// How long [`MountEntry::is_dead_dataset_mount`] waits for an answer. A dead connection fails at once.
+const PROBE_WAIT: Duration = Duration::from_secs(1);
 /// Where the kernel lists FUSE connections, by device minor.
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
 
@@ -83,6 +89,17 @@ impl MountEntry {
         }
         let flags = if lazy { MntFlags::MNT_DETACH } else { MntFlags::empty() };
         Ok(umount2(&self.mountpoint, flags | MntFlags::UMOUNT_NOFOLLOW)?)
+    }
+
+    /// Whether this is a dataset mount whose daemon has exited.
+    pub(crate) fn is_dead_dataset_mount(&self) -> bool {
+        if self.fstype.strip_prefix("fuse.") != Some(DATASETS_SUBTYPE) {
+            return false;
+        }
+        // The kernel never answers statfs from a cache. It blocks if the daemon is alive but stuck, hence the thread.
+        let (mountpoint, (sender, answer)) = (self.mountpoint.clone(), std::sync::mpsc::channel());
+        std::thread::spawn(move || sender.send(nix::sys::statvfs::statvfs(&mountpoint)));
+        matches!(answer.recv_timeout(PROBE_WAIT), Ok(Err(Errno::ENOTCONN | Errno::ECONNABORTED)))
     }
 
     /// Makes every request that is waiting, and every later one, fail at once.

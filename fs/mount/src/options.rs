@@ -1,9 +1,10 @@
 //! What `mount` is told: the source and the options.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use forebay_cache::LEAST_BYTES;
+use forebay_net::RdmaMode;
 use forebay_types::parse_size;
 use forebay_wire::node::DEFAULT_SOCKET;
 
@@ -76,6 +77,19 @@ fn address(host: &str) -> Option<String> {
     Some(if bare_v6 { format!("[{name}]:{port}") } else { format!("{name}:{port}") })
 }
 
+/// Where the dataset mount goes: the value of `datasets=`.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum Datasets {
+    /// On `<mountpoint>-datasets`, if the mount has a node socket through which jobs attach. If it cannot be mounted,
+    /// jobs read their inputs through the main mount.
+    #[default]
+    Beside,
+    /// On this directory; if it cannot be mounted, the whole mount fails.
+    At(PathBuf),
+    /// `datasets=none`.
+    Off,
+}
+
 /// The options after `-o`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MountOptions {
@@ -110,6 +124,10 @@ pub struct MountOptions {
     pub read_around: Option<u64>,
     /// `name=NAME`: this client's name, for people; else the host's.
     pub name: Option<String>,
+    /// `datasets=DIRECTORY|none`.
+    pub datasets: Datasets,
+    /// `rdma=auto|off|require`.
+    pub rdma: RdmaMode,
 }
 
 impl Default for MountOptions {
@@ -130,6 +148,8 @@ impl Default for MountOptions {
             passthrough: None,
             read_around: None,
             name: None,
+            datasets: Datasets::default(),
+            rdma: RdmaMode::default(),
         }
     }
 }
@@ -173,6 +193,20 @@ impl MountOptions {
         }
     }
 
+    /// The directory for the dataset mount that goes with a main mount, or why there is to be none.
+    pub(crate) fn dataset_directory(&self, mountpoint: &Path) -> Result<PathBuf, &'static str> {
+        match &self.datasets {
+            Datasets::At(dir) => Ok(dir.clone()),
+            Datasets::Off => Err("the mount has the option datasets=none"),
+            Datasets::Beside if self.node_socket.is_none() => Err("no job can attach to a mount with node_socket=none"),
+            Datasets::Beside => {
+                let mut dir = mountpoint.as_os_str().to_owned();
+                dir.push("-datasets");
+                Ok(dir.into())
+            }
+        }
+    }
+
     fn take_flag(&mut self, option: &str) -> bool {
         match option {
             "ro" => self.read_only = true,
@@ -210,6 +244,9 @@ impl MountOptions {
             "read_around" => self.read_around = Some(parse_size(value).map_err(|reason| wrong(&reason))?),
             "name" if value.is_empty() => return Err(wrong("must not be empty")),
             "name" => self.name = Some(value.into()),
+            "datasets" if value == "none" => self.datasets = Datasets::Off,
+            "datasets" => self.datasets = Datasets::At(path()?),
+            "rdma" => self.rdma = value.parse().map_err(|_| wrong("must be auto, off or require"))?,
             "comment" => {}
             other => return Ok(other.starts_with("x-")),
         }
@@ -238,7 +275,7 @@ fn unknown(option: &str) -> MountError {
         "remount" => "is not supported: umount, then mount with the new options".into(),
         _ => "is not known; there are ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, \
               log=FILE, node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, \
-              read_around=SIZE, and name=NAME"
+              read_around=SIZE, datasets=DIRECTORY|none, rdma=auto|off|require, and name=NAME"
             .into(),
     };
     MountError::Option { option: option.into(), reason }

@@ -69,10 +69,21 @@ fn wrong_options_are_named() {
         ("cache=/nvme,cache_size=much", "is not a size"),
         ("cache=/nvme,cache_size=1MiB", "64 MiB at least"),
         ("read_around=much", "is not a size"),
+        ("datasets=relative", "absolute path"),
+        ("rdma=yes", "auto, off or require"),
     ] {
         let text = MountOptions::parse(list, false).unwrap_err().to_string();
         assert!(text.contains(part), "{list}: {text}");
     }
     assert!(MountOptions::parse("fast,colour=red", true).is_ok());
     assert!(MountOptions::parse("timeo=0", true).is_err());
+}
+
+#[test]
+fn the_dataset_mount_goes_beside_a_mount_that_jobs_can_attach_to() {
+    let dir = |list| MountOptions::parse(list, false).unwrap().dataset_directory(Path::new("/mnt/forebay"));
+    assert_eq!(dir(""), Ok("/mnt/forebay-datasets".into()));
+    assert_eq!(dir("node_socket=none,datasets=/data"), Ok("/data".into()));
+    assert!(dir("datasets=none").unwrap_err().contains("datasets=none"));
+    assert!(dir("node_socket=none").unwrap_err().contains("node_socket=none"));
 }

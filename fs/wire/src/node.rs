@@ -161,6 +161,23 @@ pub struct NodeStatus {
     pub passthrough: Option<PassthroughStatus>,
     /// Hosts of the map that do not answer this client.
     pub unreachable_hosts: Vec<String>,
+    /// Its dataset mount, if it has one.
+    #[serde(default)]
+    pub dataset_mount: Option<DatasetMountStatus>,
+    /// The paths that data has taken since the mount began.
+    #[serde(default)]
+    pub paths: PathReport,
+}
+
+/// The second mount of a node, which serves jobs' inputs.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct DatasetMountStatus {
+    /// Where it is mounted.
+    pub mountpoint: String,
+    /// FUSE requests that looked up, listed, opened, read or closed anything since the mount began.
+    pub requests: u64,
+    /// Memory that its cache of names, attributes and extent maps uses.
+    pub index_bytes: u64,
 }
 
 /// What a node keeps of what was read from the storage hosts.

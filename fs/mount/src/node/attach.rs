@@ -1,5 +1,6 @@
 //! Attaching a job: Prolog's question.
 
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,14 +66,16 @@ impl Service {
         let nodes = self.fs.make_dir(&Cred::ROOT, control, b"nodes", 0o755).await?;
         let attempt = self.fs.make_dir(&Cred::ROOT, nodes.ino, document.marks.as_bytes(), 0o755).await?;
         self.mark(attempt.ino, &asked.node, ATTACHED).await?;
-        if self.jobs().attached.insert(asked.job) {
+        let view = self.mountpoint.join("job").join(asked.job.to_string()).display().to_string();
+        let mut env = document.env_at(&view);
+        let paths = self.paths.attach((asked.job, asked.uid), &view, &mut env).await;
+        if let Entry::Vacant(new) = self.jobs().attached.entry(asked.job) {
+            new.insert(paths);
             self.fs.begin_job();
             if let Some(copies) = &self.passthrough {
                 copies.begin_job();
             }
         }
-        let view = self.mountpoint.join("job").join(asked.job.to_string()).display().to_string();
-        let env = document.env_at(&view);
         tracing::info!(job = asked.job, restart = document.restart, "attached");
         Ok(NodeReply::Attached { view, env })
     }

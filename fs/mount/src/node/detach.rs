@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_client::ClientError;
-use forebay_types::{Cred, InodeId};
-use forebay_wire::meta::DirEntry;
+use bytes::Bytes;
+use forebay_client::{ClientError, wall_clock};
+use forebay_types::{ByteRange, Cred, Extent, InodeId, Location};
+use forebay_wire::meta::{DirEntry, NewContent};
 use forebay_wire::node::{Detach, FaultClass, NodeReply};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::node::{ATTACHED, DETACHED, Service, absent_is_none, fault, is_node_name};
+use crate::node::{ATTACHED, DETACHED, PATHS, Service, absent_is_none, fault, is_node_name};
 
 /// Pause between attempts to flush what Epilog did not get flushed.
 const TRY_AGAIN: Duration = Duration::from_secs(5);
@@ -23,7 +24,7 @@ impl Service {
         let until = Instant::now() + Duration::from_millis(asked.budget_ms);
         let attempts = match timeout_at(until, self.attempts(&asked)).await {
             Ok(Ok(attempts)) if attempts.is_empty() => {
-                self.jobs().attached.remove(&job);
+                self.end_attachment(job);
                 return NodeReply::Detached { flushed_bytes: 0 };
             }
             Ok(Ok(_)) => None,
@@ -32,7 +33,7 @@ impl Service {
         };
         if let Some(reason) = attempts {
             // A daemon that never attached the job knows nothing of it that could be lost.
-            if !self.jobs().attached.contains(&job) {
+            if !self.jobs().attached.contains_key(&job) {
                 tracing::warn!(job, reason, "whether the job was attached here is not known");
                 return NodeReply::Detached { flushed_bytes: 0 };
             }
@@ -52,12 +53,35 @@ impl Service {
     /// Flushes everything, then marks the job detached.
     async fn finish(&self, asked: &Detach) -> Result<(), ClientError> {
         self.fs.sync_all().await?;
-        for attempt in self.attempts(asked).await? {
+        let attempts = self.attempts(asked).await?;
+        // The counters cover every attempt since the job was attached, so they are stored once. A report is only
+        // information: failing to store it must not keep the job's results from being delivered.
+        if let Some(last) = attempts.last()
+            && let Err(error) = self.store_paths(*last, asked).await
+        {
+            tracing::info!(job = asked.job, %error, "cannot store the report of the job's data paths");
+        }
+        for attempt in attempts {
             self.mark(attempt, &asked.node, DETACHED).await?;
         }
-        self.jobs().attached.remove(&asked.job);
+        self.end_attachment(asked.job);
         tracing::info!(job = asked.job, restart = asked.restart, "detached");
         Ok(())
+    }
+
+    /// Writes `<node>.paths` into the directory of an attempt, unless the daemon was restarted while the job ran.
+    async fn store_paths(&self, attempt: InodeId, asked: &Detach) -> Result<(), ClientError> {
+        let Some(job) = self.jobs().attached.get(&asked.job).cloned() else { return Ok(()) };
+        let json = Bytes::from(serde_json::to_vec(&self.paths.of_job(&job)).expect("a report is plain data"));
+        let size = json.len() as u64;
+        let extents = vec![Extent { range: ByteRange::new(0, size), location: Location::Inline(json) }];
+        let content = NewContent { uid: 0, gid: 0, mtime: wall_clock(), size, extents, sealed: false };
+        self.fs.import(attempt, format!("{}.{PATHS}", asked.node).as_bytes(), 0o644, content).await.map(drop)
+    }
+
+    fn end_attachment(&self, job: u32) {
+        self.jobs().attached.remove(&job);
+        self.paths.detach(job);
     }
 
     /// Says that the job's data is not safe yet, and goes on trying.

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -10,6 +11,8 @@ use crate::mounts::{self, MountEntry};
 
 /// Most links that lead to a mountpoint (`MAXSYMLINKS` of the kernel).
 const LINKS_MAX: u32 = 40;
+/// How long a killed daemon may take to exit.
+const EXIT_WAIT: Duration = Duration::from_secs(1);
 
 /// Why a mount could not be ended.
 #[derive(Debug, thiserror::Error)]
@@ -40,9 +43,10 @@ pub enum ForceError {
 /// not been flushed is lost. Returns where it was. `mountpoint` may be absent where there is only one.
 pub fn force_unmount(mountpoint: Option<&Path>) -> Result<PathBuf, ForceError> {
     let entry = find(mountpoint)?;
-    for daemon in daemons(&entry) {
+    let killed = daemons(&entry);
+    for daemon in &killed {
         // One that is gone already is what is wanted.
-        let _ = kill(Pid::from_raw(daemon), Signal::SIGKILL);
+        let _ = kill(Pid::from_raw(*daemon), Signal::SIGKILL);
     }
     if let Err(error) = entry.abort() {
         // Not where the control filesystem cannot be mounted; the daemon's death has done the same.
@@ -50,7 +54,27 @@ pub fn force_unmount(mountpoint: Option<&Path>) -> Result<PathBuf, ForceError> {
     }
     let what = format!("umount -l {}", entry.mountpoint.display());
     entry.unmount(true).map_err(|source| ForceError::Refused { what, source })?;
+    remove_dead_dataset_mounts(&entry, &killed);
     Ok(entry.mountpoint)
+}
+
+/// Detaches the dataset mount that a killed daemon leaves behind. If that fails, the next mount does it.
+fn remove_dead_dataset_mounts(main: &MountEntry, killed: &[i32]) {
+    // Its connection ends when the daemon's last thread has exited, which closes the daemon's descriptors.
+    let has_descriptors =
+        |pid: &i32| std::fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|tasks| tasks.count() > 1);
+    let until = Instant::now() + EXIT_WAIT;
+    while killed.iter().any(has_descriptors) && Instant::now() < until {
+        std::thread::sleep(EXIT_WAIT / 100);
+    }
+    for entry in mounts::all().unwrap_or_default() {
+        if entry.source == main.source
+            && entry.is_dead_dataset_mount()
+            && let Err(error) = entry.unmount(true)
+        {
+            tracing::info!(dir = %entry.mountpoint.display(), %error, "cannot unmount the dataset mount");
+        }
+    }
 }
 
 fn find(mountpoint: Option<&Path>) -> Result<MountEntry, ForceError> {

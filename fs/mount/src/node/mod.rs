@@ -10,12 +10,13 @@
 
 mod attach;
 mod call;
+mod data_paths;
 mod detach;
 mod document;
 mod force;
 mod server;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -27,8 +28,10 @@ use forebay_wire::node::{Fault, FaultClass, NodeReply, NodeRequest, NodeStatus};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::Passthrough;
+use crate::node::data_paths::JobPaths;
 
 pub use call::{NodeCallError, node_call};
+pub(crate) use data_paths::DataPaths;
 pub use force::{ForceError, force_unmount};
 pub use server::Listener;
 
@@ -36,6 +39,8 @@ pub use server::Listener;
 const ATTACHED: &str = "attached";
 /// A node's mark that it has flushed what it wrote for a job.
 const DETACHED: &str = "detached";
+/// A node's report of the paths that a job's data took.
+const PATHS: &str = "paths";
 
 /// A request to end the daemon, and where to say how that went.
 pub struct Goodbye {
@@ -49,6 +54,7 @@ pub struct Goodbye {
 pub struct Service {
     fs: Filesystem,
     passthrough: Option<Arc<Passthrough>>,
+    paths: DataPaths,
     mountpoint: PathBuf,
     goodbye: mpsc::Sender<Goodbye>,
     jobs: Mutex<Jobs>,
@@ -57,7 +63,7 @@ pub struct Service {
 #[derive(Default)]
 struct Jobs {
     /// Attached by this daemon.
-    attached: BTreeSet<u32>,
+    attached: BTreeMap<u32, JobPaths>,
     /// Detached by Slurm and not flushed yet.
     flushing: BTreeSet<u32>,
 }
@@ -65,13 +71,14 @@ struct Jobs {
 impl Service {
     /// Of a filesystem mounted at `mountpoint`; requests to end go to `goodbye`.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         fs: Filesystem,
         passthrough: Option<Arc<Passthrough>>,
+        paths: DataPaths,
         mountpoint: &Path,
         goodbye: mpsc::Sender<Goodbye>,
     ) -> Self {
-        Self { fs, passthrough, mountpoint: mountpoint.into(), goodbye, jobs: Mutex::default() }
+        Self { fs, passthrough, paths, mountpoint: mountpoint.into(), goodbye, jobs: Mutex::default() }
     }
 
     /// Answers a request.
@@ -94,12 +101,14 @@ impl Service {
             filesystem: self.fs.name().into(),
             cluster: map.as_ref().map(|map| map.name.clone()).unwrap_or_default(),
             epoch: map.as_ref().map_or(0, |map| map.epoch.0),
-            jobs: self.jobs().attached.iter().copied().collect(),
+            jobs: self.jobs().attached.keys().copied().collect(),
             dirty_bytes: self.fs.dirty_bytes(),
             operations_not_sent: self.fs.operations_not_sent(),
             read_cache: self.fs.read_cache_use(),
             passthrough: self.passthrough.as_ref().map(|copies| copies.usage()),
             unreachable_hosts: down.map(|host| host.name.clone()).collect(),
+            dataset_mount: self.paths.datasets.as_ref().ok().map(|datasets| datasets.status()),
+            paths: self.paths.of_node(),
         }
     }
 

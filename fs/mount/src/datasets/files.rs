@@ -1,0 +1,110 @@
+//! Finds and reads frozen inodes: from the [`Index`] where possible, otherwise from their shards.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use bytes::Bytes;
+use forebay_client::{ClientError, FrozenPage, FrozenReader};
+use forebay_types::{ByteRange, Errno, FileKind, InodeId};
+
+use crate::datasets::index::{Cached, ExtentMap, Index};
+
+/// The frozen inodes of a filesystem.
+pub(super) struct Files {
+    pub reader: FrozenReader,
+    index: Mutex<Index>,
+}
+
+/// A page that is being loaded. Dropping it ends the load, also when the kernel interrupts the request.
+struct Load<'a> {
+    files: &'a Files,
+    dir: InodeId,
+    page: Option<FrozenPage>,
+}
+
+impl Drop for Load<'_> {
+    fn drop(&mut self) {
+        self.files.index().end_load(self.dir, self.page.take());
+    }
+}
+
+impl Files {
+    pub fn new(reader: FrozenReader, index_bytes: u64) -> Self {
+        Self { reader, index: Mutex::new(Index::new(index_bytes)) }
+    }
+
+    pub fn index(&self) -> MutexGuard<'_, Index> {
+        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Looks a name up in a frozen directory. A miss loads the directory's next page.
+    pub async fn lookup(&self, dir: InodeId, name: &Bytes) -> Result<Arc<Cached>, ClientError> {
+        let now = Instant::now();
+        let after = {
+            let mut index = self.index();
+            if let Some(found) = index.lookup(dir, name, now) {
+                return Ok(found);
+            }
+            index.begin_load(dir, now)
+        };
+        if let Some(after) = after {
+            let mut load = Load { files: self, dir, page: None };
+            load.page = Some(Box::pin(self.reader.page(dir, after)).await?);
+            drop(load);
+            if let Some(found) = self.index().lookup(dir, name, now) {
+                return Ok(found);
+            }
+        }
+        let inode = Box::pin(self.reader.lookup(dir, name)).await?;
+        Ok(self.index().add(inode, now))
+    }
+
+    /// A frozen inode. [`Errno::Stale`] if its dataset has been removed, or it is not frozen.
+    pub async fn inode(&self, ino: InodeId) -> Result<Arc<Cached>, ClientError> {
+        let cached = self.index().inode(ino);
+        match cached {
+            Some(cached) => Ok(cached),
+            None => self.fetch(ino).await,
+        }
+    }
+
+    /// Reads up to `len` bytes of a frozen file; fewer only where it ends.
+    pub async fn read(&self, file: Arc<Cached>, offset: u64, len: u32) -> Result<Vec<Bytes>, ClientError> {
+        let (ino, size) = (file.attr.ino, file.attr.size);
+        if file.attr.kind != FileKind::Regular {
+            return Err(Errno::Invalid.into());
+        }
+        if offset >= size || len == 0 {
+            return Ok(Vec::new());
+        }
+        let range = ByteRange::new(offset, u64::from(len).min(size - offset));
+        if file.map != ExtentMap::Long {
+            if let Some(pieces) = self.read_mapped(&file, range).await? {
+                return Ok(pieces);
+            }
+            let current = self.fetch(ino).await?;
+            if let Some(pieces) = self.read_mapped(&current, range).await? {
+                return Ok(pieces);
+            }
+        }
+        Box::pin(self.reader.read_unmapped(ino, range)).await.map_err(missing_is_stale)
+    }
+
+    /// `None` if the map is not cached, or is stale.
+    async fn read_mapped(&self, file: &Cached, range: ByteRange) -> Result<Option<Vec<Bytes>>, ClientError> {
+        let ExtentMap::Complete(extents) = &file.map else { return Ok(None) };
+        self.reader.read_mapped(extents, range).await
+    }
+
+    async fn fetch(&self, ino: InodeId) -> Result<Arc<Cached>, ClientError> {
+        let inode = Box::pin(self.reader.inode(ino)).await.map_err(missing_is_stale)?;
+        Ok(self.index().add(inode, Instant::now()))
+    }
+}
+
+fn missing_is_stale(error: ClientError) -> ClientError {
+    match error {
+        ClientError::Posix(Errno::NoEntry) => Errno::Stale.into(),
+        other => other,
+    }
+}

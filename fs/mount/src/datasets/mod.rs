@@ -1,0 +1,17 @@
+//! The dataset mount: a second FUSE mount that shows jobs' inputs, on which open, fstat and close send no request.
+//!
+//! Staged datasets are [frozen](forebay_types::frozen), so the kernel may cache their names, attributes and pages for
+//! an hour without leases. The mount answers OPEN and FLUSH with `ENOSYS`, after which the kernel stops sending OPEN,
+//! FLUSH and RELEASE. That applies to a whole FUSE connection, which is why this is a mount of its own.
+//!
+//! [`front`] answers the kernel. [`paths`] says which ordinary directories are visible, so that an input has the same
+//! path below both mounts. [`files`] finds and reads frozen inodes through the bounded [`index`]. [`mount`] sets the
+//! mount up and decides which of a job's inputs use it.
+
+mod files;
+mod front;
+mod index;
+mod mount;
+mod paths;
+
+pub use mount::DatasetMount;

@@ -1,0 +1,259 @@
+//! Sets the dataset mount up, takes it down, and decides which inputs and channel reads use it.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use forebay_client::{ClientError, Filesystem, FrozenReader};
+use forebay_direct::Sizing;
+use forebay_fuse::abi::NodeId;
+use forebay_fuse::abi::codes::init;
+use forebay_fuse::transport::{Classic, Device, MountSettings};
+use forebay_fuse::{Errno, Session, Settings};
+use forebay_types::{Cred, FileKind};
+use forebay_wire::node::DatasetMountStatus;
+use futures::future::BoxFuture;
+
+use crate::MountError;
+use crate::daemon::{MountRequest, node_memory_bytes};
+use crate::datasets::files::Files;
+use crate::datasets::front::Front;
+use crate::datasets::index::Cached;
+use crate::fuse::convert::{self, inode};
+use crate::fuse::session::{mount_flags, read_ahead};
+use crate::fuse::{FrozenFile, FrozenFiles, FuseSession};
+use crate::mounts::{self, MountEntry};
+
+/// The index may use this fraction of the node's memory, within these limits.
+const INDEX_FRACTION: u64 = 64;
+const INDEX_BYTES: (u64, u64) = (64 << 20, 8 << 30);
+/// How often the index evicts old entries.
+const EXPIRE_EVERY: Duration = Duration::from_secs(15);
+/// A dataset of this many times the node's memory gains nothing from the page cache.
+const STREAMED_TIMES_MEMORY: u64 = 4;
+/// With `passthrough=`, a dataset whose average file is this large stays on the main mount: passthrough needs OPEN.
+const PASSTHROUGH_FILE_BYTES: u64 = 4 << 20;
+/// The start of an input's symlink in a job's view; the dataset's name follows.
+const INPUT_TARGET: &[u8] = b"../../../.forebay/datasets/";
+
+/// A dataset mount that is being served.
+pub struct DatasetMount {
+    entry: MountEntry,
+    /// Whether the daemon created the mountpoint, and so removes it.
+    created: bool,
+    fs: Filesystem,
+    front: Arc<Front>,
+    files: Arc<Files>,
+    has_read_cache: bool,
+    has_passthrough: bool,
+    /// The user of each attached job that has a dataset much larger than the node's memory.
+    streaming: Mutex<BTreeMap<u32, u32>>,
+}
+
+impl DatasetMount {
+    /// Mounts on `dir`, which is created if it is missing, beside the main mount. Needs a tokio runtime.
+    pub fn start(
+        fs: &Filesystem,
+        main: &FuseSession,
+        request: &MountRequest,
+        dir: &Path,
+    ) -> Result<Arc<Self>, MountError> {
+        let failed = |source| MountError::Datasets { dir: dir.into(), source };
+        let (real, created) = prepare(dir, &main.entry.mountpoint).map_err(failed)?;
+        let index_bytes = (node_memory_bytes() / INDEX_FRACTION).clamp(INDEX_BYTES.0, INDEX_BYTES.1);
+        let files = Arc::new(Files::new(FrozenReader::new(fs.clone()), index_bytes));
+        let front = Arc::new(Front::new(fs.clone(), files.clone(), main.traffic.clone(), main.channels.clone()));
+        let entry = serve(front.clone(), request, &real).map_err(failed)?;
+        tokio::spawn(expire(Arc::downgrade(&files)));
+        let mount = Arc::new(Self {
+            entry,
+            created,
+            fs: fs.clone(),
+            front,
+            files,
+            has_read_cache: request.options.cache.is_some(),
+            has_passthrough: main.passthrough.is_some(),
+            streaming: Mutex::default(),
+        });
+        main.channels.serve_frozen(mount.clone());
+        Ok(mount)
+    }
+
+    /// What is mounted where.
+    #[must_use]
+    pub fn entry(&self) -> &MountEntry {
+        &self.entry
+    }
+
+    /// Detaches the mount. Files that are still open fail with `ENOTCONN` once the daemon has exited.
+    pub fn unmount(&self) {
+        if let Err(error) = self.entry.unmount(true) {
+            tracing::error!(dir = %self.entry.mountpoint.display(), %error, "cannot unmount the dataset mount");
+        } else if self.created {
+            // An empty directory that stays does no harm.
+            let _ = std::fs::remove_dir(&self.entry.mountpoint);
+        }
+    }
+
+    /// Its counters.
+    #[must_use]
+    pub fn status(&self) -> DatasetMountStatus {
+        DatasetMountStatus {
+            mountpoint: self.entry.mountpoint.display().to_string(),
+            requests: self.front.requests.load(Ordering::Relaxed),
+            index_bytes: self.files.index().bytes(),
+        }
+    }
+
+    /// Why jobs cannot use it, if an administrator has unmounted it.
+    #[must_use]
+    pub fn unmounted_reason(&self) -> Option<String> {
+        let dir = &self.entry.mountpoint;
+        let is_mounted = mounts::at(dir).is_ok_and(|found| found.as_ref() == Some(&self.entry));
+        (!is_mounted).then(|| format!("{} was unmounted; mount the filesystem again to restore it", dir.display()))
+    }
+
+    /// Points the `FOREBAY_IN_*` variables of a job, which lead into `view` on the main mount, to this mount.
+    /// Returns the reason if any input stays on the main mount.
+    pub async fn redirect(
+        &self,
+        (job, uid): (u32, u32),
+        view: &str,
+        env: &mut BTreeMap<String, String>,
+    ) -> Option<String> {
+        if let Some(reason) = self.unmounted_reason() {
+            return Some(reason);
+        }
+        let prefix = format!("{view}/in/");
+        let input = |(variable, path): (&String, &String)| Some((variable.clone(), path.strip_prefix(&prefix)?.into()));
+        let inputs: Vec<(String, String)> = env.iter().filter_map(input).collect();
+        let mut reason = inputs.is_empty().then(|| "the job has no inputs".to_owned());
+        for (variable, name) in inputs {
+            let number = |suffix| env.get(&format!("{variable}_{suffix}")).and_then(|text| text.parse::<u64>().ok());
+            let (files, bytes) = (number("FILES").unwrap_or(0), number("BYTES").unwrap_or(0));
+            let why = match self.is_frozen(job, &name).await {
+                Err(error) => format!("it could not be looked up: {error}"),
+                Ok(false) => "release 0.1.0 staged it, so it is not frozen".to_owned(),
+                Ok(true) if self.has_passthrough && bytes / files.max(1) >= PASSTHROUGH_FILE_BYTES => {
+                    "its files are large, and the node has passthrough=".to_owned()
+                }
+                Ok(true) => {
+                    if bytes / STREAMED_TIMES_MEMORY > node_memory_bytes() {
+                        self.streaming().insert(job, uid);
+                    }
+                    env.insert(variable, format!("{}/job/{job}/in/{name}", self.entry.mountpoint.display()));
+                    continue;
+                }
+            };
+            reason = Some(format!("input {name} uses the main mount: {why}"));
+        }
+        reason
+    }
+
+    /// Ends what [`Self::redirect`] recorded for a job.
+    pub fn detach(&self, job: u32) {
+        self.streaming().remove(&job);
+    }
+
+    async fn is_frozen(&self, job: u32, input: &str) -> Result<bool, ClientError> {
+        let link = self.fs.resolve(&Cred::ROOT, &format!("/job/{job}/in/{input}")).await?;
+        let target = self.fs.readlink(&Cred::ROOT, link.ino).await?;
+        let Some(below) = target.strip_prefix(INPUT_TARGET) else { return Ok(false) };
+        let name = below.split(|byte| *byte == b'/').next().unwrap_or_default();
+        let datasets = self.fs.resolve(&Cred::ROOT, "/.forebay/datasets").await?;
+        match self.files.reader.lookup(datasets.ino, &Bytes::copy_from_slice(name)).await {
+            Ok(_) => Ok(true),
+            Err(ClientError::Posix(forebay_types::Errno::NoEntry)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn streaming(&self) -> MutexGuard<'_, BTreeMap<u32, u32>> {
+        self.streaming.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A frozen file that `uid` owns. A channel may name any inode number, so this is the only check of permission.
+    async fn owned_file(&self, uid: u32, node: NodeId) -> Result<Arc<Cached>, Errno> {
+        let file = self.files.inode(inode(node)).await.map_err(|_| Errno::EACCES)?;
+        if file.attr.kind == FileKind::Regular && file.attr.uid == uid { Ok(file) } else { Err(Errno::EACCES) }
+    }
+}
+
+impl FrozenFiles for DatasetMount {
+    fn file(&self, uid: u32, node: NodeId) -> BoxFuture<'_, Result<FrozenFile, Errno>> {
+        Box::pin(async move {
+            let size = self.owned_file(uid, node).await?.attr.size;
+            // A read through a channel skips the page cache, which pays only if the page cache would miss next time.
+            let fetch_whole = self.has_read_cache || self.streaming().values().any(|user| *user == uid);
+            Ok(FrozenFile { size, fetch_whole })
+        })
+    }
+
+    fn read(&self, uid: u32, node: NodeId, offset: u64, len: u32) -> BoxFuture<'_, Result<Vec<Bytes>, Errno>> {
+        Box::pin(async move {
+            let file = self.owned_file(uid, node).await?;
+            self.files.read(file, offset, len).await.map_err(|error| convert::errno("READ", inode(node), &error))
+        })
+    }
+}
+
+/// Makes `dir` ready to be mounted on. Returns its real path, and whether it was created.
+fn prepare(dir: &Path, main: &Path) -> io::Result<(PathBuf, bool)> {
+    let unusable = |reason: String| Err(io::Error::other(reason));
+    let (Some(parent), Some(name)) = (dir.parent(), dir.file_name()) else {
+        return unusable("it is not a directory of its own".into());
+    };
+    let place = parent.canonicalize()?.join(name);
+    let real = if place.is_symlink() { place.canonicalize()? } else { place };
+    // The kernel detaches a mount when revalidation of its mountpoint fails, as it does during an outage.
+    if real.starts_with(main) || main.starts_with(&real) {
+        return unusable(format!("it must be beside {}, not inside or above it", main.display()));
+    }
+    while let Some(found) = mounts::at(&real)? {
+        if !found.is_dead_dataset_mount() {
+            return unusable(format!("{} ({}) is mounted there", found.source, found.fstype));
+        }
+        found.unmount(true)?;
+    }
+    match std::fs::create_dir(&real) {
+        Ok(()) => Ok((real, true)),
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+        Err(_) if std::fs::read_dir(&real)?.next().is_some() => unusable("it is not empty".into()),
+        Err(_) => Ok((real, false)),
+    }
+}
+
+/// Mounts and starts the threads that read the kernel's requests.
+fn serve(front: Arc<Front>, request: &MountRequest, dir: &Path) -> io::Result<MountEntry> {
+    let device = Device::open()?;
+    let settings = MountSettings {
+        source: request.source.text.clone(),
+        subtype: mounts::DATASETS_SUBTYPE.into(),
+        flags: mount_flags(&request.options),
+        default_permissions: true,
+    };
+    device.mount(dir, &settings)?;
+    let entry = mounts::at(dir)?.ok_or_else(|| io::Error::other("it was unmounted at once"))?;
+    let flags = init::ASYNC_READ | init::ASYNC_DIO | init::MAX_PAGES | init::PARALLEL_DIROPS | init::CACHE_SYMLINKS;
+    let readers = Sizing::of_this_machine().fuse_readers;
+    let settings = Settings { timeout: request.options.timeout, flags, readers, ..Settings::default() };
+    if let Err(error) = Session::start(Classic::new(device), front, settings, tokio::runtime::Handle::current()) {
+        entry.unmount(true)?;
+        return Err(io::Error::other(error));
+    }
+    read_ahead(&entry);
+    Ok(entry)
+}
+
+async fn expire(files: Weak<Files>) {
+    let mut ticks = tokio::time::interval(EXPIRE_EVERY);
+    loop {
+        ticks.tick().await;
+        let Some(files) = files.upgrade() else { return };
+        files.index().expire(Instant::now());
+    }
+}

@@ -1,0 +1,84 @@
+//! Reports which paths a node's data takes, and why it does not take the others.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use forebay_client::Cluster;
+use forebay_wire::node::{PathBytes, PathReport};
+
+use crate::Traffic;
+use crate::datasets::DatasetMount;
+use crate::fuse::Channels;
+
+/// The paths between applications, the daemon and the storage hosts.
+pub(crate) struct DataPaths {
+    pub cluster: Cluster,
+    pub traffic: Arc<Traffic>,
+    pub channels: Arc<Channels>,
+    /// The dataset mount, or why there is none.
+    pub datasets: Result<Arc<DatasetMount>, String>,
+}
+
+/// What was true of the paths when a job was attached.
+#[derive(Clone)]
+pub(super) struct JobPaths {
+    start: PathBytes,
+    /// Why not all of its inputs use the dataset mount.
+    main_mount_reason: Option<String>,
+}
+
+impl DataPaths {
+    /// The report since the mount began.
+    pub(super) fn of_node(&self) -> PathReport {
+        let reason = self.datasets.as_ref().map_or_else(|reason| Some(reason.clone()), |it| it.unmounted_reason());
+        self.report(PathBytes::default(), reason)
+    }
+
+    /// The report since a job was attached. It includes the traffic of other jobs on the node.
+    pub(super) fn of_job(&self, job: &JobPaths) -> PathReport {
+        let mut report = self.report(job.start, job.main_mount_reason.clone());
+        if report.bytes.channel_bytes == 0 {
+            let reason = "no program used the preload library (sbatch --forebay-bypass) or the C API";
+            report.unused.entry("channel".into()).or_insert_with(|| reason.into());
+        }
+        report
+    }
+
+    /// Points a job's inputs to the dataset mount where possible, and starts counting for it.
+    pub(super) async fn attach(&self, job: (u32, u32), view: &str, env: &mut BTreeMap<String, String>) -> JobPaths {
+        let main_mount_reason = match &self.datasets {
+            Ok(datasets) => datasets.redirect(job, view, env).await,
+            Err(reason) => Some(reason.clone()),
+        };
+        JobPaths { start: self.bytes(), main_mount_reason }
+    }
+
+    /// Ends what [`Self::attach`] began.
+    pub(super) fn detach(&self, job: u32) {
+        if let Ok(datasets) = &self.datasets {
+            datasets.detach(job);
+        }
+    }
+
+    fn report(&self, start: PathBytes, main_mount_reason: Option<String>) -> PathReport {
+        let reasons = [
+            ("dataset_mount", main_mount_reason),
+            ("channel", self.channels.unused_reason()),
+            ("rdma", self.cluster.chunk_traffic().rdma_unused),
+        ];
+        let unused = reasons.into_iter().filter_map(|(path, reason)| Some((path.to_owned(), reason?))).collect();
+        PathReport { bytes: self.bytes().since(start), unused }
+    }
+
+    fn bytes(&self) -> PathBytes {
+        let chunks = self.cluster.chunk_traffic();
+        PathBytes {
+            fuse_bytes: self.traffic.fuse_bytes.load(Ordering::Relaxed),
+            dataset_mount_bytes: self.traffic.dataset_mount_bytes.load(Ordering::Relaxed),
+            channel_bytes: self.traffic.channel_bytes.load(Ordering::Relaxed),
+            tcp_chunk_bytes: chunks.tcp_bytes,
+            rdma_bytes: chunks.rdma_bytes,
+        }
+    }
+}
