@@ -4,8 +4,9 @@
 //! several clients. Each metric ends when the daemons are [`quiet`], and comes with its [`cost`]. Each [`place`] gets the same work, one after the other: [`peers`] are started when Forebay has ended, so
 //! that none takes the other's memory or processor. What counts are ratios ([`report`]): all places share one machine with
 //! whatever else runs on it. What any filesystem with a daemon can do here at most is measured beside them ([`fuse`]), any replicated log ([`quorum`]), and any drives ([`fio::drives`]). [`failover`], [`degraded`] and [`packing`] have no pair: a local disk has no host to lose, and no
-//! map that is put together. Nor has one very large [`directory`], which is about memory.
+//! map that is put together. Nor has one very large [`directory`], which is about memory. [`bypass`] compares Forebay's own paths.
 
+pub mod bypass;
 pub mod cost;
 pub mod degraded;
 pub mod directory;
@@ -24,13 +25,14 @@ pub mod quorum;
 pub mod report;
 pub mod small;
 pub mod usage;
+pub mod workload;
 
 use std::io::Write;
 use std::path::Path;
 
 use self::fuse::Fuse;
 pub use self::options::Options;
-use self::options::{ALONE, DEGRADED, DIRECTORY, FAILOVER, GROUPS, PACKING, SCALE};
+use self::options::{ALONE, BYPASS, DEGRADED, DIRECTORY, FAILOVER, GROUPS, PACKING, SCALE};
 use self::ours::Ours;
 use self::peers::{Peer, Running};
 use self::place::{Local, Place};
@@ -77,7 +79,7 @@ fn ours_and_local(options: &Options, report: &mut Report) -> Result<(), LabError
     let mut ours = Ours::start(clients, ClusterSettings::default().shards)?;
     let local = Local::of(&ours.clients()[0], clients)?;
     let limits = [Fuse::start(&ours.clients()[0], Fuse::LABEL)?, Fuse::start(&ours.clients()[0], Fuse::FAR)?];
-    for group in GROUPS.into_iter().filter(|group| *group != DIRECTORY && options.wants(group)) {
+    for group in GROUPS.into_iter().filter(|group| ![DIRECTORY, BYPASS].contains(group) && options.wants(group)) {
         if group == FAILOVER {
             add(report, Ours::LABEL, failover::measure(&mut ours.at)?);
             continue;
@@ -116,6 +118,11 @@ fn ours_and_local(options: &Options, report: &mut Report) -> Result<(), LabError
         for step in directory::STEPS {
             add(report, Ours::LABEL, step(&ours, options.entries)?);
         }
+        ours.end()?;
+    }
+    if options.wants(BYPASS) {
+        let ours = Ours::start(1, ClusterSettings::default().shards)?;
+        add(report, Ours::LABEL, bypass::measure(&ours, options.files)?);
         ours.end()?;
     }
     Ok(())

@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use super::peers::Peer;
 
 /// Groups of figures, in the order they are measured.
-pub const GROUPS: [&str; 13] =
-    ["seq", "rand", "sync", "small", "md", "tree", "memory", "shared", SCALE, PACKING, FAILOVER, DEGRADED, DIRECTORY];
+pub const GROUPS: [&str; 14] = [
+    "seq", "rand", "sync", "small", "md", "tree", "memory", "shared", SCALE, PACKING, FAILOVER, DEGRADED, DIRECTORY,
+    BYPASS,
+];
 /// Creation with more mounts and shards: measured only when asked for by name.
 pub const SCALE: &str = "scale";
 /// A file that was written at random, before and after it is put together.
@@ -17,8 +19,10 @@ pub const FAILOVER: &str = "failover";
 pub const DEGRADED: &str = "degraded";
 /// One very large directory: measured only when asked for by name.
 pub const DIRECTORY: &str = "directory";
+/// The kernel-bypass paths against the plain mount: measured only when asked for by name.
+pub const BYPASS: &str = "bypass";
 /// Groups that are Forebay's alone.
-pub const ALONE: [&str; 4] = [PACKING, FAILOVER, DEGRADED, DIRECTORY];
+pub const ALONE: [&str; 5] = [PACKING, FAILOVER, DEGRADED, DIRECTORY, BYPASS];
 
 const ENTRIES: u32 = 200_000;
 const FILES: u32 = 5000;
@@ -28,7 +32,7 @@ const FILES: u32 = 5000;
 pub struct Options {
     /// File for one JSON line a figure.
     pub json: Option<PathBuf>,
-    /// Only these groups; all but [`SCALE`] and [`DIRECTORY`] where none is named.
+    /// Only these groups; all but [`SCALE`], [`DIRECTORY`] and [`BYPASS`] where none is named.
     pub only: Vec<String>,
     /// Other filesystems to measure beside Forebay.
     pub peers: Vec<Peer>,
@@ -74,7 +78,7 @@ impl Options {
     /// Whether a group is to be measured.
     pub fn wants(&self, group: &str) -> bool {
         if self.only.is_empty() {
-            ![SCALE, DIRECTORY].contains(&group)
+            ![SCALE, DIRECTORY, BYPASS].contains(&group)
         } else {
             self.only.iter().any(|only| only == group)
         }

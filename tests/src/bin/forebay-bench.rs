@@ -2,13 +2,17 @@
 
 use std::process::ExitCode;
 
-use forebay_tests::bench::{self, Options};
+use forebay_tests::bench::{self, Options, workload};
 
 const USAGE: &str =
     "usage: forebay-bench [--peers PEER,...] [--one-host] [--json FILE] [--only GROUP,...] [--files N] [--entries N]";
 
 fn main() -> ExitCode {
-    let options = match Options::parse(std::env::args().skip(1)) {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    if arguments.first().is_some_and(|first| first == workload::FLAG) {
+        return run_workload(&arguments[1..]);
+    }
+    let options = match Options::parse(arguments.into_iter()) {
         Ok(options) => options,
         Err(problem) => {
             eprintln!("forebay-bench: {problem}\n{USAGE}");
@@ -17,6 +21,19 @@ fn main() -> ExitCode {
     };
     match bench::run(&options) {
         Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("forebay-bench: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run_workload(arguments: &[String]) -> ExitCode {
+    match workload::run(arguments) {
+        Ok(outcome) => {
+            println!("{}", serde_json::json!(outcome));
+            ExitCode::SUCCESS
+        }
         Err(error) => {
             eprintln!("forebay-bench: {error}");
             ExitCode::FAILURE
