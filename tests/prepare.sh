@@ -13,6 +13,7 @@ PACKAGES=(
     slurmctld slurmd slurm-client munge fuse3 iproute2                # to run Slurm and mounts in namespaces
     git python3 python3-venv sqlite3 fio attr acl lua5.3 rsync make postgresql  # what the tests run on a mount
     openmpi-bin python3-mpi4py python3-h5py-mpi                       # ... and on several
+    time                                                              # to measure what squeue costs
     shellcheck zstd                                                   # to check scripts; to unpack the released store
 )
 
