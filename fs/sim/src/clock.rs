@@ -3,7 +3,7 @@
 
 use forebay_types::Timestamp;
 
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 /// The wall-clock time at the start of a run.
 const EPOCH_NS: i128 = 1_000_000 * 1_000_000_000;
@@ -18,13 +18,13 @@ pub(crate) struct Clock {
 
 impl Clock {
     /// A clock that is fast or slow by at most `drift_ppm`, and wrong by at most `wall_ms`.
-    pub fn drawn(dice: &mut Dice, drift_ppm: u32, wall_ms: u64) -> Self {
+    pub fn drawn(rng: &mut Rng, drift_ppm: u32, wall_ms: u64) -> Self {
         let drift = i64::from(drift_ppm);
         let wall = (wall_ms * 1_000_000) as i64;
         Self {
-            base_ns: dice.between(1_000_000_000, 1_000_000_000_000),
-            drift_ppm: dice.between(0, 2 * drift as u64) as i64 - drift,
-            wall_ns: dice.between(0, 2 * wall as u64) as i64 - wall,
+            base_ns: rng.between(1_000_000_000, 1_000_000_000_000),
+            drift_ppm: rng.between(0, 2 * drift as u64) as i64 - drift,
+            wall_ns: rng.between(0, 2 * wall as u64) as i64 - wall,
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use forebay_env::{Batch, Durability, Kv, KvError, MemoryKv, Pair, Visitor};
 
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 /// Shared by the cores of a host.
 pub(crate) type Store = Arc<Disk>;
@@ -31,8 +31,8 @@ impl Disk {
     }
 
     /// Simulates a power failure.
-    pub fn crash(&self, dice: &mut Dice) {
-        let keep = dice.below(self.kv.unflushed() as u64 + 1);
+    pub fn crash(&self, rng: &mut Rng) {
+        let keep = rng.below(self.kv.unflushed() as u64 + 1);
         self.kv.crash(keep as usize);
     }
 

@@ -8,10 +8,10 @@ use forebay_wire::lease::{Known, Revoke};
 
 use crate::check::Watch;
 use crate::client::Who;
-use crate::dice::Dice;
-use crate::faults::{Faults, Sabotage};
+use crate::faults::{Faults, InjectedBug};
 use crate::history::History;
 use crate::net::{Body, Node, Packet};
+use crate::rng::Rng;
 
 /// The reason for a node's wake-up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -113,11 +113,11 @@ pub(crate) enum Emit {
 /// The context available to a node during one step.
 pub(crate) struct Step<'a> {
     pub now: u64,
-    pub dice: &'a mut Dice,
+    pub rng: &'a mut Rng,
     pub watch: &'a mut Watch,
     pub history: &'a mut History,
     pub faults: &'a Faults,
-    pub sabotage: Option<Sabotage>,
+    pub bug: Option<InjectedBug>,
     /// Chooses placement groups for new stripes.
     pub placement: &'a dyn Placement,
     /// Sessions that have ended, whether or not any node knows.

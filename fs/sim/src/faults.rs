@@ -5,13 +5,13 @@
 
 use forebay_meta::MOST_LEASES;
 
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 const MS: u64 = 1_000_000;
 
 /// A deliberate bug in the simulated hosts or clients, used to test that a checker detects it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Sabotage {
+pub enum InjectedBug {
     /// Metadata stores acknowledge flushes without performing them.
     LyingDisks,
     /// Mutations are answered before other clients' leases are revoked.
@@ -147,14 +147,14 @@ pub(crate) enum Reach {
     Offers,
 }
 
-fn sometimes(dice: &mut Dice, low: u64, high: u64) -> u64 {
-    if dice.chance(500) { dice.between(low, high) } else { 0 }
+fn sometimes(rng: &mut Rng, low: u64, high: u64) -> u64 {
+    if rng.chance(500) { rng.between(low, high) } else { 0 }
 }
 
 impl Faults {
     /// Adjusts the profile so that an injected bug shows quickly.
-    pub fn fit_for(mut self, sabotage: Option<Sabotage>) -> Self {
-        if sabotage == Some(Sabotage::UnconfirmedReads) {
+    pub fn fit_for(mut self, bug: Option<InjectedBug>) -> Self {
+        if bug == Some(InjectedBug::UnconfirmedReads) {
             // A leader that slept through its successor's election wakes together with a client that the successor has
             // timed out. The client then calls it before it learns of the successor.
             (self.maroon_mean, self.maroon_ns, self.active_ns) = (20_000 * MS, 14_000 * MS, 90_000 * MS);
@@ -163,29 +163,29 @@ impl Faults {
             (self.partition_mean, self.crash_mean, self.pause_mean, self.client_pause_mean) = (0, 0, 0, 0);
             (self.handover_mean, self.session_loss_mean) = (0, 0);
         }
-        if matches!(sabotage, Some(Sabotage::LogsFromAnybody | Sabotage::EarlyHandBack)) {
+        if matches!(bug, Some(InjectedBug::LogsFromAnybody | InjectedBug::EarlyHandBack)) {
             self.delegating = u64::MAX;
         }
-        if sabotage == Some(Sabotage::LogsFromAnybody) {
+        if bug == Some(InjectedBug::LogsFromAnybody) {
             // Pause clients long enough for their delegations to pass to others.
             (self.client_pause_mean, self.pause_ns, self.active_ns) = (6_000 * MS, 20_000 * MS, 60_000 * MS);
         }
-        if sabotage == Some(Sabotage::LateWriteBack) {
+        if bug == Some(InjectedBug::LateWriteBack) {
             (self.writing, self.most_leases) = (300, MOST_LEASES);
         }
-        if sabotage == Some(Sabotage::EarlyMoves) {
+        if bug == Some(InjectedBug::EarlyMoves) {
             (self.shards, self.split_above, self.split_window, self.sweeping) = (3, 6, 1, 60);
             (self.names, self.listed_at_once) = (20, 5);
         }
-        if sabotage == Some(Sabotage::EarlyLocks) {
+        if bug == Some(InjectedBug::EarlyLocks) {
             (self.locking, self.handover_mean) = (600, 3_000 * MS);
         }
-        if sabotage == Some(Sabotage::ForgottenDisplacements) {
+        if bug == Some(InjectedBug::ForgottenDisplacements) {
             // Others take and release a paused client's locks, and the leader changes before it wakes.
             (self.locking, self.handover_mean, self.hosts, self.clients) = (800, 4_000 * MS, 3, 3);
             (self.client_pause_mean, self.pause_ns, self.active_ns) = (6_000 * MS, 25_000 * MS, 180_000 * MS);
         }
-        if sabotage == Some(Sabotage::SlowClocks) {
+        if bug == Some(InjectedBug::SlowClocks) {
             // Clients pause for longer than their leases, and keep caching the few names that all clients use.
             (self.client_pause_mean, self.pause_ns, self.active_ns) = (6_000 * MS, 20_000 * MS, 30_000 * MS);
             (self.clients, self.programs, self.names, self.think_ns, self.locking) = (4, 3, 2, 50 * MS, 0);
@@ -193,39 +193,39 @@ impl Faults {
         self
     }
 
-    pub fn drawn(dice: &mut Dice) -> Self {
-        let delay = dice.between(MS / 10, 3 * MS);
-        let flush = dice.between(MS / 10, 5 * MS);
+    pub fn drawn(rng: &mut Rng) -> Self {
+        let delay = rng.between(MS / 10, 3 * MS);
+        let flush = rng.between(MS / 10, 5 * MS);
         Self {
-            hosts: *dice.pick(&[1, 3, 3, 3, 3, 5]),
-            shards: dice.between(1, 4) as u16,
-            clients: dice.between(2, 4) as u32,
-            programs: dice.between(1, 3) as u32,
-            names: dice.between(2, 6),
-            active_ns: dice.between(8_000, 30_000) * MS,
-            think_ns: *dice.pick(&[5, 50, 500]) * MS,
-            loss: sometimes(dice, 1, 80) as u32,
-            duplicates: sometimes(dice, 1, 80) as u32,
+            hosts: *rng.pick(&[1, 3, 3, 3, 3, 5]),
+            shards: rng.between(1, 4) as u16,
+            clients: rng.between(2, 4) as u32,
+            programs: rng.between(1, 3) as u32,
+            names: rng.between(2, 6),
+            active_ns: rng.between(8_000, 30_000) * MS,
+            think_ns: *rng.pick(&[5, 50, 500]) * MS,
+            loss: sometimes(rng, 1, 80) as u32,
+            duplicates: sometimes(rng, 1, 80) as u32,
             delay_ns: (delay / 4, delay),
-            late: sometimes(dice, 1, 50) as u32,
-            late_ns: *dice.pick(&[20, 300, 3_000]) * MS,
-            partition_mean: sometimes(dice, 3_000, 15_000) * MS,
-            partition_ns: *dice.pick(&[500, 3_000, 15_000]) * MS,
-            crash_mean: sometimes(dice, 2_000, 15_000) * MS,
-            down_ns: *dice.pick(&[200, 2_000, 8_000]) * MS,
+            late: sometimes(rng, 1, 50) as u32,
+            late_ns: *rng.pick(&[20, 300, 3_000]) * MS,
+            partition_mean: sometimes(rng, 3_000, 15_000) * MS,
+            partition_ns: *rng.pick(&[500, 3_000, 15_000]) * MS,
+            crash_mean: sometimes(rng, 2_000, 15_000) * MS,
+            down_ns: *rng.pick(&[200, 2_000, 8_000]) * MS,
             most_down: usize::MAX,
             refuses: false,
-            pause_mean: sometimes(dice, 3_000, 15_000) * MS,
-            pause_ns: *dice.pick(&[300, 1_500, 12_000]) * MS,
-            client_pause_mean: sometimes(dice, 3_000, 15_000) * MS,
-            handover_mean: sometimes(dice, 2_000, 10_000) * MS,
-            session_loss_mean: sometimes(dice, 5_000, 20_000) * MS,
-            drift_ppm: sometimes(dice, 100, 8_000) as u32,
-            wall_ms: sometimes(dice, 1, 5_000),
+            pause_mean: sometimes(rng, 3_000, 15_000) * MS,
+            pause_ns: *rng.pick(&[300, 1_500, 12_000]) * MS,
+            client_pause_mean: sometimes(rng, 3_000, 15_000) * MS,
+            handover_mean: sometimes(rng, 2_000, 10_000) * MS,
+            session_loss_mean: sometimes(rng, 5_000, 20_000) * MS,
+            drift_ppm: sometimes(rng, 100, 8_000) as u32,
+            wall_ms: sometimes(rng, 1, 5_000),
             flush_ns: (flush / 4, flush),
-            stalls: sometimes(dice, 1, 20) as u32,
-            stall_ns: *dice.pick(&[100, 1_000, 4_000]) * MS,
-            log_kept: *dice.pick(&[2, 20, 200, 8_192]),
+            stalls: sometimes(rng, 1, 20) as u32,
+            stall_ns: *rng.pick(&[100, 1_000, 4_000]) * MS,
+            log_kept: *rng.pick(&[2, 20, 200, 8_192]),
             delegating: 0,
             locking: 0,
             maroon_mean: 0,
@@ -276,11 +276,11 @@ impl Faults {
 
     /// Adds delegation and locks. Uses a separate generator, so that the rest of the profile is unchanged.
     fn with_delegation(mut self, seed: u64) -> Self {
-        let mut dice = Dice::new(seed ^ 0x5bd1_e995_c2b2_ae35);
-        self.locking = *dice.pick(&[0, 0, 50, 400]);
-        self.maroon_mean = if dice.chance(200) { dice.between(5_000, 20_000) * MS } else { 0 };
-        self.maroon_ns = *dice.pick(&[3_000, 14_000]) * MS;
-        self.delegating = if dice.chance(600) { dice.next() } else { 0 };
+        let mut rng = Rng::new(seed ^ 0x5bd1_e995_c2b2_ae35);
+        self.locking = *rng.pick(&[0, 0, 50, 400]);
+        self.maroon_mean = if rng.chance(200) { rng.between(5_000, 20_000) * MS } else { 0 };
+        self.maroon_ns = *rng.pick(&[3_000, 14_000]) * MS;
+        self.delegating = if rng.chance(600) { rng.next() } else { 0 };
         if self.delegating != 0 {
             // Delegated operations never wait, so without think time they would dominate the run.
             self.think_ns = self.think_ns.max(100 * MS);
@@ -290,40 +290,40 @@ impl Faults {
 
     /// Adds directory splits, from a separate generator.
     fn with_splits(mut self, seed: u64) -> Self {
-        let mut dice = Dice::new(seed ^ 0x94d0_49bb_1331_11eb);
-        if !dice.chance(400) {
+        let mut rng = Rng::new(seed ^ 0x94d0_49bb_1331_11eb);
+        if !rng.chance(400) {
             return self;
         }
-        self.split_above = dice.between(4, 12);
-        self.split_window = *dice.pick(&[1, 2, 3, 6]);
-        self.names = self.split_above * dice.between(2, 3);
-        self.listed_at_once = *dice.pick(&[2, 5, 1_000]);
-        self.sweeping = *dice.pick(&[10, 30, 60]);
-        self.think_ns = self.think_ns.min(*dice.pick(&[20, 100, 500]) * MS);
+        self.split_above = rng.between(4, 12);
+        self.split_window = *rng.pick(&[1, 2, 3, 6]);
+        self.names = self.split_above * rng.between(2, 3);
+        self.listed_at_once = *rng.pick(&[2, 5, 1_000]);
+        self.sweeping = *rng.pick(&[10, 30, 60]);
+        self.think_ns = self.think_ns.min(*rng.pick(&[20, 100, 500]) * MS);
         if self.delegating != 0 {
             self.think_ns = self.think_ns.max(100 * MS);
         }
         // A split needs at least two shards.
-        self.shards = self.shards.max(dice.between(2, 4) as u16);
-        self.looking = !dice.chance(700);
+        self.shards = self.shards.max(rng.between(2, 4) as u16);
+        self.looking = !rng.chance(700);
         self
     }
 
     /// Adds file writes, from a separate generator.
     fn with_writes(mut self, seed: u64) -> Self {
-        let mut dice = Dice::new(seed ^ 0xd6e8_feb8_6659_fd93);
-        self.writing = *dice.pick(&[0, 30, 100, 300]);
-        if self.writing > 0 && dice.chance(300) {
-            self.most_leases = dice.between(2, 20) as usize;
+        let mut rng = Rng::new(seed ^ 0xd6e8_feb8_6659_fd93);
+        self.writing = *rng.pick(&[0, 30, 100, 300]);
+        if self.writing > 0 && rng.chance(300) {
+            self.most_leases = rng.between(2, 20) as usize;
         }
         self
     }
 
     /// Adds small lease caches, from a separate generator.
     fn with_offers(mut self, seed: u64) -> Self {
-        let mut dice = Dice::new(seed ^ 0x2545_f491_4f6c_dd1d);
-        if dice.chance(300) {
-            self.most_believed = dice.between(1, 12) as usize;
+        let mut rng = Rng::new(seed ^ 0x2545_f491_4f6c_dd1d);
+        if rng.chance(300) {
+            self.most_believed = rng.between(1, 12) as usize;
         }
         self
     }

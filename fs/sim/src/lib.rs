@@ -14,7 +14,7 @@
 //! The I/O shells are modelled, not run: `host` models `server`'s `metadata`, and `client` models the `client` crate.
 //! When a rule in a shell changes, its model must follow. Each file names the code that it models.
 //!
-//! [`Sabotage`] injects bugs to prove that the checkers detect them.
+//! [`InjectedBug`] injects bugs to prove that the checkers detect them.
 //!
 //! Not simulated: acquiring other clients' files in a delegated directory, cold tiers, and the kernel's caches.
 #![forbid(unsafe_code)]
@@ -23,7 +23,6 @@ mod bytes;
 mod check;
 mod client;
 mod clock;
-mod dice;
 mod digest;
 mod disk;
 mod event;
@@ -32,10 +31,11 @@ mod history;
 mod host;
 mod net;
 mod registry;
+mod rng;
 mod workload;
 mod world;
 
 pub use bytes::{Victims, run_bytes, run_crashed, run_sound, run_unbuffered, run_uncopied, run_unshared, run_whole};
 pub use check::{Rule, Violation};
-pub use faults::Sabotage;
+pub use faults::InjectedBug;
 pub use world::{Outcome, run, run_killed, run_names, run_unoffered, run_unsplit, run_unwritten};

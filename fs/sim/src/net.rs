@@ -9,8 +9,8 @@ use forebay_wire::lock::{LockReply, LockRequest};
 use forebay_wire::meta::{MetaAnswer, MetaRequest};
 use forebay_wire::raft::RaftMessage;
 
-use crate::dice::Dice;
 use crate::faults::Faults;
+use crate::rng::Rng;
 
 /// A network endpoint.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -116,21 +116,21 @@ pub(crate) struct Net {
 
 impl Net {
     /// Returns the delay of each copy of a packet; empty if it is lost.
-    pub fn copies(&self, dice: &mut Dice, faults: &Faults, packet: &Packet) -> Vec<u64> {
-        let delay = |dice: &mut Dice| dice.between(faults.delay_ns.0, faults.delay_ns.1);
+    pub fn copies(&self, rng: &mut Rng, faults: &Faults, packet: &Packet) -> Vec<u64> {
+        let delay = |rng: &mut Rng| rng.between(faults.delay_ns.0, faults.delay_ns.1);
         if packet.from == packet.to {
-            return vec![delay(dice) / 10];
+            return vec![delay(rng) / 10];
         }
         if self.blocked.contains(&(packet.from, packet.to)) {
             return Vec::new();
         }
         if self.calm {
-            return vec![delay(dice)];
+            return vec![delay(rng)];
         }
-        let lost = dice.chance(faults.loss);
-        let count = usize::from(!lost) + usize::from(packet.body.may_double() && dice.chance(faults.duplicates));
-        let late = |dice: &mut Dice| if dice.chance(faults.late) { dice.below(faults.late_ns) } else { 0 };
-        (0..count).map(|_| delay(dice) + late(dice)).collect()
+        let lost = rng.chance(faults.loss);
+        let count = usize::from(!lost) + usize::from(packet.body.may_double() && rng.chance(faults.duplicates));
+        let late = |rng: &mut Rng| if rng.chance(faults.late) { rng.below(faults.late_ns) } else { 0 };
+        (0..count).map(|_| delay(rng) + late(rng)).collect()
     }
 
     pub fn heal(&mut self) {
@@ -146,19 +146,19 @@ impl Net {
     }
 
     /// Partitions the network: isolates one node, splits it in two, or breaks one direction of one link.
-    pub fn part(&mut self, dice: &mut Dice, nodes: &[Node]) {
+    pub fn part(&mut self, rng: &mut Rng, nodes: &[Node]) {
         self.heal();
-        let side: BTreeSet<Node> = match dice.below(4) {
-            0 | 1 => BTreeSet::from([*dice.pick(nodes)]),
-            2 => nodes.iter().copied().filter(|_| dice.chance(500)).collect(),
+        let side: BTreeSet<Node> = match rng.below(4) {
+            0 | 1 => BTreeSet::from([*rng.pick(nodes)]),
+            2 => nodes.iter().copied().filter(|_| rng.chance(500)).collect(),
             _ => {
-                for _ in 0..dice.between(1, 3) {
-                    self.blocked.insert((*dice.pick(nodes), *dice.pick(nodes)));
+                for _ in 0..rng.between(1, 3) {
+                    self.blocked.insert((*rng.pick(nodes), *rng.pick(nodes)));
                 }
                 return;
             }
         };
-        let (one_way, inwards) = (dice.chance(300), dice.chance(500));
+        let (one_way, inwards) = (rng.chance(300), rng.chance(500));
         for a in nodes.iter().filter(|node| side.contains(node)) {
             for b in nodes.iter().filter(|node| !side.contains(node)) {
                 if !one_way || !inwards {

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use forebay_types::{Errno, FileKind, InodeId, LockKind, LockMode, ShardId};
 use forebay_wire::meta::RenameHow;
 
-use crate::dice::Dice;
 use crate::faults::Faults;
 use crate::history::{Found, Op, Place, Wish};
+use crate::rng::Rng;
 
 /// Number of directories and files that a client remembers.
 const DIRECTORIES: usize = 6;
@@ -36,9 +36,9 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
-    pub fn drawn(client: u32, faults: &Faults, delegates: bool, dice: &mut Dice) -> Self {
+    pub fn drawn(client: u32, faults: &Faults, delegates: bool, rng: &mut Rng) -> Self {
         let mut weights = [0; 12];
-        weights.iter_mut().for_each(|weight| *weight = *dice.pick(&[0, 1, 4, 4, 10]));
+        weights.iter_mut().for_each(|weight| *weight = *rng.pick(&[0, 1, 4, 4, 10]));
         // Without creates and `mkdir` there would be nothing to operate on.
         weights[0] = weights[0].max(4);
         weights[1] = weights[1].max(1);
@@ -62,16 +62,16 @@ impl Workload {
     }
 
     /// Plans to fill a directory, or to empty and remove it. Random operations rarely do either.
-    fn begin_sweep(&mut self, dice: &mut Dice) {
-        let dir = *dice.pick(&self.directories);
-        if dice.chance(600) { self.fill(dir, dice) } else { self.empty(dir) }
+    fn begin_sweep(&mut self, rng: &mut Rng) {
+        let dir = *rng.pick(&self.directories);
+        if rng.chance(600) { self.fill(dir, rng) } else { self.empty(dir) }
     }
 
-    fn fill(&mut self, dir: InodeId, dice: &mut Dice) {
+    fn fill(&mut self, dir: InodeId, rng: &mut Rng) {
         for n in 0..self.names {
             let at = (dir, Bytes::from(format!("n{n}")));
-            if dice.chance(800) {
-                self.sweep.push_back(match dice.below(8) {
+            if rng.chance(800) {
+                self.sweep.push_back(match rng.below(8) {
                     0 => Op::Mkdir { at },
                     _ => Op::Create { at, exclusive: true, open: false },
                 });
@@ -86,111 +86,111 @@ impl Workload {
         self.sweep.extend(self.places.get(&dir).map(|at| Op::Rmdir { at: at.clone() }));
     }
 
-    fn place(&self, dice: &mut Dice) -> Place {
-        let name = format!("n{}", dice.below(self.names));
+    fn place(&self, rng: &mut Rng) -> Place {
+        let name = format!("n{}", rng.below(self.names));
         match &self.own {
-            Some(own) if !own.is_empty() && dice.chance(500) => (*dice.pick(own), Bytes::from(name)),
-            _ => (*dice.pick(&self.directories), Bytes::from(name)),
+            Some(own) if !own.is_empty() && rng.chance(500) => (*rng.pick(own), Bytes::from(name)),
+            _ => (*rng.pick(&self.directories), Bytes::from(name)),
         }
     }
 
     /// Chooses the next operation. `open` lists the client's open files.
-    pub fn choose(&mut self, dice: &mut Dice, open: &[InodeId]) -> Op {
-        if self.locking.0 > 0 && dice.chance(self.locking.0) {
-            return self.lock(dice);
+    pub fn choose(&mut self, rng: &mut Rng, open: &[InodeId]) -> Op {
+        if self.locking.0 > 0 && rng.chance(self.locking.0) {
+            return self.lock(rng);
         }
-        if self.writing > 0 && !open.is_empty() && dice.chance(self.writing) {
-            return Op::Write { ino: *dice.pick(open) };
+        if self.writing > 0 && !open.is_empty() && rng.chance(self.writing) {
+            return Op::Write { ino: *rng.pick(open) };
         }
-        if self.own.is_some() && dice.chance(40) {
+        if self.own.is_some() && rng.chance(40) {
             return Op::Sync;
         }
-        if self.sweeping > 0 && self.sweep.is_empty() && dice.chance(self.sweeping) {
-            self.begin_sweep(dice);
+        if self.sweeping > 0 && self.sweep.is_empty() && rng.chance(self.sweeping) {
+            self.begin_sweep(rng);
         }
         // Interleave other operations with the sweep.
         if !self.sweep.is_empty()
-            && dice.chance(800)
+            && rng.chance(800)
             && let Some(op) = self.sweep.pop_front()
         {
             return op;
         }
-        let mut at = dice.below(self.weights.iter().sum());
+        let mut at = rng.below(self.weights.iter().sum());
         let kind = self.weights.iter().position(|weight| {
             let here = at < *weight;
             at = at.saturating_sub(*weight);
             here
         });
-        let place = self.place(dice);
-        let file = if self.files.is_empty() { None } else { Some(*dice.pick(&self.files)) };
+        let place = self.place(rng);
+        let file = if self.files.is_empty() { None } else { Some(*rng.pick(&self.files)) };
         match (kind.unwrap_or(0), file) {
             (1, _) => Op::Mkdir { at: place },
             (2, _) => Op::Unlink { at: place },
             (3, _) => Op::Rmdir { at: place },
             (4, _) => {
                 let how =
-                    *dice.pick(&[RenameHow::Replace, RenameHow::Replace, RenameHow::NoReplace, RenameHow::Exchange]);
-                Op::Rename { from: place, to: self.place(dice), how }
+                    *rng.pick(&[RenameHow::Replace, RenameHow::Replace, RenameHow::NoReplace, RenameHow::Exchange]);
+                Op::Rename { from: place, to: self.place(rng), how }
             }
             (5, _) => Op::ReadDir { dir: place.0 },
             (6, _) => Op::Lookup { at: place },
             (7, Some(ino)) => Op::Link { ino, at: place },
             (8, Some(file)) => {
                 self.marks += 1;
-                let ino = if self.sweeping > 0 && dice.chance(300) { place.0 } else { file };
+                let ino = if self.sweeping > 0 && rng.chance(300) { place.0 } else { file };
                 Op::SetAttr { ino, mark: (i64::from(self.client) << 32) + self.marks }
             }
-            (9, Some(ino)) => Op::Open { ino, write: dice.chance(500) },
-            (10, _) if !open.is_empty() => Op::Close { ino: *dice.pick(open) },
+            (9, Some(ino)) => Op::Open { ino, write: rng.chance(500) },
+            (10, _) if !open.is_empty() => Op::Close { ino: *rng.pick(open) },
             (11, _) => {
                 let all: Vec<InodeId> = self.directories.iter().chain(&self.files).chain(open).copied().collect();
-                Op::GetAttr { ino: *dice.pick(&all) }
+                Op::GetAttr { ino: *rng.pick(&all) }
             }
-            _ => Op::Create { at: place, exclusive: dice.chance(600), open: dice.chance(300) },
+            _ => Op::Create { at: place, exclusive: rng.chance(600), open: rng.chance(300) },
         }
     }
 
     /// Chooses a lock operation on one of a few inodes. Shards do not require them to exist.
-    fn lock(&self, dice: &mut Dice) -> Op {
-        let shard = ShardId(dice.below(self.locking.1.into()) as u16);
-        let ino = InodeId::new(shard, dice.between(1, 2));
-        let kind = *dice.pick(&[LockKind::Posix, LockKind::Posix, LockKind::Flock]);
+    fn lock(&self, rng: &mut Rng) -> Op {
+        let shard = ShardId(rng.below(self.locking.1.into()) as u16);
+        let ino = InodeId::new(shard, rng.between(1, 2));
+        let kind = *rng.pick(&[LockKind::Posix, LockKind::Posix, LockKind::Flock]);
         let (first, last) = match kind {
-            LockKind::Posix => *dice.pick(&[(0, 9), (0, 4), (5, 9), (3, 6), (0, u64::MAX)]),
+            LockKind::Posix => *rng.pick(&[(0, 9), (0, 4), (5, 9), (3, 6), (0, u64::MAX)]),
             LockKind::Flock => (0, u64::MAX),
         };
-        let wish = Wish { kind, first, last, mode: *dice.pick(&[LockMode::Exclusive, LockMode::Shared]) };
-        match dice.below(8) {
+        let wish = Wish { kind, first, last, mode: *rng.pick(&[LockMode::Exclusive, LockMode::Shared]) };
+        match rng.below(8) {
             0..=2 => Op::Unlock { ino, wish },
             3 => Op::CloseLocks { ino },
             4 | 5 => Op::Lock { ino, wish, patience_ns: None },
             _ => {
-                let patience = *dice.pick(&[300, 3_000, 15_000, 40_000]);
+                let patience = *rng.pick(&[300, 3_000, 15_000, 40_000]);
                 Op::Lock { ino, wish, patience_ns: Some(patience * 1_000_000) }
             }
         }
     }
 
     /// Updates the known inodes from an operation's result.
-    pub fn learn(&mut self, op: &Op, found: &Found, dice: &mut Dice) {
+    pub fn learn(&mut self, op: &Op, found: &Found, rng: &mut Rng) {
         if let (Op::Mkdir { at }, Found::Entry { ino, .. }) = (op, found) {
             self.places.insert(*ino, at.clone());
             // No other client knows it yet, so the sweep can run to completion.
-            if self.sweeping > 0 && self.sweep.is_empty() && dice.chance(100) {
-                self.fill(*ino, dice);
+            if self.sweeping > 0 && self.sweep.is_empty() && rng.chance(100) {
+                self.fill(*ino, rng);
                 self.empty(*ino);
             }
         }
         if let (Op::Mkdir { .. }, Found::Entry { ino, .. }, Some(own)) = (op, found, &mut self.own) {
-            keep(own, *ino, DIRECTORIES / 2, dice);
+            keep(own, *ino, DIRECTORIES / 2, rng);
         }
         match (op, found) {
             (_, Found::Entry { ino, kind: FileKind::Directory, .. }) => {
-                keep(&mut self.directories, *ino, DIRECTORIES, dice);
+                keep(&mut self.directories, *ino, DIRECTORIES, rng);
                 // Always keep the root, where all clients meet.
                 self.directories[0] = InodeId::ROOT;
             }
-            (_, Found::Entry { ino, .. }) => keep(&mut self.files, *ino, FILES, dice),
+            (_, Found::Entry { ino, .. }) => keep(&mut self.files, *ino, FILES, rng),
             (Op::ReadDir { dir: ino } | Op::GetAttr { ino }, Found::Refused(Errno::NoEntry)) => {
                 self.directories.retain(|dir| dir != ino || *dir == InodeId::ROOT);
                 self.files.retain(|file| file != ino);
@@ -201,14 +201,14 @@ impl Workload {
     }
 }
 
-fn keep(known: &mut Vec<InodeId>, ino: InodeId, most: usize, dice: &mut Dice) {
+fn keep(known: &mut Vec<InodeId>, ino: InodeId, most: usize, rng: &mut Rng) {
     if known.contains(&ino) {
         return;
     }
     if known.len() < most {
         known.push(ino);
     } else {
-        let at = dice.below(most as u64) as usize;
+        let at = rng.below(most as u64) as usize;
         known[at] = ino;
     }
 }

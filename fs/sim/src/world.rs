@@ -9,15 +9,15 @@ use crate::check::examine::Inspector;
 use crate::check::{self, Rule, Violation, Watch};
 use crate::client::Client;
 use crate::clock::Clock;
-use crate::dice::Dice;
 use crate::digest::Digest;
 use crate::disk::Disk;
 use crate::event::{Emit, Event, Fault, Scheduled, Step, Timer};
-use crate::faults::{Faults, Reach, Sabotage};
+use crate::faults::{Faults, InjectedBug, Reach};
 use crate::history::{History, Op};
 use crate::host::{FS, Host, Map, NoDrives, Replica};
 use crate::net::{Body, Net, Node, Packet};
 use crate::registry::Registry;
+use crate::rng::Rng;
 use crate::workload::Workload;
 
 const MS: u64 = 1_000_000;
@@ -35,8 +35,8 @@ pub(crate) struct World {
     pub history: History,
     pub events: u64,
     faults: Faults,
-    sabotage: Option<Sabotage>,
-    dice: Dice,
+    bug: Option<InjectedBug>,
+    rng: Rng,
     net: Net,
     hosts: BTreeMap<HostId, Host>,
     clients: Vec<Client>,
@@ -55,14 +55,14 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, sabotage: Option<Sabotage>, reach: Reach) -> Self {
-        Self::in_weather(seed, sabotage, |drawn| drawn.with(reach, seed).fit_for(sabotage))
+    pub fn new(seed: u64, bug: Option<InjectedBug>, reach: Reach) -> Self {
+        Self::with_profile(seed, bug, |drawn| drawn.with(reach, seed).fit_for(bug))
     }
 
-    /// Creates a run; `weather` adjusts the fault profile that the seed draws.
-    fn in_weather(seed: u64, sabotage: Option<Sabotage>, weather: impl FnOnce(Faults) -> Faults) -> Self {
-        let mut dice = Dice::new(seed);
-        let faults = weather(Faults::drawn(&mut dice));
+    /// Creates a run; `profile` adjusts the fault profile that the seed draws.
+    fn with_profile(seed: u64, bug: Option<InjectedBug>, profile: impl FnOnce(Faults) -> Faults) -> Self {
+        let mut rng = Rng::new(seed);
+        let faults = profile(Faults::drawn(&mut rng));
         let ids: Vec<HostId> = (1..=faults.hosts).map(HostId).collect();
         let turned = |n: u16| {
             let mut replicas = ids.clone();
@@ -70,18 +70,18 @@ impl World {
             replicas
         };
         let map = Map { shards: (0..faults.shards).map(turned).collect() };
-        let clock = |dice: &mut Dice| Clock::drawn(dice, faults.drift_ppm, faults.wall_ms);
-        let lies = sabotage == Some(Sabotage::LyingDisks);
-        let host = |id| (id, Host::of_new_cluster(id, Disk::new(lies), clock(&mut dice), map.clone()));
+        let clock = |rng: &mut Rng| Clock::drawn(rng, faults.drift_ppm, faults.wall_ms);
+        let lies = bug == Some(InjectedBug::LyingDisks);
+        let host = |id| (id, Host::of_new_cluster(id, Disk::new(lies), clock(&mut rng), map.clone()));
         let hosts = ids.iter().copied().map(host).collect();
         let mut clients = Vec::new();
         for id in 0..faults.clients {
-            let mut clock = clock(&mut dice);
-            if sabotage == Some(Sabotage::SlowClocks) {
+            let mut clock = clock(&mut rng);
+            if bug == Some(InjectedBug::SlowClocks) {
                 clock = clock.broken();
             }
             let delegates = faults.delegating >> id & 1 == 1;
-            let workload = Workload::drawn(id, &faults, delegates, &mut dice);
+            let workload = Workload::drawn(id, &faults, delegates, &mut rng);
             let mut client = Client::new(id, clock, map.clone(), faults.programs, delegates, workload);
             client.most_believed = faults.most_believed;
             clients.push(client);
@@ -96,8 +96,8 @@ impl World {
             history: History::default(),
             events: 0,
             faults,
-            sabotage,
-            dice,
+            bug,
+            rng,
             net: Net::default(),
             hosts,
             clients,
@@ -130,7 +130,7 @@ impl World {
             Fault::Maroon,
         ];
         all.into_iter().for_each(|fault| self.again(fault));
-        if self.sabotage == Some(Sabotage::LostRow) {
+        if self.bug == Some(InjectedBug::LostRow) {
             self.schedule(self.faults.active_ns / 2, Event::Fault(Fault::LoseRow));
         }
     }
@@ -148,7 +148,7 @@ impl World {
             Fault::Restart(_) | Fault::Heal | Fault::LoseRow => 0,
         };
         if mean > 0 && !self.net.calm {
-            let after = self.dice.around(mean);
+            let after = self.rng.around(mean);
             self.schedule(after, Event::Fault(fault));
         }
     }
@@ -162,11 +162,11 @@ impl World {
         self.watch.now = self.now;
         let step = Step {
             now: self.now,
-            dice: &mut self.dice,
+            rng: &mut self.rng,
             watch: &mut self.watch,
             history: &mut self.history,
             faults: &self.faults,
-            sabotage: self.sabotage,
+            bug: self.bug,
             placement: &NoDrives,
             ended: &self.registry.ended,
             emits: &mut self.emits,
@@ -202,9 +202,9 @@ impl World {
     }
 
     fn send(&mut self, packet: Packet) {
-        let copies = self.net.copies(&mut self.dice, &self.faults, &packet);
+        let copies = self.net.copies(&mut self.rng, &self.faults, &packet);
         if let (Body::Raft(message), true) = (&packet.body, copies.is_empty()) {
-            let after = self.dice.between(MS, 1_000 * MS);
+            let after = self.rng.between(MS, 1_000 * MS);
             let (host, to, shard) = (message.from, message.to, message.shard);
             self.schedule(after, Event::Lost { host, to, shard });
         }
@@ -343,14 +343,14 @@ impl World {
         if self.net.calm {
             return;
         }
-        let host = HostId(self.dice.between(1, u64::from(self.faults.hosts)) as u32);
+        let host = HostId(self.rng.between(1, u64::from(self.faults.hosts)) as u32);
         match fault {
             Fault::Crash if self.hosts[&host].up && self.down() < self.faults.most_down => {
                 self.with_host(host, |host, step| {
-                    host.refuses = step.dice.chance(500) || step.faults.refuses;
+                    host.refuses = step.rng.chance(500) || step.faults.refuses;
                     host.crash(step);
                 });
-                let down = self.dice.between(self.faults.down_ns / 4, self.faults.down_ns);
+                let down = self.rng.between(self.faults.down_ns / 4, self.faults.down_ns);
                 self.schedule(down, Event::Fault(Fault::Restart(host)));
                 if let Some(lodger) = self.lodger() {
                     self.with_client(lodger, Client::start);
@@ -361,22 +361,22 @@ impl World {
             Fault::Part => {
                 let hosts = self.hosts.keys().map(|host| Node::Host(*host));
                 let nodes: Vec<Node> = hosts.chain((0..self.faults.clients).map(Node::Client)).collect();
-                self.net.part(&mut self.dice, &nodes);
-                let heal = self.dice.around(self.faults.partition_ns);
+                self.net.part(&mut self.rng, &nodes);
+                let heal = self.rng.around(self.faults.partition_ns);
                 self.schedule(heal, Event::Fault(Fault::Heal));
             }
             Fault::Heal => self.net.heal(),
             Fault::PauseHost => {
-                let until = self.now + self.dice.below(self.faults.pause_ns);
+                let until = self.now + self.rng.below(self.faults.pause_ns);
                 self.paused.insert(Node::Host(host), until);
             }
             Fault::PauseClient => {
-                let client = self.dice.below(self.faults.clients.into()) as u32;
-                let until = self.now + self.dice.below(self.faults.pause_ns);
+                let client = self.rng.below(self.faults.clients.into()) as u32;
+                let until = self.now + self.rng.below(self.faults.pause_ns);
                 self.paused.insert(Node::Client(client), until);
             }
             Fault::HandOver => {
-                let to = HostId(self.dice.between(1, u64::from(self.faults.hosts)) as u32);
+                let to = HostId(self.rng.between(1, u64::from(self.faults.hosts)) as u32);
                 self.with_host(host, |host, step| {
                     if host.up && host.id != to {
                         host.hand_over(to, step);
@@ -384,7 +384,7 @@ impl World {
                 });
             }
             Fault::LoseSession => {
-                let client = self.dice.below(self.faults.clients.into()) as usize;
+                let client = self.rng.below(self.faults.clients.into()) as usize;
                 self.registry.ended.insert(self.clients[client].session);
             }
             Fault::Maroon => {
@@ -392,8 +392,8 @@ impl World {
                 let mut all = self.hosts.values();
                 let leader = all.find(|host| host.up && host.replicas.values().any(Replica::leads));
                 let host = leader.map_or(host, |host| host.id);
-                let client = Node::Client(self.dice.below(self.faults.clients.into()) as u32);
-                let until = self.now + self.dice.around(self.faults.maroon_ns);
+                let client = Node::Client(self.rng.below(self.faults.clients.into()) as u32);
+                let until = self.now + self.rng.around(self.faults.maroon_ns);
                 let others: Vec<Node> = self.hosts.keys().map(|host| Node::Host(*host)).collect();
                 self.net.maroon(Node::Host(host), &others);
                 self.paused.insert(Node::Host(host), until);
@@ -497,7 +497,7 @@ impl World {
             events: self.events,
             virtual_ms: self.now / MS,
             longest_ms: self.history.longest_ns(self.now, |client| Some(client) != self.lodger()) / MS,
-            weather: format!("{:?}", self.faults),
+            profile: format!("{:?}", self.faults),
             violations: self.watch.violations,
         }
     }
@@ -522,7 +522,7 @@ pub struct Outcome {
     /// only.
     pub longest_ms: u64,
     /// A description of the seed's fault profile.
-    pub weather: String,
+    pub profile: String,
     /// Violated invariants.
     pub violations: Vec<Violation>,
 }
@@ -530,20 +530,20 @@ pub struct Outcome {
 /// Runs the metadata simulation for a seed. With an injected bug, splits and writes are enabled only if the bug
 /// concerns them, so that it shows quickly.
 #[must_use]
-pub fn run(seed: u64, sabotage: Option<Sabotage>) -> Outcome {
-    let reach = match sabotage {
+pub fn run(seed: u64, bug: Option<InjectedBug>) -> Outcome {
+    let reach = match bug {
         None => Reach::Offers,
-        Some(Sabotage::LateWriteBack) => Reach::Writes,
-        Some(Sabotage::EarlyMoves) => Reach::Splits,
+        Some(InjectedBug::LateWriteBack) => Reach::Writes,
+        Some(InjectedBug::EarlyMoves) => Reach::Splits,
         Some(_) => Reach::Delegation,
     };
-    World::new(seed, sabotage, reach).run()
+    World::new(seed, bug, reach).run()
 }
 
 /// Runs the metadata simulation with no faults except daemons killed one at a time.
 #[must_use]
 pub fn run_killed(seed: u64) -> Outcome {
-    World::in_weather(seed, None, Faults::only_kills).run()
+    World::with_profile(seed, None, Faults::only_kills).run()
 }
 
 /// [`run`] without lease offers, so that older regression seeds replay unchanged.

@@ -7,7 +7,7 @@ use forebay_sim::{
     run_unshared, run_unsplit, run_unwritten, run_whole,
 };
 
-/// Says how to see a failure again, whether a rule was broken or a core has panicked.
+/// Prints the command that replays a failure, whether an invariant was violated or a core panicked.
 struct Replay(u64, &'static str);
 
 impl Drop for Replay {
@@ -24,58 +24,58 @@ fn check(seed: u64) -> u64 {
     clean(seed, run(seed, None))
 }
 
-/// Names and bytes together.
+/// Checks a seed of the data-path simulation with replicated metadata.
 fn check_whole(seed: u64) -> u64 {
     let _replay = Replay(seed, "long_fresh_seeds_of_bytes");
     clean(seed, run_whole(seed, None))
 }
 
-/// A seed of the time when nothing was copied.
+/// Replays a seed without copies between files.
 fn check_uncopied(seed: u64) {
     clean(seed, run_uncopied(seed));
 }
 
-/// A seed of the time when each file had stripes of its own.
+/// Replays a seed without shared stripes.
 fn check_unshared(seed: u64) {
     clean(seed, run_unshared(seed));
 }
 
-/// A seed of the time when there was one copy of each shard.
+/// Replays a seed with unreplicated shards.
 fn check_bytes(seed: u64) -> u64 {
     clean(seed, run_bytes(seed, None))
 }
 
-/// A seed of the time when programs only changed names at shards.
+/// Replays a seed with undelegated namespace operations only.
 fn check_names(seed: u64) {
     clean(seed, run_names(seed));
 }
 
-/// A seed of the time when no directory was split.
+/// Replays a seed without directory splits.
 fn check_unsplit(seed: u64) {
     clean(seed, run_unsplit(seed));
 }
 
-/// A seed of the time when clients had room for all leases.
+/// Replays a seed without lease offers.
 fn check_unoffered(seed: u64) {
     clean(seed, run_unoffered(seed));
 }
 
-/// A seed of the time when no file was written to.
+/// Replays a seed without file writes.
 fn check_unwritten(seed: u64) {
     clean(seed, run_unwritten(seed));
 }
 
-/// A seed of the time when programs waited for all that they wrote.
+/// Replays a seed without write-back.
 fn check_unbuffered(seed: u64) {
     clean(seed, run_unbuffered(seed));
 }
 
-/// A seed of the time when devices did what they said.
+/// Replays a seed without silent device faults.
 fn check_sound(seed: u64) {
     clean(seed, run_sound(seed));
 }
 
-/// Longest that operations of a shard may stand still when the daemon that leads it is killed, in milliseconds of virtual time.
+/// The longest that a shard's operations may pause when its leader is killed, in virtual milliseconds.
 const FAILOVER_MS: u64 = 3_000;
 
 #[test]
@@ -91,7 +91,7 @@ fn operations_go_on_soon_where_only_daemons_are_killed() {
 
 fn clean(seed: u64, outcome: Outcome) -> u64 {
     let all: Vec<String> = outcome.violations.iter().take(10).map(ToString::to_string).collect();
-    assert!(all.is_empty(), "seed {seed}: {}\n{}", all.join("\n"), outcome.weather);
+    assert!(all.is_empty(), "seed {seed}: {}\n{}", all.join("\n"), outcome.profile);
     outcome.digest
 }
 
@@ -106,409 +106,402 @@ fn same_seed_same_digest() {
     assert_ne!(check_bytes(1), check_bytes(2));
 }
 
-/// A change that waited for a lease was answered when its host began to lead again: its author went on believing what was before.
+/// A change that awaited a revocation must not be answered in a later term of the same host, or its originator keeps
+/// stale state.
 #[test]
 fn seed_13536946734088968045_is_answered_by_a_later_lead() {
     check_unoffered(13_536_946_734_088_968_045);
 }
 
-/// The lease of a new file was asked for before it was granted, and given back without what had been written.
+/// A new file's lease is revoked before its grant arrives. The client must flush before releasing it.
 #[test]
 fn seed_14182743802619482781_gives_back_a_lease_that_it_was_never_granted() {
     check_unoffered(14_182_743_802_619_482_781);
 }
 
-/// A listing began with what was listed ahead and went on at the shard, where a name had been exchanged: it had that name twice.
+/// A listing must not combine a prefetched page with later pages from the shard: an exchanged name would appear twice.
 #[test]
 fn seed_3988463904968792783_lists_a_name_as_it_was_and_as_it_is() {
     check_unoffered(3_988_463_904_968_792_783);
 }
 
-/// A name that a create had only found was believed of a directory as it was before that name: it could be looked up and was not listed.
+/// A name that a create only found must not be cached under an older version of its directory, whose listing lacks it.
 #[test]
 fn seed_1759623295361201846_believes_a_name_that_its_listing_lacks() {
     check_unoffered(1_759_623_295_361_201_846);
 }
 
-/// The answer to a batch overtook that to an introduction, which did not know yet what the batch made: the node took its leases for lost.
+/// A batch's reply overtakes a registration's reply, which does not know the batch's inodes. Their leases are not lost.
 #[test]
 fn seed_290593233081317481_is_introduced_before_its_batch_is_made() {
     check_unoffered(290_593_233_081_317_481);
 }
 
-/// Two names were made in a delegated directory by its shard at once, and the mirror kept the attributes of the answer that came last.
+/// Two fallback creates in a delegated directory are answered out of order. The newer attributes must win.
 #[test]
 fn seed_4270411885731497031_follows_two_detours_out_of_order() {
     check_unoffered(4_270_411_885_731_497_031);
 }
 
-/// A step that found something held answered `Busy`, which the source's host took for 'not done yet': asked for ever.
+/// A step's `Busy` reply for a locked name must not be taken for "not done yet" and retried forever.
 #[test]
 fn seed_1_asks_a_step_for_ever() {
     check_names(1);
 }
 
-/// Attributes in a late answer did not count, though the directory was believed again: the client's own change was missed.
+/// Attributes in a late reply must count once the directory is cached again, or the client misses its own change.
 #[test]
 fn seed_123_misses_a_change_of_its_own() {
     check_names(123);
 }
 
-/// A leader whose successor had crashed confirmed nothing any more, and led for ever.
+/// A leader whose transfer target crashed must not keep leading without confirmations.
 #[test]
 fn seed_184_hands_over_to_nobody() {
     check_names(184);
 }
 
-/// The late answer to a create made a client believe a name that others had removed since.
+/// A late reply to a create must not cache a name that others have since removed.
 #[test]
 fn seed_208_believes_a_late_answer() {
     check_names(208);
 }
 
-/// An introduction that came after a later one had its session's leases forgotten, which went on believing.
+/// A registration that arrives after a newer one must not drop leases that the session still uses.
 #[test]
 fn seed_324_introduces_itself_late() {
     check_names(324);
 }
 
-/// What a mutation had changed of what its own client believed was told with the first answer only, which was lost.
+/// A repeated reply must again report what the mutation changed in its own client's cache.
 #[test]
 fn seed_10142232301200837244_loses_the_word_of_its_own_change() {
     check_names(10_142_232_301_200_837_244);
 }
 
-/// A leader that had waited for a client in vain gave its lock to another, which gave it back: the client came, and had its lock
-/// as if nothing had been.
+/// A client that registers late must not reclaim a lock that another client took and released meanwhile.
 #[test]
 fn seed_2_comes_late_to_a_new_leader() {
     check_unsplit(2);
 }
 
-/// A client's own change was on its way to the shard when the directory was delegated to it: it came there later, and the mirror
-/// did not know.
+/// A directory must not be delegated while the client's own change to it is in flight, or the local tree misses it.
 #[test]
 fn seed_26_is_given_a_directory_in_which_a_change_is_on_its_way() {
     check_unsplit(26);
 }
 
-/// Who had removed a file in its own directory was told by the shard, which had not heard of that, that it is there.
+/// A client that removed a file locally must not ask the shard about it before the removal is sent.
 #[test]
 fn seed_51_asks_for_what_it_has_removed() {
     check_unsplit(51);
 }
 
-/// Who found a directory with a create that was not to fail was told its attributes without what somebody else, to whom it was
-/// delegated, had not said yet.
+/// A non-exclusive create that finds a directory delegated to another client must wait for that client's changes.
 #[test]
 fn seed_36_is_told_what_its_shard_has_not_heard_of() {
     check_unsplit(36);
 }
 
-/// What was lost with its delegation came to its shard when the directory was delegated again, and was carried out.
+/// A batch lost with its delegation must not be applied after the directory is delegated again.
 #[test]
 fn seed_22_loses_what_is_done_all_the_same() {
     check_unsplit(22);
 }
 
-/// Who had removed its own directory was given it by the shard, which had not heard of that, and made things in it.
+/// A client that removed its own directory must not accept a delegation of it from a shard that does not know yet.
 #[test]
 fn seed_1469_is_given_what_it_has_removed() {
     check_unsplit(1_469);
 }
 
-/// The answer that delegates a directory came after this client had made a name in it by its shard.
+/// A delegation's reply arrives after the client created a name in that directory through the shard.
 #[test]
 fn seed_1506_is_given_a_directory_as_it_was_before() {
     check_unsplit(1_506);
 }
 
-/// Who looked up the name of its own directory was told attributes that were older than what it had done in it.
+/// A lookup of the client's own delegated directory must not return attributes older than its local changes.
 #[test]
 fn seed_309_is_told_less_than_it_knows() {
     check_unsplit(309);
 }
 
-/// A clock that rounded down what it was asked to wait woke a client too early, for ever.
+/// A clock that rounds a delay down must not wake a client too early, forever.
 #[test]
 fn seed_15_is_woken_again_at_once() {
     check_unsplit(15);
 }
 
-/// Blocks of a drive could not be read when it was opened, and took along whatever was read with them.
+/// Unreadable blocks must not hide the blocks read with them when a drive is opened.
 #[test]
 fn seed_4990516481766835024_of_bytes_loses_what_is_beside_a_bad_block() {
     check_uncopied(4_990_516_481_766_835_024);
 }
 
-/// A call that had waited for a directory at a host that led, did not, and led again had it at once: nobody was known to have any.
+/// A call that waits for a directory across a loss and regain of leadership must not use the new, empty lease table.
 #[test]
 fn seed_1000769_claims_of_an_earlier_leader() {
     check_unsplit(1_000_769);
 }
 
-/// A host that had lost the lead went on waiting for a directory to be given back, and said 'not yet' to who asked it for ever.
+/// A former leader must stop waiting for a delegation's release, instead of answering "not yet" forever.
 #[test]
 fn seed_9000000000018_waits_where_nobody_leads() {
     check_unsplit(9_000_000_000_018);
 }
 
-/// A rename of one of two names of one file does nothing, which its client did not know: it believed that the first is gone.
+/// Renaming one link of a file onto another does nothing, so the client must not cache the source as gone.
 #[test]
 fn seed_9000000000197_renames_a_file_to_itself() {
     check_unsplit(9_000_000_000_197);
 }
 
-/// An answer that was given again told the attributes of when it was given first.
+/// A repeated reply must not carry the attributes from the time of the first.
 #[test]
 fn seed_9000000000606_is_answered_again() {
     check_unsplit(9_000_000_000_606);
 }
 
-/// A part of a log was answered late: what it had made was not claimed of a leader meanwhile, and what was done there was lost.
+/// Inodes created by a batch whose reply is late must be reclaimed from a new leader, or work on them is lost.
 #[test]
 fn seed_50000227_makes_what_it_does_not_claim() {
     check_unsplit(50_000_227);
 }
 
-/// A leader took a file from its writer that it had only asked for it, with an introduction whose answer was lost; the writer
-/// told the next leader that its lease was good, and somebody else had one by then.
+/// A registration whose reply was lost cost a writer its revoked lease. It must not reclaim that lease from the next
+/// leader, since another client has one by then.
 #[test]
 fn seed_1376043845745215586_introduces_itself_and_hears_nothing() {
     check_unsplit(1_376_043_845_745_215_586);
 }
 
-/// The check of a shard by itself counted a name twice that was on its way from a directory to a part in the same shard.
+/// A shard's own check must not count twice a name that is moving to a partition on the same shard.
 #[test]
 fn seed_124_has_a_name_that_is_on_its_way() {
     check_unwritten(124);
 }
 
-/// Who removed a directory that was split, and whose name it did not know, went on believing what its parts were before.
+/// Removing a split directory must invalidate its partitions even if the client had not cached its name.
 #[test]
 fn seed_1022_believes_parts_of_what_it_has_removed() {
     check_unwritten(1_022);
 }
 
-/// The answer to an introduction that said that a lock is lost was lost itself, and the next one did not say it again.
+/// If the registration reply that reports a lost lock is itself lost, the next one must report it again.
 #[test]
 fn seed_10767_does_not_hear_that_its_lock_is_lost() {
     check_unwritten(10_767);
 }
 
-/// A part of a log came again whose answer was lost: what it had removed was leased to nobody any more, and it was refused.
+/// A resent batch whose reply was lost must not be refused because the inodes it removed are no longer leased.
 #[test]
 fn seed_100188_is_refused_what_is_done() {
     check_unwritten(100_188);
 }
 
-/// An `Open` was overtaken by its `Close`, and its file was kept when it had lost its name.
+/// An `Open` that is overtaken by its `Close` must not keep the file after its last name is removed.
 #[test]
 fn seed_100203_opens_what_it_has_closed() {
     check_unwritten(100_203);
 }
 
-/// A client was told that its lock is lost with the answer to its introduction, which did not come; when it introduced itself again the
-/// other had given the lock back.
+/// A lock loss must be reported again after a lost reply, even if the other client has released the lock by then.
 #[test]
 fn seed_77000005574_does_not_hear_that_its_lock_is_lost() {
     check_unsplit(77_000_005_574);
 }
 
-/// A client closed a file and opened it again; a copy of its message came after that, and the file vanished.
+/// A duplicate close that arrives after a reopen must not let the file vanish.
 #[test]
 fn seed_88000000472_closes_late_what_is_open_again() {
     check_unsplit(88_000_000_472);
 }
 
-/// What a client had given back before was taken for what it had been asked for since: its log was refused, though it was sure of
-/// its leases.
+/// An earlier release must not answer a later revocation, or the log of a client with valid leases is refused.
 #[test]
 fn seed_99000000551_has_given_it_back_before() {
     check_unsplit(99_000_000_551);
 }
 
-/// Who was interrupted while it waited for a weaker lock in the place of its own had it, and another one beside it.
+/// A program interrupted during a downgrade may already hold the weaker lock, beside another client's.
 #[test]
 fn seed_99000001375_has_a_weaker_lock_than_it_knows() {
     check_unsplit(99_000_001_375);
 }
 
-/// A client learned what a directory was before its own change when it had heard of the change already.
+/// A client must not cache a directory's state from before its own acknowledged change.
 #[test]
 fn seed_777000006151_learns_what_was_before_its_own_change() {
     check_unwritten(777_000_006_151);
 }
 
-/// Nobody led for a moment but a leader of before, and the replicas were compared although one was behind: the checker's fault.
+/// The checker must not compare replicas while only a stale leader exists and one replica lags.
 #[test]
 fn seed_666000001780_rests_while_nobody_leads() {
     check_unwritten(666_000_001_780);
 }
 
-/// A client gave a lease back to a host that did not lead, which said that it had taken that: the leader waited for it for ever.
+/// A host that is not the leader must not acknowledge a release, or the leader waits for it forever.
 #[test]
 fn seed_3639608430370612106_gives_back_to_whoever_does_not_want_it() {
     check_unwritten(3_639_608_430_370_612_106);
 }
 
-/// A client that had removed a directory by itself gave it back at once, and it was split before the removal came.
+/// A client must keep a locally removed directory's lease until the removal is sent, or a split can come first.
 #[test]
 fn seed_444000001228_removes_a_directory_that_is_split_meanwhile() {
     check_unwritten(444_000_001_228);
 }
 
-/// Who withdrew a wish after it had lost what it had before was given a weaker lock of that, which nobody gave back.
+/// Withdrawing a request after the previous lock was lost must not leave a weaker lock that is never released.
 #[test]
 fn seed_333000000845_has_a_lock_that_nobody_knows() {
     check_unwritten(333_000_000_845);
 }
 
-/// Who had given up its `flock` for another, waited for that, and was interrupted before its shard had heard of it, had it still.
+/// A `flock` given up for another must be released even if the wait is interrupted before the shard sees it.
 #[test]
 fn seed_111000003627_has_given_up_more_than_its_shard_knows() {
     check_unwritten(111_000_003_627);
 }
 
-/// A directory that a client had made by itself was split before the answer delegated it, and then delegated.
+/// A locally created directory must not be delegated if it was split before the reply.
 #[test]
 fn seed_222000004138_is_given_what_is_being_split() {
     check_unwritten(222_000_004_138);
 }
 
-/// Everything was taken to be at rest by the word of a leader that had just handed over.
+/// The checker must not declare quiescence on the word of a leader that has just handed over.
 #[test]
 fn seed_101979_rests_while_it_hands_over() {
     check_unwritten(101_979);
 }
 
-/// A lookup that was answered late, before its directory was delegated, took back a name that the client had made there since.
+/// A late lookup reply from before a delegation must not hide a name that the client has created since.
 #[test]
 fn seed_15116377924486407766_believes_an_answer_from_before_it_went_on_by_itself() {
     check_unwritten(15_116_377_924_486_407_766);
 }
 
-/// A check of all shards while a directory was being split missed parts that the directory had got since it was examined, and took names
-/// for misplaced that had moved to one.
+/// `fsck` during a split must not miss partitions added since the scan, or report moved names as misplaced.
 #[test]
 fn seed_71_is_checked_while_a_directory_is_being_split() {
     check_unwritten(71);
 }
 
-/// A check judged a directory by parts that it had not looked at again, and missed them.
+/// `fsck` must not judge a directory by partitions that it has not looked at again.
 #[test]
 fn seed_5434_is_checked_while_a_part_changes() {
     check_unwritten(5_434);
 }
 
-/// A check was done before the first leader had made the root, and missed it.
+/// `fsck` must not report the root missing before the first leader has created it.
 #[test]
 fn seed_4921923112258356650_is_checked_before_there_is_anything() {
     check_unwritten(4_921_923_112_258_356_650);
 }
 
-/// A client asked twice for a file to be made and opened, and had closed it when that came the second time: it counted as open for ever.
+/// A duplicate create-and-open that arrives after the close must not leave the file open forever.
 #[test]
 fn seed_50986_makes_a_file_once_more_that_is_closed() {
     check_unwritten(50_986);
 }
 
-/// What was written to a file that was being made was thrown away: its shard, which had not heard of the file, let its client keep no
-/// lease of it.
+/// Writes to a file whose create is still in flight must survive a registration that does not know the file.
 #[test]
 fn seed_5_writes_to_a_file_that_is_being_made() {
     check_unoffered(5);
 }
 
-/// A client went on in a directory that it had made, and its shard, which gave no more leases, refused what it did there.
+/// A shard that has no leases left must still accept a client's work in a directory that the client created.
 #[test]
 fn seed_11096_goes_on_in_a_directory_of_which_it_has_no_lease() {
     check_unoffered(11_096);
 }
 
-/// A new leader took a file for open that an entry of the leader before had opened: its client had closed it since.
+/// A new leader must not count a file as open because of an earlier leader's entry; it may be closed by now.
 #[test]
 fn seed_21928_has_closed_what_an_earlier_leader_opened() {
     check_unoffered(21_928);
 }
 
-/// A host slept with an introduction, woke, led, and took that for what the client had to say: others were let at what it had got since.
+/// A host that slept with an old registration must not treat it as current when it wakes and leads.
 #[test]
 fn seed_31281_introduced_itself_long_ago() {
     check_unoffered(31_281);
 }
 
-/// A directory was moved while another client had it delegated: its `ctime` changed before that client was asked for it.
+/// Moving a directory that is delegated to another client must not change its `ctime` before the revocation.
 #[test]
 fn seed_771163_moves_a_directory_that_is_delegated() {
     check_unoffered(771_163);
 }
 
-/// Somebody removed a directory by its name, which was made while that was on its way: the shard had looked for it before that, and delegated it
-/// after it. What was made there was lost.
+/// A directory that is created while its removal is in flight must not be delegated, or the work in it is lost.
 #[test]
 fn seed_600313_removes_a_directory_that_is_being_made() {
     check_unoffered(600_313);
 }
 
-/// Two parts of a file shared a stripe; the first was packed elsewhere, and slots moved before the second was committed: nothing was left of
-/// it but by the word of drives that had erased it.
+/// Two parts of a file share a stripe. The first is rewritten and slots move before the second is committed, so its
+/// receipts name drives that have erased the chunks.
 #[test]
 fn seed_5053_of_bytes_names_what_is_garbage() {
     check_sound(5_053);
 }
 
-/// Balance gave a slot to a drive that had no room for its chunks, and there it waited for ever, next to an empty drive.
+/// A slot that balancing gave to a full drive must move on, not wait forever beside an empty drive.
 #[test]
 fn seed_888000342_of_bytes_moves_to_a_drive_that_is_full() {
     check_unbuffered(888_000_342);
 }
 
-/// Files were larger than all drives together, and who wrote them waited for room for ever.
+/// The profile must not make files larger than all drives together, since writers wait for space forever.
 #[test]
 fn seed_12453371022621641459_of_bytes_has_room_for_all_files() {
     check_sound(12_453_371_022_621_641_459);
 }
 
-/// A host began to pack when everything was taken to be at rest, and its session had ended: the simulated world's fault.
+/// A simulated host must not start defragmenting after quiescence, when its session has ended.
 #[test]
 fn seed_274_of_bytes_packs_when_all_is_at_rest() {
     check_sound(274);
 }
 
-/// Replicas of a shard kept its members with its state in the order of a set, which was not the same on all.
+/// Replicas must store a shard's members in the same order.
 #[test]
 fn seed_10_of_bytes_keeps_members_in_one_order() {
     check_unshared(10);
 }
 
-/// A host ended two sessions at one moment, by two mutations with one name: the second session was there for ever, and had stripes.
+/// Two sessions ended at the same instant need distinct mutation ids, or the second keeps its stripes forever.
 #[test]
 fn seed_22_of_bytes_ends_two_sessions_at_once() {
     check_unshared(22);
 }
 
-/// A leader's sign of life came when the replica had been erased, and spoke of entries that were gone: the host panicked.
+/// A leader's heartbeat that refers to the entries of an erased replica must not panic the host.
 #[test]
 fn seed_5122_of_bytes_hears_of_what_it_has_erased() {
     check_unshared(5_122);
 }
 
-/// What programs wrote in vain to full drives kept them full for half a minute each time: all tried again, and none ever had room.
+/// Failed writes to full drives must be freed at once, or retries keep the drives full forever.
 #[test]
 fn seed_12949875092365628080_of_bytes_has_room_again() {
     check_unshared(12_949_875_092_365_628_080);
 }
 
-/// A slot came to the drive that the other one of its group was still leaving, and was erased where it had been: that drive, which lost
-/// writes, had the only two chunks of a stripe.
+/// A slot moves to a drive that another slot of its group is still leaving. Its old chunks must be kept, or that drive
+/// alone holds two chunks of a stripe.
 #[test]
 fn seed_11421511882452862782_of_bytes_leaves_both_chunks_to_one_drive() {
     check_whole(11_421_511_882_452_862_782);
 }
 
-/// The only host's store stood still for minutes. Programs that asked again and again kept a client of the simulator from renewing its session,
-/// which real ones do apart from everything else: it was ended, and they waited for ever.
+/// The only host's store stalls for minutes. The model must renew its session independently of retrying programs, as
+/// the real client does.
 #[test]
 fn seed_1764235886157989264_of_bytes_keeps_its_session_while_no_shard_answers() {
     check_whole(1_764_235_886_157_989_264);

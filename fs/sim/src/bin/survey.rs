@@ -41,7 +41,7 @@ fn main() -> ExitCode {
                 }
                 if let Some(violation) = outcome.violations.first() {
                     found += 1;
-                    println!("seed {seed}: {} in all: {violation}\n    {}", outcome.violations.len(), outcome.weather);
+                    println!("seed {seed}: {} in all: {violation}\n    {}", outcome.violations.len(), outcome.profile);
                 }
             }
             Err(_) => {

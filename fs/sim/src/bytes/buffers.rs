@@ -12,7 +12,7 @@ use futures::lock::Mutex;
 
 use super::programs::{Program, Put, TIMEOUT_NS};
 use super::world::MS;
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 
 /// Data that has been dirty for this long is flushed in the background.
 const DIRTY_AGE_NS: u64 = 5_000 * MS;
@@ -66,10 +66,10 @@ impl Program {
     pub async fn write_behind(&self) {
         let ((ino, _), range) = (self.own_file(), self.range());
         let data = self.new_bytes(range.len);
-        let stored = || self.world().book.borrow().files.get(&ino).cloned().unwrap_or_default();
+        let stored = || self.world().oracle.borrow().files.get(&ino).cloned().unwrap_or_default();
         let file = self.unsent.borrow_mut().entry(ino).or_insert_with(|| Rc::new(Unsent::of(stored()))).clone();
         file.write(range.offset, data);
-        if self.dice(4) == 0 {
+        if self.random_below(4) == 0 {
             self.flush(ino).await;
         }
     }
@@ -77,7 +77,7 @@ impl Program {
     /// Flushes old dirty data periodically until faults stop.
     pub async fn write_back_old(self: Rc<Self>) {
         while !self.world().calm.get() {
-            let after = self.dice(DIRTY_AGE_NS);
+            let after = self.random_below(DIRTY_AGE_NS);
             self.world().tasks.sleep(after).await;
             self.sync_all().await;
         }
@@ -108,9 +108,9 @@ impl Program {
     /// Checks and forgets a file whose writes are all committed.
     fn settled(&self, ino: InodeId, file: &Unsent) {
         self.unsent.borrow_mut().remove(&ino);
-        let (book, content) = (self.world().book.borrow(), file.content.borrow());
-        let stored = book.files.get(&ino).is_none_or(|stored| *stored == *content);
-        drop(book);
+        let (oracle, content) = (self.world().oracle.borrow(), file.content.borrow());
+        let stored = oracle.files.get(&ino).is_none_or(|stored| *stored == *content);
+        drop(oracle);
         if !stored {
             self.violated(format!("{ino} was written back and is something else than its writer has written"));
         }
@@ -127,7 +127,7 @@ impl Program {
         file.flushing.take();
         if !written {
             let mut dirty = file.dirty.borrow_mut();
-            if self.world().sabotage == Some(Sabotage::OldBytesWin) {
+            if self.world().bug == Some(InjectedBug::OldBytesWin) {
                 taken.pieces().for_each(|(at, piece)| dirty.write(at, piece.clone()));
             } else {
                 dirty.give_back(taken);
@@ -148,7 +148,7 @@ impl Program {
                     }
                     Packed::Stripe(runs) => runs,
                 };
-                let late = !self.world().calm.get() && self.dice(LATE) == 0;
+                let late = !self.world().calm.get() && self.random_below(LATE) == 0;
                 let put = if late { self.wait_in_vain().await } else { self.put(ino.shard(), runs).await };
                 let Some(Put { stripe, extents: named, receipts: proof }) = put else {
                     self.mutate(ino.shard(), MutateOp::GiveUpStripes { stripes, settled: false }).await;
@@ -175,7 +175,7 @@ impl Program {
 
     /// Simulates a stripe write that times out while the application keeps writing.
     async fn wait_in_vain<T>(&self) -> Option<T> {
-        let nanos = self.dice(TIMEOUT_NS / 10);
+        let nanos = self.random_below(TIMEOUT_NS / 10);
         self.world().tasks.sleep(nanos).await;
         None
     }

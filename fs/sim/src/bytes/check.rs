@@ -76,20 +76,20 @@ pub(super) fn unrest(world: &World) -> Option<String> {
     }
     // Every host must have completed a clean scrub since the faults stopped.
     map.hosts.iter().filter_map(|entry| world.host(entry.id)).find_map(|host| match &*host.scrubs.borrow() {
-        (0 | 1, _) if world.weather.scrubs => Some(format!("{} has not gone through its drives", host.id)),
+        (0 | 1, _) if world.profile.scrubs => Some(format!("{} has not gone through its drives", host.id)),
         (_, found) => found.first().map(|found| format!("{}: {found}", host.id)),
     })
 }
 
 /// Runs `fsck` repeatedly during the workload; it must find nothing.
 pub(super) async fn inspect(world: Rc<World>) {
-    let mut inspector = Inspector::new(FS, world.weather.shards, world.weather.active_ns);
+    let mut inspector = Inspector::new(FS, world.profile.shards, world.profile.active_ns);
     while !world.calm.get() {
         world.tasks.sleep(inspector.pause()).await;
         let found = inspector.ask(|id, question, pages| {
             world.look(id, |leader, shard, _| Some(pages.answer(leader?, shard, FS, question))).flatten()
         });
-        found.into_iter().for_each(|found| world.book.borrow_mut().violated(Rule::FsckClean, found));
+        found.into_iter().for_each(|found| world.oracle.borrow_mut().violated(Rule::FsckClean, found));
     }
 }
 
@@ -98,7 +98,7 @@ pub(super) async fn at_rest(world: &World, reader: &Program) {
     for shard in world.shard_ids() {
         let found = world.look(shard, |_, shard, _| shard.fsck().expect("the store works"));
         if let Some(found) = found.filter(|found| !found.is_empty()) {
-            world.book.borrow_mut().violated(Rule::FsckClean, format!("{shard}: {found:?}"));
+            world.oracle.borrow_mut().violated(Rule::FsckClean, format!("{shard}: {found:?}"));
         }
     }
     world.check_replicas();
@@ -109,26 +109,26 @@ pub(super) async fn at_rest(world: &World, reader: &Program) {
         let mut live_bytes = 0;
         for key in keys {
             let written =
-                world.book.borrow().stripes.get(&key.0).map(|written| written.chunks[usize::from(key.1)].clone());
+                world.oracle.borrow().stripes.get(&key.0).map(|written| written.chunks[usize::from(key.1)].clone());
             let bytes = written.as_ref().map_or(BLOCK, |chunk| chunk.len()) as u32;
             live_bytes += u64::from(bytes);
             let found = open.get(key, Wanted::all_of(bytes)).await.map(|(payload, _)| payload).ok();
             if found != written {
                 let detail = format!("{drive} has something else for {key:?} than was written");
-                world.book.borrow_mut().violated(Rule::RedundancyWhole, detail);
+                world.oracle.borrow_mut().violated(Rule::RedundancyWhole, detail);
             }
         }
         let counted = open.stats().live_bytes;
         if counted != live_bytes {
             let detail = format!("{drive} counts {counted} bytes and has {live_bytes}");
-            world.book.borrow_mut().violated(Rule::SpaceCounted, detail);
+            world.oracle.borrow_mut().violated(Rule::SpaceCounted, detail);
         }
     }
     let files: Vec<(InodeId, u64)> =
-        world.book.borrow().files.iter().map(|(ino, bytes)| (*ino, bytes.len() as u64)).collect();
+        world.oracle.borrow().files.iter().map(|(ino, bytes)| (*ino, bytes.len() as u64)).collect();
     for (ino, size) in files {
         if let Err(reason) = reader.read(ino, ByteRange::new(0, size), PATIENCE_NS).await {
-            world.book.borrow_mut().violated(Rule::BytesRight, format!("{ino} cannot be read: {reason}"));
+            world.oracle.borrow_mut().violated(Rule::BytesRight, format!("{ino} cannot be read: {reason}"));
         }
     }
 }

@@ -115,9 +115,9 @@ impl Contact {
         let must = self.session.0 % 2 == 1;
         let (fs, session, cred, op) = (FS, self.session, Cred::ROOT, ReadOp::Extents { ino, range, must });
         let was = move |world: &World, reply: &MetaReply| {
-            let (book, is_told) = (world.book.borrow(), matches!(reply, MetaReply::Extents { .. }));
+            let (oracle, is_told) = (world.oracle.borrow(), matches!(reply, MetaReply::Extents { .. }));
             let version = if let MetaReply::Extents { attr, .. } = reply { attr.version } else { 0 };
-            (book.files.contains_key(&ino), is_told.then(|| book.file_at(ino, version)).flatten())
+            (oracle.files.contains_key(&ino), is_told.then(|| oracle.file_at(ino, version)).flatten())
         };
         match self.ask(ino.shard(), MetaCall::Read { fs, session, cred, op }, was).await {
             Some((MetaReply::Extents { attr, extents, covered_to, .. }, (true, Some(file)))) => {

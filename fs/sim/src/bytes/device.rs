@@ -6,7 +6,7 @@ use bytes::Bytes;
 use forebay_drive::{BLOCK, IndexRow, Layout, Need, Record, Recovered, Scan};
 use forebay_types::Uuid;
 
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 /// A power failure tears writes at multiples of this size.
 const SECTOR: usize = 512;
@@ -102,20 +102,20 @@ impl Device {
     }
 
     /// Silently drops or misdirects a write in flight.
-    pub fn lead_astray(&mut self, number: u64, dice: &mut Dice) {
+    pub fn lead_astray(&mut self, number: u64, rng: &mut Rng) {
         self.damaged = true;
         let segment_blocks = u64::from(self.layout.segment_bytes) / BLOCK as u64;
         let starts_record = |block: &Bytes| Record::decode(block).is_ok();
         let records: Vec<u64> =
             self.medium.iter().filter(|(_, block)| starts_record(block)).map(|(number, _)| *number).collect();
         let Some(write) = self.flying.get_mut(&number) else { return };
-        let segment = dice.below(u64::from(self.layout.segments));
-        match dice.below(10) {
+        let segment = rng.below(u64::from(self.layout.segments));
+        match rng.below(10) {
             0..=3 => write.bytes = Bytes::new(),
             4 => write.first = segment * segment_blocks,
-            5 => write.first = segment * segment_blocks + dice.below(segment_blocks),
+            5 => write.first = segment * segment_blocks + rng.below(segment_blocks),
             // Overwrite another record, which can leave all its blocks with valid checksums.
-            _ if !records.is_empty() => write.first = *dice.pick(&records),
+            _ if !records.is_empty() => write.first = *rng.pick(&records),
             _ => {}
         }
     }
@@ -162,13 +162,13 @@ impl Device {
     }
 
     /// Simulates a power failure, which keeps any prefix of each unflushed write and ends a hang.
-    pub fn lose_power(&mut self, dice: &mut Dice) {
+    pub fn lose_power(&mut self, rng: &mut Rng) {
         self.stuck_until = 0;
         let flying = std::mem::take(&mut self.flying).into_values();
         for write in std::mem::take(&mut self.cached).into_iter().chain(flying) {
-            let kept = match dice.below(4) {
+            let kept = match rng.below(4) {
                 0 => 0,
-                1 => dice.below((write.bytes.len() / SECTOR) as u64 + 1) as usize * SECTOR,
+                1 => rng.below((write.bytes.len() / SECTOR) as u64 + 1) as usize * SECTOR,
                 _ => usize::MAX,
             };
             self.keep(&write, kept);
@@ -179,13 +179,13 @@ impl Device {
     /// Drops the newest index rows, the oldest or a random subset. Uses its own generator, so that the rest of a seed's
     /// run is unaffected.
     fn lose_rows(&mut self) {
-        let mut dice = Dice::new(u128::from_be_bytes(self.uuid.0) as u64 ^ (u64::from(self.starts) << 32));
-        let some = dice.below(self.rows.len() as u64 + 1) as usize;
-        match dice.below(4) {
+        let mut rng = Rng::new(u128::from_be_bytes(self.uuid.0) as u64 ^ (u64::from(self.starts) << 32));
+        let some = rng.below(self.rows.len() as u64 + 1) as usize;
+        match rng.below(4) {
             0 => {}
             1 => self.rows.truncate(some),
             2 => drop(self.rows.drain(..some)),
-            _ => self.rows.retain(|_| dice.chance(500)),
+            _ => self.rows.retain(|_| rng.chance(500)),
         }
     }
 
@@ -194,11 +194,11 @@ impl Device {
     }
 
     /// Flips a bit in a block of the medium.
-    pub fn rot(&mut self, segment: u32, offset: u32, dice: &mut Dice) {
+    pub fn rot(&mut self, segment: u32, offset: u32, rng: &mut Rng) {
         let number = self.block(segment, offset);
         // If the block is still in the cache, the flush overwrites the damage.
         let mut block = self.medium.get(&number).map_or_else(|| vec![0; BLOCK], |old| old.to_vec());
-        block[dice.below(BLOCK as u64) as usize] ^= 1 << dice.below(8);
+        block[rng.below(BLOCK as u64) as usize] ^= 1 << rng.below(8);
         self.medium.insert(number, block.into());
         self.damaged = true;
     }

@@ -17,7 +17,7 @@ use futures::channel::oneshot::{self, Sender};
 use super::device::Device;
 use super::tasks::Life;
 use super::world::{MS, World};
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 
 /// A drive is closed if an I/O takes longer than this; equal to `IO_DEADLINE` in `storage`.
 pub(super) const IO_DEADLINE_NS: u64 = 30_000 * MS;
@@ -153,8 +153,8 @@ impl Drive {
 
     fn may_go_astray(&self, number: u64) {
         let (mut device, world) = (self.device.borrow_mut(), &self.world);
-        if device.astray > 0 && !world.calm.get() && world.dice.borrow_mut().chance(device.astray) {
-            device.lead_astray(number, &mut world.dice.borrow_mut());
+        if device.astray > 0 && !world.calm.get() && world.rng.borrow_mut().chance(device.astray) {
+            device.lead_astray(number, &mut world.rng.borrow_mut());
         }
     }
 
@@ -251,8 +251,8 @@ impl Drive {
         let payload = read(offset + (1 + wanted.blocks.start) * BLOCK as u32, wanted.blocks.len());
         let result = match (head, payload) {
             (Some(head), Some(payload)) => {
-                let crcs = match self.world.sabotage {
-                    Some(Sabotage::UncheckedRecords) => found_there(&wanted, &head, &payload).ok_or(0),
+                let crcs = match self.world.bug {
+                    Some(InjectedBug::UncheckedRecords) => found_there(&wanted, &head, &payload).ok_or(0),
                     _ => wanted.verify(key, reading.sequence, &head, &payload),
                 };
                 crcs.map(|crcs| (payload, crcs)).map_err(|block| ChunkError::Corrupt {

@@ -20,7 +20,7 @@ use super::drive::{Blocks, Drive};
 use super::rebuild::SlotKey;
 use super::tasks::Life;
 use super::world::{MS, World};
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 use crate::net::Node;
 
 const BEAT_NS: u64 = 500 * MS;
@@ -102,7 +102,7 @@ impl Host {
         self.open_drives();
         let tasks = &self.world.tasks;
         tasks.spawn(self.life, self.clone().beat());
-        if self.world.weather.compares {
+        if self.world.profile.compares {
             tasks.spawn(self.life, self.clone().ask_others());
         }
         tasks.spawn(self.life, self.clone().reconcile());
@@ -197,7 +197,7 @@ impl Host {
         self.untold.borrow_mut().remove(&(drive, key));
         // The drive skips a put of a chunk that it has indexed, but that copy may be silently damaged.
         if slot.drive.has(key, &crcs) {
-            self.world.book.borrow_mut().keeps(drive, key);
+            self.world.oracle.borrow_mut().keeps(drive, key);
         }
         Ok(self.world.receipt_key.seal_receipt(drive, stripe, index, bytes))
     }
@@ -230,7 +230,7 @@ impl Host {
     pub async fn delete(self: Rc<Self>, drive: DriveId, keys: Vec<ChunkKey>) -> bool {
         let Ok(slot) = self.slot(drive) else { return false };
         // The erasure counts even if the reply is lost.
-        self.world.book.borrow_mut().erases(drive, &keys);
+        self.world.oracle.borrow_mut().erases(drive, &keys);
         slot.drive.delete(keys).await.is_ok()
     }
 
@@ -264,7 +264,7 @@ impl Host {
                 self.lacking.borrow().iter().filter(|(id, _)| led.contains(id)).map(|(id, n)| (*id, *n)).collect();
             let known = self.map().epoch;
             let second = self.world.tasks.now() / SECOND_NS;
-            let flushes = self.world.replicas().filter(|_| self.world.weather.compares);
+            let flushes = self.world.replicas().filter(|_| self.world.profile.compares);
             let beat = Heartbeat {
                 host: self.id,
                 epoch: known,
@@ -429,8 +429,8 @@ impl Host {
             if !ask && done.as_ref().is_some_and(|done| done.epoch == known.epoch) {
                 continue;
             }
-            let map = match self.world.sabotage {
-                Some(Sabotage::ErasesByOldMaps) => stored.clone(),
+            let map = match self.world.bug {
+                Some(InjectedBug::ErasesByOldMaps) => stored.clone(),
                 _ => match self.world.ask_group(Node::Host(self.id), ClusterRequest::CurrentMap).await {
                     Some(ClusterReply::Map(Some(map))) => Rc::new(*map),
                     _ => continue,
@@ -460,10 +460,10 @@ impl Host {
             let (stale, kept): (Vec<ChunkKey>, Vec<ChunkKey>) = chunks.iter().partition(stale);
             if !stale.is_empty() {
                 let _alone = self.enter_alone(&slot).await;
-                if slot.gate.seen.get() > map.epoch.0 && self.world.sabotage != Some(Sabotage::ErasesByOldMaps) {
+                if slot.gate.seen.get() > map.epoch.0 && self.world.bug != Some(InjectedBug::ErasesByOldMaps) {
                     complete = false;
                 } else {
-                    self.world.book.borrow_mut().erases(drive, &stale);
+                    self.world.oracle.borrow_mut().erases(drive, &stale);
                     complete &= slot.drive.delete(stale).await.is_ok();
                 }
             }
@@ -496,7 +496,7 @@ impl Host {
             };
             chunks.retain(|(stripe, _)| gone.contains(stripe));
             if !chunks.is_empty() {
-                self.world.book.borrow_mut().erases(slot.drive.id, &chunks);
+                self.world.oracle.borrow_mut().erases(slot.drive.id, &chunks);
                 complete &= slot.drive.delete(chunks).await.is_ok();
             }
         }
@@ -505,7 +505,7 @@ impl Host {
 
     /// Scrubs the host's drives repeatedly.
     async fn scrub(self: Rc<Self>) {
-        if !self.world.weather.scrubs {
+        if !self.world.profile.scrubs {
             return;
         }
         loop {

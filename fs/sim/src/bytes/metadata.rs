@@ -39,7 +39,7 @@ pub(super) fn not_served(shard: ShardId) -> MetaReply {
 
 impl World {
     pub fn shard_ids(&self) -> impl Iterator<Item = ShardId> + use<> {
-        (0..self.weather.shards).map(ShardId)
+        (0..self.profile.shards).map(ShardId)
     }
 
     /// Returns a shard's leader, if it has one.
@@ -145,10 +145,10 @@ impl World {
 
     /// Updates the oracle when the first replica applies an entry.
     pub fn hear(&self, news: News) {
-        let mut book = self.book.borrow_mut();
+        let mut oracle = self.oracle.borrow_mut();
         match news {
-            News::CarriedOut(done) => book.carried_out(&done, self.tasks.now()),
-            News::Erased(stripes) => stripes.into_iter().for_each(|stripe| book.forget(stripe)),
+            News::CarriedOut(done) => oracle.carried_out(&done, self.tasks.now()),
+            News::Erased(stripes) => stripes.into_iter().for_each(|stripe| oracle.forget(stripe)),
             News::Map(map) => *self.newest_map.borrow_mut() = *map,
         }
     }

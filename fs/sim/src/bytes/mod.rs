@@ -12,7 +12,6 @@
 //! shared copy per shard ([`shards`]). Each production task is also a task here ([`tasks`]), so the models read like
 //! the code that they stand for.
 
-mod book;
 mod boundaries;
 mod buffers;
 mod check;
@@ -21,17 +20,18 @@ mod device;
 mod drive;
 mod group;
 mod host;
+mod injector;
 mod metadata;
-mod mishaps;
 mod near;
+mod oracle;
 mod packer;
+mod profile;
 mod programs;
 mod rebuild;
 mod replicas;
 mod shards;
 mod stripes;
 mod tasks;
-mod weather;
 mod world;
 
 use std::cell::RefCell;
@@ -43,11 +43,11 @@ use forebay_wire::meta::{MetaReply, MutateOp};
 use futures::FutureExt;
 
 use crate::check::Rule;
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 use crate::world::Outcome;
 pub use boundaries::Victims;
+use profile::Reach;
 use programs::Program;
-use weather::Reach;
 use world::{MS, World};
 
 /// Time limit for reaching quiescence, and the interval between checks.
@@ -66,7 +66,7 @@ async fn directories(world: Rc<World>) -> Vec<InodeId> {
         {
             found.push(ino);
         }
-        if found.len() == usize::from(world.weather.shards) {
+        if found.len() == usize::from(world.profile.shards) {
             break;
         }
     }
@@ -91,14 +91,14 @@ fn rest(world: &World, unrest: impl Fn() -> Option<String>) {
     let end = world.tasks.now() + REST_NS;
     while let Some(reason) = unrest() {
         let passed = world.tasks.run_until(world.tasks.now() + LOOK_NS);
-        let mut book = world.book.borrow_mut();
+        let mut oracle = world.oracle.borrow_mut();
         if let Err(reason) = passed {
-            return book.violated(Rule::ComesToRest, reason);
+            return oracle.violated(Rule::ComesToRest, reason);
         }
         if world.tasks.now() >= end {
-            return book.violated(Rule::ComesToRest, reason);
+            return oracle.violated(Rule::ComesToRest, reason);
         }
-        if !book.violations.is_empty() {
+        if !oracle.violations.is_empty() {
             return;
         }
     }
@@ -106,21 +106,21 @@ fn rest(world: &World, unrest: impl Fn() -> Option<String>) {
 
 /// Runs the data-path simulation for a seed with unreplicated shards, optionally with an injected bug.
 #[must_use]
-pub fn run_bytes(seed: u64, sabotage: Option<Sabotage>) -> Outcome {
-    run_in(World::new(seed, sabotage, Reach::Devices))
+pub fn run_bytes(seed: u64, bug: Option<InjectedBug>) -> Outcome {
+    run_in(World::new(seed, bug, Reach::Devices))
 }
 
 /// Like [`run_bytes`], but with shards replicated on the hosts as in production.
 #[must_use]
-pub fn run_whole(seed: u64, sabotage: Option<Sabotage>) -> Outcome {
-    run_in(World::new(seed, sabotage, Reach::Copies))
+pub fn run_whole(seed: u64, bug: Option<InjectedBug>) -> Outcome {
+    run_in(World::new(seed, bug, Reach::Copies))
 }
 
 /// A short [`run_whole`] whose only fault is a crash at the given effect boundary, counted from 0. Returns `None` if
 /// the run has fewer boundaries.
 #[must_use]
-pub fn run_crashed(seed: u64, boundary: u64, victims: Victims, sabotage: Option<Sabotage>) -> Option<Outcome> {
-    let world = World::brief(seed, (boundary, victims), sabotage);
+pub fn run_crashed(seed: u64, boundary: u64, victims: Victims, bug: Option<InjectedBug>) -> Option<Outcome> {
+    let world = World::brief(seed, (boundary, victims), bug);
     let outcome = run_in(world.clone());
     (world.boundaries.crash_after.get().is_none() || !outcome.violations.is_empty()).then_some(outcome)
 }
@@ -160,9 +160,9 @@ fn run_in(world: Rc<World>) -> Outcome {
     );
     let directories = begun.unwrap_or_default();
     world.tasks.spawn(tasks::Life::WORLD, check::inspect(world.clone()));
-    let crew = mishaps::Crew::begin(&world, directories.clone());
-    if let Err(reason) = world.tasks.run_until(world.weather.active_ns) {
-        world.book.borrow_mut().violated(Rule::ComesToRest, reason);
+    let crew = injector::Crew::begin(&world, directories.clone());
+    if let Err(reason) = world.tasks.run_until(world.profile.active_ns) {
+        world.oracle.borrow_mut().violated(Rule::ComesToRest, reason);
     }
     crew.calm(&world);
     rest(&world, || crew.is_busy().or_else(|| (world.packing.get() > 0).then(|| "files are being packed".into())));
@@ -171,12 +171,12 @@ fn run_in(world: Rc<World>) -> Outcome {
         &world,
         Box::pin(async move {
             for session in sessions {
-                mishaps::end_session(&all, session).await;
+                injector::end_session(&all, session).await;
             }
         }),
     );
     rest(&world, || check::unrest(&world));
-    if world.book.borrow().violations.is_empty() {
+    if world.oracle.borrow().violations.is_empty() {
         let reader = Program::new(&world, metadata::OUTSIDE, directories, Vec::new());
         reader.contact.begin(tasks::Life::WORLD);
         let looked = Rc::new(std::cell::Cell::new(false));
@@ -187,19 +187,19 @@ fn run_in(world: Rc<World>) -> Outcome {
         });
         rest(&world, || (!looked.get()).then(|| "files are still being read".into()));
     }
-    let book = world.book.borrow();
+    let oracle = world.oracle.borrow();
     let outcome = Outcome {
         digest: world.tasks.digest(),
-        operations: book.operations,
-        answered: book.answered,
+        operations: oracle.operations,
+        answered: oracle.answered,
         believed: 0,
         events: world.tasks.count.get(),
         virtual_ms: world.tasks.now() / MS,
         longest_ms: 0,
-        weather: format!("{:?}", world.weather),
-        violations: book.violations.clone(),
+        profile: format!("{:?}", world.profile),
+        violations: oracle.violations.clone(),
     };
-    drop(book);
+    drop(oracle);
     world.end();
     outcome
 }

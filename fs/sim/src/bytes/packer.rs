@@ -16,7 +16,7 @@ use super::host::Host;
 use super::metadata::AnyShard;
 use super::programs::{Program, Put, run};
 use super::world::{FS, MS, World};
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 use crate::net::Node;
 
 const INTERVAL_NS: u64 = 1_000 * MS;
@@ -42,7 +42,7 @@ impl Drop for AtWork {
 
 impl Host {
     pub(super) async fn pack(self: Rc<Self>) {
-        if !self.world.weather.packs {
+        if !self.world.profile.packs {
             return;
         }
         let packer = Program::new(&self.world, Node::Host(self.id), Vec::new(), Vec::new());
@@ -67,9 +67,10 @@ impl Host {
     async fn pack_shard(&self, shard: ShardId, packer: &Program) {
         let ragged = |shard: &AnyShard| shard.ragged(None, PAGE).expect("the store works").0;
         let Some(listed) = self.world.read_led(self.id, shard, ragged) else { return };
-        let any: Vec<InodeId> = self.world.book.borrow().files.keys().copied().filter(|i| i.shard() == shard).collect();
+        let any: Vec<InodeId> =
+            self.world.oracle.borrow().files.keys().copied().filter(|i| i.shard() == shard).collect();
         let mut files: BTreeSet<InodeId> = listed.into_iter().map(|file| file.ino).collect();
-        files.extend((!any.is_empty()).then(|| any[packer.dice(any.len() as u64) as usize]));
+        files.extend((!any.is_empty()).then(|| any[packer.random_below(any.len() as u64) as usize]));
         for ino in files {
             let Some((version, extents)) = packer.map_now(ino) else { continue };
             let mut now = Some(version);
@@ -90,7 +91,7 @@ impl Host {
             stripes.found
         };
         let Some(found) = self.world.read_led(self.id, shard, sparse) else { return };
-        let chosen: BTreeSet<StripeId> = found.into_keys().filter(|_| packer.dice(4) == 0).collect();
+        let chosen: BTreeSet<StripeId> = found.into_keys().filter(|_| packer.random_below(4) == 0).collect();
         let mut after = None;
         loop {
             let naming = |shard: &AnyShard| shard.naming(&chosen, after, PAGE).expect("the store works");
@@ -124,8 +125,8 @@ impl Program {
         let data = self.fetch(&part.expect, part.range).await.ok()?;
         let runs = vec![run(part.range, data.into())];
         let Put { stripe, extents: replace, receipts } = self.put(ino.shard(), runs).await?;
-        let expect = match self.world().sabotage {
-            Some(Sabotage::PacksWhatHasChanged) => {
+        let expect = match self.world().bug {
+            Some(InjectedBug::PacksWhatHasChanged) => {
                 self.map_now(ino)?.1.iter().filter_map(|extent| extent.clip(part.range)).collect()
             }
             _ => part.expect,

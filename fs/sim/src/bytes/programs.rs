@@ -25,8 +25,8 @@ use super::near::Near;
 use super::stripes::{Caller, ReadError};
 use super::world::{FS, MS, World};
 use crate::check::Rule;
-use crate::dice::Dice;
 use crate::net::Node;
+use crate::rng::Rng;
 
 /// Maximum number of files per program.
 pub(super) const FILES: usize = 4;
@@ -68,7 +68,7 @@ pub(super) struct Program {
 impl Program {
     /// Creates a program that takes over the given named files.
     pub fn new(world: &Rc<World>, node: Node, directories: Vec<InodeId>, files: Vec<(InodeId, Bytes)>) -> Rc<Self> {
-        let near = world.weather.keeps.then(|| Rc::new(Near::new()));
+        let near = world.profile.keeps.then(|| Rc::new(Near::new()));
         let session = SessionId(world.next_number());
         Rc::new(Self {
             session,
@@ -93,8 +93,8 @@ impl Program {
         &self.caller.world
     }
 
-    pub fn dice(&self, sides: u64) -> u64 {
-        self.world().dice.borrow_mut().below(sides)
+    pub fn random_below(&self, sides: u64) -> u64 {
+        self.world().rng.borrow_mut().below(sides)
     }
 
     fn map(&self) -> Rc<ClusterMap> {
@@ -102,7 +102,7 @@ impl Program {
     }
 
     async fn pause(&self) {
-        let nanos = MS + self.dice(PAUSE_NS);
+        let nanos = MS + self.random_below(PAUSE_NS);
         self.world().tasks.sleep(nanos).await;
     }
 
@@ -117,24 +117,24 @@ impl Program {
     /// Runs random operations until faults stop.
     pub async fn run(self: Rc<Self>) {
         while !self.world().calm.get() {
-            let think = self.dice(self.world().weather.think_ns);
+            let think = self.random_below(self.world().profile.think_ns);
             self.world().tasks.sleep(think).await;
-            self.world().book.borrow_mut().operations += 1;
+            self.world().oracle.borrow_mut().operations += 1;
             let count = self.files.borrow().len();
-            match self.dice(20) {
+            match self.random_below(20) {
                 0..=2 if count < FILES => self.create().await,
                 _ if count == 0 => self.create().await,
-                0..=8 if self.world().weather.buffers && self.dice(4) > 0 => self.write_behind().await,
+                0..=8 if self.world().profile.buffers && self.random_below(4) > 0 => self.write_behind().await,
                 0..=8 => self.write().await,
-                9 if self.world().weather.shares && self.dice(2) == 0 => self.write_together().await,
+                9 if self.world().profile.shares && self.random_below(2) == 0 => self.write_together().await,
                 9 => self.write_two().await,
                 10 => self.cut().await,
                 11 => self.remove().await,
-                12 | 13 if self.world().weather.copies => self.copy().await,
-                _ if self.world().weather.buffers && self.dice(2) == 0 => self.read_own().await,
+                12 | 13 if self.world().profile.copies => self.copy().await,
+                _ if self.world().profile.buffers && self.random_below(2) == 0 => self.read_own().await,
                 _ => self.read_any().await,
             }
-            self.world().book.borrow_mut().answered += 1;
+            self.world().oracle.borrow_mut().answered += 1;
         }
         while !self.unsent.borrow().is_empty() {
             self.sync_all().await;
@@ -150,7 +150,7 @@ impl Program {
         let mutation = Mutation { fs: FS, id, acknowledged_below, cred: Cred::ROOT, op };
         let reply = self.ask_until_answered(shard, mutation).await;
         self.under_way.borrow_mut().remove(&id.sequence);
-        self.world().book.borrow_mut().told(id);
+        self.world().oracle.borrow_mut().told(id);
         reply
     }
 
@@ -168,7 +168,7 @@ impl Program {
     }
 
     async fn create(&self) {
-        let parent = self.directories[self.dice(self.directories.len() as u64) as usize];
+        let parent = self.directories[self.random_below(self.directories.len() as u64) as usize];
         let name = Bytes::from(format!("f{}", self.world().next_number()));
         let (node, mode) = (NewNode::File, 0o600.into());
         let create =
@@ -180,21 +180,21 @@ impl Program {
     }
 
     pub fn violated(&self, detail: String) {
-        self.world().book.borrow_mut().violated(Rule::BytesRight, detail);
+        self.world().oracle.borrow_mut().violated(Rule::BytesRight, detail);
     }
 
     pub fn own_file(&self) -> (InodeId, Bytes) {
         let files = self.files.borrow();
-        files[self.dice(files.len() as u64) as usize].clone()
+        files[self.random_below(files.len() as u64) as usize].clone()
     }
 
     /// Generates unique data.
     pub fn new_bytes(&self, len: u64) -> Bytes {
-        let mut dice = self.world().dice.borrow_mut();
+        let mut rng = self.world().rng.borrow_mut();
         // Repeat each word if the data should be compressible.
-        let times = if self.world().weather.compresses { 16 } else { 1 };
-        let word = |dice: &mut Dice| std::iter::repeat_n(dice.next().to_le_bytes(), times).flatten();
-        let mut bytes: Vec<u8> = (0..len.div_ceil(8 * times as u64)).flat_map(|_| word(&mut dice)).collect();
+        let times = if self.world().profile.compresses { 16 } else { 1 };
+        let word = |rng: &mut Rng| std::iter::repeat_n(rng.next().to_le_bytes(), times).flatten();
+        let mut bytes: Vec<u8> = (0..len.div_ceil(8 * times as u64)).flat_map(|_| word(&mut rng)).collect();
         bytes.truncate(len as usize);
         bytes.into()
     }
@@ -207,7 +207,8 @@ impl Program {
         if let Some(at) = known {
             return Some(self.pool.borrow_mut().swap_remove(at));
         }
-        let (class, count) = (LifetimeClass::from_u8(self.dice(3) as u8).unwrap_or_default(), 1 + self.dice(8) as u32);
+        let (class, count) =
+            (LifetimeClass::from_u8(self.random_below(3) as u8).unwrap_or_default(), 1 + self.random_below(8) as u32);
         match self.mutate(shard, MutateOp::AllocateStripes { count, class }).await {
             MetaReply::Stripes { stripes, geometries } => {
                 self.pool.borrow_mut().extend(stripes.into_iter().zip(geometries));
@@ -225,10 +226,10 @@ impl Program {
     pub async fn put_all(&self, shard: ShardId, files: &[Vec<Run>]) -> Option<Put<Vec<Vec<Extent>>>> {
         for _ in 0..100 {
             let (stripe, geometry) = self.take(shard).await?;
-            let codec = self.world().weather.compresses.then_some(Codec::Lz4);
+            let codec = self.world().profile.compresses.then_some(Codec::Lz4);
             let Laid { layout, data, extents } = lay_out(stripe, geometry, files, codec).ok()?;
             let chunks = self.caller.chunks(layout, &data);
-            self.world().book.borrow_mut().write(stripe, layout, chunks.clone());
+            self.world().oracle.borrow_mut().write(stripe, layout, chunks.clone());
             let settled = match self.caller.write(&self.map(), stripe, geometry, &chunks).await {
                 Ok(receipts) => return Some(Put { stripe, extents, receipts }),
                 Err(settled) => settled,
@@ -255,10 +256,10 @@ impl Program {
 
     /// Picks a range to write, either unaligned or in whole blocks.
     pub fn range(&self) -> ByteRange {
-        let most = self.world().weather.chunk_blocks * limits::BLOCK_BYTES as u64 * 2;
-        let unit = if self.dice(2) == 0 { 1 } else { limits::BLOCK_BYTES as u64 };
-        let len = (1 + self.dice(most.min(self.world().weather.file_bytes / 2))).div_ceil(unit) * unit;
-        ByteRange::new(self.dice(self.world().weather.file_bytes - len) / unit * unit, len)
+        let most = self.world().profile.chunk_blocks * limits::BLOCK_BYTES as u64 * 2;
+        let unit = if self.random_below(2) == 0 { 1 } else { limits::BLOCK_BYTES as u64 };
+        let len = (1 + self.random_below(most.min(self.world().profile.file_bytes / 2))).div_ceil(unit) * unit;
+        ByteRange::new(self.random_below(self.world().profile.file_bytes - len) / unit * unit, len)
     }
 
     async fn write(&self) {
@@ -267,7 +268,7 @@ impl Program {
             return;
         }
         let data = self.new_bytes(range.len);
-        if range.len <= limits::INLINE_MAX as u64 && self.dice(4) == 0 {
+        if range.len <= limits::INLINE_MAX as u64 && self.random_below(4) == 0 {
             self.commit(ino, vec![Extent { range, location: Location::Inline(data) }], Vec::new()).await;
             return;
         }
@@ -303,8 +304,8 @@ impl Program {
                 // The stripe is no longer durable, or was freed because its first part was overwritten long ago.
                 return;
             }
-            if self.dice(4) == 0 {
-                let nanos = self.dice(40_000 * MS);
+            if self.random_below(4) == 0 {
+                let nanos = self.random_below(40_000 * MS);
                 self.world().tasks.sleep(nanos).await;
             }
         }
@@ -352,7 +353,7 @@ impl Program {
         let Some(range) = range.intersect(ByteRange::new(0, told.covered_to.min(told.file.len() as u64))) else {
             return;
         };
-        let offset = self.dice(self.world().weather.file_bytes - range.len);
+        let offset = self.random_below(self.world().profile.file_bytes - range.len);
         let shared = SharedBytes::of(&told.extents, range, (ino, offset), false);
         match self.mutate(ino.shard(), MutateOp::Share(shared)).await {
             // `Stale` means that the source was overwritten meanwhile.
@@ -362,7 +363,7 @@ impl Program {
     }
 
     async fn cut(&self) {
-        let ((ino, _), size) = (self.own_file(), self.dice(self.world().weather.file_bytes));
+        let ((ino, _), size) = (self.own_file(), self.random_below(self.world().profile.file_bytes));
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
         let cut = self.mutate(ino.shard(), MutateOp::SetAttr { ino, set });
         self.cut_after(ino, size, cut).await;
@@ -375,13 +376,13 @@ impl Program {
         let Some(parent) = parent else { return };
         self.drop_unsent(ino).await;
         // From here on, readers may find the file missing.
-        self.world().book.borrow_mut().files.remove(&ino);
+        self.world().oracle.borrow_mut().files.remove(&ino);
         self.mutate(parent.shard(), MutateOp::Unlink { parent, name }).await;
     }
 
     fn any_file(&self) -> Option<InodeId> {
-        let files: Vec<InodeId> = self.world().book.borrow().files.keys().copied().collect();
-        (!files.is_empty()).then(|| files[self.dice(files.len() as u64) as usize])
+        let files: Vec<InodeId> = self.world().oracle.borrow().files.keys().copied().collect();
+        (!files.is_empty()).then(|| files[self.random_below(files.len() as u64) as usize])
     }
 
     async fn read_any(&self) {
@@ -397,7 +398,7 @@ impl Program {
     pub async fn read(&self, ino: InodeId, range: ByteRange, timeout_ns: u64) -> Result<Option<Vec<u8>>, String> {
         let until = self.world().tasks.now() + timeout_ns;
         let mut failure = String::from("nobody says where its bytes are");
-        let (ended, mut believed) = (self.world().book.borrow().ended(ino), self.contact.believed_map(ino));
+        let (ended, mut believed) = (self.world().oracle.borrow().ended(ino), self.contact.believed_map(ino));
         while self.world().tasks.now() < until {
             let asked = match believed.take() {
                 Some(told) => Asked::Told(told),
@@ -407,7 +408,7 @@ impl Program {
                 Asked::Told(told) => {
                     if told.version < ended {
                         let detail = format!("{ino} is read at {} after its change to {ended} had ended", told.version);
-                        self.world().book.borrow_mut().violated(Rule::WritesSeen, detail);
+                        self.world().oracle.borrow_mut().violated(Rule::WritesSeen, detail);
                     }
                     let end = range.end().min(told.covered_to).min(told.file.len() as u64);
                     let range = ByteRange::between(range.offset.min(end), end);

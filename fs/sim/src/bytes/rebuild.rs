@@ -14,7 +14,7 @@ use super::host::Host;
 use super::metadata::AnyShard;
 use super::stripes::{Caller, Mend};
 use super::world::MS;
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 use crate::net::Node;
 
 pub(super) type SlotKey = (ShardId, PgId, u8, Epoch);
@@ -112,7 +112,7 @@ impl Host {
 
     /// Logs the slots' new drives in the shard, and returns whether they are logged.
     async fn tell_slots(&self, shard: ShardId, map: &ClusterMap) -> bool {
-        if self.world.sabotage == Some(Sabotage::UntoldSlots) {
+        if self.world.bug == Some(InjectedBug::UntoldSlots) {
             return true;
         }
         let moves: Vec<_> =

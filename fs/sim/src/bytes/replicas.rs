@@ -17,20 +17,20 @@ use forebay_wire::meta::MetaReply;
 use futures::channel::oneshot::{self, Sender};
 
 use super::metadata::{AnyShard, Metadata, not_served};
+use super::profile::FaultProfile;
 use super::shards::MapPlacement;
 use super::tasks::Life;
-use super::weather::Weather;
 use super::world::{MS, World};
 use crate::check::{self, Watch};
 use crate::clock::Clock;
-use crate::dice::Dice;
 use crate::disk::Disk;
 use crate::event::{Emit, Step};
-use crate::faults::{Faults, Sabotage};
+use crate::faults::{Faults, InjectedBug};
 use crate::history::History;
 use crate::host::{Host, Map};
 use crate::net::{Body, Node, Packet};
 use crate::registry::Registry;
+use crate::rng::Rng;
 
 /// The factor by which a slow host's metadata store is slower.
 const SLUGGISH: u64 = 40;
@@ -52,7 +52,7 @@ pub(super) struct Replicas {
     /// Local callers that await a reply, by host and call number.
     waiting: RefCell<BTreeMap<(HostId, u64), Sender<Body>>>,
     faults: Faults,
-    clocks: RefCell<Dice>,
+    clocks: RefCell<Rng>,
     lies: bool,
     turn: Cell<usize>,
 }
@@ -63,9 +63,9 @@ fn map_of(map: &ClusterMap) -> Map {
 
 impl Replicas {
     /// The replicas of a new cluster, whose hosts do not run yet.
-    pub fn new(map: &ClusterMap, weather: &Weather, seed: u64, sabotage: Option<Sabotage>) -> Self {
-        let mut dice = Dice::new(seed.rotate_left(48));
-        let faults = Faults { flush_ns: weather.flush_ns, ..Faults::drawn(&mut dice) };
+    pub fn new(map: &ClusterMap, profile: &FaultProfile, seed: u64, bug: Option<InjectedBug>) -> Self {
+        let mut rng = Rng::new(seed.rotate_left(48));
+        let faults = Faults { flush_ns: profile.flush_ns, ..Faults::drawn(&mut rng) };
         let state = State {
             hosts: BTreeMap::new(),
             watch: Watch::with_news(),
@@ -77,13 +77,13 @@ impl Replicas {
             state: RefCell::new(state),
             waiting: RefCell::default(),
             faults,
-            clocks: RefCell::new(dice),
-            lies: sabotage == Some(Sabotage::LyingDisks),
+            clocks: RefCell::new(rng),
+            lies: bug == Some(InjectedBug::LyingDisks),
             turn: Cell::new(0),
         };
         for host in map.hosts.iter().map(|host| host.id) {
             let mut metadata = Host::of_new_cluster(host, Disk::new(replicas.lies), replicas.clock(), map_of(map));
-            if weather.sluggish == host.0 {
+            if profile.sluggish == host.0 {
                 metadata.sluggish = SLUGGISH;
             }
             if map.shards[0].replicas.contains(&host) {
@@ -202,11 +202,11 @@ impl World {
             watch.now = self.tasks.now();
             let mut step = Step {
                 now: self.tasks.now(),
-                dice: &mut self.dice.borrow_mut(),
+                rng: &mut self.rng.borrow_mut(),
                 watch,
                 history,
                 faults: &replicas.faults,
-                sabotage: self.sabotage,
+                bug: self.bug,
                 placement: &MapPlacement { map: &map, turn: &replicas.turn },
                 ended: &registry.ended,
                 emits: &mut emits,
@@ -237,7 +237,7 @@ impl World {
             (watch.news.as_mut().map(std::mem::take), std::mem::take(&mut watch.violations))
         };
         news.into_iter().flatten().for_each(|news| self.hear(news));
-        self.book.borrow_mut().violations.extend(violations);
+        self.oracle.borrow_mut().violations.extend(violations);
     }
 
     /// Checks that quiescent replicas are equal and that every inode is reachable.
@@ -245,7 +245,7 @@ impl World {
         let Some(replicas) = self.replicas() else { return };
         {
             let State { hosts, watch, .. } = &mut *replicas.state.borrow_mut();
-            check::replicas::at_rest(watch, hosts, self.weather.shards);
+            check::replicas::at_rest(watch, hosts, self.profile.shards);
         }
         self.hear_replicas();
     }
@@ -262,7 +262,7 @@ impl World {
             Emit::Send(packet) => {
                 let Some(packet) = self.answer_here(id, *packet) else { return };
                 let doubles = self.replicas().map_or(0, |replicas| replicas.faults.duplicates);
-                if packet.body.may_double() && !self.calm.get() && self.dice.borrow_mut().chance(doubles) {
+                if packet.body.may_double() && !self.calm.get() && self.rng.borrow_mut().chance(doubles) {
                     self.tasks.spawn(Life::WORLD, self.clone().deliver(packet.clone()));
                 }
                 self.tasks.spawn(Life::WORLD, self.clone().deliver(packet));
@@ -310,7 +310,7 @@ impl World {
     /// Tells the sender of a lost Raft message about the loss, after a delay.
     async fn lose(self: &Rc<Self>, body: Body) {
         let Body::Raft(message) = body else { return };
-        let after = self.dice.borrow_mut().between(MS, 1_000 * MS);
+        let after = self.rng.borrow_mut().between(MS, 1_000 * MS);
         self.tasks.sleep(after).await;
         let (Some(host), world) = (self.host(message.from), self.clone()) else { return };
         self.tasks.spawn(host.life, async move {
@@ -405,11 +405,11 @@ impl World {
     pub async fn hand_over(self: Rc<Self>) {
         loop {
             self.tasks.sleep(LOOK_NS).await;
-            if self.happens(self.weather.handover_mean, LOOK_NS) {
+            if self.happens(self.profile.handover_mean, LOOK_NS) {
                 let hosts = self.hosts();
                 let [from, to] = {
-                    let mut dice = self.dice.borrow_mut();
-                    [*dice.pick(&hosts), *dice.pick(&hosts)]
+                    let mut rng = self.rng.borrow_mut();
+                    [*rng.pick(&hosts), *rng.pick(&hosts)]
                 };
                 if from != to && self.host(from).is_some() {
                     self.step(from, |host, step| host.hand_over(to, step));

@@ -207,17 +207,17 @@ impl World {
         loop {
             self.tasks.sleep(100 * MS).await;
             let leader = shards.leader(id);
-            let hands_over = self.happens(self.weather.handover_mean, 100 * MS);
+            let hands_over = self.happens(self.profile.handover_mean, 100 * MS);
             if leader.is_some_and(|host| self.is_reachable(host)) && !hands_over {
                 continue;
             }
             shards.get(id).borrow_mut().leader = None;
-            let without = self.dice.borrow_mut().between(ELECTION_NS.0, ELECTION_NS.1);
+            let without = self.rng.borrow_mut().between(ELECTION_NS.0, ELECTION_NS.1);
             self.tasks.sleep(without).await;
             let replicas = self.true_map().shards[usize::from(id.0)].replicas.clone();
             let there: Vec<HostId> = replicas.iter().copied().filter(|host| self.is_reachable(*host)).collect();
             if there.len() * 2 > replicas.len() {
-                let next = *self.dice.borrow_mut().pick(&there);
+                let next = *self.rng.borrow_mut().pick(&there);
                 let mut led = shards.get(id).borrow_mut();
                 led.leader = Some(next);
                 led.term += 1;

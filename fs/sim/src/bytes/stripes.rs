@@ -268,7 +268,7 @@ impl Caller {
                 Some(_) => rebuild(failure("its drive is down")).await?,
                 None => {
                     // Sometimes skip the drive, as if it had been slow.
-                    let avoids = self.world.dice.borrow_mut().chance(100);
+                    let avoids = self.world.rng.borrow_mut().chance(100);
                     let sent = if there && !avoids { get().await } else { Err(failure("its drive is down")) };
                     match sent {
                         Ok(blocks) => blocks,

@@ -13,20 +13,20 @@ use forebay_wire::map::{ClusterMap, Settings};
 use futures::channel::oneshot;
 use futures::lock::Mutex;
 
-use super::book::Book;
 use super::boundaries::{Boundaries, Victims};
 use super::device::Device;
 use super::group::Led;
 use super::host::Host;
 use super::metadata::Metadata;
+use super::oracle::Oracle;
+use super::profile::{FaultProfile, Reach};
 use super::replicas::Replicas;
 use super::shards::Shards;
 use super::tasks::{Life, Tasks};
-use super::weather::{Reach, Weather};
-use crate::dice::Dice;
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 use crate::host::receipt_key;
 use crate::net::Node;
+use crate::rng::Rng;
 
 pub(super) use crate::host::FS;
 
@@ -51,13 +51,13 @@ impl Machine {
 /// One run of the data-path simulation.
 pub(super) struct World {
     pub tasks: Rc<Tasks>,
-    pub dice: RefCell<Dice>,
-    pub weather: Weather,
-    pub sabotage: Option<Sabotage>,
+    pub rng: RefCell<Rng>,
+    pub profile: FaultProfile,
+    pub bug: Option<InjectedBug>,
     pub metadata: Metadata,
     /// The latest committed cluster map.
     pub newest_map: RefCell<ClusterMap>,
-    pub book: RefCell<Book>,
+    pub oracle: RefCell<Oracle>,
     pub boundaries: Boundaries,
     pub codec: ReedSolomonCodec,
     pub receipt_key: ReceiptKey,
@@ -77,50 +77,50 @@ fn name(host: u32) -> String {
 
 impl World {
     /// A new cluster, whose hosts run.
-    pub fn new(seed: u64, sabotage: Option<Sabotage>, reach: Reach) -> Rc<Self> {
-        let mut dice = Dice::new(seed);
-        let weather = Weather::drawn(&mut dice).with(reach, seed).fit_for(sabotage);
-        Self::in_weather(seed, dice, weather, sabotage)
+    pub fn new(seed: u64, bug: Option<InjectedBug>, reach: Reach) -> Rc<Self> {
+        let mut rng = Rng::new(seed);
+        let profile = FaultProfile::drawn(&mut rng).with(reach, seed).fit_for(bug);
+        Self::with_profile(seed, rng, profile, bug)
     }
 
-    /// A new cluster for a [short](Weather::brief) run.
-    pub fn brief(seed: u64, crash: (u64, Victims), sabotage: Option<Sabotage>) -> Rc<Self> {
-        let mut dice = Dice::new(seed);
-        let weather = Weather::drawn(&mut dice).brief(crash);
-        Self::in_weather(seed, dice, weather, sabotage)
+    /// A new cluster for a [short](FaultProfile::brief) run.
+    pub fn brief(seed: u64, crash: (u64, Victims), bug: Option<InjectedBug>) -> Rc<Self> {
+        let mut rng = Rng::new(seed);
+        let profile = FaultProfile::drawn(&mut rng).brief(crash);
+        Self::with_profile(seed, rng, profile, bug)
     }
 
-    fn in_weather(seed: u64, dice: Dice, weather: Weather, sabotage: Option<Sabotage>) -> Rc<Self> {
+    fn with_profile(seed: u64, rng: Rng, profile: FaultProfile, bug: Option<InjectedBug>) -> Rc<Self> {
         let mut uuids = (1_u128..).map(|n| Uuid(n.to_be_bytes()));
         let mut devices: BTreeMap<HostId, BTreeMap<Uuid, Rc<RefCell<Device>>>> = BTreeMap::new();
         let mut hosts = Vec::new();
-        let lies = sabotage == Some(Sabotage::LyingDrives);
-        for host in 1..=weather.hosts {
+        let lies = bug == Some(InjectedBug::LyingDrives);
+        for host in 1..=profile.hosts {
             let own: Vec<Device> = uuids
                 .by_ref()
-                .take(weather.drives_per_host as usize)
-                .map(|uuid| Device::new(uuid, weather.segments, lies))
+                .take(profile.drives_per_host as usize)
+                .map(|uuid| Device::new(uuid, profile.segments, lies))
                 .collect();
             let drives = own.iter().map(|device| (device.uuid, device.size_bytes())).collect();
             hosts.push(FormingHost { name: name(host), address: format!("10.0.0.{host}:1"), drives });
             let own = own.into_iter().map(|device| (device.uuid, Rc::new(RefCell::new(device)))).collect();
             devices.insert(HostId(host), own);
         }
-        let (cluster, geometry, shards) = (Uuid([7; 16]), weather.geometry, weather.shards);
+        let (cluster, geometry, shards) = (Uuid([7; 16]), profile.geometry, profile.shards);
         let map =
             form(&Formation { name: "sim".into(), cluster, geometry, shards, hosts }).expect("there are hosts enough");
-        let metadata = match weather.replicates {
-            true => Metadata::Replicated(Box::new(Replicas::new(&map, &weather, seed, sabotage))),
+        let metadata = match profile.replicates {
+            true => Metadata::Replicated(Box::new(Replicas::new(&map, &profile, seed, bug))),
             false => Metadata::OneCopy(Shards::new(&map)),
         };
         let world = Rc::new(Self {
             tasks: Tasks::new(),
-            dice: RefCell::new(dice),
-            weather,
-            sabotage,
+            rng: RefCell::new(rng),
+            profile,
+            bug,
             metadata,
             newest_map: RefCell::new(map.clone()),
-            book: RefCell::default(),
+            oracle: RefCell::default(),
             boundaries: Boundaries::default(),
             codec: ReedSolomonCodec::new(),
             receipt_key: receipt_key(),
@@ -132,10 +132,10 @@ impl World {
             numbers: Cell::new(1 << 32),
         });
         let map = Rc::new(map);
-        if world.weather.astray > 0 {
-            let unsound = &map.drives[world.weather.unsound as usize % map.drives.len()];
-            devices[&unsound.host][&unsound.uuid].borrow_mut().astray = world.weather.astray;
-            world.book.borrow_mut().unsound = Some(unsound.id);
+        if world.profile.astray > 0 {
+            let unsound = &map.drives[world.profile.unsound as usize % map.drives.len()];
+            devices[&unsound.host][&unsound.uuid].borrow_mut().astray = world.profile.astray;
+            world.oracle.borrow_mut().unsound = Some(unsound.id);
         }
         for (host, devices) in devices {
             world.machines.borrow_mut().insert(host, Machine::new(devices, map.clone()));
@@ -153,8 +153,8 @@ impl World {
     /// Creates a filesystem and applies the profile's settings.
     pub async fn set_up(self: &Rc<Self>) {
         let settings = Settings {
-            rebuild_delay_ms: self.weather.rebuild_delay_ms,
-            balance_above_percent: self.weather.balance_above_percent,
+            rebuild_delay_ms: self.profile.rebuild_delay_ms,
+            balance_above_percent: self.profile.balance_above_percent,
             ..Settings::default()
         };
         let scratch = AdminRequest::CreateFs { name: "scratch".into(), compression: Compression::None };
@@ -170,22 +170,22 @@ impl World {
 
     /// Draws whether an event with the given mean interval occurs within `within_ns`.
     pub fn happens(&self, mean_ns: u64, within_ns: u64) -> bool {
-        mean_ns > 0 && !self.calm.get() && self.dice.borrow_mut().below(mean_ns) < within_ns
+        mean_ns > 0 && !self.calm.get() && self.rng.borrow_mut().below(mean_ns) < within_ns
     }
 
     fn drawn(&self, (least, most): (u64, u64)) -> u64 {
-        self.dice.borrow_mut().between(least, most)
+        self.rng.borrow_mut().between(least, most)
     }
 
     /// Draws a store's flush latency.
     pub fn flush_nanos(&self) -> u64 {
-        self.drawn(self.weather.flush_ns)
+        self.drawn(self.profile.flush_ns)
     }
 
     /// Draws a device's I/O latency. Some drive ids are always slow.
     pub fn io_nanos(&self, drive: DriveId) -> u64 {
         let slow = if drive.0 % 7 == 3 && !self.calm.get() { 40 } else { 1 };
-        self.drawn(self.weather.io_ns) * slow
+        self.drawn(self.profile.io_ns) * slow
     }
 
     // Hosts.
@@ -242,14 +242,14 @@ impl World {
         let Some(host) = running else { return };
         self.tasks.end(host.life);
         for device in self.machines.borrow()[&id].devices.values() {
-            device.borrow_mut().lose_power(&mut self.dice.borrow_mut());
+            device.borrow_mut().lose_power(&mut self.rng.borrow_mut());
         }
         self.crash_replicas(id);
     }
 
     /// Crashes a host and restarts it after a delay.
     pub fn crash_for_a_while(self: &Rc<Self>, id: HostId) {
-        let (down, world) = (self.drawn((self.weather.down_ns / 4, self.weather.down_ns)), self.clone());
+        let (down, world) = (self.drawn((self.profile.down_ns / 4, self.profile.down_ns)), self.clone());
         self.crash(id);
         self.tasks.spawn(Life::WORLD, async move {
             world.tasks.sleep(down).await;
@@ -274,7 +274,7 @@ impl World {
 
     /// Gives a host another, empty device.
     pub fn new_device(&self, host: HostId) -> (Uuid, u64) {
-        let device = Device::new(Uuid(u128::from(self.next_number()).to_be_bytes()), self.weather.segments, false);
+        let device = Device::new(Uuid(u128::from(self.next_number()).to_be_bytes()), self.profile.segments, false);
         let found = (device.uuid, device.size_bytes());
         if let Some(machine) = self.machines.borrow_mut().get_mut(&host) {
             machine.devices.insert(device.uuid, Rc::new(RefCell::new(device)));
@@ -285,7 +285,7 @@ impl World {
     /// Adds a host to the cluster. Returns `None` if the cluster group is unreachable.
     pub async fn join(self: &Rc<Self>) -> Option<()> {
         let number = self.next_number() as u32 % 1_000_000;
-        let device = Device::new(Uuid(u128::from(self.next_number()).to_be_bytes()), self.weather.segments, false);
+        let device = Device::new(Uuid(u128::from(self.next_number()).to_be_bytes()), self.profile.segments, false);
         let drives = vec![(device.uuid, device.size_bytes())];
         let new = FormingHost { name: name(number), address: format!("10.1.0.{number}:1"), drives };
         let Ok(ClusterReply::Host { host, .. }) = self.administer(AdminRequest::AddHost(new)).await else {
@@ -311,13 +311,13 @@ impl World {
 
     /// Waits for a message's delay, and returns whether it arrives.
     pub async fn travel(&self, from: Node, to: Node) -> bool {
-        let delay = self.drawn(self.weather.delay_ns);
+        let delay = self.drawn(self.profile.delay_ns);
         if from == to {
             self.tasks.sleep(delay / 10).await;
             return true;
         }
         let cut = self.marooned.borrow().contains(&from) || self.marooned.borrow().contains(&to);
-        let lost = !self.calm.get() && self.dice.borrow_mut().chance(self.weather.loss);
+        let lost = !self.calm.get() && self.rng.borrow_mut().chance(self.profile.loss);
         self.tasks.sleep(delay).await;
         !cut && !lost
     }
@@ -347,7 +347,7 @@ impl World {
             self.travel(Node::Host(to), from).await.then_some(answer)
         };
         let answer = self.tasks.within(patience_ns, asked).await.flatten();
-        if answer.is_none() && self.dice.borrow_mut().chance(500) {
+        if answer.is_none() && self.rng.borrow_mut().chance(500) {
             // A lost message shows only as a timeout.
             self.tasks.sleep(until.saturating_sub(self.tasks.now())).await;
         }

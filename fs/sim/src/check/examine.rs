@@ -1,5 +1,5 @@
-//! `forebay fsck` of all shards together: at rest, and while everything goes on and goes wrong. The twin of `client`'s `fsck.rs` and of
-//! `server`'s `metadata/fsck.rs`: each question is answered, at a moment of its own, by who leads the shard then.
+//! Runs `fsck` across all shards, both under faults and when quiescent. Models `client`'s `fsck.rs` and `server`'s
+//! `metadata/fsck.rs`: each request is answered at its own instant by the shard's current leader.
 
 use std::collections::BTreeMap;
 
@@ -9,17 +9,17 @@ use forebay_meta::fsck::{Answer, Ask, Examination, Scope, Summary};
 use forebay_types::{FsId, HostId, ShardId};
 use forebay_wire::meta::{FsckPage, FsckRead, FsckReply};
 
-use crate::dice::Dice;
+use crate::rng::Rng;
 
-/// Longest time between two questions of an inspector.
+/// Maximum interval between an inspector's requests.
 const PAUSE_NS: u64 = 200_000_000;
 
-/// Examinations of shards as of one moment, by the host that was asked for the first page.
+/// Snapshots of shard examinations, kept by the host that served the first page.
 #[derive(Default)]
 pub(crate) struct Pages(BTreeMap<(HostId, ShardId, u64), Vec<FsckPage>>);
 
 impl Pages {
-    /// What the leader of a shard answers.
+    /// Answers a request as the shard's leader.
     pub fn answer<K: Kv + Clone>(
         &mut self,
         leader: HostId,
@@ -40,7 +40,7 @@ impl Pages {
                     shard.export().examine(&scope, &mut take).expect("the store works");
                     self.0.insert(key, all);
                 }
-                // Another leader knows nothing of it.
+                // A new leader does not have the snapshot.
                 let Some(all) = self.0.get(&key) else { return Answer::Stale };
                 FsckReply::Page(all[*page as usize].clone())
             }
@@ -58,11 +58,11 @@ impl Pages {
     }
 }
 
-/// A check under way, which repairs nothing.
+/// A read-only check in progress.
 pub(crate) struct Inspection {
     check: Examination,
     pages: Pages,
-    /// A question that nobody could answer yet.
+    /// A request that no leader has answered yet.
     left: Option<Ask>,
 }
 
@@ -72,7 +72,8 @@ impl Inspection {
         Self { check, pages: Pages::default(), left: None }
     }
 
-    /// Puts one more question; false where there is none any more. `put` has a shard's leader answer, if there is one.
+    /// Sends the next request, and returns false when the check is finished. `put` has a shard's leader answer, if
+    /// there is one.
     pub fn goes_on(&mut self, put: impl FnOnce(ShardId, &FsckRead, &mut Pages) -> Option<Answer>) -> bool {
         let Some(ask) = self.left.take().or_else(|| self.check.ask()) else { return self.check.advance() };
         let answer = match &ask {
@@ -86,39 +87,39 @@ impl Inspection {
         true
     }
 
-    /// What it came to.
+    /// Returns the check's result.
     pub fn ended(self) -> Summary {
         self.check.into_summary()
     }
 }
 
-/// Has all shards checked again and again while they are in use. It has dice of its own: it changes nothing.
+/// Checks all shards repeatedly during a run. It has its own generator, so it does not affect the run.
 pub(crate) struct Inspector {
     fs: FsId,
     shards: u16,
-    dice: Dice,
+    rng: Rng,
     inspection: Inspection,
 }
 
 impl Inspector {
     pub fn new(fs: FsId, shards: u16, seed: u64) -> Self {
-        let mut dice = Dice::new(!seed);
-        let inspection = Inspection::new(fs, shards, dice.next());
-        Self { fs, shards, dice, inspection }
+        let mut rng = Rng::new(!seed);
+        let inspection = Inspection::new(fs, shards, rng.next());
+        Self { fs, shards, rng, inspection }
     }
 
-    /// Puts the next question, as in [`Inspection::goes_on`]; what a check has found that ends with it, if anything.
+    /// Sends the next request as in [`Inspection::goes_on`], and returns the findings if that ends a check.
     pub fn ask(&mut self, put: impl FnOnce(ShardId, &FsckRead, &mut Pages) -> Option<Answer>) -> Option<String> {
         if self.inspection.goes_on(put) {
             return None;
         }
-        let next = Inspection::new(self.fs, self.shards, self.dice.next());
+        let next = Inspection::new(self.fs, self.shards, self.rng.next());
         let summary = std::mem::replace(&mut self.inspection, next).ended();
         (!summary.findings.is_empty()).then(|| format!("all shards together, in use: {summary:?}"))
     }
 
-    /// Nanoseconds until the next question.
+    /// Nanoseconds until the next request.
     pub fn pause(&mut self) -> u64 {
-        self.dice.between(1, PAUSE_NS)
+        self.rng.between(1, PAUSE_NS)
     }
 }

@@ -8,7 +8,7 @@ use forebay_wire::meta::{MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest
 use super::locks::LOCK_WAIT_NS;
 use super::{Client, For, OutCall, RETRY_FIRST_NS, RETRY_LONGEST_NS, SHARD_TIMEOUT_NS, Who};
 use crate::event::{Step, Timer};
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 use crate::host::FS;
 use crate::net::{Body, Node};
 
@@ -89,7 +89,7 @@ impl Client {
             self.set(who, State::Introducing { pause: false });
             return self.introduce(shard, 0, step);
         }
-        let sends_all = step.sabotage == Some(Sabotage::LogsFromAnybody);
+        let sends_all = step.bug == Some(InjectedBug::LogsFromAnybody);
         if matches!(who, Who::Batch(shard) if !sends_all && !self.is_on_its_way(shard)) {
             return self.ask_over(who, None, step);
         }
@@ -98,7 +98,7 @@ impl Client {
         }
         let (host, id) = (self.leader(shard), self.number());
         let ticket = Some(self.cache.begin(shard, now));
-        if step.sabotage == Some(Sabotage::FreshNumbers) {
+        if step.bug == Some(InjectedBug::FreshNumbers) {
             self.renumber(who, step);
         }
         let Some(ask) = self.asks.get_mut(&who) else { return };
@@ -206,7 +206,7 @@ impl Client {
         let Some(ticket) = call.ticket else { return };
         for grant in &answer.grants {
             let mut grant = *grant;
-            if step.sabotage == Some(Sabotage::EndlessMoments) {
+            if step.bug == Some(InjectedBug::EndlessMoments) {
                 grant.for_us = grant.for_us.map(|_| u32::MAX);
             }
             self.cache.take_in(ticket, call.number, &grant);

@@ -11,7 +11,7 @@ use forebay_wire::meta::{Behind, LocksHeld, MetaCall, MetaError, MetaReply, Meta
 use super::tasks::Do;
 use super::{Client, For, OutCall, RETRY_FIRST_NS, RETRY_LONGEST_NS, SHARD_TIMEOUT_NS, TIMEOUT_NS};
 use crate::event::{Step, Timer};
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 use crate::host::FS;
 use crate::net::{Body, Node};
 
@@ -243,7 +243,7 @@ impl Client {
         if keep.is_none() {
             self.end_rests([ino], step);
         }
-        let is_behind = step.sabotage != Some(Sabotage::KeptBeliefs) && {
+        let is_behind = step.bug != Some(InjectedBug::KeptBeliefs) && {
             let is_here = self.mirrors.answers_for(ino);
             self.cache.begin_write_back(ino, keep, is_here, number)
         };
@@ -251,7 +251,7 @@ impl Client {
         todo.extend(self.mirrors.has_file(ino).then_some(Do::WriteBack(ino)));
         todo.push(Do::GiveBack(ino));
         todo.extend(is_behind.then_some(Do::WriteBack(ino)));
-        if step.sabotage == Some(Sabotage::LateWriteBack) {
+        if step.bug == Some(InjectedBug::LateWriteBack) {
             todo.retain(|next| matches!(next, Do::GiveBack(_)));
         }
         todo.extend(is_behind.then_some(Do::EndWriteBack(ino)));

@@ -9,7 +9,7 @@ use super::split::BEFORE_NAMES;
 use super::tasks::{Do, Flow};
 use super::{Client, Who};
 use crate::event::Step;
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 
 /// Listings per thousand that are prefetched again, since the simulated programs rarely walk a tree.
 const AGAIN: u32 = 300;
@@ -20,8 +20,8 @@ impl Client {
         for next in self.listings.begins(dir) {
             self.begin_job([Do::ListAhead(next)], step);
         }
-        let version = match step.sabotage {
-            Some(Sabotage::OldListings) => Some(0),
+        let version = match step.bug {
+            Some(InjectedBug::OldListings) => Some(0),
             _ => self.cache.attr(dir, self.now(step)).map(|attr| attr.version),
         };
         match self.listings.take(dir, &Cred::ROOT, version) {
@@ -33,7 +33,7 @@ impl Client {
     /// Notes a listing received from a shard.
     pub(super) fn note_listed(&mut self, dir: InodeId, page: &Page, step: &mut Step<'_>) {
         self.listings.listed(&page.0);
-        if step.dice.chance(AGAIN) {
+        if step.rng.chance(AGAIN) {
             self.begin_job([Do::ListAhead(dir)], step);
         }
     }
@@ -48,7 +48,7 @@ impl Client {
         let version = got.as_ref().and_then(|answer| answer.grants.iter().find(|grant| grant.attr.ino == dir));
         let version = version.map(|grant| grant.attr.version);
         let had = got.and_then(|answer| self.entries_of(dir, answer)).zip(version).map(|((entries, end), version)| {
-            let version = if step.sabotage == Some(Sabotage::OldListings) { 0 } else { version };
+            let version = if step.bug == Some(InjectedBug::OldListings) { 0 } else { version };
             Beginning { cred: Cred::ROOT, version, entries, end }
         });
         had.iter().for_each(|had| self.listings.listed(&had.entries));

@@ -11,7 +11,7 @@ use super::tasks::{Do, Flow};
 use super::{Client, INTRODUCTIONS_NS, Who};
 use crate::check::Rule;
 use crate::event::Step;
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 use crate::host::FS;
 
 /// Timeout of an open prefetch.
@@ -132,7 +132,7 @@ impl Client {
     }
 
     pub(super) fn tell_closed(&mut self, ended: Vec<InodeId>, step: &mut Step<'_>) {
-        if step.sabotage == Some(Sabotage::UntoldCloses) {
+        if step.bug == Some(InjectedBug::UntoldCloses) {
             return;
         }
         let turn = self.number();

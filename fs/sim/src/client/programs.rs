@@ -80,7 +80,7 @@ impl Client {
     pub(super) fn rest(&mut self, n: usize, step: &mut Step<'_>) {
         let number = self.number();
         self.programs[n].number = number;
-        let think = if self.programs[n].next.is_empty() { step.dice.below(step.faults.think_ns) } else { 0 };
+        let think = if self.programs[n].next.is_empty() { step.rng.below(step.faults.think_ns) } else { 0 };
         self.after(step, think, Timer::Program(n, number));
     }
 
@@ -112,7 +112,7 @@ impl Client {
             },
             None => {
                 let open: Vec<_> = self.opens.all().collect();
-                let op = self.workload.choose(step.dice, &open);
+                let op = self.workload.choose(step.rng, &open);
                 Some(op).filter(|op| !self.programs.iter().any(|program| program.handles(op)))
             }
         };
@@ -300,7 +300,7 @@ impl Client {
             if !doing.task.here || !step.ended.contains(&self.session) {
                 step.history.end(doing.record, step.now, found.clone());
             }
-            self.workload.learn(&doing.op, found, step.dice);
+            self.workload.learn(&doing.op, found, step.rng);
         }
         self.conclude(n, &doing, answer, found.as_ref(), step);
         if let Op::Close { ino } = &doing.op {

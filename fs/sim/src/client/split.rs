@@ -12,7 +12,7 @@ use forebay_wire::meta::{Layout, MetaAnswer, MetaError, MetaReply, ReadOp};
 use super::tasks::{Do, Flow, Task, Waits};
 use super::{Client, RETRY_LONGEST_NS, TIMEOUT_NS, Who};
 use crate::event::{Step, Timer};
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 use crate::history::{Found, Op, Place};
 
 /// `.` and `..` take the first two cookies.
@@ -66,7 +66,7 @@ impl Client {
     pub(super) fn learned(&mut self, who: Who, dir: InodeId, step: &Step<'_>) -> Flow {
         match self.take_got(who).map(|answer| answer.reply) {
             Some(MetaReply::Layout(mut layout)) if layout.parts.first() == Some(&dir) => {
-                if step.sabotage == Some(Sabotage::EarlyMoves) {
+                if step.bug == Some(InjectedBug::EarlyMoves) {
                     layout.until = None;
                 }
                 self.parts.learn(dir, *layout);

@@ -12,7 +12,7 @@ use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, MutateOp, Mutation, Re
 use super::split::Listing;
 use super::{Client, TIMEOUT_NS, Who};
 use crate::event::Step;
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 use crate::host::FS;
 
 /// Timeout for a delegation that another client must release first.
@@ -540,7 +540,7 @@ impl Client {
             task.gives = Some(ino);
         }
         let give_up = if directory { Do::GiveUpDirectory(ino) } else { Do::GiveUpFile(ino) };
-        if step.sabotage == Some(Sabotage::EarlyHandBack) {
+        if step.bug == Some(InjectedBug::EarlyHandBack) {
             return self.first(who, [give_up, Do::Unseal]);
         }
         self.first(who, [Do::SendLog, give_up, Do::Unseal])

@@ -9,7 +9,7 @@ use forebay_wire::meta::MutateOp;
 use super::replica::Todo;
 use super::{FS, Host, INTRODUCTIONS_NS, SWEEP_NS, Work};
 use crate::event::{Step, Timer};
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 
 impl Host {
     pub(super) fn see_to(&mut self, id: ShardId, todo: Todo, step: &mut Step<'_>) {
@@ -17,7 +17,7 @@ impl Host {
         let Some(replica) = self.replicas.get(&id).filter(|replica| replica.leads()) else { return };
         let (lead, mut reaps, mut steps, mut crowded) = (replica.lead, Vec::new(), Vec::new(), BTreeSet::new());
         if todo.took_over {
-            if step.sabotage != Some(Sabotage::ForgottenOutbox) {
+            if step.bug != Some(InjectedBug::ForgottenOutbox) {
                 steps = replica.shard.outbox(usize::MAX).expect("the store works");
             }
             self.sessions.extend(replica.shard.sessions().expect("the store works"));
@@ -48,7 +48,7 @@ impl Host {
     }
 
     pub(super) fn submit_reaps(&mut self, shard: ShardId, reaps: Vec<Input>, step: &Step<'_>) {
-        if step.sabotage != Some(Sabotage::KeptOrphans) {
+        if step.bug != Some(InjectedBug::KeptOrphans) {
             self.inbox.extend(reaps.into_iter().map(|reap| Work::Input(shard, None, reap, None)));
         }
     }

@@ -11,7 +11,7 @@ use forebay_wire::meta::{
 use super::lead::{CONFIRM_WAIT_NS, Permit};
 use super::{Host, OWN, Replica, Work, not_served};
 use crate::event::{Step, Timer};
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 use crate::net::{Body, Node};
 
 /// A call that has not been answered.
@@ -269,8 +269,7 @@ impl Host {
             Stage::Look(permit) => self.look_up(call, permit, now, step),
             Stage::Confirm { permit, asked_ns, until_ns, answer } => {
                 let lead = replica.lead;
-                let unasked =
-                    step.sabotage == Some(Sabotage::UnconfirmedReads) && matches!(call.what, What::Read { .. });
+                let unasked = step.bug == Some(InjectedBug::UnconfirmedReads) && matches!(call.what, What::Read { .. });
                 if lead.allows(permit, asked_ns) || unasked {
                     return done(answer);
                 }
@@ -305,7 +304,7 @@ impl Host {
     fn introduce(&mut self, call: &mut Call, permit: Permit, now: u64, step: &mut Step<'_>) -> Look {
         let What::Introduce { fs, session, inodes, exclusive, locks, leases } = &call.what else { return Look::Wait };
         let Some(replica) = self.replicas.get_mut(&call.shard) else { return Look::Wait };
-        let inodes = if step.sabotage == Some(Sabotage::ForgottenOpens) { &[][..] } else { inodes.as_slice() };
+        let inodes = if step.bug == Some(InjectedBug::ForgottenOpens) { &[][..] } else { inodes.as_slice() };
         let version = |ino| replica.shard.attr(*fs, ino).expect("the store works").map(|attr| attr.version);
         let claim = |behind: &Behind| Claim {
             inode: (*fs, behind.ino),
@@ -359,13 +358,13 @@ impl Host {
             return stay(call, Stage::Look(permit));
         };
         if let (MetaReply::Attr(attr), ReadOp::Open { write: true, .. }) = (&answer.reply, op)
-            && step.sabotage == Some(Sabotage::SharedExclusives)
+            && step.bug == Some(InjectedBug::SharedExclusives)
         {
             let grant = Grant { attr: *attr, mode: LeaseMode::Exclusive, for_us: None, after: 0 };
             answer.grants.push(grant);
         }
         if let ReadOp::Open { ino, .. } = op
-            && step.sabotage == Some(Sabotage::ForgottenOpens)
+            && step.bug == Some(InjectedBug::ForgottenOpens)
         {
             replica.shard.read(*fs, *session, cred, &ReadOp::Close { ino: *ino, turn: u64::MAX }, &mut replica.opens);
         }
@@ -458,7 +457,7 @@ impl Host {
         }
         if let Input::Mutate(mutation) = &input
             && !may_carry_out(&replica.shard, &replica.beliefs.table, mutation).expect("the store works")
-            && step.sabotage != Some(Sabotage::LogsFromAnybody)
+            && step.bug != Some(InjectedBug::LogsFromAnybody)
         {
             return refused(Errno::Stale);
         }
@@ -476,7 +475,7 @@ impl Host {
             _ => return done(reply),
         };
         match replica.beliefs.may_tell(told, call.term, now) {
-            Ok(false) if step.sabotage != Some(Sabotage::AnswersWithoutBarrier) => {
+            Ok(false) if step.bug != Some(InjectedBug::AnswersWithoutBarrier) => {
                 return stay(call, Stage::Settle(reply));
             }
             Ok(_) => {}

@@ -8,7 +8,7 @@ use forebay_wire::meta::MetaError;
 use super::lead::{CONFIRM_WAIT_NS, Permit};
 use super::{Host, Replica, Work};
 use crate::event::{Step, Timer};
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 use crate::net::{Body, Node};
 
 /// A call that has not been answered.
@@ -98,7 +98,7 @@ impl Host {
         let confirm = |reply| Stage::Confirm(reply, now, now + CONFIRM_WAIT_NS);
         match &wait.stage {
             Stage::Look => {
-                let outcome = call(replica, &wait.request, now, step.sabotage);
+                let outcome = call(replica, &wait.request, now, step.bug);
                 wait.stage = match (&outcome.first, wait.wait()) {
                     (Some(Input::Displace { sessions, .. }), _) => Stage::Record(sessions.clone()),
                     (_, Some(_)) if outcome.reply == LockReply::Waits => Stage::Listen(false),
@@ -182,13 +182,13 @@ impl Host {
     }
 }
 
-fn call(replica: &mut Replica, request: &LockRequest, now: u64, sabotage: Option<Sabotage>) -> LockOutcome {
+fn call(replica: &mut Replica, request: &LockRequest, now: u64, bug: Option<InjectedBug>) -> LockOutcome {
     let LockRequest { shard, fs, session, number, op, answered_below, call } = request;
     let table = &mut replica.beliefs.table;
     if !table.hears(*session, *number) {
         return LockOutcome::only(LockReply::Error(MetaError::NotIntroduced { shard: *shard }));
     }
-    if table.awaits(now) && sabotage != Some(Sabotage::EarlyLocks) {
+    if table.awaits(now) && bug != Some(InjectedBug::EarlyLocks) {
         return LockOutcome::only(LockReply::Error(MetaError::Busy));
     }
     if !table.wants_leases(*session) {

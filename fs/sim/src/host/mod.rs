@@ -177,7 +177,7 @@ impl Host {
         self.up = true;
         self.pulse = Pulse::default();
         self.open_all(step.faults);
-        let (tick, heartbeat) = (step.dice.below(TICK_NS), step.dice.below(HEARTBEAT_NS));
+        let (tick, heartbeat) = (step.rng.below(TICK_NS), step.rng.below(HEARTBEAT_NS));
         self.after(step, tick, Timer::Tick);
         self.after(step, heartbeat, Timer::Heartbeat);
     }
@@ -187,7 +187,7 @@ impl Host {
         if step.faults.refuses {
             self.hang_up(step);
         }
-        self.kv.crash(step.dice);
+        self.kv.crash(step.rng);
         self.life += 1;
         self.up = false;
         self.replicas.clear();
@@ -281,7 +281,7 @@ impl Host {
             Timer::Tick => {
                 self.inbox.push_back(Work::Tick);
                 // Ticks are late now and then.
-                let late = if step.dice.chance(50) { step.dice.below(TICK_NS) } else { step.dice.below(2_000_000) };
+                let late = if step.rng.chance(50) { step.rng.below(TICK_NS) } else { step.rng.below(2_000_000) };
                 self.after(step, TICK_NS - 1_000_000 + late, Timer::Tick);
             }
             Timer::Flushed => {
@@ -398,7 +398,7 @@ impl Host {
         self.last_tick_ns = now;
         self.ticks = self.ticks.wrapping_add(1);
         for replica in self.replicas.values_mut() {
-            replica.group.tick(&mut |sides| step.dice.below(sides.into()) as u32);
+            replica.group.tick(&mut |sides| step.rng.below(sides.into()) as u32);
             if self.ticks.is_multiple_of(CONFIRM_TICKS) {
                 replica.group.confirm(now);
             }
@@ -443,8 +443,8 @@ impl Host {
         self.kv.write(batch, Durability::Buffered).expect("the store works");
         if flush {
             let faults = step.faults;
-            let usual = step.dice.between(faults.flush_ns.0, faults.flush_ns.1);
-            let stall = if step.dice.chance(faults.stalls) { step.dice.below(faults.stall_ns) } else { 0 };
+            let usual = step.rng.between(faults.flush_ns.0, faults.flush_ns.1);
+            let stall = if step.rng.chance(faults.stalls) { step.rng.below(faults.stall_ns) } else { 0 };
             let takes = (usual + stall) * self.sluggish;
             self.pulse.flushed(step.now / SECOND_NS, Duration::from_nanos(takes));
             self.after(step, takes, Timer::Flushed);

@@ -15,7 +15,7 @@ use forebay_wire::raft::Members;
 use super::lead::LeadState;
 use crate::disk::Store;
 use crate::event::Step;
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
 
 /// The log is truncated when it has this many entries beyond those to keep.
 const LOG_SLACK: u64 = 4;
@@ -215,7 +215,7 @@ impl Replica {
             self.group.applied(at);
         }
         self.confirmed_ns = self.confirmed_ns.max(out.confirmed.iter().copied().max());
-        self.publish(&mut todo, now_ns, step.sabotage);
+        self.publish(&mut todo, now_ns, step.bug);
         todo
     }
 
@@ -247,7 +247,7 @@ impl Replica {
             // them instead.
             for effect in &applied.effects {
                 if let Effect::Opened { fs, session, ino } = effect
-                    && step.sabotage != Some(Sabotage::ForgottenOpens)
+                    && step.bug != Some(InjectedBug::ForgottenOpens)
                 {
                     self.opens.opened(*fs, *session, *ino);
                 }
@@ -311,7 +311,7 @@ impl Replica {
     }
 
     /// Publishes the replica's leadership state to the rest of the host.
-    pub fn publish(&mut self, todo: &mut Todo, now_ns: u64, sabotage: Option<Sabotage>) {
+    pub fn publish(&mut self, todo: &mut Todo, now_ns: u64, bug: Option<InjectedBug>) {
         self.note_role();
         let standing = self.group.standing();
         if let Some((_, taken_over @ false)) = &mut self.leading
@@ -321,7 +321,7 @@ impl Replica {
             todo.took_over = true;
             let sessions = self.shard.joined().expect("the store works");
             let displaced = self.shard.displaced().expect("the store works");
-            let forgets = sabotage == Some(Sabotage::ForgottenDisplacements);
+            let forgets = bug == Some(InjectedBug::ForgottenDisplacements);
             self.book = LockBook::new(sessions.iter().copied(), if forgets { Vec::new() } else { displaced });
             let table = LeaseTable::new(standing.term, sessions, now_ns).of_at_most(self.most_leases);
             self.beliefs = Beliefs::new(table);

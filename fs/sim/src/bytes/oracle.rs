@@ -47,7 +47,7 @@ struct Past {
 
 /// The expected state of all files and chunks.
 #[derive(Default)]
-pub(super) struct Book {
+pub(super) struct Oracle {
     /// The contents of each file.
     pub files: BTreeMap<InodeId, Vec<u8>>,
     past: BTreeMap<InodeId, Past>,
@@ -65,7 +65,7 @@ pub(super) struct Book {
     pub violations: Vec<Violation>,
 }
 
-impl Book {
+impl Oracle {
     pub fn violated(&mut self, rule: Rule, detail: String) {
         self.violations.push(Violation { rule, detail });
     }

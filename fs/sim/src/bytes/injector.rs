@@ -53,14 +53,14 @@ impl Crew {
     /// Starts the clients and the fault injectors.
     pub fn begin(world: &Rc<World>, directories: Vec<InodeId>) -> Self {
         let crew = Self { workers: Rc::default(), dead: Rc::default(), errands: Rc::default() };
-        world.boundaries.crash_after.set(world.weather.crash_after);
-        for number in 0..world.weather.clients {
+        world.boundaries.crash_after.set(world.profile.crash_after);
+        for number in 0..world.profile.clients {
             crew.workers.borrow_mut().push(hire(world, number, &directories, Vec::new()));
         }
         world.tasks.spawn(Life::WORLD, hosts(world.clone()));
         world.tasks.spawn(Life::WORLD, drives(world.clone(), crew.errands.clone()));
         world.tasks.spawn(Life::WORLD, drains(world.clone(), crew.errands.clone()));
-        if world.weather.stuck_mean > 0 {
+        if world.profile.stuck_mean > 0 {
             world.tasks.spawn(Life::WORLD, stalls(world.clone()));
         }
         let (workers, dead, world_of) = (crew.workers.clone(), crew.dead.clone(), world.clone());
@@ -68,15 +68,15 @@ impl Crew {
             let world = world_of;
             while !world.calm.get() {
                 world.tasks.sleep(LOOK_NS).await;
-                let any = || world.dice.borrow_mut().below(u64::from(world.weather.clients)) as u32;
-                let drawn = world.happens(world.weather.client_mean, LOOK_NS).then(any);
+                let any = || world.rng.borrow_mut().below(u64::from(world.profile.clients)) as u32;
+                let drawn = world.happens(world.profile.client_mean, LOOK_NS).then(any);
                 if let Some(number) = world.boundaries.dead_client.take().or(drawn) {
                     let (life, program) = {
                         let worker = &workers.borrow()[number as usize];
                         (worker.life, worker.program.clone())
                     };
                     world.tasks.end(life);
-                    if world.weather.buffers || world.weather.replicates {
+                    if world.profile.buffers || world.profile.replicates {
                         // Its requests in flight must not land after its successor's.
                         end_session(&world, program.session).await;
                     }
@@ -86,7 +86,7 @@ impl Crew {
                     workers.borrow_mut()[number as usize] = next;
                 }
                 // End some dead sessions while the workload runs.
-                let ended = if world.dice.borrow_mut().chance(20) { dead.borrow_mut().pop() } else { None };
+                let ended = if world.rng.borrow_mut().chance(20) { dead.borrow_mut().pop() } else { None };
                 if let Some(session) = ended {
                     end_session(&world, session).await;
                 }
@@ -129,7 +129,7 @@ fn hire(world: &Rc<World>, number: u32, directories: &[InodeId], files: Vec<(Ino
         runs.run().await;
         told.set(true);
     });
-    if world.weather.buffers {
+    if world.profile.buffers {
         world.tasks.spawn(life, program.clone().write_back_old());
     }
     Worker { life, program, done }
@@ -145,38 +145,38 @@ pub(super) async fn end_session(world: &Rc<World>, session: SessionId) {
 
 fn any_host(world: &World) -> HostId {
     let hosts = world.hosts();
-    *world.dice.borrow_mut().pick(&hosts)
+    *world.rng.borrow_mut().pick(&hosts)
 }
 
 /// Crashes, pauses and partitions hosts, and adds new ones.
 async fn hosts(world: Rc<World>) {
-    let mut joins = world.weather.joins;
+    let mut joins = world.profile.joins;
     while !world.calm.get() {
         world.tasks.sleep(LOOK_NS).await;
-        let weather = &world.weather;
-        if world.happens(weather.crash_mean, LOOK_NS) {
+        let profile = &world.profile;
+        if world.happens(profile.crash_mean, LOOK_NS) {
             world.crash_for_a_while(any_host(&world));
         }
-        if world.happens(weather.boundary_mean, LOOK_NS) {
-            let mut dice = world.dice.borrow_mut();
-            let victims = if dice.chance(150) { Victims::AllHosts } else { Victims::One };
-            world.boundaries.crash_after.set(Some((dice.below(BOUNDARIES_AHEAD), victims)));
+        if world.happens(profile.boundary_mean, LOOK_NS) {
+            let mut rng = world.rng.borrow_mut();
+            let victims = if rng.chance(150) { Victims::AllHosts } else { Victims::One };
+            world.boundaries.crash_after.set(Some((rng.below(BOUNDARIES_AHEAD), victims)));
         }
-        if world.happens(weather.pause_mean, LOOK_NS)
+        if world.happens(profile.pause_mean, LOOK_NS)
             && let Some(host) = world.host(any_host(&world))
         {
-            let until = world.tasks.now() + world.dice.borrow_mut().below(weather.pause_ns);
+            let until = world.tasks.now() + world.rng.borrow_mut().below(profile.pause_ns);
             world.tasks.pause(host.life, until);
         }
-        if world.happens(weather.maroon_mean, LOOK_NS) {
+        if world.happens(profile.maroon_mean, LOOK_NS) {
             world.maroon(Node::Host(any_host(&world)));
             let world = world.clone();
             world.clone().tasks.spawn(Life::WORLD, async move {
-                world.tasks.sleep(world.weather.maroon_ns).await;
+                world.tasks.sleep(world.profile.maroon_ns).await;
                 world.reach_all();
             });
         }
-        if joins > 0 && world.happens(weather.active_ns / 3, LOOK_NS) && world.join().await.is_some() {
+        if joins > 0 && world.happens(profile.active_ns / 3, LOOK_NS) && world.join().await.is_some() {
             joins -= 1;
         }
     }
@@ -187,36 +187,36 @@ async fn drives(world: Rc<World>, errands: Errands) {
     while !world.calm.get() {
         world.tasks.sleep(LOOK_NS).await;
         let (rots, breaks) =
-            (world.happens(world.weather.rot_mean, LOOK_NS), world.happens(world.weather.break_mean, LOOK_NS));
+            (world.happens(world.profile.rot_mean, LOOK_NS), world.happens(world.profile.break_mean, LOOK_NS));
         if !rots && !breaks {
             continue;
         }
         let map = world.true_map();
-        let entry = world.dice.borrow_mut().pick(&map.drives).clone();
+        let entry = world.rng.borrow_mut().pick(&map.drives).clone();
         let drive = world.host(entry.host).and_then(|host| host.drive(entry.id));
-        let Some(drive) = drive.filter(|_| world.book.borrow().can_lose(&map, entry.id)) else { continue };
-        let held = world.book.borrow().held_by(entry.id);
+        let Some(drive) = drive.filter(|_| world.oracle.borrow().can_lose(&map, entry.id)) else { continue };
+        let held = world.oracle.borrow().held_by(entry.id);
         if breaks {
             drive.device.borrow_mut().broken = true;
-            held.into_iter().for_each(|key| world.book.borrow_mut().loses(entry.id, key));
+            held.into_iter().for_each(|key| world.oracle.borrow_mut().loses(entry.id, key));
             errands.borrow_mut().insert(format!("replace {}", entry.id), String::new());
             world.tasks.spawn(Life::WORLD, replace(world.clone(), entry.host, entry.id, errands.clone()));
         } else if !held.is_empty() {
             // Corrupt one block, or many to simulate a failed region.
-            let count = if world.dice.borrow_mut().chance(300) { world.dice.borrow_mut().between(2, 20) } else { 1 };
+            let count = if world.rng.borrow_mut().chance(300) { world.rng.borrow_mut().between(2, 20) } else { 1 };
             for _ in 0..count {
-                let mut dice = world.dice.borrow_mut();
-                let key = *dice.pick(&held);
+                let mut rng = world.rng.borrow_mut();
+                let key = *rng.pick(&held);
                 if let Some((segment, offset, blocks)) = drive.locate(key) {
-                    let at = offset + dice.below(u64::from(blocks) + 1) as u32 * forebay_drive::BLOCK as u32;
-                    let refuses = world.weather.refuses && dice.chance(500);
+                    let at = offset + rng.below(u64::from(blocks) + 1) as u32 * forebay_drive::BLOCK as u32;
+                    let refuses = world.profile.refuses && rng.chance(500);
                     let mut device = drive.device.borrow_mut();
                     if refuses {
                         device.refuse(segment, at)
                     } else {
-                        device.rot(segment, at, &mut dice)
+                        device.rot(segment, at, &mut rng)
                     }
-                    world.book.borrow_mut().loses(entry.id, key);
+                    world.oracle.borrow_mut().loses(entry.id, key);
                 }
             }
         }
@@ -227,18 +227,18 @@ async fn drives(world: Rc<World>, errands: Errands) {
 async fn stalls(world: Rc<World>) {
     while !world.calm.get() {
         world.tasks.sleep(LOOK_NS).await;
-        if !world.happens(world.weather.stuck_mean, LOOK_NS) {
+        if !world.happens(world.profile.stuck_mean, LOOK_NS) {
             continue;
         }
-        let entry = world.dice.borrow_mut().pick(&world.true_map().drives).clone();
+        let entry = world.rng.borrow_mut().pick(&world.true_map().drives).clone();
         // Restarting a host also resets its devices.
         let device = world.host(entry.host).and_then(|_| world.device(entry.host, entry.uuid));
         let Some(device) = device else { continue };
         let noticed = {
-            let mut dice = world.dice.borrow_mut();
-            let for_ns = if dice.chance(500) { dice.below(world.weather.stuck_ns) } else { u64::MAX / 2 };
+            let mut rng = world.rng.borrow_mut();
+            let for_ns = if rng.chance(500) { rng.below(world.profile.stuck_ns) } else { u64::MAX / 2 };
             device.borrow_mut().stuck_until = world.tasks.now() + for_ns;
-            dice.between(IO_DEADLINE_NS / 2, 2 * IO_DEADLINE_NS)
+            rng.between(IO_DEADLINE_NS / 2, 2 * IO_DEADLINE_NS)
         };
         let world = world.clone();
         world.clone().tasks.spawn(Life::WORLD, async move {
@@ -255,7 +255,7 @@ async fn stalls(world: Rc<World>) {
 
 /// Replaces a broken drive as an administrator would.
 async fn replace(world: Rc<World>, host: HostId, broken: DriveId, errands: Errands) {
-    let after = world.dice.borrow_mut().between(1_000 * MS, 30_000 * MS);
+    let after = world.rng.borrow_mut().between(1_000 * MS, 30_000 * MS);
     world.tasks.sleep(after).await;
     let new = world.new_device(host);
     let what = format!("replace {broken}");
@@ -282,15 +282,15 @@ async fn replace(world: Rc<World>, host: HostId, broken: DriveId, errands: Erran
 async fn drains(world: Rc<World>, errands: Errands) {
     while !world.calm.get() {
         world.tasks.sleep(LOOK_NS).await;
-        if !world.happens(world.weather.drain_mean, LOOK_NS) {
+        if !world.happens(world.profile.drain_mean, LOOK_NS) {
             continue;
         }
         let map = world.true_map();
         let (drive, host) = {
-            let mut dice = world.dice.borrow_mut();
-            (dice.pick(&map.drives).id, dice.pick(&map.hosts).name.clone())
+            let mut rng = world.rng.borrow_mut();
+            (rng.pick(&map.drives).id, rng.pick(&map.hosts).name.clone())
         };
-        let of_host = world.dice.borrow_mut().chance(500);
+        let of_host = world.rng.borrow_mut().chance(500);
         let request = |drain| match of_host {
             true => world.true_map().host_named(&host).map(|_| AdminRequest::DrainHost { name: host.clone(), drain }),
             false => world.true_map().drive(drive).map(|_| AdminRequest::DrainDrive { drive, drain }),
@@ -301,7 +301,7 @@ async fn drains(world: Rc<World>, errands: Errands) {
         }
         let what = if of_host { format!("take {host} back") } else { format!("take {drive} back") };
         errands.borrow_mut().insert(what.clone(), String::new());
-        world.tasks.sleep(world.weather.drain_ns).await;
+        world.tasks.sleep(world.profile.drain_ns).await;
         insist(&world, &errands, &what, || request(false)).await;
     }
 }

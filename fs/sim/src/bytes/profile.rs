@@ -6,8 +6,8 @@ use forebay_types::Geometry;
 use super::boundaries::Victims;
 use super::programs::FILES;
 use super::world::MS;
-use crate::dice::Dice;
-use crate::faults::Sabotage;
+use crate::faults::InjectedBug;
+use crate::rng::Rng;
 
 /// Approximate number of segments that a drive reserves for its cleaner.
 const KEPT_FREE: u64 = 4;
@@ -35,7 +35,7 @@ pub(super) enum Reach {
 /// The cluster shape, workload and fault rates of a run. Times are in nanoseconds; a mean interval of 0 disables that
 /// fault.
 #[derive(Clone, Debug)]
-pub(super) struct Weather {
+pub(super) struct FaultProfile {
     pub geometry: Geometry,
     pub hosts: u32,
     pub drives_per_host: u32,
@@ -108,65 +108,65 @@ pub(super) struct Weather {
     pub crash_after: Option<(u64, Victims)>,
 }
 
-fn sometimes(dice: &mut Dice, low: u64, high: u64) -> u64 {
-    if dice.chance(500) { dice.between(low, high) } else { 0 }
+fn sometimes(rng: &mut Rng, low: u64, high: u64) -> u64 {
+    if rng.chance(500) { rng.between(low, high) } else { 0 }
 }
 
-impl Weather {
-    pub fn drawn(dice: &mut Dice) -> Self {
-        let mut weather = Self::any(dice);
+impl FaultProfile {
+    pub fn drawn(rng: &mut Rng) -> Self {
+        let mut profile = Self::any(rng);
         // Limit file data to a fraction of the drives, so that there is always space to rebuild.
-        let (hosts, drives) = (u64::from(weather.hosts), u64::from(weather.drives_per_host));
-        let files = u64::from(weather.clients) * FILES as u64;
-        weather.file_bytes = (((hosts * drives * weather.segments) << 20) / files / 8).clamp(256 << 10, 2 << 20);
+        let (hosts, drives) = (u64::from(profile.hosts), u64::from(profile.drives_per_host));
+        let files = u64::from(profile.clients) * FILES as u64;
+        profile.file_bytes = (((hosts * drives * profile.segments) << 20) / files / 8).clamp(256 << 10, 2 << 20);
         // Even the smallest files overfill the smallest clusters, and programs retry forever without space, so enlarge
         // those drives.
         let (data, all) =
-            (u64::from(weather.geometry.data), u64::from(weather.geometry.data + weather.geometry.parity));
-        let of_a_drive = ((files * weather.file_bytes * all / data / hosts / drives) >> 20) + 1;
-        if of_a_drive * 4 > (weather.segments - KEPT_FREE) * 3 {
-            weather.segments = KEPT_FREE + 2 * of_a_drive;
+            (u64::from(profile.geometry.data), u64::from(profile.geometry.data + profile.geometry.parity));
+        let of_a_drive = ((files * profile.file_bytes * all / data / hosts / drives) >> 20) + 1;
+        if of_a_drive * 4 > (profile.segments - KEPT_FREE) * 3 {
+            profile.segments = KEPT_FREE + 2 * of_a_drive;
         }
-        weather
+        profile
     }
 
-    fn any(dice: &mut Dice) -> Self {
+    fn any(rng: &mut Rng) -> Self {
         let codes = [(1, 0), (1, 1), (2, 1), (2, 1), (2, 2), (2, 2), (4, 2), (4, 2)];
-        let (data, parity) = *dice.pick(&codes);
+        let (data, parity) = *rng.pick(&codes);
         let geometry = Geometry { data, parity };
-        let delay = dice.between(MS / 10, 3 * MS);
-        let io = dice.between(MS / 20, 2 * MS);
+        let delay = rng.between(MS / 10, 3 * MS);
+        let io = rng.between(MS / 20, 2 * MS);
         Self {
             geometry,
             // Metadata needs more hosts than data when there is as much parity as data.
-            hosts: (geometry.width() + dice.below(3) as usize).max(replica_count(geometry)) as u32,
-            drives_per_host: dice.between(1, 2) as u32,
-            segments: *dice.pick(&[12, 16, 40]),
-            shards: dice.between(1, 2) as u16,
-            clients: dice.between(1, 8) as u32,
-            active_ns: dice.between(20_000, 120_000) * MS,
-            think_ns: *dice.pick(&[20, 200, 1_000]) * MS,
-            chunk_blocks: *dice.pick(&[1, 2, 4, 4, 16, 64]),
+            hosts: (geometry.width() + rng.below(3) as usize).max(replica_count(geometry)) as u32,
+            drives_per_host: rng.between(1, 2) as u32,
+            segments: *rng.pick(&[12, 16, 40]),
+            shards: rng.between(1, 2) as u16,
+            clients: rng.between(1, 8) as u32,
+            active_ns: rng.between(20_000, 120_000) * MS,
+            think_ns: *rng.pick(&[20, 200, 1_000]) * MS,
+            chunk_blocks: *rng.pick(&[1, 2, 4, 4, 16, 64]),
             file_bytes: 0,
-            loss: sometimes(dice, 1, 50) as u32,
+            loss: sometimes(rng, 1, 50) as u32,
             delay_ns: (delay / 4, delay),
             io_ns: (io / 4, io),
-            flush_ns: (MS / 10, dice.between(MS / 2, 5 * MS)),
-            crash_mean: sometimes(dice, 5_000, 30_000) * MS,
-            down_ns: *dice.pick(&[500, 5_000, 20_000]) * MS,
-            pause_mean: sometimes(dice, 10_000, 30_000) * MS,
-            pause_ns: *dice.pick(&[300, 4_000, 15_000]) * MS,
-            maroon_mean: sometimes(dice, 10_000, 30_000) * MS,
-            maroon_ns: *dice.pick(&[1_000, 6_000, 20_000]) * MS,
-            handover_mean: sometimes(dice, 5_000, 30_000) * MS,
-            client_mean: sometimes(dice, 10_000, 40_000) * MS,
-            rot_mean: sometimes(dice, 2_000, 20_000) * MS,
-            break_mean: sometimes(dice, 15_000, 60_000) * MS,
-            drain_mean: sometimes(dice, 10_000, 40_000) * MS,
-            drain_ns: *dice.pick(&[3_000, 20_000]) * MS,
-            joins: dice.below(3) as u32,
-            rebuild_delay_ms: *dice.pick(&[2_000, 10_000, 30_000]),
-            balance_above_percent: *dice.pick(&[0, 1, 2, 5]),
+            flush_ns: (MS / 10, rng.between(MS / 2, 5 * MS)),
+            crash_mean: sometimes(rng, 5_000, 30_000) * MS,
+            down_ns: *rng.pick(&[500, 5_000, 20_000]) * MS,
+            pause_mean: sometimes(rng, 10_000, 30_000) * MS,
+            pause_ns: *rng.pick(&[300, 4_000, 15_000]) * MS,
+            maroon_mean: sometimes(rng, 10_000, 30_000) * MS,
+            maroon_ns: *rng.pick(&[1_000, 6_000, 20_000]) * MS,
+            handover_mean: sometimes(rng, 5_000, 30_000) * MS,
+            client_mean: sometimes(rng, 10_000, 40_000) * MS,
+            rot_mean: sometimes(rng, 2_000, 20_000) * MS,
+            break_mean: sometimes(rng, 15_000, 60_000) * MS,
+            drain_mean: sometimes(rng, 10_000, 40_000) * MS,
+            drain_ns: *rng.pick(&[3_000, 20_000]) * MS,
+            joins: rng.below(3) as u32,
+            rebuild_delay_ms: *rng.pick(&[2_000, 10_000, 30_000]),
+            balance_above_percent: *rng.pick(&[0, 1, 2, 5]),
             scrubs: true,
             buffers: false,
             packs: false,
@@ -197,8 +197,8 @@ impl Weather {
         if reach < Reach::Copies {
             return all;
         }
-        let mut dice = Dice::new(seed.rotate_left(24));
-        Self { copies: dice.chance(600), boundary_mean: sometimes(&mut dice, 3_000, 20_000) * MS, ..all }
+        let mut rng = Rng::new(seed.rotate_left(24));
+        Self { copies: rng.chance(600), boundary_mean: sometimes(&mut rng, 3_000, 20_000) * MS, ..all }
     }
 
     /// A run short enough to repeat for each effect boundary: one program works for a few seconds, with defragmentation
@@ -215,35 +215,35 @@ impl Weather {
 
     /// Adds latency reports, a slow host and unreadable blocks.
     fn with_comparisons(self, seed: u64) -> Self {
-        let mut dice = Dice::new(seed.rotate_left(8));
-        let sluggish = if dice.chance(300) { dice.between(1, self.hosts.into()) as u32 } else { 0 };
-        Self { compares: true, sluggish, refuses: dice.chance(500), ..self }
+        let mut rng = Rng::new(seed.rotate_left(8));
+        let sluggish = if rng.chance(300) { rng.between(1, self.hosts.into()) as u32 } else { 0 };
+        Self { compares: true, sluggish, refuses: rng.chance(500), ..self }
     }
 
     /// Adds shared stripes and compression.
     fn with_shared(self, seed: u64) -> Self {
-        let mut dice = Dice::new(seed.rotate_left(48));
-        Self { shares: dice.chance(600), compresses: dice.chance(400), ..self }
+        let mut rng = Rng::new(seed.rotate_left(48));
+        Self { shares: rng.chance(600), compresses: rng.chance(400), ..self }
     }
 
     /// Adds write-back and defragmentation.
     fn with_buffers(self, seed: u64) -> Self {
         // Use a separate generator, so that the rest of the profile is unchanged.
-        let mut dice = Dice::new(seed.rotate_left(32));
-        Self { buffers: dice.chance(700), packs: dice.chance(500), ..self }
+        let mut rng = Rng::new(seed.rotate_left(32));
+        Self { buffers: rng.chance(700), packs: rng.chance(500), ..self }
     }
 
     /// Adds silent device faults and hangs, also from a separate generator.
     fn with_devices(mut self, seed: u64) -> Self {
-        let mut dice = Dice::new(seed.rotate_left(16));
-        let (goes_astray, astray) = (dice.chance(350), *dice.pick(&[2, 20, 200]));
+        let mut rng = Rng::new(seed.rotate_left(16));
+        let (goes_astray, astray) = (rng.chance(350), *rng.pick(&[2, 20, 200]));
         // Without parity no loss can be survived.
         self.astray = if goes_astray && self.geometry.parity > 0 { astray } else { 0 };
-        self.unsound = dice.below(u64::from(self.hosts * self.drives_per_host)) as u32;
-        self.stuck_mean = sometimes(&mut dice, 15_000, 60_000) * MS;
-        self.stuck_ns = *dice.pick(&[1_000, 10_000, 40_000]) * MS;
-        self.keeps = dice.chance(500);
-        if dice.chance(200) {
+        self.unsound = rng.below(u64::from(self.hosts * self.drives_per_host)) as u32;
+        self.stuck_mean = sometimes(&mut rng, 15_000, 60_000) * MS;
+        self.stuck_ns = *rng.pick(&[1_000, 10_000, 40_000]) * MS;
+        self.keeps = rng.chance(500);
+        if rng.chance(200) {
             // Enough segments for the drive to separate shards.
             self.segments = 96;
         }
@@ -251,20 +251,20 @@ impl Weather {
     }
 
     /// Adjusts the profile so that an injected bug shows quickly.
-    pub fn fit_for(mut self, sabotage: Option<Sabotage>) -> Self {
-        let Some(sabotage) = sabotage else { return self };
+    pub fn fit_for(mut self, bug: Option<InjectedBug>) -> Self {
+        let Some(bug) = bug else { return self };
         (self.geometry, self.hosts, self.drives_per_host) = (Geometry { data: 2, parity: 1 }, 5, 1);
         (self.active_ns, self.think_ns, self.clients, self.rebuild_delay_ms) = (60_000 * MS, 20 * MS, 6, 2_000);
         (self.crash_mean, self.down_ns) = (6_000 * MS, 8_000 * MS);
         (self.stuck_mean, self.keeps, self.astray) =
-            (0, false, if sabotage == Sabotage::UncheckedRecords { 200 } else { 0 });
+            (0, false, if bug == InjectedBug::UncheckedRecords { 200 } else { 0 });
         (self.shares, self.compresses, self.copies) = (false, false, false);
         (self.sluggish, self.refuses, self.boundary_mean) = (0, false, 0);
-        (self.buffers, self.packs) = (sabotage == Sabotage::OldBytesWin, sabotage == Sabotage::PacksWhatHasChanged);
+        (self.buffers, self.packs) = (bug == InjectedBug::OldBytesWin, bug == InjectedBug::PacksWhatHasChanged);
         if self.buffers || self.packs {
             return self;
         }
-        if !matches!(sabotage, Sabotage::LyingDrives | Sabotage::LyingDisks) {
+        if !matches!(bug, InjectedBug::LyingDrives | InjectedBug::LyingDisks) {
             // Move slots constantly, and leave any resulting loss for readers to find.
             (self.drain_mean, self.drain_ns) = (4_000 * MS, 4_000 * MS);
             (self.rot_mean, self.break_mean, self.scrubs) = (0, 0, false);
