@@ -47,7 +47,7 @@ impl Near {
     pub async fn read(&self, caller: &Caller, map: &ClusterMap, at: StripeRef, len: u32) -> Result<Vec<u8>, ReadError> {
         let wanted: Range<u32> = at.offset..at.offset + len;
         if let Some(found) = self.around.borrow_mut().find(at.stripe, &wanted) {
-            return Ok(found.to_vec());
+            return Ok(found.concat());
         }
         let data_bytes = u32::from(at.geometry.data) * at.chunk_bytes;
         let range = self.around.borrow_mut().widen(at.stripe, data_bytes, wanted.clone());
