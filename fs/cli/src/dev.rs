@@ -18,7 +18,7 @@ const FS: &str = "dev";
 
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Directory for everything that is stored; used again the next time.
+    /// Directory for all stored data; it is reused on the next run.
     #[arg(long)]
     dir: PathBuf,
     /// Where to mount.
@@ -27,7 +27,7 @@ pub struct Arguments {
     /// Size of each of the six drives, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = 1024)]
     drive_mib: u64,
-    /// First of the six ports on 127.0.0.1; a directory must always be used with the same.
+    /// First of six ports on 127.0.0.1. Always use the same port with a given directory.
     #[arg(long, default_value_t = 7440)]
     port: u16,
 }

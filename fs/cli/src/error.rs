@@ -4,9 +4,7 @@
 #[derive(Debug, thiserror::Error)]
 pub enum UsageError {
     /// Nothing says where the cluster is.
-    #[error(
-        "no storage host is named: give --hosts HOST:PORT, set FOREBAY_HOSTS, or write [storage] hosts in {site_file}"
-    )]
+    #[error("no storage host given: pass --hosts HOST:PORT, set FOREBAY_HOSTS, or set [storage] hosts in {site_file}")]
     NoHosts {
         /// The site's configuration.
         site_file: String,
@@ -52,7 +50,7 @@ pub enum UsageError {
         have: String,
     },
     /// A host has no drive to add.
-    #[error("host {host} has no drive that is not in a cluster already: start its forebayd with another --drive first")]
+    #[error("host {host} has no new drive: restart its forebayd with another --drive first")]
     NoNewDrive {
         /// The host.
         host: String,
@@ -66,7 +64,7 @@ pub enum UsageError {
         have: String,
     },
     /// A URL that no attached tier has.
-    #[error("{url} is below no cold tier of '{fs}'; attached are: {have}")]
+    #[error("{url} is not below a cold tier of '{fs}'; attached tiers: {have}")]
     OutsideTiers {
         /// The URL.
         url: String,
@@ -108,7 +106,7 @@ pub enum UsageError {
         fs: String,
     },
     /// A quota without any limit.
-    #[error("nothing is limited: give --hard-limit, --soft-limit, --hard-files or --soft-files")]
+    #[error("no limit given: pass --hard-limit, --soft-limit, --hard-files or --soft-files")]
     NoLimit,
     /// A quota that is not there.
     #[error("{owner} has no quota in '{fs}': 'forebay fs quota list {fs}' shows all")]

@@ -10,19 +10,19 @@ use forebay_wire::tier::TierError;
 
 use crate::error::UsageError;
 
-/// The codes, as `forebay --help` and the README list them.
+/// The codes, as `forebay --help` and `docs/reference.md` list them.
 pub const HELP: &str = "\
 Exit codes:
-  0  done
-  1  anything that is not below
-  2  wrong usage: arguments, a name that is not there, a site.toml or a key that is refused
-  3  a source is missing, may not be accessed or has changed
+  0  success
+  1  any error not listed below
+  2  invalid usage: bad arguments, an unknown name, or a rejected site.toml or key
+  3  a source is missing, inaccessible or has changed
   4  out of space or quota
-  5  staging failed: a job or a file could not be brought in
-  6  output failed: results could not be delivered
-  7  not there yet: what is waited for takes longer than --timeout
+  5  stage-in failed: a job's inputs or a file could not be staged
+  6  stage-out failed: results could not be delivered
+  7  --timeout expired while waiting
   8  the stager, the cluster, a cold tier or this node's client cannot be reached
-  9  another version answers: install both of one release";
+  9  version mismatch: install the same release on both sides";
 
 /// The exit code of an error.
 pub fn code(error: &anyhow::Error) -> u8 {

@@ -13,13 +13,13 @@ use crate::output::{Output, bytes};
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// What is mounted here, and by which jobs it is used.
+    /// Show this node's mount, the jobs that use it, and its caches.
     Status,
     /// Flush and unmount.
     Umount {
-        /// What to unmount; this node's mount where absent. Any other takes --force, or umount(8).
+        /// The mount point [default: this node's mount]. Any other mount needs --force or umount(8).
         mountpoint: Option<PathBuf>,
-        /// Do not wait for the storage hosts: what cannot be flushed is lost.
+        /// Do not wait for the storage hosts. Data that cannot be flushed is lost.
         #[arg(long)]
         force: bool,
     },
@@ -40,7 +40,7 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
                 output.print(&serde_json::to_value(&status)?, || text(&status));
                 Ok(0)
             }
-            other => anyhow::bail!("the client daemon answered Status with {other:?}"),
+            other => anyhow::bail!("unexpected reply from the client daemon to Status: {other:?}"),
         },
         Command::Umount { mountpoint, force } => {
             let mountpoint = if force {
@@ -60,7 +60,7 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
 /// Has the daemon flush and unmount, and waits until it is gone.
 fn unmount(socket: &Path, wanted: Option<&Path>) -> anyhow::Result<PathBuf> {
     let NodeReply::Status(status) = node_call(socket, NodeRequest::Status, TIMEOUT)? else {
-        anyhow::bail!("the client daemon answered Status with something else");
+        anyhow::bail!("unexpected reply from the client daemon to Status");
     };
     if let Some(wanted) = wanted.filter(|wanted| *wanted != Path::new(&status.mountpoint)) {
         let (wanted, mountpoint) = (wanted.display(), &status.mountpoint);
@@ -69,12 +69,12 @@ fn unmount(socket: &Path, wanted: Option<&Path>) -> anyhow::Result<PathBuf> {
     match node_call(socket, NodeRequest::Unmount { force: false }, TIMEOUT)? {
         NodeReply::Unmounting => {}
         NodeReply::Failed(fault) => anyhow::bail!("{}: {}", fault.code, fault.text),
-        other => anyhow::bail!("the client daemon answered Unmount with {other:?}"),
+        other => anyhow::bail!("unexpected reply from the client daemon to Unmount: {other:?}"),
     }
     let until = Instant::now() + FLUSH_TIMEOUT;
     while Path::new(&format!("/proc/{}", status.pid)).exists() {
         if Instant::now() > until {
-            anyhow::bail!("{} is still being flushed; --force gives up what is not", status.mountpoint);
+            anyhow::bail!("{} is still being flushed; --force discards the unflushed data", status.mountpoint);
         }
         // Nothing wakes us when a process that is not our child has gone.
         std::thread::sleep(Duration::from_millis(20));
@@ -94,7 +94,7 @@ fn text(status: &NodeStatus) -> String {
         let read = cache.hit_bytes + cache.miss_bytes;
         let share = (u128::from(cache.hit_bytes) * 100).checked_div(u128::from(read)).unwrap_or(0);
         let (used, capacity) = (bytes(cache.used_bytes), bytes(cache.capacity_bytes));
-        lines.push(format!("cache  {used} of {capacity} used; {share} % of {} read were there", bytes(read)));
+        lines.push(format!("cache  {used} of {capacity} used; {share} % of {} read were hits", bytes(read)));
     }
     if let Some(copies) = status.passthrough {
         let (used, capacity) = (bytes(copies.used_bytes), bytes(copies.capacity_bytes));
@@ -106,7 +106,7 @@ fn text(status: &NodeStatus) -> String {
     }
     lines.extend(status.paths.lines(bytes));
     if !status.unreachable_hosts.is_empty() {
-        lines.push(format!("hosts that do not answer: {}", status.unreachable_hosts.join(", ")));
+        lines.push(format!("unreachable hosts: {}", status.unreachable_hosts.join(", ")));
     }
     lines.join("\n")
 }

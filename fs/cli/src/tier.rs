@@ -25,7 +25,7 @@ pub enum Command {
         name: String,
         /// Its root: s3://bucket/prefix or file:///absolute/directory.
         url: String,
-        /// For s3: URL of the endpoint, as in https://s3.example.org; the region's own where absent.
+        /// For s3: the endpoint URL, such as https://s3.example.org [default: the region's endpoint].
         #[arg(long, default_value = "")]
         endpoint: String,
         /// For s3: the region.
@@ -72,7 +72,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
                 None => AdminRequest::AttachTier(tier),
             };
             let ClusterReply::Tier { tier, .. } = cluster.administer(request).await? else {
-                bail!("the cluster answered AttachTier with something else");
+                bail!("unexpected reply from the cluster to AttachTier");
             };
             output
                 .print(&json!({ "id": tier.0, "name": name, "url": url }), || format!("tier '{name}' attached: {url}"));

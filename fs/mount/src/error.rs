@@ -71,8 +71,8 @@ pub enum MountError {
     },
     /// The file of the read cache cannot be made.
     #[error(
-        "a read cache in {}: {source}; cache=DIRECTORY must exist, and its filesystem must have the room that cache_size=SIZE \
-         asks for",
+        "cannot create a read cache in {}: {source}; cache=DIRECTORY must exist and have cache_size=SIZE of free \
+         space",
         dir.display()
     )]
     Cache {
@@ -102,7 +102,7 @@ pub enum MountError {
         socket: PathBuf,
     },
     /// The node's socket cannot be made.
-    #[error("{}: {source}; mount option node_socket=PATH names another, node_socket=none does without", socket.display())]
+    #[error("{}: {source}; choose another path with the mount option node_socket=PATH, or use node_socket=none", socket.display())]
     Socket {
         /// The socket.
         socket: PathBuf,
@@ -134,7 +134,7 @@ pub enum MountError {
         log: PathBuf,
     },
     /// Dirty bytes were lost at the end.
-    #[error("not everything could be flushed before the end: {source}")]
+    #[error("some data could not be flushed before unmounting: {source}")]
     Flush {
         /// What happened.
         source: ClientError,

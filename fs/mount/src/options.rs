@@ -58,7 +58,7 @@ impl MountSource {
             return Err(wrong("names no filesystem"));
         }
         let seeds: Option<Vec<String>> = hosts.split(',').map(address).collect();
-        let seeds = seeds.ok_or_else(|| wrong("has a host that is none"))?;
+        let seeds = seeds.ok_or_else(|| wrong("has an invalid host"))?;
         Ok(Self { seeds, filesystem: filesystem.into(), text: text.into() })
     }
 }
@@ -181,10 +181,8 @@ impl MountOptions {
                 return Err(unknown(option));
             }
         }
-        let alone = |option: &str, other| MountError::Option {
-            option: option.into(),
-            reason: format!("needs {other} beside it"),
-        };
+        let alone =
+            |option: &str, other| MountError::Option { option: option.into(), reason: format!("also needs {other}") };
         match cache {
             (Some(_), None, None) => Err(alone("cache", "cache_size=SIZE or passthrough=SIZE")),
             (None, Some(_), _) => Err(alone("cache_size", "cache=DIRECTORY")),

@@ -12,12 +12,12 @@ use tracing_subscriber::EnvFilter;
 
 /// A storage host of a Forebay cluster: drives, metadata shards and object-store movers.
 ///
-/// Exit codes: 0 stopped by SIGTERM or SIGINT; 1 not started, standard error says why; 2 wrong usage. A drive that
-/// cannot be used does not keep it from serving the others.
+/// Exit codes: 0 stopped by SIGTERM or SIGINT; 1 could not start, see standard error; 2 invalid usage. If one drive is
+/// unusable, the others are still served.
 #[derive(Parser)]
 #[command(name = "forebayd", version, max_term_width = 100)]
 struct Arguments {
-    /// Directory for metadata and identity; one forebayd a directory.
+    /// Directory for metadata and the host's identity. Each forebayd needs its own.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     /// Address and port to listen at.
@@ -29,10 +29,10 @@ struct Arguments {
     /// File with the cluster's key (made by 'forebay cluster keygen').
     #[arg(long, value_name = "FILE", default_value = "/etc/forebay/cluster.key")]
     key: PathBuf,
-    /// A drive: PATH:SIZE for a file, as in /data/d1:64GiB, or a block device. Give it once a drive.
+    /// A drive: PATH:SIZE for a file, such as /data/d1:64GiB, or a block device. Repeat for each drive.
     #[arg(long = "drive", value_name = "PATH[:SIZE]")]
     drives: Vec<DriveSpec>,
-    /// Split directories with more names than this over metadata shards, the same on all hosts; or never.
+    /// Split directories with more entries than this across metadata shards, or never. Use the same value on all hosts.
     #[arg(long, value_name = "NAMES", default_value_t = limits::NAMES_PER_DIRECTORY_PART, value_parser = names_or_never)]
     split_above: u64,
     /// Move chunks over RDMA: auto (where it works, else TCP), off, or require (do not start without it).

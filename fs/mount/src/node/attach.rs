@@ -26,7 +26,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 impl Service {
     pub(super) async fn attach(self: Arc<Self>, asked: Attach) -> NodeReply {
         if !is_node_name(&asked.node) {
-            return NodeReply::Error { text: format!("'{}' is no name of a node", asked.node) };
+            return NodeReply::Error { text: format!("'{}' is not a valid node name", asked.node) };
         }
         let job = asked.job;
         let until = Instant::now() + Duration::from_millis(asked.budget_ms);

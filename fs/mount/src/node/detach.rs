@@ -18,7 +18,7 @@ const TRY_AGAIN: Duration = Duration::from_secs(5);
 impl Service {
     pub(super) async fn detach(self: Arc<Self>, asked: Detach) -> NodeReply {
         if !is_node_name(&asked.node) {
-            return NodeReply::Error { text: format!("'{}' is no name of a node", asked.node) };
+            return NodeReply::Error { text: format!("'{}' is not a valid node name", asked.node) };
         }
         let job = asked.job;
         let until = Instant::now() + Duration::from_millis(asked.budget_ms);
