@@ -12,12 +12,12 @@ use crate::output::Output;
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Look at a job script and its sources before submitting it.
+    /// Validate a job script's directives, sources and destinations without submitting it.
     Check {
         /// The script.
         script: PathBuf,
     },
-    /// Where a job's staging stands; all of your jobs where none is named.
+    /// Show a job's staging status, or that of all your jobs.
     Status {
         /// Slurm's job id.
         job: Option<u32>,
@@ -33,7 +33,7 @@ pub enum Command {
         #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
         timeout: u64,
     },
-    /// Try again what waits for you, after you have mended it.
+    /// Retry failed staging or a parked output after you have fixed the cause.
     Retry {
         /// Slurm's job id.
         job: u32,
@@ -43,7 +43,7 @@ pub enum Command {
         /// Slurm's job id.
         job: u32,
     },
-    /// A job's I/O: bytes in and out, waiting times, rates.
+    /// Report a job's bytes in and out, waiting times and rates.
     Report {
         /// Slurm's job id.
         job: u32,
