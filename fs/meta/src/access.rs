@@ -1,4 +1,4 @@
-//! Permission: who may do what to an inode.
+//! Permission checks, and the group, mode and ACLs that new inodes inherit.
 
 use forebay_types::{Acl, Cred, Errno, FileKind, FsId, NewMode};
 
@@ -16,11 +16,11 @@ const GROUP_EXEC: u16 = 0o010;
 const GROUP_BITS: u16 = 0o070;
 const PERMISSIONS: u16 = 0o777;
 
-/// The extended attribute in which file capabilities are.
+/// The extended attribute that holds file capabilities.
 pub(crate) const CAPABILITY: &[u8] = b"security.capability";
 
-/// Whether mode bits and access control list give the caller all of `want`. A frozen inode is never writable. The
-/// superuser may do everything here: whether a file may be executed is decided where it is executed.
+/// Whether the mode bits and the ACL grant the caller all of `want`. A frozen inode is never writable, except by the
+/// superuser. The superuser passes every check here; execute permission is checked on the node that runs the file.
 pub(crate) fn may(inode: &Inode, cred: &Cred, want: u16) -> bool {
     let attr = &inode.attr;
     if cred.uid == 0 {
@@ -32,7 +32,7 @@ pub(crate) fn may(inode: &Inode, cred: &Cred, want: u16) -> bool {
     let bits = if cred.uid == attr.uid {
         attr.mode >> 6
     } else if let Some(acl) = inode.acl.as_ref().filter(|_| attr.mode & GROUP_BITS != 0) {
-        // Like Linux, which does not look at a list whose mask leaves nothing: named users are others then.
+        // Like Linux, ignore an ACL whose mask is empty: its named users then count as others.
         return acl.permits(cred, attr.gid, want as forebay_types::Perm);
     } else if cred.in_group(attr.gid) {
         attr.mode >> 3
@@ -51,13 +51,13 @@ pub(crate) fn owns(inode: &Inode, cred: &Cred) -> bool {
     cred.uid == 0 || cred.uid == inode.attr.uid
 }
 
-/// Who must own an inode that the caller takes out of the directory: nobody in particular, or, where the directory is
-/// sticky and not the caller's, the caller.
+/// The uid that must own an inode for the caller to remove it from `dir`. This is the caller's uid if the directory is
+/// sticky and belongs to another user, and `None` if there is no restriction.
 pub(crate) fn sticky_owner(dir: &Inode, cred: &Cred) -> Option<u32> {
     (dir.attr.mode & STICKY != 0 && !owns(dir, cred)).then_some(cred.uid)
 }
 
-/// Checks what [`sticky_owner`] asks for.
+/// Checks the ownership that [`sticky_owner`] requires.
 pub(crate) fn need_owner(inode: &Inode, owner: Option<u32>) -> Result<(), Errno> {
     match owner {
         Some(uid) if uid != inode.attr.uid => Err(Errno::NotPermitted),
@@ -65,8 +65,8 @@ pub(crate) fn need_owner(inode: &Inode, owner: Option<u32>) -> Result<(), Errno>
     }
 }
 
-/// The content has changed, or the owner: file capabilities go, and with `setid` the set-id bits. The caller writes the
-/// inode.
+/// Removes file capabilities, and with `setid` also the set-id bits, after a change of data or owner. The caller writes
+/// the inode.
 pub(crate) fn drop_privileges(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, setid: bool) {
     if std::mem::take(&mut inode.attr.capability) {
         tx.delete(tx.keys.xattr(fs, inode.attr.ino, CAPABILITY));
@@ -77,7 +77,7 @@ pub(crate) fn drop_privileges(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, seti
     }
 }
 
-/// What an inode gets from the directory it is made in.
+/// What a new inode inherits from its parent directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Inherited {
     pub gid: u32,
@@ -87,7 +87,7 @@ pub(crate) struct Inherited {
     pub default_acl: Option<Box<Acl>>,
 }
 
-/// Group, mode and access control lists of what is made in a directory.
+/// Computes the group, mode and ACLs of an inode created in `parent`.
 pub(crate) fn inherit(parent: &Inode, cred: &Cred, new: NewMode, kind: FileKind) -> Inherited {
     let is_dir = kind == FileKind::Directory;
     let mut mode = new.mode & 0o7777 | crate::frozen::mode_bit(parent);
@@ -115,7 +115,7 @@ pub(crate) fn inherit(parent: &Inode, cred: &Cred, new: NewMode, kind: FileKind)
     }
 }
 
-/// Nobody changes the bytes of a sealed file.
+/// Rejects a change to the data of an immutable (sealed) file.
 pub(crate) fn need_unsealed(inode: &Inode) -> Result<(), Errno> {
     if inode.attr.sealed { Err(Errno::NotPermitted) } else { Ok(()) }
 }

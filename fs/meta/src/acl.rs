@@ -1,7 +1,7 @@
-//! Access control lists as extended attributes carry them: `system.posix_acl_access` and `system.posix_acl_default`.
+//! Encoding of ACLs as the extended attributes `system.posix_acl_access` and `system.posix_acl_default`.
 //!
-//! The value is Linux's (`linux/posix_acl_xattr.h`): version 2 as four bytes, then entries of tag (2 bytes), permissions
-//! (2 bytes) and id (4 bytes), little-endian, in the order owner, users, group, groups, mask, others.
+//! The format is Linux's (`linux/posix_acl_xattr.h`): version 2 as four bytes, then entries of tag (2 bytes),
+//! permissions (2 bytes) and id (4 bytes), little-endian, in the order owner, users, group, groups, mask, others.
 
 use bytes::Bytes;
 use forebay_types::{Acl, Errno, Perm, limits};
@@ -9,14 +9,14 @@ use forebay_types::{Acl, Errno, Perm, limits};
 pub(crate) const ACCESS: &[u8] = b"system.posix_acl_access";
 pub(crate) const DEFAULT: &[u8] = b"system.posix_acl_default";
 
-/// Whether an extended attribute is a list.
+/// Whether `name` is one of the two ACL attributes.
 pub(crate) fn is_list(name: &[u8]) -> bool {
     name == ACCESS || name == DEFAULT
 }
 
 const VERSION: u32 = 2;
 const ENTRY: usize = 8;
-/// The id of an entry that names nobody.
+/// The id of an entry that has no user or group (`ACL_UNDEFINED_ID`).
 const NOBODY: u32 = u32::MAX;
 
 const OWNER: u16 = 0x01;
@@ -26,7 +26,7 @@ const NAMED_GROUP: u16 = 0x08;
 const MASK: u16 = 0x10;
 const OTHER: u16 = 0x20;
 
-/// The attribute's value.
+/// Encodes an ACL as an attribute value.
 pub(crate) fn encode(acl: &Acl) -> Bytes {
     let mut out = Vec::with_capacity(4 + ENTRY * (4 + acl.users.len() + acl.groups.len()));
     out.extend_from_slice(&VERSION.to_le_bytes());
@@ -44,7 +44,7 @@ pub(crate) fn encode(acl: &Acl) -> Bytes {
     out.into()
 }
 
-/// The list a value stands for; `None` for one without entries, which takes a list away.
+/// Decodes an attribute value. Returns `None` for a value without entries, which removes the ACL.
 pub(crate) fn decode(value: &[u8]) -> Result<Option<Acl>, Errno> {
     let Some((version, entries)) = value.split_first_chunk::<4>() else {
         return if value.is_empty() { Ok(None) } else { Err(Errno::Invalid) };

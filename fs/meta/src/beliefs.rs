@@ -1,10 +1,10 @@
-//! What sessions may believe of a shard's inodes, with who must not be told of a change yet, and what a change's author has
-//! to be told of what it believes itself. Volatile, on the shard's leader only.
+//! The leader's lease state: the lease table, the replies held until revocations finish, and the cache updates owed to
+//! the originator of each change. It lives only in the shard leader's memory.
 //!
-//! The author of a change goes on believing what it knows: its answer carries the new attributes of all that its mutation
-//! has changed of it. Of what steps have changed in other shards it is only told that it knows nothing of it any more, with the
-//! answer to the whole operation: it cannot be asked for a directory meanwhile, since its kernel holds it locked. Of files it
-//! learns like everybody else.
+//! The originator of a change keeps its leases, because its reply carries the new attributes of every leased inode that
+//! the mutation changed. Directories that transaction steps changed on other shards are listed as stale in the final
+//! reply, and the client invalidates them. They cannot be revoked earlier, because the originator's kernel holds them
+//! locked. Its leases on files that such steps change are revoked like any other session's.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,17 +15,17 @@ use crate::entry::{Applied, Input};
 use crate::lease::{Barrier, Inode, LeaseTable};
 use crate::touch::{directory_of, made_by_client, worked_in};
 
-/// Somebody who must not be told of a change yet.
+/// Identifies a reply that is held until revocations finish.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Told {
-    /// Who sent the mutation.
+    /// The reply to a client's mutation.
     Mutation(OpId),
-    /// The shard that asked for the step.
+    /// The reply to a transaction step, sent to the shard that requested it.
     Step(TxnId, u32),
 }
 
 impl Told {
-    /// Who is told of an input. `operation`: the mutation that applying it belonged to.
+    /// The reply that belongs to `input`, if any. `operation` is the mutation that applying the input was part of.
     #[must_use]
     pub fn of(input: &Input, operation: Option<OpId>) -> Option<Self> {
         match input {
@@ -35,27 +35,29 @@ impl Told {
     }
 }
 
-/// See the module.
+/// The leader's lease table and the replies that wait on it.
 #[derive(Default, Debug)]
 pub struct Beliefs {
-    /// Who may believe what.
+    /// Which session holds which lease.
     pub table: LeaseTable,
-    /// What others have to give up before these are answered, however often they ask.
+    /// The revocations that must finish before each reply is sent, including replies to retries.
     unsettled: BTreeMap<Told, Vec<Barrier>>,
-    /// What a mutation has changed of what its own session believes, until it has been told of that.
+    /// The inodes that each mutation changed and its own session caches, kept until the reply is acknowledged.
     own_changes: BTreeMap<OpId, BTreeSet<InodeId>>,
 }
 
 impl Beliefs {
-    /// Those of a lead that begins.
+    /// Creates the state for a new leadership term.
     #[must_use]
     pub fn new(table: LeaseTable) -> Self {
         Self { table, ..Self::default() }
     }
 
-    /// Whether there is nothing any more that others must give up before this one is told of what was let go ahead in a `term` of the table.
-    /// [`MetaError::Busy`] where the lead has begun anew since, though on the same host: who believed what is not known any more, so it has to be
-    /// asked for again, which waits until all have introduced themselves.
+    /// Whether a reply may be sent, because all revocations that it waits for have finished. `term` is the table's term
+    /// when the request was admitted.
+    ///
+    /// Returns [`MetaError::Busy`] if a new term has begun since, even on the same host. The old term's leases are then
+    /// unknown, so the requester must retry, and the retry waits until all sessions have registered.
     pub fn may_tell(&mut self, told: Told, term: u64, now_ns: u64) -> Result<bool, MetaError> {
         if term != self.table.term() {
             return Err(MetaError::Busy);
@@ -69,9 +71,10 @@ impl Beliefs {
         Ok(may)
     }
 
-    /// What a mutation has changed of what its session believed. Those before `acknowledged_below` have been answered.
+    /// Returns the inodes that mutation `id` changed and its own session caches. Also drops the records of that
+    /// session's mutations before `acknowledged_below`, whose replies it has received.
     pub fn take_own_changes(&mut self, id: OpId, acknowledged_below: u64) -> BTreeSet<InodeId> {
-        // Kept until it is acknowledged: the answer may be lost, and asked for again.
+        // Keep the record until it is acknowledged: the reply may be lost and the request retried.
         let own = self.own_changes.get(&id).cloned().unwrap_or_default();
         let answered = OpId { sequence: 0, ..id }..OpId { sequence: acknowledged_below, ..id };
         let answered: Vec<OpId> = self.own_changes.range(answered).map(|(id, _)| *id).collect();
@@ -79,8 +82,8 @@ impl Beliefs {
         own
     }
 
-    /// An entry was applied: others give up what they believe of what it has changed before anybody is told, and its author is
-    /// told of what it believes itself.
+    /// Handles an applied entry. Revokes other sessions' leases on the changed inodes, holds the reply until they are
+    /// released, and records which of the originator's cached inodes changed.
     pub fn applied(&mut self, input: &Input, applied: &Applied, now_ns: u64) {
         if rearranges_names(input) {
             self.table.end_era();
@@ -99,8 +102,8 @@ impl Beliefs {
             for (dir, names) in worked_in(&mutation.op) {
                 self.table.note_work((mutation.fs, dir), names);
             }
-            // It has them already, and nobody else has seen them: whoever comes next has to ask for them, though the answer that says
-            // so is still to come.
+            // The client already has these inodes and no other session has seen them. Record its exclusive leases now,
+            // so that the next session must revoke them even though the reply that grants them has not been sent yet.
             for ino in made_by_client(&mutation.op) {
                 let inode = (mutation.fs, ino);
                 if by_author.contains(&inode) {
@@ -123,7 +126,7 @@ impl Beliefs {
         }
     }
 
-    /// Forgets what nobody waits for any more.
+    /// Drops finished revocation barriers and the records of sessions that are no longer registered.
     pub fn forget_settled(&mut self, now_ns: u64) {
         let table = &self.table;
         self.own_changes.retain(|id, _| table.is_member(id.session));
@@ -134,8 +137,9 @@ impl Beliefs {
     }
 }
 
-/// Who hears what is in which directories without changing them: he is refused a name, or finds the file that he would have made. Programs
-/// go by that (`mkdir -p` on many nodes at once), so from then on nobody may believe otherwise.
+/// The session and the directories whose contents a reply reveals without changing them: a name operation failed, or a
+/// create found an existing file. Applications rely on such results (`mkdir -p` on many nodes at once), so no client
+/// may still cache an older state when the reply is sent.
 fn unchanged_directories(input: &Input, applied: &Applied) -> Option<(SessionId, Vec<Inode>)> {
     use MutateOp::{Create, Link, Mkdir, Rename, Rmdir, Unlink};
     let (fs, asker, dirs) = match (input, applied.reply.as_ref()?) {
@@ -154,7 +158,8 @@ fn unchanged_directories(input: &Input, applied: &Applied) -> Option<(SessionId,
     Some((asker, dirs.into_iter().map(|dir| (fs, dir)).collect()))
 }
 
-/// Whether names may get places among others, or be counted anew: where a directory is split or mended.
+/// Whether `input` may insert entries between existing cookies or recount a directory's entries, as splits and repairs
+/// do.
 fn rearranges_names(input: &Input) -> bool {
     match input {
         Input::Mutate(mutation) => matches!(mutation.op, MutateOp::Repair(_)),

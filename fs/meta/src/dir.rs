@@ -1,4 +1,5 @@
-//! Directories and inodes: names come and go, links are counted, the last one takes the inode along.
+//! Directory entries and inode lifetime: adding and removing names, link counts, and deleting an inode with its last
+//! link.
 
 use bytes::Bytes;
 use forebay_types::{Attr, Cred, Errno, FileKind, FsId, InodeId, LifetimeClass, limits};
@@ -15,7 +16,7 @@ use crate::tx::Tx;
 /// Cookie of a directory's first name; 1 is `.` and 2 is `..`.
 pub(crate) const FIRST_COOKIE: u64 = 3;
 
-/// An inode that is to be made.
+/// The parameters of a new inode.
 pub(crate) struct Birth {
     pub ino: InodeId,
     pub kind: FileKind,
@@ -26,13 +27,13 @@ pub(crate) struct Birth {
     pub inherited: Inherited,
 }
 
-/// An inode of this shard, alive.
+/// Loads an inode of this shard; `NoEntry` if it does not exist.
 pub(crate) fn need_inode(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Inode, Fault> {
     tx.local(ino)?;
     tx.inode(fs, ino)?.ok_or_else(|| Errno::NoEntry.into())
 }
 
-/// A directory of this shard that has not been removed.
+/// Loads a directory of this shard that has not been removed.
 pub(crate) fn need_living_dir(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Inode, Fault> {
     let dir = need_inode(tx, fs, ino)?;
     if !dir.is_dir() {
@@ -44,7 +45,7 @@ pub(crate) fn need_living_dir(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Ino
     Ok(dir)
 }
 
-/// A directory of this shard that the caller may search, and that is not being removed.
+/// Loads a directory of this shard that the caller may search and that is not being removed.
 pub(crate) fn need_dir(tx: &Tx<'_>, fs: FsId, ino: InodeId, cred: &Cred) -> Result<Inode, Fault> {
     let dir = need_living_dir(tx, fs, ino)?;
     access::need(&dir, cred, SEARCH)?;
@@ -54,7 +55,8 @@ pub(crate) fn need_dir(tx: &Tx<'_>, fs: FsId, ino: InodeId, cred: &Cred) -> Resu
     Ok(dir)
 }
 
-/// What has a name; `Busy` where a transaction is at it, and `Split` where the name is in another part of the directory.
+/// Looks up a name. Fails with `Busy` if a transaction has locked it, and with `Split` if it belongs to another
+/// partition.
 pub(crate) fn find(tx: &Tx<'_>, fs: FsId, dir: &Inode, name: &[u8]) -> Result<Option<Dentry>, Fault> {
     split::need_here(dir, name)?;
     let of = dir.attr.ino;
@@ -64,30 +66,30 @@ pub(crate) fn find(tx: &Tx<'_>, fs: FsId, dir: &Inode, name: &[u8]) -> Result<Op
     find_held(tx, fs, of, name)
 }
 
-/// What has a name, whether or not a transaction is at it.
+/// Looks up a name, ignoring any transaction's lock on it.
 pub(crate) fn find_held(tx: &Tx<'_>, fs: FsId, dir: InodeId, name: &[u8]) -> Result<Option<Dentry>, Fault> {
     tx.get("dentry", &tx.keys.dentry(fs, dir, name))
 }
 
-/// The transaction that keeps others off a name.
+/// The transaction that has locked a name, if any.
 pub(crate) fn holder(tx: &Tx<'_>, fs: FsId, dir: InodeId, name: &[u8]) -> Result<Option<TxnId>, Fault> {
     tx.get("intent", &tx.keys.intent(fs, dir, name))
 }
 
-/// Keeps everybody but a transaction off a name.
+/// Locks a name for a transaction.
 pub(crate) fn hold(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, name: &[u8], txn: TxnId) {
     tx.put(tx.keys.intent(fs, dir, name), &txn);
 }
 
-/// The end of [`hold`].
+/// Releases the lock taken by [`hold`].
 pub(crate) fn release(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, name: &[u8]) {
     tx.delete(tx.keys.intent(fs, dir, name));
 }
 
-/// Adds a name, which must be free, to a directory. Changes `dir`; the caller need not write it.
+/// Adds a name, which must be unused, to a directory. Updates and writes `dir`.
 pub(crate) fn insert(tx: &mut Tx<'_>, fs: FsId, dir: &mut Inode, name: &Bytes, ino: InodeId, kind: FileKind) {
     let cookie = dir.next_cookie;
-    // Counts that were damaged beneath stay wrong until a check mends them, and stop nothing.
+    // Saturate: a corrupt count stays wrong until fsck repairs it, and must not fail the operation.
     dir.next_cookie = dir.next_cookie.saturating_add(1);
     dir.attr.size = dir.attr.size.saturating_add(1);
     if kind == FileKind::Directory {
@@ -102,7 +104,7 @@ pub(crate) fn insert(tx: &mut Tx<'_>, fs: FsId, dir: &mut Inode, name: &Bytes, i
     }
 }
 
-/// Writes a name's two rows.
+/// Writes an entry's two rows: by name and by cookie.
 pub(crate) fn put_name(tx: &mut Tx<'_>, fs: FsId, of: InodeId, name: &Bytes, dentry: &Dentry) {
     let Dentry { ino, kind, cookie } = *dentry;
     tx.named.push((fs, ino));
@@ -110,7 +112,7 @@ pub(crate) fn put_name(tx: &mut Tx<'_>, fs: FsId, of: InodeId, name: &Bytes, den
     tx.put(tx.keys.cookie(fs, of, cookie), &CookieRecord { name: name.clone(), ino, kind });
 }
 
-/// Takes a name from a directory. Changes `dir`; the caller need not write it.
+/// Removes a name from a directory. Updates and writes `dir`.
 pub(crate) fn remove(tx: &mut Tx<'_>, fs: FsId, dir: &mut Inode, name: &[u8], dentry: &Dentry) {
     dir.attr.size = dir.attr.size.saturating_sub(1);
     if dentry.kind == FileKind::Directory {
@@ -125,7 +127,7 @@ pub(crate) fn remove(tx: &mut Tx<'_>, fs: FsId, dir: &mut Inode, name: &[u8], de
     tx.put_inode(fs, dir);
 }
 
-/// The end of a transaction that [holds](hold) a name: it goes.
+/// Unlocks and removes a name at the end of the transaction that [locked](hold) it.
 pub(crate) fn remove_held(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, name: &[u8]) -> Result<(), Fault> {
     release(tx, fs, dir, name);
     let mut parent = need_inode(tx, fs, dir)?;
@@ -134,7 +136,7 @@ pub(crate) fn remove_held(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, name: &[u8]) 
     Ok(())
 }
 
-/// Lets a name lead elsewhere.
+/// Points an existing name at another inode.
 pub(crate) fn replace(
     tx: &mut Tx<'_>,
     fs: FsId,
@@ -149,7 +151,7 @@ pub(crate) fn replace(
     Ok(())
 }
 
-/// Whether a directory has no names and no transaction is making one.
+/// Fails unless the directory has no entries and no transaction is creating one.
 pub(crate) fn need_empty(tx: &Tx<'_>, fs: FsId, dir: InodeId) -> Result<(), Fault> {
     if tx.any(&tx.keys.of_inode(b'D', fs, dir))? {
         return Err(Errno::NotEmpty.into());
@@ -160,12 +162,12 @@ pub(crate) fn need_empty(tx: &Tx<'_>, fs: FsId, dir: InodeId) -> Result<(), Faul
     Ok(())
 }
 
-/// A directory must not have more subdirectories than links can be counted.
+/// Fails if another subdirectory would exceed the directory's link limit.
 pub(crate) fn need_room_for_dir(parent: &Inode) -> Result<(), Errno> {
     if parent.attr.nlink >= limits::DIRECTORY_LINK_MAX { Err(Errno::TooManyLinks) } else { Ok(()) }
 }
 
-/// A new inode, not written yet.
+/// Builds a new inode without writing it.
 pub(crate) fn born(tx: &Tx<'_>, birth: Birth) -> Inode {
     let Inherited { gid, mode, acl, default_acl } = birth.inherited;
     let (mode, frozen) = crate::frozen::split_mode(mode);
@@ -216,7 +218,8 @@ pub(crate) fn born(tx: &Tx<'_>, birth: Birth) -> Inode {
     }
 }
 
-/// An inode number of this shard, never used before: one that a client has chosen of those set aside for it, or the next.
+/// Allocates an unused inode number of this shard: the one a client chose from its reserved range, or else the next
+/// one.
 pub(crate) fn next_ino(tx: &mut Tx<'_>) -> Result<InodeId, Fault> {
     if let Some(given) = tx.given.take() {
         return Ok(given);
@@ -228,14 +231,15 @@ pub(crate) fn next_ino(tx: &mut Tx<'_>) -> Result<InodeId, Fault> {
     Ok(ino)
 }
 
-/// An inode number of another shard, never used before: this shard's number is in its high bits, so that no two
-/// shards choose the same, and it is not zero there, so that the other shard does not choose it itself.
+/// Allocates an unused inode number of another shard. The high bits hold this shard's number plus one, so that they
+/// differ between allocating shards and from the target shard's own numbers, where they are zero.
 pub(crate) fn next_ino_in(tx: &mut Tx<'_>, shard: forebay_types::ShardId) -> Result<InodeId, Fault> {
     let own = next_ino(tx)?.counter();
     Ok(InodeId::new(shard, ((u64::from(tx.me.0) + 1) << 40) | own))
 }
 
-/// Writes a new inode. A part of a directory does not count: whoever looks at the whole sees one inode.
+/// Writes a new inode and counts it in the usage. A partition is not counted, since a split directory appears as one
+/// inode.
 pub(crate) fn give_birth(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode) -> Result<(), Fault> {
     if !inode.is_part() {
         tx.add_usage(fs, 0, 1, 0)?;
@@ -244,7 +248,8 @@ pub(crate) fn give_birth(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode) -> Result
     Ok(())
 }
 
-/// One name fewer for a file, or the end of an empty directory.
+/// Drops one link of a file, or all links of an empty directory. Without links, the inode is deleted if it is closed
+/// and otherwise becomes an orphan.
 pub(crate) fn drop_link(tx: &mut Tx<'_>, fs: FsId, mut inode: Inode) -> Result<(), Fault> {
     inode.attr.nlink = if inode.is_dir() { 0 } else { inode.attr.nlink.saturating_sub(1) };
     inode.attr.ctime = tx.now;
@@ -261,8 +266,8 @@ pub(crate) fn drop_link(tx: &mut Tx<'_>, fs: FsId, mut inode: Inode) -> Result<(
     Ok(())
 }
 
-/// Removes an inode without names, that is not told as an orphan. One with very many extents loses some of them and
-/// becomes an orphan, to be reaped again, so that no entry grows without bound.
+/// Deletes an inode that has no links and is not listed as an orphan. To bound the work per log entry, an inode with
+/// very many extents loses only some of them and becomes an orphan, to be reaped again.
 pub(crate) fn destroy(tx: &mut Tx<'_>, fs: FsId, mut inode: Inode) -> Result<(), Fault> {
     let ino = inode.attr.ino;
     if !extents::clear_some(tx, fs, &mut inode)? {
@@ -281,7 +286,7 @@ pub(crate) fn destroy(tx: &mut Tx<'_>, fs: FsId, mut inode: Inode) -> Result<(),
     if inode.is_part() { Ok(()) } else { tx.add_usage(fs, 0, -1, 0) }
 }
 
-/// The answer that names an inode, with its attributes where this shard has them.
+/// Builds an `Entry` reply, with the inode's attributes if it is on this shard.
 pub(crate) fn entry(tx: &Tx<'_>, fs: FsId, ino: InodeId, kind: FileKind, created: bool) -> Result<MetaReply, Fault> {
     let attr = if ino.shard() == tx.me { tx.inode(fs, ino)?.map(|inode| inode.attr) } else { None };
     Ok(MetaReply::Entry { ino, kind, attr, created })

@@ -1,4 +1,4 @@
-//! What goes into a shard's log, and what comes out of applying it.
+//! A shard's log entries, and the results and effects of applying them.
 
 use bytes::Bytes;
 use forebay_types::{
@@ -10,129 +10,131 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::ShardError;
 
-/// Version of the encoding of an entry: its first byte.
+/// Version of the log entry encoding, stored as the first byte.
 pub const ENTRY_VERSION: u8 = 11;
 
-/// What a shard is asked to change.
+/// A requested change to a shard.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum Input {
     /// A client's or mover's mutation.
     Mutate(Box<Mutation>),
     /// A step of a transaction that another shard (or this one) drives.
     Peer(PeerStep),
-    /// What an [`Errand`](crate::Errand) has come to that began with steps this shard asked for ([`Effect::Send`]).
+    /// The result of an [`Errand`](crate::Errand) that started with steps this shard requested ([`Effect::Send`]).
     Answer {
         /// The transaction.
         txn: TxnId,
-        /// The first step that was asked for.
+        /// The first step that was requested.
         step: u32,
-        /// What shards have answered to it, and to those after it.
+        /// The shards' replies to that step and the following ones.
         replies: Vec<MetaReply>,
     },
-    /// Remove an orphan that nobody has open (a part of it, where it has very many extents).
+    /// Delete an orphan that is no longer open. One with very many extents takes several entries.
     Reap {
         /// The filesystem.
         fs: FsId,
         /// The orphan.
         ino: InodeId,
     },
-    /// Every chunk of these stripes, listed by `garbage`, is erased.
+    /// All chunks of these stripes, which `garbage` listed, have been erased.
     Erased {
         /// The stripes.
         stripes: Vec<StripeId>,
     },
     /// Changes of the cluster group's state, decided by its core (shard 0 only).
     Cluster {
-        /// Keys of [`crate::Shard::cluster_state`] with their new values; no value deletes the key.
+        /// Keys of [`crate::Shard::cluster_state`] with their new values; `None` deletes the key.
         writes: Vec<(Bytes, Option<Bytes>)>,
     },
-    /// A session is going to have leases here: the next leader must hear of it before it changes anything.
+    /// A session is about to hold leases here, so the next leader must wait for it to register before changing
+    /// anything.
     Join {
         /// The session.
         session: SessionId,
     },
-    /// A slot of a placement group was given to another drive: from now on no receipt of any other one counts for it.
+    /// A placement group's slot was reassigned. From now on only the new drive's receipts count for it.
     Slot {
-        /// The group.
+        /// The placement group.
         pg: PgId,
         /// The slot.
         index: u8,
-        /// The drive.
+        /// The slot's new drive.
         drive: DriveId,
-        /// The epoch of the map with which it got the slot.
+        /// The epoch of the cluster map that assigned the slot.
         since: Epoch,
     },
-    /// Chunks that were missing are durable on their slots' drives, by receipts that were checked.
+    /// Missing chunks have been rebuilt on their slots' drives, as proven by verified receipts.
     Mended {
-        /// Stripe, which chunk, and on which drive.
+        /// The stripe, chunk index and drive of each chunk.
         chunks: Vec<(StripeId, u8, DriveId)>,
     },
-    /// Chunks that drives have lost, or damaged: nobody counts on them any more.
+    /// Drives have lost or corrupted these chunks; mark them as missing.
     Lost {
-        /// Stripe, which chunk, and the drive that had it.
+        /// The stripe, chunk index and former drive of each chunk.
         chunks: Vec<(StripeId, u8, DriveId)>,
     },
-    /// What can be packed of a [ragged](crate::Ragged) file has been: it is not told of again until it has got much worse.
+    /// A [fragmented](crate::Ragged) file has been defragmented as far as possible. It is not reported again until its
+    /// extent count doubles.
     Packed {
         /// The filesystem.
         fs: FsId,
         /// The file.
         ino: InodeId,
-        /// The version that was packed; nothing where it has another one.
+        /// The version that was defragmented. The input has no effect if the file has changed since.
         version: u64,
     },
-    /// Split a directory, or go on with a split that was broken off; nothing where it is split or is being split. Its names
-    /// must be delegated to nobody.
+    /// Split a directory, or resume an interrupted split. Has no effect if the directory is already split or being
+    /// split. The directory must not be delegated.
     Split {
         /// The filesystem.
         fs: FsId,
         /// The directory.
         dir: InodeId,
-        /// Into how many parts, at most [`forebay_wire::meta::split::PARTS_MAX`].
+        /// The number of partitions, at most [`forebay_wire::meta::split::PARTS_MAX`].
         parts: u16,
     },
-    /// Sessions that are silent or missing may lose locks of programs from now on: the leader after this one believes nothing that
-    /// they say they have.
+    /// Mark silent or missing sessions as possibly losing file locks from now on. A later leader rejects all lock
+    /// claims of a marked session.
     Displace {
         /// The sessions.
         sessions: Vec<SessionId>,
-        /// The displacement's number in this shard, from 1 on.
+        /// The number of this mark (displacement) in this shard, starting at 1.
         number: u64,
     },
-    /// A session knows which locks it has, since the displacement of this number; nothing where there was another one.
+    /// A session has learned which locks it lost: clear its mark. Has no effect if the mark has another number by now.
     Heard {
         /// The session.
         session: SessionId,
-        /// The displacement's number.
+        /// The number of the mark to clear.
         number: u64,
     },
 }
 
 impl Input {
-    /// The transaction of this shard that it brings answers for.
+    /// The transaction that this input carries replies for, if it is an `Answer`.
     #[must_use]
     pub fn answered(&self) -> Option<TxnId> {
         if let Self::Answer { txn, .. } = self { Some(*txn) } else { None }
     }
 }
 
-/// A log entry: an input with everything that is not determined by the shard's state already decided.
+/// A log entry: an input, plus the leader's decisions on everything that the shard's state does not determine.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Entry {
     /// The shard's time.
     pub now: Timestamp,
-    /// Inodes that nobody had open when the entry was prepared: losing its last name removes such a one at once.
+    /// Inodes that were not open when the entry was prepared. They are deleted at once if they lose their last link.
     pub closed: Vec<InodeId>,
-    /// Whether the mutation's session had the inode it names open for writing.
+    /// Whether the mutation's session had the target inode open, in the mode that the operation requires.
     pub held: bool,
     /// Placement groups for an allocation of stripes.
     pub placements: Vec<(PgId, Geometry)>,
-    /// What to do.
+    /// The requested change.
     pub input: Input,
 }
 
 impl Entry {
-    /// The bytes that go into the log.
+    /// Encodes the entry for the log.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         stored::encode(ENTRY_VERSION, self, &Extensions::default())
@@ -145,48 +147,49 @@ impl Entry {
     }
 }
 
-/// What applying an entry came to.
+/// The result of applying an entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Applied {
-    /// The answer to the entry's input. Absent for a mutation whose transaction has not ended: its answer comes as
-    /// [`Effect::Reply`] with a later entry.
+    /// The reply to the entry's input. `None` for a mutation whose transaction is still running; a later entry delivers
+    /// its reply as [`Effect::Reply`].
     pub reply: Option<MetaReply>,
     /// What the shell has to do, in order.
     pub effects: Vec<Effect>,
-    /// Inodes of which anything has changed: attributes, names or bytes.
+    /// Inodes whose attributes, entries or data changed.
     pub changed: Vec<(FsId, InodeId)>,
-    /// Those of them of which the author learns like everybody else: files that a step of another shard has changed or
-    /// removed. A client knows which directories its operation changes elsewhere, not which files.
+    /// The subset of `changed` on which the originator's leases are revoked too: files that a transaction step changed
+    /// or removed. A client knows which directories its operation changes on other shards, but not which files.
     pub by_anyone: Vec<(FsId, InodeId)>,
-    /// Directories that steps of the operation may have changed in any shard, where it has its answer now.
+    /// Directories on any shard that the operation's steps may have changed. Set by the entry that produces the final
+    /// reply.
     pub beside: Vec<InodeId>,
-    /// The session whose operation it was, or was part of.
+    /// The originator: the session whose operation the entry is or belongs to.
     pub author: Option<SessionId>,
-    /// The mutation that it was, or whose transaction was driven on.
+    /// The mutation that the entry applied, or whose transaction it advanced.
     pub operation: Option<OpId>,
 }
 
-/// What the shell does for a shard.
+/// Work that the shell must do after an entry is applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Begin an [`Errand`](crate::Errand) with steps that shards (this one too) are to do, and bring back what it comes to. Listed by
-    /// `outbox` until then.
+    /// Start an [`Errand`](crate::Errand) that sends these steps to their shards, possibly including this one, and
+    /// submit its result. `outbox` lists the round until then.
     Send(crate::Round),
-    /// A mutation whose own entry gave no answer has one now: tell everybody who waits for it.
+    /// A mutation's transaction has finished: send the reply to every request that waits for it.
     Reply {
         /// The mutation.
         id: OpId,
-        /// Its answer.
+        /// Its reply.
         reply: MetaReply,
     },
-    /// An inode has no name any more: reap it with [`Input::Reap`] as soon as nobody has it open.
+    /// An inode lost its last link: submit [`Input::Reap`] as soon as it is no longer open.
     Orphaned {
         /// The filesystem.
         fs: FsId,
         /// The inode.
         ino: InodeId,
     },
-    /// The mutation made a file that its session has open for writing: add it with `OpenTable::opened`.
+    /// The mutation created a file that its session has open for writing: record that with `OpenTable::opened`.
     Opened {
         /// The filesystem.
         fs: FsId,
@@ -195,24 +198,24 @@ pub enum Effect {
         /// The file.
         ino: InodeId,
     },
-    /// Something was refused for want of budget.
+    /// An operation was refused because it would exceed a quota budget.
     Wanted {
         /// The filesystem.
         fs: FsId,
-        /// Who.
+        /// The owner whose budget is too small.
         owner: Owner,
-        /// What it would have in this shard; zero of what does not grow.
+        /// The owner's usage in this shard had the operation succeeded; zero for a quantity that would not grow.
         wanted: Space,
     },
-    /// A directory has more names than one shard should keep: have it delegated to nobody, then submit [`Input::Split`].
-    /// Told again with the next name.
+    /// A directory is above the split threshold: revoke any delegation, then submit [`Input::Split`]. Repeated with
+    /// every further name.
     Crowded {
         /// The filesystem.
         fs: FsId,
         /// The directory.
         dir: InodeId,
     },
-    /// A session has ended: forget its open files with `OpenTable::end_session`.
+    /// A session has ended: close its open files with `OpenTable::end_session`.
     SessionEnded {
         /// The session.
         session: SessionId,

@@ -1,10 +1,11 @@
-//! What the leader of a shard does for a transaction between two entries of the shard's log.
+//! The leader's driver for a cross-shard transaction between two entries of its log.
 //!
-//! The log has the round that is waited for. Many transactions go on to the next with the answer alone, and the log need not hear of it:
-//! every shard keeps its answers, so whoever leads next begins with the same round and comes the same way. With what has to be
-//! written here the log is told all answers so far; what does not have to wait for that is another errand, which begins at once.
+//! The log records the round of steps that the transaction waits for. Often the next round follows from the replies
+//! alone and needs no log entry: every shard stores its replies, so a new leader starts from the same round and reaches
+//! the same decisions. When the transaction has to write on this shard, all replies so far are logged. Steps that need
+//! not wait for that entry form another [`Errand`], which starts at once.
 //!
-//! Before some steps of renames other shards are asked what takes no commit ([`look`]).
+//! Some rename steps are preceded by reads from other shards, which need no commit ([`look`]).
 
 mod look;
 
@@ -19,49 +20,50 @@ use crate::shard::Shard;
 use crate::txn::{Ahead, Round};
 use look::{Looking, look_of, refrain_where_refused};
 
-/// See the module. Whoever has one asks what it says, again and again, and brings it the answers.
+/// Drives a transaction to its next log entry. The caller repeatedly sends the requests from `asks` and passes each
+/// reply to `answered`.
 #[derive(Clone, Debug)]
 pub struct Errand {
-    /// The transaction, and the first step that its shard's log waits for.
+    /// The transaction, and the first step that the source shard's log waits for.
     name: (TxnId, u32),
-    /// Answers to that step and to those after it.
+    /// Replies to that step and the following ones.
     answers: Vec<MetaReply>,
-    /// The steps that are waited for now, and their answers so far.
+    /// The current round of steps. `heard` holds its replies so far.
     round: Round,
     heard: Vec<Option<MetaReply>>,
     looking: Option<Looking>,
 }
 
-/// How far an [`Errand`] is.
+/// The state of an [`Errand`] after a reply.
 #[derive(Debug)]
 pub enum Progress {
-    /// There is more to ask.
+    /// More replies are needed.
     GoesOn,
-    /// It is over.
+    /// The errand has finished.
     Ends {
-        /// What the shard whose transaction it is has to be told.
+        /// The input to submit to the transaction's source shard.
         input: Box<Input>,
-        /// The errand that the shard is going to ask for then, where it may begin as soon as `input` is on its way into the log.
+        /// The errand that applying `input` will request, if it may start as soon as `input` is proposed.
         next: Option<Box<Errand>>,
     },
 }
 
 impl Errand {
-    /// Begins with steps that a shard has asked for ([`Effect::Send`](crate::Effect::Send)).
+    /// Starts with the steps that a shard requested ([`Effect::Send`](crate::Effect::Send)).
     #[must_use]
     pub fn new(mut round: Round) -> Self {
         let (looking, heard) = (Looking::before(&mut round), vec![None; round.asks.len()]);
         Self { name: (round.txn, round.first), answers: Vec::new(), round, heard, looking }
     }
 
-    /// The transaction, and the step that it began with.
+    /// The transaction and the step that this errand started with.
     #[must_use]
     pub fn name(&self) -> (TxnId, u32) {
         self.name
     }
 
-    /// What has no answer yet, at least one call: its number, and which shard is to be asked. They may be asked for side by side; others
-    /// follow only when all have answers.
+    /// The unanswered requests, at least one, each with its number and target shard. They may be sent concurrently; new
+    /// ones appear only when all have replies.
     #[must_use]
     pub fn asks(&self) -> Vec<(usize, ShardId, MetaCall)> {
         if let Some((shard, op)) = self.looking.as_ref().map(Looking::ask) {
@@ -71,7 +73,8 @@ impl Errand {
         open.map(|(number, (to, step))| (number, to, MetaCall::Peer(step))).collect()
     }
 
-    /// The call of this number has this answer. What could not be done yet ([`MetaError::Busy`](forebay_wire::meta::MetaError::Busy)) has none, and is asked again.
+    /// Records the reply to request `number`. Do not pass in [`MetaError::Busy`](forebay_wire::meta::MetaError::Busy):
+    /// resend that request instead.
     pub fn answered<K: Kv>(
         &mut self,
         shard: &Shard<K>,

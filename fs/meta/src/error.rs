@@ -1,12 +1,12 @@
-//! How a shard fails, as opposed to how it refuses.
+//! Fatal shard errors, as opposed to refusals of a single request.
 
 use forebay_env::KvError;
 use forebay_types::Errno;
 use forebay_wire::meta::MetaError;
 use forebay_wire::stored::FormatError;
 
-/// The shard cannot go on: its store failed or holds what this version did not write. Stop serving the shard; open
-/// and recover it again once the store works.
+/// The shard cannot continue: its store failed or holds data that this version cannot read. Stop serving the shard, and
+/// reopen and recover it once the store works.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ShardError {
     /// The store failed.
@@ -63,7 +63,7 @@ impl From<ShardError> for MetaError {
     }
 }
 
-/// Why an operation stopped: it is refused, or the shard is broken.
+/// Why an operation stopped: the request was refused, or the shard has failed.
 #[derive(Debug)]
 pub(crate) enum Fault {
     Refused(MetaError),

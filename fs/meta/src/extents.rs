@@ -1,8 +1,8 @@
-//! The map from a file's bytes to where they are.
+//! A file's extent map: where each byte range is stored.
 //!
-//! Invariants: extents of a file do not overlap and end at its size at the latest; holes are not stored; the inode's
-//! allocated, cold and saved bytes and count of extents, the filesystem's usage and the stripes' live bytes are what the extents add up to. A count that was
-//! damaged beneath stays wrong until a check mends it, and stops nothing.
+//! Invariants: a file's extents do not overlap or extend past its size, and holes are not stored. The extents add up to
+//! the inode's extent count and its allocated, cold and saved bytes, to the filesystem's usage, and to the stripes'
+//! live bytes. A corrupt count stays wrong until fsck repairs it, and fails no operation.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::record::{ExtentRecord, Inode, decode};
 use crate::stripes;
 use crate::tx::{MANY, NEIGHBOURS, Tx};
 
-/// Most extents that one entry removes with an inode.
+/// Maximum number of extents that one log entry removes when deleting an inode.
 const REAP_EXTENTS: usize = 4096;
 const PAGE: usize = 512;
 
@@ -23,7 +23,7 @@ fn parse(key: &[u8], value: &[u8]) -> Result<Extent, Fault> {
     Ok(Extent { range: ByteRange::new(key::number(key, 16), record.len), location: record.location })
 }
 
-/// So many extents of a file are about to be put in the place of others: reads all that it has where that takes less.
+/// Prefetches a file's whole extent map before `count` extents are replaced, if that is cheaper than separate lookups.
 pub(crate) fn expect(tx: &mut Tx<'_>, fs: FsId, inode: &Inode, count: usize) -> Result<(), Fault> {
     let most = count * NEIGHBOURS;
     if count >= MANY && inode.extents <= most as u64 {
@@ -32,7 +32,7 @@ pub(crate) fn expect(tx: &mut Tx<'_>, fs: FsId, inode: &Inode, count: usize) -> 
     Ok(())
 }
 
-/// Extents that have bytes in `range`, whole, in order, at most `limit`, which is not 0.
+/// Returns up to `limit` extents that overlap `range`, in order and not clipped. `limit` must not be 0.
 pub(crate) fn overlapping(
     tx: &Tx<'_>,
     fs: FsId,
@@ -44,12 +44,13 @@ pub(crate) fn overlapping(
         return Ok(Vec::new());
     }
     let mut found = Vec::new();
-    // Where one has all of the range there is no other: a row that is asked for by its key takes much less than one that is looked for.
+    // Try a point lookup first, which is much cheaper than a seek. An extent that covers the whole range is the only
+    // one.
     if let Some(extent) = at(tx, fs, ino, range.offset)?.filter(|extent| extent.range.end() >= range.end()) {
         return Ok(vec![extent]);
     }
     let before = (tx.keys.extent(fs, ino, 0), tx.keys.extent(fs, ino, range.offset));
-    // What this entry has written there is nearest if it reaches so far.
+    // An extent written by this log entry is the nearest one if it reaches into the range.
     let written = tx.last_written(&before).map(|(key, value)| parse(&key, &value)).transpose()?;
     let nearest = match written.filter(|extent| extent.range.end() > range.offset) {
         None if range.offset > 0 => tx.last(&before)?.map(|(key, value)| parse(&key, &value)).transpose()?,
@@ -70,12 +71,12 @@ pub(crate) fn overlapping(
     Ok(found)
 }
 
-/// [`Inode::inline`] of a file with so many extents, of which one is this.
+/// The value of [`Inode::inline`] for a file with `extents` extents, one of which has this offset and location.
 pub(crate) fn is_inline(extents: u64, offset: u64, location: &Location) -> bool {
     extents == 1 && offset == 0 && matches!(location, Location::Inline(_))
 }
 
-/// What changes of a file's map come to where it is counted elsewhere: the filesystem's usage, and what is alive of stripes.
+/// Accumulates the effect of extent changes on counters outside the inode: filesystem usage and stripes' live bytes.
 #[derive(Default)]
 struct Tally {
     bytes: i64,
@@ -157,12 +158,12 @@ pub(crate) fn clear(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, range: ByteRan
     tally.settle(tx, fs)
 }
 
-/// Maps an extent's bytes to it, whatever was there. The caller writes the inode.
+/// Stores an extent, replacing whatever was mapped in its range. The caller writes the inode.
 pub(crate) fn put(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, extent: Extent) -> Result<(), Fault> {
     put_all(tx, fs, inode, u64::MAX, std::iter::once(extent))
 }
 
-/// [`put`] of several extents of a file that had no bytes from `end` on: nobody has to look for what was there.
+/// [`put`] for several extents. The file had no data at or after `end`, so extents there need no overlap search.
 pub(crate) fn put_all(
     tx: &mut Tx<'_>,
     fs: FsId,
@@ -180,7 +181,7 @@ pub(crate) fn put_all(
     tally.settle(tx, fs)
 }
 
-/// All extents of a file, at most `limit`.
+/// Returns a file's extents, at most `limit`.
 pub(crate) fn all(tx: &Tx<'_>, fs: FsId, attr: &Attr, limit: usize) -> Result<Vec<Extent>, Fault> {
     let whole = at(tx, fs, attr.ino, 0)?.filter(|first| first.range.end() >= attr.size);
     match whole {
@@ -196,9 +197,10 @@ fn at(tx: &Tx<'_>, fs: FsId, ino: InodeId, offset: u64) -> Result<Option<Extent>
     value.map(|value| parse(&key, &value)).transpose()
 }
 
-/// Removes extents of a file that goes away; whether there are none left. The caller writes or deletes the inode.
+/// Removes a bounded number of extents of a file being deleted, and returns whether none are left. The caller writes or
+/// deletes the inode.
 pub(crate) fn clear_some(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode) -> Result<bool, Fault> {
-    // What a wrong count leaves behind a check finds.
+    // If the count is wrong, fsck finds the extents left behind.
     if inode.extents == 0 {
         return Ok(true);
     }
@@ -225,7 +227,7 @@ pub(crate) fn clear_some(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode) -> Result
     Ok(all)
 }
 
-/// What makes a list of extents fit to be stored: in order, not overlapping, within the limits.
+/// Validates a list of extents before it is stored: ordered, not overlapping, and within the limits.
 pub(crate) fn check(extents: &[Extent]) -> Result<(), Errno> {
     if extents.len() > limits::EXTENTS_PER_MESSAGE {
         return Err(Errno::Invalid);
@@ -248,7 +250,7 @@ pub(crate) fn check(extents: &[Extent]) -> Result<(), Errno> {
     Ok(())
 }
 
-/// Whether there are `len` bytes where an extent says they are.
+/// Whether `location` is valid for an extent of `len` bytes.
 pub(crate) fn fits(location: &Location, len: u64) -> bool {
     match location {
         Location::Hole => true,
@@ -259,7 +261,7 @@ pub(crate) fn fits(location: &Location, len: u64) -> bool {
     }
 }
 
-/// Whether two neighbours are one extent cut in two.
+/// Whether two neighbouring extents are contiguous in both the file and their storage.
 fn joins(a: &Extent, b: &Extent) -> bool {
     if a.range.end() != b.range.offset {
         return false;
@@ -284,8 +286,8 @@ fn joins(a: &Extent, b: &Extent) -> bool {
     }
 }
 
-/// The same map, with holes spelled out over `range` and joined where that is possible: two maps of the same bytes at
-/// the same places compare equal however they are cut. Inline bytes become one-byte-comparable by being joined too.
+/// Returns the canonical form of a map over `range`: holes are explicit, and contiguous extents, including inline ones,
+/// are merged. Two maps of the same data in the same locations then compare equal however they were split.
 pub(crate) fn normalize(extents: &[Extent], range: ByteRange) -> Vec<Extent> {
     let mut out: Vec<Extent> = Vec::new();
     let push = |out: &mut Vec<Extent>, extent: Extent| match out.last_mut() {

@@ -1,10 +1,10 @@
-//! Where everything is in the store.
+//! The key layout of the metadata store.
 //!
-//! All replicas of a host share one store. Every key begins with the slot (`m` or `n`), the shard (2 bytes), and a table
-//! letter. All numbers are big-endian, so byte order is numeric order.
+//! All replicas on a host share one store. Every key starts with the state prefix ([`Slot`]: `m` or `n`), the shard (2
+//! bytes) and a table letter. All numbers are big-endian, so byte order is numeric order.
 //!
-//! A replica's state is in one of two slots; a state received from another replica is written into the other one, and
-//! the key `l`, shard (2 bytes), which names the slot in use, changes over in the batch that also changes the log.
+//! A replica's state is under one of the two prefixes, and a snapshot from another replica is written under the other.
+//! The key `l` + shard (2 bytes) holds the prefix in use. It is switched in the same batch that updates the log.
 //!
 //! | table | rest of the key | value |
 //! |---|---|---|
@@ -14,36 +14,37 @@
 //! | `D` | fs 4, directory 8, name | dentry |
 //! | `E` | fs 4, inode 8, offset 8 | length and location of an extent; never a hole |
 //! | `F` | fs 4 | inodes and bytes in use |
-//! | `G` | time 8 + 4, stripe 16 | nothing: the stripe may be erased from that time on |
-//! | `H` | placement group 4, slot 1 | drive that has the slot, where it was given to another one |
+//! | `G` | time 8 + 4, stripe 16 | empty: the stripe may be erased from that time on |
+//! | `H` | placement group 4, slot 1 | current drive of a slot that was reassigned |
 //! | `I` | fs 4, inode 8 | inode |
-//! | `J` | fs 4, inode 8 | a ragged file: how many extents it had when it was packed |
+//! | `J` | fs 4, inode 8 | a fragmented file's extent count after its last defragmentation |
 //! | `K` | fs 4, directory 8, cookie 8 | name, inode and kind |
-//! | `L` | stripe 16 | nothing: the stripe is live and not all of its chunks are where they should be |
+//! | `L` | stripe 16 | empty: the stripe is live and degraded |
 //! | `M` | fs 4, directory 8, inode 8 | transaction that moves that directory out of this one |
-//! | `N` | fs 4, directory 8, name | transaction that keeps others off the name |
-//! | `O` | fs 4, inode 8 | nothing: the inode has no name any more |
-//! | `P` | session 8, sequence 8 | answer to a mutation, or the transaction that will give it |
-//! | `Q` | source shard 2, number 8, step 4 | answer to another shard's step |
+//! | `N` | fs 4, directory 8, name | transaction that has locked the name |
+//! | `O` | fs 4, inode 8 | empty: the inode is an orphan |
+//! | `P` | session 8, sequence 8 | reply to a mutation, or the transaction that will produce it |
+//! | `Q` | source shard 2, number 8, step 4 | reply to another shard's step |
 //! | `R` | source shard 2 | number below which that shard's transactions are forgotten (8 bytes) |
 //! | `S` | stripe 16 | stripe, allocated here or borrowed |
 //! | `T` | number 8 | transaction this shard drives |
-//! | `U` | session 8, stripe 16 | nothing: the session allocated the stripe and has not committed it |
-//! | `V` | fs 4, owner 9 | what the owner has in this shard |
-//! | `W` | fs 4, owner 9 | what the owner may have in this shard |
+//! | `U` | session 8, stripe 16 | empty: the session allocated the stripe and has not committed it |
+//! | `V` | fs 4, owner 9 | the owner's usage in this shard |
+//! | `W` | fs 4, owner 9 | the owner's budget in this shard |
 //! | `X` | fs 4, inode 8, name | extended attribute's value |
 //! | `Y` | fs 4, owner 9 | the owner's quota (shard 0) |
 //! | `Z` | session 8 | session |
-//! | `b` | stripe 16, borrower 2, number 8 | loan of the stripe, in both shards |
-//! | `c` | any | state of the cluster group (shard 0), which its core knows |
+//! | `b` | stripe 16, borrower 2, number 8 | cross-shard reference (loan) to the stripe, stored by both shards |
+//! | `c` | any | state of the cluster group (shard 0), opaque to this crate |
 //!
-//! An owner is a letter (`d`, `g`, `u`) and a number of 8 bytes. Values are those of [`crate::record`], except in `A`, `B`, `R` and `c`.
+//! An owner is a letter (`d`, `g`, `u`) and an 8-byte number. Values are the types of [`crate::record`], except in `A`,
+//! `B`, `R` and `c`.
 
 use forebay_env::Key;
 use forebay_types::{FsId, InodeId, OpId, Owner, PgId, SessionId, ShardId, StripeId, Timestamp};
 use forebay_wire::meta::{Loan, TxnId};
 
-/// One of the two places a replica's state can be in.
+/// One of the two key prefixes under which a replica's state can be stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(crate) enum Slot {
@@ -52,7 +53,7 @@ pub(crate) enum Slot {
 }
 
 impl Slot {
-    /// The slot of a state that came from nobody.
+    /// The prefix of a state that was not installed from a snapshot.
     pub const FIRST: Self = Self::M;
 
     pub fn other(self) -> Self {
@@ -63,27 +64,27 @@ impl Slot {
     }
 }
 
-/// The key that names the slot in use.
+/// The key that stores which prefix is in use.
 pub(crate) fn slot_in_use(shard: ShardId) -> Key {
     let mut key = Key::from_slice(b"l");
     key.extend_from_slice(&shard.0.to_be_bytes());
     key
 }
 
-/// The table of inodes' records.
+/// The table of inode records.
 pub(crate) const INODES: u8 = b'I';
-/// The table of loans.
+/// The table of cross-shard stripe references.
 pub(crate) const LOANS: u8 = b'b';
 
-/// Makes the keys of one shard.
+/// Builds the keys of one shard.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Keys(pub Slot, pub ShardId);
 
-/// A first key, and the first key after the range.
+/// A half-open key range.
 pub(crate) type Range = (Key, Key);
 
 impl Keys {
-    /// How all keys of a table begin.
+    /// The common prefix of a table's keys.
     fn head(self, table: u8) -> [u8; 4] {
         let [high, low] = self.1.0.to_be_bytes();
         [self.0 as u8, high, low, table]
@@ -133,7 +134,7 @@ impl Keys {
     pub fn garbage(self, at: Timestamp, stripe: StripeId) -> Key {
         self.table(b'G', &[&order(at), &stripe.to_bytes()])
     }
-    /// All garbage whose time has come by `now`.
+    /// All garbage stripes that may be erased at `now`.
     pub fn garbage_until(self, now: Timestamp) -> Range {
         let mut end = self.table(b'G', &[&order(now)]);
         end.extend_from_slice(&[0xff; 17]);
@@ -142,7 +143,7 @@ impl Keys {
     pub fn slot(self, pg: PgId, index: u8) -> Key {
         self.table(b'H', &[&pg.0.to_be_bytes(), &[index]])
     }
-    /// All slots of a placement group that were given to other drives.
+    /// All reassigned slots of a placement group.
     pub fn slots_of(self, pg: PgId) -> Range {
         let start = self.table(b'H', &[&pg.0.to_be_bytes()]);
         let end = after(&start);
@@ -191,7 +192,7 @@ impl Keys {
         let end = after(&start);
         (start, end)
     }
-    /// All rows of a table of stripes that are of a placement group.
+    /// All keys of a stripe table that belong to a placement group.
     pub fn of_group(self, table: u8, pg: PgId) -> Range {
         let start = self.table(table, &[&pg.0.to_be_bytes()]);
         let end = after(&start);
@@ -233,7 +234,7 @@ impl Keys {
         self.table(b'Z', &[&session.0.to_be_bytes()])
     }
 
-    /// All keys of the shard in this slot.
+    /// All keys of the shard under this prefix.
     pub fn everything(self) -> Range {
         let mut start = Key::from_slice(&[self.0 as u8]);
         start.extend_from_slice(&self.1.0.to_be_bytes());
@@ -271,7 +272,7 @@ pub(crate) fn after(prefix: &[u8]) -> Key {
     end
 }
 
-/// A time as twelve bytes whose order is that of time, before 1970 too.
+/// Encodes a time as 12 bytes that sort chronologically, including times before 1970.
 fn order(at: Timestamp) -> [u8; 12] {
     let mut bytes = [0; 12];
     bytes[..8].copy_from_slice(&((at.secs as u64) ^ (1 << 63)).to_be_bytes());
@@ -279,37 +280,37 @@ fn order(at: Timestamp) -> [u8; 12] {
     bytes
 }
 
-/// The big-endian number at `at` in a key; 0 where the key is too short.
+/// The big-endian number at offset `at` in a key; 0 if the key is too short.
 pub(crate) fn number(key: &[u8], at: usize) -> u64 {
     key.get(at..at + 8).and_then(|b| b.try_into().ok()).map_or(0, u64::from_be_bytes)
 }
 
-/// Whether a key's row is asked for time and again by one entry: an inode's record, and the counters.
+/// Whether one log entry typically reads this row many times: an inode record or the counters.
 pub(crate) fn is_asked_often(key: &[u8]) -> bool {
     is_inode(key) || key.get(3) == Some(&b'C')
 }
 
-/// Whether a key's row is an inode's record.
+/// Whether the key is that of an inode record.
 pub(crate) fn is_inode(key: &[u8]) -> bool {
     key.get(3) == Some(&INODES)
 }
 
-/// The shard whose key it is.
+/// The shard that a key belongs to.
 pub(crate) fn shard_of(key: &[u8]) -> ShardId {
     ShardId(key.get(1..3).and_then(|b| b.try_into().ok()).map_or(0, u16::from_be_bytes))
 }
 
-/// The filesystem in a key of a table of inodes.
+/// The filesystem in a key of a per-inode table.
 pub(crate) fn fs_of(key: &[u8]) -> FsId {
     FsId(key.get(4..8).and_then(|b| b.try_into().ok()).map_or(0, u32::from_be_bytes))
 }
 
-/// The owner in a key of a table of owners; none where the key is of no owner.
+/// The owner in a key of a per-owner table; `None` if the key holds no valid owner.
 pub(crate) fn owner_of(key: &[u8]) -> Option<Owner> {
     owner_at(key.get(8..)?)
 }
 
-/// The owner in the nine bytes that say who it is.
+/// Decodes an owner from its nine bytes.
 pub(crate) fn owner_at(bytes: &[u8]) -> Option<Owner> {
     let number = number(bytes, 1);
     match bytes.first()? {
@@ -320,12 +321,12 @@ pub(crate) fn owner_at(bytes: &[u8]) -> Option<Owner> {
     }
 }
 
-/// The inode in a key of a table of inodes.
+/// The inode in a key of a per-inode table.
 pub(crate) fn ino_of(key: &[u8]) -> InodeId {
     InodeId(number(key, 8))
 }
 
-/// The placement group and the slot in a key of the table of slots.
+/// The placement group and slot in a key of the slot table.
 pub(crate) fn slot_of(key: &[u8]) -> (PgId, u8) {
     let pg = key.get(4..8).and_then(|b| b.try_into().ok()).map_or(0, u32::from_be_bytes);
     (PgId(pg), key.get(8).copied().unwrap_or(0))
@@ -337,7 +338,7 @@ pub(crate) fn stripe_of(key: &[u8]) -> StripeId {
     StripeId::from_bytes(key[tail..].try_into().unwrap_or_default())
 }
 
-/// The stripe in a key of the table of loans.
+/// The stripe in a key of the loan table.
 pub(crate) fn stripe_of_loan(key: &[u8]) -> StripeId {
     stripe_of(&key[..key.len().min(20)])
 }

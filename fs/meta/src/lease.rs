@@ -1,28 +1,27 @@
-//! Which sessions may believe what they were told of which inodes. Volatile, on the shard's leader only.
+//! The lease table: which session may cache which inode. It lives only in the shard leader's memory.
 //!
-//! A *shared* lease lets a session keep an inode's attributes, its names if it is a directory, and its bytes if it is
-//! a file, until it is told to give the lease back. An *exclusive* one lets it also keep back what it has written, or, of
-//! a directory, what it has done there: the directory is *delegated* to it. A lease is good for [`limits::LEASE_MS`] after its session was last heard of here; a session that is silent for
-//! longer has none any more, and must introduce itself anew before anything else.
+//! A *shared* lease lets a session cache an inode's attributes, and a directory's entries or a file's data, until the
+//! lease is revoked. An *exclusive* lease also lets it buffer writes to a file (write-back) or changes to a directory
+//! (*delegation*). Leases are valid for [`limits::LEASE_MS`] after the leader last heard from the session. A session
+//! that is silent for longer loses them and must register again before any other request.
 //!
-//! Protocol of the leader's shell, all under one lock with the reading and the applying of the shard's state:
+//! The leader's shell calls the table as follows, under the same lock as reading and applying the shard's state:
 //!
-//! * before a read is answered: [`LeaseTable::may_read`], until it says so; then [`LeaseTable::share`];
-//! * before a mutation is proposed: [`LeaseTable::claim`] for each inode that it names, until all are granted;
-//!   [`LeaseTable::unclaim`] after it was applied. What was claimed is so in the [term](LeaseTable::term) of the table only: in another
-//!   it is not proposed, and there is nothing to unclaim;
-//! * after an entry was applied: [`LeaseTable::changed`] with the inodes it has changed; its answer, and whatever
-//!   else would tell of it, waits until [`LeaseTable::settled`];
-//! * a new leader begins with a [`LeaseTable::new`] and answers nothing but introductions while it
-//!   [`LeaseTable::awaits`] anybody.
+//! * Before replying to a read: [`LeaseTable::may_read`] until it returns true, then [`LeaseTable::share`].
+//! * Before proposing a mutation: [`LeaseTable::claim`] for each inode it names until all succeed, and
+//!   [`LeaseTable::unclaim`] after it is applied. Claims are valid only in the table's [term](LeaseTable::term). If the
+//!   term has changed, the mutation is not proposed and there is nothing to unclaim.
+//! * After applying an entry: [`LeaseTable::changed`] with the changed inodes. The reply, and anything else that would
+//!   reveal the change, waits until [`LeaseTable::settled`].
+//! * A new leader starts with [`LeaseTable::new`] and serves only registrations while [`LeaseTable::awaits`] is true.
 //!
-//! A session that has been asked to give up what it believes may be told of the change before it has: its kernel may
-//! not be able to forget before it has the answer. The change has not ended then.
+//! A session whose lease is being revoked may see the change before it releases the lease, because its kernel may be
+//! unable to invalidate its cache until it has that reply. The change is not complete at that point.
 //!
-//! Directories in dispute are leased to nobody, but believed for a [moment](moments).
+//! Contended directories are not leased, but may be cached for a [short TTL](moments).
 //!
-//! Invariants: while a session has an exclusive lease of an inode no other has any; nobody else is told of a change while
-//! somebody's lease still lets it believe what was before; every wait ends when the leases it waits for run out.
+//! Invariants: an exclusive lease excludes all other sessions' leases on the inode. No session sees a change while
+//! another session's lease still covers the old state. Every wait ends when the leases it waits for expire.
 
 mod giving;
 mod moments;
@@ -44,74 +43,74 @@ pub type Inode = (FsId, InodeId);
 type Nanos = u64;
 
 const LEASE_NS: Nanos = limits::LEASE_MS * 1_000_000;
-/// A second revocation within this time shows that an inode is in dispute.
+/// An inode is contended if it is revoked twice within this time.
 const DISPUTE_NS: Nanos = 5_000_000_000;
-/// For how long an inode in dispute is not leased, the first time; it doubles with each further dispute, up to five times.
+/// How long a contended inode is not leased at first. The time doubles with each further contention, up to five times.
 const COOL_DOWN_NS: Nanos = 1_000_000_000;
-/// Most leases of one shard, where nothing else is said.
+/// The default limit on leases per shard.
 pub const MOST_LEASES: usize = 1 << 20;
 
-/// What becomes of a wish for an exclusive lease.
+/// The result of requesting an exclusive lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exclusive {
-    /// The session has it.
+    /// The session holds the lease.
     Granted,
-    /// Others have been asked to give up theirs.
+    /// Conflicting leases are being revoked; try again later.
     Wait,
-    /// The file is in dispute, or too much is leased: write through.
+    /// The file is contended or the table is full: write through instead.
     Refused,
 }
 
-/// An exclusive lease that a session says it has.
+/// An exclusive lease that a session reclaims when it registers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Claim {
     /// The file.
     pub inode: Inode,
-    /// Whether the lease is still good by the session's clock.
+    /// Whether the lease is still valid by the session's clock.
     pub good: bool,
-    /// Whether the file is as the session knows it.
+    /// Whether the file is unchanged from the version that the session has cached.
     pub unchanged: bool,
 }
 
-/// See the module.
+/// The leases of one shard, by session and by inode, and their pending revocations.
 #[derive(Default, Debug)]
 pub struct LeaseTable {
     members: BTreeMap<SessionId, Member>,
     inodes: BTreeMap<Inode, Leases>,
-    /// Sessions that may have leases of an earlier leader and are not known to have said so to this one, and until when they are waited
-    /// for.
+    /// Sessions that may hold an earlier leader's leases and have not confirmed a registration with this one. They are
+    /// waited for until `awaited_until`.
     awaited: BTreeSet<SessionId>,
     awaited_until: Nanos,
-    /// The term whose leader this is of.
+    /// The leadership term that this table belongs to.
     term: u64,
-    /// The last number given to an introduction.
+    /// The last registration number issued.
     introductions: u64,
-    /// The last number given to a change.
+    /// The last change number issued.
     changes: u64,
     /// See [`Self::era`].
     era: u64,
-    /// Leases in all.
+    /// The total number of leases.
     held: usize,
-    /// How many there may be.
+    /// The limit on `held`, if not the default.
     most: Option<usize>,
     revocations: u64,
-    /// When what is not needed any more was last dropped.
+    /// When idle inodes were last dropped from the table.
     tidied_at: Nanos,
-    /// What has changed while somebody might believe it for a moment, and until when that may be.
+    /// Inodes that changed while a short TTL was outstanding, and when that TTL expires.
     outlived: BTreeMap<Inode, Nanos>,
-    /// Directories in which mutations are on their way that move or remove something by its name, and how many.
+    /// The number of in-flight mutations that rename or remove an entry by name, per directory.
     moving: BTreeMap<Inode, u32>,
 }
 
 #[derive(Debug)]
 struct Member {
-    /// The session's own number for the introduction that it began with.
+    /// The session's own attempt number for this registration.
     attempt: u64,
     number: u64,
     until: Nanos,
-    /// Whether it is given leases.
+    /// Whether the session is granted leases.
     believes: bool,
-    /// Number of the last of `revokes`.
+    /// The number of the last revocation queued in `revokes`.
     told: u64,
     revokes: VecDeque<Revoke>,
     inodes: BTreeSet<Inode>,
@@ -120,23 +119,23 @@ struct Member {
 #[derive(Default, Debug)]
 struct Leases {
     holders: BTreeMap<SessionId, Holder>,
-    /// Mutations under way that nobody may write behind.
+    /// In-flight mutations, during which no session gets a new exclusive lease.
     claims: u32,
-    /// When somebody last had to give up a lease of it.
+    /// When a lease on the inode was last revoked.
     revoked_at: Option<Nanos>,
     disputes: u32,
     cool_until: Nanos,
     turns: Turns,
-    /// When it was last changed in dispute.
+    /// When the inode last changed; determines the short TTL while it is contended.
     changed_at: Nanos,
-    /// Until when somebody may believe it for a moment.
+    /// When the last outstanding short TTL expires.
     moment_until: Nanos,
 }
 
 #[derive(Debug)]
 struct Holder {
     mode: LeaseMode,
-    /// Absent while it may be kept.
+    /// The pending revocation, if any.
     giving: Option<Giving>,
 }
 
@@ -150,27 +149,27 @@ impl Leases {
 }
 
 impl LeaseTable {
-    /// The table of the leader of a term. `sessions` may have leases from those before it.
+    /// Creates the table for a new term. `sessions` may still hold leases from earlier leaders.
     #[must_use]
     pub fn new(term: u64, sessions: impl IntoIterator<Item = SessionId>, now: Nanos) -> Self {
         Self {
             awaited: sessions.into_iter().collect(),
             awaited_until: now + LEASE_NS,
             term,
-            // So that no two leaders give the same number.
+            // Numbers start from the term, so that no two leaders issue the same one.
             introductions: term << 32,
             era: term << 32,
             ..Self::default()
         }
     }
 
-    /// The same table with so many leases at most.
+    /// Sets the limit on the number of leases.
     #[must_use]
     pub fn of_at_most(self, most: usize) -> Self {
         Self { most: Some(most), ..self }
     }
 
-    /// The term whose leader this is the table of; 0 where there is none.
+    /// The leadership term that this table belongs to; 0 if there is none.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.term
@@ -180,38 +179,45 @@ impl LeaseTable {
         self.held >= self.most.unwrap_or(MOST_LEASES)
     }
 
-    /// Whether somebody may have leases that are not known here: nothing can be read or changed until then.
+    /// Whether some session may hold leases that this leader does not know of. Nothing may be read or changed while
+    /// that is so.
     #[must_use]
     pub fn awaits(&self, now: Nanos) -> bool {
         !self.awaited.is_empty() && now < self.awaited_until
     }
 
-    /// Whether others than a session may have leases that are not known here.
+    /// Whether a session other than `session` may hold leases that this leader does not know of.
     #[must_use]
     pub fn awaits_others(&self, session: SessionId, now: Nanos) -> bool {
         self.awaits(now) && self.awaited.iter().any(|other| *other != session)
     }
 
-    /// Whether a session may have good leases of an earlier leader: it keeps them whatever has become of the inodes.
+    /// Whether a session may still hold valid leases from an earlier leader. It keeps those even if the inodes have
+    /// changed.
     #[must_use]
     pub fn trusts(&self, session: SessionId, now: Nanos) -> bool {
         self.awaits(now) && self.awaited.contains(&session)
     }
 
-    /// Whether a session has not been heard of for longer than its leases are good, or never.
+    /// Whether the leader has not heard from a session for longer than the lease time, or never has.
     #[must_use]
     pub fn is_silent(&self, session: SessionId, now: Nanos) -> bool {
         self.members.get(&session).is_none_or(|member| member.until <= now)
     }
 
-    /// A session begins anew here and claims exclusive leases; its number from now on, and those that it gets: what it
-    /// has here already, what it was asked for included, which it is asked for again: it may never hear this answer, and believe
-    /// what it had; what it had from a leader before, if they are still good; and what nobody has changed since.
-    /// It has given up everything else. `None`: not yet, because it claims what others who have not been heard may have; or
-    /// because it comes late, and the session has introduced itself with a later `attempt` since.
+    /// Registers a session, which reclaims the exclusive leases in `exclusive`. Returns its new registration number and
+    /// the leases it keeps; it loses all others. It keeps:
     ///
-    /// Where an earlier leader has led, this may have been on its way for long, and the session may have got other leases since: it is
-    /// waited for until it [has heard](Self::hears) of its number.
+    /// * leases it already holds here, including those being revoked. Their revocations are queued again, because the
+    ///   session may never receive this reply and keep using its cache;
+    /// * leases from an earlier leader that are still valid;
+    /// * leases on files that have not changed since.
+    ///
+    /// Returns `None` if it reclaims an expired lease that a session not yet registered may hold (retry later), or if
+    /// the request is stale because the session has since registered with a later `attempt`.
+    ///
+    /// After a failover this request may have been delayed, and the session may have acquired other leases since it was
+    /// sent. The leader therefore keeps waiting for the session until it [uses](Self::hears) its new number.
     pub fn introduce(
         &mut self,
         session: SessionId,
@@ -226,7 +232,7 @@ impl LeaseTable {
         if self.awaits_others(session, now) && exclusive.iter().any(|claim| !claim.good) {
             return None;
         }
-        // What somebody else has claimed who is waited for still may be old.
+        // The claim of another session that is still awaited may be stale, so it does not count.
         let counts = |holder: &SessionId| !early || *holder == session || !self.awaited.contains(holder);
         let kept = exclusive.iter().filter(|claim| match self.inodes.get(&claim.inode) {
             Some(leases) if leases.holders.keys().any(counts) => self.writes_behind(claim.inode, session),
@@ -252,7 +258,7 @@ impl LeaseTable {
         Some((self.introductions, kept))
     }
 
-    /// [`Self::introduce`] of a session that wants no leases: it is given none from now on.
+    /// [`Self::introduce`] for a session that wants no leases; it is granted none from now on.
     pub fn introduce_without(&mut self, session: SessionId, attempt: u64, now: Nanos) -> Option<u64> {
         let (number, _) = self.introduce(session, attempt, &[], now)?;
         if let Some(member) = self.members.get_mut(&session) {
@@ -261,13 +267,14 @@ impl LeaseTable {
         Some(number)
     }
 
-    /// Whether the session is the one that was given this number.
+    /// Whether `number` is the session's current registration number.
     #[must_use]
     pub fn knows(&self, session: SessionId, number: u64) -> bool {
         self.members.get(&session).is_some_and(|member| member.number == number)
     }
 
-    /// [`Self::knows`] of a session that calls: it has the answer to its introduction, which was not an old one.
+    /// [`Self::knows`] for an incoming request. A match proves that the session received the reply to its registration
+    /// and that the registration was not stale, so the leader stops waiting for it.
     pub fn hears(&mut self, session: SessionId, number: u64) -> bool {
         let knows = self.knows(session, number);
         if knows {
@@ -276,13 +283,14 @@ impl LeaseTable {
         knows
     }
 
-    /// A session has ended, or need not be waited for.
+    /// Removes a session that has ended or need not be waited for.
     pub fn end_session(&mut self, session: SessionId) {
         self.drop_member(session);
         self.awaited.remove(&session);
     }
 
-    /// The session is alive, and knows of everything up to revocation `seen`. False where it has to introduce itself.
+    /// Renews a session's leases and drops its queued revocations up to number `seen`. Returns false if the session
+    /// must register again.
     pub fn renew(&mut self, session: SessionId, number: u64, seen: u64, now: Nanos) -> bool {
         if !self.hears(session, number) {
             return false;
@@ -295,15 +303,15 @@ impl LeaseTable {
         true
     }
 
-    /// What the session has to be told to give up, oldest first, with the number of the last; `None` where it has to
-    /// introduce itself.
+    /// Returns the number of the session's last revocation and its queued revocations, oldest first. Returns `None` if
+    /// the session must register again.
     #[must_use]
     pub fn revokes(&self, session: SessionId, number: u64) -> Option<(u64, Vec<Revoke>)> {
         let member = self.members.get(&session).filter(|member| member.number == number)?;
         Some((member.told, member.revokes.iter().copied().collect()))
     }
 
-    /// Ends the leases of sessions that have not been heard of for too long; those.
+    /// Drops the leases of sessions that have been silent for too long, and returns those sessions.
     pub fn expire(&mut self, now: Nanos) -> Vec<SessionId> {
         let late = self.members.iter().filter(|(_, member)| member.until <= now && !member.inodes.is_empty());
         let late: Vec<SessionId> = late.map(|(session, _)| *session).collect();
@@ -316,8 +324,8 @@ impl LeaseTable {
         late
     }
 
-    /// Whether what is stored of an inode may be told to `session` now: nobody else writes behind it or still believes
-    /// something older. Where not, those are asked to.
+    /// Whether the inode's stored state may be returned to `session` now: no other session holds it exclusively or
+    /// still caches an older state. Another session's exclusive lease is revoked down to a shared one.
     pub fn may_read(&mut self, inode: Inode, session: SessionId, now: Nanos) -> bool {
         if let Some(writer) = self.writer_beside(inode, session) {
             self.revoke(inode, writer, Some(LeaseMode::Shared), now);
@@ -325,7 +333,7 @@ impl LeaseTable {
         self.is_true(inode, session, now)
     }
 
-    /// [`Self::may_read`], asking nobody for anything.
+    /// [`Self::may_read`] without revoking anything.
     #[must_use]
     pub fn is_true(&self, inode: Inode, session: SessionId, now: Nanos) -> bool {
         if self.is_outlived(inode, now) {
@@ -336,14 +344,14 @@ impl LeaseTable {
         others.all(|(_, holder)| holder.mode == LeaseMode::Shared && holder.giving.is_none())
     }
 
-    /// Whether what is stored of an inode is all there is, as far as `session` is to be told: nobody writes behind it, the session
-    /// itself included, which knows more.
+    /// Whether the inode's stored state is complete enough to return to `session`: like `is_true`, but the session
+    /// itself must not hold an exclusive lease either, since its own state would be newer.
     #[must_use]
     pub fn is_all(&self, inode: Inode, session: SessionId, now: Nanos) -> bool {
         self.is_true(inode, session, now) && !self.writes_behind(inode, session)
     }
 
-    /// Another session that writes behind.
+    /// The holder of an exclusive lease other than `session`, if any.
     fn writer_beside(&self, inode: Inode, session: SessionId) -> Option<SessionId> {
         let mut holders = self.inodes.get(&inode)?.holders.iter();
         holders
@@ -351,7 +359,7 @@ impl LeaseTable {
             .map(|(holder, _)| *holder)
     }
 
-    /// Whether the session has itself been asked to give up its lease of the inode.
+    /// Whether the session's own lease on the inode is being revoked.
     #[must_use]
     pub fn is_giving(&self, inode: Inode, session: SessionId) -> bool {
         self.giving(inode, session).is_some()
@@ -361,24 +369,24 @@ impl LeaseTable {
         self.inodes.get(&inode)?.holders.get(&session)?.giving
     }
 
-    /// Whether a session is known here and wants leases, and locks.
+    /// Whether a session is registered and takes leases and locks.
     #[must_use]
     pub fn wants_leases(&self, session: SessionId) -> bool {
         self.members.get(&session).is_some_and(|member| member.believes)
     }
 
-    /// Whether a session can be given leases.
+    /// Whether a session can be granted leases.
     fn may_hold(&self, session: SessionId, now: Nanos) -> bool {
         self.wants_leases(session) && !self.is_silent(session, now)
     }
 
-    /// A session that is being told of an inode may believe it, in which way; `None` where it may not. Only after
-    /// [`Self::may_read`].
+    /// Grants a shared lease to go with a reply. Returns the mode that the session now holds, or `None` if it may not
+    /// cache the inode. Call only after [`Self::may_read`].
     pub fn share(&mut self, inode: Inode, session: SessionId, now: Nanos) -> Option<LeaseMode> {
         self.share_as(inode, session, Wish::Gladly, now)
     }
 
-    /// [`Self::share`], also of a file in dispute.
+    /// [`Self::share`], even if the file is contended.
     pub fn share_in_dispute(&mut self, inode: Inode, session: SessionId, now: Nanos) -> Option<LeaseMode> {
         self.share_as(inode, session, Wish::Must, now)
     }
@@ -403,28 +411,32 @@ impl LeaseTable {
         Some(LeaseMode::Shared)
     }
 
-    /// Whether the session has a lease of the inode, or has been asked for it.
+    /// Whether the session holds a lease on the inode, including one being revoked.
     #[must_use]
     pub fn holds(&self, inode: Inode, session: SessionId) -> bool {
         self.inodes.get(&inode).is_some_and(|leases| leases.holders.contains_key(&session))
     }
 
-    /// What the session may believe of an inode that it has changed.
+    /// The mode of the session's lease on the inode, unless it is being revoked. Used for inodes that the session
+    /// changed.
     #[must_use]
     pub fn has(&self, inode: Inode, session: SessionId) -> Option<LeaseMode> {
         let holder = self.inodes.get(&inode)?.holders.get(&session)?;
         holder.giving.is_none().then_some(holder.mode)
     }
 
-    /// A session wants to write behind. With `free`, only if nobody has to give anything up for it; with `must`, even
-    /// where the file is in dispute.
+    /// Requests an exclusive lease. `wish` says whether other leases may be revoked for it, and whether it is granted
+    /// on a contended file.
     pub fn exclusive(&mut self, inode: Inode, session: SessionId, wish: Wish, now: Nanos) -> Exclusive {
         if self.is_full() { Exclusive::Refused } else { self.exclusive_beyond(inode, session, wish, now) }
     }
 
-    /// A session has made an inode by itself, and may have gone on with it since: it has the exclusive lease, however many there are,
-    /// as nobody may look at the inode before it has told what it did. Where there are too many it is asked for it at once. False
-    /// where it does not have it: it was silent, has been asked for it, or somebody else was at the inode since.
+    /// Grants the exclusive lease on an inode that the session created under a delegation. The session may have further
+    /// unsent changes, which no other session may miss, so the lease is granted even if the table is full, and is then
+    /// revoked at once.
+    ///
+    /// Returns false if it is not granted: the session was silent, its lease is being revoked, or another session has
+    /// accessed the inode since.
     pub fn made(&mut self, inode: Inode, session: SessionId, now: Nanos) -> bool {
         let is_full = self.is_full();
         let has = self.exclusive_beyond(inode, session, Wish::IfFree, now) == Exclusive::Granted;
@@ -434,7 +446,7 @@ impl LeaseTable {
         has
     }
 
-    /// [`Self::exclusive`], however many leases there are.
+    /// [`Self::exclusive`], ignoring the limit on leases.
     fn exclusive_beyond(&mut self, inode: Inode, session: SessionId, wish: Wish, now: Nanos) -> Exclusive {
         if !self.may_hold(session, now) {
             return Exclusive::Refused;
@@ -442,7 +454,7 @@ impl LeaseTable {
         let leases = self.inodes.entry(inode).or_default();
         let cool = now < leases.cool_until && wish != Wish::Must;
         match leases.holders.get(&session) {
-            // It would wait for itself.
+            // The release waits for the session's own requests, so waiting here would deadlock.
             Some(Holder { giving: Some(giving), .. }) if giving.is_held_up && wish == Wish::InTurn => {
                 return Exclusive::Refused;
             }
@@ -473,14 +485,14 @@ impl LeaseTable {
         Exclusive::Wait
     }
 
-    /// Whether a mutation that names the inode may go ahead: nobody else writes behind it. Where so, nobody begins to
-    /// until [`Self::unclaim`].
+    /// Admits a mutation that names the inode, if no other session holds it exclusively; otherwise revokes that lease
+    /// and returns false. After success, no new exclusive lease is granted until [`Self::unclaim`].
     pub fn claim(&mut self, inode: Inode, session: SessionId, now: Nanos) -> bool {
         self.claim_from(inode, self.writer_beside(inode, session), None, now)
     }
 
-    /// [`Self::claim`] of a directory by another shard: it is delegated to nobody, the author of the step included, who
-    /// may know nothing of it. Others go on believing what they know.
+    /// [`Self::claim`] on a directory for a transaction step. The directory must not be delegated to any session,
+    /// including the step's originator, which may not know of the step. Shared leases are kept.
     pub fn claim_undelegated(&mut self, inode: Inode, now: Nanos) -> bool {
         let holders = self.inodes.get(&inode).map(|leases| &leases.holders);
         let writer = holders.and_then(|all| all.iter().find(|(_, holder)| holder.mode == LeaseMode::Exclusive));
@@ -504,33 +516,34 @@ impl LeaseTable {
         }
     }
 
-    /// Whether the session has an exclusive lease of the inode, asked for or not: what it kept back may still come.
+    /// Whether the session holds an exclusive lease on the inode, even one being revoked: its buffered changes may
+    /// still arrive.
     #[must_use]
     pub fn writes_behind(&self, inode: Inode, session: SessionId) -> bool {
         let holder = self.inodes.get(&inode).and_then(|leases| leases.holders.get(&session));
         holder.is_some_and(|holder| holder.mode == LeaseMode::Exclusive)
     }
 
-    /// A mutation that was let go ahead is over.
+    /// Ends a claim once its mutation has finished.
     pub fn unclaim(&mut self, inode: Inode) {
         if let Some(leases) = self.inodes.get_mut(&inode) {
             leases.claims = leases.claims.saturating_sub(1);
         }
     }
 
-    /// The number of the last revocation that a session was asked for.
+    /// The number of the session's last revocation.
     #[must_use]
     pub fn last_asked(&self, session: SessionId) -> u64 {
         self.members.get(&session).map_or(0, |member| member.told)
     }
 
-    /// A mutation is going to move or remove something by its name in a directory. Only then is it looked at what that is: until
-    /// [`Self::end_moving`] no directory in there is delegated any more that has been made since.
+    /// Records an in-flight mutation that renames or removes an entry of `dir` by name. Call this before looking the
+    /// name up. Until [`Self::end_moving`], no subdirectory of `dir`, such as one created meanwhile, becomes delegated.
     pub fn begin_moving(&mut self, dir: Inode) {
         *self.moving.entry(dir).or_default() += 1;
     }
 
-    /// It was applied, or never will be.
+    /// Ends [`Self::begin_moving`]: the mutation was applied or never will be.
     pub fn end_moving(&mut self, dir: Inode) {
         if let Some(count) = self.moving.get_mut(&dir) {
             *count -= 1;
@@ -540,31 +553,31 @@ impl LeaseTable {
         }
     }
 
-    /// Whether what is in a directory may be about to be moved or removed.
+    /// Whether an in-flight mutation may rename or remove an entry of the directory.
     #[must_use]
     pub fn is_moving(&self, dir: Inode) -> bool {
         self.moving.contains_key(&dir)
     }
 
-    /// Whether a session is known here.
+    /// Whether a session is registered.
     #[must_use]
     pub fn is_member(&self, session: SessionId) -> bool {
         self.members.contains_key(&session)
     }
 
-    /// Times that a session was asked to give up a lease.
+    /// The number of revocations issued.
     #[must_use]
     pub fn revocations(&self) -> u64 {
         self.revocations
     }
 
-    /// Leases in all.
+    /// The total number of leases.
     #[must_use]
     pub fn len(&self) -> usize {
         self.held
     }
 
-    /// Whether there is none.
+    /// Whether the table holds no leases.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.held == 0
@@ -605,16 +618,16 @@ impl LeaseTable {
     }
 }
 
-/// How much a session wants a lease.
+/// The priority of a lease request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wish {
-    /// Only if nobody has to give anything up for it.
+    /// Only if no other lease has to be revoked.
     IfFree,
-    /// Unless the file is in dispute.
+    /// Unless the file is contended.
     Gladly,
-    /// The same of a directory, which a few may [take from each other](turns).
+    /// Like `Gladly`, for a directory that a few sessions may [hold in time slices](turns).
     InTurn,
-    /// In any case: it cannot do without.
+    /// Even if the file is contended, because the operation cannot work without the lease.
     Must,
 }
 

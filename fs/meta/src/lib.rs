@@ -1,39 +1,51 @@
-//! The metadata core: one shard of the namespace.
+//! The metadata state machine: one shard of the namespace.
 //!
-//! Job: keep directories, inodes, extents and the accounting of stripes, with POSIX semantics, exactly once, over the
-//! key-value door ([`forebay_env::Kv`]).
+//! A [`Shard`] stores directories, inodes, extents and stripe accounting in a key-value store ([`forebay_env::Kv`]). It
+//! implements POSIX semantics and applies each mutation exactly once.
 //!
-//! Protocol, from one owner (a thread or a simulator), for each input:
+//! A single owner (a thread or the simulator), called the *shell*, does the I/O and drives each input as follows:
 //!
 //! ```text
-//! let entry = shard.prepare(now, &placement, &mut opens, input)?;   // on the leader; or answer the error
-//! // entry.encode() goes into the replicated log; every replica, in the order of the log:
+//! let entry = shard.prepare(now, &placement, &mut opens, input)?;   // on the leader; reply with any error
+//! // Append entry.encode() to the replicated log. Then on every replica, in log order:
 //! let Applied { reply, effects } = shard.apply(position, &entry)?;
-//! opens.settle(&entry);                                              // on the leader that prepared it
-//! // reply: answer whoever sent the input; None: note the OpId and wait for Effect::Reply. On the leader only:
-//! // Effect::Send: begin an Errand, ask shards what it says (Input::Peer there; this one too), submit the Input::Answer it comes to.
-//! // Effect::Opened: OpenTable::opened, before the answer leaves.
+//! opens.settle(&entry);                                             // on the leader that prepared the entry
+//! // Send the reply to the requester. If it is None, remember the OpId and wait for Effect::Reply.
+//! // On the leader only:
+//! // Effect::Send: start an Errand, send its requests (Input::Peer at the target shard, which may be this one),
+//! //     and submit the resulting Input::Answer.
+//! // Effect::Opened: call OpenTable::opened before sending the reply.
 //! // Effect::Orphaned: submit Input::Reap unless opens.is_open(fs, ino).
-//! // Effect::Crowded: once the directory is delegated to nobody, submit Input::Split with parts_of(shard count).
+//! // Effect::Crowded: once the directory is not delegated, submit Input::Split with parts_of(shard count).
 //! ```
 //!
-//! Any number of entries may be on their way between `prepare` and `apply`: everything that depends on state is decided
-//! by `apply`, and an inode that an entry on its way may remove cannot be opened. Reads ([`Shard::read`]) are answered
-//! from applied state. A new leader begins with [`OpenTable::after_failover`], sends [`Shard::outbox`], and reaps
-//! [`Shard::orphans`] once sessions had time to introduce themselves. From time to time: erase [`Shard::garbage`], send
-//! what is still in the outbox again, restore what [`Shard::stripes_of`] slots that were given to other drives
-//! ([`Input::Slot`]) and what [`Shard::lacking`] names ([`Input::Mended`]). A replica that is too far behind takes another's whole state: [`Shard::export`]
-//! there, [`Staging`] here. [`fsck`] checks a shard, and all shards together, while they are in use.
+//! Any number of entries may be in flight between `prepare` and `apply`, because `apply` makes every decision that
+//! depends on state, and an inode that an in-flight entry may remove cannot be opened. Reads ([`Shard::read`]) are
+//! served from applied state.
 //!
-//! A client that directories are delegated to runs the same operations on its own rows ([`Mirror`]); what it has done so
-//! comes to the shard as one mutation (`MutateOp::Logged`).
+//! A new leader starts with [`OpenTable::after_failover`], resends [`Shard::outbox`], and reaps [`Shard::orphans`] once
+//! sessions have had time to register. Periodically it erases [`Shard::garbage`], resends the outbox, and rebuilds
+//! chunks: those of reassigned slots ([`Input::Slot`], [`Shard::stripes_of`]) and those of degraded stripes
+//! ([`Shard::lacking`], [`Input::Mended`]).
 //!
-//! Invariants: state changes in `apply` only, and the same live and on replay; a mutation's answer is kept until its
-//! session has acknowledged it, but for [`MetaError::Busy`](forebay_wire::meta::MetaError::Busy), which means that
-//! nothing happened and the same mutation may be sent again; a name that a transaction is moving answers `Busy`; a
-//! stripe is named by extents of this shard only and becomes garbage when none is left; [`Shard::fsck`] finds nothing.
+//! A replica that is too far behind installs a snapshot: the sender uses [`Shard::export`] and the receiver
+//! [`Staging`]. [`fsck`] checks a shard, and all shards together, while they are in use.
 //!
-//! Does not know: the network, time, the cluster map (but for [`Placement`]), the log and its replication.
+//! A client that holds directory delegations runs the same operations on its own copy of the rows ([`Mirror`]), and
+//! sends the resulting operation log to the shard as one mutation (`MutateOp::Logged`).
+//!
+//! Invariants:
+//!
+//! * Only `apply` changes state, and it behaves the same live and on replay.
+//! * A mutation's reply is stored until its session acknowledges it. The exception is
+//!   [`MetaError::Busy`](forebay_wire::meta::MetaError::Busy), which means that nothing happened and the same mutation
+//!   may be resent.
+//! * A request for a name that a transaction is moving gets `Busy`.
+//! * A stripe becomes garbage when no extent of this shard references it and it is not lent to another shard.
+//! * [`Shard::fsck`] finds nothing.
+//!
+//! This crate knows nothing of the network, clocks, the log and its replication, or the cluster map (except through
+//! [`Placement`]).
 #![forbid(unsafe_code)]
 
 mod access;

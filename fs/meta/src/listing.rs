@@ -1,54 +1,55 @@
-//! Listing a directory that is split, as its callers do it: what to ask of which part next, and the order of it all.
+//! Client-side listing of a split directory: which partition to read next, and how to order the results.
 //!
-//! First come the names that the directory itself has placed, wherever they are by now, merged by cookie; then what each
-//! part has added, part by part. A name that moves meanwhile is given once: it keeps its cookie, it is in its part before
-//! the directory loses it, and the directory is asked first ([`Turn::Moved`]).
+//! A listing first returns the entries whose cookies the directory itself assigned, merged by cookie from whichever
+//! partition holds them now. It then returns each partition's additions, one partition at a time. An entry that moves
+//! during the listing appears exactly once: it keeps its cookie, it reaches its partition before the directory drops
+//! it, and the directory is read first ([`Turn::Moved`]).
 
 use forebay_wire::meta::split::{FIRST_PART_COOKIE, cookie_in_whole, place_in_part};
 use forebay_wire::meta::{DirEntry, Layout};
 
-/// Least entries asked of a part where many are asked side by side.
+/// The minimum number of entries requested per partition when several are read concurrently.
 const LEAST_PER_PART: u32 = 32;
 
-/// A question to a part.
+/// A read request to one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PartRead {
-    /// Which part.
+    /// The partition's index.
     pub part: usize,
-    /// Entries after this cookie of the part's.
+    /// Return entries after this cookie, in the partition's own numbering.
     pub after: u64,
-    /// And below this one.
+    /// Return only entries below this cookie.
     pub below: u64,
-    /// Most entries.
+    /// The maximum number of entries.
     pub limit: u32,
 }
 
-/// A part's answer: its entries, and whether there are no more.
+/// A partition's reply: its entries, and whether it has no more.
 pub type Page = (Vec<DirEntry>, bool);
 
-/// What to ask next.
+/// The next reads of a listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Turn {
-    /// The directory itself, and when that is answered the others, side by side; then [`merge`].
+    /// Read the directory itself, then the other partitions concurrently, and [`merge`] the pages.
     Moved(PartRead, Vec<PartRead>),
-    /// This part; then [`added`].
+    /// Read this partition and pass the page to [`added`].
     Added(PartRead),
-    /// Nothing: there are no more.
+    /// The listing is complete.
     End,
 }
 
-/// A listing under way: entries after a cookie, as many as are wanted.
+/// A listing in progress, which collects up to a given number of entries after a cookie.
 #[derive(Clone, Debug)]
 pub struct Walk {
     after: u64,
     limit: u32,
     entries: Vec<DirEntry>,
-    /// That nothing is to be asked any more, and whether there is nothing after the entries.
+    /// Set once no more reads are needed; true if the end of the directory was reached.
     over: Option<bool>,
 }
 
 impl Walk {
-    /// Entries after a cookie of the whole directory, at most `limit` and at least one, if there is any.
+    /// Starts listing after a directory-wide cookie. Collects at most `limit` entries, and at least one if any remain.
     #[must_use]
     pub fn new(after: u64, limit: u32) -> Self {
         Self { after, limit: limit.max(1), entries: Vec::new(), over: None }
@@ -58,7 +59,7 @@ impl Walk {
         self.limit - self.entries.len() as u32
     }
 
-    /// What to ask next, and then to tell [`Self::answered`]; none when it is over: [`Self::page`].
+    /// The next reads, whose replies go to [`Self::answered`]. Returns `None` when [`Self::page`] is ready.
     pub fn ask(&mut self, layout: &Layout) -> Option<Turn> {
         if self.over.is_some() {
             return None;
@@ -71,7 +72,7 @@ impl Walk {
         Some(next)
     }
 
-    /// The answers to what was asked, in that order.
+    /// Takes the replies to `asked`, in request order.
     pub fn answered(&mut self, asked: &Turn, mut pages: Vec<Page>) {
         let (entries, goes_on) = match asked {
             Turn::End => return,
@@ -95,12 +96,12 @@ impl Walk {
     }
 }
 
-/// The place after all that a part has.
+/// The directory-wide cookie after all entries of a partition.
 fn end_of(part: usize) -> u64 {
     cookie_in_whole(part + 1, FIRST_PART_COOKIE) - 1
 }
 
-/// What to ask for the entries after a cookie of the whole directory.
+/// The reads that fetch the entries after a directory-wide cookie.
 #[must_use]
 pub fn turn(layout: &Layout, after: u64, limit: u32) -> Turn {
     let parts = layout.parts.len();
@@ -120,8 +121,8 @@ pub fn turn(layout: &Layout, after: u64, limit: u32) -> Turn {
     Turn::Moved(first, (1..parts).map(|part| PartRead { part, after, below, limit }).collect())
 }
 
-/// The entries of a [`Turn::Moved`], at most `limit`, and from which cookie to go on; none where the caller has as many as
-/// it wants and goes on from the last.
+/// Merges the pages of a [`Turn::Moved`] into at most `limit` entries. Also returns the cookie to continue from, or
+/// `None` if this page ends here and the next one continues after its last entry.
 #[must_use]
 pub fn merge(pages: Vec<Page>, limit: u32) -> (Vec<DirEntry>, Option<u64>) {
     let unfinished = pages.iter().filter(|(_, end)| !end);
@@ -129,18 +130,18 @@ pub fn merge(pages: Vec<Page>, limit: u32) -> (Vec<DirEntry>, Option<u64>) {
     let mut all: Vec<DirEntry> = pages.into_iter().flat_map(|(entries, _)| entries).collect();
     all.retain(|entry| known_to.is_none_or(|known_to| entry.cookie <= known_to));
     all.sort_by_key(|entry| entry.cookie);
-    // One that is on its way is in both.
+    // An entry that is being moved appears in two pages.
     all.dedup_by_key(|entry| entry.cookie);
     let whole = known_to.is_none() && all.len() <= limit as usize;
     all.truncate(limit as usize);
     (all, whole.then(|| end_of(0)))
 }
 
-/// The entries of a [`Turn::Added`], with cookies of the whole directory; else as [`merge`].
+/// Converts the page of a [`Turn::Added`] to directory-wide cookies. The result is as for [`merge`].
 #[must_use]
 pub fn added(part: usize, (mut entries, end): Page) -> (Vec<DirEntry>, Option<u64>) {
     entries.iter_mut().for_each(|entry| entry.cookie = cookie_in_whole(part, entry.cookie));
-    // A page that has nothing and is not the last would be asked for again and again.
+    // Treat an empty page as the last one, or it would be requested forever.
     let end = end || entries.is_empty();
     (entries, end.then(|| end_of(part)))
 }

@@ -1,11 +1,12 @@
-//! Stripes that files of other shards name than the one that allocated them: what `copy_file_range` makes between shards.
+//! Cross-shard stripe references (*loans*), which `copy_file_range` creates between shards.
 //!
-//! The *borrower* has a record of such a stripe and counts its live bytes as it does of its own. The *lender* keeps the stripe live until all its
-//! loans are returned, and it alone sees to the chunks: restores, scrubs and erases them. A stripe is always borrowed from the shard that
-//! allocated it, whichever file its extents were copied from, so there are no chains.
+//! The *borrower* keeps a record of the stripe and counts its live bytes as for its own stripes. The *lender*, the
+//! shard that allocated the stripe, keeps it live until all loans are returned, and alone rebuilds, scrubs and erases
+//! its chunks. A stripe is always borrowed from the shard that allocated it, whichever file the extents were copied
+//! from, so loans form no chains.
 //!
-//! Invariant: a loan is recorded by its lender from before the borrower records it ([`crate::txn::borrow`]) until after the borrower has
-//! dropped it. Both keep the same row, so a check can restore either from the other.
+//! Invariant: the lender records a loan before the borrower does ([`crate::txn::borrow`]), and keeps it until after the
+//! borrower has dropped it. Both store the same row, so fsck can restore either from the other.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ use crate::stripes;
 use crate::tx::Tx;
 use crate::txn;
 
-/// The lender's part: its stripes are kept from now on. `Stale` where one is not live.
+/// On the lender: records the loans, which keep the stripes live. Fails with `Stale` if a stripe is not live.
 pub(crate) fn lend(tx: &mut Tx<'_>, loans: &[Loan]) -> Result<(), Fault> {
     for loan in loans {
         let live = stripes::live(tx, loan.stripe, (loan.geometry, loan.chunk_bytes))?;
@@ -27,7 +28,8 @@ pub(crate) fn lend(tx: &mut Tx<'_>, loans: &[Loan]) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The borrower's part, once they were lent. What nothing names at the end of the entry is returned.
+/// On the borrower: records loans that the lender has granted. Stripes that are unreferenced at the end of the entry
+/// are returned.
 pub(crate) fn borrow(tx: &mut Tx<'_>, loans: &[Loan]) -> Result<(), Fault> {
     for loan in loans {
         let stripe = tx.stripe(loan.stripe)?.unwrap_or(StripeRecord {
@@ -50,7 +52,7 @@ fn record(tx: &mut Tx<'_>, loan: &Loan, stripe: StripeRecord) {
     tx.put_stripe(loan.stripe, StripeRecord { loans: stripe.loans.saturating_add(1), ..stripe });
 }
 
-/// The borrower's end: nothing here names these stripes any more.
+/// On the borrower: returns the loans of stripes that this shard no longer references.
 pub(crate) fn give_back(tx: &mut Tx<'_>, stripes: &[StripeId]) -> Result<(), Fault> {
     let mut by_lender: BTreeMap<ShardId, Vec<Loan>> = BTreeMap::new();
     for stripe in stripes {
@@ -62,14 +64,14 @@ pub(crate) fn give_back(tx: &mut Tx<'_>, stripes: &[StripeId]) -> Result<(), Fau
     }
     for (lender, all) in by_lender {
         for loans in all.chunks(limits::EXTENTS_PER_COPY) {
-            // Stripes are of no filesystem.
+            // Stripes do not belong to a filesystem.
             txn::let_go::launch(tx, FsId(0), lender, PeerAction::Return { loans: loans.to_vec() })?;
         }
     }
     Ok(())
 }
 
-/// The lender's end. What nothing else keeps is garbage at the end of the entry.
+/// On the lender: drops returned loans. A stripe without other references becomes garbage at the end of the entry.
 pub(crate) fn take_back(tx: &mut Tx<'_>, loans: &[Loan]) -> Result<(), Fault> {
     for loan in loans {
         let key = tx.keys.loan(loan);
@@ -77,7 +79,7 @@ pub(crate) fn take_back(tx: &mut Tx<'_>, loans: &[Loan]) -> Result<(), Fault> {
             continue;
         }
         tx.delete(key);
-        // Where the count is seen to be wrong the stripe stays until a check mends it.
+        // If the count is already zero it is corrupt: keep the stripe until fsck repairs it.
         if let Some(stripe) = tx.stripe(loan.stripe)?.filter(|stripe| stripe.loans > 0) {
             tx.put_stripe(loan.stripe, StripeRecord { loans: stripe.loans - 1, ..stripe });
             tx.touched.insert(loan.stripe);
@@ -86,7 +88,7 @@ pub(crate) fn take_back(tx: &mut Tx<'_>, loans: &[Loan]) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The loans of a stripe that are recorded here. Rows that cannot be read are left to a check.
+/// The loans of a stripe that are recorded here. Unreadable rows are left to fsck.
 pub(crate) fn of(tx: &Tx<'_>, stripe: StripeId) -> Result<Vec<Loan>, Fault> {
     let rows = tx.scan(&tx.keys.loans_of(stripe), usize::MAX)?;
     Ok(rows.iter().filter_map(|(_, value)| decode("loan", value).ok()).collect())

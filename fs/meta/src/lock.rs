@@ -1,18 +1,20 @@
-//! Locks of programs on files: `fcntl` (of processes and of open files) and `flock`, with those who wait for them.
+//! File locks and their wait queues: `fcntl` locks (per process and per open file) and `flock`.
 //!
-//! Job: decide ([`LockTable`]), and see to it that every call counts once and that locks go with their sessions
-//! ([`LockBook`]). Volatile, on the shard's leader only. Every call that can let others go on says whom. Invariants: locks
-//! of one kind that conflict are never held together; an owner's locks on a file never overlap. The two kinds do not know
-//! each other, as on any Linux filesystem. Owners, open files and processes are of a session: those of two are never the
-//! same.
+//! [`LockTable`] decides which locks are granted. [`LockBook`] adds exactly-once calls and ties locks to sessions. Both
+//! live only in the shard leader's memory. Every method that can unblock waiters returns those that were granted their
+//! locks.
 //!
-//! Order: who is ready to wait does not overtake those who wait already, so that sharers cannot starve who wants a lock
-//! alone. A process that holds any lock is not made to wait for those who wait: they could be waiting for it, and
-//! programs written for Linux, which has no order, must not come to a standstill here. What it holds in other shards its
-//! session says (`overtakes`).
+//! Invariants: conflicting locks of one kind are never held together, and an owner's locks on a file never overlap. As
+//! on any Linux filesystem, `fcntl` locks and `flock` are independent. Owners, open files and processes are scoped to a
+//! session.
 //!
-//! A wait that could never end, because those who hold `fcntl` locks of this shard wait for each other, is refused
-//! ([`LockRefusal::Deadlock`]). Who waits for another `flock` than the one it has gives that up first.
+//! Fairness: a blocking request does not overtake earlier waiters, so shared locks cannot starve an exclusive one. The
+//! exception is a process that already holds any lock. The waiters could be waiting for it, and applications written
+//! for Linux, which has no such ordering, must not deadlock here. The session reports locks held on other shards with
+//! `overtakes`.
+//!
+//! A wait that would deadlock among this shard's `fcntl` locks is refused ([`LockRefusal::Deadlock`]). An owner that
+//! waits to convert its `flock` releases the old one first.
 
 mod book;
 mod displacements;
@@ -26,18 +28,18 @@ use forebay_wire::lock::LockRefusal;
 pub use self::book::{LockBook, LockCaller, LockOutcome, LocksExpired, LocksIntroduced};
 use crate::lease::Inode;
 
-/// Names one who waits: a session, and what that calls the wait.
+/// Identifies a waiter: its session, and the session's id for the wait.
 pub type WaitId = (SessionId, u64);
 
-/// A process of a session's node.
+/// A process on a session's node.
 type Process = (SessionId, u32);
 
-/// What became of a request that may wait.
+/// The result of a blocking request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Asked {
-    /// It is held. Others that go on now: one that is made weaker lets them.
+    /// The lock is held. Lists the waiters that were unblocked, as a downgrade can do.
     Held(Vec<WaitId>),
-    /// It waits. Others that go on now.
+    /// The request is queued. Lists the waiters that were unblocked.
     Waits(Vec<WaitId>),
 }
 
@@ -58,26 +60,26 @@ struct File {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LockTable {
     files: HashMap<Inode, File>,
-    /// Locks held by each process.
+    /// The number of locks held by each process.
     processes: HashMap<Process, usize>,
-    /// Locks held by each session.
+    /// The number of locks held by each session.
     sessions: HashMap<SessionId, usize>,
     count: usize,
 }
 
 impl LockTable {
-    /// The locks that would be in the way of `lock`.
+    /// The held locks that conflict with `lock`.
     pub fn in_the_way(&self, inode: Inode, lock: FileLock) -> impl Iterator<Item = &FileLock> {
         let held = self.files.get(&inode).into_iter().flat_map(|file| file.held.iter());
         held.filter(move |held| held.conflicts(&lock))
     }
 
-    /// The locks of a file that are held.
+    /// The locks held on a file.
     pub fn held(&self, inode: Inode) -> impl Iterator<Item = &FileLock> {
         self.files.get(&inode).into_iter().flat_map(|file| file.held.iter())
     }
 
-    /// Takes a lock at once or not at all; instead of what its owner holds of the range. Returns who goes on now.
+    /// Takes a lock without waiting, replacing what its owner holds in the range. Returns the unblocked waiters.
     pub fn try_lock(&mut self, inode: Inode, lock: FileLock) -> Result<Vec<WaitId>, LockRefusal> {
         if self.in_the_way(inode, lock).next().is_some() {
             return Err(LockRefusal::Conflict);
@@ -87,7 +89,7 @@ impl LockTable {
         Ok(self.let_go_on(inode))
     }
 
-    /// Takes a lock, or waits for it by a name that nobody waits by.
+    /// Takes a lock, or queues the request under `id`, which must be unused.
     pub fn lock(&mut self, inode: Inode, id: WaitId, lock: FileLock, overtakes: bool) -> Result<Asked, LockRefusal> {
         self.room(lock.session)?;
         let waiter = Waiter { id, lock, overtakes };
@@ -100,13 +102,13 @@ impl LockTable {
         }
         self.change(inode, |file| {
             if lock.kind == LockKind::Flock {
-                // As Linux has it: what is to become another `flock` is none while it waits.
+                // As on Linux, converting a `flock` releases the old lock before waiting.
                 file.held.retain(|held| held.kind != LockKind::Flock || !held.same_owner(&lock));
             }
             file.waiting.push_back(waiter);
         });
         let mut gone_on = self.let_go_on(inode);
-        // What it gave up may have been all that was in its way, by way of those who waited for that.
+        // Releasing the old `flock` may have unblocked the waiters ahead, and in turn this request.
         match gone_on.iter().position(|gone| *gone == id) {
             Some(place) => {
                 gone_on.remove(place);
@@ -116,7 +118,7 @@ impl LockTable {
         }
     }
 
-    /// One who waits does not wait for others that wait any more. Returns who goes on now.
+    /// Lets a waiter overtake the waiters ahead of it. Returns the unblocked waiters.
     pub fn overtake(&mut self, inode: Inode, id: WaitId) -> Vec<WaitId> {
         let waiting = self.files.get_mut(&inode).map(|file| &mut file.waiting);
         match waiting.into_iter().flatten().find(|waiter| waiter.id == id) {
@@ -126,18 +128,18 @@ impl LockTable {
         self.let_go_on(inode)
     }
 
-    /// Gives up waiting. Returns who goes on now.
+    /// Cancels a wait. Returns the unblocked waiters.
     pub fn withdraw(&mut self, inode: Inode, id: WaitId) -> Vec<WaitId> {
         self.remove(inode, |file| file.waiting.retain(|waiter| waiter.id != id))
     }
 
-    /// Gives back what an owner holds of a range. Returns who goes on now.
+    /// Releases what an owner holds in a range. Returns the unblocked waiters.
     pub fn unlock(&mut self, inode: Inode, span: &LockSpan) -> Vec<WaitId> {
         self.remove(inode, |file| file.held.clear(span))
     }
 
-    /// Gives back what an owner holds of a range, and gives it what it had of that before; nothing where others have been let in
-    /// since, as it has lost that then. Whether it has all again, and who goes on now.
+    /// Replaces an owner's locks in a range with those it held `before`. If other owners have taken conflicting locks
+    /// since, it gets none back. Returns whether the locks were restored, and the unblocked waiters.
     pub fn restore(&mut self, inode: Inode, span: &LockSpan, before: &[FileLock]) -> (bool, Vec<WaitId>) {
         self.change(inode, |file| file.held.clear(span));
         let whole = before.iter().all(|lock| self.in_the_way(inode, *lock).next().is_none());
@@ -147,12 +149,12 @@ impl LockTable {
         (whole, self.let_go_on(inode))
     }
 
-    /// Gives back all that was taken on an open file. Returns who goes on now.
+    /// Releases all locks taken through an open file. Returns the unblocked waiters.
     pub fn close(&mut self, inode: Inode, session: SessionId, handle: u64) -> Vec<WaitId> {
         self.remove(inode, |file| file.held.retain(|held| (held.session, held.handle) != (session, handle)))
     }
 
-    /// Takes away the locks of a file of which `which` says so; them, and who goes on now.
+    /// Removes the locks on a file that match `which`. Returns them and the unblocked waiters.
     pub fn take_away(&mut self, inode: Inode, which: impl Fn(&FileLock) -> bool) -> (Vec<FileLock>, Vec<WaitId>) {
         let mut taken = Vec::new();
         let gone_on = self.remove(inode, |file| {
@@ -162,8 +164,8 @@ impl LockTable {
         (taken, gone_on)
     }
 
-    /// A session has these locks of a file and no others, and waits for none; each unless another is in its way. Those
-    /// that it has not, and who goes on now.
+    /// Replaces a session's locks on a file with `locks` and cancels its waits there. Returns the locks that were
+    /// refused because of a conflict, and the unblocked waiters.
     pub fn replace(&mut self, inode: Inode, session: SessionId, locks: &[FileLock]) -> (Vec<FileLock>, Vec<WaitId>) {
         self.change(inode, |file| {
             file.held.retain(|held| held.session != session);
@@ -188,13 +190,13 @@ impl LockTable {
         self.files.iter().filter(|(_, file)| of_session(file)).map(|(inode, _)| *inode).collect()
     }
 
-    /// The locks of a file that are waited for.
+    /// The locks that waiters request on a file.
     pub fn waited_for(&self, inode: Inode) -> Vec<FileLock> {
         let waiting = self.files.get(&inode).into_iter().flat_map(|file| &file.waiting);
         waiting.map(|waiter| waiter.lock).collect()
     }
 
-    /// Whether there are none.
+    /// Whether no lock is held or waited for.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -232,7 +234,7 @@ impl LockTable {
         }
     }
 
-    /// Gives locks to all who wait for nothing any more.
+    /// Grants their locks to all waiters that are no longer blocked.
     fn let_go_on(&mut self, inode: Inode) -> Vec<WaitId> {
         let mut gone_on = Vec::new();
         let mut place = 0;
@@ -246,13 +248,13 @@ impl LockTable {
                 file.held.hold(waiter.lock);
             });
             gone_on.push(waiter.id);
-            // Its process may have been waiting here more than once, and holds something now.
+            // Restart: the process now holds a lock, so its earlier waits on this file may overtake.
             place = 0;
         }
         gone_on
     }
 
-    /// Whether one has to wait: for a lock held, or for one of the first `before` who wait.
+    /// Whether a request is blocked by a held lock, or by one of the first `before` waiters.
     fn must_wait(&self, inode: Inode, Waiter { lock, overtakes, .. }: &Waiter, before: usize) -> bool {
         let Some(file) = self.files.get(&inode) else { return false };
         let holds = *overtakes || self.processes.contains_key(&(lock.session, lock.pid));
@@ -261,8 +263,8 @@ impl LockTable {
             || (waits_its_turn && file.waiting.iter().take(before).any(|waiter| waiter.lock.conflicts(lock)))
     }
 
-    /// Whether those who hold what is in the way of a lock wait, directly or not, for its owner. Who only waits its
-    /// turn holds nothing, so nobody waits for it in earnest.
+    /// Whether waiting would deadlock: the holders of conflicting locks wait, directly or indirectly, for the lock's
+    /// owner. Queue order is ignored, because a waiter blocked only by it holds no lock and cannot be part of a cycle.
     fn would_wait_for_itself(&self, inode: Inode, lock: &FileLock) -> bool {
         let holders = |inode: Inode, lock: &FileLock| -> Vec<(SessionId, u64)> {
             self.in_the_way(inode, *lock).map(|held| (held.session, held.owner)).collect()
@@ -284,7 +286,7 @@ impl LockTable {
         false
     }
 
-    /// Panics where an invariant of the module is broken.
+    /// Panics if an invariant of the module is violated.
     #[cfg(test)]
     fn check_invariants(&self) {
         let (mut count, mut by_process, mut by_session) = (0, HashMap::new(), HashMap::new());

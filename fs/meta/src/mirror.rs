@@ -1,17 +1,19 @@
-//! A client's own copy of the directories of a shard that are delegated to it.
+//! A client's copy of the directories that one shard has delegated to it.
 //!
-//! It holds each such directory (or part of one that is split, which is a directory here as everywhere) with all its names,
-//! and of the inodes behind the names those that the client has made itself since, directories too: nobody else has ever seen them; and files of others that it has *adopted*, under exclusive
-//! leases. Of some files, adopted ones among them, only the record is here, without bytes and extended attributes: they are
-//! *thin*. So all that is made below a delegated directory is in
-//! the same shard, but what is made in the root is spread over all. What can be told or done with these alone is told and done here, by the
-//! code that does it on the shard; the shard does it again when it is sent the [`LoggedOp`], with the same time and the
-//! same inode number, and comes to the same. Everything else is `None`: for the shard.
+//! The copy holds each delegated directory or partition with all its entries. Of the inodes behind them it holds those
+//! that the client has created since, including directories, and other clients' files that it has acquired (*adopted*)
+//! under exclusive leases. Some files, including all adopted ones, are *thin*: the copy has their inode but no extents
+//! or extended attributes. Everything created below a delegated directory stays on its shard, except that directories
+//! created in the root are spread over all shards.
 //!
-//! Invariants: between the client's calls to the shard, what is here equals what the shard has once it has done what was
-//! logged; an inode here has one name, or is a directory. The caller keeps it so: before the shard changes an inode that
-//! is here it has everything logged sent, and after it, it says what has become of it ([`Mirror::name_made`],
-//! [`Mirror::name_removed`]) or forgets it ([`Mirror::forget_file`], [`Mirror::remove_directory`]).
+//! Operations that need only these rows run locally, through the shard's own code. The shard later replays the
+//! [`LoggedOp`] with the same time and inode number, and gets the same result. All other operations must be sent to the
+//! shard.
+//!
+//! Invariants: between the client's RPCs, the copy equals the shard's state after replaying the operation log. Every
+//! inode in the copy has one link or is a directory. The caller maintains this. Before the shard changes an inode in
+//! the copy, the caller sends the whole log. Afterwards it updates the copy ([`Mirror::name_made`],
+//! [`Mirror::name_removed`]) or drops the inode ([`Mirror::forget_file`], [`Mirror::remove_directory`]).
 
 mod rows;
 
@@ -36,21 +38,21 @@ use crate::tx::Tx;
 use crate::{acl, dir, key, quota};
 use rows::Rows;
 
-/// Directories that are left with their names, at most.
+/// How many formerly delegated directories keep their entries in the copy.
 const MOST_LEFT: usize = 4;
 
-/// What became of a mutation.
+/// The result of trying a mutation locally.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Run {
-    /// It is for the shard.
+    /// It must be sent to the shard.
     Elsewhere,
-    /// It makes an inode, and was given no number for it.
+    /// It creates an inode, but no inode number was supplied.
     NeedsNumber,
-    /// It is answered; where it has changed anything, the shard is to be sent this.
+    /// The reply, and the operation to send to the shard if anything changed.
     Done(MetaReply, Option<Box<LoggedOp>>),
 }
 
-/// See the module.
+/// The rows and open files of the directories delegated by one shard.
 #[derive(Debug)]
 pub struct Mirror {
     pub(crate) rows: Rows,
@@ -60,23 +62,23 @@ pub struct Mirror {
     session: SessionId,
     opens: OpenTable,
     directories: BTreeSet<InodeId>,
-    /// Files of which only the record is here.
+    /// Files whose inode is in the copy without extents or extended attributes.
     thin: BTreeSet<InodeId>,
-    /// A file of another shard that may lose its name here: it has no other.
+    /// A file of another shard that may be unlinked locally, because it has only one link.
     lone: Option<InodeId>,
-    /// Those who may not grow, as far as is known.
+    /// Owners known to have too little quota budget for local operations.
     over: BTreeSet<Owner>,
-    /// [`Delegated::era`] as it was last told.
+    /// The last [`Delegated::era`] received.
     era: u64,
-    /// Directories that are not delegated any more and whose names are kept, the oldest first.
+    /// Formerly delegated directories whose entries are kept, oldest first.
     left: VecDeque<(InodeId, NamesKnown)>,
 }
 
 impl Mirror {
-    /// What the record of a file counts for in [`Self::bytes`].
+    /// How much one inode adds to [`Self::bytes`].
     pub const RECORD_BYTES: usize = rows::INODE_BYTES;
 
-    /// Nothing is delegated yet.
+    /// Creates an empty copy.
     #[must_use]
     pub fn new(fs: FsId, session: SessionId, shard: ShardId, shard_count: u16) -> Self {
         let keys = Keys(Slot::FIRST, shard);
@@ -96,7 +98,8 @@ impl Mirror {
         }
     }
 
-    /// A directory is delegated. One of which only the new names are told must be [known](Self::known_names) as that says.
+    /// Adds a delegated directory. If `delegated` has only the additions, the copy must still hold the
+    /// [known](Self::known_names) entries that they are relative to.
     pub fn add_directory(&mut self, delegated: &Delegated) -> Result<InodeId, ShardError> {
         let inode: Inode = decode("inode", &delegated.inode)?;
         let dir = inode.attr.ino;
@@ -117,17 +120,17 @@ impl Mirror {
         Ok(dir)
     }
 
-    /// Some owners may not grow any more: what they add is for the shard from now on.
+    /// Records owners that are short of quota budget. Operations that grow their usage go to the shard from now on.
     pub fn note_over(&mut self, owners: impl IntoIterator<Item = Owner>) {
         self.over.extend(owners);
     }
 
-    /// Those who may not grow, as far as is known.
+    /// The owners known to be short of quota budget.
     pub fn over(&self) -> impl Iterator<Item = Owner> {
         self.over.iter().copied()
     }
 
-    /// What the shard has of some owners, in their order: those who may grow are over no more.
+    /// Takes the shard's current usage of `owners`, in the same order, and clears those that have enough budget again.
     pub fn note_usage(&mut self, owners: &[Owner], usage: &[OwnerUsage]) {
         for (owner, usage) in owners.iter().zip(usage) {
             if !quota::is_tight(usage) {
@@ -136,12 +139,12 @@ impl Mirror {
         }
     }
 
-    /// Those whom an inode here counts for.
+    /// The owners that an inode in the copy is charged to.
     pub fn owners(&self, ino: InodeId) -> impl Iterator<Item = Owner> {
         self.rows.record(ino).into_iter().flat_map(|inode| quota::owners(inode))
     }
 
-    /// Whether those whom an inode here counts for may grow, as far as is known.
+    /// Whether the inode is in the copy and none of its owners is known to be short of quota budget.
     #[must_use]
     pub fn may_grow(&self, ino: InodeId) -> bool {
         self.rows.record(ino).is_some() && self.owners(ino).all(|owner| !self.over.contains(&owner))
@@ -158,25 +161,25 @@ impl Mirror {
         self.directories.contains(&dir)
     }
 
-    /// Whether an inode is here: a delegated directory, or something that was made in one.
+    /// Whether an inode is in the copy: a delegated directory, or a file created or acquired in one.
     #[must_use]
     pub fn knows(&self, ino: InodeId) -> bool {
         self.rows.record(ino).is_some()
     }
 
-    /// Attributes of an inode that is here.
+    /// The attributes of an inode in the copy.
     #[must_use]
     pub fn attr(&self, ino: InodeId) -> Option<Attr> {
         self.rows.record(ino).map(|inode| inode.attr)
     }
 
-    /// Whether the session has opened an inode here.
+    /// Whether the session has opened the inode locally.
     #[must_use]
     pub fn is_open(&self, ino: InodeId) -> bool {
         self.opens.is_open(self.fs, ino)
     }
 
-    /// What has a name in a delegated directory.
+    /// Looks up a name in a delegated directory.
     #[must_use]
     pub fn find(&self, dir: InodeId, name: &[u8]) -> Option<InodeId> {
         if !self.has_directory(dir) {
@@ -185,12 +188,13 @@ impl Mirror {
         self.dentry(dir, name).ok()?.map(|dentry| dentry.ino)
     }
 
-    /// The next name to go may be that of this file of another shard. It has no other, and nobody here has it open.
+    /// Allows the next local unlink to remove this file of another shard. The file must have one link and not be open
+    /// on this client.
     pub fn note_lone(&mut self, ino: InodeId) {
         self.lone = Some(ino);
     }
 
-    /// Files of a directory that are here.
+    /// The files of a directory that are in the copy.
     pub fn files_of(&self, dir: InodeId) -> Result<Vec<InodeId>, ShardError> {
         let (start, end) = self.keys.of_inode(b'D', self.fs, dir);
         let mut files = Vec::new();
@@ -201,8 +205,8 @@ impl Mirror {
         Ok(files)
     }
 
-    /// Files of a directory that are of this shard and not here, in the order of its listing from a name on, as far as
-    /// they `may` be.
+    /// Up to `most` files of a directory that are on this shard, are not in the copy and satisfy `may`, in listing
+    /// order starting at the name `from`.
     pub fn strangers(
         &self,
         dir: InodeId,
@@ -232,7 +236,7 @@ impl Mirror {
         }
     }
 
-    /// A file of a delegated directory is the client's to change too; nothing happens where it is here already.
+    /// Adds an acquired file of a delegated directory as a thin file, unless it is already in the copy.
     pub fn adopt(&mut self, ino: InodeId, record: &[u8]) -> Result<(), ShardError> {
         let inode: Inode = decode("inode", record)?;
         if !self.knows(ino) && inode.attr.ino == ino && !inode.is_dir() {
@@ -242,7 +246,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Only a file's record stays here. Only while everything logged has been sent.
+    /// Drops a file's extents and extended attributes, keeping its inode. The whole operation log must have been sent.
     pub fn thin_out(&mut self, ino: InodeId) {
         if self.is_file(ino) && self.thin.insert(ino) {
             self.remove_content(ino);
@@ -255,25 +259,25 @@ impl Mirror {
         }
     }
 
-    /// Whether a file is here with its bytes.
+    /// Whether a file is in the copy with its extents.
     #[must_use]
     pub fn is_whole_file(&self, ino: InodeId) -> bool {
         self.is_file(ino) && !self.thin.contains(&ino)
     }
 
-    /// Bytes kept.
+    /// The size of the copy in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.rows.bytes()
     }
 
-    /// A directory is not delegated any more. Its files stay until they are forgotten themselves.
+    /// Removes a directory that is no longer delegated. Its files stay until they are dropped individually.
     pub fn remove_directory(&mut self, dir: InodeId) {
         self.remove_names(dir);
         self.leave(dir);
     }
 
-    /// [`Self::remove_directory`] of one that is going to be delegated again: its names are kept, as one of a few.
+    /// [`Self::remove_directory`] for a directory that will be delegated again: keeps the entries of the last few.
     pub fn leave_directory(&mut self, dir: InodeId) {
         let Some(inode) = self.rows.record(dir) else { return };
         let known = NamesKnown { era: self.era, names: inode.attr.size, next_cookie: inode.next_cookie };
@@ -284,13 +288,13 @@ impl Mirror {
         }
     }
 
-    /// What is known of the names of a directory that was [left](Self::leave_directory).
+    /// Describes the entries kept for a directory that was [left](Self::leave_directory).
     #[must_use]
     pub fn known_names(&self, dir: InodeId) -> Option<NamesKnown> {
         self.left.iter().find(|(left, _)| *left == dir).map(|(_, known)| *known)
     }
 
-    /// Forgets the names of the directory that was left first; whether there was one.
+    /// Drops the kept entries of the oldest formerly delegated directory. Returns false if there is none.
     pub fn forget_left(&mut self) -> bool {
         let Some((dir, _)) = self.left.pop_front() else { return false };
         self.remove_names(dir);
@@ -309,7 +313,7 @@ impl Mirror {
         self.directories.remove(&dir);
     }
 
-    /// The shard is about to change a file by itself, or others may. What is known of its name stays.
+    /// Drops a file that the shard or another client is about to change. Its directory entry stays.
     pub fn forget_file(&mut self, ino: InodeId) {
         self.remove_content(ino);
         self.rows.remove_inode(ino);
@@ -317,7 +321,7 @@ impl Mirror {
         self.opens.close(self.fs, self.session, ino, u64::MAX);
     }
 
-    /// The shard has put a name into a delegated directory, which has these attributes now.
+    /// Applies an entry that the shard added to a delegated directory. `dir` holds the directory's new attributes.
     pub fn name_made(&mut self, dir: &Attr, name: &Bytes, ino: InodeId, kind: FileKind) -> Result<(), ShardError> {
         self.change_directory(dir, |tx, fs, inode| {
             dir::insert(tx, fs, inode, name, ino, kind);
@@ -325,7 +329,7 @@ impl Mirror {
         })
     }
 
-    /// The shard has taken a name from a delegated directory, which has these attributes now.
+    /// Applies the shard's removal of an entry from a delegated directory. `dir` holds the directory's new attributes.
     pub fn name_removed(&mut self, dir: &Attr, name: &Bytes) -> Result<(), ShardError> {
         let of = dir.ino;
         self.change_directory(dir, |tx, fs, inode| {
@@ -356,7 +360,7 @@ impl Mirror {
         self.rows.write(rows)
     }
 
-    /// Answers a read, if it can be answered from what is here.
+    /// Serves a read from the copy; `None` if it must go to the shard.
     pub fn read(&mut self, cred: &Cred, op: &ReadOp) -> Option<MetaReply> {
         let here = match op {
             ReadOp::Lookup { parent: dir, .. } | ReadOp::ReadDir { dir, .. } | ReadOp::ReadPart { part: dir, .. } => {
@@ -364,8 +368,8 @@ impl Mirror {
             }
             ReadOp::Close { ino, .. } => self.opens.holds(self.fs, self.session, *ino),
             ReadOp::GetAttr { ino } | ReadOp::QuotaDir { ino } | ReadOp::Open { ino, .. } => self.knows(*ino),
-            // A delegated directory's lists are in its inode; its other extended attributes are not here.
-            // Nor are those of a thin file.
+            // For a delegated directory or a thin file, the copy has the ACLs, which are in the inode, but no other
+            // extended attributes.
             ReadOp::GetXattr { ino, name } if self.has_directory(*ino) || self.thin.contains(ino) => {
                 acl::is_list(name) && self.knows(*ino)
             }
@@ -396,10 +400,10 @@ impl Mirror {
         let tx = self.rows.view(self.shard_count, Timestamp::default());
         let reader = Reader { tx, fs: self.fs, session: self.session, cred };
         let reply = reader.read(op, &mut self.opens).unwrap_or_else(|fault| MetaReply::Error(fault.into()));
-        // What has no name and is open is not here.
+        // Discard the closes: the copy has no orphans to reap.
         self.opens.take_closed();
         match (reply, op) {
-            // Its caller has to hear from the shard how the directory is split.
+            // The caller must get the directory's split layout from the shard.
             (MetaReply::Error(MetaError::Split { .. }), _) => None,
             (MetaReply::Extents { attr, .. }, ReadOp::Open { ino, .. }) if self.thin.contains(ino) => {
                 Some(MetaReply::Attr(attr))
@@ -408,8 +412,8 @@ impl Mirror {
         }
     }
 
-    /// Carries a mutation out, if that can be done with what is here. `now`: the shard's time as far as it is known;
-    /// `number`: for the inode that it makes, of those set aside for the session and not used yet.
+    /// Runs a mutation locally if the copy has all it needs. `now` is the client's estimate of the shard's time.
+    /// `number` is an unused inode number from the session's reserved range, for an inode that the mutation creates.
     pub fn run(&mut self, now: Timestamp, number: Option<InodeId>, cred: &Cred, op: &MutateOp) -> Run {
         match self.try_run(now, number, cred, op) {
             Ok(run) => run,
@@ -429,7 +433,7 @@ impl Mirror {
             return Ok(Run::NeedsNumber);
         }
         let victim = self.victim(op)?;
-        // Nothing takes place before what was there already.
+        // Timestamps never go backwards.
         let now = self.attr(dir).map_or(now, |attr| now.max(attr.ctime));
         let mut tx = self.rows.view(self.shard_count, now);
         tx.given = number;
@@ -437,7 +441,7 @@ impl Mirror {
         let id = OpId { session: self.session, sequence: 0 };
         let opens = matches!(op, MutateOp::Create { open: true, .. });
         let op = match op {
-            // The shard hears of what is open when it has to know.
+            // The shard learns of the open only when it needs to, so the logged create does not open the file.
             MutateOp::Create { parent, name, node, mode, exclusive, open: true, content } => {
                 let (parent, name, node, content) = (*parent, name.clone(), node.clone(), content.clone());
                 MutateOp::Create { parent, name, node, mode: *mode, exclusive: *exclusive, open: false, content }
@@ -447,7 +451,7 @@ impl Mirror {
         let mutation = Mutation { fs: self.fs, id, acknowledged_below: 0, cred: cred.clone(), op };
         let outcome = ops::mutate(&mut tx, &mutation, &[]);
         if outcome.is_ok() && quota::grows_any(&tx, &self.over)? {
-            // The shard knows better, and says so.
+            // Only the shard knows the current budget, so it decides.
             return Ok(Run::Elsewhere);
         }
         let reply = match outcome {
@@ -481,7 +485,7 @@ impl Mirror {
         Ok(Run::Done(reply, Some(Box::new(logged))))
     }
 
-    /// An inode whose times it goes by, where a mutation can be carried out with what is here.
+    /// If a mutation can run locally, returns the inode whose ctime is the lower bound for its timestamp.
     fn is_whole(&self, op: &MutateOp) -> Result<Option<InodeId>, ShardError> {
         if !is_loggable(op) {
             return Ok(None);
@@ -509,7 +513,8 @@ impl Mirror {
                 may.then_some(*parent)
             }
             MutateOp::Commit { ino, extents, behind, .. } => {
-                // Whose writer waits is for the shard to say whether there is room.
+                // If the writer is still waiting, only inline data is committed locally; for the rest the shard checks
+                // the quota.
                 let here = extents.iter().all(|extent| *behind || matches!(extent.location, Location::Inline(_)));
                 (here && self.is_whole_file(*ino)).then_some(*ino)
             }
@@ -518,11 +523,11 @@ impl Mirror {
                 let last_change = |ino: &InodeId| self.attr(*ino).map(|attr| attr.ctime);
                 files.iter().map(|file| file.ino).max_by_key(last_change).filter(|_| here)
             }
-            // Of the directory itself not everything is here.
+            // The copy does not have a directory's extended attributes.
             MutateOp::SetXattr { ino, .. } | MutateOp::RemoveXattr { ino, .. } => {
                 self.is_whole_file(*ino).then_some(*ino)
             }
-            // What is cut off, and the capability that goes with an owner, are not here.
+            // A thin file lacks the extents that truncation removes and the capability that an owner change drops.
             MutateOp::SetAttr { ino, set } if self.thin.contains(ino) => {
                 let capability = self.attr(*ino).is_some_and(|attr| attr.capability);
                 (self.knows(*ino) && set.size.is_none() && !capability).then_some(*ino)
@@ -533,7 +538,7 @@ impl Mirror {
         Ok(whole)
     }
 
-    /// Whether what has a name, if anything, may lose it here.
+    /// Whether the name is unused, or refers to a closed file in the copy that can be unlinked locally.
     fn may_go(&self, dir: InodeId, name: &[u8]) -> Result<bool, ShardError> {
         Ok(self.dentry(dir, name)?.is_none_or(|d| self.is_file(d.ino) && !self.opens.is_open(self.fs, d.ino)))
     }

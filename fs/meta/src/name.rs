@@ -1,8 +1,8 @@
-//! Names: which are legal, and what `.` and `..` are.
+//! Validation of file names, including `.` and `..`.
 
 use forebay_types::{Errno, limits};
 
-/// What a path component is.
+/// The kind of a path component.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum NameKind {
     Dot,
@@ -10,7 +10,7 @@ pub(crate) enum NameKind {
     Plain,
 }
 
-/// Checks a name and says what it is.
+/// Validates a name and returns its kind.
 pub(crate) fn check(name: &[u8]) -> Result<NameKind, Errno> {
     match name {
         b"" => Err(Errno::NoEntry),
@@ -22,7 +22,7 @@ pub(crate) fn check(name: &[u8]) -> Result<NameKind, Errno> {
     }
 }
 
-/// Checks a name that is to be made; `.` and `..` exist already.
+/// Validates a name to be created; `.` and `..` already exist.
 pub(crate) fn check_new(name: &[u8]) -> Result<(), Errno> {
     match check(name)? {
         NameKind::Plain => Ok(()),

@@ -1,8 +1,11 @@
 //! Which sessions have which inodes open. Volatile, on the shard's leader only.
 //!
-//! A new leader does not know what is open: until it is told that everybody had the time to say so
-//! ([`OpenTable::complete`]), every inode counts as open. A session says what it has open with its first call
-//! ([`ReadOp::Introduce`](forebay_wire::meta::ReadOp::Introduce)) and is refused everything else until then.
+//! A new leader does not know what is open, so every inode counts as open until all sessions have had time to report
+//! ([`OpenTable::complete`]). A session reports its open files when it registers
+//! ([`ReadOp::Introduce`](forebay_wire::meta::ReadOp::Introduce)), and all its other requests are refused until then.
+//!
+//! Clients give each open and close a sequence number (`turn`), so that requests that arrive out of order have no
+//! effect.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,26 +14,27 @@ use forebay_wire::meta::{MetaError, OpenInode};
 
 use crate::entry::{Entry, Input};
 
-/// The session of what hosts do by themselves: it has nothing open.
+/// The session that hosts use for their own work. It never has files open.
 pub(crate) const OWN: SessionId = SessionId(0);
 
-/// Ends of opens that are remembered: an `Open` that was overtaken by its `Close` comes within that many.
+/// How many closes are remembered. An `Open` that was overtaken by its `Close` is assumed to arrive within this many.
 const ENDS_REMEMBERED: usize = 1 << 14;
 
 type Inode = (FsId, InodeId);
 
-/// How a session has an inode open. Its second `Open` changes nothing but this: clients count for themselves.
+/// A session's open of an inode. A second `Open` only updates this record; clients count their own opens.
 #[derive(Clone, Copy, Default, Debug)]
 struct Opened {
-    /// For writing, some time.
+    /// Whether any of its opens was for writing.
     write: bool,
-    /// The turn of its last `Open`; 0 where that was told in another way, with which nothing that is older comes late.
+    /// The sequence number of its last `Open`; 0 if the file was opened by its creation, which no older request can
+    /// follow.
     turn: u64,
-    /// Nobody has asked for that yet.
+    /// The open is a prefetch that no application has requested yet.
     ahead: bool,
 }
 
-/// What a session had opened before it asked for it.
+/// The files that one prefetch request opened for a session.
 #[derive(Default, Debug)]
 struct Ahead {
     turn: u64,
@@ -43,39 +47,40 @@ pub struct OpenTable {
     /// Sessions that have the inode open.
     open: BTreeMap<Inode, BTreeMap<SessionId, Opened>>,
     closed: Vec<Inode>,
-    /// The turns at which sessions have closed inodes, and these in order: an `Open` from before that comes late opens nothing.
+    /// The sequence number of each session's last close of an inode, so that an older `Open` arriving late is ignored.
+    /// `ends` holds the keys, oldest first.
     ended: BTreeMap<(Inode, SessionId), u64>,
     ends: VecDeque<(Inode, SessionId)>,
-    /// The last that each session had opened before it asked for it, of which it may not have heard.
+    /// Each session's last batch of prefetched opens, whose reply it may not have received.
     ahead: BTreeMap<SessionId, Ahead>,
-    /// Inodes that entries on their way may remove, with the number of such entries.
+    /// Inodes that in-flight entries may delete, with the number of such entries.
     closing: BTreeMap<Inode, u32>,
-    /// Sessions that have said what they have open; absent where there was nothing to say.
+    /// Sessions that have reported their open files; `None` on a shard's first leader, which needs no reports.
     introduced: Option<BTreeSet<SessionId>>,
-    /// Whether there may be sessions that have not.
+    /// Whether some sessions may not have reported yet.
     incomplete: bool,
 }
 
 impl OpenTable {
-    /// Nothing is open, and nobody has anything to say about it: the table of a shard's first leader.
+    /// The table of a shard's first leader: nothing is open and no reports are needed.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The table of a leader that others were before.
+    /// The table of a leader that succeeds another.
     #[must_use]
     pub fn after_failover() -> Self {
         Self { introduced: Some(BTreeSet::new()), incomplete: true, ..Self::default() }
     }
 
-    /// Every session has introduced itself or ended.
+    /// Records that every session has registered or ended.
     pub fn complete(&mut self) {
         self.incomplete = false;
     }
 
-    /// A session says what it has open, as of a `turn` that it took before it looked. What it has said before may have been on its way
-    /// for long: what it had open before this turn and does not name is closed.
+    /// Records a session's open files as of sequence number `turn`, which it took before collecting them. An earlier
+    /// report may have been stale, so files that it opened before `turn` and does not list now are closed.
     pub fn introduce(&mut self, fs: FsId, session: SessionId, turn: u64, inodes: &[OpenInode]) {
         let Some(introduced) = &mut self.introduced else { return };
         if !introduced.insert(session) {
@@ -92,7 +97,7 @@ impl OpenTable {
         }
     }
 
-    /// Refuses a session that has not introduced itself.
+    /// Refuses a session that has not registered.
     pub(crate) fn need_introduced(&self, shard: ShardId, session: SessionId) -> Result<(), MetaError> {
         match &self.introduced {
             Some(introduced) if session != OWN && !introduced.contains(&session) => {
@@ -102,13 +107,13 @@ impl OpenTable {
         }
     }
 
-    /// Whether anybody has the inode open, or may have.
+    /// Whether any session has, or may have, the inode open.
     #[must_use]
     pub fn is_open(&self, fs: FsId, ino: InodeId) -> bool {
         self.incomplete || self.open.contains_key(&(fs, ino))
     }
 
-    /// Whether the session has the inode open, in whatever way.
+    /// Whether the session has the inode open in any mode.
     #[must_use]
     pub fn holds(&self, fs: FsId, session: SessionId, ino: InodeId) -> bool {
         self.how(fs, session, ino).is_some()
@@ -125,7 +130,7 @@ impl OpenTable {
         self.open.get(&(fs, ino)).is_some_and(|sessions| sessions.values().any(|opened| opened.write))
     }
 
-    /// Forgets all that a session has open.
+    /// Closes everything that a session has open.
     pub fn end_session(&mut self, session: SessionId) {
         let closed = &mut self.closed;
         self.open.retain(|inode, sessions| {
@@ -141,14 +146,14 @@ impl OpenTable {
         self.ahead.remove(&session);
     }
 
-    /// An entry is on its way: what it may remove cannot be opened.
+    /// Records an in-flight entry. The inodes that it may delete cannot be opened.
     pub(crate) fn begin(&mut self, entry: &Entry) {
         for inode in removed_by(entry) {
             *self.closing.entry(inode).or_default() += 1;
         }
     }
 
-    /// An entry has been applied, or will never be.
+    /// Records that an in-flight entry has been applied or never will be.
     pub fn settle(&mut self, entry: &Entry) {
         for inode in removed_by(entry) {
             let Some(count) = self.closing.get_mut(&inode) else { continue };
@@ -159,20 +164,21 @@ impl OpenTable {
         }
     }
 
-    /// Whether an entry on its way may remove the inode.
+    /// Whether an in-flight entry may delete the inode.
     pub(crate) fn is_closing(&self, fs: FsId, ino: InodeId) -> bool {
         self.closing.contains_key(&(fs, ino))
     }
 
-    /// The session has made the inode and has it open for writing ([`crate::Effect::Opened`]), unless it has closed it since: what was
-    /// asked for once more may come late.
+    /// Records that the session created the inode and has it open for writing ([`crate::Effect::Opened`]). Does nothing
+    /// if it has closed the inode since, because a retried create may arrive late.
     pub fn opened(&mut self, fs: FsId, session: SessionId, ino: InodeId) {
         if !self.ended.contains_key(&((fs, ino), session)) {
             self.open(fs, session, ino, true, 0);
         }
     }
 
-    /// The session opens an inode; false where it has closed it since, and nothing is open.
+    /// Opens an inode for a session. Returns false, and opens nothing, if the session closed it after sending this
+    /// open.
     pub(crate) fn open(&mut self, fs: FsId, session: SessionId, ino: InodeId, write: bool, turn: u64) -> bool {
         let is_late = |ended: &u64| turn != 0 && turn < *ended;
         if self.ended.get(&((fs, ino), session)).is_some_and(is_late) {
@@ -185,8 +191,8 @@ impl OpenTable {
         true
     }
 
-    /// The session is about to have files opened before it asks for them. What it had opened so the last time is closed, unless it has
-    /// `heard` of that turn; false where this turn, or a later one, has been.
+    /// Starts a batch of prefetched opens. Closes the unused files of the previous batch unless `heard` acknowledges
+    /// that batch's sequence number. Returns false if `turn` is a duplicate or out of date.
     pub(crate) fn begin_ahead(&mut self, session: SessionId, turn: u64, heard: u64) -> bool {
         let last = self.ahead.entry(session).or_default();
         if turn <= last.turn {
@@ -201,7 +207,7 @@ impl OpenTable {
         true
     }
 
-    /// [`Self::open`] of one of those, which the session does not have open.
+    /// [`Self::open`] as part of the current prefetch batch, for a file that the session does not have open.
     pub(crate) fn open_ahead(&mut self, (fs, ino): Inode, session: SessionId) -> bool {
         let Some(turn) = self.ahead.get(&session).map(|ahead| ahead.turn) else { return false };
         let is_open = self.open(fs, session, ino, false, turn);
@@ -240,7 +246,7 @@ impl OpenTable {
         }
     }
 
-    /// Inodes whose last `Open` has ended since this was last asked.
+    /// The inodes whose last open has ended since the previous call.
     pub(crate) fn take_closed(&mut self) -> Vec<Inode> {
         if self.incomplete {
             return Vec::new();
@@ -255,7 +261,7 @@ impl OpenTable {
     }
 }
 
-/// The inodes that applying an entry may remove for good.
+/// The inodes that applying an entry may delete.
 fn removed_by(entry: &Entry) -> Vec<Inode> {
     let (fs, inodes) = match &entry.input {
         Input::Reap { fs, ino } => (*fs, std::slice::from_ref(ino)),

@@ -1,15 +1,17 @@
-//! Quotas: what every owner has in this shard is counted, and nobody grows beyond the budget it has here.
+//! Quota accounting and enforcement: each owner's usage in this shard is counted, and may grow only within its budget.
 //!
-//! Counting is done once at the end of each change, by what it has made of inodes, so that no operation can forget it.
-//! What a budget does not allow is refused as a whole: with [`Errno::Quota`] where nothing more is to be had, else with
-//! [`MetaError::Busy`], and the shell is told how much was wanted ([`Effect::Wanted`]) so that it can be had.
-//! Operations of a client's log ([`MutateOp::Logged`]) are not refused, because the client has told their callers that
-//! they are done. So it hears beforehand, with a delegation and with the answers to its log, who has less budget left than a log can take, and
-//! sends everything of theirs to the shard. An owner passes its limit only where several logs take from one budget at once, or the budget
-//! is cut meanwhile; by no more than the logs of that moment. Moving bytes between drives and cold tiers, and counting for another directory, is not
-//! refused either.
+//! Usage is counted once at the end of each log entry, from the inodes that it changed, so no operation can omit it. An
+//! operation that exceeds a budget is refused atomically: with [`Errno::Quota`] if no more budget is available,
+//! otherwise with [`MetaError::Busy`]. [`Effect::Wanted`] tells the shell how much was needed, so that it can obtain
+//! more.
 //!
-//! [`share`] decides who gets how much.
+//! A client's operation log ([`MutateOp::Logged`]) is never refused, because applications have already seen its
+//! operations succeed. Instead, each delegation and each reply to a log lists the owners with less budget left than a
+//! log can hold, and the client sends their operations synchronously. An owner exceeds its limit only if several logs
+//! draw on one budget at once or the budget is cut meanwhile, and by no more than those logs hold. Moving data between
+//! drives and cold tiers, and reassigning inodes to another quota directory, are not refused either.
+//!
+//! [`share`] divides a quota into budgets.
 
 pub(crate) mod share;
 
@@ -24,25 +26,26 @@ use crate::error::{Fault, ShardError};
 use crate::record::Inode;
 use crate::tx::Tx;
 
-/// A budget, and the number of the decision.
+/// A budget, with the number of the decision that set it.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct BudgetRecord {
     pub number: u64,
     pub budget: Budget,
 }
 
-/// What is done about budgets.
+/// Whether budgets are enforced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Enforce {
-    /// Nobody grows beyond them.
+    /// No owner may grow beyond its budget.
     Yes,
-    /// They do not count.
+    /// Budgets are ignored.
     No,
-    /// Nor do they, and what is there may be wrong: it is counted as far as it can be, and anew by the repair that ends it.
+    /// Budgets are ignored and rows may be corrupt: usage is counted where it is readable, and the final repair
+    /// recounts it.
     Mend,
 }
 
-/// Whether budgets count for a mutation.
+/// Whether budgets are enforced for a mutation.
 pub(crate) fn enforced(op: &MutateOp) -> Enforce {
     match op {
         MutateOp::Repair(_) => Enforce::Mend,
@@ -56,18 +59,18 @@ pub(crate) fn enforced(op: &MutateOp) -> Enforce {
     }
 }
 
-/// What an inode takes of its owners' quotas.
+/// What an inode is charged against its owners' quotas.
 pub(crate) fn space(inode: &Inode) -> Space {
     let bytes = inode.attr.allocated_bytes.saturating_sub(inode.attr.cold_bytes);
     Space { saved_bytes: inode.attr.saved_bytes, ..Space::new(bytes, 1) }
 }
 
-/// What an inode is of its filesystem's usage; a part of a directory has none of its own.
+/// What an inode adds to its filesystem's usage. A partition does not count as an inode.
 pub(crate) fn usage_of(inode: &Inode) -> Space {
     Space { saved_bytes: inode.attr.saved_bytes, ..Space::new(inode.attr.allocated_bytes, u64::from(!inode.is_part())) }
 }
 
-/// Whom an inode counts for; a part of a directory for nobody, as the directory does.
+/// The owners that an inode is charged to. A partition has none, because its directory is charged.
 pub(crate) fn owners(inode: &Inode) -> impl Iterator<Item = Owner> {
     let attr = &inode.attr;
     let all = [Some(Owner::User(attr.uid)), Some(Owner::Group(attr.gid)), inode.quota_dir.map(Owner::Directory)];
@@ -96,7 +99,7 @@ impl Change {
 
 type Changes = BTreeMap<(FsId, Owner), Change>;
 
-/// What has become of inodes since the entry began.
+/// The change in each owner's usage since the entry began.
 fn changes(tx: &Tx<'_>, enforce: Enforce) -> Result<Changes, ShardError> {
     let mut changes = Changes::new();
     tx.changed_inodes(|fs, inode, sign| {
@@ -113,7 +116,7 @@ fn changes(tx: &Tx<'_>, enforce: Enforce) -> Result<Changes, ShardError> {
     Ok(changes)
 }
 
-/// Counts what the entry has changed; called once for each, at its end.
+/// Adds the entry's changes to the owners' usage. Call it once, at the end of each entry.
 pub(crate) fn settle(tx: &mut Tx<'_>, enforce: Enforce) -> Result<(), Fault> {
     for ((fs, owner), change) in changes(tx, enforce)? {
         let key = tx.keys.owner(fs, owner);
@@ -121,7 +124,7 @@ pub(crate) fn settle(tx: &mut Tx<'_>, enforce: Enforce) -> Result<(), Fault> {
             Err(Fault::Broken(_)) if enforce == Enforce::Mend => continue,
             before => before?.unwrap_or_default(),
         };
-        // Where it was wrong it stays so until a check finds it.
+        // A corrupt count stays wrong until fsck finds it.
         let after = before.changed(change.bytes, change.inodes, change.saved_bytes);
         if enforce == Enforce::Yes && change.grows() {
             need_room(tx, fs, owner, &change, after)?;
@@ -135,7 +138,7 @@ pub(crate) fn settle(tx: &mut Tx<'_>, enforce: Enforce) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Refuses what the entry has changed so far where there is no room for it; counts nothing.
+/// Fails if the entry's changes so far exceed a budget. Does not update the usage.
 pub(crate) fn check(tx: &mut Tx<'_>) -> Result<(), Fault> {
     let before = tx.savepoint();
     let settled = settle(tx, Enforce::Yes);
@@ -153,7 +156,7 @@ fn need_room(tx: &mut Tx<'_>, fs: FsId, owner: Owner, change: &Change, after: Sp
     if bytes.is_none() && inodes.is_none() {
         return Ok(());
     }
-    // Of both, so that what is there of one is not given elsewhere while the other is waited for.
+    // Report both quantities, so that the budget for one is not moved elsewhere while waiting for the other.
     let grown = |change: i64, after: u64| if change > 0 { after } else { 0 };
     let wanted = Space::new(grown(change.bytes, after.bytes), grown(change.inodes, after.inodes));
     tx.wanted = Some(Effect::Wanted { fs, owner, wanted });
@@ -165,14 +168,14 @@ pub(crate) fn budget(tx: &Tx<'_>, fs: FsId, owner: Owner) -> Result<Option<Budge
     tx.get("budget", &tx.keys.budget(fs, owner))
 }
 
-/// What this shard has of an owner. Nothing is known here of what was wanted.
+/// An owner's usage and budget in this shard. `wanted` is left empty, because it is not part of the state.
 pub(crate) fn usage(tx: &Tx<'_>, fs: FsId, owner: Owner) -> Result<OwnerUsage, Fault> {
     let used = tx.get("owner's usage", &tx.keys.owner(fs, owner))?.unwrap_or_default();
     let budget = budget(tx, fs, owner)?.map(|record| (record.number, record.budget));
     Ok(OwnerUsage { used, budget, wanted: Space::default() })
 }
 
-/// Those of some owners who may not grow by a log: they are [tight](is_tight).
+/// Those of `owners` whose budget is too [tight](is_tight) for an operation log.
 pub(crate) fn over(tx: &Tx<'_>, fs: FsId, owners: impl Iterator<Item = Owner>) -> Result<Vec<Owner>, Fault> {
     let mut over = Vec::new();
     for owner in owners {
@@ -199,7 +202,7 @@ fn is_tight_with(usage: &OwnerUsage, change: Change) -> bool {
         || tight(used.inodes, limits::UNHEARD_OPS as u64, budget.inodes)
 }
 
-/// Those who grow by what was changed and may not, as far as a log is concerned.
+/// The owners whose usage grows with this entry and whose budget is then too tight for an operation log.
 pub(crate) fn over_by_growth(tx: &Tx<'_>, fs: FsId) -> Result<Vec<Owner>, Fault> {
     let mut over = Vec::new();
     if !tx.any(&tx.keys.of_fs(b'W', fs))? {
@@ -213,7 +216,7 @@ pub(crate) fn over_by_growth(tx: &Tx<'_>, fs: FsId) -> Result<Vec<Owner>, Fault>
     Ok(over)
 }
 
-/// Whether one of some owners grows by the entry.
+/// Whether the entry grows the usage of any of `owners`.
 pub(crate) fn grows_any(tx: &Tx<'_>, owners: &BTreeSet<Owner>) -> Result<bool, ShardError> {
     if owners.is_empty() {
         return Ok(false);
@@ -221,12 +224,13 @@ pub(crate) fn grows_any(tx: &Tx<'_>, owners: &BTreeSet<Owner>) -> Result<bool, S
     Ok(changes(tx, Enforce::No)?.iter().any(|((_, owner), change)| owners.contains(owner) && change.grows()))
 }
 
-/// Whether an inode may go where things count for `into`: as itself, or as something that can count there from now on.
+/// Fails with `CrossDevice` unless an inode charged to `quota_dir` may be placed in `into`, which must have the same
+/// quota directory.
 pub(crate) fn need_same(quota_dir: Option<forebay_types::InodeId>, into: &Inode) -> Result<(), Errno> {
     if quota_dir == into.quota_dir { Ok(()) } else { Err(Errno::CrossDevice) }
 }
 
-/// The shard that quotas are defined in.
+/// Whether a change concerns quota definitions, which only shard 0 stores.
 pub(crate) fn is_of_definitions(change: &QuotaChange) -> bool {
     !matches!(change, QuotaChange::Share { .. } | QuotaChange::Assign { .. })
 }

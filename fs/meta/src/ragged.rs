@@ -1,14 +1,14 @@
-//! Files in too many pieces: what was written a little at a time, here and there, has a map of many small extents, which
-//! costs whoever reads it a request for each, and the shard a row.
+//! Tracks fragmented (*ragged*) files. Small scattered writes leave many small extents, each of which costs readers a
+//! request and the shard a row.
 //!
-//! A file is *ragged* when it has at least [`LEAST_EXTENTS`] extents of less than [`SMALL_BYTES`] in the mean. The shard lists
-//! those, for whoever packs them: writes the bytes of neighbours together into stripes and has the map name these instead
-//! ([`forebay_wire::meta::MutateOp::Exchange`]). What cannot be packed, since holes are between the extents, stays ragged:
-//! with [`Input::Packed`](crate::Input::Packed) the list knows that it was tried, and tells of the file again only when
-//! it has twice as many extents as then.
+//! A file is fragmented if it has at least [`LEAST_EXTENTS`] extents that average less than [`SMALL_BYTES`]. The shard
+//! lists such files for the defragmenter, which rewrites neighbouring extents together into stripes and swaps them into
+//! the map ([`forebay_wire::meta::MutateOp::Exchange`]). A file with holes between its extents may stay fragmented.
+//! [`Input::Packed`](crate::Input::Packed) records the attempt, and the file is reported again only when its extent
+//! count has doubled.
 //!
-//! Invariant: a file is listed exactly where its record says so, and its record says so exactly where it is ragged, but for a record
-//! whose counts were damaged, which a check mends.
+//! Invariant: a file is listed if and only if its inode's flag is set, and the flag is set if and only if it is
+//! fragmented. The exception is an inode with corrupt counts, which fsck repairs.
 
 use forebay_env::Kv;
 use forebay_types::{FsId, InodeId, Timestamp};
@@ -23,11 +23,11 @@ use crate::tx::Tx;
 
 /// Files with fewer extents are left as they are.
 pub const LEAST_EXTENTS: u64 = 64;
-/// Extents are small when they have fewer bytes than this in the mean: an eighth of what a stripe of two chunks has, and about what
-/// a drive reads in the time that it takes to ask it.
+/// Extents are small if they average fewer bytes than this. It is 1/8 of a two-chunk stripe, and about what a drive
+/// reads in the time of one request's latency.
 pub const SMALL_BYTES: u64 = 64 << 10;
 
-/// A ragged file.
+/// A fragmented file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ragged {
     /// The filesystem.
@@ -36,23 +36,23 @@ pub struct Ragged {
     pub ino: InodeId,
     /// Its version.
     pub version: u64,
-    /// Its extents.
+    /// Its number of extents.
     pub extents: u64,
     /// When it was last changed, by the shard's clock.
     pub changed: Timestamp,
 }
 
-/// A page of the list, and where to go on; nowhere at the end.
+/// A page of fragmented files, and the position to continue from; `None` at the end.
 pub type RaggedPage = (Vec<Ragged>, Option<(FsId, InodeId)>);
 
-/// Whether a file of this record is to be listed.
+/// Whether this inode is a fragmented file.
 pub(crate) fn is_ragged(inode: &Inode) -> bool {
     has_extents(inode.attr.kind)
         && inode.extents >= LEAST_EXTENTS
         && inode.attr.allocated_bytes.saturating_sub(inode.attr.cold_bytes) / inode.extents < SMALL_BYTES
 }
 
-/// An inode is about to be written: it is listed or not any more, and its record says which.
+/// Updates the list and the inode's flag before the inode is written.
 pub(crate) fn note(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode) {
     let ragged = is_ragged(inode);
     if ragged == inode.ragged {
@@ -63,7 +63,7 @@ pub(crate) fn note(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode) {
     if ragged { tx.put(key, &RaggedRecord::default()) } else { tx.delete(key) }
 }
 
-/// Somebody has packed what could be packed of the file when it had this version.
+/// Records that the file has been defragmented as far as possible, if it still has this version.
 pub(crate) fn packed(tx: &mut Tx<'_>, fs: FsId, ino: InodeId, version: u64) -> Result<MetaReply, Fault> {
     if let Some(inode) = tx.inode(fs, ino)?
         && inode.ragged
@@ -75,7 +75,7 @@ pub(crate) fn packed(tx: &mut Tx<'_>, fs: FsId, ino: InodeId, version: u64) -> R
 }
 
 impl<K: Kv> Shard<K> {
-    /// Ragged files that are worth packing, of at most `limit` that are listed after `after`.
+    /// Scans up to `limit` listed files after `after`, and returns those worth defragmenting.
     pub fn ragged(&self, after: Option<(FsId, InodeId)>, limit: usize) -> Result<RaggedPage, ShardError> {
         let (mut start, end) = self.keys().all(b'J');
         if let Some((fs, ino)) = after {

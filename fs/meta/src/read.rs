@@ -1,4 +1,4 @@
-//! Reads: answered from applied state, with permission checked, changing nothing but the table of open inodes.
+//! Read requests. They are served from applied state, check permissions, and change only the table of open inodes.
 
 use bytes::Bytes;
 use forebay_env::{Key, Kv, Pair};
@@ -20,9 +20,9 @@ use crate::shard::{Shard, has_extents};
 use crate::tx::Tx;
 use crate::{dir, extents, frozen, tree};
 
-/// Most bytes of inline extents in one answer.
+/// The maximum bytes of inline data in one reply.
 pub(crate) const INLINE_PER_REPLY: u64 = 1 << 20;
-/// Whoever opens a file to read it is told its whole map where that has no more extents.
+/// Opening a file for reading returns its whole extent map if it has at most this many extents.
 const EXTENTS_WITH_OPEN: u64 = 16;
 
 pub(crate) struct Reader<'a> {
@@ -33,14 +33,15 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<K: Kv> Shard<K> {
-    /// Whether a directory, or a part of one, can be delegated, as far as that is known without a look at its names: there may be very
-    /// many, and it may have to be asked for again and again. What it is in.
+    /// Checks whether a directory or partition can be delegated, and returns its parent. Does not read the entries,
+    /// because there may be very many and the request may be retried often.
     pub(crate) fn may_delegate(&self, fs: FsId, dir: InodeId) -> Result<InodeId, MetaError> {
         let reader = Reader { tx: self.view(Timestamp::default()), fs, session: SessionId(0), cred: &Cred::ROOT };
         reader.delegable(dir).map(|inode| inode.parent).map_err(MetaError::from)
     }
 
-    /// Answers a read. Only `Open`, `Close` and `CloseAll` change `opens`; what `OpenNext` finds is not open yet.
+    /// Serves a read. Only `Open`, `Close` and `CloseAll` change `opens`; the files that `OpenNext` returns are not
+    /// opened yet.
     pub fn read(&self, fs: FsId, session: SessionId, cred: &Cred, op: &ReadOp, opens: &mut OpenTable) -> MetaReply {
         if let Err(error) = opens.need_introduced(self.id(), session) {
             return MetaReply::Error(error);
@@ -110,12 +111,12 @@ impl Reader<'_> {
                 let usage = owners.map(|owner| quota::usage(&self.tx, self.fs, *owner));
                 usage.collect::<Result<_, _>>().map(MetaReply::OwnerUsage)
             }
-            // Not of this moment, or not of the caller's: see `fsck`.
+            // The server handles these requests itself, from a snapshot where needed: see `fsck`.
             ReadOp::Fsck(_) => Err(Errno::NotSupported.into()),
             ReadOp::Introduce { .. } => Ok(MetaReply::Done),
             ReadOp::OpenNext { dir, after, limit, .. } => self.next_files((*dir, after), *limit, opens),
             ReadOp::Adopt { inodes } => self.adoptable(inodes),
-            // They go out as leases.
+            // The attributes are returned in the lease grants.
             ReadOp::GetAttrs { .. } => Ok(MetaReply::Done),
             ReadOp::Above { txn, ino, child } => tree::above(&self.tx, self.fs, *txn, *ino, *child),
             ReadOp::Movable { of, cred } => tree::movable(&self.tx, self.fs, of, cred),
@@ -124,7 +125,7 @@ impl Reader<'_> {
         }
     }
 
-    /// A directory, or a part of one, that is quiet and not too large.
+    /// Loads a directory or partition that is small enough to delegate and that no transaction or split is changing.
     fn delegable(&self, ino: InodeId) -> Result<Inode, Fault> {
         let dir = self.inode(ino)?;
         if !dir.is_dir() {
@@ -138,7 +139,8 @@ impl Reader<'_> {
         Ok(dir)
     }
 
-    /// All of it, but for the names that are `known`, where nothing but new ones has come since.
+    /// Returns the directory and its entries for a delegation. Omits the `known` entries if there have only been
+    /// additions since.
     fn delegate(&self, ino: InodeId, known: Option<&NamesKnown>) -> Result<MetaReply, Fault> {
         let dir = self.delegable(ino)?;
         let (first, end) = self.tx.keys.of_inode(b'K', self.fs, ino);
@@ -146,7 +148,7 @@ impl Reader<'_> {
         if let Some(known) = known {
             let new = (self.tx.keys.cookie(self.fs, ino, known.next_cookie), end.clone());
             page = self.tx.scan(&new, limits::NAMES_PER_DELEGATION + 1)?;
-            // A name never gets the place of another one, so there are fewer where any has gone.
+            // Cookies are never reused, so the sum exceeds the size if any known entry was removed.
             if known.names + page.len() as u64 == dir.attr.size {
                 since = known.next_cookie;
             }
@@ -170,7 +172,8 @@ impl Reader<'_> {
         Ok(MetaReply::Delegated(Box::new(Delegated { now: Timestamp::default(), inode, era: 0, since, names, over })))
     }
 
-    /// Records of those files that have one name, as anybody would think who knows only that.
+    /// Returns the records of those files that have exactly one link, since a client's copy assumes it knows a file's
+    /// only name.
     fn adoptable(&self, inodes: &[InodeId]) -> Result<MetaReply, Fault> {
         let (mut found, inodes) = (Vec::new(), &inodes[..inodes.len().min(limits::INODES_PER_ADOPTION)]);
         self.tx.expect_inodes(self.fs, inodes)?;
@@ -224,7 +227,8 @@ impl Reader<'_> {
         dir::entry(&self.tx, self.fs, ino, kind, false)
     }
 
-    /// Entries after a cookie and below another. `part`: of this part alone, where the directory is split.
+    /// Lists the entries with cookies between `after` and `below`. A split directory requires `part`, which lists this
+    /// partition only.
     fn readdir(
         &self,
         ino: InodeId,
@@ -259,7 +263,7 @@ impl Reader<'_> {
         };
         let range = (self.tx.keys.cookie(self.fs, ino, from), end);
         let room = limit - entries.len();
-        // One more than there is room for tells whether there are more.
+        // Read one extra row to learn whether there are more.
         let page = self.tx.scan(&range, room + 1)?;
         let end = page.len() <= room;
         let records = page.iter().take(room).map(|(_, value)| decode("directory entry", value));
@@ -330,7 +334,7 @@ impl Reader<'_> {
             return Err(Errno::NoEntry.into());
         }
         match inode.attr.kind {
-            // For neither it is only kept from going.
+            // A symlink may be opened with neither flag, which only keeps it from being deleted.
             FileKind::Symlink if read || write => return Err(Errno::Loop.into()),
             FileKind::Directory if write => return Err(Errno::IsDirectory.into()),
             _ => {}
@@ -343,7 +347,8 @@ impl Reader<'_> {
         if write {
             access::need_unsealed(&inode)?;
         }
-        // What the caller has just made it may write, whatever the mode.
+        // An open with neither flag also counts as open for writing: the caller may write a file it just created,
+        // whatever its mode.
         opens.open(self.fs, self.session, ino, write || !read, turn);
         if read && !write && has_extents(inode.attr.kind) && inode.extents <= EXTENTS_WITH_OPEN {
             let extents = extents::all(&self.tx, self.fs, &inode.attr, limits::EXTENTS_PER_MESSAGE)?;
@@ -352,8 +357,9 @@ impl Reader<'_> {
         Ok(MetaReply::Attr(inode.attr))
     }
 
-    /// Files that have been added to a directory after a name, and then those from before it, which the caller may read, nobody writes
-    /// and the session does not have open. They are to be opened by whoever knows which of them may be told.
+    /// Finds files to prefetch: those added to the directory after the name `after`, then those before it. Skips files
+    /// that the caller may not read, that are open for writing, or that the session already has open. The caller opens
+    /// them, since it knows which ones can be leased.
     fn next_files(&self, (dir, after): (InodeId, &Bytes), limit: u32, opens: &OpenTable) -> Result<MetaReply, Fault> {
         let limit = (limit as usize).min(limits::FILES_PER_OPENING);
         if limit == 0 {
@@ -373,7 +379,7 @@ impl Reader<'_> {
         for CookieRecord { name, ino, .. } in records {
             let is_free = |inode: &Inode| {
                 let is_there = inode.attr.nlink > 0 && inode.dying.is_none() && !opens.is_closing(self.fs, ino);
-                // Whoever writes it would have to say what it has written, for nobody.
+                // Prefetching a file that is being written would force its writer to flush, possibly for nothing.
                 let is_quiet = !opens.is_written(self.fs, ino) && !opens.holds(self.fs, self.session, ino);
                 is_there && is_quiet && access::may(inode, self.cred, READ)
             };

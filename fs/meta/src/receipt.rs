@@ -1,31 +1,31 @@
-//! The seal on a drive's word that a chunk is durable. Drives seal, metadata checks, with one key derived from the
-//! cluster's, so a client cannot make up a receipt unless it has the cluster's key.
+//! The MAC (`seal`) on a drive's receipt for a durable chunk. Drives sign and shards verify with one key derived from
+//! the cluster key, so a client cannot forge a receipt without the cluster key.
 
 use forebay_types::{DriveId, StripeId};
 use forebay_wire::chunk::Receipt;
 
-/// Key of all receipts of a cluster.
+/// The key that signs and verifies all receipts of a cluster.
 #[derive(Clone)]
 pub struct ReceiptKey([u8; 32]);
 
 impl ReceiptKey {
-    /// Derives it from the cluster's key.
+    /// Derives the key from the cluster key.
     #[must_use]
     pub fn derive(cluster_key: &[u8]) -> Self {
         Self(blake3::derive_key("forebay receipt v1", cluster_key))
     }
 
-    /// A sealed receipt for a durable chunk of `chunk_bytes` bytes.
+    /// Creates a signed receipt for a durable chunk of `chunk_bytes` bytes.
     #[must_use]
     pub fn seal_receipt(&self, drive: DriveId, stripe: StripeId, index: u8, chunk_bytes: u32) -> Receipt {
         Receipt { drive, stripe, index, chunk_bytes, seal: self.seal(drive, stripe, index, chunk_bytes) }
     }
 
-    /// Whether a receipt is one that [`Self::seal_receipt`] made.
+    /// Verifies a receipt signed by [`Self::seal_receipt`].
     #[must_use]
     pub fn check_receipt(&self, receipt: &Receipt) -> bool {
         let want = self.seal(receipt.drive, receipt.stripe, receipt.index, receipt.chunk_bytes);
-        // No early exit: how long the comparison takes must not tell how many bytes were right.
+        // Compare in constant time, so that timing does not reveal how many bytes were right.
         want.iter().zip(&receipt.seal).fold(0, |diff, (a, b)| diff | (a ^ b)) == 0
     }
 

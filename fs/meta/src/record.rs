@@ -98,7 +98,7 @@ pub(crate) fn decode<T: Record>(what: &'static str, bytes: &[u8]) -> Result<T, S
 pub(crate) struct Inode {
     pub attr: Attr,
     pub class: LifetimeClass,
-    /// Directories: the directory it is in (its own number for a root). Others: where it was made.
+    /// For a directory, its parent (itself for a root). For other inodes, the directory they were created in.
     pub parent: InodeId,
     /// Directories: the cookie of the next name.
     pub next_cookie: u64,
@@ -106,23 +106,24 @@ pub(crate) struct Inode {
     pub dying: Option<TxnId>,
     /// Symlinks: the target.
     pub target: Bytes,
-    /// The access control list, where the mode does not say all; its owner's, mask's and others' bits are the mode's.
+    /// The ACL, if the mode alone cannot express it. Its owner, mask and other bits equal the mode's.
     pub acl: Option<Box<Acl>>,
-    /// Directories: the list that what is made in them begins with.
+    /// Directories: the default ACL, which new inodes in them inherit.
     pub default_acl: Option<Box<Acl>>,
-    /// Whether it may be given a name though it has none: a file that was made without one.
+    /// Whether the inode may be linked although it has no links, as for `O_TMPFILE`.
     pub linkable: bool,
-    /// The directory whose quota it counts for: the one it is in has the same, but for that directory itself.
+    /// The directory whose quota the inode counts against. It equals the parent's, except in the quota directory
+    /// itself.
     pub quota_dir: Option<InodeId>,
-    /// Directories: how their names are kept.
+    /// Directories: whether it is unsplit, split, or a partition.
     pub names: Names,
-    /// How many extents it has.
+    /// The number of extents.
     pub extents: u64,
-    /// Whether its only extent is known to be inline and to begin where the file does: nobody has to read it to remove it.
+    /// Whether its only extent is known to be inline and at offset 0, so that it can be deleted without being read.
     pub inline: bool,
-    /// Whether it is listed as [ragged](crate::ragged).
+    /// Whether it is listed as [fragmented](crate::ragged).
     pub ragged: bool,
-    /// Bytes of the list of its extended attributes' names, each of which ends in a NUL there.
+    /// The size of its `listxattr` result, in which each name ends in a NUL.
     pub xattr_list_bytes: u32,
     /// Whether it belongs to a frozen dataset. Stored as the extension [`FROZEN`].
     #[serde(skip)]
@@ -158,22 +159,22 @@ pub(crate) struct ExtentRecord {
     pub location: Location,
 }
 
-/// A file that is listed as [ragged](crate::ragged).
+/// A file that is listed as [fragmented](crate::ragged).
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub(crate) struct RaggedRecord {
-    /// How many extents it had when what could be packed had been; 0 where that has not been tried.
+    /// Its extent count after the last defragmentation; 0 if none has been tried.
     pub packed: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct Counters {
-    /// Next inode number's counter; the first is kept for roots.
+    /// The counter of the next inode number. Counter 1 is reserved for roots.
     pub inode: u64,
     pub stripe: u64,
     pub txn: u64,
-    /// No transaction below this number is under way.
+    /// No transaction below this number is running.
     pub oldest_txn: u64,
-    /// Transactions under way.
+    /// The number of running transactions.
     pub active_txns: u32,
 }
 
@@ -187,9 +188,9 @@ impl Default for Counters {
 pub(crate) enum StripeState {
     /// Allocated, not committed.
     Allocated,
-    /// Durable, and named by at least one extent or lent.
+    /// Durable, and referenced by at least one extent or by another shard.
     Live,
-    /// Named by nothing; may be erased from this time on.
+    /// Unreferenced; may be erased from this time on.
     Garbage(Timestamp),
 }
 
@@ -198,20 +199,20 @@ pub(crate) struct StripeRecord {
     pub session: SessionId,
     pub geometry: Geometry,
     pub state: StripeState,
-    /// Known from the first commit on.
+    /// Set by the first commit.
     pub chunk_bytes: u32,
     pub live_bytes: u64,
-    /// A bit for each chunk that is not proven to be on its slot's drive, from the first commit on.
+    /// One bit per chunk that is not proven to be on its slot's drive. Set by the first commit.
     pub missing: u64,
-    /// How many [loans](crate::loans) of it are recorded here.
+    /// The number of [cross-shard references](crate::loans) to it recorded here.
     pub loans: u32,
 }
 
-/// Which drive a slot of a placement group has, where it was given to another one.
+/// The current drive of a placement group slot that was reassigned.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct SlotRecord {
     pub drive: DriveId,
-    /// The epoch with which the drive got it.
+    /// The epoch in which the slot was assigned to the drive.
     pub since: Epoch,
 }
 
@@ -221,7 +222,7 @@ pub(crate) struct SessionRecord {
     /// Whether it may have leases.
     pub joined: bool,
     pub acknowledged_below: u64,
-    /// Number of the displacement since which it may have lost locks and not know it; 0: it knows.
+    /// The number of the mark saying that it may have lost locks without knowing it; 0 if there is no mark.
     pub displaced: u64,
 }
 
@@ -234,7 +235,7 @@ pub(crate) enum ReplyRecord {
 /// A transaction this shard drives, with the steps it waits for.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct TxnRecord {
-    /// The mutation that waits for it, where there is one.
+    /// The mutation that waits for it, if any.
     pub client: Option<OpId>,
     pub plan: Plan,
     pub round: Round,

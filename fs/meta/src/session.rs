@@ -1,4 +1,4 @@
-//! Exactly-once: a mutation's answer is kept under its name until its session has said that it has it.
+//! Exactly-once mutations: each reply is stored under the mutation's id until its session acknowledges it.
 
 use forebay_types::{Errno, Geometry, OpId, PgId, SessionId};
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation};
@@ -11,13 +11,13 @@ use crate::record::{ReplyRecord, SessionRecord};
 use crate::stripes;
 use crate::tx::Tx;
 
-/// So many answers are forgotten by their numbers, whether or not they are here: looking for them takes longer.
+/// Up to this many acknowledged replies are deleted by key, whether or not they exist, because a scan takes longer.
 const FORGOTTEN_UNSEEN: u64 = 16;
 
-/// How far an operation got with its own entry.
+/// The state of an operation after its first log entry.
 pub(crate) enum Outcome {
     Done(MetaReply),
-    /// The transaction of this number goes on.
+    /// The transaction with this number is still running.
     Pending(u64),
 }
 
@@ -25,7 +25,7 @@ pub(crate) fn load(tx: &Tx<'_>, session: SessionId) -> Result<SessionRecord, Fau
     Ok(tx.get("session", &tx.keys.session(session))?.unwrap_or_default())
 }
 
-/// Applies a mutation, unless it was applied before. `None`: its transaction goes on.
+/// Applies a mutation, unless it was applied before. Returns `None` while its transaction is running.
 pub(crate) fn once(
     tx: &mut Tx<'_>,
     mutation: &Mutation,
@@ -39,7 +39,7 @@ pub(crate) fn once(
         return Ok(Some(reply));
     }
     if mutation.acknowledged_below > session.acknowledged_below {
-        // From where the last such deletion ended: a store is slow to pass over what it has deleted.
+        // Start where the last deletion ended, because the store is slow to skip tombstones.
         let (from, to) = (session.acknowledged_below, mutation.acknowledged_below);
         session.acknowledged_below = to;
         tx.put(tx.keys.session(id.session), &session);
@@ -51,7 +51,7 @@ pub(crate) fn once(
         }
     }
     if id.sequence < session.acknowledged_below {
-        // A copy that was long under way: the session has the answer already.
+        // A delayed duplicate: the session already has the reply.
         return Ok(Some(MetaReply::Error(Errno::Stale.into())));
     }
     match tx.get("reply", &tx.keys.reply(id))? {
@@ -83,7 +83,7 @@ pub(crate) fn once(
                 (_, MutateOp::CommitAll { files, .. }) => {
                     files.iter().try_for_each(|file| stripes::give_up_named(tx, id.session, &file.extents))?;
                 }
-                // Whoever tries it again has looked at the map again, and writes other stripes.
+                // A retry rereads the extent map and writes new stripes, so these can be discarded.
                 (_, MutateOp::Exchange { replace, .. }) => stripes::give_up_named(tx, id.session, replace)?,
                 (_, MutateOp::ExchangeAll { files, .. }) => {
                     files.iter().try_for_each(|file| stripes::give_up_named(tx, id.session, &file.replace))?;
@@ -98,7 +98,7 @@ pub(crate) fn once(
     }
 }
 
-/// A session that has not ended may have leases from now on.
+/// Records that a session may hold leases from now on. Fails if it has ended.
 pub(crate) fn join(tx: &mut Tx<'_>, id: SessionId) -> Result<MetaReply, Fault> {
     let mut session = load(tx, id)?;
     if session.ended {
@@ -109,7 +109,7 @@ pub(crate) fn join(tx: &mut Tx<'_>, id: SessionId) -> Result<MetaReply, Fault> {
     Ok(MetaReply::Done)
 }
 
-/// Sessions may lose locks from now on. Those that have ended have none.
+/// Marks sessions as possibly losing locks from now on. Skips ended sessions, which hold none.
 pub(crate) fn displace(tx: &mut Tx<'_>, sessions: &[SessionId], number: u64) -> Result<MetaReply, Fault> {
     for id in sessions {
         let session = load(tx, *id)?;
@@ -120,7 +120,7 @@ pub(crate) fn displace(tx: &mut Tx<'_>, sessions: &[SessionId], number: u64) -> 
     Ok(MetaReply::Done)
 }
 
-/// A session knows what it has lost by the displacement of this number.
+/// Clears a session's lost-locks mark if it has this number.
 pub(crate) fn heard(tx: &mut Tx<'_>, id: SessionId, number: u64) -> Result<MetaReply, Fault> {
     let session = load(tx, id)?;
     if !session.ended && session.displaced == number {
@@ -129,7 +129,7 @@ pub(crate) fn heard(tx: &mut Tx<'_>, id: SessionId, number: u64) -> Result<MetaR
     Ok(MetaReply::Done)
 }
 
-/// A file that was made open is open again: the leader that answers now may not be the one that made it.
+/// Reopens the file for a retried create-and-open, because this leader may not be the one that created it.
 fn open_again(tx: &mut Tx<'_>, mutation: &Mutation, reply: &MetaReply) {
     let opens = matches!(mutation.op, MutateOp::Create { open: true, .. } | MutateOp::Tmpfile { .. });
     if let MetaReply::Entry { ino, created: true, .. } = reply
@@ -139,7 +139,8 @@ fn open_again(tx: &mut Tx<'_>, mutation: &Mutation, reply: &MetaReply) {
     }
 }
 
-/// Keeps an answer; one that asks to be asked again is forgotten instead, and so is one that nobody waits for.
+/// Stores a reply, unless it tells the client to retry or the client no longer waits for it. In those cases any stored
+/// reply is deleted.
 pub(crate) fn keep(tx: &mut Tx<'_>, id: OpId, reply: &MetaReply) -> Result<(), Fault> {
     let session = load(tx, id.session)?;
     let again = matches!(reply, MetaReply::Error(MetaError::Busy | MetaError::NotServed { .. }));

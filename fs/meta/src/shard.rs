@@ -1,4 +1,4 @@
-//! A shard: prepare and apply.
+//! The [`Shard`] state machine: preparing and applying log entries, and queries for the leader's background work.
 
 use forebay_env::{Batch, Durability, Kv, Prefixed, Visitor};
 use forebay_types::{Attr, FileKind, FsId, InodeId, LogPosition, OpId, SessionId, ShardId, StripeId, Timestamp};
@@ -16,23 +16,24 @@ use crate::record::{Dentry, Inode, SessionRecord, SlotRecord, TxnRecord, decode}
 use crate::tx::Tx;
 use crate::{ops, ragged, session, slots, split, stripes, txn};
 
-/// What a shard has to know that its state does not say.
+/// The settings of a shard that are not part of its replicated state.
 #[derive(Clone, Debug)]
 pub struct ShardConfig {
-    /// Which shard it is.
+    /// The shard's id.
     pub shard: ShardId,
-    /// How many the cluster has; never changes.
+    /// The number of shards in the cluster; never changes.
     pub shard_count: u16,
-    /// Key of the cluster's receipts.
+    /// The key that verifies chunk receipts.
     pub receipt_key: ReceiptKey,
-    /// A directory with more names is split over shards; [`u64::MAX`] for none. Nothing that is stored depends on it.
+    /// Directories with more entries are split across shards; [`u64::MAX`] disables splitting. Stored state does not
+    /// depend on it.
     pub split_above: u64,
-    /// Names that move at a time when a directory is split, at least 1. What is stored depends on it, so it is the same on all
-    /// replicas at all times: [`SPLIT_WINDOW`](crate::SPLIT_WINDOW), but in tests.
+    /// How many entries move at a time during a split, at least 1. Stored state depends on it, so it must always be the
+    /// same on all replicas: [`SPLIT_WINDOW`](crate::SPLIT_WINDOW), except in tests.
     pub split_window: usize,
 }
 
-/// A slice of the namespace. See the crate's documentation for the order in which to call.
+/// One partition of the namespace. The crate documentation gives the order of calls.
 pub struct Shard<K: Kv> {
     kv: K,
     config: ShardConfig,
@@ -57,7 +58,7 @@ impl<K: Kv> Shard<K> {
         Ok(Self { kv, config, keys, applied, watch: Watch::default() })
     }
 
-    /// Which shard this is.
+    /// This shard's id.
     #[must_use]
     pub fn id(&self) -> ShardId {
         self.config.shard
@@ -69,12 +70,12 @@ impl<K: Kv> Shard<K> {
         self.applied
     }
 
-    /// The group's members as of [`Self::applied`], as given to [`Self::set_members`]; `None` where there are none.
+    /// The Raft group's members as of [`Self::applied`], as passed to [`Self::set_members`]; `None` if none are stored.
     pub fn members(&self) -> Result<Option<Vec<u8>>, ShardError> {
         Ok(self.kv.get(&self.keys.members())?)
     }
 
-    /// Writes of a replica that has never applied anything and whose group begins at `at` with these members.
+    /// The initial writes for a new replica whose group starts at `at` with these members.
     #[must_use]
     pub fn first_batch(shard: ShardId, at: LogPosition, members: Vec<u8>) -> Batch {
         let keys = Keys(Slot::FIRST, shard);
@@ -84,13 +85,13 @@ impl<K: Kv> Shard<K> {
         batch
     }
 
-    /// The part of the store that holds the cluster group's state; only shard 0's has any. Its core may read it, and
-    /// change it with [`Input::Cluster`].
+    /// The cluster group's state within the store; empty except on shard 0. The cluster core reads it directly and
+    /// changes it with [`Input::Cluster`].
     pub fn cluster_state(&self) -> Prefixed<&K> {
         Prefixed::new(&self.kv, self.keys.cluster(b""))
     }
 
-    /// Everything a new replica needs, to be read beside the shard's own work.
+    /// A handle for reading a snapshot for a new replica, concurrently with the shard's own work.
     pub fn export(&self) -> Export<K>
     where
         K: Clone,
@@ -98,17 +99,17 @@ impl<K: Kv> Shard<K> {
         Export { kv: self.kv.clone(), keys: self.keys }
     }
 
-    /// Keys of the cluster group's state as they are in the store: for the first batch of a new cluster.
+    /// Prefixes the keys of the cluster group's state as in the store, for the first batch of a new cluster.
     #[must_use]
     pub fn first_cluster_state(batch: Batch) -> Batch {
         let keys = Keys(Slot::FIRST, ShardId(0));
         Batch { writes: batch.writes.into_iter().map(|(key, value)| (keys.cluster(&key), value)).collect() }
     }
 
-    /// Decides everything about an input that the shard's state does not. Refuses only what cannot be decided; a
-    /// refusal changes nothing and may be asked again with the same name.
+    /// Turns an input into a log entry by deciding everything that the shard's state does not determine. Fails only if
+    /// such a decision cannot be made. A failure changes nothing, and the request may be retried with the same id.
     ///
-    /// Until [`OpenTable::settle`] is called with the entry, the inode it may remove cannot be opened.
+    /// An inode that the entry may remove cannot be opened until [`OpenTable::settle`] is called with the entry.
     pub fn prepare(
         &self,
         now: Timestamp,
@@ -213,7 +214,7 @@ impl<K: Kv> Shard<K> {
         Ok(())
     }
 
-    /// What has a name, where nobody has it open.
+    /// The inode that a name refers to, unless it is open.
     fn closed(
         &self,
         fs: FsId,
@@ -225,8 +226,8 @@ impl<K: Kv> Shard<K> {
         Ok(found.map(|dentry| dentry.ino).filter(|ino| !opens.is_open(fs, *ino)))
     }
 
-    /// Applies the next entry of the log: the only way state changes. What it writes is buffered and survives a crash
-    /// at the latest with the next flushed batch; until then the log must have the entry, to apply it again.
+    /// Applies the next log entry. This is the only way state changes. The writes are buffered and become durable with
+    /// the next flushed batch at the latest; until then the log must keep the entry for replay.
     pub fn apply(&mut self, at: LogPosition, entry: &Entry) -> Result<Applied, ShardError> {
         self.expect_next(at)?;
         let (mut tx, applied) = self.try_out(entry)?;
@@ -239,7 +240,7 @@ impl<K: Kv> Shard<K> {
         Ok(applied)
     }
 
-    /// What an entry would write if it were the next, and what it would come to.
+    /// Computes the writes and the result of an entry as if it were the next one, without storing anything.
     fn try_out(&self, entry: &Entry) -> Result<(Tx<'_>, Applied), ShardError> {
         let mut tx = self.view(entry.now);
         tx.closed = entry.closed.iter().copied().collect();
@@ -255,18 +256,19 @@ impl<K: Kv> Shard<K> {
         Ok((tx, Applied { reply, effects, changed, by_anyone, beside, author, operation }))
     }
 
-    /// What an entry that is on its way through the log is going to come to, where it only notes that a transaction has done everything: all of that
-    /// is durable, and any leader comes to the same. So its [`Effect::Reply`](crate::Effect::Reply) may be told now; its other effects wait. Worth asking
-    /// when an [`Input::Answer`] was proposed, and when one was applied.
+    /// Predicts the result of an in-flight entry that only records that a transaction has finished. All the
+    /// transaction's work is then durable and any leader reaches the same result, so its
+    /// [`Effect::Reply`](crate::Effect::Reply) may be sent early. The other effects must wait. Call this after an
+    /// [`Input::Answer`] is proposed and after one is applied.
     #[must_use]
     pub fn foresee(&self, entry: &Entry) -> Option<Applied> {
         let Input::Answer { txn, step, .. } = entry.input else { return None };
-        // What is wrong with the store shows when it is applied.
+        // Ignore store errors here; they surface when the entry is applied.
         let is_done = txn::is_done_here(&self.view(entry.now), txn, step).ok()?;
         is_done.then(|| self.try_out(entry).ok()).flatten().map(|(_, applied)| applied)
     }
 
-    /// Passes over an entry of the log that says nothing to the shard but, where there are any, its new members.
+    /// Applies a log entry that carries no input, storing the group's new members if it has any.
     pub fn set_members(&mut self, at: LogPosition, members: Option<Vec<u8>>) -> Result<(), ShardError> {
         self.expect_next(at)?;
         let mut batch = Batch::default();
@@ -286,16 +288,16 @@ impl<K: Kv> Shard<K> {
         Err(ShardError::OutOfOrder { index: at.index, applied: self.applied.index })
     }
 
-    /// Steps that other shards have not answered yet, oldest first, at most `limit`: to be sent after a restart, and
-    /// again where an answer does not come.
+    /// Up to `limit` rounds of transaction steps that still wait for replies, oldest first. Send them after a restart,
+    /// and again if no reply arrives.
     pub fn outbox(&self, limit: usize) -> Result<Vec<txn::Round>, ShardError> {
         let (start, end) = self.keys.all(b'T');
         let page = self.kv.scan(&start, &end, limit)?;
         page.iter().map(|(_, bytes)| decode("transaction", bytes).map(|t: TxnRecord| t.round)).collect()
     }
 
-    /// With which round a transaction of this shard goes on after answers to the one that its log waits for and to those after
-    /// it; none where the log has to hear of them first.
+    /// The next round of one of this shard's transactions, given the replies to the logged round and the following
+    /// ones. Returns `None` if the replies must be logged first.
     pub(crate) fn round_after(
         &self,
         txn: TxnId,
@@ -310,14 +312,14 @@ impl<K: Kv> Shard<K> {
         }
     }
 
-    /// Stripes that nothing names and whose grace is over at `now`, at most `limit`. Erase their chunks, then submit
+    /// Up to `limit` unreferenced stripes whose grace period has ended at `now`. Erase their chunks, then submit
     /// [`Input::Erased`].
     pub fn garbage(&self, now: Timestamp, limit: usize) -> Result<Vec<StripeId>, ShardError> {
         let (start, end) = self.keys.garbage_until(now);
         Ok(self.kv.scan(&start, &end, limit)?.iter().map(|(key, _)| key::stripe_of(key)).collect())
     }
 
-    /// Inodes without a name, after the one given, at most `limit`.
+    /// Up to `limit` orphans, starting after `after`.
     pub fn orphans(&self, after: Option<(FsId, InodeId)>, limit: usize) -> Result<Vec<(FsId, InodeId)>, ShardError> {
         let (mut start, end) = self.keys.all(b'O');
         if let Some((fs, ino)) = after {
@@ -344,7 +346,7 @@ impl<K: Kv> Shard<K> {
         Ok(joined.map(|(session, _)| session).collect())
     }
 
-    /// Sessions that may have lost locks of programs and not know it, with the number of the displacement.
+    /// Sessions that may have lost file locks without knowing it, each with the number of its mark.
     pub fn displaced(&self) -> Result<Vec<(SessionId, u64)>, ShardError> {
         let displaced = self.live_sessions()?.into_iter().filter(|(_, record)| record.displaced > 0);
         Ok(displaced.map(|(session, record)| (session, record.displaced)).collect())
@@ -360,37 +362,37 @@ impl<K: Kv> Shard<K> {
         Ok(live)
     }
 
-    /// Whether a session may have leases here, as far as the log has been applied; `None` where it has ended.
+    /// Whether a session may hold leases here according to applied state; `None` if it has ended.
     pub fn has_joined(&self, session: SessionId) -> Result<Option<bool>, ShardError> {
         let record = self.kv.get(&self.keys.session(session))?;
         let record: SessionRecord = record.map(|bytes| decode("session", &bytes)).transpose()?.unwrap_or_default();
         Ok((!record.ended).then_some(record.joined))
     }
 
-    /// Whether a mutation was carried out, and its session has not said yet that it has the answer.
+    /// Whether a mutation was applied and its session has not yet acknowledged the reply.
     pub fn has_answered(&self, id: OpId) -> Result<bool, ShardError> {
         Ok(self.kv.get(&self.keys.reply(id))?.is_some())
     }
 
-    /// Attributes of an inode of this shard, if it is there.
+    /// The attributes of an inode of this shard, if it exists.
     pub fn attr(&self, fs: FsId, ino: InodeId) -> Result<Option<Attr>, ShardError> {
         let bytes = self.kv.get(&self.keys.inode(fs, ino))?;
         bytes.map(|bytes| decode("inode", &bytes).map(|inode: Inode| inode.attr)).transpose()
     }
 
-    /// What has a name, whether or not a transaction is at it.
+    /// Looks up a name, ignoring any transaction's lock on it.
     pub fn find(&self, fs: FsId, dir: InodeId, name: &[u8]) -> Result<Option<(InodeId, FileKind)>, ShardError> {
         let bytes = self.kv.get(&self.keys.dentry(fs, dir, name))?;
         bytes.map(|bytes| decode("dentry", &bytes).map(|found: Dentry| (found.ino, found.kind))).transpose()
     }
 
-    /// Whether an inode has lost its last name but is still there.
+    /// Whether an inode has lost its last link but still exists.
     pub fn is_orphan(&self, fs: FsId, ino: InodeId) -> Result<bool, ShardError> {
         Ok(self.kv.get(&self.keys.orphan(fs, ino))?.is_some())
     }
 
-    /// The inputs that remove orphans whose last `Open` has ended since this was last called. Call it after `Close`
-    /// and after [`OpenTable::end_session`].
+    /// The inputs that delete orphans whose last open has ended since the previous call. Call this after `Close` and
+    /// after [`OpenTable::end_session`].
     pub fn reaps(&self, opens: &mut OpenTable) -> Result<Vec<Input>, ShardError> {
         let mut reaps = Vec::new();
         for (fs, ino) in opens.take_closed() {
@@ -409,13 +411,13 @@ impl<K: Kv> Shard<K> {
         self.keys
     }
 
-    /// What a check has asked to be noticed.
+    /// The inodes that fsck is watching.
     pub(crate) fn watched(&self) -> &Watch {
         &self.watch
     }
 
-    /// Notices from now on which of these inodes are given names here, for [`Self::look`] to tell; ends what was watched
-    /// before. It is not part of the state: a shard that is opened again watches nothing.
+    /// Starts recording which of these inodes gain names here, for [`Self::look`] to report. Replaces any earlier
+    /// watch. The watch is not persistent: a reopened shard watches nothing.
     pub fn watch(&mut self, number: u64, fs: FsId, inodes: impl IntoIterator<Item = InodeId>) {
         self.watch = Watch::new(number, fs, inodes);
     }
@@ -439,7 +441,7 @@ impl<K: Kv> Shard<K> {
     }
 }
 
-/// The slot a shard's state is in.
+/// The key prefix that a shard's state is stored under.
 pub(crate) fn slot(kv: &dyn Kv, shard: ShardId) -> Result<Slot, ShardError> {
     match kv.get(&key::slot_in_use(shard))?.as_deref() {
         None => Ok(Slot::FIRST),
@@ -451,7 +453,7 @@ pub(crate) fn slot(kv: &dyn Kv, shard: ShardId) -> Result<Slot, ShardError> {
     }
 }
 
-/// A shard's whole state, for another replica.
+/// Reads a shard's whole state as a snapshot for another replica.
 #[derive(Debug)]
 pub struct Export<K> {
     kv: K,
@@ -459,14 +461,14 @@ pub struct Export<K> {
 }
 
 impl<K: Kv> Export<K> {
-    /// Which shard it is of.
+    /// The shard's id.
     #[must_use]
     pub fn shard(&self) -> ShardId {
         self.keys.1
     }
 
-    /// Visits every key and value as of the moment of the call, keys without the part that differs between replicas.
-    /// Ends when `visit` says false.
+    /// Visits every key and value as of the time of the call, until `visit` returns false. Keys are passed without the
+    /// prefix that differs between replicas.
     pub fn visit(&self, visit: &mut Visitor<'_>) -> Result<(), ShardError> {
         let (start, end) = self.keys.everything();
         let skip = start.len();
@@ -475,14 +477,14 @@ impl<K: Kv> Export<K> {
 }
 
 impl<K: Kv> Export<K> {
-    /// Visits the rows of one table, as [`Self::visit`] does all.
+    /// Like [`Self::visit`], for the rows of one table and with full keys.
     pub(crate) fn visit_table(&self, table: u8, visit: &mut Visitor<'_>) -> Result<(), ShardError> {
         let (start, end) = self.keys.all(table);
         Ok(self.kv.visit(&start, &end, visit)?)
     }
 }
 
-/// The name that a mutation takes from what has it.
+/// The name that a mutation removes or replaces.
 fn victim(op: &MutateOp) -> Option<(InodeId, &[u8])> {
     match op {
         MutateOp::Unlink { parent, name } | MutateOp::Rmdir { parent, name, .. } => Some((*parent, name)),
@@ -547,7 +549,7 @@ fn run(tx: &mut Tx<'_>, entry: &Entry) -> Result<Option<MetaReply>, ShardError> 
     Ok(reply)
 }
 
-/// The shard a new directory goes to: spread by a hash, so that the directories of one job do not share a shard.
+/// The shard for a new directory, chosen by hash so that one job's directories spread over the shards.
 pub(crate) fn shard_of_directory(parent: InodeId, name: &[u8], counter: u64, shard_count: u16) -> ShardId {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     for byte in parent.0.to_be_bytes().iter().chain(name).chain(&counter.to_be_bytes()) {

@@ -1,9 +1,9 @@
-//! Redundancy of stripes: which drives have the slots that were given to others, and which stripes lack chunks.
+//! Stripe redundancy: the drives of reassigned placement group slots, and the degraded stripes.
 //!
-//! When the cluster map gives a slot of a placement group to another drive, the shard's leader says so in the log
-//! ([`crate::Input::Slot`]) before it restores anything. From that entry on, for this and every later leader, no receipt of
-//! another drive proves the slot's chunk. So the stripes that were live before it ([`Shard::stripes_of`]), and those that
-//! are listed because they lack something ([`Shard::lacking`]), are all that can have no chunk on the new drive.
+//! When the cluster map assigns a slot to another drive, the shard leader logs that ([`crate::Input::Slot`]) before it
+//! rebuilds anything. From that entry on, this and every later leader accept only the new drive's receipts for the
+//! slot. So the only stripes that can lack a chunk on the new drive are those that were live before the entry
+//! ([`Shard::stripes_of`]) and those listed as degraded ([`Shard::lacking`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,12 +17,12 @@ use crate::record::{Counters, ExtentRecord, SlotRecord, StripeRecord, StripeStat
 use crate::shard::Export;
 use crate::tx::Tx;
 
-/// What whoever restores a stripe's chunks has to know of it.
+/// What a rebuild needs to know about a stripe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StripeFacts {
     /// The stripe.
     pub stripe: StripeId,
-    /// How it is cut.
+    /// Its erasure code.
     pub geometry: Geometry,
     /// Bytes of each chunk.
     pub chunk_bytes: u32,
@@ -31,25 +31,25 @@ pub struct StripeFacts {
 }
 
 impl StripeFacts {
-    /// The chunks that are not proven to be where they should be.
+    /// The indexes of the chunks that are not proven to be on their drives.
     pub fn missing_chunks(&self) -> impl Iterator<Item = u8> + use<> {
         let missing = self.missing;
         (0..self.geometry.width() as u8).filter(move |index| missing & bit(*index) != 0)
     }
 }
 
-/// The bit of a chunk.
+/// A chunk's bit in the `missing` mask.
 pub(crate) fn bit(index: u8) -> u64 {
     1_u64.checked_shl(index.into()).unwrap_or(0)
 }
 
-/// The slots of a group that were given to other drives.
+/// The reassigned slots of a placement group.
 pub(crate) fn given(tx: &Tx<'_>, pg: PgId) -> Result<BTreeMap<u8, SlotRecord>, Fault> {
     let rows = tx.scan(&tx.keys.slots_of(pg), usize::MAX)?;
     rows.iter().map(|(key, value)| Ok((key::slot_of(key).1, decode("slot", value)?))).collect()
 }
 
-/// A slot was given to a drive; what was said of it by an older map does not count any more.
+/// Records a slot's new drive, unless an assignment from the same or a later epoch is already recorded.
 pub(crate) fn give(tx: &mut Tx<'_>, pg: PgId, index: u8, slot: SlotRecord) -> Result<(), Fault> {
     let key = tx.keys.slot(pg, index);
     let known: Option<SlotRecord> = tx.get("slot", &key)?;
@@ -59,7 +59,7 @@ pub(crate) fn give(tx: &mut Tx<'_>, pg: PgId, index: u8, slot: SlotRecord) -> Re
     Ok(())
 }
 
-/// Chunks are where they should be, unless their slots were given to yet other drives.
+/// Marks chunks as present, unless their slots have been reassigned to other drives again.
 pub(crate) fn mended(tx: &mut Tx<'_>, chunks: &[(StripeId, u8, DriveId)]) -> Result<(), Fault> {
     for &(stripe, index, drive) in chunks {
         let key = tx.keys.stripe(stripe);
@@ -77,13 +77,13 @@ pub(crate) fn mended(tx: &mut Tx<'_>, chunks: &[(StripeId, u8, DriveId)]) -> Res
     Ok(())
 }
 
-/// Chunks are not where they should be any more, unless their slots were given to other drives.
+/// Marks chunks as missing, unless their slots have been reassigned to other drives.
 pub(crate) fn lost(tx: &mut Tx<'_>, chunks: &[(StripeId, u8, DriveId)]) -> Result<(), Fault> {
     for &(stripe, index, drive) in chunks {
         let key = tx.keys.stripe(stripe);
         let Some(mut record) = tx.get::<StripeRecord>("stripe", &key)? else { continue };
         let slot: Option<SlotRecord> = tx.get("slot", &tx.keys.slot(stripe.pg(), index))?;
-        // Of what is not committed yet the receipts decide.
+        // For an uncommitted stripe, the commit's receipts decide.
         let counts = record.state != StripeState::Allocated && usize::from(index) < record.geometry.width();
         if !counts
             || stripe.shard() != tx.me
@@ -101,7 +101,7 @@ pub(crate) fn lost(tx: &mut Tx<'_>, chunks: &[(StripeId, u8, DriveId)]) -> Resul
     Ok(())
 }
 
-/// Of a stripe that is live, and not borrowed.
+/// Decodes a stripe row; `None` unless the stripe is live and was allocated by this shard.
 fn facts(key: &[u8], value: &[u8]) -> Result<Option<StripeFacts>, ShardError> {
     let StripeRecord { geometry, state, chunk_bytes, missing, .. } = decode("stripe", value)?;
     let stripe = key::stripe_of(key);
@@ -113,11 +113,11 @@ fn facts(key: &[u8], value: &[u8]) -> Result<Option<StripeFacts>, ShardError> {
     }))
 }
 
-/// The drive of each slot that was given to another one, and the epoch of the map since which it has it.
+/// The drive of each reassigned slot, and the map epoch that assigned it.
 pub type SlotDrives = BTreeMap<(PgId, u8), (DriveId, Epoch)>;
 
 impl<K: Kv> Shard<K> {
-    /// The slots that were given to other drives, as the log has it, with the epochs that gave them.
+    /// The reassigned slots according to applied state, with the epochs that assigned them.
     pub fn slots(&self) -> Result<SlotDrives, ShardError> {
         let (start, end) = self.keys().all(b'H');
         let rows = self.kv().scan(&start, &end, usize::MAX)?;
@@ -125,7 +125,8 @@ impl<K: Kv> Shard<K> {
         rows.iter().map(|(key, value)| Ok((key::slot_of(key), slot(value)?))).collect()
     }
 
-    /// Live stripes of a placement group after `after`, of at most `limit` rows, and where to go on; nowhere at the end.
+    /// Scans up to `limit` stripes of a placement group after `after`. Returns the live ones, and the position to
+    /// continue from (`None` at the end).
     pub fn stripes_of(
         &self,
         pg: PgId,
@@ -145,13 +146,13 @@ impl<K: Kv> Shard<K> {
         Ok((found, next))
     }
 
-    /// A stripe, where it is live.
+    /// Looks up a stripe; `None` unless it is live and was allocated here.
     pub fn live_stripe(&self, stripe: StripeId) -> Result<Option<StripeFacts>, ShardError> {
         let key = self.keys().stripe(stripe);
         self.kv().get(&key)?.map_or(Ok(None), |value| facts(&key, &value))
     }
 
-    /// Of chunks that a drive has lost, those that this shard counts on.
+    /// Of the chunks that a drive has lost, those that this shard still counts as present.
     pub fn counted_on(&self, drive: DriveId, chunks: &[(StripeId, u8)]) -> Result<Vec<(StripeId, u8)>, ShardError> {
         let mut found = Vec::new();
         for &(stripe, index) in chunks {
@@ -164,7 +165,7 @@ impl<K: Kv> Shard<K> {
         Ok(found)
     }
 
-    /// Stripes that lack chunks, after `after`, at most `limit`.
+    /// Up to `limit` degraded stripes after `after`.
     pub fn lacking(&self, after: Option<StripeId>, limit: usize) -> Result<Vec<StripeFacts>, ShardError> {
         let (mut start, end) = self.keys().all(b'L');
         if let Some(after) = after {
@@ -179,7 +180,7 @@ impl<K: Kv> Shard<K> {
         Ok(found)
     }
 
-    /// Whether a stripe is live and lacks chunks of any of these slots of a placement group.
+    /// Whether any live stripe of a placement group is missing the chunk of one of these slots.
     pub fn lacks(&self, pg: PgId, slots: &[u8]) -> Result<bool, ShardError> {
         let wanted = slots.iter().fold(0, |mask, index| mask | bit(*index));
         let (start, end) = self.keys().of_group(b'L', pg);
@@ -193,7 +194,7 @@ impl<K: Kv> Shard<K> {
         Ok(false)
     }
 
-    /// Of these stripes, those that were allocated here and have no record any more.
+    /// Those of `stripes` that were allocated here and no longer have a record.
     pub fn without_record(&self, stripes: &[StripeId]) -> Result<BTreeSet<StripeId>, ShardError> {
         let counters = self.kv().get(&self.keys().counters())?;
         let counters: Counters = counters.map_or(Ok(Counters::default()), |bytes| decode("counters", &bytes))?;
@@ -206,7 +207,7 @@ impl<K: Kv> Shard<K> {
         Ok(found)
     }
 
-    /// How many stripes lack chunks.
+    /// The number of degraded stripes.
     pub fn lacking_count(&self) -> Result<u64, ShardError> {
         let (start, end) = self.keys().all(b'L');
         let mut count = 0;
@@ -219,7 +220,8 @@ impl<K: Kv> Shard<K> {
 }
 
 impl<K: Kv> Export<K> {
-    /// Takes those stripes out that extents name or that are lent, which a damaged shard may have no record of: reads all of its extents.
+    /// Removes from `stripes` those that an extent or a loan references, since a corrupt shard may have lost their
+    /// records. Reads all of the shard's extents.
     pub fn without_named(&self, mut stripes: BTreeSet<StripeId>) -> Result<BTreeSet<StripeId>, ShardError> {
         let mut unreadable = None;
         self.visit_table(b'E', &mut |_, value| match decode("extent", value) {

@@ -1,9 +1,10 @@
-//! Stripes of which little is left: files that shared them were removed, or most of what was written with the rest was written anew.
+//! Finds mostly dead (*sparse*) stripes for compaction. They arise when files that shared a stripe are removed or
+//! overwritten.
 //!
-//! The chunks of a stripe stay as long as anything names it, and nothing says who does. So who wants their room back looks at all live
-//! stripes of the shard ([`Shard::look_for_sparse`]), and if enough of them are sparse goes once through the extents of all files
-//! ([`Shard::naming`]): what names a sparse stripe is written elsewhere and exchanged in the map like what is packed.
-//! Both are done a page at a time, and nothing is stored of them.
+//! A stripe's chunks stay as long as any extent references it, and there is no index from stripes to extents.
+//! Compaction therefore scans the shard's live stripes ([`Shard::look_for_sparse`]), and if enough are sparse, scans
+//! all files' extents once ([`Shard::naming`]). Data in sparse stripes is rewritten and swapped into the map as for
+//! defragmentation. Both scans are paged and store nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,21 +16,21 @@ use crate::error::ShardError;
 use crate::key;
 use crate::record::{ExtentRecord, StripeRecord, StripeState, decode};
 
-/// A stripe is sparse where less than one byte of so many of its data is named. Of compressed bytes those count that they were, so
-/// such a stripe is called sparse later than others.
+/// A stripe is sparse if its capacity is more than this many times its live bytes. Compressed data counts at its
+/// uncompressed size, so such stripes become sparse later than others.
 const ROOM_PER_LIVE: u64 = 2;
 
-/// What is found by looking at the live stripes of a shard.
+/// The progress and result of scanning a shard's live stripes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct SparseStripes {
-    /// The sparse ones, with what each has room for and how much of that is named.
+    /// The sparse stripes, each with its capacity and live bytes.
     pub found: BTreeMap<StripeId, (u64, u64)>,
-    /// Bytes of data that all live stripes have room for.
+    /// The total data capacity of all live stripes, in bytes.
     pub room_bytes: u64,
     after: Option<StripeId>,
 }
 
-/// An extent's place: where to go on.
+/// The position of an extent, from which a scan continues.
 pub type ExtentPlace = (FsId, InodeId, u64);
 
 /// Extents of one file, in order.
@@ -44,7 +45,7 @@ pub struct ExtentsOf {
 }
 
 impl<K: Kv> Shard<K> {
-    /// Looks at the next stripes, at most `limit`; whether there may be more.
+    /// Scans the next `limit` stripes, and returns whether there may be more.
     pub fn look_for_sparse(&self, stripes: &mut SparseStripes, limit: usize) -> Result<bool, ShardError> {
         let (mut start, end) = self.keys().all(b'S');
         if let Some(after) = stripes.after {
@@ -60,7 +61,7 @@ impl<K: Kv> Shard<K> {
             }
             let room = u64::from(record.geometry.data) * u64::from(record.chunk_bytes);
             stripes.room_bytes += room;
-            // Emptying what is lent wins nothing while the borrower names it.
+            // Compacting a lent stripe frees nothing while the borrower references it.
             let is_lent = record.loans > 0 && stripe.shard() == self.id();
             if !is_lent && record.live_bytes * ROOM_PER_LIVE < room {
                 stripes.found.insert(stripe, (room, record.live_bytes));
@@ -69,7 +70,8 @@ impl<K: Kv> Shard<K> {
         Ok(rows.len() == limit)
     }
 
-    /// Extents that name one of these stripes, of the next `limit` extents of all files, and where to go on; nowhere at the end.
+    /// Scans the next `limit` extents of all files. Returns those that reference one of `stripes`, and the position to
+    /// continue from (`None` at the end).
     pub fn naming(
         &self,
         stripes: &BTreeSet<StripeId>,

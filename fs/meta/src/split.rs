@@ -1,19 +1,21 @@
-//! Directories that are split: their names are spread over *parts* by hash, so that no shard has all of a large one.
+//! Split directories: entries are spread by name hash over partitions (*parts*), so that no one shard holds all of a
+//! large directory.
 //!
-//! A part is a directory's inode that no name leads to. The directory itself is its first part. The others are in other
-//! shards, and everything that is done with names is done in them as in any directory: a file that is made in a part is
-//! in the part's shard. What decides about permission, and what new inodes get, parts have copies of (`PartFacts`); a change
-//! of those is answered when all parts have it ([`crate::txn::spread`]).
+//! A partition is a directory inode without a name. The directory itself is the first partition. The others are on
+//! other shards and handle their entries like any directory, so a file created in a partition lives on that partition's
+//! shard. Partitions hold copies of the attributes that determine permissions and inheritance (`PartFacts`). A change
+//! to those is answered once all partitions have it ([`crate::txn::spread`]).
 //!
-//! Names move in byte order, a window at a time ([`crate::txn::split`]). `until` says how far that is: names before it are
-//! in their parts, the others in the directory. Those in the window are `Busy`. A name is in its part before `until` passes
-//! it, and nobody asks for it there before the directory's shard has told `until` to somebody, which it does only when
-//! nobody believes any more what was before. So no name is ever missed, and none is changed in two places.
+//! Entries move in byte order, one window at a time ([`crate::txn::split`]). Names before the boundary `until` are in
+//! their partitions, the others are in the directory, and those in the window are `Busy`. An entry reaches its
+//! partition before `until` passes it. No client looks for it there until the directory's shard has returned the new
+//! `until`, which it does only after all leases on the old state have ended. So no entry is ever missed or changed in
+//! two places.
 //!
-//! Moved names keep their cookies, so that a listing of all parts, merged by cookie, gives each entry once whenever it moves.
-//! What parts add has greater ones.
+//! Moved entries keep their cookies, so a listing that merges all partitions by cookie returns each entry once,
+//! whenever it moves. Entries added to a partition get higher cookies.
 //!
-//! A part does not count as an inode, for nobody's quota: its directory does.
+//! A partition counts neither as an inode nor against any quota; its directory does.
 
 use bytes::Bytes;
 use forebay_env::Pair;
@@ -30,38 +32,38 @@ use crate::record::{Dentry, Inode, decode};
 use crate::tx::Tx;
 use crate::txn::{self, Plan};
 
-/// Names that move at a time, those that stay included, wherever that is not only simulated.
+/// The number of entries per window, including those that stay. Only tests and the simulator use other values.
 pub const SPLIT_WINDOW: usize = 2048;
-/// Cookies that a directory keeps for what is made while it is being split.
+/// Cookies reserved for entries created while the directory is being split.
 const COOKIES_KEPT: u64 = 1 << 36;
-/// Least and most parts.
+/// The minimum and maximum number of partitions.
 const PARTS_LEAST: u16 = 4;
 const PARTS_MOST: u16 = 16;
 
-/// How the names of a directory are kept.
+/// Where a directory's entries are stored.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub(crate) enum Names {
-    /// All here.
+    /// The directory is not split.
     #[default]
     Whole,
-    /// This is the first part; others have the rest.
+    /// This is a split directory, and so its first partition.
     Split(Box<Split>),
-    /// This is another part.
+    /// This is one of the other partitions.
     Part(Part),
 }
 
 /// A directory that is split, or is being split.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct Split {
-    /// All parts, once they are made.
+    /// All partitions; empty until they have been created.
     pub parts: Vec<InodeId>,
-    /// Names before this one are where they belong; all are where there is none.
+    /// Names before this one are in their partitions; `None` once all are.
     pub until: Option<Bytes>,
-    /// Names from `until` on and before this one are on their way.
+    /// The end of the window being moved, which starts at `until`.
     pub moving_to: Option<Bound>,
     /// See [`Layout::moved_below`].
     pub moved_below: u64,
-    /// The transaction that is at it.
+    /// The transaction that runs the split.
     pub txn: Option<TxnId>,
 }
 
@@ -81,18 +83,18 @@ impl Bound {
     }
 }
 
-/// A part that is not the directory itself.
+/// A partition other than the directory itself.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct Part {
     pub dir: InodeId,
     pub index: u16,
     pub of: u16,
-    /// The directory's version that its facts are of.
+    /// The version of the directory that its copied attributes come from.
     pub version: u64,
 }
 
 impl Split {
-    /// Whether all parts are there, so that names may be in them.
+    /// Whether all partitions exist, so that they may hold entries.
     pub fn is_announced(&self) -> bool {
         !self.parts.is_empty()
     }
@@ -101,7 +103,7 @@ impl Split {
         Layout { parts: self.parts.clone(), until: self.until.clone(), moved_below: self.moved_below }
     }
 
-    /// Whether a name belongs to another part than the first.
+    /// Whether a name belongs to a partition other than the first.
     pub fn goes_elsewhere(&self, name: &[u8]) -> bool {
         part_of(name, self.parts.len()) != 0
     }
@@ -112,7 +114,7 @@ impl Inode {
         matches!(self.names, Names::Part(_))
     }
 
-    /// The directory as everybody sees it: of a part, what it is a part of.
+    /// The directory that clients see: the split directory for a partition, otherwise this inode.
     pub fn home(&self) -> InodeId {
         match &self.names {
             Names::Part(part) => part.dir,
@@ -120,7 +122,7 @@ impl Inode {
         }
     }
 
-    /// The split, where it has other parts.
+    /// The split state, if this directory has other partitions.
     pub fn split(&self) -> Option<&Split> {
         match &self.names {
             Names::Split(split) if split.is_announced() => Some(split),
@@ -128,7 +130,7 @@ impl Inode {
         }
     }
 
-    /// Whether a transaction is splitting it.
+    /// Whether a split has started and not finished.
     pub fn is_being_split(&self) -> bool {
         matches!(&self.names, Names::Split(split) if split.until.is_some())
     }
@@ -148,13 +150,13 @@ impl Inode {
     }
 }
 
-/// Into how many parts directories are split in a cluster of so many shards.
+/// The number of partitions per split directory in a cluster of `shard_count` shards.
 #[must_use]
 pub fn parts_of(shard_count: u16) -> u16 {
     shard_count.checked_next_power_of_two().unwrap_or(PARTS_MOST).clamp(PARTS_LEAST, PARTS_MOST)
 }
 
-/// Refuses a name that is, or would be, in another part of the directory.
+/// Refuses a name that belongs to another partition of the directory, or is being moved there.
 pub(crate) fn need_here(dir: &Inode, name: &[u8]) -> Result<(), MetaError> {
     let elsewhere = MetaError::Split { dir: dir.home() };
     match &dir.names {
@@ -172,7 +174,7 @@ pub(crate) fn need_here(dir: &Inode, name: &[u8]) -> Result<(), MetaError> {
     }
 }
 
-/// Whether a name that is here should not be: nobody would find it.
+/// Whether an entry stored here belongs to another partition, so that lookups would miss it.
 pub(crate) fn is_astray(names: &Names, name: &[u8]) -> bool {
     match names {
         Names::Whole => false,
@@ -196,7 +198,7 @@ pub(crate) fn is_crowded(tx: &Tx<'_>, dir: &Inode) -> bool {
         }
 }
 
-/// Begins a split, or goes on with one whose transaction is lost.
+/// Starts a split, or resumes one whose transaction was lost.
 pub(crate) fn begin(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, parts: u16) -> Result<MetaReply, Fault> {
     let mut inode = dir::need_inode(tx, fs, dir)?;
     let fits = inode.is_dir() && inode.attr.nlink > 0 && inode.dying.is_none();
@@ -204,7 +206,7 @@ pub(crate) fn begin(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, parts: u16) -> Resu
         return Ok(MetaReply::Done);
     }
     let known = match &inode.names {
-        // It has lost names since, perhaps with the same part of a client's log that had made it crowded.
+        // It has shrunk since, perhaps in the same batch of a client's log that took it over the threshold.
         Names::Whole if inode.attr.size <= tx.crowded_above => return Ok(MetaReply::Done),
         Names::Whole if (2..=PARTS_MAX).contains(&parts) && tx.shard_count > 1 => Vec::new(),
         Names::Split(split) if split.until.is_some() && split.txn.is_none() => split.parts.clone(),
@@ -226,7 +228,7 @@ pub(crate) fn begin(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, parts: u16) -> Resu
     Ok(MetaReply::Done)
 }
 
-/// Numbers for all parts: shards in turn, from the directory's own on.
+/// Allocates inode numbers for all partitions, round-robin over the shards starting with the directory's own.
 fn numbers(tx: &mut Tx<'_>, dir: InodeId, parts: u16) -> Result<Vec<InodeId>, Fault> {
     let mut numbers = vec![dir];
     for index in 1..parts {
@@ -237,7 +239,7 @@ fn numbers(tx: &mut Tx<'_>, dir: InodeId, parts: u16) -> Result<Vec<InodeId>, Fa
     Ok(numbers)
 }
 
-/// Makes a part, unless it is there.
+/// Creates a partition unless it exists.
 pub(crate) fn make_part(
     tx: &mut Tx<'_>,
     fs: FsId,
@@ -256,12 +258,13 @@ pub(crate) fn make_part(
     let mut inode = dir::born(tx, Birth { ino, kind, parent: dir, uid, class, quota_dir, inherited });
     inode.names = Names::Part(Part { dir, index, of, version: facts.version });
     inode.next_cookie = FIRST_PART_COOKIE;
-    // Its first change is that of the first name: until then the directory's times are those of its other parts.
+    // Leave its times at zero until its first entry changes, so that the other partitions determine the directory's
+    // times.
     (inode.attr.mtime, inode.attr.ctime) = (Timestamp::default(), Timestamp::default());
     dir::give_birth(tx, fs, &mut inode)
 }
 
-/// What a part has of its directory.
+/// Updates a partition's copy of its directory's attributes.
 pub(crate) fn set_part(
     tx: &mut Tx<'_>,
     fs: FsId,
@@ -272,7 +275,7 @@ pub(crate) fn set_part(
     let mut inode = dir::need_inode(tx, fs, ino)?;
     let Names::Part(part) = &mut inode.names else { return Err(Errno::Invalid.into()) };
     if part.version >= facts.version {
-        // A later change has come first.
+        // A later change arrived first.
         return Ok(());
     }
     part.version = facts.version;
@@ -285,7 +288,7 @@ pub(crate) fn set_part(
     Ok(())
 }
 
-/// Chooses the next window, which must hold no name that a transaction is at.
+/// Chooses the next window, ending it before any name to be moved that a transaction has locked.
 pub(crate) fn take_names(tx: &mut Tx<'_>, fs: FsId, dir: InodeId) -> Result<(), Fault> {
     let Some(mut inode) = tx.inode(fs, dir)? else { return Ok(()) };
     let Names::Split(split) = &mut inode.names else { return Ok(()) };
@@ -306,10 +309,10 @@ pub(crate) fn take_names(tx: &mut Tx<'_>, fs: FsId, dir: InodeId) -> Result<(), 
     Ok(())
 }
 
-/// Bytes of a key before the name: slot, shard, table, filesystem and inode.
+/// The length of a key before the name: state prefix, shard, table, filesystem and inode.
 const PREFIX: usize = 16;
 
-/// Rows of a directory in a table, by name.
+/// The key range of a directory's rows in a table, from the name `from` up to `end`.
 fn rows(tx: &Tx<'_>, table: u8, fs: FsId, dir: InodeId, from: &Bytes, end: &Bound) -> Range {
     let (start, after) = tx.keys.of_inode(table, fs, dir);
     let end = match end {
@@ -319,7 +322,7 @@ fn rows(tx: &Tx<'_>, table: u8, fs: FsId, dir: InodeId, from: &Bytes, end: &Boun
     ([&start[..], from].concat().into(), end)
 }
 
-/// The names of the window that belong to other parts, in order, each with its part.
+/// The window's entries that belong to other partitions, in order, each with its partition index.
 pub(crate) fn window(tx: &Tx<'_>, fs: FsId, dir: InodeId, split: &Split) -> Result<Vec<(usize, MovedName)>, Fault> {
     let (Some(from), Some(end)) = (&split.until, &split.moving_to) else { return Ok(Vec::new()) };
     let page: Vec<Pair> = tx.scan(&rows(tx, b'D', fs, dir, from, end), usize::MAX / 2)?;
@@ -335,7 +338,7 @@ pub(crate) fn window(tx: &Tx<'_>, fs: FsId, dir: InodeId, split: &Split) -> Resu
     Ok(names)
 }
 
-/// Puts names into a part that were moved there. Times stay: the whole directory has not changed.
+/// Inserts moved entries into a partition. Times are unchanged, because the directory as a whole has not changed.
 pub(crate) fn give_names(tx: &mut Tx<'_>, fs: FsId, part: InodeId, names: &[MovedName]) -> Result<(), Fault> {
     let mut inode = dir::need_inode(tx, fs, part)?;
     if !inode.is_part() || inode.attr.nlink == 0 {
@@ -343,7 +346,7 @@ pub(crate) fn give_names(tx: &mut Tx<'_>, fs: FsId, part: InodeId, names: &[Move
     }
     for MovedName { name, ino, kind, cookie } in names {
         if dir::find_held(tx, fs, part, name)?.is_some() {
-            // Given before, by a transaction that was lost.
+            // Already inserted by a transaction that was lost.
             continue;
         }
         inode.attr.size += 1;
@@ -354,8 +357,8 @@ pub(crate) fn give_names(tx: &mut Tx<'_>, fs: FsId, part: InodeId, names: &[Move
     Ok(())
 }
 
-/// All parts have what they were given: the names of the window are in the directory itself no more. Whether there are
-/// more to move.
+/// Deletes the window's moved entries from the directory and advances `until`, once all partitions have stored them.
+/// Returns whether more entries remain to be moved.
 pub(crate) fn pass_window(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode) -> Result<bool, Fault> {
     let dir = inode.attr.ino;
     let Names::Split(split) = &mut inode.names else { return Ok(false) };

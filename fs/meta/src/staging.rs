@@ -1,7 +1,7 @@
-//! A replica's state received from another replica: written beside the state in use, then put in its place.
+//! Receives a Raft snapshot: writes it under the spare key prefix, then switches it in for the state in use.
 //!
-//! Nothing of it is seen until [`Staging::install`]'s batch is written; a crash before that leaves rows that the next
-//! [`Staging::begin`] removes.
+//! The snapshot is invisible until the batch of [`Staging::install`] is written. A crash before that leaves rows that
+//! the next [`Staging::begin`] removes.
 
 use forebay_env::{Batch, Durability, Kv};
 use forebay_types::{LogPosition, ShardId};
@@ -10,24 +10,24 @@ use crate::error::ShardError;
 use crate::key::{self, Keys, Slot};
 use crate::shard::{decode_position, slot};
 
-/// Rows removed with one batch.
+/// The number of rows removed per batch.
 const PAGE: usize = 1024;
 
-/// A state on its way in. One at a time for a shard.
+/// A snapshot being received. A shard may have only one at a time.
 #[derive(Clone, Copy, Debug)]
 pub struct Staging {
     keys: Keys,
 }
 
 impl Staging {
-    /// Makes room for a state of `shard`.
+    /// Starts receiving a snapshot of `shard`, after clearing the spare prefix.
     pub fn begin(kv: &dyn Kv, shard: ShardId) -> Result<Self, ShardError> {
         let keys = Keys(slot(kv, shard)?.other(), shard);
         remove(kv, keys)?;
         Ok(Self { keys })
     }
 
-    /// Takes rows as `Shard::visit` gave them.
+    /// Stores rows as `Export::visit` produced them.
     pub fn receive(&self, kv: &dyn Kv, rows: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> Result<(), ShardError> {
         let (prefix, _) = self.keys.everything();
         let mut batch = Batch::default();
@@ -37,7 +37,7 @@ impl Staging {
         Ok(kv.write(batch, Durability::Buffered)?)
     }
 
-    /// What has been received, once it is whole: the last entry it contains and the group's members.
+    /// The last applied entry and the group's members in the snapshot. Call this once all rows have been received.
     pub fn received(&self, kv: &dyn Kv) -> Result<(LogPosition, Vec<u8>), ShardError> {
         let missing = |what| ShardError::Corrupt { what: "state from another replica", reason: format!("no {what}") };
         let position = kv.get(&self.keys.applied())?.ok_or_else(|| missing("position"))?;
@@ -45,15 +45,15 @@ impl Staging {
         Ok((decode_position(&position), members))
     }
 
-    /// Adds to a batch what puts the received state in place of the one in use. Write it flushed, together with the
-    /// change of the log; then open the shard again.
+    /// Adds the write that switches to the snapshot to `batch`. Write the batch flushed, together with the update of
+    /// the log, then reopen the shard.
     pub fn install(&self, batch: &mut Batch) {
         batch.put(key::slot_in_use(self.keys.1), vec![self.keys.0 as u8]);
     }
 }
 
-/// Adds to a batch what makes the store forget a shard's state: opened again, the shard has none. What [`erase`] removes
-/// is of no use from then on.
+/// Adds writes to `batch` that discard a shard's state, so that it reopens as a new replica. The remaining rows are
+/// garbage for [`erase`] to remove.
 pub fn forget(shard: ShardId, batch: &mut Batch) {
     for slot in [Slot::M, Slot::N] {
         batch.delete(Keys(slot, shard).applied());
@@ -62,7 +62,7 @@ pub fn forget(shard: ShardId, batch: &mut Batch) {
     batch.delete(key::slot_in_use(shard));
 }
 
-/// Removes every row of a shard's state that was forgotten. Nobody may use or receive the state meanwhile.
+/// Removes all rows of a discarded state. The state must not be used or received meanwhile.
 pub fn erase(kv: &dyn Kv, shard: ShardId) -> Result<(), ShardError> {
     remove(kv, Keys(Slot::M, shard))?;
     remove(kv, Keys(Slot::N, shard))

@@ -1,4 +1,4 @@
-//! What a [view](crate::tx::Tx) looks at: the store of a replica, or what a client has of its own.
+//! The read interface beneath a [view](crate::tx::Tx): a replica's store, or a client's copy of delegated rows.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use forebay_env::{Kv, KvError, Pair, Visitor};
 use crate::error::ShardError;
 use crate::record::{Inode, decode};
 
-/// Rows to be read, as a [`Kv`] has them, and inodes in the form in which they are kept.
+/// The read methods of a [`Kv`], plus access to decoded inodes, which a client's copy keeps without encoding them.
 pub(crate) trait Store {
     /// See [`Kv::get`].
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError>;
@@ -17,7 +17,7 @@ pub(crate) trait Store {
     fn last(&self, start: &[u8], end: &[u8]) -> Result<Option<Pair>, KvError>;
     /// See [`Kv::visit`].
     fn visit(&self, start: &[u8], end: &[u8], visit: &mut Visitor<'_>) -> Result<(), KvError>;
-    /// The record in an inode's row.
+    /// The decoded inode stored under `key`.
     fn inode(&self, key: &[u8]) -> Result<Option<Arc<Inode>>, ShardError>;
 }
 

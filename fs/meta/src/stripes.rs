@@ -1,11 +1,11 @@
-//! Accounting of the stripes this shard allocated: a stripe is allocated by a session, live once a commit with proof
-//! of its durability names it, and garbage when no extent names it any more and it is not [lent](crate::loans).
+//! Accounting of the stripes that this shard allocated. A session allocates a stripe. It becomes live when a commit
+//! references it with proof of durability, and garbage when no extent references it and it is not [lent](crate::loans).
 //!
-//! A stripe may hold bytes of several files, committed one after the other, so a garbage stripe becomes live again
-//! where its session still has bytes to commit and its erasure is not close.
+//! A stripe may hold data of several files that are committed one after another. A garbage stripe therefore becomes
+//! live again if its session commits more data in it and its erasure is not imminent.
 //!
-//! Which chunks of a live stripe are not where they should be is kept with it: those that the first commit had no receipt
-//! for, of the drive that has the slot. Stripes that have any are listed, for whoever restores them ([`crate::slots`]).
+//! A live stripe's record says which chunks are missing: initially those for which the first commit had no receipt from
+//! the slot's drive. Stripes with missing chunks are listed for rebuild ([`crate::slots`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,13 +20,13 @@ use crate::record::{StripeRecord, StripeState};
 use crate::slots;
 use crate::tx::Tx;
 
-/// How long after a stripe was last named its chunks may be erased, in seconds: longer than anybody can still read
-/// through extents got before, or than chunks of it are on their way to drives.
+/// Seconds from a stripe's last reference until its chunks may be erased. This is longer than a client can keep reading
+/// through old extents, and longer than its chunks can be in flight to drives.
 pub const ERASE_GRACE_SECS: i64 = 30;
-/// A garbage stripe closer than this to its erasure stays garbage, in seconds.
+/// A garbage stripe is not revived within this many seconds of its erasure.
 const REVIVE_MARGIN_SECS: i64 = 10;
 
-/// Whether `len` bytes from where `at` says are within a stripe.
+/// Whether `at` has a valid chunk size and `len` bytes from its offset lie within the stripe.
 pub(crate) fn fits(at: &StripeRef, len: u64) -> bool {
     let chunk = at.chunk_bytes as usize;
     chunk > 0
@@ -35,7 +35,7 @@ pub(crate) fn fits(at: &StripeRef, len: u64) -> bool {
         && u64::from(at.offset) + len <= u64::from(at.geometry.data) * u64::from(at.chunk_bytes)
 }
 
-/// The record of a stripe that is live here, and cut in this way: its code, and the bytes of a chunk.
+/// The record of a stripe, if it is live here and has the erasure code and chunk size in `cut`.
 pub(crate) fn live(tx: &Tx<'_>, stripe: StripeId, cut: (Geometry, u32)) -> Result<Option<StripeRecord>, Fault> {
     let is_so =
         |record: &StripeRecord| record.state == StripeState::Live && (record.geometry, record.chunk_bytes) == cut;
@@ -64,8 +64,8 @@ pub(crate) fn allocate(
     Ok(stripes)
 }
 
-/// Lets a commit name the stripes of its extents: each was allocated here, by the session, and is durable already or
-/// by the receipts (whose seals were checked when the entry was prepared).
+/// Validates the stripes that a commit's extents reference and makes them live. Each must have been allocated here by
+/// the session, and be durable already or according to the receipts, whose MACs `prepare` verified.
 pub(crate) fn admit(tx: &mut Tx<'_>, id: OpId, extents: &[Extent], receipts: &[Receipt]) -> Result<(), Fault> {
     if tx.is_copy {
         return Ok(());
@@ -99,7 +99,7 @@ fn admit_one(tx: &mut Tx<'_>, id: OpId, stripe: StripeId, at: &StripeRef, receip
             return Err(Errno::Stale.into());
         }
         StripeState::Garbage(when) => {
-            // Slots that were given to other drives meanwhile were not restored for what was garbage, and those of before have erased it.
+            // Garbage is not rebuilt when a slot is reassigned, and the slot's old drive has erased its chunk.
             record.missing |= slots::given(tx, stripe.pg())?.keys().fold(0, |mask, index| mask | slots::bit(*index));
             need_durable(tx, stripe, &record)?;
             tx.delete(tx.keys.garbage(when, stripe));
@@ -125,12 +125,12 @@ fn admit_one(tx: &mut Tx<'_>, id: OpId, stripe: StripeId, at: &StripeRef, receip
     Ok(())
 }
 
-/// Refuses a stripe of which too few chunks are where they should be.
+/// Refuses a stripe with too few chunks on their drives.
 fn need_durable(tx: &Tx<'_>, stripe: StripeId, record: &StripeRecord) -> Result<(), Fault> {
     let missing = (0..record.geometry.width() as u8).filter(|index| record.missing & slots::bit(*index) != 0).count();
     let have = record.geometry.width() - missing;
-    // What was a quorum when a client did it is less by those whose slots have been given to other drives since: as if
-    // these had been lost a moment later.
+    // A logged commit had a write quorum when the client ran it, but slots may have been reassigned since. Treat those
+    // chunks as lost just after the commit, and require only enough to read the stripe.
     let need = if tx.logged { usize::from(record.geometry.data) } else { record.geometry.write_quorum() };
     if have < need {
         return Err(MetaError::NotDurable { stripe, have: have as u8, need: need as u8 }.into());
@@ -138,8 +138,8 @@ fn need_durable(tx: &Tx<'_>, stripe: StripeId, record: &StripeRecord) -> Result<
     Ok(())
 }
 
-/// Counts bytes that extents name, or no longer name, in a stripe. Where the count is seen to be wrong, or there is none, the
-/// stripe is left as it is until a check mends it: who knows what else names it.
+/// Adjusts a stripe's live bytes. If the record is missing or the count would underflow, leaves the stripe alone until
+/// fsck repairs it, since other extents may still reference it.
 pub(crate) fn add_live(tx: &mut Tx<'_>, stripe: StripeId, bytes: i64) -> Result<(), Fault> {
     let Some(mut record) = tx.stripe(stripe)? else { return Ok(()) };
     let Some(live_bytes) = record.live_bytes.checked_add_signed(bytes) else { return Ok(()) };
@@ -149,8 +149,8 @@ pub(crate) fn add_live(tx: &mut Tx<'_>, stripe: StripeId, bytes: i64) -> Result<
     Ok(())
 }
 
-/// At the end of an entry: stripes that it left without live bytes are returned where they were borrowed, and else garbage unless they
-/// are lent.
+/// At the end of an entry, handles the stripes that it left without live bytes. Borrowed ones are returned, and the
+/// others become garbage unless they are lent.
 pub(crate) fn settle(tx: &mut Tx<'_>) -> Result<(), Fault> {
     let mut borrowed = Vec::new();
     for stripe in std::mem::take(&mut tx.touched) {
@@ -175,14 +175,14 @@ fn discard(tx: &mut Tx<'_>, stripe: StripeId, mut record: StripeRecord, grace_se
     tx.put_raw(tx.keys.garbage(at, stripe), Vec::new());
 }
 
-/// A commit was refused for good: the stripes that it would have been the first to name are garbage.
+/// Discards the uncommitted stripes of a commit that was refused permanently.
 pub(crate) fn give_up_named(tx: &mut Tx<'_>, session: SessionId, extents: &[Extent]) -> Result<(), Fault> {
     let named = extents.iter().filter_map(|extent| Some(extent.location.stripe()?.stripe));
     give_up(tx, session, named, ERASE_GRACE_SECS)
 }
 
-/// Of some stripes, those that the session has allocated and not committed are garbage, to be erased after `grace_secs`. Nobody has ever read them,
-/// and who writes in vain where drives are full must not keep them full.
+/// Turns those of `stripes` that the session has allocated and not committed into garbage, to be erased after
+/// `grace_secs`. No client has ever read them, and failed writes to full drives must not keep the drives full.
 pub(crate) fn give_up(
     tx: &mut Tx<'_>,
     session: SessionId,
@@ -199,7 +199,7 @@ pub(crate) fn give_up(
     Ok(())
 }
 
-/// The session has ended: what it did not commit is garbage.
+/// Discards the uncommitted stripes of a session that has ended.
 pub(crate) fn abandon(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Fault> {
     let range = tx.keys.of_session(b'U', session);
     loop {
@@ -217,7 +217,7 @@ pub(crate) fn abandon(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Fault> 
     }
 }
 
-/// The chunks of these stripes are gone.
+/// Deletes the records of garbage stripes whose chunks have been erased.
 pub(crate) fn erased(tx: &mut Tx<'_>, stripes: &[StripeId]) -> Result<(), Fault> {
     for stripe in stripes {
         if let Some(StripeRecord { state: StripeState::Garbage(at), .. }) = tx.stripe(*stripe)? {

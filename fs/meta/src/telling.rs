@@ -1,5 +1,5 @@
-//! What a leader may tell now, and what may be believed of it: answers to reads and to mutations, with the leases that go out
-//! with them.
+//! Builds the leader's replies to reads and mutations, with the leases granted in them, and decides when a read may be
+//! answered.
 
 use std::collections::BTreeSet;
 
@@ -14,30 +14,31 @@ use crate::open::OpenTable;
 use crate::shard::Shard;
 use crate::touch::{made_by_client, told_of, written};
 
-/// Who reads.
+/// The sender of a read request.
 #[derive(Clone, Copy, Debug)]
 pub struct Asker<'a> {
     /// The filesystem.
     pub fs: FsId,
     /// The session.
     pub session: SessionId,
-    /// On whose behalf.
+    /// The credentials of the calling user.
     pub cred: &'a Cred,
 }
 
-/// Inodes of which others have not said all yet that a read waits for. It is looked at again whenever anybody has said something, so what it
-/// is to be told is only put together when there are none left.
+/// The inodes that a read waits for other sessions to flush or release. The read is retried after every change to the
+/// lease table, so its reply is only built once none are left.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub struct Unsaid(Vec<InodeId>);
 
 impl Unsaid {
-    /// These.
+    /// Creates the set from a list of inodes.
     #[cfg(test)]
     pub fn of(inodes: &[InodeId]) -> Self {
         Self(inodes.to_vec())
     }
 
-    /// Asks for all of them at once, of whoever has them; whether there are none.
+    /// Keeps those of `inodes` that cannot be read yet, and returns whether there are none. Checks all of them, so that
+    /// their revocations run concurrently.
     fn are_none(
         &mut self,
         inodes: impl IntoIterator<Item = InodeId>,
@@ -48,8 +49,11 @@ impl Unsaid {
     }
 }
 
-/// Answers a read from what is applied, if that may be told now; where not, who is in the way has been asked. `unsaid`: nothing when it
-/// is looked at first, and what that has made of it the next time.
+/// Serves a read from applied state and grants the leases that go with the reply.
+///
+/// Returns `Ok(None)` if the read must wait, usually for another session to release a conflicting lease. The revocation
+/// has then been queued; call again when the lease table changes. Pass an empty `unsaid` on the first call and the same
+/// value on each retry.
 pub fn read_now<K: Kv>(
     shard: &Shard<K>,
     opens: &mut OpenTable,
@@ -64,12 +68,12 @@ pub fn read_now<K: Kv>(
     if !unsaid.are_none(before, |ino| table.may_read((by.fs, ino), by.session, now)) {
         return Ok(None);
     }
-    // Whoever has a directory that is to be delegated is asked for all of it at once.
+    // For `Delegate`, skip the downgrade: the current holder's lease is revoked completely below.
     if let Some(ino) = told_of(op).filter(|ino| here(ino) && !matches!(op, ReadOp::Delegate { .. })) {
         let inode = (by.fs, ino);
         let may = match op {
-            // Whoever gives up what it believes of a file may wait for pages that are being read, so for this; but not for those that
-            // wait for the next lease.
+            // A session that is releasing its lease on a file may wait for page reads in flight, and so for this reply.
+            // It does not wait for reads that need the next lease (`must`), so those can be held.
             ReadOp::Extents { must, .. } if table.is_giving(inode, by.session) => !must,
             _ => table.may_read(inode, by.session, now),
         };
@@ -101,7 +105,7 @@ pub fn read_now<K: Kv>(
     }
     if let ReadOp::Adopt { inodes } = op {
         let wanted = inodes.iter().filter(|ino| here(ino));
-        // All are asked for at once, of whoever has them.
+        // Request all the leases before waiting, so that their revocations run concurrently.
         let asked: Vec<Exclusive> =
             wanted.map(|ino| table.exclusive((by.fs, *ino), by.session, Wish::Gladly, now)).collect();
         if asked.contains(&Exclusive::Wait) {
@@ -129,7 +133,7 @@ pub fn read_now<K: Kv>(
         if !unsaid.are_none(found, |ino| table.may_read((by.fs, ino), by.session, now)) {
             return Ok(None);
         }
-        // Also where there is nothing to open: the session hears that.
+        // Do this even if there is nothing to open, because the session acknowledges an empty reply too.
         if !opens.begin_ahead(by.session, *turn, *heard) {
             return Ok(Some(MetaReply::Error(MetaError::Busy).into()));
         }
@@ -142,7 +146,7 @@ pub fn read_now<K: Kv>(
             }
             grants.shared(*parent)?;
             grants.shared_as(*ino, attr.as_ref())?;
-            // What the asker has not said yet itself is asked for where it is.
+            // Omit the attributes if the requester itself may have newer, unflushed ones; it gets them separately.
             *attr = attr.take().filter(|_| grants.table.is_all((by.fs, *ino), by.session, now));
         }
         (
@@ -154,8 +158,9 @@ pub fn read_now<K: Kv>(
             grants.shared(*dir)?;
             for entry in entries {
                 let inode = (by.fs, entry.ino);
-                // What somebody else has not said yet is told when it is asked for on its own. They are asked for it now, for all of a
-                // page at once; but a directory stays with who works in it until somebody looks at that.
+                // Omit attributes that another session may not have flushed; the client requests them separately. Start
+                // the revocations for all files of the page now. A subdirectory stays delegated until a client reads it
+                // directly.
                 let is_directory = entry.kind == FileKind::Directory;
                 entry.attr = entry.attr.take().filter(|_| match is_directory {
                     true => grants.table.is_true(inode, by.session, now),
@@ -224,20 +229,20 @@ pub fn read_now<K: Kv>(
     Ok(Some(MetaAnswer { reply, grants, stale: Vec::new() }))
 }
 
-/// What has to be known of a mutation once it was carried out, to answer it.
+/// What the leader must remember of a mutation to build its reply after it is applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Asked {
     fs: FsId,
     id: OpId,
     acknowledged_below: u64,
-    /// What it makes is open for writing.
+    /// Whether the file it creates is opened for writing.
     opens: bool,
-    /// What its session has made by itself.
+    /// The inodes that the client created under a delegation.
     made: BTreeSet<InodeId>,
 }
 
 impl Asked {
-    /// Of this one.
+    /// Extracts that information from a mutation.
     #[must_use]
     pub fn of(mutation: &Mutation) -> Self {
         let Mutation { fs, id, acknowledged_below, ref op, .. } = *mutation;
@@ -245,7 +250,7 @@ impl Asked {
         Self { fs, id, acknowledged_below, opens, made: made_by_client(op) }
     }
 
-    /// The answer to it, when its author may be told.
+    /// Builds the reply with its lease grants. Call this once the reply may be sent.
     pub fn answer<K: Kv>(
         self,
         shard: &Shard<K>,
@@ -261,8 +266,9 @@ impl Asked {
                 stale.push(ino);
             }
         }
-        // What has not been said yet by who knows, this session or another, is asked for on its own. It may have been said since this
-        // was carried out: an answer may be asked for again.
+        // Omit the attributes if this or another session may have unflushed changes; the client requests them
+        // separately. Otherwise reread them: this may be a retry, and changes may have been flushed since the mutation
+        // was applied.
         if let MetaReply::Entry { ino, attr: attr @ Some(_), .. } = &mut reply {
             if !grants.table.is_all((self.fs, *ino), to, now) {
                 *attr = None;
@@ -273,7 +279,7 @@ impl Asked {
         match reply {
             MetaReply::Entry { ino, created: true, .. } if self.opens => grants.exclusive(ino)?,
             MetaReply::Entry { ino, created: true, .. } => grants.shared(ino)?,
-            // Nobody else has seen them yet.
+            // No other session has seen the new inodes yet.
             MetaReply::Logged { .. } => {
                 for ino in self.made {
                     grants.made(ino)?;
@@ -286,9 +292,9 @@ impl Asked {
     }
 }
 
-/// Whether a mutation of a session may be carried out here now, once nobody else writes behind what it names: a client's log
-/// only where all that it names is delegated to it still, as others may have been there since; or where it was carried out before, and
-/// only its answer is wanted.
+/// Whether a mutation may be proposed, once no other session holds its inodes exclusively. A client's operation log is
+/// accepted only if the client still holds exclusive leases on all inodes it names, since other sessions may otherwise
+/// have changed them. The exception is a retry of a log that was already applied, which only fetches the stored reply.
 pub fn may_carry_out<K: Kv>(shard: &Shard<K>, table: &LeaseTable, mutation: &Mutation) -> Result<bool, ShardError> {
     let delegated = |ino: &InodeId| table.writes_behind((mutation.fs, *ino), mutation.id.session);
     let is_log = matches!(mutation.op, MutateOp::Logged { .. });
@@ -296,7 +302,7 @@ pub fn may_carry_out<K: Kv>(shard: &Shard<K>, table: &LeaseTable, mutation: &Mut
     Ok(may || shard.has_answered(mutation.id)?)
 }
 
-/// Leases that go out with an answer.
+/// Collects the lease grants for one reply.
 struct Granting<'a, K: Kv> {
     shard: &'a Shard<K>,
     table: &'a mut LeaseTable,
@@ -315,7 +321,7 @@ impl<K: Kv> Granting<'_, K> {
         self.add_as(ino, None, mode)
     }
 
-    /// `known`: its attributes, where they have just been read.
+    /// Adds a grant of `mode`, if any, and returns whether it did. `known` holds the attributes if they were just read.
     fn add_as(&mut self, ino: InodeId, known: Option<&Attr>, mode: Option<LeaseMode>) -> Result<bool, ShardError> {
         let Some(mode) = mode else { return Ok(false) };
         let attr = match known {
@@ -327,7 +333,7 @@ impl<K: Kv> Granting<'_, K> {
                 self.push(attr, mode, None);
                 Ok(true)
             }
-            // Gone since: there is nothing to believe.
+            // The inode has been deleted, so there is nothing to cache.
             None => {
                 self.table.give(self.to, (self.fs, ino), None, 0);
                 Ok(false)
@@ -335,18 +341,18 @@ impl<K: Kv> Granting<'_, K> {
         }
     }
 
-    /// What it has already; whether it has.
+    /// Repeats the grant of a lease that the session holds, with current attributes. Returns whether it holds one.
     fn renewed(&mut self, ino: InodeId) -> Result<bool, ShardError> {
         let mode = self.table.has((self.fs, ino), self.to);
         self.add(ino, mode)
     }
 
-    /// The right to believe; not of an inode of another shard.
+    /// Grants a shared lease, unless the inode is on another shard.
     fn shared(&mut self, ino: InodeId) -> Result<(), ShardError> {
         self.shared_as(ino, None).map(drop)
     }
 
-    /// [`Self::shared`] of an inode whose attributes may have just been read; whether it is given.
+    /// [`Self::shared`] with the attributes if they were just read. Returns whether the lease was granted.
     fn shared_as(&mut self, ino: InodeId, known: Option<&Attr>) -> Result<bool, ShardError> {
         if ino.shard() != self.shard.id() || !self.table.may_read((self.fs, ino), self.to, self.now) {
             return Ok(false);
@@ -357,7 +363,7 @@ impl<K: Kv> Granting<'_, K> {
         }
     }
 
-    /// What may be believed of a directory that there is no lease of.
+    /// Grants a short TTL on a directory that could not be leased.
     fn for_a_moment(&mut self, ino: InodeId, known: Option<&Attr>) -> Result<(), ShardError> {
         let attr = match known {
             Some(attr) => Some(*attr),
@@ -371,11 +377,11 @@ impl<K: Kv> Granting<'_, K> {
         Ok(())
     }
 
-    /// What its session has made by itself.
+    /// Grants the exclusive lease on an inode that the client created under a delegation.
     fn made(&mut self, ino: InodeId) -> Result<(), ShardError> {
-        // What was removed again nobody has a lease of.
+        // An inode that was removed again gets no lease.
         let Some(attr) = self.shard.attr(self.fs, ino)? else { return Ok(()) };
-        // It may be asked for at once.
+        // Read this first: `made` may revoke the lease at once, and that revocation must come after the grant.
         let after = self.table.last_asked(self.to);
         if self.table.made((self.fs, ino), self.to, self.now) {
             self.grants.push(Grant { attr, mode: LeaseMode::Exclusive, for_us: None, after });
@@ -383,13 +389,13 @@ impl<K: Kv> Granting<'_, K> {
         Ok(())
     }
 
-    /// The right to write behind, if that is in nobody's way; whether it is given.
+    /// Grants an exclusive lease if no other lease conflicts, and returns whether it did.
     fn exclusive_or_nothing(&mut self, ino: InodeId) -> Result<bool, ShardError> {
         let granted = self.table.exclusive((self.fs, ino), self.to, Wish::IfFree, self.now);
         Ok(granted == Exclusive::Granted && self.add(ino, Some(LeaseMode::Exclusive))?)
     }
 
-    /// The right to write behind, if that is in nobody's way; else to believe.
+    /// Grants an exclusive lease if no other lease conflicts, and otherwise tries a shared one.
     fn exclusive(&mut self, ino: InodeId) -> Result<(), ShardError> {
         let granted = self.table.exclusive((self.fs, ino), self.to, Wish::IfFree, self.now);
         if granted == Exclusive::Granted {

@@ -1,22 +1,21 @@
-//! What calls are about: the inodes that nobody else may write behind, or have delegated to it, while they are carried out.
+//! Which inodes a request touches. No other session may hold an exclusive lease or delegation on them while it runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{FileKind, InodeId};
 use forebay_wire::meta::{MutateOp, PeerAction, ReadOp};
 
-/// The inode that a read tells of by what it names.
+/// The inode that a read names and whose state its reply reveals.
 #[must_use]
 pub fn told_of(op: &ReadOp) -> Option<InodeId> {
     op.inode().filter(|_| !matches!(op, ReadOp::Close { .. }))
 }
 
-/// What a mutation changes in a way that does not go together with what somebody writes behind, or does by itself in a
-/// directory.
+/// The inodes on which a mutation conflicts with another session's write-back or delegation.
 #[must_use]
 pub fn written(op: &MutateOp) -> Vec<InodeId> {
     match op {
-        // A new name does not change the file's bytes.
+        // A new link does not change the file's data.
         MutateOp::Link { parent, .. } => vec![*parent],
         MutateOp::Logged { ops } => {
             let mut all: Vec<InodeId> = ops.iter().flat_map(|logged| written(&logged.op)).collect();
@@ -42,7 +41,7 @@ pub fn moved(op: &MutateOp) -> Vec<(InodeId, &[u8])> {
     }
 }
 
-/// What a client has made by itself.
+/// The inodes that a client's operation log creates.
 #[must_use]
 pub fn made_by_client(op: &MutateOp) -> BTreeSet<InodeId> {
     match op {
@@ -51,7 +50,7 @@ pub fn made_by_client(op: &MutateOp) -> BTreeSet<InodeId> {
     }
 }
 
-/// Names that a client has changed by itself, by their directories.
+/// The number of entries that a client's operation log changes, per directory.
 #[must_use]
 pub fn worked_in(op: &MutateOp) -> BTreeMap<InodeId, u32> {
     let mut names = BTreeMap::new();
@@ -69,7 +68,7 @@ pub fn worked_in(op: &MutateOp) -> BTreeMap<InodeId, u32> {
     names
 }
 
-/// The directory that another shard's step is about.
+/// The directory that a transaction step acts on, if any.
 #[must_use]
 pub fn directory_of(action: &PeerAction) -> Option<InodeId> {
     match action {

@@ -1,11 +1,12 @@
-//! No directory becomes part of itself, though shards move directories at the same time.
+//! Cycle prevention: no directory becomes its own ancestor, even when shards move directories concurrently.
 //!
-//! A transaction *marks* a directory as moving, in the shard that has its name, from before it looks at the tree until the directory knows its
-//! new parent. Then it climbs from the new place to the root ([`crate::errand`]); a mark of another transaction on the way has it wait, or
-//! give up. Of moves that would make a circle together, the one that marked last finds each of the others marked or done: so it waits, or
-//! comes to its own directory and is refused. Moves that are not above each other's new places know nothing of each other.
+//! A transaction *marks* a directory as moving, on the shard that holds its entry, from before it reads the tree until
+//! the directory records its new parent. It then walks from the destination to the root ([`crate::errand`]), and waits
+//! or aborts if it meets another transaction's mark. Among moves that would form a cycle, the last to mark finds each
+//! of the others marked or finished. It therefore either waits, or reaches its own directory and is refused. Moves that
+//! are not above each other's destinations do not interact.
 //!
-//! Invariant: a directory's `parent` is where its name is, unless it is marked there.
+//! Invariant: a directory's `parent` is the directory that holds its entry, unless it is marked there.
 
 use forebay_types::{Cred, Errno, FsId, InodeId};
 use forebay_wire::meta::{DirMove, MetaError, MetaReply, TxnId};
@@ -17,15 +18,16 @@ use crate::record::Inode;
 use crate::tx::Tx;
 use crate::txn::waits_for;
 
-/// Most directories that are climbed at a time: a path has room for no more, and damage may have made a circle.
+/// The maximum number of levels per walk. No path has more, and corruption may have created a cycle.
 const LEVELS: usize = 2048;
 
-/// A directory that has its name in `dir` is about to move.
+/// Marks `moved`, whose entry is in `dir`, as being moved by `txn`.
 pub(crate) fn mark(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, moved: InodeId, txn: TxnId) {
     tx.put(tx.keys.moving(fs, dir, moved), &txn);
 }
 
-/// The end of [`mark`]. The directory may be back by now, and marked by another.
+/// Removes the [`mark`] if it is still `txn`'s: the directory may have moved back and been marked by another
+/// transaction.
 pub(crate) fn unmark(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, moved: InodeId, txn: TxnId) -> Result<(), Fault> {
     if mover(tx, fs, dir, moved)? == Some(txn) {
         tx.delete(tx.keys.moving(fs, dir, moved));
@@ -37,12 +39,12 @@ fn mover(tx: &Tx<'_>, fs: FsId, dir: InodeId, moved: InodeId) -> Result<Option<T
     tx.get("move", &tx.keys.moving(fs, dir, moved))
 }
 
-/// What a directory is in, or is a part of; nothing for the root.
+/// A directory's parent, or a partition's directory; `None` for the root.
 fn up(dir: &Inode) -> Option<InodeId> {
     Some(if dir.is_part() { dir.home() } else { dir.parent }).filter(|up| *up != dir.attr.ino)
 }
 
-/// A directory all of whose marks are in this shard.
+/// Loads a directory if it is on this shard and not split, so that all marks on its children are here.
 fn whole_here(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Option<Inode>, Fault> {
     let found = if ino.shard() == tx.me { tx.inode(fs, ino)? } else { None };
     Ok(found.filter(|dir| dir.split().is_none()))
@@ -81,7 +83,7 @@ pub(crate) fn above(
     Ok(MetaReply::Above { path, parts })
 }
 
-/// A directory of this shard and those above it, as far as this shard knows that none of them moves.
+/// A directory of this shard and its ancestors, as far up as this shard knows that none of them is moving.
 fn at_rest(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Vec<InodeId>, Fault> {
     let (mut at, mut path) = (dir::need_inode(tx, fs, ino)?, vec![ino]);
     while let Some(parent) = up(&at).filter(|_| path.len() < LEVELS)
@@ -94,13 +96,14 @@ fn at_rest(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Vec<InodeId>, Fault> {
     Ok(path)
 }
 
-/// Whether this shard alone can tell that one of its directories may go from one of its directories into another: it knows the way from both up to
-/// one that they are both below, and nothing on these ways moves. An error where it may not.
+/// Whether this shard alone can tell that `moved` may move from `from` to `into`, all three being on this shard. That
+/// is so if it stores both paths up to a common ancestor and nothing on them is moving. Fails if the move would create
+/// a cycle.
 pub(crate) fn moves_here(tx: &Tx<'_>, fs: FsId, moved: InodeId, from: InodeId, into: InodeId) -> Result<bool, Fault> {
     let (old, new) = (at_rest(tx, fs, moved)?, at_rest(tx, fs, into)?);
     if new.contains(&moved) {
         return Err(Errno::Invalid.into());
     }
-    // Ways that meet go on together.
+    // Paths that meet end at the same directory.
     Ok(old.get(1) == Some(&from) && old.last() == new.last())
 }

@@ -1,4 +1,5 @@
-//! One entry's view of the store: reads see the entry's own writes, and nothing is written until it is whole.
+//! One log entry's view of the store. Reads see the entry's own writes, which are buffered and stored as one atomic
+//! batch.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -17,15 +18,16 @@ use crate::record::{Counters, Inode, Record, StripeRecord, decode, encode};
 use crate::split::SPLIT_WINDOW;
 use crate::store::Store;
 
-/// From so many rows on, reading all that the store has from the first to the last may take less than looking for each.
+/// From this many rows on, one scan from the first to the last may be cheaper than a lookup for each.
 pub(crate) const MANY: usize = 16;
-/// It does where there are no more than so many times as many: going on to the next row takes a tenth of looking for one.
+/// The scan is cheaper if it covers at most this many rows per wanted row: stepping to the next row costs 1/10 of a
+/// lookup.
 pub(crate) const NEIGHBOURS: usize = 8;
 
-/// What the store has of a row, or is to have: none where there is none.
+/// A row's encoded value; `None` if it does not exist.
 type Stored = Option<Vec<u8>>;
 
-/// A row that is to be written. What changes time and again while an entry is carried out is encoded once, when all is done.
+/// A buffered write. Rows that one entry changes repeatedly stay decoded, and are encoded once at the end.
 #[derive(Clone, Debug)]
 pub(crate) enum Row {
     Bytes(Vec<u8>),
@@ -48,7 +50,7 @@ impl Row {
         if let Self::Bytes(bytes) = self { bytes } else { self.bytes() }
     }
 
-    /// The record of an inode, where this is its row.
+    /// Decodes this row as an inode record.
     pub fn inode(&self) -> Result<Arc<Inode>, ShardError> {
         match self {
             Self::Inode(inode) => Ok(inode.clone()),
@@ -57,64 +59,64 @@ impl Row {
     }
 }
 
-/// None where the key is deleted.
+/// `None` if the key is deleted.
 type Written = Option<Row>;
 pub(crate) type Writes = BTreeMap<Key, Written>;
 
-/// All that the store has in a range.
+/// All stored rows of a prefetched range.
 struct Known {
     range: Range,
     rows: BTreeMap<Key, Vec<u8>>,
 }
 
-/// See the module.
+/// The buffered writes, read caches and context for applying one log entry or serving one read.
 pub(crate) struct Tx<'a> {
     kv: &'a dyn Store,
     pub keys: Keys,
     pub me: ShardId,
     pub shard_count: u16,
-    /// A directory with more names is crowded.
+    /// A directory with more entries needs to be split.
     pub crowded_above: u64,
-    /// Names that move at a time when one is split.
+    /// How many entries move at a time during a split.
     pub split_window: usize,
     pub now: Timestamp,
-    /// Inodes that nobody has open.
+    /// Inodes that are not open in any session.
     pub closed: BTreeSet<InodeId>,
-    /// The number that the next inode is to have, where a client has chosen it.
+    /// The number for the next new inode, if a client has chosen it.
     pub given: Option<InodeId>,
-    /// Whether the session has the inode open for writing.
+    /// Whether the session has the inode open, in the mode that the operation requires.
     pub held: bool,
-    /// Whether a client has done it already, by its log: who asked for it has gone on.
+    /// Whether this replays a client's operation log, so that the application has already seen the operation succeed.
     pub logged: bool,
-    /// Whether these are a client's own rows, which say nothing of stripes, usage and transactions.
+    /// Whether these rows are a client's copy, which has no stripes, usage or transactions.
     pub is_copy: bool,
-    /// Files of other shards that have lost a name here of which their shards have not been told.
+    /// Files of other shards that lost a name here and whose shards have not been notified yet.
     pub let_go: Vec<InodeId>,
-    /// The session whose operation it is, or is part of.
+    /// The originator: the session whose operation this entry is or belongs to.
     pub author: Option<SessionId>,
-    /// The mutation that it is, or whose transaction is driven on.
+    /// The mutation that this entry applies, or whose transaction it advances.
     pub operation: Option<OpId>,
-    /// Directories that steps of that operation may have changed, where it ends here.
+    /// Directories that the operation's steps may have changed. Set if the operation ends with this entry.
     pub beside: Vec<InodeId>,
     /// Stripes whose live bytes changed.
     pub touched: BTreeSet<StripeId>,
     pub effects: Vec<Effect>,
-    /// What was refused for want of budget; outlives the refusal.
+    /// The effect that reports an exceeded budget. It survives the rollback of the refused operation.
     pub wanted: Option<Effect>,
-    /// Inodes that were given names or lost some, also where that was undone.
+    /// Inodes that gained or lost names, including in changes that were rolled back.
     pub named: Vec<(FsId, InodeId)>,
     writes: Writes,
-    /// Rows that are asked for often, as the store has them, where they have been read.
+    /// Cache of the stored values of frequently read and prefetched rows.
     stored: RefCell<HashMap<Key, Stored>>,
-    /// The same of records of inodes, once one was asked for.
+    /// Cache of decoded stored inodes, filled on first access.
     inodes: RefCell<HashMap<Key, Option<Arc<Inode>>>>,
-    /// Ranges that were read as a whole.
+    /// Ranges that were prefetched completely.
     known: Vec<Known>,
-    /// What was to be written before, for everything that was written since: newest last.
+    /// The undo log: for each write, the buffered value that it replaced, newest last.
     undo: Vec<(Key, Option<Written>)>,
 }
 
-/// A point to go back to.
+/// A point to roll back to.
 pub(crate) struct Savepoint {
     undo: usize,
     touched: BTreeSet<StripeId>,
@@ -152,7 +154,7 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// Whether nothing is to be written.
+    /// Whether there are no buffered writes.
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
@@ -161,12 +163,12 @@ impl<'a> Tx<'a> {
         Batch { writes: self.writes.into_iter().map(|(key, row)| (key, row.map(Row::into_bytes))).collect() }
     }
 
-    /// What is to be written, as it is: none where a key is deleted.
+    /// The buffered writes, not encoded. `None` deletes a key.
     pub fn into_rows(self) -> Writes {
         self.writes
     }
 
-    /// Inodes of which anything is going to be written: attributes, names or bytes.
+    /// The inodes whose attributes, entries or data have buffered writes.
     pub fn changed(&self) -> Vec<(FsId, InodeId)> {
         let of_inode = self.writes.keys().filter(|key| matches!(key.get(3), Some(b'D' | b'E' | b'I' | b'K' | b'X')));
         let mut changed: Vec<(FsId, InodeId)> = of_inode.map(|key| (key::fs_of(key), key::ino_of(key))).collect();
@@ -175,7 +177,7 @@ impl<'a> Tx<'a> {
         changed
     }
 
-    /// Those of these inodes that are no directories, or were none before they went.
+    /// Those of `inodes` that are not directories, or were not before they were deleted.
     pub fn files_of(&self, inodes: &[(FsId, InodeId)]) -> Result<Vec<(FsId, InodeId)>, ShardError> {
         let mut files = Vec::new();
         for &(fs, ino) in inodes {
@@ -189,7 +191,7 @@ impl<'a> Tx<'a> {
         Ok(files)
     }
 
-    /// Visits the record of every inode that is going to be written: with -1 as the store has it, and with 1 as it is to be.
+    /// Visits every inode that has a buffered write: its stored record with -1, and its new record with 1.
     pub fn changed_inodes(
         &self,
         mut visit: impl FnMut(FsId, Result<Arc<Inode>, ShardError>, i64) -> Result<(), ShardError>,
@@ -248,7 +250,7 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// What the store has.
+    /// Reads a row from the store, ignoring buffered writes.
     fn stored(&self, key: &[u8]) -> Result<Stored, KvError> {
         if let Some(known) = self.known(key, key) {
             return Ok(known.rows.get(key).cloned());
@@ -264,20 +266,20 @@ impl<'a> Tx<'a> {
         Ok(stored)
     }
 
-    /// An inode's record as the store has it.
+    /// Reads an inode from the store, ignoring buffered writes.
     fn stored_inode(&self, key: &[u8]) -> Result<Option<Arc<Inode>>, ShardError> {
         let read = |bytes: &Vec<u8>| decode("inode", bytes).map(Arc::new);
         if let Some(known) = self.known(key, key) {
             return known.rows.get(key).map(read).transpose();
         }
-        // There it is at hand as it is.
+        // A client's copy keeps its inodes decoded, so they need no cache.
         if self.is_copy {
             return self.kv.inode(key);
         }
         if let Some(known) = self.inodes.borrow().get(key) {
             return Ok(known.clone());
         }
-        // Of those that were read together most are asked for once.
+        // Most prefetched inodes are read only once, so their decoded form is not cached.
         if let Some(known) = self.stored.borrow().get(key) {
             return known.as_ref().map(read).transpose();
         }
@@ -286,7 +288,7 @@ impl<'a> Tx<'a> {
         Ok(inode)
     }
 
-    /// What was read of the store as a whole, and has everything from one key to the other.
+    /// A prefetched range that covers all keys from `from` to `to`.
     fn known(&self, from: &[u8], to: &[u8]) -> Option<&Known> {
         self.known.iter().find(|known| known.range.0.as_slice() <= from && to < known.range.1.as_slice())
     }
@@ -303,8 +305,8 @@ impl<'a> Tx<'a> {
         Ok(rows.last().map(|(key, value)| (key.clone(), value.clone())))
     }
 
-    /// Rows of a range are about to be asked for again and again: reads all that the store has there, unless that is more than `most`. None
-    /// are expected where most are asked for in vain. Says whether it has them.
+    /// Prefetches a range that is about to get many lookups, unless it has more than `most` rows. Returns whether it
+    /// was prefetched. This also helps when the range should be empty and most lookups would miss.
     pub fn expect(&mut self, range: Range, most: usize) -> Result<bool, Fault> {
         let rows = self.kv.scan(&range.0, &range.1, most + 1)?;
         let all = rows.len() <= most;
@@ -314,7 +316,7 @@ impl<'a> Tx<'a> {
         Ok(all)
     }
 
-    /// Inodes are about to be asked for: reads them in one go where they are close together, as those made one after the other are.
+    /// Prefetches inodes with one scan if their numbers are close together, as for inodes created in sequence.
     pub fn expect_inodes(&self, fs: FsId, inodes: &[InodeId]) -> Result<(), Fault> {
         let (Some(first), Some(last)) = (inodes.iter().min(), inodes.iter().max()) else { return Ok(()) };
         if self.is_copy || (last.0 - first.0) >> limits::SHARD_BITS > (inodes.len() * NEIGHBOURS) as u64 {
@@ -372,7 +374,7 @@ impl<'a> Tx<'a> {
         Ok(mine)
     }
 
-    /// The last row of a range of those that this entry has written.
+    /// The last row in a range among those that this entry has written.
     pub fn last_written(&self, (start, end): &Range) -> Option<Pair> {
         let mut written = self.writes.range::<[u8], _>((Bound::Included(&start[..]), Bound::Excluded(&end[..]))).rev();
         written.find_map(|(key, row)| Some((key.clone(), row.as_ref()?.bytes())))
@@ -413,7 +415,7 @@ impl<'a> Tx<'a> {
         Ok(inode.map(Arc::unwrap_or_clone))
     }
 
-    /// Writes a changed inode: its version grows.
+    /// Writes a changed inode and increments its version.
     pub fn put_inode(&mut self, fs: FsId, inode: &mut Inode) {
         inode.attr.version += 1;
         inode.attr.acl = inode.acl.is_some() || inode.default_acl.is_some();
@@ -421,7 +423,7 @@ impl<'a> Tx<'a> {
         self.set_inode(fs, inode);
     }
 
-    /// Writes an inode as it is.
+    /// Writes an inode without updating any of its fields.
     pub fn set_inode(&mut self, fs: FsId, inode: &Inode) {
         self.write(self.keys.inode(fs, inode.attr.ino), Some(Row::Inode(Arc::new(inode.clone()))));
     }
@@ -457,7 +459,7 @@ impl<'a> Tx<'a> {
         self.write(self.keys.stripe(stripe), Some(Row::Stripe(Box::new(record))));
     }
 
-    /// Where it was wrong it stays so until a check finds it.
+    /// Adjusts the filesystem's usage. A corrupt count stays wrong until fsck finds it.
     pub fn add_usage(&mut self, fs: FsId, bytes: i64, inodes: i64, saved_bytes: i64) -> Result<(), Fault> {
         if !self.is_copy && (bytes, inodes, saved_bytes) != (0, 0, 0) {
             let usage = self.usage(fs)?.changed(bytes, inodes, saved_bytes);

@@ -1,8 +1,9 @@
-//! What other shards are asked before a step of a rename: who owns what, and whether directories may get other parents ([`crate::tree`]).
-//! None may become part of itself, and who asks has to be allowed to move it.
+//! The reads that precede a rename step. They check ownership for sticky directories, that the caller may move each
+//! directory, and that no directory becomes its own ancestor ([`crate::tree`]).
 //!
-//! A shard tells as much of the way to the root as it has. Where that leaves the shard, the parent's shards are asked whether the child is marked. Its
-//! move may have ended in between, so at the end each such child is asked for its parent once more.
+//! Each shard returns as much of the path to the root as it stores. Where the path leaves a shard, the parent's shards
+//! are asked whether the child is marked as moving. The child's move may have finished between those two reads, so at
+//! the end each such child's parent is read again.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -11,33 +12,33 @@ use forebay_wire::meta::{DirMove, Look, MetaError, MetaReply, PeerAction, ReadOp
 
 use crate::txn::{Round, peer};
 
-/// What is to be found out.
+/// One pending read.
 #[derive(Clone, Copy, Debug)]
 enum Question {
-    /// Who owns an inode.
+    /// The owner of an inode.
     Owner(InodeId),
     /// Whether a directory may be moved at all.
     Movable(DirMove),
-    /// How the way goes on from `dir`, to which it has come by `child`.
+    /// The path upwards from `dir`, which the walk reached from `child`.
     Way { moved: InodeId, dir: InodeId, child: Option<InodeId> },
-    /// Whether `child` is marked in a part of its parent.
+    /// Whether `child` is marked as moving in a partition of its parent.
     Part { part: InodeId, child: InodeId },
     /// Whether `child` is still in `dir`.
     Still { dir: InodeId, child: InodeId },
 }
 
-/// See the module.
+/// The state of the reads before one round.
 #[derive(Clone, Debug)]
 pub(super) struct Looking {
     txn: TxnId,
     cred: Cred,
-    /// The first is being asked.
+    /// Pending reads; the first is in flight.
     questions: VecDeque<Question>,
-    /// Directories that move, each with those that it would be below.
+    /// Pairs of a moving directory and one of its future ancestors.
     below: BTreeSet<(InodeId, InodeId)>,
 }
 
-/// What the first step of a round says of that.
+/// The checks carried by the first step of a round, if it has any.
 pub(super) fn look_of(round: &mut Round) -> Option<&mut Look> {
     match &mut round.asks.first_mut()?.1 {
         PeerAction::Check(look) => Some(look),
@@ -46,7 +47,7 @@ pub(super) fn look_of(round: &mut Round) -> Option<&mut Look> {
     }
 }
 
-/// A `Check` that is going to be refused takes the place of all steps behind it.
+/// If a round starts with a `Check` that will fail, replaces all later steps with that check, so that they do nothing.
 pub(super) fn refrain_where_refused(round: &mut Round) {
     if let [(_, PeerAction::Check(look)), behind @ ..] = &mut round.asks[..]
         && peer::check(look).is_err()
@@ -56,7 +57,7 @@ pub(super) fn refrain_where_refused(round: &mut Round) {
 }
 
 impl Looking {
-    /// What has to be looked at before a round is asked for.
+    /// The reads needed before `round` is sent; `None` if there are none.
     pub fn before(round: &mut Round) -> Option<Self> {
         let (txn, Look { cred, owns, moves, .. }) = (round.txn, look_of(round)?);
         let first = |of: &DirMove| [Question::Movable(*of), Question::Way { moved: of.ino, dir: of.into, child: None }];
@@ -66,7 +67,7 @@ impl Looking {
         (!questions.is_empty()).then(|| Self { txn, cred: cred.clone(), questions, below })
     }
 
-    /// What to ask of which shard.
+    /// The next read and its target shard.
     pub fn ask(&self) -> (ShardId, ReadOp) {
         let (ino, child) = match self.questions[0] {
             Question::Owner(ino) => return (ino.shard(), ReadOp::GetAttr { ino }),
@@ -78,7 +79,7 @@ impl Looking {
         (ino.shard(), ReadOp::Above { txn: self.txn, ino, child })
     }
 
-    /// Notes in `look` what an answer tells, `Again` where the tree has changed meanwhile; itself while there is more to ask.
+    /// Records a reply in `look`, as `Again` if the tree changed meanwhile. Returns `self` while more reads are needed.
     pub fn answered(mut self, reply: &MetaReply, look: &mut Look) -> Option<Self> {
         let question = self.questions.pop_front()?;
         look.refused = match self.take_in(question, reply, look) {

@@ -1,4 +1,4 @@
-//! Leases that are asked for, and what is given back.
+//! Revocation and release of leases.
 
 use forebay_types::{LeaseMode, SessionId};
 use forebay_wire::lease::Revoke;
@@ -6,33 +6,34 @@ use forebay_wire::lease::Revoke;
 use super::turns::Turns;
 use super::{COOL_DOWN_NS, DISPUTE_NS, Holder, Inode, LeaseTable, Leases, Member, Nanos};
 
-/// Changes that are not to be told of before others have given back their leases.
+/// Changes that must not be revealed until other sessions have released their leases.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Barrier {
     number: u64,
     author: Option<SessionId>,
     inodes: Vec<Inode>,
-    /// Until when what was before may be believed for a moment.
+    /// When the last short TTL on the old state expires.
     moments_until: Nanos,
 }
 
-/// A lease that its session was asked for.
+/// A pending revocation of one lease.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Giving {
-    /// What may be kept.
+    /// The mode that the session may keep.
     keep: Option<LeaseMode>,
-    /// The change that is the reason, or the last one before.
+    /// The number of the change that caused the revocation, or of the last change before it.
     since: u64,
     /// The revocation's number.
     number: u64,
-    /// The number of the one before it, which let it keep the lease as shared; 0 where there was none.
+    /// The number of the earlier revocation that only downgraded the lease to shared; 0 if there was none.
     shared: u64,
-    /// The session has written back, and cannot give up the rest before calls of its own are answered.
+    /// The session has flushed, but cannot release the rest of the lease until its own requests are answered.
     pub is_held_up: bool,
 }
 
 impl Leases {
-    /// Somebody has to give up a lease. One that had to be given in spite of a dispute makes that no longer.
+    /// Records a revocation, and marks the inode as contended if it follows another too soon. Revoking a lease that had
+    /// to be granted during a cool-down does not extend the cool-down.
     pub(super) fn note_revocation(&mut self, now: Nanos) {
         let is_again = self.revoked_at.is_some_and(|at| now < at.max(self.cool_until) + DISPUTE_NS);
         if !is_again {
@@ -47,7 +48,7 @@ impl Leases {
 }
 
 impl Member {
-    /// It is going to be told of a revocation; the number of that.
+    /// Queues a revocation for the session and returns its number.
     fn ask(&mut self, (fs, ino): Inode, mode: LeaseMode, keep: Option<LeaseMode>) -> u64 {
         self.told += 1;
         self.revokes.push_back(Revoke { fs, ino, mode, keep, number: self.told });
@@ -56,12 +57,15 @@ impl Member {
 }
 
 impl LeaseTable {
-    /// The session has given up its lease, or keeps it as shared, because of a revocation or (0) as the inode is gone. Who keeps as shared what he was asked
-    /// for altogether is *held up*: changes may be made, and are told of when he has given up the rest.
+    /// Handles a session's release of a lease, or its downgrade to shared. `number` is the revocation that it responds
+    /// to, or 0 if the inode is gone.
+    ///
+    /// A session that only downgrades after a full revocation is *held up*: changes may be applied, but are not
+    /// revealed until it has released the rest.
     pub fn give(&mut self, session: SessionId, inode: Inode, keep: Option<LeaseMode>, number: u64) {
         let Some(leases) = self.inodes.get_mut(&inode) else { return };
         let Some(holder) = leases.holders.get_mut(&session) else { return };
-        // An answer to an earlier revocation says nothing of a lease that was granted since.
+        // A response to an earlier revocation must not affect a lease granted since.
         let asked = holder.giving.map_or(0, |giving| giving.number);
         match (keep, holder.giving) {
             (Some(LeaseMode::Exclusive), _) => {}
@@ -69,7 +73,7 @@ impl LeaseTable {
             (Some(LeaseMode::Shared), Some(Giving { keep: Some(_), .. })) if number == asked => {
                 *holder = Holder { mode: LeaseMode::Shared, giving: None };
             }
-            // It answers what it was told first, and does not know yet that it is to give up the rest.
+            // The session responds to the earlier downgrade and has not seen the full revocation yet.
             (Some(LeaseMode::Shared), Some(Giving { keep: None, shared, .. })) if number == shared => {
                 holder.mode = LeaseMode::Shared;
             }
@@ -80,8 +84,9 @@ impl LeaseTable {
         }
     }
 
-    /// The session has no room for what it believes of an inode: it is asked for that as if somebody else needed it, but that makes no dispute.
-    /// Also where it has no lease here, as of what it has removed: it stops believing only when it is asked.
+    /// The session wants to evict an inode from its cache. Revokes its lease as usual, but without counting that as
+    /// contention. A revocation is sent even if the session has no lease here, as for an inode it removed, because a
+    /// client drops a cached inode only on revocation.
     pub fn offered(&mut self, session: SessionId, inode: Inode, now: Nanos) {
         if self.holds(inode, session) {
             self.revoke(inode, session, None, now);
@@ -91,8 +96,8 @@ impl LeaseTable {
         }
     }
 
-    /// An entry has changed these inodes; everybody but its author has to give up what they believe. `None` where
-    /// nobody else believes anything.
+    /// Revokes the leases of all sessions except the originator on inodes that an entry changed. Returns the barrier to
+    /// wait for, or `None` if no other session caches them.
     pub fn changed(&mut self, inodes: Vec<Inode>, author: Option<SessionId>, now: Nanos) -> Option<Barrier> {
         self.changes += 1;
         let number = self.changes;
@@ -119,8 +124,9 @@ impl LeaseTable {
         awaited.then_some(Barrier { number, author, inodes: concerned, moments_until })
     }
 
-    /// An entry's answer tells of these inodes, as a refusal does: others may still believe what was before earlier changes, and its author waits
-    /// for them as a reader would. `None` where nobody does.
+    /// Returns a barrier for a reply that reveals the state of these inodes without changing them, such as an error.
+    /// Like a reader, the originator must wait for sessions that still cache the state before earlier changes. Returns
+    /// `None` if there are none.
     #[must_use]
     pub fn looked_at(&self, inodes: Vec<Inode>, author: Option<SessionId>, now: Nanos) -> Option<Barrier> {
         let moments_until = inodes.iter().filter_map(|inode| self.outlived.get(inode)).max().copied().unwrap_or(0);
@@ -128,7 +134,7 @@ impl LeaseTable {
         (!self.settled(&barrier, now)).then_some(barrier)
     }
 
-    /// Whether nobody believes any more what was before the changes.
+    /// Whether no session except the originator still caches the state before the barrier's changes.
     #[must_use]
     pub fn settled(&self, barrier: &Barrier, now: Nanos) -> bool {
         let before = |(session, holder): (&SessionId, &Holder)| {
@@ -142,7 +148,7 @@ impl LeaseTable {
             })
     }
 
-    /// Asks a session for a lease, unless it has been asked for as much already.
+    /// Revokes a session's lease down to `keep`, unless a pending revocation already goes that far.
     pub(super) fn revoke(&mut self, inode: Inode, session: SessionId, keep: Option<LeaseMode>, now: Nanos) {
         let changes = self.changes;
         let Some(leases) = self.inodes.get(&inode) else { return };
@@ -159,12 +165,12 @@ impl LeaseTable {
         }
     }
 
-    /// Asks a session that begins anew for what it was asked for before.
+    /// Queues a pending revocation again for a session that has re-registered.
     pub(super) fn ask_again(&mut self, inode: Inode, session: SessionId, giving: Giving) {
         self.ask(inode, session, giving.keep, (giving.since, 0));
     }
 
-    /// Asks a session for a lease that it has.
+    /// Queues a revocation of a lease that the session holds.
     fn ask(&mut self, inode: Inode, session: SessionId, keep: Option<LeaseMode>, (since, shared): (u64, u64)) {
         let Some(holder) = self.inodes.get_mut(&inode).and_then(|leases| leases.holders.get_mut(&session)) else {
             return;

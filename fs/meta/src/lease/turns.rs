@@ -1,7 +1,7 @@
-//! Directories that a few sessions work in at the same time: each has it to itself in turn.
+//! Time slices for directories that a few sessions work in concurrently: each holds the delegation in turn.
 //!
-//! Handing a directory over takes as long as a few changes at the shard do, and a session that has it to itself does hundreds in that
-//! time. So what sessions take from each other is not in dispute while enough is done in between.
+//! A handover takes as long as a few changes on the shard, while a session with the delegation makes hundreds in that
+//! time. Handovers therefore do not count as contention as long as enough changes are made between them.
 
 use std::collections::BTreeSet;
 
@@ -9,24 +9,24 @@ use forebay_types::SessionId;
 
 use super::{Inode, LeaseTable};
 
-/// So many names have to be changed by who has a directory to itself for its handing over to be worth it.
+/// The number of entries that the holder must change to make one handover worthwhile.
 const PRICE: u32 = 16;
-/// What was done before pays for so many times at most; and so many times are for nothing, to find out.
+/// The most handovers that earlier work can pay for. This many are also free at the start, as a trial.
 const MOST_TIMES: u32 = 4;
-/// Sessions that take turns, at most: with more of them each waits longer than it would for the shard.
+/// The most sessions that take time slices. With more, each would wait longer than the shard takes to serve it.
 const MOST_SESSIONS: usize = 4;
 
-/// See the module.
+/// The handover credit of one directory.
 #[derive(Default, Debug)]
 pub(super) struct Turns {
-    /// Names that were changed and have not paid for anything.
+    /// Changed entries that have not yet paid for a handover.
     names: u32,
-    /// Who has taken it from others.
+    /// The sessions that have taken the delegation from another session.
     sessions: BTreeSet<SessionId>,
 }
 
 impl Turns {
-    /// A session wants the directory, and somebody else has to give it up.
+    /// Records that a session wants the directory while another one holds a lease on it.
     pub(super) fn wants(&mut self, session: SessionId) {
         if self.sessions.is_empty() {
             self.names = PRICE * MOST_TIMES;
@@ -36,7 +36,7 @@ impl Turns {
         }
     }
 
-    /// Somebody has to give the directory up again: whether that is worth it.
+    /// Pays for another handover from the credit. Returns false if the handover is not worthwhile.
     pub(super) fn pay(&mut self) -> bool {
         let is_worth_it = self.names >= PRICE && (1..=MOST_SESSIONS).contains(&self.sessions.len());
         if is_worth_it {
@@ -47,19 +47,20 @@ impl Turns {
 }
 
 impl LeaseTable {
-    /// While it is the same, names come to directories and go from them one by one, and each new one gets a later place than all before: who
-    /// knows what a directory had needs to be told only of what is new.
+    /// A number that stays the same as long as directory entries are only added and removed one at a time, each new one
+    /// with a higher cookie than all before. Within an era, a client that knows a directory's earlier entries needs
+    /// only the additions.
     #[must_use]
     pub fn era(&self) -> u64 {
         self.era
     }
 
-    /// Names may have changed in another way.
+    /// Starts a new era, because entries may have changed in some other way.
     pub fn end_era(&mut self) {
         self.era += 1;
     }
 
-    /// Who has a directory to itself has changed so many names in it.
+    /// Credits a directory with `names` entries changed under its delegation.
     pub fn note_work(&mut self, dir: Inode, names: u32) {
         let Some(leases) = self.inodes.get_mut(&dir) else { return };
         leases.turns.names = leases.turns.names.saturating_add(names).min(PRICE * MOST_TIMES);

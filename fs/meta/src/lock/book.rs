@@ -1,14 +1,15 @@
-//! Locks of a shard's files with the sessions whose programs have them.
+//! A shard's file locks together with the sessions that hold them.
 //!
-//! Calls are numbered by their session. What a call came to is kept until the session has the answer, so a repeated one
-//! changes nothing, however late it comes: an old attempt at a lock does not take it after it was given back.
+//! Sessions number their calls. Each result is kept until the session acknowledges it, so a duplicate changes nothing
+//! however late it arrives. For example, an old lock request cannot reacquire a lock after its release.
 //!
-//! A session that has been silent for longer than its leases are good keeps its locks until somebody else wants one
-//! that is in the way: then they are *displaced*, and its next introduction is told that they are lost. A session that
-//! introduces itself has the locks that it names and that are not in anybody's way; a leader that is new knows no
-//! others. One that it has waited for in vain has lost those that were in the way of what others have had since, though they
-//! have given that back. Nothing is taken from a session, or given while one is missing, before the log says so, for the leader
-//! after this one ([`Displacements`]).
+//! A session that is silent for longer than the lease time keeps its locks until another session wants a conflicting
+//! one. Those locks are then *displaced*, and the reply to its next registration reports them as lost.
+//!
+//! A registering session gets the locks that it reports, unless they conflict; a new leader knows of no others. A
+//! session that registers after the leader stopped waiting for it also loses locks that conflict with any granted
+//! meanwhile, even if those have been released. No lock is taken from a session, or granted while a session is missing,
+//! until the log records that for later leaders ([`Displacements`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,16 +25,16 @@ use crate::lease::Inode;
 /// Nanoseconds of a monotonic clock.
 type Nanos = u64;
 
-/// Who waits and has not asked again for so long has lost its place.
+/// A waiter that has not polled for this long loses its place in the queue.
 const SILENT_NS: Nanos = limits::LEASE_MS * 1_000_000;
-/// Most answers kept for one session.
+/// The maximum number of replies kept per session.
 const MOST_ANSWERS: usize = 1 << 16;
-/// Most locks of a file that are told apart among those given while somebody is missing.
+/// The maximum number of locks per file remembered individually among those granted while a session is missing.
 const MOST_GIVEN: usize = 64;
-/// The log is asked again after so long to take up what [`LockBook::expire`] needs.
+/// How long [`LockBook::expire`] waits before it requests the log entry that it needs again.
 const RECORD_AGAIN_NS: Nanos = 1_000_000_000;
 
-/// Who calls.
+/// The sender and id of a lock call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LockCaller {
     /// The filesystem.
@@ -42,69 +43,69 @@ pub struct LockCaller {
     pub session: SessionId,
     /// The call's number.
     pub op: u64,
-    /// No call of the session with a number below this is waited for any more.
+    /// The session no longer waits for any call with a lower number.
     pub answered_below: u64,
 }
 
-/// What became of a call.
+/// The result of a lock call.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LockOutcome {
-    /// Its answer.
+    /// The reply.
     pub reply: LockReply,
-    /// Who waits no longer, but has the lock.
+    /// Waiters that were granted their locks.
     pub gone_on: Vec<WaitId>,
-    /// Sessions that have lost locks: they must introduce themselves anew.
+    /// Sessions that lost locks and must register again.
     pub displaced: Vec<SessionId>,
-    /// To be put into the log, and the call to be made again when it is [applied](LockBook::applied). It has done nothing.
+    /// If set, the call did nothing: log this input and repeat the call once it is [applied](LockBook::applied).
     pub first: Option<Input>,
-    /// To be put into the log; nobody waits for it.
+    /// An input to log in the background.
     pub then: Option<Input>,
 }
 
-/// What an introduction came to.
+/// The effect of a registration on locks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LocksIntroduced {
     /// Locks that the session has lost.
     pub lost: Vec<(InodeId, FileLock)>,
-    /// Who waits no longer, but has the lock.
+    /// Waiters that were granted their locks.
     pub gone_on: Vec<WaitId>,
 }
 
-/// What has become of silent sessions.
+/// The result of expiring silent sessions and waiters.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LocksExpired {
-    /// Who waits no longer, but has the lock.
+    /// Waiters that were granted their locks.
     pub gone_on: Vec<WaitId>,
-    /// Sessions that have lost locks: they must introduce themselves anew.
+    /// Sessions that lost locks and must register again.
     pub displaced: Vec<SessionId>,
-    /// To be put into the log; more is done when it is [applied](LockBook::applied).
+    /// An input to log. Expiry continues once it is [applied](LockBook::applied).
     pub first: Option<Input>,
 }
 
-/// See the module.
+/// The lock table plus each session's stored replies, waits and lost locks.
 #[derive(Clone, Default, Debug)]
 pub struct LockBook {
     table: LockTable,
     members: BTreeMap<SessionId, Member>,
-    /// Sessions that may have locks of an earlier leader and are not known to have said so to this one.
+    /// Sessions that may hold an earlier leader's locks and have not confirmed a registration with this one.
     missing: BTreeSet<SessionId>,
-    /// Locks that were given while there are any.
+    /// Locks granted while any session is missing.
     given: BTreeMap<Inode, Vec<FileLock>>,
     displacements: Displacements,
-    /// Until when [`Self::expire`] does not ask for a record again.
+    /// Until this time, [`Self::expire`] does not request another log entry.
     recording_until: Nanos,
 }
 
 #[derive(Clone, Default, Debug)]
 struct Member {
-    /// What its calls came to, by their numbers.
+    /// The replies to its calls, by call number.
     answers: BTreeMap<u64, LockReply>,
     answered_below: u64,
-    /// By the names it has given them; also those that have ended well and that it has not been told of.
+    /// Its waits by id, including granted ones that it has not been notified of.
     waits: BTreeMap<u64, Wait>,
-    /// Locks that it has lost and may not have been told of.
+    /// Locks that it has lost and may not know about.
     displaced: Vec<(Inode, FileLock)>,
-    /// It is silent, and nobody who waited then waits for it any more.
+    /// It is silent, and its locks that blocked waiters at that time have been taken away.
     passed_by: bool,
 }
 
@@ -116,7 +117,7 @@ struct Wait {
 }
 
 impl LockOutcome {
-    /// Nothing but an answer.
+    /// An outcome with only a reply.
     #[must_use]
     pub fn only(reply: LockReply) -> Self {
         Self { reply, gone_on: Vec::new(), displaced: Vec::new(), first: None, then: None }
@@ -124,8 +125,8 @@ impl LockOutcome {
 }
 
 impl LockBook {
-    /// The book of a leader that is new. `sessions` may have locks of those before it; of `displaced`
-    /// ([`Shard::displaced`](crate::Shard::displaced)) it is not known which.
+    /// Creates the state for a new leader. `sessions` may hold locks from earlier leaders. For those in `displaced`
+    /// ([`Shard::displaced`](crate::Shard::displaced)), it is unknown which locks they still hold.
     #[must_use]
     pub fn new(
         sessions: impl IntoIterator<Item = SessionId>,
@@ -135,20 +136,20 @@ impl LockBook {
         Self { missing: sessions.into_iter().collect(), displacements, ..Self::default() }
     }
 
-    /// An entry was applied to the shard.
+    /// Takes note of an applied entry.
     pub fn applied(&mut self, input: &Input) {
         if let Input::Displace { sessions, number } = input {
             self.displacements.recorded(sessions, *number);
         }
     }
 
-    /// Whether the log says of all of some sessions that they may have lost locks.
+    /// Whether the log marks all these sessions as possibly having lost locks.
     #[must_use]
     pub fn is_on_record(&self, sessions: &[SessionId]) -> bool {
         sessions.iter().all(|session| self.displacements.is_on_record(*session))
     }
 
-    /// Notes what is held of a file now, for those who come too late to have it as well.
+    /// Remembers the locks now held on a file, so that missing sessions cannot reclaim conflicting ones later.
     fn note_given(&mut self, inode: Inode) {
         if self.missing.is_empty() {
             return;
@@ -160,7 +161,7 @@ impl LockBook {
             }
         }
         if given.len() > MOST_GIVEN {
-            // As if all of it had been given, to nobody who could come late.
+            // Too many to track: treat the whole file as locked, by a session id that never registers.
             let (session, owner, handle, first, last) = (SessionId(0), 0, 0, 0, u64::MAX);
             let whole =
                 |kind| FileLock { session, kind, owner, handle, first, last, mode: LockMode::Exclusive, pid: 0 };
@@ -168,7 +169,7 @@ impl LockBook {
         }
     }
 
-    /// A session has come, or does not come any more.
+    /// Stops waiting for a session that has registered or ended.
     fn found(&mut self, session: SessionId) {
         self.missing.remove(&session);
         if self.missing.is_empty() {
@@ -176,8 +177,8 @@ impl LockBook {
         }
     }
 
-    /// Carries a call out; the same again for one that waits is harmless. `is_silent`: whether a session has not been
-    /// heard of for longer than its leases are good.
+    /// Executes a call. Repeating a call that is waiting is harmless. `is_silent` says whether a session has been
+    /// silent for longer than the lease time.
     pub fn call(
         &mut self,
         by: &LockCaller,
@@ -206,7 +207,7 @@ impl LockBook {
     ) -> LockOutcome {
         let member = self.members.entry(by.session).or_default();
         if by.op < member.answered_below {
-            // Nobody waits for the answer.
+            // The session no longer waits for this reply.
             return LockOutcome::only(LockReply::Error(MetaError::Busy));
         }
         if by.answered_below > member.answered_below {
@@ -240,7 +241,7 @@ impl LockBook {
         outcome
     }
 
-    /// Sessions that have to be on record before a call is carried out.
+    /// The sessions that must be marked in the log before a call is executed.
     fn unrecorded(
         &self,
         by: &LockCaller,
@@ -265,7 +266,7 @@ impl LockBook {
         let own = |lock: &FileLock| FileLock { session: by.session, ..*lock };
         let mut displaced = Vec::new();
         let (reply, mut gone_on) = match *call {
-            // It changes nothing.
+            // A test changes nothing.
             LockCall::Test { .. } => (LockReply::Done, Vec::new()),
             LockCall::Try { ino, ref lock } => {
                 let (inode, lock) = ((by.fs, ino), own(lock));
@@ -301,7 +302,7 @@ impl LockBook {
         LockOutcome { displaced, gone_on, ..LockOutcome::only(reply) }
     }
 
-    /// Begins to wait, or goes on.
+    /// Starts a wait, or handles a poll for an existing one.
     fn wait(&mut self, id: WaitId, lock: FileLock, begun: Wait, overtakes: bool) -> (LockReply, Vec<WaitId>) {
         let Some(waits) = self.members.get_mut(&id.0).map(|member| &mut member.waits) else {
             return (LockReply::Error(MetaError::Busy), Vec::new());
@@ -315,8 +316,8 @@ impl LockBook {
             waits.remove(&id.1);
             return (LockReply::Held, gone_on);
         }
-        // One that was let go on has the lock already, unless its owner has given it back since: then it was asked for
-        // after that.
+        // A granted waiter already holds the lock, so locking again is harmless. If its owner has released the lock
+        // since, this counts as a new request.
         waits.remove(&id.1);
         match self.table.lock(begun.inode, id, lock, overtakes) {
             Ok(Asked::Held(gone_on)) => (LockReply::Held, gone_on),
@@ -325,7 +326,7 @@ impl LockBook {
                 (LockReply::Waits, gone_on)
             }
             Err(refusal) => {
-                // Whoever wants to wait for another `flock` has given up its own.
+                // Converting a `flock` releases the old lock even if the wait is refused.
                 let flock = lock.kind == LockKind::Flock;
                 let gone_on = if flock { self.table.unlock(begun.inode, &lock.span()) } else { Vec::new() };
                 (LockReply::Refused(refusal), gone_on)
@@ -333,7 +334,7 @@ impl LockBook {
         }
     }
 
-    /// Nobody wants a lock any more.
+    /// Cancels a lock request, whether it is queued, granted or has not arrived yet.
     fn withdraw(
         &mut self,
         inode: Inode,
@@ -348,18 +349,19 @@ impl LockBook {
             return (LockReply::Done, self.table.withdraw(inode, (lock.session, wait)));
         }
         if wait_of.is_none() && asked >= member.answered_below {
-            // One that has not come yet will come to nothing; but who wants to wait for another `flock` has given up its own.
+            // A request that was answered without a grant needs no undo. One that has not arrived falls through: it
+            // must have no effect later, and a `flock` conversion must still release the old lock.
             if member.answers.get(&asked).is_some_and(|reply| *reply != LockReply::Held) {
                 return (LockReply::Done, Vec::new());
             }
         }
-        // It was had, or may have been, and nobody has heard of it.
+        // The lock was or may have been granted without the client knowing: restore the earlier locks.
         member.answers.insert(asked, LockReply::Done);
         let (whole, gone_on) = self.table.restore(inode, &lock.span(), before);
         (if whole { LockReply::Done } else { LockReply::Refused(LockRefusal::Conflict) }, gone_on)
     }
 
-    /// Those who go on have not been told yet.
+    /// Marks unblocked waits as granted until their sessions poll, and drops unknown ones from `gone_on`.
     fn note_granted(&mut self, gone_on: &mut Vec<WaitId>) {
         gone_on.retain(|(session, wait)| {
             let waits = self.members.get_mut(session).map(|member| &mut member.waits);
@@ -367,7 +369,7 @@ impl LockBook {
         });
     }
 
-    /// Takes away what silent sessions hold that is in the way of a lock; those sessions.
+    /// Takes away silent sessions' locks that conflict with `lock`, and returns those sessions.
     fn displace(&mut self, inode: Inode, lock: &FileLock, is_silent: &dyn Fn(SessionId) -> bool) -> Vec<SessionId> {
         let goes = |held: &FileLock| held.session != lock.session && is_silent(held.session);
         if !self.table.in_the_way(inode, *lock).any(goes) {
@@ -386,8 +388,8 @@ impl LockBook {
         sessions.into_iter().collect()
     }
 
-    /// A session uses the number that its last introduction was answered with, so it knows which locks it has. What is to be put into
-    /// the log; nobody waits for it.
+    /// Records that a session used the number from its last registration, and so knows which locks it holds. Returns an
+    /// input to log in the background, if any.
     pub fn hears(&mut self, session: SessionId) -> Option<Input> {
         if let Some(member) = self.members.get_mut(&session) {
             member.displaced.clear();
@@ -396,8 +398,9 @@ impl LockBook {
         self.displacements.heard(session)
     }
 
-    /// A session begins anew: these are its locks, but those that it has lost, and it waits for none. It may have said so long ago, and
-    /// have others by now: only when it [hears](Self::hears) is it known to have spoken.
+    /// Registers a session: replaces its locks with `locks`, except those it has lost, and cancels its waits. The
+    /// request may be stale and the session may hold other locks by now, so it counts as missing until it [uses its
+    /// number](Self::hears).
     pub fn introduce(&mut self, fs: FsId, session: SessionId, locks: &[(InodeId, FileLock)]) -> LocksIntroduced {
         let member = self.members.entry(session).or_default();
         let before = std::mem::take(member);
@@ -410,7 +413,7 @@ impl LockBook {
         for (ino, lock) in locks.iter().filter(|(_, lock)| lock.first <= lock.last) {
             let (inode, lock) = ((fs, *ino), FileLock { session, ..*lock });
             let gone = |(of, gone): &(Inode, FileLock)| *of == inode && gone.same_owner(&lock) && gone.overlaps(&lock);
-            // This leader has never heard of it, and has given others what was in its way.
+            // The session is late, and this leader has granted a conflicting lock to another session meanwhile.
             let given = self.given.get(&inode).into_iter().flatten();
             let taken = late && given.into_iter().any(|given| given.session != session && given.conflicts(&lock));
             if unheard || taken || before.displaced.iter().any(gone) {
@@ -426,13 +429,13 @@ impl LockBook {
             gone_on.extend(others);
         }
         self.note_granted(&mut gone_on);
-        // The answer may never come there, and others may have given back what is in the way before it asks again.
+        // Remember the losses: the reply may be lost, and the conflicting locks may be released before the retry.
         let displaced = lost.iter().map(|(ino, lock)| ((fs, *ino), *lock)).collect();
         self.members.entry(session).or_default().displaced = displaced;
         LocksIntroduced { lost, gone_on }
     }
 
-    /// A session has ended. Returns who goes on now.
+    /// Releases all locks and waits of a session that has ended. Returns the unblocked waiters.
     pub fn end_session(&mut self, session: SessionId) -> Vec<WaitId> {
         self.members.remove(&session);
         self.displacements.ended(session);
@@ -447,7 +450,7 @@ impl LockBook {
         gone_on
     }
 
-    /// Nobody waits for a silent session, and who does not ask any more waits no longer.
+    /// Takes away silent sessions' locks that block waiters, and cancels waits that are no longer polled.
     pub fn expire(&mut self, now: Nanos, is_silent: &dyn Fn(SessionId) -> bool) -> LocksExpired {
         let (mut gone_on, mut displaced) = (Vec::new(), Vec::new());
         let (mut newly_silent, mut changed) = (Vec::new(), Vec::new());
@@ -457,7 +460,7 @@ impl LockBook {
                 newly_silent.push(*session);
             }
             member.passed_by = silent;
-            // What one was given that has not heard of it stays: it withdraws or asks again, or introduces itself.
+            // Keep granted waits: the session will still cancel, poll or register again.
             let late = |wait: &Wait| !wait.granted && (silent || now >= wait.heard + SILENT_NS);
             for (name, wait) in member.waits.extract_if(.., |_, wait| late(wait)) {
                 gone_on.extend(self.table.withdraw(wait.inode, (*session, name)));
@@ -484,7 +487,7 @@ impl LockBook {
             }
         }
         self.note_granted(&mut gone_on);
-        // It is not passed by yet.
+        // Their locks have not been taken yet, so look at these sessions again next time.
         for session in &unrecorded {
             self.members.entry(*session).or_default().passed_by = false;
         }
@@ -496,14 +499,14 @@ impl LockBook {
         LocksExpired { gone_on, displaced, first }
     }
 
-    /// Whether nobody holds a lock or waits for one.
+    /// Whether no lock is held or waited for.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.table.is_empty()
     }
 }
 
-/// Whether the locks that a call names are of bytes.
+/// Whether the byte range of a call is not empty.
 fn is_sound(call: &LockCall) -> bool {
     match call {
         LockCall::Test { lock, .. }

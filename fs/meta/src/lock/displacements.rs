@@ -1,10 +1,10 @@
-//! Which sessions may have lost locks without knowing it, as the shard's log says.
+//! Tracks which sessions the shard's log marks as possibly having lost locks without knowing it.
 //!
-//! A leader has its locks in memory; the next one has them from what sessions say. Of one that was silent while others took
-//! what it had, and gave that back, the next leader would know nothing. So before anything is taken from a silent session, or given
-//! while one is missing, that is put into the log ([`Input::Displace`]): a leader that finds it there believes nothing that the session
-//! says it has, until the session knows ([`Input::Heard`]). Both carry the number of the displacement, so that what was heard of
-//! an earlier one ends no later one.
+//! Locks live in the leader's memory, and the next leader rebuilds them from what sessions report. It would not know
+//! that another session had taken and released a silent session's lock. So before a leader takes a lock from a silent
+//! session, or grants one while a session is missing, it logs a mark ([`Input::Displace`]). A leader that finds the
+//! mark rejects all of that session's claims until the session acknowledges ([`Input::Heard`]). Both entries carry the
+//! mark's number, so that acknowledging an earlier mark cannot clear a later one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,17 +12,17 @@ use forebay_types::SessionId;
 
 use crate::entry::Input;
 
-/// See the module.
+/// The marked sessions, each with the number of its mark.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Displacements {
     on_record: BTreeMap<SessionId, u64>,
-    /// Those that a leader before has put there and that are not known to have heard of it since.
+    /// Sessions marked by an earlier leader that have not acknowledged the mark.
     unheard: BTreeSet<SessionId>,
     last: u64,
 }
 
 impl Displacements {
-    /// Those that a leader finds when it begins.
+    /// Starts with the marks that a new leader finds in the state.
     pub fn new(found: impl IntoIterator<Item = (SessionId, u64)>) -> Self {
         let on_record: BTreeMap<SessionId, u64> = found.into_iter().collect();
         let unheard = on_record.keys().copied().collect();
@@ -30,12 +30,12 @@ impl Displacements {
         Self { on_record, unheard, last }
     }
 
-    /// Whether something may be taken from a session.
+    /// Whether the session is marked, so that locks may be taken from it.
     pub fn is_on_record(&self, session: SessionId) -> bool {
         self.on_record.contains_key(&session)
     }
 
-    /// What puts sessions on record.
+    /// The input that marks these sessions; `None` if there are none.
     pub fn record(&mut self, sessions: BTreeSet<SessionId>) -> Option<Input> {
         if sessions.is_empty() {
             return None;
@@ -44,23 +44,23 @@ impl Displacements {
         Some(Input::Displace { sessions: sessions.into_iter().collect(), number: self.last })
     }
 
-    /// The log says so now.
+    /// Records a mark that has been applied.
     pub fn recorded(&mut self, sessions: &[SessionId], number: u64) {
         self.on_record.extend(sessions.iter().map(|session| (*session, number)));
     }
 
-    /// Whether a leader before has taken something from a session that does not know it.
+    /// Whether an earlier leader may have taken locks from the session without its knowledge.
     pub fn is_unheard(&self, session: SessionId) -> bool {
         self.unheard.contains(&session)
     }
 
-    /// A session knows which locks it has. What takes it off the record, where it is there.
+    /// Records that a session knows which locks it holds. Returns the input that clears its mark, if it has one.
     pub fn heard(&mut self, session: SessionId) -> Option<Input> {
         self.unheard.remove(&session);
         self.on_record.remove(&session).map(|number| Input::Heard { session, number })
     }
 
-    /// A session has ended.
+    /// Drops the mark of a session that has ended.
     pub fn ended(&mut self, session: SessionId) {
         self.on_record.remove(&session);
         self.unheard.remove(&session);

@@ -1,5 +1,5 @@
-//! Rows in memory that never outlive their process. Inodes are kept as they are: they are looked at, and changed, by every
-//! operation, and nobody but a test needs them encoded.
+//! The in-memory store of a client's copy. Inodes are kept decoded, because every operation reads and changes them and
+//! only tests need them encoded.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,13 +15,14 @@ use crate::record::{Inode, encode};
 use crate::store::Store;
 use crate::tx::{Row, Tx, Writes};
 
-/// Memory that an inode takes at least, with its number.
+/// The minimum memory per inode, including its number.
 pub(super) const INODE_BYTES: usize = size_of::<Inode>() + size_of::<InodeId>();
 
-/// Bytes of a key that are compared as numbers.
+/// How many leading bytes of a key are compared as integers.
 const HEAD_BYTES: usize = 32;
 
-/// A key as it is compared soonest, in the order of keys: its first bytes as numbers, with zeros where it has fewer, the others, its length.
+/// A key in a form that compares quickly and in key order: the zero-padded leading bytes as integers, the remaining
+/// bytes, and the length.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Place((u64, u64, u64, u64), Option<Box<[u8]>>, usize);
 
@@ -41,25 +42,25 @@ impl Place {
     }
 }
 
-/// See the module. All inodes are of one filesystem.
+/// The rows of a client's copy. All inodes belong to one filesystem.
 #[derive(Debug)]
 pub(crate) struct Rows {
     keys: Keys,
     fs: FsId,
     inodes: FxHashMap<InodeId, Arc<Inode>>,
     others: BTreeMap<Place, Vec<u8>>,
-    /// The last of these that was looked for, and what was found: an operation asks for its name three or four times.
+    /// The last lookup in `others` and its result. An operation looks up its name three or four times.
     last: RefCell<Option<(Key, Option<Vec<u8>>)>>,
     bytes: usize,
 }
 
 impl Rows {
-    /// None yet.
+    /// Creates an empty store.
     pub fn new(keys: Keys, fs: FsId) -> Self {
         Self { keys, fs, inodes: FxHashMap::default(), others: BTreeMap::new(), last: RefCell::default(), bytes: 0 }
     }
 
-    /// A view of them, as the operation sees them that is carried out at a time, for a cluster of so many shards.
+    /// A view of the rows for an operation that runs at `now`, in a cluster of `shard_count` shards.
     pub fn view(&self, shard_count: u16, now: Timestamp) -> Tx<'_> {
         let mut tx = Tx::new(self, self.keys, shard_count, now);
         tx.is_copy = true;
@@ -84,7 +85,7 @@ impl Rows {
         }
     }
 
-    /// Sets a row that is of no inode's record, or removes it.
+    /// Sets or removes a row other than an inode record.
     pub fn set(&mut self, key: Key, value: Option<Vec<u8>>) {
         let len = key.len();
         self.last.get_mut().take_if(|(last, _)| *last == key);
@@ -98,7 +99,7 @@ impl Rows {
         self.bytes -= before.map_or(0, |before| len + before.len());
     }
 
-    /// Does what a view wants written.
+    /// Applies a view's buffered writes.
     pub fn write(&mut self, rows: Writes) -> Result<(), ShardError> {
         for (key, row) in rows {
             match row {
@@ -110,24 +111,24 @@ impl Rows {
         Ok(())
     }
 
-    /// Removes rows that are of no inode's record.
+    /// Removes a range of rows other than inode records.
     pub fn remove_range(&mut self, (start, end): &Range) {
         let keys: Vec<Key> =
             self.others.range(Place::of(start)..Place::of(end)).map(|(place, _)| place.key()).collect();
         keys.into_iter().for_each(|key| self.set(key, None));
     }
 
-    /// Bytes kept.
+    /// The size of the rows in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The row of an inode's record.
+    /// An inode as an encoded row.
     fn pair(&self, inode: &Inode) -> Pair {
         (self.keys.inode(self.fs, inode.attr.ino), encode(inode))
     }
 
-    /// Inodes whose rows have keys from one to before another, in no order: looks at all, as nobody but a test asks for ranges of them.
+    /// The inode rows with keys in `start..end`, unordered. Scans all inodes, since only tests ask for ranges of them.
     fn inodes_in(&self, start: &[u8], end: &[u8]) -> impl Iterator<Item = Pair> {
         let (first, after) = self.keys.all(key::INODES);
         let inodes = (start < &after[..] && &first[..] < end).then(|| self.inodes.values());
@@ -167,7 +168,7 @@ impl Store for Rows {
     }
 
     fn visit(&self, start: &[u8], end: &[u8], visit: &mut Visitor<'_>) -> Result<(), KvError> {
-        // Whether the visitor wants to go on is its own affair.
+        // It does not matter here whether the visitor stopped early.
         let _ = self.scan(start, end, usize::MAX)?.iter().all(|(key, value)| visit(key, value));
         Ok(())
     }

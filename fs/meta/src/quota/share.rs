@@ -1,43 +1,42 @@
-//! Sharing a quota out over the shards.
+//! Divides a quota into per-shard budgets.
 //!
-//! The rule that is never broken: what all shards may have together is at most the limit, but for what they had already
-//! when it was set. So a budget is raised only by what is not given out, and what one shard gives back counts from the
-//! moment at which it has done so, which is the next round.
+//! Invariant: the budgets add up to at most the limit, apart from usage that existed when the limit was set. A budget
+//! is therefore raised only from what is not allocated, and budget taken from a shard becomes available only once that
+//! shard has applied the cut, which is in the next round.
 //!
-//! What is free is shared out among all shards, most of it among those whose use grew since the last round, so that one
-//! busy shard gets near the limit in a few rounds and the others can begin without asking. A shard in which somebody
-//! wants more than its budget gets that first. One that wants more than there is at all gets what there is, and is told that
-//! this is the last.
+//! Free quota is divided among all shards, mostly among those whose usage grew since the last round. One busy shard
+//! thus gets near the limit in a few rounds, and the others can start without waiting. A shard with a refused request
+//! gets what that needs first. If it needs more than is left, it gets what is left, marked as the last.
 
 use std::collections::BTreeMap;
 
 use forebay_types::{Limits, ShardId, Space};
 use forebay_wire::meta::{Allowance, Budget, OwnerUsage};
 
-/// How much more a shard that grows counts than one that does not, all growing shards together.
+/// The weight of growing shards, all together, relative to the base share of one shard.
 const GROWING_WEIGHT: u128 = 15;
-/// A budget is changed where it would by at least this part of what is free for each shard.
+/// A budget changes only if the change exceeds the free quota per shard divided by this.
 const WORTH_CHANGING: u64 = 4;
-/// A shard that was told that there is no more is told otherwise when this part of the limit is free again.
+/// A budget stops being marked as the last once more than the limit divided by this is free.
 const ROOM_AGAIN: u64 = 256;
 
-/// A budget to be decided, for [`QuotaChange::Share`](forebay_wire::meta::QuotaChange::Share).
+/// A new budget for one shard, for [`QuotaChange::Share`](forebay_wire::meta::QuotaChange::Share).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Decision {
     /// The shard.
     pub shard: ShardId,
-    /// The number of the decision that it follows.
+    /// The number of the previous decision.
     pub after: u64,
-    /// What it may have; none to take the quota away.
+    /// The shard's budget; `None` removes the quota.
     pub budget: Option<Budget>,
 }
 
-/// One of the two things that are limited, in one shard.
+/// One shard's state for one limited quantity, bytes or inodes.
 #[derive(Clone, Copy)]
 struct Part {
     used: u64,
     grown: u64,
-    /// What it has to have more than now for what somebody wants.
+    /// How much more than `used` a refused request needs.
     need: u64,
     now: Option<Allowance>,
 }
@@ -52,8 +51,8 @@ impl Part {
     }
 }
 
-/// What to tell shards, given what every one of them has of the owner, and had (`before`) the last time. `limits`: those
-/// in force; none where the owner has no quota any more. Every shard must be in `usage`.
+/// Computes new budgets from the owner's current usage in each shard and its usage in the last round (`before`).
+/// `limits` is `None` if the owner no longer has a quota. Every shard must be in `usage`.
 #[must_use]
 pub fn decide(
     limits: Option<Limits>,
@@ -84,7 +83,7 @@ pub fn decide(
     decisions.flatten().collect()
 }
 
-/// The allowance of each part from now on.
+/// The new allowance of each shard.
 fn allot(limit: Option<u64>, parts: &[Part]) -> Vec<Option<Allowance>> {
     let Some(limit) = limit else { return vec![None; parts.len()] };
     let sum = |of: fn(&Part) -> u64| parts.iter().map(of).fold(0, u64::saturating_add);
@@ -98,18 +97,18 @@ fn allot(limit: Option<u64>, parts: &[Part]) -> Vec<Option<Allowance>> {
         let all = parts.len() as u128 * even + GROWING_WEIGHT * grown;
         move |part: &Part| (u128::from(spare) * (even + GROWING_WEIGHT * u128::from(part.grown)) / all) as u64
     };
-    // Where somebody waits, everything that is not needed elsewhere counts.
+    // While a request is waiting, reclaim even small amounts of unused budget.
     let waits = parts.iter().any(|part| part.need > 0);
     let worth = if waits { 0 } else { spare / (parts.len().max(1) as u64 * WORTH_CHANGING) };
     let unused = |part: &Part| if part.need > 0 { 0 } else { part.up_to().saturating_sub(part.used) };
     let all_unused = parts.iter().map(unused).fold(0, u64::saturating_add);
-    // What is given out stays so until its shard has heard of less.
+    // Allocated budget stays allocated until its shard has applied a smaller one.
     let given = parts.iter().map(|part| part.up_to().max(part.used)).fold(0, u64::saturating_add);
     let mut left = limit.saturating_sub(given);
     let allow = |part: &Part| {
         let (now, wish) = (part.up_to(), part.used.saturating_add(met(part)).saturating_add(share(part)));
         let up_to = if wish > now {
-            // What it has beyond its budget is given already.
+            // Usage beyond the budget already counts as allocated.
             let has = now.max(part.used);
             let more = wish.saturating_sub(has).min(left);
             let asked = part.need > 0 || part.now.is_none();
@@ -124,7 +123,7 @@ fn allot(limit: Option<u64>, parts: &[Part]) -> Vec<Option<Allowance>> {
         let was_last = part.now.is_some_and(|now| now.is_last);
         let is_last = match part.need {
             0 => was_last && free <= limit / ROOM_AGAIN,
-            // Not while others have something that can be taken back.
+            // It is not the last while other shards have unused budget to reclaim.
             need => need > free && all_unused == 0,
         };
         Some(Allowance { up_to, is_last })
