@@ -11,7 +11,7 @@ fn lists() -> impl Strategy<Value = Acl> {
     })
 }
 
-/// POSIX.1e 23.1.5 word for word, over entries as a list, with Linux's one exception.
+/// A literal implementation of POSIX.1e 23.1.5, plus Linux's exception for an empty mask.
 fn model(acl: &Acl, mode: u16, (uid, gid): (u32, u32), cred: &Cred, want: u8) -> bool {
     let has = |perm: u8| perm & want == want;
     if cred.uid == uid {
@@ -42,7 +42,7 @@ fn model(acl: &Acl, mode: u16, (uid, gid): (u32, u32), cred: &Cred, want: u8) ->
 
 proptest! {
     #[test]
-    fn access_is_what_the_model_says(
+    fn access_matches_the_posix_model(
         acl in lists(), owner in 1u32..5, group in 1u32..5,
         uid in 1u32..6, gid in 1u32..6, groups in proptest::collection::vec(1u32..6, 0..3), want in 1u16..8,
     ) {
@@ -54,7 +54,7 @@ proptest! {
     }
 
     #[test]
-    fn a_mode_and_its_list_never_differ(acl in lists(), changes in proptest::collection::vec(0u16..0o1000, 1..4)) {
+    fn chmod_keeps_mode_and_acl_equal(acl in lists(), changes in proptest::collection::vec(0u16..0o1000, 1..4)) {
         let mut acl = acl;
         for mode in changes {
             acl.chmod(mode);
@@ -63,7 +63,7 @@ proptest! {
     }
 
     #[test]
-    fn nothing_is_born_with_more_than_it_asked_for_or_the_directory_grants(
+    fn inherited_mode_is_limited_by_request_and_default_acl(
         default in lists(), mode in 0u16..0o10000, umask in 0u16..0o1000,
     ) {
         let mut parent = inode(FileKind::Directory, 0o777, 1, 1);
@@ -84,7 +84,7 @@ proptest! {
 }
 
 #[test]
-fn the_umask_counts_where_no_default_list_does() {
+fn umask_applies_without_a_default_acl() {
     let parent = inode(FileKind::Directory, 0o2777, 1, 70);
     let (member, other) = (Cred { uid: 2, gid: 70, groups: vec![] }, Cred { uid: 2, gid: 2, groups: vec![] });
     let new = NewMode { mode: 0o2777, umask: 0o027 };

@@ -15,7 +15,7 @@ fn bytes(entries: &[(u16, u16, u32)]) -> Vec<u8> {
 const PLAIN: [(u16, u16, u32); 3] = [(OWNER, 7, NOBODY), (GROUP, 5, NOBODY), (OTHER, 4, NOBODY)];
 
 #[test]
-fn what_linux_takes_is_taken_and_nothing_else() {
+fn decode_accepts_exactly_what_linux_accepts() {
     let plain = Acl { owner: 7, group: 5, other: 4, ..Acl::default() };
     assert_eq!(decode(&bytes(&PLAIN)), Ok(Some(plain)));
     assert_eq!(decode(&[]), Ok(None));
@@ -55,12 +55,12 @@ fn lists() -> impl Strategy<Value = Acl> {
 
 proptest! {
     #[test]
-    fn a_list_survives_its_own_encoding(acl in lists()) {
+    fn acl_encoding_round_trips(acl in lists()) {
         prop_assert_eq!(decode(&encode(&acl)), Ok(Some(acl)));
     }
 
     #[test]
-    fn no_bytes_are_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+    fn decode_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
         let _ = decode(&bytes);
     }
 }

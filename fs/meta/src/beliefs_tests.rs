@@ -1,4 +1,4 @@
-//! What is told of a change, and to whom.
+//! Tests of when replies may be sent, and of the invalidations that they carry.
 
 use forebay_types::{Cred, FsId, InodeId, OpId, SessionId, ShardId, Timestamp};
 use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation, PeerAction, PeerStep, TxnId};
@@ -33,7 +33,7 @@ fn answer() -> (Input, OpId) {
 }
 
 #[test]
-fn an_author_hears_of_what_its_operation_has_changed_elsewhere_until_it_says_that_it_has_the_answer() {
+fn cross_shard_invalidations_are_resent_until_acknowledged() {
     let mut beliefs = beliefs();
     let (input, id) = answer();
     let elsewhere = InodeId::new(ShardId(3), 9);
@@ -48,7 +48,7 @@ fn an_author_hears_of_what_its_operation_has_changed_elsewhere_until_it_says_tha
 }
 
 #[test]
-fn an_author_gives_up_a_file_that_a_step_changes_and_keeps_a_directory() {
+fn step_revokes_originators_file_lease_but_not_directory_lease() {
     let mut beliefs = beliefs();
     let (file, dir) = ((FS, ino(5)), (FS, ino(6)));
     for inode in [file, dir] {
@@ -68,9 +68,9 @@ fn an_author_gives_up_a_file_that_a_step_changes_and_keeps_a_directory() {
     assert!(may_tell(&mut beliefs, Told::Step(txn, 0), 0));
 }
 
-/// Found by the simulator: a directory that its client had made by itself was split before the answer delegated it.
+/// A directory created under a delegation must not be split before the reply that delegates it is sent.
 #[test]
-fn what_a_client_made_by_itself_is_its_own_from_when_its_shard_has_it() {
+fn locally_created_inode_is_leased_once_the_log_is_applied() {
     let mut beliefs = beliefs();
     let (made, refused) = (ino(7), ino(8));
     let logged = |ino| LoggedOp {
@@ -92,9 +92,9 @@ fn what_a_client_made_by_itself_is_its_own_from_when_its_shard_has_it() {
     assert!(!beliefs.table.holds((FS, refused), AUTHOR));
 }
 
-/// `mkdir -p` on several nodes: one heard that the directory was there, and then that it was not.
+/// With `mkdir -p` on several nodes, a node must not get `EEXIST` and then fail to find the directory.
 #[test]
-fn nobody_is_refused_a_name_while_it_may_be_believed_to_be_free() {
+fn eexist_waits_for_stale_directory_caches() {
     const MS: u64 = 1_000_000;
     let (mut beliefs, dir) = (beliefs(), (FS, InodeId::ROOT));
     let refuse = |beliefs: &mut Beliefs, sequence, now| {
@@ -109,7 +109,7 @@ fn nobody_is_refused_a_name_while_it_may_be_believed_to_be_free() {
         );
         Told::Mutation(id)
     };
-    // By a lease; the second time brings the directory into dispute.
+    // Cached under a lease. The second revocation makes the directory contended.
     for round in 1..=2 {
         assert!(beliefs.table.share(dir, OTHER, 0).is_some());
         let of_old = refuse(&mut beliefs, 2 * round, 0);
@@ -120,17 +120,17 @@ fn nobody_is_refused_a_name_while_it_may_be_believed_to_be_free() {
         beliefs.table.give(OTHER, dir, None, round);
         assert!(may_tell(&mut beliefs, told, 0));
     }
-    // For a moment, by the very one who is refused.
+    // Cached under a short TTL, by the session that gets the error.
     let end = 500 * MS + beliefs.table.moment(dir, AUTHOR, 500 * MS).expect("it is in dispute");
     beliefs.table.changed(vec![dir], Some(OTHER), 501 * MS);
     let told = refuse(&mut beliefs, 9, 502 * MS);
     assert!(!may_tell(&mut beliefs, told, end - 1) && may_tell(&mut beliefs, told, end));
 }
 
-/// Found by the simulator (seed 13536946734088968045): a change that waited for a lease was answered when its host began to lead again, and had
-/// forgotten who believed what.
+/// A host that regains leadership no longer knows the old term's leases, so it must not answer a change that was
+/// waiting for one (simulator seed 13536946734088968045).
 #[test]
-fn a_change_is_not_told_of_by_a_later_lead() {
+fn held_reply_is_not_sent_in_a_later_term() {
     let told = Told::Mutation(answer().1);
     let mut beliefs = Beliefs::new(LeaseTable::new(7, [AUTHOR, OTHER], 0));
     assert_eq!(beliefs.may_tell(told, 6, 0), Err(MetaError::Busy));

@@ -21,14 +21,14 @@ fn entry() -> Entry {
 }
 
 #[test]
-fn entries_are_encoded_as_they_always_were() {
+fn entry_encoding_is_stable() {
     let hex: String = entry().encode().iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(hex, "0b 10 09 010a 00 00 00 01 02 03 01 04 05 01 06 03 07 01 66".replace(' ', ""));
     assert_eq!(Entry::decode(&entry().encode()), Ok(entry()));
 }
 
 #[test]
-fn an_entry_of_another_version_or_cut_short_is_refused() {
+fn truncated_or_other_version_entry_is_refused() {
     let mut bytes = entry().encode();
     bytes.pop();
     assert!(matches!(Entry::decode(&bytes), Err(ShardError::Corrupt { .. })));
@@ -38,7 +38,7 @@ fn an_entry_of_another_version_or_cut_short_is_refused() {
 }
 
 #[test]
-fn an_entry_with_an_unknown_extension_is_refused_only_if_that_is_required() {
+fn unknown_extension_is_refused_only_if_required() {
     let with = |tag| {
         let mut extensions = Extensions::default();
         extensions.set(tag, Bytes::from_static(b"later"));

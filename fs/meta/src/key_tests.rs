@@ -7,7 +7,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn keys_are_what_they_always_were() {
+fn key_encoding_is_stable() {
     let keys = Keys(Slot::M, ShardId(0x0102));
     let (fs, ino) = (FsId(3), InodeId(0x0405));
     let stripe = StripeId::new(PgId(6), ShardId(0x0102), LifetimeClass::Job, 7);
@@ -53,7 +53,7 @@ fn keys_are_what_they_always_were() {
 }
 
 #[test]
-fn an_owner_is_found_in_its_key() {
+fn owner_is_decoded_from_its_key() {
     let keys = Keys(Slot::M, ShardId(1));
     for owner in [Owner::User(0), Owner::Group(u32::MAX), Owner::Directory(InodeId(u64::MAX))] {
         assert_eq!(owner_of(&keys.owner(FsId(9), owner)), Some(owner));
@@ -70,7 +70,7 @@ fn times_before_1970_sort_before_those_after() {
 }
 
 #[test]
-fn after_is_the_end_of_all_that_begin_so() {
+fn after_bounds_all_keys_with_the_prefix() {
     assert_eq!(after(&[1, 2])[..], [1, 3]);
     assert_eq!(after(&[1, 0xff])[..], [2]);
     assert!(after(&[1, 0xff]).as_slice() > &[1, 0xff, 0xff, 0xff][..]);

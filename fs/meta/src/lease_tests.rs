@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-/// A later one each time.
+/// Returns a higher attempt number on each call.
 fn attempt() -> u64 {
     static LAST: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
     LAST.fetch_add(1, std::sync::atomic::Ordering::Relaxed) + 1
@@ -35,7 +35,7 @@ fn last(table: &LeaseTable, session: SessionId) -> u64 {
 }
 
 #[test]
-fn an_answer_to_an_old_revocation_takes_nothing_that_was_granted_since() {
+fn stale_release_does_not_drop_a_newer_lease() {
     let (mut table, _, _) = two();
     let i = inode(1);
     assert_eq!(table.share(i, B, 0), Some(LeaseMode::Shared));
@@ -47,7 +47,7 @@ fn an_answer_to_an_old_revocation_takes_nothing_that_was_granted_since() {
 }
 
 #[test]
-fn who_wants_no_leases_is_given_none() {
+fn session_without_leases_is_granted_none() {
     let (mut table, _, _) = two();
     let (i, own) = (inode(1), SessionId(3));
     let number = table.introduce_without(own, attempt(), 0).unwrap();
@@ -56,12 +56,12 @@ fn who_wants_no_leases_is_given_none() {
     assert_eq!((table.share(i, own, 0), table.share(i, A, 0)), (None, Some(LeaseMode::Shared)));
     assert_eq!(table.exclusive(inode(2), own, Wish::Must, 0), Exclusive::Refused);
     assert!(!table.made(inode(3), own, 0));
-    // What it changes others still have to give up.
+    // Its changes still revoke other sessions' leases.
     assert!(table.changed(vec![i], Some(own), 0).is_some());
 }
 
 #[test]
-fn a_change_is_told_once_others_have_given_up_what_they_believed() {
+fn change_is_revealed_only_after_leases_are_released() {
     let (mut table, _, b) = two();
     let i = inode(1);
     assert!(table.may_read(i, B, 0));
@@ -70,7 +70,7 @@ fn a_change_is_told_once_others_have_given_up_what_they_believed() {
     let barrier = table.changed(vec![i], Some(A), 0).expect("B believes");
     table.unclaim(i);
     assert!(!table.settled(&barrier, 0));
-    // Nor may a third be told.
+    // A third session may not read the change either.
     assert!(!table.may_read(i, SessionId(3), 0));
     let (told, revokes) = table.revokes(B, b).expect("B is known");
     assert_eq!((told, revokes.len(), revokes[0].keep), (1, 1, None));
@@ -81,9 +81,10 @@ fn a_change_is_told_once_others_have_given_up_what_they_believed() {
     assert_eq!(table.revokes(B, b), Some((1, vec![])));
 }
 
-/// Its kernel forgets no name of a directory while its own `rmdir` of it waits, which waited for the directory not to be delegated.
+/// A client's kernel cannot invalidate a directory's entries while the client's own `rmdir` of it is pending, and that
+/// `rmdir` waits for the delegation to end.
 #[test]
-fn who_is_held_up_in_forgetting_a_directory_does_not_wait_for_himself() {
+fn held_up_release_does_not_deadlock_its_own_session() {
     let (mut table, _, _) = two();
     let dir = inode(1);
     assert_eq!(table.exclusive(dir, A, Wish::IfFree, 0), Exclusive::Granted);
@@ -98,7 +99,7 @@ fn who_is_held_up_in_forgetting_a_directory_does_not_wait_for_himself() {
 }
 
 #[test]
-fn a_reader_makes_the_writer_write_back_and_both_share() {
+fn read_downgrades_an_exclusive_lease_to_shared() {
     let (mut table, a, _) = two();
     let i = inode(1);
     assert_eq!(table.exclusive(i, A, Wish::IfFree, 0), Exclusive::Granted);
@@ -111,7 +112,7 @@ fn a_reader_makes_the_writer_write_back_and_both_share() {
 }
 
 #[test]
-fn a_mutation_of_another_waits_for_the_writer() {
+fn mutation_waits_for_another_sessions_exclusive_lease() {
     let (mut table, _, _) = two();
     let i = inode(1);
     assert_eq!(table.exclusive(i, A, Wish::Gladly, 0), Exclusive::Granted);
@@ -126,7 +127,7 @@ fn a_mutation_of_another_waits_for_the_writer() {
 }
 
 #[test]
-fn a_silent_session_holds_others_up_for_no_longer_than_its_lease() {
+fn silent_session_blocks_others_only_until_expiry() {
     let (mut table, a, _) = two();
     let i = inode(1);
     assert_eq!(table.exclusive(i, A, Wish::IfFree, 0), Exclusive::Granted);
@@ -142,7 +143,7 @@ fn a_silent_session_holds_others_up_for_no_longer_than_its_lease() {
 }
 
 #[test]
-fn a_new_leader_waits_for_those_who_may_have_leases() {
+fn new_leader_waits_for_possible_lease_holders() {
     let mut table = LeaseTable::new(1, [A, B], 0);
     assert!(table.awaits(SECOND));
     let (a, _) = table.introduce(A, attempt(), &[good(1)], SECOND).unwrap();
@@ -150,9 +151,9 @@ fn a_new_leader_waits_for_those_who_may_have_leases() {
     assert!(table.renew(A, a, 0, SECOND) && table.awaits(SECOND));
     assert!(table.hears(B, b) && !table.awaits(SECOND));
     assert_eq!(table.has(inode(1), A), Some(LeaseMode::Exclusive));
-    // Its answer may have been lost: it keeps what it has.
+    // The reply may have been lost, so the session keeps what it holds.
     assert_eq!(table.introduce(A, attempt(), &[good(1), good(3)], SECOND).unwrap().1, [inode(1)]);
-    // Late claims of what others may have got since are not believed.
+    // A late claim is rejected, because another session may have held the lease since.
     table.introduce(B, attempt(), &[good(2)], SECOND);
     assert_eq!(table.has(inode(2), B), None);
     let silent = LeaseTable::new(1, [A], 0);
@@ -160,7 +161,7 @@ fn a_new_leader_waits_for_those_who_may_have_leases() {
 }
 
 #[test]
-fn a_lease_that_ran_out_is_had_again_where_nobody_else_was_at_the_file() {
+fn expired_lease_is_reclaimed_if_the_file_is_unchanged() {
     let late = |unchanged| Claim { good: false, unchanged, ..good(1) };
     let mut table = LeaseTable::new(1, [], 0);
     assert_eq!(table.introduce(A, attempt(), &[late(true)], 0).unwrap().1, [inode(1)]);
@@ -168,7 +169,7 @@ fn a_lease_that_ran_out_is_had_again_where_nobody_else_was_at_the_file() {
     assert_eq!(table.introduce(B, attempt(), &[late(true)], 0).unwrap().1, []);
     let mut table = LeaseTable::new(1, [], 0);
     assert_eq!(table.introduce(A, attempt(), &[late(false)], 0).unwrap().1, []);
-    // Another may have it, and say so yet.
+    // Another session may hold the lease and not have registered yet.
     let mut table = LeaseTable::new(1, [A, B], 0);
     assert_eq!(table.introduce(A, attempt(), &[late(true)], 0), None);
     let (b, kept) = table.introduce(B, attempt(), &[good(1)], 0).unwrap();
@@ -179,7 +180,7 @@ fn a_lease_that_ran_out_is_had_again_where_nobody_else_was_at_the_file() {
 }
 
 #[test]
-fn an_inode_in_dispute_is_not_leased_for_a_while() {
+fn contended_inode_is_not_leased_for_a_while() {
     let (mut table, _, _) = two();
     let i = inode(1);
     for round in 0..2 {
@@ -199,7 +200,7 @@ fn an_inode_in_dispute_is_not_leased_for_a_while() {
 }
 
 #[test]
-fn a_directory_in_dispute_may_be_believed_for_a_part_of_the_time_it_was_left_alone() {
+fn contended_directory_ttl_is_a_fraction_of_its_idle_time() {
     let (mut table, _, _) = two();
     let i = inode(1);
     assert_eq!(table.moment(i, B, 0), None, "it can be leased");
@@ -214,24 +215,24 @@ fn a_directory_in_dispute_may_be_believed_for_a_part_of_the_time_it_was_left_alo
     let now = changed + SECOND / 2;
     assert_eq!((table.share(i, B, now), table.moment(i, B, now)), (None, Some(SECOND / 32)));
     let end = now + SECOND / 32;
-    // Also the author, who may have been told as well, is told when it is over.
+    // The originator waits for the TTL to expire too, since it may hold one itself.
     let barrier = table.changed(vec![i], Some(B), now + 1).expect("somebody believes");
     assert!(!table.settled(&barrier, end - 1) && !table.may_read(i, A, end - 1) && !table.may_read(i, B, end - 1));
     assert_eq!((table.next_end(now), table.moment(i, A, end - 1)), (Some(end), None));
     assert!(table.settled(&barrier, end) && table.may_read(i, A, end));
     assert_eq!((table.next_end(end), table.changed(vec![i], Some(B), end)), (None, None));
-    // It ends with the dispute: after that there are leases again.
+    // TTLs end with the cool-down; after that, leases are granted again.
     let cool = changed + SECOND;
     assert_eq!(table.moment(i, B, cool - SECOND / 500), Some(SECOND / 500));
     assert_eq!((table.moment(i, B, cool), table.share(i, B, cool)), (None, Some(LeaseMode::Shared)));
 }
 
 #[test]
-fn a_directory_that_a_few_take_from_each_other_is_not_in_dispute_while_much_is_done_in_it() {
+fn busy_time_slices_do_not_make_a_directory_contended() {
     let (mut table, _, _) = two();
     let i = inode(1);
     let mut now = 0;
-    // Whether one gets it at last that the other one has.
+    // Whether `session` eventually gets the delegation that `other` holds.
     let mut takes = |table: &mut LeaseTable, session, other, names| {
         now += SECOND / 10;
         table.note_work(i, names);
@@ -247,13 +248,13 @@ fn a_directory_that_a_few_take_from_each_other_is_not_in_dispute_while_much_is_d
     for _ in 0..10 {
         assert!(takes(&mut table, B, A, 20) && takes(&mut table, A, B, 16));
     }
-    // What was left over pays for some.
+    // The remaining credit pays for a few more handovers.
     let more = (0..10).take_while(|_| takes(&mut table, B, A, 1) && takes(&mut table, A, B, 1)).count();
     assert!((1..5).contains(&more), "{more}");
 }
 
 #[test]
-fn too_many_who_take_a_directory_from_each_other_are_in_dispute() {
+fn too_many_time_slicing_sessions_make_a_directory_contended() {
     let (mut table, _, _) = two();
     let i = inode(1);
     let sessions: Vec<SessionId> = (10..17).map(SessionId).collect();
@@ -298,16 +299,16 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..80)
 }
 
-/// A client as the protocol wants it to be.
+/// A model client that follows the protocol.
 #[derive(Default)]
 struct Client {
     number: u64,
     seen: u64,
     good_until: Nanos,
     believes: BTreeMap<Inode, (LeaseMode, u64)>,
-    /// Until when, without a lease.
+    /// Values cached under a short TTL, with its expiry.
     moments: BTreeMap<Inode, (Nanos, u64)>,
-    /// Written behind: how much is to be added to the stored value.
+    /// Buffered writes: the amount to add to the stored value.
     dirty: BTreeMap<Inode, u64>,
 }
 
@@ -318,12 +319,12 @@ struct World {
     term: u64,
     clients: BTreeMap<SessionId, Client>,
     stored: BTreeMap<Inode, u64>,
-    /// What has been answered to somebody: the least that everybody must see.
+    /// The highest value returned to any client. No client may see a lower one.
     told: BTreeMap<Inode, u64>,
     barriers: Vec<(Barrier, Inode, u64)>,
 }
 
-/// A client's share of a lease: less than the server's, for clocks that run apart.
+/// The lease time by the client's clock. It is shorter than the leader's, to allow for clock drift.
 const CLIENT_LEASE: Nanos = limits::LEASE_MS * 900_000;
 
 impl World {
@@ -331,7 +332,7 @@ impl World {
         self.clients.get(&session).is_some_and(|client| self.now < client.good_until)
     }
 
-    /// Makes sure that the client is known; gives up what it has where it was not.
+    /// Registers the client if needed, dropping the leases that it cannot reclaim. Returns false if it must retry.
     fn introduced(&mut self, session: SessionId) -> bool {
         let valid = self.valid(session);
         let client = self.clients.entry(session).or_default();
@@ -437,7 +438,8 @@ impl World {
                 if self.table.may_read(inode, session, self.now) {
                     let value = self.stored.get(&inode).copied().unwrap_or(0);
                     let own = self.clients[&session].dirty.get(&inode).copied().unwrap_or(0);
-                    // Who is about to give up what it believes may be told already: the change has not ended.
+                    // A session whose lease is being revoked may see the new value early; the change is not complete
+                    // yet.
                     if !self.table.is_giving(inode, session) {
                         self.tell(inode, value);
                     }
@@ -485,7 +487,8 @@ impl World {
             Step::Nap(millis) => self.now += millis * 1_000_000,
             Step::Failover => {
                 let sessions: Vec<SessionId> = self.clients.keys().copied().collect();
-                // Whoever waits for an answer asks again; what was to be told is stored, and told once all are heard.
+                // Waiting clients retry. Their changes are stored, and become visible once all sessions have
+                // registered.
                 self.term += 1;
                 let table = LeaseTable::new(self.term, sessions, self.now);
                 self.table = table;
@@ -529,16 +532,16 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 2000, ..ProptestConfig::default() })]
 
-    /// Whatever the order of things, nobody believes less than anybody was told, and nobody writes behind what another
-    /// believes; and when every session polls, or falls silent, nothing is waited for any more.
+    /// In any order of steps, no client caches a value older than one already returned, and no client buffers writes to
+    /// an inode that another caches. Once every session has polled or expired, nothing is left waiting.
     #[test]
-    fn beliefs_are_true_and_every_wait_ends(steps in steps()) {
+    fn caches_are_coherent_and_every_wait_ends(steps in steps()) {
         let mut world = World::default();
         for step in &steps {
             world.step(step);
             world.check();
         }
-        // Whoever has to wait for others to be heard does so for a lease's time at most.
+        // The wait for other sessions to register lasts at most one lease time.
         world.step(&Step::Sleep(limits::LEASE_MS / 1000));
         for _ in 0..3 {
             for session in 1..4 {
@@ -558,9 +561,9 @@ proptest! {
     }
 }
 
-/// Found by the simulator: what a session had given back before was taken for what it had been asked for since, and its log was refused.
+/// Mistaking an old downgrade for the response to a newer revocation would make the shard refuse the session's log.
 #[test]
-fn a_late_word_that_a_lease_is_shared_takes_nothing_of_one_granted_since() {
+fn stale_downgrade_does_not_affect_a_newer_lease() {
     let (mut table, _, _) = two();
     let i = inode(1);
     let exclusive = |table: &mut LeaseTable| assert_eq!(table.exclusive(i, A, Wish::Must, 0), Exclusive::Granted);
@@ -573,7 +576,7 @@ fn a_late_word_that_a_lease_is_shared_takes_nothing_of_one_granted_since() {
     table.give(A, i, Some(LeaseMode::Shared), first);
     assert!(table.writes_behind(i, A));
     table.give(A, i, None, last(&table, A));
-    // One that was asked for twice is shared when the first is answered.
+    // After two revocations, the response to the first downgrades the lease to shared.
     exclusive(&mut table);
     assert!(!table.may_read(i, B, 0));
     let first = last(&table, A);
@@ -582,9 +585,9 @@ fn a_late_word_that_a_lease_is_shared_takes_nothing_of_one_granted_since() {
     assert!(!table.writes_behind(i, A) && table.holds(i, A));
 }
 
-/// The session may never hear the answer to its introduction, and tell another leader that its lease is good.
+/// The session may never get the reply to its registration, and may report the lease as valid to another leader.
 #[test]
-fn an_introduction_takes_nothing_away_that_was_only_asked_for() {
+fn registration_keeps_a_lease_that_is_being_revoked() {
     let (mut table, _, _) = two();
     let i = inode(1);
     assert_eq!(table.exclusive(i, A, Wish::Must, 0), Exclusive::Granted);
@@ -601,7 +604,7 @@ fn an_introduction_takes_nothing_away_that_was_only_asked_for() {
 }
 
 #[test]
-fn an_introduction_that_comes_late_changes_nothing() {
+fn stale_registration_changes_nothing() {
     let mut table = LeaseTable::default();
     let (first, second) = (attempt(), attempt());
     let (number, _) = table.introduce(A, second, &[], 0).unwrap();
@@ -612,10 +615,10 @@ fn an_introduction_that_comes_late_changes_nothing() {
     assert!(table.knows(A, next) && !table.knows(A, number));
 }
 
-/// Found by the simulator (seed 31281): what a session had said long ago came to a new leader, which did not wait for it any more, and
-/// let others at what it had got since.
+/// A delayed registration must not end a new leader's wait for the session, or others could access inodes that it has
+/// leased since (simulator seed 31281).
 #[test]
-fn an_old_introduction_does_not_speak_for_a_session() {
+fn delayed_registration_does_not_end_the_wait_for_a_session() {
     let mut table = LeaseTable::new(1, [A, B], 0);
     table.introduce(A, attempt(), &[good(1)], 0).expect("it is the first");
     let (b, kept) = table.introduce(B, attempt(), &[good(1)], 0).unwrap();
@@ -627,10 +630,10 @@ fn an_old_introduction_does_not_speak_for_a_session() {
     assert_eq!((table.has(inode(1), A), table.has(inode(1), B)), (None, Some(LeaseMode::Exclusive)));
 }
 
-/// Found by the simulator (seed 11096): a client went on in a directory that it had made, of which it was given no lease, and what it did
-/// there was refused.
+/// A client keeps working in a directory that it created. Without a lease on it, those operations would be refused
+/// (simulator seed 11096).
 #[test]
-fn who_has_made_something_has_a_lease_of_it_and_is_asked_for_it_where_there_are_too_many() {
+fn creator_is_leased_then_revoked_when_the_table_is_full() {
     let (table, a, _) = two();
     let mut table = table.of_at_most(1);
     assert!(table.made(inode(1), A, 0));
@@ -646,13 +649,13 @@ fn who_has_made_something_has_a_lease_of_it_and_is_asked_for_it_where_there_are_
     assert!(!table.is_empty());
 }
 
-/// A client that had too many leases gave some back unasked, which could take those that it had been granted anew.
+/// An unrequested release could cancel a lease granted since, so a client only offers its leases.
 #[test]
-fn a_lease_that_is_offered_stays_until_it_is_asked_for_and_given() {
+fn offered_lease_stays_until_revoked_and_released() {
     let (mut table, a, _) = two();
     for round in 1..=3 {
         assert_eq!(table.exclusive(inode(1), A, Wish::Gladly, 0), Exclusive::Granted, "there is no dispute");
-        // The network may bring an offer twice.
+        // The network may deliver an offer twice.
         (0..2).for_each(|_| table.offered(A, inode(1), 0));
         assert!(table.writes_behind(inode(1), A) && !table.is_true(inode(1), B, 0));
         assert_eq!(last(&table, A), round);

@@ -25,7 +25,7 @@ fn flock(owner: u64, mode: LockMode) -> FileLock {
     FileLock { kind: LockKind::Flock, ..lock(owner, ALL, mode) }
 }
 
-/// A name that nobody waits by.
+/// An unused wait id.
 fn new_name(table: &LockTable) -> WaitId {
     let names = table.files.values().flat_map(|file| &file.waiting).map(|waiter| waiter.id.1);
     (NODE, names.max().unwrap_or(0) + 1)
@@ -65,14 +65,14 @@ fn unlock(table: &mut LockTable, owner: u64) -> Vec<WaitId> {
 }
 
 #[test]
-fn sharers_share_and_one_alone_is_alone() {
+fn shared_locks_coexist_and_exclusive_locks_conflict() {
     let mut table = LockTable::default();
     table.try_lock(FILE, shared(1)).unwrap();
     table.try_lock(FILE, shared(2)).unwrap();
     assert_eq!(table.try_lock(FILE, exclusive(3)), Err(LockRefusal::Conflict));
     table.try_lock(OTHER, exclusive(3)).unwrap();
     unlock(&mut table, 1);
-    // Who shares alone can have it alone, and share again.
+    // The only holder of a shared lock can upgrade it, and downgrade it again.
     table.try_lock(FILE, exclusive(2)).unwrap();
     assert_eq!(in_the_way(&table, FILE, &shared(1)), Some(exclusive(2)));
     table.try_lock(FILE, shared(2)).unwrap();
@@ -98,7 +98,7 @@ fn ranges_are_split_and_joined() {
 }
 
 #[test]
-fn the_two_kinds_do_not_know_each_other() {
+fn fcntl_and_flock_locks_are_independent() {
     let mut table = LockTable::default();
     table.try_lock(FILE, exclusive(1)).unwrap();
     table.try_lock(FILE, flock(2, LockMode::Exclusive)).unwrap();
@@ -108,29 +108,29 @@ fn the_two_kinds_do_not_know_each_other() {
 }
 
 #[test]
-fn who_waits_first_is_served_first_and_is_not_starved() {
+fn waiters_are_served_in_order_without_starvation() {
     let mut table = LockTable::default();
     held(&mut table, FILE, shared(1));
     let alone = wait(&mut table, FILE, exclusive(2));
-    // Sharing would be possible at once, but for ever.
+    // This shared lock could be granted at once, but such grants could starve the exclusive waiter.
     let sharer = wait(&mut table, FILE, shared(3));
     assert_eq!(unlock(&mut table, 1), [alone]);
     assert_eq!(unlock(&mut table, 2), [sharer]);
 }
 
 #[test]
-fn who_holds_something_overtakes_so_that_order_brings_nothing_to_a_standstill() {
+fn lock_holder_overtakes_the_queue_to_avoid_deadlock() {
     let mut table = LockTable::default();
     held(&mut table, OTHER, exclusive(1));
     held(&mut table, FILE, shared(2));
     wait(&mut table, FILE, exclusive(3));
     wait(&mut table, OTHER, exclusive(2));
-    // 3 waits for 2, who waits for 1: waiting for 3 would be waiting for itself.
+    // 3 waits for 2, which waits for 1, so queueing 1 behind 3 would deadlock.
     held(&mut table, FILE, shared(1));
 }
 
 #[test]
-fn a_process_is_one_whatever_it_opened() {
+fn overtaking_is_per_process_not_per_open_file() {
     let mut table = LockTable::default();
     held(&mut table, OTHER, FileLock { pid: 7, ..flock(1, LockMode::Exclusive) });
     held(&mut table, FILE, flock(2, LockMode::Shared));
@@ -139,7 +139,7 @@ fn a_process_is_one_whatever_it_opened() {
 }
 
 #[test]
-fn waiting_in_a_circle_is_refused() {
+fn deadlock_is_refused() {
     let mut table = LockTable::default();
     held(&mut table, FILE, lock(1, (0, 0), LockMode::Exclusive));
     held(&mut table, FILE, lock(2, (1, 1), LockMode::Exclusive));
@@ -152,19 +152,19 @@ fn waiting_in_a_circle_is_refused() {
 }
 
 #[test]
-fn a_flock_that_is_to_change_is_given_up_first() {
+fn flock_conversion_releases_the_old_lock_first() {
     let mut table = LockTable::default();
     held(&mut table, FILE, flock(1, LockMode::Shared));
     held(&mut table, FILE, flock(2, LockMode::Shared));
     let first = wait(&mut table, FILE, flock(1, LockMode::Exclusive));
-    // 1 has given up what would be in the way of 2.
+    // 1 has released the shared lock that would block 2.
     held(&mut table, FILE, flock(2, LockMode::Exclusive));
     assert_eq!(table.unlock(FILE, &span(LockKind::Flock, 2, ALL)), [first]);
     table.check_invariants();
 }
 
 #[test]
-fn who_gives_up_waiting_lets_those_behind_go_on() {
+fn cancelled_wait_unblocks_later_waiters() {
     let mut table = LockTable::default();
     held(&mut table, FILE, shared(1));
     let alone = wait(&mut table, FILE, exclusive(2));
@@ -175,7 +175,7 @@ fn who_gives_up_waiting_lets_those_behind_go_on() {
 }
 
 #[test]
-fn closing_gives_back_what_was_taken_on_it() {
+fn close_releases_the_locks_of_its_handle() {
     let mut table = LockTable::default();
     held(&mut table, FILE, FileLock { handle: 70, ..lock(1, (0, 4), LockMode::Exclusive) });
     held(&mut table, FILE, FileLock { handle: 71, ..lock(1, (5, 9), LockMode::Exclusive) });
@@ -221,9 +221,10 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    /// Whatever is done: the invariants hold, and everyone who waits goes on once, at the latest when all is given back.
+    /// After any steps the invariants hold, and every waiter is granted its lock exactly once, at the latest when all
+    /// locks are released.
     #[test]
-    fn nobody_is_forgotten(steps in steps()) {
+    fn every_waiter_is_granted_exactly_once(steps in steps()) {
         let mut table = LockTable::default();
         let mut names = 0;
         let mut waiting: Vec<(u64, WaitId)> = Vec::new();
@@ -260,7 +261,7 @@ proptest! {
                 waiting.remove(place.expect("only who waits goes on, once"));
             }
         }
-        // Each round everyone gives back all; who waited has it then, for the next.
+        // In each round all owners release everything. Waiters then get their locks and release them in the next round.
         for round in 0.. {
             for file in 1..3 {
                 for owner in 1..5 {

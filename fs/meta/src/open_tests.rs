@@ -27,7 +27,7 @@ fn a_session_that_opens_twice_closes_once() {
 }
 
 #[test]
-fn a_new_leader_takes_everything_for_open_until_everybody_has_spoken() {
+fn new_leader_treats_all_as_open_until_sessions_register() {
     let mut opens = OpenTable::after_failover();
     assert!(opens.is_open(FS, FILE));
     let refused = MetaError::NotIntroduced { shard: ShardId(4) };
@@ -44,7 +44,7 @@ fn a_new_leader_takes_everything_for_open_until_everybody_has_spoken() {
 }
 
 #[test]
-fn a_late_copy_of_an_introduction_opens_nothing_again() {
+fn duplicate_registration_does_not_reopen_a_file() {
     let mut opens = OpenTable::after_failover();
     let inodes = [OpenInode { ino: FILE, write: false }];
     opens.introduce(FS, ONE, 1, &inodes);
@@ -53,10 +53,10 @@ fn a_late_copy_of_an_introduction_opens_nothing_again() {
     assert!(!opens.holds(FS, ONE, FILE));
 }
 
-/// What a session had open some time ago may come to a new leader first: what it has opened since must not vanish, and what it has closed
-/// must not stay.
+/// A stale report may reach a new leader first. Files opened since must not be deleted, and files closed since must not
+/// stay open.
 #[test]
-fn what_a_session_says_later_counts() {
+fn latest_report_of_open_files_wins() {
     let (mut opens, other, made) = (OpenTable::after_failover(), InodeId(78), InodeId(79));
     let open = |ino| OpenInode { ino, write: false };
     opens.introduce(FS, ONE, 5, &[open(FILE)]);
@@ -69,7 +69,7 @@ fn what_a_session_says_later_counts() {
 }
 
 #[test]
-fn what_an_entry_on_its_way_may_remove_cannot_be_opened() {
+fn inode_that_an_in_flight_entry_may_delete_cannot_be_opened() {
     let id = OpId { session: ONE, sequence: 1 };
     let op = MutateOp::Unlink { parent: InodeId::ROOT, name: "f".into() };
     let cred = forebay_types::Cred::ROOT;
@@ -87,9 +87,9 @@ fn what_an_entry_on_its_way_may_remove_cannot_be_opened() {
     assert!(!opens.is_closing(FS, FILE), "one of another leader's changes nothing");
 }
 
-/// Found by the simulator: a file vanished that was open.
+/// Otherwise a file could be deleted while it is open.
 #[test]
-fn a_close_that_comes_late_ends_nothing_that_was_opened_since() {
+fn late_close_does_not_end_a_newer_open() {
     let mut opens = OpenTable::new();
     opens.open(FS, ONE, FILE, true, 1);
     opens.close(FS, ONE, FILE, 2);
@@ -100,9 +100,9 @@ fn a_close_that_comes_late_ends_nothing_that_was_opened_since() {
     assert!(!opens.is_open(FS, FILE));
 }
 
-/// Found by the simulator (seed 100203): a file was kept that nobody had open.
+/// Otherwise a file that is no longer open would never be deleted (simulator seed 100203).
 #[test]
-fn an_open_that_comes_late_opens_nothing_that_was_closed_since() {
+fn late_open_does_not_undo_a_newer_close() {
     let mut opens = OpenTable::new();
     opens.open(FS, ONE, FILE, true, 2);
     opens.close(FS, ONE, FILE, 3);
@@ -117,9 +117,9 @@ fn an_open_that_comes_late_opens_nothing_that_was_closed_since() {
     assert_eq!((opens.ended.len(), opens.ends.len()), (ENDS_REMEMBERED, ENDS_REMEMBERED));
 }
 
-/// What asks for a file that was made open may come to its shard twice, and the second time when the file is long closed.
+/// A create-and-open request may reach the shard a second time, long after the file was closed.
 #[test]
-fn a_file_that_was_made_and_closed_is_not_opened_by_who_asks_for_it_once_more() {
+fn duplicate_create_does_not_reopen_a_closed_file() {
     let mut opens = OpenTable::new();
     opens.opened(FS, ONE, FILE);
     opens.opened(FS, ONE, FILE);
@@ -131,7 +131,7 @@ fn a_file_that_was_made_and_closed_is_not_opened_by_who_asks_for_it_once_more() 
 }
 
 #[test]
-fn what_was_opened_ahead_is_closed_where_the_session_has_not_heard_of_it() {
+fn unacknowledged_prefetched_opens_are_closed() {
     let (second, third) = (InodeId(78), InodeId(79));
     let mut opens = OpenTable::new();
     assert!(opens.begin_ahead(ONE, 5, 0));

@@ -3,7 +3,7 @@ use forebay_types::{LifetimeClass, PgId, ShardId};
 use super::*;
 
 #[test]
-fn a_receipt_is_good_only_as_it_was_sealed() {
+fn altered_receipt_fails_verification() {
     let key = ReceiptKey::derive(b"cluster key");
     let stripe = StripeId::new(PgId(7), ShardId(3), LifetimeClass::Job, 9);
     let good = key.seal_receipt(DriveId(1), stripe, 2, 4096);

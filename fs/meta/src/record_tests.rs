@@ -11,7 +11,7 @@ fn with_extension(row: &impl Record, tag: Tag) -> Vec<u8> {
 }
 
 #[test]
-fn a_frozen_inode_is_the_released_row_and_one_required_extension() {
+fn frozen_inode_adds_one_required_extension() {
     let plain = inode(FileKind::Regular, 0o644, 1, 2);
     let frozen = Inode { frozen: true, ..plain.clone() };
     assert_eq!(encode(&plain), forebay_wire::encode_after(vec![14], &plain));
@@ -21,7 +21,7 @@ fn a_frozen_inode_is_the_released_row_and_one_required_extension() {
 }
 
 #[test]
-fn an_unknown_optional_extension_survives_a_change_of_the_inode() {
+fn unknown_optional_extension_survives_an_inode_change() {
     let before = inode(FileKind::Regular, 0o644, 1, 2);
     let mut read: Inode = decode("inode", &with_extension(&before, Tag::optional(9))).unwrap();
     (read.attr.mode, read.frozen) = (0o600, true);
@@ -60,7 +60,7 @@ impl Record for Grown {
 }
 
 #[test]
-fn a_row_of_an_earlier_version_is_read_and_rewritten_in_the_current_one() {
+fn old_row_is_rewritten_in_the_current_version() {
     let read: Grown = decode("row", &encode(&RaggedRecord { packed: 7 })).unwrap();
     assert_eq!(read, Grown { packed: 7, attempts: 0 });
     assert_eq!(encode(&read), [15, 7, 0]);

@@ -39,7 +39,7 @@ fn names(shard: &Shard<Arc<MemoryKv>>) -> Vec<String> {
 }
 
 #[test]
-fn a_state_received_takes_the_place_of_the_old_one_at_once_or_not_at_all() {
+fn snapshot_replaces_the_old_state_atomically() {
     let mut source = World::new(1, 1);
     for name in ["a", "b", "c"] {
         source.ok(&Cred::ROOT, ShardId(0), make(InodeId::ROOT, name, NewNode::File, 0o644));
@@ -55,7 +55,7 @@ fn a_state_received_takes_the_place_of_the_old_one_at_once_or_not_at_all() {
     let staging = Staging::begin(&*kv, ShardId(0)).unwrap();
     staging.receive(&*kv, all[..all.len() / 2].to_vec()).unwrap();
     assert_eq!(names(&open(&kv)), ["old"], "half a state is no state");
-    // The transfer broke off, and begins again.
+    // The transfer was interrupted and restarts.
     let staging = Staging::begin(&*kv, ShardId(0)).unwrap();
     staging.receive(&*kv, all.clone()).unwrap();
     assert_eq!(staging.received(&*kv).unwrap(), (next, b"members".to_vec()));
@@ -68,14 +68,14 @@ fn a_state_received_takes_the_place_of_the_old_one_at_once_or_not_at_all() {
     assert_eq!(rows(&fresh), all);
     assert_eq!(fresh.fsck().unwrap(), []);
 
-    // And again, into the place that is free now.
+    // Another transfer uses the prefix that is now spare.
     let staging = Staging::begin(&*kv, ShardId(0)).unwrap();
     assert_eq!(names(&open(&kv)), ["a", "b", "c"], "the state in use is not touched");
     assert!(staging.received(&*kv).is_err(), "nothing is left of the old one");
 }
 
 #[test]
-fn a_state_forgotten_is_gone_and_its_rows_are_erased() {
+fn discarded_state_is_gone_and_its_rows_are_erased() {
     let mut world = World::new(1, 1);
     world.ok(&Cred::ROOT, ShardId(0), make(InodeId::ROOT, "a", NewNode::File, 0o644));
     let kv = world.hosts[0].kv.clone();
@@ -83,7 +83,7 @@ fn a_state_forgotten_is_gone_and_its_rows_are_erased() {
     let mut batch = Batch::default();
     batch.put(beside.clone(), vec![0; 16]);
     kv.write(batch, Durability::Flushed).unwrap();
-    // A transfer that broke off has left rows in the other slot.
+    // An interrupted transfer has left rows under the other prefix.
     let staging = Staging::begin(&*kv, ShardId(0)).unwrap();
     staging.receive(&*kv, rows(&open(&kv))).unwrap();
     let mut batch = Batch::default();
@@ -92,7 +92,7 @@ fn a_state_forgotten_is_gone_and_its_rows_are_erased() {
     let fresh = open(&kv);
     assert_eq!((fresh.applied(), fresh.members().unwrap()), (LogPosition::default(), None));
     erase(&*kv, ShardId(0)).unwrap();
-    // `log` is the test world's own.
+    // Start at `m` to skip the key `log`, which belongs to the test harness.
     let left: Vec<Key> = kv.scan(b"m", &[0xff], usize::MAX).unwrap().into_iter().map(|(key, _)| key).collect();
     assert_eq!(left, [beside], "another shard's");
     assert_eq!(kv.get(&key::slot_in_use(ShardId(0))).unwrap(), None);

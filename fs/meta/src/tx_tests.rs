@@ -12,7 +12,7 @@ fn key(n: u8) -> Key {
 
 proptest! {
     #[test]
-    fn a_view_reads_as_if_its_writes_were_done(
+    fn reads_see_buffered_writes(
         stored in proptest::collection::vec(0u8..20, 0..20),
         written in proptest::collection::vec((0u8..20, any::<bool>()), 0..20),
         from in 0u8..20, to in 0u8..22, limit in 1usize..8,
@@ -51,7 +51,7 @@ proptest! {
 }
 
 #[test]
-fn where_nothing_was_the_store_is_not_asked_and_own_writes_are_found() {
+fn prefetched_empty_range_still_sees_buffered_writes() {
     let kv = MemoryKv::new();
     let keys = Keys(Slot::FIRST, ShardId(0));
     let (fs, dir) = (FsId(1), InodeId::new(ShardId(0), 7));

@@ -34,7 +34,7 @@ fn call(book: &mut LockBook, caller: LockCaller, call: LockCall) -> LockReply {
     book.call(&caller, &call, 0, &awake).reply
 }
 
-/// What a call comes to when the log has taken up what it needs first.
+/// Makes a call, first applying the log entry that it requires, if any.
 fn recorded(
     book: &mut LockBook,
     (caller, call): (LockCaller, &LockCall),
@@ -62,7 +62,7 @@ fn unlock(lock: FileLock) -> LockCall {
 }
 
 #[test]
-fn an_attempt_that_comes_late_takes_nothing() {
+fn late_duplicate_acquires_nothing() {
     let mut book = LockBook::default();
     let take = LockCall::Try { ino: ino(0), lock: exclusive(1) };
     assert_eq!(call(&mut book, by(1, 1), take.clone()), LockReply::Held);
@@ -75,7 +75,7 @@ fn an_attempt_that_comes_late_takes_nothing() {
 }
 
 #[test]
-fn who_waits_keeps_its_place_between_calls_and_is_told_once() {
+fn waiter_keeps_its_place_between_polls() {
     let mut book = LockBook::default();
     assert_eq!(call(&mut book, by(1, 1), waits(exclusive(1), 1)), LockReply::Held);
     assert_eq!(call(&mut book, by(2, 1), waits(exclusive(2), 1)), LockReply::Waits);
@@ -83,14 +83,14 @@ fn who_waits_keeps_its_place_between_calls_and_is_told_once() {
     assert_eq!(call(&mut book, by(2, 2), waits(exclusive(2), 1)), LockReply::Waits);
     let outcome = book.call(&by(1, 2), &unlock(exclusive(1)), 0, &awake);
     assert_eq!(outcome.gone_on, [(SessionId(2), 1)]);
-    // The answer is lost, and asked for again.
+    // The reply is lost and the call is retried.
     assert_eq!(call(&mut book, by(2, 2), waits(exclusive(2), 1)), LockReply::Held);
     assert_eq!(call(&mut book, by(2, 2), waits(exclusive(2), 1)), LockReply::Held);
     assert_eq!(call(&mut book, by(3, 2), waits(exclusive(3), 1)), LockReply::Waits);
 }
 
 #[test]
-fn who_withdraws_has_what_it_had_before_whether_or_not_it_was_let_go_on() {
+fn cancel_restores_earlier_locks_even_after_a_grant() {
     let mut book = LockBook::default();
     let shared = |client| lock(client, 1, (0, 9), LockMode::Shared);
     for client in [1, 2] {
@@ -111,9 +111,9 @@ fn who_withdraws_has_what_it_had_before_whether_or_not_it_was_let_go_on() {
     assert_eq!(call(&mut book, by(3, 1), over_it(10, ALL)), LockReply::InTheWay(None));
 }
 
-/// Found by the simulator: it had a weaker lock then, of which its session did not know.
+/// Otherwise the owner would keep a weaker lock that its session does not know about.
 #[test]
-fn who_withdraws_and_has_lost_what_it_had_has_nothing() {
+fn cancel_restores_nothing_if_the_earlier_lock_was_lost() {
     let mut book = LockBook::default();
     let shared = |client| LockCall::Try { ino: ino(0), lock: lock(client, 1, (0, ALL), LockMode::Shared) };
     assert_eq!(call(&mut book, by(2, 1), shared(2)), LockReply::Held);
@@ -124,9 +124,9 @@ fn who_withdraws_and_has_lost_what_it_had_has_nothing() {
     assert!(book.is_empty());
 }
 
-/// Found by the simulator: the wish for another `flock` never came, and the one that was given up for it stayed for ever.
+/// If the request to convert a `flock` never arrives, the old lock must not be held forever.
 #[test]
-fn who_withdraws_what_never_came_has_given_up_its_flock_all_the_same() {
+fn cancel_of_an_undelivered_conversion_releases_the_flock() {
     let mut book = LockBook::default();
     let flock = |client, mode| FileLock { kind: LockKind::Flock, mode, ..exclusive(client) };
     let take = |lock| LockCall::Try { ino: ino(0), lock };
@@ -135,13 +135,13 @@ fn who_withdraws_what_never_came_has_given_up_its_flock_all_the_same() {
     let withdraw = LockCall::Withdraw { ino: ino(0), lock, wait: 2, asked: 3, before: Vec::new() };
     assert_eq!(call(&mut book, LockCaller { answered_below: 3, ..by(1, 4) }, withdraw), LockReply::Done);
     assert_eq!(call(&mut book, by(2, 1), take(flock(2, LockMode::Exclusive))), LockReply::Held);
-    // It comes to nothing when it comes.
+    // The request has no effect when it finally arrives.
     let late = LockCall::Wait { ino: ino(0), lock, wait: 2, overtakes: false, wait_ms: 0 };
     assert_eq!(call(&mut book, LockCaller { answered_below: 3, ..by(1, 3) }, late), LockReply::Done);
 }
 
 #[test]
-fn a_silent_session_keeps_its_locks_until_somebody_wants_them_and_is_told_that_they_are_lost() {
+fn silent_session_loses_only_the_locks_that_others_want() {
     let mut book = LockBook::default();
     let here = |lock| LockCall::Try { ino: ino(0), lock };
     assert_eq!(call(&mut book, by(1, 1), here(exclusive(1))), LockReply::Held);
@@ -150,11 +150,11 @@ fn a_silent_session_keeps_its_locks_until_somebody_wants_them_and_is_told_that_t
     let silent = |session| session == SessionId(1);
     let outcome = recorded(&mut book, (by(2, 1), &here(exclusive(2))), 0, &silent);
     assert_eq!((outcome.reply, outcome.displaced), (LockReply::Held, vec![SessionId(1)]));
-    // Though nobody has it now, somebody had.
+    // The lock is lost although it is free again, because another session has held it.
     call(&mut book, by(2, 2), unlock(exclusive(2)));
     let claims = [(ino(0), exclusive(1)), (ino(1), exclusive(1))];
     assert_eq!(book.introduce(FS, SessionId(1), &claims).lost, [(ino(0), exclusive(1))]);
-    // Found by the simulator: that answer may be lost, and the session asks again.
+    // That reply may be lost, so the session registers again.
     assert_eq!(book.introduce(FS, SessionId(1), &claims).lost, [(ino(0), exclusive(1))]);
     assert_eq!(book.introduce(FS, SessionId(1), &claims[1..]).lost, []);
     let test = LockCall::Test { ino: ino(1), lock: exclusive(2) };
@@ -162,7 +162,7 @@ fn a_silent_session_keeps_its_locks_until_somebody_wants_them_and_is_told_that_t
 }
 
 #[test]
-fn who_has_not_heard_that_its_locks_are_lost_is_told_again() {
+fn lost_locks_are_reported_until_acknowledged() {
     let mut book = LockBook::default();
     let take = |client| LockCall::Try { ino: ino(0), lock: exclusive(client) };
     assert_eq!(call(&mut book, by(1, 1), take(1)), LockReply::Held);
@@ -178,7 +178,7 @@ fn who_has_not_heard_that_its_locks_are_lost_is_told_again() {
 }
 
 #[test]
-fn who_waits_and_does_not_ask_any_more_loses_its_place() {
+fn waiter_that_stops_polling_loses_its_place() {
     let mut book = LockBook::default();
     assert_eq!(call(&mut book, by(1, 1), waits(exclusive(1), 1)), LockReply::Held);
     assert_eq!(call(&mut book, by(2, 1), waits(exclusive(2), 1)), LockReply::Waits);
@@ -189,15 +189,15 @@ fn who_waits_and_does_not_ask_any_more_loses_its_place() {
     assert_eq!(outcome.gone_on, [(SessionId(3), 1)]);
 }
 
-/// A client: what its programs hold and wait for, as it knows.
+/// A model client: its view of what its applications hold and wait for.
 #[derive(Default)]
 struct Client {
     held: BTreeMap<u64, LockSet>,
-    /// By name: file, lock, and the last call that asked.
+    /// By wait id: the file, the lock, and the number of the last call.
     waits: BTreeMap<u64, (u64, FileLock, u64)>,
     op: u64,
     silent: bool,
-    /// It must introduce itself before anything else.
+    /// It must register before any other call.
     unknown: bool,
 }
 
@@ -219,9 +219,9 @@ struct World {
     book: LockBook,
     clients: BTreeMap<u64, Client>,
     calls: Vec<(LockCaller, LockCall)>,
-    /// What the shard's log says of sessions.
+    /// The lost-locks marks in the shard's log.
     log: BTreeMap<SessionId, u64>,
-    /// Locks that others have had while their clients were silent: client, file, lock.
+    /// Locks that other clients held while their owner was silent: client, file, lock.
     taken: Vec<(u64, u64, FileLock)>,
 }
 
@@ -299,7 +299,7 @@ impl World {
         self.calls.retain(|(caller, _)| caller.session != SessionId(n));
     }
 
-    /// Programs of one thread each: who waits does nothing else.
+    /// Applications are single-threaded, so an owner that waits does nothing else.
     fn is_free(&self, client: u64, owner: u64) -> bool {
         let client = &self.clients[&client];
         !client.silent && !client.unknown && client.waits.values().all(|(_, lock, _)| lock.owner != owner)
@@ -399,7 +399,7 @@ impl World {
                 if self.clients[&caller.session.0].unknown {
                     return;
                 }
-                // Its answer, if any, reaches nobody.
+                // The reply to the duplicate, if any, is discarded.
                 let before = self.book.clone();
                 self.call(&caller, &call);
                 let silent = self.is_silent();
@@ -411,7 +411,7 @@ impl World {
         }
     }
 
-    /// What the book says a client's owners hold, byte by byte, without those who wait.
+    /// What the book says a client's owners hold, byte by byte, leaving out owners that are waiting.
     fn believed_by(&self, book: &LockBook, client: u64) -> BTreeMap<(u64, LockKind, u64, u64), LockMode> {
         let files = (0..FILES).map(|file| {
             let all = [LockKind::Posix, LockKind::Flock].map(|kind| FileLock { kind, ..exclusive(CLIENTS + 1) });
@@ -434,7 +434,7 @@ impl World {
         for n in &reached {
             assert_eq!(self.believed_by(&self.book, *n), self.known_by(*n), "client {n} believes something else");
         }
-        // One that its owner asks to be made weaker may be so already: its program does nothing until it hears of that.
+        // A requested downgrade may already have happened. The application is blocked until it learns of that.
         let is_weakened = |n: &u64, of: u64, lock: &FileLock| {
             let same = |wanted: &FileLock| wanted.same_owner(lock) && wanted.overlaps(lock);
             let mut waits = self.clients[n].waits.values();
@@ -456,7 +456,7 @@ impl World {
         }
     }
 
-    /// Everybody returns and gives back all it has, again and again, until nobody waits.
+    /// All clients reconnect and repeatedly release all their locks until no waiter is left.
     fn drain(&mut self) {
         for n in 1..=CLIENTS {
             self.step(Step::Return(n));
@@ -483,7 +483,7 @@ impl World {
     }
 }
 
-/// Bytes 0 to 9, and one for all beyond.
+/// Expands locks into single bytes: 0 to 9, and one that stands for all beyond.
 fn bytes<'a>(file: u64, held: impl Iterator<Item = &'a FileLock>) -> Vec<((u64, LockKind, u64, u64), LockMode)> {
     let byte = |held: &FileLock| {
         let at = |byte: u64| held.first <= byte && byte <= held.last;
@@ -525,10 +525,10 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    /// Whatever is done, however often, and whoever is silent or dies meanwhile: no two believe they have locks that
-    /// conflict, everybody has what it believes it has, and nobody waits for nothing.
+    /// Under any duplicates, silences and failovers, no two clients think they hold conflicting locks, every client
+    /// holds what it thinks it holds, and no waiter is stuck.
     #[test]
-    fn locks_are_of_those_who_believe_they_have_them(steps in steps()) {
+    fn clients_and_leader_agree_on_locks(steps in steps()) {
         let mut world = World::new();
         for step in steps {
             world.step(step);
@@ -538,10 +538,10 @@ proptest! {
     }
 }
 
-/// Found by the simulator: a leader that had waited for a session in vain gave its lock to another, which gave it back; then the
-/// session came, and had its lock as if nothing had been.
+/// A leader stops waiting for a session and grants its lock to another, which releases it. The late session must not
+/// get the lock back as if nothing had happened.
 #[test]
-fn who_comes_late_to_a_new_leader_has_lost_what_others_have_had_since() {
+fn late_session_loses_locks_that_others_held_meanwhile() {
     let mut book = LockBook::new([SessionId(1), SessionId(3)], []);
     let apart = lock(1, 2, (0, 9), LockMode::Shared);
     let other = lock(2, 1, (5, ALL), LockMode::Exclusive);
@@ -552,16 +552,16 @@ fn who_comes_late_to_a_new_leader_has_lost_what_others_have_had_since() {
     let claims = [(ino(0), exclusive(1)), (ino(1), apart)];
     assert_eq!(book.introduce(FS, SessionId(1), &claims).lost, [(ino(0), exclusive(1))]);
     assert_eq!(book.introduce(FS, SessionId(1), &claims).lost, [(ino(0), exclusive(1))], "the first may be old");
-    // From now on it is known, and hears of what is taken from it.
+    // From now on the session is registered, and is notified of any lock taken from it.
     assert_eq!(call(&mut book, by(1, 1), LockCall::Try { ino: ino(0), lock: exclusive(1) }), LockReply::Held);
     assert_eq!(book.introduce(FS, SessionId(1), &claims).lost, []);
-    // Who was not waited for had nothing.
+    // Once no session is missing, the record of granted locks is dropped.
     book.end_session(SessionId(3));
     assert!(book.given.is_empty(), "nobody is missing");
 }
 
 #[test]
-fn of_very_many_locks_that_were_given_it_is_not_remembered_which() {
+fn too_many_remembered_grants_cover_the_whole_file() {
     let mut book = LockBook::new([SessionId(1)], []);
     for op in 1..=MOST_GIVEN as u64 + 1 {
         let one = lock(2, op, (op * 10, op * 10), LockMode::Exclusive);
@@ -574,9 +574,9 @@ fn of_very_many_locks_that_were_given_it_is_not_remembered_which() {
     assert_eq!(introduced.lost, [(ino(0), far)]);
 }
 
-/// Who was silent while another had its lock and gave it back hears of that from a leader that has seen nothing of it.
+/// A session was silent while another took and released its lock. A later leader must report the loss too.
 #[test]
-fn the_leader_after_one_that_took_a_lock_away_knows_that_it_did() {
+fn next_leader_knows_that_a_lock_was_taken_away() {
     let mut book = LockBook::default();
     let take = |client| LockCall::Try { ino: ino(0), lock: exclusive(client) };
     assert_eq!(call(&mut book, by(1, 1), take(1)), LockReply::Held);
@@ -590,19 +590,19 @@ fn the_leader_after_one_that_took_a_lock_away_knows_that_it_did() {
     let mut next = LockBook::new([SessionId(1), SessionId(2)], [(SessionId(1), 1)]);
     let claims = [(ino(0), exclusive(1)), (ino(1), exclusive(1))];
     for _ in 0..2 {
-        // What it has said may be old, and its answer may be lost.
+        // The registration may be stale, and its reply may be lost.
         assert_eq!(next.introduce(FS, SessionId(1), &claims).lost, claims, "it is not known which");
     }
     next.introduce(FS, SessionId(2), &[]);
     assert_eq!(next.hears(SessionId(2)), None);
-    // Who calls has heard.
+    // A lock call acknowledges the loss.
     let outcome = next.call(&by(1, 2), &take(1), 0, &awake);
     assert_eq!(outcome.then, Some(Input::Heard { session: SessionId(1), number: 1 }));
     assert_eq!((outcome.reply, next.introduce(FS, SessionId(1), &claims).lost), (LockReply::Held, vec![]));
 }
 
 #[test]
-fn who_has_lost_nothing_by_a_displacement_is_off_the_record_when_it_has_heard() {
+fn mark_is_cleared_for_a_session_that_lost_nothing() {
     let mut book = LockBook::new([SessionId(1)], []);
     let take = LockCall::Try { ino: ino(0), lock: exclusive(2) };
     assert_eq!(recorded(&mut book, (by(2, 1), &take), 0, &awake).reply, LockReply::Held);
@@ -612,14 +612,14 @@ fn who_has_lost_nothing_by_a_displacement_is_off_the_record_when_it_has_heard() 
 }
 
 #[test]
-fn what_a_silent_session_has_is_taken_for_who_waits_when_the_log_says_so() {
+fn waiter_gets_a_silent_sessions_lock_once_the_mark_is_logged() {
     let mut book = LockBook::default();
     assert_eq!(call(&mut book, by(1, 1), waits(exclusive(1), 1)), LockReply::Held);
     assert_eq!(call(&mut book, by(2, 1), waits(exclusive(2), 1)), LockReply::Waits);
     let silent = |session| session == SessionId(1);
     let first = book.expire(0, &silent);
     assert_eq!((first.gone_on, first.displaced), (vec![], vec![]));
-    // It is asked for again only after a while.
+    // The log entry is requested again only after a delay.
     assert_eq!(book.expire(RECORD_AGAIN_NS - 1, &silent).first, None);
     assert!(book.expire(RECORD_AGAIN_NS, &silent).first.is_some());
     book.applied(&first.first.unwrap());

@@ -4,7 +4,7 @@ const ONE: SessionId = SessionId(1);
 const TWO: SessionId = SessionId(2);
 
 #[test]
-fn what_was_heard_of_an_earlier_displacement_names_its_number() {
+fn acknowledgement_carries_the_number_of_its_mark() {
     let mut known = Displacements::default();
     assert_eq!(known.record(BTreeSet::new()), None);
     assert_eq!(known.heard(ONE), None);
@@ -19,7 +19,7 @@ fn what_was_heard_of_an_earlier_displacement_names_its_number() {
 }
 
 #[test]
-fn who_was_put_on_record_by_a_leader_before_is_not_believed_until_it_has_come() {
+fn earlier_leaders_mark_lasts_until_acknowledged() {
     let mut known = Displacements::new([(ONE, 7), (TWO, 3)]);
     assert!(known.is_unheard(ONE), "it does not know yet");
     assert_eq!(known.heard(ONE), Some(Input::Heard { session: ONE, number: 7 }));

@@ -19,7 +19,7 @@ fn numbered(n: u8) -> Inode {
     inode
 }
 
-/// Keys of inodes' records and of rows before and after them, some of them cut short.
+/// Keys of inode records and of rows that sort before and after them, some truncated.
 fn any_key() -> impl Strategy<Value = Key> {
     (0u8..12, 0u8..4, 0usize..24).prop_map(|(n, kind, len)| {
         let key = match kind {
@@ -33,7 +33,7 @@ fn any_key() -> impl Strategy<Value = Key> {
 
 proptest! {
     #[test]
-    fn places_are_in_the_order_of_their_keys(
+    fn places_sort_like_their_keys(
         same in proptest::collection::vec(0u8..2, 0..40),
         ends in proptest::array::uniform2(proptest::collection::vec(0u8..2, 0..4)),
     ) {
@@ -43,7 +43,7 @@ proptest! {
     }
 
     #[test]
-    fn rows_in_memory_read_as_a_store_that_has_them_encoded(
+    fn rows_read_like_an_encoded_store(
         written in proptest::collection::vec((0u8..12, 0u8..3, any::<bool>()), 0..40),
         from in any_key(), to in any_key(), limit in 1usize..8,
     ) {

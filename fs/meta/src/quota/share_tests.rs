@@ -4,7 +4,7 @@ use super::*;
 
 const SHARDS: u16 = 8;
 
-/// Shards that somebody adds to, and what they were told.
+/// Model shards, with one owner's usage and budgets.
 #[derive(Default)]
 struct Shards {
     usage: BTreeMap<ShardId, OwnerUsage>,
@@ -42,7 +42,7 @@ impl Shards {
         used.bytes = used.bytes.saturating_sub(bytes);
     }
 
-    /// What is decided, told to every second shard only where `some`, as when a host does not answer.
+    /// Runs one round. With `some`, only every second shard gets its decision, as when a host does not answer.
     fn round(&mut self, limit: u64, some: bool) {
         let limits = Limits { bytes: Some(limit), inodes: None };
         let decisions = decide(Some(limits), &self.usage, &self.before);
@@ -72,7 +72,7 @@ impl Shards {
 
 proptest! {
     #[test]
-    fn budgets_together_are_never_more_than_the_limit(
+    fn budgets_never_add_up_to_more_than_the_limit(
         limit in 0_u64..10_000,
         steps in proptest::collection::vec((0..SHARDS, 0_u64..3_000, 0_u8..5), 1..200),
     ) {
@@ -90,7 +90,7 @@ proptest! {
     }
 
     #[test]
-    fn who_wants_what_there_is_gets_it_and_who_wants_more_is_refused(
+    fn request_succeeds_if_and_only_if_it_fits_the_limit(
         limit in 1_u64..1_000_000,
         adds in proptest::collection::vec((0..SHARDS, 1_u64..100_000), 1..60),
     ) {
@@ -102,7 +102,7 @@ proptest! {
             let answer = loop {
                 match shards.add(shard, bytes) {
                     Answer::Wait => {}
-                    // What was refused once may be there again.
+                    // An earlier refusal may be out of date, because quota can become available again.
                     Answer::Refused if fits && rounds < 4 => {}
                     answer => break answer,
                 }
@@ -115,7 +115,7 @@ proptest! {
     }
 
     #[test]
-    fn at_rest_nothing_is_decided_again(used in proptest::collection::vec(0_u64..1_000, usize::from(SHARDS))) {
+    fn budgets_are_stable_when_usage_is(used in proptest::collection::vec(0_u64..1_000, usize::from(SHARDS))) {
         let mut shards = Shards::new();
         for (n, bytes) in (0..).zip(used) {
             shards.add(n, bytes);
@@ -141,7 +141,7 @@ fn one_busy_shard_gets_most_of_what_is_free() {
 }
 
 #[test]
-fn who_uses_more_than_a_new_limit_keeps_it_and_gets_nothing() {
+fn usage_above_a_new_limit_is_kept_but_cannot_grow() {
     let mut shards = Shards::new();
     shards.add(0, 500);
     shards.round(100, false);
@@ -152,7 +152,7 @@ fn who_uses_more_than_a_new_limit_keeps_it_and_gets_nothing() {
 }
 
 #[test]
-fn what_a_log_has_passed_the_limit_by_does_not_count_against_more() {
+fn overshoot_by_a_log_is_not_counted_twice() {
     let mut shards = Shards::new();
     shards.round(1000, false);
     shards.usage.get_mut(&ShardId(2)).unwrap().used.bytes = 5000;
@@ -164,7 +164,7 @@ fn what_a_log_has_passed_the_limit_by_does_not_count_against_more() {
 }
 
 #[test]
-fn a_quota_that_was_removed_is_taken_from_every_shard() {
+fn removed_quota_is_cleared_on_every_shard() {
     let mut shards = Shards::new();
     shards.round(100, false);
     let decisions = decide(None, &shards.usage, &shards.before);
