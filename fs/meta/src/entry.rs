@@ -140,7 +140,8 @@ impl Entry {
         stored::encode(ENTRY_VERSION, self, &Extensions::default())
     }
 
-    /// The inverse of [`Self::encode`]. Optional extensions are skipped: the log keeps and replicates the original bytes.
+    /// The inverse of [`Self::encode`]. Optional extensions are skipped: the log keeps and replicates the original
+    /// bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self, ShardError> {
         let decoded = stored::decode(ENTRY_VERSION, bytes);
         decoded.map(|(entry, _)| entry).map_err(|error| ShardError::unreadable("log entry", error))
