@@ -1,4 +1,4 @@
-//! POSIX access control lists (POSIX.1e draft 17, as Linux has them): evaluation, and their interplay with mode bits.
+//! POSIX access control lists (POSIX.1e draft 17, as in Linux): permission checks and their interaction with mode bits.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,39 +10,39 @@ pub type Perm = u8;
 /// All three permissions.
 const ALL: Perm = 7;
 
-/// An access control list. Its owner, group and other entries are not all of the truth: an inode's mode has them too,
-/// and both are kept equal ([`Acl::mode`], [`Acl::chmod`]).
+/// An access control list. The inode's mode duplicates the owner, group and other entries, and the two are kept equal
+/// ([`Acl::mode`], [`Acl::chmod`]).
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize, Debug, Default)]
 pub struct Acl {
     /// The owner's permissions.
     pub owner: Perm,
-    /// Users by id, in the order they were given in; the first that matches counts.
+    /// Named user entries, in the order given. The first match decides.
     pub users: Vec<(u32, Perm)>,
     /// The owning group's permissions.
     pub group: Perm,
-    /// Groups by id; any that matches and suffices counts.
+    /// Named group entries. Access is granted if any one matching entry allows it.
     pub groups: Vec<(u32, Perm)>,
-    /// What named entries and the owning group can have at most. Present wherever there are named entries.
+    /// Upper bound on the permissions of named entries and the owning group. Always present if there are named entries.
     pub mask: Option<Perm>,
-    /// Everybody else's permissions.
+    /// Permissions of all other users.
     pub other: Perm,
 }
 
 impl Acl {
-    /// Whether mode bits say all that it says: it need not be kept beside them.
+    /// Whether the mode bits can express this ACL, so that it need not be stored.
     #[must_use]
     pub fn is_mode(&self) -> bool {
         self.users.is_empty() && self.groups.is_empty() && self.mask.is_none()
     }
 
-    /// The nine permission bits that stand for it: the group's bits are the mask's where there is one.
+    /// The nine equivalent permission bits. The group bits come from the mask if there is one.
     #[must_use]
     pub fn mode(&self) -> u16 {
         let group = self.mask.unwrap_or(self.group);
         u16::from(self.owner) << 6 | u16::from(group) << 3 | u16::from(self.other)
     }
 
-    /// Takes over a mode that was set: the group's bits go to the mask where there is one.
+    /// Applies a new mode. The group bits go to the mask if there is one.
     pub fn chmod(&mut self, mode: u16) {
         let (owner, group, other) = digits(mode);
         self.owner = owner;
@@ -50,8 +50,8 @@ impl Acl {
         *self.mask.as_mut().unwrap_or(&mut self.group) = group;
     }
 
-    /// What something made in a directory with this default list has: at most what the maker's `mode` asks for. Returns
-    /// the list and the permission bits (to which set-id and sticky bits of `mode` are to be added).
+    /// Derives a new inode's ACL from this default ACL, limited to the `mode` that the creator requested. Returns the
+    /// ACL and the permission bits, to which the caller must add the set-id and sticky bits of `mode`.
     #[must_use]
     pub fn born(&self, mode: u16) -> (Self, u16) {
         let (owner, group, other) = digits(mode);
@@ -63,7 +63,7 @@ impl Acl {
         (acl, mode)
     }
 
-    /// Whether it gives a caller who is neither privileged nor the owner all of `want`. `gid` is the owning group.
+    /// Whether the ACL grants all of `want` to an unprivileged caller that is not the owner. `gid` is the owning group.
     #[must_use]
     pub fn permits(&self, cred: &Cred, gid: u32, want: Perm) -> bool {
         let masked = |perm: Perm| perm & self.mask.unwrap_or(ALL) & want == want;

@@ -9,7 +9,7 @@ fn acl() -> Acl {
 }
 
 #[test]
-fn the_first_entry_that_fits_decides_and_any_group_will_do() {
+fn first_user_entry_or_any_group_entry_decides() {
     let permits = |cred: &Cred, want| acl().permits(cred, 100, want);
     for (who, want, permitted) in [
         (cred(10, &[1]), 6, true),
@@ -25,7 +25,7 @@ fn the_first_entry_that_fits_decides_and_any_group_will_do() {
         (cred(1, &[20, 21]), 6, false),
         (cred(1, &[20, 21]), 4, true),
         (cred(1, &[20, 21]), 2, true),
-        // Members of a group that is named never fall through to the others.
+        // Members of a named group never fall through to the `other` entry.
         (cred(1, &[20]), 1, false),
         (cred(1, &[1]), 1, true),
         (cred(1, &[1]), 4, false),
@@ -46,7 +46,7 @@ fn group_bits_of_the_mode_are_the_mask() {
 }
 
 #[test]
-fn what_is_made_has_at_most_what_its_maker_asks_for() {
+fn inherited_acl_is_limited_by_requested_mode() {
     let (made, mode) = acl().born(0o4640);
     assert_eq!((made.owner, made.group, made.mask, made.other, mode), (6, 5, Some(4), 0, 0o640));
     assert_eq!(made.users, acl().users);

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{InodeId, Timestamp};
 
-/// What an inode is.
+/// The file type of an inode.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub enum FileKind {
     /// A regular file.
@@ -15,7 +15,7 @@ pub enum FileKind {
     Symlink,
     /// A named pipe.
     Fifo,
-    /// A socket's name.
+    /// A Unix domain socket.
     Socket,
     /// A character device.
     CharDevice,
@@ -28,9 +28,9 @@ pub enum FileKind {
 pub struct Attr {
     /// The inode.
     pub ino: InodeId,
-    /// What it is.
+    /// File type.
     pub kind: FileKind,
-    /// Permission bits, 0o0000 to 0o7777; the kind is not among them.
+    /// Permission bits, 0o0000 to 0o7777, without the file type.
     pub mode: u16,
     /// Hard links; for a directory 2 plus its subdirectories.
     pub nlink: u32,
@@ -38,47 +38,49 @@ pub struct Attr {
     pub uid: u32,
     /// Owning group.
     pub gid: u32,
-    /// Size in bytes; for a directory a figure that grows with its entries, for a symlink its target's length.
+    /// Size in bytes. For a directory, a value that grows with its entries; for a symlink, the length of its target.
     pub size: u64,
-    /// Bytes that extents other than holes cover.
+    /// Bytes covered by extents, excluding holes.
     pub allocated_bytes: u64,
-    /// Of those, the bytes that are only in a cold tier.
+    /// Allocated bytes that are only in a cold tier.
     pub cold_bytes: u64,
-    /// Of the allocated bytes, those that take no space because others were compressed.
+    /// Allocated bytes that compression has saved.
     pub saved_bytes: u64,
     /// Last access.
     pub atime: Timestamp,
     /// Last change of content.
     pub mtime: Timestamp,
-    /// Last change of anything.
+    /// Last change of content or attributes.
     pub ctime: Timestamp,
     /// Creation.
     pub btime: Timestamp,
     /// Device number, for devices.
     pub rdev: u32,
-    /// Tells apart two files that had one inode number.
+    /// Distinguishes files that have had the same inode number.
     pub generation: u64,
-    /// Grows with every change of the inode: equal versions have equal attributes and content.
+    /// Increases with every change of the inode. Equal versions have equal attributes and content.
     pub version: u64,
-    /// How often a file was made shorter; wraps around. While it stays the same, no size that was told is too large.
+    /// Number of times the file has shrunk; wraps around. While it is unchanged, no previously reported size is too
+    /// large.
     pub truncations: u32,
-    /// Whether it has an access control list, or a default one: then mode bits do not say all. Lets a mount answer the
-    /// kernel's question for lists, which it asks at every check of permission, without asking the shard.
+    /// Whether the inode has an access or default ACL. The kernel requests the ACL at every permission check, and this
+    /// flag lets the mount reply without an RPC if there is none.
     pub acl: bool,
-    /// Whether it has file capabilities (`security.capability`), which go when its content or owner changes.
+    /// Whether the inode has file capabilities (`security.capability`). A change of content or owner removes them.
     pub capability: bool,
-    /// Whether it has extended attributes other than its lists, or has had any: where it has not, nobody needs to look.
+    /// Whether the inode has ever had extended attributes other than ACLs. If not, lookups of them can be skipped.
     pub xattrs: bool,
-    /// Whether a file's bytes and size never change again, whoever asks (`EPERM`), as with fs-verity. Names and other attributes may.
+    /// Whether the file is immutable, as with fs-verity: changing its data or size fails with `EPERM` for every caller.
+    /// Its names and other attributes may still change.
     pub sealed: bool,
-    /// Into how many parts a directory is split; 0 where it is whole. Of one that is split, size, links and times are
-    /// those of its first part, and the others' come on top.
+    /// Number of partitions of a split directory; 0 if it is not split. A split directory's size, link count and times
+    /// cover only its first partition, and must be combined with those of the others.
     pub parts: u16,
 }
 
 impl Attr {
-    /// Whether a read at `at` sets the time of last access, by the rule of Linux's `relatime`: it is not newer than the
-    /// last change, or older than a day.
+    /// Whether a read at `at` updates the access time under Linux's `relatime` rule: the access time is not newer than
+    /// the last change, or is at least a day old.
     #[must_use]
     pub fn access_counts(&self, at: Timestamp) -> bool {
         const DAY_SECS: i64 = 24 * 60 * 60;
@@ -87,8 +89,8 @@ impl Attr {
         old && at > self.atime
     }
 
-    /// Takes off the bits that must not survive a change of content or owner, as the file would run as somebody else:
-    /// set-user-id, and set-group-id where the group may execute. Directories keep theirs.
+    /// Clears the bits that would let the file run as another user after its content or owner has changed: set-user-id,
+    /// and set-group-id if the group may execute. Directories keep both.
     pub fn clear_setid(&mut self) {
         if self.kind == FileKind::Directory {
             return;
@@ -100,17 +102,17 @@ impl Attr {
     }
 }
 
-/// Permission bits that something new is to have.
+/// Requested permission bits for a new inode.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct NewMode {
-    /// What its maker asks for, 0o0000 to 0o7777.
+    /// The mode that the creator requested, 0o0000 to 0o7777.
     pub mode: u16,
-    /// Bits taken off, unless the directory's default access control list takes their place.
+    /// Bits to clear. Ignored if the parent directory has a default ACL.
     pub umask: u16,
 }
 
 impl From<u16> for NewMode {
-    /// Just these bits.
+    /// Uses `mode` with an empty umask.
     fn from(mode: u16) -> Self {
         Self { mode, umask: 0 }
     }
@@ -119,14 +121,14 @@ impl From<u16> for NewMode {
 /// Space and inodes of a filesystem, as `df` shows them.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct Statfs {
-    /// Bytes that files can have in all (parity already taken off).
+    /// Capacity for file data in bytes, excluding parity.
     pub total_bytes: u64,
-    /// Of those, bytes still free.
+    /// Free capacity in bytes.
     pub free_bytes: u64,
     /// Inodes in use.
     pub used_inodes: u64,
-    /// Inodes that can still be made; absent where only space limits that.
+    /// Inodes that can still be created; `None` if only space limits them.
     pub free_inodes: Option<u64>,
-    /// Bytes that files have and that take no space, because others were compressed.
+    /// Bytes of file data that compression has saved.
     pub saved_bytes: u64,
 }

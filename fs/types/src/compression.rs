@@ -1,4 +1,4 @@
-//! How bytes are compressed.
+//! Compression codecs and the per-filesystem compression setting.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,29 +8,29 @@ use serde::{Deserialize, Serialize};
 /// How a block is compressed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub enum Codec {
-    /// LZ4, its block format.
+    /// LZ4 block format.
     Lz4,
-    /// Zstandard, a frame for each block.
+    /// Zstandard, one Zstandard frame per block.
     Zstd,
 }
 
-/// How what is written to a filesystem is compressed.
+/// A filesystem's compression setting for newly written data.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 pub enum Compression {
-    /// Not at all.
+    /// No compression.
     None,
-    /// With [`Codec::Lz4`]: costs little, and nothing worth mentioning where bytes do not get smaller.
+    /// [`Codec::Lz4`]: cheap, with negligible cost for incompressible data.
     #[default]
     Lz4,
-    /// With [`Codec::Zstd`]: smaller, for several times the work.
+    /// [`Codec::Zstd`]: smaller output for several times the CPU cost.
     Zstd,
 }
 
 impl Compression {
-    /// All there are.
+    /// All settings.
     pub const ALL: [Self; 3] = [Self::None, Self::Lz4, Self::Zstd];
 
-    /// The codec, where there is one.
+    /// The codec, or `None` if compression is off.
     #[must_use]
     pub fn codec(self) -> Option<Codec> {
         match self {

@@ -1,13 +1,13 @@
-//! Who asks.
+//! Caller credentials.
 
 use serde::{Deserialize, Serialize};
 
 /// The identity a metadata operation is checked against, as the kernel reports it for the calling process.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize, Debug, Default)]
 pub struct Cred {
-    /// File-system user id; 0 may do everything.
+    /// Filesystem user id; 0 is the superuser.
     pub uid: u32,
-    /// File-system group id.
+    /// Filesystem group id.
     pub gid: u32,
     /// Supplementary groups, in any order, without `gid`; at most [`crate::limits::GROUPS_MAX`].
     pub groups: Vec<u32>,

@@ -1,14 +1,14 @@
 use serde::{Deserialize, Serialize};
 
-/// How long a device has taken for what was asked of it, since somebody began to count.
+/// Cumulative I/O counts and latencies of a device.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct DeviceTimes {
-    /// Writes and flushes that have ended.
+    /// Completed writes and flushes.
     pub writes: u64,
-    /// Microseconds they took, together.
+    /// Total duration of those writes and flushes, in microseconds.
     pub write_us: u64,
-    /// Reads that have ended.
+    /// Completed reads.
     pub reads: u64,
-    /// Microseconds they took, together.
+    /// Total duration of those reads, in microseconds.
     pub read_us: u64,
 }

@@ -1,4 +1,4 @@
-//! What an operation on the namespace can answer. Closed, so that every front end maps all of it.
+//! Errors that a namespace operation can return. The set is closed, so that every front end maps all of them.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,13 +11,13 @@ macro_rules! errno {
         }
 
         impl Errno {
-            /// The number Linux gives it.
+            /// The Linux error number.
             #[must_use]
             pub fn raw(self) -> i32 {
                 match self { $(Self::$name => $raw,)* }
             }
 
-            /// The name for a number of Linux; `Io` for one that is not listed here.
+            /// Converts a Linux error number. Numbers that are not listed here become `Io`.
             #[must_use]
             pub fn from_raw(raw: i32) -> Self {
                 match raw { $($raw => Self::$name,)* _ => Self::Io }

@@ -1,4 +1,4 @@
-//! Byte ranges of files and where their bytes are.
+//! Byte ranges of files, and extents that map them to stored data.
 
 use std::fmt;
 use std::ops::Range;
@@ -14,18 +14,18 @@ use crate::{Codec, Geometry, StripeId, TierId, limits};
 pub struct ByteRange {
     /// First byte.
     pub offset: u64,
-    /// Number of bytes; a range of no bytes is legal and touches nothing.
+    /// Number of bytes. An empty range is valid and overlaps nothing.
     pub len: u64,
 }
 
 impl ByteRange {
-    /// The range of `len` bytes at `offset`, cut short where it would pass 2^64 - 1.
+    /// The range of `len` bytes at `offset`, shortened if it would pass 2^64 - 1.
     #[must_use]
     pub fn new(offset: u64, len: u64) -> Self {
         Self { offset, len: len.min(u64::MAX - offset) }
     }
 
-    /// The range from `start` up to, not including, `end`; empty where `end` is not after `start`.
+    /// The range from `start` up to, not including, `end`; empty if `end` is not after `start`.
     #[must_use]
     pub fn between(start: u64, end: u64) -> Self {
         Self { offset: start, len: end.saturating_sub(start) }
@@ -37,13 +37,13 @@ impl ByteRange {
         self.offset + self.len
     }
 
-    /// Whether there is no byte in it.
+    /// Whether the range has no bytes.
     #[must_use]
     pub fn is_empty(self) -> bool {
         self.len == 0
     }
 
-    /// The bytes in both; `None` where there are none.
+    /// The overlap of two ranges, or `None` if they are disjoint.
     #[must_use]
     pub fn intersect(self, other: Self) -> Option<Self> {
         let range = Self::between(self.offset.max(other.offset), self.end().min(other.end()));
@@ -57,21 +57,21 @@ impl fmt::Debug for ByteRange {
     }
 }
 
-/// A byte range of a file mapped to bytes that never change once written.
+/// Maps a byte range of a file to immutable data.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Extent {
-    /// The file's bytes; never empty.
+    /// The range in the file; never empty.
     pub range: ByteRange,
-    /// Where they are.
+    /// Where the data is stored.
     pub location: Location,
 }
 
-/// Where an extent's bytes are.
+/// Where an extent's data is stored.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum Location {
-    /// Nowhere: they read as zeros.
+    /// Not stored; reads as zeros.
     Hole,
-    /// In the metadata record itself; exactly as many as the range has, at most [`crate::limits::INLINE_MAX`].
+    /// In the metadata record itself. The length equals the range's, and is at most [`crate::limits::INLINE_MAX`].
     Inline(Bytes),
     /// In a stripe of the hot tier.
     Stripe(StripeRef),
@@ -81,54 +81,54 @@ pub enum Location {
     Compressed(FrameRef),
 }
 
-/// Bytes of a stripe: the stripe's data chunks laid end to end, from `offset` on.
+/// A position in a stripe's data, which is the concatenation of its data chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, Debug)]
 pub struct StripeRef {
     /// The stripe.
     pub stripe: StripeId,
-    /// How the stripe is cut.
+    /// The stripe's erasure code.
     pub geometry: Geometry,
     /// Bytes in each of its chunks, a multiple of [`crate::limits::BLOCK_BYTES`].
     pub chunk_bytes: u32,
-    /// Where in the stripe's data the first byte is.
+    /// Offset of the first byte in the stripe's data.
     pub offset: u32,
 }
 
-/// Bytes of a *frame*: what was compressed together, block by block, and is in a stripe with its blocks end to end. Each
-/// block is of [`limits::COMPRESSION_BLOCK_BYTES`] bytes, the last one of what is left.
+/// A position in a *frame*: a run of data that is compressed block by block and stored contiguously in a stripe. Each
+/// block holds [`limits::COMPRESSION_BLOCK_BYTES`] uncompressed bytes, except the last, which holds the remainder.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize, Debug)]
 pub struct FrameRef {
     /// Where the frame begins.
     pub at: StripeRef,
     /// How its blocks are compressed.
     pub codec: Codec,
-    /// Bytes in the frame before it was compressed, at most [`limits::FRAME_MAX_BYTES`].
+    /// Uncompressed size of the frame, at most [`limits::FRAME_MAX_BYTES`].
     pub frame_bytes: u32,
-    /// How many bytes of the stripe each block takes; one that takes as many as it has is not compressed.
+    /// Stored size of each block. A block whose stored size equals its uncompressed size is not compressed.
     pub blocks: Arc<[u32]>,
-    /// Where in the frame, before it was compressed, the first byte is.
+    /// Offset of the first byte in the uncompressed frame.
     pub offset: u32,
 }
 
-/// What has to be read of a frame for some of its bytes.
+/// The part of a frame that must be read to get a range of its data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FrameWindow {
-    /// The blocks.
+    /// Indexes of the blocks to read.
     pub blocks: Range<usize>,
-    /// Where they are in the stripe's data.
+    /// Position of those blocks in the stripe's data.
     pub stored: Range<u32>,
-    /// Where the bytes are in what the blocks hold.
+    /// Position of the requested bytes in the decompressed blocks.
     pub within: Range<usize>,
 }
 
 impl FrameRef {
-    /// Bytes of the stripe that the frame takes.
+    /// Stored size of the frame.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
         self.blocks.iter().map(|block| u64::from(*block)).sum()
     }
 
-    /// Bytes that a block has before it is compressed.
+    /// Uncompressed size of a block.
     #[must_use]
     pub fn block_bytes(&self, block: usize) -> usize {
         (self.frame_bytes as usize)
@@ -136,7 +136,7 @@ impl FrameRef {
             .min(limits::COMPRESSION_BLOCK_BYTES)
     }
 
-    /// Whether it can be what it says, and has `len` bytes from where it says on.
+    /// Whether the block table is consistent and the frame has `len` bytes starting at `offset`.
     #[must_use]
     pub fn is_sound(&self, len: u64) -> bool {
         let block = |(n, stored): (usize, &u32)| *stored > 0 && *stored as usize <= self.block_bytes(n);
@@ -146,7 +146,7 @@ impl FrameRef {
             && u64::from(self.offset) + len <= u64::from(self.frame_bytes)
     }
 
-    /// What to read for `len` bytes from where it says on; it has as many.
+    /// Returns what to read for `len` bytes starting at `offset`. The frame must have that many.
     #[must_use]
     pub fn window(&self, len: u32) -> FrameWindow {
         let unit = limits::COMPRESSION_BLOCK_BYTES;
@@ -162,29 +162,29 @@ impl FrameRef {
         }
     }
 
-    /// Bytes of the stripe that `len` of the frame's bytes take: their share of all, so that it does not matter which.
+    /// Stored size of `len` bytes of the frame. It is computed pro rata, so it does not depend on which bytes they are.
     fn share(&self, len: u64) -> u64 {
         len.saturating_mul(self.stored_bytes()).div_ceil(u64::from(self.frame_bytes).max(1)).min(len)
     }
 }
 
-/// Bytes of an object of a cold tier, pinned to the version that was seen.
+/// A position in an object of a cold tier, pinned to one version of the object.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize, Debug)]
 pub struct ObjectRef {
     /// The tier.
     pub tier: TierId,
     /// The object's key below the tier's root.
     pub key: String,
-    /// The entity tag the object had; a read that finds another refuses to mix versions.
+    /// The object's expected entity tag. A read that finds a different one fails, so that versions are never mixed.
     pub etag: String,
-    /// The object's whole size, in bytes.
+    /// Size of the whole object, in bytes.
     pub object_bytes: u64,
-    /// Where in the object the first byte is.
+    /// Offset of the first byte in the object.
     pub offset: u64,
 }
 
 impl Location {
-    /// Where the bytes from `skip` on are, for an extent cut at its front by `skip` bytes and left `len` long.
+    /// The location of the `len` bytes that start `skip` bytes into this one.
     #[must_use]
     pub fn slice(&self, skip: u64, len: u64) -> Self {
         match self {
@@ -196,7 +196,7 @@ impl Location {
         }
     }
 
-    /// The stripe that the bytes are in, as far as an offset: of the frame, where they are compressed.
+    /// The data's position in a stripe, if it is in one. For compressed data, this is the start of the frame.
     #[must_use]
     pub fn stripe(&self) -> Option<StripeRef> {
         match self {
@@ -206,7 +206,7 @@ impl Location {
         }
     }
 
-    /// How many bytes fewer than it has an extent of `len` bytes takes, before parity, because it is compressed.
+    /// Bytes that compression saves, before parity, for an extent of `len` bytes at this location.
     #[must_use]
     pub fn saved_bytes(&self, len: u64) -> u64 {
         match self {
@@ -217,7 +217,7 @@ impl Location {
 }
 
 impl Extent {
-    /// The part of this extent within `range`; `None` where they do not meet.
+    /// The part of this extent within `range`, or `None` if they do not overlap.
     #[must_use]
     pub fn clip(&self, range: ByteRange) -> Option<Self> {
         let cut = self.range.intersect(range)?;

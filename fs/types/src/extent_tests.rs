@@ -9,7 +9,7 @@ fn frame(stored: Vec<u32>, frame_bytes: u32, offset: u32) -> FrameRef {
 }
 
 #[test]
-fn a_window_of_a_frame_is_the_blocks_that_have_the_bytes() {
+fn frame_window_covers_requested_bytes() {
     const BLOCK: u32 = limits::COMPRESSION_BLOCK_BYTES as u32;
     let whole = frame(vec![100, BLOCK, 50], 2 * BLOCK + 60, 0);
     assert!(whole.is_sound(u64::from(2 * BLOCK + 60)) && !whole.is_sound(u64::from(2 * BLOCK + 61)));
@@ -26,7 +26,7 @@ fn a_window_of_a_frame_is_the_blocks_that_have_the_bytes() {
 
 proptest! {
     #[test]
-    fn a_cut_frame_saves_as_much_as_its_parts_would_and_no_more(stored in 1u32..65_536, cut in 1u64..65_536) {
+    fn frame_slices_save_as_much_as_the_whole(stored in 1u32..65_536, cut in 1u64..65_536) {
         let whole = Location::Compressed(frame(vec![stored], 65_536, 0));
         let saved = whole.saved_bytes(65_536);
         prop_assert_eq!(saved, 65_536 - u64::from(stored));
@@ -35,7 +35,7 @@ proptest! {
     }
 
     #[test]
-    fn clip_keeps_every_byte_where_it_was(data in proptest::collection::vec(any::<u8>(), 1..200), at in 0u64..1000, from in 0u64..1300, len in 0u64..300) {
+    fn clip_preserves_file_offsets(data in proptest::collection::vec(any::<u8>(), 1..200), at in 0u64..1000, from in 0u64..1300, len in 0u64..300) {
         let whole = Extent { range: ByteRange::new(at, data.len() as u64), location: Location::Inline(data.clone().into()) };
         let wanted = ByteRange::new(from, len);
         match whole.clip(wanted) {

@@ -1,4 +1,4 @@
-//! Identifiers. Every id is a newtype over an integer whose layout is written here and nowhere else.
+//! Identifiers. Every id is a newtype over an integer, and its bit layout is defined only here.
 
 use std::fmt;
 use std::str::FromStr;
@@ -69,17 +69,17 @@ impl Epoch {
     }
 }
 
-/// A place in the log of a metadata shard.
+/// A position in the log of a metadata shard.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default, Debug)]
 pub struct LogPosition {
-    /// Index of an entry, from 1; 0 for the place before the first.
+    /// Index of an entry, from 1; 0 for the position before the first.
     pub index: u64,
     /// The term the entry was proposed in.
     pub term: u64,
 }
 
-/// An inode number within a filesystem. The low [`limits::SHARD_BITS`] bits name the metadata shard that holds the
-/// inode; the rest is that shard's counter, starting at 1, so no inode number is zero.
+/// An inode number within a filesystem. The low [`limits::SHARD_BITS`] bits identify the metadata shard that holds the
+/// inode. The rest is that shard's counter, which starts at 1, so no inode number is zero.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
 #[serde(transparent)]
 pub struct InodeId(pub u64);
@@ -119,7 +119,7 @@ impl fmt::Debug for InodeId {
     }
 }
 
-/// How a stripe is cut: `data` chunks of user bytes and `parity` chunks, any `data` of which rebuild the rest.
+/// A stripe's erasure code: `data` chunks of user data and `parity` chunks. Any `data` chunks can rebuild the rest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Geometry {
     /// Number of data chunks, k, at least 1.
@@ -135,7 +135,7 @@ impl Geometry {
         usize::from(self.data) + usize::from(self.parity)
     }
 
-    /// Chunks that must be durable before a stripe may be committed: k+1, or k where there is no parity.
+    /// Chunks that must be durable before a stripe may be committed: k+1, or k without parity.
     #[must_use]
     pub fn write_quorum(self) -> usize {
         usize::from(self.data) + usize::from(self.parity.min(1))
@@ -169,14 +169,14 @@ impl FromStr for Geometry {
     }
 }
 
-/// What the bytes of a stripe have in common: how long they are expected to live. Drives fill segments per class, so
-/// bytes that die together lie together.
+/// The expected lifetime of a stripe's data. Drives fill separate segments per class, so that data that is deleted
+/// together is stored together.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug, Default)]
 #[repr(u8)]
 pub enum LifetimeClass {
-    /// A job's scratch: dies when the job's references end.
+    /// A job's scratch data, deleted when the job's references end.
     Job = 0,
-    /// A dataset recalled from a cold tier: dies when it is evicted.
+    /// A dataset recalled from a cold tier, deleted when it is evicted.
     Dataset = 1,
     /// Everything else.
     #[default]
@@ -184,19 +184,20 @@ pub enum LifetimeClass {
 }
 
 impl LifetimeClass {
-    /// Every class, in the order of its number.
+    /// All classes, in numeric order.
     pub const ALL: [Self; 3] = [Self::Job, Self::Dataset, Self::LongLived];
 
-    /// The class of a number, `None` where no class has it.
+    /// The class with this number, if any.
     #[must_use]
     pub fn from_u8(n: u8) -> Option<Self> {
         Self::ALL.get(usize::from(n)).copied()
     }
 }
 
-/// A stripe. The id itself says where the stripe is, so locating one needs no table:
-/// bits 127..96 placement group, 95..80 metadata shard that allocated it, 79..72 lifetime class, 71..64 zero,
-/// 63..0 the shard's sequence number (starting at 1).
+/// Identifies a stripe. The id encodes the stripe's location, so finding it needs no lookup table.
+///
+/// Bits 127..96 are the placement group, 95..80 the metadata shard that allocated it, 79..72 the lifetime class, 71..64
+/// zero, and 63..0 the shard's sequence number (starting at 1).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct StripeId(pub u128);
@@ -225,7 +226,7 @@ impl StripeId {
         ShardId((self.0 >> 80) as u16)
     }
 
-    /// The lifetime class; a number no class has reads as long-lived.
+    /// The lifetime class. An unknown class number reads as long-lived.
     #[must_use]
     pub fn class(self) -> LifetimeClass {
         LifetimeClass::from_u8((self.0 >> 72) as u8).unwrap_or_default()
@@ -262,21 +263,21 @@ impl fmt::Debug for StripeId {
     }
 }
 
-/// Names one mutation for ever: a retry carries the same id and gets the first answer.
+/// Uniquely identifies a mutation. A retry carries the same id and gets the original reply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub struct OpId {
-    /// The session that asks.
+    /// The requesting session.
     pub session: SessionId,
     /// That session's own number for the mutation, never reused within the session, starting at 1.
     pub sequence: u64,
 }
 
-/// Sixteen random bytes that name a cluster, a drive's identity or a transfer.
+/// Sixteen random bytes that identify a cluster, a drive or a transfer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
 pub struct Uuid(pub [u8; 16]);
 
 impl Uuid {
-    /// Names of nothing: what an unformed drive carries.
+    /// The all-zero id, which a drive carries before it belongs to a cluster.
     pub const NIL: Self = Self([0; 16]);
 }
 
@@ -308,8 +309,8 @@ impl FromStr for Uuid {
     }
 }
 
-/// A piece of tier work (import, recall, evict, export), chosen by whoever asks: asking again with the same id joins
-/// the running task instead of starting another.
+/// Identifies a tier task (import, recall, evict, export). The requester chooses it, and a second request with the same
+/// id joins the running task instead of starting another.
 pub type TaskId = Uuid;
 
 #[cfg(test)]

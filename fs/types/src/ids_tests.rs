@@ -32,7 +32,7 @@ fn root_is_the_first_inode_of_shard_zero() {
 }
 
 #[test]
-fn geometry_parses_and_refuses_with_the_form_it_wants() {
+fn geometry_parse_errors_show_expected_form() {
     assert_eq!("4+2".parse::<Geometry>().unwrap(), Geometry { data: 4, parity: 2 });
     for bad in ["", "4", "4-2", "0+2", "33+1", "4+9", "x+y"] {
         assert!(bad.parse::<Geometry>().unwrap_err().contains("K+M"), "{bad}");
@@ -40,7 +40,7 @@ fn geometry_parses_and_refuses_with_the_form_it_wants() {
 }
 
 #[test]
-fn write_quorum_is_one_more_than_data_where_there_is_parity() {
+fn write_quorum_is_k_plus_one_with_parity() {
     for (k, m, want) in [(4, 2, 5), (1, 0, 1), (1, 1, 2), (2, 1, 3)] {
         assert_eq!(Geometry { data: k, parity: m }.write_quorum(), want);
     }

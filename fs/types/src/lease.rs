@@ -1,10 +1,10 @@
 use serde::{Deserialize, Serialize};
 
-/// What a session may do with what it was told of an inode until it is told to give that up.
+/// What a lease on an inode allows a session to do until it is revoked.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub enum LeaseMode {
-    /// Believe it.
+    /// Cache the inode.
     Shared,
-    /// Believe it, and keep back what it writes. Nobody else has a lease then.
+    /// Cache the inode and buffer changes to it. No other session holds a lease on it.
     Exclusive,
 }

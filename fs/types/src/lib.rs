@@ -1,7 +1,7 @@
-//! The words of Forebay: ids, epochs, byte ranges, extents, attributes, errors and limits.
+//! Forebay's common types: ids, epochs, byte ranges, extents, attributes, errors and limits.
 //!
-//! Job: one definition of every noun that crosses a room. Invariants: ids are newtypes and never mixed; every
-//! limit that another room enforces is named in [`limits`]. This crate knows no I/O, no clock and no codec.
+//! Types that cross crate boundaries are defined here once. Ids are newtypes, so they cannot be mixed up. Every limit
+//! that another crate enforces is in [`limits`]. This crate does no I/O, reads no clock and contains no codec.
 #![forbid(unsafe_code)]
 
 mod acl;

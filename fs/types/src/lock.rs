@@ -1,10 +1,10 @@
-//! Locks of programs on files: whose they are, on which bytes, and what they allow others.
+//! Application file locks: owners, byte ranges and modes.
 
 use serde::{Deserialize, Serialize};
 
 use crate::SessionId;
 
-/// Whose rules a lock follows.
+/// The locking API whose semantics a lock follows.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub enum LockKind {
     /// `fcntl`: byte ranges.
@@ -13,23 +13,23 @@ pub enum LockKind {
     Flock,
 }
 
-/// What a lock allows others.
+/// Whether a lock is shared or exclusive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub enum LockMode {
-    /// Others may share it.
+    /// Other owners may hold shared locks on the same bytes.
     Shared,
-    /// Nobody else may have it.
+    /// No other owner may lock the same bytes.
     Exclusive,
 }
 
-/// Bytes of a file, as far as one owner has them locked.
+/// A byte range of one lock owner.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct LockSpan {
     /// The session of the owner's node.
     pub session: SessionId,
-    /// Whose rules.
+    /// The locking API.
     pub kind: LockKind,
-    /// The owner, as its node calls it.
+    /// The owner's id on its node.
     pub owner: u64,
     /// First byte.
     pub first: u64,
@@ -37,36 +37,36 @@ pub struct LockSpan {
     pub last: u64,
 }
 
-/// A lock, asked for or held.
+/// A requested or held lock.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct FileLock {
     /// The session of the owner's node.
     pub session: SessionId,
-    /// Whose rules.
+    /// The locking API.
     pub kind: LockKind,
-    /// Who has it, as its node calls it.
+    /// The owner's id on its node.
     pub owner: u64,
-    /// The open file it was asked on, as the owner's node calls it: when that is closed for good, the lock goes.
+    /// The node's id of the open file through which the lock was requested. Its last close releases the lock.
     pub handle: u64,
     /// First byte.
     pub first: u64,
     /// Last byte, included.
     pub last: u64,
-    /// What it allows others.
+    /// Shared or exclusive.
     pub mode: LockMode,
-    /// The owner's process on its node, to be shown.
+    /// The owner's process id on its node, for display.
     pub pid: u32,
 }
 
 impl FileLock {
-    /// Its bytes.
+    /// The lock's owner and byte range.
     #[must_use]
     pub fn span(&self) -> LockSpan {
         let Self { session, kind, owner, first, last, .. } = *self;
         LockSpan { session, kind, owner, first, last }
     }
 
-    /// Whether both are locks of one kind on a byte.
+    /// Whether both locks are of the same kind and their ranges overlap.
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
         self.kind == other.kind && self.first <= other.last && other.first <= self.last
@@ -78,7 +78,7 @@ impl FileLock {
         (self.session, self.owner) == (other.session, other.owner)
     }
 
-    /// Whether they cannot be held together.
+    /// Whether the two locks cannot be held at the same time.
     #[must_use]
     pub fn conflicts(&self, other: &Self) -> bool {
         !self.same_owner(other)
@@ -87,34 +87,34 @@ impl FileLock {
     }
 }
 
-/// Locks held on one file. Those of one kind and owner never overlap.
+/// The locks held on one file. Locks of the same kind and owner never overlap.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct LockSet {
     held: Vec<FileLock>,
 }
 
 impl LockSet {
-    /// They, in no order.
+    /// Iterates over the locks in no particular order.
     pub fn iter(&self) -> std::slice::Iter<'_, FileLock> {
         self.held.iter()
     }
 
-    /// How many there are.
+    /// Number of locks.
     #[must_use]
     pub fn len(&self) -> usize {
         self.held.len()
     }
 
-    /// Whether there is none.
+    /// Whether the set has no locks.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.held.is_empty()
     }
 
-    /// Adds a lock that nobody is in the way of, instead of what its owner holds of its bytes.
+    /// Adds a lock, replacing its owner's locks on the same bytes. The caller must have checked for conflicts.
     pub fn hold(&mut self, mut lock: FileLock) {
         self.clear(&lock.span());
-        // Neighbours become one, so that a program that locks record by record does not collect records.
+        // Merge adjacent locks, so that an application that locks record by record does not accumulate entries.
         self.held.retain(|held| {
             let same =
                 held.same_owner(&lock) && (held.kind, held.mode, held.handle) == (lock.kind, lock.mode, lock.handle);
@@ -131,7 +131,7 @@ impl LockSet {
         self.held.push(lock);
     }
 
-    /// Takes bytes out of an owner's locks.
+    /// Removes a byte range from an owner's locks.
     pub fn clear(&mut self, span: &LockSpan) {
         let LockSpan { first, last, .. } = *span;
         let mut rest = Vec::new();
@@ -151,7 +151,7 @@ impl LockSet {
         self.held.append(&mut rest);
     }
 
-    /// An owner's locks of some bytes, as far as they are of those.
+    /// Returns an owner's locks, clipped to the span.
     #[must_use]
     pub fn within(&self, span: &LockSpan) -> Vec<FileLock> {
         let of_owner =
@@ -163,7 +163,7 @@ impl LockSet {
         self.held.iter().filter(of_owner).filter_map(clip).collect()
     }
 
-    /// Keeps those of which `keep` says so.
+    /// Keeps only the locks for which `keep` returns true.
     pub fn retain(&mut self, keep: impl FnMut(&FileLock) -> bool) {
         self.held.retain(keep);
     }

@@ -1,4 +1,4 @@
-//! Quotas: who is limited, to what, and what is used.
+//! Quota owners, limits and usage.
 
 use std::fmt;
 
@@ -6,15 +6,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{InodeId, Timestamp};
 
-/// Whom space is counted for. A file counts for its user, its group and, where there is one, the innermost directory
-/// above it that has a quota.
+/// An account that usage is charged to. A file is charged to its user, its group and the innermost directory above it
+/// that has a quota, if any.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub enum Owner {
     /// A user, by uid.
     User(u32),
     /// A group, by gid.
     Group(u32),
-    /// A directory with all that is below it, but for directories there that have quotas of their own.
+    /// A directory tree, excluding subdirectories that have their own quotas.
     Directory(InodeId),
 }
 
@@ -28,25 +28,25 @@ impl fmt::Display for Owner {
     }
 }
 
-/// Bytes and inodes.
+/// Usage in bytes and inodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, Debug)]
 pub struct Space {
-    /// Bytes on drives or in metadata: not holes, and not what is only in a cold tier.
+    /// Bytes stored on drives or inline in metadata. Excludes holes and data that is only in a cold tier.
     pub bytes: u64,
-    /// Files, directories and everything else with an inode.
+    /// Inodes of every file type.
     pub inodes: u64,
-    /// Of the bytes, those that take no space because others were compressed. They count all the same.
+    /// The part of `bytes` that compression has saved. It is still charged.
     pub saved_bytes: u64,
 }
 
 impl Space {
-    /// These.
+    /// Creates a usage with no compression savings.
     #[must_use]
     pub fn new(bytes: u64, inodes: u64) -> Self {
         Self { bytes, inodes, saved_bytes: 0 }
     }
 
-    /// What something else has become of this with a change of each; where one was wrong it stays at the end of its range.
+    /// Applies a delta to each field. Saturates, so that a damaged counter does not wrap.
     #[must_use]
     pub fn changed(self, bytes: i64, inodes: i64, saved_bytes: i64) -> Self {
         Self {
@@ -56,7 +56,7 @@ impl Space {
         }
     }
 
-    /// All, added.
+    /// The saturating sum of two usages.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -73,7 +73,7 @@ impl fmt::Display for Space {
     }
 }
 
-/// Most bytes and most inodes; what is absent has no limit.
+/// Limits on bytes and inodes. `None` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 pub struct Limits {
     /// Bytes.
@@ -82,32 +82,31 @@ pub struct Limits {
     pub inodes: Option<u64>,
 }
 
-/// Since when an owner has used more than its soft limit.
+/// When an owner first exceeded each soft limit that it still exceeds.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 pub struct OverSince {
-    /// Of bytes.
+    /// For the byte limit.
     pub bytes: Option<Timestamp>,
-    /// Of inodes.
+    /// For the inode limit.
     pub inodes: Option<Timestamp>,
 }
 
-/// What an owner may use.
+/// An owner's limits.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 pub struct Quota {
-    /// Never more than this.
+    /// Limits that may never be exceeded.
     pub hard: Limits,
-    /// Not more than this for longer than `grace_secs`; then nothing can be added until less is used.
+    /// Limits that may be exceeded for `grace_secs`. After that, usage cannot grow until it is back within them.
     pub soft: Limits,
-    /// In seconds.
+    /// Grace period of the soft limits, in seconds.
     pub grace_secs: u32,
 }
 
-/// How long the soft limit may be passed where nothing else was said, in seconds: a week, as in the quota tools of
-/// Linux.
+/// Default grace period of a soft limit, in seconds: one week, as in the Linux quota tools.
 pub const DEFAULT_GRACE_SECS: u32 = 7 * 24 * 3600;
 
 impl Quota {
-    /// The limits that hold at `now`: a soft one that was passed for too long is a hard one.
+    /// The effective limits at `now`. A soft limit becomes hard when its grace period has expired.
     #[must_use]
     pub fn in_force(&self, over: &OverSince, now: Timestamp) -> Limits {
         let ended = |since: Option<Timestamp>| {
@@ -123,7 +122,7 @@ impl Quota {
         }
     }
 
-    /// Since when the soft limits are passed, given what is used now and what was so before.
+    /// Updates the times at which the soft limits were exceeded, given the current usage and the previous times.
     #[must_use]
     pub fn over(&self, used: Space, before: &OverSince, now: Timestamp) -> OverSince {
         let since = |used: u64, soft: Option<u64>, before: Option<Timestamp>| {

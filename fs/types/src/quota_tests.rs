@@ -10,7 +10,7 @@ fn quota(hard: u64, soft: u64) -> Quota {
 }
 
 #[test]
-fn a_soft_limit_is_a_hard_one_when_its_grace_is_over() {
+fn soft_limit_becomes_hard_after_grace() {
     let quota = quota(1000, 500);
     let over = quota.over(Space::new(501, 9), &OverSince::default(), at(7));
     assert_eq!(over, OverSince { bytes: Some(at(7)), inodes: None });
@@ -20,7 +20,7 @@ fn a_soft_limit_is_a_hard_one_when_its_grace_is_over() {
 }
 
 #[test]
-fn the_grace_begins_when_the_limit_is_passed_and_ends_when_it_is_not() {
+fn grace_runs_only_while_over_soft_limit() {
     let quota = quota(1000, 500);
     let over = quota.over(Space::new(501, 0), &OverSince::default(), at(7));
     let still = quota.over(Space::new(600, 0), &over, at(50));
@@ -29,7 +29,7 @@ fn the_grace_begins_when_the_limit_is_passed_and_ends_when_it_is_not() {
 }
 
 #[test]
-fn a_soft_limit_alone_holds_after_its_grace() {
+fn soft_limit_without_hard_limit_is_enforced() {
     let quota = Quota { hard: Limits::default(), soft: Limits { bytes: None, inodes: Some(3) }, grace_secs: 0 };
     let over = quota.over(Space::new(1 << 40, 4), &OverSince::default(), at(7));
     assert_eq!(quota.in_force(&over, at(7)), Limits { bytes: None, inodes: Some(3) });

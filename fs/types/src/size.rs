@@ -1,6 +1,6 @@
-//! Sizes as people write them.
+//! Parsing of human-readable sizes.
 
-/// Bytes of a size such as `64GiB`, `1.5TB` or `4096`. The error says what is right.
+/// Parses a size such as `64GiB`, `1.5TB` or `4096` into bytes. The error message shows the expected form.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let bad = || format!("'{text}' is not a size: give a number and a unit, as in 64GiB");
     let split = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());

@@ -1,4 +1,4 @@
-//! Wall-clock times as files carry them.
+//! Wall-clock timestamps of files.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ impl Timestamp {
         Self { secs: nanos.div_euclid(1_000_000_000) as i64, nanos: nanos.rem_euclid(1_000_000_000) as u32 }
     }
 
-    /// The time that is so much later.
+    /// This time plus a duration.
     #[must_use]
     pub fn plus(self, later: std::time::Duration) -> Self {
         Self::from_nanos(self.as_nanos() + later.as_nanos() as i128)
