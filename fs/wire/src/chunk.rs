@@ -1,52 +1,54 @@
-//! Service *chunk*: clients, movers and metadata shards to a host's drives.
+//! The *chunk* service: requests from clients, movers and metadata shards to a host's drives.
 //!
-//! Chunk bytes travel as the message's payload, whole blocks of [`forebay_types::limits::BLOCK_BYTES`]; the CRC32C of
-//! each block travels in the body and is checked by the receiver, whichever way the bytes go. A drive sends what it has, with the
-//! sums that were written: who finds that they do not fit has the drive look ([`ChunkRequest::GetChecked`]).
+//! Chunk data travels as the message's payload, in whole blocks of [`forebay_types::limits::BLOCK_BYTES`]. The body
+//! carries each block's CRC32C, and the receiver verifies it in both directions. A drive returns data with its stored
+//! checksums, without checking them. After a mismatch, the reader has the drive verify the data
+//! ([`ChunkRequest::GetChecked`]).
 
 use forebay_types::{DeviceTimes, DriveId, Epoch, Geometry, PgId, StripeId, limits};
 use serde::{Deserialize, Serialize};
 
-/// Most chunks of a [`ChunkRequest::PutBatch`]: as many of the largest as fit into one payload.
+/// Most chunks in a [`ChunkRequest::PutBatch`]: as many full-size chunks as fit in one payload.
 pub const CHUNKS_PER_BATCH: usize = limits::PAYLOAD_MAX_BYTES / limits::CHUNK_MAX_BYTES;
-/// An allocation of at least so many stripes is for batches: each [`CHUNKS_PER_BATCH`] in a row share a placement group.
+/// Allocations of at least this many stripes are laid out for batching: each run of [`CHUNKS_PER_BATCH`] stripes shares
+/// a placement group.
 pub const BATCH_ALLOCATION_STRIPES: u32 = 64;
 
-/// What a drive can be asked.
+/// A request to a drive.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum ChunkRequest {
-    /// Store a chunk; answered when it is durable. The payload is the chunk.
+    /// Store a chunk, and reply once it is durable. The payload is the chunk.
     Put(PutChunk),
     /// Read blocks of a chunk.
     Get(GetChunk),
-    /// Erase chunks; chunks that are not there are as good as erased.
+    /// Erase chunks. A missing chunk counts as erased.
     Delete {
         /// The drive.
         drive: DriveId,
         /// Stripe and chunk index, at most 4096 of them.
         chunks: Vec<(StripeId, u8)>,
     },
-    /// Chunks the drive holds, in order, after `after`; for rebuild and fsck. What the answer names stays while the drive
-    /// has the slot by the map of that epoch or any later one.
+    /// List the drive's chunks in order, starting after `after`; for rebuild and fsck. The host keeps the listed chunks
+    /// as long as the drive has their slot in the map of `epoch` or any later one.
     List {
         /// The drive.
         drive: DriveId,
         /// Map epoch the caller knows.
         epoch: Epoch,
-        /// Where to go on; from the start where absent.
+        /// Resume after this chunk; `None` starts at the beginning.
         after: Option<(StripeId, u8)>,
-        /// Most chunks in the answer.
+        /// Most chunks in the reply.
         limit: u32,
     },
     /// Space and health of the host's drives.
     Stats,
-    /// Read blocks of a chunk and check them first: what is damaged on the drive is an error, and is restored.
+    /// Read blocks of a chunk and verify them on the host. Corruption returns an error and triggers a repair.
     GetChecked(GetChunk),
-    /// [`Self::Put`] also where only room is left that is kept for restoring what was on lost drives
-    /// ([`spare_percent`](crate::map::Settings::spare_percent)): for that, and for what wins room.
+    /// A [`Self::Put`] that may use the space reserved for rebuilds
+    /// ([`spare_percent`](crate::map::Settings::spare_percent)). For rebuilds and for work that frees space.
     PutSpare(PutChunk),
-    /// Store up to [`CHUNKS_PER_BATCH`] chunks, each of which succeeds or fails by itself; answered when all have. The
-    /// payload is the chunks one after the other, each with one block per checksum.
+    /// Store up to [`CHUNKS_PER_BATCH`] chunks, and reply when each has succeeded or failed independently. The payload
+    /// is the concatenated chunks, each with one block per checksum.
     PutBatch {
         /// The chunks.
         chunks: Vec<PutChunk>,
@@ -62,9 +64,9 @@ pub struct PutChunk {
     pub drive: DriveId,
     /// The stripe.
     pub stripe: StripeId,
-    /// Which chunk of it: 0..k data, k..k+m parity.
+    /// Chunk index in the stripe: 0..k data, k..k+m parity.
     pub index: u8,
-    /// How the stripe is cut.
+    /// The stripe's erasure code.
     pub geometry: Geometry,
     /// Map epoch the writer knows.
     pub epoch: Epoch,
@@ -79,7 +81,7 @@ pub struct GetChunk {
     pub drive: DriveId,
     /// The stripe.
     pub stripe: StripeId,
-    /// Which chunk of it.
+    /// Chunk index in the stripe.
     pub index: u8,
     /// First block.
     pub first_block: u32,
@@ -87,12 +89,12 @@ pub struct GetChunk {
     pub blocks: u32,
 }
 
-/// What a drive answers.
+/// A drive's reply.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum ChunkReply {
     /// Stored and flushed.
     Put(Receipt),
-    /// The payload is the blocks asked for.
+    /// The payload holds the requested blocks.
     Got {
         /// CRC32C of each block of the payload.
         crcs: Vec<u32>,
@@ -103,7 +105,7 @@ pub enum ChunkReply {
     Listed {
         /// Stripe and chunk index, in order.
         chunks: Vec<(StripeId, u8)>,
-        /// Whether there are no more.
+        /// Whether this is the last page.
         end: bool,
     },
     /// The host's drives.
@@ -114,22 +116,23 @@ pub enum ChunkReply {
     PutBatch(Vec<Result<Receipt, ChunkError>>),
 }
 
-/// A drive's word that a chunk is durable, sealed with the cluster's key: metadata names no bytes without it.
+/// A drive's confirmation that a chunk is durable, signed with the cluster key. A shard commits no new stripe without
+/// receipts.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Receipt {
     /// The drive.
     pub drive: DriveId,
     /// The stripe.
     pub stripe: StripeId,
-    /// Which chunk of it.
+    /// Chunk index in the stripe.
     pub index: u8,
-    /// Bytes of the chunk.
+    /// Size of the chunk in bytes.
     pub chunk_bytes: u32,
-    /// First 16 bytes of BLAKE3, keyed with a key derived from the cluster's, over the fields above.
+    /// The signature: the first 16 bytes of a BLAKE3 hash of the fields above, with a key derived from the cluster key.
     pub seal: [u8; 16],
 }
 
-/// Why a drive refused.
+/// Why a chunk request failed.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, thiserror::Error)]
 pub enum ChunkError {
     /// The chunk is not on the drive.
@@ -139,17 +142,17 @@ pub enum ChunkError {
         drive: DriveId,
         /// The stripe.
         stripe: StripeId,
-        /// Which chunk.
+        /// Chunk index.
         index: u8,
     },
-    /// The drive's bytes are not those that were written.
+    /// The data on the drive differs from what was written.
     #[error("{stripe} chunk {index} on {drive} is corrupt from block {block} on")]
     Corrupt {
         /// The drive.
         drive: DriveId,
         /// The stripe.
         stripe: StripeId,
-        /// Which chunk.
+        /// Chunk index.
         index: u8,
         /// First bad block.
         block: u32,
@@ -171,23 +174,23 @@ pub enum ChunkError {
     Failed {
         /// The drive.
         drive: DriveId,
-        /// What the operating system said.
+        /// The operating system's error message.
         reason: String,
     },
-    /// The request makes no sense; a defect of the caller.
+    /// The request is malformed, which is a bug in the caller.
     #[error("bad chunk request: {reason}")]
     Invalid {
         /// What is wrong.
         reason: String,
     },
-    /// The slot that the chunk is of was given to another drive: whoever puts it has an old map.
+    /// The chunk's slot was reassigned to another drive; the writer's map is stale.
     #[error("{stripe} chunk {index} is not for {drive} any more")]
     NotItsSlot {
         /// The drive.
         drive: DriveId,
         /// The stripe.
         stripe: StripeId,
-        /// Which chunk.
+        /// Chunk index.
         index: u8,
     },
 }
@@ -197,17 +200,17 @@ pub enum ChunkError {
 pub struct DriveStats {
     /// The drive.
     pub drive: DriveId,
-    /// Bytes chunks can have in all.
+    /// Total capacity for chunks, in bytes.
     pub capacity_bytes: u64,
-    /// Bytes of chunks that are alive.
+    /// Bytes of live chunks.
     pub live_bytes: u64,
-    /// Bytes a new chunk can still find room in, now or after cleaning; none where one was just refused.
+    /// Bytes available for new chunks, now or after cleaning; 0 if the drive has just refused a chunk.
     pub free_bytes: u64,
-    /// Chunks alive.
+    /// Number of live chunks.
     pub chunks: u64,
     /// Chunks found corrupt since the host started.
     pub corrupt_chunks: u64,
-    /// Of those, chunks that are alive and have not been replaced by good ones yet.
+    /// Corrupt chunks that are still live and not yet repaired.
     pub damaged_chunks: u64,
     /// Bytes the cleaner copied since the host started.
     pub cleaned_bytes: u64,
@@ -215,16 +218,16 @@ pub struct DriveStats {
     pub written_bytes: u64,
     /// Flushes of the device since the host started.
     pub flushes: u64,
-    /// What is wrong with the drive; empty where nothing is.
+    /// Why the drive has failed; empty if it has not.
     pub failure: String,
-    /// Bytes of chunks that are alive by placement group, for each group that has any here.
+    /// Bytes of live chunks, for each placement group that has any on this drive.
     pub groups: Vec<(PgId, u64)>,
-    /// How long the device has taken since the host started.
+    /// Device I/O counts and latencies since the host started.
     pub times: DeviceTimes,
 }
 
 impl DriveStats {
-    /// A drive with nothing on it.
+    /// The statistics of an empty drive.
     #[must_use]
     pub fn empty(drive: DriveId, capacity_bytes: u64) -> Self {
         Self {

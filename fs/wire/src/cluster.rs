@@ -1,7 +1,7 @@
-//! Service *cluster*: everyone to a host, for the map, sessions, filesystems and tiers.
+//! The *cluster* service: requests to a host about the cluster map, sessions, filesystems and tiers.
 //!
-//! Any host answers [`ClusterRequest::Identify`] and [`ClusterRequest::GetMap`]; the rest is for the host that leads
-//! shard 0, the cluster group's, and others answer [`ClusterError::NotHere`] naming it.
+//! Any host serves [`ClusterRequest::Identify`] and [`ClusterRequest::GetMap`]. Most other requests go to the leader of
+//! shard 0, the cluster group. Other hosts reply to those with [`ClusterError::NotHere`], which names the leader.
 
 use forebay_types::{Compression, DriveId, Epoch, FsId, Geometry, HostId, PgId, SessionId, ShardId, TierId, Uuid};
 use serde::{Deserialize, Serialize};
@@ -11,151 +11,152 @@ use crate::map::{ClusterMap, Settings};
 use crate::scrub::ScrubStatus;
 use crate::stats::HostStats;
 
-/// What can be asked of the cluster service.
+/// A request to the cluster service.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum ClusterRequest {
-    /// Who are you, and what drives have you?
+    /// Get the host's identity and drives.
     Identify,
-    /// Give me the map if yours is newer than this.
+    /// Get the host's map if it is newer than the caller's.
     GetMap {
         /// Epoch the caller has; 0 for none.
         newer_than: Epoch,
     },
-    /// Become part of this new cluster (sent by `forebay cluster create` to every host; idempotent for one map).
+    /// Become a member of a new cluster. `forebay cluster create` sends it to every host. Idempotent for the same map.
     Form {
         /// The first map.
         map: Box<ClusterMap>,
-        /// Which host of it the receiver is.
+        /// The receiver's id in that map.
         you: HostId,
     },
-    /// A host is alive.
+    /// A host's periodic liveness and status report.
     Heartbeat(Heartbeat),
     /// Start a session for a client.
     OpenSession {
-        /// The client's host name, for people.
+        /// The client's host name, for display.
         client: String,
         /// The filesystem it mounts.
         fs: String,
     },
-    /// A client is alive.
+    /// Keep a client's session alive.
     RenewSession {
         /// Its session.
         session: SessionId,
     },
-    /// A client has finished.
+    /// End a client's session.
     CloseSession {
         /// Its session.
         session: SessionId,
     },
-    /// What an administrator asks for.
+    /// An administrative change.
     Admin {
-        /// Its name, drawn by whoever asks and the same in every attempt: asked again, the first answer is given.
+        /// A random id that the caller keeps across retries. A retry gets the original reply.
         id: Uuid,
-        /// What.
+        /// The change.
         request: AdminRequest,
     },
-    /// Credentials of a tier; only hosts may ask.
+    /// Get the credentials of a tier. Allowed for hosts only.
     TierCredentials {
         /// The tier.
         tier: TierId,
     },
-    /// Health of the cluster.
+    /// Get the cluster's health.
     Status,
-    /// Become part of this cluster, which is there already (sent by `forebay cluster host add` to the host; idempotent).
+    /// Become a member of an existing cluster. `forebay cluster host add` sends it to the new host. Idempotent.
     Join {
-        /// A map that has the receiver.
+        /// A map that includes the receiver.
         map: Box<ClusterMap>,
-        /// Which host of it the receiver is.
+        /// The receiver's id in that map.
         you: HostId,
     },
-    /// Give me the map as it is now. Answered by the cluster group only, after everything that was changed before.
+    /// Get the latest map, which reflects all earlier changes. Only the cluster group serves it.
     CurrentMap,
-    /// What have you counted since you started? Answered by the host that is asked, whatever it leads.
+    /// Get the receiving host's counters since it started. Any host serves it.
     HostStats,
-    /// How is the scrub of your drives? Answered by the host that is asked.
+    /// Get the receiving host's scrub status. Any host serves it.
     Scrub {
-        /// Whether one is to begin where none is under way.
+        /// Whether to start a scrub if none is running.
         begin: bool,
     },
 }
 
-/// Changes of the cluster that an administrator asks for.
+/// An administrative change to the cluster.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum AdminRequest {
-    /// Make a filesystem.
+    /// Create a filesystem.
     CreateFs {
         /// Its name.
         name: String,
-        /// How what is written to it is compressed.
+        /// Its compression setting.
         compression: Compression,
     },
     /// Attach a cold tier to a filesystem.
     AttachTier(AttachTier),
-    /// Take a cold tier off a filesystem that has no extent in it.
+    /// Detach a cold tier from a filesystem that has no extents in it.
     DetachTier {
         /// The filesystem's name.
         fs: String,
         /// The tier's name.
         name: String,
     },
-    /// Take a host into the map. It takes part once it has been told ([`ClusterRequest::Join`]) and sends signs of life.
-    /// For a host that is in the map already, with the same address and drives, the answer is the same.
+    /// Add a host to the map. It becomes active once it has received [`ClusterRequest::Join`] and sends heartbeats.
+    /// Adding a host again with the same address and drives returns the same reply.
     AddHost(FormingHost),
-    /// Put nothing new on a host and move its replicas of metadata shards away, or stop doing so.
+    /// Start or stop draining a host. A draining host gets no new data, and its metadata replicas move away.
     DrainHost {
         /// The host's name.
         name: String,
         /// Whether to drain it.
         drain: bool,
     },
-    /// Take a host on which nothing is left out of the map.
+    /// Remove an empty host from the map.
     RemoveHost {
         /// The host's name.
         name: String,
-        /// Also where its drives hold chunks, or cannot be asked, as long as every byte can be had without them.
+        /// Remove it even if its drives hold chunks or are unreachable, provided all data is readable without them.
         force: bool,
     },
-    /// Compress what is written to a filesystem from now on in another way.
+    /// Change a filesystem's compression setting for future writes.
     UpdateFs {
         /// Its name.
         name: String,
-        /// How.
+        /// The new setting.
         compression: Compression,
     },
-    /// Set what an administrator may set.
+    /// Replace the cluster settings.
     Configure(Settings),
-    /// Take drives of a host into the map. They take part once the host has told that they work. Those that are in the
-    /// map already change nothing.
+    /// Add drives of a host to the map. They become active once the host reports them working. Drives that are already
+    /// in the map are ignored.
     AddDrives {
         /// The host's name.
         host: String,
-        /// What their superblocks say they are, and their sizes in bytes.
+        /// Each drive's identity from its superblock, and its size in bytes.
         drives: Vec<(Uuid, u64)>,
     },
-    /// Put nothing new on a drive and move its chunks away, or stop doing so.
+    /// Start or stop draining a drive. A draining drive gets no new data, and its chunks move away.
     DrainDrive {
         /// The drive.
         drive: DriveId,
         /// Whether to drain it.
         drain: bool,
     },
-    /// Take a drive on which nothing is left out of the map.
+    /// Remove an empty drive from the map.
     RemoveDrive {
         /// The drive.
         drive: DriveId,
-        /// Also where it holds chunks, or cannot be asked, as long as every byte can be had without them.
+        /// Remove it even if it holds chunks or is unreachable, provided all data is readable without it.
         force: bool,
     },
-    /// Attach a tier under the id of a detached one, which cold extents still name. Answered like [`Self::AttachTier`].
+    /// Attach a tier under the id of a detached one that cold extents still reference. The reply is the same as for
+    /// [`Self::AttachTier`].
     ReattachTier {
         /// The detached tier's id.
         id: TierId,
-        /// The tier; its URL may be another than before.
+        /// The tier. Its URL may differ from the previous one.
         tier: AttachTier,
     },
 }
 
-/// A host's sign of life.
+/// A host's periodic liveness and status report.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Heartbeat {
     /// The host.
@@ -164,27 +165,27 @@ pub struct Heartbeat {
     pub epoch: Epoch,
     /// Its drives.
     pub drives: Vec<DriveStats>,
-    /// Sessions that the shards it leads remember.
+    /// Sessions for which the shards it leads keep state.
     pub sessions: Vec<SessionId>,
     /// The shards it has replicas of.
     pub replicas: Vec<ReplicaStatus>,
-    /// How long its metadata store took of late to make a batch durable, in microseconds; 0 where it had none.
+    /// Recent flush latency of its metadata store, in microseconds; 0 if there was no flush.
     pub flush_us: u32,
-    /// How long other hosts took of late to answer it, in microseconds; [`NO_ANSWER_US`] of those that do not.
+    /// Recent reply latency of each other host, in microseconds; [`NO_ANSWER_US`] for an unresponsive host.
     pub answers_us: Vec<(HostId, u32)>,
-    /// How far the shards it leads are with slots that are on their way, at most [`REBUILDS_PER_HEARTBEAT`] of them.
+    /// Rebuild progress of moving slots in the shards it leads; at most [`REBUILDS_PER_HEARTBEAT`] entries.
     pub rebuilds: Vec<SlotProgress>,
-    /// Stripes of the shards it leads that have fewer chunks than they should.
+    /// Number of degraded stripes in each shard it leads.
     pub lacking: Vec<(ShardId, u64)>,
 }
 
-/// Of a host that has been asked again and again and has not answered for 3 s.
+/// The latency reported for a host that has not replied to repeated requests for 3 s.
 pub const NO_ANSWER_US: u32 = u32::MAX;
 
-/// Most entries of [`Heartbeat::rebuilds`]; those that are not whole come first.
+/// Most entries of [`Heartbeat::rebuilds`]. Unfinished slots come first.
 pub const REBUILDS_PER_HEARTBEAT: usize = 8192;
 
-/// How far a shard is with putting the chunks of its stripes onto the new drive of a slot.
+/// A shard's progress in rebuilding its chunks on the new drive of a slot.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SlotProgress {
     /// The shard.
@@ -193,15 +194,16 @@ pub struct SlotProgress {
     pub pg: PgId,
     /// The slot.
     pub index: u8,
-    /// The epoch with which the drive got it.
+    /// The epoch at which the slot was assigned to the drive.
     pub since: Epoch,
-    /// Bytes of chunks that are on the drive.
+    /// Bytes of chunks already on the drive.
     pub done_bytes: u64,
-    /// Bytes of chunks that have to be; 0 until they are counted.
+    /// Total bytes of chunks to rebuild; 0 until they are counted.
     pub total_bytes: u64,
-    /// Whether every chunk of the shard is there, and the shard takes no proof of another drive for the slot any more.
+    /// Whether the drive has all of the shard's chunks, and the shard no longer accepts other drives' receipts for the
+    /// slot.
     pub whole: bool,
-    /// Why it does not get on; empty where it does.
+    /// Why the rebuild is stalled; empty if it is not.
     pub reason: String,
 }
 
@@ -218,7 +220,7 @@ pub struct ReplicaStatus {
     pub applied: u64,
     /// Index of the last entry in its log.
     pub last: u64,
-    /// The hosts that have a vote, as far as this replica knows.
+    /// The voting members, as known to this replica.
     pub voters: Vec<HostId>,
     /// The hosts that are catching up.
     pub learners: Vec<HostId>,
@@ -231,7 +233,7 @@ pub struct AttachTier {
     pub fs: String,
     /// The tier's name.
     pub name: String,
-    /// Its root.
+    /// URL of its root.
     pub url: String,
     /// For `s3`: the endpoint's URL.
     pub endpoint: String,
@@ -241,7 +243,7 @@ pub struct AttachTier {
     pub credentials: TierCredentials,
 }
 
-/// Credentials of an object store. Shown to nobody: `Debug` hides them.
+/// Credentials of an object store. `Debug` hides them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
 pub struct TierCredentials {
     /// Access key id.
@@ -256,26 +258,26 @@ impl std::fmt::Debug for TierCredentials {
     }
 }
 
-/// What the cluster service answers.
+/// A reply of the cluster service.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum ClusterReply {
-    /// Answer to [`ClusterRequest::Identify`].
+    /// Reply to [`ClusterRequest::Identify`].
     Identity(Identity),
-    /// Answer to [`ClusterRequest::GetMap`]; absent where the caller's is as new, or the host is in no
-    /// cluster. Answer to [`ClusterRequest::CurrentMap`].
+    /// Reply to [`ClusterRequest::GetMap`] and [`ClusterRequest::CurrentMap`]. For `GetMap`, it is `None` if the
+    /// caller's map is up to date or the host is in no cluster.
     Map(Option<Box<ClusterMap>>),
     /// Done.
     Done {
-        /// Map epoch after it.
+        /// Map epoch after the change.
         epoch: Epoch,
     },
-    /// Answer to [`ClusterRequest::Heartbeat`].
+    /// Reply to [`ClusterRequest::Heartbeat`].
     Heartbeat {
-        /// Current map epoch; fetch the map if yours is older.
+        /// Current map epoch. The host refetches the map if its own is older.
         epoch: Epoch,
-        /// Of the sessions named, those that have ended.
+        /// The reported sessions that have ended.
         ended: Vec<SessionId>,
-        /// Of the replicas named, those that their groups have no more.
+        /// The reported replicas that have been removed from their Raft groups.
         unwanted: Vec<UnwantedReplica>,
     },
     /// A session.
@@ -285,52 +287,52 @@ pub enum ClusterReply {
         /// It ends this long after the last renewal, in milliseconds.
         timeout_ms: u64,
     },
-    /// A filesystem was made or found.
+    /// A filesystem was created or already existed.
     Filesystem {
         /// Its id.
         fs: FsId,
-        /// Map epoch after it.
+        /// Map epoch after the change.
         epoch: Epoch,
     },
     /// A tier was attached.
     Tier {
         /// Its id.
         tier: TierId,
-        /// Map epoch after it.
+        /// Map epoch after the change.
         epoch: Epoch,
     },
-    /// Answer to [`ClusterRequest::TierCredentials`].
+    /// Reply to [`ClusterRequest::TierCredentials`].
     Credentials(TierCredentials),
-    /// Answer to [`ClusterRequest::Status`].
+    /// Reply to [`ClusterRequest::Status`].
     Status(Box<ClusterStatus>),
     /// Refused.
     Error(ClusterError),
-    /// A host is in the map.
+    /// A host was added to the map, or was already in it.
     Host {
         /// Its id.
         host: HostId,
-        /// Map epoch in which it is.
+        /// Epoch of a map that includes the host.
         epoch: Epoch,
     },
-    /// Answer to [`ClusterRequest::HostStats`].
+    /// Reply to [`ClusterRequest::HostStats`].
     HostStats(HostStats),
-    /// Answer to [`ClusterRequest::Scrub`].
+    /// Reply to [`ClusterRequest::Scrub`].
     Scrub(Box<ScrubStatus>),
 }
 
-/// A replica that is no member of its group any more: what its leader has applied says so, and that was committed. The
-/// other members know.
+/// A replica that has been removed from its Raft group. The removal is committed, the leader has applied it, and the
+/// other members know of it.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct UnwantedReplica {
     /// The shard.
     pub shard: ShardId,
-    /// The term of the leader that said so.
+    /// Term of the leader that reported the removal.
     pub term: u64,
-    /// Index of the last entry it had applied.
+    /// Index of the last entry that this leader had applied.
     pub applied: u64,
 }
 
-/// What a host says of itself.
+/// A host's description of itself.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Identity {
     /// Its name.
@@ -350,55 +352,55 @@ pub struct Identity {
 pub struct ClusterStatus {
     /// The map.
     pub map: ClusterMap,
-    /// Last known state of every drive heard of.
+    /// Last reported state of every drive that has reported.
     pub drives: Vec<DriveStats>,
     /// Client sessions: id, client's host name, filesystem, milliseconds since the last renewal.
     pub sessions: Vec<(SessionId, String, String, u64)>,
-    /// Replicas of metadata shards, by host, as last heard.
+    /// Last reported metadata replicas of each host.
     pub replicas: Vec<(HostId, Vec<ReplicaStatus>)>,
-    /// Redundancy: what is lost, and how far it is restored.
+    /// Lost redundancy and rebuild progress.
     pub rebuild: RebuildStatus,
 }
 
-/// How restoring redundancy stands.
+/// The state of rebuilds across the cluster.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct RebuildStatus {
-    /// Slots on their way, as far as the leaders of shards have told.
+    /// Moving slots, as reported by the shard leaders.
     pub slots: Vec<SlotProgress>,
-    /// Stripes that have fewer chunks than they should, by shard.
+    /// Number of degraded stripes per shard.
     pub lacking: Vec<(ShardId, u64)>,
-    /// Bytes of chunks that were put onto new drives a second of late.
+    /// Recent rebuild rate, in chunk bytes written to new drives per second.
     pub bytes_per_sec: u64,
-    /// Drives that have slots which no other drive has been given.
+    /// Drives whose slots have not been reassigned yet.
     pub waiting: Vec<Waiting>,
-    /// Shards whose leaders have not told how many stripes lack chunks, since the cluster group's leader leads.
+    /// Shards whose leaders have not reported their degraded stripes to the cluster group's current leader.
     pub unheard: Vec<ShardId>,
 }
 
-/// A drive that is not there, or is to go, and still has slots.
+/// A drive that is down or leaving the cluster, and still has slots.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Waiting {
     /// The drive.
     pub drive: DriveId,
-    /// Its slots.
+    /// Number of its slots.
     pub slots: u32,
-    /// What is waited for.
+    /// Why they have not been reassigned.
     pub what: WaitsFor,
 }
 
-/// Why slots stay with a drive that does not serve them.
+/// Why the slots of a down or leaving drive have not been reassigned.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum WaitsFor {
-    /// It may come back.
+    /// The drive may still return within the rebuild delay.
     Return {
-        /// How long it is waited for yet, in milliseconds.
+        /// Remaining delay, in milliseconds.
         left_ms: u64,
     },
-    /// No host that is up is without a drive of the same groups.
+    /// There is no target: every live host already has a drive in the same placement groups.
     Spare,
 }
 
-/// Why the cluster service refused.
+/// Why a cluster request failed.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, thiserror::Error)]
 pub enum ClusterError {
     /// The host is not in a cluster yet.
@@ -418,43 +420,43 @@ pub enum ClusterError {
     /// Another host leads the cluster group, or none does at present.
     #[error("the cluster group is led by another host")]
     NotHere {
-        /// That host, if this one knows.
+        /// The leader, if known.
         leader: Option<HostId>,
     },
     /// No filesystem of that name.
     #[error("there is no filesystem '{name}'; there are: {have}")]
     NoFilesystem {
-        /// The name asked for.
+        /// The requested name.
         name: String,
-        /// The names there are.
+        /// The names of the existing filesystems.
         have: String,
     },
     /// A host or a drive is still needed.
     #[error("{name} cannot be taken out of use: {reason}")]
     InUse {
-        /// The host.
+        /// The host or drive.
         name: String,
         /// What is on it, and what to do.
         reason: String,
     },
-    /// The host that asks has been removed from the cluster.
+    /// The calling host has been removed from the cluster.
     #[error("{host} is in this cluster no more: it has been removed")]
     Removed {
         /// The host.
         host: HostId,
     },
-    /// The name is taken by something else.
+    /// The name is already in use.
     #[error("{what} '{name}' exists already")]
     Exists {
-        /// Kind of thing.
+        /// Kind of object.
         what: String,
         /// The name.
         name: String,
     },
-    /// No such thing.
+    /// The named object does not exist.
     #[error("there is no {what} '{name}'")]
     NotFound {
-        /// Kind of thing.
+        /// Kind of object.
         what: String,
         /// The name.
         name: String,
@@ -465,29 +467,29 @@ pub enum ClusterError {
         /// The session.
         session: SessionId,
     },
-    /// The request makes no sense.
+    /// The request is invalid.
     #[error("{reason}")]
     Invalid {
-        /// What is wrong and how to mend it.
+        /// What is wrong and how to fix it.
         reason: String,
     },
-    /// Only hosts may ask this.
+    /// Only hosts may send this request.
     #[error("only storage hosts may ask for this")]
     HostsOnly,
     /// The map could not be stored.
     #[error("the cluster map could not be stored: {reason}")]
     Storage {
-        /// What storage said.
+        /// The store's error message.
         reason: String,
     },
 }
 
-/// A cluster to be: what `forebay cluster create` asks the cluster core for.
+/// The parameters from which `forebay cluster create` builds a new cluster's first map.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Formation {
     /// The cluster's name.
     pub name: String,
-    /// Its identity, freshly drawn.
+    /// Its newly generated random id.
     pub cluster: Uuid,
     /// The erasure code.
     pub geometry: Geometry,
@@ -497,7 +499,7 @@ pub struct Formation {
     pub hosts: Vec<FormingHost>,
 }
 
-/// A host that a cluster is formed of, or that joins one.
+/// A founding or joining host.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct FormingHost {
     /// Its name.
@@ -513,6 +515,6 @@ pub struct FormingHost {
 pub struct DriveFailure {
     /// The drive.
     pub drive: DriveId,
-    /// What the operating system said.
+    /// The operating system's error message.
     pub reason: String,
 }

@@ -6,8 +6,8 @@
 //! 24  4 deadline, milliseconds from now that the caller waits (0 in replies)
 //! 28  4 CRC32C of header (this field zero) and body
 //! ```
-//! All integers little-endian. The body (postcard) follows, then the payload, raw: its own bytes carry checksums of
-//! their own (one CRC32C each 4 KiB, in the body).
+//! All integers are little-endian. The postcard body follows, then the raw payload. The payload has its own checksums
+//! in the body, one CRC32C per 4 KiB.
 
 pub mod rdma;
 
@@ -40,7 +40,7 @@ pub enum Service {
 }
 
 impl Service {
-    /// All of them.
+    /// All services.
     pub const ALL: [Self; 7] =
         [Self::Meta, Self::Chunk, Self::Cluster, Self::Tier, Self::Raft, Self::Lease, Self::Lock];
 }
@@ -49,11 +49,11 @@ impl Service {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Kind {
-    /// Asks; answered by a reply with the same request id.
+    /// A request. Its reply has the same request id.
     Request = 1,
-    /// Answers.
+    /// A reply to a request.
     Reply = 2,
-    /// Tells, and is not answered. Those of one connection are taken in one after the other.
+    /// A one-way message, with no reply. Those of one connection are handled sequentially.
     Notice = 3,
     /// Requests an RDMA link for chunks. The server itself replies, with an [`rdma::Offer`].
     RdmaOffer = 4,
@@ -72,7 +72,7 @@ pub struct Header {
     pub body_bytes: u32,
     /// Bytes of the payload, at most [`limits::PAYLOAD_MAX_BYTES`].
     pub payload_bytes: u32,
-    /// How long the caller waits, in milliseconds; work for a caller that has gone is not begun.
+    /// How long the caller waits, in milliseconds. The receiver starts no work once the caller has stopped waiting.
     pub deadline_ms: u32,
 }
 
@@ -85,20 +85,20 @@ pub enum FrameError {
     /// Another version of the protocol.
     #[error("peer speaks protocol version {theirs}, this program {ours}: upgrade the older one")]
     Version {
-        /// The peer's.
+        /// The peer's version.
         theirs: u16,
-        /// Ours.
+        /// This program's version.
         ours: u16,
     },
-    /// A field holds what no peer of our version writes.
+    /// A field has a value that no peer of this version sends.
     #[error("message header has {field} {value}")]
     Field {
         /// Which field.
         field: &'static str,
-        /// What it held.
+        /// Its value.
         value: u64,
     },
-    /// Damaged on the way.
+    /// The message was corrupted in transit.
     #[error("message header and body fail their checksum")]
     Checksum,
 }
@@ -121,7 +121,7 @@ impl Header {
         out
     }
 
-    /// Reads a header. The checksum is checked by [`Self::verify`], once the body is there.
+    /// Decodes a header. [`Self::verify`] checks the checksum once the body has arrived.
     pub fn decode(raw: &[u8; HEADER_BYTES]) -> Result<Self, FrameError> {
         let u32_at = |i: usize| u32::from_le_bytes([raw[i], raw[i + 1], raw[i + 2], raw[i + 3]]);
         if raw[0..2] != MAGIC {

@@ -46,7 +46,7 @@ fn golden_header() {
 }
 
 #[test]
-fn older_peer_is_named() {
+fn version_mismatch_is_reported() {
     let mut raw = header(1, b"", 0).encode(b"");
     raw[2] = 0;
     let error = Header::decode(&raw).unwrap_err();

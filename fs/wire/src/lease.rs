@@ -1,59 +1,61 @@
-//! Service *lease*: a client and the leaders on one host, about what the client may believe.
+//! The *lease* service: lease renewal and revocation between a client and the shard leaders on one host.
 //!
-//! Leases are granted with the answers of service [`meta`](crate::meta). Here a client says that it is alive and is told
-//! what to give up ([`LeaseRequest::Poll`], answered as soon as there is anything, or after [`LeaseRequest::Poll::wait_ms`]),
-//! and says that it has ([`LeaseRequest::Give`]). What it has no room for it has itself asked for ([`LeaseRequest::Offer`]).
+//! Leases are granted with the replies of the [`meta`](crate::meta) service. The client renews them and receives
+//! revocations with a long poll ([`LeaseRequest::Poll`]), which returns at the first revocation or after
+//! [`LeaseRequest::Poll::wait_ms`]. It releases revoked leases with [`LeaseRequest::Give`]. When its cache is full, it
+//! asks the leader to revoke some ([`LeaseRequest::Offer`]).
 
 use forebay_types::{FsId, InodeId, LeaseMode, OpId, SessionId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use crate::meta::MetaRequest;
 
-/// What can be asked of the lease service.
+/// A request to the lease service.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum LeaseRequest {
-    /// The session is alive: its leases of these shards are good for another
-    /// [`LEASE_MS`](forebay_types::limits::LEASE_MS) from now.
+    /// Renew the session's leases on these shards for another [`LEASE_MS`](forebay_types::limits::LEASE_MS), and wait
+    /// for revocations.
     Poll {
         /// The session.
         session: SessionId,
         /// Shards led by this host.
         shards: Vec<Known>,
-        /// Longest wait for something to tell, in milliseconds.
+        /// Longest wait for a revocation, in milliseconds.
         wait_ms: u32,
     },
-    /// The session has given up leases, or part of them.
+    /// Release or downgrade revoked leases.
     Give {
         /// The session.
         session: SessionId,
         /// The shard.
         shard: ShardId,
-        /// The number of its introduction.
+        /// The session's registration number.
         number: u64,
-        /// What it gives up, and what it keeps of that.
+        /// The leases, each with the mode that the session keeps.
         leases: Vec<Given>,
     },
-    /// The session is about to send parts of its log to several shards side by side. Unless it withdraws them soon the host sends them too, so
-    /// that no shard gets its part without the others where the session dies.
+    /// Leave a backup of the operation log batches that the session is about to send to several shards concurrently.
+    /// The host submits them too unless the session cancels soon, so that all shards get their batches even if the
+    /// client dies.
     Entrust {
-        /// The name of the first part.
+        /// Id of the first batch.
         round: OpId,
-        /// All parts, as the session sends them.
+        /// All batches, exactly as the session sends them.
         parts: Vec<MetaRequest>,
     },
-    /// What was entrusted has been answered.
+    /// Cancel a backup, because the shards have replied to its batches.
     Withdraw {
-        /// The name of its first part.
+        /// Id of its first batch.
         round: OpId,
     },
-    /// The session wants to be asked for leases, whether or not the leader knows of them. It gives none back unasked: that might come
-    /// after it was granted anew.
+    /// Ask the leader to revoke these leases, whether or not it has a record of them. A session never releases a lease
+    /// unasked, because the release could arrive after a new grant.
     Offer {
         /// The session.
         session: SessionId,
         /// The shard.
         shard: ShardId,
-        /// The number of its introduction.
+        /// The session's registration number.
         number: u64,
         /// The filesystem.
         fs: FsId,
@@ -62,69 +64,69 @@ pub enum LeaseRequest {
     },
 }
 
-/// A shard to whose leader a session has introduced itself.
+/// A session's registration with a shard leader.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Known {
     /// The shard.
     pub shard: ShardId,
-    /// The number of the introduction.
+    /// The registration number.
     pub number: u64,
-    /// The last revocation that the session knows of.
+    /// Number of the last revocation that the session has received.
     pub seen: u64,
 }
 
-/// A lease given up.
+/// A released or downgraded lease.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Given {
     /// The filesystem.
     pub fs: FsId,
     /// The inode.
     pub ino: InodeId,
-    /// What is kept.
+    /// The mode that the session keeps, if any.
     pub keep: Option<LeaseMode>,
-    /// The revocation that this follows.
+    /// Number of the revocation that this release responds to.
     pub number: u64,
 }
 
-/// A lease to be given up.
+/// The revocation of a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Revoke {
     /// The filesystem.
     pub fs: FsId,
     /// The inode.
     pub ino: InodeId,
-    /// What the lease is.
+    /// The lease's current mode.
     pub mode: LeaseMode,
-    /// What may be kept.
+    /// The mode that the session may keep, if any.
     pub keep: Option<LeaseMode>,
-    /// Its number; grows by one with each revocation of the session at this leader.
+    /// Sequence number, which increases by one with each revocation from this leader to the session.
     pub number: u64,
 }
 
-/// What the lease service answers.
+/// A reply of the lease service.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum LeaseReply {
-    /// How the session stands with each of the shards asked about, in that order.
+    /// The session's lease status on each polled shard, in request order.
     Standings(Vec<Standing>),
-    /// Taken in.
+    /// The request was accepted.
     Done,
-    /// This host is in no cluster, or the request cannot be read; the reason is for the log.
+    /// The host is in no cluster, or the request cannot be decoded.
     Refused {
-        /// Why.
+        /// The reason, for logging.
         reason: String,
     },
 }
 
-/// How a session stands with a shard.
+/// A session's lease status on one shard.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum Standing {
-    /// Its leases are good, but for these, oldest first.
+    /// The session's leases are valid, except for the revoked ones.
     Good {
-        /// The number of the last of them: to be said with the next poll.
+        /// Number of the last revocation, which the session sends back with its next poll.
         told: u64,
-        /// To be given up.
+        /// The leases to release, oldest revocation first.
         revokes: Vec<Revoke>,
     },
-    /// The shard is not led from here, or its leader does not know the session any more: it has to introduce itself.
+    /// This host does not lead the shard, or the leader no longer knows the session. The session must register again.
     Unknown,
 }

@@ -1,13 +1,15 @@
 //! Messages between Forebay's processes.
 //!
-//! Job: say what every service is asked and answers, one file a service, and how a message is framed ([`frame`]).
-//! Between hosts and clients: [`meta`] (namespace), [`chunk`] (drives), [`cluster`] (map, sessions, filesystems),
-//! [`tier`] (movers), [`lease`] (what clients may believe), [`lock`] (locks of
-//! programs), [`raft`] (replicas of a shard to each other), each a postcard body behind a fixed header, with bulk bytes as raw payload. On a node:
-//! [`node`] and [`stager`], JSON lines over a unix socket. [`stored`] is the envelope of records on disk.
+//! Each service has a module with its requests and replies. [`frame`] defines the framing.
 //!
-//! Invariants: a message is refused when its version is not ours ([`VERSION`]); enum variants and struct fields are
-//! only ever appended within a version, which the golden files under `tests/golden` watch. This crate knows no I/O.
+//! * Between hosts and clients, a message is a fixed header, a postcard body, and bulk data as a raw payload. The
+//!   services are [`meta`] (namespace), [`chunk`] (drives), [`cluster`] (map, sessions, filesystems), [`tier`]
+//!   (movers), [`lease`] (client caching), [`lock`] (file locks) and [`raft`] (shard replication).
+//! * Within a node, [`node`] and [`stager`] use JSON lines over a Unix socket.
+//! * [`stored`] is the envelope of records on disk.
+//!
+//! A message of another [`VERSION`] is rejected. Within a version, enum variants and struct fields may only be
+//! appended, which the golden files in `tests/golden` check. This crate does no I/O.
 #![forbid(unsafe_code)]
 
 pub mod chunk;
@@ -37,23 +39,24 @@ pub struct DecodeError {
     pub what: &'static str,
     /// Length of the body.
     pub len: usize,
-    /// What the decoder said.
+    /// The decoder's error message.
     pub reason: String,
 }
 
-/// Encodes a body. Fails never: every type here is encodable, and lengths are bounded by [`forebay_types::limits`].
+/// Encodes a body. This cannot fail: every type here is encodable, and lengths are bounded by
+/// [`forebay_types::limits`].
 #[must_use]
 pub fn encode<T: serde::Serialize>(value: &T) -> Vec<u8> {
     encode_after(Vec::new(), value)
 }
 
-/// [`encode`], after bytes that are there already.
+/// Like [`encode`], but appends to `bytes`.
 #[must_use]
 pub fn encode_after<T: serde::Serialize>(bytes: Vec<u8>, value: &T) -> Vec<u8> {
     postcard::serialize_with_flavor(value, After(bytes)).expect("wire types are plain data")
 }
 
-/// Encoded bytes go to the end of these.
+/// A postcard output that appends to an existing vector.
 struct After(Vec<u8>);
 
 impl postcard::ser_flavors::Flavor for After {
@@ -74,7 +77,7 @@ impl postcard::ser_flavors::Flavor for After {
     }
 }
 
-/// Decodes a body; trailing bytes are an error, as a peer of our version writes none.
+/// Decodes a body. Trailing bytes are an error, because a peer of the same version sends none.
 pub fn decode<'a, T: serde::Deserialize<'a>>(body: &'a [u8]) -> Result<T, DecodeError> {
     let fail = |reason: String| DecodeError { what: std::any::type_name::<T>(), len: body.len(), reason };
     let (value, rest) = postcard::take_from_bytes(body).map_err(|e| fail(e.to_string()))?;

@@ -1,106 +1,106 @@
-//! Service *lock*: locks of programs on files, kept by the leader of each file's shard.
+//! The *lock* service: application file locks, kept by the leader of each file's shard.
 //!
-//! A call is made under the number of the session's introduction, as those of service [`meta`](crate::meta) are. What
-//! changes locks is numbered by the session, and every attempt at it carries the same number: it happens once.
-//! Who waits for a lock asks again and again with [`LockCall::Wait`], each time waiting on the host for a while, and
-//! keeps its place in between.
+//! Like calls of the [`meta`](crate::meta) service, each call carries the session's registration number. The session
+//! also numbers each call that changes locks, and a retry keeps that number, so the change happens once. A waiter
+//! long-polls with [`LockCall::Wait`] and keeps its place in the queue between polls.
 
 use forebay_types::{FileLock, FsId, InodeId, LockSpan, SessionId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use crate::meta::MetaError;
 
-/// A call about a lock.
+/// A request to the lock service.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct LockRequest {
     /// The shard.
     pub shard: ShardId,
     /// The filesystem.
     pub fs: FsId,
-    /// The caller's session, whose all locks and owners named are.
+    /// The caller's session. All locks and owners in the call belong to it.
     pub session: SessionId,
-    /// The number of its introduction to the shard's leader.
+    /// The session's registration number with the shard leader.
     pub number: u64,
-    /// The call's number.
+    /// The call's sequence number.
     pub op: u64,
-    /// No call of the session with a number below this is waited for any more.
+    /// The session no longer waits for replies to calls with lower sequence numbers.
     pub answered_below: u64,
-    /// What is asked.
+    /// The operation.
     pub call: LockCall,
 }
 
-/// What can be asked about a lock.
+/// A lock operation.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum LockCall {
-    /// What would be in its way: [`LockReply::InTheWay`].
+    /// Find a conflicting lock. Returns [`LockReply::InTheWay`].
     Test {
         /// The file.
         ino: InodeId,
         /// The lock.
         lock: FileLock,
     },
-    /// Take it at once or not at all.
+    /// Acquire the lock without waiting.
     Try {
         /// The file.
         ino: InodeId,
         /// The lock.
         lock: FileLock,
     },
-    /// Take it, or go on waiting for it. [`LockReply::Waits`]: ask again, soon.
+    /// Acquire the lock, or keep waiting for it. After [`LockReply::Waits`], the caller must poll again soon.
     Wait {
         /// The file.
         ino: InodeId,
         /// The lock.
         lock: FileLock,
-        /// The name of the wait, of the session's choice: a new one for each lock that is waited for.
+        /// Id of the wait. The session chooses a new one for each lock that it waits for.
         wait: u64,
-        /// Whether its process does not wait for others that wait: it holds locks in other shards, for which they may be
-        /// waiting.
+        /// Whether the process may bypass the queue of waiters. Set if it holds locks in other shards, for which they
+        /// could be waiting.
         overtakes: bool,
-        /// Longest wait for an answer, in milliseconds.
+        /// Longest wait for a reply, in milliseconds.
         wait_ms: u32,
     },
-    /// Nobody wants the lock any more. Refused where it was had, and what was there before cannot be had again.
+    /// Cancel a lock request. Refused if the lock was already granted and the owner's previous locks cannot be
+    /// restored.
     Withdraw {
         /// The file.
         ino: InodeId,
         /// The lock.
         lock: FileLock,
-        /// The name of the wait; 0 where there was none.
+        /// Id of the wait; 0 if there was none.
         wait: u64,
-        /// The last call that asked for it. If that has not come yet, it comes to nothing.
+        /// Sequence number of the last call that requested the lock. If that call arrives later, it has no effect.
         asked: u64,
-        /// What its owner had of its bytes before, and has again.
+        /// The owner's previous locks on the range, which are restored.
         before: Vec<FileLock>,
     },
-    /// Give back what an owner holds of some bytes.
+    /// Release an owner's locks on a byte range.
     Unlock {
         /// The file.
         ino: InodeId,
-        /// Which bytes.
+        /// The owner and the range.
         span: LockSpan,
     },
-    /// Give back all that was taken on an open file.
+    /// Release all locks that were acquired through an open file.
     Close {
         /// The file.
         ino: InodeId,
         /// The open file.
         handle: u64,
-        /// The owner of its `flock`, which goes as well.
+        /// The owner of the open file's `flock` lock, which is released too.
         flock: Option<u64>,
     },
 }
 
-/// What is answered.
+/// A reply of the lock service.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum LockReply {
     /// The lock is held.
     Held,
-    /// It is waited for.
+    /// The caller is still waiting for the lock.
     Waits,
-    /// It is not to be had.
+    /// The lock was denied.
     Refused(LockRefusal),
-    /// What is in its way.
+    /// The conflicting lock, if any.
     InTheWay(Option<FileLock>),
     /// Done.
     Done,
@@ -108,16 +108,16 @@ pub enum LockReply {
     Error(MetaError),
 }
 
-/// Why a lock is not to be had.
+/// Why a lock was denied.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, thiserror::Error)]
 pub enum LockRefusal {
-    /// Another is in the way (`EAGAIN`).
+    /// Another owner holds a conflicting lock (`EAGAIN`).
     #[error("a conflicting lock is held")]
     Conflict,
     /// The wait would never end (`EDEADLK`).
     #[error("waiting for this lock would deadlock")]
     Deadlock,
-    /// There are too many (`ENOLCK`).
+    /// The node or the shard has too many locks (`ENOLCK`).
     #[error("too many locks are held, by this node or on the shard")]
     TooMany,
 }

@@ -1,7 +1,7 @@
-//! The cluster map: who the hosts are, what drives they have, and where everything lives.
+//! The cluster map: hosts, drives, placement groups, shards, filesystems and tiers.
 //!
-//! Held by the cluster group, cached by everyone else, versioned by its epoch. It is data only; the rules that change
-//! it are the cluster core's.
+//! The cluster group owns the map, all other processes cache it, and its epoch is its version. This module holds only
+//! the data; the rules that change it are in `forebay-cluster`.
 
 use forebay_types::{Compression, DriveId, Epoch, FsId, Geometry, HostId, PgId, ShardId, TierId, Uuid};
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// One version of the cluster map.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ClusterMap {
-    /// The cluster's identity, drawn when it was created.
+    /// The cluster's random id, generated when it was created.
     pub cluster: Uuid,
     /// The cluster's name.
     pub name: String,
@@ -21,7 +21,7 @@ pub struct ClusterMap {
     pub hosts: Vec<HostEntry>,
     /// Drives, in the order of their ids.
     pub drives: Vec<DriveEntry>,
-    /// Placement groups, in the order of their ids. Groups are never removed while a stripe may name them.
+    /// Placement groups, in the order of their ids. A group is never removed while a stripe may reference it.
     pub groups: Vec<PlacementGroup>,
     /// Metadata shards: entry n is shard n.
     pub shards: Vec<ShardEntry>,
@@ -29,31 +29,32 @@ pub struct ClusterMap {
     pub filesystems: Vec<FsEntry>,
     /// Cold tiers, by id.
     pub tiers: Vec<TierEntry>,
-    /// What an administrator may set.
+    /// Settings that an administrator can change.
     pub settings: Settings,
 }
 
 /// Settings of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Settings {
-    /// How long a drive is waited for before its slots are given away, in milliseconds.
+    /// How long a drive may be down before its slots are reassigned, in milliseconds.
     pub rebuild_delay_ms: u64,
-    /// Bytes of chunks that each host writes anew a second at most, to restore redundancy.
+    /// Rebuild rate limit per host, in chunk bytes written per second.
     pub rebuild_bytes_per_sec: u64,
-    /// How long after the end of a scrub of its drives a host begins the next one, in milliseconds; 0 for never.
+    /// Interval between the end of a host's scrub and the start of its next one, in milliseconds; 0 disables the
+    /// schedule.
     pub scrub_every_ms: u64,
-    /// Bytes of chunks that each host reads a second at most, to scrub.
+    /// Scrub rate limit per host, in chunk bytes read per second.
     pub scrub_bytes_per_sec: u64,
-    /// Bytes of files in many small extents that each host writes anew a second at most, to pack them.
+    /// Defragmentation rate limit per host, in bytes rewritten per second.
     pub pack_bytes_per_sec: u64,
-    /// Chunks move from a drive to another that is emptier by this part of its size, in percent; 0 for never.
+    /// Balancing moves chunks to a drive that is emptier by this percentage of its size; 0 disables balancing.
     pub balance_above_percent: u8,
-    /// This part of each drive is kept for restoring what was on lost ones, in percent: nothing else is written there.
+    /// Percentage of each drive that is reserved for rebuilds. Ordinary writes cannot use it.
     pub spare_percent: u8,
 }
 
 impl Settings {
-    /// Bytes that are kept of a drive of so many.
+    /// Bytes reserved for rebuilds on a drive of this capacity.
     #[must_use]
     pub fn spare_bytes(&self, capacity_bytes: u64) -> u64 {
         capacity_bytes / 100 * u64::from(self.spare_percent)
@@ -83,20 +84,20 @@ pub struct HostEntry {
     pub name: String,
     /// Where it listens, `ip:port`.
     pub address: String,
-    /// Whether it answers.
+    /// Whether it is up.
     pub state: HostState,
-    /// Whether it is being drained: nothing new goes onto it, and its replicas move away. What is on its drives is read.
+    /// Whether it is being drained: it gets no new data and its replicas move away, but it still serves reads.
     pub draining: bool,
-    /// Whether it takes much longer than the other hosts: it should not lead.
+    /// Whether it is much slower than the other hosts, and so should lead no shard.
     pub slow: bool,
 }
 
-/// Whether a host takes part.
+/// Whether a host is up.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum HostState {
-    /// Answers.
+    /// The host is responding.
     Up,
-    /// Has not been heard of for the detector's limit.
+    /// The host has been silent for longer than the failure detector's timeout.
     Down,
 }
 
@@ -107,34 +108,34 @@ pub struct DriveEntry {
     pub id: DriveId,
     /// The host it is in.
     pub host: HostId,
-    /// What its superblock says it is.
+    /// Its identity, from its superblock.
     pub uuid: Uuid,
     /// Size in bytes.
     pub capacity_bytes: u64,
-    /// Whether it is used.
+    /// Whether it is in service.
     pub state: DriveState,
-    /// Whether it is being drained: nothing new goes onto it, and its chunks move away. What is on it is read.
+    /// Whether it is being drained: it gets no new data and its chunks move away, but it still serves reads.
     pub draining: bool,
-    /// What its latency and its errors say of it.
+    /// Its health, judged by latency and errors.
     pub health: DriveHealth,
 }
 
-/// How well a drive does what is asked of it.
+/// A drive's health.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub enum DriveHealth {
-    /// About as well as the others.
+    /// Healthy: it performs about as well as the other drives.
     #[default]
     Well,
-    /// It takes much longer than the others.
+    /// Much slower than the other drives.
     Slow,
-    /// It damages or loses what it holds, time and again.
+    /// It repeatedly corrupts or loses data.
     Damaging,
 }
 
-/// Whether a drive takes part.
+/// Whether a drive is in service.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum DriveState {
-    /// Reads and writes.
+    /// Serves reads and writes.
     Active,
     /// Reported broken by its host: nothing is written to it.
     Failed,
@@ -151,38 +152,38 @@ pub struct PlacementGroup {
     pub drives: Vec<DriveId>,
     /// Whether new stripes may be allocated in it.
     pub writable: bool,
-    /// The layout it is of. Groups that were laid out together share their load evenly.
+    /// The layout it belongs to. Groups of one layout were computed together and share load evenly.
     pub layout: u32,
-    /// Slots that have been given to another drive, which may not have all of their chunks yet; by index.
+    /// Slots that were reassigned to a drive that may not have all their chunks yet, ordered by index.
     pub moves: Vec<SlotMove>,
 }
 
-/// A slot of a placement group on its way to a new drive, the group's [`PlacementGroup::drives`] entry.
+/// A slot that is moving to a new drive. The new drive is the slot's entry in [`PlacementGroup::drives`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SlotMove {
-    /// Which slot.
+    /// The slot's index.
     pub index: u8,
-    /// The epoch with which the drive got it.
+    /// The epoch at which the slot was assigned to the new drive.
     pub since: Epoch,
-    /// The drives that had it since it was whole, the latest last: what is not on the new drive yet may be there.
+    /// The slot's previous drives since it was last fully redundant, oldest first. They may hold chunks that the new
+    /// drive lacks.
     pub from: Vec<DriveId>,
 }
 
 impl PlacementGroup {
-    /// How a slot is on its way; `None` where it is whole.
+    /// The slot's move in progress, or `None` if it is not moving.
     #[must_use]
     pub fn moving(&self, index: u8) -> Option<&SlotMove> {
         self.moves.iter().find(|slot| slot.index == index)
     }
 
-    /// The drives that may have the chunks of a slot: the one it belongs to, then those that had it before, the latest
-    /// first.
+    /// The drives that may hold a slot's chunks: the current drive, then the previous ones, newest first.
     pub fn holders(&self, index: u8) -> impl Iterator<Item = DriveId> + '_ {
         let before = self.moving(index).into_iter().flat_map(|slot| slot.from.iter().rev());
         self.drives.get(usize::from(index)).into_iter().chain(before).copied()
     }
 
-    /// Whether a drive may have chunks of the group that are read.
+    /// Whether a drive may hold chunks of this group that readers still use.
     #[must_use]
     pub fn is_held_by(&self, drive: DriveId) -> bool {
         self.drives.contains(&drive) || self.moves.iter().any(|slot| slot.from.contains(&drive))
@@ -194,7 +195,7 @@ impl PlacementGroup {
 pub struct ShardEntry {
     /// The shard.
     pub id: ShardId,
-    /// The hosts that should have a replica, the one that should lead first. Never empty, never the same host twice.
+    /// The hosts that should have a replica, preferred leader first. Never empty, and without duplicates.
     pub replicas: Vec<HostId>,
 }
 
@@ -205,11 +206,11 @@ pub struct FsEntry {
     pub id: FsId,
     /// Its name, unique in the cluster.
     pub name: String,
-    /// How what is written to it from now on is compressed.
+    /// The compression setting for new writes.
     pub compression: Compression,
 }
 
-/// A cold tier attached to a filesystem. Credentials are not part of the map: only hosts can ask for them.
+/// A cold tier attached to a filesystem. Credentials are not part of the map; only hosts can fetch them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct TierEntry {
     /// Its id.
@@ -227,56 +228,56 @@ pub struct TierEntry {
 }
 
 impl ClusterMap {
-    /// The host of an id.
+    /// Looks up a host by id.
     #[must_use]
     pub fn host(&self, id: HostId) -> Option<&HostEntry> {
         self.hosts.binary_search_by_key(&id, |host| host.id).ok().map(|at| &self.hosts[at])
     }
 
-    /// The drive of an id.
+    /// Looks up a drive by id.
     #[must_use]
     pub fn drive(&self, id: DriveId) -> Option<&DriveEntry> {
         self.drives.binary_search_by_key(&id, |drive| drive.id).ok().map(|at| &self.drives[at])
     }
 
-    /// The placement group of an id.
+    /// Looks up a placement group by id.
     #[must_use]
     pub fn group(&self, id: PgId) -> Option<&PlacementGroup> {
         self.groups.binary_search_by_key(&id, |group| group.id).ok().map(|at| &self.groups[at])
     }
 
-    /// The hosts that have a replica of a metadata shard, the one that should lead first; none for no such shard.
+    /// The hosts that have a replica of a metadata shard, preferred leader first. Empty for an unknown shard.
     pub fn replicas(&self, id: ShardId) -> impl Iterator<Item = &HostEntry> {
         let replicas = self.shards.get(usize::from(id.0)).map_or(&[][..], |shard| shard.replicas.as_slice());
         replicas.iter().filter_map(|host| self.host(*host))
     }
 
-    /// How what is written to a filesystem is compressed.
+    /// A filesystem's compression setting.
     #[must_use]
     pub fn compression(&self, fs: FsId) -> Compression {
         self.filesystems.iter().find(|entry| entry.id == fs).map_or(Compression::None, |entry| entry.compression)
     }
 
-    /// The filesystem of a name.
+    /// Looks up a filesystem by name.
     #[must_use]
     pub fn filesystem(&self, name: &str) -> Option<&FsEntry> {
         self.filesystems.iter().find(|f| f.name == name)
     }
 
-    /// The host of a name.
+    /// Looks up a host by name.
     #[must_use]
     pub fn host_named(&self, name: &str) -> Option<&HostEntry> {
         self.hosts.iter().find(|host| host.name == name)
     }
 
-    /// Whether new stripes may be put on a drive: it takes part, and its host is not being drained.
+    /// Whether new stripes may be put on a drive: it is up, and neither it nor its host is being drained.
     #[must_use]
     pub fn drive_takes_new(&self, id: DriveId) -> bool {
         let Some(drive) = self.drive(id) else { return false };
         self.drive_is_up(id) && !drive.draining && self.host(drive.host).is_some_and(|host| !host.draining)
     }
 
-    /// Whether a drive and its host take part.
+    /// Whether a drive is active and its host is up.
     #[must_use]
     pub fn drive_is_up(&self, id: DriveId) -> bool {
         self.drive(id).is_some_and(|d| {

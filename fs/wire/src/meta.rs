@@ -1,8 +1,8 @@
-//! Service *meta*: clients and movers to a metadata shard, and shards to each other.
+//! The *meta* service: requests from clients and movers to a metadata shard, and between shards.
 //!
-//! Reads are answered from applied state. A mutation is one log entry of one shard and carries an [`OpId`]: the shard
-//! keeps its answer until the client says it has it, so a retry is safe. [`MetaCall::Peer`] carries the numbered,
-//! idempotent steps of operations that touch two shards.
+//! Reads are served from applied state. A mutation is one log entry of one shard and carries an [`OpId`]. The shard
+//! stores the reply until the client acknowledges it, so a retry is safe. [`MetaCall::Peer`] carries the numbered,
+//! idempotent steps of cross-shard transactions.
 
 mod fsck;
 mod inodes;
@@ -37,35 +37,37 @@ pub struct MetaRequest {
     pub shard: ShardId,
     /// Map epoch the caller has.
     pub epoch: Epoch,
-    /// The number of the session's introduction to the shard's leader ([`MetaReply::Introduced`]); 0 of who has no
-    /// leases. Of an introduction, the session's own number for it: a later one has a greater number.
+    /// The session's registration number with the shard leader ([`MetaReply::Introduced`]); 0 for a caller without
+    /// leases. In a registration request, it is instead a sequence number that the session increases with each
+    /// registration.
     pub number: u64,
-    /// What is asked.
+    /// The operation.
     pub call: MetaCall,
 }
 
-/// A shard's answer to a call.
+/// A shard's reply to a call, with its lease grants and invalidations.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct MetaAnswer {
-    /// What it answers.
+    /// The result of the call.
     pub reply: MetaReply,
-    /// Inodes that the session may believe what it was told of, and now is.
+    /// Leases granted to the session, each with the inode's attributes.
     pub grants: Vec<Grant>,
-    /// Inodes that the session has changed and must not go on believing.
+    /// Inodes that the session has changed and must invalidate in its cache.
     pub stale: Vec<InodeId>,
 }
 
-/// A lease, and what it is of: attributes that go with the answer, or are newer.
+/// A lease, with the attributes that it covers. They are at least as new as the reply.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Grant {
     /// The inode's attributes.
     pub attr: Attr,
     /// What the session may do.
     pub mode: LeaseMode,
-    /// Where given there is no lease: what is told may be believed for so many microseconds from when it was asked for, and nobody says
-    /// when it changes before that.
+    /// If set, this is a short TTL instead of a lease. The session may cache the attributes for this many microseconds
+    /// from when it sent the request, and gets no revocation.
     pub for_us: Option<u32>,
-    /// The last revocation that the session had been asked for at that moment: of this inode it had answered all up to it.
+    /// Number of the session's last revocation before this grant. The session had responded to all revocations of this
+    /// inode up to that number.
     pub after: u64,
 }
 
@@ -75,45 +77,45 @@ impl From<MetaReply> for MetaAnswer {
     }
 }
 
-/// What is asked.
+/// The operation in a call to a shard.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum MetaCall {
-    /// Changes nothing that outlives the shard's process.
+    /// An operation that changes no durable state.
     Read {
         /// The filesystem.
         fs: FsId,
         /// The caller's session.
         session: SessionId,
-        /// Who asks.
+        /// The caller's credentials.
         cred: Cred,
-        /// What.
+        /// The operation.
         op: ReadOp,
     },
     /// Changes the namespace.
     Mutate(Box<Mutation>),
-    /// Another shard's step.
+    /// A step of another shard's transaction.
     Peer(PeerStep),
-    /// About stripes that the shard allocated; asked by hosts.
+    /// A host's request about stripes that the shard allocated.
     Stripes(StripeCall),
 }
 
-/// What hosts ask a shard's leader about its stripes.
+/// A host's request to a shard leader about the shard's stripes.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum StripeCall {
-    /// Which of these there were and are no more: nothing names them, and their chunks are to be erased.
+    /// Find which of these stripes have been deleted: no extent references them, and their chunks should be erased.
     Gone {
         /// The stripes, at most [`forebay_types::limits::STRIPES_PER_QUESTION`].
         stripes: Vec<StripeId>,
     },
-    /// Which stripes of a placement group are live; at most [`forebay_types::limits::STRIPES_PER_QUESTION`] of them, in order.
+    /// List the live stripes of a placement group in order, at most [`forebay_types::limits::STRIPES_PER_QUESTION`].
     Live {
         /// The group.
         pg: PgId,
-        /// Where to go on; from the start where absent.
+        /// Resume after this stripe; `None` starts at the beginning.
         after: Option<StripeId>,
     },
-    /// Chunks that a drive should have, and does not have as they were written: they are to be restored. Those that the
-    /// shard does not count on are left alone.
+    /// Report chunks that are missing or corrupt on a drive, so that they are repaired. The shard ignores chunks that
+    /// it does not rely on.
     Lost {
         /// The drive.
         drive: DriveId,
@@ -122,17 +124,18 @@ pub enum StripeCall {
     },
 }
 
-/// A mutation with its name and its author.
+/// A mutation with its id and its caller's credentials.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Mutation {
     /// The filesystem.
     pub fs: FsId,
-    /// Its name, for exactly-once.
+    /// The mutation's id, for exactly-once execution.
     pub id: OpId,
-    /// The session has the answers to all its mutations below this sequence number: they can be forgotten.
+    /// The session has received the replies to all its mutations below this sequence number, so the shard can drop
+    /// them.
     pub acknowledged_below: u64,
-    /// Who asks.
+    /// The caller's credentials.
     pub cred: Cred,
-    /// What.
+    /// The operation.
     pub op: MutateOp,
 }

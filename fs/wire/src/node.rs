@@ -1,31 +1,32 @@
-//! Service *node*: Prolog, Epilog, SPANK plugin and `forebay local` to the client daemon of their node.
+//! The *node* service: requests from the Prolog, Epilog, SPANK plugin and `forebay local` to their node's client
+//! daemon.
 //!
-//! Protocol: a unix stream socket (default [`DEFAULT_SOCKET`], root only); the caller writes one JSON object and a
-//! newline, the daemon answers with one JSON object and a newline, and either side closes. JSON, because the callers
-//! are short-lived and an admin can speak it with `socat`. Every request is idempotent.
+//! It uses a Unix stream socket (default [`DEFAULT_SOCKET`], root only). The caller writes one JSON object and a
+//! newline, the daemon replies in the same way, and either side closes. JSON suits short-lived callers, and lets an
+//! admin use `socat`. Every request is idempotent.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Version of this protocol; a daemon that speaks another answers [`NodeReply::Error`] naming both.
+/// Version of this protocol. A daemon with another version replies with a [`NodeReply::Error`] that names both.
 pub const VERSION: u32 = 1;
 /// Where the daemon listens unless `site.toml` says otherwise (`[socket] node`).
 pub const DEFAULT_SOCKET: &str = "/run/forebay/node.sock";
-/// Where Prolog leaves one [`JobState`] file a job, `<job>.json`, for the SPANK plugin (root only, mode 0700).
+/// Where the Prolog writes each job's [`JobState`] as `<job>.json`, for the SPANK plugin (root only, mode 0700).
 pub const DEFAULT_JOB_DIR: &str = "/run/forebay/job";
 
-/// What a caller sends.
+/// A request with its protocol version.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct NodeCall {
     /// [`VERSION`] of the caller.
     pub version: u32,
-    /// What is asked.
+    /// The request.
     pub request: NodeRequest,
 }
 
-/// What can be asked of the node's client daemon.
+/// A request to the node's client daemon.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeRequest {
@@ -35,21 +36,21 @@ pub enum NodeRequest {
     Detach(Detach),
     /// Report what is mounted and attached.
     Status,
-    /// End the daemon: flush, unmount, exit. With `force`, do not wait for the servers.
+    /// Stop the daemon: flush, unmount, exit. With `force`, do not wait for the servers.
     Unmount {
         /// Unmount even when data cannot be flushed or files are open.
         force: bool,
     },
 }
 
-/// Prolog's question.
+/// The Prolog's request to attach a job.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Attach {
     /// Slurm's job id (for a het job the leader's, for an array task its own).
     pub job: u32,
     /// `SLURM_JOB_RESTART_COUNT`: which attempt of the job this is, from 0.
     pub restart: u32,
-    /// Whether it may be a later one: Slurm tells plugins no count before a task has its environment.
+    /// Whether `restart` is only a lower bound. Slurm gives plugins no restart count before a task has its environment.
     #[serde(default)]
     pub at_least: bool,
     /// The job's user.
@@ -60,11 +61,11 @@ pub struct Attach {
     pub node: String,
     /// All nodes of the job, expanded.
     pub nodes: Vec<String>,
-    /// Longest time the answer may take, in milliseconds.
+    /// Timeout for the reply, in milliseconds.
     pub budget_ms: u64,
 }
 
-/// Epilog's question.
+/// The Epilog's request to detach a job.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Detach {
     /// Slurm's job id.
@@ -73,26 +74,26 @@ pub struct Detach {
     pub restart: u32,
     /// This node's name as Slurm knows it.
     pub node: String,
-    /// Longest time the answer may take, in milliseconds.
+    /// Timeout for the reply, in milliseconds.
     pub budget_ms: u64,
 }
 
-/// Whose fault a failure is: it decides whether a job fails, is tried elsewhere, or a node is drained.
+/// The cause of a failure, which decides whether the job fails, the job is retried elsewhere, or the node is drained.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultClass {
-    /// The job's own: raised in SPANK `task_init`, never drains.
+    /// The job itself. Raised in SPANK `task_init`; never drains the node.
     User,
-    /// Shared infrastructure: the job is tried again, never drains.
+    /// Shared infrastructure. The job is retried; never drains the node.
     Infra,
-    /// Proven to be of this node alone.
+    /// A fault that is proven to be local to this node.
     Node,
 }
 
-/// A failure that a person reads.
+/// A failure with a human-readable message.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Fault {
-    /// Whose fault.
+    /// The cause.
     pub class: FaultClass,
     /// Stable code, as in `E-JOB-NOTREADY`.
     pub code: String,
@@ -100,7 +101,7 @@ pub struct Fault {
     pub text: String,
 }
 
-/// What the daemon answers.
+/// A reply of the node's client daemon.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeReply {
@@ -113,20 +114,20 @@ pub enum NodeReply {
         /// Variables for the job's tasks (`FOREBAY_*`); no secrets.
         env: BTreeMap<String, String>,
     },
-    /// The job's data of this node is flushed and its attachment ended (or there was none).
+    /// The job's data on this node is flushed and the job is detached, or it was not attached.
     Detached {
         /// Bytes that were still dirty and have been written.
         flushed_bytes: u64,
     },
-    /// The request could not be met, and why.
+    /// The request failed.
     Failed(Fault),
-    /// Answer to [`NodeRequest::Status`].
+    /// Reply to [`NodeRequest::Status`].
     Status(NodeStatus),
     /// The daemon unmounts.
     Unmounting,
-    /// The call itself was wrong: malformed, or of another version.
+    /// The call was malformed or had another protocol version.
     Error {
-        /// What and how to mend it.
+        /// What is wrong and how to fix it.
         text: String,
     },
 }
@@ -150,16 +151,16 @@ pub struct NodeStatus {
     pub jobs: Vec<u32>,
     /// Bytes written by applications and not yet durable.
     pub dirty_bytes: u64,
-    /// Operations done in delegated directories of which no host has heard yet.
+    /// Operations in delegated directories that have not reached any host yet.
     #[serde(default)]
     pub operations_not_sent: u64,
     /// Its read cache, if it has one.
     #[serde(default)]
     pub read_cache: Option<ReadCacheStatus>,
-    /// Its copies of sealed files, if it keeps any and its kernel can read them.
+    /// Its passthrough cache of immutable files, if it has one and the kernel supports it.
     #[serde(default)]
     pub passthrough: Option<PassthroughStatus>,
-    /// Hosts of the map that do not answer this client.
+    /// Hosts in the map that this client cannot reach.
     pub unreachable_hosts: Vec<String>,
     /// Its dataset mount, if it has one.
     #[serde(default)]
@@ -180,38 +181,38 @@ pub struct DatasetMountStatus {
     pub index_bytes: u64,
 }
 
-/// What a node keeps of what was read from the storage hosts.
+/// The state of a node's read cache.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ReadCacheStatus {
-    /// Room for it.
+    /// Capacity in bytes.
     pub capacity_bytes: u64,
-    /// What is there.
+    /// Bytes currently cached.
     pub used_bytes: u64,
-    /// Bytes that were read from there since the mount began.
+    /// Bytes read from the cache since the mount began.
     pub hit_bytes: u64,
     /// Bytes that were read from the storage hosts.
     pub miss_bytes: u64,
 }
 
-/// Whole files that a node keeps, and that its kernel reads without asking.
+/// The state of a node's passthrough cache: local copies of whole files, which the kernel reads without FUSE requests.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct PassthroughStatus {
-    /// Room for them.
+    /// Capacity in bytes.
     pub capacity_bytes: u64,
-    /// What they take, with those that are being copied.
+    /// Bytes in use, including copies in progress.
     pub used_bytes: u64,
-    /// How many there are.
+    /// Number of cached files.
     pub files: u64,
-    /// How often one was opened since the mount began.
+    /// Opens of cached files since the mount began.
     pub opens: u64,
 }
 
-/// What Prolog leaves for SPANK in [`DEFAULT_JOB_DIR`]`/<job>.json`.
+/// The state that the Prolog writes for SPANK in [`DEFAULT_JOB_DIR`]`/<job>.json`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct JobState {
-    /// Attempt it is for.
+    /// The attempt that this state belongs to.
     pub restart: u32,
-    /// Path of the view; empty where there is none.
+    /// Path of the view; empty if there is none.
     pub view: String,
     /// Variables for the tasks.
     pub env: BTreeMap<String, String>,

@@ -1,52 +1,52 @@
-//! Service *raft*: the replicas of a metadata shard to each other.
+//! The *raft* service: messages between the replicas of a metadata shard.
 //!
-//! Raft's own messages travel in batches, one frame for all shards of two hosts ([`RaftRequest::Messages`]); they may be
-//! lost, doubled and reordered. A replica that is too far behind for the log fetches the leader's whole state, page by
-//! page, as of one moment ([`RaftRequest::OpenState`]).
+//! Raft messages travel in batches, with one frame for all shards that two hosts share ([`RaftRequest::Messages`]).
+//! They may be lost, duplicated and reordered. A replica that is too far behind to catch up from the log fetches a
+//! snapshot from the leader, page by page ([`RaftRequest::OpenState`]).
 
 use bytes::Bytes;
 use forebay_types::{HostId, ShardId};
 use serde::{Deserialize, Serialize};
 
-/// What can be asked of the raft service. Only hosts may ask.
+/// A request to the Raft service. Allowed for hosts only.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum RaftRequest {
     /// Messages, in the order they were sent.
     Messages(Vec<RaftMessage>),
-    /// Begin to send the state of a shard.
+    /// Start a snapshot transfer of a shard.
     OpenState {
         /// The shard.
         shard: ShardId,
     },
-    /// The next page of a state.
+    /// Get the next page of a snapshot.
     NextRows {
-        /// What [`RaftReply::State`] said.
+        /// The transfer id from [`RaftReply::State`].
         transfer: u64,
-        /// Which page, from 0. The same page may be asked for again until the next one has been.
+        /// Page number, from 0. A page may be requested again until the next one has been requested.
         page: u32,
     },
 }
 
-/// What the raft service answers.
+/// A reply of the Raft service.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum RaftReply {
-    /// Messages taken in.
+    /// The messages were accepted.
     Taken,
-    /// A transfer has begun.
+    /// A snapshot transfer has started.
     State {
-        /// Its name.
+        /// Its id.
         transfer: u64,
     },
-    /// A page.
+    /// A page of a snapshot.
     Rows {
         /// Keys and values, in order.
         rows: Vec<(Bytes, Bytes)>,
         /// Whether it is the last one.
         end: bool,
     },
-    /// Refused; the reason is for the log.
+    /// The request was refused.
     Refused {
-        /// Why.
+        /// The reason, for logging.
         reason: String,
     },
 }
@@ -81,22 +81,22 @@ pub enum RaftBody {
         /// The entries.
         entries: Vec<RaftEntry>,
     },
-    /// Answer to an append.
+    /// Reply to an append.
     AppendReply {
-        /// Last index that matches the leader's log; for a refusal the index that does not.
+        /// Last index that matches the leader's log; for a rejection, the index that does not match.
         index: u64,
-        /// Term at the hint, for a refusal.
+        /// For a rejection, the term at `reject_hint`.
         log_term: u64,
         /// The sender's commit index.
         commit: u64,
-        /// Whether it was refused.
+        /// Whether the append was rejected.
         reject: bool,
-        /// For a refusal: an index that may match.
+        /// For a rejection, an index that may match.
         reject_hint: u64,
     },
-    /// Vote for me.
+    /// A candidate's request for a vote.
     Vote {
-        /// Asks only whether a vote would be given.
+        /// Whether this is a pre-vote, which only asks if the vote would be granted.
         pre: bool,
         /// Last index of the candidate's log.
         index: u64,
@@ -104,46 +104,46 @@ pub enum RaftBody {
         log_term: u64,
         /// The candidate's commit index.
         commit: u64,
-        /// The term of that.
+        /// The term at that index.
         commit_term: u64,
-        /// Whether the leader asked the candidate to take over.
+        /// Whether the campaign is a leadership transfer.
         transfer: bool,
     },
-    /// Answer to [`RaftBody::Vote`].
+    /// Reply to [`RaftBody::Vote`].
     VoteReply {
-        /// For a pre-vote.
+        /// Whether the request was a pre-vote.
         pre: bool,
-        /// Whether it was refused.
+        /// Whether the vote was denied.
         reject: bool,
         /// The sender's commit index.
         commit: u64,
-        /// The term of that.
+        /// The term at that index.
         commit_term: u64,
     },
-    /// The leader is alive.
+    /// The leader's heartbeat.
     Heartbeat {
-        /// What the receiver may commit up to.
+        /// The index up to which the receiver may commit.
         commit: u64,
-        /// Comes back with the answer.
+        /// Opaque bytes that the reply echoes.
         context: Bytes,
     },
-    /// Answer to a heartbeat.
+    /// Reply to a heartbeat.
     HeartbeatReply {
         /// The sender's commit index.
         commit: u64,
-        /// What the heartbeat said.
+        /// The heartbeat's context.
         context: Bytes,
     },
-    /// The log is cut off where the receiver needs it: fetch the state at the sender.
+    /// The entries that the receiver needs have been truncated, so it must fetch a snapshot from the sender.
     FetchState {
         /// Index the sender has applied.
         index: u64,
         /// Its term.
         log_term: u64,
     },
-    /// The state could not be fetched: send [`RaftBody::FetchState`] again.
+    /// The snapshot transfer failed. The leader should send [`RaftBody::FetchState`] again.
     StateFailed,
-    /// Take over now.
+    /// Leadership transfer: the receiver should start an election now.
     TakeOver,
 }
 
@@ -154,16 +154,16 @@ pub struct RaftEntry {
     pub term: u64,
     /// Its index.
     pub index: u64,
-    /// What it is.
+    /// Its content.
     pub data: RaftData,
 }
 
-/// What an entry says.
+/// The content of a log entry.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum RaftData {
-    /// Nothing: a new leader's first entry.
+    /// The empty entry with which a new leader starts its term.
     Empty,
-    /// For the shard.
+    /// An encoded entry for the shard's state machine.
     Shard(Bytes),
     /// A change of the group's members.
     Members(MembersChange),
@@ -172,19 +172,19 @@ pub enum RaftData {
 /// A change of a group's members, one at a time.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum MembersChange {
-    /// Send it the log; it has no vote.
+    /// Add a member that receives the log but does not vote.
     AddLearner(HostId),
-    /// Give it a vote.
+    /// Make the host a voting member.
     AddVoter(HostId),
-    /// It is no member any more.
+    /// Remove the host from the group.
     Remove(HostId),
 }
 
 /// The members of a group.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct Members {
-    /// Those with a vote.
+    /// Voting members.
     pub voters: Vec<HostId>,
-    /// Those without.
+    /// Non-voting members.
     pub learners: Vec<HostId>,
 }

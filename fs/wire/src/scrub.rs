@@ -1,36 +1,36 @@
-//! What hosts say of going through the chunks of their drives and comparing them with what was written.
+//! Scrub reports. A scrub reads all chunks on a host's drives and verifies their checksums.
 
 use serde::{Deserialize, Serialize};
 
-/// Most reasons that a report has.
+/// Most reasons for skipped work in one report.
 pub const REASONS_MAX: usize = 16;
 
-/// Once through the chunks of a host's drives.
+/// The result of one scrub of a host's drives.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct ScrubReport {
     /// When it began, in seconds since 1970.
     pub begun_s: i64,
     /// How long it took, or has taken so far, in milliseconds.
     pub took_ms: u64,
-    /// Chunks in use that were looked at.
+    /// Live chunks that were checked.
     pub chunks: u64,
     /// Bytes of chunks that were read.
     pub bytes: u64,
-    /// Chunks whose bytes are not those that were written, or cannot be read.
+    /// Chunks that are corrupt or unreadable.
     pub damaged: u64,
-    /// Chunks that should be there and are not.
+    /// Chunks that are missing.
     pub absent: u64,
-    /// What was left out, and why: at most [`REASONS_MAX`]. Where there is any, the chunks above are not all there are.
+    /// What was skipped and why, in at most [`REASONS_MAX`] entries. If there are any, the counts above are incomplete.
     pub left_out: Vec<String>,
 }
 
-/// Where a host's scrub stands.
+/// A host's scrub status.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct ScrubStatus {
-    /// How many have ended since the host started.
+    /// Number of scrubs that have finished since the host started.
     pub ended: u64,
-    /// The last that ended.
+    /// The last finished scrub.
     pub last: Option<ScrubReport>,
-    /// The one that is under way.
+    /// The running scrub.
     pub current: Option<ScrubReport>,
 }

@@ -1,8 +1,8 @@
-//! Service *stager*: `forebay job …` and automation to `forebay-stagerd`.
+//! The *stager* service: requests from `forebay job …` and automation to `forebay-stagerd`.
 //!
-//! Protocol: as the node service, one JSON object a line over a unix stream socket (default [`DEFAULT_SOCKET`], open
-//! to every user); the daemon takes the caller's identity from the socket's peer credentials and answers only for the
-//! caller's own jobs (root: every job).
+//! Like the node service, it uses one JSON object per line over a Unix stream socket (default [`DEFAULT_SOCKET`], open
+//! to every user). The daemon identifies the caller by the socket's peer credentials. Users can access only their own
+//! jobs, and root can access all.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -29,31 +29,31 @@ pub fn endings_dir(journal: &Path) -> PathBuf {
     journal.with_file_name(name)
 }
 
-/// What a caller sends.
+/// A request with its protocol version.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct StagerCall {
     /// [`VERSION`] of the caller.
     pub version: u32,
-    /// What is asked.
+    /// The request.
     pub request: StagerRequest,
 }
 
-/// What can be asked of the stager.
+/// A request to the stager.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(rename_all = "snake_case")]
 pub enum StagerRequest {
-    /// Parse a job script and look at its sources as the caller, without submitting anything.
+    /// Parse a job script and check its sources as the caller, without submitting anything.
     Check {
         /// The whole script.
         script: String,
     },
     /// One job, or all of the caller's.
     Status {
-        /// Slurm's job id; all of the caller's jobs where absent.
+        /// Slurm's job id; `None` for all of the caller's jobs.
         job: Option<u32>,
     },
-    /// Answer when the job has reached `until`, or failed, or the time is over.
+    /// Reply when the job has reached `until` or has failed, or when the timeout expires.
     Wait {
         /// Slurm's job id.
         job: u32,
@@ -62,7 +62,7 @@ pub enum StagerRequest {
         /// Longest wait, in milliseconds.
         timeout_ms: u64,
     },
-    /// Try again what waits for the user (`WAIT_USER`) or is parked.
+    /// Retry staging that is waiting for the user (`WAIT_USER`) or is parked.
     Retry {
         /// Slurm's job id.
         job: u32,
@@ -91,19 +91,20 @@ pub enum WaitFor {
     Out,
 }
 
-/// What the stager answers.
+/// A reply of the stager.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
 #[serde(rename_all = "snake_case")]
 pub enum StagerReply {
-    /// Answer to [`StagerRequest::Check`].
+    /// Reply to [`StagerRequest::Check`].
     Checked(CheckReport),
-    /// Answer to [`StagerRequest::Status`].
+    /// Reply to [`StagerRequest::Status`].
     Jobs(Vec<JobStatus>),
-    /// Answer to [`StagerRequest::Wait`], [`StagerRequest::Retry`] and [`StagerRequest::Cancel`]: the job as it is now.
+    /// Reply to [`StagerRequest::Wait`], [`StagerRequest::Retry`] and [`StagerRequest::Cancel`]: the job's current
+    /// status.
     Job(JobStatus),
-    /// Answer to [`StagerRequest::Report`].
+    /// Reply to [`StagerRequest::Report`].
     Report(JobReport),
-    /// Answer to [`StagerRequest::Ping`].
+    /// Reply to [`StagerRequest::Ping`].
     Pong {
         /// Version of the daemon.
         version: String,
@@ -123,37 +124,37 @@ pub struct Refusal {
     pub text: String,
 }
 
-/// Result of looking at a script.
+/// The result of checking a job script.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct CheckReport {
     /// Inputs found.
     pub inputs: Vec<InputStatus>,
-    /// Outputs asked for.
+    /// Outputs requested.
     pub outputs: Vec<OutputStatus>,
-    /// Scratch asked for, in bytes.
+    /// Scratch space requested, in bytes.
     pub scratch_bytes: u64,
     /// What is wrong; empty means the job could be submitted.
     pub problems: Vec<Problem>,
 }
 
-/// One thing wrong with a script or a job.
+/// A problem with a script or a job.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Problem {
     /// Stable code, as in `E-IN-404`.
     pub code: String,
-    /// Whose fault.
+    /// The cause.
     pub class: FaultClass,
-    /// What is wrong, naming the thing.
+    /// What is wrong, and with which object.
     pub text: String,
     /// What to do about it.
     pub remedy: String,
-    /// Line of the script, from 1; 0 where it is not about a line.
+    /// Line of the script, from 1; 0 if the problem concerns no line.
     pub line: u32,
-    /// Column, from 1; 0 where it is not about a column.
+    /// Column, from 1; 0 if the problem concerns no column.
     pub column: u32,
 }
 
-/// States of a job's staging record, in the words of the admin comment.
+/// The phases of a job's staging record, as shown in Slurm's admin comment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum JobPhase {
@@ -161,31 +162,31 @@ pub enum JobPhase {
     New,
     /// Sources are being listed.
     Resolving,
-    /// Waiting for room.
+    /// Waiting for free space.
     Admitted,
     /// Inputs are being recalled.
     Staging,
-    /// Inputs are there; the job may start.
+    /// Inputs are staged; the job may start.
     Ready,
     /// Slurm has given the job nodes.
     Bound,
     /// The job runs.
     Running,
-    /// The job has left its nodes; waiting for their data.
+    /// The job has ended; waiting for its nodes to flush their data.
     Flushing,
-    /// What is to go out is frozen.
+    /// The outputs are flushed and no longer change.
     Sealed,
     /// Outputs are being copied.
     Outgoing,
-    /// Everything asked for is done.
+    /// All requested staging is complete.
     Done,
     /// References are released; the record stays for reports.
     Closed,
-    /// Something only the user can mend.
+    /// Blocked by a problem that only the user can fix.
     WaitUser,
-    /// Something that is tried again.
+    /// Blocked by an infrastructure failure, which is being retried.
     WaitInfra,
-    /// Outputs could not be delivered; bytes are kept.
+    /// Outputs could not be delivered; their files are kept for a retry.
     Parked,
     /// References are being dropped.
     Cancelling,
@@ -202,11 +203,11 @@ pub struct JobStatus {
     pub uid: u32,
     /// Attempt, from 0.
     pub restart: u32,
-    /// Where its staging stands.
+    /// Its staging phase.
     pub phase: JobPhase,
     /// Slurm's own state, as in `PENDING`.
     pub slurm_state: String,
-    /// One line for people: progress, or why it waits and what to do.
+    /// One human-readable line: the progress, or why the job waits and what to do.
     pub comment: String,
     /// What is wrong, if anything.
     pub problem: Option<Problem>,
@@ -216,7 +217,7 @@ pub struct JobStatus {
     pub outputs: Vec<OutputStatus>,
     /// Path of the job's view; empty before there is one.
     pub view: String,
-    /// Estimated seconds until inputs are ready, where known.
+    /// Estimated seconds until inputs are ready, if known.
     pub eta_s: Option<u64>,
 }
 
@@ -225,15 +226,15 @@ pub struct JobStatus {
 pub struct InputStatus {
     /// Its name in the view.
     pub name: String,
-    /// Where it comes from.
+    /// Its source.
     pub uri: String,
     /// Files in its manifest.
     pub files: u64,
     /// Bytes in its manifest.
     pub bytes: u64,
-    /// Files entirely hot.
+    /// Files that are entirely in the hot tier.
     pub ready_files: u64,
-    /// Bytes hot.
+    /// Bytes in the hot tier.
     pub ready_bytes: u64,
 }
 
@@ -242,7 +243,7 @@ pub struct InputStatus {
 pub struct OutputStatus {
     /// Path in the job's scratch.
     pub path: String,
-    /// Where it goes.
+    /// Its destination.
     pub uri: String,
     /// Files found when it was sealed.
     pub files: u64,
@@ -261,7 +262,7 @@ pub struct OutputStatus {
 /// The job's I/O report.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
 pub struct JobReport {
-    /// The job as it is now.
+    /// The job's current status.
     pub status: JobStatus,
     /// Nodes it ran on.
     pub nodes: Vec<String>,
@@ -277,8 +278,7 @@ pub struct JobReport {
     pub stage_out_s: f64,
     /// Bytes recalled for this job from a cold tier (the rest was already hot).
     pub recalled_bytes: u64,
-    /// Bytes that took no space because others were compressed: of outputs that were copied, and of everything the job had once that
-    /// is removed.
+    /// Bytes that compression saved: in the copied outputs, or in all of the job's data once that has been removed.
     pub saved_bytes: u64,
     /// The paths that the job's data took.
     #[serde(default)]

@@ -1,7 +1,7 @@
-//! What a host counts of itself, by name. The names are all here.
+//! Per-host counters and all their names.
 //!
-//! A count only grows while a host runs, and begins at 0 when it starts; memory and pool sizes are current values. Counting is
-//! never waited for, so counts of one moment may be a little apart.
+//! Counters start at 0 when the host starts and only increase; memory and pool sizes are current values. Updates are
+//! not synchronized, so the counters in one report may be from slightly different moments.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,27 +15,27 @@ pub const MEMORY_BYTES: &str = "memory_bytes";
 pub const STORE_PUT_BYTES: &str = "store_put_bytes";
 /// Bytes that the store wrote into its write-ahead log.
 pub const STORE_LOG_BYTES: &str = "store_log_bytes";
-/// Bytes that the store wrote when a table in memory became a file.
+/// Bytes that the store wrote in memtable flushes.
 pub const STORE_FLUSH_BYTES: &str = "store_flush_bytes";
-/// Bytes that the store wrote when it merged files.
+/// Bytes that the store wrote in compactions.
 pub const STORE_COMPACTION_BYTES: &str = "store_compaction_bytes";
-/// Times the store made its write-ahead log durable.
+/// Flushes of the store's write-ahead log to disk.
 pub const STORE_LOG_FLUSHES: &str = "store_log_flushes";
-/// Small extents of files that were put together.
+/// Small extents that defragmentation merged.
 pub const PACKED_EXTENTS: &str = "packed_extents";
-/// Bytes of them, each time that they were written anew.
+/// Bytes that defragmentation rewrote, counted at each rewrite.
 pub const PACKED_BYTES: &str = "packed_bytes";
-/// Bytes that were written anew because little else was left of their stripes.
+/// Bytes that stripe compaction moved out of mostly dead stripes.
 pub const MOVED_BYTES: &str = "moved_bytes";
-/// Bytes that drives wrote for chunks that they were given, headers included.
+/// Bytes that drives wrote for incoming chunks, headers included.
 pub const DRIVE_WRITTEN_BYTES: &str = "drive_written_bytes";
-/// Bytes that drives copied to make room.
+/// Bytes that the drives' cleaners copied to free segments.
 pub const DRIVE_CLEANED_BYTES: &str = "drive_cleaned_bytes";
-/// Times that drives made what they had written durable.
+/// Flushes of drives.
 pub const DRIVE_FLUSHES: &str = "drive_flushes";
 /// Bytes of requests, without headers.
 pub const REQUEST_BYTES: &str = "request_bytes";
-/// Bytes of answers, without headers.
+/// Bytes of replies, without headers.
 pub const ANSWER_BYTES: &str = "answer_bytes";
 /// Bytes of chunks that the process itself copied between the network and its drives.
 pub const PAYLOAD_COPIED_BYTES: &str = "payload_copied_bytes";
@@ -43,7 +43,7 @@ pub const PAYLOAD_COPIED_BYTES: &str = "payload_copied_bytes";
 pub const POOL_BYTES: &str = "pool_bytes";
 /// Bytes of the pool that are in use now.
 pub const POOL_USED_BYTES: &str = "pool_used_bytes";
-/// Buffers that came from the heap because the pool had no room.
+/// Buffers that came from the heap because the pool was full.
 pub const POOL_HEAP_FALLBACKS: &str = "pool_heap_fallbacks";
 /// Chunk payload bytes that the host received or sent back over TCP.
 pub const TCP_CHUNK_BYTES: &str = "tcp_chunk_bytes";
@@ -58,7 +58,7 @@ pub const RDMA_REGISTRATIONS: &str = "rdma_registrations";
 /// Bytes of their replies that had to be copied into registered memory.
 pub const RDMA_COPIED_BYTES: &str = "rdma_copied_bytes";
 
-/// Requests that came in for a service, from clients and from other hosts.
+/// The names of a service's two request counters: from clients, and from other hosts.
 #[must_use]
 pub const fn requests(service: Service) -> [&'static str; 2] {
     match service {
@@ -72,23 +72,23 @@ pub const fn requests(service: Service) -> [&'static str; 2] {
     }
 }
 
-/// What a host has counted.
+/// A host's counters.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct HostStats {
     /// The host's name.
     pub name: String,
-    /// Names and values, in the order in which people read them.
+    /// Names and values, in display order.
     pub counts: Vec<(String, u64)>,
 }
 
 impl HostStats {
-    /// A value by its name; 0 where it is not told.
+    /// Looks up a counter by name; 0 if the host did not report it.
     #[must_use]
     pub fn get(&self, name: &str) -> u64 {
         self.counts.iter().find(|(known, _)| known == name).map_or(0, |(_, value)| *value)
     }
 
-    /// Requests from clients and from other hosts, whatever for.
+    /// Total requests to all services: from clients, and from other hosts.
     #[must_use]
     pub fn requests(&self) -> [u64; 2] {
         let of = |end: usize| Service::ALL.into_iter().map(|service| self.get(requests(service)[end])).sum();

@@ -23,7 +23,7 @@ fn extensions_follow_the_body_in_order_of_tag() {
 }
 
 #[test]
-fn unknown_optional_tags_are_kept_and_unknown_required_ones_refused() {
+fn unknown_tags_are_kept_unless_required() {
     let optional = list(&[(Tag::optional(9), b"later")]);
     assert_eq!(decode(1, &encode(1, &5_u8, &optional)), Ok((5_u8, optional.clone())));
 

@@ -1,62 +1,62 @@
-//! Service *tier*: clients, the command line and the stager to a host's movers.
+//! The *tier* service: requests from clients, the command line and the stager to a host's movers.
 //!
-//! A task is named by whoever starts it; starting it again joins it, and starting it after the host has died (on any
-//! host) goes on where it was, since every task looks at what is already done. A host remembers ended tasks for a
-//! while, so that their result can be asked for.
+//! The requester chooses a task's id, and starting the same id again joins the running task. If the host dies, starting
+//! the task on any host resumes it, because every task skips work that is already done. A host remembers finished tasks
+//! for a while, so that callers can fetch their results.
 
 use forebay_types::{ByteRange, FsId, InodeId, TaskId, TierId, Uuid};
 use serde::{Deserialize, Serialize};
 
-/// What movers can be asked.
+/// A request to a host's movers.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum TierRequest {
     /// Start a task, or join it.
     Start {
-        /// Its name.
+        /// The task's id.
         task: TaskId,
         /// What to do.
         spec: Box<TaskSpec>,
     },
-    /// How far is it?
+    /// Get a task's progress.
     Poll {
-        /// Its name.
+        /// The task's id.
         task: TaskId,
-        /// Answer when `version` has changed or after this many milliseconds, whichever is first.
+        /// Reply when `version` has changed or after this many milliseconds, whichever is first.
         wait_ms: u32,
         /// Version of the progress the caller has; 0 for none.
         version: u64,
     },
-    /// Stop it; what is done stays done.
+    /// Stop a task. Completed work is not undone.
     Cancel {
-        /// Its name.
+        /// The task's id.
         task: TaskId,
     },
-    /// Look at a source as a user, without importing: files, bytes, or why not.
+    /// Check a source as a user, without importing it. Returns its file and byte counts, or an error.
     Probe {
         /// The tier.
         tier: TierId,
         /// Key prefix below the tier's root.
         prefix: String,
-        /// As whom; checked where the tier has owners (`file`), absent for the operator.
+        /// The user to act as, or `None` for the operator. Only tiers with file owners (`file`) check it.
         as_user: Option<TierUser>,
-        /// Whether it is to be written to rather than read.
+        /// Whether to check write access instead of read access.
         write: bool,
     },
     /// Refuse tasks that could make files depend on a tier, so that its use can be checked before it is detached.
-    /// Answered with [`TierReply::Fenced`].
+    /// Returns [`TierReply::Fenced`].
     Fence {
         /// The filesystem.
         fs: FsId,
         /// The tier.
         tier: TierId,
-        /// Names the fence; the same token renews it.
+        /// Identifies the fence; the same token renews it.
         token: Uuid,
         /// How long the fence lasts from now; 0 lifts it.
         hold_ms: u32,
     },
 }
 
-/// On whose behalf a mover reads or writes a cold tier.
+/// The user on whose behalf a mover reads or writes a cold tier.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct TierUser {
     /// User id.
@@ -70,7 +70,7 @@ pub struct TierUser {
 /// What a task does.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum TaskSpec {
-    /// Make files below a directory for every object below a prefix; metadata only.
+    /// Create a file below a directory for every object below a prefix. Copies no data.
     Import {
         /// The filesystem.
         fs: FsId,
@@ -78,41 +78,42 @@ pub enum TaskSpec {
         into: InodeId,
         /// The tier.
         tier: TierId,
-        /// Key prefix below the tier's root; a key that is not below it as a directory is a single file.
+        /// Key prefix below the tier's root. If it is the key of an object rather than a directory, that one file is
+        /// imported.
         prefix: String,
-        /// Owner of what is made.
+        /// Owner of the created files and directories.
         uid: u32,
-        /// Group of what is made.
+        /// Group of the created files and directories.
         gid: u32,
         /// Permission bits of files; directories get execute where files have read.
         mode: u16,
-        /// Whether the files that are made are [sealed](forebay_types::Attr::sealed).
+        /// Whether the created files are [immutable](forebay_types::Attr::sealed).
         sealed: bool,
-        /// As whom the source is read; absent for the operator.
+        /// The user to read the source as, or `None` for the operator.
         as_user: Option<TierUser>,
-        /// Only names matching one of these globs (all where empty).
+        /// Import only names that match one of these globs; empty matches all.
         include: Vec<String>,
-        /// But none matching one of these.
+        /// Skip names that match one of these globs.
         exclude: Vec<String>,
     },
-    /// Bring cold bytes to the hot tier.
+    /// Copy cold data to the hot tier.
     Recall {
         /// The filesystem.
         fs: FsId,
         /// A file or a directory (everything below it).
         root: InodeId,
-        /// Which bytes of a file; the whole where absent.
+        /// The range of a file; `None` for the whole file.
         range: Option<ByteRange>,
     },
-    /// Make sure bytes are in a cold tier, then free the hot copy.
+    /// Make sure that data is in a cold tier, then free the hot copy.
     Evict {
         /// The filesystem.
         fs: FsId,
         /// A file or a directory.
         root: InodeId,
-        /// Which bytes of a file; the whole where absent.
+        /// The range of a file; `None` for the whole file.
         range: Option<ByteRange>,
-        /// The tier that bytes that have no cold copy go to.
+        /// The tier that receives data without a cold copy.
         tier: TierId,
     },
     /// Copy files to a cold tier as plain objects, verify them, then write the manifest and last the marker.
@@ -125,15 +126,15 @@ pub enum TaskSpec {
         tier: TierId,
         /// Key prefix below the tier's root.
         prefix: String,
-        /// As whom; absent for the operator.
+        /// The user to act as, or `None` for the operator.
         as_user: Option<TierUser>,
-        /// What to do where a key exists already.
+        /// What to do if a key already exists.
         conflict: Conflict,
         /// Key of the manifest below the prefix, empty for none. Written after every object is verified.
         manifest: String,
         /// Key of the marker below the prefix, empty for none. Written last.
         marker: String,
-        /// Text that the manifest carries along, as in the job and attempt.
+        /// Text to store in the manifest, such as the job and attempt.
         label: String,
     },
     /// Remove everything below a directory, and the directory.
@@ -167,15 +168,15 @@ pub struct Delivery {
     pub prefix: String,
     /// The job's user.
     pub as_user: TierUser,
-    /// What to do where a key exists already.
+    /// What to do if a key already exists.
     pub conflict: Conflict,
     /// Name of the manifest.
     pub manifest: String,
     /// Name of the marker.
     pub marker: String,
-    /// Text that the manifest carries, as in the job and attempt.
+    /// Text to store in the manifest, such as the job and attempt.
     pub label: String,
-    /// Tells apart deliveries with one label: the outputs of a job, and jobs whose id Slurm has reused.
+    /// Distinguishes deliveries with the same label: the outputs of a job, and jobs whose id Slurm has reused.
     pub id: String,
     /// Added to the name of a manifest, marker or version that another delivery has taken, as in `job-7`.
     pub tag: String,
@@ -194,7 +195,7 @@ pub struct ColdFile {
     pub key: String,
 }
 
-/// What an export does where a key exists already.
+/// What an export does if a key already exists.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum Conflict {
     /// Stop with an error naming the key, unless the object is the one this export wrote.
@@ -205,12 +206,12 @@ pub enum Conflict {
     Version,
 }
 
-/// What movers answer.
+/// A reply of a host's movers.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum TierReply {
-    /// How far a task is.
+    /// A task's progress.
     Progress(Progress),
-    /// Answer to [`TierRequest::Probe`].
+    /// Reply to [`TierRequest::Probe`].
     Probed {
         /// Objects below the prefix.
         files: u64,
@@ -218,12 +219,12 @@ pub enum TierReply {
         bytes: u64,
         /// For a prefix that is one object: its last component, which an import gives the file as its name.
         file: Option<String>,
-        /// Digest of keys, sizes and entity tags: another where the content is another.
+        /// Digest of keys, sizes and entity tags, which changes when the content does.
         pin: Uuid,
     },
     /// Refused.
     Error(TierError),
-    /// Answer to [`TierRequest::Fence`].
+    /// Reply to [`TierRequest::Fence`].
     Fenced {
         /// Tasks that the fence would refuse and that were running before it.
         running: u32,
@@ -232,33 +233,33 @@ pub enum TierReply {
     },
 }
 
-/// How far a task is.
+/// A task's progress.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Progress {
-    /// Grows with every change.
+    /// Increases with every change.
     pub version: u64,
-    /// Where it stands.
+    /// The task's state.
     pub state: TaskState,
     /// Files found so far.
     pub files: u64,
-    /// Of those, done.
+    /// Files completed.
     pub done_files: u64,
     /// Bytes found so far.
     pub bytes: u64,
-    /// Of those, done (hot already counts as done).
+    /// Bytes completed. Data that was already hot counts as completed.
     pub done_bytes: u64,
     /// Bytes this task moved itself.
     pub moved_bytes: u64,
-    /// Bytes that the files found took no space for, because others were compressed: told of exports and removals.
+    /// Bytes that compression saves in the files found. Reported for exports and removals.
     pub saved_bytes: u64,
 }
 
-/// Where a task stands.
+/// The state of a task.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum TaskState {
-    /// Under way; figures are still growing.
+    /// Running; the counts are still growing.
     Running,
-    /// Under way, but an error is being retried.
+    /// Running, but retrying after an error.
     Retrying(TierError),
     /// Finished, everything done.
     Done,
@@ -268,7 +269,7 @@ pub enum TaskState {
     Cancelled,
 }
 
-/// Why a mover could not.
+/// Why a tier request or task failed.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, thiserror::Error)]
 pub enum TierError {
     /// The source does not exist.
@@ -282,10 +283,10 @@ pub enum TierError {
     Forbidden {
         /// Its URL.
         url: String,
-        /// What the store said.
+        /// The store's error message.
         reason: String,
     },
-    /// The object is another than the one that was imported.
+    /// The object has changed since it was imported.
     #[error("{url} has changed since it was imported (was {expected}, is {found})")]
     Changed {
         /// Its URL.
@@ -306,10 +307,10 @@ pub enum TierError {
     Unavailable {
         /// Its URL.
         url: String,
-        /// What was seen.
+        /// The underlying error.
         reason: String,
     },
-    /// What was written does not read back as it should.
+    /// A written object failed verification.
     #[error("{url} does not verify: {reason}")]
     Verify {
         /// Its URL.
@@ -317,7 +318,7 @@ pub enum TierError {
         /// What differs.
         reason: String,
     },
-    /// A name that cannot be a file name, as `..` or one over the limit.
+    /// A key cannot be a file name, for example `..` or a name that is too long.
     #[error("{url} cannot be a file here: {reason}")]
     BadName {
         /// Its URL.
@@ -328,17 +329,17 @@ pub enum TierError {
     /// The filesystem refused.
     #[error("{path}: {errno}")]
     Filesystem {
-        /// What it was about.
+        /// The path concerned.
         path: String,
-        /// The answer.
+        /// The error.
         errno: forebay_types::Errno,
     },
-    /// Somebody holds the data hot.
+    /// A hold protects the data from eviction.
     #[error("{path} is held by {holder}")]
     Held {
         /// The path.
         path: String,
-        /// Who.
+        /// The holder.
         holder: String,
     },
     /// The tier is not attached.
@@ -347,16 +348,16 @@ pub enum TierError {
         /// The tier.
         tier: TierId,
     },
-    /// Nothing of that name runs or ran here.
+    /// This host has no running or remembered task with that id.
     #[error("no such task here")]
     NoTask,
-    /// The host has as many tasks as it may.
+    /// The host has reached its task limit.
     #[error("the host is at its limit of {limit} tasks")]
     TooManyTasks {
         /// The limit.
         limit: u32,
     },
-    /// The request makes no sense.
+    /// The request is invalid.
     #[error("{reason}")]
     Invalid {
         /// What is wrong.
@@ -373,13 +374,13 @@ pub enum TierError {
     NotCopyable {
         /// The path.
         path: String,
-        /// What it is.
+        /// Why it cannot be copied.
         reason: String,
     },
 }
 
 impl TierError {
-    /// Whether trying again later may help without anybody mending anything.
+    /// Whether a later retry may succeed without manual intervention.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {

@@ -32,7 +32,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, value: &T) {
-    // Asked when it runs: two checkouts that share a build folder share the compiled test as well.
+    // Read at run time, because two checkouts that share a build directory also share the compiled test.
     let of_crate = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo or nextest runs this");
     let path = PathBuf::from(of_crate).join("tests/golden").join(format!("{name}.hex"));
     let hex: String = forebay_wire::encode(value).iter().map(|byte| format!("{byte:02x}")).collect();
@@ -307,7 +307,7 @@ fn fsck_messages() {
 }
 
 #[test]
-fn entrusted_rounds() {
+fn backup_submit_messages() {
     let round = OpId { session: SessionId(5), sequence: 300 };
     let log = Mutation {
         fs: FsId(1),
@@ -325,7 +325,7 @@ fn loan() -> Loan {
 }
 
 #[test]
-fn loan_messages() {
+fn cross_shard_reference_messages() {
     let (loans, range) = (|| vec![loan()], ByteRange::new(300, 2));
     let extents = vec![Extent { range, location: Location::Inline("ab".into()) }];
     let share =

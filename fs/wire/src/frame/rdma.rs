@@ -26,7 +26,7 @@ pub enum Offer {
     Listening {
         /// Where it listens, most promising first.
         addresses: Vec<SocketAddr>,
-        /// Names the offer in the connection request.
+        /// Identifies the offer in the connection request.
         nonce: Nonce,
     },
     /// The host does not use RDMA.
@@ -76,14 +76,14 @@ pub struct Request {
 pub struct Reply {
     /// [`Request::id`].
     pub id: u64,
-    /// What became of the request.
+    /// The result of the request.
     pub outcome: Outcome,
 }
 
-/// What became of a [`Request`].
+/// The result of a [`Request`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum Outcome {
-    /// It was carried out.
+    /// The host executed the request.
     Done {
         /// The encoded [`ChunkReply`](crate::chunk::ChunkReply).
         body: Bytes,
@@ -92,7 +92,7 @@ pub enum Outcome {
     },
     /// The host had no registered memory for it, or the reply does not fit. The caller repeats it over TCP.
     UseTcp {
-        /// Whether the host has carried it out nevertheless.
+        /// Whether the host executed the request anyway.
         handled: bool,
     },
 }

@@ -1,9 +1,9 @@
-//! The check of a filesystem's metadata: what is asked of shards, what they tell, and how damage is repaired.
+//! Messages of the metadata check (`fsck`): requests to shards, their reports, and repairs.
 //!
-//! A shard is examined as it is at one moment ([`FsckRead::Examine`]), page by page: that finds what is wrong within it
-//! ([`Finding`]) and tells what has to be compared with other shards: inodes, names, and what transactions hold. As no
-//! moment is one of all shards, what looks wrong between them is looked at again while it is watched
-//! ([`FsckRead::Watch`]), and counts only if it was at rest all the while.
+//! Each shard scans a snapshot page by page ([`FsckRead::Examine`]). It reports local inconsistencies ([`Finding`]) and
+//! the facts that must be compared across shards: inodes, directory entries and transaction locks. The shards'
+//! snapshots are from different moments, so a cross-shard mismatch is checked again under a watch
+//! ([`FsckRead::Watch`]). It counts only if the inodes involved stayed unchanged throughout.
 
 mod finding;
 mod repair;
@@ -17,79 +17,78 @@ use crate::tier::ColdFile;
 pub use finding::{CounterOf, Finding, Quantity};
 pub use repair::Repair;
 
-/// A part of all inodes, or stripes: what is examined at a time, so that neither side needs memory without bound.
+/// A hash slice of all inodes and stripes. One slice is scanned at a time, which bounds memory on both sides.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Part {
-    /// Which, from 0.
+    /// Index of the slice, from 0.
     pub number: u32,
-    /// Of how many; at least 1.
+    /// Number of slices; at least 1.
     pub of: u32,
 }
 
 impl Part {
-    /// Everything.
+    /// The single slice that contains everything.
     pub const ALL: Self = Self { number: 0, of: 1 };
 
-    /// Whether the number of an inode or stripe is in the part.
+    /// Whether an inode or stripe number belongs to this slice.
     #[must_use]
     pub fn has(self, number: u64) -> bool {
-        // Numbers that follow each other go to different parts, whatever their low bits mean.
+        // Mix the bits so that consecutive numbers go to different slices, whatever their low bits encode.
         let mixed = (number ^ (number >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         mixed % u64::from(self.of.max(1)) == u64::from(self.number)
     }
 
-    /// Whether it is the first, which what there is only once counts to.
+    /// Whether this is the first slice, which also covers shard-wide state.
     #[must_use]
     pub fn is_first(self) -> bool {
         self.number == 0
     }
 }
 
-/// What is asked for a check; of the superuser only.
+/// An fsck request. Allowed for the superuser only.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum FsckRead {
-    /// A page of an examination, which begins with page 0; pages are asked for in order, the last one asked for also
-    /// again. Answered with [`FsckReply::Page`], or [`forebay_types::Errno::Stale`] where the examination is not known
-    /// (any more): it has to begin anew.
+    /// Get a page of a scan. Page 0 starts the scan. Pages must be requested in order, but the latest may be requested
+    /// again. Returns [`FsckReply::Page`], or [`forebay_types::Errno::Stale`] if the leader does not know the scan,
+    /// which must then restart.
     Examine {
-        /// The examination's number, chosen at random.
+        /// Random id of the scan.
         check: u64,
-        /// Which page.
+        /// Page number.
         page: u32,
-        /// What to examine.
+        /// The slice to scan.
         part: Part,
-        /// Where there are any: only their names are told, nothing else. At most [`Self::INODES_MAX`].
+        /// If not empty, report only the entries that point to these inodes. At most [`Self::INODES_MAX`].
         only: Vec<InodeId>,
     },
-    /// Notice from now on which of these inodes are given names in this shard; ends what was watched before. Answered
-    /// with [`FsckReply::Watching`].
+    /// Start tracking which of these inodes gain or lose a directory entry in this shard. Replaces the previous watch.
+    /// Returns [`FsckReply::Watching`].
     Watch {
-        /// The watch's number, chosen at random.
+        /// Random id of the watch.
         watch: u64,
         /// The inodes, at most [`Self::INODES_MAX`].
         inodes: Vec<InodeId>,
     },
-    /// How some things are now. Answered with [`FsckReply::Seen`].
+    /// Get the current state of some inodes, transactions and locks. Returns [`FsckReply::Seen`].
     Look {
-        /// The watch to tell of.
+        /// Id of the watch to report on.
         watch: u64,
         /// Inodes of this shard, at most [`Self::INODES_MAX`].
         inodes: Vec<InodeId>,
-        /// Inodes of any shard: which of them have to do with a transaction that this shard drives. At most
+        /// Inodes of any shard, to check for involvement in a transaction that this shard drives. At most
         /// [`Self::INODES_MAX`].
         moving: Vec<InodeId>,
         /// Numbers of transactions of this shard, at most [`Self::INODES_MAX`].
         txns: Vec<u64>,
-        /// What is held in this shard, at most [`Self::INODES_MAX`].
+        /// Transaction locks in this shard, at most [`Self::INODES_MAX`].
         holds: Vec<FsckHold>,
     },
-    /// What is known of these now. Answered with [`FsckReply::Loans`].
+    /// Get the current state of cross-shard stripe references. Returns [`FsckReply::Loans`].
     Loans {
         /// At most [`Self::INODES_MAX`].
         loans: Vec<Loan>,
     },
-    /// A page of the files that have bytes in cold tiers, unlinked ones included. Answered with
-    /// [`FsckReply::ColdFiles`].
+    /// Get a page of the files that have data in cold tiers, including unlinked ones. Returns [`FsckReply::ColdFiles`].
     ColdFiles {
         /// Inode and file offset of the first extent to look at.
         from: (InodeId, u64),
@@ -97,147 +96,149 @@ pub enum FsckRead {
 }
 
 impl FsckRead {
-    /// Most inodes, transactions or holds that one question may name.
+    /// Most inodes, transactions or transaction locks in one request.
     pub const INODES_MAX: usize = 4096;
 }
 
-/// What a shard tells.
+/// A shard's reply to an fsck request.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum FsckReply {
-    /// A page of an examination.
+    /// A page of a scan.
     Page(FsckPage),
-    /// The inodes are watched.
+    /// The watch has started.
     Watching,
-    /// How things are.
+    /// The current state of the requested items.
     Seen(FsckSeen),
-    /// What is known of loans.
+    /// The current state of the requested cross-shard stripe references.
     Loans(LoansSeen),
-    /// Files that have bytes in cold tiers.
+    /// Files that have data in cold tiers.
     ColdFiles {
         /// The files, ordered by inode. A file at the end of a page may continue on the next.
         files: Vec<ColdFile>,
-        /// Where the next page begins; absent after the last.
+        /// Where the next page begins; `None` after the last.
         next: Option<(InodeId, u64)>,
     },
 }
 
-/// A part of what an examination finds.
+/// One page of a scan's results.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 pub struct FsckPage {
-    /// Inodes of the part.
+    /// Inodes of the slice.
     pub inodes: Vec<InodeFacts>,
-    /// Names that lead to inodes of the part, in whatever shard those are.
+    /// Directory entries that point to inodes of the slice, in any shard.
     pub names: Vec<NameFacts>,
-    /// What transactions hold, with the first part.
+    /// Transaction locks. Those on entries are reported with the first slice, and those on inodes with the inode's
+    /// slice.
     pub holds: Vec<FsckHold>,
-    /// Numbers of the transactions that the shard drives, with the first part.
+    /// Numbers of the transactions that the shard drives. First slice only.
     pub txns: Vec<u64>,
-    /// Directories that are split, and parts, with the first part of the examination.
+    /// Split directories and their partitions. First slice only.
     pub splits: Vec<SplitFacts>,
-    /// Stripes of the part that the shard has lent or borrowed.
+    /// Cross-shard references to stripes of the slice, which this shard either owns or references.
     pub loans: Vec<Loan>,
-    /// What is wrong within the shard.
+    /// Inconsistencies within the shard.
     pub findings: Vec<Finding>,
-    /// Whether there are no more pages.
+    /// Whether this is the last page.
     pub end: bool,
 }
 
-/// How things are in a shard at one moment.
+/// The state of the requested items in a shard at one moment.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 pub struct FsckSeen {
-    /// Those of the inodes that are there.
+    /// The requested inodes that exist.
     pub inodes: Vec<InodeFacts>,
-    /// Those of them that are split, or parts.
+    /// The requested inodes that are split directories or partitions.
     pub splits: Vec<SplitFacts>,
-    /// Those that have to do with a transaction under way.
+    /// The requested inodes that are involved in a running transaction.
     pub moving: Vec<InodeId>,
-    /// Those of the transactions that are under way.
+    /// The requested transactions that are still running.
     pub txns: Vec<u64>,
-    /// Those of the holds that are there.
+    /// The requested transaction locks that are still held.
     pub holds: Vec<FsckHold>,
-    /// Those of the watched inodes that have been given a name; none where the watch is not known (any more).
+    /// The watched inodes that have gained or lost a directory entry; `None` if the leader does not know the watch.
     pub named: Option<Vec<InodeId>>,
 }
 
-/// What a shard knows of some loans at one moment.
+/// The state of the requested cross-shard stripe references in a shard at one moment.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 pub struct LoansSeen {
-    /// Those that it has a record of.
+    /// References that the shard has a record of.
     pub recorded: Vec<Loan>,
-    /// Those that it is asking for, or returning.
+    /// References that the shard is acquiring or returning in a running transaction.
     pub under_way: Vec<Loan>,
 }
 
-/// What a check has to know of an inode.
+/// The fields of an inode that fsck compares across shards.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct InodeFacts {
     /// Its number.
     pub ino: InodeId,
-    /// What it is.
+    /// Its file type.
     pub kind: FileKind,
-    /// Links, as it says.
+    /// Its recorded link count.
     pub nlink: u32,
     /// Its version.
     pub version: u64,
-    /// Directories: the directory it is in, as it says. Others: where it was made.
+    /// For a directory, its recorded parent. For other inodes, the directory in which they were created.
     pub parent: InodeId,
 }
 
-/// What a check has to know of a directory that is split, or of a part.
+/// The fields of a split directory or partition that fsck compares across shards.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SplitFacts {
     /// Its number.
     pub ino: InodeId,
-    /// What of the directory its parts have too. Of a part the version is the directory's that they are of.
+    /// The attributes that partitions copy from their directory. For a partition, the version is the directory's
+    /// version at the time of the copy.
     pub facts: PartFacts,
-    /// How it is split.
+    /// The inode's role in the split.
     pub of: SplitOf,
 }
 
-/// How a directory is split, as its inodes say.
+/// An inode's recorded role in a split directory.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum SplitOf {
-    /// This is the directory, with all its parts, itself first.
+    /// The inode is the directory itself.
     Directory {
-        /// Its parts.
+        /// All its partitions, starting with itself.
         parts: Vec<InodeId>,
     },
-    /// This is one of its other parts.
+    /// The inode is one of the other partitions.
     Part {
         /// The directory.
         dir: InodeId,
-        /// Which part.
+        /// Index of the partition.
         index: u16,
-        /// Of how many.
+        /// Number of partitions.
         of: u16,
     },
 }
 
-/// What a check has to know of a name.
+/// The fields of a directory entry that fsck compares across shards.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
 pub struct NameFacts {
     /// The directory.
     pub dir: InodeId,
     /// The name.
     pub name: Bytes,
-    /// Where it leads.
+    /// The inode that the entry points to.
     pub ino: InodeId,
-    /// What that is, as the directory says.
+    /// The file type recorded in the entry.
     pub kind: FileKind,
 }
 
-/// Something that others are kept off by a transaction.
+/// A lock that a cross-shard transaction holds.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
 pub struct FsckHold {
     /// The filesystem.
     pub fs: FsId,
-    /// What.
+    /// The locked object.
     pub what: Held,
-    /// By which transaction.
+    /// The transaction that holds the lock.
     pub txn: TxnId,
 }
 
-/// What a transaction may hold.
+/// An object that a transaction can lock.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
 pub enum Held {
     /// A name in a directory.
@@ -252,9 +253,9 @@ pub enum Held {
         /// The directory.
         ino: InodeId,
     },
-    /// A directory that is on its way to another parent.
+    /// A directory that is moving to another parent.
     Move {
-        /// Where it has, or had, its name.
+        /// The old parent, which has or had its entry.
         dir: InodeId,
         /// The directory.
         ino: InodeId,

@@ -1,11 +1,11 @@
-//! Which inodes an operation names.
+//! Extracts the inodes that an operation refers to.
 
 use forebay_types::InodeId;
 
 use super::{DirMove, MutateOp, QuotaChange, ReadOp};
 
 impl ReadOp {
-    /// The inode that it is about.
+    /// The single inode that the read concerns, if any.
     pub fn inode(&self) -> Option<InodeId> {
         match self {
             Self::Lookup { parent: ino, .. }
@@ -34,7 +34,7 @@ impl ReadOp {
             | Self::GetAttrs { .. }
             | Self::FrozenInodes { .. }
             | Self::CloseAll { .. }
-            // Its place is nobody's secret.
+            // A directory's position in the tree is not confidential.
             | Self::Above { .. }
             | Self::Fsck(_) => None,
         }
@@ -42,8 +42,8 @@ impl ReadOp {
 }
 
 impl MutateOp {
-    /// The inodes that it names, each once: a directory for each name, a file for each change of one. Of what a log has
-    /// in it, none ([`MutateOp::Logged`]).
+    /// The inodes that the mutation refers to, without duplicates: the directory of each entry, and each inode that it
+    /// changes directly. Empty for an operation log batch ([`MutateOp::Logged`]).
     pub fn inodes(&self) -> Vec<InodeId> {
         match self {
             Self::Create { parent, .. }

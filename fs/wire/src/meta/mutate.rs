@@ -1,4 +1,4 @@
-//! Changes of a shard.
+//! Operations that change a shard's state.
 
 use bytes::Bytes;
 use forebay_types::{ByteRange, Cred, Extent, InodeId, LifetimeClass, NewMode, SessionId, StripeId, Timestamp, limits};
@@ -9,38 +9,40 @@ use super::{MetaReply, ReadOp};
 use super::{QuotaChange, Repair};
 use crate::chunk::Receipt;
 
-/// Mutations.
+/// An operation that changes a shard's state.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum MutateOp {
-    /// Make a filesystem's root directory (idempotent; sent once by the cluster group to shard 0).
+    /// Create a filesystem's root directory (idempotent; sent once by the cluster group to shard 0).
     MakeRoot,
-    /// Make anything but a directory.
+    /// Create an inode of any type except a directory.
     Create {
         /// The directory.
         parent: InodeId,
         /// The name.
         name: Bytes,
-        /// What to make.
+        /// The type of inode to create.
         node: NewNode,
         /// Permission bits.
         mode: NewMode,
-        /// Whether a name that exists is an error (`O_EXCL`, `mknod`, `symlink`); else it is returned.
+        /// Whether an existing name is an error (`O_EXCL`, `mknod`, `symlink`). Otherwise the existing entry is
+        /// returned.
         exclusive: bool,
-        /// Whether the session has it open, for writing too, from its first moment on; not where it existed.
+        /// Whether to open the new file for the session, for writing too, in the same step. An existing file is not
+        /// opened.
         open: bool,
-        /// For imports (superuser only): owner, times and content at once.
+        /// Initial owner, times and content, for imports (superuser only).
         content: Option<Box<NewContent>>,
     },
-    /// Make a directory.
+    /// Create a directory.
     Mkdir {
-        /// The directory it goes into.
+        /// The parent directory.
         parent: InodeId,
         /// The name.
         name: Bytes,
         /// Permission bits.
         mode: NewMode,
     },
-    /// Remove a name that is not a directory's.
+    /// Remove an entry that is not a directory.
     Unlink {
         /// The directory.
         parent: InodeId,
@@ -49,30 +51,31 @@ pub enum MutateOp {
     },
     /// Remove an empty directory.
     Rmdir {
-        /// The directory it is in.
+        /// The parent directory.
         parent: InodeId,
         /// The name.
         name: Bytes,
-        /// What the name is taken to stand for, as for [`Self::Rename`].
+        /// The inode that the client expects at this name, as for [`Self::Rename`].
         expected: Vec<InodeId>,
     },
-    /// Move a name, replacing what has the new one. Sent to the shard of `parent`.
+    /// Rename an entry, replacing any entry with the new name. Sent to the shard of `parent`.
     Rename {
-        /// The directory it is in.
+        /// The source directory.
         parent: InodeId,
         /// The name.
         name: Bytes,
-        /// The directory it goes to.
+        /// The destination directory.
         new_parent: InodeId,
         /// The new name.
         new_name: Bytes,
-        /// What becomes of what has the new name.
+        /// How to treat an existing destination.
         how: RenameHow,
-        /// What the new name is taken to stand for, and after it its other parts where that is a split directory. Their shards are asked
-        /// from the start, which saves commits; the outcome is the same where it is missing or wrong.
+        /// The inode that the client expects at the new name, followed by its other partitions if it is a split
+        /// directory. The transaction contacts their shards from the start, which saves commits. A missing or wrong
+        /// hint does not change the outcome.
         expected: Vec<InodeId>,
     },
-    /// Give a file another name. Sent to the shard of `parent`.
+    /// Create a hard link. Sent to the shard of `parent`.
     Link {
         /// The file.
         ino: InodeId,
@@ -106,141 +109,145 @@ pub enum MutateOp {
         /// Its full name.
         name: Bytes,
     },
-    /// Allocate stripe ids for the session; ids it does not commit are erased when the session ends.
+    /// Allocate stripe ids for the session. Stripes that it has not committed are erased when it ends.
     AllocateStripes {
         /// How many, at most [`forebay_types::limits::STRIPES_PER_ALLOCATION`].
         count: u32,
-        /// How long their bytes are expected to live.
+        /// The expected lifetime of their data.
         class: LifetimeClass,
     },
-    /// Map bytes of a file to new extents, whatever was there before.
+    /// Map ranges of a file to new extents, replacing the previous ones.
     Commit {
         /// The file.
         ino: InodeId,
         /// New extents, in order, not overlapping.
         extents: Vec<Extent>,
-        /// Proof that every stripe named that is not committed yet is durable.
+        /// Receipts for every referenced stripe that is not committed yet.
         receipts: Vec<Receipt>,
         /// The file's size becomes at least this.
         size_at_least: u64,
-        /// When the bytes were written, by the client's clock: the file's mtime and ctime become this, but nothing
-        /// before its last change and nothing after now. Absent where the bytes are not new.
+        /// When the data was written, by the client's clock. It becomes the file's mtime and ctime, clamped between the
+        /// last change and the shard's current time. `None` if the data is not new.
         touch: Option<Timestamp>,
-        /// Whether set-user-id and set-group-id go: somebody without privilege has written.
+        /// Whether to clear set-user-id and set-group-id, because the writer was unprivileged.
         drop_privileges: bool,
-        /// Whether its writer has gone on and cannot be told any more that there is no room: quotas do not stop it.
+        /// Whether the writer has already moved on and can no longer receive an error. Quotas do not refuse such a
+        /// commit.
         behind: bool,
     },
-    /// Map bytes of a file to other extents holding the same bytes, only where they still are what is expected:
-    /// recall (cold to hot) and evict (hot to cold). Answers [`Errno::Again`] where something else is there now.
+    /// Replace extents of a file with others that hold the same data, if the current extents are the expected ones.
+    /// Used by recall (cold to hot) and evict (hot to cold). Fails with [`Errno::Again`] if the extents have changed.
     Exchange {
         /// The file.
         ino: InodeId,
-        /// What must be there, in order.
+        /// The extents that the file must still have, in order.
         expect: Vec<Extent>,
-        /// What is to be there; covers the same bytes.
+        /// The new extents, which cover the same bytes.
         replace: Vec<Extent>,
-        /// Proof that every new stripe is durable.
+        /// Receipts for every new stripe.
         receipts: Vec<Receipt>,
-        /// Name and value of an extended attribute that the file gets with it, unless it has no room for another name.
+        /// Name and value of an extended attribute to set as well. It is skipped if the file's attribute list is full.
         xattr: Option<(Bytes, Bytes)>,
     },
-    /// The session has ended: forget its answers, its open files and its uncommitted stripes.
+    /// End a session: drop its stored replies, its open files and its uncommitted stripes.
     EndSession {
         /// The session.
         session: SessionId,
     },
-    /// Make a file without a name (`O_TMPFILE`), which the session has open for writing: it goes with the last `Close`,
-    /// unless it is given a name before.
+    /// Create an unnamed file (`O_TMPFILE`), open for writing by the session. The last `Close` removes it, unless it
+    /// has been linked by then.
     Tmpfile {
-        /// The directory in which it could have a name.
+        /// The directory in which it is created, without an entry.
         parent: InodeId,
         /// Permission bits.
         mode: NewMode,
-        /// Whether it may be given a name at all (without `O_EXCL`).
+        /// Whether it may be linked later (no `O_EXCL`).
         linkable: bool,
     },
-    /// Make a range of a file zeros, or only the file longer. Space cannot be set aside: bytes are written elsewhere
-    /// than those they replace.
+    /// Zero a range of a file, or only extend the file. This cannot reserve space, because data is never overwritten in
+    /// place.
     Fallocate {
         /// The file.
         ino: InodeId,
-        /// Which of its bytes.
+        /// The range.
         range: ByteRange,
-        /// Whether they become zeros (a hole).
+        /// Whether to turn the range into a hole.
         zero: bool,
-        /// Whether the file's size stays (`FALLOC_FL_KEEP_SIZE`); else it becomes at least the range's end.
+        /// Whether to keep the file's size (`FALLOC_FL_KEEP_SIZE`). Otherwise it grows to at least the end of the
+        /// range.
         keep_size: bool,
-        /// Whether set-user-id and set-group-id go.
+        /// Whether to clear set-user-id and set-group-id.
         drop_privileges: bool,
     },
-    /// Map bytes of a file to where the bytes of another (or of itself, elsewhere) are: both share them. Answered with
-    /// how many bytes that was, from the range's start on; fewer than asked for where there are very many extents.
+    /// Copy a range between files, or within one, by sharing its extents. Returns the number of bytes copied from the
+    /// start of the range, which is less than requested if the range has too many extents.
     CopyRange {
-        /// The file copied from, of the same shard.
+        /// The source file, in the same shard.
         from: InodeId,
-        /// Its bytes; those past its end are left out.
+        /// The source range. Bytes past the end of the file are ignored.
         range: ByteRange,
-        /// The file copied to.
+        /// The destination file.
         to: InodeId,
-        /// Where the first byte goes.
+        /// The destination offset.
         to_offset: u64,
-        /// Whether set-user-id and set-group-id of `to` go.
+        /// Whether to clear set-user-id and set-group-id of `to`.
         drop_privileges: bool,
     },
-    /// A file was read: its time of last access becomes `at`, where it is older than its last change or more than a
-    /// day (`relatime`), and nothing has changed since.
+    /// Record a read of a file. Sets the access time to `at` if it is older than the last change or than a day
+    /// (`relatime`), and the file has not changed since `at`.
     Accessed {
         /// The file.
         ino: InodeId,
         /// When it was read.
         at: Timestamp,
     },
-    /// Set numbers aside for inodes that the session will make in directories delegated to it. Answered with
-    /// [`MetaReply::Inodes`]; what it does not use is never used.
+    /// Reserve numbers for inodes that the session will create in delegated directories. Returns [`MetaReply::Inodes`].
+    /// Unused numbers are never reissued.
     ReserveInodes {
         /// How many, at most [`forebay_types::limits::INODES_PER_RESERVATION`].
         count: u32,
     },
-    /// What the session has done by itself in directories delegated to it, in order. Each is carried out on its own; the
-    /// answer, [`MetaReply::Logged`], names those that were refused. Refused as a whole ([`Errno::Stale`]) where a
-    /// directory or file that it names is not the session's any more.
+    /// Replay a batch of the session's operation log: operations that it ran locally in delegated directories, in
+    /// order. Each succeeds or fails independently, and [`MetaReply::Logged`] lists the failures. The whole batch fails
+    /// with [`Errno::Stale`] if the session no longer holds a directory or file that it refers to.
     Logged {
         /// At most [`forebay_types::limits::OPS_PER_LOG_MESSAGE`].
         ops: Vec<LoggedOp>,
     },
-    /// Change a quota, or what counts for one.
+    /// Change a quota, or which quota an inode is charged to.
     Quota(QuotaChange),
-    /// Repair damage that a check has found (superuser only).
+    /// Repair damage that fsck has found (superuser only).
     Repair(Repair),
-    /// Files were read: as [`MutateOp::Accessed`] for each, on its own. What may not be, or is gone, is left out.
+    /// [`MutateOp::Accessed`] for several files, each independently. Files that are missing or not permitted are
+    /// skipped.
     AccessedAll {
         /// Each file once, with when it was read; at most [`forebay_types::limits::ACCESSES_PER_MESSAGE`].
         files: Vec<(InodeId, Timestamp)>,
     },
-    /// Map bytes of files that share stripes to those, as [`MutateOp::Commit`] of writers that have gone on: all or none.
+    /// Atomic [`MutateOp::Commit`] of files that share stripes, for write-back after their writers have moved on.
     CommitAll {
         /// Each file once; at most [`forebay_types::limits::FILES_PER_COMMIT`].
         files: Vec<FileBytes>,
-        /// Proof that every stripe named that is not committed yet is durable.
+        /// Receipts for every referenced stripe that is not committed yet.
         receipts: Vec<Receipt>,
     },
-    /// The session is not going to commit these stripes: what drives have taken of them is erased. Those that it has committed stay.
+    /// Abandon stripes that the session will not commit, and erase their chunks. Stripes that it has committed are
+    /// kept.
     GiveUpStripes {
         /// At most [`forebay_types::limits::STRIPES_PER_ALLOCATION`].
         stripes: Vec<StripeId>,
-        /// Whether nothing of them is still on its way to a drive: then they are erased at once.
+        /// Whether none of their chunks is still in flight to a drive. If so, they are erased at once.
         settled: bool,
     },
-    /// [`MutateOp::CopyRange`] from a file of another shard, which has told where the bytes are (superuser only). Answered with
-    /// [`MetaReply::Copied`], which may be of the first bytes only; [`Errno::Stale`] where a stripe is not live any more.
+    /// [`MutateOp::CopyRange`] from a file in another shard, whose extents the caller supplies (superuser only).
+    /// Returns [`MetaReply::Copied`], which may cover only a prefix, or [`Errno::Stale`] if a stripe is no longer live.
     Share(SharedBytes),
-    /// [`MutateOp::Exchange`] for files of one shard whose new extents share stripes: all or none. Answered with
+    /// Atomic [`MutateOp::Exchange`] for files of one shard whose new extents share stripes. Returns
     /// [`MetaReply::Done`].
     ExchangeAll {
         /// Each file once; at most [`forebay_types::limits::FILES_PER_COMMIT`].
         files: Vec<FileExchange>,
-        /// Proof that every new stripe is durable.
+        /// Receipts for every new stripe.
         receipts: Vec<Receipt>,
     },
 }
@@ -258,21 +265,22 @@ pub struct FileExchange {
     pub xattr: Option<(Bytes, Bytes)>,
 }
 
-/// Bytes that are stored already, and are to be those of a file too.
+/// Existing extents to map into a range of another file.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SharedBytes {
-    /// The file.
+    /// The destination file.
     pub ino: InodeId,
-    /// Where they go; what no extent has of that becomes a hole.
+    /// The destination range. Any part that no extent covers becomes a hole.
     pub range: ByteRange,
-    /// Where they are: in order, not overlapping, within `range`; at most [`forebay_types::limits::EXTENTS_PER_COPY`].
+    /// The extents: in order, not overlapping, within `range`; at most [`forebay_types::limits::EXTENTS_PER_COPY`].
     pub extents: Vec<Extent>,
-    /// Whether set-user-id and set-group-id go.
+    /// Whether to clear set-user-id and set-group-id.
     pub drop_privileges: bool,
 }
 
 impl SharedBytes {
-    /// What the map of a file has in a range, for a place in another. Only the beginning of the range where it has too many extents.
+    /// Takes the extents of `map` within `from` and shifts them to `offset` in the file `ino`. If there are too many
+    /// extents, the result covers only a prefix of the range.
     #[must_use]
     pub fn of(map: &[Extent], from: ByteRange, (ino, offset): (InodeId, u64), drop_privileges: bool) -> Self {
         let moved = |part: Extent| Extent {
@@ -286,7 +294,7 @@ impl SharedBytes {
         all
     }
 
-    /// Ends before the extent that has so many before it, where there is one.
+    /// Keeps at most the first `extents` extents, and ends the range where the first dropped one begins.
     pub fn truncate(&mut self, extents: usize) {
         if let Some(next) = self.extents.get(extents) {
             self.range = ByteRange::between(self.range.offset, next.range.offset);
@@ -295,7 +303,7 @@ impl SharedBytes {
     }
 }
 
-/// New bytes of a file; what is said of each is as in [`MutateOp::Commit`].
+/// One file of a batched commit. The fields mean the same as in [`MutateOp::Commit`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct FileBytes {
     /// The file.
@@ -304,27 +312,27 @@ pub struct FileBytes {
     pub extents: Vec<Extent>,
     /// The file's size becomes at least this.
     pub size_at_least: u64,
-    /// When the bytes were written.
+    /// When the data was written.
     pub touch: Option<Timestamp>,
-    /// Whether set-user-id and set-group-id go.
+    /// Whether to clear set-user-id and set-group-id.
     pub drop_privileges: bool,
 }
 
-/// A mutation that a client has carried out on its own copy of a delegated directory: done again with the same time and
-/// the same number it comes to the same.
+/// A mutation that a client has run on its copy of a delegated directory. Replaying it with the same time and inode
+/// number gives the same result.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct LoggedOp {
-    /// The time it took place, by the shard's clock as far as the client knows it.
+    /// When it ran, by the client's estimate of the shard's clock.
     pub now: Timestamp,
-    /// The number of what it made.
+    /// The number of the inode that it created, if any.
     pub ino: Option<InodeId>,
-    /// Who asked for it.
+    /// The caller's credentials.
     pub cred: Cred,
-    /// What it is: a mutation of one shard and of inodes that have one name.
+    /// The operation. It involves only one shard, and only inodes with a single link.
     pub op: MutateOp,
 }
 
-/// What to make.
+/// The type of inode to create.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum NewNode {
     /// A regular file.
@@ -333,11 +341,11 @@ pub enum NewNode {
     Symlink(Bytes),
     /// A named pipe.
     Fifo,
-    /// A socket's name.
+    /// A Unix domain socket.
     Socket,
-    /// A device of this number.
+    /// A character device with this device number.
     CharDevice(u32),
-    /// A device of this number.
+    /// A block device with this device number.
     BlockDevice(u32),
 }
 
@@ -348,17 +356,17 @@ pub struct NewContent {
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// Last change.
+    /// Modification time.
     pub mtime: Timestamp,
     /// Size in bytes.
     pub size: u64,
-    /// Where the bytes are.
+    /// The file's extents.
     pub extents: Vec<Extent>,
-    /// Whether the file is [sealed](forebay_types::Attr::sealed).
+    /// Whether the file is [immutable](forebay_types::Attr::sealed).
     pub sealed: bool,
 }
 
-/// Attributes to change; what is absent stays.
+/// Attributes to change. A field that is `None` stays unchanged.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct SetAttr {
     /// Permission bits.
@@ -373,36 +381,36 @@ pub struct SetAttr {
     pub atime: Option<SetTime>,
     /// Last change of content.
     pub mtime: Option<SetTime>,
-    /// Lifetime class of the bytes written from now on; new files and directories inherit their parent's (superuser).
+    /// Lifetime class of future writes (superuser only). New files and directories inherit their parent's class.
     pub class: Option<LifetimeClass>,
-    /// Whether set-user-id and set-group-id go, whoever asks: somebody without privilege has changed the content.
+    /// Whether to clear set-user-id and set-group-id, for any caller, because an unprivileged user changed the content.
     pub drop_privileges: bool,
 }
 
-/// What a rename does with what has the new name.
+/// How a rename treats an existing destination.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum RenameHow {
-    /// Replaces it, as POSIX says.
+    /// Replace it, as POSIX specifies.
     Replace,
-    /// Refuses (`RENAME_NOREPLACE`).
+    /// Fail (`RENAME_NOREPLACE`).
     NoReplace,
-    /// Gives it the old name (`RENAME_EXCHANGE`).
+    /// Swap the two entries (`RENAME_EXCHANGE`).
     Exchange,
 }
 
 /// A time to set.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum SetTime {
-    /// The shard's time.
+    /// The shard's current time.
     Now,
-    /// This.
+    /// The given time.
     At(Timestamp),
 }
 
-/// Condition of setting an extended attribute.
+/// The precondition for setting an extended attribute.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum XattrWhen {
-    /// In any case.
+    /// Create or replace it.
     Always,
     /// Only if it does not exist (`XATTR_CREATE`).
     Absent,

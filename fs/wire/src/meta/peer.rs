@@ -1,4 +1,4 @@
-//! What shards ask of each other: the steps of operations over more than one.
+//! Requests between shards: the steps of cross-shard transactions.
 
 use bytes::Bytes;
 use forebay_types::{
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::MetaReply;
 use super::{MovedName, PartFacts, RenameHow};
 
-/// A transaction over two shards: the source shard and its own number for it.
+/// Identifies a cross-shard transaction by its source shard and that shard's number for it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub struct TxnId {
     /// The shard that drives it.
@@ -19,104 +19,108 @@ pub struct TxnId {
     pub number: u64,
 }
 
-/// A step that one shard asks of another. Asking twice is harmless: the answer is kept until `forget_below`.
+/// A step that one shard requests from another. It is idempotent: the receiver stores its reply until `forget_below`
+/// passes the transaction.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct PeerStep {
     /// The transaction.
     pub txn: TxnId,
-    /// Which of its steps, from 0.
+    /// Step number within the transaction, from 0.
     pub step: u32,
-    /// The source has the answers to all its transactions below this number.
+    /// The source has received all replies for its transactions below this number.
     pub forget_below: u64,
     /// The filesystem.
     pub fs: FsId,
-    /// The session whose operation it is part of.
+    /// The session that originated the operation.
     pub author: SessionId,
-    /// When the source decided it.
+    /// When the source issued the step.
     pub now: Timestamp,
     /// What to do.
     pub action: PeerAction,
 }
 
-/// A stripe that the shard which allocated it keeps for another one, whose files name it. Both have a record of this.
+/// A cross-shard stripe reference: the shard that allocated the stripe keeps it alive for another shard whose files use
+/// it. Both shards store this record.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
 pub struct Loan {
-    /// The stripe; its id says who lends.
+    /// The stripe. Its id identifies the owning shard (the lender).
     pub stripe: StripeId,
-    /// The transaction that asked for it; its source borrows.
+    /// The transaction that acquired the reference. Its source is the referencing shard (the borrower).
     pub txn: TxnId,
-    /// How the stripe is cut.
+    /// The stripe's erasure code.
     pub geometry: Geometry,
     /// Bytes in each of its chunks.
     pub chunk_bytes: u32,
 }
 
 impl Loan {
-    /// Who lends, and who borrows.
+    /// The owning shard and the referencing shard, in that order.
     #[must_use]
     pub fn shards(&self) -> [ShardId; 2] {
         [self.stripe.shard(), self.txn.source]
     }
 }
 
-/// A directory that is to get another parent.
+/// The move of a directory to another parent.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct DirMove {
     /// The directory.
     pub ino: InodeId,
-    /// The parent that it has.
+    /// Its current parent.
     pub from: InodeId,
-    /// Its new parent, or a part of that.
+    /// Its new parent, or a partition of that directory.
     pub into: InodeId,
 }
 
-/// What a step of a rename may be refused for that other shards know. They are asked just before the step is, whose answer, which is kept,
-/// says what came of that.
+/// The checks of a rename that need reads from other shards. The source runs the reads just before it sends the step
+/// that carries their results, and that step's stored reply makes the verdict durable.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Look {
-    /// Who renames.
+    /// The credentials of the rename's caller.
     pub cred: Cred,
-    /// Inodes that a sticky directory may keep for their owners, and whether he was found to own each.
+    /// Inodes that a sticky directory may protect, each with whether the caller was found to own it.
     pub owns: Vec<(InodeId, bool)>,
-    /// Directories that move: none, one, or two that change places.
+    /// Directories that change parent: none, one, or two in an exchange.
     pub moves: Vec<DirMove>,
-    /// Why they may not be moved; `Again` until the tree was looked at, and where another move is in the way.
+    /// Why they may not move. `Again` until the ancestry check has run, and if another move conflicts.
     pub refused: Option<Errno>,
 }
 
-/// The name that a rename gives.
+/// The destination entry of a rename.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct NewName {
-    /// The directory, or a part of it.
+    /// The destination directory, or a partition of it.
     pub parent: InodeId,
     /// The name.
     pub name: Bytes,
-    /// The inode that is to get it.
+    /// The inode being renamed.
     pub ino: InodeId,
-    /// What that is.
+    /// Its file type.
     pub kind: FileKind,
-    /// The whole directory that it comes from. Within that no directory moves, whatever `look` says.
+    /// The source directory itself, never a partition. If it is also the destination, no directory changes parent,
+    /// whatever `look` says.
     pub from: InodeId,
-    /// What becomes of what has the name.
+    /// How to treat an existing destination.
     pub how: RenameHow,
-    /// What the source's log takes to have the name.
+    /// The inode that the source shard's transaction record expects at this name.
     pub expected: Option<InodeId>,
-    /// The directory whose quota the inode counts for; `parent` has to count for the same, else `CrossDevice`.
+    /// The quota directory that the inode is charged to. `parent` must have the same one, or the step fails with
+    /// `CrossDevice`.
     pub quota_dir: Option<InodeId>,
-    /// Who asks, and what else it may be refused for.
+    /// The caller's credentials and the results of the cross-shard checks.
     pub look: Look,
 }
 
-/// What one shard asks of another.
+/// The action of a cross-shard transaction step.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum PeerAction {
-    /// Make the inode of a new directory.
+    /// Create the inode of a new directory.
     MakeDirectory {
         /// Its number, chosen by the source.
         ino: InodeId,
         /// Its parent.
         parent: InodeId,
-        /// Permission bits, as they are to be, and [`forebay_types::frozen::MODE_BIT`].
+        /// Final permission bits, and [`forebay_types::frozen::MODE_BIT`].
         mode: u16,
         /// Owner.
         uid: u32,
@@ -124,45 +128,47 @@ pub enum PeerAction {
         gid: u32,
         /// Lifetime class.
         class: LifetimeClass,
-        /// Its access control list, where its mode does not say all.
+        /// Its access ACL, if the mode bits cannot express it.
         acl: Option<Box<Acl>>,
-        /// The list that what is made in it begins with.
+        /// Its default ACL, which new children inherit.
         default_acl: Option<Box<Acl>>,
-        /// The directory whose quota it counts for.
+        /// The quota directory that it is charged to.
         quota_dir: Option<InodeId>,
     },
-    /// Mark a directory dying if it is empty; `NotEmpty` if not. A dying directory takes no new names, until it is
-    /// either revived or, by `DropLink`, gone. Answered with [`MetaReply::Layout`] where it is split: then its other parts have
-    /// to be closed in the same way.
+    /// Close an empty directory by marking it dying; fails with `NotEmpty` otherwise. A dying directory accepts no new
+    /// entries until it is revived, or removed by `DropLink`. A split directory replies with [`MetaReply::Layout`], and
+    /// its other partitions must then be closed in the same way.
     KillDirectory {
         /// The directory.
         ino: InodeId,
     },
-    /// A directory marked dying lives again: the removal did not go through.
+    /// Clear a directory's dying mark, because the removal was aborted.
     ReviveDirectory {
         /// The directory.
         ino: InodeId,
     },
-    /// One more name for a file. Answered with its attributes.
+    /// Increment a file's link count. Returns its attributes.
     AddLink {
         /// The file.
         ino: InodeId,
-        /// The directory whose quota it has to count for, as the directory of the new name does; else `CrossDevice`.
+        /// The quota directory of the new entry's parent. The file must have the same one, or the step fails with
+        /// `CrossDevice`.
         quota_dir: Option<InodeId>,
     },
-    /// One name fewer for a file, or the end of a dying directory; with none left it goes once nobody has it open.
+    /// Decrement a file's link count, or remove a dying directory. An inode without links is deleted once it is no
+    /// longer open.
     DropLink {
         /// The inode.
         ino: InodeId,
-        /// Where given: refuse with `NotPermitted` unless this user owns it (the sticky bit of the directory it is in).
+        /// If set, fail with `NotPermitted` unless this user owns the inode, because its parent directory is sticky.
         owner: Option<u32>,
     },
-    /// [`Self::DropLink`] of files that a client's log has taken names from; of those that there are.
+    /// [`Self::DropLink`] for files that a client's operation log has unlinked. Missing files are skipped.
     DropLinks {
-        /// They, at most as many as a log message has operations.
+        /// The files, at most as many as an operation log batch has operations.
         inodes: Vec<InodeId>,
     },
-    /// Put the reserved name into the directory, replacing what has it.
+    /// Insert a reserved name into its directory, replacing any existing entry.
     InsertName {
         /// The directory.
         parent: InodeId,
@@ -170,93 +176,95 @@ pub enum PeerAction {
         name: Bytes,
         /// The inode.
         ino: InodeId,
-        /// What it is.
+        /// Its file type.
         kind: FileKind,
     },
-    /// A directory was moved: its parent is another now.
+    /// Set the parent of a directory that was moved.
     SetParent {
         /// The directory.
         ino: InodeId,
         /// Its new parent.
         parent: InodeId,
     },
-    /// Keep what a look has come to, where the new name is reserved already (asked of the source itself). One that refuses is also asked for
-    /// in the place of the other steps of its round: those that were not done by then never are.
+    /// Store the verdict of a rename's cross-shard checks when the new name is already reserved. The source sends it to
+    /// itself. A failing check is also sent in place of the other steps of its round, so those that have not run by
+    /// then never will.
     Check(Look),
-    /// A directory that `PlaceName` has marked as moving, for an exchange, has its new parent or stays.
+    /// Clear the moving mark that `PlaceName` set on a directory for an exchange, whether or not the directory moved.
     MoveDone {
-        /// Where it had its name.
+        /// The old parent, which holds the mark.
         dir: InodeId,
         /// The directory.
         moved: InodeId,
     },
-    /// The rename does not take place: the name is free again.
+    /// Release a reserved name, because the rename was aborted.
     ReleaseName {
         /// The directory.
         parent: InodeId,
         /// The name.
         name: Bytes,
     },
-    /// Make a part of a directory that is being split.
+    /// Create a partition of a directory that is being split.
     MakePart {
         /// Its number, chosen by the source.
         ino: InodeId,
         /// The directory.
         dir: InodeId,
-        /// Which part.
+        /// Index of the partition.
         index: u16,
-        /// Of how many.
+        /// Number of partitions.
         of: u16,
-        /// What it has of the directory.
+        /// The attributes that it copies from the directory.
         facts: PartFacts,
     },
-    /// A part follows what has changed of its directory.
+    /// Update a partition after its directory's attributes have changed.
     SetPart {
-        /// The part.
+        /// The partition.
         ino: InodeId,
-        /// What it has of the directory from now on.
+        /// The directory's new attributes.
         facts: PartFacts,
-        /// Where the time of the last change was set by hand: that.
+        /// The new modification time, if it was set explicitly.
         mtime: Option<Timestamp>,
     },
-    /// Keep others off the next names that are to move from a directory to its parts. Asked of the directory's own shard,
-    /// where its names may be held by others meanwhile: then it is not done, and asked again.
+    /// Lock the next window of entries that will move from a directory to its partitions. Sent to the directory's own
+    /// shard. If another transaction has locked one of the entries, the step does nothing and is retried.
     TakeNames {
         /// The directory.
         dir: InodeId,
     },
-    /// These names are in the part from now on. Nobody asks for them there before the directory says so.
+    /// Copy entries into a partition. No client looks for them there until the directory records the move.
     GiveNames {
-        /// The part.
+        /// The partition.
         part: InodeId,
-        /// They.
+        /// The entries.
         names: Vec<MovedName>,
     },
-    /// Remove an empty directory. One that is split is closed as by `KillDirectory` instead, and its other parts have to be:
-    /// then the answer is [`MetaReply::Layout`].
+    /// Remove an empty directory. A split directory is instead closed as by `KillDirectory` and replies with
+    /// [`MetaReply::Layout`]; its other partitions must then be closed too.
     RemoveDirectory {
         /// The directory.
         ino: InodeId,
-        /// Where given: only this user may, else `NotPermitted`.
+        /// If set, fail with `NotPermitted` unless this user owns the directory.
         owner: Option<u32>,
     },
-    /// Check that a rename may put a name into a directory, and do so: [`MetaReply::Placed`]. Where the source has something to see to first,
-    /// everybody else is kept off the name until `InsertName` or `ReleaseName`: [`MetaReply::Reserved`]. [`MetaReply::Done`] where the inode
-    /// has the name already.
+    /// Check that a rename may create its destination entry, and create it ([`MetaReply::Placed`]). If the source has
+    /// more to do first, only lock the name until `InsertName` or `ReleaseName` ([`MetaReply::Reserved`]). Returns
+    /// [`MetaReply::Done`] if the name already points to the inode.
     PlaceName(Box<NewName>),
-    /// An inode was renamed: it was changed then. Nothing happens where it is gone by now.
+    /// Update the change time of a renamed inode. Does nothing if the inode no longer exists.
     Moved {
         /// The inode.
         ino: InodeId,
-        /// What it is.
+        /// Its file type.
         kind: FileKind,
     },
-    /// Keep stripes until they are returned, all or none: `Stale` where one is not live.
+    /// Atomically take references that keep stripes alive until they are returned. Fails with `Stale` if a stripe is
+    /// not live.
     Lend {
         /// At most [`forebay_types::limits::EXTENTS_PER_COPY`].
         loans: Vec<Loan>,
     },
-    /// Nothing of the borrower names these stripes any more.
+    /// Return the references to stripes that the source shard no longer uses.
     Return {
         /// At most [`forebay_types::limits::EXTENTS_PER_COPY`].
         loans: Vec<Loan>,

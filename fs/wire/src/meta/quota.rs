@@ -1,23 +1,23 @@
-//! Quotas: their definitions, which shard 0 keeps, and the budgets that they are enforced by.
+//! Quota definitions, which shard 0 stores, and the per-shard budgets that enforce them.
 //!
-//! Each shard counts what it has of every owner, and lets nobody grow beyond the *budget* that it was given of the owner's
-//! quota. Who leads shard 0 shares quotas out: it asks each shard what is used and wanted, takes back what is not
-//! needed and gives it where it is, so that all budgets together are never more than the quota.
+//! Each shard counts every owner's usage, and allows growth only within its *budget*, a share of the owner's quota. The
+//! leader of shard 0 distributes the budgets. It polls each shard for usage and demand, and moves unused budget to
+//! where it is needed, so that the budgets never add up to more than the quota.
 
 use forebay_types::{InodeId, OverSince, Owner, Quota, Space};
 use serde::{Deserialize, Serialize};
 
-/// How much more a shard may have of what is counted: bytes, or inodes.
+/// A shard's budget for one resource: bytes or inodes.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Allowance {
-    /// The most that the shard may have.
+    /// The highest usage allowed in the shard.
     pub up_to: u64,
-    /// Whether there is no more to be had: beyond it is [`Errno::Quota`](forebay_types::Errno::Quota); otherwise the
-    /// caller is to ask again shortly.
+    /// Whether no more budget is available. If so, exceeding `up_to` fails with
+    /// [`Errno::Quota`](forebay_types::Errno::Quota). Otherwise the caller should retry shortly.
     pub is_last: bool,
 }
 
-/// What a shard may have of an owner; what is absent is not limited.
+/// A shard's budget for one owner. `None` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 pub struct Budget {
     /// Bytes.
@@ -26,80 +26,81 @@ pub struct Budget {
     pub inodes: Option<Allowance>,
 }
 
-/// A quota, as shard 0 has it.
+/// A quota as stored by shard 0.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct QuotaState {
-    /// Whose.
+    /// The owner.
     pub owner: Owner,
-    /// What it may use; absent where the quota was removed and budgets are not all taken back yet.
+    /// The limits; `None` if the quota was removed and some shards still have budgets for it.
     pub quota: Option<Quota>,
-    /// Since when it is beyond its soft limits.
+    /// When the owner exceeded its soft limits.
     pub over: OverSince,
-    /// Of a directory: whether all that is below it counts for it.
+    /// For a directory quota, whether it has been propagated to everything below the directory.
     pub is_whole: bool,
 }
 
-/// What a shard has of an owner.
+/// An owner's usage and budget in one shard.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 pub struct OwnerUsage {
-    /// What it has.
+    /// Current usage.
     pub used: Space,
-    /// What it may have, with the number of that decision; none where the owner has no quota as far as the shard knows.
+    /// The budget and its sequence number; `None` if the shard knows of no quota for the owner.
     pub budget: Option<(u64, Budget)>,
-    /// What callers wanted it to have of late and it could not for want of budget; zero of what nobody wanted.
+    /// The usage that recent requests would have reached if the budget had not blocked them; zero for a resource
+    /// without such demand.
     pub wanted: Space,
 }
 
 /// Changes to quotas (superuser only).
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum QuotaChange {
-    /// Give an owner a quota, or another one. Sent to shard 0.
+    /// Set or replace an owner's quota. Sent to shard 0.
     Set {
-        /// Whose.
+        /// The owner.
         owner: Owner,
-        /// What it may use.
+        /// The limits.
         quota: Quota,
     },
-    /// Say that all below a directory counts for it. Sent to shard 0.
+    /// Record that a directory quota has been propagated to everything below the directory. Sent to shard 0.
     Whole {
         /// The directory.
         owner: Owner,
     },
-    /// An owner is to have no quota any more. Sent to shard 0.
+    /// Remove an owner's quota. Sent to shard 0.
     Unset {
-        /// Whose.
+        /// The owner.
         owner: Owner,
     },
-    /// Since when an owner is beyond its soft limits. Sent to shard 0.
+    /// Record when an owner exceeded its soft limits. Sent to shard 0.
     Over {
-        /// Who.
+        /// The owner.
         owner: Owner,
-        /// Since when.
+        /// When each limit was exceeded.
         over: OverSince,
     },
-    /// No shard has a budget any more of a quota that was removed. Sent to shard 0.
+    /// Delete the record of a removed quota, once no shard has a budget for it. Sent to shard 0.
     Forget {
-        /// Whose.
+        /// The owner.
         owner: Owner,
     },
-    /// What this shard may have of an owner from now on: refused with [`Errno::Again`](forebay_types::Errno::Again) where
-    /// somebody else has decided since.
+    /// Set this shard's budget for an owner. Fails with [`Errno::Again`](forebay_types::Errno::Again) if the budget has
+    /// changed since `after`.
     Share {
-        /// Whose.
+        /// The owner.
         owner: Owner,
-        /// The number of the decision that it follows; 0 where there was none.
+        /// Sequence number of the budget that this replaces; 0 if there was none.
         after: u64,
-        /// What it may have; none to take the quota away.
+        /// The new budget, or `None` to remove it.
         budget: Option<Budget>,
     },
-    /// An inode is to count for another directory's quota than before; nothing happens where it does so already, and it
-    /// is refused with [`Errno::Exists`](forebay_types::Errno::Exists) where it counts for a third one.
+    /// Charge an inode to another quota directory. Does nothing if it is already charged to `to`, and fails with
+    /// [`Errno::Exists`](forebay_types::Errno::Exists) if it is charged to neither `from` nor `to`.
     Assign {
         /// The inode.
         ino: InodeId,
-        /// The directory that it counts for, if any.
+        /// Its current quota directory, if any.
         from: Option<InodeId>,
-        /// The directory that it is to count for, if any.
+        /// Its new quota directory, if any.
         to: Option<InodeId>,
     },
 }

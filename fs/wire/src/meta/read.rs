@@ -1,4 +1,4 @@
-//! What can be asked of a shard without changing it.
+//! Operations that change no durable state of a shard.
 
 use bytes::Bytes;
 use forebay_types::{ByteRange, Cred, FileLock, InodeId, Owner};
@@ -8,7 +8,7 @@ use super::{DirMove, FsckRead, TxnId};
 #[cfg(doc)]
 use super::{MetaError, MetaReply, MutateOp};
 
-/// Reads.
+/// An operation that changes no durable state of a shard.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum ReadOp {
     /// Find a name in a directory (`.` and `..` are legal).
@@ -23,15 +23,15 @@ pub enum ReadOp {
         /// The inode.
         ino: InodeId,
     },
-    /// Entries of a directory that is whole; [`MetaError::Split`] where it is not.
+    /// List an unsplit directory. Fails with [`MetaError::Split`] if it is split.
     ReadDir {
         /// The directory.
         dir: InodeId,
         /// Entries after this cookie; 0 for all.
         after: u64,
-        /// Most entries in the answer.
+        /// Most entries in the reply.
         limit: u32,
-        /// Whether to add the attributes that this shard has.
+        /// Whether to include the attributes of inodes in this shard.
         with_attrs: bool,
     },
     /// Target of a symlink.
@@ -51,172 +51,183 @@ pub enum ReadOp {
         /// The inode.
         ino: InodeId,
     },
-    /// Check permission and remember (until `Close` or the session's end) that the session has the file open: an
-    /// unlinked file lives as long. Opened twice, one `Close` still ends it: clients count. With neither `read` nor `write` nothing is checked: for a file the caller has just
-    /// made, whose mode may deny what its descriptor allows. Answered with [`MetaReply::Extents`](super::MetaReply::Extents) of the whole
-    /// file where it is opened only to read it and has few, else with its attributes.
+    /// Check permission and record that the session has the file open, until `Close` or the end of the session. An
+    /// unlinked file survives that long. One `Close` ends any number of opens, so the client must count them.
+    ///
+    /// With neither `read` nor `write`, no permission is checked. That is for a file the caller has just created, whose
+    /// mode may deny what its descriptor allows.
+    ///
+    /// A read-only open of a file with few extents returns all of them in
+    /// [`MetaReply::Extents`](super::MetaReply::Extents). Any other open returns the attributes.
     Open {
         /// The file.
         ino: InodeId,
-        /// To read.
+        /// Whether to open for reading.
         read: bool,
-        /// To write.
+        /// Whether to open for writing.
         write: bool,
-        /// Greater than those of all that the session has opened or closed before.
+        /// Sequence number, higher than that of any earlier open or close of the session.
         turn: u64,
     },
-    /// The session has the file open no more, but for what it has opened in a later turn: a message may be late.
+    /// Record that the session has closed the file. A delayed close does not end an open with a higher sequence number.
     Close {
         /// The file.
         ino: InodeId,
-        /// Greater than those of all that the session has opened or closed before.
+        /// Sequence number, higher than that of any earlier open or close of the session.
         turn: u64,
     },
-    /// Where a file's bytes are.
+    /// Get the extents in a range of a file.
     Extents {
         /// The file.
         ino: InodeId,
-        /// Which of its bytes.
+        /// The range.
         range: ByteRange,
-        /// Whether they are going to be kept in any case, as by a kernel: then a lease is waited for, and given also of a file in dispute.
+        /// Whether the data will be cached regardless, as in the kernel's page cache. If so, the shard waits until it
+        /// can grant a lease, even on a contended file.
         must: bool,
     },
     /// Space and inodes of this shard's part of the filesystem: `total_bytes` is what its files' extents cover, and
     /// `free_bytes` is zero.
     Statfs,
-    /// Begin anew with a leader: everything that the session has open in the shard, and which exclusive leases and
-    /// locks it has from an earlier leader. It has given up all others. Answered with [`MetaReply::Introduced`].
+    /// Register the session with a leader. Reports all its open files in the shard, and reclaims the exclusive leases
+    /// and locks that it got from an earlier leader. The session has dropped all other leases. Returns
+    /// [`MetaReply::Introduced`].
     Introduce {
-        /// What it has open, or is about to.
+        /// Inodes that it has open or is opening.
         inodes: Vec<OpenInode>,
-        /// Files it writes behind.
+        /// The exclusive leases that it reclaims.
         exclusive: Vec<Behind>,
-        /// Locks of its programs.
+        /// The file locks that its applications hold.
         locks: LocksHeld,
-        /// Whether it wants leases and locks. Who does not is given none, and no later leader waits for it.
+        /// Whether it uses leases and locks. If not, it is granted none, and no later leader waits for it.
         leases: bool,
     },
-    /// An exclusive lease of a file, to write behind; granted or not, the answer is the file's attributes.
+    /// Request an exclusive lease on a file, for write-back. Returns the file's attributes whether or not the lease is
+    /// granted.
     Exclusive {
         /// The file.
         ino: InodeId,
-        /// Whether it cannot be written without: then also where other sessions want the same.
+        /// Whether the write requires the lease. If so, it is granted even if the file is contended.
         must: bool,
     },
-    /// An exclusive lease of a directory, with all of it: the session goes on by itself from there and says with
-    /// [`MutateOp::Logged`] what it has done. Answered with [`MetaReply::Delegated`], or [`Errno::Again`] where others
-    /// are at the directory too or it has more names than a client should keep.
+    /// Request a delegation: an exclusive lease on a directory, with all its entries. The session then changes the
+    /// directory locally and sends its operations with [`MutateOp::Logged`]. Returns [`MetaReply::Delegated`], or
+    /// [`Errno::Again`] if the directory is contended or too large for a client to hold.
     Delegate {
         /// The directory.
         dir: InodeId,
-        /// Where it was delegated to the session before: what that knows of it still.
+        /// What the session still has cached from an earlier delegation of the directory, if anything.
         known: Option<NamesKnown>,
     },
-    /// Quotas of the filesystem (asked of shard 0), in the order of their owners. Answered with [`MetaReply::Quotas`].
+    /// List the filesystem's quotas, ordered by owner. Sent to shard 0. Returns [`MetaReply::Quotas`].
     Quotas {
-        /// Those after this owner's; all where absent.
+        /// Resume after this owner; `None` starts at the beginning.
         after: Option<Owner>,
-        /// Most in the answer, at most [`forebay_types::limits::OWNERS_PER_MESSAGE`].
+        /// Most quotas in the reply, at most [`forebay_types::limits::OWNERS_PER_MESSAGE`].
         limit: u32,
     },
-    /// What the shard has of some owners. Answered with [`MetaReply::OwnerUsage`].
+    /// Get the usage and budgets of some owners in this shard. Returns [`MetaReply::OwnerUsage`].
     OwnerUsage {
-        /// They, at most [`forebay_types::limits::OWNERS_PER_MESSAGE`].
+        /// The owners, at most [`forebay_types::limits::OWNERS_PER_MESSAGE`].
         owners: Vec<Owner>,
     },
-    /// The directory whose quota an inode counts for. Answered with [`MetaReply::QuotaDir`].
+    /// Get the quota directory that an inode is charged to. Returns [`MetaReply::QuotaDir`].
     QuotaDir {
         /// The inode.
         ino: InodeId,
     },
-    /// Who has anything in the shard, in order. Answered with [`MetaReply::Owners`].
+    /// List the owners that have usage in this shard, in order. Returns [`MetaReply::Owners`].
     Owners {
-        /// Those after this one; all where absent.
+        /// Resume after this owner; `None` starts at the beginning.
         after: Option<Owner>,
-        /// Most in the answer, at most [`forebay_types::limits::OWNERS_PER_MESSAGE`].
+        /// Most owners in the reply, at most [`forebay_types::limits::OWNERS_PER_MESSAGE`].
         limit: u32,
     },
-    /// For a check of the filesystem. Answered with [`MetaReply::Fsck`].
+    /// An fsck request. Returns [`MetaReply::Fsck`].
     Fsck(FsckRead),
-    /// Exclusive leases of files in directories that are delegated to the session; who has anything of them is asked for it. It goes on
-    /// with them by itself too. Answered with [`MetaReply::Adopted`].
+    /// Acquire exclusive leases on files in the session's delegated directories, so that it can change them locally
+    /// too. Other sessions' leases on them are revoked. Returns [`MetaReply::Adopted`].
     Adopt {
-        /// They, at most [`forebay_types::limits::INODES_PER_ADOPTION`].
+        /// The files, at most [`forebay_types::limits::INODES_PER_ADOPTION`].
         inodes: Vec<InodeId>,
     },
-    /// How a directory is split. Answered with [`MetaReply::Layout`], or [`MetaReply::Done`] where it is whole.
+    /// Get a directory's partition layout. Returns [`MetaReply::Layout`], or [`MetaReply::Done`] if it is not split.
     Layout {
         /// The directory.
         dir: InodeId,
     },
-    /// Entries of one part of a split directory, by their places in the part. The directory itself is its first part,
-    /// and the only one that has `.` and `..`; of it this may be asked whether it is split or not.
+    /// List one partition of a split directory, by the partition's own cookies. The directory itself is the first
+    /// partition and the only one with `.` and `..`. It accepts this request even if it is not split.
     ReadPart {
-        /// The part.
+        /// The partition.
         part: InodeId,
         /// Entries after this cookie.
         after: u64,
-        /// And before this one.
+        /// Only entries before this cookie.
         below: u64,
-        /// Most entries in the answer.
+        /// Most entries in the reply.
         limit: u32,
-        /// Whether to add the attributes that this shard has.
+        /// Whether to include the attributes of inodes in this shard.
         with_attrs: bool,
-        /// Whether the caller has the directory open, which the shard of a part cannot know.
+        /// Whether the caller has the directory open, which a partition's shard cannot know.
         held: bool,
     },
     /// [`Self::Close`] of many files of the shard.
     CloseAll {
-        /// They, at most [`forebay_types::limits::CLOSED_PER_MESSAGE`].
+        /// The files, at most [`forebay_types::limits::CLOSED_PER_MESSAGE`].
         inodes: Vec<InodeId>,
-        /// Greater than those of all that the session has opened or closed before.
+        /// Sequence number, higher than that of any earlier open or close of the session.
         turn: u64,
     },
-    /// [`Self::Open`], to read them, of files of a directory that nobody has asked for yet: those that have been added to it after a
-    /// name, then those from before it. Answered with [`MetaReply::Opened`]; [`MetaError::Busy`] where the turn has been. One at a time: what the one before has
-    /// opened is closed, unless the session has `heard` of that.
+    /// Prefetch a read-only [`Self::Open`] of files in a directory: first those added after a given entry, then those
+    /// added before it. Returns [`MetaReply::Opened`], or [`MetaError::Busy`] if `turn` is stale.
+    ///
+    /// A session sends one at a time. The shard closes the files that the previous request opened, unless `heard`
+    /// acknowledges its reply.
     OpenNext {
         /// The directory.
         dir: InodeId,
-        /// The name.
+        /// The entry to start after.
         after: Bytes,
-        /// Most names to look at, at most [`forebay_types::limits::FILES_PER_OPENING`]; with 0 nothing is opened.
+        /// Most entries to consider, at most [`forebay_types::limits::FILES_PER_OPENING`]. With 0, nothing is opened.
         limit: u32,
-        /// Greater than those of all that the session has opened or closed before.
+        /// Sequence number, higher than that of any earlier open or close of the session.
         turn: u64,
-        /// The turn of the last one of which the session has had the answer; 0 where there was none.
+        /// Sequence number of the last such request whose reply the session received; 0 if there was none.
         heard: u64,
     },
-    /// Attributes of many inodes of the shard, which the session may believe from then on. Answered with [`MetaReply::Done`] and
-    /// leases of those that there are.
+    /// Get the attributes of many inodes of the shard, for caching. Returns [`MetaReply::Done`] with a lease grant for
+    /// each inode that exists.
     GetAttrs {
-        /// They, at most [`forebay_types::limits::INODES_PER_STAT`].
+        /// The inodes, at most [`forebay_types::limits::INODES_PER_STAT`].
         inodes: Vec<InodeId>,
     },
-    /// What is above a directory, for a transaction that is about to move one. Answered with [`MetaReply::Above`]. Where another transaction
-    /// moves one on the way: `Busy` if this one is to wait for it, and `Again` if it is to give up.
+    /// Get a directory's ancestors, for a transaction that is about to move a directory. Returns [`MetaReply::Above`].
+    /// If another transaction is moving a directory on the path, fails with `Busy` if the caller should wait, or
+    /// `Again` if it should abort.
     Above {
         /// The transaction.
         txn: TxnId,
-        /// The directory, or a part of it.
+        /// The directory, or a partition of it.
         ino: InodeId,
-        /// The directory in it by which the way has come.
+        /// The child through which the walk reached this directory.
         child: Option<InodeId>,
     },
-    /// Whether somebody may move a directory. Answered with [`MetaReply::Done`]; `Again` where it has not heard of its last move yet.
+    /// Check whether a user may move a directory. Returns [`MetaReply::Done`], or `Again` if the directory's inode does
+    /// not reflect its previous move yet.
     Movable {
         /// The move.
         of: DirMove,
-        /// Who must have write permission on it, else `Access`.
+        /// The user to check. Without write permission on the directory, the check fails with `Access`.
         cred: Cred,
     },
     /// Attributes and short extent maps of [frozen](forebay_types::frozen) inodes, without leases. Only for the
-    /// superuser. Answered with [`MetaReply::Frozen`], which leaves out inodes that are missing or not frozen.
+    /// superuser. Returns [`MetaReply::Frozen`], which leaves out inodes that are missing or not frozen.
     FrozenInodes {
         /// Inodes of this shard, at most [`forebay_types::frozen::INODES_PER_REQUEST`].
         inodes: Vec<InodeId>,
     },
-    /// [`Self::Lookup`] and [`Self::FrozenInodes`] in one request. If another shard has the inode, the answer is
+    /// [`Self::Lookup`] and [`Self::FrozenInodes`] in one request. If another shard has the inode, the reply is
     /// [`MetaReply::Entry`] without attributes.
     FrozenLookup {
         /// The directory.
@@ -226,35 +237,35 @@ pub enum ReadOp {
     },
 }
 
-/// What a session knows of the names of a directory that is not delegated to it any more.
+/// Describes the entries that a session still has cached from an ended delegation.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct NamesKnown {
-    /// [`Delegated::era`](super::Delegated::era) of that time.
+    /// The [`Delegated::era`](super::Delegated::era) of that delegation.
     pub era: u64,
-    /// How many there were.
+    /// Number of entries when it ended.
     pub names: u64,
-    /// The place that the next one was going to have.
+    /// The directory's next cookie when it ended.
     pub next_cookie: u64,
 }
 
-/// Locks that programs of a session hold in a shard.
+/// The file locks that a session's applications hold in a shard.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 pub struct LocksHeld {
-    /// Whether the session's leases were good, by its clock, until it learned of the leader: if so, nobody else can have
-    /// been given a lock that is in the way.
+    /// Whether the session's leases were still valid, by its own clock, when it learned of the leader. If so, no other
+    /// session can have been granted a conflicting lock.
     pub good: bool,
-    /// They, each with its file.
+    /// The locks, each with its file.
     pub locks: Vec<(InodeId, FileLock)>,
 }
 
-/// A file that a session writes behind.
+/// An exclusive lease that a session reclaims from a new leader.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Behind {
     /// The file.
     pub ino: InodeId,
-    /// The version of its attributes that the session knows; 0 for none.
+    /// The inode version that the session has cached; 0 for none.
     pub version: u64,
-    /// Whether the lease is still good by the session's clock.
+    /// Whether the lease is still valid by the session's clock.
     pub good: bool,
 }
 
@@ -263,6 +274,6 @@ pub struct Behind {
 pub struct OpenInode {
     /// The inode.
     pub ino: InodeId,
-    /// Whether for writing.
+    /// Whether it is open for writing.
     pub write: bool,
 }

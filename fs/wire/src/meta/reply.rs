@@ -1,4 +1,4 @@
-//! What a shard answers.
+//! Replies and errors of a metadata shard.
 
 use bytes::Bytes;
 use forebay_types::frozen::FrozenInode;
@@ -12,18 +12,18 @@ use serde::{Deserialize, Serialize};
 use super::ReadOp;
 use super::{FsckReply, Layout, OwnerUsage, QuotaState};
 
-/// What a shard answers.
+/// The result of a call to a shard.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum MetaReply {
-    /// A name was found or made; `attr` is absent where another shard has it.
+    /// An entry was found or created.
     Entry {
         /// The inode.
         ino: InodeId,
-        /// What it is.
+        /// Its file type.
         kind: FileKind,
-        /// Its attributes, where this shard has them.
+        /// Its attributes; `None` if the inode is in another shard.
         attr: Option<Attr>,
-        /// Whether this call made it.
+        /// Whether this call created it.
         created: bool,
     },
     /// Attributes.
@@ -32,20 +32,20 @@ pub enum MetaReply {
     Entries {
         /// In cookie order.
         entries: Vec<DirEntry>,
-        /// Whether there are no more.
+        /// Whether this is the last page.
         end: bool,
     },
     /// A symlink's target, or an extended attribute's value.
     Bytes(Bytes),
     /// Extended attribute names.
     Names(Vec<Bytes>),
-    /// Extents of the range asked for, in order; bytes in none of them are holes.
+    /// The extents of the requested range, in order. Bytes that no extent covers are holes.
     Extents {
         /// The file's attributes at the same moment.
         attr: Attr,
         /// The extents, clipped to the range, at most [`forebay_types::limits::EXTENTS_PER_MESSAGE`].
         extents: Vec<Extent>,
-        /// How far the answer reaches: ask again from here where it is before the range's end.
+        /// End of the range that this reply covers. If it is before the requested end, the caller continues from here.
         covered_to: u64,
         /// Lifetime class of the file.
         class: LifetimeClass,
@@ -54,117 +54,120 @@ pub enum MetaReply {
     Stripes {
         /// Their ids.
         stripes: Vec<StripeId>,
-        /// How each is to be cut, by position.
+        /// The erasure code of each stripe, in the same order.
         geometries: Vec<Geometry>,
     },
-    /// Space.
+    /// Space and inode usage.
     Statfs(Statfs),
-    /// Done, nothing to tell.
+    /// Success, with nothing to return.
     Done,
     /// Refused; nothing has changed.
     Error(MetaError),
     /// Between shards: a name is reserved for a rename.
     Reserved {
-        /// What has the name now and will be replaced, or exchanged.
+        /// The current entry's inode and type, which the rename will replace or exchange.
         target: Option<(InodeId, FileKind)>,
-        /// The directory is sticky, and nobody has looked yet whether who renames owns that.
+        /// Whether the directory is sticky and the caller's ownership of the target is still unchecked.
         must_own: bool,
-        /// The directory that the name is reserved in; of a part, what it is a part of.
+        /// The directory in which the name is reserved: the directory itself, never a partition.
         home: InodeId,
     },
-    /// The session is known to the shard's leader now.
+    /// The session is registered with the shard leader.
     Introduced {
-        /// Its number, for its calls from now on.
+        /// The registration number, which the session sends with later calls.
         number: u64,
-        /// Those of its exclusive leases that it still has.
+        /// The reclaimed exclusive leases that it still holds.
         exclusive: Vec<InodeId>,
-        /// Those of its programs' locks that it has lost to others.
+        /// The reclaimed file locks that it has lost to other sessions.
         lost: Vec<(InodeId, FileLock)>,
     },
-    /// So many bytes are shared now.
+    /// A range was copied by sharing its extents.
     Copied {
-        /// How many.
+        /// Number of bytes copied.
         bytes: u64,
-        /// Attributes of the file copied to.
+        /// Attributes of the destination file.
         attr: Attr,
     },
-    /// Inode numbers set aside for the session.
+    /// A range of inode numbers reserved for the session.
     Inodes {
-        /// The first.
+        /// The first number.
         first: InodeId,
-        /// How many, one after the other.
+        /// How many consecutive numbers.
         count: u32,
     },
-    /// A directory that is the session's to change.
+    /// A directory is delegated to the session.
     Delegated(Box<Delegated>),
-    /// What the session had done by itself is done.
+    /// A batch of the session's operation log was replayed.
     Logged {
-        /// What was refused, by position.
+        /// The operations that failed, by index in the batch.
         failed: Vec<(u32, MetaError)>,
-        /// Owners that grew by it and may not grow any more.
+        /// Owners whose usage grew in this batch and that have too little budget left for more delegated operations.
         over: Vec<Owner>,
     },
     /// Quotas, in the order of their owners.
     Quotas(Vec<QuotaState>),
-    /// What the shard has of each owner asked for.
+    /// The usage and budget of each requested owner.
     OwnerUsage(Vec<OwnerUsage>),
-    /// The directory whose quota the inode counts for, if any.
+    /// The quota directory that the inode is charged to, if any.
     QuotaDir(Option<InodeId>),
-    /// Who has something in the shard, in order, with what that is.
+    /// The owners that have usage in the shard, in order, each with its usage.
     Owners(Vec<(Owner, Space)>),
-    /// What a check has asked for.
+    /// The reply to an fsck request.
     Fsck(Box<FsckReply>),
-    /// Files that are the session's to change, each as the shard keeps it, without its bytes and extended attributes.
+    /// The files that the session has acquired, each with its encoded inode record. Extents and extended attributes are
+    /// not included.
     Adopted(Vec<(InodeId, Bytes)>),
-    /// Of the stripes asked about, those that are no more.
+    /// The requested stripes that have been deleted.
     Gone(Vec<StripeId>),
-    /// How a directory is split. Between shards: its own part is closed, the others have to be closed too.
+    /// A directory's partition layout. Between shards, it means that the first partition is closed and the others must
+    /// be closed too.
     Layout(Box<Layout>),
-    /// Of the chunks that a drive has lost, those that were counted on; from now on they are not.
+    /// The reported chunks that the shard relied on, and has now marked as missing.
     Lost(Vec<(StripeId, u8)>),
     /// Live stripes of a placement group.
     Live {
         /// The stripes, in order.
         stripes: Vec<LiveStripe>,
-        /// Where to go on; nowhere at the end.
+        /// Where the next page begins; `None` after the last.
         next: Option<StripeId>,
     },
-    /// Files that the session has open to read them from now on.
+    /// Files that a prefetch has opened for reading by the session.
     Opened(Vec<OpenedFile>),
-    /// Between shards: what was renamed has its new name.
+    /// Between shards: a rename's destination entry was created.
     Placed {
-        /// What has lost the name and not heard of it yet.
+        /// The inode that had the name and has not been updated yet, with its type.
         target: Option<(InodeId, FileKind)>,
-        /// The directory that the name is in; of a part, what it is a part of.
+        /// The directory that contains the entry: the directory itself, never a partition.
         home: InodeId,
     },
-    /// What is above a directory.
+    /// A directory's ancestors.
     Above {
-        /// The directory it is in, or of which it is a part, and those above that as far as this shard can tell; none for the root. Nobody
-        /// moves any of them, but perhaps the one that is in the last.
+        /// Its parent (for a partition, its directory), then further ancestors as far as this shard knows them; empty
+        /// for the root. No other transaction is moving a directory along this path, except possibly the child of the
+        /// last element.
         path: Vec<InodeId>,
-        /// Its own parts but the first, where it is split.
+        /// If the directory is split, its partitions other than the first.
         parts: Vec<InodeId>,
     },
     /// The frozen inodes among those requested.
     Frozen(Vec<FrozenInode>),
 }
 
-/// A stripe that is in use, for whoever checks its chunks.
+/// A live stripe, for a host that verifies its chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct LiveStripe {
     /// The stripe.
     pub stripe: StripeId,
     /// Bytes of each chunk.
     pub chunk_bytes: u32,
-    /// A bit for each chunk that is not counted on, and is being restored.
+    /// Bitmask of the chunks that are marked as missing and are being repaired.
     pub missing: u64,
 }
 
-/// A file that was opened before anybody asked for it.
+/// A file that was opened by a prefetch.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct OpenedFile {
-    /// Its name in the directory that was asked about.
+    /// Its name in the requested directory.
     pub name: Bytes,
     /// Its attributes.
     pub attr: Attr,
@@ -174,20 +177,23 @@ pub struct OpenedFile {
     pub class: LifetimeClass,
 }
 
-/// A delegated directory, as it was when it was delegated.
+/// A directory's state at the time it was delegated.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Delegated {
     /// The shard's time at that moment.
     pub now: Timestamp,
-    /// The directory's inode, as the shard keeps it.
+    /// The directory's encoded inode record.
     pub inode: Bytes,
-    /// Another one where the leader is another, or names may have changed since in another way than one by one.
+    /// Changes with the leader, and whenever entries may have changed other than by single additions and removals.
+    /// Entries cached in another era cannot be reused.
     pub era: u64,
-    /// Where not 0: [`NamesKnown::next_cookie`](super::NamesKnown::next_cookie) of the caller, who knows all names before that.
+    /// If not 0, the caller's [`NamesKnown::next_cookie`](super::NamesKnown::next_cookie). The caller already has all
+    /// entries before it.
     pub since: u64,
-    /// Its other names but `.` and `..`, without attributes.
+    /// The remaining entries, without attributes, and without `.` and `..`.
     pub names: Vec<DirEntry>,
-    /// Those whom what the caller makes there would count for, and who may not grow any more.
+    /// Owners that the caller's new files here would be charged to, and that have too little budget left for delegated
+    /// operations.
     pub over: Vec<Owner>,
 }
 
@@ -198,31 +204,32 @@ pub struct DirEntry {
     pub name: Bytes,
     /// Its inode.
     pub ino: InodeId,
-    /// What it is.
+    /// Its file type.
     pub kind: FileKind,
-    /// Its place: grows, never reused within the directory, stable while other entries come and go. `.` has 1, `..` 2.
+    /// Its position in listings. Cookies increase, are never reused within a directory, and stay stable as other
+    /// entries change. `.` has 1 and `..` has 2.
     pub cookie: u64,
-    /// Its attributes, where asked for and here.
+    /// Its attributes, if they were requested and the inode is in this shard.
     pub attr: Option<Attr>,
 }
 
-/// Why a shard refused.
+/// Why a shard refused a call.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, thiserror::Error)]
 pub enum MetaError {
-    /// An answer POSIX has a number for.
+    /// A POSIX error.
     #[error("{0}")]
     Posix(Errno),
-    /// The host does not lead the shard: ask its leader, or fetch the map.
+    /// The host does not lead the shard. Retry at the leader, or refetch the map.
     #[error("{shard} is not led from here (map epoch {epoch})")]
     NotServed {
         /// The shard.
         shard: ShardId,
         /// The host's map epoch.
         epoch: Epoch,
-        /// Who leads it, if the host knows.
+        /// The leader, if the host knows it.
         leader: Option<HostId>,
     },
-    /// The name is part of an operation over two shards that has not ended: ask again shortly.
+    /// A running cross-shard transaction has locked the name. Retry shortly.
     #[error("an operation on this name is still under way")]
     Busy,
     /// The session has ended.
@@ -231,7 +238,7 @@ pub enum MetaError {
     /// No placement group can be written at present.
     #[error("too few storage hosts are up to store data safely")]
     NoPlacement,
-    /// A commit named a stripe without proof that enough of it is durable.
+    /// A commit referenced a stripe without enough valid receipts.
     #[error("{stripe} has {have} durable chunks, {need} are needed")]
     NotDurable {
         /// The stripe.
@@ -244,18 +251,18 @@ pub enum MetaError {
     /// The shard's store failed.
     #[error("the shard's store failed: {reason}")]
     Storage {
-        /// What storage said.
+        /// The store's error message.
         reason: String,
     },
-    /// The shard's leader does not know the session, or not any more: say what it has open with [`ReadOp::Introduce`], then ask
-    /// again. Nothing happened.
+    /// The session is not registered with the shard leader. Register with [`ReadOp::Introduce`], then retry. The call
+    /// had no effect.
     #[error("the new leader of {shard} does not know the session yet")]
     NotIntroduced {
         /// The shard.
         shard: ShardId,
     },
-    /// The directory is split, and the name belongs to another part than the one that was named, or all parts have to be
-    /// asked: see [`ReadOp::Layout`]. Nothing happened.
+    /// The directory is split, and the name belongs to another partition or the operation needs all partitions; see
+    /// [`ReadOp::Layout`]. The call had no effect.
     #[error("{dir} is split, and what is asked for is in another part")]
     Split {
         /// The directory.

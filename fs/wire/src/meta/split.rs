@@ -1,24 +1,24 @@
-//! Directories that are split: one directory's names kept by several shards.
+//! Split directories, whose entries are spread over several shards.
 //!
-//! A directory with very many names has *parts*, each a directory of its own in some shard that no name leads to. Which part
-//! a name is in is told by its hash; the directory itself is the first part. While a split is under way names move in byte
-//! order, so that one name says which have moved.
+//! A large directory is divided into partitions (`part` in identifiers). The directory itself is the first partition,
+//! and each other one is a nameless directory inode in some shard. A name's hash selects its partition. During a split,
+//! entries move in byte order, so a single boundary name shows which have moved.
 
 use bytes::Bytes;
 use forebay_types::{Acl, FileKind, InodeId, LifetimeClass};
 use serde::{Deserialize, Serialize};
 
-/// The first place that a part gives to a name. Names that were moved there keep the place that the directory gave them,
-/// which is below.
+/// The first cookie that a partition assigns. Entries that moved there keep their original cookies, which are lower.
 pub const FIRST_PART_COOKIE: u64 = 1 << 40;
 
-/// Bits of a place that are a part's own; above them is the part's index.
+/// Number of low cookie bits that a partition assigns. The higher bits hold the partition's index.
 const COOKIE_BITS: u32 = 48;
 
-/// Most parts of a directory.
+/// Most partitions of a directory.
 pub const PARTS_MAX: u16 = 1 << 10;
 
-/// The part that a name belongs to, of so many: FNV-1a, mixed, since names are often alike but for a few digits.
+/// The index of the partition that a name belongs to. Uses FNV-1a with a final mix, because names often differ in only
+/// a few digits.
 #[must_use]
 pub fn part_of(name: &[u8], parts: usize) -> usize {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
@@ -30,32 +30,33 @@ pub fn part_of(name: &[u8], parts: usize) -> usize {
     (hash % parts.max(1) as u64) as usize
 }
 
-/// The place of an entry in a listing of the whole directory, by its place in a part.
+/// Converts a partition's cookie to a cookie in the listing of the whole directory.
 #[must_use]
 pub fn cookie_in_whole(part: usize, cookie: u64) -> u64 {
     if cookie < FIRST_PART_COOKIE { cookie } else { (part as u64) << COOKIE_BITS | cookie }
 }
 
-/// The inverse of [`cookie_in_whole`]: the part (0 for what the directory has placed) and the place there.
+/// The inverse of [`cookie_in_whole`]: returns the partition (0 for a cookie that the directory assigned) and its
+/// cookie.
 #[must_use]
 pub fn place_in_part(cookie: u64) -> (usize, u64) {
     ((cookie >> COOKIE_BITS) as usize, cookie & ((1 << COOKIE_BITS) - 1))
 }
 
-/// How a directory is split.
+/// The partition layout of a split directory.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Layout {
-    /// Its parts by their index, the directory itself first. At most [`PARTS_MAX`], and always the same.
+    /// The partitions by index, starting with the directory itself. At most [`PARTS_MAX`]; the list never changes.
     pub parts: Vec<InodeId>,
-    /// Names before this one, in byte order, are in their parts, the others in the directory still; absent once all are
-    /// where they belong. Only ever grows.
+    /// Names before this one, in byte order, have moved to their partitions, and the rest are still in the directory.
+    /// It only grows, and is `None` once the split is complete.
     pub until: Option<Bytes>,
-    /// Names that were moved have places below this one.
+    /// All moved entries have cookies below this one.
     pub moved_below: u64,
 }
 
 impl Layout {
-    /// The part that has a name, if there is such a name.
+    /// The index of the partition that currently holds this name, if the name exists.
     #[must_use]
     pub fn part_of(&self, name: &[u8]) -> usize {
         let moved = self.until.as_ref().is_none_or(|until| name < until);
@@ -63,10 +64,10 @@ impl Layout {
     }
 }
 
-/// What a part has of its directory, besides names: what permission is decided by, and what new inodes get.
+/// The attributes that a partition copies from its directory, for permission checks and for new inodes to inherit.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct PartFacts {
-    /// The directory's version: of two, the later counts.
+    /// The directory's version. Of two copies, the one with the later version wins.
     pub version: u64,
     /// Permission bits, and [`forebay_types::frozen::MODE_BIT`].
     pub mode: u16,
@@ -76,24 +77,24 @@ pub struct PartFacts {
     pub gid: u32,
     /// Lifetime class.
     pub class: LifetimeClass,
-    /// Its access control list, where its mode does not say all.
+    /// The access ACL, if the mode bits cannot express it.
     pub acl: Option<Box<Acl>>,
-    /// The list that what is made in it begins with.
+    /// The default ACL, which new children inherit.
     pub default_acl: Option<Box<Acl>>,
-    /// The directory whose quota it counts for.
+    /// The quota directory that it is charged to.
     pub quota_dir: Option<InodeId>,
 }
 
-/// A name that moves to a part.
+/// A directory entry that moves to a partition.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct MovedName {
     /// The name.
     pub name: Bytes,
-    /// Where it leads.
+    /// The inode that it points to.
     pub ino: InodeId,
-    /// What that is.
+    /// The inode's file type.
     pub kind: FileKind,
-    /// Its place, which it keeps.
+    /// Its cookie, which the move preserves.
     pub cookie: u64,
 }
 

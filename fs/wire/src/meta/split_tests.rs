@@ -1,13 +1,13 @@
 use super::*;
 
 #[test]
-fn names_are_spread_evenly_and_always_the_same_way() {
+fn name_hash_is_uniform_and_stable() {
     let mut counts = [0_u32; 16];
     for n in 0..160_000 {
         counts[part_of(format!("file{n:06}").as_bytes(), 16)] += 1;
     }
     assert!(counts.iter().all(|count| (9_000..11_000).contains(count)), "{counts:?}");
-    // Stored names depend on these.
+    // The placement of stored entries depends on these values.
     let found: Vec<usize> = ["", "a", "b", "file000001", "\u{e9}"].iter().map(|n| part_of(n.as_bytes(), 16)).collect();
     assert_eq!(found, EXPECTED);
     assert_eq!(part_of(b"anything", 1), 0);
@@ -16,7 +16,7 @@ fn names_are_spread_evenly_and_always_the_same_way() {
 const EXPECTED: [usize; 5] = [2, 13, 12, 4, 13];
 
 #[test]
-fn places_tell_the_part_and_are_in_its_order() {
+fn cookies_encode_partition_and_keep_order() {
     for (part, cookie) in [(1, FIRST_PART_COOKIE), (1, FIRST_PART_COOKIE + 1), (2, FIRST_PART_COOKIE), (15, 1 << 47)] {
         assert_eq!(place_in_part(cookie_in_whole(part, cookie)), (part, cookie));
     }
@@ -28,7 +28,7 @@ fn places_tell_the_part_and_are_in_its_order() {
 }
 
 #[test]
-fn a_name_is_in_its_part_once_it_has_moved() {
+fn name_routes_to_partition_once_moved() {
     let parts: Vec<InodeId> = (1..5).map(InodeId).collect();
     let mut layout = Layout { parts, until: Some("m".into()), moved_below: FIRST_PART_COOKIE };
     let moved = (0..100).map(|n| format!("a{n}")).find(|name| part_of(name.as_bytes(), 4) == 3).unwrap();

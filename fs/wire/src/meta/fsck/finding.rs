@@ -1,4 +1,4 @@
-//! What a check finds.
+//! Inconsistencies that fsck reports.
 
 use std::fmt;
 
@@ -9,18 +9,18 @@ use serde::{Deserialize, Serialize};
 use super::{FsckHold, Held};
 use crate::meta::Loan;
 
-/// A rule that does not hold. None is ever found where only `apply` has written.
+/// A violated invariant. State that only `apply` has written never has one.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug, thiserror::Error)]
 pub enum Finding {
-    /// A row that cannot be read, or that does not belong where it is.
+    /// A row cannot be decoded, or is in the wrong place.
     #[error("{shard}: a row of table {:?} cannot be read or does not belong there", char::from(key.first().copied().unwrap_or(b'?')))]
     Unreadable {
         /// The shard.
         shard: ShardId,
-        /// The row's key, from its table's letter on.
+        /// The row's key, starting at the table letter.
         key: Bytes,
     },
-    /// A name leads nowhere.
+    /// A directory entry points to an inode that does not exist.
     #[error("{fs}: the name {} in {dir} leads to {ino}, which does not exist", shown(name))]
     DanglingName {
         /// The filesystem.
@@ -32,7 +32,7 @@ pub enum Finding {
         /// The inode.
         ino: InodeId,
     },
-    /// A name says that its inode is something else than it is.
+    /// A directory entry records a different file type than its inode has.
     #[error("{fs}: the name {} in {dir} says that {ino} is of another kind than {kind:?}", shown(name))]
     WrongKind {
         /// The filesystem.
@@ -43,66 +43,67 @@ pub enum Finding {
         name: Bytes,
         /// The inode.
         ino: InodeId,
-        /// What it is.
+        /// The inode's actual file type.
         kind: FileKind,
     },
-    /// A directory has more than its one name.
+    /// A directory has more than one name.
     #[error("{fs}: the directory {ino} has another name: {} in {dir}", shown(name))]
     ExtraName {
         /// The filesystem.
         fs: FsId,
-        /// The directory of the name that is too much.
+        /// The directory that contains the extra entry.
         dir: InodeId,
-        /// That name.
+        /// The extra entry's name.
         name: Bytes,
         /// The directory with two names.
         ino: InodeId,
     },
-    /// An inode that is alive has no name.
+    /// A live inode has no directory entry.
     #[error("{fs}: no name leads to {ino} ({kind:?})")]
     Unreachable {
         /// The filesystem.
         fs: FsId,
         /// The inode.
         ino: InodeId,
-        /// What it is.
+        /// Its file type.
         kind: FileKind,
     },
-    /// Directories that are in each other, so that no path leads there.
+    /// Directories contain each other, so no path from the root reaches them.
     #[error("{fs}: the directory {ino} is in itself, by way of {parent}")]
     Cycle {
         /// The filesystem.
         fs: FsId,
-        /// The one of them with the smallest number.
+        /// The directory of the cycle with the lowest inode number.
         ino: InodeId,
-        /// Where it says that it is.
+        /// Its recorded parent.
         parent: InodeId,
     },
-    /// A directory says that it is elsewhere than its name is.
+    /// A directory's recorded parent is not the directory that contains its entry.
     #[error("{fs}: the directory {ino} is in {found}, but its '..' is {said}")]
     WrongParent {
         /// The filesystem.
         fs: FsId,
         /// The directory.
         ino: InodeId,
-        /// What it says.
+        /// The recorded parent.
         said: InodeId,
-        /// Where its name is.
+        /// The directory that contains its entry.
         found: InodeId,
     },
-    /// A file's links are not its names, or a directory that has a name says that it has been removed.
+    /// A file's link count differs from the number of its entries, or a directory that has an entry is marked as
+    /// removed.
     #[error("{fs}: {ino} says that it has {said} links, its names are {found}")]
     Links {
         /// The filesystem.
         fs: FsId,
         /// The inode.
         ino: InodeId,
-        /// What it says.
+        /// The recorded link count.
         said: u32,
-        /// Names found, over all shards.
+        /// Entries found, across all shards.
         found: u32,
     },
-    /// There are names in what does not exist, or is not a directory.
+    /// Directory entries exist under an inode that is missing or is not a directory.
     #[error("{fs}: {dir} has names but is no directory")]
     NamesOfNothing {
         /// The filesystem.
@@ -110,7 +111,7 @@ pub enum Finding {
         /// The directory.
         dir: InodeId,
     },
-    /// A directory's two tables, by name and by place, disagree.
+    /// A directory's entries by name and by cookie disagree.
     #[error("{fs}: the entries of {dir} by name and by cookie differ")]
     CookieMismatch {
         /// The filesystem.
@@ -118,21 +119,21 @@ pub enum Finding {
         /// The directory.
         dir: InodeId,
     },
-    /// A number in an inode is wrong.
+    /// A counter in an inode is wrong.
     #[error("{fs}: {ino} says {what} {said}, it is {found}")]
     Count {
         /// The filesystem.
         fs: FsId,
         /// The inode.
         ino: InodeId,
-        /// Which number.
+        /// Which counter.
         what: Quantity,
-        /// What it says.
+        /// The recorded value.
         said: u64,
-        /// What was counted.
+        /// The actual value.
         found: u64,
     },
-    /// An inode without names is not among the orphans, or the other way round.
+    /// An inode without links is missing from the orphan list, or another inode is on it.
     #[error("{fs}: {ino} is {} listed as an orphan", if *listed { "wrongly" } else { "not" })]
     Orphan {
         /// The filesystem.
@@ -142,7 +143,7 @@ pub enum Finding {
         /// Whether it is listed.
         listed: bool,
     },
-    /// Extents overlap, are empty, pass the file's end, or belong to nothing: the file may have lost bytes.
+    /// Extents overlap, are empty, pass the end of the file, or have no inode. The file may have lost data.
     #[error("{fs}: {ino} is damaged: bad extent at byte {offset}")]
     BadExtent {
         /// The filesystem.
@@ -152,19 +153,19 @@ pub enum Finding {
         /// The extent's first byte.
         offset: u64,
     },
-    /// A stripe's record does not fit what extents name.
+    /// A stripe's live byte count differs from the bytes that extents reference.
     #[error("{stripe} in {shard} says {said} live bytes, extents name {found}")]
     StripeLive {
         /// The shard.
         shard: ShardId,
         /// The stripe.
         stripe: StripeId,
-        /// What its record says; none where there is no record.
+        /// The recorded live bytes; 0 if there is no record.
         said: u64,
-        /// What was counted.
+        /// The bytes that extents reference.
         found: u64,
     },
-    /// A stripe's state does not fit its bytes, its loans or its listings.
+    /// A stripe's state is inconsistent with its live bytes, its cross-shard references or the stripe lists.
     #[error("{stripe} in {shard} is in a state that does not fit")]
     StripeState {
         /// The shard.
@@ -179,68 +180,68 @@ pub enum Finding {
         fs: FsId,
         /// The shard.
         shard: ShardId,
-        /// What is said.
+        /// The recorded usage.
         said: Space,
-        /// What was found.
+        /// The actual usage.
         found: Space,
     },
-    /// What is counted for an owner in a shard is wrong.
+    /// A quota owner's usage in a shard is wrong.
     #[error("{fs} in {shard}: {owner} is said to have {said}, found {found}")]
     Owner {
         /// The filesystem.
         fs: FsId,
         /// The shard.
         shard: ShardId,
-        /// Whose.
+        /// The owner.
         owner: Owner,
-        /// What is said.
+        /// The recorded usage.
         said: Space,
-        /// What was found.
+        /// The actual usage.
         found: Space,
     },
-    /// A name is in another part of a split directory than it belongs to, where nobody looks for it.
+    /// An entry is in the wrong partition of a split directory, where lookups cannot find it.
     #[error("{fs}: the name {} is in the wrong part {dir} of its directory", shown(name))]
     StrayName {
         /// The filesystem.
         fs: FsId,
-        /// The part.
+        /// The partition that contains the entry.
         dir: InodeId,
         /// The name.
         name: Bytes,
-        /// Where it leads.
+        /// The inode that the entry points to.
         ino: InodeId,
     },
-    /// A part of a directory that does not exist, or does not have it as a part.
+    /// A partition's directory does not exist, or does not list the partition.
     #[error("{fs}: {ino} says that it is a part of {dir}, which does not know it")]
     LonePart {
         /// The filesystem.
         fs: FsId,
-        /// The part.
+        /// The partition.
         ino: InodeId,
-        /// Its directory, as it says.
+        /// Its recorded directory.
         dir: InodeId,
     },
-    /// A directory has a part that does not exist, or says that it is something else.
+    /// A directory lists a partition that does not exist, or whose inode is not that partition.
     #[error("{fs}: {dir} is split, and its part {part} is not there")]
     MissingPart {
         /// The filesystem.
         fs: FsId,
         /// The directory.
         dir: InodeId,
-        /// The part.
+        /// The partition.
         part: InodeId,
     },
-    /// A part says otherwise who may do what than its directory does.
+    /// A partition's owner, permissions or quota differ from its directory's.
     #[error("{fs}: {dir} and its part {part} have different owners, permissions or quotas")]
     PartDiffers {
         /// The filesystem.
         fs: FsId,
         /// The directory.
         dir: InodeId,
-        /// The part.
+        /// The partition.
         part: InodeId,
     },
-    /// Something is held by a transaction that is over.
+    /// A lock is still held by a transaction that has ended.
     #[error("{}: {} is held by transaction {} of {}, which is over", .0.fs, held(&.0.what), .0.txn.number, .0.txn.source)]
     LostHold(FsckHold),
     /// A counter of a shard is wrong.
@@ -250,23 +251,23 @@ pub enum Finding {
         shard: ShardId,
         /// Which counter.
         what: CounterOf,
-        /// What it says.
+        /// The recorded value.
         said: u64,
-        /// What was found: for numbers, the least that is not in use; for transactions under way, how many there are.
+        /// The actual value: for an id counter, the next id above all in use; for running transactions, their number.
         found: u64,
     },
-    /// Of the two shards of a loan, one does not know of it.
+    /// Only one of the two shards of a cross-shard stripe reference has a record of it.
     #[error("{} is lent to {}, of which {shard} knows nothing", loan.stripe, loan.txn.source)]
     UnknownLoan {
-        /// The one that does not.
+        /// The shard without the record.
         shard: ShardId,
-        /// The loan.
+        /// The reference.
         loan: Loan,
     },
 }
 
 impl Finding {
-    /// The inode that it is about, where it is about one; of a name, the directory that the name is in.
+    /// The inode that the finding concerns, if any. For a directory entry, this is the containing directory.
     #[must_use]
     pub fn inode(&self) -> Option<InodeId> {
         match self {
@@ -301,7 +302,7 @@ impl Finding {
         }
     }
 
-    /// The name that it is about, in the directory [`Self::inode`].
+    /// The entry name that the finding concerns, if any. It is in the directory [`Self::inode`].
     #[must_use]
     pub fn name(&self) -> Option<&Bytes> {
         match self {
@@ -315,28 +316,28 @@ impl Finding {
     }
 }
 
-/// A number that an inode keeps of what belongs to it.
+/// A counter in an inode record.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
 pub enum Quantity {
     /// Bytes that its extents cover.
     Allocated,
-    /// Of those, bytes in a cold tier only.
+    /// Allocated bytes that are only in a cold tier.
     Cold,
-    /// Names in a directory.
+    /// Number of entries in a directory.
     Names,
-    /// Links of a directory: 2 and one for each directory in it.
+    /// Link count of a directory: 2 plus its subdirectories.
     Links,
-    /// The place that a directory's next name gets, which is above those of all others.
+    /// The cookie for a directory's next entry, which must exceed all existing ones.
     NextCookie,
-    /// Its own number.
+    /// The inode's own number.
     Number,
-    /// Its extents.
+    /// Number of extents.
     Extents,
-    /// Listings of a file with many small extents: 1 where it is one, or else 0.
+    /// 1 if the file is listed as fragmented, otherwise 0.
     Ragged,
-    /// Bytes that its extents do not take because they are compressed.
+    /// Bytes that compression saves in its extents.
     Saved,
-    /// Files that say that their only extent is inline: 1 where it is one, or else 0.
+    /// 1 if the file's only extent is inline, otherwise 0.
     Inline,
 }
 
@@ -357,7 +358,7 @@ impl fmt::Display for Quantity {
     }
 }
 
-/// What a shard counts.
+/// A shard-wide counter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
 pub enum CounterOf {
     /// Inode numbers.
@@ -366,9 +367,9 @@ pub enum CounterOf {
     Stripes,
     /// Transaction numbers.
     Transactions,
-    /// Transactions under way.
+    /// Number of running transactions.
     Active,
-    /// The number below which no transaction is under way.
+    /// Lower bound on the numbers of running transactions.
     Oldest,
 }
 

@@ -1,4 +1,4 @@
-//! How damage is repaired: one log entry each, which looks again first and does nothing where nothing is wrong.
+//! Repairs that fsck requests. Each is one log entry, which rechecks the damage and does nothing if it is gone.
 
 use bytes::Bytes;
 use forebay_types::{FileKind, InodeId, StripeId};
@@ -7,106 +7,106 @@ use serde::{Deserialize, Serialize};
 use super::FsckHold;
 use crate::meta::{Loan, PartFacts};
 
-/// A repair, sent to the shard that has what is to be repaired. What that shard cannot see for itself, because another
-/// shard has it, is told, with the version that the inode had meanwhile: one that has changed is left alone.
+/// A repair, sent to the shard that holds the damaged state. Evidence from other shards comes with the inode's version
+/// at the time, and the shard skips the repair if the inode has changed since.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum Repair {
-    /// Remove a row that cannot be read, or does not belong there; what it said is found again by other repairs, as far as other rows say it too.
+    /// Remove an undecodable or misplaced row. Other repairs recover its contents as far as redundant rows allow.
     Row {
-        /// Its key, from the table's letter on.
+        /// Its key, starting at the table letter.
         key: Bytes,
     },
-    /// Make an inode, its extents or its names agree. One whose record is lost, but not what belongs to it, is made anew.
+    /// Make an inode consistent with its extents or directory entries. If only those survive, recreate the inode.
     Inode {
         /// The inode.
         ino: InodeId,
     },
-    /// List an inode without names as an orphan, or take one with names, or one that does not exist, off the list.
+    /// Add an inode without links to the orphan list, or remove a linked or missing inode from the list.
     Orphan {
         /// The inode.
         ino: InodeId,
-        /// Its version when no name led to it.
+        /// Its version when it was found to have no entry.
         version: u64,
     },
-    /// The links of a file, or life for a directory that has a name.
+    /// Set a file's link count, or revive a removed directory that still has an entry.
     Links {
         /// The inode.
         ino: InodeId,
-        /// Its version when its names were counted.
+        /// Its version when its entries were counted.
         version: u64,
-        /// Its names, at least one.
+        /// Number of entries that point to it, at least one.
         names: u32,
     },
-    /// The directory that a directory is in.
+    /// Set a directory's parent.
     Parent {
-        /// The directory that is in it.
+        /// The directory to change.
         ino: InodeId,
-        /// Its version when its name was seen.
+        /// Its version when its entry was seen.
         version: u64,
-        /// Where its name is.
+        /// The directory that contains its entry.
         parent: InodeId,
     },
-    /// Remove a name that leads nowhere, or is one too many for a directory; or say what it leads to.
+    /// Remove a dangling entry or a directory's extra entry, or correct an entry's file type.
     Name {
-        /// The directory it is in.
+        /// The directory that contains the entry.
         dir: InodeId,
         /// The name.
         name: Bytes,
-        /// Where it leads.
+        /// The inode that the entry points to.
         ino: InodeId,
-        /// What that is; the name goes where absent.
+        /// The correct file type, or `None` to remove the entry.
         kind: Option<FileKind>,
     },
-    /// Give an inode without a name one in `lost+found`.
+    /// Link an unreachable inode into `lost+found`.
     Attach {
         /// The directory `lost+found`.
         dir: InodeId,
         /// The inode.
         ino: InodeId,
-        /// What it is.
+        /// Its file type.
         kind: FileKind,
     },
-    /// Let go of what a transaction holds that is over.
+    /// Release a lock whose transaction has ended.
     Hold(FsckHold),
-    /// Count the bytes of stripes that extents name.
+    /// Recount the live bytes of stripes from the extents that reference them.
     Stripes {
         /// The stripes, at most [`super::FsckRead::INODES_MAX`].
         stripes: Vec<StripeId>,
     },
-    /// Count the filesystem's inodes and bytes.
+    /// Recount the filesystem's inodes and bytes.
     Usage,
-    /// Take a name out of a part of a split directory that it does not belong to.
+    /// Remove an entry that is in the wrong partition of a split directory.
     Stray {
-        /// The part.
+        /// The partition.
         dir: InodeId,
         /// The name.
         name: Bytes,
-        /// Where it leads.
+        /// The inode that the entry points to.
         ino: InodeId,
     },
-    /// A part without a directory is a directory of its own from now on, which no name leads to.
+    /// Turn an orphaned partition into an ordinary directory, which has no entry yet.
     LonePart {
-        /// The part.
+        /// The partition.
         ino: InodeId,
-        /// Its version when its directory was looked for.
+        /// Its version when its directory was checked.
         version: u64,
     },
-    /// A directory's part is there, and has of the directory what it should.
+    /// Recreate a missing partition, or reset its attributes to those of its directory.
     Part {
-        /// The part.
+        /// The partition.
         ino: InodeId,
         /// The directory.
         dir: InodeId,
-        /// Which part.
+        /// Index of the partition.
         index: u16,
-        /// Of how many.
+        /// Number of partitions.
         of: u16,
-        /// What the directory says.
+        /// The directory's attributes.
         facts: PartFacts,
     },
-    /// Count transactions under way, and set counters of numbers above all that are in use.
+    /// Recount running transactions, and raise the id counters above all ids in use.
     Counters,
-    /// Record loans that only the other shard knows of. What is borrowed and named by nothing is returned then.
+    /// Record cross-shard stripe references that only the other shard has. Those that no extent uses are then returned.
     Loans {
         /// At most [`super::FsckRead::INODES_MAX`].
         loans: Vec<Loan>,
@@ -114,7 +114,7 @@ pub enum Repair {
 }
 
 impl Repair {
-    /// The inodes that it may change.
+    /// The inodes that the repair may change.
     #[must_use]
     pub fn inodes(&self) -> Vec<InodeId> {
         match self {
