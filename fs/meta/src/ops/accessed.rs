@@ -1,7 +1,7 @@
-//! A file was read.
+//! Updates access times.
 //!
-//! Times of last access follow Linux's `relatime` ([`forebay_types::Attr::access_counts`]). A client tells of a read when
-//! the file is closed, maybe after another has changed it: an access before the last change is not told any more.
+//! Access times follow Linux's `relatime` ([`forebay_types::Attr::access_counts`]). A client reports a read when the
+//! file is closed, possibly after another client has changed it. An access from before the last change is ignored.
 
 use forebay_types::{InodeId, Timestamp, limits};
 use forebay_wire::meta::{MetaReply, Mutation};
@@ -11,7 +11,7 @@ use crate::dir;
 use crate::error::Fault;
 use crate::tx::Tx;
 
-/// Each on its own; what cannot be told is not: an access is worth nobody's trouble.
+/// Updates each file independently and ignores refusals, because access times are best effort.
 pub(super) fn apply_all(tx: &mut Tx<'_>, m: &Mutation, files: &[(InodeId, Timestamp)]) -> Result<MetaReply, Fault> {
     for (ino, at) in files.iter().take(limits::ACCESSES_PER_MESSAGE) {
         match apply(tx, m, *ino, *at) {
@@ -28,7 +28,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, at: Timestamp) 
         access::need(&inode, &m.cred, READ)?;
     }
     let attr = &mut inode.attr;
-    // A client's clock may be ahead; nothing is accessed later than now.
+    // The client's clock may be ahead, and an access time must not be in the future.
     let at = at.min(tx.now);
     if attr.access_counts(at) && at >= attr.ctime {
         attr.atime = at;

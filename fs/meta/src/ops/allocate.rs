@@ -1,4 +1,4 @@
-//! Allocate stripe ids for a session.
+//! Allocates stripe ids for a session.
 
 use forebay_types::{Geometry, LifetimeClass, PgId};
 use forebay_wire::meta::{MetaReply, Mutation};

@@ -1,4 +1,4 @@
-//! Map bytes of a file to new extents.
+//! Maps ranges of a file to newly written extents.
 
 use forebay_types::{ByteRange, Errno, Extent, InodeId, Location, Timestamp, limits};
 use forebay_wire::chunk::Receipt;
@@ -19,15 +19,16 @@ pub(super) struct New<'a> {
     pub drop_privileges: bool,
 }
 
-/// A regular file whose content the caller may change: it has it open, or owns it (and so could make it writable), or
-/// its mode says so; and it is not sealed.
+/// Loads a regular file whose data the caller may change. The caller must have it open, own it (and so be able to make
+/// it writable), or have write permission. The file must not be immutable.
 pub(super) fn need_writable(tx: &Tx<'_>, m: &Mutation, ino: InodeId) -> Result<Inode, Fault> {
     let inode = need_movable(tx, m, ino)?;
     access::need_unsealed(&inode)?;
     Ok(inode)
 }
 
-/// The same for who puts its bytes elsewhere. Only the superuser is believed that those of a sealed file stay what they are.
+/// Like `need_writable`, for a caller that only relocates data. Only the superuser is trusted to preserve an immutable
+/// file's data while doing so.
 pub(super) fn need_movable(tx: &Tx<'_>, m: &Mutation, ino: InodeId) -> Result<Inode, Fault> {
     let inode = dir::need_inode(tx, m.fs, ino)?;
     if inode.is_dir() {
@@ -45,13 +46,13 @@ pub(super) fn need_movable(tx: &Tx<'_>, m: &Mutation, ino: InodeId) -> Result<In
     Ok(inode)
 }
 
-/// Whoever may name objects may read all of a cold tier: only the superuser, so only Forebay's own movers.
+/// Only the superuser (Forebay's own movers) may reference cold objects, since that allows reading the whole tier.
 pub(super) fn need_nameable(m: &Mutation, extents: &[Extent]) -> Result<(), Errno> {
     let cold = extents.iter().any(|e| matches!(e.location, Location::Object(_)));
     if cold && m.cred.uid != 0 { Err(Errno::NotPermitted) } else { Ok(()) }
 }
 
-/// Of several files, each as if it came alone.
+/// Commits several files, each with the same checks as a single commit.
 pub(super) fn apply_all(
     tx: &mut Tx<'_>,
     m: &Mutation,
@@ -79,7 +80,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, new: &New<'_>) 
     stripes::admit(tx, m.id, new.extents, new.receipts)?;
     let end = inode.attr.size;
     inode.attr.size = inode.attr.size.max(new.size_at_least);
-    // Bytes behind the end were truncated away while they were under way.
+    // Drop data past the end of the file: it was truncated while the write was in flight.
     let file = ByteRange::new(0, inode.attr.size);
     extents::expect(tx, m.fs, &inode, new.extents.len())?;
     extents::put_all(tx, m.fs, &mut inode, end, new.extents.iter().filter_map(|extent| extent.clip(file)))?;

@@ -1,7 +1,7 @@
-//! Map bytes of a file to where another's are: both share them, and nothing is copied.
+//! Copies a range between files of one shard by sharing its extents, without copying data.
 //!
-//! Stripes count their live bytes once for each extent that names them, so the bytes stay until the last sharer has
-//! gone. Objects of a cold tier are shared as well; inline bytes are few, and copied.
+//! A stripe counts its live bytes once per referencing extent, so the data stays until the last reference is gone. Cold
+//! objects are shared too. Inline data is small, and is copied.
 
 use forebay_types::{ByteRange, Errno, InodeId, limits};
 use forebay_wire::meta::{MetaReply, Mutation, SharedBytes};
@@ -14,7 +14,7 @@ use crate::shard::has_extents;
 use crate::tx::Tx;
 use crate::{dir, extents};
 
-/// What is to be copied where.
+/// The source and destination of a copy.
 #[derive(Clone, Copy)]
 pub(super) struct Copy {
     pub from: InodeId,
@@ -51,7 +51,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, copy: Copy) -> Result<MetaRep
     if copy.from == copy.to && ByteRange::new(copy.to_offset, range.len).intersect(range).is_some() {
         return Err(Errno::Invalid.into());
     }
-    // One more than are copied tells where that ends.
+    // Fetch one extra extent, which shows where a partial copy ends.
     let map = extents::overlapping(tx, m.fs, copy.from, range, limits::EXTENTS_PER_COPY + 1)?;
     let drop_privileges = copy.drop_privileges || m.cred.uid != 0;
     share::map(tx, m.fs, target, &SharedBytes::of(&map, range, (copy.to, copy.to_offset), drop_privileges))

@@ -1,4 +1,4 @@
-//! Make anything but a directory.
+//! Creates an inode of any type except a directory.
 
 use bytes::Bytes;
 use forebay_types::{Errno, FileKind, InodeId, NewMode, limits};

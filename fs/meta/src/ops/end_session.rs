@@ -1,4 +1,4 @@
-//! A session has ended: its answers and what it did not commit are forgotten, and it is never heard again.
+//! Ends a session: drops its stored replies and uncommitted stripes, and rejects its later requests.
 
 use forebay_types::{Errno, SessionId};
 use forebay_wire::meta::{MetaReply, Mutation};

@@ -1,4 +1,4 @@
-//! Map bytes of a file to other extents that hold the same bytes: recall and evict.
+//! Replaces extents of a file with others that hold the same data, for recall and evict.
 
 use bytes::Bytes;
 use forebay_types::{ByteRange, Errno, Extent, InodeId, limits};
@@ -10,16 +10,16 @@ use crate::error::Fault;
 use crate::tx::Tx;
 use crate::{extents, stripes};
 
-/// What a file's map is to be exchanged for.
+/// The expected and the new extents of a file.
 pub(super) struct Swap<'a> {
     pub expect: &'a [Extent],
     pub replace: &'a [Extent],
     pub receipts: &'a [Receipt],
-    /// What the file gets with it.
+    /// An extended attribute to set as well.
     pub xattr: Option<&'a (Bytes, Bytes)>,
 }
 
-/// Joins neighbouring ranges.
+/// The ranges that the extents cover, with adjacent ones merged.
 fn cover(extents: &[Extent]) -> Vec<ByteRange> {
     let mut cover: Vec<ByteRange> = Vec::new();
     for range in extents.iter().map(|e| e.range) {
@@ -58,7 +58,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, swap: &Swap<'_>
         return Err(Errno::Invalid.into());
     }
     for range in ranges {
-        // One more than can be expected, so that a map cut finer than any answer is not taken for equal.
+        // Read more extents than `expect` can hold, so that a more finely divided map is not mistaken for a match.
         let limit = 2 * limits::EXTENTS_PER_MESSAGE;
         let there = extents::overlapping(tx, m.fs, ino, range, limit)?;
         let beyond = range.end() > inode.attr.size;

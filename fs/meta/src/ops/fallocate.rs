@@ -1,4 +1,4 @@
-//! Make a range of a file zeros, or the file longer.
+//! Zeroes a range of a file, or extends the file.
 
 use forebay_types::{ByteRange, Errno, InodeId, limits};
 use forebay_wire::meta::{MetaReply, Mutation};
@@ -8,7 +8,7 @@ use crate::error::Fault;
 use crate::tx::Tx;
 use crate::{access, extents};
 
-/// What is wanted of a range.
+/// The arguments of an `fallocate` call.
 #[derive(Clone, Copy)]
 pub(super) struct Shape {
     pub range: ByteRange,

@@ -1,4 +1,4 @@
-//! Stripes that a session has allocated, and perhaps written, and is not going to commit.
+//! Abandons stripes that a session has allocated, and perhaps written, but will not commit.
 
 use forebay_types::{Errno, StripeId, limits};
 use forebay_wire::meta::{MetaReply, Mutation};

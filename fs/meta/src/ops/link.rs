@@ -1,4 +1,4 @@
-//! Give a file another name.
+//! Creates a hard link.
 
 use bytes::Bytes;
 use forebay_types::{Errno, InodeId};

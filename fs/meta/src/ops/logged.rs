@@ -1,4 +1,4 @@
-//! Do what a client has done by itself in directories that are delegated to it.
+//! Replays a client's operation log: the operations that it ran locally in delegated directories.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use crate::tx::{MANY, NEIGHBOURS, Tx};
 use crate::txn::let_go;
 use crate::{dir, key, quota};
 
-/// How far a client's notion of the shard's time may be ahead of what it is here: clocks run apart, and those of two leaders
-/// differ. Within that what was done has the time that the client knows of; otherwise both would have come to something else.
+/// How far a client's estimate of the shard's time may be ahead. Clocks drift, and differ between leaders. Within this
+/// limit the replay uses the client's timestamp, so that both sides end with the same rows.
 const AHEAD: Duration = Duration::from_secs(60);
 
-/// Whether an operation can be in a client's log at all: it is whole within one shard and one entry.
+/// Whether an operation may appear in an operation log. It must complete within one shard and one log entry.
 pub(crate) fn is_loggable(op: &MutateOp) -> bool {
     match op {
         MutateOp::Create { content, .. } => content.is_none(),
@@ -34,7 +34,7 @@ pub(crate) fn is_loggable(op: &MutateOp) -> bool {
     }
 }
 
-/// Each operation is carried out or refused by itself, as it was when the client did it.
+/// Replays a batch. Each operation succeeds or fails independently, as it did on the client.
 pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<MetaReply, Fault> {
     if ops.len() >= MANY {
         expect(tx, m, ops)?;
@@ -57,7 +57,8 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<M
     Ok(MetaReply::Logged { failed, over: quota::over_by_growth(tx, m.fs)? })
 }
 
-/// Hardly ever does a transaction keep others off a name, and what is made has numbers that were not used yet.
+/// Prefetches key ranges that are almost always empty, to save point lookups: the name locks, and the new inode
+/// numbers.
 fn expect(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<(), Fault> {
     tx.expect(tx.keys.of_fs(b'N', m.fs), 0)?;
     let made = || ops.iter().filter_map(|logged| logged.ino);
@@ -67,7 +68,7 @@ fn expect(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<(), Fault> 
     expect_removed(tx, m, ops)
 }
 
-/// Who removes a directory's files goes through them in some order: their names, and their inodes, are read together.
+/// Prefetches the entries and inodes of a bulk removal with range reads, since applications remove files in some order.
 fn expect_removed(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<(), Fault> {
     let mut removed: BTreeMap<InodeId, Vec<&[u8]>> = BTreeMap::new();
     for logged in ops {
@@ -95,7 +96,7 @@ fn one(tx: &mut Tx<'_>, m: &Mutation, logged: &LoggedOp) -> Result<(), Fault> {
         return Err(Errno::Invalid.into());
     }
     if let Some(ino) = logged.ino {
-        // Of those that were set aside, and not used yet.
+        // The number must be reserved and still unused.
         tx.local(ino)?;
         if ino.counter() >= tx.counters()?.inode || tx.inode(m.fs, ino)?.is_some() {
             return Err(Errno::Stale.into());
@@ -107,12 +108,12 @@ fn one(tx: &mut Tx<'_>, m: &Mutation, logged: &LoggedOp) -> Result<(), Fault> {
     let outcome = super::mutate(tx, &m, &[]);
     (tx.given, tx.logged) = (None, false);
     match outcome? {
-        // What was made here nobody else has seen, let alone opened.
+        // No other session has seen this new inode, so none can have it open.
         Outcome::Done(MetaReply::Entry { ino, created: true, .. }) => drop(tx.closed.insert(ino)),
-        // Somebody else has made something by that name, which the client has not found.
+        // Another session created this name without the client knowing.
         Outcome::Done(_) if logged.ino.is_some() => return Err(Errno::Stale.into()),
         Outcome::Done(_) => {}
-        // It turned out to be another shard's business too, so it cannot have been the client's.
+        // The operation involves another shard, so the client cannot have run it locally.
         Outcome::Pending(_) => return Err(MetaError::Posix(Errno::Stale).into()),
     }
     Ok(())

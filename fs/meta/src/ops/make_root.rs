@@ -1,4 +1,4 @@
-//! Make a filesystem's root directory, once.
+//! Creates a filesystem's root directory if it does not exist.
 
 use forebay_types::{Errno, FileKind, InodeId, LifetimeClass};
 use forebay_wire::meta::{MetaReply, Mutation};

@@ -1,4 +1,4 @@
-//! Make a directory.
+//! Creates a directory.
 
 use bytes::Bytes;
 use forebay_types::{FileKind, InodeId, NewMode};
@@ -32,7 +32,7 @@ pub(super) fn apply(
     let (uid, class, quota_dir) = (m.cred.uid, dir.class, dir.quota_dir);
     let home = dir.home();
     let shard = shard_of_directory(parent, name, dir.next_cookie, tx.shard_count);
-    // What a client makes by itself stays with what it is in: it could not be whole otherwise.
+    // A directory created under a delegation stays in its parent's shard, because a replay cannot span shards.
     if shard == tx.me || tx.given.is_some() {
         let ino = dir::next_ino(tx)?;
         let mut inode = dir::born(tx, Birth { ino, kind, parent: home, uid, class, quota_dir, inherited });

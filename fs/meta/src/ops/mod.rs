@@ -1,5 +1,5 @@
-//! Mutations, one file each: what they check and what they change in this shard. What another shard has to do as well
-//! is in [`crate::txn`].
+//! Mutations, one per file: their checks and their changes to this shard. The steps that involve other shards are in
+//! [`crate::txn`].
 
 mod accessed;
 mod allocate;

@@ -1,4 +1,4 @@
-//! Define quotas, share them out, and let inodes count for them.
+//! Defines quotas, sets per-shard budgets, and charges inodes to quota directories.
 
 use forebay_types::{Errno, FileKind, FsId, InodeId, OverSince, Owner};
 use forebay_wire::meta::{Budget, MetaReply, Mutation, QuotaChange, QuotaState};
@@ -22,7 +22,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, change: &QuotaChange) -> Resu
         QuotaChange::Set { owner, quota } => {
             let known = find(tx, fs, owner)?.filter(|state| state.quota.is_some());
             let over = known.map_or(OverSince::default(), |state| state.over);
-            // What was below a directory when it was given its quota may have to be told first.
+            // A new directory quota is incomplete until it has been propagated to the existing contents.
             let is_whole = known.map_or(!matches!(owner, Owner::Directory(_)), |state| state.is_whole);
             put(tx, fs, &QuotaState { owner, quota: Some(quota), over, is_whole });
         }
@@ -30,7 +30,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, change: &QuotaChange) -> Resu
         QuotaChange::Over { owner, over } => alter(tx, fs, owner, |state| state.over = over)?,
         QuotaChange::Unset { owner } => alter(tx, fs, owner, |state| state.quota = None)?,
         QuotaChange::Forget { owner } => {
-            // Not where it was given a new one meanwhile.
+            // Keep the record if the owner was given a new quota meanwhile.
             if find(tx, fs, owner)?.is_some_and(|state| state.quota.is_none()) {
                 tx.delete(tx.keys.quota(fs, owner));
             }
@@ -73,7 +73,7 @@ fn share(tx: &mut Tx<'_>, fs: FsId, owner: Owner, after: u64, budget: Option<Bud
     Ok(())
 }
 
-/// Whether it has changed anything.
+/// Charges an inode to the quota directory `to`. Returns whether the inode changed.
 fn assign(tx: &mut Tx<'_>, fs: FsId, ino: InodeId, from: Option<InodeId>, to: Option<InodeId>) -> Result<bool, Fault> {
     let mut inode = dir::need_inode(tx, fs, ino)?;
     if inode.quota_dir == to {

@@ -1,4 +1,4 @@
-//! Remove an inode that has no name and that nobody has open.
+//! Deletes an orphan that is no longer open.
 
 use forebay_types::{FsId, InodeId};
 use forebay_wire::meta::MetaReply;
@@ -9,7 +9,7 @@ use crate::tx::Tx;
 
 pub(crate) fn apply(tx: &mut Tx<'_>, fs: FsId, ino: InodeId) -> Result<MetaReply, Fault> {
     let orphan = tx.get_raw(&tx.keys.orphan(fs, ino))?.is_some();
-    // A listing that is wrong must not cost a file.
+    // Check the link count too, so that a wrong row in the orphan list cannot delete a live file.
     if let Some(inode) = tx.inode(fs, ino)?.filter(|inode| orphan && inode.attr.nlink == 0) {
         tx.delete(tx.keys.orphan(fs, ino));
         dir::destroy(tx, fs, inode)?;

@@ -1,5 +1,5 @@
-//! Move a name, replacing what has the new one. One entry where all that has to be known is in this shard; else a
-//! transaction.
+//! Renames an entry, replacing any entry with the new name. This takes one log entry if this shard has all the state
+//! involved, and a cross-shard transaction otherwise.
 
 use bytes::Bytes;
 use forebay_types::{Cred, Errno, FileKind, FsId, InodeId};
@@ -24,7 +24,7 @@ pub(crate) struct Place<'a> {
     pub name: &'a Bytes,
 }
 
-/// What is to be moved where.
+/// The inode being renamed, and its destination.
 pub(crate) struct Arrival<'a> {
     pub to: Place<'a>,
     pub ino: InodeId,
@@ -35,12 +35,12 @@ pub(crate) struct Arrival<'a> {
 /// What a rename finds at its destination.
 pub(crate) struct Found {
     pub target: Option<Dentry>,
-    /// Who must own the target.
+    /// The user that must own the target, if the directory is sticky.
     pub owner: Option<u32>,
 }
 
-/// Checks that a rename may put a name into a directory of this shard, as far as this shard can tell: a target's owner
-/// and emptiness are for the shard that has it.
+/// Checks that a rename may create its entry in a directory of this shard. The target's owner and emptiness are left to
+/// the shard that holds the target.
 pub(crate) fn check_arrival(tx: &Tx<'_>, fs: FsId, cred: &Cred, new: &Arrival<'_>) -> Result<Found, Fault> {
     let dir = dir::need_dir(tx, fs, new.to.dir, cred)?;
     let target = dir::find(tx, fs, &dir, new.to.name)?;
@@ -102,7 +102,8 @@ pub(super) fn apply(
         if new_home == dentry.ino {
             return Err(Errno::Invalid.into());
         }
-        // A file of this shard can count for another directory at once; what is elsewhere, or has more below it, cannot.
+        // A file in this shard can switch quota directories in the same entry. A remote inode or a directory tree
+        // cannot.
         let counts_anew =
             dentry.kind != FileKind::Directory && dentry.ino.shard() == tx.me && how != RenameHow::Exchange;
         if !counts_anew {
@@ -143,14 +144,14 @@ pub(super) fn apply(
     }
     let mut parts = expected_parts(tx, replaced, expected);
     if parts.contains(&dentry.ino) || parts.contains(&to.dir) {
-        // Closed, they would be in the rename's own way.
+        // The hint is wrong: closing these directories would block the rename itself.
         parts.clear();
     }
     let (plan, first) = Rename::new(&m.cred, (&dir, from.name), &new, &parts);
     txn::launch(tx, m, id, Plan::Rename(Box::new(plan)), first)
 }
 
-/// The names have changed; where what was moved is another shard's, that has to hear of it.
+/// Finishes a rename whose entries have changed. If the inode is in another shard, updates its change time there.
 fn tell_moved(tx: &mut Tx<'_>, m: &Mutation, dentry: &Dentry) -> Result<Outcome, Fault> {
     if dentry.ino.shard() == tx.me {
         return Ok(Outcome::Done(MetaReply::Done));
@@ -217,7 +218,7 @@ fn at_once(
     Ok(())
 }
 
-/// Two names for two inodes of this shard change places.
+/// Swaps two entries whose inodes are both in this shard.
 fn exchange_at_once(
     tx: &mut Tx<'_>,
     m: &Mutation,
@@ -245,12 +246,12 @@ fn exchange_at_once(
     Ok(Outcome::Done(MetaReply::Done))
 }
 
-/// Whether other shards have parts of a directory, or are about to: it is not removed in one entry.
+/// Whether a directory has, or is about to have, partitions in other shards. If so, one log entry cannot remove it.
 fn is_shared(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<bool, Fault> {
     Ok(tx.inode(fs, ino)?.is_some_and(|inode| inode.names != Names::Whole))
 }
 
-/// Whether this shard alone can tell that something may go from one directory into another; what is no directory may go anywhere.
+/// Whether this shard alone can verify that the move creates no cycle. Always true for a non-directory.
 fn moves_here(tx: &Tx<'_>, fs: FsId, dentry: &Dentry, from: Place<'_>, to: Place<'_>) -> Result<bool, Fault> {
     Ok(dentry.kind != FileKind::Directory || tree::moves_here(tx, fs, dentry.ino, from.dir, to.dir)?)
 }

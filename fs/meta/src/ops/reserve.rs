@@ -1,4 +1,4 @@
-//! Set inode numbers aside for a session.
+//! Reserves inode numbers for a session.
 
 use forebay_types::{InodeId, limits};
 use forebay_wire::meta::MetaReply;

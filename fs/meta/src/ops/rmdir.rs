@@ -1,4 +1,4 @@
-//! Remove an empty directory.
+//! Removes an empty directory.
 
 use bytes::Bytes;
 use forebay_types::{Errno, FileKind, InodeId};

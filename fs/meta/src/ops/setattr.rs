@@ -1,4 +1,4 @@
-//! Change attributes.
+//! Changes an inode's attributes.
 
 use forebay_types::{ByteRange, Errno, InodeId, limits};
 use forebay_wire::meta::{MetaReply, Mutation, SetAttr, SetTime};
@@ -66,8 +66,8 @@ fn check(tx: &Tx<'_>, m: &Mutation, inode: &Inode, set: &SetAttr) -> Result<(), 
         return Err(Errno::NotPermitted);
     }
     if !owner && (set.atime.is_some() || set.mtime.is_some()) {
-        // Both times to now is for whoever may write; one alone, or another time, is for the owner. With a new size
-        // the times are the kernel's doing, and the size's rule is the one that counts.
+        // Write permission suffices to set both times to now. Setting only one, or another value, requires ownership.
+        // With a new size, the kernel adds the times itself, so the permission rule for the size applies.
         let touch = set.atime == Some(SetTime::Now) && set.mtime == Some(SetTime::Now);
         if !touch && set.size.is_none() {
             return Err(Errno::NotPermitted);

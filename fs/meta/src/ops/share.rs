@@ -1,4 +1,5 @@
-//! Map bytes of a file to where those of another shard's file are. Stripes that this shard does not have are borrowed first.
+//! Maps extents of another shard's file into a file of this shard. First takes cross-shard references on the stripes
+//! that this shard has no record of.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use crate::txn::{self, Plan, borrow::Borrow};
 use crate::{access, extents, stripes};
 
 pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, shared: &SharedBytes) -> Result<Outcome, Fault> {
-    // Who may name any stripe may read everything.
+    // Referencing arbitrary stripes would allow reading any data.
     if m.cred.uid != 0 {
         return Err(Errno::NotPermitted.into());
     }
@@ -27,7 +28,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, shared: &SharedBytes) -> Resu
     if lender == tx.me || lender.0 >= tx.shard_count {
         return Err(Errno::Stale.into());
     }
-    // One lender at a time: who copies asks again for the rest.
+    // Handle one owning shard at a time. The caller requests the rest of the range again.
     let mut shared = shared.clone();
     if let Some(other) = lacking.iter().position(|(_, at)| at.stripe.shard() != lender) {
         shared.truncate(lacking[other].0);
@@ -51,7 +52,7 @@ fn check(SharedBytes { range, extents, .. }: &SharedBytes) -> Result<(), Errno> 
     if within && !range.is_empty() && extents.len() <= limits::EXTENTS_PER_COPY { Ok(()) } else { Err(Errno::Invalid) }
 }
 
-/// What is named of stripes that are not live here, each with the place of its extent.
+/// The references to stripes that are not live in this shard, each with the index of its extent.
 pub(crate) fn lacking(tx: &Tx<'_>, shared: &SharedBytes) -> Result<Vec<(usize, StripeRef)>, Fault> {
     let mut lacking = Vec::new();
     for (place, extent) in shared.extents.iter().enumerate() {
@@ -64,7 +65,7 @@ pub(crate) fn lacking(tx: &Tx<'_>, shared: &SharedBytes) -> Result<Vec<(usize, S
     Ok(lacking)
 }
 
-/// Gives a file the bytes, whose stripes are live here.
+/// Maps the extents into the file. Their stripes must be live in this shard.
 pub(crate) fn map(tx: &mut Tx<'_>, fs: FsId, mut file: Inode, shared: &SharedBytes) -> Result<MetaReply, Fault> {
     extents::clear(tx, fs, &mut file, shared.range)?;
     extents::put_all(tx, fs, &mut file, shared.range.offset, shared.extents.iter().cloned())?;

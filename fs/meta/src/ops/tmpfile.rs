@@ -1,4 +1,4 @@
-//! Make a file without a name, open from the start (`O_TMPFILE`).
+//! Creates an unnamed file that is open from the start (`O_TMPFILE`).
 
 use forebay_types::{FileKind, InodeId, NewMode};
 use forebay_wire::meta::{MetaReply, Mutation};

@@ -1,4 +1,4 @@
-//! Remove a name that is not a directory's.
+//! Removes an entry that is not a directory.
 
 use bytes::Bytes;
 use forebay_types::{Errno, FileKind, InodeId};
@@ -33,7 +33,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, parent: InodeId, name: &Bytes
         return Ok(Outcome::Done(MetaReply::Done));
     }
     if (tx.logged || tx.is_copy) && owner.is_none() {
-        // The client knows that it is the file's only name.
+        // The client has checked that this is the file's only link. The inode's shard is notified afterwards.
         dir::remove(tx, m.fs, &mut dir, name, &dentry);
         tx.let_go.push(dentry.ino);
         return Ok(Outcome::Done(MetaReply::Done));

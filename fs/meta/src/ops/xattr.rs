@@ -13,19 +13,19 @@ use crate::session::Outcome;
 use crate::tx::Tx;
 use crate::txn::spread;
 
-/// Who a name is for.
+/// The namespace of an extended attribute.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Space {
     User,
     Trusted,
     Security,
-    /// The access control list of an inode, kept in its record.
+    /// The access ACL, stored in the inode record.
     AccessAcl,
-    /// The list for what is made in a directory, kept in its record.
+    /// A directory's default ACL, stored in the inode record.
     DefaultAcl,
 }
 
-/// The name space of an attribute's name.
+/// Validates an attribute's name and returns its namespace.
 pub(crate) fn space(name: &[u8]) -> Result<Space, Errno> {
     if name.len() > limits::XATTR_NAME_MAX {
         return Err(Errno::Range);
@@ -71,7 +71,7 @@ pub(crate) fn listed_bytes(name: &[u8]) -> u32 {
     name.len() as u32 + 1
 }
 
-/// Makes what an inode's record says of its extended attributes agree with those that it has.
+/// Recomputes the inode's extended attribute flags and list size from its rows.
 pub(crate) fn recount(tx: &Tx<'_>, fs: FsId, inode: &mut Inode) -> Result<(), Fault> {
     let ino = inode.attr.ino;
     let range = tx.keys.of_inode(b'X', fs, ino);
@@ -117,7 +117,7 @@ fn need_short(value: &[u8]) -> Result<(), Errno> {
     if value.len() > limits::XATTR_VALUE_MAX { Err(Errno::TooLong) } else { Ok(()) }
 }
 
-/// Gives an inode an attribute that is no access control list. Changes `inode`, which the caller has to write.
+/// Sets an attribute other than an ACL. Modifies `inode`, which the caller must write back.
 pub(super) fn put(
     tx: &mut Tx<'_>,
     m: &Mutation,
@@ -148,8 +148,8 @@ pub(super) fn put(
     Ok(())
 }
 
-/// Sets a list, or with a value that has none takes it away. The permission bits follow the access list; a list that
-/// they say all of is not kept.
+/// Sets an ACL, or removes it if the value is empty. An access ACL also sets the permission bits, and is not stored if
+/// they can express it.
 fn set_acl(tx: &mut Tx<'_>, m: &Mutation, mut inode: Inode, space: Space, value: &[u8]) -> Result<Outcome, Fault> {
     let list = acl::decode(value)?;
     if space == Space::DefaultAcl {
@@ -169,7 +169,7 @@ fn set_acl(tx: &mut Tx<'_>, m: &Mutation, mut inode: Inode, space: Space, value:
     changed_lists(tx, m, inode)
 }
 
-/// [`changed`], of what a directory's parts have as well.
+/// [`changed`] for an ACL change, which must also reach the partitions of a split directory.
 fn changed_lists(tx: &mut Tx<'_>, m: &Mutation, inode: Inode) -> Result<Outcome, Fault> {
     let ino = inode.attr.ino;
     let reply = changed(tx, m, inode);

@@ -1,7 +1,8 @@
-//! A copy that names stripes of another shard: they are [lent](crate::loans) there, then the file gets them here.
+//! Cross-shard copy: takes [references](crate::loans) on the stripes at their owning shard, then maps the extents into
+//! the file here.
 //!
-//! Nothing is held meanwhile. Where the file has changed by then the copy is to be asked for again: its author may have stopped waiting and
-//! written something else.
+//! The file is not locked meanwhile. If it has changed by then, the copy fails with `Busy` and must be retried, because
+//! the client may have stopped waiting and written other data.
 
 use forebay_types::FsId;
 use forebay_wire::meta::{Loan, MetaError, MetaReply, SharedBytes};
@@ -16,13 +17,13 @@ use crate::{dir, loans, quota};
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct Borrow {
     pub shared: SharedBytes,
-    /// The file's version when it was asked for.
+    /// The file's version when the copy was requested.
     pub version: u64,
     pub loans: Vec<Loan>,
 }
 
 impl Borrow {
-    /// Waited for: `Lend`.
+    /// Handles the reply to `Lend`.
     pub fn answered(&self, tx: &mut Tx<'_>, fs: FsId, reply: &MetaReply) -> Result<Next, Fault> {
         if *reply != MetaReply::Done {
             return Ok(Next::Finish(reply.clone()));

@@ -1,6 +1,7 @@
-//! A directory is closed, so that it can be removed: marked dying if it is empty, all its parts where it is split.
+//! Closes a directory before its removal: marks it as dying if it is empty, along with all its partitions.
 //!
-//! That may begin on a client's word, before it is known which directory is to go and what parts it has. What was closed in vain is revived.
+//! Closing may start from a client's hint, before the directory and its partitions are known for certain. Directories
+//! that were closed unnecessarily are revived.
 
 use forebay_types::InodeId;
 use forebay_wire::meta::{MetaReply, PeerAction};
@@ -10,37 +11,37 @@ use super::Ask;
 use crate::split::parts_of;
 use crate::tx::Tx;
 
-/// An inode and then its other parts, as far as a client's word on them can be true.
+/// Returns `ino`, followed by those partitions in the client's hint that are plausible for it.
 pub(crate) fn expected_parts(tx: &Tx<'_>, ino: Option<InodeId>, expected: &[InodeId]) -> Vec<InodeId> {
     let others = expected.iter().skip(1).filter(|other| expected.first() == ino.as_ref() && Some(**other) != ino);
     let others = others.copied().filter(|other| other.shard().0 < tx.shard_count);
     ino.into_iter().chain(others).take(parts_of(tx.shard_count).into()).collect()
 }
 
-/// See the module.
+/// Tracks which directories a transaction must close and which it has closed.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct Closing {
-    /// The directory, and then its other parts.
+    /// The directory, followed by its other partitions.
     wanted: Vec<InodeId>,
-    /// The directory has said itself which they are.
+    /// Whether the directory's own shard has confirmed `wanted`.
     is_certain: bool,
     closed: Vec<InodeId>,
 }
 
 impl Closing {
-    /// Of what is expected to be a directory and its other parts.
+    /// Starts with the expected directory and its other partitions.
     pub fn new(expected: &[InodeId]) -> Self {
         Self { wanted: expected.to_vec(), ..Self::default() }
     }
 
-    /// This is what has to be closed, whatever was expected.
+    /// Sets the directory that must actually be closed, replacing a wrong guess.
     pub fn aim_at(&mut self, dir: Option<InodeId>) {
         if self.wanted.first() != dir.as_ref() {
             (self.wanted, self.is_certain) = (dir.into_iter().collect(), false);
         }
     }
 
-    /// All that is or may get closed.
+    /// All directories that are closed or may get closed.
     pub fn inodes(&self) -> impl Iterator<Item = InodeId> {
         self.open().chain(self.closed.iter().copied())
     }
@@ -54,7 +55,7 @@ impl Closing {
         self.open().map(|ino| (ino.shard(), PeerAction::KillDirectory { ino })).collect()
     }
 
-    /// Takes in the answers to [`Self::asks`]; the first refusal of what has to be closed.
+    /// Records the replies to [`Self::asks`]. Returns the first refusal by a directory that must be closed.
     pub fn answered(&mut self, replies: &[MetaReply]) -> Option<MetaReply> {
         let (asked, mut refusal) = (self.open().collect::<Vec<_>>(), None);
         for (ino, reply) in asked.into_iter().zip(replies) {
@@ -76,7 +77,7 @@ impl Closing {
         refusal
     }
 
-    /// The steps that remove the directory, where it `goes`, and revive all else.
+    /// The final steps: remove the directory and its partitions if `goes`, and revive everything else that was closed.
     pub fn end(&self, goes: bool) -> Vec<Ask> {
         let end = |&ino: &InodeId| match goes && self.wanted.contains(&ino) {
             true => (ino.shard(), PeerAction::DropLink { ino, owner: None }),

@@ -1,7 +1,7 @@
-//! What this shard has let go of and another one keeps for it: that is told afterwards, and nobody waits.
+//! Background transactions that release references held in other shards. No client waits for them.
 //!
-//! So it is with names that a client has taken by itself from files of other shards, in directories that are delegated to it, of all of an
-//! entry together; and with stripes that were [borrowed](crate::loans).
+//! They drop the links of remote files that a client unlinked in a delegated directory, batched per log entry. They
+//! also return [cross-shard stripe references](crate::loans).
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::tx::Tx;
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct LetGo;
 
-/// Tells those shards whose files have lost names since this was last called.
+/// Notifies the shards whose files have lost entries since the last call.
 pub(crate) fn tell(tx: &mut Tx<'_>, fs: FsId) -> Result<(), Fault> {
     let mut by_shard: BTreeMap<ShardId, Vec<InodeId>> = BTreeMap::new();
     for ino in std::mem::take(&mut tx.let_go) {
@@ -25,14 +25,15 @@ pub(crate) fn tell(tx: &mut Tx<'_>, fs: FsId) -> Result<(), Fault> {
     by_shard.into_iter().try_for_each(|(shard, inodes)| launch(tx, fs, shard, PeerAction::DropLinks { inodes }))
 }
 
-/// Tells a shard, however many transactions there are: it has happened here.
+/// Starts a background transaction. Ignores the limit on running transactions, because the local change has already
+/// happened.
 pub(crate) fn launch(tx: &mut Tx<'_>, fs: FsId, to: ShardId, action: PeerAction) -> Result<(), Fault> {
     let id = number(tx)?;
     launch_alone(tx, fs, id, Plan::LetGo(LetGo), (to, action))
 }
 
 impl LetGo {
-    /// Waited for: `DropLinks` or `Return`.
+    /// Handles the reply to `DropLinks` or `Return`.
     pub fn answered(&self) -> Next {
         Next::Finish(MetaReply::Done)
     }

@@ -1,4 +1,4 @@
-//! Link over two shards: the name is held here, the link is counted there, the name is put in here.
+//! Cross-shard link: lock the name here, increment the link count in the inode's shard, then insert the entry here.
 
 use bytes::Bytes;
 use forebay_types::{FsId, InodeId};
@@ -18,7 +18,7 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Waited for: `AddLink`.
+    /// Handles the reply to `AddLink`.
     pub fn answered(&self, tx: &mut Tx<'_>, fs: FsId, reply: &MetaReply) -> Result<Next, Fault> {
         dir::release(tx, fs, self.parent, &self.name);
         let MetaReply::Attr(attr) = reply else { return Ok(Next::Finish(reply.clone())) };

@@ -1,4 +1,4 @@
-//! Mkdir over two shards: the name is held here, the inode is made there, the name is put in here.
+//! Cross-shard mkdir: lock the name here, create the inode in the other shard, then insert the entry here.
 
 use bytes::Bytes;
 use forebay_types::{FileKind, FsId, InodeId};
@@ -18,7 +18,7 @@ pub(crate) struct Mkdir {
 }
 
 impl Mkdir {
-    /// Waited for: `MakeDirectory`.
+    /// Handles the reply to `MakeDirectory`.
     pub fn answered(&self, tx: &mut Tx<'_>, fs: FsId, reply: &MetaReply) -> Result<Next, Fault> {
         dir::release(tx, fs, self.parent, &self.name);
         let MetaReply::Attr(attr) = reply else { return Ok(Next::Finish(reply.clone())) };

@@ -1,11 +1,12 @@
-//! Operations over two shards or more.
+//! Cross-shard transactions.
 //!
-//! The shard that a mutation is sent to drives it: a transaction is a record with a plan (what to do next, by the
-//! answer that came) and the [`Round`] of steps it waits for. A step is sent until it is answered, and an answer to a step that
-//! is not waited for is a copy and ignored. The other side keeps its answers ([`peer`]), so each step happens once. Steps that
-//! follow from answers alone are asked for before the record says so ([`round_after`]).
-//! Names that are between two states are held by the transaction and answer `Busy` to everybody else; a transaction
-//! that finds something held gives up with `Busy`, or waits where that never makes a circle ([`peer`]), so there are no deadlocks.
+//! The shard that receives a mutation drives its transaction. The transaction's record holds a plan, which decides the
+//! next steps from the replies, and the [`Round`] of steps in flight. A step is resent until it gets a reply, and
+//! replies to other steps are duplicates and are ignored. The receiving shard stores its replies ([`peer`]), so each
+//! step runs once. Steps that follow from replies alone are sent before the record is updated ([`round_after`]).
+//!
+//! A transaction locks the names that it is changing, and other requests for them get `Busy`. A transaction that meets
+//! another one's lock aborts with `Busy`, or waits if that cannot form a cycle ([`peer`]), so there are no deadlocks.
 
 pub(crate) mod borrow;
 pub(crate) mod closing;
@@ -34,10 +35,10 @@ use crate::tx::Tx;
 use round::Ask;
 pub use round::Round;
 
-/// Most transactions a shard drives at a time; more are `Busy`.
+/// Most transactions that a shard drives at a time. Further ones fail with `Busy`.
 const ACTIVE_MAX: u32 = 4096;
 
-/// What a transaction does, and how far it is.
+/// A transaction's operation and its progress.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) enum Plan {
     Mkdir(mkdir::Mkdir),
@@ -54,22 +55,23 @@ pub(crate) enum Plan {
 
 /// What a transaction does next.
 pub(crate) enum Next {
-    /// Ask shards, at least one.
+    /// Send these steps, at least one.
     Ask(Vec<Ask>),
-    /// This is the mutation's answer, and a shard is to be asked for something more that nobody waits for.
+    /// Reply to the client now, and send one more step in the background.
     Tell(MetaReply, Ask),
-    /// It is over, and this is the mutation's answer.
+    /// End the transaction with this reply to the client.
     Finish(MetaReply),
 }
 
-/// Which of two transactions waits for the other, as if drawn by lot: who gives up tries again as another one.
+/// Whether `one` waits for `other` on a conflict, instead of aborting. The order is pseudo-random, and an aborted
+/// transaction is retried under a new id.
 pub(crate) fn waits_for(one: TxnId, other: TxnId) -> bool {
     // Fibonacci hashing (Knuth, The Art of Computer Programming, 6.4).
     let lot = |txn: TxnId| (txn.number << 16 | u64::from(txn.source.0)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     lot(one) < lot(other)
 }
 
-/// Takes a number for a new transaction.
+/// Allocates the id of a new transaction, or fails with `Busy` if too many are running.
 pub(crate) fn begin(tx: &mut Tx<'_>) -> Result<TxnId, Fault> {
     if tx.counters()?.active_txns >= ACTIVE_MAX {
         return Err(MetaError::Busy.into());
@@ -77,7 +79,7 @@ pub(crate) fn begin(tx: &mut Tx<'_>) -> Result<TxnId, Fault> {
     number(tx)
 }
 
-/// [`begin`], however many there are.
+/// [`begin`] without the limit on running transactions.
 fn number(tx: &mut Tx<'_>) -> Result<TxnId, Fault> {
     let mut counters = tx.counters()?;
     counters.active_txns += 1;
@@ -85,7 +87,7 @@ fn number(tx: &mut Tx<'_>) -> Result<TxnId, Fault> {
     unused(tx)
 }
 
-/// Takes a number that no other transaction has.
+/// Allocates a transaction id without counting it as running.
 pub(crate) fn unused(tx: &mut Tx<'_>) -> Result<TxnId, Fault> {
     let mut counters = tx.counters()?;
     let id = TxnId { source: tx.me, number: counters.txn };
@@ -101,7 +103,7 @@ pub(crate) fn launch(tx: &mut Tx<'_>, m: &Mutation, txn: TxnId, plan: Plan, asks
     Ok(Outcome::Pending(txn.number))
 }
 
-/// [`launch`] of what nobody waits for.
+/// [`launch`] for a background transaction, which no client waits for.
 pub(crate) fn launch_alone(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, plan: Plan, ask: Ask) -> Result<(), Fault> {
     let round = Round { txn, first: 0, forget_below: 0, fs, author: SessionId(0), now: tx.now, asks: vec![ask] };
     send(tx, TxnRecord { client: None, plan, round })
@@ -123,19 +125,19 @@ fn send(tx: &mut Tx<'_>, mut record: TxnRecord) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The record of a transaction that waits for the round that begins with a step.
+/// Loads a transaction's record, if its current round starts at `step`.
 fn waiting(tx: &Tx<'_>, id: TxnId, step: u32) -> Result<Option<TxnRecord>, Fault> {
     let found: Option<TxnRecord> = tx.get("transaction", &tx.keys.txn(id.number))?;
     Ok(found.filter(|record| id.source == tx.me && record.round.first == step))
 }
 
-/// Goes on with a transaction that waits for a round, after the answers to that and to those that [`round_after`] has told of.
+/// Advances a transaction with the replies to its recorded round, followed by those to any rounds from [`round_after`].
 pub(crate) fn advance(tx: &mut Tx<'_>, id: TxnId, step: u32, mut replies: &[MetaReply]) -> Result<(), Fault> {
     let not_done = |reply: &MetaReply| {
         matches!(reply, MetaReply::Error(MetaError::NotServed { .. } | MetaError::Storage { .. } | MetaError::Busy))
     };
     if replies.iter().any(not_done) {
-        // Not an answer: the steps stay in the outbox.
+        // A transient failure is not a reply: the steps stay in the outbox.
         return Ok(());
     }
     let Some(mut record) = waiting(tx, id, step)? else { return Ok(()) };
@@ -163,7 +165,7 @@ pub(crate) fn advance(tx: &mut Tx<'_>, id: TxnId, step: u32, mut replies: &[Meta
     send(tx, record)
 }
 
-/// The mutation has its answer, if it has not had it before.
+/// Stores and sends the client's reply, unless that was done earlier.
 fn tell(tx: &mut Tx<'_>, record: &mut TxnRecord, reply: &MetaReply) -> Result<(), Fault> {
     if let Some(client) = record.client.take() {
         tx.beside = directories(record);
@@ -173,14 +175,14 @@ fn tell(tx: &mut Tx<'_>, record: &mut TxnRecord, reply: &MetaReply) -> Result<()
     Ok(())
 }
 
-/// A round that is asked for before the record says so.
+/// A round that is sent before the transaction's record contains it.
 pub(crate) struct Ahead {
     pub round: Round,
-    /// Something is to be written here meanwhile, which does not wait for the round, nor the round for that.
+    /// Whether this shard must also write a log entry. That entry and the round proceed concurrently.
     pub writes: bool,
 }
 
-/// Whether a transaction waits for this round, and has changed all here that its author is to find changed.
+/// Whether a transaction is waiting for this round and has made all local changes that its client must be able to see.
 pub(crate) fn is_done_here(tx: &Tx<'_>, id: TxnId, step: u32) -> Result<bool, Fault> {
     Ok(waiting(tx, id, step)?.is_some_and(|record| has_left(&record.plan)))
 }
@@ -193,8 +195,8 @@ fn has_left(plan: &Plan) -> bool {
     }
 }
 
-/// The round with which a transaction goes on after these answers, where nothing has to be written here first, and checks that go by the
-/// record still know what it is about.
+/// Predicts the round that follows these replies. Returns `None` unless it can be sent without a log entry first, and
+/// the stored record already lists all its inodes, which fsck relies on.
 pub(crate) fn round_after(
     tx: &mut Tx<'_>,
     id: TxnId,
@@ -203,7 +205,7 @@ pub(crate) fn round_after(
 ) -> Result<Option<Ahead>, Fault> {
     let Some(mut record) = waiting(tx, id, step)? else { return Ok(None) };
     if !matches!(record.plan, Plan::Rename(_) | Plan::Rmdir(_)) {
-        // The others go by what is here, too, which may be something else for the next leader.
+        // Other plans also depend on local state, which could be different for the next leader.
         return Ok(None);
     }
     let known = inodes(tx, &record)?;
@@ -216,12 +218,12 @@ pub(crate) fn round_after(
     }
     record.round.now = tx.now;
     let is_known = inodes(tx, &record)?.iter().all(|ino| known.contains(ino));
-    // The end is foreseen only of a round that the record has.
+    // An early reply to the client requires the last round to be in the record.
     let writes = !tx.is_empty() || has_left(&record.plan);
     Ok(is_known.then_some(Ahead { round: record.round, writes }))
 }
 
-/// The inodes whose names, links or parts a transaction may be about to change.
+/// The inodes whose entries, link counts or partitions a transaction may be about to change.
 pub(crate) fn inodes(tx: &Tx<'_>, record: &TxnRecord) -> Result<Vec<InodeId>, ShardError> {
     let of_plan = match &record.plan {
         Plan::Mkdir(plan) => vec![plan.ino],
@@ -246,8 +248,8 @@ fn directories(record: &TxnRecord) -> Vec<InodeId> {
         Plan::Rmdir(plan) => plan.inodes(),
         Plan::Rename(plan) => plan.directories(),
         Plan::Moved(plan) => vec![plan.ino],
-        // What is made is new to everybody, all else that steps change is files, and who changes a directory that is split
-        // knows that its parts change with it.
+        // A new directory is in no cache yet, and the other steps change only files. A client that changes a split
+        // directory knows that its partitions change too.
         Plan::Mkdir(_)
         | Plan::Unlink(_)
         | Plan::Link(_)
@@ -265,7 +267,7 @@ fn proceed(tx: &mut Tx<'_>, record: &mut TxnRecord, replies: &[MetaReply]) -> Re
         reply => reply.clone(),
     };
     let replies: Vec<MetaReply> = replies.iter().map(meant).collect();
-    // Most ask one shard at a time.
+    // Most plans have one step per round.
     let reply = &replies[0];
     match &mut record.plan {
         Plan::Mkdir(plan) => plan.answered(tx, fs, reply),

@@ -1,4 +1,4 @@
-//! The end of a rename whose names have been changed at once, of something that another shard has: that is told when.
+//! The last step of a rename whose entries changed in one log entry: updates the inode's change time in its own shard.
 
 use forebay_types::{FileKind, InodeId, ShardId};
 use forebay_wire::meta::{MetaReply, PeerAction};
@@ -18,7 +18,7 @@ impl Moved {
         (self.ino.shard(), PeerAction::Moved { ino: self.ino, kind: self.kind })
     }
 
-    /// Waited for: `Moved`. Whatever came of it, the rename has taken place.
+    /// Handles the reply to `Moved`. The rename has taken effect whatever that reply is.
     pub fn answered(&self) -> Next {
         Next::Finish(MetaReply::Done)
     }

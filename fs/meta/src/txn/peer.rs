@@ -1,6 +1,8 @@
-//! The other side of a transaction: steps that a shard (this one, too) asks for. Each is done once; its answer is kept
-//! until the source says that it is done with the transaction. A step that finds something held by another transaction
-//! answers [`Errno::Again`], for which the source gives up with `Busy`, or waits ([`is_patient`]).
+//! The participant side of a transaction: executes steps that a shard, possibly this one, requests.
+//!
+//! Each step runs once, and its reply is stored until the source reports that the transaction has ended. A step that
+//! meets another transaction's lock either replies [`Errno::Again`], which makes the source abort with `Busy`, or is
+//! retried ([`is_patient`]).
 
 use bytes::Bytes;
 use forebay_types::{Attr, Errno, FileKind, FsId, InodeId, limits};
@@ -19,12 +21,12 @@ use crate::split;
 use crate::tree;
 use crate::tx::Tx;
 
-/// Does a step, unless it was done before.
+/// Executes a step, or returns its stored reply if it has run before.
 pub(crate) fn answer(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
     let source = step.txn.source;
     let forgotten = tx.get_raw(&tx.keys.forgotten(source))?.map_or(0, |bytes| key::number(&bytes, 0));
     if step.txn.number < forgotten {
-        // A copy that was long under way: nobody waits for it.
+        // A delayed duplicate from a transaction that has ended.
         return Ok(MetaReply::Error(Errno::Stale.into()));
     }
     let key = tx.keys.answer(step.txn, step.step);
@@ -41,11 +43,11 @@ pub(crate) fn answer(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Faul
     let acted = act(tx, step).and_then(|reply| quota::settle(tx, Enforce::Yes).map(|()| reply));
     let reply = match acted {
         Ok(reply) => reply,
-        // Of those no answer is kept: whoever asks does so until it is done.
+        // Store no reply: the source retries the step until it succeeds.
         Err(Fault::Refused(error)) if is_patient(tx, step, &error)? => return Err(MetaError::Busy.into()),
         Err(Fault::Refused(error)) => {
             tx.rollback(before);
-            // An answer that is kept, and not what shells say of a step that was not done and is to be asked for again.
+            // This reply is final, so store `Again`. A `Busy` reply means that the step did not run and must be resent.
             MetaReply::Error(if error == MetaError::Busy { Errno::Again.into() } else { error })
         }
         Err(broken) => return Err(broken),
@@ -54,11 +56,12 @@ pub(crate) fn answer(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Faul
     Ok(reply)
 }
 
-/// Whether a step can be done in the end, whatever is in its way now.
+/// Whether a refused step should be retried until it succeeds, instead of aborting its transaction.
 fn is_patient(tx: &Tx<'_>, step: &PeerStep, refusal: &MetaError) -> Result<bool, Fault> {
     Ok(match &step.action {
         PeerAction::MakePart { .. } | PeerAction::TakeNames { .. } | PeerAction::GiveNames { .. } => true,
-        // Who moves a file holds its old name. Of two that want each other's one waits, and never all of a circle.
+        // A rename locks its old name. If two renames want each other's names, one waits; a cycle of them never all
+        // wait.
         PeerAction::PlaceName(new) if new.kind != FileKind::Directory => {
             let holder = dir::holder(tx, step.fs, new.parent, &new.name)?;
             *refusal == MetaError::Busy && holder.is_some_and(|holder| waits_for(step.txn, holder))
@@ -131,12 +134,12 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
     }
 }
 
-/// Does [`PeerAction::Check`].
+/// Executes [`PeerAction::Check`].
 pub(crate) fn check(look: &Look) -> Result<(), Fault> {
     verdict(look, |_| true, true)
 }
 
-/// What a look has come to, of the owners that `count`, and of the tree where anything `moves` in it.
+/// The verdict of a rename's cross-shard checks: ownership of the inodes that `count` selects, and ancestry if `moves`.
 fn verdict(look: &Look, count: impl Fn(InodeId) -> bool, moves: bool) -> Result<(), Fault> {
     if look.owns.iter().any(|&(ino, owns)| count(ino) && !owns) {
         return Err(Errno::NotPermitted.into());
@@ -144,7 +147,7 @@ fn verdict(look: &Look, count: impl Fn(InodeId) -> bool, moves: bool) -> Result<
     look.refused.filter(|_| moves).map_or(Ok(()), |errno| Err(errno.into()))
 }
 
-/// One more name for a file, or the first one of a file that was made without.
+/// Increments a file's link count. This may be the first link of an `O_TMPFILE` file.
 pub(crate) fn add_link(tx: &mut Tx<'_>, fs: FsId, ino: InodeId, quota_dir: Option<InodeId>) -> Result<Attr, Fault> {
     let mut inode = dir::need_inode(tx, fs, ino)?;
     if inode.is_dir() {
@@ -187,7 +190,7 @@ fn revive(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, ino: InodeId) -> Result<MetaRep
     Ok(MetaReply::Done)
 }
 
-/// An inode was renamed: it was changed then.
+/// Updates the change time of a renamed inode, if it still exists.
 pub(super) fn touch(tx: &mut Tx<'_>, fs: FsId, ino: InodeId) -> Result<(), Fault> {
     if let Some(mut inode) = tx.inode(fs, ino)? {
         inode.attr.ctime = tx.now;
@@ -196,7 +199,7 @@ pub(super) fn touch(tx: &mut Tx<'_>, fs: FsId, ino: InodeId) -> Result<(), Fault
     Ok(())
 }
 
-/// One name fewer for a file, or the end of a directory that the transaction has closed.
+/// Decrements a file's link count, or removes a directory that the transaction has closed.
 fn drop_link(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, ino: InodeId, owner: Option<u32>) -> Result<MetaReply, Fault> {
     let mut inode = dir::need_inode(tx, fs, ino)?;
     access::need_owner(&inode, owner)?;
@@ -208,7 +211,7 @@ fn drop_link(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, ino: InodeId, owner: Option<
     Ok(MetaReply::Done)
 }
 
-/// Puts a name in that the transaction has reserved, in place of what has it.
+/// Inserts a name that the transaction has reserved, replacing any existing entry.
 fn insert(
     tx: &mut Tx<'_>,
     fs: FsId,
@@ -223,14 +226,14 @@ fn insert(
         dir::remove(tx, fs, &mut dir, name, &replaced);
     }
     dir::insert(tx, fs, &mut dir, name, ino, kind);
-    // A directory may be delegated to somebody, who has to give it back for that: a step of its own.
+    // A directory may be delegated, and the delegation must be revoked first, so its change time needs a separate step.
     if ino.shard() == tx.me && kind != FileKind::Directory {
         touch(tx, fs, ino)?;
     }
     Ok(MetaReply::Done)
 }
 
-/// Does [`PeerAction::PlaceName`].
+/// Executes [`PeerAction::PlaceName`].
 fn place(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, new: &NewName) -> Result<MetaReply, Fault> {
     let NewName { parent, ref name, ino, kind, how, ref look, .. } = *new;
     if name::check(name)? != NameKind::Plain {
@@ -243,7 +246,7 @@ fn place(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, new: &NewName) -> Result<MetaRep
     if old == Some(ino) {
         return Ok(MetaReply::Done);
     }
-    // What is wrong with the new name is said first, as it is where one shard has all of it.
+    // Errors about the destination take precedence, as in a rename within one shard.
     let kept = found.owner.and(old);
     verdict(look, |owned| owned == ino || Some(owned) == kept, home != new.from)?;
     dir::hold(tx, fs, parent, name, txn);
@@ -255,12 +258,14 @@ fn place(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, new: &NewName) -> Result<MetaRep
     let must_own = kept.is_some_and(|old| !look.owns.contains(&(old, true)));
     let moves_dir = is_dir && exchanges && home != new.from;
     match target {
-        // Checks know by the source's log what is without a name for a moment; and a directory is closed before it is replaced.
+        // Only reserve the name. Fsck learns from the source's record which inode briefly has no entry, so the target
+        // must be the expected one. A directory must be closed before it is replaced.
         Some((old, _)) if Some(old) != new.expected || must_own || moves_dir || (is_dir && !exchanges) => {
             if moves_dir {
                 tree::mark(tx, fs, parent, old, txn);
             }
-            // Nobody goes on believing the name: the rest of the rename may show before it is inserted.
+            // Rewrite the directory to invalidate cached entries: other effects of the rename may be visible before the
+            // insert.
             tx.put_inode(fs, &mut dir);
             Ok(MetaReply::Reserved { target, must_own, home })
         }

@@ -1,19 +1,20 @@
-//! Rename over shards, in three commits one after the other.
+//! Cross-shard rename, in three sequential commits.
 //!
-//! 1. The old name is held, and a directory [marked](crate::tree). Then other shards are asked what takes no commit ([`Look`]): who owns what a
-//!    sticky directory has, and whether a directory would become part of itself.
-//! 2. The new name is placed; or it is reserved, while a directory that has it is [closed](super::closing). After that nothing can be refused.
-//! 3. The old name goes here. Meanwhile a reserved name is inserted, what was moved is told so, and what was replaced is dropped.
+//! 1. Lock the old name, and [mark](crate::tree) a directory as moving. Then read from other shards ([`Look`]) to
+//!    check sticky-bit ownership, and that no directory becomes its own ancestor.
+//! 2. Create the new entry, or reserve it while [closing](super::closing) a directory there. Nothing can fail later.
+//! 3. Remove the old entry. Concurrently, insert a reserved name, update the moved inode, and drop the replaced one.
 //!
-//! That takes knowing from the start what has the new name, for which the client's word is taken. Where it is something else, the name is reserved,
-//! and what is missing is *prepared* before the last commit. A refusal undoes what was done.
+//! The first commit must know what the rename replaces, and relies on the client's hint. If the hint is wrong, the name
+//! is only reserved, and the missing steps are *prepared* before the last commit. A refusal undoes all earlier steps.
 //!
-//! Where a directory gets the old name in another parent, by an exchange, the tree can be looked at only when that is marked, by the second commit. No
-//! commit is spent on keeping what was found: all that is left is one round [behind a `Check`](PeerAction::Check), so each answer keeps it. Two leaders
-//! may find different things. But what one has found possible stays so while the marks are there: any step that was done decides for all.
+//! An exchange can move a directory to the old name in another parent. Its ancestry can be checked only after the
+//! second commit has marked it. The verdict gets no commit of its own: the remaining steps form one round [guarded by a
+//! `Check`](PeerAction::Check), so each stored reply records it. Two leaders may reach different verdicts. But a move
+//! that one found valid stays valid while the marks exist, so any step that succeeded decides for all.
 //!
-//! Names are in parts of directories ([`crate::split`]), what is said of directories is said of the whole (`home`). Steps go to this shard, too,
-//! the same way as to others.
+//! Entries are in directory partitions ([`crate::split`]), while parent pointers refer to the directory itself
+//! (`home`). Steps for this shard are sent in the same way as steps for others.
 
 use std::collections::BTreeSet;
 
@@ -30,20 +31,20 @@ use crate::record::Inode;
 use crate::tx::Tx;
 use crate::{access, dir, tree};
 
-/// Which answers are waited for.
+/// The replies that the rename is waiting for.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 enum State {
-    /// To `PlaceName`, and of what is expected to be replaced.
+    /// Waiting for `PlaceName`, and for the expected target to be closed.
     Place,
-    /// To `Check`, where it `checks`, and of what is to be replaced.
+    /// Waiting for `Check` if `checks` is set, and for the actual target to be closed.
     Prepare { checks: bool },
-    /// To `Check` and to the [steps of an exchange](Rename::exchange).
+    /// Waiting for `Check` and the [steps of an exchange](Rename::exchange).
     Exchange,
-    /// The old name is gone.
+    /// The old entry is gone. Waiting for the final steps.
     Commit,
-    /// To `MoveDone`; the rename has its answer.
+    /// Waiting for `MoveDone`. The client already has its reply.
     Unmark,
-    /// Nothing is renamed, and this is the answer.
+    /// Rolling back. The client will get this reply.
     Undo(Box<MetaReply>),
 }
 
@@ -53,7 +54,7 @@ pub(crate) struct Rename {
     name: Bytes,
     new_parent: InodeId,
     new_name: Bytes,
-    /// The directories that the names are in.
+    /// The source and destination directories themselves, never partitions.
     home: InodeId,
     new_home: InodeId,
     ino: InodeId,
@@ -61,16 +62,17 @@ pub(crate) struct Rename {
     how: RenameHow,
     cred: Cred,
     expected: Option<InodeId>,
-    /// What has or had the new name, and has to hear of the rename.
+    /// The inode that has or had the new name, and that the rename must update.
     target: Option<(InodeId, FileKind)>,
-    /// Whether the new name was reserved, and not placed at once.
+    /// Whether the new name was only reserved, instead of being inserted at once.
     reserved: bool,
     closing: Closing,
     state: State,
 }
 
 impl Rename {
-    /// Of a name in `dir`, with its first steps. `parts`: what is expected to have the new name, and its other parts.
+    /// Plans the rename of `name` in `dir` and returns its first steps. `parts` is the expected target, followed by its
+    /// other partitions.
     pub fn new(cred: &Cred, (dir, name): (&Inode, &Bytes), new: &Arrival<'_>, parts: &[InodeId]) -> (Self, Vec<Ask>) {
         let Arrival { to, ino, kind, how } = *new;
         let (expected, is_dir) = (parts.first().copied(), kind == FileKind::Directory);
@@ -80,7 +82,7 @@ impl Rename {
             new_parent: to.dir,
             new_name: to.name.clone(),
             home: dir.home(),
-            // Of a part, known with the first answer.
+            // If `to.dir` is a partition, the first reply supplies its directory.
             new_home: if to.dir == dir.attr.ino { dir.home() } else { to.dir },
             ino,
             kind,
@@ -92,7 +94,7 @@ impl Rename {
             closing: Closing::new(if is_dir && how == RenameHow::Replace { parts } else { &[] }),
             state: State::Place,
         };
-        // The new name's shard knows who owns its files, and whether that counts.
+        // The destination shard checks ownership of its own files itself, if the directory is sticky.
         let is_elsewhere = |target: &InodeId| is_dir || how == RenameHow::Exchange || target.shard() != to.dir.shard();
         let target = expected.filter(|target| cred.uid != 0 && is_elsewhere(target));
         let look = this.look(access::sticky_owner(dir, cred).map(|_| ino).into_iter().chain(target));
@@ -103,13 +105,13 @@ impl Rename {
         (this, asks)
     }
 
-    /// What is moved, and what it may replace or change places with.
+    /// The renamed inode, and the inodes that it may replace or be exchanged with.
     pub fn inodes(&self) -> Vec<InodeId> {
         let named = [Some(self.ino), self.expected, self.target.map(|(target, _)| target)];
         named.into_iter().flatten().chain(self.closing.inodes()).collect()
     }
 
-    /// The directories that its steps may change: where the name goes, and what is moved, closed or changes places.
+    /// The directories that the steps may change: the destination, and any that are moved, closed or exchanged.
     pub fn directories(&self) -> Vec<InodeId> {
         let moved = [Some((self.ino, self.kind)), self.target].into_iter().flatten();
         let moved = moved.filter(|(_, kind)| *kind == FileKind::Directory).map(|(ino, _)| ino);
@@ -118,25 +120,25 @@ impl Rename {
         all.into_iter().collect()
     }
 
-    /// Whether the old name is gone, or goes by a step.
+    /// Whether the old entry is gone, or a step of the current round replaces it.
     pub fn has_left(&self) -> bool {
         matches!(self.state, State::Exchange | State::Commit)
     }
 
-    /// What is moved, where it is a directory that gets another parent.
+    /// The move of the renamed inode, if it is a directory that changes parent.
     fn moved_dir(&self) -> Option<DirMove> {
         let moves = self.kind == FileKind::Directory && self.home != self.new_home;
         moves.then_some(DirMove { ino: self.ino, from: self.home, into: self.new_home })
     }
 
-    /// The same of what it changes places with.
+    /// The move of an exchange's target, if it is a directory that changes parent.
     fn exchanged_dir(&self) -> Option<DirMove> {
         let (ino, kind) = self.target?;
         let moves = self.how == RenameHow::Exchange && kind == FileKind::Directory && self.home != self.new_home;
         moves.then_some(DirMove { ino, from: self.new_home, into: self.home })
     }
 
-    /// What is to be found out: who owns these, and whether the directories that are known to move may.
+    /// Builds the cross-shard checks: whether the caller owns `owned`, and whether the known directory moves are valid.
     fn look(&self, owned: impl IntoIterator<Item = InodeId>) -> Look {
         let moves: Vec<DirMove> = self.moved_dir().into_iter().chain(self.exchanged_dir()).collect();
         let (owns, refused) = (owned.into_iter().map(|ino| (ino, false)), moves.first().map(|_| Errno::Again));
@@ -146,7 +148,7 @@ impl Rename {
     pub fn answered(&mut self, tx: &mut Tx<'_>, fs: FsId, id: TxnId, replies: &[MetaReply]) -> Result<Next, Fault> {
         let asks = match self.state {
             State::Place => {
-                // What was refused before the name was reserved says nothing, and is asked for again.
+                // Ignore refusals to close: before the name is reserved they prove nothing, and the steps are repeated.
                 self.closing.answered(&replies[1..]);
                 self.placed(tx, fs, &replies[0])?
             }
@@ -170,7 +172,7 @@ impl Rename {
         if asks.is_empty() { self.end(tx, fs, id) } else { Ok(Next::Ask(asks)) }
     }
 
-    /// Goes on with the answer to `PlaceName`.
+    /// Continues with the reply to `PlaceName`.
     fn placed(&mut self, tx: &mut Tx<'_>, fs: FsId, reply: &MetaReply) -> Result<Vec<Ask>, Fault> {
         match *reply {
             MetaReply::Placed { target, home } => {
@@ -190,7 +192,7 @@ impl Rename {
                 self.state = State::Exchange;
                 Ok([(tx.me, PeerAction::Check(look))].into_iter().chain(self.exchange()).collect())
             }
-            // `Done`: they are two names of one file.
+            // `Done` means that both names are links to the same file.
             MetaReply::Done | MetaReply::Error(_) => Ok(self.undo(reply.clone())),
             _ => {
                 let reason = format!("{reply:?} is no answer to a step of a rename");
@@ -199,7 +201,7 @@ impl Rename {
         }
     }
 
-    /// Asks for what may be refused still, or commits where there is nothing.
+    /// Returns the remaining steps that can still fail, or commits if there are none.
     fn prepare(&mut self, tx: &mut Tx<'_>, fs: FsId, look: Option<Look>) -> Result<Vec<Ask>, Fault> {
         self.state = State::Prepare { checks: look.is_some() };
         let check = look.map(|look| (tx.me, PeerAction::Check(look)));
@@ -207,7 +209,7 @@ impl Rename {
         if asks.is_empty() { self.commit(tx, fs) } else { Ok(asks) }
     }
 
-    /// The old name goes; what other shards have to do meanwhile.
+    /// Removes the old entry, and returns the steps that other shards run concurrently.
     fn commit(&mut self, tx: &mut Tx<'_>, fs: FsId) -> Result<Vec<Ask>, Fault> {
         self.leave(tx, fs)?;
         self.state = State::Commit;
@@ -216,7 +218,8 @@ impl Rename {
         if self.reserved {
             asks.push((parent.shard(), PeerAction::InsertName { parent, name, ino, kind }));
         }
-        // What is here hears of it when its old name goes, and a file of the new name's shard when it gets that.
+        // A local inode gets its change time when the old entry is removed, and a file in the destination shard when
+        // the new entry is inserted.
         let hears = ino.shard() == tx.me || (ino.shard() == parent.shard() && kind != FileKind::Directory);
         if !hears || self.moved_dir().is_some() {
             asks.push(tell(ino, kind, self.moved_dir()));
@@ -229,7 +232,7 @@ impl Rename {
         Ok(asks)
     }
 
-    /// Two inodes get each other's names, which are both held, and are told so.
+    /// The steps of an exchange: insert each inode at the other's locked name, and update both inodes.
     fn exchange(&self) -> Vec<Ask> {
         let steps = |parent: InodeId, name: &Bytes, (ino, kind), moved| {
             [(parent.shard(), PeerAction::InsertName { parent, name: name.clone(), ino, kind }), tell(ino, kind, moved)]
@@ -239,7 +242,7 @@ impl Rename {
         there.into_iter().chain(back.into_iter().flatten()).collect()
     }
 
-    /// Nothing is renamed; what other shards have to take back.
+    /// Aborts the rename, and returns the steps that roll back its changes in other shards.
     fn undo(&mut self, outcome: MetaReply) -> Vec<Ask> {
         self.state = State::Undo(Box::new(outcome));
         let (parent, name) = (self.new_parent, self.new_name.clone());
@@ -247,13 +250,13 @@ impl Rename {
         release.into_iter().chain(self.unmark()).chain(self.closing.end(false)).collect()
     }
 
-    /// The step that takes away a mark which the new name's shard has made.
+    /// The step that clears the moving mark set by the destination shard, if there is one.
     fn unmark(&self) -> Option<Ask> {
         let (dir, moved) = (self.new_parent, self.exchanged_dir()?.ino);
         Some((dir.shard(), PeerAction::MoveDone { dir, moved }))
     }
 
-    /// All is done, or undone, but for what is here.
+    /// Finishes locally after all remote steps are done or rolled back.
     fn end(&mut self, tx: &mut Tx<'_>, fs: FsId, id: TxnId) -> Result<Next, Fault> {
         if self.kind == FileKind::Directory {
             tree::unmark(tx, fs, self.parent, self.ino, id)?;
@@ -266,14 +269,14 @@ impl Rename {
         Ok(self.unmark().map_or(Next::Finish(MetaReply::Done), |ask| Next::Tell(MetaReply::Done, ask)))
     }
 
-    /// The old name goes, or to what had the new one.
+    /// Removes the old entry, or points it to the target in an exchange.
     fn leave(&self, tx: &mut Tx<'_>, fs: FsId) -> Result<(), Fault> {
         dir::remove_held(tx, fs, self.parent, &self.name)?;
         if let (RenameHow::Exchange, Some((target, kind))) = (self.how, self.target) {
             let mut parent = dir::need_inode(tx, fs, self.parent)?;
             dir::insert(tx, fs, &mut parent, &self.name, target, kind);
         }
-        // A directory that gets another parent hears of both at once.
+        // A directory that changes parent gets its change time from `SetParent`.
         if self.ino.shard() == tx.me && self.moved_dir().is_none() {
             super::peer::touch(tx, fs, self.ino)?;
         }
@@ -281,7 +284,7 @@ impl Rename {
     }
 }
 
-/// The step that tells an inode that it has another name.
+/// The step that updates a renamed inode's change time, and its parent if that changed.
 fn tell(ino: InodeId, kind: FileKind, moved: Option<DirMove>) -> Ask {
     match moved {
         Some(moved) => (ino.shard(), PeerAction::SetParent { ino, parent: moved.into }),

@@ -1,5 +1,6 @@
-//! Rmdir over shards: the name is held here, the directory is removed there if it is empty, the name goes here. One that is
-//! split is [closed](super::closing) first; then the name goes here while the directory and its parts go there.
+//! Cross-shard rmdir: lock the name here, remove the directory in its shard if it is empty, then remove the entry here.
+//!
+//! A split directory is [closed](super::closing) first. Its entry and its partitions are then removed concurrently.
 
 use bytes::Bytes;
 use forebay_types::{FsId, InodeId};
@@ -12,14 +13,14 @@ use crate::dir;
 use crate::error::Fault;
 use crate::tx::Tx;
 
-/// Which answers are waited for.
+/// The replies that the rmdir is waiting for.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 enum State {
     Remove,
     Close,
-    /// It is not removed, for this reason.
+    /// Rolling back. The client will get this error.
     Revive(Box<MetaReply>),
-    /// The name is gone.
+    /// The entry is gone. Waiting for the partitions to be removed.
     Drop,
 }
 
@@ -32,7 +33,8 @@ pub(crate) struct Rmdir {
 }
 
 impl Rmdir {
-    /// With its first steps. `parts`: the directory, and what others it is expected to have. `owner`: who must own it.
+    /// Plans an rmdir and returns its first steps. `parts` is the directory, followed by its expected other partitions.
+    /// If `owner` is set, that user must own the directory.
     pub fn new(parent: InodeId, name: &Bytes, parts: &[InodeId], owner: Option<u32>) -> (Self, Vec<Ask>) {
         let closing = Closing::new(parts);
         let mut asks = closing.asks();
@@ -40,12 +42,12 @@ impl Rmdir {
         (Self { parent, name: name.clone(), closing, state: State::Remove }, asks)
     }
 
-    /// The directory and its parts.
+    /// The directory and its partitions.
     pub fn inodes(&self) -> Vec<InodeId> {
         self.closing.inodes().collect()
     }
 
-    /// Whether the name is gone.
+    /// Whether the entry is gone.
     pub fn has_left(&self) -> bool {
         self.state == State::Drop
     }
@@ -62,7 +64,7 @@ impl Rmdir {
         Ok(Next::Finish((**why).clone()))
     }
 
-    /// What is left to ask for after steps that were to close it.
+    /// Handles the replies to the closing steps, and returns the next steps.
     fn closed(&mut self, tx: &mut Tx<'_>, fs: FsId, replies: &[MetaReply]) -> Result<Vec<Ask>, Fault> {
         let is_gone = self.state == State::Remove && replies[0] == MetaReply::Done;
         if let Some(why) = self.closing.answered(replies) {

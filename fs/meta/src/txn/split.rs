@@ -1,9 +1,12 @@
-//! A directory is split: all parts are made, then announced, then names move to them, window by window.
+//! Splits a directory: creates all partitions, announces them, then moves entries to them one window at a time.
 //!
-//! In order: make every part; where the directory has changed meanwhile, let them follow; announce them in the directory's
-//! record. Then, until no names are left to move: keep others off a window of names (a step to this shard itself, since
-//! names may be held by others just then), give each part its names, and in one entry take them from the directory and move
-//! `until` behind them. The steps that take and give are asked for until they are done; nothing is ever undone.
+//! If the directory's attributes change while the partitions are being created, the partitions are updated before they
+//! are announced in the directory's record.
+//!
+//! For each window, the transaction first locks its entries. This is a step to the shard itself, because other
+//! transactions may hold locks on them. It then copies the entries to their partitions. One log entry deletes them from
+//! the directory and advances `until` past them. The lock and copy steps are retried until they succeed; nothing is
+//! ever undone.
 
 use forebay_types::{FsId, InodeId, ShardId};
 use forebay_wire::meta::{MetaReply, PartFacts, PeerAction};
@@ -15,7 +18,7 @@ use crate::record::Inode;
 use crate::split::{self, Names};
 use crate::tx::Tx;
 
-/// Which answer is waited for; of parts, the index.
+/// The step that the split is waiting for, with the index of its partition.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 enum State {
     Make(usize),
@@ -28,7 +31,7 @@ enum State {
 pub(crate) struct SplitUp {
     pub dir: InodeId,
     parts: Vec<InodeId>,
-    /// What the parts were told.
+    /// The attributes that were sent to the partitions.
     facts: PartFacts,
     state: State,
 }
@@ -36,7 +39,7 @@ pub(crate) struct SplitUp {
 type Ask = (ShardId, PeerAction);
 
 impl SplitUp {
-    /// Where the parts are known to the directory already, names go on moving.
+    /// Plans a split and returns its first step. If the partitions are already announced, it resumes moving entries.
     pub fn new(dir: &Inode, parts: Vec<InodeId>) -> (Self, Ask) {
         let state = if dir.split().is_some() { State::Take } else { State::Make(1) };
         let plan = Self { dir: dir.attr.ino, parts, facts: dir.facts(), state };
@@ -47,7 +50,7 @@ impl SplitUp {
         (plan, first)
     }
 
-    /// The directory, its parts, and what has a name that is on its way and may be in two places.
+    /// The directory, its partitions, and the inodes whose entries are moving and may exist in two places.
     pub fn inodes(&self, tx: &Tx<'_>, fs: FsId) -> Result<Vec<InodeId>, ShardError> {
         let mut inodes = self.parts.clone();
         match self.on_their_way(tx, fs) {
@@ -88,7 +91,7 @@ impl SplitUp {
         Next::Ask(vec![(to, action)])
     }
 
-    /// Waited for: what the state says. No step is refused: those that cannot be done yet are asked for again.
+    /// Handles the reply to the current step. No step fails: one that cannot run yet is retried.
     pub fn answered(&mut self, tx: &mut Tx<'_>, fs: FsId, _: &MetaReply) -> Result<Next, Fault> {
         match self.state {
             State::Make(index) if index + 1 < self.parts.len() => {
@@ -122,7 +125,8 @@ impl SplitUp {
         Ok(self.ask(State::Take, ask))
     }
 
-    /// Gives the next part its names of the window, from one on; after the last the window has moved.
+    /// Copies the window's entries to the next partition with an index of at least `from`. After the last one, advances
+    /// to the next window.
     fn give(&mut self, tx: &mut Tx<'_>, fs: FsId, from: usize) -> Result<Next, Fault> {
         let Some(mut inode) = tx.inode(fs, self.dir)? else { return Ok(Next::Finish(MetaReply::Done)) };
         let Names::Split(split) = &inode.names else { return Ok(Next::Finish(MetaReply::Done)) };

@@ -1,4 +1,4 @@
-//! A split directory has changed: its parts follow, one after the other, and only then is it answered.
+//! Propagates a change of a split directory to its partitions, one at a time, before replying to the client.
 
 use forebay_types::{FsId, InodeId, ShardId, Timestamp};
 use forebay_wire::meta::{MetaReply, Mutation, PartFacts, PeerAction};
@@ -14,16 +14,16 @@ use crate::txn;
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct Spread {
     dir: InodeId,
-    /// Parts that have to be told still, the last first.
+    /// Partitions that still need the update, in reverse order.
     parts: Vec<InodeId>,
     facts: PartFacts,
     mtime: Option<Timestamp>,
-    /// The mutation's answer.
+    /// The reply for the client.
     reply: MetaReply,
 }
 
-/// The answer to a mutation that has changed an inode: at once, or of a split directory when its parts have followed.
-/// `mtime`: whether the time of the last change was set.
+/// Completes a mutation that has changed an inode. Replies at once, or for a split directory after its partitions are
+/// updated. `mtime` says whether the modification time was set explicitly.
 pub(crate) fn after(
     tx: &mut Tx<'_>,
     m: &Mutation,
@@ -42,7 +42,7 @@ pub(crate) fn after(
 }
 
 impl Spread {
-    /// The directory, and all parts but those that are told.
+    /// The directory, and the partitions that have not been sent the update yet.
     pub fn inodes(&self) -> Vec<InodeId> {
         self.parts.iter().copied().chain([self.dir]).collect()
     }
@@ -52,7 +52,7 @@ impl Spread {
         Some((ino.shard(), PeerAction::SetPart { ino, facts: self.facts.clone(), mtime: self.mtime }))
     }
 
-    /// Waited for: `SetPart`. A part that is gone went with its directory.
+    /// Handles the reply to `SetPart`. Errors are ignored, because a missing partition was removed with its directory.
     pub fn answered(&mut self, _: &mut Tx<'_>, _: FsId, _: &MetaReply) -> Result<Next, Fault> {
         Ok(match self.next() {
             Some(ask) => Next::Ask(vec![ask]),

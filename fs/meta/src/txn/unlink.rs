@@ -1,4 +1,4 @@
-//! Unlink over two shards: the name is held here, the link goes there, the name goes here.
+//! Cross-shard unlink: lock the name here, decrement the link count in the inode's shard, then remove the entry here.
 
 use bytes::Bytes;
 use forebay_types::{FsId, InodeId};
@@ -17,7 +17,7 @@ pub(crate) struct Unlink {
 }
 
 impl Unlink {
-    /// Waited for: `DropLink`.
+    /// Handles the reply to `DropLink`.
     pub fn answered(&self, tx: &mut Tx<'_>, fs: FsId, reply: &MetaReply) -> Result<Next, Fault> {
         match reply {
             MetaReply::Done => dir::remove_held(tx, fs, self.parent, &self.name)?,
