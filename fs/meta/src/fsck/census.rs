@@ -1,14 +1,15 @@
-//! A check of a whole filesystem: what is asked of which shard next, by what was answered.
+//! The fsck driver: a state machine that decides which request to send to which shard next.
 //!
-//! Job: examine all shards, part by part; find what looks wrong between them; have that looked at again while it is
-//! watched; choose repairs, have them made, and begin anew until nothing is found or nothing more can be repaired.
+//! It scans all shards slice by slice, collects cross-shard mismatches as suspects, and rechecks them under a watch. It
+//! then plans and requests repairs, and starts over until it finds nothing or can repair nothing more.
 //!
-//! Protocol: [`Examination::ask`] until it gives nothing, each question's answer to [`Examination::answer`], then
-//! [`Examination::advance`], until that says that the check is over. Questions may be asked at the same time and answered
-//! in any order; how many at a time, [`Examination::ask`] sees to.
+//! Call [`Examination::ask`] until it returns `None`, pass each reply to [`Examination::answer`], then call
+//! [`Examination::advance`]. Repeat until `advance` returns false. Requests may run concurrently and complete in any
+//! order; [`Examination::ask`] limits how many are in flight.
 //!
-//! Invariant: what is found between shards was so at one moment. From before a watch's first look until after its last
-//! nothing watched was named, changed or part of a transaction, and its names were counted in between.
+//! Invariant: every cross-shard finding was true at a single moment. Between a watch's first and last probe, the inodes
+//! involved gained or lost no entry, did not change and were in no transaction, and their entries were counted in that
+//! interval.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -22,65 +23,65 @@ use super::splits::Splits;
 use super::verdict::{self, Evidence};
 use super::{PART_INODES, plan};
 
-/// Questions under way at a time.
+/// Most requests in flight.
 const AT_ONCE: usize = 8;
-/// How often an examination of a part begins anew because a leader is gone.
+/// Most attempts to scan one slice. A scan restarts when a shard's leader changes.
 const BEGINNINGS: u32 = 8;
-/// How often what does not come to rest is looked at.
+/// Most rechecks of a suspect that keeps changing.
 const LOOKS: u32 = 6;
-/// How often a filesystem is examined and repaired at most.
+/// Most rounds of scanning and repairing.
 const ROUNDS: u32 = 10;
-/// Most parts: what says how many inodes there are may be what is wrong.
+/// Most slices. The inode count that determines their number may itself be damaged.
 const PARTS_MAX: u64 = 256;
-/// Suspects of one watch; the questions that name them stay small.
+/// Most suspects per watch, which keeps the requests small.
 const WATCHED: usize = 2048;
-/// Suspects of a round; what is wrong with more is found in the next one, or the next check.
+/// Most suspects per round. Further damage is found in the next round or the next fsck run.
 const SUSPECTS: usize = 1 << 20;
 
-/// What is to be done next.
+/// A request that the caller must execute.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Ask {
-    /// Ask a shard.
+    /// Send a read to a shard.
     Read(ShardId, FsckRead),
-    /// Have a shard repair something.
+    /// Send a repair to a shard.
     Repair(ShardId, Repair),
-    /// Find `lost+found` in the root directory, or make it.
+    /// Look up `lost+found` in the root directory, or create it.
     LostAndFound,
-    /// Let a moment pass: what is looked at is in use.
+    /// Wait briefly, because the inodes being checked are in use.
     Pause,
 }
 
-/// What came of it.
+/// The result of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// A shard's answer.
+    /// A shard's reply.
     Reply(Box<FsckReply>),
-    /// The shard's leader does not know the examination.
+    /// The shard leader does not know the scan.
     Stale,
-    /// A directory.
+    /// The inode of `lost+found`.
     Directory(InodeId),
-    /// It is done, or cannot be done and the next round will tell.
+    /// The request is done, or it failed and the next round will detect that.
     Done,
 }
 
-/// What a check came to.
+/// The result of an fsck run.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Summary {
     /// Inodes checked.
     pub inodes: u64,
-    /// Names checked.
+    /// Directory entries checked.
     pub names: u64,
     /// Shards checked.
     pub shards: usize,
-    /// What was found, and whether it is repaired.
+    /// Each finding, and whether it was repaired.
     pub findings: Vec<(Finding, bool)>,
-    /// Inodes that were in use all the time, so that nothing can be said of their names.
+    /// Inodes that kept changing, so that their entries could not be checked.
     pub unsettled: usize,
-    /// Whether all could be examined; a check that leaders went away from again and again could not.
+    /// Whether everything was scanned. False if repeated leader changes prevented a scan.
     pub complete: bool,
 }
 
-/// What is known of an inode of the part under examination.
+/// What the scan has collected about one inode of the current slice.
 #[derive(Default)]
 struct Known {
     facts: Option<InodeFacts>,
@@ -105,7 +106,7 @@ enum Phase {
     Over,
 }
 
-/// See the module.
+/// The state of one fsck run over a whole filesystem.
 pub struct Examination {
     fs: FsId,
     shards: Vec<ShardId>,
@@ -126,7 +127,7 @@ pub struct Examination {
     holds: BTreeSet<FsckHold>,
     active: BTreeSet<(ShardId, u64)>,
     suspects: BTreeSet<InodeId>,
-    /// Inodes that can be judged together only.
+    /// Directory cycles. The inodes of each must be judged together.
     cycles: Vec<Vec<InodeId>>,
     splits: Splits,
     loans: Loans,
@@ -146,8 +147,8 @@ pub struct Examination {
 }
 
 impl Examination {
-    /// A check of a filesystem with about so many inodes, in a cluster of these shards. `seed`: any number, best a random
-    /// one.
+    /// Starts a check of a filesystem with about `inodes` inodes on these shards. `seed` can be any number, preferably
+    /// a random one.
     #[must_use]
     pub fn new(fs: FsId, shards: Vec<ShardId>, inodes: u64, repair: bool, seed: u64) -> Self {
         let parts = (inodes / PART_INODES + 1).min(PARTS_MAX) as u32;
@@ -197,7 +198,7 @@ impl Examination {
         (self.dice ^ (self.dice >> 31)).max(1)
     }
 
-    /// What is done at present, for people.
+    /// A human-readable description of the current phase.
     #[must_use]
     pub fn progress(&self) -> String {
         let what = match self.phase {
@@ -210,9 +211,9 @@ impl Examination {
         format!("round {}: {what}", self.round)
     }
 
-    /// The next question; none where answers, or [`Self::advance`], have to come first.
+    /// Returns the next request, or `None` if replies or a call to [`Self::advance`] must come first.
     pub fn ask(&mut self) -> Option<Ask> {
-        // Repairs build on each other.
+        // Repairs depend on each other, so they run one at a time.
         let at_once = if self.phase == Phase::Repair { 1 } else { AT_ONCE };
         if self.outstanding >= at_once {
             return None;
@@ -222,7 +223,7 @@ impl Examination {
         Some(ask)
     }
 
-    /// Takes the answer to a question in.
+    /// Records the reply to a request.
     pub fn answer(&mut self, ask: Ask, answer: Answer) {
         self.outstanding = self.outstanding.saturating_sub(1);
         match (ask, answer) {
@@ -235,7 +236,7 @@ impl Examination {
                 self.take_page(shard, found);
             }
             (Ask::Read(_, FsckRead::Examine { .. }), _) => {
-                // A part's facts are worth nothing without those of all shards.
+                // A slice can be judged only with the facts from all shards.
                 self.begin_anew = true;
                 self.asks.clear();
             }
@@ -255,7 +256,7 @@ impl Examination {
         }
     }
 
-    /// Goes on once everything asked is answered; false when the check is over.
+    /// Moves to the next phase once all requests have replies. Returns false when the check is over.
     pub fn advance(&mut self) -> bool {
         match self.phase {
             Phase::Collect => self.end_part(),
@@ -275,7 +276,7 @@ impl Examination {
         self.phase != Phase::Over
     }
 
-    /// What the check has come to.
+    /// Returns the result of the check.
     #[must_use]
     pub fn into_summary(self) -> Summary {
         self.summary
@@ -350,7 +351,7 @@ impl Examination {
         }
         self.summary.names += if self.round == 1 { self.names } else { 0 };
         for finding in std::mem::take(&mut self.page_findings) {
-            // Whether it has names has to be known before it may go.
+            // An inode may be listed as an orphan, and so deleted, only after its entries have been counted.
             if let Finding::Orphan { ino, listed: false, .. } = finding {
                 self.suspects.insert(ino);
             }
@@ -385,7 +386,7 @@ impl Examination {
             let whole: Vec<InodeId> = of_groups.flatten().copied().collect();
             self.suspects.extend(whole);
         }
-        // Those of a group have to be looked at together.
+        // The inodes of a group must be in the same batch.
         let of_groups = self.together().flatten().copied().filter(|ino| self.suspects.contains(ino));
         let mut order: Vec<InodeId> = of_groups.collect();
         order.extend(self.suspects.iter().copied().take(WATCHED));
@@ -399,7 +400,7 @@ impl Examination {
         self.all(Phase::Watch, |_| FsckRead::Watch { watch, inodes: inodes.clone() });
     }
 
-    /// Groups of inodes that can be judged together only.
+    /// Groups of inodes that must be judged together.
     fn together(&self) -> impl Iterator<Item = &Vec<InodeId>> {
         self.cycles.iter().chain(&self.split_groups)
     }
@@ -407,7 +408,7 @@ impl Examination {
     fn look(&mut self, phase: Phase) {
         let (watch, moving) = (self.watch, Vec::from_iter(self.batch.iter().copied()));
         let lost: Vec<FsckHold> = self.holds.iter().take(FsckRead::INODES_MAX).cloned().collect();
-        // Where directories are by name may have become a part of another since.
+        // Also probe the parents of directory entries: one may be a partition that was created after the scan.
         let of_directories = self.counted.iter().filter(|name| name.kind == FileKind::Directory);
         let mut looked_at = self.batch.clone();
         looked_at.extend(of_directories.map(|name| name.dir));
@@ -429,7 +430,7 @@ impl Examination {
         self.all(Phase::Count, |_| FsckRead::Examine { check, page: 0, part: Part::ALL, only: only.clone() });
     }
 
-    /// The end of a watch: what was at rest is judged. `whole`: whether all names were counted.
+    /// Ends a watch and judges the inodes that stayed unchanged. `whole` says whether all entries were counted.
     fn settle(&mut self, whole: bool) {
         self.begin_anew = false;
         let names = std::mem::take(&mut self.counted);
@@ -470,7 +471,7 @@ impl Examination {
         self.asks = self.shards.iter().map(|shard| Ask::Read(*shard, self.loans.question(*shard))).collect();
     }
 
-    /// Everything is found that this round finds.
+    /// Ends the checking part of a round, and either starts the repairs or finishes.
     fn judged(&mut self) {
         self.summary.unsettled = self.unsettled.len();
         self.ever.extend(self.found.iter().cloned());
@@ -515,7 +516,7 @@ impl Examination {
 }
 
 impl Known {
-    /// Whether names and inode do not fit, if they were read at one moment.
+    /// Whether the inode and its entries would be inconsistent if they had been read at the same moment.
     fn is_odd(&self, ino: InodeId, splits: &Splits) -> bool {
         let Some(facts) = self.facts else { return self.names > 0 };
         let kind_fits = self.names == 0 || (self.kind == Some(facts.kind) && !self.kinds_differ);

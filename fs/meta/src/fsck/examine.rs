@@ -1,8 +1,9 @@
-//! One shard as it is at one moment, read once from the first row to the last.
+//! Checks a snapshot of one shard in a single pass over its rows.
 //!
-//! Rows come in the order of their tables' letters: names (`D`) and extents (`E`) before the inodes (`I`) they belong to,
-//! then places of names (`K`), stripes that lack chunks (`L`), what transactions hold (`M`, `N`), orphans (`O`), stripes (`S`), transactions (`T`), owners (`V`) and loans (`b`). What
-//! an inode is compared with is summed up before it comes. Names go out as they are read.
+//! Rows arrive in the order of their table letters: dentries (`D`) and extents (`E`) before their inodes (`I`), then
+//! cookies (`K`), degraded stripes (`L`), transaction locks (`M`, `N`), orphans (`O`), stripes (`S`), transactions
+//! (`T`), owners (`V`) and cross-shard stripe references (`b`). The totals that an inode is checked against are
+//! therefore complete when it is read. Dentries are emitted as they are read.
 
 use std::collections::BTreeSet;
 
@@ -22,30 +23,30 @@ use crate::record::{Counters, Dentry, Inode, RaggedRecord, Record, SlotRecord, T
 use crate::shard::Export;
 use crate::split::Names;
 
-/// Names, inodes and findings of a page, about.
+/// Approximate number of entries, inodes and findings per page.
 const PAGE_ROWS: usize = 4096;
 
-/// What to examine.
+/// What a scan covers.
 #[derive(Clone, Debug)]
 pub struct Scope {
-    /// The filesystem; all where absent.
+    /// The filesystem; `None` for all.
     pub fs: Option<FsId>,
-    /// Which of its inodes, and which of the shard's stripes.
+    /// The slice of its inodes and of the shard's stripes.
     pub part: Part,
-    /// Where there are any: only their names, and nothing else.
+    /// If not empty, report only the entries that point to these inodes.
     pub only: BTreeSet<InodeId>,
 }
 
-/// Takes a page, and says whether to go on.
+/// A callback that receives a page and returns whether to continue.
 pub type Emit<'a> = dyn FnMut(FsckPage) -> bool + 'a;
 
-/// A row, its key cut where the filesystem and the inode are.
+/// A row, with the filesystem and inode parsed from its key.
 pub(super) struct Row<'a> {
-    /// All of the key, from the table's letter on.
+    /// The whole key, starting at the table letter.
     pub key: &'a [u8],
     pub fs: FsId,
     pub ino: InodeId,
-    /// What follows them.
+    /// The rest of the key after the filesystem and inode.
     pub rest: &'a [u8],
     pub value: &'a [u8],
 }
@@ -53,7 +54,7 @@ pub(super) struct Row<'a> {
 impl<'a> Row<'a> {
     fn new(key: &'a [u8], value: &'a [u8]) -> Self {
         let fs = FsId(key.get(1..5).and_then(|b| b.try_into().ok()).map_or(0, u32::from_be_bytes));
-        // Owners are no inodes: their rows count as the first's.
+        // Quota rows have no inode in their key. Inode 0 puts them in the first slice.
         let ino = if matches!(key.first(), Some(b'V' | b'W' | b'Y')) { 0 } else { key::number(key, 5) };
         Self { key, fs, ino: InodeId(ino), rest: key.get(13..).unwrap_or_default(), value }
     }
@@ -63,8 +64,7 @@ impl<'a> Row<'a> {
     }
 }
 
-/// Whether a row may be where it is, by its key alone: inodes are in the shard that their numbers say, and names are
-/// legal.
+/// Whether a row's key is valid in this shard: its inode number belongs to the shard, and its name is legal.
 pub(super) fn belongs(me: ShardId, key: &[u8]) -> bool {
     match key.first() {
         Some(b'D') => {
@@ -76,7 +76,7 @@ pub(super) fn belongs(me: ShardId, key: &[u8]) -> bool {
 }
 
 impl<K: Kv> Export<K> {
-    /// Examines the shard as it is at the moment of the call, page by page; ends early when `emit` says false.
+    /// Scans a snapshot taken at the time of the call, and emits it page by page. Stops early if `emit` returns false.
     pub fn examine(&self, scope: &Scope, emit: &mut Emit<'_>) -> Result<(), ShardError> {
         let mut check = Check::new(self.shard(), scope);
         let mut wanted = true;
@@ -96,7 +96,7 @@ impl<K: Kv> Export<K> {
     }
 }
 
-/// Gives full pages of what is there; whether more are wanted.
+/// Emits the collected rows as long as they fill a page. Returns whether to continue.
 fn give(page: &mut FsckPage, emit: &mut Emit<'_>) -> bool {
     while page.names.len()
         + page.inodes.len()
@@ -124,12 +124,12 @@ fn give(page: &mut FsckPage, emit: &mut Emit<'_>) -> bool {
     true
 }
 
-/// As many as fit onto a page, taken off the end.
+/// Removes up to a page of rows from the end.
 fn some<T>(rows: &mut Vec<T>) -> Vec<T> {
     rows.split_off(rows.len().saturating_sub(PAGE_ROWS))
 }
 
-/// What is found so far.
+/// The state of a running scan.
 struct Check<'a> {
     me: ShardId,
     scope: &'a Scope,
@@ -138,7 +138,7 @@ struct Check<'a> {
     space: Space,
     owners: Owners,
     counters: Option<Counters>,
-    /// Inodes without links that the list of orphans has to have.
+    /// Inodes without links, which must appear in the orphan list.
     unlinked: BTreeSet<(FsId, InodeId)>,
     /// The table that was read last.
     table: u8,
@@ -171,7 +171,7 @@ impl<'a> Check<'a> {
         self.scope.fs.is_none_or(|wanted| wanted == fs)
     }
 
-    /// What a row's value says; a finding where it cannot be read.
+    /// Decodes a row's value, or records a finding if that fails.
     fn read<T: Record>(&mut self, row: &Row<'_>) -> Option<T> {
         let read = decode("row", row.value);
         if read.is_err() {
@@ -191,7 +191,7 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Takes a row in; whether more are wanted.
+    /// Checks one row. Returns whether the scan needs more rows.
     fn row(&mut self, row: &Row<'_>) -> bool {
         let table = row.table();
         if !self.scope.only.is_empty() {
@@ -301,7 +301,7 @@ impl<'a> Check<'a> {
             self.page.splits.extend(super::look::split_facts(ino, &inode));
             self.owners.inode(fs, &inode);
             let counter = ino.counter();
-            // Greater ones were chosen by other shards.
+            // Higher numbers were allocated by other shards.
             if counter < 1 << 40 {
                 self.max_inode = self.max_inode.max(counter);
             }
@@ -348,7 +348,7 @@ impl<'a> Check<'a> {
         self.page.txns.push(number);
     }
 
-    /// The rows of a table begin: what earlier tables have to have is judged.
+    /// When the scan reaches a new table, runs the checks that needed the earlier tables to be complete.
     fn pass(&mut self, table: u8) {
         if table == self.table {
             return;

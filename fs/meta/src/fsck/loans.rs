@@ -1,7 +1,8 @@
-//! [Loans](crate::loans) are recorded by both of their shards.
+//! Checks that both shards of a [cross-shard stripe reference](crate::loans) have a record of it.
 //!
-//! One that an examination has found in a single shard may just have been made or returned. So both are asked twice more. A loan is made once and
-//! returned once: where one shard knows nothing of it, not even by a transaction, and the other has it still after that, something was lost.
+//! A reference that the scan found in only one shard may just have been acquired or returned, so both shards are
+//! queried twice more. Each reference is acquired once and returned once. If one shard has neither a record nor a
+//! transaction for it, and the other still has it afterwards, a record was lost.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ use crate::key::{Keys, Slot};
 use crate::record::decode;
 use crate::shard::Shard;
 
-/// What a row of loans says, where it can be read and may be where it is. `key`: from the table's letter on.
+/// Decodes a reference row. Returns `None` if it is undecodable or misplaced. `key` starts at the table letter.
 pub(super) fn sound(me: ShardId, key: &[u8], value: &[u8]) -> Option<Loan> {
     let loan: Loan = decode("loan", value).ok()?;
     let [lender, borrower] = loan.shards();
@@ -23,7 +24,7 @@ pub(super) fn sound(me: ShardId, key: &[u8], value: &[u8]) -> Option<Loan> {
 }
 
 impl<K: Kv> Shard<K> {
-    /// Answers [`FsckRead::Loans`].
+    /// Serves [`FsckRead::Loans`].
     pub fn look_at_loans(&self, loans: &[Loan]) -> Result<LoansSeen, ShardError> {
         let (tx, mut seen) = (self.view(Timestamp::default()), LoansSeen::default());
         let asked: BTreeSet<&Loan> = loans.iter().take(FsckRead::INODES_MAX).collect();
@@ -40,25 +41,25 @@ impl<K: Kv> Shard<K> {
     }
 }
 
-/// What an examination has of loans.
+/// The cross-shard stripe references that an fsck run is checking.
 #[derive(Default)]
 pub(super) struct Loans {
-    /// Those of the part under examination that one shard has told of.
+    /// References in the current slice that only one shard has reported.
     single: BTreeSet<Loan>,
     suspects: Vec<Loan>,
-    /// Suspects that are being asked about.
+    /// The suspects being rechecked.
     batch: Vec<Loan>,
-    /// Who knew nothing of which when first asked.
+    /// Each reference with a shard that did not know it in the first query.
     unknown: BTreeSet<(Loan, ShardId)>,
 }
 
 impl Loans {
-    /// The examination of a part begins, or begins anew.
+    /// Starts or restarts the scan of a slice.
     pub fn begin_part(&mut self) {
         self.single.clear();
     }
 
-    /// A shard has these.
+    /// Adds the references that one shard reported.
     pub fn extend(&mut self, loans: Vec<Loan>) {
         for loan in loans {
             if !self.single.remove(&loan) {
@@ -67,19 +68,19 @@ impl Loans {
         }
     }
 
-    /// All shards have told what they have of the part.
+    /// Ends a slice after all shards have reported. Unmatched references become suspects.
     pub fn end_part(&mut self) {
         self.suspects.extend(std::mem::take(&mut self.single));
     }
 
-    /// Turns to the next suspects; whether there are any.
+    /// Selects the next batch of suspects. Returns false if none are left.
     pub fn next_batch(&mut self) -> bool {
         self.unknown.clear();
         self.batch = self.suspects.split_off(self.suspects.len().saturating_sub(FsckRead::INODES_MAX));
         !self.batch.is_empty()
     }
 
-    /// What a shard is asked, both times.
+    /// The request for a shard, which is the same in both queries.
     pub fn question(&self, shard: ShardId) -> FsckRead {
         FsckRead::Loans { loans: self.of(shard).collect() }
     }
@@ -88,14 +89,14 @@ impl Loans {
         self.batch.iter().copied().filter(move |loan| loan.shards().contains(&shard))
     }
 
-    /// A shard's first answer.
+    /// Records a shard's reply to the first query.
     pub fn before(&mut self, shard: ShardId, seen: LoansSeen) {
         let known: BTreeSet<Loan> = seen.recorded.into_iter().chain(seen.under_way).collect();
         let unknown: Vec<Loan> = self.of(shard).filter(|loan| !known.contains(loan)).collect();
         self.unknown.extend(unknown.into_iter().map(|loan| (loan, shard)));
     }
 
-    /// What follows from a shard's second answer.
+    /// Returns the findings that a shard's reply to the second query confirms.
     pub fn after(&self, seen: LoansSeen) -> impl Iterator<Item = Finding> {
         let ends = seen.recorded.into_iter().flat_map(|loan| loan.shards().map(|shard| (loan, shard)));
         ends.filter(|end| self.unknown.contains(end)).map(|(loan, shard)| Finding::UnknownLoan { shard, loan })

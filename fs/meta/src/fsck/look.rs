@@ -1,4 +1,5 @@
-//! How single inodes, transactions and holds are at this moment, and what has been given names or lost some meanwhile.
+//! Probes for rechecking suspects: the current state of single inodes, transactions and locks, and watches for entry
+//! changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use crate::split::{Names, Part};
 use crate::tx::Tx;
 use crate::txn;
 
-/// Inodes that a check watches, and whether they have been given a name, or lost one, since.
+/// The inodes that fsck is watching, each with whether it has gained or lost an entry since the watch began.
 #[derive(Default, Debug)]
 pub(crate) struct Watch {
     number: u64,
@@ -48,7 +49,7 @@ pub(super) fn facts(ino: InodeId, inode: &Inode) -> InodeFacts {
     InodeFacts { ino, kind: attr.kind, nlink: attr.nlink, version: attr.version, parent: inode.parent }
 }
 
-/// What there is to know of a directory that is split, or a part; nothing once it is removed.
+/// The facts of a split directory or partition; `None` for any other inode, or if it has been removed.
 pub(super) fn split_facts(ino: InodeId, inode: &Inode) -> Option<SplitFacts> {
     if inode.attr.nlink == 0 {
         return None;
@@ -62,7 +63,7 @@ pub(super) fn split_facts(ino: InodeId, inode: &Inode) -> Option<SplitFacts> {
     Some(SplitFacts { ino, facts: PartFacts { version, ..inode.facts() }, of })
 }
 
-/// What a row says; nothing where it cannot be read, which the examination finds.
+/// Reads a row. An undecodable row counts as missing, because the scan reports it.
 pub(super) fn readable<T: Record>(tx: &Tx<'_>, key: &[u8]) -> Result<Option<T>, ShardError> {
     match tx.get_raw(key) {
         Ok(found) => Ok(found.and_then(|bytes| decode("row", &bytes).ok())),
@@ -74,7 +75,7 @@ pub(super) fn readable<T: Record>(tx: &Tx<'_>, key: &[u8]) -> Result<Option<T>, 
 }
 
 impl<K: Kv> Shard<K> {
-    /// Answers [`FsckRead::Look`] for the watch `number`.
+    /// Serves [`FsckRead::Look`] for the watch `number`.
     pub fn look(
         &self,
         number: u64,
@@ -101,7 +102,7 @@ impl<K: Kv> Shard<K> {
                 Some(_) => Some(Vec::new()),
                 None => None,
             };
-            // One that cannot be read may be about anything.
+            // An undecodable transaction could involve any inode.
             let of = of.unwrap_or_else(|| moving.to_vec());
             seen.moving.extend(of.into_iter().filter(|ino| wanted.contains(ino)));
         }
@@ -114,7 +115,7 @@ impl<K: Kv> Shard<K> {
     }
 }
 
-/// The transaction that holds something.
+/// The transaction that currently holds the lock, if any.
 pub(super) fn holder(tx: &Tx<'_>, hold: &FsckHold) -> Result<Option<TxnId>, ShardError> {
     match &hold.what {
         Held::Name { dir, name } => readable(tx, &tx.keys.intent(hold.fs, *dir, name)),
@@ -134,7 +135,7 @@ pub(super) fn holder(tx: &Tx<'_>, hold: &FsckHold) -> Result<Option<TxnId>, Shar
 }
 
 impl<K: Kv> Shard<K> {
-    /// Transactions under way, with what they do where that can be read.
+    /// The running transactions, each with its record if that can be decoded.
     pub(super) fn transactions(&self) -> Result<Vec<(u64, Option<TxnRecord>)>, ShardError> {
         let tx = self.view(Timestamp::default());
         let page = match tx.scan(&tx.keys.all(b'T'), usize::MAX / 2) {

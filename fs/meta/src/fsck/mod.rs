@@ -1,11 +1,11 @@
-//! The check of a filesystem's metadata, and its repair.
+//! Metadata check and repair (`fsck`).
 //!
-//! [`Export::examine`](crate::Export::examine) reads one shard as it is at one moment and checks what the shard can tell
-//! alone. An
-//! [`Examination`] puts together what all shards tell, has what looks wrong between them looked at again while it is at
-//! rest, and chooses repairs. `repair` carries those out, as entries of the log.
+//! [`Export::examine`](crate::Export::examine) scans a snapshot of one shard and checks what that shard can verify
+//! alone. An [`Examination`] combines the reports of all shards, rechecks cross-shard mismatches while their inodes are
+//! unchanged, and plans repairs. The `repair` module applies those as log entries.
 //!
-//! Memory: an examination is made in parts of at most about [`PART_INODES`] inodes, and keeps 16 bytes for each directory.
+//! To bound memory, a check proceeds in slices of about [`PART_INODES`] inodes, and keeps 16 bytes per directory across
+//! slices.
 
 mod census;
 mod examine;
@@ -35,12 +35,12 @@ pub use census::{Answer, Ask, Examination, Summary};
 pub use examine::Scope;
 pub(crate) use look::Watch;
 
-/// Inodes, and stripes, that an examination looks at in one part.
+/// Number of inodes, and of stripes, per slice of a scan.
 pub const PART_INODES: u64 = 1 << 20;
 
 impl<K: Kv + Clone> Shard<K> {
-    /// Checks every rule that one shard can check by itself, of all filesystems. Keeps all that it reads: for tests and
-    /// for a stopped shard.
+    /// Checks every invariant that one shard can verify alone, for all filesystems. Keeps everything it reads in
+    /// memory, so it is meant for tests and for a stopped shard.
     pub fn fsck(&self) -> Result<Vec<Finding>, ShardError> {
         let mut all = FsckPage::default();
         let scope = Scope { fs: None, part: Part::ALL, only: BTreeSet::new() };
@@ -52,13 +52,14 @@ impl<K: Kv + Clone> Shard<K> {
             all.findings.extend(page.findings);
             true
         })?;
-        // Without its filesystem an inode's number means nothing; where there are several, other shards' rules are theirs.
+        // The facts carry no filesystem id, so entries can be matched to inodes only if the shard has a single
+        // filesystem.
         let filesystems: BTreeSet<FsId> = self.filesystems()?.into_iter().collect();
         if let (Some(fs), 1) = (filesystems.first(), filesystems.len()) {
             let moving = match self.on_their_way(*fs, &all) {
                 Ok(moving) => moving,
                 Err(Fault::Broken(error)) => return Err(error),
-                // What stands in the way is damaged, and has been found.
+                // The read hit a damaged row, which the scan has already reported.
                 Err(Fault::Refused(_)) => BTreeSet::new(),
             };
             let found = self.alone(*fs, &all, &moving);
@@ -67,7 +68,7 @@ impl<K: Kv + Clone> Shard<K> {
         Ok(all.findings)
     }
 
-    /// Names that are on their way to a part of their directory, and may be there already.
+    /// Entries that a split is moving to a partition, and that may already exist there.
     fn on_their_way(&self, fs: FsId, all: &FsckPage) -> Result<BTreeSet<(InodeId, Bytes)>, Fault> {
         let (tx, mut names) = (self.view(Timestamp::default()), BTreeSet::new());
         for facts in all.splits.iter().filter(|facts| matches!(facts.of, SplitOf::Directory { .. })) {
@@ -79,12 +80,14 @@ impl<K: Kv + Clone> Shard<K> {
         Ok(names)
     }
 
-    /// What is wrong with names that lead to this shard's own inodes. `moving`: these do not count where they come from.
+    /// Checks the entries that point to this shard's own inodes. Entries in `moving` are not counted in their source
+    /// directory.
     fn alone(&self, fs: FsId, all: &FsckPage, moving: &BTreeSet<(InodeId, Bytes)>) -> Vec<Finding> {
         let inodes: BTreeMap<InodeId, &InodeFacts> = all.inodes.iter().map(|facts| (facts.ino, facts)).collect();
         let held: BTreeSet<_> = all.holds.iter().map(|hold| &hold.what).collect();
         let (mut findings, mut links) = (Vec::new(), BTreeMap::<InodeId, u32>::new());
-        // What a held name leads to may be gone already: an exchange has given it its new name, which was removed.
+        // A locked entry may point to an inode that is gone: an exchange gave the inode its new name, which was then
+        // removed.
         let free = |name: &&NameFacts| !held.contains(&Held::Name { dir: name.dir, name: name.name.clone() });
         let stays = |name: &&NameFacts| !moving.contains(&(name.dir, name.name.clone()));
         for name in all.names.iter().filter(|name| name.ino.shard() == self.id()).filter(free).filter(stays) {
@@ -95,7 +98,7 @@ impl<K: Kv + Clone> Shard<K> {
                 *links.entry(name.ino).or_default() += 1;
             }
         }
-        // More are names in other shards.
+        // A higher link count is no error, because other shards may hold more entries.
         let fewer = |(ino, found): (InodeId, u32)| {
             let inode = inodes.get(&ino).filter(|inode| inode.kind != FileKind::Directory && inode.nlink < found)?;
             Some(Finding::Links { fs, ino, said: inode.nlink, found })

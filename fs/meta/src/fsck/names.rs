@@ -1,4 +1,4 @@
-//! Directories: what they say of their names, and that names and places agree.
+//! Checks each directory's counters against its entries, and its name table against its cookie table.
 
 use std::collections::BTreeMap;
 
@@ -11,28 +11,29 @@ use crate::key;
 use crate::record::{CookieRecord, Dentry, Inode};
 use crate::split::{self, Names};
 
-/// A directory whose names were read.
+/// Totals over one directory's entries.
 #[derive(Default)]
 struct Directory {
-    /// Whether its inode was read, and is a directory's.
+    /// Whether its inode was found and is a directory.
     real: bool,
     names: u64,
     subdirs: u64,
-    /// Sums of a hash of each entry, by name and by place. Order does not count, so nothing has to be kept.
+    /// Sums of the entries' hashes in the name table and in the cookie table. Sums do not depend on order, so the
+    /// entries need not be kept.
     by_name: u64,
     by_place: u64,
-    /// The least that a next cookie can be, and what it is.
+    /// The lowest valid next cookie, and the recorded one.
     above: u64,
     next_cookie: u64,
-    /// How its names are kept.
+    /// Whether it is unsplit, split or a partition.
     kept: Names,
 }
 
-/// The directories of a part.
+/// The directories of the current slice.
 #[derive(Default)]
 pub(super) struct Directories(BTreeMap<(FsId, InodeId), Directory>);
 
-/// FNV-1a, and a last mix so that sums do not cancel.
+/// FNV-1a, with a final mix so that differences do not cancel in a sum.
 fn hash(name: &[u8], cookie: u64, ino: InodeId, kind: FileKind) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let numbers = [cookie, ino.0, kind as u64];
@@ -69,7 +70,7 @@ impl Directories {
         }
     }
 
-    /// All inodes were read.
+    /// Called after the last inode. Reports entries that have no directory inode.
     pub fn end_of_inodes(&mut self, findings: &mut Vec<Finding>) {
         self.0.retain(|&(fs, dir), directory| {
             if !directory.real {
@@ -84,7 +85,7 @@ impl Directories {
         let cookie = key::number(row.key, 13);
         let Some(directory) = self.0.get_mut(&(fs, dir)) else {
             let finding = Finding::NamesOfNothing { fs, dir };
-            // The places of a directory follow each other, and so do findings.
+            // A directory's cookie rows are adjacent, so checking the last finding avoids duplicates.
             if findings.last() != Some(&finding) {
                 findings.push(finding);
             }
@@ -96,13 +97,13 @@ impl Directories {
             findings.push(Finding::StrayName { fs, dir, name, ino });
         }
         if cookie < FIRST_COOKIE {
-            // Never equal to what names say.
+            // An invalid cookie: force a mismatch with the name table's sum.
             directory.by_place = directory.by_place.wrapping_add(1);
         }
         directory.above = directory.above.max(cookie.saturating_add(1));
     }
 
-    /// All places of names were read.
+    /// Called after the last cookie row. Compares the two tables and checks each next cookie.
     pub fn end_of_places(&mut self, findings: &mut Vec<Finding>) {
         for ((fs, ino), dir) in std::mem::take(&mut self.0) {
             if dir.by_name != dir.by_place {

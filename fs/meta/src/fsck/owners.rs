@@ -1,4 +1,4 @@
-//! What is counted for owners, against what there is.
+//! Checks each quota owner's recorded usage against the inodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,14 +10,14 @@ use crate::record::Inode;
 
 type All = BTreeMap<(FsId, Owner), Space>;
 
-/// See the module.
+/// Recorded and actual usage per owner.
 #[derive(Default)]
 pub(super) struct Owners {
     said: All,
     found: All,
 }
 
-/// Counts an inode for its owners.
+/// Adds an inode to the usage of its owners.
 pub(super) fn count(found: &mut All, fs: FsId, inode: &Inode) {
     for owner in quota::owners(inode) {
         let sum = found.entry((fs, owner)).or_default();
@@ -34,7 +34,7 @@ impl Owners {
         self.said.insert((fs, owner), said);
     }
 
-    /// All rows were read.
+    /// Called after the last row. Reports owners whose recorded usage is wrong.
     pub fn end(&mut self, shard: ShardId, findings: &mut Vec<Finding>) {
         let (said, found) = (std::mem::take(&mut self.said), std::mem::take(&mut self.found));
         let all: BTreeSet<(FsId, Owner)> = said.keys().chain(found.keys()).copied().collect();

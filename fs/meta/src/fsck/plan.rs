@@ -1,4 +1,4 @@
-//! Which repairs findings call for, and in what order.
+//! Turns findings into an ordered list of repairs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +7,8 @@ use forebay_wire::meta::{Finding, FsckHold, FsckRead, Held, Loan, Repair, SplitF
 
 use super::splits::Splits;
 
-/// Whether something is damaged within a shard: what is wrong between shards waits until that is repaired, as it may be
-/// nothing but its consequence.
+/// Whether any finding is damage within a shard. Such damage is repaired first, because cross-shard findings may be
+/// only its consequence.
 pub(super) fn has_damage_within(found: &BTreeSet<Finding>) -> bool {
     found.iter().any(is_within)
 }
@@ -24,7 +24,7 @@ fn is_within(finding: &Finding) -> bool {
             | Finding::BadExtent { .. }
             | Finding::StripeLive { .. }
             | Finding::StripeState { .. }
-            // Or counting anew would make garbage of a stripe whose loan was lost.
+            // Otherwise, recounting would mark a stripe as garbage when the record of a reference to it was lost.
             | Finding::UnknownLoan { .. }
             | Finding::Usage { .. }
             | Finding::Owner { .. }
@@ -36,15 +36,15 @@ fn is_within(finding: &Finding) -> bool {
     )
 }
 
-/// What repairs depend on.
+/// The information that planning needs besides the findings.
 pub(super) struct Known<'a> {
-    /// Version of each inode that was judged, and how many names it had.
+    /// The version and entry count of each judged inode.
     pub at_rest: &'a BTreeMap<InodeId, (u64, u32)>,
     pub lost_and_found: Option<InodeId>,
     pub splits: &'a Splits,
 }
 
-/// The repairs of what was found, in the order in which they have to be made.
+/// Returns the repairs for the findings, in the order in which they must run.
 pub(super) fn repairs(found: &BTreeSet<Finding>, known: &Known<'_>) -> Vec<(ShardId, Repair)> {
     let within = has_damage_within(found);
     let mut all: Vec<(u32, ShardId, Repair)> = Vec::new();
@@ -68,7 +68,7 @@ pub(super) fn repairs(found: &BTreeSet<Finding>, known: &Known<'_>) -> Vec<(Shar
             all.push((3, shard, Repair::Stripes { stripes: some.to_vec() }));
         }
     }
-    // Stable: equal ones stay in the order of their findings.
+    // A stable sort, so repairs of equal rank stay in the order of their findings.
     all.sort_by_key(|(rank, _, _)| *rank);
     let mut repairs: Vec<(ShardId, Repair)> = Vec::new();
     for (_, shard, repair) in all {
@@ -79,7 +79,7 @@ pub(super) fn repairs(found: &BTreeSet<Finding>, known: &Known<'_>) -> Vec<(Shar
     repairs
 }
 
-/// Repairs of a finding, each with its rank and its shard.
+/// The repairs for one finding, each with its rank (lowest runs first) and its shard.
 fn of_finding(finding: &Finding, known: &Known<'_>) -> Vec<(u32, ShardId, Repair)> {
     let Known { at_rest, lost_and_found, splits } = *known;
     let version = |ino: &InodeId| at_rest.get(ino).map(|(version, _)| *version);

@@ -1,4 +1,4 @@
-//! Bytes: extents and what adds up from them, in inodes, stripes and the filesystem's usage.
+//! Checks extents, and the totals derived from them in inodes, stripes and the filesystem's usage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::ragged;
 use crate::record::{ExtentRecord, Inode, StripeRecord, StripeState};
 use crate::shard::has_extents;
 
-/// Extents of an inode that has not been read yet.
+/// Totals over the extents of an inode that the scan has not reached yet.
 #[derive(Default)]
 struct Bytes {
     allocated: u64,
@@ -22,32 +22,32 @@ struct Bytes {
     extents: u64,
     saved: u64,
     inline: bool,
-    /// Where the last extent begins, and the furthest end of any.
+    /// The start of the last extent, and the highest end of any extent.
     last: u64,
     end: u64,
 }
 
-/// See the module.
+/// The space accounting state of a running scan.
 pub(super) struct Space {
     me: ShardId,
     part: Part,
     bytes: BTreeMap<(FsId, InodeId), Bytes>,
-    /// Files that say that they are listed as ragged.
+    /// Files whose inode says that they are on the fragmented list.
     ragged: BTreeSet<(FsId, InodeId)>,
     live: BTreeMap<StripeId, u64>,
     garbage: BTreeSet<Key>,
-    /// Stripes that are listed as lacking chunks.
+    /// Stripes on the degraded list.
     lacking: BTreeSet<StripeId>,
     /// Stripes whose session has not committed them.
     allocated: BTreeSet<(SessionId, StripeId)>,
-    /// How many loans stripes say that they have, less those that were found.
+    /// Each stripe's recorded number of cross-shard references, minus the reference rows found.
     loans: BTreeMap<StripeId, i64>,
     said: BTreeMap<FsId, Counts>,
     found: BTreeMap<FsId, Counts>,
     max_stripe: u64,
 }
 
-/// Whether an extent can be what it says, wherever it is.
+/// Whether an extent record is valid in itself, regardless of its offset.
 pub(super) fn is_sound(record: &ExtentRecord) -> bool {
     record.location != Location::Hole && extents::fits(&record.location, record.len)
 }
@@ -122,7 +122,7 @@ impl Space {
             (Quantity::Number, attr.ino.0, ino.0),
             (Quantity::Extents, inode.extents, found.extents),
             (Quantity::Saved, inode.attr.saved_bytes, found.saved),
-            // It may be so and not be known.
+            // The flag is only a hint, so it may be unset for a file whose only extent is inline.
             (Quantity::Inline, inode.inline.into(), (inode.inline && found.inline).into()),
             (Quantity::Ragged, inode.ragged.into(), ragged::is_ragged(inode).into()),
         ] {
@@ -135,7 +135,7 @@ impl Space {
         }
     }
 
-    /// A file that is listed as ragged. All inodes were read.
+    /// Checks a row of the fragmented list. All inodes have been read by now.
     pub fn ragged(&mut self, row: &Row<'_>, findings: &mut Vec<Finding>) {
         let (fs, ino) = (row.fs, row.ino);
         if self.part.has(ino.0) && !self.ragged.remove(&(fs, ino)) {
@@ -143,14 +143,14 @@ impl Space {
         }
     }
 
-    /// All that are listed as ragged were read.
+    /// Called after the fragmented list. Reports files that are missing from it.
     pub fn end_of_ragged(&mut self, findings: &mut Vec<Finding>) {
         let unlisted = std::mem::take(&mut self.ragged).into_iter();
         let what = Quantity::Ragged;
         findings.extend(unlisted.map(|(fs, ino)| Finding::Count { fs, ino, what, said: 0, found: 1 }));
     }
 
-    /// All inodes were read.
+    /// Called after the last inode. Reports extents without an inode, and wrong filesystem usage.
     pub fn end_of_inodes(&mut self, with_usage: bool, findings: &mut Vec<Finding>) {
         for ((fs, ino), bytes) in std::mem::take(&mut self.bytes) {
             findings.push(Finding::BadExtent { fs, ino, offset: bytes.last });
@@ -215,7 +215,7 @@ impl Space {
         }
     }
 
-    /// All stripes were read.
+    /// Called after the last stripe. Reports extents and list rows that no stripe record accounts for.
     pub fn end_of_stripes(&mut self, findings: &mut Vec<Finding>) {
         let shard = self.me;
         let unknown = std::mem::take(&mut self.live).into_iter();
@@ -234,7 +234,7 @@ impl Space {
         }
     }
 
-    /// A loan is recorded; whether it is of the part.
+    /// Counts a cross-shard stripe reference. Returns whether its stripe is in the current slice.
     pub fn loan(&mut self, loan: &Loan) -> bool {
         let has = self.has(loan.stripe);
         if has {
@@ -243,7 +243,7 @@ impl Space {
         has
     }
 
-    /// Everything was read.
+    /// Called after the last row. Reports wrong reference counts and unlisted uncommitted stripes.
     pub fn end(&mut self, findings: &mut Vec<Finding>) {
         let shard = self.me;
         let miscounted = std::mem::take(&mut self.loans).into_iter().filter(|(_, left)| *left != 0);
@@ -257,7 +257,7 @@ impl Space {
     }
 }
 
-/// The key of a stripe's listing as garbage, from the table's letter on.
+/// The key of a stripe's row in the garbage list, starting at the table letter.
 fn garbage_key(at: Timestamp, stripe: StripeId) -> Key {
     Keys(Slot::FIRST, ShardId(0)).garbage(at, stripe)[3..].into()
 }

@@ -1,11 +1,11 @@
-//! Directories that are split, over all shards: they and their parts know of each other, and say the same.
+//! Checks across shards that split directories and their partitions refer to each other and have the same attributes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{FsId, InodeId};
 use forebay_wire::meta::{Finding, PartFacts, SplitFacts, SplitOf};
 
-/// What is told of directories that are split and of parts.
+/// The reported facts of split directories and partitions.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Splits(BTreeMap<InodeId, SplitFacts>);
 
@@ -24,7 +24,7 @@ impl Splits {
         self.0.get(&ino)
     }
 
-    /// The directory that an inode says it is a part of.
+    /// If the inode is a partition, its recorded directory.
     pub fn dir_of(&self, part: InodeId) -> Option<InodeId> {
         match self.get(part)?.of {
             SplitOf::Part { dir, .. } => Some(dir),
@@ -32,12 +32,12 @@ impl Splits {
         }
     }
 
-    /// The whole directory that something is in by name: of a part, what it is a part of.
+    /// Maps a partition to its directory, and any other directory to itself.
     pub fn home(&self, dir: InodeId) -> InodeId {
         self.dir_of(dir).unwrap_or(dir)
     }
 
-    /// What does not fit together, each with all that has to be at rest for it to be judged.
+    /// Returns one group per mismatch. All inodes of a group must stay unchanged for it to be judged.
     pub fn suspects(&self, fs: FsId) -> Vec<Vec<InodeId>> {
         let mut groups = Vec::new();
         for (ino, facts) in &self.0 {
@@ -54,7 +54,7 @@ impl Splits {
         groups
     }
 
-    /// What is wrong with a part, by what its directory says.
+    /// Checks a partition against its directory's record.
     pub fn judge_part(&self, fs: FsId, dir: InodeId, part: InodeId) -> Option<Finding> {
         let whole = self.get(dir)?;
         let SplitOf::Directory { parts } = &whole.of else { return None };
@@ -69,7 +69,7 @@ impl Splits {
         }
     }
 
-    /// What is wrong with a part whose directory does not know it.
+    /// Returns a finding if the partition's directory does not list it.
     pub fn lone(&self, fs: FsId, part: InodeId) -> Option<Finding> {
         let SplitOf::Part { dir, .. } = self.get(part)?.of else { return None };
         let known = match self.get(dir).map(|facts| &facts.of) {
@@ -79,7 +79,8 @@ impl Splits {
         (!known).then_some(Finding::LonePart { fs, ino: part, dir })
     }
 
-    /// All that is wrong with some inodes that were at rest. Of others, as of parts that a directory has got since, nothing is said.
+    /// Checks a group of inodes that stayed unchanged. Ignores inodes outside the group, such as partitions that were
+    /// added since.
     pub fn judge(&self, fs: FsId, group: &[InodeId]) -> Vec<Finding> {
         let mut found = BTreeSet::new();
         for ino in group {

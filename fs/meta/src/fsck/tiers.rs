@@ -1,4 +1,4 @@
-//! Which files have bytes in cold tiers, read from the extent table page by page.
+//! Lists the files that have data in cold tiers, by reading the extent table page by page.
 
 use forebay_env::Kv;
 use forebay_types::{FsId, InodeId, Location, Timestamp};
@@ -13,7 +13,7 @@ use crate::shard::Shard;
 const PAGE: usize = 1024;
 
 impl<K: Kv> Shard<K> {
-    /// Answers [`FsckRead::ColdFiles`](forebay_wire::meta::FsckRead::ColdFiles).
+    /// Serves [`FsckRead::ColdFiles`](forebay_wire::meta::FsckRead::ColdFiles).
     pub fn cold_files(&self, fs: FsId, (ino, offset): (InodeId, u64)) -> Result<FsckReply, MetaError> {
         let tx = self.view(Timestamp::default());
         let rows = tx.scan(&(tx.keys.extent(fs, ino, offset), tx.keys.of_fs(b'E', fs).1), PAGE + 1)?;

@@ -1,4 +1,4 @@
-//! What is wrong between shards, by what was seen while it was at rest.
+//! Judges cross-shard suspects, using only evidence about inodes that stayed unchanged during a watch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,23 +7,23 @@ use forebay_wire::meta::{Finding, FsckHold, FsckSeen, InodeFacts, NameFacts};
 
 use super::splits::Splits;
 
-/// What each shard has seen.
+/// Each shard's reply to a probe.
 type Seen = [(ShardId, FsckSeen)];
 
-/// What was seen of some inodes before and after all their names were counted.
+/// The state of a batch of inodes before and after all their entries were counted.
 pub(super) struct Evidence<'a> {
-    /// Which were looked at: that nothing was seen of others says nothing.
+    /// The probed inodes. The absence of any other inode from the replies means nothing.
     batch: &'a BTreeSet<InodeId>,
     before: BTreeMap<InodeId, InodeFacts>,
     after: BTreeMap<InodeId, InodeFacts>,
-    /// Those that were named meanwhile, or are part of a transaction.
+    /// Inodes that gained or lost an entry during the watch, or were in a transaction.
     moved: BTreeSet<InodeId>,
-    /// Whether every shard has watched all the while.
+    /// Whether every shard kept its watch throughout.
     watched: bool,
     names: BTreeMap<InodeId, Vec<NameFacts>>,
-    /// Which directories' parts there are.
+    /// Split directories and partitions, as found by the scan.
     known: &'a Splits,
-    /// How those that were looked at are split.
+    /// Split directories and partitions among the probed inodes.
     splits: Splits,
     active: BTreeSet<(ShardId, u64)>,
     held: BTreeSet<FsckHold>,
@@ -63,29 +63,31 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// The whole directory that something is in by name: as was seen last, since it may have been split after all were examined.
+    /// Maps a partition to its directory. Prefers the last probe, because the directory may have been split after the
+    /// scan.
     fn home(&self, dir: InodeId) -> InodeId {
         self.splits.dir_of(dir).unwrap_or_else(|| self.known.home(dir))
     }
 
-    /// The inode, where nothing about it has changed meanwhile: then all its names were counted.
+    /// Returns `Some` if the inode stayed unchanged, so that all its entries were counted. The inner value is `None` if
+    /// the inode does not exist.
     pub fn at_rest(&self, ino: InodeId) -> Option<Option<&InodeFacts>> {
         let (before, after) = (self.before.get(&ino), self.after.get(&ino));
         let still = before == after && !self.moved.contains(&ino);
         (self.watched && self.batch.contains(&ino) && still).then_some(after)
     }
 
-    /// Names of an inode.
+    /// Number of entries that point to an inode.
     pub fn names_of(&self, ino: InodeId) -> u32 {
         self.names.get(&ino).map_or(0, |names| u32::try_from(names.len()).unwrap_or(u32::MAX))
     }
 
-    /// Whether what is held is held by a transaction that is over: it was when that was asked, and is held still.
+    /// Whether a lock has leaked: its transaction had ended at the first probe, and it was still held at the second.
     pub fn is_lost(&self, hold: &FsckHold) -> bool {
         self.held.contains(hold) && !self.active.contains(&(hold.txn.source, hold.txn.number))
     }
 
-    /// What is wrong with an inode at rest.
+    /// Returns the findings for an inode that stayed unchanged.
     pub fn judge(&self, fs: FsId, ino: InodeId, inode: Option<&InodeFacts>) -> Vec<Finding> {
         let names = self.names.get(&ino).map_or(&[][..], Vec::as_slice);
         let Some(inode) = inode else {
@@ -135,18 +137,18 @@ impl<'a> Evidence<'a> {
         found
     }
 
-    /// What is wrong with a directory that is split and its parts, where all of them were at rest.
+    /// Returns the findings for a split directory and its partitions, if all of them stayed unchanged.
     pub fn split(&self, fs: FsId, group: &[InodeId]) -> Vec<Finding> {
         let at_rest = group.iter().all(|ino| self.at_rest(*ino).is_some());
         if at_rest { self.splits.judge(fs, group) } else { Vec::new() }
     }
 
-    /// A cycle, where all of it is at rest and is one still.
+    /// Confirms a cycle if all its directories stayed unchanged and still form one.
     pub fn cycle(&self, fs: FsId, cycle: &[InodeId]) -> Option<Finding> {
         let mut next = cycle.iter().cycle().skip(1);
         for ino in cycle {
             let inode = self.at_rest(*ino)??;
-            // One whose name is elsewhere is in the cycle by what it says only.
+            // If its entry is elsewhere, only its parent pointer is wrong and there is no real cycle.
             let named_there =
                 self.names.get(ino).is_some_and(|names| names.iter().all(|n| self.home(n.dir) == inode.parent));
             let leads_on = next.next() == Some(&inode.parent) && named_there;
@@ -160,13 +162,13 @@ impl<'a> Evidence<'a> {
     }
 }
 
-/// A directory without a name.
+/// Checks a directory that has no entry.
 fn alone(fs: FsId, inode: &InodeFacts) -> Option<Finding> {
     let (ino, kind) = (inode.ino, inode.kind);
     (ino != InodeId::ROOT && inode.nlink > 0).then_some(Finding::Unreachable { fs, ino, kind })
 }
 
-/// A directory with a name in another.
+/// Checks a directory whose entry is in `dir`.
 fn at(fs: FsId, inode: &InodeFacts, dir: InodeId) -> Option<Finding> {
     let ino = inode.ino;
     if inode.nlink == 0 {
@@ -175,12 +177,12 @@ fn at(fs: FsId, inode: &InodeFacts, dir: InodeId) -> Option<Finding> {
     (dir != inode.parent).then_some(Finding::WrongParent { fs, ino, said: inode.parent, found: dir })
 }
 
-/// The cycles among directories and what they say they are in, each in the order in which one leads to the next. Sorts
-/// what it is given.
+/// Finds the cycles among (directory, recorded parent) pairs. Each cycle is ordered from child to parent. Sorts
+/// `parents`.
 pub(super) fn cycles(parents: &mut [(InodeId, InodeId)]) -> Vec<Vec<InodeId>> {
     parents.sort_unstable();
     let find = |ino: InodeId| parents.binary_search_by_key(&ino, |(of, _)| *of).ok();
-    // 0: not seen; else the walk that came by.
+    // The number of the walk that visited each directory; 0 if none has.
     let mut seen = vec![0_u32; parents.len()];
     let mut cycles = Vec::new();
     for start in 0..parents.len() {

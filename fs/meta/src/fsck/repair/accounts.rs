@@ -1,4 +1,4 @@
-//! What is counted over a whole shard: counted anew. Each reads a table from end to end.
+//! Repairs that recompute shard-wide counts. Each scans a whole table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use crate::stripes::{self, ERASE_GRACE_SECS};
 use crate::tx::Tx;
 use crate::txn;
 
-/// Numbers left out above the greatest that is in use: those between were given out before a counter was lost.
+/// Gap to leave above the highest id in use. Ids in it may have been handed out before the counter was lost.
 const SKIPPED: u64 = 1 << 20;
 
 pub(super) fn usage(tx: &mut Tx<'_>, fs: FsId) -> Result<(), Fault> {
@@ -55,7 +55,7 @@ pub(super) fn counters(tx: &mut Tx<'_>) -> Result<(), Fault> {
     let (mut inode, mut stripe, mut txn, mut active) = (0_u64, 0_u64, 0_u64, 0_u32);
     each(tx, &tx.keys.all(b'I'), &mut |key, _| {
         let counter = key::ino_of(key).counter();
-        // Greater ones were chosen by other shards.
+        // Higher numbers were allocated by other shards.
         inode = inode.max(if counter < 1 << 40 { counter } else { 0 });
         Ok(())
     })?;
@@ -86,7 +86,7 @@ pub(super) fn counters(tx: &mut Tx<'_>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Records loans that the other shard knows of.
+/// Records cross-shard stripe references that only the other shard has.
 pub(super) fn loans(tx: &mut Tx<'_>, all: &[Loan]) -> Result<(), Fault> {
     if all.iter().any(|loan| !loan.shards().contains(&tx.me)) {
         return Err(Errno::Invalid.into());
@@ -95,9 +95,9 @@ pub(super) fn loans(tx: &mut Tx<'_>, all: &[Loan]) -> Result<(), Fault> {
     stripes(tx, &all.iter().map(|loan| loan.stripe).collect::<Vec<_>>())
 }
 
-/// Bytes that extents name in each of the stripes, and how they name it.
+/// For each stripe, the bytes that extents reference and the shape that they record for it.
 type Named = BTreeMap<StripeId, (u64, Option<Cut>)>;
-/// The code of a stripe, and the bytes of a chunk.
+/// A stripe's shape: its erasure code and chunk size.
 type Cut = (Geometry, u32);
 
 pub(super) fn stripes(tx: &mut Tx<'_>, stripes: &[StripeId]) -> Result<(), Fault> {
@@ -137,7 +137,7 @@ pub(super) fn stripes(tx: &mut Tx<'_>, stripes: &[StripeId]) -> Result<(), Fault
 fn borrowed_stripe(tx: &mut Tx<'_>, stripe: StripeId, (live, how): (u64, Option<Cut>)) -> Result<(), Fault> {
     let mut all = loans::of(tx, stripe)?;
     if let (true, Some((geometry, chunk_bytes))) = (all.is_empty(), how) {
-        // The next round finds that its lender does not know.
+        // The next round finds that the owning shard lacks this reference, and adds it there.
         all.push(Loan { stripe, txn: txn::unused(tx)?, geometry, chunk_bytes });
     }
     tx.delete(tx.keys.stripe(stripe));
@@ -163,18 +163,18 @@ fn own_stripe(
         state,
         chunk_bytes,
         live_bytes: live,
-        // What was proven is not known: whoever restores chunks looks.
+        // The receipts are lost, so mark all chunks as missing. The rebuild checks which of them exist.
         missing: (1 << geometry.width().min(63)) - 1,
         loans: 0,
     });
     let Some(mut record) = said.or(anew) else {
-        // Nothing names it, and nothing is known of it.
+        // The stripe has no record and no reference.
         listings.into_iter().for_each(|listing| tx.delete(listing));
         return Ok(());
     };
     (record.live_bytes, record.loans) = (live, lent.len() as u32);
     if is_kept && matches!(said, Some(StripeRecord { state: StripeState::Garbage(_), .. })) {
-        // Slots that were given to other drives meanwhile were not restored for what was garbage.
+        // Rebuilds skipped this stripe while it was garbage, so it may lack the chunks of reassigned slots.
         record.missing |= slots::given(tx, stripe.pg())?.keys().fold(0, |mask, index| mask | slots::bit(*index));
     }
     record.state = match state {

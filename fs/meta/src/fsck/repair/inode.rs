@@ -1,4 +1,4 @@
-//! Make an inode and what belongs to it agree.
+//! Makes an inode consistent with its directory entries, extents and extended attributes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use crate::record::{CookieRecord, Dentry, ExtentRecord, Inode, decode};
 use crate::shard::has_extents;
 use crate::tx::Tx;
 
-/// A directory's two tables, as far as they can be read.
+/// The decodable rows of a directory's name and cookie tables, and its locked names.
 #[derive(Default)]
 struct Rows {
     names: BTreeMap<Bytes, Dentry>,
@@ -32,7 +32,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, fs: FsId, ino: InodeId) -> Result<(), Fault
     let extents = read_extents(tx, fs, ino)?;
     let before = inode_of(tx, fs, ino)?;
     let has_names = !rows.names.is_empty() || !rows.places.is_empty();
-    // A root is a directory, whatever its record says.
+    // The root is a directory, whatever its record says.
     let can_be = |inode: &Inode| ino != InodeId::ROOT || inode.is_dir();
     let mut inode = match before.clone().filter(can_be) {
         Some(inode) => inode,
@@ -59,7 +59,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, fs: FsId, ino: InodeId) -> Result<(), Fault
     }
     bytes(tx, fs, &mut inode, extents);
     xattr::recount(tx, fs, &mut inode)?;
-    // Writing it makes that right.
+    // Set the flag from the fragmented list as it is now. Writing the inode then corrects both.
     inode.ragged = tx.get_raw(&tx.keys.ragged(fs, ino))?.is_some();
     if before.as_ref() != Some(&inode) || inode.ragged != is_ragged(&inode) {
         tx.put_inode(fs, &mut inode);
@@ -101,7 +101,8 @@ fn read_extents(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Vec<(u64, ExtentR
     Ok(extents)
 }
 
-/// A name is kept if either table has it; where they lead to different inodes, it is what a lookup finds.
+/// Reconciles the name and cookie tables. An entry is kept if either has it. If they point to different inodes, the
+/// name table wins, as it does in a lookup.
 fn names(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, rows: Rows) -> Result<(), Fault> {
     let Rows { names, mut places, held } = rows;
     let dir = inode.attr.ino;
@@ -155,7 +156,8 @@ fn names(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, rows: Rows) -> Result<(),
     Ok(())
 }
 
-/// Extents are cut to what fits; the inode says what they add up to. Stripes and usage are counted anew on their own.
+/// Clips overlapping and out-of-range extents, and recomputes the inode's totals. Separate repairs recount stripes and
+/// usage.
 fn bytes(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, extents: Vec<(u64, ExtentRecord)>) {
     let ino = inode.attr.ino;
     let limit = if has_extents(inode.attr.kind) { inode.attr.size.min(limits::FILE_SIZE_MAX) } else { 0 };
@@ -166,7 +168,7 @@ fn bytes(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, extents: Vec<(u64, Extent
         let sound = record.len > 0 && offset.checked_add(record.len).is_some() && is_sound(&record);
         let whole = ByteRange::new(offset, record.len);
         let extent = Extent { range: whole, location: record.location };
-        // What is not sound cannot even be cut.
+        // An invalid extent cannot be clipped, so it is dropped.
         let fits = if sound { extent.clip(ByteRange::between(at, limit)) } else { None };
         if let Some(Extent { range, location }) = &fits {
             at = range.end();
@@ -181,7 +183,7 @@ fn bytes(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, extents: Vec<(u64, Extent
             cut.extend(fits);
         }
     }
-    // Where one has been cut at its front, another may have begun.
+    // Write after all deletes, because a clipped extent may now start at the old offset of another one.
     for Extent { range, location } in cut {
         tx.put(tx.keys.extent(fs, ino, range.offset), &ExtentRecord { len: range.len, location });
     }

@@ -1,7 +1,8 @@
-//! Repairs, as they are applied. Each looks first whether there is something to repair, as far as this shard can tell, and
-//! reads rows that cannot be read as if they were not there. What several rows say together is believed before what one
-//! row says that adds them up. Counts that other repairs leave too high are put right last: one that is too low would
-//! let something be removed that is in use.
+//! Applies fsck repairs.
+//!
+//! Each repair first rechecks the damage as far as this shard can, and treats undecodable rows as missing. Individual
+//! rows take precedence over a row that totals them. Repairs may leave counts too high, and those are corrected last: a
+//! count that is too low could let live data be deleted.
 
 mod accounts;
 mod inode;
@@ -28,7 +29,7 @@ use crate::tx::Tx;
 /// Rows read at a time.
 const PAGE: usize = 1024;
 
-/// Carries a repair out.
+/// Applies a repair.
 pub(crate) fn apply(tx: &mut Tx<'_>, m: &Mutation, repair: &Repair) -> Result<MetaReply, Fault> {
     if m.cred.uid != 0 {
         return Err(Errno::NotPermitted.into());
@@ -58,7 +59,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, m: &Mutation, repair: &Repair) -> Result<Me
                                 split.txn = None;
                             }
                             tx.put_inode(hold.fs, &mut inode);
-                            // It goes on.
+                            // Resume the split.
                             tx.effects.push(Effect::Crowded { fs: hold.fs, dir: *ino });
                         }
                     }
@@ -82,7 +83,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, m: &Mutation, repair: &Repair) -> Result<Me
     Ok(MetaReply::Done)
 }
 
-/// Is shown a row's key and value.
+/// A callback that receives a row's key and value.
 type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), Fault> + 'a;
 
 /// Visits the rows of a range, a page at a time.
@@ -98,7 +99,8 @@ fn each(tx: &Tx<'_>, (start, end): &Range, visit: &mut Visit<'_>) -> Result<(), 
     }
 }
 
-/// Removes a row that says nothing; what is missed at once where it is gone is made anew in the same entry.
+/// Removes an undecodable or misplaced row. Counters, usage and stripe records are needed immediately, so they are
+/// rebuilt in the same log entry.
 fn row(tx: &mut Tx<'_>, key: &[u8]) -> Result<(), Fault> {
     let (prefix, _) = tx.keys.everything();
     let whole: Key = [&prefix[..], key].concat().into();
@@ -115,7 +117,7 @@ fn row(tx: &mut Tx<'_>, key: &[u8]) -> Result<(), Fault> {
     }
 }
 
-/// Whether a row can be read and may be where it is. Rows of tables that are not examined count as sound.
+/// Whether a row is decodable and correctly placed. Rows of tables that the scan does not check count as sound.
 fn is_sound(tx: &Tx<'_>, key: &[u8], value: &[u8]) -> bool {
     fn reads<T: Record>(value: &[u8]) -> bool {
         decode::<T>("row", value).is_ok()
@@ -160,7 +162,8 @@ fn orphan(tx: &mut Tx<'_>, fs: FsId, ino: InodeId, version: u64) -> Result<(), F
     Ok(())
 }
 
-/// A record in the place of one that is lost: the superuser's alone until somebody has looked at it.
+/// Builds a replacement for a lost inode. It belongs to the superuser, and is private (except the root) until an admin
+/// has reviewed it.
 fn made_anew(tx: &Tx<'_>, ino: InodeId, kind: FileKind) -> Inode {
     let mode = match kind {
         FileKind::Directory if ino == InodeId::ROOT => 0o755,
@@ -171,12 +174,12 @@ fn made_anew(tx: &Tx<'_>, ino: InodeId, kind: FileKind) -> Inode {
     let class = LifetimeClass::default();
     let mut inode =
         dir::born(tx, Birth { ino, kind, parent: InodeId::ROOT, uid: 0, class, quota_dir: None, inherited });
-    // Above that of the lost one, which changed less than a million times a second.
+    // Higher than the lost inode's version, which changed less than a million times per second.
     inode.attr.version = u64::try_from(tx.now.secs).unwrap_or(0).saturating_mul(1_000_000);
     inode
 }
 
-/// The inode's record, where it can be read.
+/// The inode's record, if it exists and can be decoded.
 fn inode_of(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Option<Inode>, ShardError> {
     readable(tx, &tx.keys.inode(fs, ino))
 }

@@ -1,4 +1,4 @@
-//! Names, and what inodes say of theirs.
+//! Repairs of directory entries, link counts, parent pointers and partitions.
 
 use bytes::Bytes;
 use forebay_types::{FileKind, FsId, InodeId};
@@ -67,7 +67,7 @@ pub(super) fn name(
     }
     if ino.shard() == tx.me {
         let is = inode_of(tx, fs, ino)?.map(|inode| inode.attr.kind);
-        // A file may have any number of names.
+        // Remove an entry only if its inode is missing or is a directory. A file may have any number of names.
         let wrong = match kind {
             Some(kind) => is == Some(kind),
             None => is.is_none() || is == Some(FileKind::Directory),
@@ -99,7 +99,7 @@ pub(super) fn name(
     Ok(())
 }
 
-/// The name is the inode's number. What more has to be changed for it, another repair does.
+/// Links an inode into `dir` under its inode number. Another repair fixes its link count or parent.
 pub(super) fn attach(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, ino: InodeId, kind: FileKind) -> Result<(), Fault> {
     let name = Bytes::from(ino.0.to_string());
     let taken = tx.get_raw(&tx.keys.dentry(fs, dir, &name))?.is_some();
@@ -115,7 +115,8 @@ pub(super) fn attach(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, ino: InodeId, kind
     Ok(())
 }
 
-/// A name that nobody finds goes. What has no other then gets one in `lost+found`.
+/// Removes an entry that lookups cannot find. If it was the inode's only entry, a later round links the inode into
+/// `lost+found`.
 pub(super) fn stray(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, name: &Bytes, ino: InodeId) -> Result<(), Fault> {
     let found: Option<Dentry> = readable(tx, &tx.keys.dentry(fs, dir, name))?;
     let Some(dentry) = found.filter(|dentry| dentry.ino == ino) else { return Ok(()) };
@@ -131,7 +132,7 @@ pub(super) fn stray(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, name: &Bytes, ino: 
     Ok(())
 }
 
-/// A part that no directory knows is an ordinary directory from now on, which has no name yet. Usage is counted anew later.
+/// Turns an orphaned partition into an ordinary directory, which has no entry yet. A later repair recounts usage.
 pub(super) fn lone_part(tx: &mut Tx<'_>, fs: FsId, ino: InodeId, version: u64) -> Result<(), Fault> {
     if let Some(mut inode) = unchanged(tx, fs, ino, version)?
         && inode.is_part()
@@ -143,7 +144,7 @@ pub(super) fn lone_part(tx: &mut Tx<'_>, fs: FsId, ino: InodeId, version: u64) -
     Ok(())
 }
 
-/// A part is as its directory says, unless it knows something later.
+/// Recreates or resets a partition from its directory's attributes, unless the partition has a later version of them.
 pub(super) fn part(
     tx: &mut Tx<'_>,
     fs: FsId,
