@@ -1,4 +1,4 @@
-//! Which files can be opened before anybody asks for them.
+//! Which files an open prefetch (`OpenNext`) selects.
 
 use bytes::Bytes;
 use forebay_types::{Cred, Errno, InodeId, SessionId, ShardId, Timestamp, limits};
@@ -10,7 +10,7 @@ use crate::{Asker, LeaseTable, Unsaid, read_now};
 
 const TOP: InodeId = InodeId::ROOT;
 
-/// Those after a name, that `cred` may have opened.
+/// The files that a prefetch starting at `after` opens for `cred`.
 fn next(world: &mut World, cred: &Cred, after: &str, limit: u32) -> Result<Vec<(Bytes, InodeId)>, Errno> {
     world.now.secs += 1;
     let (after, turn) = (Bytes::copy_from_slice(after.as_bytes()), world.now.secs as u64);
@@ -21,7 +21,7 @@ fn next(world: &mut World, cred: &Cred, after: &str, limit: u32) -> Result<Vec<(
 }
 
 #[test]
-fn they_are_those_after_a_name_and_then_before_it_that_can_be_read_and_are_not_open() {
+fn prefetch_selects_readable_unopened_files_in_order() {
     let (root, user) = (Cred::ROOT, Cred { uid: 7, gid: 7, groups: vec![] });
     let mut world = World::new(1, 1);
     let names = ["d", "c", "b", "a", "e"];
@@ -47,7 +47,7 @@ fn they_are_those_after_a_name_and_then_before_it_that_can_be_read_and_are_not_o
 }
 
 #[test]
-fn what_others_have_not_said_yet_is_asked_for_at_once_and_the_rest_is_looked_at_when_they_have() {
+fn prefetch_revokes_writers_together_and_waits_for_all() {
     let (writer, reader) = (SessionId(8), SessionId(9));
     let mut world = World::new(1, 1);
     let files = ["a", "b", "c"].map(|name| world.create(&Cred::ROOT, TOP, name, 0o644));

@@ -1,4 +1,4 @@
-//! What applying says of changes: who has to be told of them, and how.
+//! The invalidations that `apply` reports for cross-shard operations.
 
 use bytes::Bytes;
 use forebay_types::{Cred, FileKind, InodeId, ShardId};
@@ -9,7 +9,7 @@ use crate::Applied;
 
 const ROOT: Cred = Cred::ROOT;
 
-/// Directories in shards other than the root's, and than each other's.
+/// Creates directories and returns one for each shard other than the root's.
 fn directories(world: &mut World) -> Vec<InodeId> {
     let mut dirs: Vec<InodeId> = Vec::new();
     for n in 0..30 {
@@ -27,7 +27,7 @@ fn rename(from: (InodeId, &str), to: (InodeId, &str)) -> MutateOp {
     MutateOp::Rename { parent: from.0, name, new_parent: to.0, new_name, how: RenameHow::Replace, expected: Vec::new() }
 }
 
-/// What applying the last entry that belonged to the last mutation said of directories beside.
+/// The remote directories that the most recent cross-shard mutation reported as changed.
 fn beside(world: &World) -> Vec<InodeId> {
     let mut all = world.applied.iter().rev().find(|applied| !applied.beside.is_empty()).unwrap().beside.clone();
     all.sort_unstable();
@@ -35,7 +35,7 @@ fn beside(world: &World) -> Vec<InodeId> {
 }
 
 #[test]
-fn the_answer_to_a_rename_says_which_directories_its_steps_have_changed() {
+fn rename_reports_changed_remote_directories() {
     let mut world = World::new(4, 11);
     let dirs = directories(&mut world);
     let (a, b) = (dirs[0], dirs[1]);
@@ -53,7 +53,7 @@ fn the_answer_to_a_rename_says_which_directories_its_steps_have_changed() {
 }
 
 #[test]
-fn the_answer_to_an_rmdir_says_which_directory_is_gone() {
+fn rmdir_reports_removed_remote_directory() {
     let mut world = World::new(4, 12);
     let gone = directories(&mut world)[0];
     let name = (0..30).map(|n| format!("d{n}")).find(|name| {
@@ -67,7 +67,7 @@ fn the_answer_to_an_rmdir_says_which_directory_is_gone() {
 }
 
 #[test]
-fn a_file_that_another_shard_s_step_removes_is_everybody_s_to_learn() {
+fn remote_unlink_invalidates_file_for_all_sessions() {
     let mut world = World::new(4, 13);
     let dirs = directories(&mut world);
     let (a, b) = (dirs[0], dirs[1]);

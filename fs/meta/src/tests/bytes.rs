@@ -1,4 +1,4 @@
-//! The map of a file's bytes against an array of where each byte is.
+//! Checks a file's extent map against a model that records the location of every byte.
 
 mod exchange_all;
 
@@ -17,7 +17,7 @@ use crate::Input;
 const CHUNK: u32 = 4096;
 const FILE_MAX: u64 = 3000;
 
-/// Where one byte of a file is.
+/// The location of one byte of a file.
 #[derive(Clone, PartialEq, Debug)]
 enum Byte {
     Hole,
@@ -43,7 +43,7 @@ pub fn stripe_at(stripe: StripeId, offset: u32) -> Location {
     Location::Stripe(StripeRef { stripe, geometry: CODE, chunk_bytes: CHUNK, offset })
 }
 
-/// From `offset` on of a frame of 3000 bytes that takes 1000.
+/// A location at `offset` in a frame of 3000 bytes that compresses to 1000.
 pub fn frame_at(stripe: StripeId, offset: u32) -> Location {
     let at = StripeRef { stripe, geometry: CODE, chunk_bytes: CHUNK, offset: 17 };
     Location::Compressed(FrameRef { at, codec: Codec::Lz4, frame_bytes: 3000, blocks: vec![1000].into(), offset })
@@ -141,7 +141,7 @@ fn step(world: &mut World, ino: InodeId, model: &mut Vec<Byte>) {
     }
 }
 
-/// Shares a range of a file with another, or with itself at another place.
+/// Copies a range to another file, or to another offset in the same file, by sharing extents.
 fn copy(
     world: &mut World,
     (from, source): (InodeId, &mut Vec<Byte>),
@@ -169,7 +169,7 @@ fn copy(
     assert_eq!(attr.size, target.len() as u64);
 }
 
-/// Moves a range into a stripe if it is as expected, with what is expected cut differently than it is stored.
+/// Exchanges a range for a stripe extent. The expected extents are split at other offsets than the stored ones.
 fn exchange(world: &mut World, ino: InodeId, model: &mut [Byte], range: ByteRange) {
     let there = map(world, ino);
     let mut expect = Vec::new();
@@ -219,7 +219,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 32, max_shrink_iters: 20, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_map_is_where_every_byte_was_last_put(seed: u64) {
+    fn extent_map_matches_model(seed: u64) {
         let mut world = World::new(1, seed);
         let ino = world.create(&Cred::ROOT, InodeId::ROOT, "f", 0o644);
         let other = world.create(&Cred::ROOT, InodeId::ROOT, "g", 0o644);
@@ -253,7 +253,7 @@ proptest! {
 }
 
 #[test]
-fn an_exchange_brings_an_attribute_along_where_there_is_room_and_changes_no_time() {
+fn exchange_sets_xattr_if_it_fits_and_keeps_times() {
     let mut world = World::new(1, 1);
     let root = Cred::ROOT;
     let ino = world.create(&root, InodeId::ROOT, "f", 0o644);
@@ -282,7 +282,7 @@ fn an_exchange_brings_an_attribute_along_where_there_is_room_and_changes_no_time
     let refused = world.errno(&root, ShardId(0), swap(0, "trusted.a", "y"));
     assert_eq!((refused, value(&mut world, "trusted.a")), (Some(Errno::Again), Ok("x".into())));
     assert_eq!(world.errno(&root, ShardId(0), swap(1, "system.posix_acl_access", "")), Some(Errno::Invalid));
-    // Until the list of names is full.
+    // Fill the extended attribute list.
     for width in [250, 4] {
         let mut names = (0..).map(|n| Bytes::from(format!("user.{n:0>width$}")));
         let set = |name| MutateOp::SetXattr { ino, name, value: "".into(), when: XattrWhen::Always };
@@ -295,9 +295,9 @@ fn an_exchange_brings_an_attribute_along_where_there_is_room_and_changes_no_time
     world.check();
 }
 
-/// So many that what the file has is read at once, in the places of others and between them.
+/// Each commit has enough extents to trigger a bulk read of the map. They overlap old extents and fill gaps.
 #[test]
-fn many_extents_of_one_commit_are_each_put_where_they_belong() {
+fn large_commit_places_every_extent() {
     for seed in 0..20 {
         let mut world = World::new(1, seed);
         let ino = world.create(&Cred::ROOT, InodeId::ROOT, "f", 0o644);
@@ -323,7 +323,7 @@ fn many_extents_of_one_commit_are_each_put_where_they_belong() {
 }
 
 #[test]
-fn stripes_that_are_given_up_are_garbage_but_for_what_is_named_and_what_others_have() {
+fn abandon_frees_only_own_uncommitted_stripes() {
     let mut world = World::new(1, 1);
     let ino = world.create(&Cred::ROOT, InodeId::ROOT, "f", 0o644);
     let stripes = allocate(&mut world, 3);
@@ -350,7 +350,7 @@ fn stripes_that_are_given_up_are_garbage_but_for_what_is_named_and_what_others_h
 }
 
 #[test]
-fn a_commit_names_only_its_own_durable_stripes_as_they_are() {
+fn commit_requires_own_durable_stripes_in_bounds() {
     let mut world = World::new(1, 1);
     let root = Cred::ROOT;
     let ino = world.create(&root, InodeId::ROOT, "f", 0o644);
@@ -370,7 +370,7 @@ fn a_commit_names_only_its_own_durable_stripes_as_they_are() {
     let outside = vec![extent(0, 8193, stripe_at(stripe, 0))];
     assert_eq!(call(commit(ino, outside, receipts(stripe, 3))), Err(Errno::Invalid.into()));
     assert!(call(commit(ino, whole(), receipts(stripe, 3))).is_ok());
-    // A second file packed into the stripe needs no receipts, but somebody else's session may not name it.
+    // A second file packed into the stripe needs no receipts, but another session may not reference it.
     assert!(call(commit(ino, vec![extent(9000, 10, stripe_at(stripe, 0))], Vec::new())).is_ok());
     let foreign = world.mutation(SessionId(8), &root, commit(ino, whole(), receipts(stripe, 3)));
     assert_eq!(world.send(ShardId(0), &foreign), MetaReply::Error(Errno::Invalid.into()));
@@ -378,7 +378,7 @@ fn a_commit_names_only_its_own_durable_stripes_as_they_are() {
 }
 
 #[test]
-fn a_stripe_whose_first_file_is_gone_still_takes_its_second() {
+fn garbage_stripe_accepts_second_file() {
     let mut world = World::new(1, 1);
     let root = Cred::ROOT;
     let (a, b) = (world.create(&root, InodeId::ROOT, "a", 0o644), world.create(&root, InodeId::ROOT, "b", 0o644));
@@ -393,7 +393,7 @@ fn a_stripe_whose_first_file_is_gone_still_takes_its_second() {
 }
 
 #[test]
-fn an_unlinked_file_keeps_its_bytes_until_it_is_closed() {
+fn unlinked_file_keeps_data_until_closed() {
     let mut world = World::new(1, 1);
     let root = Cred::ROOT;
     let ino = world.create(&root, InodeId::ROOT, "f", 0o644);
@@ -413,7 +413,7 @@ fn an_unlinked_file_keeps_its_bytes_until_it_is_closed() {
 }
 
 #[test]
-fn a_file_of_very_many_extents_goes_in_pieces() {
+fn file_with_many_extents_is_deleted_incrementally() {
     let mut world = World::new(1, 1);
     let root = Cred::ROOT;
     let ino = world.create(&root, InodeId::ROOT, "f", 0o644);

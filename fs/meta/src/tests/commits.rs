@@ -1,4 +1,4 @@
-//! How many log entries an operation takes: each is a commit that somebody waits for.
+//! How many log entries an operation takes. Each is a commit that the client waits for.
 
 use bytes::Bytes;
 use forebay_types::{Cred, InodeId, ShardId};
@@ -6,7 +6,7 @@ use forebay_wire::meta::{MutateOp, RenameHow};
 
 use super::world::World;
 
-/// Entries from a mutation to its answer.
+/// Counts the log entries that are applied between sending a mutation and its reply.
 fn entries(world: &mut World, to: ShardId, op: MutateOp) -> usize {
     world.settle();
     let before = world.applied.len();
@@ -18,7 +18,7 @@ fn name(name: &'static str) -> Bytes {
     Bytes::from_static(name.as_bytes())
 }
 
-/// Two directories of different shards.
+/// Two directories in different shards.
 fn apart(world: &mut World) -> (InodeId, InodeId) {
     let first = world.mkdir(&Cred::ROOT, InodeId::ROOT, "a", 0o755);
     let others = ["b", "c", "d", "e", "f", "g"].map(|name| world.mkdir(&Cred::ROOT, InodeId::ROOT, name, 0o755));
@@ -31,7 +31,7 @@ fn rename(from: (InodeId, &'static str), to: (InodeId, &'static str)) -> MutateO
     MutateOp::Rename { parent, name: name(from.1), new_parent, new_name: name(to.1), how, expected: Vec::new() }
 }
 
-/// One after the other, however deep the tree is; three more entries are written beside them or afterwards.
+/// Three sequential commits at any tree depth. Three more entries are written concurrently or afterwards.
 #[test]
 fn a_directory_moves_in_three_commits() {
     let mut world = World::new(2, 1);
@@ -52,7 +52,7 @@ fn a_directory_moves_in_three_commits() {
 }
 
 #[test]
-fn what_two_shards_have_to_do_takes_three_commits() {
+fn two_shard_operations_take_three_commits() {
     let mut world = World::new(2, 1);
     let (from, to) = apart(&mut world);
     let root = ShardId(0);

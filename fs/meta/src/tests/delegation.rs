@@ -1,4 +1,4 @@
-//! A client that goes on by itself in directories delegated to it, and the shard that does the same again later.
+//! A client runs operations locally in delegated directories, and the shard replays them later.
 
 use std::collections::VecDeque;
 
@@ -24,7 +24,7 @@ fn users() -> [Cred; 3] {
     [Cred::ROOT, Cred { uid: 10, gid: 10, groups: vec![20] }, Cred { uid: 11, gid: 11, groups: Vec::new() }]
 }
 
-/// A client with its mirror, its log and the numbers it may give.
+/// A client with its copy of the delegated directories, its operation log and its reserved inode numbers.
 struct Client {
     world: World,
     mirror: Mirror,
@@ -61,7 +61,7 @@ impl Client {
         }
     }
 
-    /// Carries a mutation out wherever it can be.
+    /// Runs a mutation locally if possible, and otherwise on the shard.
     fn mutate(&mut self, cred: &Cred, op: MutateOp) -> MetaReply {
         loop {
             self.world.now.nanos += 1;
@@ -97,7 +97,7 @@ impl Client {
                     self.mirror.forget_file(ino);
                 }
             }
-            // Directories that move are among those that are asked back.
+            // Release all delegations, since directories that move are among those that would be revoked.
             _ => self.mirror.directories().collect::<Vec<_>>().into_iter().for_each(|dir| self.forget_directory(dir)),
         }
         let reply = self.world.call(cred, SHARD, op.clone()).unwrap_or_else(MetaReply::Error);
@@ -132,7 +132,7 @@ impl Client {
         self.mirror.leave_directory(dir);
     }
 
-    /// Another client works for a while in a directory that is not delegated.
+    /// Runs a few operations of another client in a directory that is currently not delegated.
     fn is_visited(&mut self, dir: InodeId, dice: &mut Dice) {
         for _ in 0..dice.roll(4) {
             let op = match dice.roll(4) {
@@ -150,13 +150,13 @@ impl Client {
                 }
                 _ => make(dir, ["f4", "f5", "f6", "f7"][dice.roll(4) as usize], NewNode::File, 0o644),
             };
-            // Some names are not there, or there already.
+            // Ignore errors: some names are missing or already exist.
             let _ = self.world.call(&Cred::ROOT, SHARD, op);
             self.world.settle();
         }
     }
 
-    /// Goes on with files of others, from a name on.
+    /// Acquires up to `most` files that other clients created, starting at `name`.
     fn adopt(&mut self, dir: InodeId, name: &[u8], most: usize) -> usize {
         let inodes = self.mirror.strangers(dir, name, most, |_| true).unwrap();
         match self.world.read(&Cred::ROOT, SHARD, &ReadOp::Adopt { inodes }) {
@@ -185,7 +185,7 @@ impl Client {
         ranges.flat_map(|(start, end)| kv.scan(&start, &end, usize::MAX).unwrap()).collect()
     }
 
-    /// What is here is what the shard has.
+    /// Checks that the client's copy has the same rows as the shard.
     fn check(&mut self) {
         self.flush();
         let shard = self.world.hosts[0].kv.clone();
@@ -206,7 +206,7 @@ fn name(dice: &mut Dice) -> Bytes {
     Bytes::from_static(names[dice.roll(names.len() as u64) as usize].as_bytes())
 }
 
-/// A commit whose writer has gone on.
+/// Marks a commit as write-back, whose writer has moved on.
 fn behind(mut op: MutateOp) -> MutateOp {
     if let MutateOp::Commit { behind, .. } = &mut op {
         *behind = true;
@@ -214,7 +214,7 @@ fn behind(mut op: MutateOp) -> MutateOp {
     op
 }
 
-/// Something that a program could do in one of the directories.
+/// A random operation that an application could run in one of the directories.
 fn any_op(dice: &mut Dice, client: &mut Client) -> MutateOp {
     let dirs = client.dirs.clone();
     let dir = dirs[dice.roll(2) as usize];
@@ -282,7 +282,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_shard_comes_to_what_the_client_has(seed in any::<u64>()) {
+    fn replay_matches_client_copy(seed in any::<u64>()) {
         let mut dice = Dice(seed);
         let mut client = Client::new(seed);
         let mut here = 0;
@@ -325,9 +325,9 @@ proptest! {
     }
 }
 
-/// Who has known a directory's names before is told only of new ones, unless any has gone since.
+/// A client that still has a directory's entries receives only the additions, unless an entry was removed since.
 #[test]
-fn a_directory_that_comes_back_brings_only_what_is_new() {
+fn redelegation_sends_only_new_entries() {
     let mut client = Client::new(9);
     let dir = client.dirs[0];
     let told = |client: &mut Client| -> Vec<Bytes> {
@@ -355,7 +355,7 @@ fn a_directory_that_comes_back_brings_only_what_is_new() {
 }
 
 #[test]
-fn what_was_made_and_removed_before_the_shard_heard_of_it_leaves_nothing() {
+fn local_create_and_unlink_leave_nothing() {
     let mut client = Client::new(1);
     let dir = client.dirs[0];
     let made = client.mutate(&Cred::ROOT, make(dir, "x", NewNode::File, 0o600));
@@ -369,7 +369,7 @@ fn what_was_made_and_removed_before_the_shard_heard_of_it_leaves_nothing() {
 }
 
 #[test]
-fn files_of_others_are_removed_and_renamed_here_once_they_are_adopted() {
+fn acquired_files_are_removed_and_renamed_locally() {
     let mut client = Client::new(6);
     let dir = client.world.mkdir(&Cred::ROOT, InodeId::ROOT, "cold", 0o755);
     for n in 0..20 {
@@ -387,7 +387,7 @@ fn files_of_others_are_removed_and_renamed_here_once_they_are_adopted() {
         assert_eq!(client.mirror.run(client.world.now, None, &Cred::ROOT, &op), Run::Elsewhere, "{op:?}");
     };
     elsewhere(&mut client, unlink("f03"));
-    // Neither those before it, nor directories, nor what has other names too.
+    // Earlier names, directories and files with several links are not acquired.
     assert_eq!(client.adopt(dir, b"f03", 4), 4);
     assert_eq!(client.adopt(dir, b"f03", 100), 12);
     elsewhere(&mut client, unlink("f02"));
@@ -403,7 +403,7 @@ fn files_of_others_are_removed_and_renamed_here_once_they_are_adopted() {
         MutateOp::Rename { parent: dir, name, new_parent: dir, new_name, how, expected: Vec::new() },
     );
     assert_eq!(client.log.len(), 16, "all of it was done here");
-    // Its bytes are not here: they are read, changed and cut off at the shard.
+    // Only its attributes are local, so reads, writes and truncation go to the shard.
     let ino = client.mirror.find(dir, b"new").unwrap();
     assert_eq!(
         client.mirror.read(&Cred::ROOT, &ReadOp::Extents { ino, range: ByteRange::new(0, 10), must: false }),
@@ -415,7 +415,7 @@ fn files_of_others_are_removed_and_renamed_here_once_they_are_adopted() {
 }
 
 #[test]
-fn a_log_sent_twice_is_done_once_and_one_of_somebody_else_s_numbers_not_at_all() {
+fn replay_is_idempotent_and_rejects_bad_inode_numbers() {
     let mut client = Client::new(2);
     let dir = client.dirs[0];
     client.mutate(&Cred::ROOT, make(dir, "x", NewNode::File, 0o600));
@@ -424,7 +424,7 @@ fn a_log_sent_twice_is_done_once_and_one_of_somebody_else_s_numbers_not_at_all()
     for _ in 0..2 {
         assert_eq!(client.world.send(SHARD, &log), MetaReply::Logged { failed: Vec::new(), over: Vec::new() });
     }
-    // The same number once more, one that nobody was given, and one of another shard.
+    // A number that is already used, one that was never reserved, and one from another shard.
     let used = ops[0].ino.unwrap();
     for ino in [used, InodeId::new(SHARD, u64::from(u32::MAX)), InodeId::new(ShardId(3), 5)] {
         let op = make(dir, "y", NewNode::File, 0o600);
@@ -433,7 +433,7 @@ fn a_log_sent_twice_is_done_once_and_one_of_somebody_else_s_numbers_not_at_all()
         let MetaReply::Logged { failed, .. } = reply else { panic!("{reply:?}") };
         assert_eq!(failed.len(), 1, "{ino}: {failed:?}");
     }
-    // What is no part of a log is refused by itself.
+    // An operation that may not appear in a log fails individually.
     let op = MutateOp::Tmpfile { parent: dir, mode: 0o600.into(), linkable: true };
     let nameless = LoggedOp { ino: None, op, ..ops[0].clone() };
     let reply = client.world.ok(&Cred::ROOT, SHARD, MutateOp::Logged { ops: vec![nameless] });
@@ -441,7 +441,7 @@ fn a_log_sent_twice_is_done_once_and_one_of_somebody_else_s_numbers_not_at_all()
 }
 
 #[test]
-fn a_file_that_is_open_is_for_the_shard_to_remove() {
+fn unlink_of_open_file_falls_back_to_shard() {
     let mut client = Client::new(3);
     let dir = client.dirs[0];
     let open = MutateOp::Create {
@@ -462,7 +462,7 @@ fn a_file_that_is_open_is_for_the_shard_to_remove() {
 }
 
 #[test]
-fn lists_of_a_delegated_directory_are_told_here_and_its_other_attributes_are_not() {
+fn acls_are_served_locally_but_other_xattrs_are_not() {
     let mut client = Client::new(5);
     let dir = client.dirs[0];
     let get = |name: &'static str| ReadOp::GetXattr { ino: dir, name: name.into() };
@@ -474,14 +474,14 @@ fn lists_of_a_delegated_directory_are_told_here_and_its_other_attributes_are_not
 }
 
 #[test]
-fn what_is_reckoned_for_a_name_is_no_less_than_it_takes() {
+fn entry_size_estimate_is_an_upper_bound() {
     let (name, ino, kind) = (Bytes::from(vec![b'x'; 255]), InodeId(u64::MAX), FileKind::Socket);
     let entry = DirEntry { name, ino, kind, cookie: (1 << 41) - 1, attr: None };
     assert!(forebay_wire::encode(&entry).len() < 255 + forebay_types::limits::BYTES_BESIDE_NAME);
 }
 
 #[test]
-fn a_directory_of_very_many_names_is_not_delegated() {
+fn large_directory_is_not_delegated() {
     let mut client = Client::new(4);
     let dir = client.world.mkdir(&Cred::ROOT, InodeId::ROOT, "many", 0o755);
     for n in 0..=forebay_types::limits::NAMES_PER_DELEGATION {
@@ -491,12 +491,12 @@ fn a_directory_of_very_many_names_is_not_delegated() {
 }
 
 #[test]
-fn a_log_names_stripes_although_slots_were_given_away_since_and_not_without_proof() {
+fn logged_commit_needs_only_k_valid_receipts() {
     let mut client = Client::new(8);
     let dir = client.dirs[0];
     let made = client.mutate(&Cred::ROOT, make(dir, "x", NewNode::File, 0o600));
     let stripes = allocate(&mut client.world, 2);
-    // One proof less than a quorum: as if another drive had got the slot after the client had it.
+    // One receipt short of a quorum, as if a slot had been reassigned after the client wrote the stripe.
     let bytes = |stripe| vec![extent(0, 10, stripe_at(stripe, 0))];
     client.mutate(&Cred::ROOT, behind(commit(entry(&made), bytes(stripes[0]), receipts(stripes[0], 2))));
     assert_eq!(client.log.len(), 2, "done here");

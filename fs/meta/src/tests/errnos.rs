@@ -1,4 +1,4 @@
-//! What is refused, and with which number: one row each.
+//! Table-driven tests of the errno that each invalid operation returns.
 
 use bytes::Bytes;
 use forebay_types::{Cred, Errno, InodeId};
@@ -143,7 +143,7 @@ fn refusals_are_the_same_on_many_shards() {
 }
 
 #[test]
-fn a_directory_that_is_removed_takes_no_names_and_finds_none() {
+fn removed_directory_rejects_new_entries() {
     for shards in [1, 5] {
         let mut world = World::new(shards, 3);
         let root = Cred::ROOT;

@@ -70,7 +70,7 @@ fn the_flag_is_inherited_across_shards_and_partitions() {
 }
 
 #[test]
-fn the_owner_changes_nothing_and_the_superuser_can_remove_it() {
+fn owner_cannot_change_but_superuser_can_remove() {
     let mut world = World::new(1, 1);
     let dir = dataset(&mut world);
     let (file, shard) = (import(&mut world, dir, "file", inline(), true), dir.shard());
@@ -109,7 +109,7 @@ fn the_owner_changes_nothing_and_the_superuser_can_remove_it() {
 }
 
 #[test]
-fn only_the_superuser_freezes_and_only_an_empty_directory() {
+fn freezing_requires_superuser_and_empty_directory() {
     let mut world = World::new(1, 1);
     let dir = world.mkdir(&ROOT, InodeId::ROOT, "dir", 0o777);
     let (own, file) = (world.mkdir(&OWNER, dir, "own", 0o755), world.create(&OWNER, dir, "file", 0o644));
@@ -125,7 +125,7 @@ fn only_the_superuser_freezes_and_only_an_empty_directory() {
 }
 
 #[test]
-fn reads_without_leases_return_only_what_cannot_change() {
+fn leaseless_reads_return_only_immutable_data() {
     let mut world = World::new(1, 1);
     let dir = dataset(&mut world);
     let object = ObjectRef { tier: TierId(1), key: "k".into(), etag: "e".into(), object_bytes: 3, offset: 0 };

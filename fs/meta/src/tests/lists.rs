@@ -1,4 +1,4 @@
-//! Access control lists through the operations: who may set them, what they do to modes, who inherits them.
+//! ACLs in metadata operations: permission to set them, their effect on modes, and inheritance.
 
 use bytes::Bytes;
 use forebay_types::{Acl, Cred, Errno, InodeId, NewMode, ShardId};
@@ -30,7 +30,7 @@ fn named() -> Acl {
 }
 
 #[test]
-fn a_named_user_may_what_the_list_and_its_mask_say() {
+fn named_entries_grant_access_within_mask() {
     let mut world = World::new(1, 1);
     world.ok(&Cred::ROOT, S0, MutateOp::SetAttr { ino: TOP, set: SetAttr { mode: Some(0o777), ..SetAttr::default() } });
     let ino = world.create(&user(1), TOP, "f", 0o600);
@@ -59,7 +59,7 @@ fn a_named_user_may_what_the_list_and_its_mask_say() {
 }
 
 #[test]
-fn a_list_that_the_mode_says_all_of_is_not_kept() {
+fn acl_equivalent_to_mode_is_not_stored() {
     let mut world = World::new(1, 1);
     let ino = world.create(&Cred::ROOT, TOP, "f", 0o4600);
     let plain = Acl { owner: 7, group: 5, other: 1, ..Acl::default() };
@@ -68,7 +68,7 @@ fn a_list_that_the_mode_says_all_of_is_not_kept() {
 }
 
 #[test]
-fn set_group_id_does_not_survive_a_list_of_one_who_is_not_in_the_group() {
+fn acl_set_by_non_member_clears_setgid() {
     let mut world = World::new(1, 1);
     let ino = world.create(&Cred::ROOT, TOP, "f", 0o2755);
     let owner = SetAttr { uid: Some(1), gid: Some(50), ..SetAttr::default() };
@@ -80,7 +80,7 @@ fn set_group_id_does_not_survive_a_list_of_one_who_is_not_in_the_group() {
 }
 
 #[test]
-fn default_lists_are_for_directories_and_go_down() {
+fn default_acls_are_for_directories_and_inherited() {
     for shards in [1, 5] {
         let mut world = World::new(shards, 2);
         let file = world.create(&Cred::ROOT, TOP, "f", 0o644);
@@ -116,7 +116,7 @@ fn default_lists_are_for_directories_and_go_down() {
 }
 
 #[test]
-fn a_moved_directory_is_checked_by_its_list() {
+fn directory_move_checks_its_acl() {
     for shards in [1, 6] {
         let mut world = World::new(shards, 4);
         let mode = SetAttr { mode: Some(0o777), ..SetAttr::default() };

@@ -1,4 +1,4 @@
-//! Files of several shards that share stripes: a stripe is live for as long as any of them names it, and no longer.
+//! Stripes shared by files in several shards. A stripe is live exactly as long as one of the files references it.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,7 @@ fn share(world: &mut World, from: InodeId, range: ByteRange, to: (InodeId, u64))
     MutateOp::Share(SharedBytes::of(&map(world, from), range, to, false))
 }
 
-/// Copies a range to the same place of another file; how much of it.
+/// Copies a range to the same offset in another file. Returns the number of bytes copied.
 fn copy(world: &mut World, from: InodeId, range: ByteRange, to: InodeId) -> u64 {
     let op = share(world, from, range, (to, range.offset));
     let MetaReply::Copied { bytes, .. } = world.ok(&ROOT, to.shard(), op) else { panic!("nothing is copied") };
@@ -49,7 +49,7 @@ fn cut(world: &mut World, ino: InodeId, size: u64) {
     world.ok(&ROOT, ino.shard(), MutateOp::SetAttr { ino, set: SetAttr { size: Some(size), ..SetAttr::default() } });
 }
 
-/// The stripes whose chunks are looked after, each by its own shard.
+/// The live stripes. Asserts that only the owning shard lists each for rebuild and scrub.
 fn live(world: &World) -> BTreeSet<StripeId> {
     let mut all = BTreeSet::new();
     for host in &world.hosts {
@@ -66,7 +66,7 @@ fn named(world: &mut World, files: [InodeId; 3]) -> BTreeSet<StripeId> {
     extents.filter_map(|extent| Some(extent.location.stripe()?.stripe)).collect()
 }
 
-/// At rest exactly what is named is live.
+/// Asserts that, once quiescent, exactly the referenced stripes are live.
 fn assert_exact(world: &mut World, files: [InodeId; 3]) {
     world.settle();
     assert_eq!(live(world), named(world, files));
@@ -74,7 +74,7 @@ fn assert_exact(world: &mut World, files: [InodeId; 3]) {
 }
 
 #[test]
-fn a_copy_of_a_copy_keeps_its_stripe_when_all_others_have_gone() {
+fn copy_of_copy_keeps_stripe_alive() {
     let (mut world, [a, b, c]) = world(1);
     let (stripe, all) = (write(&mut world, a, 50), ByteRange::new(0, 200));
     assert_eq!((copy(&mut world, a, all, b), copy(&mut world, b, all, c)), (200, 200));
@@ -88,7 +88,7 @@ fn a_copy_of_a_copy_keeps_its_stripe_when_all_others_have_gone() {
 }
 
 #[test]
-fn what_two_shards_have_to_lend_is_copied_in_two_goes() {
+fn copy_from_two_owning_shards_takes_two_requests() {
     let (mut world, files @ [a, b, c]) = world(2);
     write(&mut world, a, 0);
     copy(&mut world, a, ByteRange::new(0, PIECE), b);
@@ -100,7 +100,7 @@ fn what_two_shards_have_to_lend_is_copied_in_two_goes() {
 }
 
 #[test]
-fn what_is_garbage_by_now_is_not_shared_and_users_name_no_stripes() {
+fn share_rejects_garbage_stripes_and_non_root_users() {
     let (mut world, files @ [a, b, _]) = world(3);
     write(&mut world, a, 0);
     write(&mut world, a, PIECE);
@@ -116,7 +116,7 @@ fn what_is_garbage_by_now_is_not_shared_and_users_name_no_stripes() {
 }
 
 #[test]
-fn a_copy_that_comes_late_does_not_undo_what_was_written_since() {
+fn late_copy_does_not_overwrite_newer_write() {
     let (mut world, files @ [a, b, _]) = world(4);
     write(&mut world, a, 0);
     let op = share(&mut world, a, ByteRange::new(0, PIECE), (b, 0));
@@ -130,7 +130,7 @@ fn a_copy_that_comes_late_does_not_undo_what_was_written_since() {
 }
 
 #[test]
-fn a_copy_counts_for_quotas() {
+fn copy_is_charged_to_quota() {
     let (mut world, files @ [a, b, c]) = world(5);
     write(&mut world, a, 0);
     world.limits.insert(Owner::User(0), Limits { bytes: Some(PIECE * 5 / 2), inodes: None });
@@ -144,7 +144,7 @@ fn a_copy_counts_for_quotas() {
 }
 
 #[test]
-fn whichever_records_of_a_loan_are_lost_a_repair_keeps_the_stripe_until_nothing_names_it() {
+fn repair_keeps_stripe_with_lost_reference_rows() {
     for lost in 1..16 {
         let (mut world, files @ [a, b, _]) = world(6);
         let stripe = write(&mut world, a, 0);
@@ -164,7 +164,7 @@ fn whichever_records_of_a_loan_are_lost_a_repair_keeps_the_stripe_until_nothing_
 }
 
 #[test]
-fn a_loan_that_its_borrower_has_forgotten_is_found_and_returned() {
+fn leaked_reference_is_found_and_returned() {
     let (mut world, files @ [a, b, _]) = world(7);
     write(&mut world, a, 0);
     copy(&mut world, a, ByteRange::new(0, PIECE), b);
@@ -175,7 +175,7 @@ fn a_loan_that_its_borrower_has_forgotten_is_found_and_returned() {
     assert_exact(&mut world, files);
 }
 
-/// Anything, of which nothing is waited for but what one shard does.
+/// Runs a random step. Waits only for single-shard operations, so copies stay in flight.
 fn step(world: &mut World, files: [InodeId; 3]) {
     let [ino, other] = [(); 2].map(|()| files[world.dice.roll(3) as usize]);
     let [offset, other_offset] = [(); 2].map(|()| world.dice.roll(4 * PIECE));
@@ -195,7 +195,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, max_shrink_iters: 20, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_named_is_live_and_checks_find_nothing_with_lost_and_doubled_messages_and_crashes(seed: u64) {
+    fn referenced_stripes_stay_live_under_faults(seed: u64) {
         let (mut world, files) = world(seed);
         (world.trouble, world.crashes) = (6, 12);
         for _ in 0..12 {

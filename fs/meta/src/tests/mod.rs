@@ -1,4 +1,4 @@
-//! Tests of the whole core, through its public interface.
+//! Tests of the whole metadata state machine, through its public interface.
 
 mod ahead;
 mod beside;

@@ -1,4 +1,4 @@
-//! Directories that get other parents, many at a time; and how long operations over shards take.
+//! Concurrent directory moves, and the number of commits that cross-shard operations take.
 
 use bytes::Bytes;
 use forebay_types::{Cred, Errno, InodeId};
@@ -9,17 +9,17 @@ use super::world::{FS, World};
 use crate::txn::closing::expected_parts;
 
 const ROOT: Cred = Cred::ROOT;
-/// Names that a directory may have before it is split, where any is.
+/// The split threshold, in tests that split directories.
 const CROWD: u64 = 6;
 
-/// A name in a directory, or in a part of one.
+/// A name in a directory or partition.
 type Place = (InodeId, Bytes);
 
 fn rename((parent, name): Place, (new_parent, new_name): Place, how: RenameHow) -> MutateOp {
     MutateOp::Rename { parent, name, new_parent, new_name, how, expected: Vec::new() }
 }
 
-/// Makes directories until one is of this shard; that, and its name.
+/// Creates directories until one lands in `shard`. Returns its inode and its entry.
 fn mkdir_of(world: &mut World, parent: InodeId, shard: u16) -> (InodeId, Place) {
     loop {
         let name = format!("d{}", world.dice.roll(1 << 30));
@@ -32,7 +32,7 @@ fn mkdir_of(world: &mut World, parent: InodeId, shard: u16) -> (InodeId, Place) 
 }
 
 #[test]
-fn operations_over_shards_wait_for_three_commits() {
+fn cross_shard_operations_wait_for_three_commits() {
     let mut world = World::new(4, 1);
     let [a, b, c] = [1, 2, 3].map(|shard| mkdir_of(&mut world, InodeId::ROOT, shard).0);
     let deep = [3, 0, 2].into_iter().fold(b, |above, shard| mkdir_of(&mut world, above, shard).0);
@@ -55,7 +55,8 @@ fn operations_over_shards_wait_for_three_commits() {
     world.check_tree();
 }
 
-/// Something of a user's that is in this shard and has a name in `dir`: a file, an empty directory, or an empty one that is split.
+/// Creates a user-owned inode in `shard` with an entry in `dir`. `kind` selects a file (0), an empty directory (1) or
+/// an empty split directory (2).
 fn thing_in(world: &mut World, dir: InodeId, shard: u16, kind: usize) -> Place {
     let (mut ino, mut at) = mkdir_of(world, InodeId::ROOT, shard);
     let name = at.1.clone();
@@ -77,9 +78,9 @@ fn split(world: &mut World, dir: InodeId) {
     assert!((0..=CROWD).all(|n| world.remove_file(&ROOT, dir, &n.to_string()).is_ok()));
 }
 
-/// Wherever the four inodes are, in sticky directories, split or not.
+/// Covers every placement of the four inodes, in sticky directories, both split and unsplit.
 #[test]
-fn renames_wait_for_three_commits_whatever_they_replace() {
+fn renames_take_at_most_three_commits() {
     use RenameHow::{Exchange, Replace};
     let user = Cred { uid: 1000, gid: 1000, groups: Vec::new() };
     let replaced = [(0, 0, Replace), (1, 1, Replace), (2, 2, Replace)];
@@ -110,9 +111,10 @@ fn renames_wait_for_three_commits_whatever_they_replace() {
     }
 }
 
-/// A leader that comes after some of the last steps finds a directory moved already, which refuses the others.
+/// A leader that takes over during the last round finds a directory already moved, so its check refuses the remaining
+/// steps. The exchange must still complete.
 #[test]
-fn an_exchange_of_directories_is_carried_through_whatever_later_leaders_find() {
+fn directory_exchange_completes_across_failover() {
     for seed in 0..200 {
         let mut world = World::new(4, seed);
         let [a, b] = [0, 1].map(|shard| mkdir_of(&mut world, InodeId::ROOT, shard).0);
@@ -130,7 +132,7 @@ fn an_exchange_of_directories_is_carried_through_whatever_later_leaders_find() {
 }
 
 #[test]
-fn a_sticky_directory_keeps_what_is_somebody_else_s_whatever_the_client_expects() {
+fn sticky_bit_is_enforced_despite_wrong_hints() {
     let user = Cred { uid: 1001, gid: 1000, groups: Vec::new() };
     for n in 0..96 {
         let mut world = World::splitting(4, n.into(), CROWD);
@@ -149,7 +151,7 @@ fn a_sticky_directory_keeps_what_is_somebody_else_s_whatever_the_client_expects(
 }
 
 #[test]
-fn within_a_tree_of_one_shard_a_directory_is_moved_by_one_commit() {
+fn directory_move_within_shard_takes_one_commit() {
     let mut world = World::new(3, 2);
     let top = mkdir_of(&mut world, InodeId::ROOT, 1).0;
     let [(a, _), (b, name_of_b)] = [(); 2].map(|()| mkdir_of(&mut world, top, 1));
@@ -160,7 +162,7 @@ fn within_a_tree_of_one_shard_a_directory_is_moved_by_one_commit() {
     world.check_tree();
 }
 
-/// Where a name of a directory belongs just now.
+/// The partition that currently holds a name.
 fn place(world: &mut World, dir: InodeId, name: &Bytes) -> Place {
     match world.read(&ROOT, dir.shard(), &ReadOp::Layout { dir }) {
         Ok(MetaReply::Layout(layout)) => (layout.parts[layout.part_of(name)], name.clone()),
@@ -168,7 +170,7 @@ fn place(world: &mut World, dir: InodeId, name: &Bytes) -> Place {
     }
 }
 
-/// A few directories are moved into each other and change places, and nobody waits.
+/// Concurrently moves a few directories into each other and exchanges them, without waiting for replies.
 fn shuffle(shards: u16, seed: u64, split_above: u64) {
     let mut world = World::splitting(shards, seed, split_above);
     let mut dirs = vec![InodeId::ROOT];
@@ -202,13 +204,13 @@ proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 0, ..ProptestConfig::default() })]
 
     #[test]
-    fn directories_that_are_moved_into_each_other_at_once_stay_one_tree(shards in 2..5_u16, seed: u64, splits: bool) {
+    fn concurrent_directory_moves_keep_one_tree(shards in 2..5_u16, seed: u64, splits: bool) {
         shuffle(shards, seed, if splits { 2 } else { u64::MAX });
     }
 }
 
 #[test]
-fn who_moves_a_directory_has_to_be_allowed_to_wherever_it_is() {
+fn directory_move_checks_permission_in_any_shard() {
     let mut world = World::new(4, 3);
     let user = Cred { uid: 1000, gid: 1000, groups: Vec::new() };
     let open = world.mkdir(&ROOT, InodeId::ROOT, "open", 0o777);
@@ -238,7 +240,7 @@ fn who_moves_a_directory_has_to_be_allowed_to_wherever_it_is() {
 }
 
 #[test]
-fn a_client_s_word_on_a_shard_that_there_is_not_is_dropped_and_what_a_name_says_is_kept() {
+fn unknown_shard_is_dropped_from_hint_but_not_entry() {
     let mut world = World::new(2, 1);
     let nowhere = InodeId::new(forebay_types::ShardId(9), 5);
     let [(_, (parent, name)), (new_parent, _)] = [0, 1].map(|shard| mkdir_of(&mut world, InodeId::ROOT, shard));
@@ -246,6 +248,6 @@ fn a_client_s_word_on_a_shard_that_there_is_not_is_dropped_and_what_a_name_says_
     world.ok(&ROOT, parent.shard(), MutateOp::Rename { parent, name, new_parent, new_name, how, expected });
     let tx = world.hosts[0].shard.view(world.now);
     assert_eq!(expected_parts(&tx, Some(parent), &[parent, nowhere]), [parent]);
-    // A damaged name must not leave `rmdir` without a step.
+    // A damaged entry must not leave `rmdir` without a step.
     assert_eq!(expected_parts(&tx, Some(nowhere), &[]), [nowhere]);
 }

@@ -1,4 +1,4 @@
-//! Random operations on a few shards against a plain tree in memory.
+//! Checks random operations on a few shards against an in-memory tree.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ struct Node {
     ino: InodeId,
 }
 
-/// What POSIX says, for the superuser.
+/// A model of POSIX semantics for the superuser.
 struct Model {
     nodes: Vec<Node>,
 }
@@ -250,14 +250,14 @@ proptest! {
     }
 
     #[test]
-    fn many_shards_are_one_tree_with_lost_and_doubled_messages_and_crashes(seed: u64) {
+    fn many_shards_are_one_tree_under_faults(seed: u64) {
         run(4, seed, 80, 6, 12);
     }
 }
 
-/// Both gave up, and did so again.
+/// Guards against a livelock in which both renames abort on every attempt.
 #[test]
-fn of_two_files_that_want_each_other_s_names_one_is_moved() {
+fn one_of_two_crossing_renames_succeeds() {
     for seed in 0..40 {
         let mut world = World::new(4, seed);
         let root = Cred::ROOT;
@@ -281,9 +281,9 @@ fn of_two_files_that_want_each_other_s_names_one_is_moved() {
     }
 }
 
-/// Several clients at a time: what they do is not known in order, but nothing may be lost or doubled.
+/// The order of concurrent clients' renames is unknown, but no entry may be lost or duplicated.
 #[test]
-fn names_moved_by_many_at_once_are_neither_lost_nor_doubled() {
+fn concurrent_renames_lose_and_duplicate_nothing() {
     for seed in 0..12 {
         let mut world = World::new(4, seed);
         let root = Cred::ROOT;

@@ -1,4 +1,4 @@
-//! Who may do what.
+//! Permission checks.
 
 use bytes::Bytes;
 use forebay_types::{ByteRange, Cred, Errno, InodeId, LifetimeClass, SessionId, ShardId, Timestamp};
@@ -27,7 +27,7 @@ const S0: ShardId = ShardId(0);
 const TOP: InodeId = InodeId::ROOT;
 
 #[test]
-fn a_directory_must_be_searchable_to_be_looked_into_and_writable_to_be_changed() {
+fn directory_search_and_write_bits_are_enforced() {
     for shards in [1, 4] {
         let mut world = World::new(shards, 2);
         let (owner, other) = (user(1, &[]), user(2, &[]));
@@ -77,7 +77,7 @@ fn a_directory_must_be_searchable_to_be_looked_into_and_writable_to_be_changed()
 }
 
 #[test]
-fn in_a_sticky_directory_only_owners_take_names_away() {
+fn sticky_directory_lets_only_owners_remove() {
     for shards in [1, 4] {
         let mut world = World::new(shards, 9);
         let (a, b) = (user(1, &[]), user(2, &[]));
@@ -121,7 +121,7 @@ fn in_a_sticky_directory_only_owners_take_names_away() {
 }
 
 #[test]
-fn owners_change_modes_and_groups_the_superuser_owners() {
+fn chmod_and_chgrp_need_owner_and_chown_needs_root() {
     let mut world = World::new(1, 2);
     world.ok(&Cred::ROOT, S0, chmod(TOP, 0o777));
     let (owner, other) = (user(1, &[50]), user(2, &[]));
@@ -163,7 +163,7 @@ fn times_are_set_by_owners_or_to_now_by_writers() {
 }
 
 #[test]
-fn content_is_for_those_the_mode_or_an_open_descriptor_lets() {
+fn data_access_needs_mode_or_open_file() {
     let mut world = World::new(1, 2);
     world.ok(&Cred::ROOT, S0, chmod(TOP, 0o777));
     let (owner, member, other) = (user(1, &[]), user(2, &[1]), user(3, &[]));
@@ -181,7 +181,7 @@ fn content_is_for_those_the_mode_or_an_open_descriptor_lets() {
     assert_eq!(world.attr(ino).mode, 0o640, "who writes takes the set-user-id bit off");
     let shorter = MutateOp::SetAttr { ino, set: SetAttr { size: Some(0), ..SetAttr::default() } };
     assert_eq!(world.errno(&member, S0, shorter.clone()), Some(Errno::Access));
-    // Opened while it was allowed, a file stays writable.
+    // A file that was opened for writing stays writable after its mode changes.
     world.read(&owner, S0, &open(true)).unwrap();
     world.ok(&owner, S0, chmod(ino, 0o000));
     assert_eq!(world.errno(&member, S0, data()), None, "by the session's descriptor");
@@ -198,7 +198,7 @@ fn content_is_for_those_the_mode_or_an_open_descriptor_lets() {
 }
 
 #[test]
-fn a_set_group_id_directory_hands_its_group_down() {
+fn setgid_directory_passes_on_its_group() {
     for shards in [1, 4] {
         let mut world = World::new(shards, 4);
         world.ok(&Cred::ROOT, S0, chmod(TOP, 0o2777));
@@ -210,7 +210,7 @@ fn a_set_group_id_directory_hands_its_group_down() {
 }
 
 #[test]
-fn extended_attributes_follow_their_name_spaces() {
+fn xattr_permissions_depend_on_namespace() {
     let mut world = World::new(1, 2);
     world.ok(&Cred::ROOT, S0, chmod(TOP, 0o1777));
     let (owner, other) = (user(1, &[]), user(2, &[]));

@@ -1,4 +1,4 @@
-//! Owners, what is counted for them, and what they are refused.
+//! Quota accounting and enforcement.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ fn user(uid: u32) -> Cred {
     Cred { uid, gid: 100 + uid, groups: vec![50] }
 }
 
-/// What every owner has, by looking at every inode.
+/// Every owner's actual usage, computed from all inodes.
 fn counted(world: &World) -> BTreeMap<Owner, Space> {
     let mut all: BTreeMap<Owner, Space> = BTreeMap::new();
     for host in &world.hosts {
@@ -44,7 +44,7 @@ fn counted(world: &World) -> BTreeMap<Owner, Space> {
     all
 }
 
-/// What every owner has, as shards say.
+/// Every owner's usage as the shards report it.
 fn said(world: &mut World) -> BTreeMap<Owner, Space> {
     let mut all: BTreeMap<Owner, Space> = BTreeMap::new();
     for n in 0..world.hosts.len() as u16 {
@@ -97,7 +97,7 @@ fn assign(world: &mut World, ino: InodeId, from: Option<InodeId>, to: Option<Ino
     world.errno(&Cred::ROOT, ino.shard(), MutateOp::Quota(change))
 }
 
-/// A directory that has a quota of its own, writable for all.
+/// A world-writable directory with its own quota.
 fn limited_dir(world: &mut World, text: &str) -> InodeId {
     let dir = world.mkdir(&Cred::ROOT, InodeId::ROOT, text, 0o777);
     assert_eq!(assign(world, dir, None, Some(dir)), None);
@@ -105,7 +105,7 @@ fn limited_dir(world: &mut World, text: &str) -> InodeId {
 }
 
 #[test]
-fn nobody_makes_more_inodes_than_the_limit_and_can_again_when_some_are_gone() {
+fn inode_limit_is_enforced_until_inodes_are_freed() {
     let mut world = World::new(4, 1);
     let dir = world.mkdir(&Cred::ROOT, InodeId::ROOT, "d", 0o777);
     limit(&mut world, Owner::User(ALICE), None, Some(20));
@@ -126,7 +126,7 @@ fn nobody_makes_more_inodes_than_the_limit_and_can_again_when_some_are_gone() {
         assert_eq!(world.errno(&alice, dir.shard(), op), Some(Errno::Quota));
     }
     assert_eq!(used(&mut world, Owner::User(ALICE)).inodes, 20);
-    // Others can go on, and so can she after removing something.
+    // Other users are unaffected, and Alice can continue after removing a file.
     world.create(&user(BOB), dir, "bobs", 0o644);
     world.ok(&alice, dir.shard(), MutateOp::Unlink { parent: dir, name: name("f0") });
     world.settle();
@@ -137,7 +137,7 @@ fn nobody_makes_more_inodes_than_the_limit_and_can_again_when_some_are_gone() {
 }
 
 #[test]
-fn bytes_are_refused_by_user_by_group_and_by_directory() {
+fn byte_limits_apply_to_user_group_and_directory() {
     for owner in [0, 1, 2] {
         let mut world = World::new(3, 2);
         let dir = limited_dir(&mut world, "d");
@@ -147,7 +147,7 @@ fn bytes_are_refused_by_user_by_group_and_by_directory() {
         let (first, second) = (world.create(&alice, dir, "a", 0o644), world.create(&alice, dir, "b", 0o644));
         assert_eq!(world.errno(&alice, first.shard(), inline(first, 6_000)), None);
         assert_eq!(world.errno(&alice, second.shard(), inline(second, 6_000)), Some(Errno::Quota), "{owner}");
-        // Bytes in place of bytes are no more than before.
+        // An overwrite does not increase usage.
         assert_eq!(world.errno(&alice, first.shard(), inline(first, 6_000)), None);
         assert_eq!(world.errno(&alice, second.shard(), inline(second, 4_000)), None);
         assert_eq!(used(&mut world, owner).bytes, 10_000);
@@ -173,7 +173,7 @@ fn stripes_of_a_refused_commit_are_garbage() {
 }
 
 #[test]
-fn a_refused_mkdir_over_shards_leaves_nothing_behind() {
+fn refused_cross_shard_mkdir_leaves_nothing() {
     let mut world = World::new(8, 3);
     let dir = limited_dir(&mut world, "d");
     limit(&mut world, Owner::Directory(dir), None, Some(5));
@@ -190,7 +190,7 @@ fn a_refused_mkdir_over_shards_leaves_nothing_behind() {
 }
 
 #[test]
-fn who_is_given_a_file_needs_room_for_it() {
+fn chown_checks_new_owners_quota() {
     let mut world = World::new(1, 4);
     let dir = world.mkdir(&Cred::ROOT, InodeId::ROOT, "d", 0o777);
     let file = world.create(&user(ALICE), dir, "f", 0o644);
@@ -205,7 +205,7 @@ fn who_is_given_a_file_needs_room_for_it() {
 }
 
 #[test]
-fn a_file_counts_where_it_is_moved_to_and_what_has_more_cannot_be_moved() {
+fn only_single_link_files_move_between_quotas() {
     let mut world = World::new(1, 5);
     let (from, to) = (limited_dir(&mut world, "from"), limited_dir(&mut world, "to"));
     let file = world.create(&Cred::ROOT, from, "f", 0o644);
@@ -213,7 +213,7 @@ fn a_file_counts_where_it_is_moved_to_and_what_has_more_cannot_be_moved() {
     world.ok(&Cred::ROOT, from.shard(), rename(from, "f", to, "f"));
     assert_eq!(used(&mut world, Owner::Directory(from)), Space::new(0, 1));
     assert_eq!(used(&mut world, Owner::Directory(to)), Space::new(300, 2));
-    // A file with another name, a directory, a second name, an exchange.
+    // These cannot cross quotas: a file with two links, a directory, a new link, an exchange.
     world.create(&Cred::ROOT, to, "g", 0o644);
     world.ok(&Cred::ROOT, to.shard(), MutateOp::Link { ino: file, parent: to, name: name("f2") });
     world.mkdir(&Cred::ROOT, to, "sub", 0o755);
@@ -234,14 +234,14 @@ fn a_file_counts_where_it_is_moved_to_and_what_has_more_cannot_be_moved() {
     ] {
         assert_eq!(world.errno(&Cred::ROOT, ShardId(0), op.clone()), Some(Errno::CrossDevice), "{op:?}");
     }
-    // The limited directory itself may be renamed where it is.
+    // The quota directory itself may be renamed within its parent.
     world.ok(&Cred::ROOT, ShardId(0), rename(InodeId::ROOT, "to", InodeId::ROOT, "other"));
     world.check();
     assert_eq!(said(&mut world), counted(&world));
 }
 
 #[test]
-fn over_shards_nothing_moves_between_quotas() {
+fn cross_shard_moves_between_quotas_fail() {
     let mut world = World::new(8, 6);
     let (from, to) = (limited_dir(&mut world, "from"), limited_dir(&mut world, "to"));
     assert_ne!(from.shard(), to.shard(), "the case is about two shards");
@@ -256,7 +256,7 @@ fn over_shards_nothing_moves_between_quotas() {
 }
 
 #[test]
-fn inodes_count_for_another_quota_when_told() {
+fn assign_changes_quota_directory() {
     let mut world = World::new(1, 7);
     let outer = limited_dir(&mut world, "outer");
     let inner = world.mkdir(&Cred::ROOT, outer, "inner", 0o777);
@@ -274,7 +274,7 @@ fn inodes_count_for_another_quota_when_told() {
 }
 
 #[test]
-fn a_definition_is_kept_until_no_shard_has_a_budget() {
+fn quota_record_is_deleted_only_after_unset() {
     let mut world = World::new(2, 8);
     let owner = Owner::User(ALICE);
     let change = |world: &mut World, change| world.errno(&Cred::ROOT, ShardId(0), MutateOp::Quota(change));
@@ -287,7 +287,7 @@ fn a_definition_is_kept_until_no_shard_has_a_budget() {
     let quota = Quota { hard: Limits { bytes: Some(1), inodes: None }, ..Quota::default() };
     assert_eq!(change(&mut world, QuotaChange::Set { owner, quota }), None);
     assert_eq!(quotas(&mut world)[0].quota, Some(quota));
-    // Not while it holds.
+    // `Forget` has no effect while the quota is set.
     assert_eq!(change(&mut world, QuotaChange::Forget { owner }), None);
     assert_eq!(quotas(&mut world).len(), 1);
     assert_eq!(change(&mut world, QuotaChange::Unset { owner }), None);
@@ -297,7 +297,7 @@ fn a_definition_is_kept_until_no_shard_has_a_budget() {
 }
 
 #[test]
-fn of_two_that_decide_at_a_time_one_is_refused() {
+fn concurrent_budget_update_is_refused() {
     let mut world = World::new(1, 9);
     let owner = Owner::User(ALICE);
     let budget = Some(forebay_wire::meta::Budget::default());
@@ -311,7 +311,7 @@ fn of_two_that_decide_at_a_time_one_is_refused() {
 }
 
 #[test]
-fn a_log_is_not_refused_and_its_author_hears_who_is_over() {
+fn replay_ignores_quota_and_reports_owners_over_it() {
     let mut world = World::new(1, 10);
     let dir = world.mkdir(&Cred::ROOT, InodeId::ROOT, "d", 0o777);
     let alice = user(ALICE);
@@ -351,7 +351,7 @@ fn a_log_is_not_refused_and_its_author_hears_who_is_over() {
     }
     mirror.note_usage(&[Owner::User(ALICE)], &[usage(Budget { bytes: up_to(bytes), inodes: up_to(inodes) })]);
     assert!(matches!(run(&mut mirror, &alice, 5, world.now), Run::Done(_, Some(_))));
-    // Who asks for the directory now hears it at once.
+    // A new delegation reports the owner at once.
     match world.read(&alice, ShardId(0), &ReadOp::Delegate { dir, known: None }) {
         Ok(MetaReply::Delegated(delegated)) => assert_eq!(delegated.over, [Owner::User(ALICE)]),
         other => panic!("{other:?}"),
@@ -387,9 +387,9 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Whatever is done, in a world that loses messages: what is counted is what is there, and no limit is passed.
+    /// Under random operations and lost messages, the recorded usage matches the inodes and no limit is exceeded.
     #[test]
-    fn what_is_counted_is_what_is_there(
+    fn usage_matches_inodes_and_limits_hold(
         steps in proptest::collection::vec((step(), 10..13_u32), 1..120),
         seed: u64,
         limits in proptest::collection::vec(proptest::option::of(1_u64..40), 3),
@@ -443,7 +443,7 @@ proptest! {
                     None => continue,
                 },
                 Step::Assign(f, d) => match pick(&files, f) {
-                    // Not a directory whose quota is limited: what is assigned is never refused.
+                    // Avoid the directory that has a limit, because quotas never refuse an assignment.
                     Some(ino) => {
                         let (from, to) = (Some(dirs[2 + d % 2]), Some(dirs[3 - d % 2]));
                         (ino, MutateOp::Quota(QuotaChange::Assign { ino, from, to }))

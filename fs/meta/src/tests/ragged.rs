@@ -1,4 +1,4 @@
-//! Files in too many pieces: which are listed, and for how long.
+//! When files enter and leave the list of fragmented files.
 
 use forebay_types::{ByteRange, Cred, Errno, Extent, InodeId, Location, ShardId, Timestamp};
 use forebay_wire::meta::{MetaReply, MutateOp, ReadOp, SetAttr};
@@ -11,7 +11,7 @@ use crate::{Input, LEAST_EXTENTS, Ragged, SMALL_BYTES};
 
 const S0: ShardId = ShardId(0);
 const ROOT: Cred = Cred::ROOT;
-/// Extents of a file that is ragged.
+/// Enough extents to make a file fragmented.
 const MANY: u64 = LEAST_EXTENTS + 6;
 
 fn listed(world: &World) -> Vec<Ragged> {
@@ -20,7 +20,7 @@ fn listed(world: &World) -> Vec<Ragged> {
     found
 }
 
-/// Inline extents of ten bytes each, `apart` bytes from one's start to the next one's.
+/// Inline extents of 10 bytes each, whose starts are `apart` bytes apart.
 fn pieces(from: u64, to: u64, apart: u64) -> Vec<Extent> {
     (from..to).map(|n| extent(n * apart, 10, Location::Inline(vec![n as u8; 10].into()))).collect()
 }
@@ -38,7 +38,7 @@ fn exchange(world: &mut World, ino: InodeId, count: u64) -> MutateOp {
 }
 
 #[test]
-fn a_file_is_listed_from_its_many_small_extents_on_until_they_are_packed() {
+fn fragmented_file_is_listed_until_defragmented() {
     let mut world = World::new(1, 1);
     let ino = file(&mut world, LEAST_EXTENTS - 1, 10);
     assert_eq!(listed(&world), []);
@@ -54,7 +54,7 @@ fn a_file_is_listed_from_its_many_small_extents_on_until_they_are_packed() {
 }
 
 #[test]
-fn a_file_that_has_become_short_is_not_listed() {
+fn truncated_file_is_not_listed() {
     let mut world = World::new(1, 1);
     let ino = file(&mut world, MANY, 10);
     assert_eq!(listed(&world).len(), 1);
@@ -64,9 +64,9 @@ fn a_file_that_has_become_short_is_not_listed() {
     world.check();
 }
 
-/// Bytes in a cold tier are none that could be packed, and as many hot ones in as many extents are not small.
+/// Cold bytes cannot be defragmented, so they do not count towards the average extent size.
 #[test]
-fn only_hot_bytes_make_a_file_ragged_or_not() {
+fn only_hot_bytes_count_for_fragmentation() {
     let with = |allocated_bytes, cold_bytes| {
         let mut world = World::new(1, 1);
         let ino = file(&mut world, MANY, 10);
@@ -85,7 +85,7 @@ fn only_hot_bytes_make_a_file_ragged_or_not() {
 }
 
 #[test]
-fn what_holes_keep_apart_is_told_of_again_when_it_is_twice_as_much() {
+fn sparse_file_is_relisted_when_extents_double() {
     let mut world = World::new(1, 1);
     let ino = file(&mut world, MANY, 20);
     let version = world.attr(ino).version;
@@ -103,7 +103,7 @@ fn what_holes_keep_apart_is_told_of_again_when_it_is_twice_as_much() {
 }
 
 #[test]
-fn a_file_that_is_removed_is_not_listed() {
+fn removed_file_is_not_listed() {
     let mut world = World::new(1, 1);
     let ino = file(&mut world, MANY, 10);
     world.ok(&ROOT, S0, MutateOp::Unlink { parent: InodeId::ROOT, name: "f".into() });
@@ -116,7 +116,7 @@ fn a_file_that_is_removed_is_not_listed() {
 }
 
 #[test]
-fn the_list_is_told_a_page_at_a_time() {
+fn fragmented_list_is_paged() {
     let mut world = World::new(1, 1);
     let mut made = Vec::new();
     for name in ["a", "b", "c"] {
@@ -136,9 +136,9 @@ fn the_list_is_told_a_page_at_a_time() {
     assert_eq!(told, made);
 }
 
-/// Whoever packs has a session for as long as the host runs: what it has written in vain would stay until that ends.
+/// The defragmenter's session is long-lived, and its unused stripes would otherwise stay allocated until it ends.
 #[test]
-fn stripes_of_an_exchange_that_is_refused_are_garbage() {
+fn stripes_of_refused_exchange_are_garbage() {
     let mut world = World::new(1, 1);
     let ino = file(&mut world, MANY, 10);
     let op = exchange(&mut world, ino, MANY);

@@ -1,4 +1,4 @@
-//! Files whose bytes never change.
+//! Immutable (sealed) files.
 
 use forebay_types::{ByteRange, Cred, Errno, Extent, InodeId, Location, ShardId};
 use forebay_wire::meta::{MutateOp, NewContent, NewNode, ReadOp, SetAttr};
@@ -8,7 +8,7 @@ use super::world::{World, entry, make};
 const SHARD: ShardId = ShardId(0);
 
 #[test]
-fn nobody_changes_the_bytes_of_a_sealed_file_and_all_else_may_change() {
+fn immutable_file_rejects_only_data_changes() {
     for sealed in [false, true] {
         let mut world = World::new(1, 1);
         let (owner, range) = (Cred { uid: 7, gid: 7, groups: Vec::new() }, ByteRange::new(0, 3));

@@ -1,4 +1,4 @@
-//! Exactly once, and the end of a session.
+//! Exactly-once execution of mutations, and the end of a session.
 
 use forebay_types::{Cred, Errno, InodeId, OpId, SessionId, ShardId, Timestamp};
 use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, NewNode};
@@ -8,7 +8,7 @@ use super::world::{World, entry, make};
 use crate::{Input, LeaseTable, may_carry_out};
 
 #[test]
-fn a_mutation_sent_again_has_the_first_answer_and_no_effect() {
+fn retried_mutation_returns_original_reply() {
     let mut world = World::new(1, 1);
     let op = make(InodeId::ROOT, "f", NewNode::File, 0o644);
     let create = world.mutation(SessionId(3), &Cred::ROOT, op);
@@ -20,9 +20,10 @@ fn a_mutation_sent_again_has_the_first_answer_and_no_effect() {
     assert!(world.call(&Cred::ROOT, ShardId(0), other).is_err(), "the name must not be back");
 }
 
-/// Found by the simulator (seed 100188): the answer to a log was lost, and what the log had removed was leased to nobody any more.
+/// The reply to a log batch can be lost after the batch has removed inodes, on which the session then holds no leases.
+/// The retry must still get its reply (simulator seed 100188).
 #[test]
-fn a_log_that_was_carried_out_is_answered_whatever_its_session_has_by_now() {
+fn applied_log_batch_is_answered_without_leases() {
     let mut world = World::new(1, 1);
     let log =
         |world: &mut World| world.mutation(SessionId(3), &Cred::ROOT, MutateOp::Logged { ops: vec![logged("f")] });
@@ -39,9 +40,9 @@ fn logged(name: &'static str) -> LoggedOp {
     LoggedOp { now: Timestamp::default(), ino: None, cred: Cred::ROOT, op }
 }
 
-/// So many that their names and inodes are read at once: some are there no more, and some have other names.
+/// The batch is large enough to read entries and inodes in bulk. The range includes a missing file and files that stay.
 #[test]
-fn many_files_are_removed_by_one_log_and_no_others() {
+fn bulk_unlink_removes_only_requested_files() {
     let mut world = World::new(1, 1);
     let names: Vec<String> = (0..60).map(|n| format!("f{n:02}")).collect();
     for name in &names {
@@ -64,7 +65,7 @@ fn many_files_are_removed_by_one_log_and_no_others() {
 }
 
 #[test]
-fn a_copy_of_an_acknowledged_mutation_does_nothing() {
+fn duplicate_of_acknowledged_mutation_does_nothing() {
     let mut world = World::new(1, 1);
     let op = make(InodeId::ROOT, "f", NewNode::File, 0o644);
     let create = world.mutation(SessionId(3), &Cred::ROOT, op);
@@ -78,7 +79,7 @@ fn a_copy_of_an_acknowledged_mutation_does_nothing() {
 }
 
 #[test]
-fn an_ended_session_is_not_heard_and_leaves_its_stripes_as_garbage() {
+fn ended_session_is_rejected_and_its_stripes_freed() {
     let mut world = World::new(1, 1);
     let stripes = allocate(&mut world, 5);
     let session = SessionId(7);
@@ -96,7 +97,7 @@ fn an_ended_session_is_not_heard_and_leaves_its_stripes_as_garbage() {
 }
 
 #[test]
-fn a_mutation_sent_again_while_its_transaction_goes_on_waits_for_the_same_answer() {
+fn retry_during_transaction_gets_same_reply() {
     let mut world = World::new(8, 1);
     let remote = (0..50)
         .map(|n| MutateOp::Mkdir { parent: InodeId::ROOT, name: format!("d{n}").into(), mode: 0o755.into() })

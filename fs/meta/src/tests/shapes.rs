@@ -1,4 +1,4 @@
-//! Files without names, files that share bytes, and times of access and of renames.
+//! Unnamed files, shared extents, access times, and change times after a rename.
 
 use bytes::Bytes;
 use forebay_types::{ByteRange, Cred, Errno, FileKind, InodeId, Location, NewMode, SessionId, ShardId, Timestamp};
@@ -20,7 +20,7 @@ fn link(ino: InodeId, parent: InodeId, name: &str) -> MutateOp {
 }
 
 #[test]
-fn a_file_without_a_name_goes_with_its_last_close() {
+fn tmpfile_is_deleted_at_last_close() {
     let mut world = World::new(1, 1);
     let ino = tmpfile(&mut world, InodeId::ROOT, false);
     world.settle();
@@ -36,7 +36,7 @@ fn a_file_without_a_name_goes_with_its_last_close() {
 }
 
 #[test]
-fn a_file_without_a_name_goes_with_its_session() {
+fn tmpfile_is_deleted_when_session_ends() {
     let mut world = World::new(1, 1);
     let ino = tmpfile(&mut world, InodeId::ROOT, true);
     world.ok(&ROOT, S0, MutateOp::EndSession { session: SessionId(7) });
@@ -47,7 +47,7 @@ fn a_file_without_a_name_goes_with_its_session() {
 }
 
 #[test]
-fn a_file_made_without_a_name_can_be_given_one_once() {
+fn tmpfile_can_be_linked_once() {
     for shards in [1, 5] {
         let mut world = World::new(shards, 3);
         let elsewhere = world.mkdir(&ROOT, InodeId::ROOT, "d", 0o755);
@@ -64,7 +64,7 @@ fn a_file_made_without_a_name_can_be_given_one_once() {
 }
 
 #[test]
-fn bytes_shared_by_two_files_live_until_both_are_gone() {
+fn shared_extents_live_until_both_files_are_removed() {
     let mut world = World::new(1, 1);
     let (a, b) = (world.create(&ROOT, InodeId::ROOT, "a", 0o644), world.create(&ROOT, InodeId::ROOT, "b", 0o4755));
     let stripe = allocate(&mut world, 1)[0];
@@ -89,7 +89,7 @@ fn bytes_shared_by_two_files_live_until_both_are_gone() {
 }
 
 #[test]
-fn bytes_are_shared_by_those_who_may_read_one_and_write_the_other() {
+fn copy_range_needs_read_and_write_permission() {
     let mut world = World::new(1, 1);
     let (a, b) = (world.create(&ROOT, InodeId::ROOT, "a", 0o640), world.create(&ROOT, InodeId::ROOT, "b", 0o666));
     world.ok(&ROOT, S0, commit(a, vec![extent(0, 3, Location::Inline("abc".into()))], Vec::new()));
@@ -104,7 +104,7 @@ fn bytes_are_shared_by_those_who_may_read_one_and_write_the_other() {
 }
 
 #[test]
-fn a_read_sets_the_time_of_access_once_after_each_change() {
+fn atime_updates_once_after_each_change() {
     let mut world = World::new(1, 1);
     let ino = world.create(&ROOT, InodeId::ROOT, "f", 0o644);
     let accessed = |at| MutateOp::Accessed { ino, at };
@@ -126,9 +126,9 @@ fn a_read_sets_the_time_of_access_once_after_each_change() {
     assert_eq!(world.attr(ino).atime, at(5), "what was set after the read stays");
 }
 
-/// Names, and what they stand for, in one shard or several.
+/// Covers entries and inodes in the same shard and in different shards.
 #[test]
-fn whatever_is_renamed_was_changed_then() {
+fn rename_updates_ctime() {
     let mut world = World::new(4, 1);
     let root = InodeId::ROOT;
     let dirs: Vec<InodeId> = (0..8).map(|n| world.mkdir(&ROOT, root, &format!("d{n}"), 0o755)).collect();
@@ -146,7 +146,7 @@ fn whatever_is_renamed_was_changed_then() {
         let (file, below) = (world.create(&ROOT, dir, "f", 0o644), world.mkdir(&ROOT, dir, "b", 0o755));
         let apart = world.create(&ROOT, root, "apart", 0o644);
         let name = format!("d{n}");
-        // Within a directory, to another one and back, and in exchange.
+        // Rename within a directory, to another directory and back, then exchange.
         for (what, from, to) in [
             (dir, (root, name.as_str()), (root, "new")),
             (dir, (root, "new"), (root, name.as_str())),
@@ -177,7 +177,7 @@ fn whatever_is_renamed_was_changed_then() {
 }
 
 #[test]
-fn file_capabilities_go_when_content_or_owner_change() {
+fn content_or_owner_change_drops_capabilities() {
     let mut world = World::new(1, 1);
     let ino = world.create(&ROOT, InodeId::ROOT, "f", 0o755);
     let name = || Bytes::from_static(b"security.capability");
@@ -205,7 +205,7 @@ fn file_capabilities_go_when_content_or_owner_change() {
 }
 
 #[test]
-fn names_that_change_places_keep_their_kinds_and_stickiness() {
+fn exchange_keeps_types_and_checks_sticky_bit() {
     for shards in [1, 6] {
         let mut world = World::new(shards, 9);
         let (a, b) = (Cred { uid: 1, gid: 1, groups: vec![] }, Cred { uid: 2, gid: 2, groups: vec![] });
@@ -237,9 +237,9 @@ fn names_that_change_places_keep_their_kinds_and_stickiness() {
     }
 }
 
-/// What its inode says of it is what counts: nobody goes through thousands of names for each new one.
+/// The limit is checked against a size stored in the inode, so adding an attribute does not scan thousands of names.
 #[test]
-fn the_list_of_extended_attributes_has_room_for_64_kib() {
+fn xattr_list_is_limited_to_64_kib() {
     let mut world = World::new(1, 5);
     let (root, top) = (Cred::ROOT, InodeId::ROOT);
     let ino = world.create(&root, top, "file", 0o644);
@@ -254,7 +254,7 @@ fn the_list_of_extended_attributes_has_room_for_64_kib() {
     world.ok(&root, top.shard(), MutateOp::RemoveXattr { ino, name: long(0) });
     world.ok(&root, top.shard(), set("user.x".into()));
     assert_eq!(world.errno(&root, top.shard(), set(long(0))), Some(Errno::NoSpace));
-    // File capabilities that go with a change of the content leave their room.
+    // A content change drops the file capabilities, which frees their space in the list.
     world.ok(&root, top.shard(), set("security.capability".into()));
     let size = SetAttr { size: Some(1), ..SetAttr::default() };
     world.ok(&root, top.shard(), MutateOp::SetAttr { ino, set: size });

@@ -1,5 +1,5 @@
-//! Which chunks of stripes are where they should be, against a model: a chunk counts only by a receipt of the drive that
-//! has its slot when the log says so.
+//! Checks the shard's tracking of missing chunks against a model. A chunk counts as present only with a receipt from
+//! the drive that has its slot at that point in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,12 +19,12 @@ const CHUNK: u32 = 4096;
 const WIDE: Geometry = Geometry { data: 2, parity: 2 };
 const WIDTH: u8 = 4;
 
-/// The drives that slots have, by what has been said.
+/// The model's slot assignments: each reassigned slot's drive and epoch.
 #[derive(Default)]
 struct Slots(BTreeMap<(PgId, u8), (DriveId, Epoch)>);
 
 impl Slots {
-    /// Of a slot that was never given away any drive counts.
+    /// Whether a receipt is valid. For a slot that was never reassigned, any drive's receipt is.
     fn counts(&self, receipt: &Receipt) -> bool {
         self.0.get(&(receipt.stripe.pg(), receipt.index)).is_none_or(|(drive, _)| *drive == receipt.drive)
     }
@@ -80,11 +80,11 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_shard_knows_which_chunks_are_missing(seed in any::<u64>(), steps in 1usize..60) {
+    fn missing_chunks_match_model(seed in any::<u64>(), steps in 1usize..60) {
         let mut world = world(seed);
         world.crashes = 20;
         let mut slots = Slots::default();
-        // Of every live stripe, what is missing, and the file that has it.
+        // For each live stripe, its missing chunks and the file that references it.
         let mut model: BTreeMap<StripeId, (BTreeSet<u8>, InodeId)> = BTreeMap::new();
         for n in 0..steps {
             match world.dice.roll(7) {
@@ -175,9 +175,9 @@ proptest! {
     }
 }
 
-/// It was garbage while its slot was given to another drive, so nobody restored it.
+/// The stripe was garbage when its slot was reassigned, so the rebuild skipped it.
 #[test]
-fn a_stripe_that_comes_back_to_life_lacks_the_slots_that_were_given_away() {
+fn revived_stripe_lacks_reassigned_slots() {
     let mut world = world(5);
     let stripe = allocate(&mut world, 1)[0];
     let all: Vec<Receipt> = (0..WIDTH).map(|index| proof(stripe, index, u32::from(index))).collect();
@@ -190,7 +190,7 @@ fn a_stripe_that_comes_back_to_life_lacks_the_slots_that_were_given_away() {
     world.ok(&Cred::ROOT, S0, commit(other, bytes_in(stripe, 50), Vec::new()));
     assert_eq!(lacking(&world), BTreeMap::from([(stripe, BTreeSet::from([1]))]));
     world.check();
-    // What was mended on the drive of before does not count.
+    // A repair on the slot's previous drive does not count.
     world.submit(S0, Input::Mended { chunks: vec![(stripe, 1, DriveId(1))] });
     assert_eq!(lacking(&world).len(), 1);
     world.submit(S0, Input::Mended { chunks: vec![(stripe, 1, DriveId(9))] });
@@ -198,9 +198,10 @@ fn a_stripe_that_comes_back_to_life_lacks_the_slots_that_were_given_away() {
     world.check();
 }
 
-/// Bytes of it were committed late, when drives of before had erased so many of its chunks that nothing was left to restore it from.
+/// A late commit references a garbage stripe. The previous drives may have erased too many chunks to rebuild it, so the
+/// client must write the data again.
 #[test]
-fn a_stripe_that_has_lost_too_many_slots_while_it_was_garbage_is_written_anew() {
+fn garbage_stripe_with_too_few_slots_is_rejected() {
     let mut world = world(5);
     let ino = file(&mut world, "f");
     let stripe = allocate(&mut world, 1)[0];
@@ -218,13 +219,13 @@ fn a_stripe_that_has_lost_too_many_slots_while_it_was_garbage_is_written_anew() 
 }
 
 #[test]
-fn what_lacks_chunks_and_is_erased_is_listed_no_more() {
+fn erased_stripe_leaves_degraded_list() {
     let mut world = world(5);
     let ino = file(&mut world, "f");
     let stripe = allocate(&mut world, 1)[0];
     let some: Vec<Receipt> = (0..3).map(|index| proof(stripe, index, 7)).collect();
     world.submit(S0, Input::Slot { pg: stripe.pg(), index: 0, drive: DriveId(8), since: Epoch(1) });
-    // Three are enough, but one of them is on a drive that has the slot no more.
+    // Three receipts would suffice, but one is from a drive that no longer has the slot.
     let stale = world.call(&Cred::ROOT, S0, commit(ino, bytes_in(stripe, 0), some.clone()));
     assert!(matches!(stale, Err(MetaError::NotDurable { have: 2, need: 3, .. })), "{stale:?}");
     let stripe = allocate(&mut world, 1)[0];
@@ -245,7 +246,7 @@ fn what_lacks_chunks_and_is_erased_is_listed_no_more() {
 }
 
 #[test]
-fn stripes_are_gone_when_they_were_there_and_nothing_names_them() {
+fn only_erased_unreferenced_stripes_are_gone() {
     let mut world = world(5);
     let ino = file(&mut world, "f");
     let [kept, gone, waits] = allocate(&mut world, 3)[..] else { panic!() };
@@ -263,7 +264,7 @@ fn stripes_are_gone_when_they_were_there_and_nothing_names_them() {
     world.submit(S0, Input::Erased { stripes: garbage });
     let shard = &world.hosts[0].shard;
     assert_eq!(shard.without_record(&asked).unwrap(), BTreeSet::from([gone]));
-    // A record that was lost by damage is no sign that nothing names the stripe.
+    // A record can be lost through damage, so its absence does not prove that the stripe is unreferenced.
     let named = BTreeSet::from([kept, gone]);
     assert_eq!(shard.export().without_named(named).unwrap(), BTreeSet::from([gone]));
 }

@@ -1,4 +1,4 @@
-//! Stripes of which little is left, and who names them.
+//! Finding mostly dead stripes for compaction, and the extents that reference them.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ const S0: ShardId = ShardId(0);
 const ROOT: Cred = Cred::ROOT;
 const BYTES: u64 = 1000;
 
-/// Files that share a stripe of 8 KiB, each with as many bytes.
+/// Creates files of equal size that share one 8 KiB stripe.
 fn together(world: &mut World, names: &[&str]) -> (StripeId, Vec<(InodeId, Extent)>) {
     let stripe = allocate(world, 1)[0];
     let place = |n: usize| extent(0, BYTES, stripe_at(stripe, n as u32 * BYTES as u32));
@@ -33,13 +33,13 @@ fn together(world: &mut World, names: &[&str]) -> (StripeId, Vec<(InodeId, Exten
 
 fn look(world: &World) -> SparseStripes {
     let mut all = SparseStripes::default();
-    // Page by page, so that where one goes on from the other counts.
+    // Use pages of one row, to test resuming the scan.
     while world.hosts[0].shard.look_for_sparse(&mut all, 1).unwrap() {}
     all
 }
 
 #[test]
-fn a_stripe_is_sparse_when_most_files_that_shared_it_are_gone() {
+fn stripe_is_sparse_after_most_files_are_removed() {
     let mut world = World::new(1, 1);
     let (stripe, files) = together(&mut world, &["a", "b", "c", "d", "e"]);
     let (other, _) = together(&mut world, &["f", "g", "h", "i", "j", "k"]);
@@ -51,7 +51,7 @@ fn a_stripe_is_sparse_when_most_files_that_shared_it_are_gone() {
     }
     assert_eq!(look(&world).found.into_iter().collect::<Vec<_>>(), [(stripe, (8192, 3 * BYTES))]);
     world.check();
-    // Who names it, over pages of one extent each.
+    // Find the referencing extents, in pages of one extent each.
     let (wanted, mut after, mut named) = (BTreeSet::from([stripe]), None, Vec::new());
     loop {
         let (found, next) = world.hosts[0].shard.naming(&wanted, after, 1).unwrap();
@@ -72,7 +72,7 @@ fn a_stripe_is_sparse_when_most_files_that_shared_it_are_gone() {
 }
 
 #[test]
-fn of_files_that_share_a_stripe_all_have_their_bytes_or_none() {
+fn commit_all_is_atomic() {
     let mut world = World::new(1, 2);
     let kept = world.create(&ROOT, InodeId::ROOT, "kept", 0o644);
     let stripe = allocate(&mut world, 1)[0];

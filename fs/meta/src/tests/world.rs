@@ -1,4 +1,4 @@
-//! A few shards, the messages between them in any order, twice or never, and crashes.
+//! A small simulation of a few shards, with reordered, duplicated and lost messages, and crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::{
 pub const FS: FsId = FsId(1);
 pub const CODE: Geometry = Geometry { data: 2, parity: 1 };
 
-/// Small, seeded, and good enough to choose what happens next.
+/// A small seeded PRNG that chooses the next event.
 pub struct Dice(pub u64);
 
 impl Dice {
@@ -55,12 +55,12 @@ pub struct Host {
     pub opens: OpenTable,
 }
 
-/// What happens some time.
+/// A pending event.
 #[derive(Clone)]
 enum Flying {
-    /// An input comes to a shard.
+    /// An input arrives at a shard.
     Input(ShardId, Input),
-    /// Somebody asks for a transaction of a shard.
+    /// A shard's transaction driver sends its next requests.
     Errand(ShardId, Errand),
 }
 
@@ -68,38 +68,39 @@ pub struct World {
     pub hosts: Vec<Host>,
     pub dice: Dice,
     pub now: Timestamp,
-    /// How stripes are cut.
+    /// The erasure code of new stripes.
     pub code: Geometry,
-    /// One in so many messages is lost, and as many are doubled; 0 for a calm world.
+    /// One in this many messages is lost, and as many are duplicated; 0 for none.
     pub trouble: u64,
-    /// One in so many steps is a crash; 0 for none.
+    /// One in this many steps crashes a host; 0 for none.
     pub crashes: u64,
-    /// What was refused for want of budget, until somebody shares out.
+    /// Quota demand that was refused for lack of budget, until budgets are next distributed.
     pub wanted: Vec<(ShardId, Owner, Space)>,
-    /// What owners may have; with any, whoever is refused for want of budget has it shared out.
+    /// Quota limits by owner. A refusal for lack of budget triggers a redistribution within them.
     pub limits: BTreeMap<Owner, Limits>,
-    /// How directories are split, as far as the world's client has been told.
+    /// The simulated client's cached partition layouts.
     pub layouts: BTreeMap<InodeId, Layout>,
     expected_before: Vec<InodeId>,
     split_above: u64,
-    /// What applying entries came to, in any shard.
+    /// The results of all applied entries, in all shards.
     pub applied: Vec<Applied>,
     flying: Vec<Flying>,
-    /// Errands that were told to ask again: they do when something has changed.
+    /// Transaction drivers that must retry. They resume when something has changed.
     resting: Vec<Flying>,
     replies: BTreeMap<OpId, MetaReply>,
     sequence: BTreeMap<SessionId, u64>,
 }
 
-/// Where the log of a shard is that is not replicated.
+/// The key of an entry in a shard's log, which is not replicated here.
 fn log_key(shard: u16, index: u64) -> Vec<u8> {
     [&b"log"[..], &shard.to_be_bytes(), &index.to_be_bytes()].concat()
 }
 
-/// A step of another shard waits until the directory that it is about is delegated to nobody; any other may be.
+/// Asserts that a step changes no directory but its own. A step waits only for that directory's delegation to end, so
+/// any other could still be delegated.
 fn changes_its_directory_only(shard: &Shard<Arc<MemoryKv>>, step: &PeerStep, applied: &Applied) {
     let made = match &step.action {
-        // Parts are delegated to nobody.
+        // These steps change only a partition, which is not delegated at that time.
         PeerAction::MakePart { .. } | PeerAction::SetPart { .. } | PeerAction::GiveNames { .. } => return,
         PeerAction::MakeDirectory { ino, .. } => Some(*ino),
         _ => None,
@@ -111,7 +112,7 @@ fn changes_its_directory_only(shard: &Shard<Arc<MemoryKv>>, step: &PeerStep, app
 }
 
 fn open(kv: &Arc<MemoryKv>, n: u16, count: u16, split_above: u64) -> Shard<Arc<MemoryKv>> {
-    // Few names, so that a split is not done at once.
+    // A small window, so that a split takes several steps.
     let (receipt_key, split_window) = (receipt_key(), 7);
     let config = ShardConfig { shard: ShardId(n), shard_count: count, receipt_key, split_above, split_window };
     let mut shard = Shard::open(kv.clone(), config).unwrap();
@@ -127,7 +128,7 @@ impl World {
         Self::splitting(shards, seed, u64::MAX)
     }
 
-    /// A world where directories with more names are split.
+    /// A simulation in which directories with more than `split_above` entries are split.
     pub fn splitting(shards: u16, seed: u64, split_above: u64) -> Self {
         let host = |n| {
             let kv = Arc::new(MemoryKv::new());
@@ -207,7 +208,7 @@ impl World {
     }
 
     fn fly(&mut self, what: Flying) {
-        // Whoever has an errand asks until there is an answer.
+        // A transaction driver is never lost, because it retries until it gets a reply.
         if matches!(what, Flying::Errand(..)) || !self.is_trouble() {
             self.flying.push(what.clone());
         }
@@ -216,8 +217,8 @@ impl World {
         }
     }
 
-    /// Somebody asks for a transaction of a shard, one of the shards that are to be asked or all, and goes on with the answers. Who asks all
-    /// gets as far as one commit takes: reads wait for none.
+    /// Runs a transaction driver: sends one of its pending requests, or all of them if `side_by_side`, and feeds it the
+    /// replies. With `side_by_side` it advances by one commit's time, in which reads are free.
     fn run_errand(&mut self, of: ShardId, mut errand: Errand, side_by_side: bool) {
         let mut asks = errand.asks();
         if !side_by_side && asks.len() > 1 {
@@ -227,7 +228,8 @@ impl World {
         for (number, to, call) in asks {
             let Some(reply) = self.ask(to, call) else { return self.resting.push(Flying::Errand(of, errand)) };
             let come_to = errand.answered(&self.hosts[usize::from(of.0)].shard, self.now, (number, reply)).unwrap();
-            // It has no way to go: who has run the errand leads the shard, or nobody needs it.
+            // This input cannot be lost in transit: either the driver's host leads the shard, or the input is not
+            // needed.
             if let Progress::Ends { input, next } = come_to {
                 self.flying.push(Flying::Input(of, *input));
                 return self.flying.extend(next.map(|next| Flying::Errand(of, *next)));
@@ -236,7 +238,7 @@ impl World {
         if goes_on { self.run_errand(of, errand, true) } else { self.flying.push(Flying::Errand(of, errand)) }
     }
 
-    /// What a shard answers another, unless that has to ask again.
+    /// A shard's reply to another shard, or `None` if the request must be retried.
     fn ask(&mut self, to: ShardId, call: MetaCall) -> Option<MetaReply> {
         let reply = match call {
             MetaCall::Peer(step) => self.submit(to, Input::Peer(step)),
@@ -264,14 +266,14 @@ impl World {
         host.shard = open(&host.kv, n, count, self.split_above);
         let of = ShardId(n);
         let again = host.shard.outbox(100).unwrap();
-        // Who had its errands has ended with it.
+        // The shard's transaction drivers die with its host.
         let lives = |what: &Flying| !matches!(what, Flying::Errand(whose, _) if *whose == of);
         self.flying.retain(lives);
         self.resting.retain(lives);
         self.flying.extend(again.into_iter().map(|round| Flying::Errand(of, Errand::new(round))));
     }
 
-    /// Lets one thing happen: a message arrives, or a host crashes, or everything unanswered is sent again.
+    /// Runs one event: a message arrives, a host crashes, or all unanswered requests are resent.
     pub fn happen(&mut self) {
         if self.crashes != 0 && self.dice.roll(self.crashes) == 0 {
             let n = self.dice.roll(self.hosts.len() as u64) as u16;
@@ -302,7 +304,8 @@ impl World {
         }
     }
 
-    /// How many commits a mutation waits for one after the other, where all take equally long and nothing else takes any time.
+    /// Counts the sequential commits that a mutation waits for, assuming that all commits take equally long and nothing
+    /// else takes time.
     pub fn commits_awaited(&mut self, cred: &Cred, to: ShardId, op: MutateOp) -> usize {
         self.settle();
         let mutation = self.mutation(SessionId(7), cred, op);
@@ -320,7 +323,7 @@ impl World {
         commits
     }
 
-    /// The answer that may be told while an input is on its way.
+    /// The early reply that a shard may send before this input is applied, if any.
     fn foreseen(&self, what: &Flying) -> Option<MetaReply> {
         let Flying::Input(to, input) = what else { return None };
         let shard = &self.hosts[usize::from(to.0)].shard;
@@ -342,7 +345,7 @@ impl World {
         panic!("the world does not come to rest: {waits:#?}");
     }
 
-    /// What a client takes a name to stand for: in a troubled world often nothing, or what other names did.
+    /// The client's hint for the inode at a name. With faults enabled it is often empty, or names other inodes.
     fn expected(&mut self, dir: InodeId, name: &[u8]) -> Vec<InodeId> {
         let shard = |ino: InodeId| &self.hosts[usize::from(ino.shard().0)].shard;
         let found = shard(dir).find(FS, dir, name).ok().flatten().map(|(ino, _)| ino);
@@ -368,17 +371,17 @@ impl World {
         let sequence = self.sequence.entry(session).or_insert(0);
         *sequence += 1;
         let id = OpId { session, sequence: *sequence };
-        // The last few answers count as not arrived.
+        // Leave the last few replies unacknowledged.
         Mutation { fs: FS, id, acknowledged_below: sequence.saturating_sub(3), cred: cred.clone(), op }
     }
 
-    /// Asks for a mutation once, and does not wait for it.
+    /// Sends a mutation once, without waiting for its reply.
     pub fn begin(&mut self, to: ShardId, op: MutateOp) {
         let mutation = self.mutation(SessionId(9), &Cred::ROOT, op);
         self.submit(to, Input::Mutate(Box::new(mutation)));
     }
 
-    /// Sends a mutation until it has an answer, in a troubled world more often than that.
+    /// Resends a mutation until it gets a reply. With faults enabled, it sometimes resends it even then.
     pub fn send(&mut self, to: ShardId, mutation: &Mutation) -> MetaReply {
         for _ in 0..10_000 {
             let mut reply = self.submit(to, Input::Mutate(Box::new(mutation.clone())));
@@ -402,7 +405,7 @@ impl World {
         panic!("no answer to {mutation:?} under {:?}", self.limits);
     }
 
-    /// Shares out what was wanted since the last time, as the host that leads shard 0 does.
+    /// Redistributes budgets for the demand since the last call, as the leader of shard 0 does.
     pub fn share(&mut self) {
         let wanted = std::mem::take(&mut self.wanted);
         let owners: BTreeSet<Owner> = wanted.iter().map(|(_, owner, _)| *owner).collect();
@@ -426,7 +429,7 @@ impl World {
         for Decision { shard, after, budget } in decide(self.limits.get(&owner).copied(), &usage, &BTreeMap::new()) {
             let change = QuotaChange::Share { owner, after, budget };
             let mutation = self.mutation(SessionId(8), &Cred::ROOT, MutateOp::Quota(change));
-            // One that is lost is made again with the next that is refused.
+            // A lost update is repeated after the next refusal.
             self.submit(shard, Input::Mutate(Box::new(mutation)));
         }
     }
@@ -480,14 +483,15 @@ impl World {
         entry(&self.ok(cred, parent.shard(), make(parent, name, NewNode::File, mode)))
     }
 
-    /// Rules of each shard, and those over all shards, which hold at rest.
+    /// Checks each shard's local invariants.
     pub fn check(&mut self) {
         for host in &self.hosts {
             assert_eq!(host.shard.fsck().unwrap(), [], "{}", host.shard.id());
         }
     }
 
-    /// Everything reachable from the root: where each inode is named. Each directory once, each link count right.
+    /// Walks the tree from the root. Checks that each directory appears once, that link counts are right, and that
+    /// every inode is reachable.
     pub fn check_tree(&mut self) {
         let mut names: BTreeMap<InodeId, u32> = BTreeMap::new();
         let mut todo = vec![(InodeId::ROOT, InodeId::ROOT)];
@@ -533,7 +537,7 @@ pub fn make(parent: InodeId, name: &str, node: NewNode, mode: u16) -> MutateOp {
     MutateOp::Create { parent, name, node, mode: mode.into(), exclusive: true, open: false, content: None }
 }
 
-/// An inode that is in no shard.
+/// A standalone inode that is stored in no shard.
 pub(crate) fn inode(kind: FileKind, mode: u16, uid: u32, gid: u32) -> Inode {
     let (kv, keys) = (MemoryKv::new(), Keys(Slot::FIRST, ShardId(0)));
     let inherited = Inherited { gid, mode, acl: None, default_acl: None };

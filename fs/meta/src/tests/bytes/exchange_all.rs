@@ -47,7 +47,7 @@ fn used_by_root(world: &World) -> Space {
 }
 
 #[test]
-fn each_file_gets_its_extents_and_attribute_and_the_stripe_lives_until_the_last_file_goes() {
+fn files_share_stripe_until_last_is_removed() {
     let mut world = World::new(1, 1);
     let (stripe, files) = cold_files(&mut world, 3);
     let before: Vec<_> = files.iter().map(|file| world.attr(file.ino)).collect();
@@ -70,7 +70,7 @@ fn each_file_gets_its_extents_and_attribute_and_the_stripe_lives_until_the_last_
 }
 
 #[test]
-fn one_changed_file_leaves_all_files_as_they_were_and_frees_the_stripe() {
+fn changed_file_aborts_batch_and_frees_stripe() {
     let mut world = World::new(1, 1);
     let (stripe, files) = cold_files(&mut world, 3);
     world.ok(&ROOT, S0, commit(files[2].ino, vec![extent(5, 1, Location::Inline("x".into()))], Vec::new()));
@@ -95,7 +95,7 @@ fn receipts_are_checked() {
 }
 
 #[test]
-fn a_user_cannot_exchange_files_of_another() {
+fn user_cannot_exchange_other_users_files() {
     let mut world = World::new(1, 1);
     let (stripe, files) = cold_files(&mut world, 2);
     let user = Cred { uid: 1000, gid: 1000, groups: Vec::new() };

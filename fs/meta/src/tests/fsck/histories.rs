@@ -1,4 +1,4 @@
-//! Nothing is found in what is in use, whatever is under way.
+//! Fsck reports no false findings while the filesystem is being changed.
 
 use bytes::Bytes;
 use forebay_types::{InodeId, SessionId};
@@ -9,7 +9,7 @@ use super::{ROOT, Tree, assert_clean, tree};
 use crate::Input;
 use crate::tests::world::{FS, World};
 
-/// Names come, go and move over shards between any two questions.
+/// Starts random creates, removals and cross-shard renames. Runs between any two fsck requests.
 fn churn(world: &mut World, dirs: &[InodeId], files: &[InodeId]) {
     let any = |world: &mut World| dirs[world.dice.roll(dirs.len() as u64) as usize];
     let name = |world: &mut World| Bytes::from(format!("n{}", world.dice.roll(8)));
@@ -81,27 +81,27 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 32, max_shrink_iters: 10, ..ProptestConfig::default() })]
 
     #[test]
-    fn nothing_is_found_while_names_come_and_go(seed: u64) {
+    fn no_findings_under_concurrent_changes(seed: u64) {
         run(seed, 0, 0);
     }
 
     #[test]
-    fn nothing_is_found_while_messages_are_lost_and_hosts_crash(seed: u64) {
+    fn no_findings_with_lost_messages_and_crashes(seed: u64) {
         run(seed, 6, 12);
     }
 }
 
-/// A rename over a file was made and ended between two looks at its shard: its name was gone, and the file not yet, which
-/// looked as if nothing had ever led to it.
+/// A rename over a file starts and ends between two probes of its shard. The file's entry is gone but the file still
+/// exists, which must not be reported as an unreachable inode.
 #[test]
-fn a_file_that_a_rename_replaces_between_two_looks_is_no_finding() {
+fn file_replaced_between_probes_is_no_finding() {
     run(1_553_758_990_449_258_795, 0, 0);
 }
 
-/// An exchange has given a file its new name, and does not know yet. Whoever removes it there leaves the old name, which
-/// is still held, leading nowhere until the answer comes.
+/// An exchange has given a file its new name, but the source shard has not received the reply. Removing the file under
+/// the new name leaves the old, still locked entry dangling until the reply arrives.
 #[test]
-fn a_held_name_may_lead_to_what_its_new_name_was_removed_of() {
+fn locked_entry_may_dangle_during_exchange() {
     let mut nowhere = 0;
     for seed in 0..20 {
         let Tree { mut world, a, b, sub, .. } = tree();

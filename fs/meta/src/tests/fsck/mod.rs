@@ -1,4 +1,4 @@
-//! The check finds planted damage, repairs it without losing data, and finds nothing where there is nothing.
+//! Fsck finds injected damage, repairs it without losing data, and reports nothing on a healthy filesystem.
 
 mod histories;
 mod planted;
@@ -22,11 +22,11 @@ use crate::record::{Record, decode, encode};
 
 const ROOT: Cred = Cred::ROOT;
 
-/// Pages of examinations on their way.
+/// The pages of running scans, by shard and scan id.
 type Pages = BTreeMap<(ShardId, u64), Vec<FsckPage>>;
 
 impl World {
-    /// `forebay fsck`, with `meanwhile` taking place between any two questions.
+    /// Runs the equivalent of `forebay fsck`, and calls `meanwhile` between any two requests.
     pub fn fsck_while(&mut self, repair: bool, meanwhile: &mut dyn FnMut(&mut Self)) -> Summary {
         let shards = (0..self.hosts.len() as u16).map(ShardId).collect();
         let inodes = self.dice.roll(3) * PART_INODES;
@@ -56,7 +56,7 @@ impl World {
             }
             Ask::LostAndFound => Answer::Directory(self.lost_and_found()),
             Ask::Repair(shard, repair) => {
-                // Nothing that is asked for may be refused, but it may be of no effect.
+                // A repair may have no effect, but must never be refused.
                 self.ok(&ROOT, *shard, MutateOp::Repair(repair.clone()));
                 Answer::Done
             }
@@ -100,7 +100,7 @@ impl World {
     }
 }
 
-/// Rows of one shard, to be damaged.
+/// Direct access to one shard's rows, for injecting damage.
 pub struct Rows<'a> {
     world: &'a mut World,
     shard: ShardId,
@@ -142,28 +142,28 @@ impl Rows<'_> {
         self.put(key, &value);
     }
 
-    /// All rows of a table, keys from the shard's prefix on.
+    /// All rows of a table. The keys include the shard's prefix.
     pub fn all(&self, table: u8) -> Vec<Pair> {
         let (start, end) = self.keys.all(table);
         self.world.hosts[usize::from(self.shard.0)].kv.scan(&start, &end, usize::MAX).unwrap()
     }
 }
 
-/// A small filesystem with everything in it that can be damaged.
+/// A small filesystem with every kind of state that the tests damage.
 pub struct Tree {
     pub world: World,
     pub a: InodeId,
     pub b: InodeId,
     pub sub: InodeId,
-    /// In the root; inline bytes and a stripe.
+    /// A file in the root, with an inline extent and a stripe extent.
     pub file: InodeId,
-    /// In `a`, and by another name in `b`.
+    /// A file with one link in `a` and another in `b`.
     pub linked: InodeId,
 }
 
 pub fn tree() -> Tree {
     let mut world = World::new(4, 5);
-    // In other shards than the root, and than each other.
+    // Pick directories in distinct shards, none of them the root's.
     let mut dirs = Vec::new();
     for n in 0..20 {
         let dir = world.mkdir(&ROOT, InodeId::ROOT, &format!("d{n}"), 0o755);
@@ -187,7 +187,7 @@ pub fn tree() -> Tree {
     Tree { world, a, b, sub, file, linked }
 }
 
-/// Everything that is there: by path what it is, its number and where its bytes are.
+/// Maps every path to its file type, inode number and extents.
 pub fn listing(world: &mut World) -> BTreeMap<String, String> {
     let (mut all, mut todo) = (BTreeMap::new(), vec![(String::new(), InodeId::ROOT)]);
     while let Some((path, dir)) = todo.pop() {
@@ -220,7 +220,7 @@ pub fn listing(world: &mut World) -> BTreeMap<String, String> {
     all
 }
 
-/// Neither all shards together nor any by itself have anything wrong.
+/// Asserts that neither the full check nor any shard's local check finds anything.
 pub fn assert_clean(world: &mut World) {
     let found = world.fsck(false);
     assert_eq!(found.findings, []);
@@ -228,7 +228,8 @@ pub fn assert_clean(world: &mut World) {
     world.check();
 }
 
-/// Damage is found, not touched by looking, repaired, and nothing is found from then on. What was found.
+/// Asserts that fsck finds the damage, that a read-only run changes nothing, and that a repair leaves the filesystem
+/// clean. Returns the findings.
 pub fn assert_repaired(world: &mut World, expected: impl Fn(&Finding) -> bool) -> BTreeSet<Finding> {
     let found: BTreeSet<Finding> = world.fsck(false).findings.into_iter().map(|(finding, _)| finding).collect();
     assert!(found.iter().any(expected), "not found: {found:?}");

@@ -1,4 +1,4 @@
-//! Damage to names, inodes and transactions, one rule after the other.
+//! Injected damage to directory entries, inodes and transactions, one invariant per test.
 
 use bytes::Bytes;
 use forebay_env::Key;
@@ -18,7 +18,7 @@ fn dentry(tree: &mut Tree, dir: InodeId, name: &str) -> (Key, Dentry) {
     (key, dentry)
 }
 
-/// Takes a name out of both tables.
+/// Deletes an entry from both the name and the cookie table.
 fn forget(tree: &mut Tree, dir: InodeId, name: &str) {
     let (key, found) = dentry(tree, dir, name);
     let mut rows = tree.world.rows(dir.shard());
@@ -26,7 +26,7 @@ fn forget(tree: &mut Tree, dir: InodeId, name: &str) {
     rows.delete(rows.keys.cookie(FS, dir, found.cookie));
 }
 
-/// Puts a name into both tables.
+/// Inserts an entry into both the name and the cookie table.
 fn add(tree: &mut Tree, dir: InodeId, name: &str, ino: InodeId, kind: FileKind) {
     let mut rows = tree.world.rows(dir.shard());
     let cookie = 900;
@@ -41,7 +41,7 @@ fn change_inode(tree: &mut Tree, ino: InodeId, change: impl FnOnce(&mut Inode)) 
 }
 
 #[test]
-fn nothing_is_found_where_nothing_is_wrong() {
+fn healthy_filesystem_has_no_findings() {
     let mut tree = tree();
     let summary = tree.world.fsck(true);
     assert_eq!(summary.findings, []);
@@ -49,7 +49,7 @@ fn nothing_is_found_where_nothing_is_wrong() {
 }
 
 #[test]
-fn a_name_that_one_of_two_tables_has_lost_is_found_in_the_other() {
+fn entry_missing_from_one_table_is_restored() {
     for (dir_is_root, by_cookie) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut tree = tree();
         let before = listing(&mut tree.world);
@@ -64,7 +64,7 @@ fn a_name_that_one_of_two_tables_has_lost_is_found_in_the_other() {
 }
 
 #[test]
-fn a_name_that_says_something_else_in_either_table_is_what_a_lookup_finds() {
+fn name_table_wins_over_cookie_table() {
     let mut tree = tree();
     let before = listing(&mut tree.world);
     let (other, dir) = (tree.sub, tree.a);
@@ -76,7 +76,7 @@ fn a_name_that_says_something_else_in_either_table_is_what_a_lookup_finds() {
 }
 
 #[test]
-fn a_file_and_a_directory_without_names_go_to_lost_and_found_with_all_that_is_in_them() {
+fn unreachable_inodes_go_to_lost_and_found() {
     let mut tree = tree();
     let before = listing(&mut tree.world);
     forget(&mut tree, InodeId::ROOT, "file");
@@ -97,7 +97,7 @@ fn a_file_and_a_directory_without_names_go_to_lost_and_found_with_all_that_is_in
 }
 
 #[test]
-fn names_of_an_inode_that_is_gone_are_removed() {
+fn dangling_entries_are_removed() {
     let mut tree = tree();
     let ino = tree.linked;
     let mut rows = tree.world.rows(ino.shard());
@@ -108,7 +108,7 @@ fn names_of_an_inode_that_is_gone_are_removed() {
 }
 
 #[test]
-fn a_file_whose_record_is_gone_keeps_its_bytes() {
+fn file_with_lost_inode_keeps_data() {
     let mut tree = tree();
     let before = listing(&mut tree.world);
     let ino = tree.file;
@@ -121,7 +121,7 @@ fn a_file_whose_record_is_gone_keeps_its_bytes() {
 }
 
 #[test]
-fn a_directory_whose_record_is_gone_keeps_its_names_even_the_root() {
+fn directory_with_lost_inode_keeps_entries() {
     for root in [false, true] {
         let mut tree = tree();
         let before = listing(&mut tree.world);
@@ -134,7 +134,7 @@ fn a_directory_whose_record_is_gone_keeps_its_names_even_the_root() {
 }
 
 #[test]
-fn links_are_the_names_of_all_shards() {
+fn link_count_is_recounted_across_shards() {
     for said in [1, 3, 60_000] {
         let mut tree = tree();
         let (before, ino) = (listing(&mut tree.world), tree.linked);
@@ -146,7 +146,7 @@ fn links_are_the_names_of_all_shards() {
 }
 
 #[test]
-fn a_file_that_is_wrongly_listed_as_an_orphan_is_not_removed() {
+fn file_wrongly_listed_as_orphan_is_kept() {
     let mut tree = tree();
     let (before, ino) = (listing(&mut tree.world), tree.linked);
     let mut rows = tree.world.rows(ino.shard());
@@ -158,7 +158,7 @@ fn a_file_that_is_wrongly_listed_as_an_orphan_is_not_removed() {
 }
 
 #[test]
-fn a_file_with_names_that_says_it_has_none_lives() {
+fn linked_file_with_zero_link_count_is_kept() {
     let mut tree = tree();
     let (before, ino) = (listing(&mut tree.world), tree.linked);
     change_inode(&mut tree, ino, |inode| inode.attr.nlink = 0);
@@ -168,7 +168,7 @@ fn a_file_with_names_that_says_it_has_none_lives() {
 }
 
 #[test]
-fn a_file_without_a_name_that_is_not_listed_is_listed() {
+fn unlisted_orphan_is_listed() {
     let mut tree = tree();
     let mode = NewMode { mode: 0o600, umask: 0 };
     let made = tree.world.ok(&ROOT, S0, MutateOp::Tmpfile { parent: InodeId::ROOT, mode, linkable: true });
@@ -185,7 +185,7 @@ fn a_file_without_a_name_that_is_not_listed_is_listed() {
 }
 
 #[test]
-fn a_directory_is_where_its_name_is() {
+fn wrong_parent_pointer_is_repaired() {
     let mut tree = tree();
     let (before, sub, b) = (listing(&mut tree.world), tree.sub, tree.b);
     change_inode(&mut tree, sub, |inode| inode.parent = b);
@@ -194,7 +194,7 @@ fn a_directory_is_where_its_name_is() {
 }
 
 #[test]
-fn a_directory_keeps_one_of_two_names() {
+fn extra_directory_entry_is_removed() {
     let mut tree = tree();
     let (before, sub, b) = (listing(&mut tree.world), tree.sub, tree.b);
     add(&mut tree, b, "again", sub, FileKind::Directory);
@@ -204,7 +204,7 @@ fn a_directory_keeps_one_of_two_names() {
 }
 
 #[test]
-fn directories_that_are_in_each_other_are_reached_again() {
+fn directory_cycle_is_made_reachable() {
     let mut tree = tree();
     let (a, sub) = (tree.a, tree.sub);
     // `a` is moved into its own subdirectory.
@@ -221,7 +221,7 @@ fn directories_that_are_in_each_other_are_reached_again() {
 }
 
 #[test]
-fn a_name_says_what_its_inode_is() {
+fn wrong_entry_type_is_repaired() {
     let mut tree = tree();
     let (before, a) = (listing(&mut tree.world), tree.a);
     let (key, found) = dentry(&mut tree, a, "one");
@@ -234,7 +234,7 @@ fn a_name_says_what_its_inode_is() {
 }
 
 #[test]
-fn numbers_of_a_directory_are_counted() {
+fn directory_counters_are_repaired() {
     type Damage = fn(&mut Inode);
     let damages: [(Quantity, Damage); 4] = [
         (Quantity::Names, |inode| inode.attr.size = 77),
@@ -254,7 +254,7 @@ fn numbers_of_a_directory_are_counted() {
 }
 
 #[test]
-fn what_a_transaction_holds_that_is_over_is_let_go() {
+fn leaked_transaction_locks_are_released() {
     for source in [0, 1, 2, 3] {
         let mut tree = tree();
         let (before, a, sub) = (listing(&mut tree.world), tree.a, tree.sub);
@@ -274,7 +274,7 @@ fn what_a_transaction_holds_that_is_over_is_let_go() {
 }
 
 #[test]
-fn counters_are_above_what_is_in_use() {
+fn shard_counters_are_repaired() {
     type Damage = fn(&mut Counters);
     let damages: [(CounterOf, Damage); 4] = [
         (CounterOf::Inodes, |counters| counters.inode = 2),
@@ -293,7 +293,7 @@ fn counters_are_above_what_is_in_use() {
 }
 
 #[test]
-fn usage_is_counted() {
+fn usage_is_recounted() {
     let mut tree = tree();
     let mut rows = tree.world.rows(S0);
     rows.put(rows.keys.usage(FS), &Space::new(1 << 40, 1));
@@ -301,7 +301,7 @@ fn usage_is_counted() {
 }
 
 #[test]
-fn a_root_that_says_that_it_is_a_file_is_a_directory_again() {
+fn root_with_wrong_type_is_repaired() {
     let mut tree = tree();
     let before = listing(&mut tree.world);
     let mut rows = tree.world.rows(S0);
@@ -312,7 +312,7 @@ fn a_root_that_says_that_it_is_a_file_is_a_directory_again() {
 }
 
 #[test]
-fn what_owners_have_is_counted() {
+fn owner_usage_is_recounted() {
     for said in [None, Some(Space::new(1 << 40, 7))] {
         for owner in [Owner::User(0), Owner::Group(4711)] {
             let mut tree = tree();
@@ -320,7 +320,7 @@ fn what_owners_have_is_counted() {
             let key = rows.keys.owner(FS, owner);
             match said {
                 Some(said) => rows.put(key, &said),
-                // Nothing is said of somebody who has nothing.
+                // An owner without usage has no row to delete.
                 None if owner == Owner::User(0) => rows.delete(key),
                 None => continue,
             }
@@ -332,7 +332,7 @@ fn what_owners_have_is_counted() {
 }
 
 #[test]
-fn rows_that_cannot_be_read_are_made_up_for() {
+fn undecodable_rows_are_rebuilt() {
     for table in *b"CDEFIKSV" {
         for shard in 0..4 {
             let mut tree = tree();
@@ -346,7 +346,8 @@ fn rows_that_cannot_be_read_are_made_up_for() {
             }
             let after = listing(&mut tree.world);
             let lost = before.iter().filter(|(path, _)| !after.contains_key(*path)).count();
-            // What nothing else tells of is lost: inodes without bytes and names, and the bytes of extents.
+            // State with no redundant copy is lost: inodes without extents or entries of their own, and the data of
+            // extents.
             assert!(lost == 0 || table == b'I', "{}: {before:?} {after:?}", char::from(table));
         }
     }

@@ -1,4 +1,4 @@
-//! Damage to extents, stripes and what they add up to.
+//! Injected damage to extents, stripes and their totals.
 
 use forebay_env::Key;
 use forebay_types::{Cred, Geometry, InodeId, Location, SessionId, ShardId, StripeId, StripeRef, Timestamp};
@@ -25,7 +25,7 @@ fn put_extent(tree: &mut Tree, ino: InodeId, offset: u64, len: u64, location: Lo
 }
 
 #[test]
-fn what_a_file_saves_is_counted() {
+fn compression_savings_are_recounted() {
     let mut tree = tree();
     let ino = tree.world.create(&Cred::ROOT, InodeId::ROOT, "compressed", 0o644);
     let stripe = allocate(&mut tree.world, 1)[0];
@@ -41,7 +41,7 @@ fn what_a_file_saves_is_counted() {
         matches!(f, Finding::Count { what: Quantity::Saved, said: 7, found: 2000, .. })
     });
     assert_eq!(listing(&mut tree.world), before);
-    // A frame that cannot be.
+    // Frames with invalid block tables.
     let Location::Compressed(mut frame) = frame_at(stripe, 0) else { panic!("a frame") };
     for blocks in [vec![], vec![1000, 1], vec![3001], vec![0]] {
         frame.blocks = blocks.into();
@@ -55,7 +55,7 @@ fn bad(finding: &Finding) -> bool {
 }
 
 #[test]
-fn bytes_of_a_file_are_counted() {
+fn file_byte_counts_are_recounted() {
     for cold in [false, true] {
         let mut tree = tree();
         let (before, file) = (listing(&mut tree.world), tree.file);
@@ -70,7 +70,7 @@ fn bytes_of_a_file_are_counted() {
     }
 }
 
-/// Makes a file ragged, and gives it.
+/// Creates a fragmented file.
 fn ragged(tree: &mut Tree) -> InodeId {
     let ino = tree.world.create(&Cred::ROOT, InodeId::ROOT, "ragged", 0o644);
     let pieces = (0..LEAST_EXTENTS).map(|n| extent(n * 10, 10, Location::Inline(vec![n as u8; 10].into()))).collect();
@@ -79,7 +79,7 @@ fn ragged(tree: &mut Tree) -> InodeId {
 }
 
 #[test]
-fn extents_of_a_file_are_counted_and_it_is_listed_where_they_are_many() {
+fn extent_count_and_fragmented_list_are_repaired() {
     type Damage = fn(&mut Rows<'_>, InodeId, InodeId);
     let damages: [(Quantity, Damage); 6] = [
         (Quantity::Inline, |rows, ino, _| {
@@ -110,10 +110,10 @@ fn extents_of_a_file_are_counted_and_it_is_listed_where_they_are_many() {
 }
 
 #[test]
-fn extents_that_overlap_are_cut_and_the_file_is_named() {
+fn overlapping_extents_are_clipped_and_reported() {
     let mut tree = tree();
     let file = tree.file;
-    // Over the end of the inline bytes and into the stripe's.
+    // Overlaps the end of the inline extent and the start of the stripe extent.
     put_extent(&mut tree, file, 1, 20, Location::Inline(vec![b'x'; 20].into()));
     let found = assert_repaired(&mut tree.world, bad);
     assert!(found.iter().filter(|f| bad(f)).all(|f| f.inode() == Some(file)), "{found:?}");
@@ -122,7 +122,7 @@ fn extents_that_overlap_are_cut_and_the_file_is_named() {
 }
 
 #[test]
-fn extents_that_cannot_be_are_removed() {
+fn invalid_extents_are_removed() {
     for (place, (len, location)) in [
         (0, Location::Inline(Default::default())),
         (5, Location::Hole),
@@ -141,7 +141,7 @@ fn extents_that_cannot_be_are_removed() {
 }
 
 #[test]
-fn extents_past_the_end_of_a_file_are_cut() {
+fn extents_past_end_of_file_are_clipped() {
     let mut tree = tree();
     let file = tree.file;
     let mut rows = tree.world.rows(S0);
@@ -153,7 +153,7 @@ fn extents_past_the_end_of_a_file_are_cut() {
 }
 
 #[test]
-fn extents_of_nothing_become_a_file_in_lost_and_found() {
+fn extents_without_inode_go_to_lost_and_found() {
     let mut tree = tree();
     let ino = InodeId::new(S0, 7_000_000);
     put_extent(&mut tree, ino, 5, 3, Location::Inline("abc".into()));
@@ -163,7 +163,7 @@ fn extents_of_nothing_become_a_file_in_lost_and_found() {
 }
 
 #[test]
-fn a_directory_has_no_extents() {
+fn extents_of_a_directory_are_removed() {
     let mut tree = tree();
     let (before, a) = (listing(&mut tree.world), tree.a);
     put_extent(&mut tree, a, 0, 3, Location::Inline("abc".into()));
@@ -172,7 +172,7 @@ fn a_directory_has_no_extents() {
 }
 
 #[test]
-fn a_stripe_that_is_named_is_alive_whatever_its_record_said() {
+fn referenced_stripe_is_restored_to_live() {
     let garbage = Timestamp { secs: 5, nanos: 0 };
     type Damage = fn(&mut StripeRecord);
     let damages: [Damage; 4] = [
@@ -195,7 +195,7 @@ fn a_stripe_that_is_named_is_alive_whatever_its_record_said() {
 }
 
 #[test]
-fn a_stripe_without_a_record_gets_one_if_it_is_named() {
+fn referenced_stripe_without_record_gets_one() {
     let mut tree = tree();
     let (before, (key, id, good)) = (listing(&mut tree.world), stripe(&mut tree));
     let mut rows = tree.world.rows(S0);
@@ -203,7 +203,7 @@ fn a_stripe_without_a_record_gets_one_if_it_is_named() {
     let stray = StripeId(id.0 + 1);
     rows.put_raw(rows.keys.garbage(Timestamp { secs: 5, nanos: 0 }, stray), b"");
     assert_repaired(&mut tree.world, |f| matches!(f, Finding::StripeLive { said: 0, .. }));
-    // Which of its chunks are where they should be is not known, so all are looked for.
+    // It is unknown which chunks exist, so all are marked as missing.
     assert_eq!(stripe(&mut tree).2, StripeRecord { session: SessionId(0), missing: 0b111, ..good });
     assert_eq!(tree.world.rows(S0).all(b'L').len(), 1);
     assert_eq!(listing(&mut tree.world), before);
@@ -211,7 +211,7 @@ fn a_stripe_without_a_record_gets_one_if_it_is_named() {
 }
 
 #[test]
-fn a_stripe_that_nothing_names_is_garbage_and_one_that_is_not_committed_is_listed() {
+fn unreferenced_and_uncommitted_stripes_are_listed() {
     let mut tree = tree();
     let (_, id, _) = stripe(&mut tree);
     let geometry = Geometry { data: 2, parity: 1 };
@@ -235,7 +235,7 @@ fn a_stripe_that_nothing_names_is_garbage_and_one_that_is_not_committed_is_liste
 }
 
 #[test]
-fn stripes_that_lack_chunks_are_listed_and_no_others() {
+fn degraded_list_is_repaired() {
     let mut tree = tree();
     let (key, id, good) = stripe(&mut tree);
     let mut rows = tree.world.rows(S0);
@@ -249,7 +249,7 @@ fn stripes_that_lack_chunks_are_listed_and_no_others() {
 }
 
 #[test]
-fn a_slot_that_cannot_be_read_is_forgotten() {
+fn undecodable_slot_row_is_removed() {
     let mut tree = tree();
     let mut rows = tree.world.rows(S0);
     rows.put_raw(rows.keys.slot(forebay_types::PgId(1), 2), b"?");
@@ -258,7 +258,7 @@ fn a_slot_that_cannot_be_read_is_forgotten() {
 }
 
 #[test]
-fn bytes_of_stripes_that_do_not_fit_are_not_kept() {
+fn extent_past_end_of_stripe_is_removed() {
     let mut tree = tree();
     let (file, (_, stripe, _)) = (tree.file, stripe(&mut tree));
     let at = StripeRef { stripe, geometry: Geometry { data: 2, parity: 1 }, chunk_bytes: 4096, offset: 8190 };

@@ -1,4 +1,4 @@
-//! Damage to directories that are split.
+//! Injected damage to split directories.
 
 use bytes::Bytes;
 use forebay_types::{FileKind, InodeId, ShardId};
@@ -9,11 +9,11 @@ use crate::record::{CookieRecord, Counters, Dentry, Inode, TxnRecord, decode};
 use crate::split::Names;
 use crate::tests::world::{FS, World};
 
-/// Names that make a directory split.
+/// The split threshold, in entries.
 const FEW: u64 = 20;
 const FILES: usize = 60;
 
-/// A directory that is split, with files and directories in it.
+/// A split directory that contains files and subdirectories.
 fn split() -> (World, InodeId, Vec<InodeId>) {
     let mut world = World::splitting(4, 5, FEW);
     let dir = world.mkdir(&ROOT, InodeId::ROOT, "d", 0o755);
@@ -36,7 +36,7 @@ fn change_inode(world: &mut World, ino: InodeId, change: impl FnOnce(&mut Inode)
     rows.change(rows.keys.inode(FS, ino), change);
 }
 
-/// The first file that is in a part.
+/// The first file in a partition.
 fn a_file(world: &mut World, dir: InodeId, part: InodeId) -> (String, Dentry) {
     let name = (0..FILES).map(|n| format!("f{n:02}")).find(|name| world.place(dir, name) == part).unwrap();
     let rows = world.rows(part.shard());
@@ -45,7 +45,7 @@ fn a_file(world: &mut World, dir: InodeId, part: InodeId) -> (String, Dentry) {
 }
 
 #[test]
-fn a_name_in_the_wrong_part_is_taken_out_and_its_file_is_not_lost() {
+fn entry_in_wrong_partition_goes_to_lost_and_found() {
     let (mut world, dir, parts) = split();
     let (name, dentry) = a_file(&mut world, dir, parts[1]);
     let text = Bytes::copy_from_slice(name.as_bytes());
@@ -71,7 +71,7 @@ fn a_name_in_the_wrong_part_is_taken_out_and_its_file_is_not_lost() {
 }
 
 #[test]
-fn parts_whose_directory_has_forgotten_them_go_to_lost_and_found_with_their_names() {
+fn orphaned_partitions_go_to_lost_and_found() {
     let (mut world, dir, parts) = split();
     let own = world.attr(dir).size;
     change_inode(&mut world, dir, |inode| {
@@ -92,7 +92,7 @@ fn parts_whose_directory_has_forgotten_them_go_to_lost_and_found_with_their_name
 }
 
 #[test]
-fn a_part_whose_record_is_lost_is_made_anew_with_its_names() {
+fn partition_with_lost_inode_keeps_entries() {
     let (mut world, dir, parts) = split();
     let before: Vec<DirEntry> = world.list(dir, 100, &mut |_| {});
     let mut rows = world.rows(parts[2].shard());
@@ -105,7 +105,7 @@ fn a_part_whose_record_is_lost_is_made_anew_with_its_names() {
 }
 
 #[test]
-fn a_part_that_is_gone_with_its_names_is_made_anew_and_the_files_are_kept() {
+fn lost_partition_is_recreated_and_files_are_kept() {
     let (mut world, dir, parts) = split();
     let part = parts[3];
     let mut rows = world.rows(part.shard());
@@ -123,7 +123,7 @@ fn a_part_that_is_gone_with_its_names_is_made_anew_and_the_files_are_kept() {
 }
 
 #[test]
-fn a_part_with_other_permissions_gets_those_of_its_directory() {
+fn partition_permissions_are_reset_from_directory() {
     let (mut world, _, parts) = split();
     change_inode(&mut world, parts[1], |inode| {
         inode.attr.mode = 0o777;
@@ -134,7 +134,7 @@ fn a_part_with_other_permissions_gets_those_of_its_directory() {
 }
 
 #[test]
-fn a_split_whose_transaction_is_lost_goes_on() {
+fn split_with_lost_transaction_resumes() {
     for windows in [0, 3, 9, 20] {
         let mut world = World::splitting(4, 7, FEW);
         let dir = world.mkdir(&ROOT, InodeId::ROOT, "d", 0o755);
@@ -177,7 +177,7 @@ fn a_split_whose_transaction_is_lost_goes_on() {
 }
 
 #[test]
-fn what_is_in_a_part_counts_as_in_the_whole() {
+fn repaired_parent_is_directory_not_partition() {
     let (mut world, dir, _) = split();
     let sub = world.look_up(dir, "s1").unwrap();
     change_inode(&mut world, sub, |inode| inode.parent = InodeId::ROOT);

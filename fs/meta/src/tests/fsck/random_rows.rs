@@ -1,11 +1,11 @@
-//! Whatever rows are lost or altered, repairs do not panic and come to an end.
+//! Repairs terminate without a panic, whichever rows are lost or altered.
 
 use forebay_types::{Cred, InodeId, ShardId};
 use proptest::prelude::*;
 
 use super::{assert_clean, listing, tree};
 
-/// Tables that are examined.
+/// The tables that fsck checks.
 const TABLES: &[u8] = b"CDEFGIKMNOSUV";
 
 fn damage(world: &mut crate::tests::world::World) {
@@ -50,7 +50,7 @@ proptest! {
             prop_assert!(second.findings.iter().all(|(_, repaired)| *repaired), "left: {:?}", second.findings);
         }
         assert_clean(world);
-        // And it can be used.
+        // The repaired filesystem is usable.
         listing(world);
         world.create(&Cred::ROOT, InodeId::ROOT, "new", 0o644);
         world.settle();

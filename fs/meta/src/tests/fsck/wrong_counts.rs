@@ -1,4 +1,4 @@
-//! Counts that were damaged beneath: the shard goes on, nothing that is named is thrown away, and a check finds and mends them.
+//! With damaged counters, the shard keeps working and discards no referenced data, and fsck repairs the counters.
 
 use forebay_env::Key;
 use forebay_types::{InodeId, Location, SessionId, ShardId, Space};
@@ -23,7 +23,7 @@ fn change_inode(tree: &mut Tree, ino: InodeId, change: impl FnOnce(&mut Inode)) 
 }
 
 #[test]
-fn usage_that_says_too_little_stops_nothing() {
+fn low_usage_count_blocks_nothing() {
     let mut tree = tree();
     let mut rows = tree.world.rows(S0);
     rows.put(rows.keys.usage(FS), &Space::new(2, 0));
@@ -34,7 +34,7 @@ fn usage_that_says_too_little_stops_nothing() {
 }
 
 #[test]
-fn usage_that_says_more_than_there_can_be_stops_nothing() {
+fn maximal_usage_count_blocks_nothing() {
     let mut tree = tree();
     let mut rows = tree.world.rows(S0);
     rows.put(rows.keys.usage(FS), &Space::new(u64::MAX, u64::MAX));
@@ -45,17 +45,17 @@ fn usage_that_says_more_than_there_can_be_stops_nothing() {
 }
 
 #[test]
-fn a_file_whose_bytes_are_counted_too_low_can_go() {
+fn file_with_low_byte_count_can_be_removed() {
     let mut tree = tree();
     let file = tree.file;
     change_inode(&mut tree, file, |inode| inode.attr.allocated_bytes = 1);
     remove(&mut tree, InodeId::ROOT, "file");
-    // Its owners were counted by what it said of itself.
+    // The removal adjusted its owners' usage by the file's wrong byte count.
     assert_repaired(&mut tree.world, |f| matches!(f, Finding::Owner { .. }));
 }
 
 #[test]
-fn a_directory_whose_names_are_counted_too_low_can_lose_them() {
+fn directory_with_low_entry_count_allows_removals() {
     let mut tree = tree();
     let (a, sub) = (tree.a, tree.sub);
     change_inode(&mut tree, a, |inode| (inode.attr.size, inode.attr.nlink) = (0, 1));
@@ -76,7 +76,7 @@ fn stripe(tree: &mut Tree) -> (Key, forebay_types::StripeId, StripeRecord) {
 }
 
 #[test]
-fn a_stripe_whose_count_is_seen_to_be_wrong_is_not_thrown_away() {
+fn stripe_with_inconsistent_count_is_kept() {
     let mut tree = tree();
     let (key, id, _) = stripe(&mut tree);
     let other = tree.world.create(&ROOT, InodeId::ROOT, "other", 0o644);
@@ -93,7 +93,7 @@ fn a_stripe_whose_count_is_seen_to_be_wrong_is_not_thrown_away() {
 }
 
 #[test]
-fn a_file_in_a_stripe_of_which_nothing_is_known_can_go() {
+fn file_with_unknown_stripe_can_be_removed() {
     let mut tree = tree();
     let (key, ..) = stripe(&mut tree);
     tree.world.rows(S0).delete(key);
@@ -102,7 +102,7 @@ fn a_file_in_a_stripe_of_which_nothing_is_known_can_go() {
 }
 
 #[test]
-fn transactions_that_are_counted_too_low_end() {
+fn transactions_finish_despite_low_count() {
     let mut tree = tree();
     let mkdir = |n: u32| MutateOp::Mkdir { parent: InodeId::ROOT, name: format!("late{n}").into(), mode: 0o755.into() };
     let mut under_way = 0;
@@ -118,7 +118,7 @@ fn transactions_that_are_counted_too_low_end() {
 }
 
 #[test]
-fn transactions_that_are_counted_too_high_are_counted_anew() {
+fn high_transaction_count_is_repaired() {
     let mut tree = tree();
     let mut rows = tree.world.rows(S0);
     rows.change(rows.keys.counters(), |counters: &mut Counters| counters.active_txns = u32::MAX);

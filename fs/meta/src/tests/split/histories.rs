@@ -1,12 +1,12 @@
-//! Random operations on directories that are split at some moment, beside a twin that never splits one: the same answers,
-//! and in the end the same names.
+//! Runs random operations on a cluster that splits directories and on one that never does. Both must give the same
+//! replies and end with the same entries.
 
 use forebay_wire::meta::RenameHow;
 use proptest::prelude::*;
 
 use super::*;
 
-/// Names that operations choose from.
+/// Number of names that operations choose from.
 const NAMES: u64 = 40;
 
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ fn choose(dice: &mut super::super::world::Dice) -> Op {
     }
 }
 
-/// Carries an operation out; what it came to, in words that do not depend on inode numbers.
+/// Runs an operation, and returns its result as text that does not depend on inode numbers.
 fn carry_out(world: &mut World, dirs: &[InodeId; 2], op: &Op) -> String {
     let done = |reply: Result<MetaReply, Errno>| match reply {
         Ok(MetaReply::Entry { kind, created, .. }) => format!("{kind:?} {created}"),
@@ -84,7 +84,7 @@ fn carry_out(world: &mut World, dirs: &[InodeId; 2], op: &Op) -> String {
     }
 }
 
-/// The two directories with all that is in them, in words.
+/// Describes the two directories and their contents as text.
 fn picture(world: &mut World, dirs: &[InodeId; 2]) -> Vec<String> {
     let mut all = Vec::new();
     for dir in dirs {
@@ -142,12 +142,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, max_shrink_iters: 20, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_split_makes_no_difference(seed: u64, operations in 60_u64..300) {
+    fn splitting_is_transparent(seed: u64, operations in 60_u64..300) {
         run(seed, operations, 0, 0);
     }
 
     #[test]
-    fn nor_when_messages_are_lost_and_hosts_crash_meanwhile(seed: u64, operations in 60_u64..300) {
+    fn splitting_is_transparent_under_faults(seed: u64, operations in 60_u64..300) {
         run(seed, operations, 6, 15);
     }
 }

@@ -1,4 +1,4 @@
-//! Listings, with everything going on meanwhile.
+//! Listings of a directory that is being split and changed concurrently.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,8 @@ fn text(entry: &DirEntry) -> String {
     String::from_utf8_lossy(&entry.name).into_owned()
 }
 
-/// Lists a directory, a few entries at a time, while it grows past the limit and is split, and others come and go.
+/// Lists a directory a few entries at a time, while it grows past the threshold and splits, and while entries are added
+/// and removed.
 fn run(seed: u64, limit: u32, before: usize, trouble: u64) {
     let mut world = World::splitting(4, seed, FEW);
     let dir = world.mkdir(&ROOT, InodeId::ROOT, "d", 0o755);
@@ -61,18 +62,18 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, max_shrink_iters: 20, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_there_all_the_while_is_given_once(seed: u64, limit in 1_u32..40, before in 1_usize..30) {
+    fn stable_entries_are_listed_once(seed: u64, limit in 1_u32..40, before in 1_usize..30) {
         run(seed, limit, before, 0);
     }
 
     #[test]
-    fn also_while_messages_are_lost(seed: u64, limit in 1_u32..40, before in 1_usize..30) {
+    fn stable_entries_are_listed_once_with_lost_messages(seed: u64, limit in 1_u32..40, before in 1_usize..30) {
         run(seed, limit, before, 5);
     }
 }
 
 #[test]
-fn places_are_stable_and_can_be_gone_back_to() {
+fn cookies_are_stable_and_seekable() {
     let mut world = World::splitting(4, 9, FEW);
     let dir = split_directory(&mut world, 150);
     for n in 0..50 {
@@ -91,7 +92,7 @@ fn places_are_stable_and_can_be_gone_back_to() {
 }
 
 #[test]
-fn a_part_is_listed_by_whoever_may_list_the_directory_and_shows_attributes_to_who_may_search_it() {
+fn partition_listing_checks_directory_permissions() {
     let mut world = World::splitting(4, 1, FEW);
     let dir = split_directory(&mut world, 60);
     world.make_file(&ROOT, dir, "mine").unwrap();

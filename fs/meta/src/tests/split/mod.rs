@@ -1,4 +1,4 @@
-//! Directories that are split: nobody sees a difference to one that is not, whatever happens meanwhile.
+//! Split directories behave like unsplit ones, even during the split.
 
 mod histories;
 mod listing;
@@ -12,16 +12,16 @@ use super::world::{FS, World, entry, make};
 use crate::listing::{Page, PartRead, Turn, Walk};
 
 const ROOT: Cred = Cred::ROOT;
-/// Names of a directory that is not split yet.
+/// The most entries that a directory can have without being split.
 const FEW: u64 = 20;
 
-/// The world's client: it knows of a split what it was told last, and asks when it is sent away.
+/// The simulated client. It caches partition layouts, and refetches one when a shard replies `Split`.
 impl World {
     pub fn place(&self, dir: InodeId, name: &str) -> InodeId {
         self.layouts.get(&dir).map_or(dir, |layout| layout.parts[layout.part_of(name.as_bytes())])
     }
 
-    /// Asks how a directory is split; whether it is.
+    /// Fetches a directory's layout. Returns whether it is split.
     pub fn learn(&mut self, dir: InodeId) -> bool {
         match self.read(&ROOT, dir.shard(), &ReadOp::Layout { dir }) {
             Ok(MetaReply::Layout(layout)) => drop(self.layouts.insert(dir, *layout)),
@@ -31,7 +31,7 @@ impl World {
         true
     }
 
-    /// Carries out a mutation of names where they are.
+    /// Sends a mutation to the partitions that hold its names, and retries if a cached layout is stale.
     pub fn at_names(
         &mut self,
         cred: &Cred,
@@ -99,7 +99,7 @@ impl World {
         self.call(cred, ino.shard(), MutateOp::SetAttr { ino, set })
     }
 
-    /// Attributes as whoever looks at a directory sees them.
+    /// Attributes as an application sees them, combined over all partitions.
     pub fn whole_attr(&mut self, ino: InodeId) -> Attr {
         let mut attr = self.attr(ino);
         if attr.parts > 0 {
@@ -125,7 +125,7 @@ impl World {
         }
     }
 
-    /// A few entries after a cookie, and whether there are no more.
+    /// A few entries after a cookie, and whether the listing has ended.
     pub fn some_entries(&mut self, dir: InodeId, after: u64, limit: u32, meanwhile: &mut dyn FnMut(&mut Self)) -> Page {
         if !self.layouts.contains_key(&dir) && !self.learn(dir) {
             let op = ReadOp::ReadDir { dir, after, limit, with_attrs: false };
@@ -152,7 +152,7 @@ impl World {
         walk.page()
     }
 
-    /// All entries of a directory, so many at a time, with `meanwhile` taking place between any two questions.
+    /// Lists a whole directory in pages of `limit`, and calls `meanwhile` between any two requests.
     pub fn list(&mut self, dir: InodeId, limit: u32, meanwhile: &mut dyn FnMut(&mut Self)) -> Vec<DirEntry> {
         let (mut all, mut after): (Vec<DirEntry>, u64) = (Vec::new(), 0);
         loop {
@@ -168,7 +168,7 @@ impl World {
         }
     }
 
-    /// Names of a directory, in order.
+    /// A directory's entry names, sorted.
     pub fn names(&mut self, dir: InodeId) -> Vec<String> {
         let name = |entry: &DirEntry| String::from_utf8_lossy(&entry.name).into_owned();
         let mut names: Vec<String> = self.list(dir, 50, &mut |_| {}).iter().skip(2).map(name).collect();
@@ -177,7 +177,7 @@ impl World {
     }
 }
 
-/// A world with a directory in the root that is split, with so many names.
+/// Creates a directory in the root with `names` entries, and waits until it is split.
 fn split_directory(world: &mut World, names: usize) -> InodeId {
     let dir = world.mkdir(&ROOT, InodeId::ROOT, "d", 0o777);
     for n in 0..names {

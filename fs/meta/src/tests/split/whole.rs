@@ -1,4 +1,4 @@
-//! What belongs to a directory as a whole.
+//! Attributes and operations that apply to a split directory as a whole.
 
 use forebay_types::{Limits, Owner, ShardId, Space, Timestamp};
 use forebay_wire::meta::{DirEntry, LoggedOp, QuotaChange, SetTime, XattrWhen};
@@ -13,7 +13,7 @@ fn parts(world: &World, dir: InodeId) -> Vec<InodeId> {
 }
 
 #[test]
-fn a_large_directory_is_spread_over_shards_and_a_small_one_is_not() {
+fn only_large_directories_are_split() {
     let mut world = World::splitting(4, 1, FEW);
     let small = world.mkdir(&ROOT, InodeId::ROOT, "small", 0o755);
     for n in 0..FEW {
@@ -45,7 +45,7 @@ fn one_shard_splits_nothing() {
 }
 
 #[test]
-fn files_made_in_a_split_directory_are_in_the_shards_of_its_parts() {
+fn new_files_live_in_their_partitions_shard() {
     let mut world = World::splitting(4, 1, FEW);
     let dir = split_directory(&mut world, 100);
     for n in 0..40 {
@@ -56,14 +56,14 @@ fn files_made_in_a_split_directory_are_in_the_shards_of_its_parts() {
 }
 
 #[test]
-fn size_links_and_times_are_those_of_all_parts() {
+fn size_links_and_times_cover_all_partitions() {
     let mut world = World::splitting(4, 1, FEW);
     let dir = split_directory(&mut world, 100);
     for n in 0..30 {
         world.make_dir(dir, &format!("sub{n}")).unwrap();
         let (attr, now) = (world.whole_attr(dir), world.now);
         assert_eq!((attr.size, attr.nlink), (101 + n, 3 + n as u32));
-        // A step or two of other shards may have come after it.
+        // A step or two in other shards may have run since, and each advances the clock.
         assert!(now.secs - attr.mtime.secs < 10 && now.secs - attr.ctime.secs < 10);
     }
     let old = Timestamp { secs: 5, nanos: 6 };
@@ -76,7 +76,7 @@ fn size_links_and_times_are_those_of_all_parts() {
 }
 
 #[test]
-fn permission_is_the_same_in_all_parts_once_a_change_is_answered() {
+fn permission_changes_reach_all_partitions() {
     let mut world = World::splitting(4, 1, FEW);
     let dir = split_directory(&mut world, 100);
     world.set(&ROOT, dir, SetAttr { mode: Some(0o755), ..SetAttr::default() }).unwrap();
@@ -95,7 +95,7 @@ fn permission_is_the_same_in_all_parts_once_a_change_is_answered() {
         assert_eq!(world.remove_file(&other, dir, &format!("u{n}")), Err(Errno::NotPermitted), "the bit is sticky");
         assert_eq!(world.remove_file(&other, dir, &format!("f{n:04}")), Err(Errno::NotPermitted));
     }
-    // The default list: owner rwx, group ---, others ---.
+    // The default ACL: owner rwx, group ---, others ---.
     let list: &[u8] =
         &[2, 0, 0, 0, 1, 0, 7, 0, 0xff, 0xff, 0xff, 0xff, 4, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 32, 0, 0, 0];
     let list = Bytes::from([list, &[0xff, 0xff, 0xff, 0xff]].concat());
@@ -109,7 +109,7 @@ fn permission_is_the_same_in_all_parts_once_a_change_is_answered() {
 }
 
 #[test]
-fn a_change_of_mode_while_parts_are_made_is_not_forgotten() {
+fn chmod_during_split_reaches_all_partitions() {
     for seed in 0..40 {
         let mut world = World::splitting(4, seed, FEW);
         let dir = world.mkdir(&ROOT, InodeId::ROOT, "d", 0o777);
@@ -129,7 +129,7 @@ fn a_change_of_mode_while_parts_are_made_is_not_forgotten() {
 }
 
 #[test]
-fn of_two_changes_the_later_one_stays_everywhere() {
+fn later_of_two_changes_wins_in_all_partitions() {
     for seed in 0..30 {
         let mut world = World::splitting(4, seed, FEW);
         let dir = split_directory(&mut world, 60);
@@ -151,7 +151,7 @@ fn of_two_changes_the_later_one_stays_everywhere() {
 }
 
 #[test]
-fn parts_count_for_nobody() {
+fn partitions_are_not_counted_as_usage() {
     let mut world = World::splitting(4, 1, FEW);
     let dir = split_directory(&mut world, 100);
     let inodes = |world: &mut World| {
@@ -179,7 +179,7 @@ fn parts_count_for_nobody() {
 }
 
 #[test]
-fn what_is_made_in_any_part_counts_for_the_directorys_quota() {
+fn directory_quota_covers_all_partitions() {
     let mut world = World::splitting(4, 1, FEW);
     let dir = split_directory(&mut world, 60);
     let owner = Owner::Directory(dir);
@@ -193,7 +193,7 @@ fn what_is_made_in_any_part_counts_for_the_directorys_quota() {
 }
 
 #[test]
-fn a_split_directory_is_removed_when_all_parts_are_empty_and_nothing_is_left() {
+fn rmdir_needs_all_partitions_empty_and_removes_them() {
     let mut world = World::splitting(4, 1, FEW);
     let dir = split_directory(&mut world, 60);
     assert_eq!(world.remove_dir(InodeId::ROOT, "d"), Err(Errno::NotEmpty));
@@ -245,7 +245,7 @@ fn a_split_directory_is_replaced_by_a_rename() {
 }
 
 #[test]
-fn a_removal_and_a_create_that_meet_do_not_both_succeed() {
+fn racing_rmdir_and_create_do_not_both_succeed() {
     for seed in 0..200 {
         let mut world = World::splitting(4, seed, FEW);
         let dir = split_directory(&mut world, FEW as usize + 2);
@@ -282,7 +282,7 @@ fn a_removal_and_a_create_that_meet_do_not_both_succeed() {
 }
 
 #[test]
-fn directories_in_a_split_directory_are_in_the_whole_and_not_in_themselves() {
+fn subdirectory_parents_and_cycles_span_partitions() {
     let mut world = World::splitting(4, 3, FEW);
     let dir = split_directory(&mut world, 60);
     let subs: Vec<InodeId> = (0..12).map(|n| world.make_dir(dir, &format!("s{n}")).unwrap()).collect();
@@ -299,7 +299,8 @@ fn directories_in_a_split_directory_are_in_the_whole_and_not_in_themselves() {
             expected: Vec::new(),
         }
     };
-    // Of the superuser's alone: who may not write a directory may still give it another name where it is.
+    // The subdirectory is writable only by the superuser, but renaming it within its parent needs no write permission
+    // on it.
     world.set(&ROOT, dir, SetAttr { uid: Some(USER.uid), ..SetAttr::default() }).unwrap();
     for to in ["t0", "t1", "t2", "t3", "t4", "t5"] {
         let from = if to == "t0" { "s0" } else { ["t0", "t1", "t2", "t3", "t4"][usize::from(to.as_bytes()[1] - b'1')] };
@@ -314,7 +315,7 @@ fn directories_in_a_split_directory_are_in_the_whole_and_not_in_themselves() {
         world.at_names(&USER, &[(dir, from), (dir, to)], op).unwrap();
         assert_eq!(world.look_up(subs[0], ".."), Ok(dir));
     }
-    // The whole directory into what is in it, and into itself.
+    // Try to move the split directory into itself, and into one of its subdirectories.
     for name in ["x1", "x2", "x3", "x4", "x5", "x6"] {
         let into = |at: &[InodeId]| MutateOp::Rename {
             parent: at[0],
@@ -337,7 +338,7 @@ fn directories_in_a_split_directory_are_in_the_whole_and_not_in_themselves() {
 }
 
 #[test]
-fn parts_are_delegated_like_directories_once_all_names_are_in_place() {
+fn partitions_are_delegated_after_split_completes() {
     let mut world = World::splitting(4, 1, FEW);
     let dir = world.mkdir(&ROOT, InodeId::ROOT, "d", 0o777);
     let delegate =
@@ -362,7 +363,7 @@ fn parts_are_delegated_like_directories_once_all_names_are_in_place() {
 }
 
 #[test]
-fn a_client_takes_names_from_files_of_other_shards_and_these_go() {
+fn logged_unlink_removes_files_in_other_shards() {
     let mut world = World::splitting(4, 1, FEW);
     let dir = split_directory(&mut world, 60);
     let part = parts(&world, dir)[1];
