@@ -1,16 +1,16 @@
-//! What is read of stripes around the bytes that were asked for, where a file is read here and there.
+//! Read-around cache: widens small random reads to a stripe region and keeps the result in memory.
 //!
-//! A request for a few bytes costs drives, network and processors nearly as much as one for many. So the second time that little of
-//! a *region* is asked for, all of it is read, and kept in memory for whoever asks next. That only pays where much is asked for
-//! of what is kept. So it is bought with a *credit*, which what is found here earns, as does, a little, each request that is not: who reads all over a
-//! dataset that is much larger than what is kept has next to nothing read beyond what it wants, and small files that were
-//! written together, or a table that is looked up again and again, are read in large pieces.
+//! A small request costs drives, network and CPUs nearly as much as a large one. So the second small read of a *region*
+//! fetches all of it. That pays off only if the cached data gets hits, so extra bytes are paid from a *credit* that
+//! hits earn, as do misses at a much lower rate. Random reads of a dataset much larger than the cache thus fetch almost
+//! nothing extra, while small files written together, or a frequently used table, are read in large pieces.
 //!
-//! Bytes of a stripe never change, so what is here stays right for ever.
+//! Stripe data is immutable, so cached data never needs invalidation.
 //!
-//! Protocol of the shell: [`ReadAround::find`] for each read; for what is not here, and not elsewhere on the node, [`ReadAround::widen`], and
-//! where that says to read more than was asked for, [`ReadAround::keep`]. What is [read ahead](crate::Strides) is kept here too: [`ReadAround::expect`] before it is read.
-//! [`ReadAround::sweep`] now and then, so that memory of nobody's use is given back.
+//! Call [`ReadAround::find`] for each read. If the data is neither here nor elsewhere on the node, call
+//! [`ReadAround::widen`], and [`ReadAround::keep`] if that widened the read. [Prefetched](crate::Strides) data is
+//! cached here too: call [`ReadAround::expect`] before fetching it. Call [`ReadAround::sweep`] periodically to free
+//! unused memory.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
@@ -20,25 +20,25 @@ use forebay_types::StripeId;
 
 use crate::latest::Latest;
 
-/// Bytes that are read and kept together: a stripe, or this much of a large one.
+/// Size of a region, the unit that is fetched and cached. A smaller stripe is one region.
 const REGION_BYTES: u32 = 1 << 20;
-/// Regions of which it is remembered that little of them was read.
+/// Maximum number of regions remembered as having had one small read.
 const MOST_TOUCHED: usize = 4096;
-/// What finding bytes here is worth: a request for 4 KiB takes as much processor time, of client and hosts together, as so many bytes of a long
-/// one (measured by `tests/bench`: 0.8 ms, and 6.6 s/GiB).
+/// Credit earned by a hit. A 4 KiB request costs as much CPU time, on client and hosts together, as this many bytes of
+/// a large one (measured by `tests/bench`: 0.8 ms, and 6.6 s/GiB).
 const HIT_EARNS: u64 = 128 << 10;
-/// What a request earns that finds nothing here: so much is read in vain at most, in the long run, beside what was asked for.
+/// Credit earned by a miss. In the long run this bounds the wasted bytes per request.
 const MISS_EARNS: u64 = 4 << 10;
 
-/// A part of a stripe.
+/// A stripe and the index of a region in it.
 type Region = (StripeId, u32);
 
 #[derive(Debug)]
 struct Kept {
-    /// Where in the stripe they begin.
+    /// Offset of the data in the stripe.
     start: u32,
     pieces: Vec<Bytes>,
-    /// The turn of its last use.
+    /// Sequence number of the last use.
     used: u64,
 }
 
@@ -48,25 +48,25 @@ impl Kept {
     }
 }
 
-/// See the module.
+/// An LRU cache of stripe regions, and the policy that decides when to widen a read.
 #[derive(Debug)]
 pub struct ReadAround {
     most_bytes: u64,
     kept: HashMap<Region, Kept>,
-    /// What is kept, by its last use.
+    /// Cached regions in LRU order.
     by_use: BTreeMap<u64, Region>,
     bytes: u64,
     turn: u64,
     swept: u64,
     credit: u64,
-    /// Regions of which little was read.
+    /// Regions that have had one small read.
     touched: Latest<Region, ()>,
-    /// Regions of which something is being read ahead.
+    /// Regions with a prefetch in flight.
     coming: HashSet<Region>,
 }
 
 impl ReadAround {
-    /// Keeps so many bytes at most; with less than a region nothing.
+    /// Creates a cache of at most `most_bytes`. A limit below one region disables prefetching.
     #[must_use]
     pub fn new(most_bytes: u64) -> Self {
         Self {
@@ -82,7 +82,7 @@ impl ReadAround {
         }
     }
 
-    /// Bytes of a stripe, if they are here: as slices of what is kept, so that the caller can [`join`] them without its lock.
+    /// Returns cached stripe data as slices, so that the caller can [`join`] them after releasing its lock.
     pub fn find(&mut self, stripe: StripeId, wanted: &Range<u32>) -> Option<Vec<Bytes>> {
         let region = (stripe, wanted.start / REGION_BYTES);
         let kept = self.kept.get_mut(&region)?;
@@ -96,7 +96,7 @@ impl ReadAround {
         Some(found)
     }
 
-    /// What to read of the `len` data bytes of a stripe where some are wanted that are not here: those, or all around them.
+    /// After a miss, returns the range to fetch: `wanted` or its whole region. `len` is the stripe's data size.
     pub fn widen(&mut self, stripe: StripeId, len: u32, wanted: Range<u32>) -> Range<u32> {
         let region = (stripe, wanted.start / REGION_BYTES);
         let start = region.1 * REGION_BYTES;
@@ -106,7 +106,7 @@ impl ReadAround {
             return wanted;
         }
         let more = u64::from(all.end - all.start) - u64::from(wanted.end - wanted.start);
-        // Who wants half of it, as whoever reads from front to end does, is as well off without the rest.
+        // A reader that wants half of the region or more, as a sequential reader does, gains nothing from the rest.
         if more <= u64::from(wanted.end - wanted.start) || !self.touched.note(region, ()) || more > self.credit {
             return wanted;
         }
@@ -115,26 +115,26 @@ impl ReadAround {
         all
     }
 
-    /// Something of a stripe is about to be read ahead, and [kept](Self::keep) or [given up](Self::give_up): whether it is to be. Not where something of the same
-    /// region is here or is being read already.
+    /// Announces a prefetch, which must end with [`keep`](Self::keep) or [`give_up`](Self::give_up). Returns false if
+    /// it should be skipped, as when data of the same region is already cached or being prefetched.
     pub fn expect(&mut self, stripe: StripeId, start: u32) -> bool {
         let region = (stripe, start / REGION_BYTES);
         self.most_bytes >= u64::from(REGION_BYTES) && !self.kept.contains_key(&region) && self.coming.insert(region)
     }
 
-    /// Whether what is wanted may be here soon.
+    /// Whether a prefetch in flight may deliver the wanted range.
     #[must_use]
     pub fn is_coming(&self, stripe: StripeId, wanted: &Range<u32>) -> bool {
         self.coming.contains(&(stripe, wanted.start / REGION_BYTES))
     }
 
-    /// What was expected could not be read.
+    /// Records that an announced prefetch failed.
     pub fn give_up(&mut self, stripe: StripeId, start: u32) {
         self.coming.remove(&(stripe, start / REGION_BYTES));
     }
 
-    /// Keeps what was read around something or ahead, piece after piece from `start` on; in the place of what was not used for longest, and of less
-    /// that is here of the same region.
+    /// Caches consecutive pieces that begin at `start`. Evicts the least recently used regions, and replaces a smaller
+    /// entry for the same region.
     pub fn keep(&mut self, stripe: StripeId, start: u32, pieces: Vec<Bytes>) {
         let (region, new) = ((stripe, start / REGION_BYTES), Kept { start, pieces, used: self.turn + 1 });
         self.coming.remove(&region);
@@ -156,7 +156,7 @@ impl ReadAround {
         self.kept.insert(region, new);
     }
 
-    /// Gives back what was of no use since the last time.
+    /// Evicts the regions that were not used since the previous sweep.
     pub fn sweep(&mut self) {
         while let Some((&used, &region)) = self.by_use.first_key_value()
             && used <= self.swept
@@ -173,14 +173,14 @@ impl ReadAround {
         }
     }
 
-    /// Bytes kept.
+    /// Bytes cached.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 }
 
-/// A part of what pieces are one after the other, which is copied only where no piece has all of it; `None` where it ends after them.
+/// Extracts `range` from consecutive pieces, copying only if it spans several. `None` if it ends after them.
 #[must_use]
 pub fn part(pieces: &[Bytes], range: Range<usize>) -> Option<Bytes> {
     slices(pieces, range).map(join)
@@ -200,7 +200,7 @@ pub fn slices(pieces: &[Bytes], range: Range<usize>) -> Option<Vec<Bytes>> {
     (range.end <= start).then_some(found)
 }
 
-/// The pieces one after the other, copied only if there are several.
+/// Concatenates the pieces, copying only if there are several.
 #[must_use]
 pub fn join(pieces: Vec<Bytes>) -> Bytes {
     match <[Bytes; 1]>::try_from(pieces) {

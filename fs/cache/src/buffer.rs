@@ -1,16 +1,16 @@
-//! Bytes of one file that are not durable yet.
+//! The write buffer of one file: data that is not durable yet.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use forebay_types::ByteRange;
 
-/// Pieces of fewer bytes are put together with what is before them: programs write single bytes too.
+/// Smaller pieces are merged with the preceding piece, because applications may write single bytes.
 const SMALL_BYTES: usize = 4096;
-/// What a piece takes in memory beside its bytes, about.
+/// Approximate memory overhead of a piece.
 const PIECE_BYTES: u64 = 128;
 
-/// Dirty bytes of a file, by offset: pieces that do not overlap.
+/// A file's dirty data, as non-overlapping pieces by offset.
 #[derive(Clone, Debug, Default)]
 pub struct WriteBuffer {
     pieces: BTreeMap<u64, Bytes>,
@@ -24,19 +24,19 @@ impl WriteBuffer {
         self.bytes
     }
 
-    /// Bytes of memory that it takes, about: of what is scattered more than are held.
+    /// Approximate memory use, including the per-piece overhead of scattered writes.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         self.bytes + self.pieces.len() as u64 * PIECE_BYTES
     }
 
-    /// Whether nothing is held.
+    /// Whether the buffer is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.pieces.is_empty()
     }
 
-    /// One past the last byte held; 0 where nothing is.
+    /// The offset just past the last byte, or 0 if the buffer is empty.
     #[must_use]
     pub fn end(&self) -> u64 {
         self.pieces.last_key_value().map_or(0, |(at, piece)| at + piece.len() as u64)
@@ -47,7 +47,7 @@ impl WriteBuffer {
         self.pieces.iter().map(|(at, piece)| (*at, piece))
     }
 
-    /// Takes `data` in at `offset`, over whatever was there.
+    /// Writes `data` at `offset`, replacing any buffered data there.
     pub fn write(&mut self, offset: u64, data: Bytes) {
         if data.is_empty() {
             return;
@@ -55,7 +55,8 @@ impl WriteBuffer {
         self.remove(ByteRange::new(offset, data.len() as u64));
         self.bytes += data.len() as u64;
         let (mut at, mut piece) = (offset, data);
-        // Each time a byte is copied its piece grows by half at least, so that happens a few times only, however many writes there are.
+        // Each merge grows a piece by at least half, so a byte is copied only a few times, however many writes there
+        // are.
         while piece.len() < SMALL_BYTES
             && let Some((&start, before)) = self.pieces.range(..at).next_back()
             && start + before.len() as u64 == at
@@ -68,7 +69,7 @@ impl WriteBuffer {
         self.pieces.insert(at, piece);
     }
 
-    /// Forgets the bytes of a range.
+    /// Discards the data in a range.
     pub fn remove(&mut self, range: ByteRange) {
         if range.is_empty() {
             return;
@@ -98,7 +99,7 @@ impl WriteBuffer {
         self.pieces.insert(at, piece);
     }
 
-    /// Takes the bytes before `end` out.
+    /// Removes and returns the data before `end`.
     #[must_use]
     pub fn take_below(&mut self, end: u64) -> Self {
         let rest = self.part(ByteRange::between(end, u64::MAX));
@@ -106,12 +107,12 @@ impl WriteBuffer {
         std::mem::replace(self, rest)
     }
 
-    /// Forgets every byte from `size` on.
+    /// Discards all data from offset `size` on.
     pub fn truncate(&mut self, size: u64) {
         self.remove(ByteRange::between(size, u64::MAX));
     }
 
-    /// What it holds of a range.
+    /// Returns the buffered data within a range.
     #[must_use]
     pub fn part(&self, range: ByteRange) -> Self {
         let first = self.pieces.range(..=range.offset).next_back().map_or(range.offset, |(at, _)| *at);
@@ -124,12 +125,12 @@ impl WriteBuffer {
         part
     }
 
-    /// The first `len` bytes that it holds from offset `from` on, if it has that many without a gap.
+    /// Returns the first `len` buffered bytes at or after offset `from`, if there are that many without a gap.
     #[must_use]
     pub fn contiguous(&self, from: u64, len: u64) -> Option<Self> {
         let covers = self.pieces.range(..=from).next_back().is_some_and(|(at, piece)| at + piece.len() as u64 > from);
         let start = if covers { from } else { *self.pieces.range(from..).next()?.0 };
-        // Cheap, and the usual reason: a writer has not come that far yet.
+        // Cheap check for the common case: the writer has not got that far yet.
         if self.end() - start < len {
             return None;
         }
@@ -166,7 +167,7 @@ impl WriteBuffer {
         copied == out.len()
     }
 
-    /// Takes back bytes whose write-back failed: those that were written again meanwhile stay as they are.
+    /// Restores data whose write-back failed. Data that was written since then takes precedence.
     pub fn give_back(&mut self, mut older: Self) {
         for (at, piece) in &self.pieces {
             older.remove(ByteRange::new(*at, piece.len() as u64));

@@ -1,14 +1,19 @@
-//! Which files a node has whole copies of, for its kernel to read by itself (FUSE passthrough), and which opens go by them.
+//! Passthrough cache policy: which files get a whole local copy for the kernel to read directly (FUSE passthrough), and
+//! which opens use it.
 //!
-//! The kernel cannot be made to let go of a copy, so only [sealed](forebay_types::Attr::sealed) files have one: it stays right for ever. A file is
-//! copied when half as many bytes were read of it as it has, so nodes that each read their slice of a large one copy nothing. Room is made as in the
-//! [read cache](crate::ReadCacheIndex): of what was of no use for long, or since a job began.
+//! The kernel cannot be made to drop a copy, so only [immutable](forebay_types::Attr::sealed) files get one. A file is
+//! copied once the bytes read from it reach half its size, so nodes that each read a slice of a large file copy
+//! nothing. Eviction works as in the [read cache](crate::ReadCacheIndex): it takes copies that have been unused for
+//! long, or since a job began.
 //!
-//! Invariants: all opens of a file at one time go by its copy or none does, as the kernel refuses anything else; a copy stays while its file is open;
-//! copies take no more than there is room for, those that are being made included.
+//! Invariants:
 //!
-//! Protocol of the shell: [`Copies::open`] and [`Copies::release`] for every file, [`Copies::read`] for sealed ones. When that wants a copy:
-//! [`Copies::begin`] until there is nothing to, and [`Copies::end`] for each.
+//! * Either all concurrent opens of a file use its copy or none does. The kernel rejects a mix.
+//! * A copy is not evicted while its file is open.
+//! * Copies, including those in progress, never exceed the capacity.
+//!
+//! Call [`Copies::open`] and [`Copies::release`] for every file, and [`Copies::read`] for immutable ones. When `read`
+//! returns true, call [`Copies::begin`] until it returns `None`, and [`Copies::end`] for each file it returned.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,19 +25,20 @@ use rustc_hash::FxHashMap;
 use crate::latest::Latest;
 use crate::read_cache::PATIENCE;
 
-/// Most copies: the kernel holds an inode, a dentry and a file for each, about 1.5 KiB. None counts for less than this part of the room.
+/// Maximum number of copies. The kernel holds an inode, a dentry and a file for each, about 1.5 KiB. Each copy is
+/// charged at least the capacity divided by this.
 const MOST_FILES: u64 = 1 << 20;
-/// Files of which it is remembered how much was read, and that may wait to be copied.
+/// Maximum number of files whose reads are counted, and of files queued for copying.
 const MOST_WATCHED: usize = 1 << 16;
 
-/// A file that is to be copied now.
+/// A file to copy now.
 #[derive(PartialEq, Eq, Debug)]
 pub struct ToCopy<C> {
-    /// Which.
+    /// The file's inode.
     pub ino: InodeId,
     /// Its size in bytes.
     pub size: u64,
-    /// Copies that make room for it: to be dropped first.
+    /// Copies evicted to make space. The caller drops them first.
     pub evicted: Vec<C>,
 }
 
@@ -40,7 +46,7 @@ pub struct ToCopy<C> {
 struct Kept<C> {
     copy: C,
     bytes: u64,
-    /// The turn of its last use.
+    /// Sequence number of the last use.
     used: u64,
 }
 
@@ -50,30 +56,30 @@ struct Open {
     by_copy: bool,
 }
 
-/// See the module. `C` is what keeps a copy there.
+/// The index of local copies and of open files. `C` is the handle that keeps a copy alive.
 #[derive(Debug)]
 pub struct Copies<C> {
     capacity_bytes: u64,
     used_bytes: u64,
     kept: FxHashMap<InodeId, Kept<C>>,
-    /// What is kept by its last use, with how many bytes had been missed by then.
+    /// Copies in LRU order, each with the value of `missed_bytes` at its last use.
     by_use: BTreeMap<u64, (InodeId, u64)>,
     open: FxHashMap<InodeId, Open>,
-    /// Bytes that were read of files without a copy.
+    /// Bytes read so far from each file that has no copy.
     watched: Latest<InodeId, u64>,
-    /// With their sizes.
+    /// Files queued for copying, with their sizes.
     wanted: VecDeque<(InodeId, u64)>,
-    /// With the room that they take.
+    /// Copies in progress, with the bytes reserved for them.
     making: FxHashMap<InodeId, u64>,
     turn: u64,
-    /// The last turn before a job began.
+    /// The last sequence number before the latest job began.
     job_began: u64,
     missed_bytes: u64,
     opens: u64,
 }
 
 impl<C> Copies<C> {
-    /// With room for so many bytes.
+    /// Creates an empty index with the given capacity.
     #[must_use]
     pub fn new(capacity_bytes: u64) -> Self {
         Self {
@@ -92,7 +98,7 @@ impl<C> Copies<C> {
         }
     }
 
-    /// A file is opened; the copy that this goes by, if any.
+    /// Records an open and returns the copy that it must use, if any.
     pub fn open(&mut self, ino: InodeId) -> Option<&C> {
         let kept = self.kept.get(&ino);
         let open = self.open.entry(ino).or_insert(Open { count: 0, by_copy: kept.is_some() });
@@ -101,7 +107,7 @@ impl<C> Copies<C> {
         kept.filter(|_| open.by_copy).map(|kept| &kept.copy)
     }
 
-    /// The end of one [`Self::open`].
+    /// Ends one [`Self::open`].
     pub fn release(&mut self, ino: InodeId) {
         let Some(open) = self.open.get_mut(&ino) else { return };
         open.count -= 1;
@@ -122,7 +128,7 @@ impl<C> Copies<C> {
         self.kept.contains_key(&ino) || self.making.contains_key(&ino)
     }
 
-    /// `len` bytes were read of a sealed file of `size` bytes; whether a copy is wanted because of that.
+    /// Records a read of `len` bytes from an immutable file of `size` bytes. Returns whether that queued a copy.
     pub fn read(&mut self, ino: InodeId, size: u64, len: u64) -> bool {
         if self.has(ino) || size > self.capacity_bytes {
             return false;
@@ -135,7 +141,7 @@ impl<C> Copies<C> {
         is_wanted
     }
 
-    /// The next file that is wanted and that there is room for, which is taken until [`Self::end`].
+    /// Returns the next queued file that fits, and reserves space for it until [`Self::end`].
     pub fn begin(&mut self) -> Option<ToCopy<C>> {
         loop {
             let (ino, size) = self.wanted.pop_front()?;
@@ -150,7 +156,7 @@ impl<C> Copies<C> {
         }
     }
 
-    /// Gives up as many copies as it takes for so many bytes to be free; none where that cannot be had.
+    /// Evicts copies until `bytes` are free. Evicts nothing and returns `None` if that is impossible.
     fn make_room(&mut self, bytes: u64) -> Option<Vec<C>> {
         let patience = self.capacity_bytes.saturating_mul(PATIENCE);
         let idle = self
@@ -172,7 +178,7 @@ impl<C> Copies<C> {
         Some(evicted.collect())
     }
 
-    /// What [was begun](Self::begin) is whole, or could not be made.
+    /// Finishes a copy from [`begin`](Self::begin). `copy` is `None` if it failed.
     pub fn end(&mut self, ino: InodeId, copy: Option<C>) {
         let Some(bytes) = self.making.remove(&ino) else { return };
         match copy {
@@ -182,12 +188,12 @@ impl<C> Copies<C> {
         self.touch(ino);
     }
 
-    /// A job begins on this node: what is not used from now on makes room.
+    /// Records the start of a job on this node. Existing copies become evictable unless they are used again.
     pub fn begin_job(&mut self) {
         self.job_began = self.turn;
     }
 
-    /// How much is here, and of how much use it was.
+    /// Occupancy and usage statistics.
     #[must_use]
     pub fn usage(&self) -> PassthroughStatus {
         let Self { capacity_bytes, used_bytes, opens, .. } = *self;

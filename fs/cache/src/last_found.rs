@@ -1,26 +1,28 @@
-//! What the last names that were asked for stood for. That is no belief, only a good guess: a kernel looks for a name just before it has
-//! it removed or replaced, and shards that are told what to expect need fewer commits.
+//! Results of the most recent lookups, used only as hints and not covered by leases.
+//!
+//! The kernel looks a name up just before removing or replacing it, and a shard needs fewer commits if the request says
+//! which inode to expect.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use forebay_types::InodeId;
 
-/// Names that are kept: about as many as threads of a node wait for shards at a time.
+/// Number of lookups kept: roughly the number of threads on a node that wait for shards at once.
 const MOST: usize = 64;
 
-/// See the module.
+/// The most recent lookup results, newest first.
 #[derive(Default, Debug)]
 pub struct LastFound(VecDeque<(InodeId, Bytes, Option<InodeId>)>);
 
 impl LastFound {
-    /// A name of a directory was found to stand for this, or for nothing.
+    /// Records a lookup result. `found` is `None` if the name did not exist.
     pub fn note(&mut self, dir: InodeId, name: &Bytes, found: Option<InodeId>) {
         self.0.truncate(MOST - 1);
         self.0.push_front((dir, name.clone(), found));
     }
 
-    /// What it stood for the last time.
+    /// The inode that the last lookup of this name found.
     #[must_use]
     pub fn of(&self, dir: InodeId, name: &[u8]) -> Option<InodeId> {
         self.0.iter().find(|known| known.0 == dir && known.1 == name)?.2

@@ -1,9 +1,10 @@
-//! How long a stripe that is safe waits for drives that have not taken their chunks yet.
+//! Straggler timeout for stripe writes.
 //!
-//! With a write quorum of its chunks a stripe may be named. Those of the others are restored when their drives can be written to, which costs more than to wait a little.
-//! A drive that has stopped answering would hold up every stripe until its host notices, though. So none is waited for long, and one that was late the last time only a moment.
+//! A stripe can be committed once a write quorum of its chunks is durable. Rebuilding the other chunks later costs more
+//! than a short wait, but a hung drive must not stall every write until its host detects the failure. So after quorum
+//! the writer waits up to 2 s, or 200 ms if every remaining drive also missed its previous write.
 //!
-//! Protocol of the shell, for each stripe: [`Latecomers::patience`] when a quorum has answered, and [`Latecomers::note`] when nobody is waited for any more.
+//! For each stripe, call [`Latecomers::patience`] on reaching quorum and [`Latecomers::note`] when the wait ends.
 
 use std::collections::BTreeSet;
 
@@ -12,26 +13,26 @@ use forebay_types::DriveId;
 /// Nanoseconds.
 type Nanos = u64;
 
-/// A drive under load answers within this; one that does not is as good as stuck.
+/// A loaded drive replies within this time. A slower one is treated as hung.
 const PATIENCE_NS: Nanos = 2_000_000_000;
-/// Whoever was late may be well again, and is not found out otherwise.
+/// Timeout for drives that missed their previous write. Without a short wait their recovery would go unnoticed.
 const AGAIN_PATIENCE_NS: Nanos = 200_000_000;
 
-/// See the module.
+/// Tracks stragglers: drives that missed the wait after write quorum.
 #[derive(Default, Debug)]
 pub struct Latecomers {
-    /// Drives that the last stripe did not wait for.
+    /// Drives that missed their most recent write.
     late: BTreeSet<DriveId>,
 }
 
 impl Latecomers {
-    /// Longest wait for these drives, from the moment when the others are enough.
+    /// How long to wait for the `missing` drives after reaching quorum.
     #[must_use]
     pub fn patience(&self, missing: &BTreeSet<DriveId>) -> Nanos {
         if missing.is_subset(&self.late) { AGAIN_PATIENCE_NS } else { PATIENCE_NS }
     }
 
-    /// Of the drives `asked` these are not waited for any more; the others have answered, whatever it was.
+    /// Records the end of a wait. Of the drives in `asked`, all but `missing` replied, successfully or not.
     pub fn note(&mut self, asked: &[DriveId], missing: &BTreeSet<DriveId>) {
         self.late.retain(|drive| !asked.contains(drive));
         self.late.extend(missing);

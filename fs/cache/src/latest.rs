@@ -1,24 +1,24 @@
-//! A bounded memory of what was seen last.
+//! A bounded map of recently inserted items.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 
-/// The latest things that were noted, each by its key.
+/// A map that evicts its oldest key when it is full.
 #[derive(Debug)]
 pub(crate) struct Latest<K, T> {
     most: usize,
     things: HashMap<K, T>,
-    /// Keys, oldest first; some may have been forgotten since.
+    /// Keys, oldest first. May include keys that were removed since.
     order: VecDeque<K>,
 }
 
 impl<K: Copy + Eq + Hash, T> Latest<K, T> {
-    /// Of so many at most.
+    /// Creates a map of at most `most` items.
     pub fn new(most: usize) -> Self {
         Self { most, things: HashMap::new(), order: VecDeque::new() }
     }
 
-    /// Whether something was remembered by that key before.
+    /// Inserts an item and returns whether the key was already present.
     pub fn note(&mut self, key: K, thing: T) -> bool {
         if self.things.insert(key, thing).is_some() {
             return true;

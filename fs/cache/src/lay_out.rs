@@ -1,4 +1,4 @@
-//! How bytes of files lie in a stripe, and what names them there.
+//! Assembles file data into a stripe and computes the extents that reference it.
 
 use bytes::Bytes;
 use forebay_erasure::{LayoutError, StripeLayout, compress};
@@ -6,36 +6,36 @@ use forebay_types::{ByteRange, Codec, Extent, FrameRef, Geometry, Location, Stri
 
 use crate::{Run, join};
 
-/// Runs of fewer bytes are not compressed: stripes are of whole blocks of each chunk, so little would be won.
+/// Shorter runs are not compressed. Chunks consist of whole blocks, so it would save little.
 const COMPRESSED_FROM_BYTES: u64 = limits::INLINE_MAX as u64;
 
 /// The source of padding.
 static ZEROS: [u8; limits::BLOCK_BYTES] = [0; limits::BLOCK_BYTES];
 
-/// What is put into a stripe, and what names it in each file.
+/// An assembled stripe and the extents that reference it.
 #[derive(Clone, Debug)]
 pub struct Laid {
-    /// How the stripe is cut.
+    /// How the stripe is divided into chunks.
     pub layout: StripeLayout,
-    /// Its data, as many bytes as the layout has.
+    /// The stripe's data, padded to the layout's size.
     pub data: Bytes,
-    /// For each file, in the order in which they came, what its bytes are named by, in the order of its runs.
+    /// The extents of each file, in the order of the input files and their runs.
     pub extents: Vec<Vec<Extent>>,
 }
 
 /// The data of a stripe as slices of the buffers that it came from.
 #[derive(Clone, Debug)]
 pub struct StripePieces {
-    /// How the stripe is cut.
+    /// How the stripe is divided into chunks.
     pub layout: StripeLayout,
-    /// One after the other, as many bytes as the layout has, padding included.
+    /// Consecutive pieces that add up to the layout's size, padding included.
     pub pieces: Vec<Bytes>,
 }
 
-/// Each file's runs end to end, compressed where that is worth it, and zeros where there is nothing.
+/// Builds a stripe: places each file's runs end to end, compresses them where worthwhile, and pads with zeros.
 ///
 /// # Errors
-/// No bytes, or more than a stripe can have.
+/// There is no data, or more than a stripe can hold.
 pub fn lay_out(
     stripe: StripeId,
     geometry: Geometry,
@@ -47,10 +47,10 @@ pub fn lay_out(
     Ok(Laid { layout, data: pieces.concat().into(), extents })
 }
 
-/// [`lay_out`] without copying the data together.
+/// [`lay_out`] without copying the data into one buffer.
 ///
 /// # Errors
-/// No bytes, or more than a stripe can have.
+/// There is no data, or more than a stripe can hold.
 pub fn lay_out_pieces(
     stripe: StripeId,
     geometry: Geometry,
@@ -92,11 +92,11 @@ fn zeros(len: u32) -> impl Iterator<Item = Bytes> {
     (0..len).step_by(ZEROS.len()).map(move |at| Bytes::from_static(&ZEROS[..ZEROS.len().min(len - at)]))
 }
 
-/// A part of a run, as it is put into a stripe.
+/// A part of a run, in the form that is stored in the stripe.
 struct Piece {
     range: ByteRange,
     stored: Vec<Bytes>,
-    /// How, and how many of the stored bytes each block takes.
+    /// The codec and the stored length of each block, if compressed.
     compressed: Option<(Codec, Vec<u32>)>,
 }
 
@@ -106,7 +106,7 @@ impl Piece {
     }
 }
 
-/// A run in frames, and as it is between those.
+/// Splits a run into compressed frames and the uncompressed ranges between them.
 fn pieces(run: &Run, codec: Option<Codec>) -> Vec<Piece> {
     let plain = |offset, stored: Vec<Bytes>| {
         let len = stored.iter().map(|bytes| bytes.len() as u64).sum();

@@ -1,12 +1,13 @@
-//! What a client may believe: attributes and names that shards told it, for as long as its leases of them are good.
+//! The client's lease cache: attributes and directory entries, usable while the leases on them are valid.
 //!
-//! A grant comes with an answer, a revocation by another way, so either may overtake the other. Every call takes a
-//! *ticket* before it is sent; what is granted with an answer counts only if nothing about the inode was given up
-//! since that ticket was taken, or if it was granted after that, as the revocations tell that each grant follows. Newer attributes are told from older ones by their version.
+//! Grants arrive in replies and revocations arrive in polls, so either may overtake the other. Every RPC therefore
+//! takes a *ticket* before it is sent. A grant in its reply is accepted only if no lease on the inode was released
+//! since the ticket was taken, or if the grant came after the revocation behind that release. Each grant names the last
+//! revocation before it. Version numbers distinguish newer attributes from older ones.
 //!
-//! Names that this client is changing are *in flux*: they are neither believed nor learned until the change has been
-//! answered, and a name that two changes met in is not learned from either. Nor is one of a directory that was not believed
-//! all the while: the answer may be late, and others may have changed the name since.
+//! An entry that this client is changing is *in flux*: it is neither served from the cache nor inserted until the reply
+//! arrives. If two changes of an entry overlap, neither result is cached. Nor is the result cached unless the directory
+//! was leased throughout, because the reply may be late and another client may have changed the entry since.
 
 mod moments;
 mod names;
@@ -27,13 +28,13 @@ pub use room::Old;
 /// Nanoseconds of a monotonic clock.
 type Nanos = u64;
 
-/// What a name stands for; `None` where there is no such name.
+/// The inode that a name refers to, or `None` if the name does not exist.
 pub type Target = Option<(InodeId, FileKind)>;
 
-/// Version of attributes that are not known any more: those of inodes begin with 1.
+/// The version that marks cached attributes as invalid. Real versions start at 1.
 const UNKNOWN: u64 = 0;
 
-/// A call under way that may be answered with grants.
+/// Identifies an RPC in flight whose reply may carry grants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ticket {
     shard: ShardId,
@@ -41,8 +42,10 @@ pub struct Ticket {
     at: Nanos,
 }
 
-/// The attempts at an operation that may change directories in several shards. The leader that carries it out says with its
-/// answer which; where another has been asked before, or nobody has answered, nobody can say.
+/// Tracks the attempts at an operation that may change directories on several shards.
+///
+/// The leader that executes it lists those directories in its reply. They are unknown if an earlier attempt went to
+/// another leader, or if no reply arrived.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Attempted {
     number: Option<u64>,
@@ -50,36 +53,37 @@ pub struct Attempted {
 }
 
 impl Attempted {
-    /// It is sent under an introduction with this number.
+    /// Records an attempt sent under the registration with this number.
     pub fn sent(&mut self, number: u64) {
         self.moved |= self.number.is_some_and(|before| before != number);
         self.number = Some(number);
     }
 
-    /// Whether an answer, or that there is none, leaves open which directories have changed.
+    /// Whether it is unknown which directories changed. `answered` says whether a reply arrived.
     #[must_use]
     pub fn is_uncertain(&self, answered: bool) -> bool {
         self.moved || self.number.is_some() && !answered
     }
 }
 
-/// How this client stands with a shard's leader.
+/// This client's registration with a shard's leader.
 #[derive(Default, Debug)]
 struct Standing {
-    /// The number of its introduction; 0 before the first.
+    /// The registration number, or 0 while not registered.
     number: u64,
-    /// The last revocation it knows of.
+    /// The number of the last revocation received.
     seen: u64,
     good_until: Nanos,
-    /// Its leases have run out, and that was noticed.
+    /// The leases have expired and the expiry was reported.
     lapsed: bool,
-    /// Calls under way.
+    /// Tickets of the RPCs in flight.
     tickets: BTreeMap<u64, ()>,
-    /// The last ticket taken when something about an inode was given up, and the revocation that asked for it; only while such tickets are
-    /// out.
+    /// For each released inode: the newest ticket at the time of release, and the revocation that caused it. Kept only
+    /// while that ticket or an older one is in flight.
     given_up: FxHashMap<InodeId, (u64, u64)>,
-    /// The version of an inode that was told but could not be learned, with the last ticket taken then; only while such tickets are
-    /// out. It may be this client's own change, of which the leader does not tell again what it has granted before.
+    /// For each inode whose attributes were received but could not be cached: the newest ticket at the time, and the
+    /// version. Kept only while that ticket or an older one is in flight. The version may come from this client's own
+    /// change, for which the leader does not revoke its earlier grants.
     told: FxHashMap<InodeId, (u64, u64)>,
 }
 
@@ -87,63 +91,63 @@ struct Standing {
 struct Belief {
     mode: LeaseMode,
     attr: Attr,
-    /// The ticket of the last call that has granted it.
+    /// The ticket of the last RPC that granted the lease.
     granted_by: u64,
 }
 
-/// More than the number of any revocation.
+/// Greater than any revocation number.
 const ANY: u64 = u64::MAX;
 
-/// See the module.
+/// Leases with their cached attributes and directory entries, and the registration with each shard.
 #[derive(Default, Debug)]
 pub struct LeaseCache {
     shards: FxHashMap<ShardId, Standing>,
     beliefs: FxHashMap<InodeId, Belief>,
-    /// What is believed without a lease.
+    /// Directories cached under a short TTL instead of a lease.
     moments: FxHashMap<InodeId, Moment>,
     flux: FxHashMap<(InodeId, Bytes), Flux>,
-    /// What was written behind, or done in by this client alone, and is given up, until its shard has heard of all that.
+    /// Released exclusive leases (write-back or delegation) whose changes have not all reached the shard yet.
     written_back: FxHashMap<InodeId, WriteBack>,
-    /// Of directories that there are beliefs of, and of no others.
+    /// Cached entries, only of leased directories.
     names: Names,
     last_ticket: u64,
 }
 
-/// Of something under way.
+/// A flush in progress for a released exclusive lease.
 #[derive(Debug)]
 struct WriteBack {
-    /// So many wait for it: a lease that may be kept as shared may be asked for altogether meanwhile.
+    /// Number of waiters. There can be several, because a full revocation may arrive during a downgrade to shared.
     awaited_by: u32,
-    /// The version of its attributes when it was given up.
+    /// The version of the attributes when the lease was released.
     version: u64,
 }
 
 #[derive(Default, Debug)]
 struct Flux {
     changes: u32,
-    /// Nothing is learned of it: changes met, or the directory was not believed for a while.
+    /// The result must not be cached: changes overlapped, or the directory was not leased throughout.
     met: bool,
 }
 
 impl LeaseCache {
-    /// The number of the introduction to a shard's leader; 0 where there is none.
+    /// The number of the registration with a shard's leader, or 0 if there is none.
     #[must_use]
     pub fn number(&self, shard: ShardId) -> u64 {
         self.shards.get(&shard).map_or(0, |standing| standing.number)
     }
 
-    /// Shards with an introduction: shard, its number, the last revocation known.
+    /// For each registered shard: its id, the registration number and the last revocation received.
     pub fn standings(&self) -> impl Iterator<Item = (ShardId, u64, u64)> {
         self.shards.iter().filter(|(_, s)| s.number != 0).map(|(shard, s)| (*shard, s.number, s.seen))
     }
 
-    /// When the first of the leases runs out that are good at `now`.
+    /// The earliest expiry among the leases that are valid at `now`.
     #[must_use]
     pub fn next_end(&self, now: Nanos) -> Option<Nanos> {
         self.shards.values().map(|standing| standing.good_until).filter(|until| *until > now).min()
     }
 
-    /// Shards whose leases have run out at `now`; each is told once.
+    /// Returns the shards whose leases have expired by `now`. Each expiry is reported once.
     pub fn lapse(&mut self, now: Nanos) -> Vec<ShardId> {
         let late = self.shards.iter_mut().filter(|(_, s)| s.number != 0 && !s.lapsed && s.good_until <= now);
         late.map(|(shard, standing)| {
@@ -153,13 +157,13 @@ impl LeaseCache {
         .collect()
     }
 
-    /// Whether what is believed of a shard's inodes is good at `now`.
+    /// Whether the leases from a shard are valid at `now`.
     #[must_use]
     pub fn is_good(&self, shard: ShardId, now: Nanos) -> bool {
         self.shards.get(&shard).is_some_and(|standing| now < standing.good_until)
     }
 
-    /// A call is about to be sent.
+    /// Takes a ticket for an RPC that is about to be sent.
     pub fn begin(&mut self, shard: ShardId, now: Nanos) -> Ticket {
         self.last_ticket += 1;
         let number = self.last_ticket;
@@ -167,7 +171,7 @@ impl LeaseCache {
         Ticket { shard, number, at: now }
     }
 
-    /// It is over: what was granted with its answer has been learned, or never will be.
+    /// Returns a ticket after the grants in its reply were processed, or when they never will be.
     pub fn end(&mut self, ticket: Ticket) {
         let Some(standing) = self.shards.get_mut(&ticket.shard) else { return };
         standing.tickets.remove(&ticket.number);
@@ -176,8 +180,8 @@ impl LeaseCache {
         standing.told.retain(|_, (last, _)| oldest.is_some_and(|oldest| oldest <= *last));
     }
 
-    /// An introduction begins: until it is answered nothing is believed or learned of the shard, since the leader may have
-    /// forgotten by then what was granted before. Until when the leases were good.
+    /// Starts a registration and returns the previous lease expiry. Until the reply arrives, nothing of the shard is
+    /// cached or served from the cache, because the leader may have forgotten its earlier grants by then.
     pub fn begin_introduction(&mut self, shard: ShardId) -> Nanos {
         self.end_moments(shard);
         let standing = self.shards.entry(shard).or_default();
@@ -185,16 +189,16 @@ impl LeaseCache {
         std::mem::take(&mut standing.good_until)
     }
 
-    /// What this client has asked of a shard and does not want any more may be on its way there: it counts for nothing under another
-    /// introduction, which has to begin. Nothing is learned until then; what is believed stays good for as long as it was. False
-    /// where one is to begin already.
+    /// Drops the registration, so that unwanted requests still in flight are rejected once the caller registers again.
+    /// Until then no grants are accepted, but existing leases keep their expiry. Returns false if a new registration is
+    /// already needed.
     pub fn start_over(&mut self, shard: ShardId) -> bool {
         let number = self.shards.get_mut(&shard).map(|standing| std::mem::take(&mut standing.number));
         number.is_some_and(|number| number != 0)
     }
 
-    /// The shard's leader knows this client by a number now; leases from there are good until a time, and of those from
-    /// before only the exclusive ones that are named.
+    /// Completes a registration. The shard's leases are valid until `good_until`. Of the earlier leases, only the
+    /// exclusive ones in `kept` remain.
     pub fn introduced(&mut self, shard: ShardId, number: u64, kept: &[InodeId], good_until: Nanos) {
         self.give_up_shard(shard, kept);
         self.end_moments(shard);
@@ -210,7 +214,7 @@ impl LeaseCache {
         standing.lapsed = false;
     }
 
-    /// The leader has heard of this client: leases are good until a later time. `seen`: the last revocation it told of.
+    /// Extends a shard's leases after a successful poll. `seen` is the last revocation that the leader reported.
     pub fn renewed(&mut self, shard: ShardId, number: u64, seen: u64, good_until: Nanos) {
         let standing = self.shards.entry(shard).or_default();
         if standing.number == number {
@@ -220,9 +224,10 @@ impl LeaseCache {
         }
     }
 
-    /// Learns what an answer has granted; `number` is that of the introduction the call was made under. Says whether that
-    /// counts. Where it does not, and the inode is believed since, newer attributes are taken all the same: the leader does not
-    /// tell again what this client was told of its own changes.
+    /// Caches a grant and returns whether it was accepted. `number` is the registration that the RPC was sent under.
+    ///
+    /// Newer attributes from a rejected grant still update a lease acquired since, because the leader does not notify
+    /// this client again of its own changes.
     fn learn(&mut self, ticket: Ticket, number: u64, &Grant { ref attr, mode, after, .. }: &Grant) -> bool {
         let Some(standing) = self.shards.get(&ticket.shard) else { return false };
         let is_before = |(last, revocation): &(u64, u64)| ticket.number <= *last && after < *revocation;
@@ -254,9 +259,12 @@ impl LeaseCache {
         granted
     }
 
-    /// Attributes that a read was answered with, whose grants have been learned, as they may be passed on. A leader tells of a change who has
-    /// not heard yet that his lease is asked for. The change has not ended then, and who is told of it must not be told of the time before it
-    /// afterwards: so the lease counts, and none that is older begins.
+    /// Returns the attributes to pass on for a read reply whose grants were already processed, so that `stat` never
+    /// goes backwards.
+    ///
+    /// A leader may show a change to a client that has not yet received the revocation for it. The change is not
+    /// complete then, and a caller that saw it must not see the older state afterwards. So attributes under an existing
+    /// shared lease take precedence, and no lease with older attributes is accepted later.
     pub fn in_order(&mut self, told: &Attr, now: Nanos) -> Attr {
         match self.believed(told.ino, now).filter(|belief| belief.attr.version != UNKNOWN) {
             Some(Belief { mode: LeaseMode::Shared, attr, .. }) if attr.version < told.version => return *attr,
@@ -266,7 +274,7 @@ impl LeaseCache {
         *told
     }
 
-    /// Learns what a name stood for when its directory had a version.
+    /// Caches a directory entry that was read at the given directory version.
     pub fn learn_name(&mut self, dir: InodeId, version: u64, name: &Bytes, target: Target, learned: Learned) {
         if self.flux.contains_key(&(dir, name.clone())) {
             return;
@@ -279,7 +287,7 @@ impl LeaseCache {
         }
     }
 
-    /// This client begins to change a name.
+    /// Marks an entry as being changed by this client.
     pub fn begin_change(&mut self, dir: InodeId, name: &Bytes) {
         let believed = self.beliefs.contains_key(&dir);
         self.names.remove(dir, name);
@@ -288,8 +296,8 @@ impl LeaseCache {
         flux.changes += 1;
     }
 
-    /// The change has been answered, and the name stands for this now; or nobody knows. Learned only where the directory
-    /// is believed.
+    /// Ends a change. `now` is the entry's new target, or `None` if unknown. It is cached only if the directory is
+    /// leased.
     pub fn end_change(&mut self, dir: InodeId, name: &Bytes, now: Option<Target>) {
         let key = (dir, name.clone());
         let Some(flux) = self.flux.get_mut(&key) else { return };
@@ -304,10 +312,12 @@ impl LeaseCache {
         }
     }
 
-    /// What two names stand for after a rename with this answer, which has been learned: the one that it took, and the one that it
-    /// gave to what `moved` was known to be before; `known`: what that was. `None` where nobody can tell. The answer says whether
-    /// anything has happened, which is not so of two names of one file, and where others have changed a directory, that it is not
-    /// believed any more; what else this client changes at the same time it cannot order.
+    /// Returns the new targets of a rename's source and destination names, each `None` if unknown. Call it after
+    /// processing the reply's grants. `moved` and `known` are the cached targets of source and destination before the
+    /// rename.
+    ///
+    /// The reply shows whether anything changed, which is not the case for two links to one file, and whether another
+    /// client's change has ended a directory's lease. It cannot order this client's own concurrent changes.
     #[must_use]
     pub fn renamed(
         &self,
@@ -322,13 +332,13 @@ impl LeaseCache {
             return [None, None];
         }
         match how {
-            // Another may have changed the new name just before, and be asking for its directory by now.
+            // Another client may have just changed the destination, and be revoking its directory by now.
             RenameHow::Exchange => [known.filter(|_| is_renewed(to.0)), Some(moved)],
             RenameHow::Replace | RenameHow::NoReplace => [Some(None), Some(moved)],
         }
     }
 
-    /// Attributes, where they are believed.
+    /// An inode's cached attributes, if they are valid.
     #[must_use]
     pub fn attr(&self, ino: InodeId, now: Nanos) -> Option<&Attr> {
         match self.believed(ino, now) {
@@ -337,22 +347,22 @@ impl LeaseCache {
         }
     }
 
-    /// What may be done with an inode.
+    /// The mode of the valid lease on an inode, if any.
     #[must_use]
     pub fn mode(&self, ino: InodeId, now: Nanos) -> Option<LeaseMode> {
         self.believed(ino, now).map(|belief| belief.mode)
     }
 
-    /// Leaves in an answer, which has been learned, only the exclusive grants that counted: this client may have introduced itself
-    /// anew since it asked.
+    /// Reduces a processed reply's grants to the exclusive ones that were accepted. The client may have registered
+    /// again since it sent the request.
     pub fn retain_learned(&self, answer: &mut MetaAnswer) {
         let is_exclusive =
             |ino: &InodeId| self.beliefs.get(ino).is_some_and(|belief| belief.mode == LeaseMode::Exclusive);
         answer.grants.retain(|grant| is_exclusive(&grant.attr.ino));
     }
 
-    /// Whether a directory that is delegated with an answer, which has been learned, may be taken over: nobody has asked for it back
-    /// since, and this client has not changed it by its shard.
+    /// Whether the delegation in a processed reply may be installed: it has not been revoked since, and this client has
+    /// not changed the directory on the shard.
     #[must_use]
     pub fn may_take_over(&self, dir: InodeId, answer: &MetaAnswer, now: Nanos) -> bool {
         let told = answer.grants.iter().find(|grant| grant.attr.ino == dir).map(|grant| grant.attr.version);
@@ -360,7 +370,7 @@ impl LeaseCache {
         self.mode(dir, now) == Some(LeaseMode::Exclusive) && known.is_some() && known == told
     }
 
-    /// What a name stands for, where that is believed.
+    /// A cached directory entry, if it is valid.
     #[must_use]
     pub fn name(&self, dir: InodeId, name: &[u8], now: Nanos) -> Option<Target> {
         match self.believed(dir, now) {
@@ -373,14 +383,14 @@ impl LeaseCache {
         self.is_good(ino.shard(), now).then(|| self.beliefs.get(&ino)).flatten()
     }
 
-    /// For how long what is believed of a shard's inodes by leases is good from `now` on, in nanoseconds.
+    /// Nanoseconds from `now` until a shard's leases expire.
     #[must_use]
     pub fn good_for(&self, shard: ShardId, now: Nanos) -> Nanos {
         self.shards.get(&shard).map_or(0, |standing| standing.good_until.saturating_sub(now))
     }
 
-    /// A lease is given up, or what of it may not be kept; what it was. Calls that are under way grant nothing of it any
-    /// more.
+    /// Releases a lease, or downgrades it to `keep`, and returns the previous mode. Grants on the inode in replies to
+    /// RPCs already in flight will be rejected.
     pub fn give_up(&mut self, ino: InodeId, keep: Option<LeaseMode>) -> Option<LeaseMode> {
         self.give_up_for(ino, keep, ANY)
     }
@@ -399,10 +409,13 @@ impl LeaseCache {
         before
     }
 
-    /// [`Self::give_up`] by somebody who sees to it that what was written behind the inode is written back, until
-    /// [`Self::end_write_back`]. Whether there may be any of that, so that nobody may be told before it is: also where somebody else sees
-    /// to it already. `is_here`: whether mirrors [answer for it](crate::Mirrors::answers_for); the lease may have been asked for before the answer came
-    /// that gives it. `revocation`: the one that asked for it; what is granted after that counts.
+    /// [`Self::give_up`] for a caller that then flushes the inode's buffered changes and calls
+    /// [`Self::end_write_back`].
+    ///
+    /// Returns whether there may be such changes, even if another task is already flushing them. The release must then
+    /// not be reported until they are flushed. `is_here` says whether the delegation cache [covers the
+    /// inode](crate::Mirrors::answers_for), because a revocation can arrive before its grant. `revocation` is the
+    /// number of the revocation being served; later grants are accepted.
     pub fn begin_write_back(&mut self, ino: InodeId, keep: Option<LeaseMode>, is_here: bool, revocation: u64) -> bool {
         let belief = self.beliefs.get(&ino).filter(|belief| belief.mode == LeaseMode::Exclusive);
         if belief.is_some() || is_here {
@@ -414,7 +427,7 @@ impl LeaseCache {
         under_way.map(|under_way| under_way.awaited_by += 1).is_some()
     }
 
-    /// It is written back, as far as somebody is concerned for whom [`Self::begin_write_back`] said that it has to be.
+    /// Ends one flush for which [`Self::begin_write_back`] returned true.
     pub fn end_write_back(&mut self, ino: InodeId) {
         let Some(under_way) = self.written_back.get_mut(&ino) else { return };
         under_way.awaited_by -= 1;
@@ -423,8 +436,8 @@ impl LeaseCache {
         }
     }
 
-    /// This client has changed an inode and was not told how: what was known of it is so no more. The right to write behind
-    /// it, or to go on by itself in it, stays until it is asked for.
+    /// Invalidates an inode that this client changed without receiving the new attributes. An exclusive lease, for
+    /// write-back or delegation, is kept until it is revoked.
     pub fn outdate(&mut self, ino: InodeId) {
         match self.beliefs.get_mut(&ino) {
             Some(belief) if belief.mode == LeaseMode::Exclusive => belief.attr.version = UNKNOWN,
@@ -433,11 +446,11 @@ impl LeaseCache {
                 return;
             }
         }
-        // What calls under way are told of it may be older.
+        // Replies to RPCs in flight may carry older attributes.
         self.void_grants(ino, ANY);
     }
 
-    /// What answers to calls under way grant of an inode does not count where it is older than this.
+    /// Rejects grants with attributes older than `attr` in replies to RPCs already in flight.
     fn note_told(&mut self, attr: &Attr) {
         let standing = self.shards.entry(attr.ino.shard()).or_default();
         if let Some((last, ())) = standing.tickets.last_key_value() {
@@ -446,7 +459,7 @@ impl LeaseCache {
         }
     }
 
-    /// Nothing counts that answers to calls under way grant of an inode, but for what is granted after a revocation.
+    /// Rejects grants on an inode in replies to RPCs already in flight, except those issued after `revocation`.
     fn void_grants(&mut self, ino: InodeId, revocation: u64) {
         let standing = self.shards.entry(ino.shard()).or_default();
         if let Some((last, ())) = standing.tickets.last_key_value() {
@@ -455,8 +468,8 @@ impl LeaseCache {
         }
     }
 
-    /// This client has changed directories and nobody can tell which: none is believed any more but those in which it goes on
-    /// by itself, which nobody changes before they are given back.
+    /// Invalidates all directories under shared leases, after this client changed directories that it cannot identify.
+    /// Delegated ones stay, because nothing can change them before they are released.
     pub fn outdate_directories(&mut self) {
         let shared = |belief: &Belief| belief.mode == LeaseMode::Shared && belief.attr.kind == FileKind::Directory;
         let all: Vec<InodeId> = self.beliefs.iter().filter(|(_, b)| shared(b)).map(|(ino, _)| *ino).collect();
@@ -465,7 +478,7 @@ impl LeaseCache {
         }
     }
 
-    /// All leases of a shard are given up but these exclusive ones, of which attributes have to be asked for again.
+    /// Releases all leases of a shard except the exclusive ones in `but`, whose attributes must be fetched again.
     pub fn give_up_shard(&mut self, shard: ShardId, but: &[InodeId]) {
         // There may be hundreds of thousands.
         let but: FxHashSet<InodeId> = but.iter().copied().collect();
@@ -475,13 +488,13 @@ impl LeaseCache {
         }
     }
 
-    /// Inodes of a shard that are believed, good or not.
+    /// A shard's leased inodes, including expired ones.
     pub fn of_shard(&self, shard: ShardId) -> impl Iterator<Item = InodeId> {
         self.beliefs.keys().copied().filter(move |ino| ino.shard() == shard)
     }
 
-    /// Inodes of a shard of which there is an exclusive lease, good or not, or was one until what is [written
-    /// back](Self::begin_write_back) still; each with the version of its attributes, 0 where they are not known.
+    /// A shard's inodes with an exclusive lease, including expired ones and released ones that are still being
+    /// [flushed](Self::begin_write_back). Each comes with its attribute version, or 0 if that is unknown.
     #[must_use]
     pub fn exclusive(&self, shard: ShardId) -> Vec<(InodeId, u64)> {
         let exclusive = self.beliefs.iter().filter(|(_, belief)| belief.mode == LeaseMode::Exclusive);
@@ -490,27 +503,27 @@ impl LeaseCache {
         given_up.chain(exclusive).filter(|(ino, _)| ino.shard() == shard).collect()
     }
 
-    /// Inodes of a shard that are believed, good or not, and not written behind.
+    /// A shard's inodes with a shared lease, including expired ones.
     #[must_use]
     pub fn shared(&self, shard: ShardId) -> Vec<InodeId> {
         self.of_shard(shard).filter(|ino| self.beliefs[ino].mode == LeaseMode::Shared).collect()
     }
 
-    /// Inodes believed.
+    /// Number of leased inodes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.beliefs.len()
     }
 
-    /// Whether nothing is believed.
+    /// Whether there are no leases.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.beliefs.is_empty()
     }
 }
 
-/// What an introduction to a shard's leader claims: exclusive leases, and what of them has been asked for and is not
-/// [given back](crate::Mirrors::giving) yet. `good`: whether the leases were until now.
+/// The exclusive leases to reclaim when registering with a shard's leader, including revoked ones that are not
+/// [released](crate::Mirrors::giving) yet. `good` says whether the leases were valid until now.
 #[must_use]
 pub fn claims(cache: &LeaseCache, shard: ShardId, giving: &[InodeId], good: bool) -> Vec<Behind> {
     let mut all: BTreeMap<InodeId, u64> = giving.iter().map(|ino| (*ino, UNKNOWN)).collect();

@@ -1,12 +1,26 @@
-//! The client cache core.
+//! The client's caches and caching policies, with no I/O, clocks or threads.
 //!
-//! Job: keep bytes that applications wrote until they are durable ([`WriteBuffer`]), and decide how they go out
-//! ([`pack`]) and how they lie in a stripe ([`lay_out`]). Invariants: a byte handed in is in exactly one place until it is taken; a later write of a byte wins
-//! over an earlier one, also over one handed back after a failed write-back. [`LeaseCache`] keeps what shards have told, for
-//! as long as it may be believed. [`Opens`] counts what is open here, and knows what shards have been told of it. [`HeldLocks`] remembers the locks that shards gave this node's programs. [`Mirrors`] has the
-//! directories that are delegated to this node, and the log of what it has done in them. [`Parts`] knows which part of a
-//! directory that is split a name is in, [`LastFound`] what a name is likely to stand for. [`Paces`] says when a read has waited long enough for a drive. [`repack`] says which small
-//! extents are to be written together. [`OpenAhead`] says which files are opened before anybody asks for them, [`ListAhead`] which directories are listed, [`StatAhead`] whose attributes are told. [`ReadAround`] says when more is read than was asked for, and keeps it, [`Strides`] what is read ahead where a file is read in equal steps. [`ReadCacheIndex`] knows what was read before and is kept on this node, [`Copies`] which whole files are. Knows no I/O, clock or threads.
+//! Writes:
+//!
+//! * [`WriteBuffer`] holds written data until it is durable. A byte is in exactly one place until it is taken out. A
+//!   later write wins over an earlier one, including one restored after a failed write-back.
+//! * [`pack`] divides dirty data into stripes, and [`lay_out`] assembles a stripe.
+//! * [`repack`] plans the defragmentation of small extents.
+//!
+//! Metadata:
+//!
+//! * [`LeaseCache`] caches attributes and directory entries while their leases are valid.
+//! * [`Opens`] counts open files and tracks which opens the shards know of.
+//! * [`HeldLocks`] records the locks that this node's applications hold.
+//! * [`Mirrors`] holds the delegated directories and the log of local operations in them.
+//! * [`Parts`] maps names to the partitions of split directories, and [`LastFound`] keeps lookup hints.
+//! * [`OpenAhead`], [`ListAhead`] and [`StatAhead`] choose the opens, listings and attributes to prefetch.
+//!
+//! Reads:
+//!
+//! * [`Paces`] decides when to hedge a slow read.
+//! * [`ReadAround`] widens small reads and caches the result, and [`Strides`] prefetches for strided reads.
+//! * [`ReadCacheIndex`] indexes the node's read cache, and [`Copies`] its whole-file copies for FUSE passthrough.
 #![forbid(unsafe_code)]
 
 mod around;

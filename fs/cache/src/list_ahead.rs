@@ -1,67 +1,68 @@
-//! Which directories are listed before anybody asks for them, and what they had.
+//! Directory prefetch: chooses the directories to list speculatively, and holds their entries.
 //!
-//! Whoever goes through a tree lists one directory after the other, in the order in which the one above has them, and waits for a
-//! message each time. So when a second one is listed the one after it is as well, and ever more of them as long as they are asked
-//! for. What a directory had is told once, and only while it is believed to be as it was. It is told whole or not at all: a shard may
-//! tell of a change while the lease is still good, so a listing that began here and went on there could have a name as it was and as it is.
+//! A tree walk lists sibling directories in their parent's order and waits for an RPC each time. So listing a second
+//! sibling prefetches the next one, and the window grows while the walk continues. A prefetched listing is served once,
+//! and only while the directory is cached at the same version. It is served completely or not at all: a shard may show
+//! a change while the lease is still valid, so a listing that began here and continued on the shard could contain both
+//! the old and the new state of an entry.
 //!
-//! Protocol of the shell: [`ListAhead::begins`] when somebody begins to list a directory, which says what to list besides, and
-//! [`ListAhead::take`] for what that has; [`ListAhead::ended`] for each that was listed ahead; [`ListAhead::listed`] with all entries that
-//! shards have told.
+//! When an application starts a listing, call [`ListAhead::begins`] for the directories to prefetch and
+//! [`ListAhead::take`] for the entries. Call [`ListAhead::ended`] after each prefetch, and [`ListAhead::listed`] with
+//! all entries that shards return.
 
 use forebay_types::{Cred, FileKind, InodeId};
 use forebay_wire::meta::DirEntry;
 
 use crate::latest::Latest;
 
-/// Most entries of a directory that is listed ahead.
+/// Maximum number of entries in a prefetched directory.
 pub const ENTRIES_AHEAD: u32 = 256;
-/// Directories listed ahead of the one that somebody lists.
+/// Maximum prefetch window, in directories.
 const MOST_AHEAD: u32 = 16;
-/// More of them for each that was asked for.
+/// Growth of the window with each directory that the application lists.
 const MORE_AHEAD: u32 = 2;
-/// Directories of which it is remembered which comes next.
+/// Maximum number of directories whose next sibling is remembered.
 const MOST_KNOWN: usize = 1 << 14;
-/// Directories of which entries are kept. Whoever goes down a tree comes back for them later.
+/// Maximum number of prefetched listings kept. A depth-first walk returns for them later.
 const MOST_KEPT: usize = 256;
 
 /// The first entries of a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Beginning {
-    /// Who may see them.
+    /// The credentials that they were listed with.
     pub cred: Cred,
-    /// The directory's version when it had them.
+    /// The directory's version at the time of the listing.
     pub version: u64,
-    /// In their order.
+    /// The entries, in listing order.
     pub entries: Vec<DirEntry>,
-    /// Whether there are no more.
+    /// Whether these are all of the directory's entries.
     pub end: bool,
 }
 
-/// What is known of a directory's entries.
+/// The prefetch state of a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Listed {
-    /// Nothing.
+    /// No usable listing was prefetched.
     No,
-    /// It is being listed.
+    /// A prefetch is in flight.
     UnderWay,
-    /// All of them, in their order; they are not kept any longer.
+    /// All entries, in order. They are no longer cached.
     Yes(Vec<DirEntry>),
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Place {
-    /// The directory after it.
+    /// The next sibling directory.
     next: Option<InodeId>,
-    /// How many to list ahead when it is listed.
+    /// How many directories to prefetch when this one is listed.
     ahead: u32,
 }
 
-/// See the module.
+/// The order of sibling directories, and the prefetched listings.
 #[derive(Debug)]
 pub struct ListAhead {
     places: Latest<InodeId, Place>,
-    /// `None` while it is being listed.
+    /// Prefetched listings; `None` while the prefetch is in flight.
     kept: Latest<InodeId, Option<Beginning>>,
 }
 
@@ -72,7 +73,7 @@ impl Default for ListAhead {
 }
 
 impl ListAhead {
-    /// A shard has told these entries of a directory, one after the other.
+    /// Records the order of the subdirectories among consecutive entries that a shard returned.
     pub fn listed(&mut self, entries: &[DirEntry]) {
         let is_below =
             |entry: &&DirEntry| entry.kind == FileKind::Directory && ![&b"."[..], b".."].contains(&&entry.name[..]);
@@ -82,7 +83,7 @@ impl ListAhead {
         }
     }
 
-    /// Somebody begins to list a directory: which others are to be listed now.
+    /// Records that an application starts to list `dir`, and returns the directories to prefetch.
     pub fn begins(&mut self, dir: InodeId) -> Vec<InodeId> {
         let Some(Place { next: Some(next), ahead }) = self.places.get(dir).copied() else { return Vec::new() };
         self.places.note(dir, Place { next: Some(next), ahead: 0 });
@@ -98,7 +99,7 @@ impl ListAhead {
         new
     }
 
-    /// A directory was listed ahead; `None` where that has come to nothing. Nothing is kept of one that has more entries.
+    /// Ends a prefetch; `had` is `None` if it failed. An incomplete listing is discarded.
     pub fn ended(&mut self, dir: InodeId, had: Option<Beginning>) {
         if had.as_ref().is_some_and(|had| had.end) {
             self.kept.note(dir, had);
@@ -107,7 +108,7 @@ impl ListAhead {
         }
     }
 
-    /// What a directory has for somebody who lists it, where it is believed to be at that version.
+    /// Takes a prefetched listing, if it matches the caller's credentials and the directory's cached `version`.
     pub fn take(&mut self, dir: InodeId, cred: &Cred, version: Option<u64>) -> Listed {
         if let Some(None) = self.kept.get(dir) {
             return Listed::UnderWay;

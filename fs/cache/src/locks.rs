@@ -1,54 +1,54 @@
-//! Locks of this node's programs, as shards gave them: to be named to a new leader, and to know what closing a file has
-//! to give back.
+//! The file locks that this node's applications hold. The client needs them to reclaim locks from a new leader, and to
+//! know what closing a file must release.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{FileLock, InodeId, LockKind, LockSet, LockSpan, ShardId};
 
-/// See the module.
+/// The locks granted to this node, by file.
 #[derive(Default, Debug)]
 pub struct HeldLocks {
     files: BTreeMap<InodeId, File>,
-    /// Open files with locks that others have taken since.
+    /// File handles that have lost a lock to another session.
     lost: BTreeSet<(InodeId, u64)>,
 }
 
 #[derive(Default, Debug)]
 struct File {
     held: LockSet,
-    /// Who was given a lock and on which open file, until it has given back all. Calls of one owner meet on their way, so
-    /// that `held` may lack what the shard has: this never does.
+    /// The kind, owner and handle of each granted lock, until the owner releases everything. One owner's concurrent
+    /// RPCs can race, so `held` may miss a lock that the shard has. This set never does.
     takers: BTreeSet<(LockKind, u64, u64)>,
 }
 
 impl HeldLocks {
-    /// A lock was had.
+    /// Records a granted lock.
     pub fn hold(&mut self, ino: InodeId, lock: FileLock) {
         let file = self.files.entry(ino).or_default();
         file.held.hold(lock);
         file.takers.insert((lock.kind, lock.owner, lock.handle));
     }
 
-    /// Bytes are about to be given back; whether their owner may have any.
+    /// Forgets a range that is about to be unlocked. Returns whether its owner may hold any lock on the file.
     pub fn clear(&mut self, ino: InodeId, span: &LockSpan) -> bool {
         let Some(file) = self.files.get_mut(&ino) else { return false };
         file.held.clear(span);
         file.takers.iter().any(|taker| (taker.0, taker.1) == (span.kind, span.owner))
     }
 
-    /// What an owner has of some bytes.
+    /// An owner's locks within a range.
     #[must_use]
     pub fn within(&self, ino: InodeId, span: &LockSpan) -> Vec<FileLock> {
         self.files.get(&ino).map(|file| file.held.within(span)).unwrap_or_default()
     }
 
-    /// An owner is about to give back all its locks of a kind; whether it may have any.
+    /// Forgets all of an owner's locks of one kind before their release. Returns whether it may hold any.
     pub fn clear_owner(&mut self, ino: InodeId, kind: LockKind, owner: u64) -> bool {
         self.clear_takers(ino, |taker| (taker.0, taker.1) == (kind, owner))
     }
 
-    /// Nobody has an open file any more; whether there may be locks that were taken on it. `flock`: its owner, whose
-    /// `flock` goes as well.
+    /// Forgets the locks taken through a handle on its last close, and returns whether there may be any. `flock` names
+    /// an owner whose `flock` lock is released too.
     pub fn close(&mut self, ino: InodeId, handle: u64, flock: Option<u64>) -> bool {
         self.lost.remove(&(ino, handle));
         let of_flock = flock.map(|owner| (LockKind::Flock, owner));
@@ -80,7 +80,7 @@ impl HeldLocks {
         here.flat_map(|(ino, file)| file.held.iter().map(|lock| (*ino, *lock))).collect()
     }
 
-    /// Others have a lock now that this node had. False where it was being given back.
+    /// Records that another session took one of this node's locks. Returns false if it was being released anyway.
     pub fn lose(&mut self, ino: InodeId, lock: &FileLock) -> bool {
         let had = !self.within(ino, &lock.span()).is_empty();
         if had {
@@ -90,35 +90,35 @@ impl HeldLocks {
         had
     }
 
-    /// Whether a lock that was taken on an open file is lost.
+    /// Whether a lock taken through this handle was lost.
     #[must_use]
     pub fn is_lost(&self, ino: InodeId, handle: u64) -> bool {
         self.lost.contains(&(ino, handle))
     }
 }
 
-/// Numbers of calls to one shard about locks. What a call came to is kept there while its answer may matter.
+/// Sequence numbers of the lock RPCs to one shard. The shard keeps each result until it is acknowledged.
 #[derive(Clone, Default, Debug)]
 pub struct LockNumbers {
     last: u64,
-    /// Of calls whose answers may matter yet.
+    /// Calls whose replies may still be needed.
     open: BTreeSet<u64>,
 }
 
 impl LockNumbers {
-    /// One that was never given.
+    /// Allocates a new number.
     pub fn give(&mut self) -> u64 {
         self.last += 1;
         self.open.insert(self.last);
         self.last
     }
 
-    /// The answer to a call has been had, or does not matter.
+    /// Records that a call's reply has arrived or is no longer needed.
     pub fn over(&mut self, number: u64) {
         self.open.remove(&number);
     }
 
-    /// Every call below this number is over.
+    /// All calls below this number have finished.
     #[must_use]
     pub fn answered_below(&self) -> u64 {
         self.open.first().copied().unwrap_or(self.last + 1)

@@ -1,28 +1,30 @@
-//! Directories that are delegated to this client: what is done in them is done here at once, and said to their shards
-//! later, in order.
+//! The delegation cache: operations in delegated directories run locally and are sent to their shards later, in order.
 //!
-//! What this client has of them is in a [`Mirror`] for each shard; what the shards have not heard of is in its log
-//! ([`backlog`]), and what of others' files it takes over in [`adoption`]. An inode that is here is never asked of or changed at its shard before everything logged has been sent. A
-//! mirror is *sealed* while its shard changes something that is in it, and while something of it is given back: whoever wants
-//! to change anything waits. It can be read all the time: what is under way then has not ended.
+//! A [`Mirror`] per shard holds the client's copy of the delegated directories. Unsent operations are in the operation
+//! log ([`backlog`]), and [`adoption`] acquires files that other clients created. The log is always sent before an
+//! inode in the copy is read or changed on its shard. A mirror is frozen (*sealed*) while the shard changes something
+//! in it, and while part of it is released. Mutations then wait. Reads go on, because the change in flight has not
+//! completed.
 //!
-//! Protocol of the shell:
+//! The caller follows this protocol:
 //!
-//! * before a read: [`Mirrors::read`], before a mutation: [`Mirrors::run`], and what they say to do first;
-//! * a mutation that is for its shard makes a *detour*: [`Mirrors::begin_detour`], the log is sent where that says so, what
-//!   [`Mirrors::files_in_the_way`] says is given up, the shard is called, [`Mirrors::end_detour`] says which directories have to
-//!   be given up because they could not follow, the seals are broken, and [`Mirrors::over`], whatever becomes of it;
-//! * what somebody asks for is given back: [`Mirrors::begin_giving`], the log is sent, what [`Mirrors::goes_with`] says is given up,
-//!   [`Mirrors::remove_directory`], the seal is broken; only then its leader hears of it;
-//! * a directory that is asked for [leaves](Mirrors::leave) before that: what its names stand for is not passed on any more;
-//! * a file is given up: where it is open its shard is told so, then [`Mirrors::forget_file`];
-//! * an introduction claims what is being [given](Mirrors::giving) with the rest; after it: [`Mirrors::has_overtaken`], [`Mirrors::must_be_lost`],
-//!   [`Mirrors::lose`] where that is so, and [`Mirrors::lost_leases`];
-//! * a batch is sent only while it [is on its way](Mirrors::is_on_its_way), and after a loss the session begins anew with that
-//!   shard's leader ([`LeaseCache::start_over`](crate::LeaseCache::start_over)): what was lost must not be done late, in what is
-//!   delegated again by then.
+//! * Call [`Mirrors::read`] before a read and [`Mirrors::run`] before a mutation, and do what the result requires.
+//! * A mutation that cannot run locally falls back to the shard (a *detour*). Call [`Mirrors::begin_detour`], send the
+//!   log if it says so, release [`Mirrors::files_in_the_way`], and send the RPC. Release the directories that
+//!   [`Mirrors::end_detour`] could not update, then unfreeze. Call [`Mirrors::over`] whatever the outcome.
+//! * On revocation, call [`Mirrors::begin_giving`], send the log, release [`Mirrors::goes_with`], call
+//!   [`Mirrors::remove_directory`] and unfreeze. Only then report the release to the leader.
+//! * Before that, mark a revoked directory as [leaving](Mirrors::leave), so that the kernel caches no more of its
+//!   entries.
+//! * To release a file, report it to the shard if it is open, then call [`Mirrors::forget_file`].
+//! * A registration also reclaims what is being [released](Mirrors::giving). After the reply, check
+//!   [`Mirrors::has_overtaken`] and [`Mirrors::must_be_lost`], call [`Mirrors::lose`] if needed, then
+//!   [`Mirrors::lost_leases`].
+//! * Send a batch only while it [is in flight](Mirrors::is_on_its_way). After a loss, register again with that shard's
+//!   leader ([`LeaseCache::start_over`](crate::LeaseCache::start_over)), so that a late batch cannot apply to a
+//!   directory that has been delegated again.
 //!
-//! Loss is told to the next sync ([`Mirrors::take_lost`]), and to nobody else before that.
+//! Lost operations are reported only to the next sync ([`Mirrors::take_lost`]).
 
 mod adoption;
 mod backlog;
@@ -46,55 +48,55 @@ pub use detour::Detour;
 /// Nanoseconds of a monotonic clock.
 type Nanos = u64;
 
-/// What was done here is sent at the latest this long after.
+/// Maximum time before a logged operation is sent.
 const LOG_AGE_NS: Nanos = 2_000_000_000;
-/// It is sent before that when nothing more was done for so long: a burst has ended, and no `syncfs` of a program says so.
+/// The log is sent earlier after this much idle time. A burst has then ended, which no `syncfs` announces.
 const LOG_PAUSE_NS: Nanos = 250_000_000;
-/// For how long a directory that was not delegated is not asked for again.
+/// How long to wait before requesting a refused delegation again.
 const REFUSED_FOR_NS: Nanos = 2_000_000_000;
-/// Who changes a second name of a directory, or another directory, within this time works on a whole tree.
+/// A second change in a directory, or a change in another one, within this time indicates work on a whole tree.
 const AGAIN_WITHIN_NS: Nanos = 1_000_000_000;
-/// Directories of which it is known when their shards last changed a name of them.
+/// Maximum number of directories whose last change on the shard is remembered.
 const MOST_CHANGED: usize = 1024;
-/// A mutation that was not answered may still come to its shard for so long.
+/// How long an unanswered mutation may still arrive at its shard.
 const DOUBTFUL_FOR_NS: Nanos = 10_000_000_000;
 
-/// What can be said here of what was asked.
+/// The result of trying an operation locally.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Here {
-    /// This.
+    /// The operation completed locally with this reply.
     Answer(MetaReply),
-    /// Nothing: the shard knows more, or as much.
+    /// Send the operation to the shard, which is up to date.
     Nothing,
-    /// Nothing, and the shard does not know everything yet: send the log first.
+    /// Send the log first, and then send the operation to the shard.
     AfterSending,
-    /// It is sealed: when a seal is broken, ask again.
+    /// The mirror is frozen. Retry when it is unfrozen.
     Sealed,
-    /// Numbers for new inodes are needed.
+    /// Reserve more inode numbers first.
     NeedsNumbers,
-    /// The log is long: send it first.
+    /// The log is full. Send it first.
     Full,
 }
 
-/// Keeps everybody from changing what is here of a shard, until it is [broken](Mirrors::break_seal).
+/// Freezes a shard's mirror against changes until it is [broken](Mirrors::break_seal).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Seal {
     shard: ShardId,
-    /// Of which mirror: one that is lost is sealed no more, and the next one of its shard is another.
+    /// The mirror's number. Losing a mirror voids its seals, and they must not affect the shard's next mirror.
     mirror: u64,
 }
 
 #[derive(Debug)]
 struct OfShard {
-    /// Which of all there have been.
+    /// A number that is unique among all mirrors, past and present.
     number: u64,
     mirror: Mirror,
-    /// The shard's time when it was last told, and when that was.
+    /// The last time received from the shard, and the local time when it arrived.
     clock: (Timestamp, Nanos),
-    /// Numbers that may be given.
+    /// Reserved inode numbers that are still unused.
     numbers: Range<u64>,
     log: Vec<(u64, LoggedOp)>,
-    /// Bytes that files have been given by that.
+    /// File data committed by the operations in `log`.
     log_bytes: u64,
     on_its_way: Option<Batch>,
     seals: u32,
@@ -113,39 +115,39 @@ impl OfShard {
     }
 }
 
-/// See the module.
+/// The copies of delegated directories and their operation logs, for all shards.
 #[derive(Default, Debug)]
 pub struct Mirrors {
     shards: BTreeMap<ShardId, OfShard>,
-    /// Operations logged so far; the last one's place in the log.
+    /// Operations logged so far, which is also the log position of the last one.
     logged: u64,
-    /// When the oldest operation was logged of which a shard has not heard.
+    /// When the oldest unsent operation was logged.
     oldest: Option<Nanos>,
-    /// When the last one was.
+    /// When the newest operation was logged.
     latest: Nanos,
-    /// When somebody last waited for a long log to be sent.
+    /// When a caller last waited for a long log to be sent.
     awaited: Option<Nanos>,
     refused: BTreeMap<InodeId, Nanos>,
-    /// Directories in which something was done that may not have been worth asking for them, and when that was last.
+    /// The time of each directory's last operation that may not justify a delegation by itself.
     changed: BTreeMap<InodeId, Nanos>,
-    /// When a directory was last asked for.
+    /// When a delegation was last requested.
     asked: Option<Nanos>,
-    /// Directories that are about to be given back.
+    /// Directories that are about to be released.
     leaving: BTreeSet<InodeId>,
     turns: turns::Turns,
     adoptions: adoption::Adoptions,
-    /// Mutations that are at their shards, by what they name: what is delegated meanwhile they may change without a word.
+    /// Counts of mutations in flight, by the inodes they name. They could change a newly delegated directory unnoticed.
     under_way: BTreeMap<InodeId, u32>,
-    /// Until when such a one may come to its shard yet of which nobody has heard how it ended.
+    /// For inodes named by an unanswered mutation: until when it may still arrive at the shard.
     doubtful: BTreeMap<InodeId, Nanos>,
-    /// What was removed here, with the place of that in the log: until it is sent the shard knows less.
+    /// Inodes removed locally, with the log position of the removal. The shard is out of date until that is sent.
     gone: BTreeMap<InodeId, u64>,
-    /// What has been asked for and is here still, until everything is sent.
+    /// Revoked inodes that stay in the mirror until the log is sent.
     giving: BTreeSet<InodeId>,
-    /// What was made here, and whose exclusive lease did not come with the answer, until that is asked for. The shard takes this session to have
-    /// it, also of a file that is not here any more.
+    /// Locally created inodes whose exclusive lease did not come with the batch's reply, until it is revoked. The shard
+    /// still counts this session as the holder, even for a file that has left the mirror.
     ungranted: BTreeSet<InodeId>,
-    /// Operations that are lost and that nobody has been told of.
+    /// Number of lost operations that have not been reported yet.
     lost: Option<u64>,
     last_batch: u64,
     last_mirror: u64,
@@ -156,13 +158,13 @@ impl Mirrors {
         self.shards.get(&ino.shard()).map(|shard| &shard.mirror)
     }
 
-    /// Attributes of an inode that is here.
+    /// The attributes of an inode in the mirror.
     #[must_use]
     pub fn attr(&self, ino: InodeId) -> Option<Attr> {
         self.of(ino)?.attr(ino)
     }
 
-    /// What has a name in a delegated directory.
+    /// Looks up a name in a delegated directory.
     #[must_use]
     pub fn find(&self, dir: InodeId, name: &[u8]) -> Option<InodeId> {
         self.of(dir)?.find(dir, name)
@@ -174,7 +176,7 @@ impl Mirrors {
         self.of(dir).is_some_and(|mirror| mirror.has_directory(dir))
     }
 
-    /// Whether a file is here.
+    /// Whether a file is in the mirror.
     #[must_use]
     pub fn has_file(&self, ino: InodeId) -> bool {
         self.of(ino).is_some_and(|mirror| mirror.knows(ino) && !mirror.has_directory(ino))
@@ -185,31 +187,31 @@ impl Mirrors {
         self.shards.values().flat_map(|shard| shard.mirror.directories())
     }
 
-    /// Whether an inode was opened here.
+    /// Whether an inode was opened locally.
     #[must_use]
     pub fn is_open(&self, ino: InodeId) -> bool {
         self.of(ino).is_some_and(|mirror| mirror.is_open(ino))
     }
 
-    /// Answers a read from here. `good`: the leases of the shard are. `held`: the session has the inode open.
+    /// Tries to serve a read locally. `good`: the shard's leases are valid. `held`: the session has the inode open.
     pub fn read(&mut self, good: bool, held: bool, cred: &Cred, op: &ReadOp) -> Here {
         let Some(ino) = op.inode().filter(|_| !matches!(op, ReadOp::Delegate { .. })) else { return Here::Nothing };
         let gone = self.is_gone(ino);
         let Some(shard) = self.shards.get_mut(&ino.shard()).filter(|shard| shard.mirror.knows(ino)) else {
             return if gone { Here::AfterSending } else { Here::Nothing };
         };
-        // Who has a directory open may list it, whatever has become of its mode.
+        // An open directory may be listed even if its mode has changed since.
         let cred = if held && matches!(op, ReadOp::ReadDir { .. }) { &Cred::ROOT } else { cred };
         match if good { shard.mirror.read(cred, op) } else { None } {
             Some(reply) => Here::Answer(reply),
-            // What was done here since is not of its bytes.
+            // No local operation has changed this file's data.
             None if matches!(op, ReadOp::Extents { .. }) && !shard.mirror.is_whole_file(ino) => Here::Nothing,
             None if shard.is_pending() => Here::AfterSending,
             None => Here::Nothing,
         }
     }
 
-    /// Carries a mutation out here. What cannot be is for its shard.
+    /// Tries to run a mutation locally and log it. A mutation that cannot run locally goes to its shard.
     pub fn run(&mut self, good: bool, cred: &Cred, op: &MutateOp, now: Nanos) -> Here {
         let (names, awaited) = (op.inodes(), self.is_awaited(now));
         let Some(first) = names.first() else { return Here::Nothing };
@@ -249,24 +251,25 @@ impl Mirrors {
         }
     }
 
-    /// Whether an inode was removed here, and its shard has not heard of it.
+    /// Whether an inode was removed locally and the removal has not reached its shard.
     #[must_use]
     pub fn is_gone(&self, ino: InodeId) -> bool {
         self.gone.get(&ino).is_some_and(|place| *place > self.sent())
     }
 
-    /// The directory that should be asked for before a mutation that makes something in it or removes something: before a file is made,
-    /// and before anything else where somebody works on a whole tree, as he has done something there, or another directory was asked
-    /// for, a moment ago.
+    /// Returns the directory whose delegation should be requested before `op`, if any.
+    ///
+    /// Creating a file always triggers a request. `mkdir` and removals do so only if they look like work on a whole
+    /// tree: the client recently changed the same directory or requested another delegation.
     pub fn is_wanted(&mut self, op: &MutateOp, now: Nanos) -> Option<InodeId> {
         let (parent, is_certain) = match op {
             MutateOp::Create { parent, content: None, .. } => (*parent, true),
             MutateOp::Unlink { parent, .. } | MutateOp::Rmdir { parent, .. } => (*parent, false),
-            // Those of the root are spread over shards.
+            // Subdirectories of the root are spread over shards.
             MutateOp::Mkdir { parent, .. } if *parent != InodeId::ROOT => (*parent, false),
             _ => return None,
         };
-        // Where it was removed here its shard does not know.
+        // If the directory was removed locally, its shard does not know that yet.
         if self.has_directory(parent) || !self.is_quiet(parent, now) || self.is_gone(parent) {
             return None;
         }
@@ -290,18 +293,19 @@ impl Mirrors {
         Some(parent)
     }
 
-    /// A directory was not delegated.
+    /// Records that a delegation was refused.
     pub fn refused(&mut self, dir: InodeId, now: Nanos) {
         self.refused.insert(dir, now + REFUSED_FOR_NS);
     }
 
-    /// Whether no mutation of this client's own is under way that may change a directory without its being noticed here.
+    /// Whether none of this client's mutations in flight could change a directory without the mirror noticing.
     fn is_quiet(&self, ino: InodeId, now: Nanos) -> bool {
         !self.under_way.contains_key(&ino) && self.doubtful.get(&ino).is_none_or(|until| *until <= now)
     }
 
-    /// A directory is delegated. Not where it is here already, was removed here, or where a mutation that names it is under way. Only
-    /// while it [may be taken over](crate::LeaseCache::may_take_over): whoever asks for its lease back looks for it here afterwards.
+    /// Installs a delegation, unless the directory is already delegated, was removed locally, or is named by a mutation
+    /// in flight. Call it only while the delegation [may be installed](crate::LeaseCache::may_take_over), so that any
+    /// later revocation finds it here.
     pub fn add(
         &mut self,
         (fs, session): (FsId, SessionId),
@@ -337,21 +341,21 @@ impl Mirrors {
         shard.mirror.add_directory(delegated).map(drop)
     }
 
-    /// Numbers were set aside.
+    /// Adds a range of reserved inode numbers.
     pub fn add_numbers(&mut self, first: InodeId, count: u32) {
         if let Some(shard) = self.shards.get_mut(&first.shard()) {
             shard.numbers = first.counter()..first.counter() + u64::from(count);
         }
     }
 
-    /// Keeps everybody from changing what is here of an inode's shard, if the inode is here.
+    /// Freezes the mirror of an inode's shard, if it contains the inode.
     pub fn seal(&mut self, ino: InodeId) -> Option<Seal> {
         let shard = self.shards.get_mut(&ino.shard()).filter(|shard| shard.mirror.knows(ino))?;
         shard.seals += 1;
         Some(Seal { shard: ino.shard(), mirror: shard.number })
     }
 
-    /// A directory is about to be given back; whether it is delegated.
+    /// Marks a directory as about to be released. Returns whether it is delegated.
     pub fn leave(&mut self, dir: InodeId) -> bool {
         let here = self.has_directory(dir);
         if here {
@@ -360,7 +364,7 @@ impl Mirrors {
         here
     }
 
-    /// Whether a name stands for this and nobody else changes that, nor the inode, for the time being.
+    /// Whether a name refers to `target`, and only this client can change the entry or the inode for now.
     #[must_use]
     pub fn owns(&self, dir: InodeId, name: &[u8], target: Option<InodeId>) -> bool {
         let Some(mirror) = self.of(dir) else { return false };
@@ -370,13 +374,13 @@ impl Mirrors {
             && target.is_none_or(|ino| mirror.knows(ino))
     }
 
-    /// Whether something may have been done to an inode here of which its shard has not heard, though no exclusive lease of it was ever granted.
+    /// Whether an inode may have unsent local changes, even if no exclusive lease on it was ever received.
     #[must_use]
     pub fn answers_for(&self, ino: InodeId) -> bool {
         self.attr(ino).is_some() || self.ungranted.contains(&ino)
     }
 
-    /// [`Self::seal`] of what has been asked for: it is going to be forgotten here. `None` where it is not here any more.
+    /// [`Self::seal`] for a revoked inode that is about to be dropped. `None` if it has already left the mirror.
     pub fn begin_giving(&mut self, ino: InodeId, now: Nanos) -> Option<Seal> {
         self.end_turn(ino, now);
         self.ungranted.remove(&ino);
@@ -389,9 +393,11 @@ impl Mirrors {
         seal
     }
 
-    /// What of a shard has been asked for and is here still. A new leader has to hear of it like of what nobody has asked for:
-    /// what was done in it is still to be sent, and can be read here until then. And what is made by a batch on its way, or was by one that has not
-    /// brought its lease: where the shard has done that, this session has a lease of it that it does not know of.
+    /// The inodes of a shard that a registration must reclaim in addition to the known exclusive leases:
+    ///
+    /// * Revoked inodes still in the mirror. Their operations are yet to be sent, and can be read locally until then.
+    /// * Inodes created by the batch in flight, or by a batch whose reply did not carry their leases. Once the shard
+    ///   has created them, this session holds leases that it has not received.
     #[must_use]
     pub fn giving(&self, shard: ShardId) -> Vec<InodeId> {
         let mut all: Vec<InodeId> =
@@ -400,20 +406,20 @@ impl Mirrors {
         all
     }
 
-    /// What the batch makes that is on its way to a shard.
+    /// The inodes that the batch in flight to a shard creates.
     pub fn being_made(&self, shard: ShardId) -> impl Iterator<Item = InodeId> {
         let batch = self.shards.get(&shard).and_then(|of| of.on_its_way.as_ref());
         batch.into_iter().flat_map(|batch| &batch.ops).filter_map(|logged| logged.ino)
     }
 
-    /// The end of [`Self::seal`].
+    /// Undoes [`Self::seal`].
     pub fn break_seal(&mut self, seal: Seal) {
         if let Some(shard) = self.shards.get_mut(&seal.shard).filter(|shard| shard.number == seal.mirror) {
             shard.seals -= 1;
         }
     }
 
-    /// What has to be given up as a file is, before a directory goes: its files, and itself where it is open.
+    /// The inodes to release as files before a directory is released: its files, and itself if it is open.
     #[must_use]
     pub fn goes_with(&self, dir: InodeId) -> Vec<InodeId> {
         let Some(mirror) = self.of(dir) else { return Vec::new() };
@@ -422,7 +428,7 @@ impl Mirrors {
         all
     }
 
-    /// A file is for its shard from now on. Only after the log was sent, and the shard was told if the file is open.
+    /// Drops a file from the mirror. First send the log, and report the file to the shard if it is open.
     pub fn forget_file(&mut self, ino: InodeId) {
         self.giving.remove(&ino);
         if let Some(shard) = self.shards.get_mut(&ino.shard()) {
@@ -430,8 +436,7 @@ impl Mirrors {
         }
     }
 
-    /// A directory is not delegated any more. Only after the log was sent, and what [goes with it](Self::goes_with) was
-    /// given up.
+    /// Ends a directory's delegation. First send the log and release the inodes that [go with it](Self::goes_with).
     pub fn remove_directory(&mut self, dir: InodeId) {
         self.giving.remove(&dir);
         self.ungranted.remove(&dir);
@@ -442,13 +447,13 @@ impl Mirrors {
         }
     }
 
-    /// Bytes kept, of all shards.
+    /// Memory used by all mirrors, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.shards.values().map(|shard| shard.mirror.bytes()).sum()
     }
 
-    /// All that is here of a shard.
+    /// All inodes in a shard's mirror.
     #[must_use]
     pub fn all_of(&self, shard: ShardId) -> Vec<InodeId> {
         let Some(of) = self.shards.get(&shard) else { return Vec::new() };
@@ -457,25 +462,26 @@ impl Mirrors {
         all
     }
 
-    /// Whether the answer to an introduction is as good as none, because the answer to a batch has overtaken it: of what [was being
-    /// made](Self::being_made) when it was sent, the leader may have said that it is not `kept` before it had made it.
+    /// Whether a registration's reply must be discarded because a batch's reply overtook it. The leader may have left
+    /// inodes that [were being created](Self::being_made) out of `kept` only because it had not applied the batch yet.
     #[must_use]
     pub fn has_overtaken(&self, was_being_made: &[InodeId], kept: &[InodeId]) -> bool {
-        // A batch is answered as a whole.
+        // One reply covers the whole batch, so checking one inode is enough.
         not_kept(was_being_made, kept).next().is_some_and(|ino| self.being_made(ino.shard()).all(|made| made != ino))
     }
 
-    /// Whether nothing that is here of a shard can be kept: its leader lets this session keep of all exclusive leases that it
-    /// claimed only `kept`.
+    /// Whether a shard's whole mirror is lost, given that its leader confirmed only `kept` of the `claimed` exclusive
+    /// leases.
     #[must_use]
     pub fn must_be_lost(&self, claimed: &[InodeId], kept: &[InodeId]) -> bool {
-        // Of what is being made the shard may not have heard.
+        // The shard may not know yet of inodes that are being created.
         let is_made = |ino: InodeId| self.giving.contains(&ino) || self.being_made(ino.shard()).all(|made| made != ino);
         not_kept(claimed, kept).any(|ino| self.attr(ino).is_some() && is_made(ino))
     }
 
-    /// Exclusive leases that are lost, of those claimed of a leader that lets this session keep only `kept`. What is here still is not: it
-    /// is being made, and its shard has not heard of it. Only after [`Self::lose`], where [that must be](Self::must_be_lost).
+    /// Returns the `claimed` exclusive leases that are lost because they are not in `kept`. Inodes still in the mirror
+    /// are not lost: they are being created and the shard does not know them yet. Call [`Self::lose`] first if that [is
+    /// required](Self::must_be_lost).
     pub fn lost_leases(&mut self, claimed: &[InodeId], kept: &[InodeId]) -> Vec<InodeId> {
         let lost: Vec<InodeId> = not_kept(claimed, kept).filter(|ino| self.attr(*ino).is_none()).collect();
         for ino in &lost {
@@ -484,7 +490,7 @@ impl Mirrors {
         lost
     }
 
-    /// Nothing of a shard is delegated any more, and what it had not heard of is lost; how many operations.
+    /// Drops all delegations of a shard with their unsent operations. Returns the number of operations lost.
     pub fn lose(&mut self, shard: ShardId) -> u64 {
         self.giving.retain(|ino| ino.shard() != shard);
         self.leaving.retain(|ino| ino.shard() != shard);
@@ -502,13 +508,13 @@ impl Mirrors {
         }
     }
 
-    /// How many operations are lost that nobody has been told of: who asks is told now.
+    /// Takes the count of lost operations that have not been reported yet.
     pub fn take_lost(&mut self) -> Option<u64> {
         self.lost.take()
     }
 }
 
-/// Those of the first that are not of the second; of either there may be hundreds of thousands.
+/// The inodes in `claimed` that are not in `kept`. Either list may have hundreds of thousands.
 fn not_kept(claimed: &[InodeId], kept: &[InodeId]) -> impl Iterator<Item = InodeId> {
     let kept: FxHashSet<InodeId> = kept.iter().copied().collect();
     claimed.iter().copied().filter(move |ino| !kept.contains(ino))
@@ -519,7 +525,7 @@ fn files_of(mirror: &Mirror) -> Vec<InodeId> {
     mirror.directories().flat_map(|dir| mirror.files_of(dir).unwrap_or_default()).collect()
 }
 
-/// The name that a mutation takes from what has it.
+/// The entry that a mutation removes or replaces.
 fn victim(op: &MutateOp) -> Option<(InodeId, &[u8])> {
     match op {
         MutateOp::Unlink { parent, name } | MutateOp::Rmdir { parent, name, .. } => Some((*parent, name)),

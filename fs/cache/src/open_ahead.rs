@@ -1,14 +1,14 @@
-//! Which files are opened before anybody asks for them.
+//! Open prefetch: chooses the files to open speculatively.
 //!
-//! Whoever reads the files of a dataset asks for each one's name, then to open it: two messages, or one where names are known, which take
-//! longer than to read a small file. So when a second file of a directory is opened to be read that its shard had to be asked for, those that were added to the
-//! directory after it are opened too, many with one message. That only pays where they are read. So it is bought with a *credit*, which each that
-//! is read earns, as does, a little, each that had to be asked for: who reads one file of many has next to nothing opened beyond that.
+//! Reading a dataset costs a lookup and an open per file: two RPCs, or one if the entry is cached. That takes longer
+//! than reading a small file. So when a second file in a directory needs an RPC to be opened for reading, the files
+//! added to the directory after it are opened too, many per RPC. That pays off only if they are read, so prefetches are
+//! paid from a *credit* that hits earn, as do misses at a much lower rate. An application that reads one file of many
+//! thus causes almost no extra opens.
 //!
-//! Protocol of the shell: [`OpenAhead::found`] for each name of a file that somebody looks for, [`OpenAhead::opened`] for each file that
-//! a shard was asked to open to read it. Where that says what is [`Next`] the shard is asked to open it, once, and then
-//! [`OpenAhead::ended`], which may say what else is. [`OpenAhead::used`] for each file that was opened without asking.
-//! [`OpenAhead::unheard`] now and then.
+//! Call [`OpenAhead::found`] for each file lookup, and [`OpenAhead::opened`] for each read-only open that needed an
+//! RPC. If that returns a [`Next`], send it once and call [`OpenAhead::ended`], which may return another. Call
+//! [`OpenAhead::used`] for each open that needed no RPC, and [`OpenAhead::unheard`] periodically.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
@@ -17,56 +17,56 @@ use forebay_types::{Cred, InodeId, ShardId, limits};
 
 use crate::latest::Latest;
 
-/// Files that were looked for of which it is remembered what they are called.
+/// Maximum number of looked-up files whose names are remembered.
 const MOST_FOUND: usize = 1024;
-/// Directories of which it is remembered that a file was opened.
+/// Maximum number of directories remembered as having had a file opened.
 const MOST_TOUCHED: usize = 1024;
-/// Fewer files are not worth a message of their own.
+/// Fewer files are not worth an RPC.
 const LEAST_FILES: u32 = 32;
-/// In files that are opened in vain: so many there may be without any that was of use.
+/// The initial and maximum credit: the number of files that may be prefetched without a hit.
 const CREDIT: u32 = 1024;
-/// What a file earns that was of use: the messages that it spares take as much processor time, of client and hosts together, as to open more than
-/// twice as many files (measured by `tests/bench`: 0.4 ms, and 11 us for each).
+/// Credit earned by a hit. The RPCs it saves cost as much CPU time, on client and hosts together, as prefetching more
+/// than twice this many files (measured by `tests/bench`: 0.4 ms, and 11 us per file).
 const HIT_EARNS: u32 = 16;
-/// What a file earns that had to be asked for.
+/// Credit earned by an open that needed an RPC.
 const MISS_EARNS: u32 = 1;
-/// Directories of a shard in which files are to be opened when it is not being asked any more.
+/// Maximum number of directories queued per shard while a prefetch is in flight.
 const MOST_WANTED: usize = 64;
-/// Files opened ahead of which it is remembered that nobody has used them.
+/// Maximum number of prefetched files tracked as not used yet.
 const MOST_UNUSED: usize = 1 << 14;
 
-/// What to open next.
+/// A prefetch request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Next {
-    /// On whose behalf.
+    /// The credentials to open the files with.
     pub cred: Cred,
-    /// Files of this directory.
+    /// The directory that contains the files.
     pub dir: InodeId,
-    /// Those that were added to it after this name first.
+    /// Start with the files that were added after this name.
     pub after: Bytes,
-    /// So many at most; 0 to have its shard close what it has opened without being heard.
+    /// Maximum number of files. 0 only makes the shard close the files that it opened for a lost reply.
     pub limit: u32,
-    /// The turn of the last answer that was heard of this directory's shard.
+    /// The sequence number of the last reply received from this directory's shard.
     pub heard: u64,
 }
 
-/// How it stands with a shard.
+/// The prefetch state for one shard.
 #[derive(Default, Debug)]
 struct Asked {
-    /// The turn of the last answer that was heard.
+    /// The sequence number of the last reply received.
     heard: u64,
-    /// It is being asked.
+    /// A request is in flight.
     is_asked: bool,
-    /// It was asked in this directory and not heard: it may have opened files.
+    /// The directory of a request whose reply was lost. The shard may have opened files for it.
     unheard: Option<InodeId>,
-    /// Directories in which a file was opened since, with its name, and by whom.
+    /// Queued directories, each with the name of the file that was opened and the caller's credentials.
     wanted: VecDeque<(InodeId, Bytes, Cred)>,
 }
 
-/// See the module.
+/// Recent lookups and opens, the prefetch state of each shard, and the credit.
 #[derive(Debug)]
 pub struct OpenAhead {
-    /// Directories and names of files.
+    /// The directory and name of each recently looked-up file.
     found: Latest<InodeId, (InodeId, Bytes)>,
     touched: Latest<InodeId, ()>,
     shards: BTreeMap<ShardId, Asked>,
@@ -82,12 +82,12 @@ impl Default for OpenAhead {
 }
 
 impl OpenAhead {
-    /// Somebody has looked for a name, which a file has.
+    /// Records that a lookup found a file.
     pub fn found(&mut self, dir: InodeId, name: &Bytes, file: InodeId) {
         self.found.note(file, (dir, name.clone()));
     }
 
-    /// A shard was asked to open a file to read it; what it is to open next, if anything.
+    /// Records a read-only open that needed an RPC, and returns the prefetch to send, if any.
     pub fn opened(&mut self, file: InodeId, cred: &Cred) -> Option<Next> {
         let (dir, after) = self.found.get(file)?.clone();
         self.earn(MISS_EARNS);
@@ -101,18 +101,19 @@ impl OpenAhead {
         self.next(dir.shard())
     }
 
-    /// What a shard is to open next, where it is not being asked.
+    /// The next prefetch for a shard, unless one is in flight.
     fn next(&mut self, shard: ShardId) -> Option<Next> {
         let limit = self.credit.min(limits::FILES_PER_OPENING as u32);
         let shard = self.shards.get_mut(&shard).filter(|shard| !shard.is_asked && limit >= LEAST_FILES)?;
         let (dir, after, cred) = shard.wanted.pop_front()?;
         shard.is_asked = true;
-        // Also for those that it looks at in vain.
+        // Charge the whole limit, which also pays for entries that the shard examines but does not open.
         self.credit -= limit;
         Some(Next { cred, dir, after, limit, heard: shard.heard })
     }
 
-    /// A shard was asked, in that turn, and has opened these files; `None` where no answer was heard. What it is to open next.
+    /// Ends the request with sequence number `turn`, and returns the next one. `files` lists the files opened, or is
+    /// `None` if no reply arrived.
     pub fn ended(&mut self, next: &Next, turn: u64, files: Option<&[InodeId]>) -> Option<Next> {
         let shard = self.shards.entry(next.dir.shard()).or_default();
         shard.is_asked = false;
@@ -128,7 +129,7 @@ impl OpenAhead {
         self.next(next.dir.shard())
     }
 
-    /// A file was opened to be read without asking.
+    /// Records a read-only open that needed no RPC.
     pub fn used(&mut self, file: InodeId) {
         if self.unused.remove(&file) {
             self.earn(HIT_EARNS);
@@ -139,8 +140,8 @@ impl OpenAhead {
         self.credit = (self.credit + files).min(CREDIT);
     }
 
-    /// What to ask of a shard that was not heard: it may have opened files that nobody here knows to be open. As with what is next,
-    /// [`Self::ended`] when it was asked.
+    /// Returns a cleanup request for a shard whose reply was lost, because it may have opened files that this client
+    /// does not know of. Call [`Self::ended`] afterwards, as for any prefetch.
     pub fn unheard(&mut self) -> Option<Next> {
         let shard = self.shards.values_mut().find(|shard| shard.unheard.is_some() && !shard.is_asked)?;
         shard.is_asked = true;

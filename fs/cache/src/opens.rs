@@ -1,65 +1,66 @@
-//! What a client has open, and what shards have been told of it.
+//! The client's open files, and which of them the shards know of.
 //!
-//! Shards know only whether a session has an inode open, so that asking twice is harmless; the session counts. An inode is
-//! listed from before its first `Open` is sent until after its last `Close` was: a new leader is never told less than is open.
+//! A shard records only whether a session has an inode open, so a repeated request is harmless; the client keeps the
+//! count. An inode is listed from before its first `Open` is sent until after its last `Close` is sent, so a
+//! registration with a new leader never omits an open file.
 //!
-//! A file that was open to be read *rests* when it is closed: its shard takes it for open still, so it can be opened to be read
-//! again without asking anybody. One that was written does not rest: its shard lets who has it open for writing change it, whatever its
-//! mode is by then. Shards are told that files are closed, many at once, when others ask for what is believed of
-//! them, as whoever removes one does, when others rest instead, or after a while.
+//! **Deferred close.** A file opened read-only *rests* when it is closed: its shard still treats it as open, so
+//! reopening it for reading needs no RPC. A file opened for writing is closed at once, because the shard lets its
+//! writer change it whatever its mode has become. Deferred closes are sent in batches: when the lease is revoked (as on
+//! unlink by another client), when there are too many, or after a timeout.
 //!
-//! Files that are likely to be opened next ([`crate::OpenAhead`]) rest from the beginning: [`Opens::begin_ahead`], their shard is asked to open
-//! them, [`Opens::end_ahead`].
+//! Prefetched opens ([`crate::OpenAhead`]) start out as deferred closes. Call [`Opens::begin_ahead`], send the request,
+//! then call [`Opens::end_ahead`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{InodeId, ShardId};
 use forebay_wire::meta::OpenInode;
 
-/// How long a file rests, in nanoseconds: what was removed without a word to this client is kept for no longer.
+/// How long a close is deferred, in nanoseconds. This bounds how long a file stays if this client misses its removal.
 const REST_NS: u64 = 60_000_000_000;
-/// Most files that rest: a shard keeps each in memory.
+/// Maximum number of deferred closes. A shard keeps each one in memory.
 const MOST_RESTING: usize = 1 << 14;
 
 #[derive(Clone, Copy, Default, Debug)]
 struct Opened {
     count: u32,
     write: bool,
-    /// Whether the shard may have been told.
+    /// Whether the open may have been reported to the shard.
     told: bool,
-    /// Whether the shard may take it for open although nobody has told it so: it has opened it ahead.
+    /// Whether the shard may treat the file as open because of a prefetch, even if no open was reported.
     ahead: bool,
-    /// Since when it rests; then nobody has it open.
+    /// When the close was deferred. If set, no application has the file open.
     rests_since: Option<u64>,
 }
 
-/// What becomes of an inode that is closed.
+/// The result of closing an inode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Closed {
-    /// Others have it open.
+    /// Other handles are still open.
     StaysOpen,
-    /// Its shard need not hear of it yet.
+    /// The close is deferred.
     Rests,
-    /// Nobody has it open; its shard has to hear of that if it was `told` that somebody had.
+    /// That was the last handle. Send `Close` to the shard if `told` is set.
     Ends {
-        /// Whether it may have been.
+        /// Whether the shard may treat the inode as open.
         told: bool,
     },
 }
 
-/// See the module.
+/// Open counts and deferred closes, by inode.
 #[derive(Default, Debug)]
 pub struct Opens {
     inodes: BTreeMap<InodeId, Opened>,
-    /// Those that rest, longest first.
+    /// Deferred closes, oldest first.
     resting: BTreeSet<(u64, InodeId)>,
-    /// Questions under way to open files ahead, and what was closed meanwhile.
+    /// The number of prefetch RPCs in flight. `closed` lists the inodes closed while there were any.
     ahead: u32,
     closed: BTreeSet<InodeId>,
 }
 
 impl Opens {
-    /// One more has the inode open, or is about to. Whether its shard knows that it is open in this way.
+    /// Counts an open, which may still be in progress. Returns whether the shard already knows of it in this mode.
     pub fn open(&mut self, ino: InodeId, write: bool) -> bool {
         let opened = self.inodes.entry(ino).or_default();
         if let Some(since) = opened.rests_since.take() {
@@ -70,7 +71,7 @@ impl Opens {
         opened.told && !write
     }
 
-    /// One less has it open. `rest_from`: the time, where the inode may rest.
+    /// Counts a close. `rest_from` is the current time if the close may be deferred.
     pub fn close(&mut self, ino: InodeId, rest_from: Option<u64>) -> Closed {
         let Some(opened) = self.inodes.get_mut(&ino) else { return Closed::Ends { told: false } };
         opened.count = opened.count.saturating_sub(1);
@@ -98,13 +99,13 @@ impl Opens {
         }
     }
 
-    /// A shard is going to be asked to open files that nobody here has asked for; one question at a time for each shard.
+    /// Starts a prefetch RPC. Only one per shard may be in flight.
     pub fn begin_ahead(&mut self) {
         self.ahead += 1;
     }
 
-    /// That has ended, and its shard takes these for open, each with whether it may rest: they do from now on. Those that may not, or were
-    /// closed meanwhile, their shard has to hear of.
+    /// Ends a prefetch RPC. `opened` lists the files that the shard opened, each with whether its close may be
+    /// deferred. Returns those to close on the shard: files that may not be deferred, or were closed during the RPC.
     pub fn end_ahead(&mut self, opened: impl IntoIterator<Item = (InodeId, bool)>, now: u64) -> Vec<InodeId> {
         let mut refused = Vec::new();
         for (ino, may_rest) in opened {
@@ -126,31 +127,31 @@ impl Opens {
         refused
     }
 
-    /// Whether anybody has an inode open.
+    /// Whether an application has an inode open.
     #[must_use]
     pub fn is_open(&self, ino: InodeId) -> bool {
         self.inodes.get(&ino).is_some_and(|opened| opened.count > 0)
     }
 
-    /// Whether an inode rests.
+    /// Whether an inode's close is deferred.
     #[must_use]
     pub fn rests(&self, ino: InodeId) -> bool {
         self.inodes.get(&ino).is_some_and(|opened| opened.rests_since.is_some())
     }
 
-    /// What anybody has open.
+    /// All inodes that applications have open.
     pub fn all(&self) -> impl Iterator<Item = InodeId> {
         self.inodes.iter().filter(|(_, opened)| opened.count > 0).map(|(ino, _)| *ino)
     }
 
-    /// The shard is going to be told that an inode is open.
+    /// Records that an inode is about to be reported to its shard as open.
     pub fn tell(&mut self, ino: InodeId) {
         if let Some(opened) = self.inodes.get_mut(&ino) {
             opened.told = true;
         }
     }
 
-    /// Ends the rest of an inode. If it did rest, its shard has to hear that it is closed.
+    /// Ends a deferred close. Returns true if there was one; the caller must then send the close.
     pub fn end_rest(&mut self, ino: InodeId) -> bool {
         let since = self.inodes.get(&ino).and_then(|opened| opened.rests_since);
         let Some(since) = since else { return false };
@@ -158,13 +159,13 @@ impl Opens {
         self.resting.remove(&(since, ino))
     }
 
-    /// Whether more rest than should.
+    /// Whether there are too many deferred closes.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
         self.resting.len() > MOST_RESTING
     }
 
-    /// Ends the rest of those that have rested for too long, or are too many; their shards have to hear that they are closed.
+    /// Ends the deferred closes that are too old or over the limit, and returns them for the caller to send.
     pub fn end_long_rests(&mut self, now: u64) -> Vec<InodeId> {
         let surplus = self.resting.len().saturating_sub(MOST_RESTING / 8 * 7);
         let crowding = if self.is_crowded() { surplus } else { 0 };
@@ -176,8 +177,8 @@ impl Opens {
         ended
     }
 
-    /// Everything open in a shard, to be told to its leader; and what rested there, which it is not told of. That leader may have been
-    /// told before, so it has to hear that they are closed.
+    /// For a registration, returns a shard's open inodes, and its deferred closes, which end here and are not reported
+    /// as open. The caller must still send those closes, because the same leader may know the files from before.
     pub fn introduce(&mut self, shard: ShardId) -> (Vec<OpenInode>, Vec<InodeId>) {
         let here = self.inodes.iter_mut().filter(|(ino, _)| ino.shard() == shard);
         let (mut open, mut ended) = (Vec::new(), Vec::new());

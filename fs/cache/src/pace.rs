@@ -1,15 +1,14 @@
-//! How long drives take to answer, and when a reader stops waiting for one.
+//! Hedged reads: tracks drive latencies and decides when a reader stops waiting for a drive.
 //!
-//! A read that has taken longer than nearly all of the latest reads from *other* drives is *hedged*: the bytes are rebuilt
-//! from the other chunks of the stripe as well, and whichever is there first counts (Dean and Barroso, "The Tail at Scale",
-//! 2013). A hedge costs k reads, so no more than a part of all reads are hedged: a cluster that is slow altogether is not made
-//! slower. A drive that has been slow time and again is *avoided*, but for one read now and then that tells whether it still
-//! is.
+//! A read that takes longer than nearly all recent reads from *other* drives is *hedged*: the data is also
+//! reconstructed from the stripe's other chunks, and the first result wins (Dean and Barroso, "The Tail at Scale",
+//! 2013). A hedge costs K reads, so only a fraction of all reads is hedged, to avoid slowing a slow cluster further. A
+//! repeatedly slow drive is *avoided*, except for occasional probes.
 //!
-//! Neither is done while most other drives are late as well: when more is asked of a cluster than before, all of its drives take
-//! longer than they did, and who then reads k chunks for one makes them slower still.
+//! Both stop while most other drives are late too. Under a rising load all drives slow down, and reading K chunks
+//! instead of one would make that worse.
 //!
-//! Times of small and of large reads are kept apart.
+//! Small and large reads are tracked separately.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -18,37 +17,37 @@ use forebay_types::DriveId;
 /// Nanoseconds.
 type Nanos = u64;
 
-/// Reads of which the times are kept, of each size.
+/// Number of latency samples kept per size class.
 const KEPT: usize = 1024;
-/// Reads from other drives without which nothing is said of one.
+/// Minimum number of samples from other drives needed to judge a drive.
 const LEAST: usize = 64;
-/// A read is late when it takes longer than this many of a hundred from other drives did.
+/// A read is late if it exceeds this percentile of the other drives' latencies.
 const PERCENTILE: usize = 99;
-/// Nobody is called late before that: it is what a scheduler takes at times.
+/// Minimum hedge delay. Scheduling alone sometimes takes this long.
 const PATIENCE_LEAST: Nanos = 1_000_000;
-/// The patience with a drive is found anew after so many reads.
+/// A drive's hedge delay is recomputed after this many reads.
 const FOUND_FOR: u64 = 128;
-/// Of this many reads one may be hedged.
+/// One in this many reads may be hedged.
 const READS_A_HEDGE: u32 = 8;
-/// Hedges saved up at most.
+/// Maximum burst of hedges.
 const HEDGES_SAVED: u32 = 16;
-/// A drive is avoided when more than half of its latest reads, so many, were late.
+/// A drive is avoided when more than half of this many most recent reads were late.
 const LATEST: usize = 8;
-/// A drive with more late ones than this among them is not in time: one or two anybody has at times.
+/// A drive with more late reads than this among them counts as slow. Every drive has one or two at times.
 const LATE_AT_TIMES: u32 = 2;
-/// Of a drive that is avoided, one of this many reads is asked for all the same.
+/// One in this many reads still goes to an avoided drive, as a probe.
 const PROBED: u32 = 16;
-/// Blocks of a read that counts as large: 64 KiB.
+/// A read of at least this many blocks (64 KiB) counts as large.
 const LARGE_BLOCKS: u32 = 16;
 
 /// How long to wait for a drive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Patience {
-    /// As long as it takes.
+    /// Too few samples: wait without hedging.
     Unknown,
-    /// So many nanoseconds; then [`Paces::may_hedge`].
+    /// Wait this many nanoseconds, then call [`Paces::may_hedge`].
     For(Nanos),
-    /// Not at all: do without it, and ask it only where that fails.
+    /// Reconstruct the data at once, and read from the drive only if that fails.
     Avoid,
 }
 
@@ -61,9 +60,9 @@ struct Found {
 #[derive(Default, Debug)]
 struct OfDrive {
     found: Option<Found>,
-    /// Whether its latest reads were late, the last one in the lowest bit.
+    /// One bit per recent read, set if it was late. The newest is the lowest bit.
     late: u8,
-    /// Reads it was spared since the last one that it was asked for.
+    /// Reads that avoided the drive since the last one sent to it.
     spared: u32,
 }
 
@@ -74,11 +73,11 @@ struct OfSize {
     seen: u64,
 }
 
-/// See the module.
+/// The hedging policy: recent read latencies and the hedge budget.
 #[derive(Debug)]
 pub struct Paces {
     sizes: [OfSize; 2],
-    /// In units of a read.
+    /// The hedge budget, in reads.
     saved: u32,
 }
 
@@ -102,12 +101,12 @@ impl OfSize {
             *times.select_nth_unstable(place).1
         });
         let patience = patience.map(|patience| patience.max(PATIENCE_LEAST));
-        // Nothing is known of it yet: the next read tells more.
+        // Do not cache a missing estimate: the next read adds a sample.
         of_drive.found = patience.map(|_| Found { at: seen, patience });
         patience
     }
 
-    /// Whether most drives but this one answer in time.
+    /// Whether at least half of the other drives reply on time.
     fn others_are_in_time(&self, drive: DriveId) -> bool {
         let others = || self.drives.iter().filter(|(of, _)| **of != drive);
         let late = others().filter(|(_, of_drive)| of_drive.late.count_ones() > LATE_AT_TIMES).count();
@@ -120,7 +119,7 @@ impl Paces {
         &mut self.sizes[usize::from(blocks >= LARGE_BLOCKS)]
     }
 
-    /// A drive is about to be asked for so many blocks of 4 KiB.
+    /// Starts a read of `blocks` 4 KiB blocks and returns how long to wait for the drive.
     pub fn begin(&mut self, drive: DriveId, blocks: u32) -> Patience {
         self.saved = (self.saved + 1).min(HEDGES_SAVED * READS_A_HEDGE);
         let of_size = self.of(blocks);
@@ -135,7 +134,7 @@ impl Paces {
         Patience::For(patience)
     }
 
-    /// A read of so many blocks has taken longer than the patience with its drive: whether the bytes may be had otherwise too.
+    /// Whether a read that exceeded its delay may be hedged. If so, charges the budget.
     pub fn may_hedge(&mut self, drive: DriveId, blocks: u32) -> bool {
         let may = self.saved >= READS_A_HEDGE && self.of(blocks).others_are_in_time(drive);
         if may {
@@ -144,7 +143,7 @@ impl Paces {
         may
     }
 
-    /// A drive has answered, or was not waited for any more, after so many nanoseconds.
+    /// Records a read's latency: the time until the drive replied or the reader stopped waiting.
     pub fn took(&mut self, drive: DriveId, blocks: u32, nanos: Nanos) {
         let of_size = self.of(blocks);
         let late = of_size.patience(drive).is_some_and(|patience| nanos > patience);

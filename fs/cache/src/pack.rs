@@ -1,17 +1,17 @@
-//! How dirty bytes go out.
+//! Divides dirty data into inline extents or stripes.
 //!
-//! Little goes inline into the metadata log: one round trip, no stripe. More is laid end to end, piece after piece,
-//! into stripes: the pieces need not be neighbours in the file, so scattered writes share stripes.
+//! A small amount goes inline into the metadata log, which takes one round trip and no stripe. More is placed end to
+//! end in stripes. The pieces need not be adjacent in the file, so scattered writes share stripes.
 
 use bytes::Bytes;
 use forebay_types::limits;
 
 use crate::WriteBuffer;
 
-/// Bytes that are neighbours in the file and in what they are packed into.
+/// Data that is contiguous both in the file and in its stripe or inline extent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Run {
-    /// Where in the file.
+    /// Offset in the file.
     pub file_offset: u64,
     /// The bytes, in pieces.
     pub pieces: Vec<Bytes>,
@@ -31,12 +31,12 @@ impl Run {
     }
 }
 
-/// Where dirty bytes go.
+/// Packed runs and where to store them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Packed {
-    /// Into the metadata record, each run an extent of its own.
+    /// Inline in the metadata, with one extent per run.
     Inline(Vec<Run>),
-    /// Into a stripe, the runs laid end to end; at most the bytes asked for.
+    /// End to end in one stripe, up to the requested stripe size.
     Stripe(Vec<Run>),
 }
 

@@ -1,8 +1,8 @@
-//! Directories that are split over shards: which part a name is in, as far as this client knows, and the whole put together.
+//! Split directories: maps each name to its partition, and merges the partitions' attributes.
 //!
-//! What is known of a split never gets wrong: parts stay, and a name that has moved to its part stays there. So it is kept
-//! without a lease. Who does not know yet is told by the shard (`Split`), asks how the directory is split now, and goes to the
-//! right place.
+//! A cached layout never becomes wrong, because partitions are permanent and an entry that has moved to its partition
+//! stays there. It therefore needs no lease. A client with an outdated layout gets a `Split` error, fetches the current
+//! layout and retries on the right partition.
 
 use std::sync::Arc;
 
@@ -10,33 +10,33 @@ use forebay_types::{Attr, InodeId};
 use forebay_wire::meta::Layout;
 use rustc_hash::FxHashMap;
 
-/// See the module.
+/// The known layouts of split directories.
 #[derive(Default, Debug)]
 pub struct Parts {
     layouts: FxHashMap<InodeId, Arc<Layout>>,
-    /// The directory of each part but the first.
+    /// The directory that each partition but the first belongs to.
     homes: FxHashMap<InodeId, InodeId>,
 }
 
-/// Whether a name is one of a directory's own, which `.` and `..` are not.
+/// Whether a name is a real entry, not `.` or `..`.
 fn is_plain(name: &[u8]) -> bool {
     name != b"." && name != b".."
 }
 
 impl Parts {
-    /// How a directory is split, where that is known.
+    /// A directory's layout, if it is known to be split.
     #[must_use]
     pub fn layout(&self, dir: InodeId) -> Option<Arc<Layout>> {
         self.layouts.get(&dir).cloned()
     }
 
-    /// Parts of a directory but the first.
+    /// A directory's partitions, except the first.
     #[must_use]
     pub fn others(&self, dir: InodeId) -> Vec<InodeId> {
         self.layouts.get(&dir).map_or_else(Vec::new, |layout| layout.parts[1..].to_vec())
     }
 
-    /// Where a name of a directory is.
+    /// The partition that holds a name.
     #[must_use]
     pub fn place(&self, dir: InodeId, name: &[u8]) -> InodeId {
         match self.layouts.get(&dir).filter(|_| is_plain(name)) {
@@ -45,19 +45,19 @@ impl Parts {
         }
     }
 
-    /// The directory that an inode is a part of, or itself.
+    /// The directory that a partition belongs to. Any other inode maps to itself.
     #[must_use]
     pub fn home(&self, ino: InodeId) -> InodeId {
         self.homes.get(&ino).copied().unwrap_or(ino)
     }
 
-    /// Whether names of a directory, or of what it is a part of, are still on their way to other parts, as far as is known.
+    /// Whether the cached layout shows entries still moving between partitions. `dir` may be a partition.
     #[must_use]
     pub fn is_being_split(&self, dir: InodeId) -> bool {
         self.layouts.get(&self.home(dir)).is_some_and(|layout| layout.until.is_some())
     }
 
-    /// A directory is split like this, or was some time ago: answers may come in any order.
+    /// Caches a layout and returns the newest one known. Replies may arrive in any order.
     pub fn learn(&mut self, dir: InodeId, layout: Layout) -> Arc<Layout> {
         self.homes.extend(layout.parts.iter().skip(1).map(|part| (*part, dir)));
         let is_older = |old: &Arc<Layout>| match (&old.until, &layout.until) {
@@ -76,7 +76,7 @@ impl Parts {
     }
 }
 
-/// Attributes of a whole directory, by those of its parts. Its version grows with each of theirs.
+/// Merges the attributes of a directory's partitions. The merged version grows with each partition's.
 #[must_use]
 pub fn together(first: Attr, others: impl Iterator<Item = Attr>) -> Attr {
     others.fold(first, |all, part| Attr {

@@ -1,17 +1,18 @@
-//! Index of a node's read cache: which bytes of which stripes are where in its file.
+//! The index of a node's read cache: maps stripe ranges to locations in the cache file.
 //!
-//! Bytes of a stripe never change, so what is here stays right for ever; leases and versions say which stripes a file is made
-//! of, as without it.
+//! Stripe data is immutable, so cached data never needs invalidation. Leases and versions determine which stripes make
+//! up a file, just as without the cache.
 //!
-//! The file is cut into *segments*, which are filled from front to back, one after the other, and given up whole. One is given
-//! up when, since it was last of use, [`PATIENCE`] times as many bytes were asked for in vain as the cache holds, or when it was
-//! of no use since a job began ([`ReadCacheIndex::begin_job`]). So a dataset that is larger than the cache and is read again and again has
-//! its share here, where a cache that always makes room for what came last would have given each part up just before it is
-//! read again; and nothing is written that would only take the place of something as good.
+//! The file is divided into *segments*, which are filled sequentially and evicted whole. A segment is evictable once
+//! misses since its last use add up to [`PATIENCE`] times the cache size, or if it has not been used since a job began
+//! ([`ReadCacheIndex::begin_job`]). A repeatedly read dataset that exceeds the cache thus keeps a share of it, whereas
+//! LRU would evict each part just before its next use. It also avoids writes that would only replace equally useful
+//! data.
 //!
-//! Protocol: the shell asks [`ReadCacheIndex::find`] before it reads from drives. What it has read from them it offers: for
-//! each of the [`ReadCacheIndex::gaps`] it takes a place ([`ReadCacheIndex::reserve`]), writes, then calls
-//! [`ReadCacheIndex::keep`]. One offer at a time. A place that was read is good if it [`ReadCacheIndex::has`] it still.
+//! Call [`ReadCacheIndex::find`] before reading from drives. To insert data read from them, for each of its
+//! [`ReadCacheIndex::gaps`] call [`ReadCacheIndex::reserve`], write the data, then call [`ReadCacheIndex::keep`].
+//! Insert one range at a time. Data read from the file is valid only if [`ReadCacheIndex::has`] is still true
+//! afterwards.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,44 +22,45 @@ use forebay_types::StripeId;
 use forebay_types::limits::BLOCK_BYTES;
 use forebay_wire::node::ReadCacheStatus;
 
-/// Bytes that have a checksum together: what is read of the file at least.
+/// The bytes covered by one checksum, and so the smallest read from the cache file.
 pub const CHECKED_BYTES: u32 = 64 << 10;
 /// Smallest cache, in bytes.
 pub const LEAST_BYTES: u64 = 64 << 20;
-/// Bytes of a segment.
+/// The allowed segment sizes.
 const SEGMENT_BYTES: Range<u64> = (1 << 20)..(64 << 20);
-/// As many segments are made where that gives them such a size.
+/// The number of segments, if that gives an allowed size.
 const SEGMENTS: u64 = 256;
-/// See the module. Who reads a dataset in another order each time misses up to twice its size between two uses of a part, so
-/// a dataset of up to half as many times the cache has its whole share here.
+/// A segment is evictable after misses of this many times the cache size. A dataset that is read in a new order each
+/// time misses up to twice its size between two uses of a part. So a dataset of up to half this many times the cache
+/// size keeps its full share.
 pub(crate) const PATIENCE: u64 = 4;
-/// Most pieces that are remembered, about 100 bytes of memory each.
+/// Maximum number of pieces indexed, at about 100 bytes of memory each.
 const PIECES_MAX: usize = 4 << 20;
 
-/// A place in the file.
+/// A location in the cache file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Place {
     segment: u32,
-    /// How often the segment had been given up before.
+    /// The segment's generation: how often it had been evicted before.
     round: u32,
-    /// Where in the file it begins, a multiple of [`BLOCK_BYTES`].
+    /// Offset in the file, a multiple of [`BLOCK_BYTES`].
     pub at: u64,
 }
 
-/// Bytes that are here.
+/// A cache hit within one piece.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {
-    /// Where the piece begins that has them.
+    /// The location of the piece.
     pub place: Place,
-    /// Bytes of the piece.
+    /// Length of the piece in bytes.
     pub len: u32,
-    /// Which of its bytes are wanted.
+    /// The wanted range within the piece.
     pub wanted: Range<u32>,
-    /// CRC32C of each [`CHECKED_BYTES`] of the piece, the last of what is left.
+    /// The CRC32C of each [`CHECKED_BYTES`] of the piece. The last covers the remainder.
     pub crcs: Arc<[u32]>,
 }
 
-/// Bytes of a stripe, in one piece.
+/// A range of a stripe, stored contiguously.
 #[derive(Debug)]
 struct Piece {
     range: Range<u32>,
@@ -70,13 +72,13 @@ struct Piece {
 struct Segment {
     round: u32,
     filled: u64,
-    /// [`ReadCacheIndex::missed`] when it was last of use; `None` for one that was never filled.
+    /// The value of [`ReadCacheIndex::missed`] at its last use, or `None` if it was never filled.
     last_use: Option<u64>,
-    /// Stripes and first bytes of its pieces.
+    /// The stripe and start offset of each of its pieces.
     pieces: Vec<(StripeId, u32)>,
 }
 
-/// See the module.
+/// The cached pieces by stripe, and the state of each segment.
 #[derive(Debug)]
 pub struct ReadCacheIndex {
     segment_bytes: u64,
@@ -86,16 +88,16 @@ pub struct ReadCacheIndex {
     pieces: usize,
     used: u64,
     hits: u64,
-    /// Bytes asked for in vain: the clock by which segments grow old.
+    /// Total bytes missed. This is the clock by which segments age.
     missed: u64,
     /// The clock when a job last began.
     job_began: u64,
-    /// No segment is old before the clock shows this.
+    /// No segment is evictable before the clock reaches this value.
     none_old_before: u64,
 }
 
 impl ReadCacheIndex {
-    /// Of a file with so many bytes, [`LEAST_BYTES`] at least.
+    /// Creates the index for a file of `bytes` bytes, at least [`LEAST_BYTES`].
     #[must_use]
     pub fn new(bytes: u64) -> Self {
         let segment_bytes = (bytes / SEGMENTS).clamp(SEGMENT_BYTES.start, SEGMENT_BYTES.end);
@@ -116,7 +118,7 @@ impl ReadCacheIndex {
         }
     }
 
-    /// Where bytes of a stripe are, in order; `None` where any of them is not here, which counts as a miss.
+    /// The locations of a stripe range, in order. Counts a miss and returns `None` unless all of it is cached.
     pub fn find(&mut self, stripe: StripeId, range: Range<u32>) -> Option<Vec<Found>> {
         let found = self.stripes.get(&stripe).and_then(|pieces| covering(pieces, &range));
         match &found {
@@ -131,7 +133,7 @@ impl ReadCacheIndex {
         found
     }
 
-    /// The parts of a range that are not here.
+    /// The parts of a range that are not cached.
     #[must_use]
     pub fn gaps(&self, stripe: StripeId, range: Range<u32>) -> Vec<Range<u32>> {
         let mut gaps = Vec::new();
@@ -149,7 +151,7 @@ impl ReadCacheIndex {
         gaps
     }
 
-    /// A place for so many bytes, a segment at most; `None` where there is none but in the place of what is of use.
+    /// Reserves space for `len` bytes, at most one segment. `None` if that would evict useful data.
     pub fn reserve(&mut self, len: u32) -> Option<Place> {
         let room = u64::from(len).next_multiple_of(BLOCK_BYTES as u64);
         if room > self.segment_bytes {
@@ -164,7 +166,7 @@ impl ReadCacheIndex {
         Some(Place { segment: self.current as u32, round: segment.round, at })
     }
 
-    /// Goes on with the segment that was of no use for longest, if that is long enough; what it had is forgotten.
+    /// Evicts the least recently used segment, if it is evictable, and makes it the current one.
     fn turn_to_next(&mut self) -> Option<()> {
         if self.missed < self.none_old_before {
             return None;
@@ -191,7 +193,7 @@ impl ReadCacheIndex {
         self.segments.len() as u64 * self.segment_bytes
     }
 
-    /// Notes that bytes of a stripe from `start` on, in one of its gaps, are in a place that was reserved for them.
+    /// Indexes stripe data from `start` on that was written to a reserved place. The range must lie in a gap.
     pub fn keep(&mut self, stripe: StripeId, start: u32, len: u32, place: Place, crcs: Vec<u32>) {
         if !self.has(place) {
             return;
@@ -204,13 +206,13 @@ impl ReadCacheIndex {
         self.used += u64::from(len);
     }
 
-    /// Whether a place still has what it had.
+    /// Whether a place is still valid: its segment has not been evicted.
     #[must_use]
     pub fn has(&self, place: Place) -> bool {
         self.segments[place.segment as usize].round == place.round
     }
 
-    /// Forgets everything of a stripe, as after damage. Its places are free when their segments are given up.
+    /// Drops a stripe from the index, as after corruption. Its space is reclaimed when its segments are evicted.
     pub fn forget_stripe(&mut self, stripe: StripeId) {
         for piece in self.stripes.remove(&stripe).unwrap_or_default() {
             self.pieces -= 1;
@@ -218,7 +220,7 @@ impl ReadCacheIndex {
         }
     }
 
-    /// Forgets a piece, unless it has been forgotten and kept again elsewhere.
+    /// Drops a piece from the index, unless it was already dropped and cached again elsewhere.
     fn forget(&mut self, stripe: StripeId, start: u32, segment: u32) {
         let Some(pieces) = self.stripes.get_mut(&stripe) else { return };
         let Ok(index) = pieces.binary_search_by_key(&start, |piece| piece.range.start) else { return };
@@ -232,15 +234,15 @@ impl ReadCacheIndex {
         }
     }
 
-    /// A job begins: what no job uses from now on makes room for what it reads.
+    /// Records the start of a job. Existing segments become evictable unless they are used again.
     pub fn begin_job(&mut self) {
-        // Segments in use at this moment have not been since.
+        // Advance the clock so that segments used just now count as used before the job.
         self.missed += 1;
         self.job_began = self.missed;
         self.none_old_before = 0;
     }
 
-    /// How much is here, and of how much use it was.
+    /// Occupancy and hit statistics.
     #[must_use]
     pub fn usage(&self) -> ReadCacheStatus {
         ReadCacheStatus {

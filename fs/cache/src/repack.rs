@@ -1,22 +1,24 @@
-//! Which small extents of a file are to be written into one stripe together.
+//! Defragmentation planning: chooses the small extents of a file to rewrite into one stripe.
 //!
-//! A part is made of neighbours, without holes between them, and does not reach over a multiple of a stripe's bytes in the
-//! file: what was packed before is not packed again with what comes later. It is worth it where extents have less than
-//! [`SMALL_BYTES`] in the mean. Every pass makes one extent of each part, so packing a file that nobody changes ends.
+//! A part consists of adjacent extents with no holes. It never crosses a file offset that is a multiple of the stripe
+//! size, so data that was already defragmented is not rewritten with later data. A part is worth rewriting if its
+//! extents average less than [`SMALL_BYTES`]. Each pass turns each part into one extent, so defragmenting an unchanging
+//! file terminates.
 
 use forebay_meta::SMALL_BYTES;
 use forebay_types::{ByteRange, Extent, Location, limits};
 
-/// Neighbouring extents that are to become one.
+/// Adjacent extents to merge into one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Part {
-    /// The file's bytes.
+    /// The range in the file.
     pub range: ByteRange,
-    /// What must still be the map of `range` when it is exchanged, in order.
+    /// The extents that `range` must still have at the time of the exchange, in order.
     pub expect: Vec<Extent>,
 }
 
-/// The parts of a map, or of a window of one, that are worth packing: `extents` are in order, stripes have `stripe_bytes` of data.
+/// The parts worth rewriting in an extent map or a window of one. `extents` must be sorted. `stripe_bytes` is the data
+/// size of a stripe.
 #[must_use]
 pub fn plan(extents: &[Extent], stripe_bytes: u64) -> Vec<Part> {
     let mut parts = neighbours(extents, stripe_bytes);
@@ -24,7 +26,7 @@ pub fn plan(extents: &[Extent], stripe_bytes: u64) -> Vec<Part> {
     parts
 }
 
-/// All bytes of some extents that are on drives, in parts: for those that have to go elsewhere, whatever their size.
+/// Groups all hot extents into parts regardless of their size, for data that has to be moved.
 #[must_use]
 pub fn neighbours(extents: &[Extent], stripe_bytes: u64) -> Vec<Part> {
     let stripe_bytes = stripe_bytes.max(1);
@@ -61,7 +63,7 @@ pub fn neighbours(extents: &[Extent], stripe_bytes: u64) -> Vec<Part> {
     parts
 }
 
-/// An extent, cut at the multiples of a stripe's bytes.
+/// Splits an extent at multiples of the stripe size.
 fn cut(extent: &Extent, stripe_bytes: u64) -> impl Iterator<Item = Extent> + '_ {
     let first = extent.range.offset / stripe_bytes;
     let last = extent.range.end().saturating_sub(1) / stripe_bytes;

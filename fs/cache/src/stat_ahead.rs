@@ -1,13 +1,12 @@
-//! Whose attributes are asked for before anybody wants them.
+//! Attribute prefetch: chooses the inodes to stat speculatively.
 //!
-//! Who lists a large directory is told names without attributes, as most want no more; `ls -l` then asks for those of one file after the
-//! other. So when a second file has to be asked for that was listed so, others are with it: those that follow in the order of their
-//! numbers, which is that in which they were made, and in which tools go through large directories. Each is asked for once, so what is
-//! asked in vain is never more than what was listed.
+//! Listings of a large directory omit attributes, because most callers need only names. `ls -l` then stats one file
+//! after another. So the second miss on a file that was listed this way also fetches the files that follow it by inode
+//! number. That is creation order, in which tools also walk large directories. Each file is prefetched once, so no more
+//! is wasted than was listed.
 //!
-//! Protocol of the shell: [`StatAhead::listed`] with all entries that shards have told; [`StatAhead::missed`] before a shard is asked for
-//! the attributes of one inode. Where that says which to ask for, they are asked for at once, and then [`StatAhead::ended`], whatever came
-//! of it.
+//! Call [`StatAhead::listed`] with all entries that shards return, and [`StatAhead::missed`] before fetching one
+//! inode's attributes. If that returns a batch, fetch it in one RPC and call [`StatAhead::ended`] whatever the outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,37 +14,37 @@ use forebay_types::{FileKind, InodeId, ShardId, limits};
 use forebay_wire::meta::DirEntry;
 use rustc_hash::FxHashSet;
 
-/// Most files of which it is remembered that they were listed.
+/// Maximum number of listed files remembered.
 const MOST_LISTED: usize = 1 << 17;
-/// How many are asked for at first.
+/// Size of the first batch.
 const FIRST: usize = 32;
-/// How many times as many the next time.
+/// Growth factor of the batch size.
 const GROWTH: usize = 4;
 
-/// How to learn the attributes of an inode.
+/// How to fetch an inode's attributes after a cache miss.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Missed {
-    /// Its shard is asked for them alone.
+    /// Fetch only this inode.
     Alone,
-    /// Its shard is being asked for them.
+    /// A prefetch in flight includes it.
     UnderWay,
-    /// All these are asked for, of one shard; it is the first of them.
+    /// Fetch all these inodes, which are on one shard. The missed inode is first.
     Ask(Vec<InodeId>),
 }
 
-/// See the module.
+/// The listed files that are candidates for prefetch, and the prefetches in flight.
 #[derive(Default, Debug)]
 pub struct StatAhead {
-    /// Files that were listed and have not been asked for.
+    /// Files that were listed and not fetched yet.
     listed: BTreeMap<ShardId, BTreeSet<InodeId>>,
     count: usize,
-    /// How many to ask for next; 0 as long as only one of them was missed.
+    /// The next batch size, or 0 until the first miss.
     next: usize,
     under_way: FxHashSet<InodeId>,
 }
 
 impl StatAhead {
-    /// Shards have told these entries.
+    /// Records entries that shards returned.
     pub fn listed(&mut self, entries: &[DirEntry]) {
         if self.count == 0 {
             self.next = 0;
@@ -58,13 +57,13 @@ impl StatAhead {
         }
     }
 
-    /// The attributes of an inode are wanted, and not believed.
+    /// Records a cache miss on an inode's attributes and says how to fetch them.
     pub fn missed(&mut self, ino: InodeId) -> Missed {
         if self.under_way.contains(&ino) {
             return Missed::UnderWay;
         }
         let Some(listed) = self.listed.get_mut(&ino.shard()).filter(|listed| listed.contains(&ino)) else {
-            // What nobody wants must not keep out for ever what is listed later.
+            // Files that are never used must not keep later listings out forever.
             if self.count >= MOST_LISTED {
                 (self.listed, self.count) = (BTreeMap::new(), 0);
             }
@@ -87,7 +86,7 @@ impl StatAhead {
         Missed::Ask(all)
     }
 
-    /// These are asked for no more.
+    /// Ends the prefetch of these inodes.
     pub fn ended(&mut self, inodes: &[InodeId]) {
         for ino in inodes {
             self.under_way.remove(ino);

@@ -1,39 +1,40 @@
-//! What is likely to be read next of a file that is read in equal steps.
+//! Stride detection: predicts the next reads of a file that is read in equal steps.
 //!
-//! The kernel reads ahead of whoever reads a file from front to end. Who reads one record after the other with a step between them, as for a
-//! column of a matrix or one rank's part of a shared file, asks drives for each and waits. So when a step has come a few times, the records after it
-//! are read ahead, ever more of them.
+//! The kernel handles sequential read-ahead. A strided reader, such as of a matrix column or one rank's part of a
+//! shared file, would wait for the drives on every record. So once a step has repeated a few times, the following
+//! records are prefetched with a growing window.
 //!
-//! Each handle has a *stream* of its own, so many programs may read one file in steps. A record may be asked for in several pieces.
+//! Each handle has its own *stream*, so many processes can stride through one file. A record may be read in several
+//! requests.
 
 use forebay_types::ByteRange;
 
 use crate::latest::Latest;
 
-/// Handles that are followed.
+/// Maximum number of handles tracked.
 const MOST_STREAMS: usize = 1024;
-/// A step counts when it has come so often.
+/// Prefetching starts once a step has occurred this many times.
 const SURE_AFTER: u32 = 3;
-/// Most records read ahead.
+/// Maximum number of records prefetched.
 const MOST_AHEAD: u64 = 8;
-/// Most bytes read ahead, and of one record.
+/// Maximum bytes prefetched, and maximum record size.
 const MOST_BYTES: u64 = 4 << 20;
-/// With shorter steps so much of each stripe is wanted that it is [read around](crate::ReadAround).
+/// Shorter steps touch enough of each stripe to trigger [read-around](crate::ReadAround) instead.
 const LEAST_STEP: u64 = 1 << 20;
 
-/// How one handle reads.
+/// The access pattern of one handle.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Stream {
     /// The record that is being read.
     record: ByteRange,
     step: u64,
-    /// How often that has come.
+    /// How many times in a row `step` has occurred.
     times: u32,
-    /// Up to here records have been asked for ahead.
+    /// The offset of the last record prefetched.
     ahead: u64,
 }
 
-/// See the module.
+/// The stride detector, with one stream per handle.
 #[derive(Debug)]
 pub struct Strides {
     streams: Latest<u64, Stream>,
@@ -46,7 +47,7 @@ impl Default for Strides {
 }
 
 impl Strides {
-    /// A handle reads this: what is to be read ahead of it now.
+    /// Records a read through `handle` and returns the ranges to prefetch.
     pub fn reads(&mut self, handle: u64, wanted: ByteRange) -> Vec<ByteRange> {
         let new = Stream { record: wanted, step: 0, times: 0, ahead: wanted.offset };
         let Some(mut stream) = self.streams.get(handle).copied() else {

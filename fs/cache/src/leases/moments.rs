@@ -1,8 +1,8 @@
-//! What is believed without a lease, for a moment: directories that several clients change, so that nobody has leases of them.
+//! Caching of contended directories under a short TTL (a *moment*) instead of a lease.
 //!
-//! Whoever changes such a directory, this client included, is answered when all moments are over. So what is believed here need not be
-//! looked after: whatever this client does, or is told, it is true until the moment is over. Nobody else is let believe it: the
-//! kernel asks each time, and is answered here.
+//! The shard delays the reply to any change of such a directory, including this client's, until all TTLs have expired.
+//! So these entries need no invalidation: they stay correct until their TTL ends. They are not passed on to the kernel,
+//! which revalidates on every access and is served from here.
 
 use bytes::Bytes;
 use forebay_types::{Attr, InodeId, ShardId, limits};
@@ -11,12 +11,12 @@ use rustc_hash::FxHashMap;
 
 use super::{LeaseCache, Nanos, Target, Ticket};
 
-/// Most directories that are believed for a moment, and most names of each.
+/// Maximum number of directories cached under a TTL, and of entries in each.
 const MOST: usize = 1024;
-/// How long they are remembered after that: who has just been told of one finds out that it was for a moment.
+/// How long an expired entry is kept, so that a caller that just read it can still see that it had no lease.
 const REMEMBERED_NS: Nanos = limits::LEASE_MS * 1_000_000;
 
-/// A directory that is believed for a moment.
+/// A directory cached under a TTL.
 #[derive(Debug)]
 pub(super) struct Moment {
     attr: Attr,
@@ -24,13 +24,13 @@ pub(super) struct Moment {
     names: FxHashMap<Bytes, Target>,
 }
 
-/// How much of its time a client believes what it was told for a moment: clocks run apart, as with leases.
+/// The part of a TTL that the client uses. As with leases, the margin allows for clock drift.
 fn good_for(for_us: u32) -> Nanos {
     u64::from(for_us) * 1000 / 10 * 9
 }
 
 impl LeaseCache {
-    /// Takes in what an answer grants: [`Self::learn`], or for a moment only.
+    /// Caches a grant: as a lease with [`Self::learn`], or under a TTL.
     pub fn take_in(&mut self, ticket: Ticket, number: u64, grant: &Grant) -> bool {
         match grant.for_us {
             Some(for_us) => self.learn_for_a_moment(ticket, number, &grant.attr, good_for(for_us)),
@@ -39,7 +39,7 @@ impl LeaseCache {
     }
 
     fn learn_for_a_moment(&mut self, ticket: Ticket, number: u64, attr: &Attr, moment: Nanos) -> bool {
-        // Another leader waits for no moments of this one, but for this client to be introduced.
+        // A new leader does not wait for the old leader's TTLs, only for this client to register.
         let is_known = self.shards.get(&ticket.shard).is_some_and(|standing| standing.number == number);
         if !is_known || self.beliefs.contains_key(&attr.ino) {
             return false;
@@ -61,7 +61,7 @@ impl LeaseCache {
         true
     }
 
-    /// Learns what a name stood for when a directory had a version that is believed for a moment.
+    /// Caches an entry of a directory that is cached under a TTL at this version.
     pub(super) fn learn_name_for_a_moment(&mut self, dir: InodeId, version: u64, name: &Bytes, target: Target) {
         let known = self.moments.get_mut(&dir).filter(|known| known.attr.version == version);
         if let Some(known) = known.filter(|known| known.names.len() < MOST) {
@@ -69,20 +69,20 @@ impl LeaseCache {
         }
     }
 
-    /// What is believed of a directory for a moment that is not over.
+    /// A directory's cached attributes and entries, if its TTL has not expired.
     pub(super) fn moment(&self, dir: InodeId, now: Nanos) -> Option<(&Attr, &FxHashMap<Bytes, Target>)> {
         let known = self.moments.get(&dir).filter(|known| now < known.until)?;
         self.is_good(dir.shard(), now).then_some((&known.attr, &known.names))
     }
 
-    /// For how long others may be let believe what is believed here of an inode: not at all where that is for a moment.
+    /// How long the kernel may cache what is cached here about an inode: 0 if it is cached under a TTL.
     #[must_use]
     pub fn lasts(&self, ino: InodeId, now: Nanos) -> Nanos {
         let is_leased = !self.moments.contains_key(&ino) || self.beliefs.contains_key(&ino);
         if is_leased { self.good_for(ino.shard(), now) } else { 0 }
     }
 
-    /// Nothing of a shard is believed for a moment any more: it may have another leader.
+    /// Expires all TTLs of a shard, because its leader may have changed.
     pub(super) fn end_moments(&mut self, shard: ShardId) {
         self.moments.iter_mut().filter(|(ino, _)| ino.shard() == shard).for_each(|(_, known)| known.until = 0);
     }

@@ -1,8 +1,8 @@
-//! The names of directories that are believed. There is room for so many, and the oldest go for new ones: a name that is not here is asked for.
+//! The dentry cache for leased directories. It is bounded and evicts the oldest entries; a miss costs an RPC.
 //!
-//! Those that were told [ahead](Learned::Ahead) have room of their own. So a listing of millions takes nothing from the names that programs
-//! use in other directories; and who has listed more than there is room for, as `ls -l` does, and asks for those that have gone, does not
-//! drive out the ones that he comes to later.
+//! [Prefetched](Learned::Ahead) entries have a separate limit, so a listing of millions does not evict entries in use
+//! in other directories. Likewise, when `ls -l` lists more than fits and looks up the evicted entries, those lookups do
+//! not evict the entries it needs later.
 
 use bytes::Bytes;
 use forebay_types::InodeId;
@@ -10,25 +10,25 @@ use rustc_hash::FxHashMap;
 
 use super::Target;
 
-/// Most names that were used: as many as a client believes inodes.
+/// Limit on entries that applications used: the same as the client's limit on leased inodes.
 const MOST_USED: usize = 1 << 18;
-/// Most that were told ahead: several times the 100,000 that `find` reads before it looks at any.
+/// Limit on prefetched entries: several times the 100,000 that `find` reads before it examines any.
 const MOST_AHEAD: usize = 1 << 19;
-/// Room for this part of them is made at a time, as all have to be looked at for that.
+/// Eviction scans all entries, so it frees 1/`PART` of the capacity at a time.
 const PART: usize = 4;
-/// A directory's table is made smaller where it has room for more than so many times its names, and one more.
+/// A directory's table is shrunk when its capacity exceeds `SLACK * (entries + 1)`.
 const SLACK: usize = 8;
 
-/// How a client came by a name.
+/// How an entry got into the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Learned {
-    /// Somebody has asked for it, or changed it.
+    /// An application looked it up or changed it.
     Used,
-    /// It came with others, as in a listing.
+    /// It was prefetched with others, as in a listing.
     Ahead,
 }
 
-/// See the module. A name is in one of the two at most.
+/// The cached entries of both kinds. An entry is in at most one of the two.
 #[derive(Debug)]
 pub(super) struct Names {
     used: Fifo,
@@ -50,7 +50,7 @@ impl Names {
         self.used.get(dir, name).or_else(|| self.ahead.get(dir, name))
     }
 
-    /// It stays at least until three quarters of the room for its kind were learned after it.
+    /// Inserts an entry. It is not evicted until later entries of its kind fill 3/4 of their capacity.
     pub fn insert(&mut self, dir: InodeId, name: &Bytes, target: Target, learned: Learned) {
         let (own, other) = match learned {
             Learned::Used => (&mut self.used, &mut self.ahead),
@@ -71,10 +71,10 @@ impl Names {
     }
 }
 
-/// What names stand for, each with how many were inserted up to it.
+/// The target of each name, with its insertion sequence number.
 type Table = FxHashMap<Bytes, (Target, u64)>;
 
-/// Names of one kind: first in, first out.
+/// Entries of one kind, evicted first in, first out.
 #[derive(Default, Debug)]
 struct Fifo {
     most: usize,
@@ -121,7 +121,7 @@ impl Fifo {
     }
 }
 
-/// Memory follows names, also where directories stay believed that had many once.
+/// Shrinks a sparse table, so that a directory that once had many entries does not keep their memory while leased.
 fn fit(table: &mut Table) {
     if table.capacity() > (table.len() + 1) * SLACK {
         table.shrink_to_fit();

@@ -1,23 +1,23 @@
-//! Which leases a client does without that has too many: those that were granted longest ago. A directory is granted anew with each change of
-//! its own in it, so one that it works in is young.
+//! Chooses the leases to evict when a client has too many: those granted longest ago. Each of the client's own changes
+//! in a directory grants it again, so a directory in active use counts as recent.
 
 use forebay_types::{FileKind, InodeId};
 
 use super::{LeaseCache, Nanos};
 
-/// A belief that room may be made of. The older one is the lesser.
+/// A candidate for eviction. Older leases sort first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Old {
     granted_by: u64,
-    /// What was made in a directory goes before that.
+    /// A file created in a directory is evicted before that directory.
     is_directory: bool,
-    /// What is believed.
+    /// The leased inode.
     pub ino: InodeId,
 }
 
 impl LeaseCache {
-    /// The oldest beliefs, so many at most and in their order, of shards whose leases are good: other leaders would not ask for them. It looks
-    /// at all that there are.
+    /// Returns up to `count` of the oldest leases, oldest first, by scanning all of them. Skips shards whose leases
+    /// have expired, because their leaders would not revoke them.
     #[must_use]
     pub fn oldest(&self, count: usize, now: Nanos) -> Vec<Old> {
         let good = self.beliefs.iter().filter(|(ino, _)| self.is_good(ino.shard(), now));
@@ -36,7 +36,7 @@ impl LeaseCache {
         all
     }
 
-    /// Whether that is believed still, and has not been granted since.
+    /// Whether the lease still exists and has not been granted again since.
     #[must_use]
     pub fn is_old(&self, old: &Old) -> bool {
         self.beliefs.get(&old.ino).is_some_and(|belief| belief.granted_by == old.granted_by)

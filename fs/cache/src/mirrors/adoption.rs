@@ -1,11 +1,11 @@
-//! Files that others have made in directories that are delegated to this client.
+//! Acquisition (*adoption*) of files that other clients created in a delegated directory.
 //!
-//! When one of them is to lose its name, it is *adopted*, with those that follow it in the directory: few at first, more each
-//! time. An adopted file's record is that of the moment at which the shard answered. So no file is adopted that this client
-//! changes at the shard at the same time, or has open.
+//! Before such a file is removed or renamed, the client acquires it together with the files that follow it in the
+//! directory, in growing batches. An acquired record is a snapshot from the time of the shard's reply. So a file is
+//! skipped if this client has it open or is concurrently changing it on the shard.
 //!
-//! Protocol of the shell: [`Mirrors::begin_adoption`], the shard is asked ([`ReadOp::Adopt`](forebay_wire::meta::ReadOp::Adopt)),
-//! then [`Mirrors::end_adoption`], also where that failed. One adoption at a time.
+//! Call [`Mirrors::begin_adoption`], send [`ReadOp::Adopt`](forebay_wire::meta::ReadOp::Adopt), then call
+//! [`Mirrors::end_adoption`] even if the RPC failed. Only one acquisition may run at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,35 +16,35 @@ use forebay_wire::meta::MutateOp;
 
 use super::{AGAIN_WITHIN_NS, Mirrors, Nanos};
 
-/// How many files are adopted with the first one of a directory, where that is not one of a tree that is being removed.
+/// Size of the first batch in a directory, unless a whole tree is being removed.
 const FIRST: usize = 8;
-/// How many times as many the next time.
+/// Growth factor of the batch size.
 const GROWTH: usize = 8;
-/// Directories of which that is known.
+/// Maximum number of directories whose batch size is remembered.
 const MOST_DIRECTORIES: usize = 1024;
 
-/// See the module.
+/// The acquisition in flight and the batch size for each directory.
 #[derive(Default, Debug)]
 pub(super) struct Adoptions {
-    /// The adoption there is.
+    /// The acquisition in flight.
     pub under_way: Option<UnderWay>,
-    /// The directory of the last one, and when that began.
+    /// The directory and start time of the last acquisition.
     last: Option<(InodeId, Nanos)>,
-    /// How many files of a directory to adopt next.
+    /// The next batch size for each directory.
     next: BTreeMap<InodeId, usize>,
 }
 
-/// An adoption.
+/// An acquisition in flight.
 #[derive(Debug)]
 pub(super) struct UnderWay {
     dir: InodeId,
-    /// Inodes that mutations at their shards have named since it began.
+    /// Inodes named by mutations that were sent to shards since it began.
     pub touched: BTreeSet<InodeId>,
 }
 
 impl Mirrors {
-    /// Files to ask for, all of one shard, so that a mutation that takes names can be carried out here: those that `may` be, where
-    /// no more than `limit_bytes` is kept already.
+    /// Returns the files to acquire, all on one shard, so that an unlink or rename can run locally. Chooses only files
+    /// that `may` accepts, and none if the mirror already exceeds `limit_bytes`.
     pub fn begin_adoption(
         &mut self,
         op: &MutateOp,
@@ -82,23 +82,24 @@ impl Mirrors {
         Some(files)
     }
 
-    /// The file of another shard whose name a mutation takes in a delegated directory. Its record cannot be here; but where it has no other
-    /// name, and nobody here has it open, the name can go here all the same: [`Self::note_lone`].
+    /// The file that `op` unlinks from a delegated directory, if it is on another shard. Its record cannot be in the
+    /// mirror. But if it has one link and is not open on this client, the entry can still be removed locally: see
+    /// [`Self::note_lone`].
     #[must_use]
     pub fn victim_elsewhere(&self, op: &MutateOp) -> Option<InodeId> {
         let MutateOp::Unlink { parent, name } = op else { return None };
         self.find(*parent, name).filter(|ino| ino.shard() != parent.shard())
     }
 
-    /// The next name to go from a directory may be that of this file, which [is elsewhere](Self::victim_elsewhere).
+    /// Allows the next removal in `dir` to unlink this file, which [is on another shard](Self::victim_elsewhere).
     pub fn note_lone(&mut self, dir: InodeId, ino: InodeId) {
         if let Some(shard) = self.shards.get_mut(&dir.shard()) {
             shard.mirror.note_lone(ino);
         }
     }
 
-    /// Takes in files that a shard has given, those that `may` be: whether there are any. Where not, others are at the directory too, and
-    /// nothing of it is asked for again for a while. `mode`: the lease there is of each.
+    /// Installs the files from the shard's reply that `may` accepts, and returns whether there were any. If not, other
+    /// clients are using the directory too, and requests for it pause for a while. `mode` returns the lease on a file.
     pub fn end_adoption(
         &mut self,
         files: &[(InodeId, Bytes)],
@@ -110,7 +111,7 @@ impl Mirrors {
         let mut any = false;
         for (ino, record) in files {
             let Some(shard) = self.shards.get_mut(&ino.shard()).filter(|shard| shard.seals == 0) else { continue };
-            // What was removed here meanwhile its shard has still.
+            // The shard still has files that were removed locally in the meantime.
             let is_old = touched.contains(ino) || self.gone.contains_key(ino);
             if !is_old && mode(*ino) == Some(LeaseMode::Exclusive) && may(*ino) {
                 shard.mirror.adopt(*ino, record)?;

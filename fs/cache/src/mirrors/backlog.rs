@@ -1,7 +1,8 @@
-//! What the shards have not heard of yet, what of it to send next, and what becomes of that.
+//! The operation log: when to send it, how to batch it, and how to handle the replies.
 //!
-//! The log is sent in rounds: of every shard's part something, side by side, and the next round when all have arrived. The shell
-//! sees to it that a round arrives whole or not at all. So what a node that dies takes with it are the last things done there.
+//! The log is sent in rounds of one concurrent batch per shard, and the next round starts when all have arrived. The
+//! caller ensures that a round is applied completely or not at all. A node crash therefore loses only the newest
+//! operations.
 
 use std::collections::BTreeSet;
 
@@ -10,68 +11,68 @@ use forebay_wire::meta::{LoggedOp, MetaAnswer, MetaError, MetaReply, MutateOp, N
 
 use super::{LOG_AGE_NS, LOG_PAUSE_NS, Mirrors, Nanos, OfShard};
 
-/// How long a log may get.
+/// Limits on the length of a log.
 pub(super) struct Length {
-    /// With this many operations it is sent without waiting for it to get old.
+    /// A log with this many operations is sent at once.
     ops: usize,
-    /// So is one by which files have been given so many bytes: a quota may be passed by what its shard has not heard of.
+    /// So is a log that commits this much file data, because unsent operations can exceed a quota.
     pub(super) bytes: u64,
-    /// Who adds to one with this many operations waits until it is shorter.
+    /// At this many operations, further mutations wait until the log is shorter.
     pub(super) full_ops: usize,
 }
 
-/// What is done in a burst is sent after it, when programs compute or nobody wants anything.
+/// The normal limits. They let a burst be sent after it ends, while applications compute or are idle.
 const LONG: Length = Length { ops: 16 << 10, bytes: 24 << 20, full_ops: 32 << 10 };
-/// Who syncs something waits for all that was done before it, and so will who does it next. After one has had to wait for more than this, the
-/// log is kept so short for a while. So it is where quotas may be passed by it.
+/// The limits while quotas apply, and for a while after a caller waited for a longer log than this. A sync waits for
+/// all earlier operations, and another sync is likely to follow.
 pub(super) const SHORT: Length =
     Length { ops: 512, bytes: 8 << 20, full_ops: limits::UNHEARD_OPS - limits::OPS_PER_LOG_MESSAGE };
-/// For how long.
+/// How long the short limits apply after such a wait.
 const AWAITED_FOR_NS: Nanos = 10_000_000_000;
 
-/// Bytes of files in one message of the log, at most: well below what a message may have.
+/// Maximum payload of one batch, well below the message size limit.
 const BYTES_PER_MESSAGE: usize = 256 << 10;
-/// The same of all parts of a round, which are one message too.
+/// Maximum payload of a whole round, which is also sent as one message.
 const BYTES_PER_ROUND: usize = limits::BODY_MAX_BYTES / 4;
-/// About how many bytes a receipt takes in one.
+/// Approximate encoded size of a receipt.
 const RECEIPT_BYTES: usize = 48;
 
-/// What is on its way to a shard: sent again as it is, by the same name, until it was answered.
+/// Operations in flight to a shard. A batch is resent unchanged, under the same id, until it is answered.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Batch {
-    /// Which of all of them.
+    /// A number that is unique among all batches.
     pub number: u64,
-    /// What was done.
+    /// The operations, in order.
     pub ops: Vec<LoggedOp>,
-    /// Their places in the log.
+    /// Their log positions.
     pub places: Vec<u64>,
-    /// Bytes that files have been given by them.
+    /// File data that they commit, in bytes.
     pub given_bytes: u64,
 }
 
-/// What became of a batch.
+/// The outcome of sending a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Sent {
-    /// Its shard has done it.
+    /// The shard applied it.
     Done,
-    /// Others have been at what was delegated: it is lost, with everything else of its shard.
+    /// Other clients have accessed the delegated directories. The batch and the shard's whole mirror are lost.
     Lost {
-        /// How many operations.
+        /// Number of operations lost.
         ops: u64,
     },
-    /// Its shard refused to do what was done here, so that what is here is not what it has. All that is here of it is lost.
+    /// The shard rejected operations that succeeded locally, so the mirror has diverged. The whole mirror is lost.
     Refused {
-        /// How many were refused.
+        /// Number of operations rejected.
         failed: usize,
-        /// Why the first one was.
+        /// The first error.
         reason: MetaError,
     },
-    /// That is no answer to it.
+    /// The reply was unexpected. The batch stays in flight.
     Odd,
 }
 
 impl OfShard {
-    /// How long its log may get; `awaited`: somebody had to wait for a long one lately.
+    /// The limits for this shard's log. `awaited`: a caller recently had to wait for a long log.
     pub(super) fn length(&self, awaited: bool) -> Length {
         if awaited || self.limits.may_count() { SHORT } else { LONG }
     }
@@ -85,7 +86,7 @@ impl Mirrors {
         }
     }
 
-    /// Somebody waits for the log to be sent. If it is short by any measure, the next one may find a longer one.
+    /// Records that a caller is waiting for the log. A wait for a short log does not restrict later logs.
     pub fn note_awaited(&mut self, now: Nanos) {
         if self.pending() > SHORT.ops as u64 {
             self.awaited = Some(now);
@@ -96,7 +97,8 @@ impl Mirrors {
         self.awaited.is_some_and(|at| now < at + AWAITED_FOR_NS)
     }
 
-    /// When what was logged is to be sent: now, where a log is long, else when nothing was added for a moment, or it is old. `None` where there is nothing.
+    /// When to send the log: at once if it is long, otherwise after an idle period or at its maximum age. `None` if it
+    /// is empty.
     #[must_use]
     pub fn due(&self, now: Nanos) -> Option<Nanos> {
         let (oldest, awaited) = (self.oldest?, self.is_awaited(now));
@@ -108,13 +110,13 @@ impl Mirrors {
         Some(if is_long { oldest } else { (oldest + LOG_AGE_NS).min(self.latest + LOG_PAUSE_NS) })
     }
 
-    /// The place of the last operation logged.
+    /// The log position of the last operation.
     #[must_use]
     pub fn logged(&self) -> u64 {
         self.logged
     }
 
-    /// Everything up to this place has been done by its shard, or is lost.
+    /// The log position up to which every operation has been applied by its shard or lost.
     #[must_use]
     pub fn sent(&self) -> u64 {
         let first = self.shards.values().filter_map(|shard| {
@@ -124,7 +126,7 @@ impl Mirrors {
         first.min().map_or(self.logged, |first| first - 1)
     }
 
-    /// The place of the last operation on an inode that no shard has answered for yet; 0 where there is none.
+    /// The log position of the last unacknowledged operation on an inode, or 0 if there is none.
     #[must_use]
     pub fn last_of(&self, ino: InodeId) -> u64 {
         let Some(shard) = self.shards.get(&ino.shard()) else { return 0 };
@@ -137,8 +139,8 @@ impl Mirrors {
         waiting.or_else(on_its_way).unwrap_or(0)
     }
 
-    /// A file is for its shard from now on, where that knows all of it: whether it is. Nothing has to stand still for that. Only
-    /// after the shard was told if the file is open.
+    /// Drops a file from the mirror if the shard has all its operations, which needs no freeze. Returns whether the
+    /// file is out of the mirror. If the file is open, report that to the shard first.
     pub fn let_go(&mut self, ino: InodeId) -> bool {
         if !self.has_file(ino) {
             return true;
@@ -150,25 +152,25 @@ impl Mirrors {
         is_told
     }
 
-    /// How many operations no shard has answered for yet.
+    /// Number of unacknowledged operations.
     #[must_use]
     pub fn pending(&self) -> u64 {
         let of = |shard: &OfShard| shard.log.len() + shard.on_its_way.as_ref().map_or(0, |batch| batch.ops.len());
         self.shards.values().map(of).sum::<usize>() as u64
     }
 
-    /// Bytes that files have been given here by what no shard has answered for yet.
+    /// File data committed by unacknowledged operations, in bytes.
     #[must_use]
     pub fn unheard_bytes(&self) -> u64 {
         self.shards.values().map(|of| of.log_bytes + of.on_its_way.as_ref().map_or(0, |batch| batch.given_bytes)).sum()
     }
 
-    /// What to send next: of each shard what is on its way already, or the next part of its log, but nothing that was done
-    /// after something that has to wait for the next time.
+    /// The next round: for each shard, the batch already in flight or the next part of its log. No operation is
+    /// included if an earlier one, on any shard, has to wait for a later round.
     pub fn next_batches(&mut self) -> Vec<(ShardId, Batch)> {
         let pending = self.shards.values().filter(|shard| shard.is_pending()).count();
         let most_bytes = BYTES_PER_MESSAGE.min(BYTES_PER_ROUND / pending.max(1));
-        // A batch that was not answered the last time is what its shard gets this time.
+        // A shard with an unanswered batch gets that batch again and nothing new.
         let part = |shard: &OfShard| if shard.on_its_way.is_some() { 0 } else { part_of(&shard.log, most_bytes) };
         let waits = self.shards.values().filter_map(|shard| shard.log.get(part(shard)));
         let until = waits.map(|(place, _)| *place).min().unwrap_or(u64::MAX);
@@ -193,14 +195,14 @@ impl Mirrors {
         batches
     }
 
-    /// Whether a batch has not been answered, and is not lost. One that is lost must not be sent any more.
+    /// Whether a batch is neither answered nor lost. A lost batch must not be sent again.
     #[must_use]
     pub fn is_on_its_way(&self, shard: ShardId, number: u64) -> bool {
         let batch = self.shards.get(&shard).and_then(|of| of.on_its_way.as_ref());
         batch.is_some_and(|batch| batch.number == number)
     }
 
-    /// A shard has answered the batch with this number. One that is not on its way any more was lost meanwhile.
+    /// Handles the reply to a batch. A batch that is no longer in flight was lost in the meantime.
     pub fn answered(&mut self, shard: ShardId, number: u64, answer: &MetaAnswer) -> Sent {
         let on_its_way = self.shards.get_mut(&shard).map(|of| &mut of.on_its_way);
         let Some(batch) = on_its_way.and_then(|batch| batch.take_if(|batch| batch.number == number)) else {
@@ -218,7 +220,8 @@ impl Mirrors {
                 let exclusive = answer.grants.iter().filter(|grant| grant.mode == LeaseMode::Exclusive);
                 let leased: BTreeSet<InodeId> = exclusive.map(|grant| grant.attr.ino).collect();
                 let made = batch.ops.iter().filter_map(|logged| logged.ino);
-                // Whoever had to wait for this answer has asked for their leases before it came, which this session may be yet to hear.
+                // A request that waited for this reply has already revoked their leases, though the revocation may not
+                // be here yet.
                 let is_unasked = |ino: &InodeId| self.attr(*ino).is_some() && !self.giving.contains(ino);
                 let without: Vec<InodeId> = made.filter(|ino| !leased.contains(ino) && is_unasked(ino)).collect();
                 self.ungranted.extend(without);
@@ -239,7 +242,7 @@ impl Mirrors {
     }
 }
 
-/// How much of a log goes into one message.
+/// The number of operations at the start of a log that fit into one message.
 fn part_of(log: &[(u64, LoggedOp)], most_bytes: usize) -> usize {
     let mut bytes = 0;
     let room = log.iter().take(limits::OPS_PER_LOG_MESSAGE).take_while(|(_, logged)| {
@@ -250,7 +253,7 @@ fn part_of(log: &[(u64, LoggedOp)], most_bytes: usize) -> usize {
     room.count()
 }
 
-/// How many bytes files are given by an operation.
+/// The bytes of file data that an operation commits.
 pub(super) fn given_bytes(op: &MutateOp) -> u64 {
     let is_there = |extent: &&Extent| extent.location != Location::Hole;
     let map = |extents: &[Extent]| extents.iter().filter(is_there).map(|extent| extent.range.len).sum::<u64>();
@@ -261,7 +264,7 @@ pub(super) fn given_bytes(op: &MutateOp) -> u64 {
     }
 }
 
-/// About how many bytes an operation takes in a message.
+/// The approximate encoded size of an operation.
 fn size_of(op: &MutateOp) -> usize {
     let map = |extents: &[Extent]| extents.iter().map(size_of_extent).sum::<usize>();
     let content = match op {

@@ -1,6 +1,6 @@
-//! Mutations that are made by their shards and name what is here.
+//! Server fallback (a *detour*): mutations that run on the shard although they name inodes in the mirror.
 //!
-//! Protocol of the shell: see [`Mirrors`].
+//! See [`Mirrors`] for the protocol.
 
 use forebay_meta::ShardError;
 use forebay_types::{Attr, InodeId};
@@ -8,20 +8,20 @@ use forebay_wire::meta::{MetaAnswer, MetaError, MetaReply, MutateOp};
 
 use super::{DOUBTFUL_FOR_NS, Mirrors, Nanos, Seal};
 
-/// What a detour keeps still, and whether it has to wait for the log.
+/// The mirrors that a fallback freezes, and whether it must wait for the log.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Detour {
-    /// Seals to be broken at its end.
+    /// The seals to break when it ends.
     pub seals: Vec<Seal>,
     /// The log has to be sent first.
     pub send_first: bool,
 }
 
 impl Mirrors {
-    /// A mutation is going to be made by its shard: whatever it names that is here stands still.
+    /// Starts a fallback, and freezes each mirror that contains an inode named by `op`.
     pub fn begin_detour(&mut self, op: &MutateOp) -> Detour {
         let seals: Vec<Seal> = op.inodes().into_iter().filter_map(|ino| self.seal(ino)).collect();
-        // What changes names is kept in order over all directories.
+        // Namespace changes stay ordered across all directories.
         let send_first = !seals.is_empty() || is_of_names(op) || op.inodes().iter().any(|ino| self.is_gone(*ino));
         for ino in op.inodes() {
             *self.under_way.entry(ino).or_default() += 1;
@@ -32,7 +32,7 @@ impl Mirrors {
         Detour { seals, send_first }
     }
 
-    /// A mutation that names these is over; `certain`: its shard has answered it.
+    /// Ends a mutation that names `inodes`. `certain` says whether the shard replied.
     pub fn over(&mut self, inodes: &[InodeId], certain: bool, now: Nanos) {
         self.doubtful.retain(|_, until| *until > now);
         for ino in inodes {
@@ -48,7 +48,8 @@ impl Mirrors {
         }
     }
 
-    /// Files here that lose something by a mutation at the shard: those it names, and those that lose their name.
+    /// Files in the mirror that `op` would make stale: those it names, and those whose entry it removes, moves or
+    /// replaces.
     #[must_use]
     pub fn files_in_the_way(&self, op: &MutateOp) -> Vec<InodeId> {
         let mut files = op.inodes();
@@ -72,8 +73,8 @@ impl Mirrors {
         directories
     }
 
-    /// What the shard has answered, where it has. `directories`: those that were sealed. They go on from there, but for those
-    /// that have to be given up because what has become of them is not known.
+    /// Updates the frozen `directories` from the shard's reply, if there is one. Returns those whose new state is
+    /// unknown, which the caller must release.
     pub fn end_detour(
         &mut self,
         op: &MutateOp,
@@ -100,10 +101,10 @@ impl Mirrors {
         Ok(left)
     }
 
-    /// The shard has changed a name of a sealed directory; false where that is not understood here.
+    /// Applies the shard's change of an entry to a frozen directory. Returns false if the mirror cannot reproduce it.
     fn follow(&mut self, op: &MutateOp, reply: &MetaReply, dir: &Attr) -> Result<bool, ShardError> {
         let Some(shard) = self.shards.get_mut(&dir.ino.shard()) else { return Ok(false) };
-        // Of mutations that are at the shard together nobody here knows the order, and so the places of their names.
+        // The client does not know the order of concurrent mutations on the shard, and so not their entries' positions.
         if shard.mirror.attr(dir.ino).is_none_or(|here| here.version + 1 != dir.version) {
             return Ok(false);
         }
@@ -121,7 +122,7 @@ impl Mirrors {
     }
 }
 
-/// Whether a mutation changes names: such are kept in order over all directories.
+/// Whether a mutation changes directory entries. Such mutations stay ordered across all directories.
 fn is_of_names(op: &MutateOp) -> bool {
     matches!(
         op,

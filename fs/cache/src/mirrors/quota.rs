@@ -1,10 +1,11 @@
-//! Owners who are near their limits: what is theirs is done by its shard, not here.
+//! Quotas in delegated directories. Operations of owners near their limits run on the shard, not locally.
 //!
-//! A shard says who they are with its answer to a log, and it alone says when they may grow again: that it has let somebody make an
-//! empty file says nothing about bytes. So it is asked from time to time, for as long as something is done there.
+//! A shard lists those owners in its reply to a batch. Only the shard can say when they may grow again: that it allowed
+//! an empty file says nothing about bytes. So the client polls it for as long as it keeps sending operations there.
 //!
-//! By what a log has that its shard has not heard of an owner passes his limit. So a log gets [long](super::backlog) only where nobody has one for whom something in it
-//! counts ([`Limits`]): shards are asked about that when something is done for somebody, and again after a while.
+//! Unsent operations can take an owner over a limit. A log may therefore grow [long](super::backlog) only if no owner
+//! charged in it has a quota ([`Limits`]). The client queries this when it first charges an owner, and again after a
+//! while.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,35 +14,35 @@ use forebay_wire::meta::OwnerUsage;
 
 use super::{Mirrors, Nanos};
 
-/// Between questions to a shard; quotas are shared out over shards as often.
+/// Minimum interval between queries to a shard. Quotas are redistributed over shards at the same interval.
 const ASK_AFTER_NS: Nanos = 500_000_000;
 
-/// When a shard was last asked who may grow again.
+/// When a shard was last queried for the owners that may grow again.
 #[derive(Default, Debug)]
 pub(super) struct Asked {
     at: Option<Nanos>,
-    /// Nothing newer has been heard since.
+    /// No newer report of owners over quota has arrived since.
     is_newest: bool,
 }
 
-/// For how long it is believed that somebody has a limit, or none.
+/// How long to cache whether an owner has a quota.
 const BELIEVED_FOR_NS: Nanos = 10_000_000_000;
-/// Owners that are remembered; those who do something on one node are few.
+/// Maximum number of owners cached. Few owners are active on one node.
 const MOST_KNOWN: usize = 4096;
 
-/// Whether those have limits for whom something was done here.
+/// Tracks whether the owners charged by local operations have quotas.
 #[derive(Default, Debug)]
 pub(super) struct Limits {
-    /// Whether they have, and until when that is believed.
+    /// Whether each owner has a quota, and when that cached result expires.
     known: BTreeMap<Owner, (bool, Nanos)>,
     unknown: BTreeSet<Owner>,
-    /// Somebody who has one may have something in the log.
+    /// The log may contain operations of an owner with a quota.
     in_log: bool,
     asked: Option<Nanos>,
 }
 
 impl Limits {
-    /// Something is done for these.
+    /// Records that a local operation is charged to these owners.
     pub fn grow(&mut self, owners: impl Iterator<Item = Owner>, now: Nanos) {
         for owner in owners {
             match self.known.get(&owner) {
@@ -51,19 +52,19 @@ impl Limits {
         }
     }
 
-    /// Whether somebody may have one for whom something in the log counts.
+    /// Whether an owner charged in the log may have a quota.
     pub fn may_count(&self) -> bool {
         self.in_log || !self.unknown.is_empty()
     }
 
-    /// Nothing is in the log any more.
+    /// Records that the log is empty.
     pub fn log_is_empty(&mut self) {
         self.in_log = false;
     }
 }
 
 impl Mirrors {
-    /// Those of whom it is not known whether they have limits, and has to be, for [`Self::note_limits`].
+    /// The owners whose quotas should be queried now, by shard. Pass the replies to [`Self::note_limits`].
     pub fn unknown_limits(&mut self, now: Nanos) -> Vec<(ShardId, Vec<Owner>)> {
         let to_ask =
             |limits: &Limits| !limits.unknown.is_empty() && limits.asked.is_none_or(|at| now >= at + ASK_AFTER_NS);
@@ -75,7 +76,7 @@ impl Mirrors {
         asked.collect()
     }
 
-    /// What a shard has of owners that it was asked about, in their order.
+    /// Records which of `owners` have quotas. `usage` is the shard's reply, in the same order.
     pub fn note_limits(&mut self, shard: ShardId, owners: &[Owner], usage: &[OwnerUsage], now: Nanos) {
         let Some(limits) = self.shards.get_mut(&shard).map(|of| &mut of.limits) else { return };
         if limits.known.len() > MOST_KNOWN {
@@ -88,7 +89,7 @@ impl Mirrors {
         }
     }
 
-    /// Some owners may not grow any more in a shard.
+    /// Records that these owners may not grow on a shard.
     pub(super) fn note_over(&mut self, shard: ShardId, owners: Vec<Owner>) {
         if let Some(of) = self.shards.get_mut(&shard).filter(|_| !owners.is_empty()) {
             of.mirror.note_over(owners);
@@ -96,13 +97,14 @@ impl Mirrors {
         }
     }
 
-    /// Whether a file is here and those whom it counts for may grow, as far as is known.
+    /// Whether a file is in the mirror and none of its owners is known to be over quota.
     #[must_use]
     pub fn may_grow(&self, ino: InodeId) -> bool {
         self.has_file(ino) && self.of(ino).is_some_and(|mirror| mirror.may_grow(ino))
     }
 
-    /// Those about whom a shard should be asked now that it has done something, for [`Self::note_usage`].
+    /// The owners over quota to query after a shard has replied to an operation. Pass the reply to
+    /// [`Self::note_usage`].
     pub fn ask_about(&mut self, shard: ShardId, now: Nanos) -> Vec<Owner> {
         let Some(of) = self.shards.get_mut(&shard) else { return Vec::new() };
         let over: Vec<Owner> = of.mirror.over().collect();
@@ -113,7 +115,7 @@ impl Mirrors {
         over
     }
 
-    /// What a shard has of owners that it was asked about, in their order: who may grow there may do so here.
+    /// Lets owners grow locally again if the shard allows it. `usage` is its reply, in the order of `owners`.
     pub fn note_usage(&mut self, shard: ShardId, owners: &[Owner], usage: &[OwnerUsage]) {
         if let Some(of) = self.shards.get_mut(&shard).filter(|of| of.asked.is_newest) {
             of.mirror.note_usage(owners, usage);

@@ -1,4 +1,4 @@
-//! Mirrors that take too much memory.
+//! Eviction from mirrors that use too much memory.
 
 use forebay_meta::Mirror;
 use forebay_types::InodeId;
@@ -6,11 +6,12 @@ use forebay_types::InodeId;
 use super::{Mirrors, files_of};
 
 impl Mirrors {
-    /// Makes room in mirrors of more than `limit_bytes`, and says what has to be given back for that, shard after shard.
+    /// Shrinks mirrors that exceed `limit_bytes`, and returns the inodes to release, grouped by shard.
     ///
-    /// Where everything logged has been sent, only the records of the oldest files are kept, of as many as it takes for a quarter to be free. Where
-    /// that is too much still, all files go; and where that frees no quarter either, the half of the directories that were not changed for longest, one at
-    /// least. A mirror in which something is done without pause is left alone until it has a quarter too much.
+    /// If the log has been sent, the oldest files are reduced to their attributes until 1/4 of the limit is free. If
+    /// the mirror is still over the limit, all files are released. If that does not free 1/4 either, so is the half of
+    /// the directories that changed least recently, and at least one. A continuously busy mirror is left alone until it
+    /// is 25% over the limit.
     pub fn make_room(&mut self, limit_bytes: usize) -> Vec<InodeId> {
         let (enough, far_too_much) = (limit_bytes / 4 * 3, limit_bytes.saturating_add(limit_bytes / 4));
         let mut too_many = Vec::new();

@@ -1,7 +1,8 @@
-//! Directories that other clients work in too: each has them to itself in turn.
+//! Time slices (*turns*) for a directory in which several clients work.
 //!
-//! Who is asked for a directory that it has just got goes on working there for a moment; and who worked in one that was taken away asks
-//! for it before anything else there, as each question would take it from who has it now.
+//! A client whose new delegation is revoked keeps working in the directory briefly. A client that lost a directory
+//! while working in it requests the delegation again before any other RPC there, because each RPC would revoke it from
+//! the current holder.
 
 use std::collections::BTreeMap;
 
@@ -10,24 +11,24 @@ use forebay_wire::meta::{NamesKnown, ReadOp};
 
 use super::{AGAIN_WITHIN_NS, Mirrors, Nanos};
 
-/// How long a turn is. Others wait for so long at most.
+/// The length of a time slice, and so the longest that other clients wait.
 const TURN_NS: Nanos = 50_000_000;
-/// It is over when nothing was changed for so long.
+/// A slice ends early after this long without a change.
 const IDLE_NS: Nanos = 5_000_000;
-/// Directories that are remembered.
+/// Maximum number of directories tracked.
 const MOST: usize = 1024;
 
-/// See the module.
+/// When directories were delegated and revoked.
 #[derive(Default, Debug)]
 pub(super) struct Turns {
-    /// When directories were delegated.
+    /// When each directory was delegated.
     begun: BTreeMap<InodeId, Nanos>,
-    /// When directories were taken away that were being worked in.
+    /// When each directory was revoked, if it was in active use.
     taken: BTreeMap<InodeId, Nanos>,
 }
 
 impl Turns {
-    /// A directory was delegated.
+    /// Records the start of a delegation.
     pub(super) fn begin(&mut self, dir: InodeId, now: Nanos) {
         if self.begun.len() >= MOST {
             self.begun.retain(|_, at| now < *at + TURN_NS);
@@ -35,7 +36,7 @@ impl Turns {
         self.begun.insert(dir, now);
     }
 
-    /// Whether a directory was taken away while it was being worked in.
+    /// Whether a directory was revoked while in active use.
     pub(super) fn were_taken(&self, dir: InodeId) -> bool {
         self.taken.contains_key(&dir)
     }
@@ -49,8 +50,8 @@ impl Mirrors {
         Some((shard.now(now).as_nanos() - changed.as_nanos()).max(0) as Nanos)
     }
 
-    /// Until when others should wait for a directory that they have asked for: it was delegated a moment ago, and is being worked in.
-    /// To be asked again then.
+    /// Until when to delay a revocation, because the directory was just delegated and is in active use. Call again at
+    /// that time.
     #[must_use]
     pub fn turn_lasts(&self, dir: InodeId, now: Nanos) -> Option<Nanos> {
         let begun = *self.turns.begun.get(&dir)?;
@@ -58,13 +59,13 @@ impl Mirrors {
         (now < begun + TURN_NS && rest < IDLE_NS).then(|| (begun + TURN_NS).min(now + IDLE_NS - rest))
     }
 
-    /// What is known still of a directory that was taken away: for who asks for it again.
+    /// Describes the entries still cached from a revoked directory, for the next delegation request.
     #[must_use]
     pub fn known_names(&self, dir: InodeId) -> Option<NamesKnown> {
         self.shards.get(&dir.shard())?.mirror.known_names(dir)
     }
 
-    /// A directory is about to be given back, where it is delegated.
+    /// Ends the time slice of a delegated directory that is about to be released.
     pub(super) fn end_turn(&mut self, dir: InodeId, now: Nanos) {
         if !self.has_directory(dir) {
             return;
@@ -79,7 +80,7 @@ impl Mirrors {
         }
     }
 
-    /// The directory that should be asked for before a read: this client works there in turn with others.
+    /// The directory whose delegation should be requested before a read, because this client shares it in time slices.
     #[must_use]
     pub fn awaits_turn(&self, op: &ReadOp, now: Nanos) -> Option<InodeId> {
         let (ReadOp::Lookup { parent: dir, .. } | ReadOp::GetAttr { ino: dir }) = op else { return None };
