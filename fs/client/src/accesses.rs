@@ -1,12 +1,11 @@
-//! When files were read, on its way to their shards.
+//! Sends access times (atime) to the shards in the background.
 //!
-//! Nobody waits for that: times are gathered for a moment, and each shard is told of many files at once. Until it has
-//! been, this node sees what it is going to hear. Of files that are delegated to this client nobody else hears anything, so their times
-//! are kept for longer, as Linux does it with `lazytime`: they go into the log before anything else changes the file, and never where it
-//! is removed before that.
+//! Readers never wait for this. Times are collected briefly and sent to each shard in batches, and until then this node
+//! overlays them on the attributes. No other client can see a delegated file, so its time is kept longer, as with
+//! Linux's `lazytime`. It is logged before any other change to the file, and never if the file is removed first.
 //!
-//! Listing a directory and reading a symlink count too, but are not worth taking a directory from anybody: they are told only of what is still
-//! believed then, so that nobody else works there.
+//! Listing a directory or reading a symlink also updates atime, but that is not worth revoking another client's lease.
+//! Such times are sent only if this client still holds a lease, which shows that no other client is working there.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,42 +20,42 @@ use crate::file::wall_clock;
 use crate::filesystem::Filesystem;
 use crate::shard::Shards;
 
-/// How long accesses are gathered.
+/// How long access times are collected into a batch.
 const GATHERED_FOR: Duration = Duration::from_millis(100);
-/// How long accesses of files that are delegated are kept: as long as Linux keeps what is dirty (`dirty_expire_centisecs`).
+/// How long access times of delegated files are kept: as long as Linux keeps dirty data (`dirty_expire_centisecs`).
 const KEPT_FOR: Duration = Duration::from_secs(30);
-/// So many are told without waiting for more; who reads on waits for nobody.
+/// A batch of this size is sent at once. Readers still do not wait.
 const MANY: usize = 4 * limits::ACCESSES_PER_MESSAGE;
-/// Most that are kept: those beyond are lost, as nobody may be let run out of memory for them.
+/// Maximum number of times kept. Further ones are dropped, to bound memory use.
 const MOST: usize = 1 << 16;
 
 #[derive(Default)]
 struct State {
-    /// Of files that are delegated.
+    /// Access times of delegated files.
     kept: FxHashMap<InodeId, Timestamp>,
     waiting: FxHashMap<InodeId, Timestamp>,
-    /// Those of them that are directories or symlinks.
+    /// The inodes in `waiting` that are directories or symlinks.
     looks: Vec<InodeId>,
     on_their_way: FxHashMap<InodeId, Timestamp>,
 }
 
-/// See the module.
+/// Access times that have not reached their shards yet.
 #[derive(Default)]
 pub(crate) struct Accesses {
     state: Mutex<State>,
-    /// Some are kept.
+    /// Signals that `State::kept` has entries.
     kept: Notify,
-    /// So many are that there may soon be no room for more.
+    /// Signals that `State::kept` is approaching its limit.
     many_kept: Notify,
-    /// There are some.
+    /// Signals that `State::waiting` has entries.
     some: Notify,
-    /// There are many.
+    /// Signals that `State::waiting` holds a full batch.
     many: Notify,
-    /// One at a time tells.
+    /// Serializes sending.
     telling: tokio::sync::Mutex<()>,
 }
 
-/// The last read counts.
+/// Records an access time, keeping the latest.
 fn note(times: &mut FxHashMap<InodeId, Timestamp>, ino: InodeId, at: Timestamp) {
     let known = times.entry(ino).or_insert(at);
     *known = at.max(*known);
@@ -67,7 +66,7 @@ impl Accesses {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A file that is delegated was read.
+    /// Records a read of a delegated file.
     fn keep(&self, ino: InodeId, at: Timestamp) {
         let mut state = self.lock();
         if state.kept.len() >= MOST {
@@ -82,14 +81,14 @@ impl Accesses {
         }
     }
 
-    /// Whether any are kept that may have to go into the log before a mutation.
+    /// Whether any kept times may have to be logged before a mutation.
     pub fn are_kept_for(&self, op: &MutateOp) -> bool {
         let kept = &self.lock().kept;
         !kept.is_empty()
             && (matches!(op, MutateOp::Rename { .. }) || op.inodes().iter().any(|ino| kept.contains_key(ino)))
     }
 
-    /// A file is delegated no more: its shard is to hear when it was read.
+    /// Queues a file's kept time for its shard, because the file is no longer delegated.
     pub fn let_go(&self, ino: InodeId) {
         let kept = self.lock().kept.remove(&ino);
         if let Some(at) = kept {
@@ -97,7 +96,7 @@ impl Accesses {
         }
     }
 
-    /// A file was read, as its shard is to hear.
+    /// Queues an access time for the file's shard.
     fn add(&self, ino: InodeId, at: Timestamp) {
         let mut state = self.lock();
         if state.waiting.len() >= MOST {
@@ -112,7 +111,7 @@ impl Accesses {
         }
     }
 
-    /// [`Self::add`] of a directory or a symlink.
+    /// [`Self::add`] for a directory or a symlink.
     fn add_look(&self, ino: InodeId, at: Timestamp) {
         self.add(ino, at);
         let mut state = self.lock();
@@ -121,7 +120,7 @@ impl Accesses {
         }
     }
 
-    /// When a file was read, as its shard may not have heard yet.
+    /// An inode's latest access time that its shard may not have yet.
     pub fn of(&self, ino: InodeId) -> Option<Timestamp> {
         let state = self.lock();
         [&state.kept, &state.waiting, &state.on_their_way].into_iter().filter_map(|of| of.get(&ino)).max().copied()
@@ -139,7 +138,7 @@ impl Accesses {
 }
 
 impl Shards {
-    /// Files that a mutation is about to change may have been read before: that goes into the log first.
+    /// Logs the kept access times of the files that a mutation is about to change.
     pub(crate) async fn log_accesses_before(&self, op: &MutateOp) {
         let mut files = op.inodes();
         if let MutateOp::Rename { parent, name, new_parent, new_name, .. } = op {
@@ -154,7 +153,7 @@ impl Shards {
         self.log_accesses(read).await;
     }
 
-    /// Puts times into the log. Of what is not here any more nobody has to hear: it was removed, or its shard has been told.
+    /// Logs access times. Files that have left the mirror are skipped: they were removed, or their shard has the time.
     async fn log_accesses(&self, read: Vec<(InodeId, Timestamp)>) {
         for (ino, at) in read {
             if let Err(error) = self.run_here(&MutateOp::Accessed { ino, at }).await {
@@ -163,7 +162,7 @@ impl Shards {
         }
     }
 
-    /// Puts all times that are kept into the log.
+    /// Logs all kept access times.
     pub(crate) async fn log_all_accesses(&self) {
         let kept = std::mem::take(&mut self.accesses.lock().kept);
         self.log_accesses(kept.into_iter().collect()).await;
@@ -171,14 +170,14 @@ impl Shards {
 }
 
 impl Filesystem {
-    /// The file is being read by a program: its time of last access follows, with the last [`Self::release`].
+    /// Records that an application reads the file. The time is sent with the last [`Self::release`].
     pub fn accessed(&self, ino: InodeId) {
         if let Some(file) = self.files.find(ino) {
             file.lock().read_at = Some(wall_clock());
         }
     }
 
-    /// A program has listed a directory, or read a symlink.
+    /// Records that an application listed a directory or read a symlink.
     pub fn looked_into(&self, ino: InodeId) {
         let (shards, at) = (&self.shards, wall_clock());
         let counts = shards.leases.attr(ino).is_some_and(|attr| self.seen_here(attr).access_counts(at));
@@ -187,7 +186,7 @@ impl Filesystem {
         }
     }
 
-    /// The shard is going to be told of a read, where that has not been done and counts.
+    /// Queues the file's last read for its shard, if it is unreported and would change the atime.
     pub async fn tell_access(&self, ino: InodeId) {
         let Some(file) = self.files.find(ino) else { return };
         let known = self.shards.leases.attr(ino);
@@ -200,7 +199,7 @@ impl Filesystem {
         }
     }
 
-    /// Tells shards of all reads so far; what they cannot be told is lost.
+    /// Sends all queued access times. Times that cannot be sent are dropped.
     pub(crate) async fn tell_accesses(&self) {
         let _one_at_a_time = self.shards.accesses.telling.lock().await;
         let looks = std::mem::take(&mut self.shards.accesses.lock().looks);
@@ -224,21 +223,21 @@ impl Filesystem {
         self.shards.accesses.lock().on_their_way.clear();
     }
 
-    /// Puts times that were kept for long enough into the log, for ever.
+    /// Background task that logs the kept access times when they are old enough.
     pub(crate) async fn end_kept_accesses(self) {
         loop {
             self.shards.accesses.kept.notified().await;
-            // Time is all there is to wait for, unless room runs out: nobody announces that a file is not going to be removed.
+            // No event signals that a file will not be removed, so wait for a timeout unless the table fills up.
             let _ = tokio::time::timeout(KEPT_FOR, self.shards.accesses.many_kept.notified()).await;
             self.shards.log_all_accesses().await;
         }
     }
 
-    /// Tells shards of reads, for ever.
+    /// Background task that sends queued access times.
     pub(crate) async fn keep_telling_accesses(self) {
         loop {
             self.shards.accesses.some.notified().await;
-            // Nobody announces that there are no more.
+            // No event signals the end of a burst of reads, so wait for a timeout.
             let _ = tokio::time::timeout(GATHERED_FOR, self.shards.accesses.many.notified()).await;
             self.tell_accesses().await;
         }

@@ -1,4 +1,4 @@
-//! Stored bytes, from the nearest place that has them: what was read around others before, or ahead, the node's read cache, the drives.
+//! Reads stripe data from the nearest source: the read-around and prefetch cache, the node's read cache, or the drives.
 
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,24 +16,24 @@ use crate::cluster::Attempts;
 use crate::filesystem::Filesystem;
 use crate::stripe::ReadError;
 
-/// What is read around others is kept for this long without being of use, and for twice as long at most.
+/// Unused read-around data is evicted after one to two times this interval.
 const KEPT_FOR: Duration = Duration::from_secs(30);
 
-/// Longest wait for what is around some bytes, and for what is being read ahead: a drive that stands still must not hold up who wants nothing of it.
+/// Timeout for a widened read or a prefetch. A hung drive must not stall a reader that needs none of its data.
 const PATIENCE: Duration = Duration::from_millis(250);
 
-/// What was read around the bytes that somebody wanted ([`ReadAround`]).
+/// The read-around cache ([`ReadAround`]) and the stride detector, shared between tasks.
 pub(crate) struct Surroundings {
     core: Mutex<ReadAround>,
     strides: Mutex<Strides>,
-    /// Something is kept.
+    /// Signals that the cache holds data.
     some: Notify,
-    /// What was read ahead is here, or is not to be.
+    /// Signals that a prefetch finished or failed.
     news: Notify,
 }
 
 impl Surroundings {
-    /// Of so many bytes at most.
+    /// Creates a cache of at most `most_bytes`.
     pub fn new(most_bytes: u64) -> Self {
         Self {
             core: Mutex::new(ReadAround::new(most_bytes)),
@@ -47,25 +47,26 @@ impl Surroundings {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps bytes of a stripe, piece after piece from `start` on: outside the buffer pool, which they would drain.
+    /// Caches consecutive pieces of a stripe from `start` on. Copies them out of the buffer pool, which they would
+    /// drain.
     pub fn keep(&self, stripe: StripeId, start: u32, pieces: Vec<Bytes>) {
         let pieces = pieces.into_iter().map(|piece| BufferPool::global().copy_out(piece)).collect();
         self.lock().keep(stripe, start, pieces);
         self.some.notify_one();
     }
 
-    /// The bytes of an extent, if they are here.
+    /// An extent's data, if it is cached.
     pub fn at_hand(&self, extent: &Extent) -> Option<Bytes> {
         let Location::Stripe(at) = extent.location else { return None };
         let found = self.lock().find(at.stripe, &(at.offset..at.offset + extent.range.len as u32));
         found.map(join)
     }
 
-    /// Bytes of a stripe, if they are here or about to be.
+    /// Returns cached stripe data, waiting briefly for a prefetch in flight.
     async fn find(&self, stripe: StripeId, wanted: &Range<u32>) -> Option<Vec<Bytes>> {
         let until = Instant::now() + PATIENCE;
         loop {
-            // Before looking: no news are missed.
+            // Subscribe before checking, so that no notification is missed.
             let news = self.news.notified();
             {
                 let mut core = self.lock();
@@ -80,7 +81,7 @@ impl Surroundings {
 }
 
 impl Filesystem {
-    /// Reads `len` bytes of a stripe, piece after piece.
+    /// Reads `len` bytes of a stripe, as consecutive pieces.
     pub(crate) async fn fetch_stored(
         &self,
         at: StripeRef,
@@ -99,7 +100,7 @@ impl Filesystem {
         let data_bytes = u32::from(at.geometry.data) * at.chunk_bytes;
         let range = self.surroundings.lock().widen(at.stripe, data_bytes, wanted.clone());
         if range != wanted {
-            // Once: where not all of it can be had, what is wanted may be.
+            // No retries: the wanted range may be readable even if the whole region is not.
             let (once, all) = (&mut Attempts::new(Duration::ZERO), StripeRef { offset: range.start, ..at });
             let read = self.fetch_far(all, range.end - range.start, once);
             if let Ok(Ok(pieces)) = timeout(PATIENCE, read).await {
@@ -113,7 +114,7 @@ impl Filesystem {
         self.fetch_far(at, len, attempts).await
     }
 
-    /// A program reads a part of a file by a handle: what it is likely to read next is read meanwhile, where it goes on in equal steps.
+    /// Records a read through `handle`, and starts prefetches if the reads are strided.
     pub fn reads(&self, handle: u64, ino: InodeId, wanted: ByteRange) {
         if self.shards.cluster.options().read_around_bytes == 0 {
             return;
@@ -124,14 +125,14 @@ impl Filesystem {
         }
     }
 
-    /// Bytes of stripes in memory that were read around others, or ahead.
+    /// Bytes of read-around and prefetched data in memory.
     #[must_use]
     pub fn bytes_near(&self) -> u64 {
         self.surroundings.lock().bytes()
     }
 
     async fn read_ahead(self, ino: InodeId, range: ByteRange) {
-        // Who reads a file has it here.
+        // A file that is being read is in the table.
         let Some(file) = self.files.find(ino) else { return };
         let known = match self.extents(&file, range).await {
             Ok(known) => known,
@@ -152,18 +153,18 @@ impl Filesystem {
         }
     }
 
-    /// Reads what is expected.
+    /// Runs an announced prefetch.
     async fn bring_near(&self, at: StripeRef, len: u32) {
         let attempts = &mut Attempts::new(Duration::ZERO);
         match timeout(PATIENCE, self.fetch_far(at, len, attempts)).await {
             Ok(Ok(pieces)) => self.surroundings.keep(at.stripe, at.offset, pieces),
-            // Whoever wants it reads it himself, and says why it cannot be read.
+            // A reader that needs the data fetches it itself and reports the error.
             _ => self.surroundings.lock().give_up(at.stripe, at.offset),
         }
         self.surroundings.news.notify_waiters();
     }
 
-    /// Reads bytes of a stripe from drives, piece after piece, which the node's read cache may keep.
+    /// Reads stripe data from the drives, as consecutive pieces, and offers it to the node's read cache.
     async fn fetch_far(&self, at: StripeRef, len: u32, attempts: &mut Attempts) -> Result<Vec<Bytes>, ReadError> {
         let pieces = self.stripes.read(at, len, attempts).await?;
         if let Some(cache) = self.read_cache.get() {
@@ -176,12 +177,12 @@ impl Filesystem {
         Ok(pieces)
     }
 
-    /// Gives back, for ever, memory that is of no use any more.
+    /// Background task that frees unused read-around data.
     pub(crate) async fn give_back_surroundings(self) {
         loop {
             self.surroundings.some.notified().await;
             while self.surroundings.lock().bytes() > 0 {
-                // Time without use is what is waited for: nobody says that nothing was asked for.
+                // No event signals that data went unused, so wait on a timer.
                 tokio::time::sleep(KEPT_FOR).await;
                 self.surroundings.lock().sweep();
             }

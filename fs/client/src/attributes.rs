@@ -1,4 +1,4 @@
-//! Attributes, and extended ones.
+//! Attributes and extended attributes.
 
 use bytes::Bytes;
 use forebay_types::{Attr, Cred, Errno, InodeId};
@@ -11,7 +11,7 @@ use crate::namespace::{expect_attr, expect_done};
 impl Filesystem {
     /// Changes attributes; a change of size goes through [`Self::truncate`].
     pub(crate) async fn setattr(&self, cred: &Cred, ino: InodeId, set: SetAttr) -> Result<Attr, ClientError> {
-        // What is set by hand must not be overtaken by bytes written earlier and committed later.
+        // A later commit of earlier writes must not overwrite explicitly set attributes.
         let file = self.files.find(ino);
         let stays = match &file {
             Some(file) => self.bytes_may_stay(file, &set).await,
@@ -52,14 +52,14 @@ impl Filesystem {
         }
     }
 
-    /// Whether an inode is known to have no extended attributes; access control lists, in its record, are not meant.
+    /// Whether an inode is known to have no extended attributes. ACLs are in the inode record and do not count.
     fn lacks_xattrs(&self, ino: InodeId) -> bool {
         self.shards.leases.attr(ino).is_some_and(|attr| !attr.xattrs)
     }
 
     /// Value of an extended attribute.
     pub async fn getxattr(&self, cred: &Cred, ino: InodeId, name: &[u8]) -> Result<Bytes, ClientError> {
-        // Those of users are asked for with a permission, which is for the shard to check.
+        // `user.*` attributes need a permission check, which the shard must do.
         if name.starts_with(b"security.") && self.lacks_xattrs(ino) {
             return Err(Errno::NoData.into());
         }

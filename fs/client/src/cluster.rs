@@ -1,4 +1,4 @@
-//! The cluster as a client sees it: the map, the connections, the cluster group.
+//! The client's view of the cluster: the cluster map, the connections, and RPCs to the cluster group.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,35 +15,35 @@ use crate::ClientError;
 
 /// Connections to a host: one for metadata, two for chunks.
 const LANES: usize = 3;
-/// Longest wait for one answer before the call is tried again or elsewhere.
+/// Timeout of one RPC before it is retried, possibly on another host.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest wait for one answer of a shard's leader before another replica is asked who leads: less than it takes to
-/// notice, by an election, that the leader is gone.
+/// Timeout of one RPC to a shard leader before another replica is tried. Shorter than it takes an election to detect
+/// that the leader is gone.
 pub(crate) const SHARD_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Least time between two questions for a newer map that nobody waits for.
+/// Minimum interval between background refreshes of the map.
 const SUSPECT_EVERY: Duration = Duration::from_millis(500);
-/// Pause before a call that met a passing fault is tried again: first and longest.
+/// First and longest pause before retrying after a transient error.
 const RETRY_FIRST: Duration = Duration::from_millis(10);
 const RETRY_LONGEST: Duration = Duration::from_millis(250);
 
 /// Settings of a client.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// How long an operation is tried before it fails (mount option `timeo`).
+    /// How long an operation is retried before it fails (mount option `timeo`).
     pub timeout: Duration,
     /// Dirty bytes held in memory, over all files, before writers wait.
     pub dirty_limit_bytes: u64,
-    /// Bytes kept of a shard's delegated directories before files in them are their shard's again.
+    /// Memory limit for the copy of one shard's delegated directories. Above it, files are released to the shard.
     pub mirror_limit_bytes: usize,
-    /// Inodes believed before the oldest of them are given back.
+    /// Maximum number of leased inodes. Above it, the oldest leases are released.
     pub most_leases: usize,
-    /// Memory for what is read around the bytes that were asked for, where files are read here and there; 0: nothing is.
+    /// Memory for the read-around cache, which serves small random reads. 0 disables it.
     pub read_around_bytes: u64,
-    /// Whether it may be told to believe what shards say until they ask for that back (leases), and have locks. A new leader of a shard
-    /// waits for all who may, for as long as leases are good: who asks seldom, and may die together with a leader, does without.
+    /// Whether the client may take leases and locks. A new shard leader waits up to one lease period for every such
+    /// client, so a client that sends few requests and may die together with a leader should do without.
     pub leases: bool,
-    /// Whether directories that nobody else uses may be delegated to it. What is done there is durable after `fsync`
-    /// only, as on a local filesystem; without, when it ends.
+    /// Whether the client may take delegations of directories that no other client uses. Operations in them are durable
+    /// only after `fsync`, as on a local filesystem. Without delegation they are durable on return.
     pub delegate: bool,
 }
 
@@ -75,11 +75,11 @@ struct Shared {
     leaders: Mutex<HashMap<ShardId, HostId>>,
     options: ClientOptions,
     answers: AtomicU64,
-    /// When the map was last asked for because something did not go by it.
+    /// When a suspected stale map last triggered a refresh.
     suspected: Mutex<Option<Instant>>,
 }
 
-/// Deadline of an operation, with pauses between attempts that grow.
+/// The retry budget of an operation: a deadline, with growing pauses between attempts.
 #[derive(Clone, Copy)]
 pub(crate) struct Attempts {
     until: Instant,
@@ -92,7 +92,7 @@ impl Attempts {
         Self { until: Instant::now() + timeout, timeout, pause: RETRY_FIRST }
     }
 
-    /// A single one, with so much time.
+    /// A budget for a single attempt with the given timeout.
     pub fn once(timeout: Duration) -> Self {
         Self { pause: timeout, ..Self::new(timeout) }
     }
@@ -102,7 +102,7 @@ impl Attempts {
         self.until.saturating_duration_since(Instant::now()).min(CALL_TIMEOUT)
     }
 
-    /// Waits before the next attempt. Nothing tells a client when a host answers again, so it asks, ever less often.
+    /// Waits before the next attempt. No event signals that a host is back, so the client polls with backoff.
     pub async fn pause(&mut self, reason: impl std::fmt::Display) -> Result<(), ClientError> {
         if Instant::now() + self.pause >= self.until {
             let timeout_ms = self.timeout.as_millis() as u64;
@@ -113,7 +113,7 @@ impl Attempts {
         Ok(())
     }
 
-    /// Waits for something, at most until the deadline.
+    /// Awaits `work`, at most until the deadline.
     pub async fn within<T>(
         &self,
         reason: &str,
@@ -123,15 +123,15 @@ impl Attempts {
         tokio::time::timeout_at(self.until, work).await.unwrap_or_else(|_| Err(late()))
     }
 
-    /// Asks for a newer map, at most until the deadline: hosts that are silent are waited for one after the other. That
-    /// nobody answers this question is shown soon enough by the next attempt at what was wanted.
+    /// Refreshes the map, at most until the deadline, because unresponsive hosts are tried one after another. Errors
+    /// are ignored: the operation's next attempt will reveal them.
     pub async fn refresh(&self, cluster: &Cluster) {
         let _ = tokio::time::timeout_at(self.until, cluster.refresh()).await;
     }
 }
 
 impl Cluster {
-    /// A handle that knows some hosts' addresses, as `10.0.0.1:7440`. Connects to nobody yet.
+    /// Creates a handle from the addresses of some hosts, such as `10.0.0.1:7440`. Does not connect yet.
     #[must_use]
     pub fn new(seeds: Vec<String>, key: ClusterKey, role: Role, name: &str, options: ClientOptions) -> Self {
         let connector = Connector::new(key, role, name);
@@ -155,7 +155,7 @@ impl Cluster {
         &self.shared.options
     }
 
-    /// Answers had from hosts so far: while the number grows, somebody is there.
+    /// Replies received from hosts so far. While this grows, the cluster is reachable.
     #[must_use]
     pub fn answers(&self) -> u64 {
         self.shared.answers.load(Ordering::Relaxed)
@@ -180,7 +180,7 @@ impl Cluster {
         self.shared.connector.chunk_traffic()
     }
 
-    /// A host has answered.
+    /// Counts a reply from a host.
     pub(crate) fn count_answer(&self) {
         self.shared.answers.fetch_add(1, Ordering::Relaxed);
     }
@@ -190,7 +190,7 @@ impl Cluster {
         CALL_TIMEOUT.min(self.shared.options.timeout)
     }
 
-    /// The connection to an address, shared by everyone in this process.
+    /// The connection to an address, shared by the whole process.
     #[must_use]
     pub fn peer(&self, address: &str) -> Peer {
         let mut peers = self.shared.peers.lock().unwrap_or_else(PoisonError::into_inner);
@@ -228,7 +228,7 @@ impl Cluster {
         self.shared.map.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Takes a map in, unless a newer one is known.
+    /// Installs a map unless a newer one is known, and returns the newest.
     pub fn learn(&self, map: ClusterMap) -> Arc<ClusterMap> {
         let mut known = self.shared.map.write().unwrap_or_else(PoisonError::into_inner);
         match &*known {
@@ -237,7 +237,7 @@ impl Cluster {
         }
     }
 
-    /// Asks for a newer map: the host of the cluster group first, then everyone.
+    /// Fetches a newer map: from the cluster group's leader first, then from the other hosts.
     pub async fn refresh(&self) -> Result<Arc<ClusterMap>, ClientError> {
         let known = self.known_map();
         let newer_than = known.as_ref().map_or(Epoch(0), |map| map.epoch);
@@ -257,7 +257,7 @@ impl Cluster {
                 }
                 Err(error) => {
                     let seeds = self.shared.seeds.join(", ");
-                    // A host that refuses us says more than one that is silent.
+                    // A rejection is more informative than a host that does not reply.
                     if matches!(reason, ClientError::NoHost { .. }) {
                         reason = ClientError::NoHost { seeds, reason: error.to_string() };
                     }
@@ -267,7 +267,7 @@ impl Cluster {
         Err(reason)
     }
 
-    /// Something did not go by the map, and nobody waits for it to: asks for a newer one beside, once in a while.
+    /// Refreshes the map in the background, with a rate limit, after a sign that it is stale.
     pub(crate) fn suspect_map(&self) {
         let now = Instant::now();
         let mut suspected = self.shared.suspected.lock().unwrap_or_else(PoisonError::into_inner);
@@ -279,7 +279,7 @@ impl Cluster {
         tokio::spawn(async move { cluster.refresh().await.map(drop) });
     }
 
-    /// Addresses to ask, the cluster group's host first, hosts that are down last.
+    /// The addresses to try: the cluster group's leader first, hosts that are down last.
     fn addresses(&self, map: Option<&ClusterMap>) -> Vec<String> {
         let Some(map) = map else { return self.shared.seeds.clone() };
         let group = self.leader(map, ShardId(0)).map(|host| host.id);
@@ -296,19 +296,19 @@ impl Cluster {
         map.host(id).map(|host| self.peer(&host.address))
     }
 
-    /// Asks the cluster group, trying again while it cannot be reached. Only for requests that may happen twice.
+    /// Sends a request to the cluster group, retrying while it is unreachable. The request must be idempotent.
     pub async fn ask(&self, request: &ClusterRequest) -> Result<ClusterReply, ClientError> {
         self.ask_within(request, self.shared.options.timeout).await
     }
 
-    /// Asks the cluster group for a change, which happens once however often it is asked: an answer that was lost on the
-    /// way comes again.
+    /// Sends a change to the cluster group. It is applied once however often it is retried, and a lost reply is sent
+    /// again.
     pub async fn administer(&self, request: AdminRequest) -> Result<ClusterReply, ClientError> {
         self.ask(&ClusterRequest::Admin { id: crate::task::random_id()?, request }).await
     }
 
-    /// The map as it is now, by the cluster group: every change that was answered before is in it. What any host tells
-    /// ([`Self::refresh`]) may be some moments old.
+    /// The current map from the cluster group, which includes every acknowledged change. A map from any other host
+    /// ([`Self::refresh`]) may be slightly stale.
     pub async fn current_map(&self) -> Result<Arc<ClusterMap>, ClientError> {
         match self.ask(&ClusterRequest::CurrentMap).await? {
             ClusterReply::Map(Some(map)) => Ok(self.learn(*map)),

@@ -1,5 +1,5 @@
-//! Directories that are delegated to this client, kept in the core [`Mirrors`]: what is asked of it here is asked by many at
-//! once, and some have to wait for others. Sending its log is in [`crate::log`].
+//! Thread-safe wrapper around the delegation cache ([`Mirrors`]), with the guards and notifications that tasks need to
+//! wait for each other. [`crate::log`] sends the operation log.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,33 +18,33 @@ use crate::session::Numbered;
 #[derive(Default)]
 struct State {
     core: Mirrors,
-    /// The names under which batches are sent, however often.
+    /// The operation id of each batch, reused on every retry.
     numbers: HashMap<u64, Arc<Numbered>>,
-    /// What a shard has refused of what is lost, and nobody has been told of yet.
+    /// A shard's rejection of logged operations that has not been reported yet.
     refused: Option<ClientError>,
-    /// Directories that are being asked for, and by how many.
+    /// The number of delegation requests in flight for each directory.
     asked_for: HashMap<InodeId, usize>,
 }
 
-/// See the module.
+/// The delegation cache, shared between tasks.
 pub(crate) struct Delegations {
-    /// Whether directories are asked for at all.
+    /// Whether this client requests delegations at all.
     wanted: bool,
-    /// Only records of files are kept where a mirror takes more memory than this.
+    /// Above this memory use, a mirror keeps only the attributes of its files.
     mirror_limit_bytes: usize,
     base: Instant,
     state: Mutex<State>,
-    /// A seal is broken, or a directory is asked for no more.
+    /// Signals that a seal was broken or a delegation request ended.
     news: watch::Sender<()>,
-    /// One at a time sends.
+    /// Serializes sending the log.
     pub sending: tokio::sync::Mutex<()>,
-    /// One at a time adopts files.
+    /// Serializes acquiring other clients' files.
     pub adopting: tokio::sync::Mutex<()>,
-    /// The log should be sent soon.
+    /// Signals that the log should be sent soon.
     pub due: Notify,
 }
 
-/// Keeps everybody from changing what is here of a shard until it is dropped.
+/// Guard that freezes a shard's mirror against changes.
 pub(crate) struct Seal {
     of: Arc<Delegations>,
     seal: forebay_cache::Seal,
@@ -57,7 +57,7 @@ impl Drop for Seal {
     }
 }
 
-/// A directory that is being asked for, until this is dropped.
+/// Guard that marks a delegation request as in flight.
 pub(crate) struct AskedFor {
     of: Arc<Delegations>,
     dir: InodeId,
@@ -76,16 +76,16 @@ impl Drop for AskedFor {
     }
 }
 
-/// A mutation that is at its shard, until it is over.
+/// Guard that marks a mutation as in flight to its shard.
 pub(crate) struct UnderWay {
     of: Arc<Delegations>,
     inodes: Vec<InodeId>,
-    /// Its shard has answered it.
+    /// The shard has replied.
     pub answered: bool,
 }
 
 impl UnderWay {
-    /// The shard that it is at.
+    /// The shard that the mutation goes to.
     pub fn shard(&self) -> Option<ShardId> {
         self.inodes.first().map(|ino| ino.shard())
     }
@@ -99,7 +99,7 @@ impl Drop for UnderWay {
 }
 
 impl Delegations {
-    /// Nothing is delegated; with `wanted`, directories are asked for.
+    /// Creates an empty cache. `wanted` enables delegation requests.
     pub fn new(wanted: bool, mirror_limit_bytes: usize) -> Self {
         let (state, news) = (Mutex::default(), watch::Sender::default());
         Self {
@@ -122,17 +122,17 @@ impl Delegations {
         self.base.elapsed().as_nanos() as u64
     }
 
-    /// Looks at what is here.
+    /// Runs a closure on the mirrors under the lock.
     pub fn look<T>(&self, look: impl FnOnce(&Mirrors) -> T) -> T {
         look(&self.lock().core)
     }
 
-    /// Tells when seals are broken, from now on.
+    /// Subscribes to notifications that a seal was broken or a delegation request ended.
     pub fn watch(&self) -> watch::Receiver<()> {
         self.news.subscribe()
     }
 
-    /// Attributes of an inode that is here.
+    /// The attributes of an inode in the mirror.
     pub fn attr(&self, ino: InodeId) -> Option<Attr> {
         self.lock().core.attr(ino)
     }
@@ -142,12 +142,12 @@ impl Delegations {
         self.lock().core.has_directory(dir)
     }
 
-    /// Whether a file is here.
+    /// Whether a file is in the mirror.
     pub fn has_file(&self, ino: InodeId) -> bool {
         self.lock().core.has_file(ino)
     }
 
-    /// Whether an inode was opened here.
+    /// Whether an inode was opened locally.
     pub fn is_open(&self, ino: InodeId) -> bool {
         self.lock().core.is_open(ino)
     }
@@ -165,32 +165,32 @@ impl Delegations {
             let before = core.due(now);
             (core.run(good, cred, op, now), before, core.due(now))
         };
-        // Who waits for a moment that has become later looks again then.
+        // Wake the sender only for an earlier deadline. It finds a later one when its timer fires.
         if after.is_some_and(|after| before.is_none_or(|before| after < before)) {
             self.due.notify_one();
         }
         here
     }
 
-    /// Whether a directory that something is about to be made in should be asked for.
+    /// The directory whose delegation should be requested before `op`, if any.
     pub fn is_wanted(&self, op: &MutateOp) -> Option<InodeId> {
         let now = self.now();
         if self.wanted { self.lock().core.is_wanted(op, now) } else { None }
     }
 
-    /// A directory is going to be asked for.
+    /// Marks a delegation request as in flight.
     pub fn ask_for(self: &Arc<Self>, dir: InodeId) -> AskedFor {
         *self.lock().asked_for.entry(dir).or_default() += 1;
         AskedFor { of: self.clone(), dir }
     }
 
-    /// Ends when a directory is not being asked for.
+    /// Waits until no delegation request for a directory is in flight.
     pub async fn until_answered(&self, dir: InodeId) {
         let mut news = self.watch();
         while self.lock().asked_for.contains_key(&dir) && news.changed().await.is_ok() {}
     }
 
-    /// A directory was not delegated.
+    /// Records that a delegation was refused.
     pub fn refused(&self, dir: InodeId) {
         let now = self.now();
         self.lock().core.refused(dir, now);
@@ -204,7 +204,7 @@ impl Delegations {
         }
     }
 
-    /// Numbers were set aside.
+    /// Adds a range of reserved inode numbers.
     pub fn add_numbers(&self, first: InodeId, count: u32) {
         self.lock().core.add_numbers(first, count);
     }
@@ -226,14 +226,14 @@ impl Delegations {
         sealed.map(|seal| self.held(seal))
     }
 
-    /// See [`Mirrors::begin_detour`]: seals, and whether the log has to be sent first.
+    /// See [`Mirrors::begin_detour`]. Returns the guards, and whether the log must be sent first.
     pub fn begin_detour(self: &Arc<Self>, op: &MutateOp) -> (Vec<Seal>, UnderWay, bool) {
         let Detour { seals, send_first } = self.lock().core.begin_detour(op);
         let under_way = UnderWay { of: self.clone(), inodes: op.inodes(), answered: false };
         (seals.into_iter().map(|seal| self.held(seal)).collect(), under_way, send_first)
     }
 
-    /// Whether an inode was removed here, and its shard has not heard of it.
+    /// Whether an inode was removed locally and the removal has not reached its shard.
     pub fn is_gone(&self, ino: InodeId) -> bool {
         self.lock().core.is_gone(ino)
     }
@@ -280,17 +280,17 @@ impl Delegations {
         self.lock().core.let_go(ino)
     }
 
-    /// A file is for its shard from now on. Only after the log was sent.
+    /// Drops a file from the mirror. Send the log first.
     pub fn forget_file(&self, ino: InodeId) {
         self.lock().core.forget_file(ino);
     }
 
-    /// A directory is not delegated any more. Only after the log was sent, and what is open was told.
+    /// Ends a directory's delegation. First send the log and report its open files to the shard.
     pub fn remove_directory(&self, dir: InodeId) {
         self.lock().core.remove_directory(dir);
     }
 
-    /// See [`Mirrors::next_batches`]; each with the name that it is sent under.
+    /// See [`Mirrors::next_batches`]. Each batch comes with its operation id.
     pub fn next_batches(
         &self,
         number: impl Fn() -> Result<Numbered, ClientError>,
@@ -313,7 +313,7 @@ impl Delegations {
         Ok(all)
     }
 
-    /// See [`Mirrors::answered`]; with what was here of the shard, where it is lost.
+    /// See [`Mirrors::answered`]. Unless the batch succeeded, also returns the inodes that were in the shard's mirror.
     pub fn answered(&self, shard: ShardId, batch: u64, answer: &MetaAnswer) -> (Sent, Vec<InodeId>) {
         let (sent, all) = {
             let State { core, numbers, .. } = &mut *self.lock();
@@ -325,12 +325,12 @@ impl Delegations {
             }
             (sent, all)
         };
-        // What is lost is sealed no more.
+        // Losing a mirror unfreezes it.
         self.news.send_replace(());
         (sent, all)
     }
 
-    /// A directory is about to be given back; whether it is delegated.
+    /// Marks a directory as about to be released. Returns whether it is delegated.
     pub fn leave(&self, dir: InodeId) -> bool {
         self.lock().core.leave(dir)
     }
@@ -384,19 +384,19 @@ impl Delegations {
         self.lock().core.make_room(self.mirror_limit_bytes)
     }
 
-    /// What was lost of the log and nobody has been told of yet.
+    /// Takes the error for lost operations that have not been reported yet.
     pub fn take_lost(&self) -> Option<ClientError> {
         let state = &mut *self.lock();
         let ops = state.core.take_lost()?;
         Some(state.refused.take().unwrap_or(ClientError::DelegationLost { ops }))
     }
 
-    /// Something of the log was lost because its shard has refused it, which is told instead of the loss.
+    /// Records that operations were lost because the shard rejected them. This error is reported instead of the loss.
     pub fn note_refused(&self, refused: ClientError) {
         self.lock().refused.get_or_insert(refused);
     }
 
-    /// Nothing of a shard is delegated any more, and what it had not heard of is lost. What was here.
+    /// Drops all delegations of a shard with their unsent operations. Returns the inodes that were in its mirror.
     pub fn lose(&self, shard: ShardId) -> Vec<InodeId> {
         let (all, ops) = {
             let core = &mut self.lock().core;

@@ -1,48 +1,48 @@
-//! What a client operation can fail with.
+//! The client's error type.
 
 use forebay_net::NetError;
 use forebay_types::{Errno, InodeId, SessionId, ShardId, StripeId};
 use forebay_wire::cluster::ClusterError;
 use forebay_wire::tier::TierError;
 
-/// Why an operation failed. [`Self::errno`] is what an application sees of it.
+/// Why an operation failed. [`Self::errno`] gives the error that an application sees.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ClientError {
-    /// An answer POSIX has a number for.
+    /// A POSIX error.
     #[error("{0}")]
     Posix(#[from] Errno),
-    /// The network.
+    /// A network error.
     #[error(transparent)]
     Net(#[from] NetError),
-    /// The cluster group refused.
+    /// The cluster group rejected the request.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// A mover refused or failed.
+    /// A mover rejected the request or failed.
     #[error(transparent)]
     Tier(#[from] TierError),
-    /// None of the addresses given answers.
+    /// None of the given addresses responds.
     #[error("no host of {seeds} answers: {reason}")]
     NoHost {
         /// The addresses.
         seeds: String,
-        /// What the last one did.
+        /// The error from the last one.
         reason: String,
     },
-    /// The deadline passed while trying again.
+    /// The deadline passed during retries.
     #[error("timed out after {timeout_ms} ms: {reason}")]
     TimedOut {
-        /// The deadline.
+        /// The operation's timeout.
         timeout_ms: u64,
-        /// What the last attempt came to.
+        /// The error from the last attempt.
         reason: String,
     },
-    /// Nothing could be written, as too few drives can be written to.
+    /// Too few drives are writable to place a stripe.
     #[error("too few drives were writable for {timeout_ms} ms: see 'forebay status'")]
     NoPlacement {
-        /// The deadline.
+        /// The operation's timeout.
         timeout_ms: u64,
     },
-    /// Too few drives took the chunks of a stripe, or too few have them.
+    /// Too few of a stripe's chunks could be written or read.
     #[error("{stripe}: only {have} chunks are readable, {need} are needed: {reason}")]
     TooFewChunks {
         /// The stripe.
@@ -51,16 +51,16 @@ pub enum ClientError {
         have: usize,
         /// Chunks needed.
         need: usize,
-        /// What the last drive that failed said.
+        /// The error from the last drive that failed.
         reason: String,
     },
-    /// A shard refused a stripe: the drives that took its chunks have not their slots any more. It is to be written anew, by
-    /// a newer map.
+    /// A shard rejected a stripe because the drives that stored its chunks no longer have those slots. The data must be
+    /// rewritten with a newer map.
     #[error("{stripe}: only {have} chunks are on their assigned drives, {need} are needed")]
     NotDurable {
         /// The stripe.
         stripe: StripeId,
-        /// Chunks that count.
+        /// Chunks on their assigned drives.
         have: u8,
         /// Chunks needed.
         need: u8,
@@ -68,23 +68,23 @@ pub enum ClientError {
     /// A shard's store failed.
     #[error("metadata could not be stored: {reason}")]
     MetadataStore {
-        /// What it said.
+        /// The store's error.
         reason: String,
     },
-    /// The session has ended: the mount was silent for too long.
+    /// The session has ended because the client was unreachable for too long.
     #[error("this client's session has ended because it was unreachable for too long: unmount and mount again")]
     SessionEnded,
-    /// A shard could not be told that a session has ended: what the session has on its way may still be carried out.
+    /// A shard could not be notified that a session has ended, so it may still apply that session's requests in flight.
     #[error("cannot notify {shard} that {session} has ended, so it may still accept that session's changes: {reason}")]
     NotFenced {
         /// The session.
         session: SessionId,
         /// The shard.
         shard: ShardId,
-        /// Why it could not be told.
+        /// Why the notification failed.
         reason: Box<ClientError>,
     },
-    /// Others may have changed a file while this client could not be reached: what it had not written back is lost.
+    /// A file's lease expired while this client was unreachable. Others may have changed it, so its dirty data is lost.
     #[error(
         "lost unsynced writes to {ino}: this client was unreachable until its lease expired; check its connection to \
          the storage hosts"
@@ -93,48 +93,48 @@ pub enum ClientError {
         /// The file.
         ino: InodeId,
     },
-    /// Others may have changed a directory while this client could not be reached: what it had done there and not made
-    /// durable is lost.
+    /// A delegation expired while this client was unreachable. Others may have changed the directory, so the unsent
+    /// operations are lost.
     #[error(
         "lost {ops} unsynced directory operations: this client was unreachable until its lease expired; check its \
          connection to the storage hosts"
     )]
     DelegationLost {
-        /// How many.
+        /// Number of operations lost.
         ops: u64,
     },
-    /// The shard refused what was done here before; a defect.
+    /// The shard rejected operations that had succeeded locally. This indicates a bug.
     #[error("{shard} rejected {failed} of this client's directory operations; the first error was: {reason}")]
     LogRefused {
         /// The shard.
         shard: ShardId,
-        /// How many.
+        /// Number of operations rejected.
         failed: usize,
-        /// Why the first was.
+        /// The first error.
         reason: forebay_wire::meta::MetaError,
     },
-    /// An answer that does not fit the question; a defect of the peer.
+    /// A reply does not match its request. This indicates a bug in the peer.
     #[error("unexpected reply to {what}")]
     UnexpectedReply {
-        /// The question.
+        /// The request.
         what: &'static str,
     },
-    /// What was asked for is in another part of a split directory. Where that can be found out it is not shown to anybody.
+    /// The entry is in another partition of a split directory. Handled internally if the layout can be fetched.
     #[error("{dir} is split across shards, and the entry is in another partition")]
     Split {
         /// The directory.
         dir: InodeId,
     },
-    /// Random numbers cannot be had.
+    /// The operating system provides no random numbers.
     #[error("cannot get random numbers from the operating system: {reason}")]
     NoRandom {
-        /// What it said.
+        /// Its error.
         reason: String,
     },
 }
 
 impl ClientError {
-    /// What an application sees of it.
+    /// The error that an application sees.
     #[must_use]
     pub fn errno(&self) -> Errno {
         match self {

@@ -27,7 +27,7 @@ pub struct SmallFile {
     pub xattr: Option<(Bytes, Bytes)>,
 }
 
-/// Durable stripes that no file references yet. Dropping them gives them up.
+/// Durable stripes that no file references yet. Dropping them abandons them.
 #[derive(Default)]
 struct SharedStripes {
     /// The new extents of each file written so far.

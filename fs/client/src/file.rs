@@ -1,4 +1,4 @@
-//! What the client keeps of a file: dirty bytes, known extents, opens.
+//! Per-file client state: dirty data, cached extents and open counts.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,12 +16,12 @@ use crate::write::{Followers, Prewritten};
 /// The table of files is split by inode into so many maps, each with its own lock.
 const TABLE_SHARDS: usize = 32;
 
-/// Changing part of a file's state.
+/// The mutable state of a file.
 #[derive(Default)]
 pub(crate) struct FileState {
-    /// Written, not on its way yet.
+    /// Written data that is not being flushed yet.
     pub dirty: WriteBuffer,
-    /// On its way to drives: still read from here.
+    /// Data being flushed. Reads are still served from it.
     pub flushing: Option<Arc<WriteBuffer>>,
     /// Stripes that hold data of `dirty` and that the next flush may commit.
     pub prewritten: Option<Prewritten>,
@@ -31,36 +31,36 @@ pub(crate) struct FileState {
     pub overwrites: bool,
     /// When the oldest byte of `dirty` was written.
     pub dirty_since: Option<Instant>,
-    /// What the shard is to be told about the bytes of `dirty`.
+    /// The attribute changes to commit with `dirty`.
     pub touch: Touch,
-    /// The same for the bytes on their way.
+    /// The attribute changes to commit with `flushing`.
     pub flushing_touch: Touch,
     /// When this node last read the file.
     pub read_at: Option<Timestamp>,
-    /// The last of these times that the shard has been told.
+    /// The last read time that was reported to the shard.
     pub read_told: Option<Timestamp>,
-    /// A write-back that failed and that nobody has been told of yet.
+    /// A write-back error that has not been reported yet.
     pub error: Option<ClientError>,
-    /// Extents known.
+    /// Cached extents.
     pub known: Windows,
-    /// Truncations that were sent to the shard, and how many of them `dirty` is known to have followed.
+    /// Truncations sent to the shard. `cuts_over` counts those that `dirty` is known to reflect.
     pub cuts_begun: u64,
     pub cuts_over: u64,
-    /// Opens of this process.
+    /// Open count in this process.
     pub opens: u32,
 }
 
-/// What writing changes beside content.
+/// The attribute changes that a write causes.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Touch {
     /// When the last byte was written.
     pub at: Option<Timestamp>,
-    /// Whether somebody without privilege wrote: set-id bits go.
+    /// Whether an unprivileged caller wrote, which clears the set-id bits.
     pub drop_privileges: bool,
 }
 
 impl Touch {
-    /// Both.
+    /// Merges two sets of changes.
     pub fn and(self, other: Self) -> Self {
         let drop_privileges = self.drop_privileges || other.drop_privileges;
         Self { at: self.at.max(other.at), drop_privileges }
@@ -74,32 +74,32 @@ pub fn wall_clock() -> Timestamp {
     Timestamp { secs: since.as_secs() as i64, nanos: since.subsec_nanos() }
 }
 
-/// A file that is open here or has dirty bytes.
+/// A file that is open on this client or has dirty data.
 pub(crate) struct File {
     pub ino: InodeId,
     state: Mutex<FileState>,
-    /// Held while dirty bytes go out, or the size is changed: one at a time.
+    /// Serializes flushes and size changes.
     pub flush_lock: Arc<tokio::sync::Mutex<()>>,
     /// Tells a running write-back that there is more to prewrite.
     pub dirtied: tokio::sync::Notify,
     lost: AtomicU64,
     locks_lost: AtomicU64,
-    /// Held while a cold range is recalled: one at a time.
+    /// Serializes recalls of cold ranges.
     pub recall_lock: tokio::sync::Mutex<()>,
 }
 
 impl File {
-    /// Times that an exclusive lease of it was lost.
+    /// How often an exclusive lease on the file was lost.
     pub fn times_lost(&self) -> u64 {
         self.lost.load(Ordering::Acquire)
     }
 
-    /// Times that a lock of a program was lost on it.
+    /// How often an application's lock on the file was lost.
     pub fn times_lock_lost(&self) -> u64 {
         self.locks_lost.load(Ordering::Acquire)
     }
 
-    /// Refuses to write what was begun when locks had been lost so often, where another has been since.
+    /// Fails a write if a lock was lost since it began. `times_lost` is the count from its start.
     pub fn check_locks(&self, times_lost: u64) -> Result<(), ClientError> {
         if self.times_lock_lost() == times_lost { Ok(()) } else { Err(ClientError::LeaseLost { ino: self.ino }) }
     }
@@ -116,8 +116,10 @@ impl FileState {
         size.max(self.dirty.end()).max(flushing)
     }
 
-    /// Bytes of a range that the file's map may not name yet. Whoever asks for the map takes them first: when it is here, they may have
-    /// arrived, and be in none of the buffers any more, though it was told before they had.
+    /// The buffered data in a range, which the extent map may not reference yet.
+    ///
+    /// Call this before fetching the map. A flush may finish in between and remove the data from the buffers, while the
+    /// map in the reply is from before the commit.
     pub fn unstored(&self, range: ByteRange) -> WriteBuffer {
         let mut all = self.flushing.as_ref().map(|buffer| buffer.part(range)).unwrap_or_default();
         for (at, piece) in self.dirty.part(range).pieces() {
@@ -126,10 +128,10 @@ impl FileState {
         all
     }
 
-    /// Attributes as this node sees them: with what it has written and read and not told the shard yet.
+    /// Applies this node's unreported writes and reads to `attr`.
     pub fn overlay(&self, attr: &mut Attr) {
         attr.size = self.local_size(attr.size);
-        // There are programs that take a file without blocks for one without bytes.
+        // Some programs treat a file with no blocks as having no data.
         let unstored = self.dirty.bytes() + self.flushing.as_ref().map_or(0, |buffer| buffer.bytes());
         attr.allocated_bytes = attr.allocated_bytes.max((attr.allocated_bytes + unstored).min(attr.size));
         let touch = self.touch.and(self.flushing_touch);
@@ -145,21 +147,22 @@ impl FileState {
         }
     }
 
-    /// One open less.
+    /// Counts a close.
     pub fn closed(&mut self) {
         self.opens = self.opens.saturating_sub(1);
     }
 
-    /// When the file was read, where its shard is to be told; only once. `known`: its attributes, where they are.
+    /// Returns the read time if it should be reported to the shard, only once. `known` is the cached attributes, if
+    /// any.
     pub fn access_to_tell(&mut self, known: Option<&Attr>) -> Option<Timestamp> {
         let counts = |at: &Timestamp| known.is_none_or(|attr| attr.access_counts(*at));
         let tell = self.read_at.filter(|at| counts(at) && self.read_told < Some(*at));
-        // Kept beside, for attributes that are asked for before the shard has it.
+        // Keep `read_at`, for attributes that are requested before the shard has the time.
         self.read_told = self.read_told.max(tell);
         tell
     }
 
-    /// The shard has cut the file off; how many dirty bytes go with that.
+    /// Applies a truncation that the shard has done, and returns the number of dirty bytes discarded.
     pub fn cut(&mut self, size: u64) -> u64 {
         let before = self.dirty.bytes();
         self.dirty.truncate(size);
@@ -176,7 +179,7 @@ impl FileState {
         self.dirty.memory_bytes().saturating_sub(self.prewritten_bytes)
     }
 
-    /// Takes the prewritten stripes out; dropping them gives them up.
+    /// Takes the prewritten stripes out. Dropping them abandons them.
     pub fn take_prewritten(&mut self) -> Option<Prewritten> {
         self.prewritten_bytes = 0;
         self.prewritten.take()
@@ -189,30 +192,30 @@ impl FileState {
         self.touch = Touch::default();
     }
 
-    /// Whether its shard knows all of what has been done with it here.
+    /// Whether all local writes and reads have been reported to the shard.
     pub fn is_told(&self) -> bool {
         self.is_clean() && self.read_at <= self.read_told
     }
 
-    /// Whether there are no bytes that a shard does not know yet.
+    /// Whether no data is dirty or being flushed.
     pub fn is_clean(&self) -> bool {
         self.dirty.is_empty() && self.flushing.is_none()
     }
 }
 
-/// Files by inode, and the dirty bytes of all of them.
+/// The table of files by inode, and their total dirty bytes.
 #[derive(Default)]
 pub(crate) struct Files {
     by_ino: [Mutex<FxHashMap<InodeId, Arc<File>>>; TABLE_SHARDS],
     dirty_bytes: AtomicU64,
-    /// When bytes of a file that was closed already could not be written back.
+    /// When a write-back after `close` last failed.
     failed_behind: Mutex<Option<Instant>>,
-    /// Those that were closed and are written back behind their writers.
+    /// Closed files that are queued for write-back.
     pub followers: Followers,
 }
 
 impl Files {
-    /// The file of an inode, remembered from now on.
+    /// Returns an inode's file state, creating it if needed.
     pub fn get(&self, ino: InodeId) -> Arc<File> {
         let new = || {
             Arc::new(File {
@@ -228,12 +231,12 @@ impl Files {
         self.table(ino).entry(ino).or_insert_with(new).clone()
     }
 
-    /// The file of an inode, where it is remembered.
+    /// Returns an inode's file state, if it exists.
     pub fn find(&self, ino: InodeId) -> Option<Arc<File>> {
         self.table(ino).get(&ino).cloned()
     }
 
-    /// Forgets a file that is neither open nor dirty.
+    /// Drops a file's state if it is not open, not dirty and has no unreported error.
     pub fn forget(&self, ino: InodeId) {
         let mut files = self.table(ino);
         let Some(file) = files.get(&ino) else { return };
@@ -245,7 +248,7 @@ impl Files {
         }
     }
 
-    /// An exclusive lease is lost: others may have written meanwhile, so what was written behind must not follow.
+    /// Discards dirty data after an exclusive lease was lost, because other clients may have written since.
     pub fn lose(&self, ino: InodeId) {
         let Some(file) = self.find(ino) else { return };
         let mut state = file.lock();
@@ -259,8 +262,8 @@ impl Files {
         state.error = Some(ClientError::LeaseLost { ino });
     }
 
-    /// A program's lock is lost: others may have read and written under theirs meanwhile, so what was written here and not
-    /// made durable must not follow.
+    /// Discards dirty data after an application's lock was lost, because other clients may have read and written under
+    /// their own locks since.
     pub fn lose_lock(&self, ino: InodeId) {
         if let Some(file) = self.find(ino) {
             file.locks_lost.fetch_add(1, Ordering::AcqRel);
@@ -268,7 +271,7 @@ impl Files {
         self.lose(ino);
     }
 
-    /// The file is gone: nobody wants its bytes, nor to hear why they were not written before.
+    /// Discards the dirty data and any write-back error of a removed file.
     pub fn drop_dirty(&self, ino: InodeId) {
         if let Some(file) = self.find(ino) {
             let mut state = file.lock();
@@ -278,18 +281,19 @@ impl Files {
         }
     }
 
-    /// Bytes of a file that was closed already cannot be written back: for a while those who close others are told how that ends.
+    /// Records that a write-back after `close` failed. For a while, `close` then waits for its flush and reports the
+    /// result.
     pub fn note_failure_behind(&self) {
         *self.failed_behind.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
-    /// Whether that happened within this time.
+    /// Whether a write-back after `close` failed within the given time.
     pub fn has_failed_behind(&self, within: Duration) -> bool {
         let failed = *self.failed_behind.lock().unwrap_or_else(PoisonError::into_inner);
         failed.is_some_and(|at| at.elapsed() < within)
     }
 
-    /// Every file remembered.
+    /// All files in the table.
     pub fn all(&self) -> Vec<Arc<File>> {
         let mut all = Vec::new();
         for table in &self.by_ino {
@@ -298,17 +302,17 @@ impl Files {
         all
     }
 
-    /// Dirty bytes of all files, those on their way included.
+    /// Dirty bytes of all files, including those being flushed.
     pub fn dirty_bytes(&self) -> u64 {
         self.dirty_bytes.load(Ordering::Relaxed)
     }
 
-    /// Dirty bytes have become more.
+    /// Adds to the dirty byte count.
     pub fn add_dirty(&self, bytes: u64) {
         self.dirty_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Dirty bytes have become fewer.
+    /// Subtracts from the dirty byte count.
     pub fn sub_dirty(&self, bytes: u64) {
         self.dirty_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }

@@ -41,8 +41,8 @@ pub struct Filesystem {
     background: Arc<Background>,
 }
 
-/// The tasks that write back what is old, and keep leases good. They have handles of their own, so dropping handles
-/// does not end them: [`Filesystem::unmount`] and [`Filesystem::abandon`] do.
+/// The background tasks, such as write-back and lease renewal. They hold their own handles, so dropping a handle does
+/// not stop them. [`Filesystem::unmount`] and [`Filesystem::abandon`] do.
 struct Background {
     tasks: std::sync::Mutex<tokio::task::JoinSet<()>>,
 }
@@ -58,7 +58,7 @@ impl Background {
 }
 
 impl Filesystem {
-    /// Opens a session on the filesystem of a name. `client` is this node's name, for people.
+    /// Opens a session on the named filesystem. `client` is this node's display name.
     pub async fn mount(cluster: &Cluster, name: &str, client: &str) -> Result<Self, ClientError> {
         let id = Self::find(cluster, name).await?;
         let session = Arc::new(Session::open(cluster, client, name).await?);
@@ -99,13 +99,13 @@ impl Filesystem {
         Ok(this)
     }
 
-    /// For what wins room: writes also where only room is left that is kept for what lost drives had.
+    /// Lets writes use the spare space that is reserved for rebuilds. For work that frees space.
     #[must_use]
     pub fn using_spare(self) -> Self {
         Self { stripes: self.stripes.using_spare(), ..self }
     }
 
-    /// The id of a filesystem, by the map as it is now where the one we know does not have it.
+    /// Looks up a filesystem's id, fetching the current map if the cached one lacks it.
     async fn find(cluster: &Cluster, name: &str) -> Result<FsId, ClientError> {
         let known = cluster.map().await?;
         let map = if known.filesystem(name).is_some() { known } else { cluster.current_map().await? };
@@ -119,41 +119,41 @@ impl Filesystem {
         }
     }
 
-    /// Keeps what is read from drives in the first `bytes` of a file, [`forebay_cache::LEAST_BYTES`] at least, that nobody
-    /// else uses; of what jobs write as scratch nothing. The first call counts.
+    /// Enables the read cache in the first `bytes` of `file`, at least [`forebay_cache::LEAST_BYTES`]. Nothing else may
+    /// use the file. Job scratch data is not cached. Only the first call has an effect.
     pub fn cache_reads(&self, file: File, bytes: u64) -> std::io::Result<()> {
         let cache = ReadCache::start(file, bytes)?;
-        // One more would end at once.
+        // A second cache is dropped, which stops its thread.
         let _ = self.read_cache.set(cache);
         Ok(())
     }
 
-    /// How much the read cache has, and of how much use it was; `None` without one.
+    /// The read cache's occupancy and hit statistics, or `None` if it is disabled.
     #[must_use]
     pub fn read_cache_use(&self) -> Option<ReadCacheStatus> {
         self.read_cache.get().map(ReadCache::usage)
     }
 
-    /// A job begins on this node: in the read cache, what no job uses from now on makes room first.
+    /// Records the start of a job on this node. The read cache then first evicts data that is not used again.
     pub fn begin_job(&self) {
         if let Some(cache) = self.read_cache.get() {
             cache.begin_job();
         }
     }
 
-    /// Its id.
+    /// The filesystem's id.
     #[must_use]
     pub fn id(&self) -> FsId {
         self.shards.fs
     }
 
-    /// Its name.
+    /// The filesystem's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The cluster it is of.
+    /// The cluster that hosts the filesystem.
     #[must_use]
     pub fn cluster(&self) -> &Cluster {
         &self.shards.cluster
@@ -165,7 +165,7 @@ impl Filesystem {
         self.shards.session.id
     }
 
-    /// Its root directory.
+    /// The root directory.
     #[must_use]
     pub fn root(&self) -> InodeId {
         InodeId::ROOT
@@ -179,8 +179,8 @@ impl Filesystem {
         }
     }
 
-    /// Ends the session of another client. After that no change which that client still has on its way is made: every
-    /// shard has been told, those too that have never heard of the session.
+    /// Ends another client's session. Afterwards none of its requests in flight can apply, because every shard has been
+    /// notified, including those that never saw the session.
     pub async fn fence(&self, session: SessionId) -> Result<(), ClientError> {
         self.shards.cluster.ask(&ClusterRequest::CloseSession { session }).await?;
         let map = self.shards.cluster.map().await?;
@@ -206,8 +206,8 @@ impl Filesystem {
         self.shards.session.close(Duration::from_secs(5)).await;
     }
 
-    /// Ends the session at the shards that it may have leases of. Those that are not reached hear of it by their host's next heartbeat,
-    /// which whoever wants what it had would have to wait for.
+    /// Ends the session on the shards where it may hold leases. A shard that is not reached learns of it from its
+    /// host's next heartbeat, and clients that need those leases would have to wait until then.
     async fn take_leave(&self) {
         const PATIENCE: Duration = Duration::from_millis(250);
         let shards = &self.shards;

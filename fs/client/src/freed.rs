@@ -1,34 +1,34 @@
-//! Whether this client has given space up of late: then a quota that is used up may have room in a moment.
+//! Tracks whether this client recently freed space, in which case a quota error is worth retrying.
 //!
-//! A quota's leader hears twice a second what shards have, and what is removed while it is open goes with its last close,
-//! which is on its way when the program that had it open is gone already. So who removes a file and writes another one
-//! would now and then be told that there is no room. Only who frees waits: others hear of it at once.
+//! A quota's leader collects usage from the shards twice a second. Also, an unlinked open file is freed on its last
+//! close, which may still be in flight after the application has exited. So removing one file and writing another could
+//! fail spuriously. Only a client that freed space retries; others get the error at once.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use forebay_wire::meta::{MutateOp, RenameHow};
 
-/// How long room is waited for: two rounds of sharing quotas out, and one more for a shard that is slow to say.
+/// How long to wait for freed quota: two rounds of redistribution, plus one for a shard that reports late.
 const ROOM_WITHIN: Duration = Duration::from_millis(1500);
 
-/// See the module. Times are the client's monotonic nanoseconds.
+/// The time until which quota errors are retried, in the client's monotonic nanoseconds.
 #[derive(Default)]
 pub(crate) struct Freed(AtomicU64);
 
 impl Freed {
-    /// Something was given up.
+    /// Records that space was freed.
     pub fn note(&self, now: u64) {
         self.0.fetch_max(now + ROOM_WITHIN.as_nanos() as u64, Ordering::Relaxed);
     }
 
-    /// Whether there may be room in a moment.
+    /// Whether freed quota may become available soon.
     pub fn is_awaited(&self, now: u64) -> bool {
         now < self.0.load(Ordering::Relaxed)
     }
 }
 
-/// Whether an operation may give space up.
+/// Whether an operation may free space.
 pub(crate) fn frees(op: &MutateOp) -> bool {
     match op {
         MutateOp::Unlink { .. } | MutateOp::Rmdir { .. } => true,

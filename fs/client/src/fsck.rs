@@ -1,4 +1,4 @@
-//! Checks a filesystem's metadata: asks shards what an [`Examination`] wants to know, and has repaired what it chooses.
+//! Online metadata check: sends the queries and repairs that an [`Examination`] requests to the shards.
 
 use std::time::Duration;
 
@@ -13,18 +13,18 @@ use futures::stream::FuturesUnordered;
 use crate::ClientError;
 use crate::filesystem::Filesystem;
 
-/// How long what is in use is left alone before it is looked at again.
+/// Pause before rechecking metadata that is in use.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Where inodes go that no name leads to: a directory in the root.
+/// The directory in the root that receives unreachable inodes.
 const LOST_AND_FOUND: &str = "lost+found";
-/// Entries of a directory that are searched for a name, at most.
+/// Maximum number of directory entries searched for an inode's name.
 const SEARCHED_MAX: usize = 1 << 17;
 
 impl Filesystem {
-    /// Checks the filesystem while it is in use, and with `repair` repairs what it finds. `progress` hears what is being
-    /// done, for people.
+    /// Checks the filesystem while it is in use, and repairs it if `repair` is set. `progress` receives human-readable
+    /// status messages.
     ///
-    /// Fails where a shard cannot be reached within the operation's deadline: what was repaired until then stays repaired.
+    /// Fails if a shard cannot be reached within the operation's deadline. Repairs made until then remain.
     pub async fn fsck(&self, repair: bool, mut progress: impl FnMut(&str)) -> Result<Summary, ClientError> {
         let map = self.shards.cluster.current_map().await?;
         let shards: Vec<ShardId> = map.shards.iter().map(|shard| shard.id).collect();
@@ -55,8 +55,8 @@ impl Filesystem {
         }
     }
 
-    /// About how many inodes or stripes there are, whichever are more. What cannot be read counts for nothing: it may be
-    /// what is damaged.
+    /// Estimates the number of inodes or stripes, whichever is larger. Ignores read errors, which may come from the
+    /// very damage being checked.
     async fn rough_size(&self, shards: &[ShardId]) -> u64 {
         let mut inodes: u64 = 0;
         for shard in shards {
@@ -68,7 +68,7 @@ impl Filesystem {
         inodes.max(bytes >> 20)
     }
 
-    /// Puts a question to whoever can answer it.
+    /// Executes one request of the check.
     async fn put(&self, ask: Ask) -> Result<(Ask, Answer), ClientError> {
         let answer = match &ask {
             Ask::Pause => {
@@ -97,7 +97,7 @@ impl Filesystem {
                 tracing::info!(%shard, ?repair, "repair");
                 match self.shards.mutate(*shard, &Cred::ROOT, MutateOp::Repair(repair.clone())).await {
                     Ok(_) => {}
-                    // The next round tells what is left.
+                    // The next round reports what is left.
                     Err(ClientError::Posix(errno)) => tracing::warn!(%shard, ?repair, %errno, "not repaired"),
                     Err(error) => return Err(error),
                 }
@@ -107,7 +107,7 @@ impl Filesystem {
         Ok((ask, answer))
     }
 
-    /// The path of what a finding is about, as far as it can be found; none where there is no path.
+    /// The path that a finding refers to, or `None` if it has none or it cannot be determined.
     pub async fn path_of_finding(&self, finding: &Finding) -> Option<String> {
         let ino = finding.inode()?;
         let mut path = self.path_of_any(ino).await?;
@@ -157,7 +157,7 @@ impl Filesystem {
         Some(format!("{}/{}", above.trim_end_matches('/'), name.escape_ascii()))
     }
 
-    /// The directory that a directory is in; for a file, the one it was made in.
+    /// The parent of a directory. For a file, the directory it was created in.
     async fn home_of(&self, ino: InodeId) -> Option<InodeId> {
         let question =
             FsckRead::Look { watch: 0, inodes: vec![ino], moving: Vec::new(), txns: Vec::new(), holds: Vec::new() };

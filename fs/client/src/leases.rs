@@ -1,8 +1,8 @@
-//! Leases: what this client may believe, and giving it back when somebody else needs it.
+//! Lease renewal and revocation.
 //!
-//! One task asks every host that leads shards this session has introduced itself to what has to be given up, which also
-//! keeps the leases good. Giving up has an order: nothing new is answered from what was believed; what was written
-//! behind is written back; whoever passed the belief on ([`Beholder`]) takes it back; then the leader is told.
+//! One task long-polls every host that leads a shard this session is registered with. The polls renew the leases and
+//! deliver revocations. A release goes in this order: stop serving from the cache, flush dirty data, invalidate the
+//! cache above the client ([`Beholder`]), then notify the leader.
 
 mod giving;
 mod room;
@@ -31,54 +31,56 @@ use crate::delegation::Delegations;
 use crate::filesystem::Filesystem;
 use crate::parts::Parts;
 
-/// A client believes a lease for this part of its time only: clocks run apart.
+/// The client uses only this part of a lease's duration, to allow for clock drift.
 const GOOD: Duration = Duration::from_millis(limits::LEASE_MS / 10 * 9);
-/// Longest time a host keeps a poll; several fit into the time of a lease.
+/// Longest time that a host holds a poll. Several polls fit into one lease period.
 const POLL_WAIT: Duration = Duration::from_millis(2_500);
-/// Polls that wait leave a lease 4 to 6.5 s, and names that are passed on end with that. While any are, it is renewed so often.
+/// Long polls leave a lease 4 to 6.5 s, which limits the kernel's dentry timeouts. While such dentries are being handed
+/// out, the lease is renewed at this interval.
 const RENEW_AFTER: Duration = Duration::from_millis(500);
-/// How much longer an answer to a poll may take before the host counts as silent.
+/// How much later than its wait a poll's reply may arrive before the host counts as unresponsive.
 const POLL_SLACK: Duration = Duration::from_millis(1_000);
-/// Pause before a poll that failed is sent again.
+/// Pause before retrying a failed poll.
 const POLL_PAUSE: Duration = Duration::from_millis(50);
-/// Inodes given up side by side: for each, others may have to forget it first.
+/// Number of leases released concurrently. Each may have to wait for a kernel invalidation.
 const AT_ONCE: usize = 256;
 
-/// Somebody to whom this client has passed on what it believes: the kernel, behind a mount.
+/// A cache above this client that needs invalidation callbacks: the kernel, for a mount.
 pub trait Beholder: Send + Sync {
-    /// An inode is not believed any more from this call on, and what is returned has it forgotten: that ends when nothing of it is
-    /// believed there either, neither attributes nor, for a directory, names, nor, for a file, bytes.
+    /// Invalidates an inode. The listener must treat it as stale from this call on. The future completes once it caches
+    /// nothing of the inode: no attributes, directory entries or file data.
     fn forget(&self, ino: InodeId) -> BoxFuture<'_, ()>;
-    /// A directory that is delegated will not be for much longer: what its names stand for is not passed on any more. Ends
-    /// when they are not believed there any more, or that takes too long: [`Self::forget`] comes all the same.
+    /// Announces that a delegation is about to end, after which the directory's entries are no longer handed out for
+    /// caching. Completes when the listener no longer caches them, or on a timeout. [`Self::forget`] follows either
+    /// way.
     fn forget_names(&self, dir: InodeId) -> BoxFuture<'_, ()>;
-    /// Whether it has checked that a caller may search a directory before it asks for a name.
+    /// Whether the listener checks a caller's search permission on a directory before it looks up a name.
     fn checks_permissions(&self) -> bool;
 }
 
-/// See the module.
+/// The client's lease cache and related state, shared between tasks.
 pub(crate) struct Leases {
     core: Mutex<LeaseCache>,
     found: Mutex<LastFound>,
     base: Instant,
     beholder: OnceLock<Arc<dyn Beholder>>,
-    /// One introduction to a shard at a time.
+    /// Serializes the registrations with each shard.
     introductions: Mutex<HashMap<ShardId, Arc<tokio::sync::Mutex<()>>>>,
-    /// When the leases of shards may next be renewed before their time.
+    /// The earliest time of each shard's next early renewal.
     renewals: Mutex<HashMap<ShardId, Instant>>,
-    /// Introductions sent so far.
+    /// The last sequence number used for a registration, open or close.
     attempts: AtomicU64,
-    /// There is another shard to ask about.
+    /// Signals that there is a new registration to poll.
     changed: Notify,
-    /// How many there may be.
+    /// Maximum number of leases.
     most: usize,
-    /// There are more.
+    /// Signals that there are more than `most` leases.
     crowded: Notify,
-    /// Some have been given up that were asked for.
+    /// Signals that revoked leases were released.
     given: Notify,
-    /// What is done here in directories of which there are exclusive leases.
+    /// The delegated directories and their local operations.
     pub delegations: Arc<Delegations>,
-    /// Directories that are split.
+    /// The layouts of split directories.
     pub parts: Parts,
 }
 
@@ -89,7 +91,7 @@ impl Default for Leases {
 }
 
 impl Leases {
-    /// Nothing is believed.
+    /// Creates an empty cache.
     pub fn new(options: &ClientOptions) -> Self {
         Self {
             delegations: Arc::new(Delegations::new(options.delegate, options.mirror_limit_bytes)),
@@ -108,7 +110,7 @@ impl Leases {
         }
     }
 
-    /// A number for an introduction, or the turn of something that is opened or closed, greater than those of all before.
+    /// The next sequence number for a registration, open or close. It is greater than all earlier ones.
     pub fn next_attempt(&self) -> u64 {
         self.attempts.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -121,12 +123,12 @@ impl Leases {
         self.base.elapsed().as_nanos() as u64
     }
 
-    /// Until when what a leader grants that hears of us now is good.
+    /// The expiry of leases that a request sent now obtains or renews.
     pub fn good_until(&self) -> u64 {
         self.now() + GOOD.as_nanos() as u64
     }
 
-    /// Whether the leases of a shard may be renewed now, which the caller does then.
+    /// Whether an early renewal of a shard's leases is due. If so, the caller must do it.
     fn begin_renewal(&self, shard: ShardId) -> bool {
         let (mut renewals, now) = (self.renewals.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
         let is_due = renewals.get(&shard).is_none_or(|next| *next <= now);
@@ -137,11 +139,11 @@ impl Leases {
     }
 
     pub fn set_beholder(&self, beholder: Arc<dyn Beholder>) {
-        // Set once, before anything is passed on.
+        // Set once, before the listener caches anything.
         let _ = self.beholder.set(beholder);
     }
 
-    /// The right to introduce this session to a shard's leader.
+    /// Takes the lock for registering this session with a shard's leader.
     pub async fn introduction(&self, shard: ShardId) -> tokio::sync::OwnedMutexGuard<()> {
         let lock = {
             let mut locks = self.introductions.lock().unwrap_or_else(PoisonError::into_inner);
@@ -150,8 +152,8 @@ impl Leases {
         lock.lock_owned().await
     }
 
-    /// The session is known to a shard's leader by a number, with these of its exclusive leases. False where something
-    /// else is believed still, which has to be given up first.
+    /// Completes a registration with the exclusive leases in `kept`. Returns false if shared leases remain, which must
+    /// be released first.
     pub fn introduced(&self, shard: ShardId, number: u64, kept: &[InodeId], good_until: u64) -> bool {
         let mut core = self.lock();
         if !core.shared(shard).is_empty() {
@@ -163,12 +165,12 @@ impl Leases {
         true
     }
 
-    /// An introduction to a shard's leader begins. Until when the leases were good.
+    /// Starts a registration with a shard's leader, and returns the previous lease expiry.
     pub fn begin_introduction(&self, shard: ShardId) -> u64 {
         self.lock().begin_introduction(shard)
     }
 
-    /// Gives up everything believed of a shard but what is written behind.
+    /// Releases and invalidates all shared leases of a shard.
     pub async fn give_up_shared(&self, shard: ShardId) {
         let shared = self.lock().shared(shard);
         let give_up = |ino| async move {
@@ -178,7 +180,7 @@ impl Leases {
         futures::stream::iter(shared).for_each_concurrent(AT_ONCE, give_up).await;
     }
 
-    /// Takes in what the answer to a call grants, and puts attributes that were asked for [in order](LeaseCache::in_order).
+    /// Caches the grants in a reply, and keeps the returned attributes [in order](LeaseCache::in_order).
     pub fn learn(&self, ticket: Ticket, number: u64, call: &MetaCall, answer: &mut MetaAnswer) {
         let mut core = self.lock();
         for grant in &answer.grants {
@@ -197,12 +199,12 @@ impl Leases {
         }
     }
 
-    /// Whether leases of a shard are good.
+    /// Whether a shard's leases are valid.
     pub fn is_good(&self, shard: ShardId) -> bool {
         self.lock().is_good(shard, self.now())
     }
 
-    /// Attributes that are believed.
+    /// An inode's cached attributes, if they are valid.
     pub fn attr(&self, ino: InodeId) -> Option<Attr> {
         match self.delegations.attr(ino) {
             Some(attr) => self.is_good(ino.shard()).then_some(attr),
@@ -211,7 +213,7 @@ impl Leases {
         }
     }
 
-    /// What may be done with an inode.
+    /// The mode of the valid lease on an inode, if any.
     pub fn mode(&self, ino: InodeId) -> Option<LeaseMode> {
         if self.delegations.has_file(ino) && self.is_good(ino.shard()) {
             return Some(LeaseMode::Exclusive);
@@ -219,7 +221,7 @@ impl Leases {
         self.lock().mode(ino, self.now())
     }
 
-    /// What a name stands for, where that is believed; those of delegated directories are asked for where they are.
+    /// A cached directory entry, if it is valid. `None` for a delegated directory, whose entries are in the mirror.
     pub fn name(&self, dir: InodeId, name: &[u8]) -> Option<Target> {
         if self.delegations.has_directory(dir) {
             return None;
@@ -231,7 +233,7 @@ impl Leases {
         self.found.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What a name is likely to stand for, and the other parts of that.
+    /// The inode that a name probably refers to, followed by its other partitions if it is a split directory.
     pub fn expected(&self, dir: InodeId, name: &[u8]) -> Vec<InodeId> {
         let ino = match self.name(dir, name) {
             Some(believed) => believed.map(|(ino, _)| ino),
@@ -241,8 +243,8 @@ impl Leases {
         ino.map_or_else(Vec::new, |ino| [vec![ino], self.parts.others(ino)].concat())
     }
 
-    /// Learns what names stood for when their directory had a version. Nothing of delegated directories: an answer that comes
-    /// late does not know what was done here meanwhile, and their version says nothing of that before it is sent.
+    /// Caches entries that were read at the given directory version. Skips delegated directories: a late reply misses
+    /// local operations, and the version does not reflect those until they are sent.
     pub fn learn_names<'a>(
         &self,
         dir: InodeId,
@@ -251,24 +253,24 @@ impl Leases {
         learned: Learned,
     ) {
         let mut core = self.lock();
-        // Directories are taken over under the same lock.
+        // Delegations are installed under the same lock.
         if self.delegations.has_directory(dir) {
             return;
         }
         names.for_each(|(name, target)| core.learn_name(dir, version, name, target, learned));
     }
 
-    /// Whether whoever asks checks permissions itself.
+    /// Whether the cache above this client checks permissions itself.
     pub fn others_check(&self) -> bool {
         self.beholder.get().is_some_and(|beholder| beholder.checks_permissions())
     }
 
-    /// What this client passed on is believed no more ([`Beholder::forget`]). Nobody else knows of parts.
+    /// Invalidates an inode in the cache above ([`Beholder::forget`]). That cache knows directories but not partitions.
     pub fn forget(&self, ino: InodeId) -> impl Future<Output = ()> {
         OptionFuture::from(self.beholder.get().map(|beholder| beholder.forget(self.parts.home(ino)))).map(drop)
     }
 
-    /// This client changes a name, until what is returned is told how it ended, or dropped.
+    /// Marks an entry as being changed by this client, until the guard receives the result or is dropped.
     pub fn change(self: &Arc<Self>, dir: InodeId, name: &[u8]) -> Change {
         let name = Bytes::copy_from_slice(name);
         self.lock().begin_change(dir, &name);
@@ -276,7 +278,7 @@ impl Leases {
     }
 }
 
-/// A name that is being changed.
+/// Guard for a directory entry that is being changed.
 pub(crate) struct Change {
     leases: Arc<Leases>,
     dir: InodeId,
@@ -285,12 +287,12 @@ pub(crate) struct Change {
 }
 
 impl Change {
-    /// The name.
+    /// The entry's directory and name.
     pub fn place(&self) -> (InodeId, &Bytes) {
         (self.dir, &self.name)
     }
 
-    /// It stands for this now.
+    /// Ends the change with the entry's new target.
     pub fn becomes(mut self, target: Target) {
         self.ended = Some(target);
     }
@@ -302,10 +304,10 @@ impl Drop for Change {
     }
 }
 
-/// What a host was asked about, and what came of it.
+/// A finished poll: the host, the registrations polled, the new lease expiry, and the results unless it failed.
 type Polled = (HostId, Vec<Known>, u64, Option<Vec<Standing>>);
 
-/// Polls under way, by host.
+/// Polls in flight, by host.
 #[derive(Default)]
 struct Polls {
     tasks: JoinSet<Polled>,
@@ -313,12 +315,12 @@ struct Polls {
 }
 
 impl Filesystem {
-    /// Whoever is shown what this client believes, told when it does not any more. Only the first counts.
+    /// Sets the listener for invalidation callbacks. Only the first call has an effect.
     pub fn set_beholder(&self, beholder: Arc<dyn Beholder>) {
         self.shards.leases.set_beholder(beholder);
     }
 
-    /// For how long these attributes may be believed without asking again; zero where others are.
+    /// How long the caller may cache these attributes. Zero unless they match the client's cached version.
     #[must_use]
     pub fn believes(&self, attr: &Attr) -> Duration {
         let leases = &self.shards.leases;
@@ -331,7 +333,7 @@ impl Filesystem {
         Duration::from_nanos(good_for)
     }
 
-    /// For how long it may be believed what a name stands for; zero where something else is.
+    /// How long the caller may cache that a name refers to `target`. Zero unless the client caches the same.
     #[must_use]
     pub fn believes_name(&self, dir: InodeId, name: &[u8], target: Target) -> Duration {
         let leases = &self.shards.leases;
@@ -341,12 +343,12 @@ impl Filesystem {
         if same { Duration::from_nanos(core.lasts(dir, now)) } else { Duration::ZERO }
     }
 
-    /// For how long it may be believed what a name stands for that nobody but this client changes, nor, before it was asked, the
-    /// inode behind it; `None` where others do, or it stands for something else.
+    /// How long the caller may cache a delegated entry: one that only this client changes, and whose inode others
+    /// cannot change without a revocation. `None` for any other entry, or if it does not refer to `target`.
     #[must_use]
     pub fn owns_name(&self, dir: InodeId, name: &[u8], target: Option<InodeId>) -> Option<Duration> {
         let leases = &self.shards.leases;
-        // To change a directory that is split, its parts have to be given back while the kernel holds on to its names.
+        // Changing a split directory requires releasing its partitions while the kernel holds on to its entries.
         if leases.parts.layout(dir).is_some() {
             return None;
         }
@@ -358,7 +360,8 @@ impl Filesystem {
         Some(life)
     }
 
-    /// Has the leases of a shard made good for their whole time, by a poll that does not wait. All else that comes of it is left to the one that does.
+    /// Renews a shard's leases for a full period with a poll that does not wait. Other results are left to the long
+    /// poll.
     async fn renew(self, shard: ShardId) -> Option<()> {
         let (leases, cluster) = (&self.shards.leases, &self.shards.cluster);
         let (_, number, seen) = leases.lock().standings().into_iter().find(|(of, ..)| *of == shard)?;
@@ -373,37 +376,38 @@ impl Filesystem {
         Some(())
     }
 
-    /// Whether this client is going to be told before others change an inode.
+    /// Whether this client holds a lease on an inode, and so is notified before others change it.
     #[must_use]
     pub fn has_lease(&self, ino: InodeId) -> bool {
         self.shards.leases.mode(ino).is_some()
     }
 
-    /// Whether no other node reads or changes an inode without asking this client.
+    /// Whether this client holds the exclusive lease, so that no other node reads or changes the inode without revoking
+    /// it.
     #[must_use]
     pub fn writes_behind(&self, ino: InodeId) -> bool {
         self.shards.leases.mode(ino) == Some(LeaseMode::Exclusive)
     }
 
-    /// Whether a file is this client's alone, in a directory that is delegated to it.
+    /// Whether a file is in a delegated directory and held exclusively by this client.
     #[must_use]
     pub fn is_mirrored(&self, ino: InodeId) -> bool {
         self.shards.leases.delegations.has_file(ino)
     }
 
-    /// Whether a file's attributes change when its shard is told what has been done with it here.
+    /// Whether a file has unreported writes or reads that will change its attributes on the shard.
     #[must_use]
     pub fn has_more_to_tell(&self, ino: InodeId) -> bool {
         self.files.find(ino).is_some_and(|file| !file.lock().is_told())
     }
 
-    /// An inode's attributes as its shard has them, where they are believed.
+    /// An inode's cached attributes as its shard has them, if they are valid.
     #[must_use]
     pub fn believed(&self, ino: InodeId) -> Option<Attr> {
         self.believed_whole(ino)
     }
 
-    /// Keeps leases good and gives back what is asked for, for ever.
+    /// Background task that renews leases and handles revocations.
     pub(crate) async fn keep_leases(self) {
         let mut polls = Polls::default();
         loop {
@@ -424,7 +428,7 @@ impl Filesystem {
         }
     }
 
-    /// Asks every host about the shards that it leads and is not asked about yet.
+    /// Starts or restarts a poll on each host whose registered shards are not covered by a poll in flight.
     async fn start_polls(&self, polls: &mut Polls) {
         let Ok(map) = self.shards.cluster.map().await else { return };
         let mut wanted: BTreeMap<HostId, Vec<Known>> = BTreeMap::new();
@@ -463,7 +467,7 @@ impl Filesystem {
 
     async fn heard_of(&self, (host, known, good_until, standings): Polled) {
         let Some(standings) = standings else {
-            // Whoever leads these shards now is found by asking for any of them.
+            // Any request to these shards finds their current leaders.
             if let Ok(map) = self.shards.cluster.map().await {
                 known.iter().for_each(|known| self.shards.cluster.not_leader(&map, known.shard, host, None));
             }
@@ -483,7 +487,7 @@ impl Filesystem {
         }
     }
 
-    /// Finds the leader of a shard, which may be a new one, and introduces this session to it.
+    /// Registers this session again with a shard's leader, which may be a new one, in the background.
     fn introduce_again(&self, known: &Known) {
         let (this, known) = (self.clone(), *known);
         tokio::spawn(async move {

@@ -1,15 +1,20 @@
-//! The client of a Forebay cluster: what the mount, the movers, the stager and the command line all use.
+//! The Forebay client library, used by the mount, the movers, the stager and the command line.
 //!
-//! Job: hold the cluster map and the connections ([`Cluster`]), keep a session alive, route and retry metadata calls
-//! so that each mutation happens once, cut dirty bytes into stripes with parity and put them on drives, and read them
-//! back, rebuilding what cannot be had ([`Filesystem`]). [`Mender`] puts chunks where they are missing.
+//! [`Cluster`] holds the cluster map and the connections. [`Filesystem`] keeps a session alive, routes and retries
+//! metadata RPCs so that each mutation applies once, writes dirty data to drives as stripes with parity, and reads it
+//! back, reconstructing unavailable chunks. [`Mender`] rebuilds missing chunks. The crate knows nothing of FUSE or the
+//! drive format.
 //!
-//! Coherence: what shards tell is believed under leases only ([`Beholder`] is told when one ends), so a read sees every
-//! write that ended before it on any node. A file is written behind under an exclusive lease, and through where several
-//! nodes write it. In directories that are delegated to it the client goes on by itself, and sends their shards its log
-//! ([`ClientOptions::delegate`]). Invariants: an extent is committed only with the receipts of a write quorum of its chunks; no
-//! byte is returned that did not pass its checksum; every wait ends at the operation's deadline
-//! ([`ClientOptions::timeout`]). Knows neither FUSE nor drives.
+//! Metadata is cached only under leases, and [`Beholder`] is notified when one ends. A read therefore sees every write
+//! that completed before it on any node. A file is written back under an exclusive lease, and written through when
+//! several nodes write it. In delegated directories the client runs operations locally and sends its log to the shards
+//! later ([`ClientOptions::delegate`]).
+//!
+//! Invariants:
+//!
+//! * An extent is committed only with receipts for a write quorum of its chunks.
+//! * No data is returned that did not pass its checksum.
+//! * Every wait ends at the operation's deadline ([`ClientOptions::timeout`]).
 #![forbid(unsafe_code)]
 
 mod accesses;

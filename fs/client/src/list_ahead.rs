@@ -1,4 +1,4 @@
-//! Directories that are listed before anybody asks for them: the core ([`ListAhead`]) says which, here their shards are asked.
+//! Directory prefetch: sends the RPCs for the listings that [`ListAhead`] chooses.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,14 +11,14 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::filesystem::Filesystem;
 
-/// Longest wait for a directory that nobody has asked for: who does meanwhile waits for it too.
+/// Timeout of a prefetch. An application that lists the directory meanwhile waits for it too.
 const WAIT: Duration = Duration::from_secs(1);
 
-/// The core, for all tasks.
+/// The directory prefetch state, shared between tasks.
 #[derive(Default)]
 pub(crate) struct Listings {
     core: Mutex<ListAhead>,
-    /// One more was listed.
+    /// Signals that a prefetch ended.
     news: Notify,
 }
 
@@ -29,7 +29,7 @@ impl Listings {
 }
 
 impl Filesystem {
-    /// All entries of a directory, where it was listed ahead. Those that are likely to be listed next are from now on.
+    /// Returns all entries of a directory if it was prefetched, and starts prefetching the likely next directories.
     pub(crate) async fn listed_ahead(&self, cred: &Cred, dir: InodeId) -> Option<Page> {
         let next = self.listings.lock().begins(dir);
         for dir in next {
@@ -37,12 +37,12 @@ impl Filesystem {
         }
         let (leases, until) = (&self.shards.leases, Instant::now() + WAIT);
         loop {
-            // Before looking: no news are missed.
+            // Subscribe before checking, so that no notification is missed.
             let news = self.listings.news.notified();
             let version = leases.attr(dir).map(|attr| attr.version);
             let listed = self.listings.lock().take(dir, cred, version);
             match listed {
-                // What is done here in a directory that is delegated its version does not tell.
+                // The version of a delegated directory does not reflect local operations.
                 Listed::Yes(_) if leases.delegations.has_directory(dir) => return None,
                 Listed::Yes(mut entries) => {
                     entries.iter_mut().for_each(|entry| entry.attr = self.seen(entry.ino));

@@ -1,10 +1,10 @@
-//! Locks of this node's programs on files: had from the leaders of the files' shards, and remembered here so that a new
-//! leader can be told of them.
+//! File locks of this node's applications. The leader of a file's shard grants them, and the client records them so
+//! that it can reclaim them from a new leader.
 //!
-//! What asks for a lock may be dropped at any moment: then the lock is withdrawn. What gives locks back is carried out to
-//! the end, whoever stops waiting for it; the same owner's next lock on the file waits until it was. What is given back is
-//! forgotten here first, what is had is remembered last, and only if no introduction has come in between: so no leader is
-//! told of a lock that somebody else may have.
+//! A lock request may be cancelled at any time, and is then withdrawn. A release always runs to completion, even if its
+//! caller stops waiting, and the same owner's next lock on the file waits for it. The client forgets a lock before
+//! releasing it. It records a granted lock last, and only if it has not registered again in between. So it never
+//! reclaims a lock that another session may hold.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,28 +23,28 @@ use crate::cluster::{Attempts, SHARD_TIMEOUT};
 use crate::filesystem::Filesystem;
 use crate::shard::Shards;
 
-/// How long a host keeps a call that waits for a lock.
+/// How long a host holds an RPC that waits for a lock.
 const WAIT: Duration = Duration::from_millis(2_500);
-/// Pause before locks that could not be given back are tried to be again.
+/// Pause before retrying a failed release.
 const INSIST_PAUSE: Duration = Duration::from_secs(1);
 
-/// An owner's locks on a file.
+/// A file and a lock owner.
 type Owned = (InodeId, u64);
 
-/// See the module.
+/// The locks held by this node, and the lock RPCs in flight.
 #[derive(Default)]
 pub(crate) struct Locks {
     held: Mutex<HeldLocks>,
-    /// Of calls to each shard.
+    /// Sequence numbers of the RPCs to each shard.
     numbers: Mutex<HashMap<ShardId, LockNumbers>>,
-    /// Calls that give back locks, of each owner in the order in which they are made: a lock that is given up for the one that was
-    /// had before must not come back after that has been given back.
+    /// Each owner's releases in flight, in order. A withdrawal restores the previous lock, so it must not run after a
+    /// later release of that lock.
     settling: Mutex<HashMap<Owned, VecDeque<u64>>>,
     last_settling: AtomicU64,
     settled: Notify,
 }
 
-/// A call's number; its answer is kept until this is dropped.
+/// An RPC's sequence number. The shard keeps the reply until this is dropped.
 struct Numbered {
     locks: Arc<Locks>,
     shard: ShardId,
@@ -59,7 +59,7 @@ impl Drop for Numbered {
     }
 }
 
-/// A call under way that gives back locks of an owner.
+/// Guard for one release in an owner's queue.
 struct Settling {
     locks: Arc<Locks>,
     of: Owned,
@@ -67,7 +67,7 @@ struct Settling {
 }
 
 impl Settling {
-    /// Ends when those before it have ended.
+    /// Waits until the owner's earlier releases have finished.
     async fn turn(&self) {
         let is_first = |all: &VecDeque<u64>| all.front() == Some(&self.number);
         self.locks.until(|| self.locks.settling().get(&self.of).is_none_or(is_first)).await;
@@ -102,7 +102,7 @@ impl Locks {
         Numbered { locks: self.clone(), shard, op }
     }
 
-    /// Every call to a shard below this number has been answered, or its answer does not matter.
+    /// All calls to a shard below this number have been answered, or their replies are no longer needed.
     fn answered_below(&self, shard: ShardId) -> u64 {
         self.numbers().entry(shard).or_default().answered_below()
     }
@@ -118,17 +118,17 @@ impl Locks {
         Settling { locks: self.clone(), of, number }
     }
 
-    /// Ends when nothing is under way that gives back locks of an owner.
+    /// Waits until an owner has no release in flight.
     async fn until_settled(&self, of: Owned) {
         self.until(|| !self.settling().contains_key(&of)).await;
     }
 
-    /// Ends when something is so that changes only when a call that gives back locks ends.
+    /// Waits for a condition that changes only when a release finishes.
     async fn until(&self, is_so: impl Fn() -> bool) {
         loop {
             let settled = self.settled.notified();
             tokio::pin!(settled);
-            // Listen first, look then: what comes between is heard.
+            // Subscribe before checking, so that no notification is missed.
             settled.as_mut().enable();
             if is_so() {
                 return;
@@ -138,20 +138,20 @@ impl Locks {
     }
 }
 
-/// A lock that is asked for; withdrawn where it is dropped before it was had or refused.
+/// A pending lock request. It is withdrawn if dropped before it is granted or refused.
 struct Asking {
     shards: Shards,
     ino: InodeId,
     lock: FileLock,
     wait: u64,
-    /// The last call that asked for it.
+    /// The last RPC that requested the lock.
     asked: Option<Numbered>,
-    /// Dropped when it is known what the owner has.
+    /// Dropped once it is known which locks the owner holds.
     until_known: Option<Box<dyn Send>>,
 }
 
 impl Asking {
-    /// The next call that asks for it, and its number.
+    /// The next RPC for this request, and its sequence number.
     fn call(&mut self) -> (LockCall, u64) {
         let locks = &self.shards.locks;
         let numbered = locks.number(self.ino.shard());
@@ -168,8 +168,8 @@ impl Asking {
         (call, op)
     }
 
-    /// It is had, by an answer of the leader that knows the session by a number. False where the session has introduced
-    /// itself since: then it is to be asked for again.
+    /// Records a lock granted under registration `number`. Returns false if the session has registered again since, in
+    /// which case the lock must be requested again.
     fn had(&mut self, number: u64) -> bool {
         let core = self.shards.leases.lock();
         if core.number(self.ino.shard()) != number {
@@ -185,11 +185,11 @@ impl Asking {
 impl Drop for Asking {
     fn drop(&mut self) {
         let Some(asked) = self.asked.take() else { return };
-        // Without a runtime the process ends, and its session.
+        // Without a runtime the process is exiting, and its session ends with it.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let (shards, ino, lock, wait) = (self.shards.clone(), self.ino, self.lock, self.wait);
         let settling = shards.locks.settle((ino, lock.owner));
-        // Who may have a weaker lock than it believes waits for the answer.
+        // An owner whose exclusive lock may have been downgraded without its knowledge must wait for the reply.
         let before = shards.locks.held().within(ino, &lock.span());
         let alone = before.iter().any(|before| before.mode == LockMode::Exclusive);
         let until_known = self.until_known.take().filter(|_| alone && lock.mode == LockMode::Shared);
@@ -201,12 +201,12 @@ impl Drop for Asking {
 }
 
 impl Shards {
-    /// Locks that this node's programs hold in a shard, for its leader. `good`: whether the leases were until now.
+    /// The locks to reclaim from a shard's leader. `good` says whether the leases were valid until now.
     pub fn locks_held(&self, shard: ShardId, good: bool) -> LocksHeld {
         LocksHeld { good, locks: self.locks.held().of_shard(shard) }
     }
 
-    /// Others have taken a lock that this node had: what its programs do under it must come to nothing.
+    /// Handles a lock that was lost to another session. Writes made under it must not take effect.
     pub fn lose_lock(&self, ino: InodeId, lock: &FileLock) {
         if self.locks.held().lose(ino, lock) {
             let FileLock { kind, first, last, pid, .. } = *lock;
@@ -215,12 +215,13 @@ impl Shards {
         }
     }
 
-    /// How long a host is to keep a call that waits for a lock: its answer has to be here in time.
+    /// How long a host should hold an RPC that waits for a lock, so that its reply arrives before the deadline.
     fn lock_wait(&self) -> Duration {
         WAIT.min(self.cluster.options().timeout / 2)
     }
 
-    /// Asks the leader of a shard about a lock, until it answers; with the number of the introduction it was asked under.
+    /// Sends a lock RPC to a shard's leader, with retries. Returns the reply and the registration number it was sent
+    /// under.
     async fn lock_call(&self, shard: ShardId, op: u64, call: &LockCall) -> Result<(LockReply, u64), ClientError> {
         let mut attempts = Attempts::new(self.cluster.options().timeout);
         let wait = if matches!(call, LockCall::Wait { .. }) { self.lock_wait() } else { Duration::ZERO };
@@ -254,7 +255,7 @@ impl Shards {
         }
     }
 
-    /// [`Self::lock_call`] again and again until it is answered, or the session has ended and its locks with it.
+    /// Repeats [`Self::lock_call`] until it is answered or the session ends, which releases its locks.
     async fn insist(&self, shard: ShardId, call: &LockCall) -> Result<LockReply, ClientError> {
         loop {
             self.session.check()?;
@@ -268,8 +269,8 @@ impl Shards {
         }
     }
 
-    /// Takes a wish for a lock back, asked for by a call: its owner has again what it had. `until_known`, where there is one, is
-    /// kept until that is known, but no longer than an operation may take: then what the owner had is lost.
+    /// Withdraws a lock request and restores the owner's previous locks. `until_known`, if any, is held until the
+    /// outcome is known, but at most for the operation timeout. After that the previous locks count as lost.
     async fn withdraw(
         &self,
         (ino, lock): (InodeId, FileLock),
@@ -286,7 +287,8 @@ impl Shards {
             match self.insist(ino.shard(), &call).await {
                 Ok(LockReply::Refused(_)) => before,
                 Ok(_) => {
-                    // A leader may have said meanwhile that some of it is lost, and has given it back now all the same.
+                    // A leader may have reported some of these locks as lost meanwhile, and still have restored them
+                    // now.
                     let has = self.locks.held().within(ino, &span);
                     if has == before {
                         return Vec::new();
@@ -309,13 +311,13 @@ impl Shards {
                 lose(self.locks.held().within(ino, &span));
                 drop(until_known);
                 withdrawal.await;
-                // Nobody gives it back later.
+                // The lock counts as lost, so nothing else would release it.
                 let _ = self.insist(ino.shard(), &LockCall::Unlock { ino, span }).await;
             }
         }
     }
 
-    /// Has a call carried out that gives back locks, and waits for it, within the time that operations have.
+    /// Runs a release to completion in the background, and waits for it up to the operation timeout.
     async fn give_locks_back(&self, of: Owned, call: LockCall) -> Result<(), ClientError> {
         let (this, settling) = (self.clone(), self.locks.settle(of));
         let given = tokio::spawn(async move {
@@ -331,7 +333,7 @@ impl Shards {
 }
 
 impl Filesystem {
-    /// The lock that would be in the way of another; of one on another node, the process is not told.
+    /// The lock that would conflict with `lock`, if any. The pid of a holder on another node is reported as 0.
     pub async fn lock_in_the_way(&self, ino: InodeId, lock: FileLock) -> Result<Option<FileLock>, ClientError> {
         match self.shards.lock_call(ino.shard(), 0, &LockCall::Test { ino, lock }).await?.0 {
             LockReply::InTheWay(other) => Ok(other.map(|other| {
@@ -342,14 +344,15 @@ impl Filesystem {
         }
     }
 
-    /// Takes a lock; with `wait`, waits for it for as long as the shard can be reached. Dropping the future ends that.
+    /// Takes a lock. With `wait`, blocks for as long as the shard is reachable. Dropping the future cancels the
+    /// request.
     pub async fn lock(&self, ino: InodeId, lock: FileLock, wait: bool) -> Result<(), ClientError> {
         self.lock_until_known(ino, lock, wait, ()).await
     }
 
-    /// [`Self::lock`]. `until_known` is dropped when it is known what the owner has: at the end, or where the future is dropped, when
-    /// the wish is withdrawn. That takes time only where the owner may have a weaker lock by then than it believes, and no longer
-    /// than an operation may; then the stronger one is lost.
+    /// [`Self::lock`] that drops `until_known` once it is known which locks the owner holds: on completion, or after
+    /// the withdrawal if the future is dropped. The drop is delayed only if the request may have downgraded the owner's
+    /// lock, and at most by the operation timeout. After that the stronger lock counts as lost.
     pub async fn lock_until_known(
         &self,
         ino: InodeId,
@@ -369,10 +372,10 @@ impl Filesystem {
             return Err(Errno::Io.into());
         }
         if wait && lock.kind == LockKind::Flock {
-            // It is given up while another is waited for.
+            // `flock` releases the old lock while it waits for the new one.
             shards.locks.held().clear(ino, &lock.span());
         }
-        // Named by a number that nothing else has.
+        // A unique number identifies the wait.
         let name = if wait { shards.locks.number(ino.shard()).op } else { 0 };
         let until_known: Option<Box<dyn Send>> = Some(Box::new(until_known));
         let mut asking = Asking { shards: shards.clone(), ino, lock, wait: name, asked: None, until_known };
@@ -393,7 +396,8 @@ impl Filesystem {
         }
     }
 
-    /// Gives back what an owner of this node holds of some bytes. It is carried out, whatever this ends with.
+    /// Unlocks a range for an owner on this node. The release completes in the background even if this returns an
+    /// error.
     pub async fn unlock(&self, ino: InodeId, span: LockSpan) -> Result<(), ClientError> {
         let span = LockSpan { session: self.session(), ..span };
         if !self.shards.locks.held().clear(ino, &span) {
@@ -402,7 +406,7 @@ impl Filesystem {
         self.shards.give_locks_back((ino, span.owner), LockCall::Unlock { ino, span }).await
     }
 
-    /// Gives back all of an owner's locks of a kind on a file; see [`Self::unlock`].
+    /// Releases all of an owner's locks of one kind on a file. See [`Self::unlock`].
     pub async fn unlock_all(&self, ino: InodeId, kind: LockKind, owner: u64) -> Result<(), ClientError> {
         if !self.shards.locks.held().clear_owner(ino, kind, owner) {
             return Ok(());
@@ -411,7 +415,7 @@ impl Filesystem {
         self.shards.give_locks_back((ino, owner), LockCall::Unlock { ino, span }).await
     }
 
-    /// Nobody has an open file any more: gives back the locks that were taken on it, and the `flock` of an owner; see
+    /// On the last close of a handle, releases the locks taken through it and the `flock` lock of the given owner. See
     /// [`Self::unlock`].
     pub async fn close_locks(&self, ino: InodeId, handle: u64, flock: Option<u64>) -> Result<(), ClientError> {
         if !self.shards.locks.held().close(ino, handle, flock) {
@@ -420,8 +424,8 @@ impl Filesystem {
         self.shards.give_locks_back((ino, flock.unwrap_or(handle)), LockCall::Close { ino, handle, flock }).await
     }
 
-    /// Whether others have taken a lock that was held by way of an open file. Until that is closed, nothing should be
-    /// read or written by it.
+    /// Whether a lock held through a handle was lost to another session. Reads and writes through that handle should
+    /// then fail until it is closed.
     #[must_use]
     pub fn has_lost_lock(&self, ino: InodeId, handle: u64) -> bool {
         self.shards.locks.held().is_lost(ino, handle)

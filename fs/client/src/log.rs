@@ -1,5 +1,5 @@
-//! Delegated directories and their shards: asking for them, sending the log, going back to the shard for what cannot be
-//! done here, and giving them back. What is decided is decided in [`forebay_cache::Mirrors`].
+//! The I/O side of delegation: requesting delegations, sending the operation log, falling back to the shard, and
+//! releasing delegations. The policy is in [`forebay_cache::Mirrors`].
 
 mod round;
 
@@ -19,16 +19,17 @@ use crate::opens::heard;
 use crate::session::Numbered;
 use crate::shard::{Fence, Shards};
 
-/// Pause before a log that could not be sent is tried again.
+/// Pause before retrying a log that could not be sent.
 const SEND_PAUSE: Duration = Duration::from_secs(1);
-/// How often a file is waited for to have no operation that its shard has not heard of, before it is made to stand still.
+/// How often to try releasing a file at a point when it has no unsent operations, before freezing its mirror.
 const LET_GO_TRIES: u32 = 3;
-/// Longest wait for a directory that others have to give back first: it can be done without.
+/// Longest wait for a delegation that other clients must release first. The client can go on without it.
 const DELEGATION_WAIT: Duration = Duration::from_millis(500);
-/// Inode numbers asked for at once.
+/// Number of inode numbers reserved at once.
 const NUMBERS_AT_ONCE: u32 = 4096;
 
-/// A change that is made by the shard: nothing else changes meanwhile of what is here, and nothing that it names is taken over.
+/// Guard for a mutation that runs on the shard. It freezes the affected mirrors, and blocks new delegations of the
+/// inodes that the mutation names.
 pub(crate) struct Detour {
     shards: Shards,
     under_way: UnderWay,
@@ -37,20 +38,20 @@ pub(crate) struct Detour {
 }
 
 impl Detour {
-    /// Whether something of it is here.
+    /// Whether the mutation names an inode in a mirror.
     pub fn is_sealed(&self) -> bool {
         !self.seals.is_empty()
     }
 
-    /// What the shard answered, where it did; with the mutation, where something of it is here. The directories go on from
-    /// there, if that can be followed.
+    /// Ends the fallback with the shard's reply, if any. `op` is needed only if it names an inode in a mirror.
+    /// Directories are updated from the reply where possible, and released otherwise.
     pub async fn end(mut self, op: Option<&MutateOp>, answer: Option<&MetaAnswer>) {
         self.under_way.answered = answer.is_some();
         if let Some(shard) = self.under_way.shard().filter(|_| answer.is_some()) {
             self.shards.ask_who_may_grow(shard);
         }
         let Some(op) = op else { return };
-        // One after the other is done with: what is left when this is given up is done all the same.
+        // Pop each directory only after its release, so that `drop` releases the rest if this future is cancelled.
         self.directories = self.shards.leases.delegations.end_detour(op, answer, &self.directories);
         while let Some(&dir) = self.directories.last() {
             self.shards.give_up_directory(dir).await;
@@ -60,7 +61,7 @@ impl Detour {
 }
 
 impl Drop for Detour {
-    /// Nobody knows how it ended.
+    /// The outcome is unknown, so releases the remaining directories in the background.
     fn drop(&mut self) {
         let (directories, seals) = (std::mem::take(&mut self.directories), std::mem::take(&mut self.seals));
         if directories.is_empty() {
@@ -81,14 +82,14 @@ impl Shards {
         &self.leases.delegations
     }
 
-    /// Answers a read from what is delegated. What cannot be is for the shard, which knows everything that was done here, if need be
-    /// after the log has been sent.
+    /// Tries to serve a read from the delegated directories. Otherwise the result says whether the log must be sent
+    /// before the read goes to the shard.
     pub(crate) fn read_here(&self, shard: ShardId, cred: &Cred, op: &ReadOp) -> Here {
         let held = matches!(op, ReadOp::ReadDir { dir, .. } if self.opens.is_open(*dir));
         self.delegations().read(self.leases.is_good(shard), held, cred, op)
     }
 
-    /// [`Self::mutate_here`] where nothing has to be waited for, as most of the time; `None` where it may have to be.
+    /// Fast path of [`Self::mutate_here`] for the usual case without a wait. `None` if it may have to wait.
     pub(crate) fn mutate_at_once(&self, cred: &Cred, op: &MutateOp) -> Option<MetaReply> {
         let first = op.inodes().first().copied()?;
         if self.accesses.are_kept_for(op) {
@@ -100,7 +101,7 @@ impl Shards {
         }
     }
 
-    /// Carries a mutation out here, if it can be.
+    /// Runs a mutation locally if possible.
     pub(crate) async fn mutate_here(&self, cred: &Cred, op: &MutateOp) -> Result<Option<MetaReply>, ClientError> {
         let Some(first) = op.inodes().first().copied() else { return Ok(None) };
         if self.accesses.are_kept_for(op) {
@@ -108,7 +109,7 @@ impl Shards {
         }
         let (mut asked, mut adopted) = (false, false);
         loop {
-            // Before looking: no news are missed.
+            // Subscribe before checking, so that no notification is missed.
             let mut news = self.delegations().watch();
             match self.delegations().run(self.leases.is_good(first.shard()), cred, op) {
                 Here::Answer(reply) => return Ok(Some(reply)),
@@ -132,11 +133,11 @@ impl Shards {
         }
     }
 
-    /// Carries out here what is not worth it at the shard; whether that could be done.
+    /// Runs a mutation locally, without falling back to the shard. Returns whether it succeeded.
     pub(crate) async fn run_here(&self, op: &MutateOp) -> Result<bool, ClientError> {
         let Some(shard) = op.inodes().first().map(|ino| ino.shard()) else { return Ok(false) };
         loop {
-            // Before looking: no news are missed.
+            // Subscribe before checking, so that no notification is missed.
             let mut news = self.delegations().watch();
             match self.delegations().run(self.leases.is_good(shard), &Cred::ROOT, op) {
                 Here::Answer(reply) => return Ok(!matches!(reply, MetaReply::Error(_))),
@@ -147,8 +148,8 @@ impl Shards {
         }
     }
 
-    /// Asks for files that stand in the way of taking names here, because others have made them; whether it has been
-    /// given any.
+    /// Acquires files created by other clients, so that an unlink or rename can run locally. Returns whether it got
+    /// any.
     async fn adopt_for(&self, op: &MutateOp) -> bool {
         let delegations = self.delegations();
         let is_idle = |ino: InodeId| !self.opens.is_open(ino) && self.files.find(ino).is_none();
@@ -161,7 +162,7 @@ impl Shards {
             if !is_alone || !(is_idle(ino) || rests(ino)) {
                 return false;
             }
-            // Its shard could not let go of what it takes for open.
+            // The shard cannot free a file that it still treats as open.
             heard(self.end_rests_of(std::iter::once(ino))).await;
             self.leases.lock().outdate(ino);
             delegations.note_lone(*parent, ino);
@@ -170,7 +171,7 @@ impl Shards {
         let _one_at_a_time = delegations.adopting.lock().await;
         let Some(inodes) = delegations.begin_adoption(op, |ino| is_idle(ino) || rests(ino)) else { return false };
         let Some(shard) = inodes.first().map(|ino| ino.shard()) else { return false };
-        // What its shard takes for open could not be removed here.
+        // A file that its shard treats as open cannot be removed locally.
         heard(self.end_rests_of(inodes.iter().copied())).await;
         let call =
             MetaCall::Read { fs: self.fs, session: self.session.id, cred: Cred::ROOT, op: ReadOp::Adopt { inodes } };
@@ -179,13 +180,14 @@ impl Shards {
             Ok(Ok(MetaAnswer { reply: MetaReply::Adopted(files), .. })) => files,
             _ => Vec::new(),
         };
-        // Nobody has asked for them back since: whoever does looks for them there after that.
+        // Hold the lease lock, so that a revocation either has already arrived or will find the files in the mirror.
         let core = self.leases.lock();
         let now = self.leases.now();
         delegations.end_adoption(&files, |ino| core.mode(ino, now), |ino| is_idle(ino) && !rests(ino))
     }
 
-    /// Before a mutation is made by its shard: whatever it is about that is here is so no more, or stands still.
+    /// Prepares for a mutation on the shard: releases the affected files from the mirror and freezes the affected
+    /// directories.
     pub(crate) async fn detour(&self, op: &MutateOp) -> Result<Detour, ClientError> {
         let delegations = self.delegations();
         let (seals, under_way, send_first) = delegations.begin_detour(op);
@@ -202,12 +204,12 @@ impl Shards {
         Ok(Detour { shards: self.clone(), under_way, seals, directories })
     }
 
-    /// Asks a shard, now and then, whether those may grow again who might not. Nobody waits for that.
+    /// Asks a shard whether owners over quota may grow again. Runs in the background, with a rate limit.
     fn ask_who_may_grow(&self, shard: ShardId) {
         self.ask_usage(shard, self.delegations().ask_about(shard), Delegations::note_usage);
     }
 
-    /// Asks whether those have limits for whom something was done here. Nobody waits for that.
+    /// Queries in the background whether the owners charged by local operations have quotas.
     fn ask_who_has_limits(&self) {
         for (shard, owners) in self.delegations().unknown_limits() {
             self.ask_usage(shard, owners, Delegations::note_limits);
@@ -233,7 +235,7 @@ impl Shards {
         });
     }
 
-    /// Asks for a directory, for somebody who wants to make something there; it is delegated or not.
+    /// Requests the delegation of a directory for a caller that is about to work in it. The shard may refuse.
     pub(crate) async fn ask_for_directory(&self, dir: InodeId, cred: &Cred) {
         let _asked_for = self.delegations().ask_for(dir);
         let op = ReadOp::Delegate { dir, known: self.delegations().look(|mirrors| mirrors.known_names(dir)) };
@@ -242,7 +244,8 @@ impl Shards {
         let Ok(Ok(answer)) = asked else { return self.delegations().refused(dir) };
         let MetaReply::Delegated(delegated) = &answer.reply else { return self.delegations().refused(dir) };
         let Some(map) = self.cluster.known_map() else { return };
-        // Nobody has asked for it back since: whoever does looks for it there after that.
+        // Hold the lease lock, so that a revocation either has already arrived or will find the directory in the
+        // mirror.
         let core = self.leases.lock();
         if core.may_take_over(dir, &answer, self.leases.now()) {
             self.delegations().add((self.fs, self.session.id), dir, map.shards.len() as u16, delegated);
@@ -267,7 +270,7 @@ impl Shards {
         MetaCall::Mutate(Box::new(Mutation { fs: self.fs, id, acknowledged_below, cred: cred.clone(), op }))
     }
 
-    /// Sends everything that was done here before this was called, for somebody who waits for that.
+    /// Sends all operations logged before this call, on behalf of a waiting caller.
     pub(crate) async fn send_log(&self) -> Result<(), ClientError> {
         self.delegations().note_awaited();
         self.send_log_for_nobody().await
@@ -286,13 +289,13 @@ impl Shards {
         Ok(())
     }
 
-    /// Sends the next part of the log: who finds it full goes on when there is room again.
+    /// Sends one round, so that a caller that found the log full can continue.
     async fn shorten_log(&self) -> Result<(), ClientError> {
         let _one_at_a_time = self.delegations().sending.lock().await;
         self.send_round().await
     }
 
-    /// Only while nobody else sends.
+    /// Sends one round of batches. The caller must hold the `sending` lock.
     async fn send_round(&self) -> Result<(), ClientError> {
         let batches = self.delegations().next_batches(|| self.session.number())?;
         let entrusted = self.entrust(&batches).await?;
@@ -309,14 +312,14 @@ impl Shards {
         let attempts = Attempts::new(self.cluster.options().timeout);
         let fence = Fence::Batch { shard, number: batch.number };
         let mut answer = match self.call_in(attempts, shard, call, Some(fence)).await {
-            // Lost while it was on its way, which was said.
+            // The batch was lost while in flight, and that was already reported.
             Err(ClientError::DelegationLost { ops: 0 }) => return Ok(()),
             answer => answer?,
         };
         self.leases.lock().retain_learned(&mut answer);
         let (sent, all) = self.delegations().answered(shard, batch.number, &answer);
         match sent {
-            // Or lost while it was on its way, which was said.
+            // `ops: 0` means that the batch was lost while in flight, and that was already reported.
             Sent::Done | Sent::Lost { ops: 0 } => Ok(()),
             Sent::Lost { ops } => {
                 tracing::error!(%shard, ops, "a delegation was lost with operations that were not sent");
@@ -326,7 +329,7 @@ impl Shards {
             }
             Sent::Refused { failed, reason } => {
                 tracing::error!(%shard, failed, %reason, "what was done here was refused by its shard");
-                // What is here is not what the shard has.
+                // The mirror has diverged from the shard.
                 self.believe_no_more(all);
                 let refused = ClientError::LogRefused { shard, failed, reason };
                 self.delegations().note_refused(refused.clone());
@@ -336,15 +339,15 @@ impl Shards {
         }
     }
 
-    /// Others may have been at the directories of a shard that were delegated: nothing of that is believed any more.
+    /// Drops and invalidates a shard's delegated directories, because other clients may have accessed them.
     pub(crate) fn lose_delegations(&self, shard: ShardId) {
         let lost = self.delegations().lose(shard);
         self.believe_no_more(lost);
         self.start_over(shard);
     }
 
-    /// Something is lost that may be on its way to its shard all the same, and must not come there when directories are delegated
-    /// again: the session begins anew there.
+    /// Registers again after a loss. A lost batch may still be in flight, and must not apply once the directories are
+    /// delegated again.
     fn start_over(&self, shard: ShardId) {
         if !self.leases.lock().start_over(shard) {
             return;
@@ -367,7 +370,7 @@ impl Shards {
                 core.give_up(*ino, None);
             }
         }
-        // Whoever sends may have a directory locked that the kernel has to forget.
+        // Use a separate task: the sender may hold the kernel's lock on a directory that must be invalidated.
         let leases = self.leases.clone();
         tokio::spawn(async move {
             for ino in lost {
@@ -376,7 +379,8 @@ impl Shards {
         });
     }
 
-    /// A file that is here is for its shard from now on, which is about to be told of its bytes. Others are not kept waiting.
+    /// Releases a file from the mirror before its data is committed on the shard, if possible without blocking other
+    /// files.
     pub(crate) async fn let_go(&self, ino: InodeId) -> Result<(), ClientError> {
         for _ in 0..LET_GO_TRIES {
             let (last, sent) = self.delegations().look(|mirrors| (mirrors.last_of(ino), mirrors.sent()));
@@ -390,34 +394,33 @@ impl Shards {
                 return Ok(());
             }
         }
-        // Something is done with it all the time: it stands still for that.
+        // The file keeps getting new operations, so freeze the mirror to release it.
         self.give_back(ino).await
     }
 
-    /// A file is for its shard from now on. Only while its mirror is sealed and its log is sent.
+    /// Releases a file from the mirror. The mirror must be frozen and its log sent.
     async fn give_up_file(&self, ino: InodeId) {
-        // Nobody opens or closes it meanwhile: its shard would hear of that in another order.
+        // Block opens and closes of the file, which could otherwise reach the shard out of order.
         let _turn = self.opens.turn(ino).await;
         self.tell_open(ino).await;
         self.delegations().forget_file(ino);
         self.accesses.let_go(ino);
     }
 
-    /// Tells a file's shard if it is open here.
+    /// Reports a file to its shard if it was opened locally.
     async fn tell_open(&self, ino: InodeId) {
         if self.delegations().is_open(ino) {
             self.opens.tell(ino);
             let op = ReadOp::Open { ino, read: false, write: false, turn: self.leases.next_attempt() };
             let call = MetaCall::Read { fs: self.fs, session: self.session.id, cred: Cred::ROOT, op };
             if let Err(error) = self.call(ino.shard(), call).await {
-                // A leader that takes over is told with the introduction.
+                // A new leader learns of it from the registration.
                 tracing::warn!(%ino, %error, "the shard was not told that a file is open");
             }
         }
     }
 
-    /// A directory is for its shard from now on, with all that is in it. Only while its mirror is sealed and its log is
-    /// sent.
+    /// Releases a delegated directory with all its files. The mirror must be frozen and its log sent.
     async fn give_up_directory(&self, dir: InodeId) {
         for ino in self.delegations().look(|mirrors| mirrors.goes_with(dir)) {
             self.give_up_file(ino).await;
@@ -425,10 +428,11 @@ impl Shards {
         self.delegations().remove_directory(dir);
     }
 
-    /// Nothing of an inode is left here that its shard does not know, and nothing is done with it here any more.
+    /// Sends an inode's local operations to its shard and releases it from the mirror.
     pub(crate) async fn give_back(&self, ino: InodeId) -> Result<(), ClientError> {
         let seal = self.delegations().begin_giving(ino);
-        // What was removed here is still there for its shard, which must not do anything with it before it hears of that.
+        // The shard still has an inode that was removed locally, and must see the removal before it does anything with
+        // it.
         if seal.is_some() || self.delegations().look(|mirrors| mirrors.is_gone(ino)) {
             self.send_log().await?;
         }
@@ -445,25 +449,25 @@ impl Shards {
 }
 
 impl Filesystem {
-    /// Sends everything done here in delegated directories before this was called; reports what was lost of it, once.
+    /// Sends all operations logged in delegated directories before this call. Reports any lost operations, once.
     pub async fn sync_names(&self) -> Result<(), ClientError> {
         let sent = self.shards.send_log().await;
         self.shards.leases.delegations.take_lost().map_or(sent, Err)
     }
 
-    /// Bytes kept of delegated directories and of what was made in them.
+    /// Memory used by the copies of delegated directories and the files created in them, in bytes.
     #[must_use]
     pub fn mirror_bytes(&self) -> usize {
         self.shards.leases.delegations.look(forebay_cache::Mirrors::bytes)
     }
 
-    /// How many operations have been done here of which no shard has heard.
+    /// Number of local operations that no shard has acknowledged yet.
     #[must_use]
     pub fn operations_not_sent(&self) -> u64 {
         self.shards.leases.delegations.look(forebay_cache::Mirrors::pending)
     }
 
-    /// Sends, for ever, what has been in the log for too long, and what makes it long.
+    /// Background task that sends the log when it is old or long.
     pub(crate) async fn keep_log_short(self) {
         let delegations = &self.shards.leases.delegations;
         loop {
@@ -487,11 +491,11 @@ impl Filesystem {
         }
     }
 
-    /// Where very much is kept, only records of files are, or they, and directories, are for their shards again.
+    /// Shrinks oversized mirrors by reducing files to their attributes, or by releasing files and directories.
     async fn make_room_in_mirrors(&self) {
         let delegations = &self.shards.leases.delegations;
         for of_shard in delegations.make_room().chunk_by(|one, next| one.shard() == next.shard()) {
-            // Or a program that goes on there would have the log sent for each of them.
+            // Freeze the mirror, or a busy application would force the log to be sent for each inode.
             let _still = of_shard.iter().find_map(|ino| delegations.seal(*ino));
             for ino in of_shard {
                 if let Err(error) = self.shards.give_back(*ino).await {

@@ -1,5 +1,5 @@
-//! Chunks of a stripe that are not where they should be: had from where they were, or computed from any k others, and put
-//! onto the drives that have their slots. What is computed is computed from verified chunks only.
+//! Chunk repair. A missing chunk is copied from its previous drive or reconstructed from any K verified chunks, and
+//! written to the drive that now has its slot.
 
 use std::time::{Duration, Instant};
 
@@ -11,44 +11,44 @@ use forebay_wire::map::{ClusterMap, PlacementGroup};
 use crate::stripe::{ChunkFailure, ReadError, Stripes, Wants};
 use crate::{ClientError, Cluster};
 
-/// Restores chunks.
+/// Repairs missing chunks.
 #[derive(Clone)]
 pub struct Mender {
     stripes: Stripes,
 }
 
-/// What is to be restored of a stripe.
+/// The chunks of a stripe to repair.
 #[derive(Clone, Debug)]
 pub struct Mend {
     /// The stripe.
     pub stripe: StripeId,
-    /// How it is cut.
+    /// The stripe's erasure code.
     pub geometry: Geometry,
-    /// Bytes of each chunk.
+    /// Size of each chunk.
     pub chunk_bytes: u32,
-    /// Which chunks.
+    /// Indices of the missing chunks.
     pub missing: Vec<u8>,
 }
 
-/// What came of it.
+/// The result of a repair.
 #[derive(Debug, Default)]
 pub struct Mended {
-    /// For each chunk that is where it should be now, its drive's word.
+    /// A receipt for each repaired chunk.
     pub receipts: Vec<Receipt>,
-    /// Why there are not as many as there were chunks; the last reason of several.
+    /// The last error, if not all chunks were repaired.
     pub failure: Option<String>,
     /// How long the drives took to answer.
     pub took: Duration,
 }
 
 impl Mender {
-    /// A mender that reads and writes as a client of the cluster.
+    /// Creates a repairer that reads and writes as a client of the cluster.
     #[must_use]
     pub fn new(cluster: &Cluster) -> Self {
         Self { stripes: Stripes::new(cluster.clone()).using_spare() }
     }
 
-    /// Restores what is missing of a stripe, by a map. Chunks whose slots have drives that are down are left out.
+    /// Repairs a stripe's missing chunks according to `map`. Skips chunks whose target drives are down.
     pub async fn mend(&self, map: &ClusterMap, mend: &Mend) -> Mended {
         let mut done = Mended::default();
         let Some(group) = map.group(mend.stripe.pg()) else {
@@ -83,7 +83,7 @@ impl Mender {
         done
     }
 
-    /// The bytes of chunks: as drives that had the slots before have them, or computed.
+    /// The data of the missing chunks, read from their slots' previous drives or reconstructed.
     async fn chunks(
         &self,
         map: &ClusterMap,
@@ -107,7 +107,7 @@ impl Mender {
         if !to_compute.is_empty()
             && self.stripes.gather(map, group, &wants, &to_compute, &mut chunks, nothing()).await.is_err()
         {
-            // Some may be where they should be, though nobody counts on them: a drive's word can get lost.
+            // Some may be in place although they are listed as missing, because a receipt can get lost.
             for &index in &to_compute {
                 chunks[index] = self.stripes.get_slot(map, group, mend.stripe, index as u8, blocks.clone()).await.ok();
             }

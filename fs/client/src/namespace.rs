@@ -1,5 +1,5 @@
-//! Operations on names, and what they lead to. Each is one call to the shard that decides, and where an answer lacks the
-//! attributes because another shard has them, one more to that.
+//! Namespace operations. Each is one RPC to the responsible shard, plus one for the attributes if the inode is on
+//! another shard.
 
 use bytes::Bytes;
 use forebay_cache::{Closed, ENTRIES_AHEAD, Learned};
@@ -13,24 +13,24 @@ use crate::filesystem::Filesystem;
 use crate::leases::{Ahead, Change};
 use crate::shard::reply;
 
-/// A name that was found or made.
+/// A directory entry that was found or created.
 #[derive(Clone, Debug)]
 pub struct NewEntry {
-    /// Attributes of its inode, the inode's number among them.
+    /// The inode's attributes, including its number.
     pub attr: Attr,
-    /// Whether this call made it.
+    /// Whether this call created it.
     pub created: bool,
 }
 
-/// How often a name is asked for whose inode is gone before its attributes are here: another may have been renamed over it.
+/// Lookup attempts if the inode vanishes before its attributes arrive, as when another file is renamed over it.
 const LOOKUPS: usize = 8;
 
-/// Whether a name is one of a directory's own, which `.` and `..` are not.
+/// Whether a name is a real entry, not `.` or `..`.
 pub(crate) fn is_plain(name: &[u8]) -> bool {
     name != b"." && name != b".."
 }
 
-/// The attributes of an answer that must be attributes.
+/// Extracts the attributes from a reply that must contain them.
 pub(crate) fn expect_attr(reply: MetaReply) -> Result<Attr, ClientError> {
     match reply {
         MetaReply::Attr(attr) => Ok(attr),
@@ -46,7 +46,7 @@ pub(crate) fn expect_done(reply: MetaReply) -> Result<(), ClientError> {
 }
 
 impl Filesystem {
-    /// Finds a name.
+    /// Looks up a name.
     pub async fn lookup(&self, cred: &Cred, parent: InodeId, name: &[u8]) -> Result<Attr, ClientError> {
         self.placed((parent, name), |parent| self.lookup_in(cred, parent, name)).await
     }
@@ -58,7 +58,7 @@ impl Filesystem {
                 Some(Some((ino, kind))) => {
                     self.note_found(parent, &name, (ino, kind));
                     match self.getattr(ino).await {
-                        // Another node is replacing it, and this one is about to hear of that.
+                        // Another node is replacing the entry, and the revocation is about to arrive.
                         Err(ClientError::Posix(Errno::NoEntry)) => {}
                         found => return found,
                     }
@@ -77,7 +77,7 @@ impl Filesystem {
         Err(Errno::NoEntry.into())
     }
 
-    /// What a directory's shard says of a name that is there, which is learned.
+    /// Looks up a name on the directory's shard and caches the result.
     async fn ask_name(&self, cred: &Cred, parent: InodeId, name: &Bytes) -> Result<MetaReply, ClientError> {
         let op = ReadOp::Lookup { parent, name: name.clone() };
         let MetaAnswer { reply, grants, .. } = self.shards.read_answer(parent.shard(), cred, op).await?;
@@ -100,13 +100,13 @@ impl Filesystem {
         }
     }
 
-    /// Whether names that are believed can be told without asking whether the caller may search.
+    /// Whether cached entries can be served without checking the caller's search permission on the shard.
     fn may_search_unasked(&self, cred: &Cred) -> bool {
         cred.uid == 0 || self.shards.leases.others_check()
     }
 
-    /// [`Self::entry`] of a name that was to be made. One that was only found is not learned: it may be newer than what is believed of its
-    /// directory.
+    /// [`Self::entry`] for the reply to a create. An entry that already existed is not cached, because it may be newer
+    /// than the cached directory.
     async fn entry_now(&self, change: Change, reply: MetaReply) -> Result<NewEntry, ClientError> {
         if let MetaReply::Entry { ino, kind, created: true, .. } = &reply {
             change.becomes(Some((*ino, *kind)));
@@ -125,7 +125,7 @@ impl Filesystem {
         Ok(NewEntry { attr, created })
     }
 
-    /// Attributes as this node sees them: with what it has written and not yet committed.
+    /// Overlays this node's uncommitted writes and access times on `attr`.
     pub(crate) fn seen_here(&self, mut attr: Attr) -> Attr {
         if attr.kind == FileKind::Regular
             && let Some(file) = self.files.find(attr.ino)
@@ -135,7 +135,8 @@ impl Filesystem {
         self.with_access(attr)
     }
 
-    /// [`Self::seen_here`] of what is believed, as of one moment: bytes whose write-back ended in between would be in neither.
+    /// [`Self::seen_here`] of the cached attributes, under the file's lock. Otherwise a write-back that finished in
+    /// between would be missing from both.
     fn believed_here(&self, ino: InodeId) -> Option<Attr> {
         let file = self.files.find(ino);
         let state = file.as_ref().map(|file| file.lock());
@@ -153,7 +154,7 @@ impl Filesystem {
         attr
     }
 
-    /// Attributes as this node sees them, where they are believed; not of a directory that is split.
+    /// An inode's cached attributes with local changes applied. `None` if not cached, or for a split directory.
     #[must_use]
     pub fn seen(&self, ino: InodeId) -> Option<Attr> {
         self.believed_here(ino).filter(|attr| attr.parts == 0)
@@ -167,8 +168,8 @@ impl Filesystem {
         if let Some(attr) = self.stat_with_others(ino).await {
             return self.whole(self.seen_here(attr)).await;
         }
-        // A file that is closed meanwhile may be forgotten before the answer is here, which may be older than what its
-        // shard was told at the end.
+        // If the file is closed meanwhile, its state may be dropped before the reply arrives, and the reply may predate
+        // its last flush.
         let before = self.files.find(ino).map(|file| {
             let end = file.lock().local_size(0);
             (file, end)
@@ -184,8 +185,8 @@ impl Filesystem {
         self.whole(attr).await
     }
 
-    /// Entries of a directory after a cookie (0: from the start), and whether there are no more. Some attributes may be
-    /// missing that were asked for. Whoever goes on from entry to entry gets each once that is there all the while.
+    /// Returns the entries after a cookie (0 for the start), and whether the directory ends with them. Requested
+    /// attributes may be missing. A full listing returns each entry that exists throughout exactly once.
     pub async fn readdir(
         &self,
         cred: &Cred,
@@ -220,8 +221,7 @@ impl Filesystem {
         }
     }
 
-    /// Makes a file, symlink, pipe, socket or device. With `exclusive`, a name that exists is an error, else it is
-    /// returned.
+    /// Creates a file, symlink, pipe, socket or device. An existing entry is returned, or is an error with `exclusive`.
     pub async fn create(
         &self,
         cred: &Cred,
@@ -240,15 +240,15 @@ impl Filesystem {
         self.placed((parent, name), create).await
     }
 
-    /// Makes something that has a name in this part of its directory.
+    /// Creates an entry in the given partition of its directory.
     async fn make_in(&self, cred: &Cred, parent: InodeId, name: &[u8], op: MutateOp) -> Result<NewEntry, ClientError> {
         let change = self.shards.leases.change(parent, name);
         let reply = self.shards.mutate(parent.shard(), cred, op).await?;
         self.entry_now(change, reply).await
     }
 
-    /// Makes a file and opens it for reading and writing, whatever its mode; one that exists is returned and not opened,
-    /// or with `exclusive` an error. End an open one with [`Self::release`].
+    /// Creates a file and opens it for reading and writing, whatever its mode. An existing file is returned unopened,
+    /// or is an error with `exclusive`. Close an opened file with [`Self::release`].
     pub async fn create_open(
         &self,
         cred: &Cred,
@@ -278,8 +278,8 @@ impl Filesystem {
         Ok(entry)
     }
 
-    /// Makes a file without a name in a directory and opens it (`O_TMPFILE`). It goes with the last
-    /// [`Self::release`], unless it is `linkable` and [`Self::link`] gives it a name.
+    /// Creates and opens an unnamed file in a directory (`O_TMPFILE`). The last [`Self::release`] deletes it, unless it
+    /// is `linkable` and [`Self::link`] has given it a name.
     pub async fn tmpfile(
         &self,
         cred: &Cred,
@@ -295,7 +295,7 @@ impl Filesystem {
         Ok(entry.attr)
     }
 
-    /// A file was made open. `known`: how often the session had introduced itself to the shard's leaders before.
+    /// Records the open of a newly created file. `known` is the shard's registration count from before the create.
     async fn made_open(&self, ino: InodeId, known: u64) -> Result<(), ClientError> {
         self.shards.opens.lock().open(ino, true);
         if !self.shards.leases.delegations.is_open(ino) {
@@ -303,7 +303,7 @@ impl Filesystem {
         }
         self.opened(ino);
         if self.shards.opens.introductions(ino.shard()) != known {
-            // A new leader was told what is open while this file was being made, and may not have heard of it.
+            // The session registered during the create, so the new leader may not know that this file is open.
             let op = ReadOp::Open { ino, read: false, write: false, turn: self.shards.leases.next_attempt() };
             expect_done(self.shards.read(ino.shard(), &Cred::ROOT, op).await?)?;
         }
@@ -315,8 +315,8 @@ impl Filesystem {
         file.lock().opens += 1;
     }
 
-    /// Makes a file with owner, times and content given, as the superuser; one that exists is left as it is and
-    /// returned.
+    /// Creates a file with the given owner, times and content, as the superuser. An existing file is returned
+    /// unchanged.
     pub async fn import(
         &self,
         parent: InodeId,
@@ -343,7 +343,7 @@ impl Filesystem {
         self.entry(reply).await
     }
 
-    /// Makes a directory.
+    /// Creates a directory.
     pub async fn mkdir(
         &self,
         cred: &Cred,
@@ -359,7 +359,7 @@ impl Filesystem {
         self.placed((parent, name), make).await.map(|entry| entry.attr)
     }
 
-    /// Removes a name that is not a directory's.
+    /// Removes an entry that is not a directory.
     pub async fn unlink(&self, cred: &Cred, parent: InodeId, name: &[u8]) -> Result<(), ClientError> {
         self.placed((parent, name), |parent| self.unlink_in(cred, parent, name)).await
     }
@@ -386,7 +386,7 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Moves a name.
+    /// Renames an entry.
     pub async fn rename(
         &self,
         cred: &Cred,
@@ -433,7 +433,7 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Gives a file another name.
+    /// Creates a hard link.
     pub async fn link(&self, cred: &Cred, ino: InodeId, parent: InodeId, name: &[u8]) -> Result<Attr, ClientError> {
         self.placed((parent, name), |parent| self.link_in(cred, ino, parent, name)).await
     }
@@ -445,7 +445,7 @@ impl Filesystem {
         self.getattr(ino).await
     }
 
-    /// Opens a file: checks permission, and keeps it from vanishing while it is open.
+    /// Opens a file: checks permission, and keeps the inode from being deleted while it is open.
     pub async fn open(&self, cred: &Cred, ino: InodeId, read: bool, write: bool) -> Result<(), ClientError> {
         let opens = &self.shards.opens;
         let _turn = opens.turn(ino).await;
@@ -461,7 +461,7 @@ impl Filesystem {
             Err(error) => {
                 let closed = opens.lock().close(ino, None);
                 if let Closed::Ends { told } = closed {
-                    // It may have been carried out all the same, or been on the list for a new leader.
+                    // The open may have been applied anyway, or been reported to a new leader.
                     let _ = self.shards.close(ino, told).await;
                 }
                 return Err(error);
@@ -469,7 +469,7 @@ impl Filesystem {
         };
         self.opened(ino);
         self.learn_extents(ino, 0, reply);
-        // Of what is delegated nobody was asked.
+        // Opening a delegated file needs no RPC, so it triggers no prefetch.
         let next = if read && !write && self.may_rest(ino) { self.ahead.lock().opened(ino, cred) } else { None };
         if let Some(next) = next {
             self.open_next(next);
@@ -477,8 +477,8 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Ends one [`Self::open`]. Dirty bytes are flushed first, or begin to follow; a failure to do so is for [`Self::close`], which
-    /// the caller has called before.
+    /// Ends one [`Self::open`]. Dirty data is flushed first, or queued for write-back after close. Flush errors are
+    /// meant to be reported by [`Self::close`], which the caller has called before.
     pub async fn release(&self, ino: InodeId) -> Result<(), ClientError> {
         let follows = self.may_follow(ino);
         let flushed = if follows { Ok(()) } else { self.flush(ino).await };

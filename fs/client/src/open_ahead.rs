@@ -1,4 +1,4 @@
-//! Files that are opened before anybody asks for them: the core ([`OpenAhead`]) says which, here their shards are asked.
+//! Open prefetch: sends the RPCs for the files that [`OpenAhead`] chooses.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,10 +11,10 @@ use forebay_wire::meta::{MetaAnswer, MetaCall, MetaError, MetaReply, OpenedFile,
 use crate::cluster::Attempts;
 use crate::filesystem::Filesystem;
 
-/// Longest wait for files that nobody has asked for.
+/// Timeout of a prefetch.
 const WAIT: Duration = Duration::from_secs(2);
 
-/// The core, for all tasks.
+/// The open prefetch state, shared between tasks.
 #[derive(Default)]
 pub(crate) struct Ahead(Mutex<OpenAhead>);
 
@@ -25,14 +25,14 @@ impl Ahead {
 }
 
 impl Filesystem {
-    /// Somebody has looked for a name, who may open what has it.
+    /// Records a lookup result, because the application may open the file next.
     pub(crate) fn note_found(&self, dir: InodeId, name: &Bytes, (ino, kind): (InodeId, FileKind)) {
         if kind == FileKind::Regular {
             self.ahead.lock().found(dir, name, ino);
         }
     }
 
-    /// Has files opened that are likely to be asked for next. Nobody waits for that.
+    /// Starts a prefetch in the background.
     pub(crate) fn open_next(&self, next: Next) {
         let this = self.clone();
         tokio::spawn(async move {
@@ -43,7 +43,7 @@ impl Filesystem {
         });
     }
 
-    /// Asks a shard to open files; what it is to open after that.
+    /// Sends a prefetch request and returns the next one, if any.
     async fn ask_to_open(&self, next: Next) -> Option<Next> {
         let (shard, opens, leases) = (next.dir.shard(), &self.shards.opens, &self.shards.leases);
         let known = opens.introductions(shard);
@@ -52,7 +52,7 @@ impl Filesystem {
         let Next { ref cred, dir, ref after, limit, heard } = next;
         let op = ReadOp::OpenNext { dir, after: after.clone(), limit, turn, heard };
         let call = MetaCall::Read { fs: self.id(), session: self.session(), cred: cred.clone(), op };
-        // Once: asked again in the same turn, the shard could not tell which answer was heard.
+        // No retries: with a repeated sequence number, the shard could not tell which reply the client received.
         let answer = self.shards.call_in(Attempts::once(WAIT), shard, call, None).await;
         let files = match answer {
             Ok(MetaAnswer { reply: MetaReply::Opened(files), grants, .. }) => {
@@ -62,7 +62,7 @@ impl Filesystem {
                 }
                 Some(files)
             }
-            // Nothing was opened, as the directory is gone, or the name.
+            // Nothing was opened, because the directory or the starting entry is gone.
             Ok(MetaAnswer { reply: MetaReply::Error(MetaError::Posix(_)), .. }) => Some(Vec::new()),
             other => {
                 tracing::debug!(%dir, ?other, "not heard which files were opened ahead");
@@ -77,17 +77,17 @@ impl Filesystem {
         self.ahead.lock().ended(&next, turn, inodes.as_deref())
     }
 
-    /// Files that their shard takes for open rest from now on, or it hears that they are closed. `known`: how often the session had
-    /// introduced itself to the shard's leaders before.
+    /// Records prefetched files as deferred closes, or closes them on the shard. `known` is the shard's registration
+    /// count from before the prefetch.
     async fn let_rest(&self, files: impl Iterator<Item = InodeId>, known: u64) {
         let (opens, leases) = (&self.shards.opens, &self.shards.leases);
         let files: Vec<(InodeId, bool)> = files.map(|ino| (ino, self.may_rest(ino))).collect();
         let (refused, turn) = {
             let mut core = opens.lock();
-            // A new leader has heard of none of them, or hears of what rests by now.
+            // A new leader knows none of these opens, or has already processed the deferred closes.
             let is_known = |ino: InodeId| opens.introductions(ino.shard()) == known;
             let refused = core.end_ahead(files.into_iter().map(|(ino, may)| (ino, may && is_known(ino))), leases.now());
-            // Before anybody opens them.
+            // Take the sequence number under the lock, so that it precedes any later open.
             (refused, leases.next_attempt())
         };
         self.note_rest();

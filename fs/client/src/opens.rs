@@ -1,4 +1,4 @@
-//! What this session has open: the core ([`forebay_cache::Opens`]), and telling shards of it.
+//! Tracks this session's open files ([`forebay_cache::Opens`]) and reports them to the shards.
 //!
 //! `Open` and `Close` of one inode never overtake each other.
 
@@ -14,19 +14,19 @@ use tokio::task::JoinHandle;
 use crate::filesystem::Filesystem;
 use crate::shard::Shards;
 
-/// Locks that keep `Open` and `Close` of one inode apart.
+/// Number of locks that serialize `Open` and `Close` per inode.
 const LANES: usize = 64;
-/// How often files are looked for that have rested for too long.
+/// Interval between scans for expired deferred closes.
 const REST_INTERVAL: Duration = Duration::from_secs(10);
-/// Longest wait until shards have heard that files are closed: they let go of what is removed a little later then.
+/// Longest wait for shards to acknowledge closes. After a timeout, they just free removed files a little later.
 const HEARD_WAIT: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// The open file table, shared between tasks.
 pub(crate) struct Opens {
     core: Mutex<forebay_cache::Opens>,
     introductions: Mutex<BTreeMap<ShardId, u64>>,
     lanes: Vec<tokio::sync::Mutex<()>>,
-    /// More files rest than should.
+    /// Signals that there are too many deferred closes.
     crowded: Notify,
 }
 
@@ -38,7 +38,7 @@ impl Default for Opens {
 }
 
 impl Opens {
-    /// The right to open or close an inode.
+    /// Takes the lock for opening or closing an inode.
     pub async fn turn(&self, ino: InodeId) -> tokio::sync::MutexGuard<'_, ()> {
         self.lanes[(ino.0 >> forebay_types::limits::SHARD_BITS) as usize % LANES].lock().await
     }
@@ -52,17 +52,17 @@ impl Opens {
         self.lock().is_open(ino)
     }
 
-    /// The shard is going to be told that an inode is open.
+    /// Records that an inode is about to be reported to its shard as open.
     pub fn tell(&self, ino: InodeId) {
         self.lock().tell(ino);
     }
 
-    /// How often the session has begun to introduce itself to a shard's leaders.
+    /// The number of registrations that the session has started with a shard's leaders.
     pub fn introductions(&self, shard: ShardId) -> u64 {
         self.lock_introductions().get(&shard).copied().unwrap_or(0)
     }
 
-    /// It does so once more.
+    /// Counts the start of a registration.
     pub fn begin_introduction(&self, shard: ShardId) {
         *self.lock_introductions().entry(shard).or_default() += 1;
     }
@@ -72,7 +72,7 @@ impl Opens {
     }
 }
 
-/// Waits a moment until shards have heard that files are closed, where there are any. They are told to the end, whoever stops waiting.
+/// Waits briefly for the shards to acknowledge closes, if any. Sending continues after a timeout or cancellation.
 pub(crate) async fn heard(told: Option<JoinHandle<()>>) {
     if let Some(told) = told {
         let _ = tokio::time::timeout(HEARD_WAIT, told).await;
@@ -80,8 +80,8 @@ pub(crate) async fn heard(told: Option<JoinHandle<()>>) {
 }
 
 impl Shards {
-    /// Ends the rest of files. What is returned ends when their shards have heard that they are closed, or cannot be told, which
-    /// nobody has to wait for; `None` where none did rest.
+    /// Sends the deferred closes that `end` selects. Returns the sending task, which need not be awaited, or `None` if
+    /// there were none.
     pub(crate) fn end_rests(
         &self,
         end: impl FnOnce(&mut forebay_cache::Opens) -> Vec<InodeId>,
@@ -92,23 +92,23 @@ impl Shards {
             if ended.is_empty() {
                 return None;
             }
-            // Before anybody opens them again.
+            // Take the sequence number under the lock, so that it precedes any reopen.
             (ended, self.leases.next_attempt())
         };
         ended.iter().for_each(|ino| self.files.forget(*ino));
         Some(tokio::spawn(self.clone().tell_closed(ended, turn)))
     }
 
-    /// [`Self::end_rests`] of these.
+    /// [`Self::end_rests`] for the given inodes.
     pub(crate) fn end_rests_of(&self, inodes: impl Iterator<Item = InodeId>) -> Option<JoinHandle<()>> {
         let mut inodes = inodes.peekable();
-        // Most answers are about nothing of the kind.
+        // Most replies name no such inodes.
         inodes.peek()?;
         self.end_rests(|opens| inodes.filter(|ino| opens.end_rest(*ino)).collect())
     }
 
-    /// A mutation goes to its shard. Where what it takes a name from rests, its shard hears first that it is closed, and lets go of it at
-    /// once.
+    /// Before a mutation goes to its shard, sends the deferred close of the file that it unlinks or replaces, so that
+    /// the shard can free it at once.
     pub(crate) async fn end_rest_behind(&self, op: &MutateOp) {
         let (MutateOp::Unlink { parent, name } | MutateOp::Rename { new_parent: parent, new_name: name, .. }) = op
         else {
@@ -134,22 +134,22 @@ impl Shards {
 }
 
 impl Filesystem {
-    /// Whether a file that its shard takes for open can be opened to be read, and closed, without asking: it is known to have a
-    /// name, and whoever takes that asks for what is known.
+    /// Whether a file's close may be deferred, so that read-only opens and closes need no RPC. The file must be cached
+    /// and have a link, so that removing it revokes this client's lease.
     pub(crate) fn may_rest(&self, ino: InodeId) -> bool {
         let leases = &self.shards.leases;
         let is_named = || leases.attr(ino).is_some_and(|attr| attr.kind == FileKind::Regular && attr.nlink > 0);
         !leases.delegations.has_file(ino) && is_named()
     }
 
-    /// A file rests from now on.
+    /// After a close was deferred, wakes the background task if there are too many.
     pub(crate) fn note_rest(&self) {
         if self.shards.opens.lock().is_crowded() {
             self.shards.opens.crowded.notify_one();
         }
     }
 
-    /// Ends, for ever, the rest of files that have rested for too long, or are too many.
+    /// Background task that sends deferred closes that are too old or over the limit.
     pub(crate) async fn end_long_rests(self) {
         loop {
             let _ = tokio::time::timeout(REST_INTERVAL, self.shards.opens.crowded.notified()).await;

@@ -1,5 +1,5 @@
-//! Directories that are split over shards: names go to the part that has them, and the whole is put together. What is known of
-//! splits is kept in [`forebay_cache::Parts`].
+//! Split directories: routes each operation to the partition that holds its name, and merges attributes and listings.
+//! [`forebay_cache::Parts`] caches the layouts.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -13,7 +13,7 @@ use crate::cluster::Attempts;
 use crate::filesystem::Filesystem;
 use crate::namespace::{expect_attr, is_plain};
 
-/// What is known of splits, for all tasks.
+/// The layouts of split directories, shared between tasks.
 #[derive(Default)]
 pub(crate) struct Parts(Mutex<forebay_cache::Parts>);
 
@@ -22,22 +22,22 @@ impl Parts {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How a directory is split, where that is known.
+    /// A directory's layout, if it is known to be split.
     pub fn layout(&self, dir: InodeId) -> Option<Arc<Layout>> {
         self.lock().layout(dir)
     }
 
-    /// Parts of a directory but the first.
+    /// A directory's partitions, except the first.
     pub fn others(&self, dir: InodeId) -> Vec<InodeId> {
         self.lock().others(dir)
     }
 
-    /// Where a name of a directory is.
+    /// The partition that holds a name.
     pub fn place(&self, dir: InodeId, name: &[u8]) -> InodeId {
         self.lock().place(dir, name)
     }
 
-    /// The directory that an inode is a part of, or itself.
+    /// The directory that a partition belongs to. Any other inode maps to itself.
     pub fn home(&self, ino: InodeId) -> InodeId {
         self.lock().home(ino)
     }
@@ -48,7 +48,7 @@ impl Parts {
     }
 }
 
-/// Who lists what.
+/// The parameters of a listing.
 #[derive(Clone, Copy)]
 struct Listing<'a> {
     cred: &'a Cred,
@@ -57,7 +57,7 @@ struct Listing<'a> {
 }
 
 impl Filesystem {
-    /// Asks how a directory is split; none where it is whole.
+    /// Fetches and caches a directory's layout. `None` if it is unsplit.
     async fn learn_layout(&self, dir: InodeId) -> Result<Option<Arc<Layout>>, ClientError> {
         let MetaAnswer { reply, .. } =
             self.shards.read_answer(dir.shard(), &Cred::ROOT, ReadOp::Layout { dir }).await?;
@@ -71,12 +71,12 @@ impl Filesystem {
         }
     }
 
-    /// Whether a directory is split over shards, with every name where it belongs.
+    /// Whether a directory is split and all entries have moved to their partitions.
     pub async fn is_spread(&self, dir: InodeId) -> Result<bool, ClientError> {
         Ok(self.learn_layout(dir).await?.is_some_and(|layout| layout.until.is_none()))
     }
 
-    /// Does something with a name in the part of its directory where it is.
+    /// Runs `act` on the partition that holds a name, and retries if the cached layout was outdated.
     pub(crate) fn placed<T, F>(
         &self,
         (dir, name): (InodeId, &[u8]),
@@ -113,9 +113,9 @@ impl Filesystem {
         }
     }
 
-    /// A directory's attributes with those of its other parts.
+    /// Merges a directory's attributes with those of its other partitions.
     pub(crate) async fn whole(&self, first: Attr) -> Result<Attr, ClientError> {
-        // On the heap, as hardly any directory is split.
+        // Boxed to keep this future small, because split directories are rare.
         if first.parts == 0 { Ok(first) } else { Box::pin(self.with_others(first)).await }
     }
 
@@ -134,13 +134,13 @@ impl Filesystem {
         }
         match self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::GetAttr { ino }).await.and_then(expect_attr) {
             Ok(attr) => Ok(Some(attr)),
-            // It has gone with its directory.
+            // The partition was removed with its directory.
             Err(ClientError::Posix(Errno::NoEntry)) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// [`Self::whole`] of what is believed; none where not all of it is.
+    /// [`Self::whole`] from the cache. `None` unless all partitions are cached.
     pub(crate) fn believed_whole(&self, ino: InodeId) -> Option<Attr> {
         let leases = &self.shards.leases;
         let first = leases.attr(ino)?;
@@ -152,7 +152,7 @@ impl Filesystem {
         Some(together(first, others?.into_iter()))
     }
 
-    /// This client has changed a directory: what its other parts have of that is not known.
+    /// Invalidates a directory's other partitions after this client changed the directory.
     pub(crate) fn parts_changed(&self, dir: InodeId) {
         let leases = &self.shards.leases;
         leases.parts.others(dir).into_iter().for_each(|part| leases.lock().outdate(part));
@@ -175,7 +175,7 @@ impl Filesystem {
                 ended => return ended,
             }
         } else if layout.as_ref().is_some_and(|layout| layout.until.is_some()) {
-            // Once all have moved, less has to be asked.
+            // Refresh the layout: once all entries have moved, a listing needs fewer RPCs.
             layout = self.learn_layout(dir).await?;
         }
         // It is split, or was removed since.
@@ -197,14 +197,14 @@ impl Filesystem {
         Ok(walk.page())
     }
 
-    /// A page of one part.
+    /// Reads a page of one partition.
     async fn read_part(&self, listing: Listing<'_>, layout: &Layout, read: PartRead) -> Result<Page, ClientError> {
         let Listing { cred, dir, with_attrs } = listing;
         let PartRead { part, after, below, limit } = read;
         let (ino, held) = (layout.parts[part], self.shards.opens.is_open(dir));
         let op = ReadOp::ReadPart { part: ino, after, below, limit, with_attrs, held };
         match self.read_entries(cred, ino, op).await {
-            // It has gone with its directory.
+            // The partition was removed with its directory.
             Err(ClientError::Posix(Errno::NoEntry)) if part > 0 => Ok((Vec::new(), true)),
             told => told.map(|(page, _)| page),
         }
@@ -215,7 +215,7 @@ impl Filesystem {
         self.read_entries(cred, dir, ReadOp::ReadDir { dir, after, limit, with_attrs }).await.map(|(page, _)| page)
     }
 
-    /// The first entries of a directory that is whole, with attributes, and its version where it is believed to have them.
+    /// The first entries of an unsplit directory, with attributes, and its version if the reply granted caching.
     pub(crate) async fn read_beginning(
         &self,
         cred: &Cred,
@@ -225,7 +225,7 @@ impl Filesystem {
         self.read_entries(cred, dir, ReadOp::ReadDir { dir, after: 0, limit, with_attrs: true }).await
     }
 
-    /// Entries that one shard tells; their names are believed where that is granted, with the directory at this version.
+    /// Reads entries from one shard. If the reply has a grant, caches them and returns the directory's version.
     async fn read_entries(&self, cred: &Cred, place: InodeId, op: ReadOp) -> Result<(Page, Option<u64>), ClientError> {
         let MetaAnswer { reply, grants, .. } = self.shards.read_answer(place.shard(), cred, op).await?;
         let version = grants.iter().find(|grant| grant.attr.ino == place).map(|grant| grant.attr.version);
@@ -238,7 +238,7 @@ impl Filesystem {
                     self.shards.leases.learn_names(place, version, names, Learned::Ahead);
                 }
                 for entry in &mut entries {
-                    // Those of a directory that is split are asked for on their own.
+                    // The attributes of a split directory are fetched separately.
                     entry.attr = entry.attr.filter(|attr| attr.parts == 0).map(|attr| self.seen_here(attr));
                 }
                 Ok(((entries, end), version))

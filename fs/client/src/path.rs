@@ -1,4 +1,4 @@
-//! Paths, for programs that name files as people do. Symlinks are not followed.
+//! Path-based helpers. Symlinks are not followed.
 
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::DirEntry;
@@ -7,13 +7,13 @@ use crate::ClientError;
 use crate::cluster::Attempts;
 use crate::filesystem::Filesystem;
 
-/// Directories on the way up that a path is made of, at most: more are a cycle.
+/// Maximum depth when walking up to the root. Anything deeper is treated as a cycle.
 const DEPTH_MAX: usize = 4096;
-/// Entries asked for at once while walking.
+/// Entries per request when listing a directory.
 const WALK_BATCH: u32 = 1024;
 
 impl Filesystem {
-    /// The inode of a path, from the root on; empty components and a leading `/` are ignored.
+    /// Resolves a path from the root. Empty components and a leading `/` are ignored.
     pub async fn resolve(&self, cred: &Cred, path: &str) -> Result<Attr, ClientError> {
         let mut at = self.getattr(self.root()).await?;
         for name in components(path) {
@@ -22,7 +22,7 @@ impl Filesystem {
         Ok(at)
     }
 
-    /// The directory of a path, made where it is missing, with `mode` for what is made.
+    /// Returns the directory at a path, creating missing components with `mode`.
     pub async fn make_dirs(&self, cred: &Cred, path: &str, mode: u16) -> Result<Attr, ClientError> {
         let mut at = self.getattr(self.root()).await?;
         for name in components(path) {
@@ -31,7 +31,7 @@ impl Filesystem {
         Ok(at)
     }
 
-    /// A directory in another, made where it is missing; an error where the name is something else's.
+    /// Returns a subdirectory, creating it if missing. Fails if the name exists and is not a directory.
     pub async fn make_dir(&self, cred: &Cred, parent: InodeId, name: &[u8], mode: u16) -> Result<Attr, ClientError> {
         let attr = match self.lookup(cred, parent, name).await {
             Err(ClientError::Posix(Errno::NoEntry)) => match self.mkdir(cred, parent, name, mode).await {
@@ -43,12 +43,12 @@ impl Filesystem {
         if attr.kind == FileKind::Directory { Ok(attr) } else { Err(Errno::NotDirectory.into()) }
     }
 
-    /// The directory that a directory is in; a root is in itself.
+    /// A directory's parent. The root is its own parent.
     pub async fn parent_of(&self, dir: InodeId) -> Result<InodeId, ClientError> {
         Ok(self.lookup(&Cred::ROOT, dir, b"..").await?.ino)
     }
 
-    /// The path of a directory, from the root on. [`Errno::NoEntry`] where it has been removed, or is being moved.
+    /// A directory's absolute path. [`Errno::NoEntry`] if it has been removed or is being moved.
     pub async fn path_of(&self, dir: InodeId) -> Result<String, ClientError> {
         let mut names: Vec<bytes::Bytes> = Vec::new();
         let mut at = dir;
@@ -65,7 +65,7 @@ impl Filesystem {
         Err(Errno::Loop.into())
     }
 
-    /// A name that leads from a directory to an inode, among so many of its names at most.
+    /// Finds a name of `ino` in a directory, giving up after about `most` entries.
     pub(crate) async fn name_in(&self, dir: InodeId, ino: InodeId, most: usize) -> Result<bytes::Bytes, ClientError> {
         let (mut after, mut searched) = (0, 0);
         loop {
@@ -106,7 +106,8 @@ impl Filesystem {
         }
     }
 
-    /// What a small file has that others may replace at any moment, as it is now, at most `limit` bytes; `None` where there is no such name.
+    /// Reads up to `limit` bytes of the current version of a small file that may be replaced at any time. `None` if the
+    /// name does not exist.
     pub async fn read_named(
         &self,
         cred: &Cred,
@@ -120,7 +121,7 @@ impl Filesystem {
                 Err(ClientError::Posix(Errno::NoEntry)) => return Ok(None),
                 found => found?,
             };
-            // Opening is what makes the client ask anew.
+            // Opening makes the client revalidate the file.
             match self.open(cred, found.ino, true, false).await {
                 Err(ClientError::Posix(Errno::NoEntry)) => attempts.pause("the file is being replaced").await?,
                 opened => {

@@ -18,12 +18,13 @@ const SINGLE_ALLOCATION_STRIPES: u32 = 16;
 /// With ids left for fewer batches than this, more are allocated.
 const LOW_BATCHES: usize = 8;
 
-/// A stripe that was taken to be written. Where this is dropped before the stripe is [named](Self::named), its shard is told that nothing will name it: who
-/// tries again writes another one, and drives have no room for both.
+/// A stripe that was taken for writing and is not committed yet. If this is dropped before the stripe is
+/// [referenced](Self::named), the shard is notified that it is abandoned. A retry writes another stripe, and the drives
+/// may lack space for both.
 pub(crate) struct Unnamed {
     shards: Shards,
     stripe: Option<StripeId>,
-    /// Whether nothing of it is still on its way to a drive.
+    /// Whether none of its chunks is still in flight.
     settled: bool,
 }
 
@@ -32,12 +33,12 @@ impl Unnamed {
         Self { shards: shards.clone(), stripe: Some(stripe), settled: false }
     }
 
-    /// The map of a file names it, or somebody else sees to that.
+    /// Marks the stripe as referenced by an extent, or as the responsibility of other code.
     pub fn named(mut self) {
         self.stripe = None;
     }
 
-    /// Too few drives took it: why.
+    /// Abandons a stripe that missed its write quorum, and returns the error.
     pub fn refused(mut self, failure: WriteFailure) -> ClientError {
         self.settled = failure.settled;
         failure.error
@@ -89,7 +90,7 @@ pub(crate) struct StripePool {
 }
 
 impl StripePool {
-    /// A stripe of a group that can be written by what the map says.
+    /// Takes a stripe in a placement group that the map shows as writable.
     pub async fn take(
         &self,
         shards: &Shards,

@@ -1,4 +1,4 @@
-//! Quotas: setting them, what is used of them, and letting a tree count for one.
+//! Quotas: setting them, reading usage, and assigning a tree to a directory quota.
 
 use forebay_types::{Cred, Errno, FileKind, InodeId, Owner, Quota, ShardId, Space, Statfs, limits};
 use forebay_wire::meta::{MetaReply, MutateOp, OwnerUsage, QuotaChange, QuotaState, ReadOp};
@@ -7,9 +7,9 @@ use futures::StreamExt;
 use crate::ClientError;
 use crate::filesystem::Filesystem;
 
-/// Inodes of a tree that are told at once whom they count for.
+/// Number of inodes reassigned concurrently.
 const ASSIGNED_AT_ONCE: usize = 64;
-/// Names of a directory in one answer.
+/// Directory entries per request.
 const NAMES_AT_ONCE: u32 = 1024;
 
 impl Filesystem {
@@ -27,7 +27,7 @@ impl Filesystem {
         }
     }
 
-    /// What a shard has of owners, in their order. At most [`limits::OWNERS_PER_MESSAGE`] of them.
+    /// One shard's usage for each owner, in order. Takes at most [`limits::OWNERS_PER_MESSAGE`] owners.
     pub async fn owner_usage_in(&self, shard: ShardId, owners: &[Owner]) -> Result<Vec<OwnerUsage>, ClientError> {
         let op = ReadOp::OwnerUsage { owners: owners.to_vec() };
         match self.shards.read(shard, &Cred::ROOT, op).await? {
@@ -36,7 +36,7 @@ impl Filesystem {
         }
     }
 
-    /// What owners have in all shards together, in their order, and whether every shard limits them.
+    /// Each owner's usage over all shards, in order, and whether every shard enforces a limit for it.
     pub async fn owner_usage(&self, owners: &[Owner]) -> Result<Vec<(Space, bool)>, ClientError> {
         let map = self.shards.cluster.map().await?;
         let mut all = vec![(Space::default(), true); owners.len()];
@@ -52,7 +52,7 @@ impl Filesystem {
         Ok(all)
     }
 
-    /// What a directory's quota leaves of a filesystem's space: its hard limits, or the soft ones where there are no others.
+    /// Restricts `all` to a directory's quota: its hard limits, or the soft ones where no hard limit is set.
     pub(crate) async fn within_quota(&self, dir: InodeId, all: Statfs) -> Result<Statfs, ClientError> {
         let owner = Owner::Directory(dir);
         let before = dir.0.checked_sub(1).map(|before| Owner::Directory(InodeId(before)));
@@ -73,7 +73,7 @@ impl Filesystem {
         Ok(left)
     }
 
-    /// Everybody who has anything, in order, with what that is.
+    /// All owners with any usage, sorted, with that usage.
     pub async fn owners(&self) -> Result<Vec<(Owner, Space)>, ClientError> {
         let map = self.shards.cluster.map().await?;
         let mut all = std::collections::BTreeMap::new();
@@ -95,12 +95,12 @@ impl Filesystem {
         Ok(all.into_iter().collect())
     }
 
-    /// Changes a definition.
+    /// Changes a quota definition.
     pub async fn change_quota(&self, change: QuotaChange) -> Result<(), ClientError> {
         self.share_quota(ShardId(0), change).await
     }
 
-    /// Tells a shard what it may have of an owner: [`Errno::Again`] where that is not the newest decision.
+    /// Sends a shard a quota change, such as its budget for an owner. [`Errno::Again`] if a newer decision exists.
     pub async fn share_quota(&self, shard: ShardId, change: QuotaChange) -> Result<(), ClientError> {
         match self.shards.mutate(shard, &Cred::ROOT, MutateOp::Quota(change)).await? {
             MetaReply::Done => Ok(()),
@@ -108,8 +108,8 @@ impl Filesystem {
         }
     }
 
-    /// Gives a directory a quota, and lets all that is below it count for it, but for what is below directories with
-    /// quotas of their own. Returns how many inodes were told. Interrupted, it can be done again.
+    /// Sets a directory quota and charges the tree to it, except subtrees with their own quotas. Returns the number of
+    /// inodes assigned. Safe to repeat after an interruption.
     pub async fn set_directory_quota(&self, dir: InodeId, quota: Quota) -> Result<u64, ClientError> {
         let (owner, above) = (Owner::Directory(dir), self.quota_above(dir).await?);
         self.change_quota(QuotaChange::Set { owner, quota }).await?;
@@ -118,7 +118,7 @@ impl Filesystem {
         Ok(told)
     }
 
-    /// Takes a directory's quota away; what is below it counts for the innermost directory above it again that has one.
+    /// Removes a directory quota, and charges the tree to the nearest ancestor that has one.
     pub async fn unset_directory_quota(&self, dir: InodeId) -> Result<u64, ClientError> {
         let above = self.quota_above(dir).await?;
         let told = self.assign_tree(dir, Some(dir), above).await?;
@@ -126,7 +126,7 @@ impl Filesystem {
         Ok(told)
     }
 
-    /// The innermost directory above this one that has a quota: what is in this one counts for it, where it has none itself.
+    /// The nearest ancestor with a quota. A directory without its own quota is charged to it.
     async fn quota_above(&self, dir: InodeId) -> Result<Option<InodeId>, ClientError> {
         let quotas = self.quotas().await?;
         let is_limited = |ino| quotas.iter().any(|state| state.owner == Owner::Directory(ino));
@@ -140,8 +140,8 @@ impl Filesystem {
         Ok(None)
     }
 
-    /// Lets a tree count for another quota: a directory first, then what is in it, so that what is made meanwhile is
-    /// right from the start.
+    /// Charges a tree to another quota. Each directory goes before its contents, so that files created meanwhile get
+    /// the right quota from the start.
     async fn assign_tree(&self, root: InodeId, from: Option<InodeId>, to: Option<InodeId>) -> Result<u64, ClientError> {
         let mut told = 0;
         let mut todo = vec![root];
@@ -153,7 +153,7 @@ impl Filesystem {
             let mut after = 0;
             loop {
                 let page = match self.readdir(&Cred::ROOT, dir, after, NAMES_AT_ONCE, false).await {
-                    // Gone since.
+                    // The directory was removed since.
                     Err(ClientError::Posix(Errno::NoEntry)) => break,
                     page => page?,
                 };
@@ -177,7 +177,7 @@ impl Filesystem {
         Ok(told)
     }
 
-    /// Lets an inode count for another quota; whether it does now: not where it is gone or counts for a third one.
+    /// Charges an inode to another quota. Returns false if it is gone or is charged to a third quota.
     async fn assign(&self, ino: InodeId, from: Option<InodeId>, to: Option<InodeId>) -> Result<bool, ClientError> {
         match self.share_quota(ino.shard(), QuotaChange::Assign { ino, from, to }).await {
             Ok(()) => Ok(true),

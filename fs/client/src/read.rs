@@ -1,4 +1,4 @@
-//! Reading: dirty bytes first, then where the extents say.
+//! The read path: dirty data first, then the locations in the extent map.
 
 use std::sync::Arc;
 
@@ -17,42 +17,42 @@ use crate::filesystem::Filesystem;
 use crate::stripe::ReadError;
 use crate::windows::KnownExtents;
 
-/// Extents are asked for from a multiple of this on: as many as there can be in it, of 4 KiB each, are few answers.
+/// Extent requests start at a multiple of this. Even with 4 KiB extents, such a window takes few replies.
 const WINDOW_BYTES: u64 = 4 << 20;
-/// Extents are asked for at least this far ahead of a read.
+/// Extent requests cover at least this many bytes.
 const LOOK_AHEAD_BYTES: u64 = 64 << 20;
-/// A read of a cold range recalls the range rounded out to this, so that a stream of small reads is few tasks.
+/// A read of a cold range recalls it rounded out to this size, so that a stream of small reads needs few tasks.
 const RECALL_BYTES: u64 = 16 << 20;
-/// Extents of one read that are fetched side by side.
+/// Number of extents that one read fetches concurrently.
 const PARTS_AT_ONCE: usize = 16;
-/// Times in a row that an extent map which has become old while it was used is asked for again at once.
+/// How often in a row a stale extent map is refetched without a pause.
 const STALE_RETRIES: u32 = 8;
-/// Times in a row that cold bytes are recalled with [what is around them](RECALL_BYTES). Where they are evicted again before all of that has
-/// come, they are recalled alone.
+/// How often in a row a cold range is recalled [widened](RECALL_BYTES). If it keeps being evicted before the wide
+/// recall finishes, only the range itself is recalled.
 const WIDE_RECALLS: u32 = 2;
 
-/// What an attempt to read a range has come to.
+/// The result of one attempt to read a range.
 enum Stored {
-    /// `next`: where to go on, if this is not all there is.
+    /// The data read. `next` is the offset to continue from if the range is not complete.
     Read { pieces: Vec<Bytes>, next: Option<u64> },
-    /// The range begins with these cold bytes, of a file of this size.
+    /// The range starts with these cold bytes. `size` is the file's size.
     Cold { range: ByteRange, size: u64 },
-    /// The extents known have become old.
+    /// The cached extents are stale.
     Old,
 }
 
-/// Where the bytes of a range are: each of these counts before the next.
+/// The sources of a range's data, in order of precedence.
 struct View {
-    /// In buffers when the extents had come.
+    /// Buffered data as of the arrival of the extents.
     meanwhile: WriteBuffer,
-    /// In buffers before they were asked for.
+    /// Buffered data from before the extents were requested.
     unstored: WriteBuffer,
     known: KnownExtents,
-    /// Of the file.
+    /// The file's size.
     size: u64,
 }
 
-/// From where extents are asked for: where others may have begun too, so that what is read here and there is known after a few questions.
+/// The start of the extent request for a read. It is aligned, so that random reads cache the map after a few RPCs.
 fn window(read: ByteRange) -> u64 {
     read.offset / WINDOW_BYTES * WINDOW_BYTES
 }
@@ -61,7 +61,7 @@ fn ahead(begin: u64, read: ByteRange) -> ByteRange {
     ByteRange::between(begin, read.end().max(begin.saturating_add(LOOK_AHEAD_BYTES)))
 }
 
-/// What is recalled with cold bytes of a file of this size.
+/// The range to recall for `cold` in a file of `size` bytes.
 fn around(cold: ByteRange, size: u64) -> ByteRange {
     ByteRange::between(cold.offset / RECALL_BYTES * RECALL_BYTES, cold.end().next_multiple_of(RECALL_BYTES).min(size))
 }
@@ -72,7 +72,7 @@ impl Filesystem {
         self.read_pieces(ino, offset, len).await.map(joined)
     }
 
-    /// [`Self::read`], piece after piece as the bytes have come from where they are.
+    /// [`Self::read`] that returns consecutive pieces instead of copying them together.
     pub async fn read_pieces(&self, ino: InodeId, offset: u64, len: u32) -> Result<Vec<Bytes>, ClientError> {
         let file = self.files.get(ino);
         let written = file.lock().dirty.part(ByteRange::new(offset, len.into()));
@@ -95,7 +95,8 @@ impl Filesystem {
                     let fetched = if recalls <= WIDE_RECALLS {
                         around(range, size)
                     } else {
-                        // Before the recall, never between it and the next attempt: that would be the evictor's turn.
+                        // Pause before the recall, never between it and the next attempt, when the data could be
+                        // evicted again.
                         self.pause_reading(&mut patience).await?;
                         range
                     };
@@ -126,7 +127,8 @@ impl Filesystem {
             };
             let known = self.extents(file, range).await?;
             {
-                // Together: what has made the file longer meanwhile may be in no buffer any more when the rest has been fetched.
+                // Read size and buffers together: data that extended the file may have left the buffers once the rest
+                // is fetched.
                 let state = file.lock();
                 if undisturbed.is_some() || cuts == state.cuts_begun || state.local_size(end) == 0 {
                     let size = state.local_size(known.attr.size.max(end));
@@ -140,12 +142,12 @@ impl Filesystem {
         }
     }
 
-    /// One attempt.
+    /// Makes one attempt to read a range.
     async fn read_stored(&self, file: &Arc<File>, range: ByteRange) -> Result<Stored, ClientError> {
         let offset = range.offset;
         let View { unstored, known, meanwhile, size } = self.view(file, range).await?;
         let all = ByteRange::between(offset, size.min(range.end()));
-        // A file of many small pieces may have more in the range than one answer tells of.
+        // A fragmented file may have more extents in the range than fit into one reply.
         let told = known.range.end();
         let mut next = (told < all.end().min(known.attr.size)).then_some(told);
         if next.is_some_and(|next| next <= offset) {
@@ -161,7 +163,7 @@ impl Filesystem {
             if cold.offset <= offset {
                 return Ok(Stored::Cold { range: cold, size: known.attr.size });
             }
-            // What is hot before it is read first: it may have to go again while the rest comes.
+            // Read the hot data before it first, because that may be evicted while the rest is recalled.
             parts.truncate(at);
             (wanted, next) = (ByteRange::between(offset, cold.offset), Some(cold.offset));
         }
@@ -186,7 +188,7 @@ impl Filesystem {
         Ok(Stored::Read { pieces: vec![whole.freeze()], next })
     }
 
-    /// The bytes of a range of which these are the extents.
+    /// Fetches the data of a range, given its extents.
     pub(crate) async fn fetch_all(&self, parts: Vec<Extent>, wanted: ByteRange) -> Result<Vec<Bytes>, ReadError> {
         let timeout = self.shards.cluster.options().timeout;
         let mut fetched = futures::stream::iter(parts)
@@ -199,7 +201,7 @@ impl Filesystem {
             .buffered(PARTS_AT_ONCE);
         let (mut found, mut at) = (Vec::new(), wanted.offset);
         while let Some((range, pieces)) = fetched.next().await {
-            // What is between extents is a hole.
+            // Gaps between extents are holes.
             found.extend(zeros(at, range.offset));
             found.extend(pieces?);
             at = range.end();
@@ -220,7 +222,7 @@ impl Filesystem {
         }
     }
 
-    /// Reads `len` bytes of a frame: its blocks that have them.
+    /// Reads `len` bytes of a compressed frame, fetching only the blocks that contain them.
     async fn fetch_frame(&self, frame: &FrameRef, len: u32, attempts: &mut Attempts) -> Result<Bytes, ReadError> {
         let window = frame.window(len);
         let at = StripeRef { offset: window.stored.start, ..frame.at };
@@ -231,8 +233,8 @@ impl Filesystem {
         })
     }
 
-    /// Reads the bytes of one extent, whatever the file's map is by now. [`Errno::Again`] where they are gone, because
-    /// nothing names them any more; an extent in a cold tier is an error.
+    /// Reads one extent, whatever the file's map is by now. [`Errno::Again`] if its data was freed because nothing
+    /// references it any more. An extent in a cold tier is an error.
     pub async fn read_extent(&self, extent: &Extent) -> Result<Bytes, ClientError> {
         let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
         self.fetch(extent, &mut attempts).await.map(joined).map_err(|error| match error {
@@ -241,7 +243,7 @@ impl Filesystem {
         })
     }
 
-    /// Keeps the extents that came with an answer, where it has any: those from byte `from` on.
+    /// Caches the extents in a reply, if it has any. They start at offset `from`.
     pub(crate) fn learn_extents(&self, ino: InodeId, from: u64, reply: MetaReply) {
         let MetaReply::Extents { attr, extents, covered_to, class } = reply else { return };
         let file = self.files.get(ino);
@@ -252,7 +254,7 @@ impl Filesystem {
         }
     }
 
-    /// Extents for a range, or for the beginning of it: those known, or asked for now.
+    /// The extents of a range or of its beginning, from the cache or from the shard.
     pub(crate) async fn extents(&self, file: &Arc<File>, range: ByteRange) -> Result<KnownExtents, ClientError> {
         if let Some(known) = self.believed_extents(file, range) {
             return Ok(known);
@@ -263,15 +265,16 @@ impl Filesystem {
             known = self.ask_extents(file.ino, ahead(range.offset, range)).await?;
         }
         let mut state = file.lock();
-        // Extents of a file that is being flushed are old as soon as they arrive: keep them for this read only.
+        // Extents of a file that is being flushed are stale on arrival, so use them for this read only.
         if state.flushing.is_none() {
             state.known.add(known.clone());
         }
         Ok(known)
     }
 
-    /// Asks for a lease of a file, also where that is in dispute, as a range is going to be read and kept. Waits until a lease that this client
-    /// is asked for has been given back. False where the shard has none to give; one that it has given may be gone again by now.
+    /// Requests a lease, even on a contended file, because the caller is about to read and cache a range. Waits for any
+    /// revocation of this client's lease to finish. Returns false if the shard grants none. A granted lease may already
+    /// be gone again on return.
     pub async fn lease_to_keep(&self, ino: InodeId, range: ByteRange) -> Result<bool, ClientError> {
         let range = ahead(window(range), range);
         let op = ReadOp::Extents { ino, range, must: true };
@@ -280,7 +283,7 @@ impl Filesystem {
         Ok(!answer.grants.is_empty() || self.has_lease(ino))
     }
 
-    /// The extents known, if they are those of the file as it is: its attributes are believed, and of the same version.
+    /// The cached extents, if the file's attributes are cached and have the same version.
     fn believed_extents(&self, file: &File, range: ByteRange) -> Option<KnownExtents> {
         let version = self.shards.leases.attr(file.ino)?.version;
         let state = file.lock();
@@ -318,7 +321,7 @@ impl Filesystem {
         }
     }
 
-    /// Brings a cold range of a file to the hot tier, for somebody who wants to read it now; with it all of `fetched`.
+    /// Recalls `fetched`, which includes the cold range that a reader is waiting for.
     async fn recall_for_read(&self, file: &Arc<File>, cold: ByteRange, fetched: ByteRange) -> Result<(), ClientError> {
         let _one_at_a_time = file.recall_lock.lock().await;
         file.lock().known.clear();
@@ -335,12 +338,12 @@ impl Filesystem {
     }
 }
 
-/// What a hole reads as.
+/// The data of a hole.
 fn zeros(from: u64, to: u64) -> Option<Bytes> {
     (from < to).then(|| vec![0; (to - from) as usize].into())
 }
 
-/// What pieces are one after the other; only one is not copied.
+/// Concatenates the pieces, copying only if there are several.
 fn joined(mut pieces: Vec<Bytes>) -> Bytes {
     match pieces.len() {
         1 => pieces.remove(0),

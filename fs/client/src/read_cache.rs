@@ -1,8 +1,8 @@
-//! What was read from drives, kept on this node: in a file of its own NVMe drive, or in memory.
+//! The node's read cache: stripe data in a file on a local NVMe drive or in memory.
 //!
-//! [`forebay_cache::ReadCacheIndex`] says what is where; here is the file. One thread writes what reads offer, and takes
-//! no more than it comes after with, so nobody waits for it. What fails its checksum, or is overwritten while it is read,
-//! is read from the drives. A file that fails is not used again.
+//! [`forebay_cache::ReadCacheIndex`] tracks the contents, and this module does the file I/O. One thread writes the data
+//! that reads offer. Offers are dropped when it falls behind, so readers never wait for it. Data that fails its
+//! checksum, or is overwritten during the read, is read from the drives instead. An I/O error disables the cache.
 
 use std::fs::File;
 use std::io;
@@ -20,12 +20,12 @@ use forebay_types::limits::BLOCK_BYTES;
 use forebay_types::{LifetimeClass, StripeId};
 use forebay_wire::node::ReadCacheStatus;
 
-/// Reads that may wait to be written; beyond that they are not kept.
+/// Length of the write queue. Further offers are dropped.
 const OFFERS_MAX: usize = 32;
-/// Most bytes that are written, and later forgotten, in one piece.
+/// Maximum size of a piece, the unit that is written and indexed.
 const PIECE_BYTES: u32 = 1 << 20;
 
-/// A read cache that is open. Its thread ends with it.
+/// An open read cache. Dropping it stops its thread.
 pub(crate) struct ReadCache {
     shared: Arc<Shared>,
     offers: SyncSender<Offer>,
@@ -44,7 +44,7 @@ struct Shared {
 }
 
 impl ReadCache {
-    /// Uses the first `bytes` of a file, which nobody else does.
+    /// Starts a cache in the first `bytes` of a file that nothing else uses.
     pub fn start(file: File, bytes: u64) -> io::Result<Self> {
         let index = Mutex::new(ReadCacheIndex::new(bytes));
         let shared = Arc::new(Shared { file, index, failed: AtomicBool::new(false) });
@@ -54,12 +54,12 @@ impl ReadCache {
         Ok(Self { shared, offers })
     }
 
-    /// Whether bytes of a stripe are kept. A job's scratch is not: who wrote it has read it, and it is soon gone.
+    /// Whether a stripe is cacheable. Job scratch is not: its writer has already seen it, and it is soon deleted.
     fn takes(&self, stripe: StripeId) -> bool {
         stripe.class() != LifetimeClass::Job && !self.shared.failed.load(Ordering::Relaxed)
     }
 
-    /// Bytes of a stripe, if all of them are here.
+    /// Reads a stripe range, if all of it is cached.
     pub async fn read(&self, stripe: StripeId, range: Range<u32>) -> Option<Bytes> {
         if !self.takes(stripe) {
             return None;
@@ -69,20 +69,20 @@ impl ReadCache {
         tokio::task::spawn_blocking(move || shared.read(stripe, &found)).await.ok().flatten()
     }
 
-    /// Keeps bytes that were read from drives, if there is a good place for them.
+    /// Offers data that was read from the drives. It is cached if that evicts nothing useful.
     pub fn offer(&self, stripe: StripeId, start: u32, bytes: &Bytes) {
         if self.takes(stripe) {
-            // Refused when the file does not come after.
+            // Dropped if the writer thread has fallen behind.
             let _ = self.offers.try_send(Offer { stripe, start, bytes: bytes.clone() });
         }
     }
 
-    /// A job begins on this node.
+    /// Records the start of a job on this node.
     pub fn begin_job(&self) {
         self.shared.index().begin_job();
     }
 
-    /// How much is here, and of how much use it was.
+    /// Occupancy and hit statistics.
     pub fn usage(&self) -> ReadCacheStatus {
         self.shared.index().usage()
     }
@@ -135,7 +135,7 @@ impl Shared {
         Some(Bytes::from_owner(buffer).slice(wanted))
     }
 
-    /// Writes what is offered until nobody can offer any more.
+    /// Writes offered data until the channel closes.
     fn keep_offered(&self, offered: &Receiver<Offer>) {
         for Offer { stripe, start, bytes } in offered {
             if self.failed.load(Ordering::Relaxed) {

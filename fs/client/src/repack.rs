@@ -1,4 +1,4 @@
-//! Packing: bytes of neighbouring extents are written into stripes together, and the file's map names these from then on.
+//! Defragmentation: rewrites adjacent extents into stripes and swaps those into the file's extent map.
 
 use bytes::BytesMut;
 use forebay_cache::repack::Part;
@@ -8,12 +8,12 @@ use futures::{StreamExt, TryStreamExt};
 use crate::ClientError;
 use crate::filesystem::Filesystem;
 
-/// Extents of a part that are read side by side: few, as nobody waits for them.
+/// Number of extents read concurrently. Kept low, because this is background work.
 const READS_AT_ONCE: usize = 4;
 
 impl Filesystem {
-    /// Packs one part of a file. What a reader sees stays the same all the while. Gives the attributes after it; [`Errno::Again`]
-    /// where the map is not what the part says any more.
+    /// Defragments one part of a file, invisibly to readers, and returns the new attributes. [`Errno::Again`] if the
+    /// extent map no longer matches the part.
     pub async fn repack(&self, ino: InodeId, class: LifetimeClass, part: Part) -> Result<Attr, ClientError> {
         let mut read = futures::stream::iter(part.expect.clone())
             .map(|extent| async move {
@@ -30,7 +30,7 @@ impl Filesystem {
         self.exchange(ino, part.expect, written, None).await
     }
 
-    /// The class of a file's stripes.
+    /// The lifetime class of a file's stripes.
     pub async fn lifetime_class(&self, ino: InodeId) -> Result<LifetimeClass, ClientError> {
         Ok(self.ask_extents(ino, ByteRange::new(0, 1)).await?.class)
     }

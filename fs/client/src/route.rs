@@ -1,8 +1,8 @@
-//! Who leads a metadata shard, as far as this process knows.
+//! Tracks the presumed leader of each metadata shard.
 //!
-//! Wrong guesses cost a round trip: whoever is asked and does not lead says who does, and where nobody answers the next
-//! replica is asked. A leader need not be among the replicas that the map names: while a shard moves, a host that should
-//! not have it any more may lead it still.
+//! A wrong guess costs a round trip: a host that is not the leader names the one that is, and after a timeout the next
+//! replica is tried. The leader need not be a replica in the map, because while a shard moves, a host that is losing it
+//! may still lead it.
 
 use forebay_types::{HostId, ShardId};
 use forebay_wire::map::{ClusterMap, HostEntry, HostState};
@@ -10,7 +10,7 @@ use forebay_wire::map::{ClusterMap, HostEntry, HostState};
 use crate::Cluster;
 
 impl Cluster {
-    /// The host to ask about a shard; `None` where the map has no such shard.
+    /// The host to send a shard's requests to. `None` if the map has no such shard.
     #[must_use]
     pub fn leader(&self, map: &ClusterMap, shard: ShardId) -> Option<HostEntry> {
         let known = self.leaders().get(&shard).copied();
@@ -21,11 +21,11 @@ impl Cluster {
         known.or_else(up).or_else(|| replicas().next()).cloned()
     }
 
-    /// `asked` does not lead the shard, or does not answer; `hint` is who leads according to it.
+    /// Records that `asked` is not the shard's leader or does not reply. `hint` is the leader that it named.
     pub fn not_leader(&self, map: &ClusterMap, shard: ShardId, asked: HostId, hint: Option<HostId>) {
         let replicas: Vec<&HostEntry> = map.replicas(shard).collect();
         let next = hint.filter(|hint| *hint != asked && map.host(*hint).is_some()).or_else(|| {
-            // After one that is no replica comes the first.
+            // If `asked` is not a replica, start with the first one.
             let at = replicas.iter().position(|replica| replica.id == asked);
             let count = if at.is_some() { replicas.len().saturating_sub(1) } else { replicas.len() };
             let others = replicas.iter().cycle().skip(at.map_or(0, |at| at + 1)).take(count);
@@ -33,7 +33,7 @@ impl Cluster {
             up.or(others.clone().next()).map(|replica| replica.id)
         });
         let mut leaders = self.leaders();
-        // Somebody else may have found out in the meantime.
+        // Another task may have found the leader in the meantime.
         if leaders.get(&shard).is_none_or(|known| *known == asked)
             && let Some(next) = next
         {

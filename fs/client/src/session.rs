@@ -25,7 +25,7 @@ struct Numbers {
     unanswered: BTreeSet<u64>,
 }
 
-/// A mutation's number, outstanding until dropped.
+/// A mutation's id. It counts as outstanding until this is dropped.
 pub(crate) struct Numbered {
     session: Arc<Session>,
     pub id: OpId,
@@ -44,12 +44,12 @@ impl Session {
         Ok(Self { id, cluster: cluster.clone(), ended, numbers: Mutex::default(), renewal })
     }
 
-    /// Whether it goes on.
+    /// Fails if the session has ended.
     pub fn check(&self) -> Result<(), ClientError> {
         if self.ended.load(Ordering::Relaxed) { Err(ClientError::SessionEnded) } else { Ok(()) }
     }
 
-    /// A number for a mutation.
+    /// Allocates an id for a mutation.
     pub fn number(self: &Arc<Self>) -> Result<Numbered, ClientError> {
         self.check()?;
         let mut numbers = self.lock();
@@ -65,12 +65,12 @@ impl Session {
         numbers.unanswered.first().copied().unwrap_or(numbers.last + 1)
     }
 
-    /// The session has ended.
+    /// Records that the session has ended.
     pub fn mark_ended(&self) {
         self.ended.store(true, Ordering::Relaxed);
     }
 
-    /// Ends the session at the cluster, as far as it can be reached within `timeout`.
+    /// Ends the session, and notifies the cluster if it can be reached within `timeout`.
     pub async fn close(&self, timeout: Duration) {
         self.renewal.abort();
         let request = ClusterRequest::CloseSession { session: self.id };
@@ -104,7 +104,7 @@ async fn renew(cluster: Cluster, session: SessionId, interval: Duration, ended: 
     loop {
         timer.tick().await;
         match cluster.ask_within(&ClusterRequest::RenewSession { session }, interval).await {
-            // A good moment to learn of hosts that have gone or come back.
+            // Also refresh the map, to learn of hosts that went down or came back.
             Ok(_) => drop(cluster.refresh().await),
             Err(ClientError::Cluster(ClusterError::SessionEnded { .. })) => {
                 tracing::error!(%session, "the cluster has ended this client's session");

@@ -1,6 +1,6 @@
-//! The shape of files: their size, their holes, and bytes they share.
+//! Operations on a file's size, holes and shared ranges: truncate, `fallocate`, range copies and seeks.
 //!
-//! Each is one mutation, after what is dirty has been written back: so nothing written before it comes after it.
+//! Each change is one mutation that is sent after a flush, so no earlier write can be applied after it.
 
 use forebay_types::{Attr, ByteRange, Cred, Errno, InodeId, Location, limits};
 use forebay_wire::meta::{MetaReply, MutateOp, SetAttr, SharedBytes};
@@ -9,20 +9,21 @@ use crate::ClientError;
 use crate::filesystem::Filesystem;
 use crate::namespace::expect_attr;
 
-/// Fewer bytes are not shared where that takes more than one commit. They follow their writer in a stripe with others, and nobody waits.
+/// Smaller ranges are copied instead of shared if sharing would take more than one commit. The copy is written back
+/// after `close` in a shared stripe, so the caller does not wait.
 const SHARED_FROM_BYTES: u64 = 1 << 20;
 
 /// What `fallocate` is to do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Allocation {
-    /// The range becomes zeros.
+    /// Zero the range.
     pub zero: bool,
-    /// The file's size stays; else it becomes at least the range's end.
+    /// Keep the file's size. Otherwise the file grows to at least the end of the range.
     pub keep_size: bool,
 }
 
 impl Filesystem {
-    /// Sets a file's size, after writing back what is dirty. What the new size cuts off is not written, and stays dirty where this fails.
+    /// Flushes a file and sets its size. Dirty data beyond the new size is not written, and stays dirty if this fails.
     pub async fn truncate(&self, cred: &Cred, ino: InodeId, set: SetAttr) -> Result<Attr, ClientError> {
         let Some(size) = set.size else { return self.setattr(cred, ino, set).await };
         let file = self.files.get(ino);
@@ -36,8 +37,8 @@ impl Filesystem {
         Ok(attr)
     }
 
-    /// Makes a range of an open file zeros, or only the file longer (`fallocate`). Space is not set aside, because bytes
-    /// are never written in place; but where there is not enough for the range, it is refused.
+    /// Zeroes a range of an open file, or only extends the file (`fallocate`). No space is reserved, because data is
+    /// never written in place, but an allocation fails if the range exceeds the free space.
     pub async fn fallocate(
         &self,
         ino: InodeId,
@@ -66,9 +67,9 @@ impl Filesystem {
         self.fallocate(ino, range, Allocation { zero: true, keep_size: true }, false).await
     }
 
-    /// Lets bytes of one open file be those of another, or of itself elsewhere, without copying them; how many that
-    /// were, fewer than `range` has where `from` ends before it or there are very many extents. [`Errno::CrossDevice`]
-    /// where they are better copied: they are few, or have just been moved.
+    /// Shares a range of one open file with another, or with another offset of itself, without copying data. Returns
+    /// the number of bytes shared, which is short if `from` ends early or has very many extents. [`Errno::CrossDevice`]
+    /// means that the caller should copy instead: the range is small, or its data was just moved.
     pub async fn copy_range(
         &self,
         from: InodeId,
@@ -84,7 +85,7 @@ impl Filesystem {
                 _ => {}
             }
         }
-        // In the order of their numbers, so that two copies in opposite directions do not wait for each other.
+        // Lock in inode order, so that two copies in opposite directions cannot deadlock.
         let (first, second) = (self.files.get(from.min(to)), self.files.get(from.max(to)));
         let _first = first.flush_lock.lock().await;
         self.flush_locked(&first).await?;
@@ -93,7 +94,7 @@ impl Filesystem {
             self.flush_locked(&second).await?;
         }
         let op = if is_apart {
-            // Its shard lends only stripes that it has heard of.
+            // The source's shard can share only stripes that it knows of.
             self.shards.let_go(from).await?;
             let known = self.ask_extents(from, range).await?;
             let Some(told) = known.range.intersect(ByteRange::new(0, known.attr.size)) else { return Ok(0) };
@@ -120,7 +121,8 @@ impl Filesystem {
         let (file, mut at) = (self.files.get(ino), offset);
         loop {
             let rest = ByteRange::between(at, u64::MAX);
-            // Who goes from hole to hole finds many in what was told for the first. Behind that there may be terabytes of nothing.
+            // The cached window serves many seeks from hole to hole. Past it, request the whole rest, which may be
+            // terabytes of hole.
             let known = if at == offset {
                 self.extents(&file, ByteRange::new(at, 1)).await?
             } else {

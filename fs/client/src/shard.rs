@@ -1,4 +1,4 @@
-//! Calls to metadata shards: sent to the leader, tried again until they are answered or the deadline passes.
+//! RPCs to metadata shards: sent to the leader, and retried until they are answered or the deadline passes.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::opens::Opens;
 use crate::session::Session;
 use crate::{ClientError, Cluster};
 
-/// Why there was no time for a call.
+/// The reason given when an RPC times out waiting for the operation log.
 const UNSENT: &str = "what was done here before could not be sent";
 
 /// A filesystem's shards, for one session.
@@ -34,16 +34,16 @@ pub(crate) struct Shards {
     pub accesses: Arc<Accesses>,
 }
 
-/// What a mutation must not outlive.
+/// A condition that must still hold each time a mutation is sent.
 #[derive(Clone, Copy)]
 pub(crate) enum Fence<'a> {
-    /// What its file was written behind under.
+    /// The lease under which the file's data was buffered has not been lost.
     File {
         file: &'a File,
-        /// Times the file's lease had been lost when the bytes were taken.
+        /// The file's count of lost leases when the data was taken for the flush.
         lost: u64,
     },
-    /// What was delegated when its operations were done here.
+    /// The delegations under which the batch's operations ran have not been lost.
     Batch { shard: ShardId, number: u64 },
 }
 
@@ -58,7 +58,7 @@ impl Fence<'_> {
     }
 }
 
-/// A ticket that is given back when its call is over in any way.
+/// Guard that returns a ticket when its RPC ends for any reason.
 struct Ticketed<'a> {
     leases: &'a Leases,
     ticket: Ticket,
@@ -78,8 +78,8 @@ impl Drop for Ticketed<'_> {
     }
 }
 
-/// An operation under way that may change directories in several shards: which, its answer says, unless this finds that
-/// nobody can. Then none is believed any more.
+/// Guard for an operation that may change directories on several shards. Its reply normally lists them. If they cannot
+/// be known, dropping the guard invalidates all directories under shared leases.
 struct Beside<'a> {
     leases: &'a Leases,
     attempted: Attempted,
@@ -103,12 +103,12 @@ impl Drop for Beside<'_> {
 }
 
 impl Shards {
-    /// Reads. `Busy` names are waited for.
+    /// Runs a read, retrying while the shard reports `Busy`.
     pub async fn read(&self, shard: ShardId, cred: &Cred, op: ReadOp) -> Result<MetaReply, ClientError> {
         self.read_answer(shard, cred, op).await.and_then(reply)
     }
 
-    /// [`Self::read`] with what it grants, which has been learned; an answer POSIX has a number for is one too.
+    /// [`Self::read`] that also returns the grants, which are already cached. A POSIX error is returned as a reply.
     pub async fn read_answer(&self, shard: ShardId, cred: &Cred, op: ReadOp) -> Result<MetaAnswer, ClientError> {
         let attempts = Attempts::new(self.cluster.options().timeout);
         let mut here = self.read_here(shard, cred, &op);
@@ -127,11 +127,11 @@ impl Shards {
             self.opens.tell(ino);
         }
         let call = MetaCall::Read { fs: self.fs, session: self.session.id, cred: cred.clone(), op };
-        // On the heap, as below: what is answered here would move the room for a call about all the same.
+        // Boxed, as below, so that operations served locally do not have to move a large future around.
         Box::pin(self.call_in(attempts, shard, call, None)).await
     }
 
-    /// An inode is open no more, wherever that was known. `told`: the shard was told that it is.
+    /// Closes an inode in the mirror, and on the shard if `told` says that the open was reported there.
     pub async fn close(&self, ino: InodeId, told: bool) -> Result<(), ClientError> {
         let op = ReadOp::Close { ino, turn: self.leases.next_attempt() };
         self.leases.delegations.read(true, false, &Cred::ROOT, &op);
@@ -142,12 +142,12 @@ impl Shards {
         Ok(())
     }
 
-    /// Mutates, once: every attempt carries the same number, and the shard answers a repeated one as it did before.
+    /// Runs a mutation exactly once: every attempt carries the same id, and the shard repeats its reply to a duplicate.
     pub async fn mutate(&self, shard: ShardId, cred: &Cred, op: MutateOp) -> Result<MetaReply, ClientError> {
         self.mutate_within(shard, cred, op, None).await
     }
 
-    /// [`Self::mutate`] that is not sent any more once its fence is down.
+    /// [`Self::mutate`] that stops sending once its fence fails.
     pub async fn mutate_within(
         &self,
         shard: ShardId,
@@ -158,7 +158,8 @@ impl Shards {
         self.mutate_answer(shard, cred, op, fence).await.and_then(reply)
     }
 
-    /// [`Self::mutate_within`] with what the answer grants, which has been learned; an answer POSIX has a number for is one too.
+    /// [`Self::mutate_within`] that also returns the grants, which are already cached. A POSIX error is returned as a
+    /// reply.
     pub async fn mutate_answer(
         &self,
         shard: ShardId,
@@ -169,8 +170,8 @@ impl Shards {
         let mut attempts = Attempts::new(self.cluster.options().timeout);
         let frees = freed::frees(&op);
         loop {
-            // What this client gives up may be counted as given up a little later. The stripes of a commit that was refused are
-            // gone: whoever wrote them writes others.
+            // Retry quota errors, because space that this client freed is credited with a delay. A rejected commit is
+            // not retried here: its stripes are gone, so the writer must write new ones.
             let again = !matches!(op, MutateOp::Commit { .. }) && self.freed.is_awaited(self.leases.now());
             let again = again.then(|| op.clone());
             let answer = self.mutate_once(attempts, shard, cred, op, fence).await?;
@@ -201,7 +202,7 @@ impl Shards {
         if let Some(done) = self.mutate_at_once(cred, &op) {
             return Ok(done.into());
         }
-        // On the heap: what is done at once would move the room for all this about, from function to function.
+        // Boxed, so that the fast path does not have to move this large future from function to function.
         Box::pin(self.mutate_waiting(attempts, shard, cred, op, fence)).await
     }
 
@@ -251,7 +252,7 @@ impl Shards {
                 self.be_introduced(shard, 0, &attempts).await?;
                 continue;
             }
-            // An introduction takes what is lost by it before anybody has its number.
+            // A registration records its losses before it publishes its number, so this check sees them.
             if let Some(fence) = &fence {
                 fence.check(&self.leases)?;
             }
@@ -265,7 +266,7 @@ impl Shards {
                 Ok(MetaAnswer { reply: MetaReply::Error(error), .. }) if !matches!(error, MetaError::Posix(_)) => error,
                 Ok(mut answer) => {
                     self.leases.learn(ticketed.ticket, number, &request.call, &mut answer);
-                    // What has no name any more rests for nobody.
+                    // End the deferred closes of files that have lost their last link or are stale.
                     let nameless =
                         answer.grants.iter().filter(|grant| grant.attr.nlink == 0).map(|grant| grant.attr.ino);
                     self.end_rests_of(nameless.chain(answer.stale.iter().copied()));
@@ -279,7 +280,7 @@ impl Shards {
                     drop(ticketed);
                     self.cluster.not_leader(&map, shard, host.id, None);
                     attempts.pause(&error).await?;
-                    // The map may say more by now; that nobody answers this question shows soon enough.
+                    // A newer map may name the leader. If the refresh fails, the next attempt will reveal that.
                     attempts.refresh(&self.cluster).await;
                     continue;
                 }
@@ -289,7 +290,7 @@ impl Shards {
             match error {
                 MetaError::NotIntroduced { .. } => {
                     self.be_introduced(shard, number, &attempts).await?;
-                    // A leader that never takes it is not asked for ever.
+                    // Enforce the deadline, in case the leader never accepts the registration.
                     attempts.pause(&error).await?;
                 }
                 error => self.refused(shard, (&map, host.id), error, &mut attempts).await?,
@@ -297,7 +298,7 @@ impl Shards {
         }
     }
 
-    /// What to do about a refusal: an error, or nothing more to do than to ask again.
+    /// Handles an error reply. Returns `Ok` if the caller should retry.
     pub async fn refused(
         &self,
         shard: ShardId,
@@ -332,7 +333,7 @@ impl Shards {
         }
     }
 
-    /// [`Self::introduce`], for somebody who waits no longer than its own deadline: it goes on without them.
+    /// [`Self::introduce`] that waits only until the caller's deadline. The registration continues in the background.
     pub async fn be_introduced(&self, shard: ShardId, number: u64, attempts: &Attempts) -> Result<(), ClientError> {
         let this = self.clone();
         let introduction = tokio::spawn(async move { this.introduce(shard, number).await });
@@ -340,9 +341,9 @@ impl Shards {
         attempts.within("not introduced to the shard's leader", async { introduction.await.map_err(unfinished)? }).await
     }
 
-    /// Introduces the session to the leader of a shard, which may be a new one: everything believed of the shard is given
-    /// up but exclusive leases, and locks, that the leader lets it keep. Nothing is done where somebody else did it meanwhile:
-    /// `number` is that of the introduction that does not count any more.
+    /// Registers the session with a shard's leader, which may be a new one. Drops everything cached from the shard,
+    /// except the exclusive leases and locks that the leader confirms. `number` is the registration being replaced; if
+    /// another task has already replaced it, this does nothing.
     pub async fn introduce(&self, shard: ShardId, number: u64) -> Result<(), ClientError> {
         let _one_at_a_time = self.leases.introduction(shard).await;
         if self.leases.lock().number(shard) != number {
@@ -359,7 +360,7 @@ impl Shards {
             let being_made: Vec<InodeId> = self.leases.delegations.look(|mirrors| mirrors.being_made(shard).collect());
             let (good_until, claims) = (self.leases.good_until(), self.claims(shard, good));
             let locks = self.locks_held(shard, self.leases.now() < good);
-            // Whatever is opened before this is on the list.
+            // Every file opened before this point is in the list below.
             let number = self.leases.next_attempt();
             self.opens.begin_introduction(shard);
             let mut inodes = Vec::new();
@@ -376,7 +377,7 @@ impl Shards {
             match call_meta(&self.cluster.peer(&host.address), &request, timeout).await.map(|answer| answer.reply) {
                 Ok(MetaReply::Introduced { number, exclusive, lost }) => {
                     let claimed: Vec<InodeId> = claims.iter().map(|claim| claim.ino).collect();
-                    // At one look: the batch may be answered at any moment.
+                    // Check both under one lock, because the batch's reply may arrive at any time.
                     let verdict = self.leases.delegations.look(|mirrors| {
                         (!mirrors.has_overtaken(&being_made, &exclusive))
                             .then(|| mirrors.must_be_lost(&claimed, &exclusive))
@@ -390,7 +391,7 @@ impl Shards {
                         self.files.lose(ino);
                         self.leases.forget(ino).await;
                     }
-                    // Answers of an earlier leader may have come in between.
+                    // Replies from an earlier leader may have added leases in between.
                     while !self.leases.introduced(shard, number, &exclusive, good_until) {
                         self.leases.give_up_shared(shard).await;
                     }
@@ -417,7 +418,7 @@ impl Shards {
     }
 }
 
-/// What an answer says, or why it refuses.
+/// Extracts the reply, turning a POSIX error into `Err`.
 pub(crate) fn reply(answer: MetaAnswer) -> Result<MetaReply, ClientError> {
     match answer.reply {
         MetaReply::Error(MetaError::Posix(errno)) => Err(errno.into()),

@@ -1,4 +1,4 @@
-//! How much room there is.
+//! Free space and usage (`statfs`).
 
 use std::time::Duration;
 
@@ -12,21 +12,21 @@ use crate::ClientError;
 use crate::cluster::Attempts;
 use crate::filesystem::Filesystem;
 
-/// For so long it is believed how much room there is: many programs ask whenever they open a file (MPI-IO does, to know what kind
-/// of filesystem it is on), and all shards and the cluster group have to be asked. Hosts tell no more often what drives have.
+/// How long free space is cached. Many programs call `statfs` on every open (MPI-IO does, to detect the filesystem
+/// type), and it queries all shards and the cluster group. Hosts report drive usage no more often than this.
 const BELIEVED: Duration = Duration::from_secs(1);
 
-/// What was said last, and when.
+/// The last `statfs` result and its time.
 #[derive(Default)]
 pub(crate) struct KnownSpace(Mutex<Option<(Instant, Statfs)>>);
 
 impl Filesystem {
-    /// [`Self::statfs`] as it is for an inode: what its directory's quota leaves, where it counts for one.
+    /// [`Self::statfs`] for an inode, restricted to the directory quota that it is charged to, if any.
     pub async fn statfs_of(&self, ino: InodeId) -> Result<Statfs, ClientError> {
         let op = ReadOp::QuotaDir { ino };
         let dir = match self.shards.read(ino.shard(), &Cred::ROOT, op).await {
             Ok(MetaReply::QuotaDir(dir)) => dir,
-            // Open and removed: it counts for what it is in, which nobody knows any more.
+            // An unlinked open file: the directory that it is charged to is no longer known.
             Err(ClientError::Posix(Errno::NoEntry)) => None,
             Ok(_) => return Err(ClientError::UnexpectedReply { what: "QuotaDir" }),
             Err(error) => return Err(error),
@@ -38,9 +38,9 @@ impl Filesystem {
         }
     }
 
-    /// [`Self::statfs`] as it was a moment ago, where somebody has asked then.
+    /// [`Self::statfs`], from the cache if a recent result exists.
     async fn latest_space(&self) -> Result<Statfs, ClientError> {
-        // All who ask at once wait for one answer.
+        // Concurrent callers share one query.
         let mut known = self.known_space.0.lock().await;
         if let Some((at, space)) = *known
             && at.elapsed() < BELIEVED
@@ -52,13 +52,13 @@ impl Filesystem {
         Ok(space)
     }
 
-    /// Space and inodes: what the drives that are up can still take, divided by the geometry's overhead.
+    /// Space and inode counts. Space is that of the drives that are up, divided by the erasure code's overhead.
     pub async fn statfs(&self) -> Result<Statfs, ClientError> {
         let (space, usage) = futures::try_join!(self.space(), self.usage())?;
         Ok(Statfs { used_inodes: usage.inodes, saved_bytes: usage.saved_bytes, ..space })
     }
 
-    /// What files have, and what they save by being compressed.
+    /// The space and inodes used by files, and the bytes saved by compression.
     pub async fn usage(&self) -> Result<Space, ClientError> {
         let map = self.shards.cluster.map().await?;
         let root = Cred::ROOT;
@@ -72,8 +72,8 @@ impl Filesystem {
         Ok(sum)
     }
 
-    /// [`Self::statfs`] without inodes. A new leader of the cluster group hears of drives one after the other: those that it has not heard
-    /// of count like the others, and nobody is told anything before it knows half of them.
+    /// [`Self::statfs`] without inodes. A new leader of the cluster group receives drive reports one by one. This waits
+    /// until half of the drives have reported, and extrapolates to the rest.
     pub(crate) async fn space(&self) -> Result<Statfs, ClientError> {
         let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
         loop {

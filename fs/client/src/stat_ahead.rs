@@ -1,4 +1,4 @@
-//! Attributes that are asked for before anybody wants them: the core ([`StatAhead`]) says whose, here their shards are asked.
+//! Attribute prefetch: sends the RPCs for the inodes that [`StatAhead`] chooses.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,14 +13,14 @@ use crate::cluster::Attempts;
 use crate::filesystem::Filesystem;
 use crate::leases::Ahead;
 
-/// Longest wait for many files at once: who wants one of them asks for it alone then.
+/// Timeout of a prefetch. After it, a waiting caller fetches its inode alone.
 const WAIT: Duration = Duration::from_secs(1);
 
-/// The core, for all tasks.
+/// The attribute prefetch state, shared between tasks.
 #[derive(Default)]
 pub(crate) struct Stats {
     core: Mutex<StatAhead>,
-    /// Some were asked for.
+    /// Signals that a prefetch ended.
     news: Notify,
 }
 
@@ -31,20 +31,20 @@ impl Stats {
 }
 
 impl Filesystem {
-    /// Attributes of an inode, where they are asked for together with others; `None` where it is to be asked for alone.
+    /// Fetches an inode's attributes as part of a prefetch batch. `None` if the caller should fetch them alone.
     pub(crate) async fn stat_with_others(&self, ino: InodeId) -> Option<Attr> {
         if !self.has_room(Ahead::Likely) {
             return None;
         }
         let until = Instant::now() + WAIT;
         loop {
-            // Before looking: no news are missed.
+            // Subscribe before checking, so that no notification is missed.
             let news = self.stats.news.notified();
             let missed = self.stats.lock().missed(ino);
             match missed {
                 Missed::Alone => return self.shards.leases.attr(ino),
                 Missed::UnderWay => timeout_at(until, news).await.ok()?,
-                // Others wait for it too, so it is carried out whoever stops waiting.
+                // Other callers wait for this batch too, so it must survive this caller's cancellation.
                 Missed::Ask(all) => drop(tokio::spawn(self.clone().stat_ahead(all))),
             }
         }
@@ -53,12 +53,12 @@ impl Filesystem {
     async fn stat_ahead(self, inodes: Vec<InodeId>) {
         let Some(shard) = inodes.first().map(|ino| ino.shard()) else { return };
         let leases = &self.shards.leases;
-        // Of what is delegated to this client its shard may know less.
+        // The shard may be out of date for inodes that are delegated to this client.
         let is_unknown = |ino: &InodeId| leases.attr(*ino).is_none() && !leases.delegations.is_gone(*ino);
         let unknown: Vec<InodeId> = inodes.iter().copied().filter(is_unknown).collect();
         let op = ReadOp::GetAttrs { inodes: unknown };
         let call = MetaCall::Read { fs: self.id(), session: self.session(), cred: Cred::ROOT, op };
-        // What it tells is in its grants.
+        // The attributes arrive in the reply's grants.
         if let Err(error) = self.shards.call_in(Attempts::once(WAIT), shard, call, None).await {
             tracing::debug!(%shard, %error, "attributes were not told ahead");
         }

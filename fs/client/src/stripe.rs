@@ -1,7 +1,7 @@
-//! Stripes on drives: put with parity, read in ranges, rebuilt from any k chunks where a chunk cannot be had.
+//! Stripe I/O: writes with parity, ranged reads, and reconstruction of an unavailable chunk from any K others.
 //!
-//! A slot of a placement group that is on its way to another drive may have its chunk there, on the drive of before, or
-//! on none: they are asked in this order, and that none has it says nothing of the stripe.
+//! While a slot moves to another drive, its chunk may be on the new drive, on the previous one, or on neither. They are
+//! tried in that order, and a chunk missing from both does not mean that the stripe was deleted.
 
 mod hedge;
 mod put;
@@ -43,23 +43,23 @@ pub(crate) struct Stripes {
 
 /// Why bytes of a stripe could not be read.
 pub(crate) enum ReadError {
-    /// Its drives do not have it any more: whoever named it has an old extent map.
+    /// The drives no longer have the stripe, so the caller's extent map is stale.
     Gone,
     /// Anything else.
     Failed(ClientError),
 }
 
-/// What is wanted of chunks of a stripe.
+/// The range to read from each chunk of a stripe.
 pub(crate) struct Wants {
     pub stripe: StripeId,
     pub geometry: Geometry,
-    /// Which blocks, the same of each chunk.
+    /// The blocks, which are the same in each chunk.
     pub blocks: Range<u32>,
 }
 
-/// One chunk that was asked for and not had.
+/// A failed read of one chunk.
 pub(crate) struct ChunkFailure {
-    /// Whether the drive that should have it does not.
+    /// Whether the drive that should have the chunk reported it missing.
     not_found: bool,
     pub reason: String,
 }
@@ -78,7 +78,7 @@ impl Stripes {
         Self { cluster, codec, paces, latecomers, batch_slots, uses_spare: false }
     }
 
-    /// Writes also where only room is left that is kept for what lost drives had.
+    /// Lets writes use the spare space that is reserved for rebuilds.
     pub fn using_spare(self) -> Self {
         Self { uses_spare: true, ..self }
     }
@@ -87,7 +87,8 @@ impl Stripes {
         self.latecomers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads `len` bytes of a stripe's data from `at.offset` on: a piece of each chunk, in order. Tried again until `attempts` are over.
+    /// Reads `len` bytes of a stripe from `at.offset` on, as one piece per chunk, in order. Retries until `attempts`
+    /// run out.
     pub async fn read(&self, at: StripeRef, len: u32, attempts: &mut Attempts) -> Result<Vec<Bytes>, ReadError> {
         let layout = StripeLayout::new(at.geometry, at.chunk_bytes).map_err(|error| {
             tracing::error!(%error, stripe = %at.stripe, "bad extent");
@@ -101,7 +102,7 @@ impl Stripes {
                 Ok(parts) => return Ok(parts),
                 Err(ReadError::Failed(error @ ClientError::TooFewChunks { .. })) => error,
                 Err(ReadError::Gone) => {
-                    // By an old map they are asked for where they were before.
+                    // A stale map sends the reads to the chunks' previous drives.
                     attempts.refresh(&self.cluster).await;
                     match self.cluster.known_map() {
                         Some(newer) if newer.epoch > map.epoch => continue,
@@ -146,7 +147,7 @@ impl Stripes {
         Ok(blocks.slice(piece.within_blocks()))
     }
 
-    /// Has the chunks of `wanted` computed from the others.
+    /// Reconstructs the `wanted` chunks from the others.
     pub fn reconstruct(&self, wants: &Wants, chunks: &mut [Option<Bytes>], wanted: &[usize]) -> Result<(), ReadError> {
         self.codec.reconstruct(wants.geometry, chunks, wanted).map_err(|error| {
             tracing::error!(%error, stripe = %wants.stripe, "a chunk cannot be rebuilt");
@@ -154,8 +155,8 @@ impl Stripes {
         })
     }
 
-    /// Gets as many chunks as it takes to compute the others, but for those in `without`, beside those that are there.
-    /// `first`: what became of one that was asked for before.
+    /// Fetches chunks until `chunks` holds enough for reconstruction, skipping those in `without`. `first` is the
+    /// failure of an earlier read.
     pub async fn gather(
         &self,
         map: &ClusterMap,
@@ -169,7 +170,7 @@ impl Stripes {
         let mut missing = usize::from(first.not_found);
         let mut reason = first.reason;
         let mut have = chunks.iter().flatten().count();
-        // Slots with drives that are up first; the rest only if those do not suffice, as a map can be behind.
+        // Try slots whose drives are up first. The rest are a fallback, because the map may be stale.
         let others = (0..group.drives.len()).filter(|index| !without.contains(index) && chunks[*index].is_none());
         let mut order: Vec<usize> = others.collect();
         order.sort_by_key(|&index| !group.holders(index as u8).any(|drive| map.drive_is_up(drive)));
@@ -209,7 +210,7 @@ impl Stripes {
         let mut failed = ChunkFailure::from(format!("the drives of slot {index} of {} are down", group.id));
         let moving = group.moving(index).is_some();
         for (at, drive) in group.holders(index).enumerate() {
-            // One that is down is asked only where there is no other: the map can be behind.
+            // The map may be stale, so try a drive that is down, but only if the slot has no other.
             if (moving || at > 0) && !map.drive_is_up(drive) {
                 continue;
             }
@@ -234,7 +235,7 @@ impl Stripes {
         let get = GetChunk { drive, stripe, index, first_block: range.start, blocks: range.len() as u32 };
         match self.receive(&peer, &get, false).await? {
             Ok(payload) => return Ok(payload),
-            // On the drive, or on their way: the drive looks, and has the chunk restored where it has to be.
+            // The drive or the network corrupted the data. A checked read shows which, and triggers a repair if needed.
             Err(error) => tracing::debug!(%stripe, index, %drive, %error, "a drive sent damaged bytes"),
         }
         self.receive(&peer, &get, true).await?.map_err(|error| {
@@ -243,7 +244,7 @@ impl Stripes {
         })
     }
 
-    /// Blocks of a chunk as they arrive; with `checked`, the drive has compared them with what was written before it sent them.
+    /// Fetches blocks of a chunk and verifies them. With `checked`, the drive also verifies them before sending.
     async fn receive(
         &self,
         peer: &Peer,
@@ -263,7 +264,7 @@ impl Stripes {
             }
             Ok((ChunkReply::Error(error), _)) => {
                 if let ChunkError::Corrupt { .. } = error {
-                    // Its host has it restored, and reports it.
+                    // The drive's host reports the corruption and has the chunk repaired.
                     tracing::debug!(%error, "served from the other chunks of the stripe");
                 }
                 Err(ChunkFailure { not_found: matches!(error, ChunkError::NotFound { .. }), reason: error.to_string() })

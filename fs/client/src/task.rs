@@ -1,4 +1,5 @@
-//! Running a tier task on a mover: started on a host that is up, watched, and taken to another host if that one dies.
+//! Runs tier tasks on movers: starts a task on a host that is up, polls it, and restarts it elsewhere if that host
+//! dies.
 
 use std::time::{Duration, Instant};
 
@@ -11,21 +12,21 @@ use crate::cluster::{Attempts, CALL_TIMEOUT};
 use crate::filesystem::Filesystem;
 use crate::{ClientError, Cluster};
 
-/// How long one poll waits for news, in milliseconds.
+/// How long one poll waits for progress, in milliseconds.
 const POLL_MS: u32 = 1000;
-/// How long the listing of a source may come no further.
+/// How long the listing of a source may stall.
 const LISTING_STANDSTILL: Duration = Duration::from_secs(60);
 
 /// A task as its mover sees it.
 #[derive(Clone, Debug)]
 pub struct TaskRun {
-    /// Its name.
+    /// The task's id.
     pub task: TaskId,
-    /// How far it is.
+    /// The task's progress.
     pub progress: Progress,
 }
 
-/// A name for a task nobody else will ask about.
+/// A random, unique task id.
 pub(crate) fn random_id() -> Result<TaskId, ClientError> {
     let mut id = [0; 16];
     getrandom::fill(&mut id).map_err(|error| ClientError::NoRandom { reason: error.to_string() })?;
@@ -33,13 +34,13 @@ pub(crate) fn random_id() -> Result<TaskId, ClientError> {
 }
 
 impl Cluster {
-    /// A name for a task nobody else will ask about.
+    /// Returns a random, unique task id.
     pub fn new_task_id() -> Result<TaskId, ClientError> {
         random_id()
     }
 
-    /// Asks the mover responsible for `task`: each task has an order of hosts of its own, and the first that is up and
-    /// answers is it.
+    /// Sends a request to the mover responsible for `task`: the first host that is up and replies, in an order derived
+    /// from the task id.
     pub async fn ask_mover(&self, task: TaskId, request: &TierRequest) -> Result<TierReply, ClientError> {
         let mut attempts = Attempts::new(self.options().timeout);
         loop {
@@ -61,21 +62,21 @@ impl Cluster {
         }
     }
 
-    /// Starts a task, or joins it, and says how far it is.
+    /// Starts a task, or joins it if it is running, and returns its progress.
     pub async fn start_task(&self, task: TaskId, spec: TaskSpec) -> Result<Progress, ClientError> {
         progress(self.ask_mover(task, &TierRequest::Start { task, spec: Box::new(spec) }).await?)
     }
 
-    /// How far a task is: answers when `version` has changed, or after about a second. [`TierError::NoTask`] where the
-    /// mover has died meanwhile: start it again.
+    /// Returns a task's progress once `version` has changed, or after about a second. [`TierError::NoTask`] means that
+    /// the mover has died and the task must be started again.
     pub async fn poll_task(&self, task: TaskId, version: u64) -> Result<Progress, ClientError> {
         progress(self.ask_mover(task, &TierRequest::Poll { task, wait_ms: POLL_MS, version }).await?)
     }
 
-    /// Has a mover look at a source or destination ([`TierRequest::Probe`]), however long its listing takes; given up
-    /// where the listing comes no further.
+    /// Has a mover examine a source or destination ([`TierRequest::Probe`]). Waits however long the listing takes, but
+    /// fails if it stalls.
     pub async fn probe(&self, request: &TierRequest) -> Result<TierReply, ClientError> {
-        // Only the host that lists can say how far it is.
+        // Use one id for all polls, because only the host that runs the listing knows its progress.
         let host = random_id()?;
         let (mut found, mut since) = (0, Instant::now());
         loop {
@@ -129,7 +130,7 @@ impl Cluster {
 }
 
 impl Filesystem {
-    /// [`Cluster::run_task`], given up after ten times the operation timeout.
+    /// [`Cluster::run_task`] with a limit of ten times the operation timeout.
     pub(crate) async fn run_task(
         &self,
         task: TaskId,
@@ -155,7 +156,7 @@ fn progress(reply: TierReply) -> Result<Progress, ClientError> {
     }
 }
 
-/// Hosts in the order a task prefers them (highest random weight), those that are up.
+/// The hosts that are up, in a task's order of preference (highest random weight).
 fn order(map: &ClusterMap, task: TaskId) -> Vec<String> {
     let weight = |host: u32| {
         let seed =

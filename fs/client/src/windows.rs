@@ -1,28 +1,28 @@
-//! What is known of where a file's bytes are: extents, a window of the file at a time, as its shard told them.
+//! The extent cache of a file: windows of its extent map, as the shard returned them.
 //!
-//! Windows may overlap. They count as long as the file is of the version that they were told with; who asks says which
-//! that is ([`Windows::find`]). Kept are at most [`EXTENTS_MAX`] extents of a file.
+//! Windows may overlap. They are valid only for the file version that they came with, which the caller passes to
+//! [`Windows::find`]. At most [`EXTENTS_MAX`] extents are cached per file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use forebay_types::{Attr, ByteRange, Extent, LifetimeClass};
 
-/// Extents kept of one file: a few MiB of memory.
+/// Maximum number of extents cached per file, a few MiB of memory.
 const EXTENTS_MAX: usize = 65_536;
 
-/// Extents of a part of a file, as a shard told them.
+/// The extents of one range of a file, as a shard returned them.
 #[derive(Clone, Debug)]
 pub(crate) struct KnownExtents {
     pub range: ByteRange,
     pub attr: Attr,
     pub class: LifetimeClass,
-    /// In order.
+    /// Sorted by offset.
     pub extents: Arc<Vec<Extent>>,
 }
 
 impl KnownExtents {
-    /// Whether they answer for `range`.
+    /// Whether this window covers `range`, up to the end of the file.
     pub fn cover(&self, range: ByteRange) -> bool {
         let end = range.end().min(self.attr.size);
         self.range.offset <= range.offset && end <= self.range.end()
@@ -36,7 +36,7 @@ impl KnownExtents {
     }
 }
 
-/// See the module.
+/// The cached windows of one file's extent map, by offset.
 #[derive(Default)]
 pub(crate) struct Windows {
     by_offset: BTreeMap<u64, KnownExtents>,
@@ -44,23 +44,23 @@ pub(crate) struct Windows {
 }
 
 impl Windows {
-    /// Nothing is known any more.
+    /// Drops all windows.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// What was told last of any part.
+    /// Any cached window. All have the most recently received version.
     pub fn any(&self) -> Option<&KnownExtents> {
         self.by_offset.values().next()
     }
 
-    /// A window that answers for a range of the file in this version.
+    /// A window that covers `range` at the given file version.
     pub fn find(&self, version: u64, range: ByteRange) -> Option<&KnownExtents> {
         let (_, nearest) = self.by_offset.range(..=range.offset).next_back()?;
         (nearest.attr.version == version && nearest.cover(range)).then_some(nearest)
     }
 
-    /// Keeps a window; those of other versions, and all others where there are too many, are forgotten.
+    /// Caches a window. First drops all others if they have another version or the limit would be exceeded.
     pub fn add(&mut self, known: KnownExtents) {
         let other = self.any().is_some_and(|any| any.attr.version != known.attr.version);
         if other || self.extents + known.extents.len() > EXTENTS_MAX {

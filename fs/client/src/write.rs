@@ -1,4 +1,4 @@
-//! Writing: into the file's buffer, from there to drives, from there into metadata.
+//! The write path: data goes into the file's buffer, then to the drives, and is then committed to the metadata.
 
 mod abreast;
 mod behind;
@@ -40,14 +40,14 @@ const FILE_PART_OF_DIRTY_LIMIT: u64 = 8;
 const FILE_DIRTY_LIMIT_BYTES: (u64, u64) = (32 << 20, 128 << 20);
 /// After so many ticks of the write-back timer without dirty data, unused pages of the buffer pool are released.
 const TRIM_AFTER_TICKS: u32 = 30;
-/// Files written back side by side where all are.
+/// Number of files flushed concurrently in a bulk write-back.
 const FILES_AT_ONCE: usize = 16;
-/// Dirty bytes older than this are written back without being asked for.
+/// Dirty data older than this is written back in the background.
 const DIRTY_AGE: Duration = Duration::from_secs(5);
 
 impl Filesystem {
-    /// Takes bytes in. They are durable after [`Self::fsync`] or the close that follows. Waits when too much is dirty
-    /// already, and where other nodes are at the file too: then until every node sees them.
+    /// Writes data. It is durable after [`Self::fsync`] or the following close. Waits if too much is dirty already. If
+    /// other nodes use the file too, writes through and returns once every node can see the data.
     pub async fn write(&self, ino: InodeId, offset: u64, data: Bytes) -> Result<(), ClientError> {
         let file = self.files.get(ino);
         let locks_lost = file.times_lock_lost();
@@ -63,7 +63,7 @@ impl Filesystem {
         self.write_through((&file, locks_lost), offset, data).await
     }
 
-    /// Takes bytes in at the end of the file, wherever other nodes have moved that; where they begin.
+    /// Appends data at the end of the file, wherever other nodes have moved it. Returns the offset of the data.
     pub async fn append(&self, ino: InodeId, data: Bytes) -> Result<u64, ClientError> {
         let file = self.files.get(ino);
         let locks_lost = file.times_lock_lost();
@@ -71,7 +71,7 @@ impl Filesystem {
         loop {
             let mut at = 0;
             let end = |state: &FileState| {
-                // Under the exclusive lease nobody else has moved it.
+                // Under the exclusive lease no other client can have moved the end.
                 at = state.local_size(self.shards.leases.attr(ino)?.size);
                 Some(at)
             };
@@ -86,20 +86,20 @@ impl Filesystem {
         }
     }
 
-    /// [`Self::append`] by somebody without the privilege to keep set-id bits: they go.
+    /// [`Self::append`] for an unprivileged caller, which clears the set-id bits.
     pub async fn append_unprivileged(&self, ino: InodeId, data: Bytes) -> Result<u64, ClientError> {
         self.files.get(ino).lock().touch.drop_privileges = true;
         self.append(ino, data).await
     }
 
-    /// Asks for the right to write behind; it is granted or not.
+    /// Requests the exclusive lease, which allows write-back. The shard may refuse.
     async fn want_exclusive(&self, ino: InodeId, must: bool) -> Result<(), ClientError> {
         self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::Exclusive { ino, must }).await.map(drop)
     }
 
-    /// Takes bytes in under an exclusive lease, to be written back later; how much memory the file's take then, or `None` where
-    /// there is no such lease. Whoever takes the lease back writes back what was taken in before. `locks_lost`: how often
-    /// a program's lock had been lost when the write was begun.
+    /// Buffers data under an exclusive lease, and returns the memory used by the file's unsent data. `None` if there is
+    /// no such lease. A later revocation flushes the data. `locks_lost` is the file's count of lost locks when the
+    /// write began.
     fn take_in_behind(
         &self,
         (file, locks_lost): (&File, u64),
@@ -120,7 +120,7 @@ impl Filesystem {
         Ok(Some(self.take_in(&mut state, offset, data.clone())))
     }
 
-    /// How much memory the file's unsent bytes take then.
+    /// Buffers data, and returns the memory used by the file's unsent data.
     fn take_in(&self, state: &mut FileState, offset: u64, data: Bytes) -> u64 {
         let before = state.dirty.bytes();
         state.dirty.write(offset, data);
@@ -132,7 +132,7 @@ impl Filesystem {
         state.unsent_bytes()
     }
 
-    /// Writes bytes that every node sees when this ends.
+    /// Writes data and flushes it, so that every node can see it on return.
     async fn write_through(
         &self,
         (file, locks_lost): (&Arc<File>, u64),
@@ -156,10 +156,11 @@ impl Filesystem {
             file.dirtied.notify_one();
             let lock = file.flush_lock.clone().lock_owned().await;
             if file.lock().error.is_some() {
-                // Writers of a file that cannot be written back must be told, not kept taking memory.
+                // If write-back keeps failing, report the error to the writer instead of buffering more.
                 return self.ignore_removed(file, self.flush_locked(file).await);
             }
-            // The sender only closes. Until then the next write would find the file over its limit still.
+            // The channel closes once the first data is in flight. Until then the next write would still be over the
+            // limit.
             let _ = self.start_write_back(file.clone(), lock).await;
         } else if unsent >= FLUSH_AT_BYTES
             && let Ok(lock) = file.flush_lock.clone().try_lock_owned()
@@ -186,7 +187,7 @@ impl Filesystem {
         unsent >= self.file_dirty_limit_bytes() || self.is_over_dirty_limit()
     }
 
-    /// Writes a file back while its writer goes on, who is told of a failure later.
+    /// Flushes a file in the background. A failure is stored and reported to the writer later.
     fn flush_behind(&self, file: Arc<File>) {
         let this = self.clone();
         tokio::spawn(async move {
@@ -196,13 +197,13 @@ impl Filesystem {
         });
     }
 
-    /// [`Self::write`] by somebody without the privilege to keep set-id bits: they go.
+    /// [`Self::write`] for an unprivileged caller, which clears the set-id bits.
     pub async fn write_unprivileged(&self, ino: InodeId, offset: u64, data: Bytes) -> Result<(), ClientError> {
         self.files.get(ino).lock().touch.drop_privileges = true;
         self.write(ino, offset, data).await
     }
 
-    /// Makes everything written to a file so far known to its shard. An earlier failure is left for [`Self::fsync`].
+    /// Commits everything written to a file so far. An earlier write-back error is left for [`Self::fsync`] to report.
     pub(crate) async fn settle(&self, ino: InodeId) -> Result<(), ClientError> {
         match self.files.find(ino) {
             Some(file) => self.flush_file(&file).await,
@@ -210,16 +211,15 @@ impl Filesystem {
         }
     }
 
-    /// Makes everything written to a file so far durable, and that it has its name; reports an earlier failure to do so,
-    /// once.
+    /// Makes a file's data and its directory entry durable. Reports an earlier write-back error, once.
     pub async fn fsync(&self, ino: InodeId) -> Result<(), ClientError> {
         let flushed = self.flush(ino).await;
         self.sync_names().await?;
         flushed
     }
 
-    /// Writes everything written to a file so far back, as far as others are concerned: what is small, in a directory that
-    /// is delegated, is only put into the log. Reports an earlier failure to do so, once.
+    /// Flushes everything written to a file so far, so that other clients will see it. Small data in a delegated
+    /// directory only goes into the operation log. Reports an earlier write-back error, once.
     pub async fn flush(&self, ino: InodeId) -> Result<(), ClientError> {
         let Some(file) = self.files.find(ino) else { return Ok(()) };
         let result = self.flush_file(&file).await;
@@ -228,7 +228,7 @@ impl Filesystem {
         earlier.map_or(Ok(()), Err)
     }
 
-    /// Writes back every file's dirty bytes, and sends what was done in delegated directories.
+    /// Flushes all files and sends the operation log.
     pub async fn sync_all(&self) -> Result<(), ClientError> {
         let flushed = futures::stream::iter(self.files.all()).map(|file| async move { self.flush(file.ino).await });
         let first = flushed.buffer_unordered(FILES_AT_ONCE).fold(Ok(()), async |first, result| first.and(result)).await;
@@ -243,7 +243,7 @@ impl Filesystem {
         self.files.dirty_bytes()
     }
 
-    /// Writes back, for ever, what has been dirty for too long. A shard that does not answer holds up its own files only.
+    /// Background task that writes back old dirty data. An unresponsive shard holds up only its own files.
     pub(crate) async fn write_back_old(self) {
         let mut timer = tokio::time::interval(DIRTY_AGE / 5);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -280,7 +280,7 @@ impl Filesystem {
     }
 
     async fn write_back_aged(&self, file: Arc<File>) {
-        // Where there was no room for it, there may be none yet to write what nobody wants.
+        // If the last write-back ran out of space, there may still be none for writing a file that was since removed.
         if self.was_removed(&file).await {
             self.files.drop_dirty(file.ino);
         }
@@ -291,7 +291,7 @@ impl Filesystem {
         self.files.forget(file.ino);
     }
 
-    /// Whether a file that is closed here, and could not be written back before, is gone.
+    /// Whether a closed file whose write-back failed has been removed.
     async fn was_removed(&self, file: &File) -> bool {
         let ino = file.ino;
         let has_failed = {
@@ -313,7 +313,7 @@ impl Filesystem {
     /// The result of a flush, which is success if the file was closed and removed.
     fn ignore_removed(&self, file: &File, flushed: Result<(), ClientError>) -> Result<(), ClientError> {
         match flushed {
-            // Removed while its bytes were on their way, or before that: nobody wants them.
+            // The file was removed before or during the flush, so its data is not needed.
             Err(ClientError::Posix(Errno::NoEntry)) if file.lock().opens == 0 => {
                 self.files.drop_dirty(file.ino);
                 Ok(())
@@ -327,9 +327,9 @@ impl Filesystem {
         self.flush_below(file, u64::MAX).await
     }
 
-    /// [`Self::flush_locked`] of those before byte `end`.
+    /// [`Self::flush_locked`] for the data before offset `end`.
     pub(crate) async fn flush_below(&self, file: &Arc<File>, end: u64) -> Result<(), ClientError> {
-        // On the heap: most files that are closed have nothing to write back.
+        // Boxed to keep this future small, because most closed files have nothing to flush.
         match self.take_dirty(file, end) {
             Some(taken) => Box::pin(self.flush_taken(file, taken)).await,
             None => Ok(()),
@@ -341,7 +341,7 @@ impl Filesystem {
         let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
         let result = loop {
             match self.write_back(&taken, prewritten.take()).await {
-                // Slots were given to other drives while it was written.
+                // Slots moved to other drives during the write.
                 Err(error @ ClientError::NotDurable { .. }) => {
                     if attempts.pause(&error).await.is_err() {
                         break Err(error);
@@ -353,7 +353,7 @@ impl Filesystem {
         };
         match &result {
             Ok(()) => taken.done(),
-            // Whoever wrote is told, now or with the next call; trying again for ever would help nobody.
+            // Drop the data. The writer gets the error now or on its next call, and retrying forever would not help.
             Err(ClientError::Posix(Errno::Quota)) => {
                 tracing::info!(ino = %file.ino, bytes = taken.buffer.bytes(), "not kept: the quota is used up");
                 taken.done();
@@ -367,7 +367,7 @@ impl Filesystem {
         let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
         loop {
             match self.write_back_once(taken, prewritten.take()).await {
-                // There may be room in a moment.
+                // Space that this client freed may be credited shortly.
                 Err(error @ ClientError::Posix(Errno::Quota))
                     if self.shards.freed.is_awaited(self.shards.leases.now()) =>
                 {
@@ -390,10 +390,10 @@ impl Filesystem {
             None => (Vec::new(), pack(&taken.buffer, full)),
         };
         let has_stripes = parts.iter().any(|part| matches!(part, Packed::Stripe(_)));
-        // Only stripes are of a class, so for what is in none nobody is asked which that is.
+        // Only stripes have a lifetime class, so inline data needs no RPC for it.
         let class = if has_stripes { self.class_of(file).await? } else { LifetimeClass::default() };
-        // Where its writer waits, its shard hears of what goes into stripes at once, so of the file before that: while its bytes are
-        // on their way.
+        // If the writer is waiting, stripes are committed directly on the shard, which must know the file first. So
+        // release the file from the mirror while its data is in flight.
         let for_shard = !taken.behind && (has_stripes || !reused.is_empty());
         let let_go = async { if for_shard { self.shards.let_go(file.ino).await } else { Ok(()) } };
         let (written, let_go) = tokio::join!(self.write_parts(file.ino, class, parts), let_go);
@@ -430,9 +430,9 @@ impl Filesystem {
         self.lifetime_class(file.ino).await
     }
 
-    /// Maps bytes to other extents that hold the same bytes, where the map still is `expect`: [`Errno::Again`] where it
-    /// is not. Returns the attributes after it. `xattr`: name and value of an extended attribute that the file gets with it, unless it has
-    /// no room for another name.
+    /// Replaces the extents `expect` with others that hold the same data, and returns the new attributes.
+    /// [`Errno::Again`] if the map no longer matches `expect`. `xattr` is the name and value of an extended attribute
+    /// to set with the exchange, unless the file has no space for another one.
     pub async fn exchange(
         &self,
         ino: InodeId,
@@ -443,7 +443,7 @@ impl Filesystem {
         let Written { extents, receipts, stripes } = replace;
         let op = MutateOp::Exchange { ino, expect, replace: extents, receipts, xattr };
         let reply = match self.shards.mutate(ino.shard(), &Cred::ROOT, op).await {
-            // Slots were given to other drives while it was written: as if the file had changed, it is to be done anew.
+            // Slots moved to other drives during the write. The caller must start over, as if the file had changed.
             Err(ClientError::NotDurable { .. }) => {
                 let attempts = Attempts::new(self.shards.cluster.options().timeout);
                 attempts.refresh(&self.shards.cluster).await;
@@ -460,7 +460,7 @@ impl Filesystem {
     }
 }
 
-/// Refuses what would go beyond the largest file.
+/// Rejects a write that would exceed the maximum file size.
 fn check_end(offset: u64, len: usize) -> Result<(), ClientError> {
     match offset.checked_add(len as u64) {
         Some(end) if end <= limits::FILE_SIZE_MAX => Ok(()),

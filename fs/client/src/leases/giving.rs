@@ -1,4 +1,4 @@
-//! Giving leases back: nothing of an inode is left here that its shard does not know, nor at whoever it was passed on to.
+//! Releasing leases: flushes an inode's local changes to its shard and invalidates the kernel's caches.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -12,12 +12,13 @@ use tokio::sync::mpsc;
 use super::{AT_ONCE, Leases, POLL_PAUSE, POLL_SLACK};
 use crate::filesystem::Filesystem;
 
-/// Longest wait for an answer that may have brought what is asked for.
+/// Longest wait for a reply in flight that may grant the lease being revoked.
 const ANSWER_WAIT: Duration = Duration::from_millis(20);
-/// A beholder that takes longer to forget, and so longer than a kernel believes names briefly, may be waiting for a call of this client.
+/// An invalidation that takes longer than this, which exceeds the kernel's short dentry timeout, may be blocked on one
+/// of this client's RPCs.
 const HELD_UP: Duration = Duration::from_millis(150);
 
-/// See [`Leases::give_up`].
+/// Guard for the flush of a released exclusive lease. See [`Leases::give_up`].
 struct WriteBack<'a> {
     leases: &'a Leases,
     ino: InodeId,
@@ -30,7 +31,7 @@ impl Drop for WriteBack<'_> {
 }
 
 impl Leases {
-    /// A delegated directory will not be for much longer.
+    /// Tells the kernel that a directory's delegation is about to end.
     async fn leave(&self, dir: InodeId) {
         if let Some(beholder) = self.beholder.get()
             && self.delegations.leave(dir)
@@ -39,8 +40,8 @@ impl Leases {
         }
     }
 
-    /// An inode is given up, but for what may be kept. What is returned is there where something may have been written behind it: to be
-    /// kept until that has been written back.
+    /// Releases a lease, or downgrades it to `keep`. Returns a guard if the inode may have buffered changes. Hold it
+    /// until they are flushed.
     fn give_up(&self, ino: InodeId, keep: Option<LeaseMode>, revocation: u64) -> Option<WriteBack<'_>> {
         let is_here = self.delegations.look(|mirrors| mirrors.answers_for(ino));
         let is_behind = self.lock().begin_write_back(ino, keep, is_here, revocation);
@@ -49,7 +50,7 @@ impl Leases {
 }
 
 impl Filesystem {
-    /// Gives back what a leader asks for.
+    /// Handles revocations from a shard's leader.
     pub(super) async fn give_back(self, shard: ShardId, number: u64, revokes: Vec<Revoke>) {
         let asked = revokes.iter().filter(|revoke| revoke.keep.is_none()).map(|revoke| revoke.ino);
         self.shards.end_rests_of(asked);
@@ -65,7 +66,8 @@ impl Filesystem {
             }
             given
         };
-        // One message is on its way at a time, and the next has all that were given up meanwhile: of thousands each would have its own.
+        // Keep one message in flight and batch the releases that finish meanwhile. Otherwise thousands would each need
+        // an RPC.
         let (done, mut given) = mpsc::unbounded_channel();
         let give_all = async move {
             let mut all = futures::stream::iter(revokes).map(give).buffer_unordered(AT_ONCE);
@@ -82,12 +84,12 @@ impl Filesystem {
         tokio::join!(give_all, tell_all);
     }
 
-    /// Others have asked for a lease. A directory that has just been delegated is kept for a moment, while something is done there; also one
-    /// that was delegated by an answer that is still on its way.
+    /// Delays a revocation until the time slice of a newly delegated, busy directory ends. Also covers a delegation
+    /// whose reply is still in flight.
     async fn end_turn(&self, ino: InodeId, mode: LeaseMode) {
         let leases = &self.shards.leases;
         if mode == LeaseMode::Exclusive && leases.mode(ino) != Some(mode) {
-            // Where it was asked for again since, the answer to that waits for this.
+            // Use a timeout: if the delegation was requested again since, that reply waits for this release.
             let _ = tokio::time::timeout(ANSWER_WAIT, leases.delegations.until_answered(ino)).await;
         }
         while let Some(until) = leases.delegations.turn_lasts(ino) {
@@ -95,8 +97,8 @@ impl Filesystem {
         }
     }
 
-    /// Has the beholder forget what was asked for. Where he is held up the leader hears that all is written back, so that it can answer the
-    /// calls that he waits for.
+    /// Waits for the kernel's invalidation of a revoked inode. If that is blocked, reports a downgrade to shared, so
+    /// that the leader knows all data is flushed and can answer the RPCs that the kernel is waiting for.
     async fn forget_for(&self, shard: ShardId, number: u64, given: Given, forgotten: impl Future<Output = ()>) {
         let mut forgotten = pin!(forgotten);
         if tokio::time::timeout(HELD_UP, &mut forgotten).await.is_err() {
@@ -105,7 +107,7 @@ impl Filesystem {
         }
     }
 
-    /// Nothing of an inode is left here but what may be kept, and its shard knows all that was done to it.
+    /// Releases a lease, or downgrades it to `keep`, and flushes all of the inode's changes to its shard.
     async fn hand_over(&self, ino: InodeId, keep: Option<LeaseMode>, revocation: u64) {
         self.shards.leases.leave(ino).await;
         let behind = self.shards.leases.give_up(ino, keep, revocation);
@@ -116,13 +118,13 @@ impl Filesystem {
             tracing::warn!(%ino, %error, "what was done here was not sent before others were let at it");
             self.shards.lose_delegations(ino.shard());
         }
-        // Only what is written behind: two nodes that write through must not wait for each other here.
+        // Flush only after an exclusive lease: two nodes that write through must not wait for each other here.
         if behind.is_some() {
             self.settle_for_others(ino).await;
         }
     }
 
-    /// What was written behind a file is written back, as others are let at it; where that cannot be, whoever wrote it is told.
+    /// Flushes a file before other clients get access to it. A failure is stored for the writer.
     pub(crate) async fn settle_for_others(&self, ino: InodeId) {
         let Err(error) = self.settle(ino).await else { return };
         tracing::warn!(%ino, %error, "bytes were not written back before others were let at the file");
@@ -131,7 +133,8 @@ impl Filesystem {
         }
     }
 
-    /// Tells a leader, until it has taken that or knows this session by another number: it waits for as long as it hears of this session.
+    /// Reports releases until the leader accepts them or the registration changes. The leader waits for them for as
+    /// long as this session keeps polling.
     async fn tell_given(&self, shard: ShardId, number: u64, leases: Vec<Given>) {
         let request = LeaseRequest::Give { session: self.session(), shard, number, leases };
         let cluster = &self.shards.cluster;
@@ -145,19 +148,19 @@ impl Filesystem {
                 Err(error) => tracing::debug!(%shard, %error, "a lease was not given back yet"),
             }
             cluster.not_leader(&map, shard, host.id, None);
-            // Nobody announces when a leader can be reached again, or which host is one.
+            // No event signals that a leader is reachable again, or which host leads, so poll.
             tokio::time::sleep(POLL_PAUSE).await;
         }
     }
 
-    /// Takes back what was believed of shards whose leases have run out: nobody there has heard of us for too long.
+    /// Invalidates the cache for shards whose leases expired because their leader was unreachable for too long.
     pub(super) async fn lapse(&self) {
         let leases = &self.shards.leases;
         let late = leases.lock().lapse(leases.now());
         for shard in late {
             tracing::info!(%shard, "leases have run out: the shard's leader was not reached");
             leases.give_up_shared(shard).await;
-            // What is written behind stays until a leader says whether anybody else was at the file meanwhile.
+            // Dirty data stays until a leader says whether another client accessed the file in the meantime.
             let behind = leases.lock().exclusive(shard);
             for (ino, _) in behind {
                 leases.forget(ino).await;

@@ -1,7 +1,8 @@
-//! A client believes no more than [`ClientOptions::most_leases`](crate::ClientOptions::most_leases) inodes for long: it offers the oldest
-//! to their leaders, which ask for them, and they are [given back](super::giving) as any other.
+//! Lease eviction. A client with more than [`ClientOptions::most_leases`](crate::ClientOptions::most_leases) leases
+//! offers the oldest to their leaders. The leaders revoke them, and they are [released](super::giving) as usual.
 //!
-//! A lease is taken sooner than it is given back. So what nobody has asked for yet is told [ahead](Ahead) only while there is room for it.
+//! Releasing is slower than granting, so attributes are [prefetched](Ahead) only while there is capacity for their
+//! leases.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,26 +16,27 @@ use futures::future::join_all;
 use super::{POLL_PAUSE, POLL_SLACK};
 use crate::filesystem::Filesystem;
 
-/// This part of all is made room of each time, as all have to be looked at for that.
+/// Eviction scans all leases, so it takes 1/`PART` of them at a time.
 const PART: usize = 16;
-/// With this part too many, making room is far behind.
+/// Eviction counts as far behind when the limit is exceeded by 1/`FAR_BEHIND`.
 const FAR_BEHIND: usize = 4;
-/// Inodes offered together: others who need one of them wait until it is its turn.
+/// Number of inodes per offer. A client that needs one of them waits until its release comes up.
 const OFFERED_AT_ONCE: usize = 1024;
-/// Longest wait for what was offered to be asked for. What was not is offered again.
+/// Longest wait for offered leases to be revoked. Any that were not are offered again.
 const ASKED_WITHIN: Duration = Duration::from_secs(2);
 
-/// What is told before anybody wants it, and comes with a lease of each file.
+/// A kind of attribute prefetch. Each prefetched file takes a lease.
 #[derive(Clone, Copy)]
 pub(crate) enum Ahead {
-    /// Attributes that are likely to be wanted: room is made for them, unless that is far behind.
+    /// Attributes that will probably be used. They may cause evictions, unless eviction is far behind.
     Likely,
-    /// Those of the later pages of a listing, so many: most who list a large directory want only names, so nothing has to go for them.
+    /// Attributes for a later page of a listing, with this many entries. Most listings of large directories need only
+    /// names, so these must not cause evictions.
     Listed(u32),
 }
 
 impl Ahead {
-    /// Whether a client has room for it that has so many leases, and should have so many at most.
+    /// Whether this prefetch is allowed for a client with `leases` leases and a limit of `most`.
     fn fits(self, leases: usize, most: usize) -> bool {
         match self {
             Self::Likely => leases <= most.saturating_add(most / FAR_BEHIND),
@@ -44,18 +46,18 @@ impl Ahead {
 }
 
 impl Filesystem {
-    /// Whether there is room for that.
+    /// Whether the lease limit allows this prefetch.
     pub(crate) fn has_room(&self, ahead: Ahead) -> bool {
         ahead.fits(self.leases(), self.shards.leases.most)
     }
 
-    /// How many inodes are believed.
+    /// Number of leased inodes.
     #[must_use]
     pub fn leases(&self) -> usize {
         self.shards.leases.lock().len()
     }
 
-    /// Makes room whenever there are too many leases, for ever.
+    /// Background task that evicts leases whenever there are too many.
     pub(crate) async fn keep_leases_few(self) {
         let leases = &self.shards.leases;
         loop {
@@ -77,19 +79,19 @@ impl Filesystem {
                 has_made_room |= join_all(offers).await.contains(&Some(()));
             }
             if !has_made_room {
-                // Nobody announces when a leader can be reached again.
+                // No event signals that a leader is reachable again, so poll.
                 tokio::time::sleep(POLL_PAUSE).await;
             }
         }
     }
 
-    /// Offers leases to a shard's leader, and waits until they are being given back. `None` where they are not.
+    /// Offers leases to a shard's leader and waits until their release has begun. `None` on failure or timeout.
     async fn offer(&self, shard: ShardId, mut old: Vec<Old>) -> Option<()> {
         let (leases, cluster) = (&self.shards.leases, &self.shards.cluster);
         let peer = cluster.peer(&cluster.leader(&*cluster.known_map()?, shard)?.address);
         let (number, inodes) = (leases.lock().number(shard), old.iter().map(|old| old.ino).collect());
         let request = LeaseRequest::Offer { session: self.session(), shard, number, fs: self.id(), inodes };
-        // Polls find out who leads, where this one does not.
+        // If this host is not the leader, the polls will find the new one.
         call_lease(&peer, &request, POLL_SLACK).await.ok().filter(|reply| *reply == LeaseReply::Done)?;
         let asked = async {
             loop {

@@ -1,5 +1,7 @@
-//! A round of the log that goes to several shards. A host has all of its parts before any shard has one, and sends them should this node die: else
-//! what was done last might be there without what was done before it.
+//! Backup submit for a log round that spans several shards.
+//!
+//! One host receives all batches of the round before any shard does, and submits them if this node dies. Otherwise a
+//! later operation could be applied without an earlier one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,26 +17,28 @@ use crate::cluster::Attempts;
 use crate::session::Numbered;
 use crate::shard::Shards;
 
-/// Longest wait for a host that only has to keep something in memory.
+/// Timeout for the host, which only has to store the round in memory.
 const WAIT: Duration = Duration::from_millis(500);
-/// Hosts that are tried.
+/// Number of hosts to try.
 const TRIES: usize = 3;
 
-/// A round that a host has.
+/// A round whose backup is stored on a host.
 pub(super) struct Entrusted {
     host: Peer,
     round: OpId,
 }
 
 impl Entrusted {
-    /// All parts were answered. A host that does not hear of it sends them once more, which changes nothing.
+    /// Cancels the backup after all batches were answered. If the cancel is lost, the host resends them, which is
+    /// harmless.
     pub fn withdraw(self) {
         tokio::spawn(async move { call_lease(&self.host, &LeaseRequest::Withdraw { round: self.round }, WAIT).await });
     }
 }
 
 impl Shards {
-    /// Gives a round to a host; to none where it has a single part. Where no host takes it, it is better sent without than not at all.
+    /// Stores a backup of a round on a host, unless it has only one batch. If no host accepts it, the round goes
+    /// without.
     pub(super) async fn entrust(
         &self,
         batches: &[(ShardId, Batch, Arc<Numbered>)],
@@ -46,7 +50,7 @@ impl Shards {
             if self.leases.lock().number(shard) == 0 {
                 self.be_introduced(shard, 0, &attempts).await?;
             }
-            // In this order: what is lost must not go out under a later introduction.
+            // Read the number before checking the batch: a lost batch must not go out under a later registration.
             let number = self.leases.lock().number(shard);
             if self.delegations().look(|mirrors| mirrors.is_on_its_way(shard, batch.number)) {
                 let call = self.mutation(name.id, &Cred::ROOT, MutateOp::Logged { ops: batch.ops.clone() });

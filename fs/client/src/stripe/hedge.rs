@@ -1,4 +1,4 @@
-//! Reads of a drive that takes too long, raced against what others have.
+//! Hedged reads: races a slow drive against reconstruction from the other chunks.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::{ChunkFailure, ReadError, Stripes};
 
-/// Tells how long a drive took, when it is dropped: then it has answered, or nobody waits for it any more.
+/// Guard that records a read's latency when the drive replies or the reader stops waiting.
 struct Timing<'a> {
     paces: &'a Mutex<Paces>,
     drive: DriveId,
@@ -30,8 +30,8 @@ impl Stripes {
         self.paces.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What a drive sends, or, where that fails or takes much longer than other drives do, what is rebuilt `otherwise`,
-    /// whichever is there first.
+    /// Awaits the read `sent`. If it fails or is much slower than other drives, reconstructs the data with `otherwise`,
+    /// and returns whichever succeeds first.
     pub(super) async fn quickest<R: Future<Output = Result<Bytes, ReadError>>>(
         &self,
         (drive, blocks): (DriveId, u32),

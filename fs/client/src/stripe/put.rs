@@ -26,7 +26,7 @@ use crate::ClientError;
 pub(crate) struct PutFailure {
     /// Whether its drive is full.
     full: bool,
-    /// Whether its drive has refused it: otherwise it may still come to it.
+    /// Whether the drive rejected it. Otherwise it may still arrive.
     refused: bool,
     pub reason: String,
 }
@@ -47,7 +47,7 @@ impl From<ChunkError> for PutFailure {
 #[derive(Debug)]
 pub(crate) struct WriteFailure {
     pub error: ClientError,
-    /// Whether nothing of it is still on its way to a drive.
+    /// Whether none of its chunks is still in flight.
     pub settled: bool,
 }
 
@@ -81,8 +81,8 @@ impl Replies {
 }
 
 impl Stripes {
-    /// Puts a stripe of `layout.data_bytes()` bytes on its drives. Fails, with nothing named by metadata, where fewer
-    /// than a write quorum of its chunks became durable.
+    /// Writes a stripe of `layout.data_bytes()` bytes to its drives. Fails if fewer than a write quorum of its chunks
+    /// became durable. No metadata references the stripe in that case.
     pub async fn write(&self, id: StripeId, layout: StripeLayout, data: Bytes) -> Result<Vec<Receipt>, WriteFailure> {
         self.write_pieces(id, StripePieces { layout, pieces: vec![data] }).await
     }
@@ -120,7 +120,7 @@ impl Stripes {
                 Some(until) => timeout_at(until, puts.next()).await,
                 None => Ok(puts.next().await),
             };
-            // All have answered, or what is missing is restored later.
+            // All drives have replied, or the wait timed out and the missing chunks will be repaired later.
             let Ok(Some((drive, results))) = next else { break };
             missing.remove(&drive);
             for (stripe, result) in replies.iter_mut().zip(results) {
@@ -135,7 +135,7 @@ impl Stripes {
         }
         self.latecomers().note(&group.drives, &missing);
         if !missing.is_empty() || replies.iter().any(|stripe| !stripe.failures.is_empty()) {
-            // By an old map every stripe would lack the same chunk.
+            // With a stale map, every stripe would miss the same chunk.
             self.cluster.suspect_map();
         }
         Ok(replies
@@ -175,7 +175,7 @@ impl Stripes {
         Ok(payloads)
     }
 
-    /// Puts a chunk onto a drive.
+    /// Writes one chunk to a drive.
     pub async fn put(
         &self,
         map: &ClusterMap,
@@ -226,7 +226,7 @@ impl Stripes {
     }
 }
 
-/// The pieces one after the other: in a buffer of the pool, unless there is only one.
+/// Concatenates the pieces into a pool buffer, unless there is only one.
 fn gather(pieces: Vec<Bytes>) -> Bytes {
     match <[Bytes; 1]>::try_from(pieces) {
         Ok([one]) => one,

@@ -1,12 +1,13 @@
-//! Parts of one piece of work, carried out by as many threads as there are.
+//! Runs the parts of a job in parallel, with bounded concurrency.
 
 use tokio::task::{JoinError, JoinSet};
 
 use crate::ClientError;
 
-/// Has parts done `at_once` at a time, each by a task of its own: laying out a stripe and computing its parity takes longer than sending
-/// it. One alone is done here. What they came to, in their order, or the first failure; then, and where this is dropped, what is under way
-/// ends.
+/// Runs `work` on each part, up to `at_once` at a time, and returns the results in order or the first error.
+///
+/// Each part gets its own task, because building a stripe and its parity takes longer than sending it. A single part
+/// runs inline. An error, or dropping the future, aborts the tasks in flight.
 pub(super) async fn abreast<P, T: Send + 'static, F: Future<Output = Result<T, ClientError>> + Send + 'static>(
     mut parts: Vec<P>,
     at_once: usize,
@@ -34,12 +35,12 @@ pub(super) async fn abreast<P, T: Send + 'static, F: Future<Output = Result<T, C
     Ok(done.into_iter().map(|(_, result)| result).collect())
 }
 
-/// What a task returned; its panic goes on in the caller.
+/// Returns a task's result, or resumes its panic in the caller.
 pub(super) async fn task_result<T>(ended: Result<T, JoinError>) -> T {
     match ended.map_err(JoinError::try_into_panic) {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The whole runtime ends, and this with it.
+        // The runtime is shutting down and will drop this future too.
         Err(Err(_)) => std::future::pending().await,
     }
 }

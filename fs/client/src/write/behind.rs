@@ -1,11 +1,13 @@
-//! Files that are written back after they were closed.
+//! Write-back after `close`.
 //!
-//! Whoever closes a file that is small, in a directory that is delegated to this client, goes on at once, and its bytes follow. A few
-//! writers take what has been closed by then, as much as fits into a stripe: the more is closed at a time, the more files
-//! [share one](super::together). As with a local filesystem they are
-//! durable after `fsync` only; others see them all the same, since they are written back before anybody else is let at the file.
-//! Who has gone on cannot be told that there is no room. So this is done where there is enough as far as is known, quotas do not
-//! stop what is on its way then, and after a failure files are waited for again for a while.
+//! Closing a small file in a delegated directory returns at once and queues the file. A few writer tasks each take as
+//! many queued files as fit into a stripe, so the faster files are closed, the more of them [share
+//! one](super::together). As on a local filesystem, the data is durable only after `fsync`. Other clients still see it,
+//! because it is flushed before they get access to the file.
+//!
+//! An application that has moved on cannot be given an out-of-space error. So files are queued only while there is
+//! enough space as far as the client knows, quotas do not reject data that is already queued, and after a failure
+//! `close` waits for its flush again for a while.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,26 +23,27 @@ use crate::ClientError;
 use crate::file::File;
 use crate::filesystem::Filesystem;
 
-/// Fewer bytes cost less in the log of their directory than in a stripe, however many files share it.
+/// Less data is cheaper to store in the directory's operation log than in a stripe, however many files share that.
 pub(super) const LEAST_BYTES: u64 = 1 << 10;
-/// A file with more dirty bytes is waited for: beyond its quota an owner gets no more than this for each file on its way.
+/// `close` waits for a file with more dirty data. An owner can thus exceed a quota by at most this much per queued
+/// file.
 const MOST_BYTES: u64 = 1 << 20;
-/// No more than this part of what may be dirty is on its way behind its writers.
+/// At most 1/`MOST_OF_DIRTY_LIMIT` of the dirty limit may be pending after `close`.
 const MOST_OF_DIRTY_LIMIT: u64 = 4;
-/// Whoever closes a file while half of that is waits until it is less, but no longer than this without any news.
+/// Above half of that amount, `close` waits for it to drop, but no longer than this without progress.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Writers, each with a stripe under way.
+/// Maximum number of writer tasks, each with one stripe in flight.
 const WRITERS: usize = 8;
-/// Files that share no stripe and are written back side by side by one of them.
+/// Number of files that a writer flushes concurrently when they share no stripe.
 const ALONE_AT_ONCE: usize = 16;
-/// A file with more dirty bytes is worth a stripe; smaller ones are if there are as many as one change may map.
+/// A file with more dirty data justifies a stripe. Smaller files do once there are as many as one commit can hold.
 const ENOUGH_BYTES: u64 = limits::INLINE_MAX as u64;
 /// Small files wait no longer than this for others to share a stripe with.
 const GATHERED_FOR: Duration = Duration::from_millis(100);
-/// For how long files are waited for after one could not be written back.
+/// How long `close` waits for its flush again after a write-back failed.
 const WAIT_AFTER_FAILURE: Duration = Duration::from_secs(30);
 
-/// A file that was closed, with the dirty bytes that it had then.
+/// A closed file, with its dirty byte count at the time.
 struct Closed {
     file: Arc<File>,
     bytes: u64,
@@ -50,12 +53,12 @@ struct Closed {
 #[derive(Default)]
 struct Waiting {
     files: VecDeque<Closed>,
-    /// How many of them have enough bytes for a stripe.
+    /// The number of queued files that are large enough to justify a stripe.
     large: usize,
-    /// Bytes of all, and of what writers have.
+    /// Bytes of all queued files and of those being written.
     bytes: u64,
     writers: usize,
-    /// One of them waits for more files.
+    /// One writer is waiting for more files.
     gathers: bool,
 }
 
@@ -71,7 +74,7 @@ impl Waiting {
     }
 }
 
-/// Files that are written back together, or beside each other.
+/// A batch of files, to be written into one stripe or concurrently.
 #[derive(Default)]
 struct Next {
     files: Vec<Arc<File>>,
@@ -81,16 +84,16 @@ struct Next {
 /// What a writer does next.
 enum Task {
     Write(Next),
-    /// Look again then: there is little, and more may come.
+    /// Little is queued and more may come, so check again at this time.
     Gather(Instant),
     End,
 }
 
-/// Files that were closed and wait to be written back.
+/// The queue of closed files that wait for write-back.
 #[derive(Default)]
 pub(crate) struct Followers {
     waiting: Mutex<Waiting>,
-    /// Some have been written back.
+    /// Signals that a batch has finished.
     news: watch::Sender<()>,
 }
 
@@ -99,12 +102,12 @@ impl Followers {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Bytes on their way.
+    /// Bytes queued or being written.
     fn bytes(&self) -> u64 {
         self.lock().bytes
     }
 
-    /// One more; whether another writer is to begin, which goes on until [`Self::next`] ends it.
+    /// Queues a file. Returns whether to start another writer, which runs until [`Self::next`] ends it.
     fn add(&self, file: Arc<File>) -> bool {
         let (bytes, since) = (file.lock().dirty.bytes(), Instant::now());
         let mut waiting = self.lock();
@@ -116,7 +119,8 @@ impl Followers {
         begins
     }
 
-    /// What a writer does after `last`: it writes back files of one shard, with no more bytes than a stripe has if there are several.
+    /// A writer's next task after `last`. A batch has files of one shard, and fits into a stripe unless it is a single
+    /// file.
     fn next(&self, last: &Next, stripe_bytes: u64) -> Task {
         let mut waiting = self.lock();
         waiting.bytes -= last.bytes;
@@ -151,20 +155,21 @@ impl Followers {
         Task::Write(next)
     }
 
-    /// Who gathered looks again.
+    /// Records that the writer has stopped waiting for more files.
     fn gathered(&self) {
         self.lock().gathers = false;
     }
 }
 
 impl Filesystem {
-    /// A program closes a file that it has written to: [`Self::flush`], unless the bytes may follow, which they do from
-    /// [`Self::release`] on. Reports an earlier failure, once.
+    /// Handles `close` of a written file. Calls [`Self::flush`] unless the file qualifies for write-back after close,
+    /// which starts at [`Self::release`]. Reports an earlier write-back error, once.
     pub async fn close(&self, ino: InodeId) -> Result<(), ClientError> {
         if !self.may_follow(ino) {
             return self.flush(ino).await;
         }
-        // Who writes faster than drives do waits for them all, which costs less than each file by itself.
+        // Throttle an application that outruns the drives. Waiting for the queue costs less than flushing each file
+        // alone.
         let mut news = self.files.followers.news.subscribe();
         while self.files.followers.bytes() > self.most_behind() / 2
             && tokio::time::timeout(PATIENCE, news.changed()).await.is_ok()
@@ -177,12 +182,12 @@ impl Filesystem {
         (self.shards.cluster.options().dirty_limit_bytes / MOST_OF_DIRTY_LIMIT).min(limits::UNHEARD_BYTES)
     }
 
-    /// Whether a file has bytes that may be written back after it was closed.
+    /// Whether a file's dirty data may be written back after `close`.
     pub(crate) fn may_follow(&self, ino: InodeId) -> bool {
         let Some(file) = self.files.find(ino) else { return false };
         let options = self.shards.cluster.options();
         let dirty = file.lock().dirty.bytes();
-        // What is that small goes into the log, which waits for nobody.
+        // Smaller data goes into the operation log, which needs no wait.
         options.delegate
             && (LEAST_BYTES..=MOST_BYTES).contains(&dirty)
             && self.files.followers.bytes() + self.shards.leases.delegations.look(forebay_cache::Mirrors::unheard_bytes)
@@ -193,14 +198,15 @@ impl Filesystem {
             && self.shards.leases.delegations.may_grow(ino)
     }
 
-    /// Whether a file's bytes may be written back after its attributes are set, as archivers set them before they close it: none of
-    /// its bytes go out while what is returned is kept. The caller sees to it that they do not change a time that it sets.
+    /// Returns a guard if a file's data may stay dirty while its attributes are set, as archivers do before `close`.
+    /// The guard blocks flushes. The caller must ensure that the later commit does not overwrite a time that it sets.
     pub(crate) async fn bytes_may_stay<'f>(
         &self,
         file: &'f File,
         set: &SetAttr,
     ) -> Option<tokio::sync::MutexGuard<'f, ()>> {
-        // Writing by somebody without privilege takes bits from a mode, which must not be taken from one that is set afterwards.
+        // Committing an unprivileged write clears the set-id bits, which must not affect a mode that was set
+        // afterwards.
         let may = || self.may_follow(file.ino) && !(file.lock().touch.drop_privileges && set.mode.is_some());
         if !may() {
             return None;
@@ -209,7 +215,7 @@ impl Filesystem {
         may().then_some(none_go_out)
     }
 
-    /// A file that was closed is written back soon.
+    /// Queues a closed file for write-back.
     pub(crate) fn let_follow(&self, file: Arc<File>) {
         if self.files.followers.add(file) {
             tokio::spawn(self.clone().write_followers());
@@ -224,8 +230,8 @@ impl Filesystem {
             next = match this.files.followers.next(&next, chunks * limits::CHUNK_MAX_BYTES as u64) {
                 Task::Write(next) => next,
                 Task::Gather(until) => {
-                    // Nothing tells that no more files are about to be closed, so time is waited for. Once there are enough another writer begins,
-                    // and who wants one of these sooner has it written back by itself.
+                    // No event signals that no more files will be closed, so wait on a timer. Another writer starts
+                    // once enough are queued, and a caller that needs one of them sooner flushes it itself.
                     tokio::time::sleep_until(until).await;
                     this.files.followers.gathered();
                     next = Next::default();
@@ -238,7 +244,7 @@ impl Filesystem {
             {
                 tracing::debug!(files = next.files.len(), %error, "they do not share a stripe");
             }
-            // What is dirty still goes by itself.
+            // Flush the files that are still dirty one by one.
             let alone = |file: Arc<File>| async move {
                 if let Err(error) = this.flush_file(&file).await {
                     this.not_written_behind(&file, error);
@@ -249,11 +255,12 @@ impl Filesystem {
         }
     }
 
-    /// The bytes stay, are tried again like all that are old, and whoever closes or syncs the file next hears of it.
+    /// Handles a failed write-back. The data stays dirty for the timer to retry, and the next close or sync reports the
+    /// error.
     fn not_written_behind(&self, file: &File, error: ClientError) {
         let ino = file.ino;
         if matches!(error, ClientError::Posix(Errno::NoEntry)) {
-            // Removed while the kernel had not said yet that nobody has it open any more.
+            // The file was removed before the kernel reported its last close.
             tracing::debug!(%ino, "a file that was closed is gone");
         } else {
             tracing::warn!(%ino, %error, "a file that was closed is not written back yet");
@@ -262,8 +269,8 @@ impl Filesystem {
         file.lock().error = Some(error);
     }
 
-    /// What a file has that was closed is written back before its name takes the place of another's: programs that replace a file so
-    /// count on one of the two being there whole.
+    /// Flushes a closed file before it is renamed. Applications that replace a file by rename rely on either the old or
+    /// the new version being complete.
     pub(crate) async fn settle_closed(&self, ino: InodeId) -> Result<(), ClientError> {
         let is_closed = |file: &Arc<File>| {
             let state = file.lock();

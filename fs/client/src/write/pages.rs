@@ -1,4 +1,4 @@
-//! Pages of mapped files, as the kernel writes them back.
+//! Writes that come from the kernel's write-back of mapped files.
 
 use std::sync::Arc;
 
@@ -12,13 +12,15 @@ use crate::file::File;
 use crate::filesystem::Filesystem;
 
 impl Filesystem {
-    /// Takes in what a page cache writes back. Whoever changes pages faster than they can be written back waits for that, so
-    /// this answers late where too much is dirty already, as [`Self::write`] does, but not after `let_go` has ended: the bytes
-    /// are kept, and written back as soon as that is possible. It asks nobody for the right to write behind: whoever else wants
-    /// the file may wait for these pages. Where others are at it too, the bytes follow soon.
+    /// Buffers data that the page cache writes back.
+    ///
+    /// Like [`Self::write`], this delays its return while too much is dirty, which throttles the process that dirties
+    /// the pages. It stops waiting when `let_go` completes; the data is then kept and flushed as soon as possible. It
+    /// never requests the exclusive lease, because another client that wants the file may be waiting for these pages.
+    /// Without that lease, the data is flushed in the background at once.
     ///
     /// # Errors
-    /// Too much is dirty, and cannot be written back.
+    /// Too much is dirty and the flush failed.
     pub async fn write_pages(
         &self,
         ino: InodeId,
@@ -39,7 +41,7 @@ impl Filesystem {
         self.flush_where_much(&file, dirty).await
     }
 
-    /// Writes a file back, and waits for that until `let_go` has ended. If it fails later, the next one who asks is told.
+    /// Flushes a file, waiting at most until `let_go` completes. A later failure is stored for the next caller.
     async fn flush_until(&self, file: Arc<File>, let_go: impl Future<Output = ()>) -> Result<(), ClientError> {
         let (tell, told) = oneshot::channel();
         let this = self.clone();

@@ -37,7 +37,7 @@ struct Batch {
 }
 
 impl Prewritten {
-    /// Returns the stripes whose data `buffer` still has, and removes that data from it. The others are given up.
+    /// Returns the stripes whose data `buffer` still has, and removes that data from it. The others are abandoned.
     pub(super) fn reuse(self, file: &File, buffer: &mut WriteBuffer) -> Vec<Written> {
         let mut reused = Vec::new();
         for Batch { data, stripes } in self.batches {
@@ -59,7 +59,7 @@ fn next_batch(state: &FileState, from: u64, bytes: u64) -> Option<WriteBuffer> {
 
 impl Filesystem {
     /// Writes a file back in a task of its own, for as long as much is dirty and no other task waits for the flush
-    /// lock. A failure is stored for the writer. The result closes when the first data is on its way.
+    /// lock. A failure is stored for the writer. The returned channel closes when the first data is in flight.
     pub(super) fn start_write_back(&self, file: Arc<File>, mut lock: OwnedMutexGuard<()>) -> oneshot::Receiver<()> {
         let (this, (started, has_started)) = (self.clone(), oneshot::channel());
         tokio::spawn(async move {

@@ -1,4 +1,4 @@
-//! Bytes to drives: what is small goes inline, the rest into stripes.
+//! Stores packed file data: small amounts inline, the rest in stripes on the drives.
 
 use bytes::Bytes;
 use forebay_cache::{Laid, Packed, Run, WriteBuffer, join, lay_out, lay_out_pieces, pack};
@@ -18,7 +18,7 @@ pub(super) const BATCHES_AT_ONCE: usize = 8;
 /// After so many stripes that found full drives the filesystem counts as full.
 const FULL_STRIPES: u32 = 3;
 
-/// Bytes of a file that are durable and that its map does not name yet: dropped, they are given up.
+/// File data that is durable but not yet referenced by the extent map. Dropping it abandons its stripes.
 #[derive(Default)]
 pub struct Written {
     pub(super) extents: Vec<Extent>,
@@ -36,7 +36,7 @@ impl Written {
 }
 
 impl From<Extent> for Written {
-    /// Bytes that are in no stripe.
+    /// Wraps an extent that has no stripe.
     fn from(extent: Extent) -> Self {
         Self { extents: vec![extent], ..Self::default() }
     }
@@ -65,7 +65,7 @@ fn jobs(parts: Vec<Packed>) -> Vec<Job> {
     jobs
 }
 
-/// How long the data of one stripe is still retried.
+/// The retry budget for the data of one stripe.
 #[derive(Clone, Copy)]
 struct Retries {
     attempts: Attempts,
@@ -74,7 +74,7 @@ struct Retries {
 }
 
 impl Filesystem {
-    /// Puts parts of a file's bytes where they belong, several at once.
+    /// Writes packed parts of a file concurrently, inline or to stripes.
     pub(super) async fn write_parts(
         &self,
         ino: InodeId,
@@ -154,8 +154,8 @@ impl Filesystem {
         Ok(done)
     }
 
-    /// Writes runs into one stripe, or into several where the group of the day has narrower ones. Stripes that too few
-    /// drives took are given up, and others allocated, until the deadline, or until the drives of several are full.
+    /// Writes runs into one stripe, or into several if the chosen placement group is narrower. A stripe that misses its
+    /// quorum is abandoned and replaced, until the deadline or until several have found full drives.
     async fn write_runs(
         &self,
         ino: InodeId,
@@ -198,8 +198,8 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Puts bytes of a file on drives without naming them in its map yet: little goes inline, more into stripes of
-    /// `class`. What comes back is for [`Self::exchange`].
+    /// Writes file data without committing it: a small amount inline, more into stripes of `class`. Pass the result to
+    /// [`Self::exchange`].
     pub async fn write_stripes(
         &self,
         ino: InodeId,
@@ -245,7 +245,7 @@ fn split(runs: Vec<Run>, bytes: usize) -> (Vec<Run>, Vec<Run>) {
     (now, later)
 }
 
-/// [`lay_out`] of what fits.
+/// [`lay_out`] for data that is known to fit into the stripe.
 pub(super) fn laid_out(
     stripe: StripeId,
     geometry: Geometry,
@@ -261,7 +261,7 @@ fn bad_layout(error: LayoutError) -> ClientError {
 }
 
 fn inline_extents(run: Run) -> Vec<Extent> {
-    // Metadata caches keep inline data for long.
+    // Copy out of the pool, because metadata caches keep inline data for a long time.
     let data = BufferPool::global().copy_out(join(run.pieces));
     vec![Extent { range: ByteRange::new(run.file_offset, data.len() as u64), location: Location::Inline(data) }]
 }

@@ -1,4 +1,4 @@
-//! Dirty bytes of a file on their way out.
+//! The dirty data that one flush is writing back.
 
 use std::sync::Arc;
 
@@ -9,24 +9,24 @@ use super::Prewritten;
 use crate::file::{File, Touch};
 use crate::filesystem::Filesystem;
 
-/// Bytes that are being written back. Until that has [succeeded](Self::done) they are dirty again when this is dropped, also
-/// where it was abandoned midway.
+/// Data that is being flushed. If this is dropped before the flush has [succeeded](Self::done), as on cancellation, the
+/// data becomes dirty again.
 pub(super) struct Taken<'a> {
     fs: &'a Filesystem,
     pub file: &'a Arc<File>,
     pub buffer: Arc<WriteBuffer>,
     pub touch: Touch,
-    /// Whether who has written them has gone on.
+    /// Whether this is a write-back after `close`, so that the writer is not waiting.
     pub behind: bool,
-    /// Times the file's lease had been lost when they were taken.
+    /// The file's count of lost leases when the data was taken.
     pub lost: u64,
-    /// Stripes that may already hold some of them.
+    /// Prewritten stripes that may already hold some of the data.
     pub prewritten: Option<Prewritten>,
     done: bool,
 }
 
 impl Filesystem {
-    /// Takes a file's dirty bytes before byte `end`, if there are any; the caller holds its flush lock.
+    /// Takes a file's dirty data before offset `end`, if there is any. The caller holds the flush lock.
     pub(super) fn take_dirty<'a>(&'a self, file: &'a Arc<File>, end: u64) -> Option<Taken<'a>> {
         let mut state = file.lock();
         if state.dirty.pieces().next().is_none_or(|(first, _)| first >= end) {
@@ -46,12 +46,12 @@ impl Filesystem {
 }
 
 impl Taken<'_> {
-    /// Whether nobody else can have written to the file since.
+    /// Whether no lease was lost since the data was taken, so that no other client can have written to the file.
     pub fn is_good(&self) -> bool {
         self.file.times_lost() == self.lost
     }
 
-    /// The file's map names them, or nobody wants them any more.
+    /// Ends the flush: the data is committed, or no longer needed.
     pub fn done(mut self) {
         self.done = true;
         let mut state = self.file.lock();
@@ -71,7 +71,7 @@ impl Drop for Taken<'_> {
         state.flushing = None;
         let touch = std::mem::take(&mut state.flushing_touch);
         if !self.is_good() {
-            // Others may have written since.
+            // Discard the data, because other clients may have written since.
             self.fs.files.sub_dirty(self.buffer.bytes());
             return;
         }

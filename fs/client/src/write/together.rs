@@ -1,10 +1,11 @@
-//! Small files that share a stripe: one round to the drives for all of them, and each is read from one drive later.
+//! Writes several small files into one stripe. That takes one round of drive writes, and each file is later read from
+//! one drive.
 //!
-//! Their maps are changed in the client's log, all of a stripe's at once: so the stripe is named by all of them or by none, whatever
-//! becomes of single ones afterwards.
+//! All files of a stripe are committed by one entry in the operation log. So either all of them reference the stripe or
+//! none does, whatever happens to individual files later.
 //!
-//! A stripe of the smallest files stays in memory like one that was [read around](crate::around) one of them: what is unpacked or compiled is read next,
-//! and the kernel keeps no page that was written in part.
+//! A stripe of very small files stays in the [read-around cache](crate::around). Unpacked or compiled files are usually
+//! read next, and the kernel does not cache partly written pages.
 
 use std::sync::Arc;
 
@@ -20,19 +21,19 @@ use crate::ClientError;
 use crate::file::File;
 use crate::filesystem::Filesystem;
 
-/// A file in more pieces than this has a stripe of its own.
+/// A file with more runs than this is not written into a shared stripe.
 const MOST_RUNS: usize = 16;
 
-/// A file's bytes, and the lock under which they go out: released after them.
+/// A file's data and its flush lock. The lock is dropped after the data.
 type Held<'a> = (Taken<'a>, MutexGuard<'a, ()>);
 
 impl Filesystem {
-    /// Writes back files of one shard that were closed, as far as they can share a stripe. What is not written back stays dirty.
+    /// Writes back those closed files of one shard that can share a stripe. The others stay dirty.
     pub(super) async fn write_together(&self, files: &[Arc<File>]) -> Result<(), ClientError> {
         let Some(shard) = files.first().map(|file| file.ino.shard()) else { return Ok(()) };
         let (mut class, mut held): (_, Vec<Held<'_>>) = (None, Vec::new());
         for file in files {
-            // Whoever has it is not waited for, as others wait for these.
+            // Skip a file whose lock is busy, because other tasks are waiting for the locks held here.
             let Ok(lock) = file.flush_lock.try_lock() else { continue };
             if !self.shards.leases.delegations.has_file(file.ino) {
                 continue;
@@ -42,7 +43,7 @@ impl Filesystem {
                 self.take_dirty(file, u64::MAX).filter(|taken| taken.behind && *class.get_or_insert(its) == its);
             held.extend(taken.map(|taken| (taken, lock)));
         }
-        // So little goes into the log.
+        // Data this small goes inline through the operation log.
         let is_little = held.iter().map(|(taken, _)| taken.buffer.bytes()).sum::<u64>() <= limits::INLINE_MAX as u64;
         let Some(class) = class.filter(|_| held.len() > 1 && !is_little) else { return Ok(()) };
         let codec = self.shards.cluster.map().await?.compression(self.id()).codec();
@@ -62,7 +63,7 @@ impl Filesystem {
             Ok(receipts) => receipts,
             Err(failure) => return Err(unnamed.refused(failure)),
         };
-        // One that was removed meanwhile must not keep the others from being named.
+        // A file that was removed meanwhile must not keep the others from being committed.
         let is_here = |taken: &Taken<'_>| taken.is_good() && self.shards.leases.delegations.has_file(taken.file.ino);
         let (there, extents): (Vec<Held<'_>>, Vec<_>) =
             held.into_iter().zip(extents).filter(|((taken, _), _)| is_here(taken)).unzip();
