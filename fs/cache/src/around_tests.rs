@@ -9,12 +9,12 @@ fn stripe(number: u64) -> StripeId {
     StripeId::new(PgId(0), ShardId(0), LifetimeClass::Dataset, number)
 }
 
-/// Bytes that say where they are from.
+/// Test data that depends on its stripe and offset.
 fn content(stripe: StripeId, range: Range<u32>) -> Bytes {
     range.map(|at| (stripe.sequence() as u32 ^ at ^ (at >> 8) ^ (at >> 16)) as u8).collect()
 }
 
-/// Reads as the shell does; the bytes, and how many came from drives.
+/// Reads as the client does. Returns the data and the number of bytes fetched from drives.
 fn read(around: &mut ReadAround, stripe: StripeId, len: u32, wanted: Range<u32>) -> (Bytes, u64) {
     if let Some(bytes) = around.find(stripe, &wanted).map(join) {
         return (bytes, 0);
@@ -29,7 +29,7 @@ fn read(around: &mut ReadAround, stripe: StripeId, len: u32, wanted: Range<u32>)
 }
 
 #[test]
-fn a_region_is_read_as_a_whole_the_second_time() {
+fn second_small_read_fetches_the_whole_region() {
     let mut around = ReadAround::new(8 * MIB);
     let len = 3 << 19;
     assert_eq!(around.widen(stripe(1), len, 4096..8192), 4096..8192);
@@ -44,7 +44,7 @@ fn a_region_is_read_as_a_whole_the_second_time() {
 }
 
 #[test]
-fn who_reads_from_front_to_end_gets_what_it_asks_for() {
+fn sequential_reads_are_not_widened() {
     let mut around = ReadAround::new(8 * MIB);
     for start in (0..1 << 20).step_by(1 << 19) {
         let half = start..start + (1 << 19);
@@ -53,7 +53,7 @@ fn who_reads_from_front_to_end_gets_what_it_asks_for() {
 }
 
 #[test]
-fn without_memory_for_a_region_nothing_is_read_around() {
+fn zero_capacity_disables_read_around() {
     let mut around = ReadAround::new(0);
     for _ in 0..9 {
         assert_eq!(around.widen(stripe(1), 1 << 20, 0..4096), 0..4096);
@@ -61,7 +61,7 @@ fn without_memory_for_a_region_nothing_is_read_around() {
 }
 
 #[test]
-fn what_is_not_used_is_given_back() {
+fn sweep_evicts_unused_regions() {
     let mut around = ReadAround::new(8 * MIB);
     for number in [1, 2] {
         around.keep(stripe(number), 0, vec![content(stripe(number), 0..1 << 20)]);
@@ -76,7 +76,7 @@ fn what_is_not_used_is_given_back() {
 }
 
 #[test]
-fn what_is_read_ahead_is_expected_once_and_then_here_or_given_up() {
+fn prefetch_is_announced_once_then_cached_or_abandoned() {
     let mut around = ReadAround::new(8 * MIB);
     assert!(around.expect(stripe(1), 70_000) && !around.expect(stripe(1), 90_000) && around.expect(stripe(2), 0));
     assert!(around.is_coming(stripe(1), &(70_000..70_100)) && !around.is_coming(stripe(3), &(0..1)));
@@ -88,14 +88,15 @@ fn what_is_read_ahead_is_expected_once_and_then_here_or_given_up() {
     assert_eq!(around.find(stripe(1), &(71_000..72_000)).map(join), Some(content(stripe(1), 71_000..72_000)));
     assert_eq!(around.find(stripe(1), &(69_000..70_001)), None);
     assert_eq!(around.find(stripe(1), &(74_000..74_097)), None);
-    // More of the region takes its place.
+    // A larger entry for the region replaces it.
     around.keep(stripe(1), 0, vec![content(stripe(1), 0..1 << 20)]);
     assert_eq!((around.bytes(), around.by_use.len()), (MIB, 1));
     assert_eq!(around.find(stripe(1), &(69_000..70_001)).map(join), Some(content(stripe(1), 69_000..70_001)));
     assert!(!ReadAround::new(0).expect(stripe(1), 0));
 }
 
-/// Blocks of 4 KiB anywhere in so many stripes of 1 MiB: the bytes read from drives for each of the last half of them.
+/// Reads random 4 KiB blocks from `stripes` stripes of 1 MiB. Returns the mean bytes fetched per read in the second
+/// half.
 fn bytes_a_read(most: u64, stripes: u64, reads: u64) -> u64 {
     let mut around = ReadAround::new(most);
     let (mut state, mut all) = (88_172_645_463_325_252_u64, 0);
@@ -112,7 +113,7 @@ fn bytes_a_read(most: u64, stripes: u64, reads: u64) -> u64 {
 }
 
 #[test]
-fn a_table_is_soon_here_and_a_large_dataset_costs_little_more_than_what_is_wanted() {
+fn small_table_is_cached_and_large_dataset_wastes_little() {
     assert_eq!(bytes_a_read(64 * MIB, 64, 4_000), 0);
     let large = bytes_a_read(64 * MIB, 1 << 16, 40_000);
     assert!(large <= 4096 + MISS_EARNS + 1024, "{large} bytes for each 4 KiB");
@@ -122,7 +123,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
-    fn bytes_are_those_of_the_stripe_and_no_more_are_kept_than_may_be(
+    fn reads_are_correct_and_stay_within_limit_and_credit(
         reads in proptest::collection::vec((0_u64..6, 0_u32..1500, 1_u32..900, any::<bool>()), 1..60),
         most in prop_oneof![Just(0), Just(MIB), Just(3 * MIB)],
     ) {
@@ -148,7 +149,7 @@ proptest! {
 }
 
 #[test]
-fn a_part_of_pieces_is_the_same_part_of_all_and_copied_only_over_edges() {
+fn part_matches_the_slice_and_copies_only_across_pieces() {
     let all = content(stripe(1), 0..100);
     let pieces = [all.slice(..30), all.slice(30..31), all.slice(31..)];
     for start in 0..=100 {

@@ -70,7 +70,7 @@ proptest! {
 }
 
 #[test]
-fn the_last_byte_a_file_can_have() {
+fn write_at_the_maximum_offset() {
     let mut buffer = WriteBuffer::default();
     buffer.write(u64::MAX - 4, Bytes::from_static(b"edge"));
     let mut out = [0; 4];
@@ -78,9 +78,9 @@ fn the_last_byte_a_file_can_have() {
     assert_eq!(&out, b"edge");
 }
 
-/// Each of them was a piece of its own, and a client that had to write a few million of them back did nothing else any more.
+/// Without merging, writing back millions of one-byte pieces would stall the client.
 #[test]
-fn single_bytes_are_put_together() {
+fn single_byte_writes_are_merged() {
     const BYTES: usize = 1 << 20;
     let byte = |at: usize| (at * 7 % 251) as u8;
     let mut buffer = WriteBuffer::default();
@@ -92,7 +92,7 @@ fn single_bytes_are_put_together() {
     let mut out = vec![0; BYTES];
     assert!(buffer.read(0, &mut out));
     assert!(out.iter().enumerate().all(|(at, found)| *found == byte(at)));
-    // Scattered ones cannot be, and count for what they take.
+    // Scattered bytes cannot be merged, so their overhead is counted.
     let mut scattered = WriteBuffer::default();
     (0..1000).for_each(|at| scattered.write(at * 10, Bytes::from_static(b"x")));
     assert_eq!((scattered.bytes(), scattered.pieces().count()), (1000, 1000));
@@ -100,7 +100,7 @@ fn single_bytes_are_put_together() {
 }
 
 #[test]
-fn a_contiguous_part_starts_at_the_first_byte_held_and_has_no_gap() {
+fn contiguous_starts_at_first_byte_and_has_no_gap() {
     let mut buffer = WriteBuffer::default();
     buffer.write(10, "abcdef".into());
     buffer.write(20, "ghij".into());
@@ -110,7 +110,7 @@ fn a_contiguous_part_starts_at_the_first_byte_held_and_has_no_gap() {
 }
 
 #[test]
-fn a_buffer_holds_a_snapshot_until_a_byte_of_it_changes_or_goes() {
+fn holds_fails_after_overwrite_or_truncation() {
     let mut buffer = WriteBuffer::default();
     buffer.write(0, "abcdef".into());
     let snapshot = buffer.part(ByteRange::new(1, 4));

@@ -7,7 +7,7 @@ use super::*;
 
 const SIZE: u64 = 1 << 20;
 
-/// Reads files from end to end; how many of them by their copies.
+/// Reads each file completely, and returns how many were served from copies.
 fn epoch(copies: &mut Copies<()>, files: Range<u64>) -> usize {
     let read = |ino: &InodeId| {
         let by_copy = copies.open(*ino).is_some();
@@ -21,14 +21,14 @@ fn epoch(copies: &mut Copies<()>, files: Range<u64>) -> usize {
 }
 
 #[test]
-fn a_dataset_larger_than_the_room_keeps_its_share() {
+fn dataset_larger_than_the_cache_keeps_its_share() {
     let mut copies = Copies::new(10 * SIZE);
     assert_eq!(epoch(&mut copies, 0..15), 0);
     (0..20).for_each(|_| assert_eq!(epoch(&mut copies, 0..15), 10));
 }
 
 #[test]
-fn another_dataset_takes_the_room_in_time_and_that_of_the_next_job_at_once() {
+fn new_dataset_evicts_eventually_and_new_job_at_once() {
     let mut copies = Copies::new(10 * SIZE);
     epoch(&mut copies, 0..10);
     assert_eq!([(); 5].map(|()| epoch(&mut copies, 10..20)), [0, 0, 0, 0, 10]);
@@ -37,7 +37,7 @@ fn another_dataset_takes_the_room_in_time_and_that_of_the_next_job_at_once() {
 }
 
 #[test]
-fn nothing_is_copied_of_which_little_is_read_or_that_cannot_fit() {
+fn barely_read_and_oversized_files_are_not_copied() {
     let mut copies = Copies::<()>::new(SIZE);
     assert!(!copies.read(InodeId(1), SIZE + 1, SIZE));
     assert!(!copies.read(InodeId(2), SIZE, SIZE / 2 - 1));
@@ -47,7 +47,7 @@ fn nothing_is_copied_of_which_little_is_read_or_that_cannot_fit() {
 
 proptest! {
     #[test]
-    fn opens_of_a_file_agree_and_copies_keep_to_their_room(steps in proptest::collection::vec((0u8..8, 1u64..6), 0..300)) {
+    fn concurrent_opens_agree_and_copies_fit_the_capacity(steps in proptest::collection::vec((0u8..8, 1u64..6), 0..300)) {
         let mut copies = Copies::new(7 * SIZE);
         let (mut there, mut making) = (BTreeSet::new(), Vec::new());
         let mut open: BTreeMap<InodeId, Vec<bool>> = BTreeMap::new();

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn the_last_answer_counts_until_many_others_have_come() {
+fn latest_lookup_wins_until_evicted() {
     let (mut found, dir, name) = (LastFound::default(), InodeId(1), Bytes::from_static(b"a"));
     for target in [Some(InodeId(7)), None, Some(InodeId(8))] {
         found.note(dir, &name, target);

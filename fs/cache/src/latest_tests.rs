@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn the_oldest_is_forgotten_where_there_are_too_many() {
+fn oldest_key_is_evicted_when_full() {
     let mut latest = Latest::new(3);
     for key in [1, 1, 2, 3] {
         latest.note(key, key * 10);

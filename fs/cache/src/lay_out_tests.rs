@@ -5,7 +5,7 @@ fn run(at: u64, pieces: &[usize]) -> Run {
 }
 
 #[test]
-fn a_stripe_is_its_runs_end_to_end_and_zeros() {
+fn runs_are_concatenated_and_zero_padded() {
     let (geometry, stripe) = (Geometry { data: 2, parity: 1 }, StripeId(1));
     let runs = [run(7, &[3000, 2000]), run(9000, &[1])];
     let Laid { layout, data, extents } = lay_out(stripe, geometry, &[runs.into()], None).unwrap();
@@ -19,7 +19,7 @@ fn a_stripe_is_its_runs_end_to_end_and_zeros() {
     assert_eq!(extents, [expected]);
 }
 
-/// Bytes that do not get smaller.
+/// Incompressible data.
 fn noise(len: usize) -> Bytes {
     let mut state = 0x2545_f491_u32;
     let next = || {
@@ -32,11 +32,11 @@ fn noise(len: usize) -> Bytes {
 }
 
 #[test]
-fn what_gets_smaller_is_in_frames_and_the_rest_as_it_is() {
+fn only_compressible_data_is_stored_in_frames() {
     const FRAME: usize = limits::FRAME_MAX_BYTES;
     let (geometry, stripe) = (Geometry { data: 32, parity: 1 }, StripeId(1));
     let runs = [
-        // Three frames, the middle one of which is not worth it.
+        // Three frames, of which the middle one does not compress.
         Run { file_offset: 5, pieces: vec![Bytes::from(vec![1; FRAME]), noise(FRAME), Bytes::from(vec![2; 20_000])] },
         Run { file_offset: 1 << 30, pieces: vec![noise(FRAME + 100)] },
         run(1 << 40, &[COMPRESSED_FROM_BYTES as usize - 1]),
@@ -76,7 +76,7 @@ fn what_gets_smaller_is_in_frames_and_the_rest_as_it_is() {
 }
 
 #[test]
-fn files_that_share_a_stripe_are_each_where_their_extents_say() {
+fn extents_locate_each_file_in_a_shared_stripe() {
     let (geometry, stripe) = (Geometry { data: 2, parity: 1 }, StripeId(1));
     let files: Vec<Vec<Run>> = (1..=5).map(|n| vec![run(n, &[20_000]), run(100_000 + n, &[n as usize])]).collect();
     let laid = lay_out(stripe, geometry, &files, None).unwrap();

@@ -53,7 +53,7 @@ fn learn(cache: &mut LeaseCache, n: u64, version: u64) {
 }
 
 #[test]
-fn what_was_granted_is_believed_until_the_lease_ends() {
+fn grant_is_cached_until_the_lease_expires() {
     let mut cache = good();
     learn(&mut cache, 1, 3);
     let ino = attr(1, 3).ino;
@@ -69,10 +69,10 @@ fn what_was_granted_is_believed_until_the_lease_ends() {
     assert_eq!(cache.attr(ino, 200), None, "that was another introduction");
 }
 
-/// Found by the simulator: a revocation had overtaken the answer to this client's own change, and what an older answer granted
-/// was believed after it.
+/// A revocation overtakes the reply to this client's own change. A grant with the attributes from before that change
+/// must not be cached afterwards.
 #[test]
-fn what_was_granted_before_an_own_change_that_could_not_be_learned_is_not_believed() {
+fn grant_older_than_an_uncached_own_change_is_rejected() {
     let mut cache = good();
     let ino = attr(1, 3).ino;
     let change = cache.begin(SHARD, 0);
@@ -88,7 +88,7 @@ fn what_was_granted_before_an_own_change_that_could_not_be_learned_is_not_believ
 }
 
 #[test]
-fn a_grant_that_a_revocation_has_overtaken_is_not_believed() {
+fn grant_overtaken_by_a_revocation_is_rejected() {
     let mut cache = good();
     let ino = attr(1, 3).ino;
     let (before, other) = (cache.begin(SHARD, 0), cache.begin(SHARD, 0));
@@ -103,31 +103,31 @@ fn a_grant_that_a_revocation_has_overtaken_is_not_believed() {
     assert!(cache.shards[&SHARD].given_up.is_empty(), "nothing is kept of it");
 }
 
-/// A client that asked for a directory was asked for what it believed of it, by another who asked too, and then took what it was granted
-/// for older than that: neither had the directory.
+/// Two clients request the same delegation, so this client's shared lease is revoked before its grant arrives. If it
+/// rejected that grant as older than the revocation, neither client would get the directory.
 #[test]
-fn what_was_granted_after_a_revocation_counts_whatever_comes_first() {
+fn grant_issued_after_a_revocation_is_accepted() {
     let mut cache = good();
     let (ino, ticket) = (attr(1, 3).ino, cache.begin(SHARD, 0));
     assert!(!cache.begin_write_back(ino, None, false, 5));
     let grant = |after| Grant { attr: attr(1, 3), mode: LeaseMode::Exclusive, for_us: None, after };
     assert!(!cache.take_in(ticket, 7, &grant(4)) && cache.take_in(ticket, 7, &grant(5)));
-    // But not where something else was a reason to believe it no more.
+    // A release for any other reason still voids the grant.
     cache.give_up(ino, None);
     assert!(!cache.take_in(ticket, 7, &grant(5)));
 }
 
 #[test]
-fn a_grant_under_another_introduction_is_not_believed() {
+fn grant_from_another_registration_is_rejected() {
     let mut cache = good();
     let ticket = cache.begin(SHARD, 0);
     cache.introduced(SHARD, 8, &[], 200);
     assert!(!cache.learn_as(ticket, 7, &attr(1, 3), LeaseMode::Shared));
 }
 
-/// The leader forgets what it granted when it takes an introduction in, which is before its answer arrives.
+/// The leader forgets its grants when it processes a registration, which is before its reply arrives.
 #[test]
-fn nothing_is_learned_or_believed_while_an_introduction_is_under_way() {
+fn cache_is_disabled_during_registration() {
     let mut cache = good();
     learn(&mut cache, 1, 3);
     let ticket = cache.begin(SHARD, 0);
@@ -150,7 +150,7 @@ fn older_attributes_do_not_replace_newer_ones() {
 }
 
 #[test]
-fn names_are_believed_as_of_their_directory() {
+fn entries_are_cached_only_at_their_directory_version() {
     let mut cache = good();
     let (dir, name) = (attr(1, 0).ino, Bytes::from_static(b"n"));
     cache.learn_name(dir, 5, &name, None, Learned::Used);
@@ -166,7 +166,7 @@ fn names_are_believed_as_of_their_directory() {
 }
 
 #[test]
-fn a_name_in_flux_is_not_believed_and_learned_when_its_only_change_is_answered() {
+fn entry_in_flux_is_cached_only_after_a_single_change() {
     let mut cache = good();
     let (dir, name) = (attr(1, 0).ino, Bytes::from_static(b"n"));
     let made = Some((attr(2, 0).ino, FileKind::Regular));
@@ -178,7 +178,7 @@ fn a_name_in_flux_is_not_believed_and_learned_when_its_only_change_is_answered()
     assert_eq!(cache.name(dir, b"n", 0), None);
     cache.end_change(dir, &name, Some(made));
     assert_eq!(cache.name(dir, b"n", 0), Some(made));
-    // Two at once: who was first nobody knows.
+    // The order of two concurrent changes is unknown.
     cache.begin_change(dir, &name);
     cache.begin_change(dir, &name);
     cache.end_change(dir, &name, Some(None));
@@ -188,7 +188,7 @@ fn a_name_in_flux_is_not_believed_and_learned_when_its_only_change_is_answered()
 }
 
 #[test]
-fn a_new_leader_is_told_of_exclusive_leases_and_the_rest_is_given_up() {
+fn registration_keeps_only_reclaimed_exclusive_leases() {
     let mut cache = good();
     learn(&mut cache, 1, 5);
     let ticket = cache.begin(SHARD, 0);
@@ -207,10 +207,10 @@ fn a_new_leader_is_told_of_exclusive_leases_and_the_rest_is_given_up() {
     assert_eq!(cache.mode(attr(3, 0).ino, 150), Some(LeaseMode::Shared));
 }
 
-/// Found by two nodes that changed files in turn: one was asked for a file altogether while it wrote it back to share it, and gave it
-/// up at once, so that the other read what was before.
+/// A full revocation arrives during the flush for a downgrade. Releasing at once would let the other client read stale
+/// data.
 #[test]
-fn what_is_written_back_keeps_everybody_who_gives_it_up_waiting_and_is_claimed_until_then() {
+fn flush_delays_every_release_and_is_reclaimed() {
     let (mut cache, ino) = (good(), attr(1, 5).ino);
     let ticket = cache.begin(SHARD, 0);
     assert!(cache.learn_as(ticket, 7, &attr(1, 5), LeaseMode::Exclusive));
@@ -228,9 +228,9 @@ fn what_is_written_back_keeps_everybody_who_gives_it_up_waiting_and_is_claimed_u
     assert_eq!(cache.exclusive(SHARD), []);
 }
 
-/// Found by the simulator (seed 123): a program's slow call changed a directory that was given up and believed again meanwhile.
+/// A slow RPC changes a directory whose lease is released and acquired again meanwhile (simulator seed 123).
 #[test]
-fn newer_attributes_are_taken_from_an_answer_whose_grant_was_overtaken() {
+fn overtaken_grant_still_updates_attributes() {
     let mut cache = good();
     let slow = cache.begin(SHARD, 0);
     learn(&mut cache, 1, 3);
@@ -242,9 +242,9 @@ fn newer_attributes_are_taken_from_an_answer_whose_grant_was_overtaken() {
     assert_eq!(cache.mode(ino, 50), Some(LeaseMode::Shared), "no more than that");
 }
 
-/// Found by the simulator (seed 208): the answer to a create came late, when another client had removed the name again.
+/// The reply to a create arrives after another client has removed the entry again (simulator seed 208).
 #[test]
-fn a_name_is_not_learned_from_a_change_that_began_before_its_directory_was_believed() {
+fn change_is_not_cached_unless_leased_throughout() {
     let (mut cache, name) = (good(), Bytes::from_static(b"n"));
     let dir = attr(1, 3).ino;
     cache.begin_change(dir, &name);
@@ -258,9 +258,9 @@ fn a_name_is_not_learned_from_a_change_that_began_before_its_directory_was_belie
     assert_eq!(cache.name(dir, b"n", 50), None);
 }
 
-/// A mount that had listed half a million names learned no others for as long as it believed their directories: it asked for each, each time.
+/// A full dentry cache must evict. Otherwise every new name costs an RPC while the listed directories stay leased.
 #[test]
-fn names_are_learned_however_many_there_were_before() {
+fn full_dentry_cache_still_accepts_entries() {
     const NAMES: usize = 600_000;
     let name = |n: usize| Bytes::from(n.to_string());
     for learned in [Learned::Used, Learned::Ahead] {
@@ -273,7 +273,7 @@ fn names_are_learned_however_many_there_were_before() {
 }
 
 #[test]
-fn names_go_with_the_lease_of_their_directory_and_do_not_come_back_with_the_next() {
+fn entries_are_dropped_with_the_directory_lease() {
     let (mut cache, dir) = (good(), attr(1, 5).ino);
     learn(&mut cache, 1, 5);
     let [used, listed, changed] = ["used", "listed", "changed"].map(Bytes::from);
@@ -289,7 +289,7 @@ fn names_go_with_the_lease_of_their_directory_and_do_not_come_back_with_the_next
 }
 
 #[test]
-fn a_change_of_which_nothing_is_told_outdates_what_is_known_and_takes_no_right_away() {
+fn invalidation_drops_attributes_but_keeps_exclusive_lease() {
     let mut cache = good();
     learn(&mut cache, 1, 3);
     let ticket = cache.begin(SHARD, 0);
@@ -307,7 +307,7 @@ fn a_change_of_which_nothing_is_told_outdates_what_is_known_and_takes_no_right_a
 }
 
 #[test]
-fn directories_are_believed_no_more_but_for_those_that_nobody_else_changes() {
+fn directory_invalidation_spares_delegations_and_files() {
     let mut cache = good();
     learn(&mut cache, 1, 3);
     let ticket = cache.begin(SHARD, 0);
@@ -320,7 +320,7 @@ fn directories_are_believed_no_more_but_for_those_that_nobody_else_changes() {
 }
 
 #[test]
-fn an_operation_is_uncertain_that_had_no_answer_or_was_sent_to_two_leaders() {
+fn unanswered_or_rerouted_operation_is_uncertain() {
     let attempted = |numbers: &[u64]| {
         let mut attempted = Attempted::default();
         numbers.iter().for_each(|number| attempted.sent(*number));
@@ -331,10 +331,10 @@ fn an_operation_is_uncertain_that_had_no_answer_or_was_sent_to_two_leaders() {
     assert_eq!(attempted(&[4, 5]), [true, true]);
 }
 
-/// Found by the simulator (seed 1506): a directory was delegated, this client made a name in it by its shard, and then the answer came
-/// that delegates it as it was before.
+/// This client creates an entry on the shard before the delegation reply arrives, so that reply shows the old directory
+/// (simulator seed 1506).
 #[test]
-fn a_directory_is_taken_over_only_as_it_is_known() {
+fn delegation_is_installed_only_at_the_cached_version() {
     let mut cache = good();
     let (ticket, ino) = (cache.begin(SHARD, 0), attr(1, 1).ino);
     let answer = |version| {
@@ -354,9 +354,9 @@ fn a_directory_is_taken_over_only_as_it_is_known() {
     assert!(!cache.may_take_over(ino, &answer(2), 50));
 }
 
-/// Found by the simulator (seed 22): what was lost came to its shard late, when its directory was delegated again.
+/// A lost batch must not reach its shard late, after its directory is delegated again (simulator seed 22).
 #[test]
-fn who_starts_over_believes_as_long_as_before_and_learns_nothing_until_it_has() {
+fn start_over_keeps_leases_but_rejects_new_grants() {
     let mut cache = good();
     learn(&mut cache, 1, 3);
     let (ino, ticket) = (attr(1, 3).ino, cache.begin(SHARD, 0));
@@ -370,10 +370,10 @@ fn who_starts_over_believes_as_long_as_before_and_learns_nothing_until_it_has() 
     assert_eq!(cache.begin_introduction(SHARD), 100);
 }
 
-/// Found by the simulator (seed 9000000000197): a rename between two names of one file, of which the second was made while it was
-/// under way, left both, and the client believed that the first is gone.
+/// A rename between two links to one file leaves both. If the second link is created during the rename, the client must
+/// not cache the source as gone (simulator seed 9000000000197).
 #[test]
-fn what_a_rename_leaves_is_known_only_where_something_has_happened_and_nothing_else_was_under_way() {
+fn rename_result_needs_a_real_change_and_no_overlap() {
     let (a, b) = (Bytes::from("a"), Bytes::from("b"));
     let (dir, file) = (attr(1, 3).ino, Some((attr(5, 1).ino, FileKind::Regular)));
     let happened = MetaAnswer {
@@ -421,7 +421,7 @@ fn for_a_moment(cache: &mut LeaseCache, now: Nanos, version: u64, for_us: u32) -
 }
 
 #[test]
-fn what_is_believed_for_a_moment_is_believed_from_when_it_was_asked_for() {
+fn ttl_starts_when_the_request_is_sent() {
     let mut cache = LeaseCache::default();
     cache.introduced(SHARD, 7, &[], 1_000_000_000);
     let (dir, name, child) = (attr(1, 3).ino, Bytes::from_static(b"a"), Some((attr(2, 1).ino, FileKind::Directory)));
@@ -431,18 +431,18 @@ fn what_is_believed_for_a_moment_is_believed_from_when_it_was_asked_for() {
     cache.learn_name(dir, 3, &name, child, Learned::Used);
     assert_eq!((cache.attr(dir, 9999), cache.name(dir, b"a", 9999)), (Some(&attr(1, 3)), Some(child)));
     assert_eq!((cache.attr(dir, 10_000), cache.name(dir, b"a", 10_000)), (None, None));
-    // Nobody else is let believe it, nor who asks a little late.
+    // The kernel may not cache it, even if it asks just after the TTL has expired.
     assert_eq!(
         (cache.lasts(dir, 2000), cache.lasts(dir, 10_000), cache.lasts(attr(2, 1).ino, 0)),
         (0, 0, 1_000_000_000)
     );
-    // The names of a version stay.
+    // Entries survive a new TTL at the same version.
     assert!(for_a_moment(&mut cache, 20_000, 3, 10));
     assert_eq!(cache.name(dir, b"a", 20_001), Some(child));
     assert!(for_a_moment(&mut cache, 20_002, 4, 10));
     assert_eq!((cache.attr(dir, 20_003), cache.name(dir, b"a", 20_003)), (Some(&attr(1, 4)), None));
     assert!(!for_a_moment(&mut cache, 20_001, 3, 10), "the answers came the other way round");
-    // Another leader does not know of it.
+    // A new leader does not know of the TTL.
     cache.begin_introduction(SHARD);
     assert!(!for_a_moment(&mut cache, 20_004, 4, 10));
     cache.introduced(SHARD, 8, &[], 1_000_000_000);
@@ -450,7 +450,7 @@ fn what_is_believed_for_a_moment_is_believed_from_when_it_was_asked_for() {
 }
 
 #[test]
-fn a_lease_is_more_than_a_moment() {
+fn lease_takes_precedence_over_ttl() {
     let mut cache = LeaseCache::default();
     cache.introduced(SHARD, 7, &[], 1_000_000_000);
     assert!(for_a_moment(&mut cache, 0, 3, 10));
@@ -460,9 +460,9 @@ fn a_lease_is_more_than_a_moment() {
     assert!(!for_a_moment(&mut cache, 60_000, 4, 10));
 }
 
-/// A node told a file's new size, then its old one again, and a mapping of what was new ended by SIGBUS.
+/// Reporting a file's new size and then the old one would make a mapping of the new part fail with SIGBUS.
 #[test]
-fn who_is_told_of_a_change_before_his_lease_is_asked_for_never_goes_back() {
+fn attributes_never_go_backwards_before_a_revocation() {
     let mut cache = good();
     learn(&mut cache, 1, 2);
     assert_eq!(cache.in_order(&attr(1, 3), 0).version, 2, "the lease counts");
@@ -476,7 +476,7 @@ fn who_is_told_of_a_change_before_his_lease_is_asked_for_never_goes_back() {
 }
 
 #[test]
-fn room_is_made_of_what_was_granted_longest_ago() {
+fn oldest_grants_are_evicted_first() {
     let mut cache = good();
     [5, 3, 9, 1, 5].into_iter().for_each(|n| learn(&mut cache, n, 1));
     let numbers = |all: &[Old]| all.iter().map(|old| old.ino.counter()).collect::<Vec<_>>();
@@ -490,7 +490,7 @@ fn room_is_made_of_what_was_granted_longest_ago() {
 }
 
 #[test]
-fn what_was_made_in_a_directory_makes_room_before_that() {
+fn new_file_is_evicted_before_its_directory() {
     let mut cache = good();
     let (dir, file, ticket) = (attr(1, 1), Attr { kind: FileKind::Regular, ..attr(2, 1) }, cache.begin(SHARD, 0));
     assert!([dir, file].iter().all(|attr| cache.learn_as(ticket, 7, attr, LeaseMode::Exclusive)));

@@ -11,7 +11,7 @@ fn entry(name: &str, ino: InodeId, kind: FileKind) -> DirEntry {
     DirEntry { name: name.to_owned().into(), ino, kind, cookie: 0, attr: None }
 }
 
-/// A directory has so many others, with a file after each.
+/// The state after listing a directory with `dirs` subdirectories, each followed by a file.
 fn above(dirs: u64) -> ListAhead {
     let mut ahead = ListAhead::default();
     let own = [".", ".."].map(|name| entry(name, InodeId::ROOT, FileKind::Directory));
@@ -28,7 +28,7 @@ fn had(version: u64) -> Beginning {
 }
 
 #[test]
-fn who_goes_through_a_tree_finds_what_comes_next_listed() {
+fn tree_walk_finds_the_next_directories_prefetched() {
     let mut ahead = above(1000);
     let (mut most, mut asked) = (0, Vec::new());
     for n in 0..1000 {
@@ -48,7 +48,7 @@ fn who_goes_through_a_tree_finds_what_comes_next_listed() {
 }
 
 #[test]
-fn what_a_directory_had_is_told_to_whom_it_was_told_while_it_is_so() {
+fn listing_is_served_once_for_same_cred_and_version() {
     let other = Cred { uid: 7, ..Cred::ROOT };
     for (cred, version) in [(&Cred::ROOT, Some(4)), (&Cred::ROOT, None), (&other, Some(3))] {
         let mut ahead = ListAhead::default();
@@ -63,7 +63,7 @@ fn what_a_directory_had_is_told_to_whom_it_was_told_while_it_is_so() {
 }
 
 #[test]
-fn a_listing_does_not_begin_here_and_go_on_at_a_shard() {
+fn incomplete_listing_is_discarded() {
     let mut ahead = above(3);
     ahead.begins(dir(0));
     assert_eq!(ahead.begins(dir(1)), [dir(2)]);
@@ -73,7 +73,7 @@ fn a_listing_does_not_begin_here_and_go_on_at_a_shard() {
 
 proptest! {
     #[test]
-    fn little_is_listed_in_vain(order in prop::collection::vec(0u64..60, 0..200)) {
+    fn wasted_prefetches_are_bounded(order in prop::collection::vec(0u64..60, 0..200)) {
         let mut ahead = above(60);
         let (mut listed, mut used) = (0, 0);
         for n in order {
@@ -82,7 +82,7 @@ proptest! {
             next.into_iter().for_each(|dir| ahead.ended(dir, Some(had(1))));
             used += usize::from(ahead.take(dir(n), &Cred::ROOT, Some(1)) != Listed::No);
         }
-        // One for each that comes after the one before it, and more only for what was of use.
+        // At most one per directory listed right after its sibling. Only hits earn more.
         prop_assert!(listed <= 200 + used * MORE_AHEAD as usize, "{listed} for {used}");
     }
 }

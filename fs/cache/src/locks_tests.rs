@@ -10,7 +10,7 @@ fn lock(owner: u64, handle: u64, first: u64, last: u64) -> FileLock {
 }
 
 #[test]
-fn what_is_given_back_is_not_named_to_a_new_leader() {
+fn released_range_is_not_reclaimed() {
     let mut locks = HeldLocks::default();
     locks.hold(FILE, lock(1, 10, 0, 9));
     assert!(locks.clear(FILE, &lock(1, 10, 3, 4).span()) && !locks.clear(FILE, &lock(2, 10, 3, 4).span()));
@@ -22,11 +22,11 @@ fn what_is_given_back_is_not_named_to_a_new_leader() {
 }
 
 #[test]
-fn only_who_was_given_a_lock_has_any_to_give_back() {
+fn only_owners_granted_a_lock_need_a_release() {
     let mut locks = HeldLocks::default();
     assert!(!locks.clear_owner(FILE, LockKind::Posix, 1));
     locks.hold(FILE, lock(1, 10, 0, 9));
-    // Given back byte by byte: still, the shard may know better.
+    // Even after the whole range is unlocked, the shard may still hold some of it.
     locks.clear(FILE, &lock(1, 10, 0, 9).span());
     assert!(!locks.clear_owner(FILE, LockKind::Flock, 1) && !locks.clear_owner(FILE, LockKind::Posix, 2));
     assert!(locks.clear_owner(FILE, LockKind::Posix, 1) && !locks.clear_owner(FILE, LockKind::Posix, 1));
@@ -38,7 +38,7 @@ fn only_who_was_given_a_lock_has_any_to_give_back() {
 }
 
 #[test]
-fn an_open_file_whose_lock_was_lost_is_so_until_it_is_closed() {
+fn handle_stays_marked_lost_until_closed() {
     let mut locks = HeldLocks::default();
     locks.hold(FILE, lock(1, 10, 0, 9));
     assert!(locks.lose(FILE, &lock(1, 10, 5, 20)) && !locks.lose(FILE, &lock(1, 11, 5, 20)));
@@ -48,7 +48,7 @@ fn an_open_file_whose_lock_was_lost_is_so_until_it_is_closed() {
 }
 
 #[test]
-fn answers_are_kept_from_the_first_call_on_that_is_not_over() {
+fn acknowledgement_stops_at_first_unfinished_call() {
     let mut numbers = LockNumbers::default();
     assert_eq!(numbers.answered_below(), 1);
     let (first, second) = (numbers.give(), numbers.give());

@@ -1,4 +1,4 @@
-//! The log goes out in order, loss is told, and seals hold.
+//! Tests of log ordering, loss reporting and freezing.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ impl Placement for Nowhere {
     }
 }
 
-/// Shards with a directory each that is delegated.
+/// Shards with delegated directories, and the client's mirrors of them.
 struct World {
     shards: Vec<(Shard<Arc<MemoryKv>>, OpenTable)>,
     sequence: u64,
@@ -99,7 +99,7 @@ impl World {
         assert!(matches!(here, Here::Answer(MetaReply::Entry { created: true, .. })), "{here:?}");
     }
 
-    /// Lets an owner have so many inodes in the first shard.
+    /// Sets an owner's inode budget on the first shard.
     fn share(&mut self, owner: Owner, after: u64, up_to: u64) {
         let budget = Budget { bytes: None, inodes: Some(Allowance { up_to, is_last: false }) };
         let change = QuotaChange::Share { owner, after, budget: Some(budget) };
@@ -113,7 +113,7 @@ impl World {
         usage
     }
 
-    /// Asks shards who has limits.
+    /// Asks the shards which owners have quotas.
     fn ask_limits(&mut self, now: Nanos) -> Vec<Owner> {
         let mut asked = Vec::new();
         for (shard, owners) in self.mirrors.unknown_limits(now) {
@@ -124,7 +124,7 @@ impl World {
         asked
     }
 
-    /// Has the shards do batches, and hands the answers in.
+    /// Applies the next round on the shards and processes the replies.
     fn send(&mut self) -> Vec<Sent> {
         let mut sent = Vec::new();
         for (shard, batch) in self.mirrors.next_batches() {
@@ -138,7 +138,7 @@ impl World {
 /// Two shards with a directory each.
 fn two() -> (World, InodeId) {
     let mut world = World::new(2);
-    // As if the first shard had had it made there.
+    // Create the directory as if the first shard had requested it.
     let ino = InodeId::new(ShardId(1), (1 << 40) + 1);
     let now = Timestamp { secs: 1, nanos: 0 };
     let (parent, class) = (InodeId::ROOT, LifetimeClass::LongLived);
@@ -156,7 +156,7 @@ fn two() -> (World, InodeId) {
 }
 
 #[test]
-fn what_is_done_here_is_sent_in_order_and_is_then_where_it_should_be() {
+fn local_operations_reach_the_shard_in_order() {
     let mut world = World::new(1);
     for name in ["a", "b", "c"] {
         world.made(name);
@@ -170,10 +170,10 @@ fn what_is_done_here_is_sent_in_order_and_is_then_where_it_should_be() {
     assert_eq!(found, world.mirrors.find(InodeId::ROOT, b"b"));
 }
 
-/// A batch that one shard had not answered counted for the whole of its log: what was logged after it was not sent, what another
-/// shard was told later was, and a sync in between said that all was safe.
+/// An unanswered batch must not count as its shard's whole log. Otherwise later operations on another shard would
+/// overtake the rest of that log, and a sync in between would succeed too early.
 #[test]
-fn what_comes_after_a_batch_that_was_not_answered_waits_with_all_that_was_done_later() {
+fn unanswered_batch_holds_back_all_later_operations() {
     let (mut world, other) = two();
     world.made("a");
     assert!(matches!(world.create(other, "b"), Here::Answer(_)));
@@ -186,7 +186,7 @@ fn what_comes_after_a_batch_that_was_not_answered_waits_with_all_that_was_done_l
     assert!(matches!(world.create(other, "c"), Here::Answer(_)));
     world.made("d");
     assert_eq!((world.mirrors.logged(), world.mirrors.sent()), (4, 1));
-    // Only what was not answered goes again: the rest of both is of later.
+    // Only the unanswered batch is resent. The rest of both logs is later.
     let again = world.mirrors.next_batches();
     assert_eq!(again, [batches[1].clone()]);
     world.send();
@@ -196,7 +196,7 @@ fn what_comes_after_a_batch_that_was_not_answered_waits_with_all_that_was_done_l
 }
 
 #[test]
-fn who_works_in_a_directory_goes_on_for_a_turn_and_asks_for_the_next_one() {
+fn busy_directory_gets_a_time_slice_and_is_requested_again() {
     const MS: Nanos = 1_000_000;
     let (mut world, dir) = two();
     let ask = ReadOp::GetAttr { ino: dir };
@@ -223,7 +223,7 @@ fn who_works_in_a_directory_goes_on_for_a_turn_and_asks_for_the_next_one() {
 }
 
 #[test]
-fn a_loss_is_told_to_who_takes_it_and_to_nobody_else() {
+fn loss_is_reported_once() {
     let mut world = World::new(1);
     world.made("a");
     let (shard, batch) = world.mirrors.next_batches().remove(0);
@@ -238,7 +238,7 @@ fn a_loss_is_told_to_who_takes_it_and_to_nobody_else() {
 }
 
 #[test]
-fn what_a_shard_refuses_is_lost_and_told() {
+fn rejected_operations_are_reported_as_lost() {
     let mut world = World::new(1);
     world.made("a");
     let (shard, batch) = world.mirrors.next_batches().remove(0);
@@ -249,9 +249,9 @@ fn what_a_shard_refuses_is_lost_and_told() {
     assert_eq!(world.mirrors.take_lost(), Some(1));
 }
 
-/// The seal of a mirror that was lost, when it was broken, broke one of the mirror that came after it.
+/// Breaking the seal of a lost mirror must not unfreeze the shard's next mirror.
 #[test]
-fn a_seal_of_what_is_lost_opens_nothing_else() {
+fn seal_of_a_lost_mirror_does_not_affect_the_next() {
     let mut world = World::new(1);
     let old = world.mirrors.seal(InodeId::ROOT).unwrap();
     assert_eq!(world.create(InodeId::ROOT, "a"), Here::Sealed);
@@ -265,7 +265,7 @@ fn a_seal_of_what_is_lost_opens_nothing_else() {
 }
 
 #[test]
-fn a_detour_keeps_still_what_it_is_about_and_says_what_cannot_go_on() {
+fn fallback_freezes_mirror_and_reports_stale_directories() {
     let mut world = World::new(1);
     world.made("a");
     world.send();
@@ -278,7 +278,7 @@ fn a_detour_keeps_still_what_it_is_about_and_says_what_cannot_go_on() {
     world.mirrors.forget_file(file);
     let directories = world.mirrors.directories_of(&unlink);
     let reply = world.at_shard(ShardId(0), unlink.clone());
-    // Without the directory's attributes nobody knows what has become of it.
+    // Without the directory's attributes, its new state is unknown.
     let left = world.mirrors.end_detour(&unlink, Some(&reply.into()), &directories).unwrap();
     assert_eq!(left, [InodeId::ROOT]);
     let refused = MetaReply::Error(Errno::NoEntry.into()).into();
@@ -288,7 +288,7 @@ fn a_detour_keeps_still_what_it_is_about_and_says_what_cannot_go_on() {
 }
 
 #[test]
-fn all_of_a_shard_is_lost_where_one_lease_of_what_is_here_is_not_kept() {
+fn one_unconfirmed_lease_loses_the_whole_mirror() {
     let world = World::new(1);
     let elsewhere = InodeId::new(ShardId(0), 99);
     assert!(world.mirrors.must_be_lost(&[InodeId::ROOT], &[]));
@@ -296,7 +296,7 @@ fn all_of_a_shard_is_lost_where_one_lease_of_what_is_here_is_not_kept() {
 }
 
 #[test]
-fn a_directory_that_was_refused_is_not_asked_for_again_at_once() {
+fn refused_delegation_is_not_requested_again_at_once() {
     let mut world = World::new(1);
     let dir = InodeId::new(ShardId(0), 50);
     let (name, node, mode) = (Bytes::from("x"), NewNode::File, 0o644.into());
@@ -308,7 +308,7 @@ fn a_directory_that_was_refused_is_not_asked_for_again_at_once() {
 }
 
 #[test]
-fn directories_are_asked_for_by_who_works_on_a_whole_tree() {
+fn work_on_a_whole_tree_requests_delegations() {
     let mut world = World::new(1);
     let dir = |n| InodeId::new(ShardId(0), n);
     let unlink = |n| MutateOp::Unlink { parent: dir(n), name: "a".into() };
@@ -325,9 +325,9 @@ fn directories_are_asked_for_by_who_works_on_a_whole_tree() {
     assert_eq!(world.mirrors.is_wanted(&mkdir(dir(53)), then + 3 * moment), None, "it is done");
 }
 
-/// Found by the simulator (seed 51): who asked for what it had removed itself was told by the shard that it is there.
+/// Otherwise the shard would return an inode that this client has removed (simulator seed 51).
 #[test]
-fn what_was_removed_here_is_asked_for_after_the_shard_has_heard_of_it() {
+fn log_is_sent_before_accessing_a_removed_inode() {
     let mut world = World::new(1);
     world.made("a");
     world.send();
@@ -342,9 +342,9 @@ fn what_was_removed_here_is_asked_for_after_the_shard_has_heard_of_it() {
     assert_eq!(world.mirrors.read(true, false, &Cred::ROOT, &getattr), Here::Nothing);
 }
 
-/// Found by the simulator (seed 22): a part of the log went on being sent after it was lost.
+/// A lost batch must not be resent (simulator seed 22).
 #[test]
-fn what_is_lost_is_not_on_its_way() {
+fn lost_batch_is_not_in_flight() {
     let mut world = World::new(1);
     world.made("a");
     let (shard, batch) = world.mirrors.next_batches().remove(0);
@@ -357,9 +357,9 @@ fn what_is_lost_is_not_on_its_way() {
     assert!(world.mirrors.is_on_its_way(shard, again.number) && !world.mirrors.is_on_its_way(shard, batch.number));
 }
 
-/// Found by the simulator (seed 1469): who had removed its own directory was given it by the shard, which did not know.
+/// A shard that has not seen a local `rmdir` would still delegate the removed directory (simulator seed 1469).
 #[test]
-fn a_directory_that_was_removed_here_is_not_taken_over_before_its_shard_knows() {
+fn locally_removed_directory_is_not_delegated() {
     let (mut world, parent) = two();
     assert!(matches!(world.create(parent, "a"), Here::Answer(_)));
     let name = Bytes::from("dir");
@@ -377,10 +377,10 @@ fn a_directory_that_was_removed_here_is_not_taken_over_before_its_shard_knows() 
     assert_eq!(world.mirrors.is_wanted(&op, 10), Some(ino), "its shard says that there is no such directory");
 }
 
-/// Found by the simulator (seed 290593233081317481): a leader whose disk was slow made a batch after it had looked at an introduction, and
-/// answered it first. All that the node had not sent yet was lost.
+/// A leader with a slow disk applies a batch after processing a registration, but answers the batch first. Trusting the
+/// registration's reply would drop all unsent operations (simulator seed 290593233081317481).
 #[test]
-fn an_introduction_that_a_batch_has_overtaken_is_made_again() {
+fn registration_overtaken_by_a_batch_is_retried() {
     let (mut world, parent) = two();
     assert!(matches!(world.create(parent, "a"), Here::Answer(_)));
     let (shard, batch) = world.mirrors.next_batches().remove(0);
@@ -394,10 +394,10 @@ fn an_introduction_that_a_batch_has_overtaken_is_made_again() {
     assert!(!world.mirrors.has_overtaken(&[], &[parent]), "the next answer counts");
 }
 
-/// Found by the simulator (seed 50000227): the answer to a batch was late, the session introduced itself meanwhile and did not claim
-/// what the batch had made, of which it had a lease by then; what it did there its shard did not take.
+/// The session registers while a batch's reply is late. It already holds leases on the batch's new inodes. Unless it
+/// reclaims them, the shard rejects its later operations on them (simulator seed 50000227).
 #[test]
-fn what_is_being_made_is_claimed_and_need_not_be_kept() {
+fn inodes_being_created_are_reclaimed_but_optional() {
     let (mut world, parent) = two();
     assert!(matches!(world.create(parent, "a"), Here::Answer(_)));
     let made = world.mirrors.find(parent, b"a").unwrap();
@@ -421,10 +421,10 @@ fn what_is_being_made_is_claimed_and_need_not_be_kept() {
     assert_eq!(world.mirrors.giving(shard), []);
 }
 
-/// Found by the simulator (seed 14182743802619482781): a shard with too many leases asked for that of a new file at once, which was heard when its
-/// directory had been given back. Others were let at the file without what had been written to it.
+/// A shard over its lease limit revokes a new file's lease at once, and the revocation arrives after the directory was
+/// released. The file must still be flushed before others read it (simulator seed 14182743802619482781).
 #[test]
-fn a_file_whose_lease_has_not_come_is_answered_for_until_that_is_asked_for_or_lost() {
+fn ungranted_lease_is_tracked_until_revoked_or_lost() {
     let (mut world, parent) = two();
     let [asked, lost] = ["asked", "lost"].map(|name| {
         assert!(matches!(world.create(parent, name), Here::Answer(_)));
@@ -445,9 +445,9 @@ fn a_file_whose_lease_has_not_come_is_answered_for_until_that_is_asked_for_or_lo
     assert!(!mirrors.answers_for(asked) && mirrors.giving(shard).is_empty());
 }
 
-/// What made an empty file at the shard had everybody grow here again, without end where it was bytes that there was no room for.
+/// Creating an empty file on the shard must not lift the local block, or an owner over a byte quota could grow forever.
 #[test]
-fn who_may_not_grow_does_not_before_the_shard_says_so() {
+fn over_quota_owner_is_blocked_until_the_shard_allows() {
     let mut world = World::new(1);
     let (shard, owner) = (ShardId(0), Owner::User(0));
     world.share(owner, 0, 2);
@@ -456,7 +456,7 @@ fn who_may_not_grow_does_not_before_the_shard_says_so() {
     world.made("b");
     world.send();
     assert_eq!(world.create(InodeId::ROOT, "c"), Here::Nothing);
-    // A detour that the shard has let through, whatever it was.
+    // A fallback that succeeded on the shard does not lift the block.
     let mkdir = MutateOp::Mkdir { parent: InodeId::ROOT, name: "d".into(), mode: 0o755.into() };
     let done = MetaReply::Done.into();
     assert_eq!(world.mirrors.end_detour(&mkdir, Some(&done), &[]).unwrap(), []);
@@ -476,7 +476,7 @@ fn who_may_not_grow_does_not_before_the_shard_says_so() {
     world.made("c");
 }
 
-/// Gives a file as many pieces of its own as an inline extent can have.
+/// A commit of `pieces` inline extents of the maximum size.
 fn commit(ino: InodeId, pieces: u64) -> MutateOp {
     let piece = Bytes::from(vec![1; limits::INLINE_MAX]);
     let extent = |n: u64| Extent {
@@ -495,10 +495,10 @@ fn commit(ino: InodeId, pieces: u64) -> MutateOp {
 }
 
 #[test]
-fn a_burst_is_sent_after_it_but_where_somebody_has_waited_for_the_log_lately() {
+fn burst_is_sent_afterwards_unless_a_caller_waited() {
     let mut world = World::new(1);
     world.made("a");
-    // Little to wait for says nothing.
+    // A wait for a short log has no effect.
     world.mirrors.note_awaited(6);
     for n in 0..600 {
         world.made(&format!("a{n}"));
@@ -509,12 +509,12 @@ fn a_burst_is_sent_after_it_but_where_somebody_has_waited_for_the_log_lately() {
     assert_eq!(world.mirrors.due(6), Some(5 + LOG_PAUSE_NS));
     world.mirrors.note_awaited(6);
     assert_eq!(world.mirrors.due(6), Some(5));
-    // Nobody has for long.
+    // No caller has waited for a long time.
     assert_eq!(world.mirrors.due(20_000_000_000), Some(5 + LOG_PAUSE_NS));
 }
 
 #[test]
-fn what_is_done_without_a_pause_is_sent_when_it_is_old() {
+fn continuous_operations_are_sent_at_maximum_age() {
     let mut world = World::new(1);
     let step = LOG_PAUSE_NS / 2;
     for n in 0..LOG_AGE_NS / step {
@@ -525,7 +525,7 @@ fn what_is_done_without_a_pause_is_sent_when_it_is_old() {
 }
 
 #[test]
-fn a_log_is_kept_short_as_long_as_it_counts_for_somebody_who_has_a_limit() {
+fn log_stays_short_while_an_owner_has_a_quota() {
     let mut world = World::new(1);
     world.share(Owner::Group(0), 0, 1 << 20);
     world.made("a");
@@ -537,7 +537,7 @@ fn a_log_is_kept_short_as_long_as_it_counts_for_somebody_who_has_a_limit() {
     while world.mirrors.pending() > 0 {
         world.send();
     }
-    // What is believed of limits ends.
+    // The cached quota results expire.
     let later = 20_000_000_000;
     for n in 0..512 {
         assert!(matches!(world.create_at(InodeId::ROOT, &format!("b{n}"), later), Here::Answer(_)));
@@ -547,7 +547,7 @@ fn a_log_is_kept_short_as_long_as_it_counts_for_somebody_who_has_a_limit() {
 }
 
 #[test]
-fn who_adds_to_a_full_log_waits_until_a_part_of_it_is_sent() {
+fn full_log_blocks_until_a_batch_is_sent() {
     let mut world = World::new(1);
     let mut made = 600;
     for n in 0..made {
@@ -563,7 +563,7 @@ fn who_adds_to_a_full_log_waits_until_a_part_of_it_is_sent() {
 }
 
 #[test]
-fn a_log_that_has_given_files_much_is_sent_at_once() {
+fn log_with_much_file_data_is_sent_at_once() {
     let mut world = World::new(1);
     world.made("a");
     assert_eq!(world.mirrors.due(6), Some(5 + LOG_PAUSE_NS));
@@ -582,7 +582,7 @@ fn a_log_that_has_given_files_much_is_sent_at_once() {
 }
 
 #[test]
-fn room_is_made_by_the_oldest_files_and_by_no_more_than_it_takes() {
+fn eviction_thins_oldest_files_only_as_needed() {
     let mut world = World::new(1);
     let names: Vec<String> = (0..40).map(|n| format!("f{n}")).collect();
     for name in &names {
@@ -610,9 +610,9 @@ fn room_is_made_by_the_oldest_files_and_by_no_more_than_it_takes() {
     assert_eq!(world.mirrors.make_room(records - 1).len(), names.len(), "records alone are too much");
 }
 
-/// Whoever looked for each lease of one list in the other would be at it for hours.
+/// A quadratic search would take hours here.
 #[test]
-fn leases_that_are_kept_are_told_from_lost_ones_however_many_there_are() {
+fn lost_leases_scales_to_millions_of_inodes() {
     let claimed: Vec<InodeId> = (0..1 << 22).map(InodeId).collect();
     let kept: Vec<InodeId> = claimed.iter().rev().copied().filter(|ino| ino.0 != 7).collect();
     let mut mirrors = Mirrors::default();
@@ -621,7 +621,7 @@ fn leases_that_are_kept_are_told_from_lost_ones_however_many_there_are() {
 }
 
 #[test]
-fn directories_without_files_make_room_too_the_half_that_was_not_changed_for_longest() {
+fn eviction_releases_the_older_half_of_directories() {
     let mut world = World::new(1);
     let dirs: Vec<InodeId> = (0..4)
         .map(|n| {
@@ -640,13 +640,13 @@ fn directories_without_files_make_room_too_the_half_that_was_not_changed_for_lon
     dirs.iter().for_each(|dir| world.delegate(*dir));
     let all = world.mirrors.bytes();
     assert_eq!(world.mirrors.make_room(all), []);
-    // The root was delegated before anything was made.
+    // The root was delegated before anything was created.
     assert_eq!(world.mirrors.make_room(all - 1), [InodeId::ROOT, dirs[3]]);
 }
 
-/// A mirror of one directory grew for as long as files were made in it, and was looked through for files after each of them.
+/// Otherwise the mirror of one directory would grow without bound, and be scanned for files after every create.
 #[test]
-fn the_only_directory_is_given_back_when_its_names_alone_take_too_much() {
+fn only_directory_is_released_if_entries_exceed_limit() {
     let mut world = World::new(1);
     (0..40).for_each(|n| world.made(&format!("f{n}")));
     while world.mirrors.pending() > 0 {
@@ -657,9 +657,9 @@ fn the_only_directory_is_given_back_when_its_names_alone_take_too_much() {
     assert_eq!(world.mirrors.make_room(names + 1).last(), Some(&InodeId::ROOT));
 }
 
-/// No room was made for as long as a program went on making files: something was always yet to be sent.
+/// An application that keeps creating files always has unsent operations, which must not prevent eviction.
 #[test]
-fn a_mirror_that_is_never_still_makes_room_all_the_same() {
+fn continuously_busy_mirror_still_evicts() {
     let mut world = World::new(1);
     (0..40).for_each(|n| world.made(&format!("f{n}")));
     let full = world.mirrors.bytes();

@@ -10,14 +10,14 @@ fn name(n: u64) -> Bytes {
     n.to_string().into()
 }
 
-/// A program opens a file by its name, and its shard had to be asked for both.
+/// Simulates a lookup and an open that both needed an RPC.
 fn read(ahead: &mut OpenAhead, n: u64) -> Option<Next> {
     ahead.found(DIR, &name(n), file(n));
     ahead.opened(file(n), &Cred::ROOT)
 }
 
 #[test]
-fn the_second_file_of_a_directory_has_the_next_ones_opened_one_question_at_a_time() {
+fn second_open_starts_one_prefetch_at_a_time() {
     let mut ahead = OpenAhead::default();
     assert_eq!(ahead.opened(file(1), &Cred::ROOT), None, "nobody knows what it is called");
     assert_eq!(read(&mut ahead, 1), None);
@@ -33,7 +33,7 @@ fn the_second_file_of_a_directory_has_the_next_ones_opened_one_question_at_a_tim
 }
 
 #[test]
-fn who_uses_nothing_of_it_has_next_to_nothing_opened_any_more() {
+fn unused_prefetches_exhaust_the_credit() {
     let mut ahead = OpenAhead::default();
     let (mut opened, reads) = (0, 100_000);
     for n in (0..reads).map(|n| n * 1000) {
@@ -54,7 +54,7 @@ fn who_uses_nothing_of_it_has_next_to_nothing_opened_any_more() {
 }
 
 #[test]
-fn a_shard_that_was_not_heard_is_asked_to_close_what_it_has_opened() {
+fn lost_reply_triggers_a_cleanup_request() {
     let mut ahead = OpenAhead::default();
     read(&mut ahead, 1);
     let next = read(&mut ahead, 2).unwrap();

@@ -9,7 +9,7 @@ fn ino(counter: u64) -> InodeId {
 }
 
 #[test]
-fn an_inode_is_open_until_it_was_closed_as_often() {
+fn inode_stays_open_until_the_last_close() {
     let mut opens = Opens::default();
     assert!(!opens.open(ino(1), false));
     opens.open(ino(1), true);
@@ -22,7 +22,7 @@ fn an_inode_is_open_until_it_was_closed_as_often() {
 }
 
 #[test]
-fn what_was_read_rests_and_is_opened_again_without_its_shard() {
+fn read_only_close_is_deferred_and_reopen_needs_no_rpc() {
     let mut opens = Opens::default();
     opens.open(ino(1), false);
     assert_eq!(opens.close(ino(1), Some(5)), Closed::Ends { told: false }, "its shard knows nothing of it");
@@ -38,7 +38,7 @@ fn what_was_read_rests_and_is_opened_again_without_its_shard() {
 }
 
 #[test]
-fn a_rest_ends_when_it_is_asked_to_and_after_a_while() {
+fn deferred_close_ends_on_request_or_timeout() {
     let mut opens = Opens::default();
     for n in 1..=3 {
         opens.open(ino(n), false);
@@ -53,7 +53,7 @@ fn a_rest_ends_when_it_is_asked_to_and_after_a_while() {
 }
 
 #[test]
-fn those_that_have_rested_longest_make_room() {
+fn oldest_deferred_closes_are_evicted_first() {
     let mut opens = Opens::default();
     for n in 0..=MOST_RESTING as u64 {
         assert!(!opens.is_crowded());
@@ -69,7 +69,7 @@ fn those_that_have_rested_longest_make_room() {
 }
 
 #[test]
-fn files_that_are_opened_ahead_rest_unless_they_were_closed_meanwhile() {
+fn prefetched_opens_are_deferred_unless_closed_meanwhile() {
     let mut opens = Opens::default();
     opens.open(ino(1), false);
     opens.tell(ino(1));
@@ -83,15 +83,15 @@ fn files_that_are_opened_ahead_rest_unless_they_were_closed_meanwhile() {
     assert_eq!(opens.close(ino(2), None), Closed::Ends { told: true }, "its shard has opened it too");
 }
 
-/// What the inode's shard has been told: it must know of all that is open and was told, and in the end of nothing.
+/// A step of the model test. The shard must know every reported open, and eventually see every close.
 #[derive(Clone, Debug)]
 enum Step {
     Open(u64, bool),
     Close(u64, bool),
     EndRest(u64),
-    /// Its shard is asked to open it ahead, and has; one at a time.
+    /// The shard opens a file for a prefetch. Only one prefetch is in flight at a time.
     AskAhead(u64),
-    /// The answer arrives.
+    /// The prefetch's reply arrives.
     HearAhead,
     Introduce,
 }
@@ -110,10 +110,10 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #[test]
-    fn a_shard_knows_what_is_open_and_hears_of_every_end(steps in proptest::collection::vec(step(), 1..60)) {
+    fn shard_sees_every_open_and_every_close(steps in proptest::collection::vec(step(), 1..60)) {
         let mut opens = Opens::default();
         let (mut counts, mut shard) = (BTreeMap::<u64, u32>::new(), BTreeMap::<InodeId, bool>::new());
-        // What was opened ahead, with the number of introductions before.
+        // The file of the prefetch in flight, with the registration count from before it.
         let (mut unheard, mut introductions) = (None::<(Option<InodeId>, u32)>, 0);
         for step in steps {
             match step {
@@ -163,7 +163,7 @@ proptest! {
                     let (open, ended) = opens.introduce(ShardId(0));
                     ended.iter().for_each(|ino| assert!(shard.remove(ino).is_some()));
                     let known: Vec<InodeId> = open.iter().map(|open| open.ino).collect();
-                    // Of others a new leader does not hear.
+                    // A new leader learns only of the reported files.
                     shard.retain(|ino, _| known.contains(ino));
                     prop_assert_eq!(known, shard.keys().copied().collect::<Vec<_>>());
                 }

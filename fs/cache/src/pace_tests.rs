@@ -9,7 +9,7 @@ fn drive(number: u32) -> DriveId {
     DriveId(number)
 }
 
-/// Six drives, each of which has answered so many reads in about the same time.
+/// Six drives that have each served `reads` reads with about the same latency.
 fn quick(reads: u32) -> Paces {
     let mut paces = Paces::default();
     for read in 0..reads {
@@ -22,19 +22,19 @@ fn quick(reads: u32) -> Paces {
 }
 
 #[test]
-fn nothing_is_said_of_a_drive_before_others_have_been_seen() {
+fn no_hedging_without_samples_from_other_drives() {
     let mut paces = Paces::default();
     for _ in 0..1000 {
         assert_eq!(paces.begin(drive(0), 1), Patience::Unknown);
         paces.took(drive(0), 1, QUICK);
     }
     assert!(matches!(quick(20).begin(drive(0), 1), Patience::For(_)));
-    // What small reads take says nothing of large ones.
+    // Samples of small reads do not apply to large ones.
     assert_eq!(quick(20).begin(drive(0), LARGE_BLOCKS), Patience::Unknown);
 }
 
 #[test]
-fn patience_is_what_other_drives_take_and_not_what_the_drive_itself_does() {
+fn hedge_delay_comes_from_other_drives_only() {
     let mut paces = quick(300);
     for _ in 0..KEPT {
         for of in 0..DRIVES {
@@ -49,7 +49,7 @@ fn patience_is_what_other_drives_take_and_not_what_the_drive_itself_does() {
 }
 
 #[test]
-fn a_drive_that_is_slow_time_and_again_is_avoided_until_it_is_not() {
+fn repeatedly_slow_drive_is_avoided_until_it_recovers() {
     let mut paces = quick(300);
     let slow = 20 * PATIENCE_LEAST;
     for late in 0..=LATEST / 2 {
@@ -67,16 +67,16 @@ fn a_drive_that_is_slow_time_and_again_is_avoided_until_it_is_not() {
         asked
     };
     assert_eq!(asked(&mut paces, 10 * PROBED, slow), 10);
-    // Others are read as before.
+    // Other drives are unaffected.
     assert!(matches!(paces.begin(drive(4), 1), Patience::For(_)));
     let asked = asked(&mut paces, 10 * PROBED, QUICK);
     assert!(asked > 10, "it is itself again after some probes: {asked}");
 }
 
-/// As a reader of one large file found it: what was quick for whoever read a block at a time was not while eight megabytes were asked for at once, and
-/// three times as much was read from drives as anybody wanted.
+/// All drives slow down when a reader goes from single blocks to 8 MB at once. Treating them as slow would triple the
+/// bytes read from drives.
 #[test]
-fn drives_that_get_slow_together_are_neither_avoided_nor_hedged() {
+fn uniform_slowdown_triggers_no_avoidance_and_few_hedges() {
     let mut paces = quick(300);
     let (slow, mut avoided, mut hedged) = (20 * PATIENCE_LEAST, 0, 0);
     for read in 0..600 {
@@ -91,9 +91,9 @@ fn drives_that_get_slow_together_are_neither_avoided_nor_hedged() {
     assert!(avoided == 0 && hedged <= 4 * DRIVES, "{avoided} avoided, {hedged} hedged");
 }
 
-/// As many as may fail at once with two chunks of parity.
+/// Two is as many as may fail at once with two parity chunks.
 #[test]
-fn two_of_six_drives_that_are_slow_are_avoided() {
+fn two_slow_drives_of_six_are_avoided() {
     let mut paces = quick(300);
     for read in 0..60 {
         let of = read % DRIVES;
@@ -106,7 +106,7 @@ fn two_of_six_drives_that_are_slow_are_avoided() {
 
 proptest! {
     #[test]
-    fn hedges_are_never_more_than_a_part_of_all_reads(reads in 0u32..5000, late in prop::collection::vec(any::<bool>(), 5000)) {
+    fn hedges_stay_within_their_budget(reads in 0u32..5000, late in prop::collection::vec(any::<bool>(), 5000)) {
         let mut paces = Paces::default();
         let mut hedges = 0;
         for read in 0..reads {

@@ -13,7 +13,7 @@ fn runs(packed: &[Packed]) -> Vec<&Run> {
 
 proptest! {
     #[test]
-    fn every_byte_goes_out_once(
+    fn every_byte_is_packed_once(
         writes in proptest::collection::vec((0u64..100_000, 1usize..9_000, any::<u8>()), 1..20),
         stripe in 1usize..40_000
     ) {
@@ -47,7 +47,7 @@ proptest! {
 }
 
 #[test]
-fn neighbours_are_one_run() {
+fn adjacent_writes_form_one_run() {
     let mut buffer = WriteBuffer::default();
     buffer.write(10, Bytes::from_static(b"ab"));
     buffer.write(12, Bytes::from_static(b"cd"));

@@ -14,7 +14,7 @@ fn name_in_part(parts: &Parts, part: u64) -> String {
 }
 
 #[test]
-fn a_late_answer_does_not_take_a_directory_back() {
+fn late_reply_does_not_restore_an_older_layout() {
     let mut parts = Parts::default();
     assert_eq!((parts.place(InodeId(7), b"x"), parts.is_being_split(InodeId(7))), (InodeId(7), false));
     parts.learn(InodeId(7), layout(None));
@@ -26,7 +26,7 @@ fn a_late_answer_does_not_take_a_directory_back() {
 }
 
 #[test]
-fn names_that_have_not_moved_are_in_the_directory() {
+fn unmoved_entries_stay_in_the_first_partition() {
     let mut parts = Parts::default();
     parts.learn(InodeId(7), layout(Some("m")));
     assert_eq!(parts.place(InodeId(7), b"z"), InodeId(7));
@@ -36,7 +36,7 @@ fn names_that_have_not_moved_are_in_the_directory() {
 }
 
 #[test]
-fn the_whole_is_what_its_parts_are_together() {
+fn partition_attributes_are_merged() {
     let at = |secs| Timestamp { secs, nanos: 0 };
     let attr = |n: u64| Attr {
         ino: InodeId(n),

@@ -9,7 +9,7 @@ fn stripe(number: u64) -> StripeId {
     StripeId::new(PgId(1), ShardId(1), LifetimeClass::Dataset, number)
 }
 
-/// The shell; of its file it keeps which bytes of which stripe begin where, and how many.
+/// A fake of the client's I/O. `file` maps each file offset to the stripe, start and length stored there.
 struct Shell {
     index: ReadCacheIndex,
     file: BTreeMap<u64, (StripeId, u32, u32)>,
@@ -20,7 +20,7 @@ impl Shell {
         Self { index: ReadCacheIndex::new(bytes), file: BTreeMap::new() }
     }
 
-    /// Reads as a client does; whether it was here.
+    /// Reads as a client does, and returns whether it was a hit.
     fn read(&mut self, stripe: StripeId, range: Range<u32>) -> bool {
         if let Some(found) = self.index.find(stripe, range.clone()) {
             let mut at = range.start;
@@ -57,7 +57,7 @@ impl Shell {
 
 proptest! {
     #[test]
-    fn what_is_found_is_what_was_kept_there(
+    fn hits_locate_the_data_that_was_stored(
         reads in prop::collection::vec((0u64..40, 0u32..4 * MIB, 1u32..MIB, 0u32..60), 1..600)
     ) {
         let mut shell = Shell::new(LEAST_BYTES);
@@ -74,14 +74,14 @@ proptest! {
     }
 }
 
-/// Reads every MiB of a dataset once, in another order each time; the share that was here.
+/// Reads every MiB of a dataset once, in an order that depends on `order`. Returns the hit rate.
 fn epoch(shell: &mut Shell, first: u64, mib: u64, order: u64) -> f64 {
     let hits = (0..mib).filter(|n| shell.read(stripe(first + (n * 7919 + order * 104_729) % mib), 0..MIB)).count();
     hits as f64 / mib as f64
 }
 
 #[test]
-fn a_dataset_larger_than_the_cache_has_its_share_here() {
+fn dataset_larger_than_the_cache_keeps_its_share() {
     for (mib, share) in [(101, 0.6..0.64), (121, 0.5..0.54)] {
         let mut shell = Shell::new(LEAST_BYTES);
         epoch(&mut shell, 0, mib, 0);
@@ -93,21 +93,21 @@ fn a_dataset_larger_than_the_cache_has_its_share_here() {
 }
 
 #[test]
-fn what_a_new_job_reads_takes_the_place_of_what_no_job_does() {
+fn new_job_evicts_unused_data_at_once() {
     let mut shell = Shell::new(LEAST_BYTES);
     epoch(&mut shell, 0, 61, 0);
     assert_eq!(epoch(&mut shell, 0, 61, 1), 1.0);
-    // Without a word, when four times as much has been missed as there is room: 256 MiB.
+    // Without a new job, eviction starts after misses of 4x the capacity: 256 MiB.
     let others: Vec<f64> = (0..11).map(|order| epoch(&mut shell, 1000, 31, order)).collect();
     assert!(others[..8].iter().all(|share| *share < 0.1) && others[10] == 1.0, "{others:?}");
-    // At once where a job has begun.
+    // After a job begins, it starts at once.
     shell.index.begin_job();
     epoch(&mut shell, 2000, 31, 0);
     assert_eq!(epoch(&mut shell, 2000, 31, 1), 1.0);
 }
 
 #[test]
-fn a_range_is_found_when_all_of_it_is_there_in_whatever_pieces() {
+fn hit_needs_the_whole_range_in_any_pieces() {
     let mut shell = Shell::new(LEAST_BYTES);
     assert!(!shell.read(stripe(1), 100..200));
     assert!(!shell.read(stripe(1), 300..400));

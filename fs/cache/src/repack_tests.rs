@@ -5,7 +5,7 @@ use super::*;
 
 const STRIPE: u64 = 1 << 20;
 
-/// What is in a gap of a map, or in an extent: of the bytes of a file only where they are matters here.
+/// The kind of a range in a test map. Only the location of the data matters here.
 #[derive(Clone, Debug)]
 enum What {
     Gap,
@@ -67,7 +67,7 @@ fn exchanged(map: &[Extent], parts: &[Part]) -> Vec<Extent> {
 
 proptest! {
     #[test]
-    fn parts_are_neighbours_that_are_worth_it_and_packing_ends(map in maps()) {
+    fn parts_are_adjacent_and_worthwhile_and_plans_converge(map in maps()) {
         let mut map = map;
         let hot = |extent: &&Extent| !matches!(extent.location, Location::Object(_));
         let bytes = |map: &[Extent]| map.iter().filter(hot).map(|extent| extent.range.len).sum::<u64>();
@@ -91,14 +91,14 @@ proptest! {
             if parts.is_empty() {
                 break;
             }
-            // Cut where stripes begin, as a part may cut them: whoever looks again finds less to do.
+            // Count extents split at stripe boundaries, as parts may split them. Each pass must reduce that count.
             let pieces = |map: &[Extent]| map.iter().flat_map(|extent| cut(extent, STRIPE).collect::<Vec<_>>()).count();
             let before = pieces(&map);
             map = exchanged(&map, &parts);
             prop_assert!(pieces(&map) < before);
             prop_assert_eq!(bytes(&map), all);
         }
-        // Nothing that is worth it is left.
+        // Nothing worth defragmenting is left.
         for pair in map.windows(2).filter(|pair| pair.iter().all(|extent| hot(&extent))) {
             let [a, b] = pair else { unreachable!() };
             let together = a.range.end() == b.range.offset && !b.range.offset.is_multiple_of(STRIPE);
@@ -111,7 +111,7 @@ proptest! {
 }
 
 #[test]
-fn what_was_written_at_random_becomes_whole_stripes() {
+fn random_writes_become_whole_stripes() {
     let blocks = 3 * STRIPE / 4096;
     let map: Vec<Extent> = (0..blocks).filter_map(|n| extent(n * 4096, 4096, &What::Stripe, n)).collect();
     let parts = plan(&map, STRIPE);
@@ -121,7 +121,7 @@ fn what_was_written_at_random_becomes_whole_stripes() {
 }
 
 #[test]
-fn a_log_of_many_small_appends_is_packed_a_part_at_a_time() {
+fn small_appends_are_merged_within_exchange_limits() {
     let map: Vec<Extent> = (0..20_000).filter_map(|n| extent(n * 100, 100, &What::Inline, n)).collect();
     let parts = plan(&map, STRIPE);
     assert!(
@@ -132,7 +132,7 @@ fn a_log_of_many_small_appends_is_packed_a_part_at_a_time() {
 }
 
 #[test]
-fn what_holes_keep_apart_is_left() {
+fn extents_separated_by_holes_are_not_merged() {
     let map: Vec<Extent> = (0..1000).filter_map(|n| extent(n * 8192, 4096, &What::Stripe, n)).collect();
     assert_eq!(plan(&map, STRIPE), []);
 }

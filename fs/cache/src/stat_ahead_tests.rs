@@ -9,7 +9,7 @@ fn file(ino: u64) -> DirEntry {
 }
 
 #[test]
-fn from_the_second_file_on_ever_more_are_asked_for() {
+fn batches_grow_from_the_second_miss_on() {
     let mut stats = StatAhead::default();
     let number = |n: u64| InodeId::new(ShardId(3), n);
     let entries: Vec<DirEntry> = (0..10_000).map(|n| file(number(n).0)).collect();
@@ -33,10 +33,10 @@ fn from_the_second_file_on_ever_more_are_asked_for() {
 }
 
 proptest! {
-    /// Whatever is listed and missed in whatever order: each file is asked for with others once at most, of its own shard, and only
-    /// where it was listed without attributes.
+    /// For any order of listings and misses, a file is in at most one batch, with files of its own shard, and only if
+    /// it was listed without attributes.
     #[test]
-    fn each_file_is_asked_for_once(
+    fn each_file_is_prefetched_at_most_once(
         listed in proptest::collection::vec((0..4u16, 0..200u64), 0..300),
         missed in proptest::collection::vec((0..4u16, 0..220u64), 0..300),
     ) {
@@ -57,9 +57,9 @@ proptest! {
     }
 }
 
-/// After `ls -f` of a very large directory, nothing was asked for ahead any more on that mount.
+/// `ls -f` of a very large directory must not disable prefetching for the rest of the mount's life.
 #[test]
-fn files_that_were_listed_in_vain_make_room() {
+fn unused_listed_files_are_evicted() {
     let (mut stats, most) = (StatAhead::default(), MOST_LISTED as u64);
     let number = |n: u64| InodeId::new(ShardId(3), n);
     let files = |all: std::ops::Range<u64>| all.map(|n| file(number(n).0)).collect::<Vec<_>>();

@@ -5,7 +5,7 @@ use super::*;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
-/// Reads records of `len` bytes, each in `pieces`; what was read ahead with each.
+/// Reads records of `len` bytes, each in `pieces` requests. Returns the offsets in MiB prefetched at each record.
 fn run(strides: &mut Strides, offsets: impl IntoIterator<Item = u64>, len: u64, pieces: u64) -> Vec<Vec<u64>> {
     let record = |at: u64| {
         let piece = len / pieces;
@@ -18,7 +18,7 @@ fn run(strides: &mut Strides, offsets: impl IntoIterator<Item = u64>, len: u64, 
 }
 
 #[test]
-fn records_are_read_ahead_when_a_step_has_come_thrice_and_each_once() {
+fn three_equal_steps_prefetch_each_record_once() {
     for pieces in [1, 4] {
         let asked = run(&mut Strides::default(), (0..8).map(|n| n * 10 * MIB), 64 * KIB, pieces);
         assert_eq!(
@@ -29,14 +29,14 @@ fn records_are_read_ahead_when_a_step_has_come_thrice_and_each_once() {
 }
 
 #[test]
-fn no_more_is_read_ahead_than_memory_is_for() {
+fn prefetch_stays_within_the_byte_limit() {
     let asked = run(&mut Strides::default(), (0..40).map(|n| n * 10 * MIB), 2 * MIB, 2);
     let ahead = |n: usize| asked[..=n].iter().flatten().filter(|at| **at > n as u64 * 10).count();
     assert_eq!((0..40).map(ahead).max(), Some(2));
 }
 
 #[test]
-fn who_reads_from_front_to_end_or_here_and_there_or_backwards_has_nothing_read_ahead() {
+fn sequential_random_and_backward_reads_do_not_prefetch() {
     let none = |offsets: Vec<u64>| run(&mut Strides::default(), offsets, 64 * KIB, 1).concat().is_empty();
     assert!(none((0..100).map(|n| n * 64 * KIB).collect()));
     assert!(none([7, 3, 90, 14, 60, 61, 5, 80].map(|n| n * MIB).to_vec()));
@@ -45,7 +45,7 @@ fn who_reads_from_front_to_end_or_here_and_there_or_backwards_has_nothing_read_a
 }
 
 #[test]
-fn handles_do_not_get_in_each_other_s_way() {
+fn handles_are_tracked_independently() {
     let mut strides = Strides::default();
     let mut asked = 0;
     for n in 0..8 {
@@ -58,7 +58,7 @@ fn handles_do_not_get_in_each_other_s_way() {
 
 proptest! {
     #[test]
-    fn nothing_is_asked_for_that_ends_beyond_all_offsets(reads in proptest::collection::vec((0_u64..4, any::<u64>(), 1_u64..MIB), 1..60)) {
+    fn extreme_offsets_do_not_overflow(reads in proptest::collection::vec((0_u64..4, any::<u64>(), 1_u64..MIB), 1..60)) {
         let mut strides = Strides::default();
         for (handle, offset, len) in reads {
             let offset = offset.min(u64::MAX - len);

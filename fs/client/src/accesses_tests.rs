@@ -7,7 +7,7 @@ fn at(secs: i64) -> Timestamp {
 }
 
 #[test]
-fn the_last_read_of_a_file_counts_until_its_shard_has_heard() {
+fn latest_access_time_is_visible_until_sent() {
     let accesses = Accesses::default();
     let (one, other) = (InodeId::new(ShardId(1), 7), InodeId::new(ShardId(2), 7));
     accesses.add(one, at(5));
@@ -17,7 +17,7 @@ fn the_last_read_of_a_file_counts_until_its_shard_has_heard() {
     assert_eq!((accesses.of(one), accesses.of(other)), (Some(at(9)), Some(at(1))));
     let told = accesses.take();
     assert_eq!(told, [(ShardId(1), vec![(one, at(9))]), (ShardId(2), vec![(other, at(1))])].into());
-    // On their way, and read again meanwhile.
+    // The times are in flight, and one file is read again meanwhile.
     assert_eq!(accesses.of(other), Some(at(1)));
     accesses.add(other, at(3));
     assert_eq!(accesses.of(other), Some(at(3)));
@@ -26,7 +26,7 @@ fn the_last_read_of_a_file_counts_until_its_shard_has_heard() {
 }
 
 #[test]
-fn of_what_is_delegated_nobody_hears_until_it_is_not() {
+fn delegated_access_times_are_kept_until_release() {
     let accesses = Accesses::default();
     let (one, other) = (InodeId::new(ShardId(1), 7), InodeId::new(ShardId(2), 7));
     accesses.keep(one, at(5));
@@ -44,7 +44,7 @@ fn of_what_is_delegated_nobody_hears_until_it_is_not() {
 }
 
 #[test]
-fn no_more_are_kept_than_there_is_room_for() {
+fn queued_access_times_are_bounded() {
     let accesses = Accesses::default();
     for n in 0..MOST as u64 + 10 {
         accesses.add(InodeId::new(ShardId(0), n), at(1));
@@ -53,7 +53,7 @@ fn no_more_are_kept_than_there_is_room_for() {
 }
 
 #[test]
-fn what_is_kept_is_told_before_there_is_no_room() {
+fn kept_times_wake_the_logger_before_the_limit() {
     let accesses = Accesses::default();
     let keep = |from: usize, to: usize| {
         (from..to).for_each(|n| accesses.keep(InodeId::new(ShardId(0), n as u64), at(1)));

@@ -36,7 +36,7 @@ fn known() -> Attr {
 }
 
 #[test]
-fn a_read_is_told_once_and_where_it_counts() {
+fn read_is_reported_once_and_only_if_atime_changes() {
     let mut state = FileState { read_at: at(5), ..FileState::default() };
     assert_eq!(state.access_to_tell(None), at(5));
     assert_eq!(state.access_to_tell(None), None, "once");
@@ -48,7 +48,7 @@ fn a_read_is_told_once_and_where_it_counts() {
 }
 
 #[test]
-fn bytes_take_room_before_they_are_stored() {
+fn dirty_data_counts_as_allocated() {
     let (mut on_its_way, mut state) = (WriteBuffer::default(), FileState::default());
     on_its_way.write(0, "abcd".into());
     state.flushing = Some(Arc::new(on_its_way));
@@ -62,14 +62,14 @@ fn bytes_take_room_before_they_are_stored() {
 }
 
 #[test]
-fn bytes_that_arrive_while_a_file_is_read_are_read() {
+fn read_sees_data_that_is_flushed_concurrently() {
     let range = ByteRange::new(0, 6);
     let (mut on_its_way, mut state) = (WriteBuffer::default(), FileState::default());
     on_its_way.write(0, "abcd".into());
     state.flushing = Some(Arc::new(on_its_way));
     state.dirty.write(2, "xy".into());
     let (unstored, end) = (state.unstored(range), state.local_size(0));
-    // They are stored: the map that the reader was told before names older ones, and ends before them.
+    // The flush finishes. The reader's older map references older data and ends before the new data.
     (state.flushing, state.dirty) = (None, WriteBuffer::default());
     let mut read = *b"......";
     unstored.read(0, &mut read);

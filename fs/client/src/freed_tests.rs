@@ -5,20 +5,20 @@ use forebay_wire::meta::SetAttr;
 use super::*;
 
 #[test]
-fn room_is_awaited_for_a_while_after_something_was_given_up() {
+fn quota_is_awaited_briefly_after_freeing_space() {
     let freed = Freed::default();
     assert!(!freed.is_awaited(0));
     freed.note(1_000);
     let until = 1_000 + ROOM_WITHIN.as_nanos() as u64;
     assert!(freed.is_awaited(1_000) && freed.is_awaited(until - 1) && !freed.is_awaited(until));
-    // What is noted late takes nothing back.
+    // An out-of-order note does not shorten the wait.
     freed.note(5_000);
     freed.note(2_000);
     assert!(freed.is_awaited(until + 3_999) && !freed.is_awaited(until + 4_000));
 }
 
 #[test]
-fn what_can_give_space_up_is_removal_replacement_and_cutting_off() {
+fn removal_replacement_and_truncation_free_space() {
     let (ino, name) = (InodeId::ROOT, Bytes::from_static(b"n"));
     let rename = |how| MutateOp::Rename {
         parent: ino,

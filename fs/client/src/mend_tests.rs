@@ -14,13 +14,13 @@ async fn mend(bench: &Bench, missing: &[usize]) -> Mended {
     mender(bench).mend(&map, &mend).await
 }
 
-/// The chunk as a drive has it.
+/// The chunk as stored on a drive.
 fn on(bench: &Bench, drive: DriveId, index: usize) -> Option<Bytes> {
     bench.drives.chunks.lock().unwrap().get(&(drive, bench.at.stripe, index as u8)).cloned()
 }
 
 #[tokio::test]
-async fn chunks_that_are_lost_are_computed_and_put_onto_the_new_drives() {
+async fn lost_chunks_are_rebuilt_on_the_new_drives() {
     for set in [vec![0], vec![5], vec![0, 1], vec![3, 4], vec![4, 5]] {
         let bench = Bench::new().await;
         let wanted: Vec<Bytes> = set.iter().map(|index| on(&bench, bench.group[*index], *index).unwrap()).collect();
@@ -33,22 +33,22 @@ async fn chunks_that_are_lost_are_computed_and_put_onto_the_new_drives() {
         for ((drive, index), wanted) in new.iter().zip(&set).zip(&wanted) {
             assert_eq!(on(&bench, *drive, *index).as_ref(), Some(wanted), "chunk {index} of {set:?}");
         }
-        // Done again, nothing changes.
+        // Repeating the repair changes nothing.
         assert_eq!(mend(&bench, &set).await.receipts.len(), set.len());
         assert!(bench.read(0, bench.data.len()).await.is_ok_and(|bytes| bytes == bench.data));
     }
 }
 
 #[tokio::test]
-async fn what_a_drained_drive_has_is_copied_unless_it_is_damaged() {
+async fn drained_chunk_is_copied_unless_corrupt() {
     for fault in [None, Some(Fault::Flips), Some(Fault::WrongSums), Some(Fault::Empty), Some(Fault::Broken)] {
         let bench = Bench::new().await;
         let wanted = on(&bench, bench.group[2], 2);
         let new = bench.give(&[2])[0];
-        // The old drive is the slot's no more, but its faults are its own still.
+        // The old drive no longer has the slot, but its faults still apply.
         bench.drives.faults.lock().unwrap().extend(fault.map(|fault| (bench.group[2], fault)));
         if fault.is_none() {
-            // Computing it would need one more than there are.
+            // Leave one chunk too few for reconstruction.
             let others = [0, 1, 3].map(|index| (bench.group[index], Fault::Broken));
             bench.drives.faults.lock().unwrap().extend(others);
         }
@@ -59,7 +59,7 @@ async fn what_a_drained_drive_has_is_copied_unless_it_is_damaged() {
 }
 
 #[tokio::test]
-async fn nothing_is_computed_from_damaged_chunks() {
+async fn corrupt_chunks_are_not_used_for_reconstruction() {
     for fault in [Fault::Flips, Fault::WrongSums, Fault::Short] {
         let bench = Bench::new().await;
         let new = bench.give(&[1])[0];
@@ -73,7 +73,7 @@ async fn nothing_is_computed_from_damaged_chunks() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_put_is_said_and_the_rest_is_done() {
+async fn unwritable_chunk_is_reported_and_others_are_repaired() {
     let bench = Bench::new().await;
     let new = bench.give(&[0, 1]);
     bench.down(&[new[0]]);
@@ -82,9 +82,9 @@ async fn what_cannot_be_put_is_said_and_the_rest_is_done() {
     assert!(done.failure.is_some_and(|reason| reason.contains("slot 0") && reason.contains("down")));
 }
 
-/// Found by the simulator: the word that chunk 5 is there again was lost, and two others were after that. It was never asked for.
+/// The receipt for a repaired chunk 5 is lost, and then two other chunks are. Their repair needs chunk 5.
 #[tokio::test]
-async fn a_chunk_that_nobody_counts_on_helps_to_compute_others() {
+async fn chunk_wrongly_listed_as_missing_is_used_for_repair() {
     let bench = Bench::new().await;
     let new = bench.give(&[0, 1]);
     bench.down(&[bench.group[0], bench.group[1]]);

@@ -20,7 +20,7 @@ fn cache() -> (ReadCache, File) {
     (ReadCache::start(file, LEAST_BYTES).unwrap(), same)
 }
 
-/// Offers bytes and waits until they are here.
+/// Offers data and waits until it is cached.
 fn keep(cache: &ReadCache, stripe: StripeId, start: u32, bytes: &Bytes) {
     let used = cache.usage().used_bytes + bytes.len() as u64;
     cache.offer(stripe, start, bytes);
@@ -32,7 +32,7 @@ fn keep(cache: &ReadCache, stripe: StripeId, start: u32, bytes: &Bytes) {
 }
 
 #[tokio::test]
-async fn bytes_that_were_offered_are_read_in_any_part() {
+async fn any_range_of_offered_data_can_be_read() {
     let (cache, _file) = cache();
     let (of, all) = (stripe(LifetimeClass::Dataset, 1), bytes(3_000_001));
     assert_eq!(cache.read(of, 0..10).await, None);
@@ -44,7 +44,7 @@ async fn bytes_that_were_offered_are_read_in_any_part() {
         assert_eq!(cache.read(of, range.clone()).await, Some(expected), "{range:?}");
     }
     assert_eq!(cache.read(of, 999..1001).await, None);
-    // What a job writes is not for here.
+    // Job scratch is not cached.
     let scratch = stripe(LifetimeClass::Job, 2);
     cache.offer(scratch, 0, &all);
     keep(&cache, stripe(LifetimeClass::LongLived, 3), 0, &bytes(1));
@@ -52,7 +52,7 @@ async fn bytes_that_were_offered_are_read_in_any_part() {
 }
 
 #[tokio::test]
-async fn damaged_bytes_are_forgotten_and_a_file_that_fails_is_left_alone() {
+async fn corrupt_data_is_dropped_and_io_error_disables_cache() {
     let (cache, file) = cache();
     let (of, all) = (stripe(LifetimeClass::Dataset, 1), bytes(200_000));
     keep(&cache, of, 0, &all);

@@ -1,4 +1,4 @@
-//! Reading a cold file that is evicted again as soon as it has come.
+//! Tests of reading a cold file that is evicted again right after its recall.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::windows::tests::attr;
 
 const CONTENT: &[u8] = b"what was cold";
 const FILE_BYTES: u64 = 4 * RECALL_BYTES;
-/// Where the content is; the file has nothing else.
+/// The range of the content. The rest of the file is a hole.
 const COLD: ByteRange = ByteRange { offset: RECALL_BYTES + 4096, len: CONTENT.len() as u64 };
 const AROUND: ByteRange = ByteRange { offset: RECALL_BYTES, len: RECALL_BYTES };
 
@@ -25,7 +25,7 @@ fn file() -> InodeId {
 
 /// The shard and the mover of one file.
 struct Host {
-    /// A recall of more bytes takes so long that they are cold again when it ends.
+    /// A recall of more bytes than this takes so long that the data is evicted again before it ends.
     outruns_evictor: u64,
     recalls: Mutex<Vec<ByteRange>>,
 }
@@ -64,14 +64,14 @@ impl Handler for Host {
                 };
                 forebay_wire::encode(&MetaAnswer::from(reply))
             }
-            // Nothing is leased, so nothing is asked for.
+            // No leases are granted, so there are no revocations to deliver.
             _ => std::future::pending().await,
         };
         (answer, Bytes::new())
     }
 }
 
-/// What reading the content comes to, and what was recalled for it.
+/// Reads the content, and returns the result and the ranges that were recalled.
 async fn read_cold(outruns_evictor: u64, timeout: Duration) -> (Result<Bytes, ClientError>, Vec<ByteRange>) {
     let host = Arc::new(Host { outruns_evictor, recalls: Mutex::default() });
     let (cluster, _server) = cluster_of(host.clone(), timeout).await;
@@ -81,19 +81,19 @@ async fn read_cold(outruns_evictor: u64, timeout: Duration) -> (Result<Bytes, Cl
 }
 
 #[tokio::test]
-async fn cold_bytes_are_recalled_with_what_is_around_them() {
+async fn cold_read_recalls_a_widened_range() {
     let (read, recalls) = read_cold(u64::MAX, Duration::from_secs(20)).await;
     assert_eq!((&read.unwrap()[..], &recalls[..]), (CONTENT, &[AROUND][..]));
 }
 
 #[tokio::test]
-async fn bytes_that_are_cold_again_before_the_rest_has_come_are_recalled_alone() {
+async fn repeated_eviction_narrows_the_recall() {
     let (read, recalls) = read_cold(COLD.len, Duration::from_secs(20)).await;
     assert_eq!((&read.unwrap()[..], &recalls[..]), (CONTENT, &[AROUND, AROUND, COLD][..]));
 }
 
 #[tokio::test]
-async fn a_read_that_never_finds_its_bytes_hot_ends_and_says_why() {
+async fn read_of_always_evicted_data_times_out_with_reason() {
     let (read, recalls) = read_cold(0, Duration::from_secs(2)).await;
     let error = read.unwrap_err();
     assert!(matches!(&error, ClientError::TimedOut { reason, .. } if reason.contains("being moved")), "{error}");

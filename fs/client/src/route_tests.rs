@@ -38,7 +38,7 @@ fn leader(cluster: &Cluster, map: &ClusterMap) -> u32 {
 }
 
 #[test]
-fn the_first_replica_that_is_up_is_asked_first() {
+fn first_live_replica_is_tried_first() {
     let (cluster, map) = world(&[]);
     assert_eq!(leader(&cluster, &map), 2);
     let (cluster, map) = world(&[2]);
@@ -47,7 +47,7 @@ fn the_first_replica_that_is_up_is_asked_first() {
 }
 
 #[test]
-fn a_hint_is_followed_unless_it_names_who_gave_it_or_a_stranger() {
+fn hint_is_followed_unless_self_or_unknown() {
     let (cluster, map) = world(&[]);
     cluster.not_leader(&map, SHARD, HostId(2), Some(HostId(4)));
     assert_eq!(leader(&cluster, &map), 4);
@@ -57,9 +57,9 @@ fn a_hint_is_followed_unless_it_names_who_gave_it_or_a_stranger() {
     assert_eq!(leader(&cluster, &map), 3);
 }
 
-/// Host 1 leads a shard that is moving away from it; the map names those that it moves to.
+/// Host 1 leads a shard that is moving away from it. The map lists only the new replicas.
 #[test]
-fn a_leader_that_should_not_have_the_shard_any_more_is_found() {
+fn leader_outside_the_replica_list_is_found() {
     let (cluster, map) = world(&[]);
     cluster.not_leader(&map, SHARD, HostId(2), Some(HostId(1)));
     assert_eq!(leader(&cluster, &map), 1);
@@ -68,7 +68,7 @@ fn a_leader_that_should_not_have_the_shard_any_more_is_found() {
 }
 
 #[test]
-fn hosts_that_are_down_are_asked_last() {
+fn down_hosts_are_tried_last() {
     let (cluster, map) = world(&[3]);
     cluster.not_leader(&map, SHARD, HostId(2), None);
     assert_eq!(leader(&cluster, &map), 4);
@@ -78,7 +78,7 @@ fn hosts_that_are_down_are_asked_last() {
 }
 
 #[test]
-fn what_is_known_of_a_host_not_asked_any_more_changes_nothing() {
+fn late_hint_from_a_previous_host_is_ignored() {
     let (cluster, map) = world(&[]);
     cluster.not_leader(&map, SHARD, HostId(2), Some(HostId(4)));
     cluster.not_leader(&map, SHARD, HostId(2), Some(HostId(3)));

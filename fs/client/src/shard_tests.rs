@@ -1,4 +1,4 @@
-//! Mutations that are tried again, at a host that answers what it is told to.
+//! Tests of mutation retries, against a host with scripted replies.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -16,7 +16,7 @@ use crate::ClientOptions;
 
 const SESSION: SessionId = SessionId(7);
 
-/// Answers mutations with what is next in the list, then with `Done`; remembers their names.
+/// Answers mutations from a script, then with `Done`. Records their ids.
 #[derive(Default)]
 struct Host {
     answers: Mutex<VecDeque<MetaReply>>,
@@ -45,7 +45,7 @@ async fn shards(host: &Arc<Host>) -> (Shards, Server) {
     shards_within(host, Duration::from_secs(20)).await
 }
 
-/// What a cluster group says whose map never changes.
+/// The reply of a cluster group whose map never changes.
 pub(crate) fn cluster_answer(request: &Bytes) -> Vec<u8> {
     forebay_wire::encode(&match forebay_wire::decode::<ClusterRequest>(request) {
         Ok(ClusterRequest::GetMap { .. }) => ClusterReply::Map(None),
@@ -81,7 +81,7 @@ fn unlink() -> MutateOp {
 }
 
 #[tokio::test]
-async fn every_attempt_at_a_mutation_has_the_same_name_and_the_next_mutation_another() {
+async fn retries_reuse_the_id_and_new_mutations_do_not() {
     let host = Arc::new(Host::default());
     let (shards, _server) = shards(&host).await;
     let shard = ShardId(0);
@@ -92,7 +92,7 @@ async fn every_attempt_at_a_mutation_has_the_same_name_and_the_next_mutation_ano
     assert_eq!(shards.mutate(shard, &Cred::ROOT, unlink()).await.unwrap(), MetaReply::Done);
     let first = OpId { session: SESSION, sequence: 1 };
     assert_eq!(std::mem::take(&mut *host.asked.lock().unwrap()), vec![(first, 1); attempts]);
-    // Its answer is there, so it may be forgotten; one that was refused for good has been answered too.
+    // An answered mutation is acknowledged, even if its reply was a permanent error.
     host.answers.lock().unwrap().push_back(MetaReply::Error(MetaError::Posix(Errno::NoEntry)));
     assert!(shards.mutate(shard, &Cred::ROOT, unlink()).await.is_err());
     assert_eq!(shards.mutate(shard, &Cred::ROOT, unlink()).await.unwrap(), MetaReply::Done);
@@ -100,9 +100,9 @@ async fn every_attempt_at_a_mutation_has_the_same_name_and_the_next_mutation_ano
     assert_eq!(*host.asked.lock().unwrap(), [name(2), name(3)]);
 }
 
-/// It was a timeout, which says nothing of the storage.
+/// A timeout error would not point the user to the storage.
 #[tokio::test]
-async fn where_too_few_drives_can_be_written_to_that_is_an_io_error() {
+async fn too_few_writable_drives_is_an_io_error() {
     let host = Arc::new(Host::default());
     let (shards, _server) = shards_within(&host, Duration::from_millis(200)).await;
     host.answers.lock().unwrap().extend(vec![MetaReply::Error(MetaError::NoPlacement); 1000]);
@@ -112,7 +112,7 @@ async fn where_too_few_drives_can_be_written_to_that_is_an_io_error() {
 }
 
 #[tokio::test]
-async fn what_is_not_answered_yet_is_not_acknowledged() {
+async fn outstanding_mutation_is_not_acknowledged() {
     let host = Arc::new(Host::default());
     let (shards, _server) = shards(&host).await;
     let outstanding = shards.session.number().unwrap();

@@ -1,4 +1,4 @@
-//! Stripes over drives that lose, damage and cut short what they are asked for.
+//! Tests of stripe I/O against drives that lose, corrupt and truncate chunks.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -18,29 +18,29 @@ use crate::ClientOptions;
 pub(crate) const GEOMETRY: Geometry = Geometry { data: 4, parity: 2 };
 const HOSTS: u8 = 8;
 const BLOCK: usize = forebay_types::limits::BLOCK_BYTES;
-/// Three blocks a chunk, the last one of the data not full.
+/// Three blocks per chunk, with the last data block only partly filled.
 const DATA_BYTES: usize = 12 * BLOCK - 100;
 
 /// What is wrong with a drive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fault {
-    /// It does not work.
+    /// Every read fails.
     Broken,
-    /// It does not have what it is asked for.
+    /// It reports every chunk as missing.
     Empty,
-    /// One bit of every answer is wrong, whatever its host finds.
+    /// One bit of every reply is wrong, and a checked read does not detect it.
     Flips,
-    /// One bit of every chunk is wrong, which its host finds when it looks.
+    /// One bit of every chunk is wrong, and a checked read detects it.
     Rots,
-    /// The bytes are those of the chunk, the checksums are not.
+    /// The data is correct, but the checksums are not.
     WrongSums,
-    /// It sends a block too few, with as many checksums.
+    /// It sends one block and one checksum too few.
     Short,
-    /// It does not answer.
+    /// It does not reply.
     Stalls,
-    /// It takes no more chunks.
+    /// It accepts no more chunks.
     Full,
-    /// It has room only for chunks of one block.
+    /// It has space only for chunks of one block.
     FullForLarge,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Drives {
     pub faults: Mutex<HashMap<DriveId, Fault>>,
     /// Reads that were not answered.
     stalled: AtomicU32,
-    /// Reads that were to be checked first.
+    /// Number of `GetChecked` requests.
     checked: AtomicU32,
 }
 
@@ -118,7 +118,7 @@ impl Drives {
 impl Handler for Drives {
     async fn handle(&self, _: &PeerInfo, to: Service, body: Bytes, payload: Bytes, _: Duration) -> (Vec<u8>, Bytes) {
         if to == Service::Cluster {
-            // A newer map, which there is not.
+            // There is never a newer map.
             return (forebay_wire::encode(&ClusterReply::Map(None)), Bytes::new());
         }
         let (reply, bytes) = match forebay_wire::decode::<ChunkRequest>(&body) {
@@ -148,7 +148,7 @@ impl Handler for Drives {
 pub(crate) struct Bench {
     pub drives: Arc<Drives>,
     pub stripes: Stripes,
-    /// The drives, by the chunk they have.
+    /// The drives, by chunk index.
     pub group: Vec<DriveId>,
     pub at: StripeRef,
     pub data: Bytes,
@@ -195,7 +195,7 @@ impl Bench {
         *self.drives.faults.lock().unwrap() = faulty.collect();
     }
 
-    /// Gives slots to the drives that have none of the group, in order, and says which they are.
+    /// Moves slots to drives outside the group, in order, and returns those drives.
     pub fn give(&self, slots: &[usize]) -> Vec<DriveId> {
         let mut map = (*self.stripes.cluster.known_map().unwrap()).clone();
         map.epoch = map.epoch.next();
@@ -209,7 +209,7 @@ impl Bench {
         free[..slots.len()].to_vec()
     }
 
-    /// Has the cluster say that the hosts of these drives are down, and no others.
+    /// Marks the hosts of these drives as down in the map, and all others as up.
     pub fn down(&self, drives: &[DriveId]) {
         let mut map = (*self.stripes.cluster.known_map().unwrap()).clone();
         map.epoch = map.epoch.next();
@@ -235,12 +235,12 @@ fn sets(count: u32) -> Vec<Vec<usize>> {
 }
 
 #[tokio::test]
-async fn as_many_drives_as_there_are_parity_chunks_may_lie_lose_or_break() {
+async fn reads_survive_as_many_faulty_drives_as_parity_chunks() {
     let bench = Bench::new().await;
     let ranges = [(0, DATA_BYTES), (5, 6), (BLOCK - 1, 4 * BLOCK + 1), (9 * BLOCK, DATA_BYTES)];
     for set in (0..=u32::from(GEOMETRY.parity)).flat_map(sets) {
         for turn in 0..FAULTS.len() {
-            // Each drive another fault, then all the same.
+            // First a different fault on each drive, then the same fault on all.
             for step in [1, 0] {
                 let fault = |(n, &index): (usize, &usize)| (index, FAULTS[(turn + n * step) % FAULTS.len()]);
                 let faults: Vec<_> = set.iter().enumerate().map(fault).collect();
@@ -257,7 +257,7 @@ async fn as_many_drives_as_there_are_parity_chunks_may_lie_lose_or_break() {
 }
 
 #[tokio::test]
-async fn a_drive_has_to_look_only_where_its_bytes_do_not_fit() {
+async fn checked_read_follows_only_a_checksum_mismatch() {
     let bench = Bench::new().await;
     for (faults, looks) in [(&[][..], 0), (&[(0, Fault::Rots)], 1), (&[(0, Fault::WrongSums)], 2)] {
         bench.break_drives(faults);
@@ -268,13 +268,13 @@ async fn a_drive_has_to_look_only_where_its_bytes_do_not_fit() {
 }
 
 #[tokio::test]
-async fn with_more_there_is_an_error_and_never_a_wrong_byte() {
+async fn too_many_faults_give_an_error_not_wrong_data() {
     let bench = Bench::new().await;
     for set in sets(u32::from(GEOMETRY.parity) + 1) {
         for fault in [Fault::Flips, Fault::WrongSums] {
             let faults: Vec<_> = set.iter().map(|&index| (index, fault)).collect();
             bench.break_drives(&faults);
-            // Chunks that are whole can still be read, one that is not cannot be had.
+            // Intact chunks are still readable, so read a corrupt one.
             let data = set.iter().find(|index| **index < usize::from(GEOMETRY.data));
             let first = *data.expect("there are two parity chunks") * 3 * BLOCK;
             match bench.read(first, first + BLOCK).await {
@@ -288,14 +288,14 @@ async fn with_more_there_is_an_error_and_never_a_wrong_byte() {
 }
 
 #[tokio::test]
-async fn a_stripe_that_its_drives_do_not_know_is_gone() {
+async fn stripe_missing_from_its_drives_is_gone() {
     let bench = Bench::new().await;
     bench.break_drives(&[(0, Fault::Empty), (1, Fault::Empty), (4, Fault::Empty)]);
     assert!(matches!(bench.read(0, 1).await, Err(ReadError::Gone)));
 }
 
 #[tokio::test]
-async fn a_stripe_that_full_drives_refuse_is_settled_unless_a_drive_may_take_its_chunk_later() {
+async fn failed_stripe_is_settled_unless_a_chunk_is_in_flight() {
     let bench = Bench::new().await;
     let layout = StripeLayout::for_data(GEOMETRY, DATA_BYTES).unwrap();
     for (other, settled) in [(Fault::Full, true), (Fault::Stalls, false)] {
@@ -307,9 +307,9 @@ async fn a_stripe_that_full_drives_refuse_is_settled_unless_a_drive_may_take_its
     }
 }
 
-/// Each stripe waited until the call had timed out, and so did whoever wrote.
+/// Otherwise every stripe, and so the writer, would wait for the RPC timeout.
 #[tokio::test]
-async fn a_drive_that_does_not_answer_holds_up_no_stripe_that_is_safe() {
+async fn stalled_drive_does_not_block_a_stripe_with_quorum() {
     let bench = Bench::with_timeout(Duration::from_secs(3600)).await;
     let layout = StripeLayout::for_data(GEOMETRY, DATA_BYTES).unwrap();
     let write = async || {
@@ -328,7 +328,7 @@ async fn a_drive_that_does_not_answer_holds_up_no_stripe_that_is_safe() {
 }
 
 #[tokio::test]
-async fn a_drive_that_takes_much_longer_than_others_is_not_waited_for_and_after_some_time_not_asked() {
+async fn slow_drive_is_hedged_and_then_avoided() {
     let bench = Bench::with_timeout(Duration::from_secs(3600)).await;
     let reads = async |times: u32| {
         for _ in 0..times {
@@ -348,21 +348,21 @@ async fn a_drive_that_takes_much_longer_than_others_is_not_waited_for_and_after_
     assert!((1..32).contains(&asked), "{asked} of 64 reads asked it all the same");
 }
 
-/// Chunks of slots that were given to other drives are still where they were, or nowhere.
+/// The chunks of slots that moved to other drives are still on the previous drives, or nowhere.
 #[tokio::test]
-async fn slots_on_their_way_are_read_from_where_they_were_or_rebuilt() {
+async fn moving_slots_are_read_from_old_drives_or_rebuilt() {
     for set in (1..=u32::from(GEOMETRY.parity)).flat_map(sets) {
         let bench = Bench::new().await;
         let before: Vec<DriveId> = set.iter().map(|index| bench.group[*index]).collect();
         bench.give(&set);
         let whole = bench.read(0, DATA_BYTES).await;
         assert!(whole.is_ok_and(|bytes| bytes == bench.data), "{set:?} are where they were");
-        // With what was there before, others may fail.
+        // While the previous drives have their chunks, another drive may fail.
         let other = (0..GEOMETRY.width()).find(|index| !set.contains(index)).unwrap();
         bench.break_drives(&[(other, Fault::Flips)]);
         assert!(bench.read(0, DATA_BYTES).await.is_ok_and(|bytes| bytes == bench.data));
         bench.break_drives(&[]);
-        // That neither drive has it is no sign that the stripe is gone.
+        // A chunk missing from both drives does not mean that the stripe is gone.
         let nowhere: Vec<(usize, Fault)> = set.iter().map(|index| (*index, Fault::Empty)).collect();
         bench.break_drives(&nowhere);
         assert!(bench.read(0, DATA_BYTES).await.is_ok_and(|bytes| bytes == bench.data));
@@ -377,7 +377,7 @@ async fn slots_on_their_way_are_read_from_where_they_were_or_rebuilt() {
 }
 
 #[tokio::test]
-async fn a_stripe_that_is_gone_is_gone_also_while_slots_are_on_their_way() {
+async fn deleted_stripe_is_gone_even_while_slots_move() {
     let bench = Bench::new().await;
     bench.give(&[0, 5]);
     bench.drives.chunks.lock().unwrap().clear();

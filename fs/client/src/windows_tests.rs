@@ -40,7 +40,7 @@ fn window(version: u64, from: u64, to: u64) -> KnownExtents {
 }
 
 #[test]
-fn windows_of_one_version_are_kept_beside_each_other() {
+fn windows_of_one_version_are_cached_together() {
     let mut windows = Windows::default();
     windows.add(window(3, 0, 100));
     windows.add(window(3, 500, 600));
@@ -58,7 +58,7 @@ fn windows_of_one_version_are_kept_beside_each_other() {
 }
 
 #[test]
-fn parts_are_those_of_the_range_and_cut_to_it() {
+fn parts_are_clipped_to_the_range() {
     let known = window(1, 100, 200);
     let parts = |from, to| {
         let parts = known.parts(ByteRange::between(from, to));

@@ -18,7 +18,7 @@ fn learn(names: &mut Names, dir: InodeId, numbers: impl IntoIterator<Item = usiz
 }
 
 #[test]
-fn a_long_listing_takes_nothing_from_the_names_that_are_used() {
+fn long_listing_does_not_evict_used_entries() {
     let mut names = Names::with_room_for(40, 80);
     learn(&mut names, InodeId(2), 0..40, Learned::Used);
     learn(&mut names, DIR, 0..1000, Learned::Ahead);
@@ -26,7 +26,7 @@ fn a_long_listing_takes_nothing_from_the_names_that_are_used() {
 }
 
 #[test]
-fn who_looks_at_all_that_he_has_listed_finds_the_last_ones_there_still() {
+fn lookups_after_a_listing_do_not_evict_its_tail() {
     let mut names = Names::with_room_for(40, 80);
     learn(&mut names, DIR, 0..1000, Learned::Ahead);
     for n in 0..1000 {
@@ -38,10 +38,10 @@ fn who_looks_at_all_that_he_has_listed_finds_the_last_ones_there_still() {
 }
 
 #[test]
-fn directories_that_had_many_names_once_take_no_memory_for_them() {
+fn directory_tables_shrink_with_their_entries() {
     let mut names = Names::with_room_for(4000, 4000);
     for dir in (1..50).map(InodeId) {
-        // One that stays keeps the table.
+        // One remaining entry keeps each table alive.
         for kept in (1..=dir.0).map(InodeId) {
             learn(&mut names, kept, [0], Learned::Ahead);
         }
@@ -71,9 +71,9 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Beside a map that forgets nothing: no name is told otherwise, the young ones are all there, and never more than there is room for.
+    /// Compared with an unbounded map: no entry differs, all recent entries are present, and the limits hold.
     #[test]
-    fn names_are_the_last_that_were_learned_and_no_more_than_there_is_room_for(steps in proptest::collection::vec(step(), 0..200)) {
+    fn cache_keeps_the_newest_entries_within_its_limits(steps in proptest::collection::vec(step(), 0..200)) {
         const ROOM: [usize; 2] = [8, 12];
         let mut names = Names::with_room_for(ROOM[0], ROOM[1]);
         let (mut model, mut inserted) = (BTreeMap::new(), [0, 0]);

@@ -19,7 +19,7 @@ fn batch(bench: &Bench) -> (Vec<(StripeId, StripePieces)>, Vec<Bytes>) {
 }
 
 #[tokio::test]
-async fn every_stripe_of_a_batch_reads_back_from_data_and_from_parity_with_zero_padding() {
+async fn batch_reads_back_zero_padded_from_data_and_parity() {
     let bench = Bench::with_timeout(Duration::from_secs(60)).await;
     drop(BufferPool::global().copy_in(&vec![0xee; 1 << 20]));
     let (stripes, contents) = batch(&bench);

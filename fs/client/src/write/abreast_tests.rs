@@ -11,8 +11,8 @@ use super::*;
 const SOON: Duration = Duration::from_secs(30);
 
 #[tokio::test]
-async fn so_many_at_once_and_in_their_order() {
-    // None gets on before three are there.
+async fn concurrency_is_bounded_and_results_are_ordered() {
+    // No task proceeds until three are running.
     let (three, running) = (Arc::new(Barrier::new(3)), Arc::new(AtomicUsize::new(0)));
     let done = abreast(Vec::from_iter(0..9), 3, |part| {
         let (three, running) = (three.clone(), running.clone());
@@ -27,7 +27,7 @@ async fn so_many_at_once_and_in_their_order() {
 }
 
 #[tokio::test]
-async fn after_a_failure_nothing_goes_on() {
+async fn failure_aborts_the_other_tasks() {
     let dropped = Arc::new(());
     let result = abreast(vec![false, true], 2, |fails| {
         let held = dropped.clone();

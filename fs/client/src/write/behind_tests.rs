@@ -5,7 +5,7 @@ use crate::file::Files;
 
 const STRIPE_BYTES: u64 = 1 << 20;
 
-/// Closed files of a shard with so many bytes each.
+/// Closed files of one shard, each with `bytes` dirty bytes.
 fn closed(shard: u16, bytes: usize) -> impl Iterator<Item = Arc<File>> {
     let files = Files::default();
     (1..).map(move |n| {
@@ -24,7 +24,7 @@ fn written(task: Task) -> Next {
 }
 
 #[test]
-fn a_few_small_files_wait_for_more_and_no_longer_than_they_may() {
+fn few_small_files_wait_a_bounded_time_for_more() {
     let (followers, mut files) = (Followers::default(), closed(1, 4096));
     assert!(followers.add(files.next().unwrap()), "somebody has to see to it");
     assert!(matches!(followers.next(&Next::default(), STRIPE_BYTES), Task::Gather(_)));
@@ -41,7 +41,7 @@ fn a_few_small_files_wait_for_more_and_no_longer_than_they_may() {
 }
 
 #[test]
-fn enough_files_do_not_wait_and_those_of_another_shard_have_a_stripe_of_their_own() {
+fn full_batch_starts_at_once_and_shards_do_not_mix() {
     let followers = Followers::default();
     followers.add(closed(2, 4096).next().unwrap());
     assert!(matches!(followers.next(&Next::default(), STRIPE_BYTES), Task::Gather(_)));
@@ -51,7 +51,7 @@ fn enough_files_do_not_wait_and_those_of_another_shard_have_a_stripe_of_their_ow
     assert_eq!((first.files.len(), first.bytes), (1, 4096));
     let second = written(followers.next(&first, STRIPE_BYTES));
     assert_eq!(second.files.len(), limits::FILES_PER_COMMIT);
-    // A large one has enough by itself.
+    // A large file justifies a stripe by itself.
     assert!(followers.add(closed(1, 1 << 16).next().unwrap()));
     assert_eq!(written(followers.next(&second, STRIPE_BYTES)).bytes, 1 << 16);
 }
