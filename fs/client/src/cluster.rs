@@ -162,7 +162,7 @@ impl Cluster {
     }
 
     /// Lets chunk reads and writes use RDMA; without this call they use TCP. Call it once, after the cluster has
-    /// answered. Fails only under [`RdmaMode::Require`]: unless every host that is up accepts a link.
+    /// answered. Fails only under [`RdmaMode::Require`], if a host that is up does not accept a link.
     pub async fn use_rdma(&self, mode: RdmaMode) -> Result<(), ClientError> {
         let mut hosts = Vec::new();
         if mode == RdmaMode::Require {

@@ -13,7 +13,7 @@ use crate::ClientError;
 use crate::windows::Windows;
 use crate::write::{Followers, Prewritten};
 
-/// The table of files is split by inode into so many maps, each with its own lock.
+/// The file table is split by inode into this many maps, each with its own lock.
 const TABLE_SHARDS: usize = 32;
 
 /// The mutable state of a file.

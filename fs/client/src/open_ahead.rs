@@ -84,7 +84,8 @@ impl Filesystem {
         let files: Vec<(InodeId, bool)> = files.map(|ino| (ino, self.may_rest(ino))).collect();
         let (refused, turn) = {
             let mut core = opens.lock();
-            // A new leader knows none of these opens, or has already processed the deferred closes.
+            // A registration since the prefetch began covers none of these opens. A later one will see them as deferred
+            // closes.
             let is_known = |ino: InodeId| opens.introductions(ino.shard()) == known;
             let refused = core.end_ahead(files.into_iter().map(|(ino, may)| (ino, may && is_known(ino))), leases.now());
             // Take the sequence number under the lock, so that it precedes any later open.

@@ -25,7 +25,8 @@ pub(crate) use put::WriteFailure;
 use crate::cluster::Attempts;
 use crate::{ClientError, Cluster};
 
-/// A client has one batch of stripes in flight for so many bytes of its dirty limit, and at least [`LEAST_BATCHES`].
+/// A client may have one batch of stripes in flight per this many bytes of its dirty limit, and at least
+/// [`LEAST_BATCHES`].
 const DIRTY_BYTES_PER_BATCH: u64 = 16 << 20;
 const LEAST_BATCHES: u64 = 8;
 

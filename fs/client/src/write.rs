@@ -33,12 +33,13 @@ use crate::pool::Unnamed;
 use crate::shard::Fence;
 use crate::{ClientError, namespace};
 
-/// A file with this many dirty bytes starts to write them back.
+/// Write-back of a file starts at this many dirty bytes.
 const FLUSH_AT_BYTES: u64 = 8 << 20;
-/// A writer waits while its file has this part of the node's dirty limit unsent, within these bounds.
+/// A writer waits while its file has 1/`FILE_PART_OF_DIRTY_LIMIT` of the node's dirty limit unsent, clamped to the
+/// bounds below.
 const FILE_PART_OF_DIRTY_LIMIT: u64 = 8;
 const FILE_DIRTY_LIMIT_BYTES: (u64, u64) = (32 << 20, 128 << 20);
-/// After so many ticks of the write-back timer without dirty data, unused pages of the buffer pool are released.
+/// After this many ticks of the write-back timer without dirty data, unused pages of the buffer pool are released.
 const TRIM_AFTER_TICKS: u32 = 30;
 /// Number of files flushed concurrently in a bulk write-back.
 const FILES_AT_ONCE: usize = 16;
@@ -46,8 +47,9 @@ const FILES_AT_ONCE: usize = 16;
 const DIRTY_AGE: Duration = Duration::from_secs(5);
 
 impl Filesystem {
-    /// Writes data. It is durable after [`Self::fsync`] or the following close. Waits if too much is dirty already. If
-    /// other nodes use the file too, writes through and returns once every node can see the data.
+    /// Writes data. It is durable after [`Self::fsync`] or, outside delegated directories, after the following close.
+    /// Waits if too much is dirty already. If other nodes use the file too, writes through and returns once every node
+    /// can see the data.
     pub async fn write(&self, ino: InodeId, offset: u64, data: Bytes) -> Result<(), ClientError> {
         let file = self.files.get(ino);
         let locks_lost = file.times_lock_lost();
@@ -182,7 +184,7 @@ impl Filesystem {
         self.files.dirty_bytes() > self.shards.cluster.options().dirty_limit_bytes
     }
 
-    /// Whether the writer of a file with so many unsent bytes has to wait.
+    /// Whether the writer of a file with `unsent` bytes has to wait.
     fn is_too_much(&self, unsent: u64) -> bool {
         unsent >= self.file_dirty_limit_bytes() || self.is_over_dirty_limit()
     }

@@ -1,7 +1,7 @@
 //! Writing stripes: parity, one request per drive, and the wait for a write quorum.
 //!
-//! Up to [`CHUNKS_PER_BATCH`] stripes of one placement group form a batch, and each drive gets its chunks of all of them
-//! in one request. Every stripe still has its own receipts, and succeeds or fails by itself.
+//! Up to [`CHUNKS_PER_BATCH`] stripes of one placement group form a batch, and each drive gets its chunks of all of
+//! them in one request. Every stripe still has its own receipts, and succeeds or fails by itself.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -188,7 +188,8 @@ impl Stripes {
         self.put_chunks(map, (drive, index), geometry, &sizes, chunk).await.remove(0)
     }
 
-    /// Sends a drive chunk `index` of each stripe in one request, and returns one result per stripe. `sizes` cuts the payload.
+    /// Sends a drive chunk `index` of each stripe in one request, and returns one result per stripe. `sizes` gives each
+    /// chunk's length in the payload.
     async fn put_chunks(
         &self,
         map: &ClusterMap,

@@ -1,9 +1,9 @@
 //! Background write-back of a file, with each commit overlapped with the next stripes.
 //!
 //! A file has one flush at a time. To keep the drives busy while a flush commits, the same task *prewrites* the
-//! sequential dirty data that follows: it puts that data into stripes but leaves it in the dirty buffer. The next flush,
-//! whatever its cause, commits those stripes if the data is still the same, and otherwise discards them and writes again.
-//! So prewriting changes nothing that fsync, truncate, a read or a lost lease depends on.
+//! sequential dirty data that follows: it puts that data into stripes but leaves it in the dirty buffer. The next
+//! flush, whatever its cause, commits those stripes if the data is still the same, and otherwise discards them and
+//! writes again. So prewriting changes nothing that fsync, truncate, a read or a lost lease depends on.
 
 use std::sync::Arc;
 

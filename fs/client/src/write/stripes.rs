@@ -15,14 +15,14 @@ use crate::pool::Unnamed;
 
 /// Batches of one file in flight at once: 32 stripes.
 pub(super) const BATCHES_AT_ONCE: usize = 8;
-/// After so many stripes that found full drives the filesystem counts as full.
+/// After this many stripes found their drives full, the filesystem counts as full.
 const FULL_STRIPES: u32 = 3;
 
 /// File data that is durable but not yet referenced by the extent map. Dropping it abandons its stripes.
 #[derive(Default)]
 pub struct Written {
     pub(super) extents: Vec<Extent>,
-    /// Proof that their stripes are durable.
+    /// Receipts that prove the stripes durable.
     pub(super) receipts: Vec<Receipt>,
     pub(super) stripes: Vec<Unnamed>,
 }
