@@ -1,4 +1,5 @@
-//! Between our messages and the library's: its own encoding is never read from the network.
+//! Converts between Forebay's Raft messages and those of the `raft` crate. The crate's own encoding is never read from
+//! the network.
 
 use bytes::Bytes;
 use forebay_types::{HostId, LogPosition, ShardId};
@@ -6,7 +7,7 @@ use forebay_wire::raft::{Members, MembersChange, RaftBody, RaftData, RaftEntry, 
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, Message, MessageType, Snapshot};
 
-/// What the library marks the votes of a transfer of leadership with.
+/// The context with which the `raft` crate marks vote requests during a leadership transfer.
 const TRANSFER: &[u8] = b"CampaignTransfer";
 
 pub(crate) fn host(id: u64) -> HostId {
@@ -22,8 +23,8 @@ pub(crate) fn conf_state(members: &Members) -> ConfState {
     ConfState { voters: ids(&members.voters), learners: ids(&members.learners), ..ConfState::default() }
 }
 
-/// The members in the order of their ids: the library has them in one that depends on how they came, and every replica keeps them with its
-/// state, which is the same on all.
+/// Returns the members sorted by id. The order in the `raft` crate depends on insertion history, but the members are
+/// stored with the shard's state, which must be identical on every replica.
 pub(crate) fn members(state: &ConfState) -> Members {
     let hosts = |ids: &[u64]| {
         let mut hosts: Vec<HostId> = ids.iter().map(|id| host(*id)).collect();
@@ -52,7 +53,8 @@ pub(crate) fn change(change: MembersChange) -> ConfChange {
     change
 }
 
-/// The change in an entry's data as the library keeps it there, which is where only this process has written.
+/// Decodes the membership change in an entry. The data is in the `raft` crate's encoding, and only this process writes
+/// it.
 pub(crate) fn change_of(entry: &Entry) -> MembersChange {
     let mut change = ConfChange::default();
     change.merge_from_bytes(&entry.data).expect("encoded by this process");
@@ -92,7 +94,7 @@ pub(crate) fn entry_in(entry: RaftEntry) -> Entry {
     entry
 }
 
-/// The library's message as ours; `None` for kinds that do not travel.
+/// Converts a `raft` crate message to the wire type. Returns `None` for kinds that are never sent over the network.
 pub(crate) fn message_out(shard: ShardId, mut message: Message) -> Option<RaftMessage> {
     let kind = message.get_msg_type();
     let (index, log_term, commit, commit_term) = (message.index, message.log_term, message.commit, message.commit_term);
@@ -127,7 +129,7 @@ pub(crate) fn message_out(shard: ShardId, mut message: Message) -> Option<RaftMe
     Some(RaftMessage { shard, from: host(message.from), to: host(message.to), term: message.term, body })
 }
 
-/// Our message as the library's; `None` for those it does not know.
+/// Converts a wire message to the `raft` crate's type. Returns `None` for kinds that the crate does not have.
 pub(crate) fn message_in(message: RaftMessage) -> Option<Message> {
     let RaftMessage { from, to, term, body, .. } = message;
     let mut out = Message { from: id(from), to: id(to), term, ..Message::default() };

@@ -1,4 +1,4 @@
-//! One replica of one group.
+//! One replica of a Raft group. [`Group`] wraps the `raft` crate's node; the crate documentation shows how to drive it.
 
 use bytes::Bytes;
 use forebay_env::{Batch, Kv};
@@ -11,34 +11,35 @@ use crate::FIRST;
 use crate::codec;
 use crate::log::{ConsensusError, Log};
 
-/// A follower that has heard nothing of a leader for this many ticks stands for election, at the earliest; one that has
-/// gives nobody a vote.
+/// Minimum election timeout. A follower that has heard from a leader within this many ticks neither campaigns nor
+/// votes.
 pub const ELECTION_TICKS: u32 = 20;
-/// Followers stand one after the other, so many ticks apart, beginning with the one that comes after the leader among the voters: where
-/// two stand at once neither may win, and all wait once more.
+/// Ticks between the campaigns of successive followers, starting with the voter after the leader. Simultaneous
+/// campaigns can split the vote, which costs another election timeout.
 const TURN_TICKS: u32 = 3;
-/// The last turn. Groups that have more voters leave it to the dice.
+/// The last position in the campaign order. In larger groups the remaining voters share it, and only jitter separates
+/// them.
 const TURN_LAST: u32 = 4;
-/// Ticks that a turn is moved by dice.
+/// Range of the random jitter added to an election timeout, in ticks.
 const TURN_DICE: u32 = 2;
-/// A follower stands at the latest after this many.
+/// Maximum election timeout.
 const ELECTION_TICKS_MOST: u32 = ELECTION_TICKS + 1 + TURN_LAST * TURN_TICKS + TURN_DICE;
-/// The leader says that it is alive every so many ticks; confirmations (see [`Group::confirm`]) say so too.
+/// Ticks between the leader's heartbeats. Leadership confirmations ([`Group::confirm`]) also act as heartbeats.
 const HEARTBEAT_TICKS: usize = 4;
-/// Bytes of entries in one message.
+/// Maximum bytes of entries per message.
 const MESSAGE_BYTES: u64 = 1 << 20;
-/// Messages with entries on their way to one follower.
+/// Maximum append messages in flight to one follower.
 const IN_FLIGHT: usize = 64;
-/// Bytes of entries proposed and not committed, before proposals are refused.
+/// Proposals are rejected once this many bytes are proposed but not committed.
 const UNCOMMITTED_BYTES: u64 = 64 << 20;
-/// A group that has no leader yet is stood for every so many ticks by the host that should lead it.
+/// Ticks between campaigns of the preferred leader in a new group that has never had a leader.
 const FIRST_ELECTION_TICKS: u32 = 4;
-/// A follower that was told to fetch the state, and has not, is told again after this many ticks.
+/// The leader repeats its request to fetch a snapshot after this many ticks without progress.
 const FETCH_TICKS: u32 = 200;
-/// A follower is given what is committed with the next tick, or when so many bytes of it have gathered.
+/// A follower applies committed entries on the next tick, or as soon as this many bytes have accumulated.
 const GATHERED_BYTES: usize = 256 << 10;
 
-/// Nobody leads from here, or too much is under way: nothing happened.
+/// A proposal was rejected and had no effect: this replica is not the leader, or too many entries are in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("proposal rejected: this replica is not the leader, or has too many entries in flight")]
 pub struct Refused;
@@ -46,100 +47,104 @@ pub struct Refused;
 /// A committed entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Committed {
-    /// Where it stands.
+    /// The entry's position in the log.
     pub at: LogPosition,
-    /// What it says.
+    /// The entry's contents.
     pub data: CommittedData,
 }
 
-/// What a committed entry says.
+/// The contents of a committed entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommittedData {
-    /// Nothing.
+    /// A no-op.
     Empty,
-    /// For the shard.
+    /// An entry for the shard's state machine.
     Shard(Bytes),
-    /// These are the members from now on.
+    /// The membership after a configuration change.
     Members(Members),
 }
 
-/// What has to be done for a group.
+/// Work that the caller must do for a group.
 #[derive(Default, Debug)]
 pub struct Outcome {
-    /// To be sent; may be lost.
+    /// Messages to send. They may be lost.
     pub messages: Vec<RaftMessage>,
-    /// To be applied, in order. A follower is given it up to a tick later.
+    /// Entries to apply, in order. On a follower they are delayed by up to one tick.
     pub committed: Vec<Committed>,
-    /// Moments handed to [`Group::confirm`] at which this replica led, beyond doubt.
+    /// The timestamps passed to [`Group::confirm`] for which a quorum has confirmed this replica's leadership.
     pub confirmed: Vec<u64>,
-    /// The state of this replica was replaced: [`Group::install`] has come through.
+    /// The snapshot passed to [`Group::install`] was accepted and replaces this replica's state.
     pub installed: bool,
 }
 
-/// How a replica stands.
+/// The Raft status of a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Standing {
-    /// Its term.
+    /// The current term.
     pub term: u64,
-    /// Who leads, if it knows.
+    /// The leader, if known.
     pub leader: Option<HostId>,
-    /// Whether it leads itself.
+    /// Whether this replica is the leader.
     pub leads: bool,
-    /// Whether it leads and has applied everything that was committed before it did.
+    /// Whether this replica is the leader and has applied everything committed in earlier terms.
     pub ready: bool,
     /// Last index of its log.
     pub last: u64,
-    /// The members.
+    /// The group's voters and learners.
     pub members: Members,
 }
 
-/// See the crate's documentation.
+/// One replica of a shard's Raft group. The crate documentation shows how to drive it.
 pub struct Group<K: Kv> {
     raw: RawNode<Log<K>>,
     me: HostId,
-    /// The host that should lead the group at first.
+    /// Whether this host is the preferred first leader of a new group.
     first_leader: bool,
     collected: Option<Ready>,
-    /// The term, the role and the leader that the election timeout was drawn for.
+    /// The term, role and leader for which the election timeout was chosen.
     drawn_for: (u64, StateRole, u64),
     timeout: u32,
-    /// Who was last known to lead.
+    /// The last known leader.
     last_leader: u64,
-    /// Ticks until votes may be given.
+    /// Ticks left until this replica may vote.
     quiet: u32,
     ticks: u32,
-    /// The term in which leadership was handed over: this replica's promises of leading have no force in it.
+    /// The term in which this replica began a leadership transfer. Its leader lease is void in that term.
     handed_over: Option<u64>,
-    /// Ticks until it is taken for certain that nobody takes over.
+    /// Ticks left until the leadership transfer times out.
     patience: u32,
-    /// Followers that have been told to fetch the state, and for how many ticks.
+    /// Followers that were asked to fetch a snapshot, each with its ticks since the last progress.
     fetching: Vec<(u64, u32)>,
-    /// What is committed and has not been handed out: nobody waits for what a follower applies.
+    /// Committed entries not yet returned to the caller. Followers batch them, because no client waits for a follower
+    /// to apply.
     gathered: Vec<Entry>,
     gathered_bytes: usize,
-    /// A tick has passed since the first of it was committed.
+    /// Whether a tick has passed since the oldest entry in `gathered` was committed.
     due: bool,
 }
 
 impl<K: Kv> Group<K> {
-    /// Writes of a new group, the same on every replica. The shard's state begins at [`FIRST`] too.
+    /// Returns the initial writes of a new group, identical on every replica. The shard's state also starts at
+    /// [`FIRST`].
     #[must_use]
     pub fn first_batch(shard: ShardId) -> Batch {
         Log::<K>::first_batch(shard, FIRST)
     }
 
-    /// Whether a store has a replica of the group that has a log.
+    /// Whether the store contains a log for this group.
     pub fn exists(kv: &K, shard: ShardId) -> Result<bool, ConsensusError> {
         Ok(Log::exists(kv, shard)?)
     }
 
-    /// Adds to a batch what removes the replica's log, if it may go: a leader of `term`, which had applied everything up
-    /// to `applied`, had this host among the members no more, and nothing in the log can be of a later membership (it
-    /// ends there at the latest, or in an earlier term). Says whether it may.
+    /// Adds the writes that erase this replica's log to `batch`, if that is safe, and returns whether it is.
     ///
-    /// Others may not know yet that this host has gone, and ask for its vote or its word on entries. So what the store
-    /// keeps makes a replica that is opened afterwards dumb: it hears nobody of an earlier term, and neither votes nor
-    /// stands until its new log has come as far as `applied`.
+    /// The caller must know that a leader of `term`, having applied entries up to `applied`, no longer had this host as
+    /// a member. Erasing is safe if the log cannot belong to a later membership: it ends at or before `applied`, or in
+    /// an earlier term.
+    ///
+    /// Other members may not know of the removal yet, and may still request votes or send entries. The store therefore
+    /// keeps enough to make a reopened replica passive: it ignores messages from earlier terms, and neither votes nor
+    /// campaigns until its new log reaches `applied`.
     pub fn forget(&self, batch: &mut Batch, term: u64, applied: u64) -> Result<bool, ConsensusError> {
         let log = &self.raw.raft.raft_log;
         let may = self.raw.raft.state != StateRole::Leader && (log.last_index() <= applied || log.last_term() < term);
@@ -149,8 +154,8 @@ impl<K: Kv> Group<K> {
         Ok(may)
     }
 
-    /// Opens a replica. `applied` and `members` are what its shard's state says; a replica that has no state begins
-    /// with defaults and is sent one. `first_leader`: it should stand for the first election.
+    /// Opens a replica. `applied` and `members` come from the shard's state; a replica without state passes defaults
+    /// and later receives a snapshot. With `first_leader`, the replica campaigns in the group's first election.
     pub fn open(
         kv: K,
         shard: ShardId,
@@ -160,7 +165,7 @@ impl<K: Kv> Group<K> {
         first_leader: bool,
     ) -> Result<Self, ConsensusError> {
         let log = Log::open(kv, shard, applied, codec::conf_state(members))?;
-        // One that has nothing at all may have had an earlier life, which was erased.
+        // A completely empty log is not fresh: it may be the remains of an erased replica.
         let fresh = log.last() == FIRST.index;
         let config = Config {
             id: codec::id(me),
@@ -175,7 +180,8 @@ impl<K: Kv> Group<K> {
             pre_vote: true,
             max_uncommitted_size: UNCOMMITTED_BYTES,
             max_committed_size_per_ready: 16 << 20,
-            // Followers hear of it with the next entries or heartbeat: a round of messages less for each that comes alone.
+            // Followers learn the commit index from the next append or heartbeat, which saves a round of messages per
+            // lone entry.
             skip_bcast_commit: true,
             ..Config::default()
         };
@@ -204,7 +210,7 @@ impl<K: Kv> Group<K> {
         self.raw.store().shard()
     }
 
-    /// How the replica stands.
+    /// Returns the replica's Raft status.
     #[must_use]
     pub fn standing(&self) -> Standing {
         let raft = &self.raw.raft;
@@ -219,8 +225,8 @@ impl<K: Kv> Group<K> {
         }
     }
 
-    /// Takes a message in. One that makes no sense any more is dropped. Says whether the state must be fetched from the
-    /// sender: then fetch it, and call [`Self::install`].
+    /// Processes an incoming message, dropping it if it is stale. Returns `true` if the caller must fetch a snapshot
+    /// from the sender and pass it to [`Self::install`].
     pub fn step(&mut self, message: RaftMessage) -> bool {
         if message.to != self.me {
             return false;
@@ -232,10 +238,11 @@ impl<K: Kv> Group<K> {
                 let (from, term) = (message.from, message.term);
                 self.step_in(RaftMessage { body: alive, ..message });
                 if at.index > self.raw.raft.raft_log.committed {
-                    // Until the state is there, the leader has been heard at least.
+                    // The heartbeat above resets the election timer while the snapshot is fetched.
                     return true;
                 }
-                // It is there: the library says so to the leader.
+                // This replica is already up to date. Stepping the snapshot makes the `raft` crate report that to the
+                // leader.
                 let members = codec::members(&self.raw.store().members);
                 self.step_state(from, term, at, &members);
                 return false;
@@ -244,13 +251,13 @@ impl<K: Kv> Group<K> {
                 self.raw.report_snapshot(codec::id(message.from), SnapshotStatus::Failure);
                 return false;
             }
-            // Sent before this replica was erased: of what it speaks nothing is here any more.
+            // Sent before this replica was erased: it refers to entries that no longer exist here.
             RaftBody::Heartbeat { commit, .. }
                 if !self.raw.store().is_whole() && *commit > self.raw.raft.raft_log.last_index() =>
             {
                 return false;
             }
-            // Whoever asks this process may have made promises in an earlier life.
+            // Before a restart, this replica may have confirmed a leader lease that is still valid.
             RaftBody::Vote { .. } if self.quiet > 0 => return false,
             RaftBody::Vote { .. } | RaftBody::TakeOver if !self.raw.store().is_whole() => return false,
             _ => {}
@@ -261,12 +268,12 @@ impl<K: Kv> Group<K> {
 
     fn step_in(&mut self, message: RaftMessage) {
         if let Some(message) = codec::message_in(message) {
-            // Refused are messages of strangers and of the past.
+            // This fails only for stale messages and messages from non-members.
             let _ = self.raw.step(message);
         }
     }
 
-    /// Lets a tick pass. `dice(n)` is a number below `n`.
+    /// Advances time by one tick. `dice(n)` must return a random number below `n`.
     pub fn tick(&mut self, dice: &mut dyn FnMut(u32) -> u32) {
         self.draw(dice);
         self.quiet = self.quiet.saturating_sub(1);
@@ -278,7 +285,7 @@ impl<K: Kv> Group<K> {
         self.draw(dice);
         let unled = self.raw.raft.leader_id == 0 && self.raw.raft.term == FIRST.term;
         if self.first_leader && unled && self.ticks.is_multiple_of(FIRST_ELECTION_TICKS) {
-            // Refused only by a replica that is no voter.
+            // Fails only if this replica is not a voter.
             let _ = self.raw.campaign();
         }
         if self.raw.raft.state == StateRole::Leader {
@@ -287,7 +294,8 @@ impl<K: Kv> Group<K> {
         self.due = !self.gathered.is_empty();
     }
 
-    /// The library draws election timeouts from a source of its own: replaced by ours whenever it may have.
+    /// Sets the election timeout. The `raft` crate randomizes it with its own generator, so this overrides it wherever
+    /// the crate may have done so.
     fn draw(&mut self, dice: &mut dyn FnMut(u32) -> u32) {
         let raft = &self.raw.raft;
         let now = (raft.term, raft.state, raft.leader_id);
@@ -296,13 +304,13 @@ impl<K: Kv> Group<K> {
             if raft.leader_id != 0 {
                 self.last_leader = raft.leader_id;
             }
-            // Those who hear the leader last are still certain of it when the others begin to doubt.
+            // One extra tick: the followers that heard the leader last would still refuse to vote.
             self.timeout = ELECTION_TICKS + 1 + self.turn().min(TURN_LAST) * TURN_TICKS + dice(TURN_DICE);
         }
         self.raw.raft.set_randomized_election_timeout(self.timeout as usize);
     }
 
-    /// How many voters come between the last leader and this one, in the order of their ids.
+    /// Returns the number of voters between the last leader and this replica, in id order.
     fn turn(&self) -> u32 {
         let me = codec::id(self.me);
         let voters = &self.raw.store().members.voters;
@@ -310,7 +318,7 @@ impl<K: Kv> Group<K> {
         voters.iter().filter(|id| **id != self.last_leader && wrapped(**id) < wrapped(me)).count() as u32
     }
 
-    /// A follower that died while it fetched the state does not say so.
+    /// Times out snapshot fetches, because a follower that dies during one never reports the failure.
     fn watch_fetches(&mut self) {
         let progress = self.raw.raft.prs().iter();
         let waiting = progress.filter(|(_, p)| p.state == ProgressState::Snapshot).map(|(id, _)| *id);
@@ -322,7 +330,7 @@ impl<K: Kv> Group<K> {
         }
     }
 
-    /// A follower is fetching the state: it is not told again for a while.
+    /// Records that a follower is still fetching a snapshot, which restarts its timeout.
     pub fn fetch_goes_on(&mut self, from: HostId) {
         for (id, age) in &mut self.fetching {
             if *id == codec::id(from) {
@@ -331,7 +339,7 @@ impl<K: Kv> Group<K> {
         }
     }
 
-    /// Proposes an entry; says where it will stand if it is committed in this term.
+    /// Proposes an entry. Returns the position that it will have if it commits in this term.
     pub fn propose(&mut self, data: Vec<u8>) -> Result<LogPosition, Refused> {
         if self.raw.raft.state != StateRole::Leader {
             return Err(Refused);
@@ -340,7 +348,7 @@ impl<K: Kv> Group<K> {
         Ok(LogPosition { index: self.raw.raft.raft_log.last_index(), term: self.raw.raft.term })
     }
 
-    /// Proposes a change of the members.
+    /// Proposes a membership change.
     pub fn change_members(&mut self, change: MembersChange) -> Result<(), Refused> {
         if self.raw.raft.state != StateRole::Leader || self.raw.raft.has_pending_conf() {
             return Err(Refused);
@@ -348,9 +356,11 @@ impl<K: Kv> Group<K> {
         self.raw.propose_conf_change(Vec::new(), codec::change(change)).map_err(|_| Refused)
     }
 
-    /// Hands leadership to another voter. Until the next term, this replica confirms nothing any more, and what was
-    /// confirmed in this term has no force any more: forget it before any message leaves. Where nobody takes over within
-    /// half of [`ELECTION_TICKS`] it leads no more, and stands for a term of its own.
+    /// Starts transferring leadership to another voter.
+    ///
+    /// For the rest of the term this replica issues no confirmations, and its earlier ones are void: the caller must
+    /// discard them before sending any message. If the target does not take over within half of [`ELECTION_TICKS`],
+    /// this replica steps down and campaigns for a new term.
     pub fn hand_over(&mut self, to: HostId) {
         if self.raw.raft.state == StateRole::Leader && to != self.me {
             self.handed_over = Some(self.raw.raft.term);
@@ -359,8 +369,9 @@ impl<K: Kv> Group<K> {
         }
     }
 
-    /// Nobody has taken over what was handed over, but may still: this term is of no use any more, and a later one begins. Nobody has to
-    /// wait for the end of a lease before giving this replica a vote, as that was its own.
+    /// Abandons a leadership transfer that has timed out. The target could still take over, so the current term is
+    /// unusable and this replica campaigns for a new one. Voters need not wait for the leader lease to expire, because
+    /// it was this replica's own.
     fn give_up_handing_over(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.state != StateRole::Leader || self.handed_over != Some(raft.term) {
@@ -372,14 +383,17 @@ impl<K: Kv> Group<K> {
             raft.become_follower(term, raft::INVALID_ID);
             let mut stand = Message { from: me, to: me, term, ..Message::default() };
             stand.set_msg_type(MessageType::MsgTimeoutNow);
-            // Refused only by a replica that is no voter any more.
+            // Fails only if this replica is no longer a voter.
             let _ = raft.step(stand);
         }
     }
 
-    /// Whether a member has all but the newest entries of the log. One that was sent the state is still probed until the
-    /// next entry, which may be long in coming: what it has acknowledged counts. It has the last change of the members at least, so
-    /// all that it may have had in an earlier life: a voter without that would give nobody a vote.
+    /// Whether a member has all but the newest entries of the log.
+    ///
+    /// This goes by the acknowledged index, because a member that received a snapshot stays in the probe state until
+    /// the next entry, which may not come for a long time. The member must have at least the last membership change,
+    /// and so everything that an erased replica on that host may have had. Without that it would be a voter that never
+    /// votes.
     #[must_use]
     pub fn caught_up(&self, host: HostId) -> bool {
         let raft = &self.raw.raft;
@@ -388,9 +402,11 @@ impl<K: Kv> Group<K> {
         progress.is_some_and(|p| p.state != ProgressState::Snapshot && p.matched >= least && p.matched + 64 >= last)
     }
 
-    /// Asks the voters whether this replica leads at `moment`, which must grow from call to call. The answer is in
-    /// [`Outcome::confirmed`]: nobody else could be elected before [`ELECTION_TICKS`] - 1 ticks after the moment. That
-    /// holds for no replica that has handed over in its term, which is why none is given there.
+    /// Asks the voters to confirm that this replica is the leader at `moment`, which must increase with every call.
+    ///
+    /// The result appears in [`Outcome::confirmed`]. It guarantees that no other leader can be elected for
+    /// [`ELECTION_TICKS`] - 1 ticks after `moment`. A leadership transfer breaks that guarantee, so nothing is
+    /// confirmed in a term in which one has begun.
     pub fn confirm(&mut self, moment: u64) {
         let raft = &self.raw.raft;
         if raft.state == StateRole::Leader && self.handed_over != Some(raft.term) {
@@ -398,21 +414,21 @@ impl<K: Kv> Group<K> {
         }
     }
 
-    /// Whether there is something to collect.
+    /// Whether [`Self::collect`] has work to do.
     #[must_use]
     pub fn has_ready(&self) -> bool {
         self.raw.has_ready() || self.hands_out()
     }
 
-    /// Whether what is committed is to be applied now. On a follower it waits for more: applying many entries one after the other
-    /// takes less than applying each as it comes, between messages that others wait for.
+    /// Whether the committed entries should be applied now. A follower waits for more: applying a batch is cheaper than
+    /// applying entries one by one between messages that the leader is waiting for.
     fn hands_out(&self) -> bool {
         let leads = self.raw.raft.state == StateRole::Leader;
         !self.gathered.is_empty() && (leads || self.due || self.gathered_bytes >= GATHERED_BYTES)
     }
 
-    /// Adds what must be stored to a batch, and to the outcome what may be sent before that. Says whether the batch
-    /// must be flushed. Call [`Self::persisted`] once it is written.
+    /// Adds pending writes to `batch`, and adds the messages that may be sent before those writes to `out`. Returns
+    /// whether the batch must be flushed. Call [`Self::persisted`] once it is written.
     pub fn collect(&mut self, batch: &mut Batch, out: &mut Outcome) -> bool {
         assert!(self.collected.is_none(), "what was collected before has not been written yet");
         let mut ready = self.raw.ready();
@@ -422,7 +438,7 @@ impl<K: Kv> Group<K> {
             let metadata = ready.snapshot().get_metadata();
             let at = LogPosition { index: metadata.index, term: metadata.term };
             log.begin_at(batch, at, metadata.get_conf_state().clone());
-            // The state that is installed contains it.
+            // The snapshot already contains these entries.
             self.gathered.clear();
             self.gathered_bytes = 0;
             out.installed = true;
@@ -436,7 +452,7 @@ impl<K: Kv> Group<K> {
         flush
     }
 
-    /// What was collected is written.
+    /// Continues after the batch from [`Self::collect`] has been written.
     pub fn persisted(&mut self, out: &mut Outcome) {
         let Some(mut ready) = self.collected.take() else { return };
         let confirmed = ready.take_read_states().into_iter().filter_map(|state| state.request_ctx.try_into().ok());
@@ -477,7 +493,7 @@ impl<K: Kv> Group<K> {
     }
 
     fn change(&mut self, entry: &Entry) -> CommittedData {
-        // One that makes no sense, such as removing who is no member, changes nothing.
+        // An invalid change, such as removing a non-member, is a no-op.
         match self.raw.apply_conf_change(&codec::change(codec::change_of(entry))) {
             Ok(state) => {
                 let members = codec::members(&state);
@@ -488,15 +504,16 @@ impl<K: Kv> Group<K> {
         }
     }
 
-    /// The shard has applied everything up to here, or, after [`Self::persisted`], has the state that was installed.
+    /// Records that the shard has applied all entries up to `at`, or, after [`Self::persisted`], has loaded the
+    /// installed snapshot.
     pub fn applied(&mut self, at: LogPosition) {
         self.raw.mut_store().applied = at;
         self.raw.advance_apply_to(at.index);
     }
 
-    /// A state fetched from `leader` is there, complete: take it in place of the log. Whether it did is in
-    /// [`Outcome::installed`], after which the shard must be opened again; the batch collected then must also
-    /// contain the change of the state.
+    /// Offers a complete snapshot fetched from `leader` as a replacement for the log. [`Outcome::installed`] reports
+    /// whether it was accepted. If so, the caller must switch to the new state in the same batch that it collected, and
+    /// then reopen the shard.
     pub fn install(&mut self, leader: HostId, at: LogPosition, members: &Members) {
         self.step_state(leader, self.raw.raft.term, at, members);
     }
@@ -505,11 +522,11 @@ impl<K: Kv> Group<K> {
         let mut message = Message { from: codec::id(from), to: codec::id(self.me), term, ..Message::default() };
         message.set_msg_type(MessageType::MsgSnapshot);
         *message.mut_snapshot() = codec::snapshot(at, &codec::conf_state(members));
-        // Refused are messages of the past.
+        // This fails only for stale messages.
         let _ = self.raw.step(message);
     }
 
-    /// Cuts off the log up to `upto`, as far as it is applied.
+    /// Truncates the log up to `upto`, but not beyond the applied index.
     pub fn truncate(&mut self, batch: &mut Batch, upto: u64) -> Result<(), ConsensusError> {
         self.raw.mut_store().truncate(batch, upto)
     }
@@ -520,7 +537,7 @@ impl<K: Kv> Group<K> {
         self.raw.store().first()
     }
 
-    /// A message to this host was lost.
+    /// Reports that a message to `host` was lost.
     pub fn unreachable(&mut self, host: HostId) {
         self.raw.report_unreachable(codec::id(host));
     }

@@ -1,9 +1,9 @@
-//! The consensus core: one Raft group of a metadata shard, over the key-value door.
+//! Raft replication for one metadata shard, on top of the key-value store trait.
 //!
-//! Job: keep a shard's log on its replicas, by the `raft` crate, and say what is committed. All groups of a host share
-//! one store, so that one flush serves what all of them append.
+//! This crate uses the `raft` crate to replicate a shard's log and reports which entries are committed. All groups of a
+//! host share one store, so a single flush covers the appends of all of them.
 //!
-//! Protocol, from one owner (a thread or a simulator):
+//! A single owner, either a thread or a simulator, drives each [`Group`]:
 //!
 //! ```text
 //! group.step(message); group.tick(&mut dice); group.propose(data)?;     // in any number and order
@@ -15,11 +15,15 @@
 //! }
 //! ```
 //!
-//! Invariants: what is committed was flushed by a majority of the voters; a message that promises something leaves after
-//! the flush that keeps the promise; a fresh start gives no vote until every promise made before it has run out
-//! ([`ELECTION_TICKS`]), which is what [`Group::confirmed`] rests on. Randomness comes in as dice, time as ticks.
+//! Invariants:
 //!
-//! Does not know: time, threads, the network, what entries mean, how a state gets from one replica to another.
+//! * A committed entry has been flushed by a majority of the voters.
+//! * A vote or an acknowledgement is sent only after the flush that makes it durable.
+//! * A restarted replica does not vote for [`ELECTION_TICKS`], until every leader lease that it confirmed earlier has
+//!   expired. [`Group::confirmed`] relies on this.
+//!
+//! The caller supplies randomness as a closure and time as ticks. The crate has no clock, threads or network, does not
+//! interpret entries, and does not transfer snapshots.
 #![forbid(unsafe_code)]
 
 mod codec;
@@ -33,7 +37,7 @@ pub use group::{Committed, CommittedData, ELECTION_TICKS, Group, Outcome, Refuse
 pub use log::ConsensusError;
 pub use members::{decode_members, encode_members, next_change};
 
-/// Where the log of a new group begins: later than 0, so that a replica that has nothing is always sent the state.
+/// The position at which a new group's log starts. It is above 0, so that an empty replica always receives a snapshot.
 pub const FIRST: LogPosition = LogPosition { index: 5, term: 5 };
 
 #[cfg(test)]

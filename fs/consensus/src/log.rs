@@ -1,16 +1,16 @@
-//! A group's log and votes in the store.
+//! A Raft group's log and hard state in the key-value store.
 //!
-//! All replicas of a host share one store. Every key begins `r` (0x72), the shard (2 bytes), and a table letter; numbers
-//! are big-endian.
+//! All replicas of a host share one store. Every key begins with `r` (0x72), the shard (2 bytes) and a table letter.
+//! Numbers are big-endian.
 //!
 //! | table | rest of the key | value |
 //! |---|---|---|
-//! | `F` | | where a log that was erased ended at the latest (8 bytes) |
+//! | `F` | | floor: upper bound on the last index of an erased log (8 bytes) |
 //! | `H` | | term, vote and commit index (8 + 8 + 8 bytes) |
 //! | `L` | index 8 | version (1), then the entry in postcard |
-//! | `T` | | index and term of the last entry cut off (8 + 8 bytes) |
+//! | `T` | | index and term of the last truncated entry (8 + 8 bytes) |
 //!
-//! The newest entries are also kept in memory, where followers that keep up find them.
+//! The newest entries are also cached in memory, which serves followers that are up to date.
 
 use std::collections::VecDeque;
 
@@ -21,40 +21,40 @@ use raft::{GetEntriesContext, RaftState, StorageError};
 
 use crate::codec;
 
-/// Version of the encoding of an entry.
+/// Version of the entry encoding.
 const VERSION: u8 = 1;
-/// Entries and bytes of them kept in memory.
+/// Limits of the entry cache, in entries and in bytes.
 const CACHED_ENTRIES: usize = 1024;
 const CACHED_BYTES: usize = 4 << 20;
-/// At least what an entry takes in the store besides its data.
+/// Upper bound on the size of a stored entry, excluding its data.
 const ENTRY_HEAD_BYTES: usize = 32;
-/// Entries read from the store at once.
+/// Entries per read from the store.
 const PAGE: usize = 256;
-/// Most entries [`Log::truncate`] removes at once.
+/// Maximum number of entries that one call of [`Log::truncate`] removes.
 const TRUNCATE_MAX: u64 = 4096;
 
-/// A group that cannot go on.
+/// A fatal error of a Raft group.
 #[derive(Debug, thiserror::Error)]
 pub enum ConsensusError {
-    /// The store.
+    /// The key-value store failed.
     #[error(transparent)]
     Store(#[from] KvError),
-    /// The store holds what no version of ours wrote.
+    /// The store contains a record that no version of Forebay wrote.
     #[error("{what} of {shard} cannot be read: {reason}")]
     Corrupt {
         /// Kind of record.
         what: &'static str,
-        /// The group.
+        /// The group's shard.
         shard: ShardId,
         /// What is wrong with it.
         reason: String,
     },
-    /// The library refuses to go on.
+    /// The `raft` crate returned a fatal error.
     #[error("consensus on {shard} cannot go on: {reason}")]
     Raft {
-        /// The group.
+        /// The group's shard.
         shard: ShardId,
-        /// What the library said.
+        /// The crate's error message.
         reason: String,
     },
 }
@@ -105,7 +105,7 @@ pub(crate) fn encode(entry: &Entry) -> Vec<u8> {
     forebay_wire::encode_after(bytes, &codec::entry_out(entry.clone()))
 }
 
-/// The log of one group, as the library asks for it.
+/// The log of one group. Implements the `raft` crate's storage trait.
 pub(crate) struct Log<K> {
     kv: K,
     keys: Keys,
@@ -115,13 +115,14 @@ pub(crate) struct Log<K> {
     recent: VecDeque<Entry>,
     recent_bytes: usize,
     floor: u64,
-    /// What the shard has applied, and the members as of then: what a replica is sent that is too far behind.
+    /// The shard's applied position and the members at that position. They describe the snapshot for a replica that is
+    /// too far behind.
     pub applied: LogPosition,
     pub members: ConfState,
 }
 
 impl<K: Kv> Log<K> {
-    /// Writes of a group that begins at `first`; on every replica the same.
+    /// Returns the initial writes of a group whose log starts at `first`. They are identical on every replica.
     pub fn first_batch(shard: ShardId, first: LogPosition) -> Batch {
         let keys = Keys(shard);
         let mut batch = Batch::default();
@@ -135,8 +136,8 @@ impl<K: Kv> Log<K> {
         Ok(kv.get(&Keys(shard).cut())?.is_some())
     }
 
-    /// Adds to a batch what removes the log from the store. What stays: the term, now `term` at least, and `floor`, the
-    /// index that a new log has to reach before it counts.
+    /// Adds the writes that erase the log to `batch`. Two records remain: the hard state, with its term raised to at
+    /// least `term`, and `floor`, the index that a new log must reach before the replica may vote.
     pub fn forget(&self, batch: &mut Batch, term: u64, floor: u64) -> Result<(), KvError> {
         let keys = self.keys;
         self.kv.visit(&keys.table(0, &[]), &keys.table(0xff, &[]), &mut |key, _| {
@@ -149,7 +150,7 @@ impl<K: Kv> Log<K> {
         Ok(())
     }
 
-    /// Whether the log has everything that an earlier one, which was erased, may have had.
+    /// Whether the log has reached the floor, and so has every entry that an earlier, erased log may have had.
     pub fn is_whole(&self) -> bool {
         self.last >= self.floor
     }
@@ -172,7 +173,7 @@ impl<K: Kv> Log<K> {
         };
         let found = kv.last(&keys.table(b'L', &[]), &keys.table(b'M', &[]))?;
         let last = found.and_then(|(key, _)| numbers::<1>(&key[4..])).map_or(index, |[last]| last.max(index));
-        // What is applied was committed, whether or not the store was told so before it stopped.
+        // Applied entries are committed, even if the commit index was not persisted before the process stopped.
         let promises = HardState { term, vote, commit: commit.max(applied.index) };
         Ok(Self { kv, keys, promises, cut, last, recent: VecDeque::new(), recent_bytes: 0, floor, applied, members })
     }
@@ -189,7 +190,7 @@ impl<K: Kv> Log<K> {
         self.cut.index + 1
     }
 
-    /// Adds entries, in place of any that were at their indices and after.
+    /// Appends entries, replacing any existing entries at or after the first one's index.
     pub fn append(&mut self, batch: &mut Batch, entries: &[Entry]) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         for index in last.index + 1..=self.last {
@@ -209,8 +210,8 @@ impl<K: Kv> Log<K> {
         self.last = last.index;
     }
 
-    /// Notes promises. How far the log is committed is written only beside others: a replica that starts takes what it has applied
-    /// for committed, and hears of the rest.
+    /// Records the hard state. The commit index is persisted only along with a new term or vote: a restarted replica
+    /// treats its applied entries as committed, and learns the rest from the leader.
     pub fn promise(&mut self, batch: &mut Batch, promises: &HardState) {
         let before = std::mem::replace(&mut self.promises, promises.clone());
         if (before.term, before.vote) == (promises.term, promises.vote) {
@@ -219,7 +220,7 @@ impl<K: Kv> Log<K> {
         batch.put(self.keys.promises(), bytes_of(&[promises.term, promises.vote, promises.commit]));
     }
 
-    /// The state was replaced by one that contains everything up to `at`: the log begins anew after it.
+    /// Resets the log to start after `at`, because a snapshot up to `at` has replaced the state.
     pub fn begin_at(&mut self, batch: &mut Batch, at: LogPosition, members: ConfState) {
         for index in self.first()..=self.last {
             batch.delete(self.keys.entry(index));
@@ -230,7 +231,7 @@ impl<K: Kv> Log<K> {
         batch.put(self.keys.cut(), bytes_of(&[at.index, at.term]));
     }
 
-    /// Cuts off entries up to `upto`, as far as they are applied, and at most 4096 of them.
+    /// Removes applied entries up to `upto`, at most 4096 per call.
     pub fn truncate(&mut self, batch: &mut Batch, upto: u64) -> Result<(), ConsensusError> {
         let first = self.first();
         let end = upto.min(self.applied.index).min(first + TRUNCATE_MAX - 1);
@@ -265,13 +266,13 @@ impl<K: Kv> Log<K> {
         Ok(Some(self.read(index, index + 1, 1)?.first().ok_or_else(|| self.missing(index))?.term))
     }
 
-    /// The entries from an index on, where they are in memory.
+    /// Returns the entries from `index` on, if they are in the cache.
     fn recent_from(&self, index: u64) -> Option<impl Iterator<Item = &Entry>> {
         let before = index.checked_sub(self.recent.front()?.index)?;
         Some(self.recent.iter().skip(before as usize))
     }
 
-    /// Entries from the store.
+    /// Reads entries from the store.
     fn read(&self, low: u64, high: u64, limit: usize) -> Result<Vec<Entry>, ConsensusError> {
         let rows = self.kv.scan(&self.keys.entry(low), &self.keys.entry(high), limit)?;
         let shard = self.keys.0;
@@ -321,7 +322,7 @@ impl<K: Kv> raft::Storage for Log<K> {
         };
         while low < high {
             if let Some(recent) = self.recent_from(low) {
-                // Only what is asked for is copied.
+                // Clone only the requested entries.
                 entries.extend(recent.take((high - low) as usize).take_while(|entry| fits(entry)).cloned());
                 return Ok(entries);
             }
@@ -356,7 +357,8 @@ impl<K: Kv> raft::Storage for Log<K> {
         Ok(self.last)
     }
 
-    /// The state itself is fetched by whoever needs it; this says only what it will contain at least.
+    /// Returns only metadata: the minimum position that the snapshot will contain. The follower fetches the state
+    /// separately.
     fn snapshot(&self, request_index: u64, _: u64) -> raft::Result<Snapshot> {
         if self.applied.index < request_index {
             return Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));

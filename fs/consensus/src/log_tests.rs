@@ -10,7 +10,7 @@ fn entry(index: u64, bytes: usize) -> Entry {
     Entry { index, term: 1 + index / 100, data: vec![index as u8; bytes], ..Entry::default() }
 }
 
-/// A log of `entries`, of which the store has all and memory the newest.
+/// Builds a log of `entries`. All are in the store, and the newest are also cached.
 fn log(entries: &[Entry]) -> Log<std::sync::Arc<MemoryKv>> {
     let kv = std::sync::Arc::new(MemoryKv::new());
     kv.write(Log::<std::sync::Arc<MemoryKv>>::first_batch(SHARD, FIRST), Durability::Flushed).unwrap();
@@ -24,7 +24,7 @@ fn log(entries: &[Entry]) -> Log<std::sync::Arc<MemoryKv>> {
 }
 
 #[test]
-fn entries_are_the_same_from_memory_and_from_the_store() {
+fn cached_and_stored_entries_are_equal() {
     let all: Vec<Entry> =
         (11..11 + 2 * CACHED_ENTRIES as u64).map(|index| entry(index, (index % 7) as usize)).collect();
     let log = log(&all);
@@ -35,7 +35,7 @@ fn entries_are_the_same_from_memory_and_from_the_store() {
         for high in [low, low + 1, low + 400, log.last() + 1].map(|high| high.min(log.last() + 1)) {
             for max_bytes in [None, Some(0), Some(5), Some(1000)] {
                 let found = log.entries(low, high, max_bytes, GetEntriesContext::empty(false)).unwrap();
-                // One at least, and no more than there is room for.
+                // At least one entry, then only as many as fit in `max_bytes`.
                 let mut bytes = 0;
                 let fits = |(n, entry): &(usize, &Entry)| {
                     bytes += entry.data.len() as u64;

@@ -1,4 +1,4 @@
-//! A group's members: their encoding, and the next step from those there are to those there should be.
+//! Group membership: its stored encoding, and the next step from the current members to the desired ones.
 
 use forebay_types::HostId;
 use forebay_wire::raft::{Members, MembersChange};
@@ -9,7 +9,7 @@ use forebay_wire::stored::{self, Extensions, FormatError};
 const VERSIONED: u8 = 0;
 const VERSION: u8 = 1;
 
-/// The bytes a shard keeps beside its state.
+/// Encodes the members for storage with the shard's state.
 #[must_use]
 pub fn encode_members(members: &Members) -> Vec<u8> {
     [vec![VERSIONED], stored::encode(VERSION, members, &Extensions::default())].concat()
@@ -23,11 +23,11 @@ pub fn decode_members(bytes: &[u8]) -> Result<Members, FormatError> {
     }
 }
 
-/// The one change to make next so that the voters become `wanted`; `None` where they are.
+/// Returns the next single change that moves the voters towards `wanted`, or `None` if there is none to make now.
 ///
-/// First those that are missing learn the log; then, caught up (`caught_up`), they get votes; only then do others go,
-/// the leader (`leader`) last, so that there are never fewer voters than before. A learner that is not wanted goes at
-/// once. The leader never removes itself: it has to hand over first.
+/// Missing hosts are first added as learners, and promoted once `caught_up`. Only then are surplus voters removed, so
+/// the group never has fewer voters than it started with. An unwanted learner is removed at once. The `leader` goes
+/// last and never removes itself: it must transfer leadership first.
 #[must_use]
 pub fn next_change(
     now: &Members,

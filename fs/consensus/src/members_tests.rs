@@ -4,7 +4,7 @@ use forebay_wire::raft::RaftEntry;
 use super::*;
 
 #[test]
-fn members_of_release_0_1_0_are_read_and_rewritten_with_a_version() {
+fn release_0_1_0_members_are_read_and_upgraded() {
     let members = Members { voters: vec![HostId(1), HostId(2)], learners: vec![HostId(3)] };
     assert_eq!(decode_members(&[2, 1, 2, 1, 3]), Ok(members.clone()));
     assert_eq!(decode_members(&[0, 0]), Ok(Members::default()));

@@ -1,4 +1,4 @@
-//! A few replicas of one group, the messages between them in any order, twice or never, and crashes.
+//! Simulates a few replicas of one group, with crashes and with reordered, duplicated and lost messages.
 
 mod cases;
 mod world;

@@ -21,7 +21,7 @@ fn the_preferred_host_leads_at_once() {
 }
 
 #[test]
-fn two_of_five_may_die_and_what_was_committed_is_there() {
+fn committed_entries_survive_two_of_five_failing() {
     let mut world = World::new(5, 0, 2);
     world.ticks(6);
     let leader = world.leader().unwrap();
@@ -37,7 +37,7 @@ fn two_of_five_may_die_and_what_was_committed_is_there() {
 }
 
 #[test]
-fn a_leader_cut_off_confirms_nothing_and_steps_down() {
+fn partitioned_leader_stops_confirming_and_steps_down() {
     let mut world = World::new(3, 0, 3);
     world.ticks(6);
     world.cut_off = BTreeSet::from([HostId(1)]);
@@ -47,8 +47,8 @@ fn a_leader_cut_off_confirms_nothing_and_steps_down() {
     world.settle();
 }
 
-/// Has `candidate` ask for a vote, as one does that the leader has told to take over. Whether it is given: never before
-/// what was promised is in the store.
+/// Sends `voter` a vote request from `candidate`, as in a leadership transfer, and returns whether the vote is granted.
+/// Asserts that no reply is sent before the vote is stored.
 fn ask_vote(world: &mut World, candidate: HostId, voter: HostId, term: u64) -> Option<bool> {
     let last = world.group(candidate).standing().last;
     let (commit, commit_term) = (last, FIRST.term + 1);
@@ -73,13 +73,13 @@ fn ask_vote(world: &mut World, candidate: HostId, voter: HostId, term: u64) -> O
 }
 
 #[test]
-fn a_vote_that_was_given_is_nobody_else_s_after_a_crash() {
+fn vote_survives_a_crash() {
     let mut world = World::new(3, 0, 8);
     world.ticks(6);
     let term = world.group(HostId(2)).standing().term + 1;
     assert_eq!(ask_vote(&mut world, HostId(3), HostId(2), term), Some(true));
     assert_eq!(ask_vote(&mut world, HostId(1), HostId(2), term), Some(false), "one vote a term");
-    // Nothing survives that was not flushed.
+    // Lose all unflushed writes.
     world.replicas[&HostId(2)].kv.crash(0);
     world.restart(HostId(2));
     (0..ELECTION_TICKS).for_each(|_| world.group(HostId(2)).tick(&mut |sides| sides - 1));
@@ -96,9 +96,9 @@ fn leadership_is_handed_over_on_request() {
     assert_eq!(world.leader(), Some(HostId(3)));
 }
 
-/// Two that stand at once may both lose, and all wait once more.
+/// Campaigns are staggered, because a split vote costs another election timeout.
 #[test]
-fn the_voter_after_a_leader_that_died_leads_as_soon_as_votes_are_given() {
+fn next_voter_takes_over_promptly_after_leader_dies() {
     for seed in 0..50 {
         let mut world = World::new(5, 0, seed);
         world.ticks(6);
@@ -111,7 +111,7 @@ fn the_voter_after_a_leader_that_died_leads_as_soon_as_votes_are_given() {
     }
 }
 
-/// A leader that hands over to a host that has died, and the term it led in.
+/// Starts a leadership transfer to a dead host. Returns the simulation and the leader's term.
 fn handed_over_to_the_dead(seed: u64) -> (World, u64) {
     let mut world = World::new(3, 0, seed);
     world.ticks(6);
@@ -121,9 +121,9 @@ fn handed_over_to_the_dead(seed: u64) -> (World, u64) {
     (world, term)
 }
 
-/// Nobody has to wait for the end of its lease, which it has given up.
+/// Voters need not wait for the leader lease to expire, because its holder has given it up.
 #[test]
-fn who_has_handed_over_to_the_dead_leads_again_before_votes_are_given_otherwise() {
+fn leader_is_reelected_early_after_failed_transfer() {
     let (mut world, term) = handed_over_to_the_dead(15);
     world.ticks(ELECTION_TICKS / 2 + 2);
     assert_eq!(world.leader(), Some(HostId(1)));
@@ -131,9 +131,9 @@ fn who_has_handed_over_to_the_dead_leads_again_before_votes_are_given_otherwise(
     world.settle();
 }
 
-/// Found by the simulator (seed 184): a leader whose successor died confirmed nothing any more, and led for ever.
+/// Otherwise a leader whose transfer target died would stay leader forever without confirming any read.
 #[test]
-fn a_lead_that_nobody_takes_over_begins_anew() {
+fn failed_leadership_transfer_starts_a_new_term() {
     let (mut world, term) = handed_over_to_the_dead(14);
     let later = |world: &World| world.leader().is_some_and(|host| world.replicas[&host].group.standing().term > term);
     world.until("a leader of a later term", later);
@@ -141,7 +141,7 @@ fn a_lead_that_nobody_takes_over_begins_anew() {
 }
 
 #[test]
-fn a_replica_far_behind_is_given_the_state() {
+fn lagging_replica_receives_a_snapshot() {
     let mut world = World::new(3, 0, 5);
     world.ticks(6);
     world.log_kept = 2;
@@ -156,9 +156,9 @@ fn a_replica_far_behind_is_given_the_state() {
     world.settle();
 }
 
-/// Found by the test of a host that is removed and added again: it stayed a learner until somebody changed something.
+/// Otherwise the host would stay a learner until the next entry is proposed.
 #[test]
-fn a_host_that_joins_an_idle_group_is_seen_to_have_caught_up() {
+fn learner_catches_up_in_an_idle_group() {
     let mut world = World::new(3, 1, 13);
     world.ticks(6);
     world.propose(HostId(1)).unwrap();
@@ -173,7 +173,7 @@ fn a_host_that_joins_an_idle_group_is_seen_to_have_caught_up() {
     world.settle();
 }
 
-/// Cuts host 4 off for long, and has it removed meanwhile or not; then it returns.
+/// Partitions host 4 for a long time, optionally removes it from the group meanwhile, then reconnects it.
 fn returns_after_long(removed: bool) -> World {
     let mut world = World::new(4, 0, 11);
     world.ticks(6);
@@ -198,22 +198,22 @@ fn returns_after_long(removed: bool) -> World {
 }
 
 #[test]
-fn a_host_that_returns_after_long_disturbs_no_election() {
+fn returning_host_does_not_disrupt_the_leader() {
     let world = returns_after_long(false);
     assert_eq!(world.replicas[&HostId(4)].applied.len(), 300);
 }
 
 #[test]
-fn a_host_that_was_removed_while_away_disturbs_no_election_and_is_erased() {
+fn removed_host_does_not_disrupt_and_is_erased() {
     let mut world = returns_after_long(true);
     assert!(world.replicas[&HostId(4)].applied.is_empty(), "nobody told it");
-    // Everybody else may be gone for a moment; it has a vote by what it knows, and gets none.
+    // Host 4 still considers itself a voter, but must get no votes even while the group has no leader.
     world.kill(HostId(1));
     world.until("another leader", |world| world.leader().is_some());
     assert!(world.leader().is_some_and(|leader| leader != HostId(4)));
     world.note_strangers();
     assert!(world.erase_stranger());
-    // It may come back as a new one.
+    // It can rejoin as a new replica.
     let leader = world.leader().unwrap();
     world.group(leader).change_members(MembersChange::AddLearner(HostId(4))).unwrap();
     world.work(leader);
@@ -223,7 +223,7 @@ fn a_host_that_was_removed_while_away_disturbs_no_election_and_is_erased() {
 }
 
 #[test]
-fn a_replica_is_not_erased_for_what_was_said_before_it_came_back() {
+fn stale_removal_notice_does_not_erase_a_replica() {
     let mut world = World::new(3, 1, 12);
     world.ticks(6);
     world.note_strangers();
@@ -238,9 +238,9 @@ fn a_replica_is_not_erased_for_what_was_said_before_it_came_back() {
     world.settle();
 }
 
-/// Found by `members_may_change_in_a_storm`: the leader waited for ever for a follower to fetch a state that it had.
+/// Otherwise the leader would wait forever for the follower to fetch a snapshot that it does not need.
 #[test]
-fn a_replica_that_is_not_behind_says_so_when_told_to_fetch_the_state() {
+fn up_to_date_replica_acknowledges_a_snapshot_request() {
     let mut world = World::new(3, 0, 7);
     world.ticks(6);
     world.propose(HostId(1)).unwrap();
@@ -288,9 +288,9 @@ fn hosts_come_and_go_one_at_a_time() {
     world.settle();
 }
 
-/// A leader's sign of life from before a replica was erased speaks of entries that are gone: the host panicked.
+/// A heartbeat sent before the replica was erased refers to entries that no longer exist, and must not cause a panic.
 #[test]
-fn a_sign_of_life_from_before_a_replica_was_erased_is_not_heard() {
+fn erased_replica_ignores_a_stale_heartbeat() {
     let (kv, shard, me) = (std::sync::Arc::new(forebay_env::MemoryKv::new()), ShardId(0), HostId(4));
     let open = |at, voters| {
         let members = Members { voters, learners: Vec::new() };
@@ -306,9 +306,9 @@ fn a_sign_of_life_from_before_a_replica_was_erased_is_not_heard() {
     assert_eq!(group.standing().leader, None);
 }
 
-/// Replicas of one state differed in the order of the members that they keep with it, which is that of a set.
+/// The `raft` crate keeps members in a set. Storing them in that order would make the replicas' states differ.
 #[test]
-fn members_are_in_one_order_however_they_came() {
+fn members_are_sorted() {
     let state = |voters: &[u64]| raft::prelude::ConfState { voters: voters.to_vec(), ..Default::default() };
     assert_eq!(crate::codec::members(&state(&[3, 1, 2])), crate::codec::members(&state(&[2, 3, 1])));
 }
@@ -328,8 +328,8 @@ fn members_change_in_an_order_that_keeps_votes() {
     assert_eq!(behind, None, "a learner far behind would cost a vote");
 }
 
-/// Proposals, transfers of leadership, crashes and cut-off hosts in a world that loses, doubles and delays: nobody who
-/// was told that an entry is committed, and no store, sees another history (see `World`).
+/// Runs random proposals, leadership transfers, crashes and partitions over a network that loses, duplicates and delays
+/// messages. `World` checks that all replicas see the same committed history.
 fn storm(seed: u64, count: u32, kept: u64) {
     let mut world = World::new(count, 0, seed);
     (world.trouble, world.crashes, world.log_kept) = (8, 25, kept);
@@ -352,7 +352,8 @@ fn storm(seed: u64, count: u32, kept: u64) {
     world.settle();
 }
 
-/// The same, and members come and go, one at a time; who is none any more is erased, some time after that was said.
+/// Like `storm`, with membership changes made one at a time. With `erase`, a removed replica is erased some time after
+/// the leader reports its removal.
 fn members_storm(seed: u64, erase: bool) {
     let mut world = World::new(3, 2, seed);
     (world.trouble, world.crashes, world.log_kept) = (12, 60, 10);
@@ -388,22 +389,22 @@ fn members_storm(seed: u64, erase: bool) {
     world.settle();
 }
 
-/// Found by the storm: while leadership was handed over, what was confirmed before had no force any more.
+/// Regression test: a leadership transfer voids earlier confirmations.
 #[test]
 fn seed_10358331898675422696_hands_over_while_confirmed() {
     storm(10_358_331_898_675_422_696, 5, 2);
 }
 
-/// Found by the storm: a host was erased that others still took for a member, and voted for one that had missed
-/// everything since: two histories. What is left of an erased replica now keeps it dumb.
+/// Regression test: an erased replica that others still consider a member must not vote. It could elect a replica that
+/// has missed committed entries, which would fork the history.
 #[test]
 fn seeds_that_voted_after_they_were_erased() {
     members_storm(6_456_782_286_137_438_801, true);
     members_storm(10_350_830_715_881_330_602, true);
 }
 
-/// Found by the storm: a host that had been erased, and had come back, was given a vote before it had its log again. When the leader died
-/// it gave nobody a vote, and there were not enough others.
+/// Regression test: a replica that was erased and added again must not be promoted before it has its log back. It
+/// cannot vote until then, so the group could lose its quorum when the leader dies.
 #[test]
 fn seed_8928873627913083427_votes_before_it_is_whole() {
     members_storm(8_928_873_627_913_083_427, true);

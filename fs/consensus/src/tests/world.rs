@@ -1,4 +1,5 @@
-//! Replicas over stores that can crash, a network that loses, doubles and reorders, and what must hold at every step.
+//! The simulation: replicas on stores that can crash, a network that loses, duplicates and reorders messages, and the
+//! invariants that are checked at every step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use crate::{CommittedData, ELECTION_TICKS, FIRST, Group, Outcome, decode_members
 
 const SHARD: ShardId = ShardId(3);
 
-/// Small, seeded, and good enough to choose what happens next.
+/// A small seeded random number generator that chooses the next event.
 pub struct Dice(pub u64);
 
 impl Dice {
@@ -21,7 +22,7 @@ impl Dice {
     }
 }
 
-/// A replica with the simplest state there is: the list of what was applied.
+/// A replica with a trivial state machine: the list of applied entries.
 pub struct Replica {
     pub kv: Arc<MemoryKv>,
     pub group: Group<Arc<MemoryKv>>,
@@ -37,15 +38,15 @@ pub struct World {
     pub replicas: BTreeMap<HostId, Replica>,
     pub dice: Dice,
     pub now: u64,
-    /// One in so many messages is lost, and as many are doubled; 0 for a calm world.
+    /// One in this many messages is lost, and as many are duplicated. 0 disables network faults.
     pub trouble: u32,
-    /// One in so many steps is a crash; 0 for none.
+    /// One in this many steps crashes or restarts a replica. 0 disables crashes.
     pub crashes: u32,
-    /// Hosts that hear nobody and are not heard.
+    /// Hosts that are partitioned from the others.
     pub cut_off: BTreeSet<HostId>,
-    /// What leaders have said of hosts that were no members any more: host, term, and what they had applied.
+    /// Removal notices from leaders: the removed host, the leader's term and its applied index.
     pub strangers: Vec<(HostId, u64, u64)>,
-    /// Entries a leader keeps behind what it has applied.
+    /// Number of applied entries that each log retains.
     pub log_kept: u64,
     flying: Vec<RaftMessage>,
     /// Everything that any replica has applied, by index.
@@ -76,7 +77,7 @@ fn open(kv: Arc<MemoryKv>, me: HostId, first: bool) -> Replica {
 }
 
 impl World {
-    /// `count` replicas with votes, and `spare` hosts with nothing.
+    /// Creates `count` voters and `spare` empty hosts.
     pub fn new(count: u32, spare: u32, seed: u64) -> Self {
         let voters: Vec<HostId> = (1..=count).map(HostId).collect();
         let members = Members { voters: voters.clone(), learners: Vec::new() };
@@ -122,7 +123,7 @@ impl World {
         self.work(from);
     }
 
-    /// Proposes something that was never proposed before.
+    /// Proposes a unique entry.
     pub fn propose(&mut self, at: HostId) -> Option<(LogPosition, Vec<u8>)> {
         self.next += 1;
         let data = format!("entry {}", self.next).into_bytes();
@@ -131,7 +132,7 @@ impl World {
         Some((position, data))
     }
 
-    /// Kills a replica: of what was not flushed, some survives.
+    /// Kills a replica. A random number of its unflushed writes survive.
     pub fn kill(&mut self, host: HostId) {
         let replica = self.replicas.get_mut(&host).unwrap();
         let keep = self.dice.roll(replica.kv.unflushed() as u32 + 1);
@@ -144,7 +145,7 @@ impl World {
         self.replicas.insert(host, open(kv, host, false));
     }
 
-    /// Notes which hosts are no members any more, as the leader has applied it.
+    /// Records a removal notice for each host that is not a member in the leader's applied state.
     pub fn note_strangers(&mut self) {
         let Some(leader) = self.leader() else { return };
         let term = self.group(leader).standing().term;
@@ -154,7 +155,7 @@ impl World {
         self.strangers.extend(strangers.map(|host| (host, term, at.index)));
     }
 
-    /// Erases the replica of a host of which that was said some time ago, if it may go; whether it went.
+    /// Picks a random removal notice and erases that replica, if it is safe. Returns whether it did.
     pub fn erase_stranger(&mut self) -> bool {
         if self.strangers.is_empty() {
             return false;
@@ -175,18 +176,18 @@ impl World {
         true
     }
 
-    /// Nothing that a host has said, and nothing that was said of its going, is on its way any more: it has stayed away
-    /// for long, and is wanted again.
+    /// Drops a host's in-flight messages and its removal notices. This models the long wait before a removed host is
+    /// added again.
     pub fn forget_words_of(&mut self, host: HostId) {
         self.flying.retain(|message| message.from != host);
         self.strangers.retain(|(stranger, ..)| *stranger != host);
     }
 
-    /// A tick for everyone, and some of the messages.
+    /// Ticks every replica and delivers some of the messages.
     pub fn tick(&mut self) {
         self.now += 1;
         for host in self.replicas.keys().copied().collect::<Vec<_>>() {
-            // Some clocks are late; none is early.
+            // Clocks may run slow, but never fast.
             let late = self.trouble > 0 && self.dice.roll(10) == 0;
             if !self.replicas[&host].alive || late {
                 continue;
@@ -217,7 +218,7 @@ impl World {
         (0..count).for_each(|_| self.tick());
     }
 
-    /// Ticks until it is so.
+    /// Ticks until the condition holds.
     pub fn until(&mut self, what: &str, so: impl Fn(&Self) -> bool) {
         for _ in 0..2_000 {
             if so(self) {
@@ -258,7 +259,7 @@ impl World {
         self.work(to);
     }
 
-    /// Copies the whole state, or fails to.
+    /// Performs a pending snapshot fetch, which may fail at random.
     fn fetch(&mut self, host: HostId) {
         let Some(from) = self.replicas.get_mut(&host).unwrap().fetch.take() else { return };
         if self.trouble > 0 && self.dice.roll(3) == 0 {
@@ -288,7 +289,7 @@ impl World {
                 state_rows(&replica.kv).into_iter().for_each(|(key, _)| batch.delete(key));
                 rows.take().expect("fetched").into_iter().for_each(|(key, value)| batch.put(key, value));
             }
-            // As after every flush that ends in a crash: nothing was sent that rests on it.
+            // No message that depends on this batch has been sent yet, so a crash here would be safe.
             let durability = if flush { Durability::Flushed } else { Durability::Buffered };
             replica.kv.write(batch, durability).unwrap();
             if out.installed {
@@ -313,7 +314,7 @@ impl World {
         }
     }
 
-    /// What holds at every step.
+    /// Checks that no other replica leads in a later term while a leader lease is valid.
     fn check(&self) {
         for (host, replica) in &self.replicas {
             let Some((term, moment)) = replica.confirmed.filter(|_| replica.alive) else { continue };
@@ -333,7 +334,7 @@ impl World {
         }
     }
 
-    /// Heals everything and lets it come to rest: every replica must have everything.
+    /// Stops all faults and runs until every member has applied every entry.
     pub fn settle(&mut self) {
         (self.trouble, self.crashes) = (0, 0);
         self.cut_off.clear();
@@ -378,7 +379,7 @@ fn apply(replica: &mut Replica, history: &mut BTreeMap<u64, (u64, Vec<u8>)>, at:
             bytes.to_vec()
         }
     };
-    // Everybody applies the same at the same place, for ever.
+    // All replicas must always apply the same entry at the same index.
     let known = history.entry(at.index).or_insert_with(|| (at.term, said.clone()));
     assert_eq!((known.0, &known.1), (at.term, &said), "two histories at {}", at.index);
     batch.put(*b"s-at", position_bytes(at));
