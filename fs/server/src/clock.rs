@@ -1,10 +1,10 @@
-//! The clock of a host.
+//! The host's clock.
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use forebay_types::Timestamp;
 
-/// Wall-clock time for files, and a monotonic one for durations.
+/// Provides wall-clock time for file timestamps and monotonic time for durations.
 pub(crate) struct Clock {
     started: Instant,
 }

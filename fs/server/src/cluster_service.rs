@@ -1,7 +1,8 @@
-//! The cluster group: its core, on the host that leads shard 0, whose log keeps what the core decides.
+//! The cluster service. Its state machine runs on the leader of shard 0 and is persisted in that shard's log.
 //!
-//! One request at a time: the core decides, the decision goes through the log, and only then the answer leaves. Where
-//! the log refuses, the core is thrown away, and the next leader's begins with what the log has.
+//! Requests are handled one at a time: the state machine decides, the decision is committed to the log, and only then
+//! is the reply sent. If the commit fails, the state machine is discarded, and the next leader rebuilds it from the
+//! log.
 
 use std::sync::Arc;
 
@@ -16,21 +17,21 @@ use forebay_wire::meta::MetaReply;
 use crate::clock::Clock;
 use crate::metadata::Metadata;
 
-/// How often silent hosts and sessions are looked for.
+/// Interval between checks for hosts and sessions that have timed out.
 const TICK: std::time::Duration = std::time::Duration::from_millis(500);
-/// A host that has not looked for so long, in milliseconds, was suspended, had no processor, or waited for its log: what others have
-/// sent meanwhile waits still.
+/// A gap between checks of this many milliseconds means that this host stalled: it was suspended, starved of CPU or
+/// blocked on its log. Messages that others sent meanwhile are still queued.
 const STOOD_STILL_MS: u64 = 5_000;
-/// The shard whose group the cluster group is.
+/// The shard whose Raft group is the cluster group.
 const SHARD: ShardId = ShardId(0);
 
-/// The core, in the term in which this host leads.
+/// The state machine, and the leadership term in which it was loaded.
 struct Led {
     term: u64,
     core: Cluster,
 }
 
-/// See the module.
+/// Serves cluster requests while this host leads shard 0.
 pub(crate) struct ClusterGroup {
     led: tokio::sync::Mutex<Option<Led>>,
     metadata: Arc<Metadata>,
@@ -42,7 +43,7 @@ impl ClusterGroup {
         Self { led: tokio::sync::Mutex::default(), metadata, clock }
     }
 
-    /// Answers, after what must be kept is.
+    /// Handles a request, and replies once its changes are committed.
     pub async fn handle(&self, request: ClusterRequest, is_host: bool) -> ClusterReply {
         let mut led = self.led.lock().await;
         if let Err(error) = self.lead(&mut led).await {
@@ -56,7 +57,7 @@ impl ClusterGroup {
         }
     }
 
-    /// Filesystems there are; none where this host does not lead.
+    /// Returns all filesystems, or an empty list if this host is not the leader.
     pub async fn filesystems(&self) -> Vec<FsId> {
         let mut led = self.led.lock().await;
         let _ = self.lead(&mut led).await;
@@ -67,7 +68,7 @@ impl ClusterGroup {
         ClusterError::NotHere { leader: self.metadata.leader(SHARD) }
     }
 
-    /// Makes sure that the core is there and is this term's.
+    /// Ensures that the state machine is loaded and belongs to the current term.
     async fn lead(&self, led: &mut Option<Led>) -> Result<(), ClusterError> {
         let Some(term) = self.metadata.leads(SHARD) else {
             *led = None;
@@ -87,10 +88,10 @@ impl ClusterGroup {
         Ok(())
     }
 
-    /// Puts what the core has decided into the log, and makes sure that this host still leads.
+    /// Commits the state machine's writes to the log, and checks that this host is still the leader.
     async fn keep(&self, led: &mut Option<Led>, stores: Batch) -> Result<(), ClusterError> {
         let kept = if stores.is_empty() {
-            // What a leader of the past would say of sessions and hosts must not be believed.
+            // Confirm leadership even without writes: a deposed leader's view of sessions and hosts may be stale.
             self.metadata.read_led(SHARD, |_| ()).await.is_some()
         } else {
             let writes =
@@ -105,7 +106,7 @@ impl ClusterGroup {
         Err(self.not_here())
     }
 
-    /// Looks for silent hosts and sessions, for ever.
+    /// Background task that times out silent hosts and sessions.
     pub async fn run(self: Arc<Self>) {
         let mut timer = tokio::time::interval(TICK);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -128,7 +129,7 @@ impl ClusterGroup {
             }
             let stores = core.tick(now_ms);
             if !stores.is_empty() {
-                // What is not kept now is decided again, here or by the next leader.
+                // If the commit fails, this leader or the next makes the decision again.
                 let _ = self.keep(&mut led, stores).await;
             }
         }

@@ -1,4 +1,5 @@
-//! What a host counts of itself: requests by service, and what its store says. Names are in [`forebay_wire::stats`].
+//! A host's statistics: requests by service, plus counters from its store and drives. The counter names are in
+//! [`forebay_wire::stats`].
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -10,13 +11,14 @@ use forebay_wire::chunk::DriveStats;
 use forebay_wire::frame::Service;
 use forebay_wire::stats::{self, HostStats};
 
-/// Bytes of a page in `/proc/self/statm`: Linux on x86-64 and on most of what else there is.
+/// Page size for `/proc/self/statm`. Correct on x86-64 and most other Linux platforms.
 const PAGE_BYTES: u64 = 4096;
 
-/// See the module. Counted without waiting for anybody.
+/// The host's lock-free counters.
 pub(crate) struct Counters {
     started: Instant,
-    /// By service, in the order of [`Service::ALL`]: from clients, from hosts.
+    /// Requests per service, in the order of [`Service::ALL`]. Each pair counts those from clients and those from
+    /// hosts.
     requests: [[AtomicU64; 2]; Service::ALL.len()],
     request_bytes: AtomicU64,
     answer_bytes: AtomicU64,
@@ -39,7 +41,7 @@ impl Counters {
         }
     }
 
-    /// A request came in.
+    /// Counts an incoming request.
     pub fn asked(&self, service: Service, from: Role, bytes: usize) {
         let end = usize::from(from == Role::Host);
         if let Some(place) = Service::ALL.iter().position(|known| *known == service) {
@@ -48,23 +50,23 @@ impl Counters {
         self.request_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// An answer goes out.
+    /// Counts the bytes of an outgoing reply.
     pub fn answered(&self, bytes: usize) {
         self.answer_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// So many extents of a file were made one.
+    /// Counts extents that defragmentation merged into one.
     pub fn packed(&self, extents: u64, bytes: u64) {
         self.packed_extents.fetch_add(extents, Ordering::Relaxed);
         self.packed_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// So many bytes were taken out of stripes of which little was left.
+    /// Counts bytes that stripe compaction moved.
     pub fn moved(&self, bytes: u64) {
         self.moved_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// All of it, of the host of that name, with what its store and its drives have counted.
+    /// Returns all counters of the host `name`, including those of its store and drives.
     pub fn tell(&self, name: &str, store: KvStats, drives: &[DriveStats]) -> HostStats {
         let now = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let sum = |count: fn(&DriveStats) -> u64| drives.iter().map(count).sum();
@@ -98,7 +100,7 @@ impl Counters {
     }
 }
 
-/// The counts of served chunks by transport, under their names.
+/// Returns the named counters of chunks served, by transport.
 pub(crate) fn by_transport(served: ServedChunks) -> impl Iterator<Item = (String, u64)> {
     let counts = [
         (stats::TCP_CHUNK_BYTES, served.tcp_bytes),
@@ -111,7 +113,7 @@ pub(crate) fn by_transport(served: ServedChunks) -> impl Iterator<Item = (String
     counts.into_iter().map(|(name, value)| (name.to_owned(), value))
 }
 
-/// Resident memory of this process; 0 where the operating system does not say.
+/// Returns the resident memory of this process, or 0 if the operating system does not report it.
 fn memory_bytes() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm").ok().and_then(|text| resident_pages(&text));
     pages.map_or(0, |pages| pages.saturating_mul(PAGE_BYTES))

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn requests_are_counted_by_service_and_by_who_asked() {
+fn requests_are_counted_by_service_and_role() {
     let counters = Counters::new();
     for service in Service::ALL {
         counters.asked(service, Role::Client, 10);
@@ -24,7 +24,7 @@ fn requests_are_counted_by_service_and_by_who_asked() {
 }
 
 #[test]
-fn every_name_is_told_once() {
+fn counter_names_are_unique() {
     let told = Counters::new().tell("h", KvStats::default(), &[]);
     let names: std::collections::BTreeSet<&str> = told.counts.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(names.len(), told.counts.len());

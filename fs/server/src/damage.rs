@@ -1,8 +1,8 @@
-//! Chunks that drives of this host have lost or damaged, until the shards that count on them know.
+//! Tracks lost and corrupt chunks on this host's drives, and reports them to the shards that own them.
 //!
-//! Whoever reads a chunk finds out, and [`crate::scrub`]. The leader of the stripe's shard is told, takes the chunk off what
-//! it counts on, if it did, and has it restored like any that a stripe lacks ([`crate::rebuild`]). Nothing of this is
-//! stored: what is forgotten here is found again.
+//! Reads and [`crate::scrub`] detect the damage. The host reports it to the leader of the stripe's shard. If the shard
+//! considered the chunk present, it marks it missing, and [`crate::rebuild`] repairs it like any other degraded stripe.
+//! Nothing here is persisted: damage that is forgotten will be detected again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,20 +14,20 @@ use forebay_wire::meta::{MetaReply, StripeCall};
 
 use crate::host::Member;
 
-/// Time between looks at what is to be told.
+/// Interval between checks for unreported damage.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Most chunks kept at once; a drive that loses more is lost, or scrubbed.
+/// Maximum number of chunks tracked. A drive with more damage has failed, or is left to the scrub.
 const MOST: usize = 65_536;
 
 type Chunk = (DriveId, ChunkKey);
 
-/// What was found and what is still to be told.
+/// The chunks known to be damaged, and those not yet reported to their shards.
 #[derive(Default)]
 pub(crate) struct Damage(Mutex<Known>);
 
 #[derive(Default)]
 struct Known {
-    /// Found damaged, and not written anew since.
+    /// Chunks found corrupt and not rewritten since.
     damaged: BTreeSet<Chunk>,
     untold: BTreeSet<Chunk>,
 }
@@ -37,7 +37,7 @@ impl Damage {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A chunk was found damaged; whether that is news.
+    /// Records a corrupt chunk. Returns whether it was newly recorded.
     pub fn found(&self, drive: DriveId, key: ChunkKey) -> bool {
         let mut known = self.known();
         if known.damaged.len() >= MOST {
@@ -50,7 +50,7 @@ impl Damage {
         news
     }
 
-    /// A chunk was looked for and is not there, though it may be counted on.
+    /// Records a chunk that was not found, although its shard may consider it present.
     pub fn suspect(&self, drive: DriveId, key: ChunkKey) {
         let mut known = self.known();
         if known.untold.len() < MOST {
@@ -58,14 +58,14 @@ impl Damage {
         }
     }
 
-    /// A chunk was written anew.
+    /// Records that a chunk was rewritten.
     pub fn mended(&self, drive: DriveId, key: ChunkKey) {
         let mut known = self.known();
         known.damaged.remove(&(drive, key));
         known.untold.remove(&(drive, key));
     }
 
-    /// What is to be told, by shard and drive, at most a message's worth for each.
+    /// Returns the unreported chunks by shard and drive, at most one request's worth for each.
     fn untold(&self) -> BTreeMap<(ShardId, DriveId), Vec<ChunkKey>> {
         let mut by_shard: BTreeMap<_, Vec<ChunkKey>> = BTreeMap::new();
         for (drive, key) in &self.known().untold {
@@ -86,7 +86,7 @@ impl Damage {
 }
 
 impl Member {
-    /// Tells shards what was found, for ever.
+    /// Background task that reports damaged chunks to their shards.
     pub(crate) async fn tell_damage(self: Arc<Self>) {
         let mut timer = tokio::time::interval(INTERVAL);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -100,7 +100,8 @@ impl Member {
         }
     }
 
-    /// Has a shard restore what it counts on of chunks that a drive has lost; which that is, or nothing where nobody says.
+    /// Reports chunks that a drive has lost, so that the shard rebuilds them. Returns those that the shard considered
+    /// present, or `None` if the request failed.
     pub(crate) async fn tell_lost(
         &self,
         shard: ShardId,

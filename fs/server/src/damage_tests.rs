@@ -9,7 +9,7 @@ fn chunk(shard: u16, sequence: u64) -> ChunkKey {
 }
 
 #[test]
-fn damage_is_news_once_until_the_chunk_is_written_anew() {
+fn damage_is_reported_once_until_rewritten() {
     let damage = Damage::default();
     assert!(damage.found(DRIVE, chunk(0, 1)));
     assert!(!damage.found(DRIVE, chunk(0, 1)), "reported once");
@@ -21,7 +21,7 @@ fn damage_is_news_once_until_the_chunk_is_written_anew() {
 }
 
 #[test]
-fn each_shard_hears_of_its_own_and_what_was_mended_meanwhile_is_not_told() {
+fn reports_are_per_shard_and_skip_repaired_chunks() {
     let damage = Damage::default();
     damage.suspect(DRIVE, chunk(0, 1));
     damage.suspect(DRIVE, chunk(1, 2));

@@ -1,8 +1,8 @@
-//! The drives of a host: the chunk service.
+//! The chunk service, which serves a host's drives.
 //!
-//! A chunk of a slot that a drive does not have is neither taken nor served. What is erased because of that ([`Drives::erase_stale`]) is
-//! erased by a map: a drive that has been given or asked anything by a later one is left alone, so that what somebody was
-//! told is there stays there.
+//! A drive neither accepts nor serves a chunk of a slot that it does not hold. [`Drives::erase_stale`] erases such
+//! chunks according to one epoch of the map. It skips a drive that has seen a put or a listing from a later epoch, so
+//! that a chunk that was acknowledged or listed under a newer map is never erased.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -25,35 +25,35 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use crate::damage::Damage;
 use crate::peers::SharedMap;
 
-/// What keys of drives' indexes begin with in the host's store.
+/// Key prefix of the drives' indexes in the host's store.
 const INDEX_PREFIX: &[u8] = b"d/";
-/// Most chunks of one listing.
+/// Maximum number of chunks per listing.
 const LIST_MAX: u32 = 4096;
 
-/// Longest wait for the figures of a drive: a host that is late with its heartbeat for one that does not answer would take all its
-/// drives with it. A tenth of the time between heartbeats.
+/// Timeout for a drive's statistics, 1/10 of the heartbeat interval. If a hung drive delayed the heartbeat, the host
+/// and all its other drives would be marked down.
 const FIGURES_PATIENCE: Duration = Duration::from_millis(50);
 
-/// A drive that works, or why it does not.
+/// A working drive, or the reason why it is unusable.
 enum State {
     Working(Drive),
     Broken { capacity_bytes: u64, reason: String },
 }
 
-/// A drive of the cluster that is in this host.
+/// One of the cluster's drives on this host.
 struct Slot {
     state: State,
     gate: Gate,
     latest: Latest,
 }
 
-/// What a drive has said of itself last.
+/// The statistics that a drive reported last.
 #[derive(Default)]
 struct Latest(Mutex<Option<DriveStats>>);
 
 impl Latest {
-    /// What it says now, or what it said last where that takes too long. A drive that has said nothing yet is waited for: it has just been
-    /// opened, and answers within its device's deadline.
+    /// Returns fresh statistics, or the previous ones after a timeout. Without previous ones it waits: the drive has
+    /// just been opened, and replies within its device's I/O deadline.
     async fn or(&self, now: impl Future<Output = DriveStats>) -> DriveStats {
         let known = self.lock().clone();
         let said = match known {
@@ -69,12 +69,12 @@ impl Latest {
     }
 }
 
-/// Keeps what is erased by a map and what is put and told by others apart.
+/// Keeps the erasure of stale chunks from racing with puts and listings.
 #[derive(Default)]
 struct Gate {
-    /// Held by who puts or lists, and alone by who erases.
+    /// Held shared by puts and listings, and exclusively by erasure.
     turn: Arc<RwLock<()>>,
-    /// The latest epoch of anybody who has put or listed.
+    /// The highest map epoch of any put or listing.
     seen: AtomicU64,
 }
 
@@ -83,22 +83,22 @@ pub(crate) struct Drives {
     slots: std::sync::RwLock<BTreeMap<DriveId, Arc<Slot>>>,
     receipt_key: ReceiptKey,
     map: SharedMap,
-    /// Where the drives keep rows of their indexes.
+    /// The store in which the drives cache their indexes.
     index: Arc<dyn Kv>,
     pub damage: Damage,
-    /// A drive was opened that had lost something.
+    /// Set when a drive turns out on opening to have lost durable data.
     has_lost: AtomicBool,
 }
 
 impl Drives {
-    /// `store`: the host's, of which they get a part.
+    /// `store` is the host's store. The drives use one key prefix of it.
     pub fn new(receipt_key: ReceiptKey, map: SharedMap, store: Arc<dyn Kv>) -> Self {
         let index = Arc::new(Prefixed::new(store, Key::from_slice(INDEX_PREFIX)));
         let (slots, damage, has_lost) = Default::default();
         Self { slots, receipt_key, map, index, damage, has_lost }
     }
 
-    /// Whether a drive was opened, since this was last asked, that had lost something which was durable: nobody knows which chunks.
+    /// Whether a drive opened since the last call had lost durable data. Which chunks it lost is unknown.
     pub fn take_lost(&self) -> bool {
         self.has_lost.swap(false, Ordering::SeqCst)
     }
@@ -111,7 +111,7 @@ impl Drives {
         self.slots.read().unwrap_or_else(PoisonError::into_inner).get(&drive).cloned()
     }
 
-    /// The drives that work.
+    /// Returns the ids of the working drives.
     pub fn ids(&self) -> Vec<DriveId> {
         self.all().iter().filter(|(_, slot)| matches!(slot.state, State::Working(_))).map(|(id, _)| *id).collect()
     }
@@ -122,21 +122,21 @@ impl Drives {
         Some(slot.gate.turn.clone().read_owned().await)
     }
 
-    /// Whether a drive should have a chunk that was written: it has the slot, and it is not on its way to it.
+    /// Whether the drive should have this chunk: it holds the slot, and the slot is not still moving to it.
     pub fn should_have(&self, drive: DriveId, (stripe, index): ChunkKey) -> bool {
         let map = self.map.get();
         let group = map.group(stripe.pg());
         group.is_some_and(|group| group.drives.get(usize::from(index)) == Some(&drive) && group.moving(index).is_none())
     }
 
-    /// Whether a drive has the slot of a chunk, as far as this host knows.
+    /// Whether the drive is a current or previous holder of the chunk's slot, according to this host's map.
     fn may_have(&self, drive: DriveId, (stripe, index): ChunkKey) -> bool {
         let map = self.map.get();
         map.group(stripe.pg()).is_none_or(|group| group.holders(index).any(|holder| holder == drive))
     }
 
-    /// Erases chunks of slots that a drive does not have by the map of an epoch; whether that was done. It is not where
-    /// somebody with a later map has been here.
+    /// Erases chunks of slots that the drive does not hold in the map of `epoch`. Returns `false` without erasing if
+    /// the drive has seen a request from a later epoch.
     pub async fn erase_stale(&self, drive: DriveId, chunks: Vec<ChunkKey>, epoch: Epoch) -> Result<bool, DriveError> {
         let Some(slot) = self.slot(drive) else { return Ok(false) };
         let State::Working(working) = &slot.state else { return Ok(false) };
@@ -148,20 +148,21 @@ impl Drives {
         Ok(true)
     }
 
-    /// Erases chunks of stripes that are no more.
+    /// Erases chunks of deleted stripes.
     pub async fn erase_gone(&self, drive: DriveId, chunks: Vec<ChunkKey>) -> Result<(), ChunkError> {
         self.delete(drive, chunks).await.map(drop)
     }
 
-    /// Chunks of a drive after `after`, and whether there are no more.
+    /// Returns a page of the drive's chunks after `after`, and whether it is the last page.
     pub async fn held(&self, drive: DriveId, after: Option<ChunkKey>) -> Result<(Vec<ChunkKey>, bool), ChunkError> {
         let listed = self.working(drive)?.list(after, LIST_MAX as usize, false).await;
         listed.map_err(|error| chunk_error(drive, error))
     }
 
-    /// Opens a drive of the cluster, after giving it to the cluster where it is nobody's. One that cannot be opened, or is
-    /// another than it should be, is kept as broken, so that the rest of the host works and the cluster hears of it; a
-    /// drive in use by another process is an error.
+    /// Opens one of the cluster's drives, first assigning it to the cluster if it belongs to none.
+    ///
+    /// A drive that cannot be opened or has the wrong identity is recorded as broken, so that the host keeps working
+    /// and reports it to the cluster. Only a drive in use by another process is an error.
     pub fn open(&self, entry: &DriveEntry, path: &Path, cluster: Uuid) -> Result<(), OpenError> {
         let id = entry.id;
         let state = match open(entry, path, cluster, self.index.clone()) {
@@ -180,7 +181,7 @@ impl Drives {
         Ok(())
     }
 
-    /// A drive of the cluster is not there.
+    /// Records a drive as broken because the map lists it but this host does not have it.
     pub fn miss(&self, entry: &DriveEntry) {
         let (id, uuid) = (entry.id, entry.uuid);
         tracing::error!(drive = %id, %uuid, "drive of this host is not known here");
@@ -190,12 +191,12 @@ impl Drives {
         self.slots.write().unwrap_or_else(PoisonError::into_inner).insert(id, slot);
     }
 
-    /// Whether a drive was opened, well or not.
+    /// Whether the drive is registered here, either working or broken.
     pub fn knows(&self, drive: DriveId) -> bool {
         self.slot(drive).is_some()
     }
 
-    /// Closes the drives that are not among these: they are no more of the cluster.
+    /// Closes the drives that are not in `keep`, because they have left the cluster.
     pub async fn close_others(&self, keep: &BTreeSet<DriveId>) {
         let closed: Vec<(DriveId, Arc<Slot>)> = {
             let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
@@ -221,7 +222,7 @@ impl Drives {
         }
     }
 
-    /// Answers a request, with bulk bytes both ways.
+    /// Handles a chunk request. Bulk data travels as the payload of the request and of the reply.
     pub async fn handle(&self, request: ChunkRequest, payload: Bytes) -> (ChunkReply, Bytes) {
         let reply = match request {
             ChunkRequest::Put(put) => self.put(put, payload, false).await.map(ChunkReply::Put),
@@ -236,7 +237,7 @@ impl Drives {
         (reply.unwrap_or_else(ChunkReply::Error), Bytes::new())
     }
 
-    /// Whether a drive has room for so many bytes beside what is kept for restoring, as far as it has said.
+    /// Whether the drive's last reported free space covers `bytes` in addition to the reserve for rebuilds.
     fn has_room(&self, drive: DriveId, bytes: usize) -> bool {
         let settings = self.map.get().settings;
         if settings.spare_percent == 0 {
@@ -248,7 +249,7 @@ impl Drives {
         let left = stats.free_bytes.saturating_sub(bytes as u64);
         let has_room = left >= settings.spare_bytes(stats.capacity_bytes);
         if has_room {
-            // Until it says so itself.
+            // An estimate until the drive next reports its statistics.
             stats.free_bytes = left;
         }
         has_room
@@ -291,7 +292,7 @@ impl Drives {
         let key: ChunkKey = (stripe, index);
         let chunk = ChunkPut { key, geometry, epoch, payload, crcs };
         let _stays = self.enter(drive, epoch).await;
-        // By an old map: it would stay, counted by nobody, on a drive that may have been found empty already.
+        // The writer used an old map. The chunk would be leaked on a drive that may already have been found empty.
         if epoch <= self.map.epoch() && !self.may_have(drive, key) {
             return Err(ChunkError::NotItsSlot { drive, stripe, index });
         }
@@ -321,7 +322,7 @@ impl Drives {
         }
     }
 
-    /// Reads all of a chunk of so many bytes and compares it with what was written.
+    /// Reads a whole chunk of `chunk_bytes` and verifies its checksums.
     pub async fn verify(&self, drive: DriveId, key: ChunkKey, chunk_bytes: u32) -> Result<(), ChunkError> {
         let blocks = chunk_bytes.div_ceil(limits::BLOCK_BYTES as u32);
         let read = self.working(drive)?.get(key, 0..blocks).await;
@@ -331,13 +332,13 @@ impl Drives {
         })
     }
 
-    /// What a read that failed says of the chunk.
+    /// Records any damage that a failed read has revealed.
     fn note_damage(&self, drive: DriveId, key: ChunkKey, error: &DriveError) {
         match error {
             DriveError::Corrupt { .. } | DriveError::Failed { .. } if self.damage.found(drive, key) => {
                 tracing::error!(%drive, %error, "chunk is damaged; it is restored from the others of its stripe");
             }
-            // Stripes that are no more are asked for as well: their shard knows.
+            // Clients also request chunks of deleted stripes, so the shard decides whether this is a loss.
             DriveError::NotFound { .. } if self.should_have(drive, key) => self.damage.suspect(drive, key),
             _ => {}
         }
@@ -381,7 +382,7 @@ impl Drives {
     }
 }
 
-/// Answers a request for blocks.
+/// Builds the reply to a read.
 fn got(read: Result<(Vec<u32>, Bytes), ChunkError>) -> (ChunkReply, Bytes) {
     match read {
         Ok((crcs, payload)) => (ChunkReply::Got { crcs }, payload),
@@ -401,7 +402,7 @@ enum Unusable {
     Another { path: PathBuf, found: Uuid, wanted: Uuid },
 }
 
-/// The drive, and whether it has lost anything that was durable.
+/// Opens a drive. Also returns whether it has lost durable data.
 fn open(entry: &DriveEntry, path: &Path, cluster: Uuid, index: Arc<dyn Kv>) -> Result<(Drive, bool), Unusable> {
     let found = drive::inspect(path)?;
     if found.drive != entry.uuid {

@@ -1,10 +1,10 @@
 use super::*;
 
 #[tokio::test]
-async fn a_drive_that_does_not_answer_is_told_of_by_what_it_said_last() {
+async fn hung_drive_reports_its_previous_stats() {
     let (latest, drive) = (Latest::default(), DriveId(3));
     let said = DriveStats { chunks: 7, ..DriveStats::empty(drive, 1000) };
-    // The first time it is waited for, however busy the host is.
+    // The first report is awaited without a timeout, however busy the host is.
     let late = async {
         tokio::time::sleep(2 * FIGURES_PATIENCE).await;
         said.clone()

@@ -1,7 +1,8 @@
-//! The drives that a host is told of, and has been told of before.
+//! Matches the drives on the command line with those that the host has used before.
 //!
-//! A drive is known by what it says it is, and not by its path: paths of devices change from one start to the next, and one device may have several.
-//! What is made where there is none is new, so nothing is made in the place of a drive that the cluster counts on: its disk may only be missing.
+//! A drive is identified by its superblock, not its path: device paths change between boots, and one device may have
+//! several. A newly created drive has a new identity, so none is created at the path of a drive that the cluster still
+//! uses. That drive's disk may only be temporarily missing.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,7 +15,8 @@ use forebay_types::{DriveId, Uuid};
 use crate::host::HostError;
 use crate::identity::{self, DriveSpec, KnownDrive};
 
-/// Finds the drives at these paths, makes those that are not there yet, and remembers all that were ever named.
+/// Finds the drives at these paths, creates those that do not exist yet, and persists the list of all drives ever
+/// configured.
 pub(crate) fn drives(kv: &dyn Kv, specs: &[DriveSpec]) -> Result<Vec<KnownDrive>, HostError> {
     let before = identity::load_drives(kv)?;
     let member = identity::load_membership(kv)?;
@@ -30,12 +32,13 @@ pub(crate) fn drives(kv: &dyn Kv, specs: &[DriveSpec]) -> Result<Vec<KnownDrive>
             }
             continue;
         }
-        // There may have been several, one after the other: what the cluster counts on comes first.
+        // Several drives may have used this path over time. Prefer the one that is in the cluster map.
         let here = |drive: &KnownDrive| drive.path == spec.path;
         let expected = known.iter().position(|drive| here(drive) && ours.contains(&drive.uuid));
         let here_before = expected.or_else(|| known.iter().position(here));
         match (there, here_before) {
-            // Made by a start that died before it was remembered; or the cluster knows better whose it is.
+            // Either an earlier start created the drive and crashed before recording it, or the map assigns it to this
+            // host.
             (Some(there), _) if there.cluster == Uuid::NIL || ours.contains(&there.drive) => {
                 known.push(remembered(spec, &there))
             }
@@ -43,7 +46,7 @@ pub(crate) fn drives(kv: &dyn Kv, specs: &[DriveSpec]) -> Result<Vec<KnownDrive>
                 let (path, drive, cluster) = (spec.path.clone(), there.drive, there.cluster);
                 return Err(OpenError::NotOurs { path, drive, cluster }.into());
             }
-            // What is wrong is said of the drive that should be there.
+            // The problem is reported later, for the drive that belongs at this path.
             _ if expected.is_some() => {}
             (Some(_), Some(_)) => {
                 tracing::warn!(path = %spec.path.display(), "not used: what is there is not a drive of this host");
@@ -84,7 +87,7 @@ fn make(spec: &DriveSpec) -> Result<KnownDrive, HostError> {
 }
 
 fn remembered(spec: &DriveSpec, made: &Superblock) -> KnownDrive {
-    // Of a device whose size was not given, what it has.
+    // A block device given without a size uses its own.
     let size_bytes = if spec.size_bytes == 0 { made.layout.device_bytes() } else { spec.size_bytes };
     KnownDrive { path: spec.path.clone(), size_bytes, uuid: made.drive }
 }

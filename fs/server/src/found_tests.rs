@@ -9,7 +9,7 @@ use super::*;
 const SIZE: u64 = 17 << 20;
 const CLUSTER: Uuid = Uuid([5; 16]);
 
-/// A host that is started again and again.
+/// The persistent state of a host that is restarted repeatedly.
 struct Started {
     kv: MemoryKv,
     folder: tempfile::TempDir,
@@ -32,7 +32,7 @@ impl Started {
         Ok(found)
     }
 
-    /// The host is in a cluster that counts on these of its drives.
+    /// Stores a cluster map that assigns these drives to the host.
     fn join(&self, drives: &[&KnownDrive]) {
         let entry = |(n, known): (usize, &&KnownDrive)| DriveEntry {
             id: DriveId(n as u32 + 1),
@@ -70,7 +70,7 @@ impl Started {
     }
 }
 
-/// The start failed: there was something at the path, as it said.
+/// A renamed drive must not make startup fail because its new path already exists.
 #[test]
 fn a_drive_is_found_by_another_path() {
     let host = Started::new();
@@ -83,7 +83,7 @@ fn a_drive_is_found_by_another_path() {
 }
 
 #[test]
-fn drives_that_have_changed_places_are_found() {
+fn swapped_drives_are_found() {
     let host = Started::new();
     let made = host.start(&["a", "b"]).unwrap();
     host.join(&[&made[0], &made[1]]);
@@ -95,9 +95,9 @@ fn drives_that_have_changed_places_are_found() {
     assert_eq!((found.len(), at(made[0].uuid), at(made[1].uuid)), (2, host.path("b"), host.path("a")));
 }
 
-/// It was entered twice, and could not be opened the second time.
+/// A drive that was listed twice would fail to open the second time.
 #[test]
-fn one_drive_with_two_names_is_one() {
+fn two_paths_to_one_drive_are_one_drive() {
     let host = Started::new();
     std::os::unix::fs::symlink(host.path("a"), host.path("by-id")).unwrap();
     let made = host.start(&["a", "by-id"]).unwrap();
@@ -106,7 +106,7 @@ fn one_drive_with_two_names_is_one() {
 }
 
 #[test]
-fn what_is_missing_is_made_anew_only_when_the_cluster_counts_on_it_no_more() {
+fn missing_drive_is_recreated_only_after_removal() {
     let host = Started::new();
     let made = host.start(&["a", "b"]).unwrap();
     host.join(&[&made[0], &made[1]]);
@@ -121,21 +121,21 @@ fn what_is_missing_is_made_anew_only_when_the_cluster_counts_on_it_no_more() {
 }
 
 #[test]
-fn what_is_in_the_place_of_a_removed_drive_keeps_no_host_from_starting() {
+fn junk_at_a_removed_drives_path_does_not_stop_startup() {
     let host = Started::new();
     let made = host.start(&["a", "b"]).unwrap();
     host.join(&[&made[1]]);
     std::fs::write(host.path("a"), "no drive").unwrap();
     assert_eq!(host.start(&["a", "b"]).unwrap(), made);
     assert_eq!(std::fs::read(host.path("a")).unwrap(), b"no drive");
-    // Where there never was a drive, whoever names the path is told.
+    // At a path that never had a drive, the same file is an error.
     std::fs::write(host.path("c"), "no drive").unwrap();
     let refused = host.start(&["c"]).unwrap_err().to_string();
     assert!(refused.contains("already exists"), "{refused}");
 }
 
 #[test]
-fn nothing_is_made_in_the_place_of_a_drive_that_followed_another() {
+fn missing_replacement_drive_is_not_recreated() {
     let host = Started::new();
     let first = host.start(&["a"]).unwrap();
     std::fs::remove_file(host.path("a")).unwrap();
@@ -149,7 +149,7 @@ fn nothing_is_made_in_the_place_of_a_drive_that_followed_another() {
 }
 
 #[test]
-fn a_drive_that_only_the_cluster_remembers_is_taken() {
+fn drive_known_only_to_the_map_is_accepted() {
     let host = Started::new();
     let made = host.start(&["a"]).unwrap();
     host.join(&[&made[0]]);
@@ -158,7 +158,7 @@ fn a_drive_that_only_the_cluster_remembers_is_taken() {
 }
 
 #[test]
-fn a_drive_of_others_is_told_of_and_left_as_it_is() {
+fn foreign_drive_is_reported_and_left_untouched() {
     let (host, other) = (Started::new(), Started::new());
     let theirs = other.start(&["a"]).unwrap();
     other.join(&[&theirs[0]]);
@@ -166,7 +166,7 @@ fn a_drive_of_others_is_told_of_and_left_as_it_is() {
     let refused = host.start(&["a"]).unwrap_err().to_string();
     assert!(refused.contains("which this host has never had"), "{refused}");
     assert!(is_at(&host.path("a"), theirs[0].uuid));
-    // Where one of its own was, the host goes on without.
+    // At the path of one of its own drives, the host starts without that drive.
     let made = host.start(&["b"]).unwrap();
     host.join(&[&made[0]]);
     host.rename("a", "b");

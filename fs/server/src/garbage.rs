@@ -1,4 +1,4 @@
-//! Erasing stripes that nothing names any more.
+//! Garbage collection: erases the chunks of stripes that are no longer referenced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use forebay_wire::chunk::{ChunkReply, ChunkRequest};
 
 use crate::host::Member;
 
-/// Time between looks at the shards' garbage.
+/// Interval between checks of the shards' garbage lists.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Stripes of one shard looked at in one go.
+/// Maximum stripes per shard and round.
 const AT_ONCE: usize = 8192;
-/// Chunks of one delete request.
+/// Maximum chunks per delete request.
 const CHUNKS_PER_REQUEST: usize = 1024;
-/// Longest wait for a drive to erase.
+/// Timeout of a delete request.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Chunks erased already, and from which drive, of stripes that have some that could not be.
+/// For each partly erased stripe, the chunk indexes already erased and the drives they were on.
 type Erased = BTreeMap<StripeId, BTreeSet<(u8, DriveId)>>;
 
 impl Member {
-    /// Erases for ever.
+    /// Background task that erases garbage stripes.
     pub(crate) async fn collect_garbage(self: Arc<Self>) {
         let mut timer = tokio::time::interval(INTERVAL);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -40,7 +40,7 @@ impl Member {
         }
     }
 
-    /// Erases what can be reached; returns the stripes of which nothing is left.
+    /// Erases the chunks on reachable drives. Returns the stripes that are now completely erased.
     async fn erase(&self, stripes: &[StripeId], partly: &mut Erased) -> Vec<StripeId> {
         let map = self.map.get();
         let mut by_drive: BTreeMap<DriveId, Vec<(StripeId, u8)>> = BTreeMap::new();
@@ -67,7 +67,7 @@ impl Member {
                 }
             }
         }
-        // A drive that had a slot before and is down is not waited for: what it has is garbage when it comes back.
+        // Do not wait for a slot's previous drive that is down: its chunks are erased as garbage when it returns.
         let whole = |stripe: &&StripeId| {
             let Some(group) = map.group(stripe.pg()) else { return false };
             let slots = (0..).zip(&group.drives);

@@ -1,4 +1,4 @@
-//! From a message to the service that answers it.
+//! Decodes incoming requests and dispatches them to their services.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,7 +91,7 @@ impl Inner {
         }
     }
 
-    /// The drives of the host that are the cluster's, or nobody's.
+    /// Returns the host's drives that belong to this cluster or to none.
     fn offered_drives(&self, member: Option<&Member>) -> Vec<(Uuid, u64)> {
         let map = member.map(|member| member.map.get());
         let is_offered = |drive: &&KnownDrive| {
@@ -176,7 +176,8 @@ impl Member {
         }
         let reply = self.group.handle(request, peer.role == Role::Host).await;
         if let ClusterReply::Filesystem { fs, .. } = reply {
-            // The root must be there before anybody can mount; every new leader makes it again, in case we die here.
+            // The root must exist before a client mounts. In case this host crashes here, every new leader also creates
+            // missing roots.
             if let Err(error) = self.metadata.make_root(fs).await {
                 return ClusterReply::Error(ClusterError::Storage { reason: error.to_string() });
             }

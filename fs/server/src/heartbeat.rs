@@ -1,4 +1,5 @@
-//! A host's signs of life to the cluster group, and what comes back: newer maps, ended sessions.
+//! Sends the host's heartbeats to the cluster group, and acts on the replies: newer maps, ended sessions and removed
+//! replicas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::identity;
 const INTERVAL: Duration = Duration::from_millis(HOST_TIMEOUT_MS / 6);
 
 impl Member {
-    /// Sends heartbeats for ever.
+    /// Background task that sends heartbeats.
     pub(crate) async fn beat(self: Arc<Self>) {
         let mut timer = tokio::time::interval(INTERVAL);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -70,14 +71,14 @@ impl Member {
         Ok(())
     }
 
-    /// Asks the cluster group, which may be led from here.
+    /// Sends a request to the cluster group, or handles it locally if this host is the leader.
     async fn ask_group(&self, request: ClusterRequest) -> Result<ClusterReply, String> {
         if self.metadata.leads(ShardId(0)).is_some() {
             return Ok(self.group.handle(request, true).await);
         }
         let map = self.map.get();
         let mut reason = String::from("the map has no shard 0");
-        // One that has just lost the lead names the next one.
+        // Try twice, because a deposed leader redirects to its successor.
         for _ in 0..2 {
             let Some(host) = self.client.leader(&map, ShardId(0)) else { break };
             match call_cluster(&self.client.peer(&host.address), &request, INTERVAL * 2).await {

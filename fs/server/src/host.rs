@@ -1,4 +1,4 @@
-//! A host's life: start, become a member of a cluster, serve, stop.
+//! A host's lifecycle: start, join a cluster, serve, stop.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -31,45 +31,46 @@ use crate::peers::SharedMap;
 use crate::rebuild::{Rebuilder, Rebuilds};
 use crate::scrub::{Scrubber, Scrubs};
 
-/// Time between looks whether drives were added or removed.
+/// Interval between checks of the map for added and removed drives.
 const DRIVES_INTERVAL: Duration = Duration::from_millis(500);
-/// How long requests under way may take when the host stops.
+/// Grace period for in-flight requests when the host stops.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
-/// What a host is started with.
+/// The configuration of a host.
 #[derive(Clone, Debug)]
 pub struct HostConfig {
-    /// Directory for metadata and identity; one host a directory.
+    /// Directory for metadata and identity. Each host needs its own.
     pub dir: PathBuf,
     /// The host's name, unique in its cluster.
     pub name: String,
-    /// Where it listens; port 0 for any.
+    /// The listen address. Port 0 selects any free port.
     pub listen: SocketAddr,
     /// The cluster's key.
     pub key: ClusterKey,
-    /// Where its drives are. Files that do not exist are made. Drives are remembered by what they are, and may have another path each time.
+    /// The host's drives. Missing files are created. Drives are identified by superblock, so their paths may change
+    /// between starts.
     pub drives: Vec<DriveSpec>,
-    /// Most leases that the leader of a shard gives: each takes memory. [`MOST_LEASES`] unless there is a reason.
+    /// Maximum number of leases that a shard leader grants, which bounds its memory. Normally [`MOST_LEASES`].
     pub most_leases: usize,
-    /// A directory with more names is split over metadata shards.
+    /// A directory with more entries than this is split across metadata shards.
     pub split_above: u64,
 }
 
 /// Why a host cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    /// The operating system refused.
+    /// A system call failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: String,
-        /// What it said.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The key file.
+    /// The key file cannot be used.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The metadata store.
+    /// The metadata store cannot be opened.
     #[error(transparent)]
     Open(#[from] forebay_storage::kv::OpenError),
     /// The metadata store was written by a later version.
@@ -85,24 +86,24 @@ pub enum HostError {
         /// The newest format that this program reads.
         supported: u32,
     },
-    /// The metadata store, later.
+    /// A read or write of the metadata store failed.
     #[error(transparent)]
     Store(#[from] KvError),
-    /// A drive.
+    /// A drive cannot be opened.
     #[error(transparent)]
     Drive(#[from] OpenError),
-    /// A metadata shard.
+    /// A metadata shard cannot be opened.
     #[error(transparent)]
     Shard(#[from] ShardError),
     /// RDMA is required and does not work.
     #[error(transparent)]
     Rdma(#[from] RdmaRequired),
-    /// No randomness.
+    /// The operating system's random number generator failed.
     #[error("the operating system gives no random numbers: {0}")]
     Random(getrandom::Error),
 }
 
-/// What a host has from its start on.
+/// State that exists from startup, whether or not the host is in a cluster.
 pub(crate) struct Inner {
     pub config: HostConfig,
     pub known_drives: Vec<KnownDrive>,
@@ -116,7 +117,7 @@ pub(crate) struct Inner {
     tasks: std::sync::Mutex<JoinSet<()>>,
 }
 
-/// What a host has once it is in a cluster.
+/// State that exists once the host has joined a cluster.
 pub(crate) struct Member {
     pub id: HostId,
     pub map: SharedMap,
@@ -131,7 +132,7 @@ pub(crate) struct Member {
     pub scrubs: Scrubs,
 }
 
-/// A running host. Dropping it breaks everything off, as a crash would.
+/// A running host. Dropping it aborts all its work, as a crash would.
 pub struct Host {
     inner: Arc<Inner>,
     server: Server,
@@ -143,7 +144,7 @@ impl Host {
         Self::start_with_rdma(config, RdmaMode::Off).await
     }
 
-    /// Starts a host: opens its store and its drives, and, if it is in a cluster, serves what the map gives it.
+    /// Starts a host: opens its store and drives and, if it is in a cluster, serves what the map assigns to it.
     pub async fn start_with_rdma(config: HostConfig, rdma_mode: RdmaMode) -> Result<Self, HostError> {
         let io = |what: String| move |source| HostError::Io { what, source };
         let kv = Arc::new(crate::store::open(&config.dir)?);
@@ -175,13 +176,13 @@ impl Host {
         Ok(Self { inner, server })
     }
 
-    /// Where it listens.
+    /// Returns the address that the host listens on.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.server.local_addr()
     }
 
-    /// Stops: lets requests under way end, closes the drives.
+    /// Stops the host: waits for in-flight requests, then closes the drives.
     pub async fn stop(self) {
         if !self.server.shutdown(STOP_GRACE).await {
             tracing::warn!("requests under way did not end in time and were broken off");
@@ -195,7 +196,7 @@ impl Host {
 }
 
 impl Inner {
-    /// What the host has counted of itself.
+    /// Returns the host's statistics.
     pub async fn stats(&self) -> HostStats {
         let drives = match self.member() {
             Some(member) => member.drives.stats().await,
@@ -206,13 +207,13 @@ impl Inner {
         stats
     }
 
-    /// The host's part in a cluster, if it has one.
+    /// Returns the host's member state, if it has joined a cluster.
     pub fn member(&self) -> Option<Arc<Member>> {
         self.member.get().cloned()
     }
 
-    /// Becomes a member of a cluster; a second time with the same cluster does nothing. Its metadata shards begin with
-    /// the cluster, if that is `new`, and are else sent by their leaders.
+    /// Joins a cluster. Joining the same cluster again is a no-op. In a `new` cluster the host initializes its metadata
+    /// shards; otherwise it receives them from their leaders.
     pub async fn join(self: &Inner, map: ClusterMap, you: HostId, new: bool) -> Result<Epoch, ClusterError> {
         let _one_at_a_time = self.forming.lock().await;
         if let Some(member) = self.member() {
@@ -266,9 +267,9 @@ impl Inner {
             client: client.clone(),
             receipt_key: receipt_key.clone(),
             most_leases: self.config.most_leases,
-            // As many as there are elections won, each seen to at once; refused only while the host stops.
+            // One message per election won, handled at once. Sending fails only during shutdown.
             took_over: Box::new(move |shard| took_over.send(shard).unwrap_or_default()),
-            // Told with every name that is made in such a directory, until it is being split.
+            // Called for every entry created in an oversized directory, until its split begins.
             crowded: Box::new(move |shard, fs, dir| crowded.send((shard, fs, dir)).unwrap_or_default()),
             split_above: self.config.split_above,
             seed: u64::from_le_bytes(seed),
@@ -286,7 +287,7 @@ impl Inner {
         let rebuilder = Rebuilder::new(member.clone(), receipt_key);
         self.tasks.lock().unwrap_or_else(std::sync::PoisonError::into_inner).spawn(rebuilder.run());
         tracing::info!(host = self.config.name, cluster = map.name, epoch = %map.epoch, "member of a cluster");
-        // Set once: `form` is guarded, and `start` calls this before anybody can ask.
+        // Set only once: `join` holds the `forming` lock, and `start` calls this before serving requests.
         let _ = self.member.set(member);
         Ok(())
     }
@@ -330,7 +331,7 @@ impl Inner {
     }
 }
 
-/// Opens the drives that the map has for a host and that are not open yet.
+/// Opens the drives that the map assigns to this host and that are not open yet.
 fn open_drives(drives: &Drives, known: &[KnownDrive], map: &ClusterMap, me: HostId) -> Result<(), OpenError> {
     for entry in map.drives.iter().filter(|drive| drive.host == me && !drives.knows(drive.id)) {
         match known.iter().find(|known| known.uuid == entry.uuid) {
@@ -341,7 +342,7 @@ fn open_drives(drives: &Drives, known: &[KnownDrive], map: &ClusterMap, me: Host
     Ok(())
 }
 
-/// Opens drives that were added to the map, and closes those that were removed from it, for ever.
+/// Background task that opens drives added to the map and closes drives removed from it.
 async fn follow_drives(member: Arc<Member>, known: Vec<KnownDrive>) {
     let mut timer = tokio::time::interval(DRIVES_INTERVAL);
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -355,7 +356,7 @@ async fn follow_drives(member: Arc<Member>, known: Vec<KnownDrive>) {
         let mine = map.drives.iter().filter(|drive| drive.host == member.id).map(|drive| drive.id).collect();
         member.drives.close_others(&mine).await;
         let (opening, known, map_now) = (member.clone(), known.clone(), map.clone());
-        // A drive is scanned when it is opened.
+        // Opening a drive scans it, which blocks.
         let opened =
             tokio::task::spawn_blocking(move || open_drives(&opening.drives, &known, &map_now, opening.id)).await;
         match opened {
@@ -366,7 +367,8 @@ async fn follow_drives(member: Arc<Member>, known: Vec<KnownDrive>) {
     }
 }
 
-/// A host that died between keeping a filesystem and making its root left that to the next leader.
+/// Creates missing root directories. The previous leader may have crashed between committing a filesystem and creating
+/// its root.
 async fn make_roots(group: Arc<ClusterGroup>, metadata: Arc<Metadata>) {
     for fs in group.filesystems().await {
         if let Err(error) = metadata.make_root(fs).await {

@@ -1,4 +1,4 @@
-//! What a host is: its name, its drives, its place in a cluster. Stored in the host's key-value store.
+//! A host's identity, drives and cluster membership, persisted in its key-value store.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -19,7 +19,7 @@ const DRIVES: Table<Vec<KnownDrive>> = Table::new("host's list of drives", b"h/d
 pub struct DriveSpec {
     /// A file or a block device.
     pub path: PathBuf,
-    /// Size in bytes; 0 for a block device's own.
+    /// Size in bytes, or 0 to use the size of the block device.
     pub size_bytes: u64,
 }
 
@@ -40,7 +40,7 @@ impl FromStr for DriveSpec {
     }
 }
 
-/// A drive this host has had: where, how big, and who it is.
+/// The path, size and identity of a drive that this host has used.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct KnownDrive {
     pub path: PathBuf,
@@ -48,7 +48,7 @@ pub(crate) struct KnownDrive {
     pub uuid: Uuid,
 }
 
-/// The host's place in a cluster.
+/// The host's id in its cluster, and the cluster map.
 #[derive(Clone, Debug)]
 pub(crate) struct Membership {
     pub host: HostId,
@@ -65,7 +65,7 @@ pub(crate) fn migrate(kv: &dyn Kv, batch: &mut Batch) -> Result<(), KvError> {
     Ok(())
 }
 
-/// The drives known, in the order they were first named.
+/// Loads the known drives, in the order in which they were first configured.
 pub(crate) fn load_drives(kv: &dyn Kv) -> Result<Vec<KnownDrive>, KvError> {
     Ok(DRIVES.get(kv, b"")?.unwrap_or_default().0)
 }
@@ -77,7 +77,7 @@ pub(crate) fn store_drives(kv: &dyn Kv, drives: &[KnownDrive]) -> Result<(), KvE
     kv.write(batch, Durability::Flushed)
 }
 
-/// The place in a cluster, if the host has one.
+/// Loads the host's membership, if it has joined a cluster.
 pub(crate) fn load_membership(kv: &dyn Kv) -> Result<Option<Membership>, KvError> {
     let (Some((host, _)), Some((map, _))) = (HOST.get(kv, b"")?, MAP.get(kv, b"")?) else { return Ok(None) };
     Ok(Some(Membership { host, map }))
@@ -90,7 +90,7 @@ pub(crate) fn membership_batch(host: HostId, map: &ClusterMap) -> Batch {
     batch
 }
 
-/// The write that keeps a newer map.
+/// Returns the write that persists a newer map.
 pub(crate) fn map_batch(map: &ClusterMap) -> Batch {
     let mut batch = Batch::default();
     MAP.put(&mut batch, b"", map);

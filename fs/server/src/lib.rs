@@ -1,11 +1,15 @@
-//! A storage host: what `forebayd` runs.
+//! The storage host, which `forebayd` runs.
 //!
-//! Job: put the cores behind the network. One [`Host`] serves the cluster service (and, where it has shard 0, the
-//! cluster group's state), the metadata shards the map gives it, its drives, and the movers. Every host is equal; the
-//! map says who serves what.
+//! This crate connects the I/O-free logic crates to the network and the drives, and leaves all decisions to them. A
+//! [`Host`] runs the cluster service (with the cluster group's state, if it has shard 0), the metadata shards that the
+//! map assigns to it, its drives and the movers. All hosts run the same code, and the cluster map says which serves
+//! what.
 //!
-//! Invariants: a reply to a mutation leaves after its log entry is flushed; a receipt leaves after its chunk is; a map
-//! is acted on after it is stored. Knows no rule of its own: decisions are the cores'.
+//! Invariants:
+//!
+//! * A mutation is answered only after its log entry is flushed.
+//! * A receipt is sent only after its chunk is flushed.
+//! * A map is acted on only after it is stored.
 #![forbid(unsafe_code)]
 
 mod clock;

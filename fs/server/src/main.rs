@@ -68,8 +68,8 @@ fn main() -> anyhow::Result<()> {
         most_leases: MOST_LEASES,
         split_above: arguments.split_above,
     };
-    // Metadata and every drive have threads of their own. Workers that have nothing to do are woken to look for it, which on few
-    // processors takes longer than the work.
+    // Use half of the cores, because metadata and each drive have their own threads. Idle workers are woken to look for
+    // work, and with few cores that costs more than the work itself.
     let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build();
     let runtime = runtime.context("no runtime")?;

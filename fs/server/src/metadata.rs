@@ -1,8 +1,8 @@
-//! The metadata shards of a host: replicas of Raft groups, one thread that drives them all ([`driver`]).
+//! A host's metadata shards: replicas of Raft groups, all driven by one thread ([`driver`]).
 //!
-//! Mutations go to the thread and are answered once they are committed and applied. Reads are answered beside it from
-//! applied state, by the shard's leader only ([`lead`]). Neither is answered while somebody may still believe otherwise
-//! ([`leases`]); [`calls`] has the order of it all. Locks of programs are kept beside ([`locks`]).
+//! Mutations are queued for that thread and answered once they are committed and applied. Reads bypass it and are
+//! served from applied state, by the shard leader only ([`lead`]). Neither is answered while another session may still
+//! cache conflicting state ([`leases`]). [`calls`] orders these steps, and [`locks`] keeps applications' file locks.
 
 mod calls;
 mod driver;
@@ -43,28 +43,28 @@ use driver::{Driver, Work};
 use pulse::Pulse;
 pub(crate) use replica::Served;
 
-/// Time between the ticks of all groups.
+/// Interval between Raft ticks, for all groups.
 pub(crate) const TICK: Duration = Duration::from_millis(50);
-/// The least time that passes between two ticks that count.
+/// Minimum interval between ticks. A tick that comes sooner is dropped.
 pub(crate) const TICK_LEAST: Duration = Duration::from_millis(45);
-/// Most inputs that wait for the driver; senders wait beyond that.
+/// Capacity of the driver's queue. Senders wait while it is full.
 const QUEUE: usize = 4096;
-/// A new leader leaves orphans alone for this long, so that clients can say what they have open: more than the time
-/// between two signs of life of a client.
+/// How long a new leader keeps all orphans, so that clients can register their open files. Longer than a client's
+/// session renewal interval.
 const INTRODUCTIONS: Duration = Duration::from_secs(45);
-/// How often orphans are looked for that nothing else removes.
+/// Interval between sweeps for orphans that nothing else removes.
 const SWEEP: Duration = Duration::from_secs(600);
-/// Sequence numbers of the host's own mutations are nanoseconds; answers older than this are forgotten. Hosts' clocks
-/// may differ by as much.
+/// How long replies to the host's own mutations are kept. Their sequence numbers are wall-clock nanoseconds, so this is
+/// also the tolerated clock skew between hosts.
 const OWN_ANSWERS_KEPT_NS: u64 = 60_000_000_000;
 
 pub(crate) type AnyShard = Shard<Arc<dyn Kv>>;
-/// Called with a shard that this host has begun to lead.
+/// Called when this host becomes the leader of a shard.
 pub(crate) type TookOver = Box<dyn Fn(ShardId) + Send>;
-/// Called with a directory that has too many names for one shard, again and again.
+/// Called, repeatedly, for a directory that has too many entries for one shard.
 pub(crate) type Crowded = Box<dyn Fn(ShardId, FsId, InodeId) + Send>;
 
-/// The replicas of a host; grows as shards move here.
+/// The host's replicas by shard. Grows as shards move to this host.
 #[derive(Clone, Default)]
 pub(crate) struct Table(Arc<RwLock<BTreeMap<ShardId, Arc<Served>>>>);
 
@@ -77,7 +77,7 @@ impl Table {
         self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
-    /// Those that this host leads.
+    /// Returns the replicas that are leaders.
     fn led(&self) -> Vec<Arc<Served>> {
         self.all().into_iter().filter(|served| served.lead.get().ready.is_some()).collect()
     }
@@ -95,7 +95,7 @@ impl Table {
     }
 }
 
-/// See the module.
+/// The metadata service: a handle to the host's replicas and their driver thread.
 pub(crate) struct Metadata {
     table: Table,
     sessions: Mutex<BTreeSet<SessionId>>,
@@ -122,16 +122,17 @@ pub(crate) struct Setup {
     pub client: forebay_client::Cluster,
     pub receipt_key: ReceiptKey,
     pub took_over: TookOver,
-    /// Most leases of a shard.
+    /// Maximum number of leases per shard.
     pub most_leases: usize,
     pub crowded: Crowded,
-    /// A directory with more names is split.
+    /// A directory with more entries than this is split.
     pub split_above: u64,
-    /// Where election timeouts are drawn from.
+    /// Random seed for election timeouts.
     pub seed: u64,
 }
 
-/// Writes with which a host's replicas of a new cluster begin, the same on every host.
+/// Returns the writes that initialize this host's replicas in a new cluster. They are identical on every replica of a
+/// shard.
 pub(crate) fn first_batch(map: &ClusterMap, me: HostId) -> Batch {
     let mut batch = Batch::default();
     for shard in map.shards.iter().filter(|shard| shard.replicas.contains(&me)) {
@@ -147,14 +148,14 @@ pub(crate) fn first_batch(map: &ClusterMap, me: HostId) -> Batch {
 }
 
 impl Metadata {
-    /// Opens the replicas that are here, and those that the map gives this host, and begins to drive them. Ends when the
-    /// last handle is dropped.
+    /// Opens the replicas in the store and those that the map assigns to this host, and starts the driver thread. The
+    /// thread stops when the last handle is dropped.
     pub fn start(setup: Setup) -> Result<Arc<Self>, ShardError> {
         let map = setup.map.get();
         let (table, mut replicas) = (Table::default(), BTreeMap::new());
         for shard in &map.shards {
             if !Group::exists(&setup.kv, shard.id).map_err(|e| ShardError::Store(KvError { reason: e.to_string() }))? {
-                // What an erasure that was interrupted has left.
+                // Remove the rows that an interrupted erasure left behind.
                 forebay_meta::erase(&*setup.kv, shard.id)?;
                 if !shard.replicas.contains(&setup.me) {
                     continue;
@@ -224,19 +225,19 @@ impl Metadata {
         }))
     }
 
-    /// How the replicas stand.
+    /// Returns the status of each replica.
     pub fn replicas(&self) -> Vec<ReplicaStatus> {
         self.table.all().iter().map(|served| served.status()).collect()
     }
 
-    /// How long flushes, and answers of other hosts, took of late, in microseconds.
+    /// Returns the recent latencies of log flushes and of other hosts' replies, in microseconds.
     pub fn pulse(&self) -> (u32, Vec<(HostId, u32)>) {
         self.pulse.told()
     }
 
-    /// The cluster group says that a replica here is no member of its group any more.
+    /// Handles the cluster group's notice that a local replica has been removed from its Raft group.
     pub async fn unwanted(&self, replica: UnwantedReplica) {
-        // Refused only while the host stops; it is said again after every sign of life.
+        // Fails only during shutdown. Every heartbeat reply repeats the notice.
         let _ = self.queue.send(Work::Unwanted(replica)).await;
     }
 
@@ -245,17 +246,17 @@ impl Metadata {
         self.table.get(shard)?.lead.get().ready
     }
 
-    /// The shards' time.
+    /// Returns the wall-clock time that the shards use.
     pub fn now(&self) -> Timestamp {
         self.clock.wall()
     }
 
-    /// Who leads the shard, as far as this host knows.
+    /// Returns the shard's leader, if this host knows it.
     pub fn leader(&self, shard: ShardId) -> Option<HostId> {
         self.table.get(shard)?.lead.get().leader
     }
 
-    /// Runs `read` on a shard this host leads; `None` where it does not lead it beyond doubt.
+    /// Runs `read` on a shard that this host leads. Returns `None` if its leadership cannot be confirmed.
     pub async fn read_led<T>(&self, shard: ShardId, read: impl FnOnce(&AnyShard) -> T) -> Option<T> {
         let served = self.table.get(shard)?;
         let permit = served.lead.begin(self.clock.nanos()).ok()?;
@@ -264,12 +265,13 @@ impl Metadata {
         Some(value)
     }
 
-    /// The shards that this host leads, as far as it knows.
+    /// Returns the shards that this host leads, without confirming its leadership.
     pub fn led(&self) -> Vec<ShardId> {
         self.table.led().iter().map(|served| served.id).collect()
     }
 
-    /// Runs `read` on a shard as it is applied here, whoever leads it; `None` where there is none.
+    /// Runs `read` on the local replica's applied state, whether or not it is the leader. Returns `None` if there is no
+    /// replica.
     pub fn read_applied<T>(&self, shard: ShardId, read: impl FnOnce(&AnyShard) -> T) -> Option<T> {
         let served = self.table.get(shard)?;
         let value = read(&read_lock(&served.shard));
@@ -282,7 +284,7 @@ impl Metadata {
         }
     }
 
-    /// Sessions that the shards this host leads remember.
+    /// Returns the sessions known to the shards that this host leads.
     pub fn sessions(&self) -> Vec<SessionId> {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
     }
@@ -299,23 +301,23 @@ impl Metadata {
         for input in inputs {
             let queue = self.queue.clone();
             tokio::spawn(async move {
-                // Whoever closed the file does not wait for this; nobody reads the answer.
+                // The client that closed the file does not wait for this, so no reply is needed.
                 let _ = queue.send(Work::Input { shard, term: None, input: Box::new(input), waiter: None }).await;
             });
         }
     }
 
-    /// Has an input carried out in a term; nobody waits for it.
+    /// Proposes an input in `term` without waiting for the result.
     fn put_into_log(&self, shard: ShardId, term: u64, input: Input) {
         let queue = self.queue.clone();
         tokio::spawn(async move {
             let input = Box::new(input);
-            // Where the term is over, so is what this is about.
+            // If the term has ended, the input is obsolete.
             let _ = queue.send(Work::Input { shard, term: Some(term), input, waiter: None }).await;
         });
     }
 
-    /// Has the shard's leader, which must be here, carry an input out.
+    /// Proposes an input to a shard that this host leads, and waits for the reply.
     pub async fn submit(&self, shard: ShardId, input: Input) -> MetaReply {
         let (reply, answer) = oneshot::channel();
         let stopped = || MetaReply::Error(MetaError::Storage { reason: "the shard is not served any more".into() });
@@ -330,8 +332,8 @@ impl Metadata {
         answer.await.unwrap_or_else(|_| stopped())
     }
 
-    /// [`Self::submit`] in a term only. `held`, which counts in it, is kept until the input was carried out or is lost, whoever stops
-    /// waiting for that.
+    /// Like [`Self::submit`], but only in `term`. `held` is a guard that is valid in that term. It is kept until the
+    /// input is applied or lost, even if the caller is cancelled.
     pub async fn submit_holding<T: Send + 'static>(
         &self,
         shard: ShardId,
@@ -357,7 +359,7 @@ impl Metadata {
         carried_out.await.ok().and_then(Result::ok).unwrap_or_else(stopped)
     }
 
-    /// Messages and transfers between replicas.
+    /// Handles Raft messages and snapshot transfer requests from another host.
     pub async fn raft(&self, from: &str, request: RaftRequest) -> RaftReply {
         match request {
             RaftRequest::Messages(messages) => match self.queue.send(Work::Messages(messages)).await {
@@ -375,7 +377,7 @@ impl Metadata {
             RaftRequest::NextRows { transfer, page } => {
                 let by = self.map.get().hosts.iter().find(|host| host.name == from).map(|host| host.id);
                 if let (Some(by), Some(shard)) = (by, self.transfers.shard(transfer)) {
-                    // Where there is no room, the word of the next page will do.
+                    // If the queue is full, the request for the next page reports the progress instead.
                     let _ = self.queue.try_send(Work::FetchGoesOn { shard, by });
                 }
                 self.transfers.page(transfer, page).await
@@ -385,7 +387,7 @@ impl Metadata {
 
     async fn own(&self, shard: ShardId, fs: FsId, op: MutateOp) -> MetaReply {
         let now = self.clock.wall().as_nanos() as u64;
-        // No two have one name: the second would be answered as the first, and not be done.
+        // Ids must be unique: a duplicate would get the first mutation's reply and never be applied.
         let next = |last: u64| now.max(last + 1);
         let last = self.last_own.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
         let sequence = next(last.unwrap_or_default());
@@ -399,7 +401,7 @@ impl Metadata {
         self.submit(shard, Input::Mutate(Box::new(mutation))).await
     }
 
-    /// Makes the root directory of a filesystem, where it is missing. Only for the leader of shard 0.
+    /// Creates a filesystem's root directory if it is missing. Call only on the leader of shard 0.
     pub async fn make_root(&self, fs: FsId) -> Result<(), MetaError> {
         match self.own(ShardId(0), fs, MutateOp::MakeRoot).await {
             MetaReply::Error(error) => Err(error),
@@ -407,8 +409,8 @@ impl Metadata {
         }
     }
 
-    /// What a new leader has to do beside its thread: learn of the shard's sessions, and after a while remove what
-    /// nobody has open.
+    /// A new leader's background work: loads the shard's sessions and, once clients have had time to register,
+    /// periodically removes orphans that are not open.
     pub async fn settle_in(self: Arc<Self>, shard: ShardId) {
         let Some(served) = self.table.get(shard) else { return };
         let Some(term) = served.lead.get().ready else { return };
@@ -429,7 +431,7 @@ impl Metadata {
         }
     }
 
-    /// Removes the orphans that nobody has open.
+    /// Removes the orphans that no session has open.
     async fn sweep(&self, served: &Served) {
         let mut after = None;
         loop {
@@ -446,14 +448,14 @@ impl Metadata {
         }
     }
 
-    /// Tells the shards that are led from here that a session has ended.
+    /// Ends a session on every shard that this host leads.
     pub fn end_session(self: &Arc<Self>, session: SessionId) {
         let this = self.clone();
         tokio::spawn(async move {
             for served in this.table.led() {
                 let op = MutateOp::EndSession { session };
                 match this.own(served.id, FsId(0), op).await {
-                    // The next leader is told with its next heartbeat.
+                    // The next leader learns of it from its next heartbeat reply.
                     MetaReply::Error(MetaError::NotServed { .. } | MetaError::Busy) => return,
                     MetaReply::Error(error) => {
                         tracing::error!(shard = %served.id, %session, %error, "a session cannot be ended");
@@ -473,7 +475,7 @@ impl Metadata {
         });
     }
 
-    /// Stripes that may be erased now, by shard, at most `limit` of each.
+    /// Returns the stripes that may be erased now, at most `limit` per shard.
     pub fn garbage(&self, limit: usize) -> Vec<(ShardId, Vec<StripeId>)> {
         let now = self.clock.wall();
         let mut all = Vec::new();
@@ -489,7 +491,7 @@ impl Metadata {
     }
 }
 
-/// Lets time pass for the driver, until it ends.
+/// Sends ticks to the driver until it stops.
 async fn tick(queue: mpsc::WeakSender<Work>) {
     let mut timer = tokio::time::interval(TICK);
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -502,14 +504,14 @@ async fn tick(queue: mpsc::WeakSender<Work>) {
     }
 }
 
-/// The store is closed when the last handle has gone, before the process may end: so the driver, which has one, is
-/// waited for. It ends after the turn it is at.
+/// Stops and joins the driver thread, which first finishes its current iteration. The driver holds a handle to the
+/// store, and the store must be closed, by dropping its last handle, before the process exits.
 impl Drop for Metadata {
     fn drop(&mut self) {
         let driver = self.driver.get_mut().unwrap_or_else(PoisonError::into_inner).take();
         let Some(thread) = driver else { return };
         let mut stop = Work::Stop;
-        // The driver takes works out all the time, so there is room soon, unless it has ended.
+        // The driver drains the queue continuously, so there will soon be space, unless it has exited.
         while let Err(mpsc::error::TrySendError::Full(back)) = self.queue.try_send(stop) {
             stop = back;
             std::thread::yield_now();

@@ -1,15 +1,15 @@
-//! Packing: the leader of each shard has files in too many small pieces put together again.
+//! Defragmentation: each shard leader rewrites the files that consist of too many small extents.
 //!
-//! What was written a little at a time is read by whoever wrote it last as it was written; later it costs every reader a request for each
-//! piece. The shard lists such files ([`forebay_meta::Ragged`]); those that have been left alone for [`QUIET_SECS`] are gone through from
-//! front to end, a window of the map at a time: parts that are worth it ([`forebay_cache::repack`]) are read, written into stripes
-//! and exchanged in the map, if the map is still what it was. Who holds the file exclusively has to give it up for that, which is why
-//! files in use are left alone until they are so ragged that their maps cost more ([`URGENT_EXTENTS`]).
+//! A file that was written in small pieces is cheap for its last writer to read, but later costs every reader one
+//! request per piece. The shard lists such files ([`forebay_meta::Ragged`]). Once a file has been unchanged for
+//! [`QUIET_SECS`], the leader walks its extent map one window at a time. It reads the parts worth rewriting
+//! ([`forebay_cache::repack`]), writes them as stripes, and swaps them in if the map is unchanged. The swap revokes any
+//! exclusive lease, so a file in use is skipped until its extent map is the greater cost ([`URGENT_EXTENTS`]).
 //!
-//! Beside that, what is left in stripes of which little is left is written anew, so that they can go ([`sparse`]).
+//! The same task compacts mostly dead stripes, so that they can be erased ([`sparse`]).
 //!
-//! Nothing of this is stored but what the shard says of a file that was gone through ([`Input::Packed`]): a new leader begins with the
-//! file it finds. The pace is the cluster's setting, and less while drives are slow ([`Pace`]).
+//! Only the completion of a file is persisted ([`Input::Packed`]), so a new leader starts from the shard's list. The
+//! rate is limited by a cluster setting, and reduced while drives are slow ([`Pace`]).
 
 mod sparse;
 
@@ -28,45 +28,46 @@ use crate::counters::Counters;
 use crate::host::Member;
 use crate::mover::Stores;
 
-/// Time between looks at the shards.
+/// Interval between checks of the shards.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A file is packed when nobody has changed it for so long.
+/// A file is defragmented once it has been unchanged for this long.
 const QUIET_SECS: i64 = 5;
-/// A file of so many extents is packed although it is in use: its map is tens of MiB.
+/// A file with this many extents is defragmented even while in use, because its extent map takes tens of MiB.
 const URGENT_EXTENTS: u64 = 1 << 20;
-/// Files listed in one go.
+/// Files per page of the shard's list.
 const PAGE: usize = 64;
-/// The map of a file is looked at for so many bytes at once.
+/// The byte range whose extents are fetched at once.
 const WINDOW_BYTES: u64 = 64 << 20;
-/// Parts of a file written at a time: the next is read meanwhile. More would take processors from whoever is waited for.
+/// Parts of a file in flight, so that one is read while another is written. More would take CPU from foreground
+/// requests.
 const PARTS_AT_ONCE: usize = 2;
 
 /// How a pass over a file ended.
 enum Ended {
-    /// What could be packed has been, and the file was this version then.
+    /// The pass finished, and left the file at this version.
     Packed(u64),
-    /// Somebody changes it, or it is gone: later, or never.
+    /// The file was modified or deleted. A later pass retries if it is still listed.
     Changed,
 }
 
-/// What one task of the host does, for ever.
+/// The host's background task for defragmentation and stripe compaction.
 pub(crate) struct Packer {
     member: Arc<Member>,
     counters: Arc<Counters>,
-    /// Sessions of its own, which end when there is nothing to pack: a new leader waits for those of a host that has died.
+    /// The task's own sessions, which take no leases. They are closed whenever the task is idle.
     stores: Stores,
     pace: Mutex<Pace>,
 }
 
 impl Packer {
-    /// The packer of the host `host_name`.
+    /// Creates the task for the host `host_name`.
     pub fn new(member: Arc<Member>, counters: Arc<Counters>, host_name: &str) -> Self {
         let pace = Mutex::new(Pace::new(member.map.get().settings.pack_bytes_per_sec));
         let stores = Stores::new(member.client.clone(), format!("packer@{host_name}"));
         Self { member, counters, stores, pace }
     }
 
-    /// Packs for ever.
+    /// Runs the task until the host stops.
     pub async fn run(self) {
         let mut timer = tokio::time::interval(INTERVAL);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -86,7 +87,7 @@ impl Packer {
         }
     }
 
-    /// Once through the list of a shard; whether there was anything to pack.
+    /// Makes one pass over a shard's fragmented files. Returns whether any was due.
     async fn pack_shard(&self, shard: ShardId) -> bool {
         let (mut after, mut any) = (None, false);
         loop {
@@ -117,7 +118,7 @@ impl Packer {
         let Ragged { fs, ino, extents, .. } = *file;
         match self.pass(fs, ino).await {
             Ok(Ended::Packed(version)) => {
-                // Where nobody leads the shard any more, or somebody has changed the file, it is gone through again.
+                // If leadership was lost or the file has changed, it stays listed and is processed again.
                 let _ = self.member.metadata.submit(shard, Input::Packed { fs, ino, version }).await;
                 tracing::debug!(%fs, %ino, extents, "packed");
             }
@@ -133,7 +134,7 @@ impl Packer {
         })
     }
 
-    /// How something went that was done with a filesystem. Where its session has ended the next who asks gets another.
+    /// Passes `done` through. If the session has ended, drops it so that the next use opens a new one.
     async fn still_open<T>(&self, id: FsId, fs: &Filesystem, done: Result<T, ClientError>) -> Result<T, ClientError> {
         if matches!(done, Err(ClientError::SessionEnded)) {
             self.stores.forget(id, fs.session()).await;
@@ -141,7 +142,7 @@ impl Packer {
         done
     }
 
-    /// Once through a file.
+    /// Makes one pass over a file.
     async fn pass(&self, id: FsId, ino: InodeId) -> Result<Ended, ClientError> {
         let fs = self.filesystem(id).await?;
         self.still_open(id, &fs, self.windows(&fs, ino).await).await
@@ -163,7 +164,7 @@ impl Packer {
                 .buffer_unordered(PARTS_AT_ONCE);
             while let Some(ended) = parts.next().await {
                 match ended {
-                    // Each exchange makes it a version newer, in whatever order their answers come.
+                    // Each exchange raises the version, but the replies may arrive in any order.
                     Ok(changed) => now = changed.max(now),
                     Err(ClientError::Posix(Errno::Again | Errno::NoEntry | Errno::Stale)) => return Ok(Ended::Changed),
                     Err(error) => return Err(error),
@@ -177,7 +178,7 @@ impl Packer {
         }
     }
 
-    /// Packs one part; the file's version after it.
+    /// Defragments one part. Returns the file's new version.
     async fn pack(&self, fs: &Filesystem, ino: InodeId, class: LifetimeClass, part: Part) -> Result<u64, ClientError> {
         let (bytes, extents) = (part.range.len, part.expect.len() as u64);
         let version = self.write_anew(fs, ino, class, part).await?;
@@ -185,7 +186,7 @@ impl Packer {
         Ok(version)
     }
 
-    /// Writes one part into a stripe of its own; the file's version after it.
+    /// Rewrites one part into its own stripe, within the rate limit. Returns the file's new version.
     async fn write_anew(
         &self,
         fs: &Filesystem,
@@ -199,11 +200,11 @@ impl Packer {
             pace.set_budget(self.member.map.get().settings.pack_bytes_per_sec);
             pace.take(self.member.clock.millis(), bytes)
         };
-        // The rate limit itself: there is nothing else to wait for.
+        // This sleep is the rate limit, so there is no event to wait for.
         tokio::time::sleep(Duration::from_millis(wait_ms)).await;
         let begun = Instant::now();
         let attr = fs.repack(ino, class, part).await?;
-        // A part is a request for each extent.
+        // Reading a part takes one request per extent, so record the latency per extent.
         let took_us = begun.elapsed().as_micros() as u64 / extents.max(1);
         self.pace.lock().unwrap_or_else(PoisonError::into_inner).took(took_us);
         Ok(attr.version)

@@ -1,4 +1,4 @@
-//! The map as this host knows it.
+//! This host's copy of the cluster map.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -24,7 +24,7 @@ impl SharedMap {
         self.get().epoch
     }
 
-    /// Takes a map in, if it is newer; whether it was.
+    /// Replaces the map if `map` is newer. Returns whether it was.
     pub fn learn(&self, map: &ClusterMap) -> bool {
         let mut known = self.map.write().unwrap_or_else(PoisonError::into_inner);
         if known.epoch >= map.epoch {
@@ -35,7 +35,7 @@ impl SharedMap {
     }
 }
 
-/// Says once, for people, what became of hosts and drives.
+/// Logs each host and drive whose state differs between two maps.
 pub(crate) fn log_changes(old: &ClusterMap, new: &ClusterMap) {
     for host in &new.hosts {
         if old.host(host.id).is_some_and(|before| before.state != host.state) {

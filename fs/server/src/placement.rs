@@ -1,4 +1,4 @@
-//! Where a shard's new stripes go: the map's writable groups, in turn.
+//! Places a shard's new stripes round-robin on the map's writable placement groups.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -1,8 +1,8 @@
-//! Sharing quotas out over the shards: done by the host that leads shard 0, which has their definitions.
+//! Distributes quota budgets among the shards. Runs on the leader of shard 0, which stores the quota definitions.
 //!
-//! Every round it asks all shards what they have of each owner with a quota, and tells them what they may have from then
-//! on ([`forebay_meta::decide`]). A decision names the one that it follows, so of two hosts that both believe to lead for
-//! a moment one is refused. What a shard that does not answer has been given stays given.
+//! In each round the leader collects every shard's usage for each owner that has a quota, and sends the shards their
+//! new budgets ([`forebay_meta::decide`]). Each decision names its predecessor, so if two hosts briefly both act as
+//! leader, one of them is rejected. A shard that does not reply keeps its budget.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -18,15 +18,15 @@ use crate::host::Member;
 
 /// Time between rounds.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Longest wait for a shard in a round: one whose leader has died is asked again in the next.
+/// Timeout of a request to a shard. If its leader has died, the next round retries.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 type Usage = BTreeMap<ShardId, OwnerUsage>;
 
-/// What is known of a filesystem's quotas.
+/// The session and the collected usage for one filesystem's quotas.
 struct Sharing {
     fs: Filesystem,
-    /// What each shard said last.
+    /// The usage that each shard reported last.
     usage: BTreeMap<Owner, Usage>,
 }
 
@@ -38,7 +38,7 @@ impl Drop for Sharing {
 }
 
 impl Member {
-    /// Shares quotas out, for ever, while this host leads shard 0.
+    /// Background task that distributes quota budgets while this host leads shard 0.
     pub(crate) async fn share_quotas(self: Arc<Self>) {
         let mut timer = tokio::time::interval(INTERVAL);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -113,7 +113,7 @@ impl Sharing {
         }
         for state in states {
             let usage = self.usage.entry(state.owner).or_default();
-            // Nothing is given out where it is not known what was.
+            // Grant nothing until every shard's current budget is known.
             if usage.len() < shards.len() {
                 continue;
             }
@@ -125,7 +125,7 @@ impl Sharing {
     }
 }
 
-/// Tells the shards that answered what they may have of one quota from now on.
+/// Computes new budgets for one quota, and sends them to the shards that replied in this round.
 async fn share_one(
     fs: &Filesystem,
     state: &QuotaState,
@@ -141,7 +141,7 @@ async fn share_one(
         ignore_absent(fs.change_quota(QuotaChange::Over { owner, over }).await)?;
     }
     if state.quota.is_some() && state.is_whole && used.inodes == 0 && matches!(owner, Owner::Directory(_)) {
-        // The directory itself would count.
+        // An existing directory would count as one inode, so it has been removed.
         tracing::info!(%owner, "it was removed, and its quota goes too");
         return ignore_absent(fs.change_quota(QuotaChange::Unset { owner }).await);
     }
@@ -154,7 +154,7 @@ async fn share_one(
     let tell = |Decision { shard, after, budget }: Decision| async move {
         let told = fs.share_quota(shard, QuotaChange::Share { owner, after, budget });
         match tokio::time::timeout(TIMEOUT, told).await {
-            // Somebody else has decided meanwhile, or it is told with the next round.
+            // Another leader has decided meanwhile, or the request timed out. The next round retries.
             Ok(Err(ClientError::Posix(Errno::Again))) | Err(_) => Ok(()),
             Ok(result) => result,
         }
@@ -162,7 +162,7 @@ async fn share_one(
     futures::future::try_join_all(told.map(tell)).await.map(drop)
 }
 
-/// The quota was removed meanwhile.
+/// Ignores the error that means that the quota has been removed meanwhile.
 fn ignore_absent(result: Result<(), ClientError>) -> Result<(), ClientError> {
     match result {
         Err(ClientError::Posix(Errno::NoEntry)) => Ok(()),

@@ -1,13 +1,15 @@
-//! Restoring redundancy: the leader of each shard has the chunks of its stripes put where they are missing.
+//! Rebuild: each shard leader restores the missing chunks of its shard's stripes.
 //!
-//! For every slot that the map has given to another drive the leader first says so in the shard's log: from then on no
-//! receipt of another drive counts for it. Then it goes through the stripes of the group, looks which of them the new drive
-//! lists, and has the others restored ([`Mender`]). When it has been through with nothing left over, the slot is whole as
-//! far as the shard goes, which the next heartbeat tells. Nothing of this is stored: a new leader goes through it again, and
-//! finds what is done on the drives. Stripes that were committed with fewer chunks than they should have are in the
-//! shard's list, and are restored in the same way. What has lost most comes first ([`in_order`]).
+//! When the map moves a slot to another drive, the leader first logs the move. From then on the shard accepts receipts
+//! for that slot only from the new drive. The leader then walks the group's stripes, compares them with the new drive's
+//! listing, and rebuilds the missing chunks ([`Mender`]). After a pass that leaves nothing missing, the next heartbeat
+//! reports the slot complete for this shard. Progress is not persisted: a new leader repeats the pass and finds the
+//! finished chunks on the drives.
 //!
-//! The pace is the cluster's setting, and less while drives are slow ([`Pace`]).
+//! Stripes that were committed with chunks missing are on the shard's degraded list, and are rebuilt the same way. The
+//! stripes that have lost the most go first ([`in_order`]).
+//!
+//! The rate is limited by a cluster setting, and reduced while drives are slow ([`Pace`]).
 
 mod pass;
 
@@ -27,20 +29,20 @@ use futures::StreamExt;
 use crate::host::Member;
 use crate::metadata::AnyShard;
 
-/// Time between looks at the map and the shards.
+/// Interval between checks of the map and the shards.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// What could not be restored is tried again after this.
+/// Delay before a failed rebuild is retried.
 const AGAIN: Duration = Duration::from_secs(2);
-/// Stripes restored at once.
+/// Stripes rebuilt concurrently.
 const AT_ONCE: usize = 6;
-/// Stripes that lack chunks looked at in one go.
+/// Stripes per page of the degraded list.
 const PAGE: usize = 256;
-/// Chunks that were mended are told to the log so many at a time.
+/// Maximum rebuilt chunks recorded per log entry.
 const MENDED_AT_ONCE: usize = 1024;
 
 type SlotKey = (ShardId, PgId, u8, Epoch);
 
-/// How far this host is, for its heartbeats.
+/// This host's rebuild progress, for its heartbeats.
 #[derive(Default)]
 pub(crate) struct Rebuilds {
     slots: Mutex<BTreeMap<SlotKey, SlotProgress>>,
@@ -48,7 +50,7 @@ pub(crate) struct Rebuilds {
 }
 
 impl Rebuilds {
-    /// What is told of the shards that this host leads.
+    /// Returns the progress of each slot and the number of degraded stripes, for the shards in `led`.
     pub fn report(&self, led: &[ShardId]) -> (Vec<SlotProgress>, Vec<(ShardId, u64)>) {
         let all = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         let mut slots: Vec<SlotProgress> = all.values().filter(|slot| led.contains(&slot.shard)).cloned().collect();
@@ -77,12 +79,12 @@ impl Rebuilds {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner).get(&key).is_some_and(|slot| slot.whole)
     }
 
-    /// Whether no stripe of a shard lacked chunks when they were counted.
+    /// Whether the shard had no degraded stripes at the last count.
     fn lacks_nothing(&self, shard: ShardId) -> bool {
         self.lacking.lock().unwrap_or_else(PoisonError::into_inner).get(&shard) == Some(&0)
     }
 
-    /// Forgets slots that are not on their way any more.
+    /// Drops the progress of slots that are no longer moving.
     fn keep(&self, map: &ClusterMap) {
         let moves =
             map.groups.iter().flat_map(|group| group.moves.iter().map(|slot| (group.id, slot.index, slot.since)));
@@ -92,13 +94,13 @@ impl Rebuilds {
     }
 }
 
-/// What one task of the host does, for ever.
+/// The host's background task for rebuilds.
 pub(crate) struct Rebuilder {
     member: Arc<Member>,
     mender: Mender,
     receipt_key: ReceiptKey,
     pace: Mutex<Pace>,
-    /// What failed is left alone until then; of no group: stripes that lack chunks.
+    /// The earliest retry time after a failure, by shard and group. The group is `None` for the shard's degraded list.
     not_before: Mutex<BTreeMap<(ShardId, Option<PgId>), Instant>>,
 }
 
@@ -109,7 +111,7 @@ impl Rebuilder {
         Self { member, mender, receipt_key, pace: Mutex::new(pace), not_before: Mutex::default() }
     }
 
-    /// Restores for ever.
+    /// Runs the task until the host stops.
     pub async fn run(self) {
         let mut timer = tokio::time::interval(INTERVAL);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -119,7 +121,7 @@ impl Rebuilder {
         }
     }
 
-    /// Goes through everything that is to be restored, until there is something that needs it more.
+    /// Makes one pass over all rebuild work. Stops early if more urgent work appears.
     async fn round(&self) {
         let map = self.member.map.get();
         self.pace().set_budget(map.settings.rebuild_bytes_per_sec);
@@ -157,7 +159,7 @@ impl Rebuilder {
         }
     }
 
-    /// Makes sure that the shard's log knows which drives slots have; whether it does.
+    /// Logs the map's slot moves that the shard has not recorded yet. Returns whether it has recorded all of them now.
     async fn tell(&self, shard: ShardId, map: &ClusterMap) -> bool {
         let moves = map.groups.iter().flat_map(|group| group.moves.iter().map(move |slot| (group, slot)));
         let moves: Vec<_> = moves.collect();
@@ -179,7 +181,7 @@ impl Rebuilder {
         true
     }
 
-    /// Restores stripes that were committed with fewer chunks than they should have, and can lose `can_lose` more at most.
+    /// Rebuilds the stripes on the degraded list that can survive at most `can_lose` more lost chunks.
     async fn mend_lacking(&self, shard: ShardId, map: &Arc<ClusterMap>, can_lose: i32) {
         if self.waits((shard, None)) || self.member.rebuilds.lacks_nothing(shard) {
             return;
@@ -209,13 +211,13 @@ impl Rebuilder {
         self.count_lacking(shard);
     }
 
-    /// Whether a group has lost more since this map than what can lose `can_lose` more chunks.
+    /// Whether the map has changed since `map`, and a group can now survive fewer than `can_lose` more lost chunks.
     fn has_lost_more(&self, map: &ClusterMap, can_lose: i32) -> bool {
         let now = self.member.map.get();
         now.epoch != map.epoch && by_need(&now).first().is_some_and(|most| most.spare < can_lose)
     }
 
-    /// Restores chunks of stripes, several at once.
+    /// Rebuilds the chunks of several stripes concurrently.
     async fn mend_all(&self, shard: ShardId, map: &Arc<ClusterMap>, mends: Vec<Mend>) -> Vec<Restored> {
         let all = futures::stream::iter(mends).map(|mend| self.mend_one(shard, map, mend));
         all.buffer_unordered(AT_ONCE).collect().await
@@ -224,9 +226,10 @@ impl Rebuilder {
     async fn mend_one(&self, shard: ShardId, map: &ClusterMap, mend: Mend) -> Restored {
         let bytes = u64::from(mend.chunk_bytes) * mend.missing.len() as u64;
         let wait_ms = self.pace().take(self.now_ms(), bytes);
-        // The rate limit itself: there is nothing else to wait for.
+        // This sleep is the rate limit, so there is no event to wait for.
         tokio::time::sleep(Duration::from_millis(wait_ms)).await;
-        // Nobody erases what was live just now before a while has passed, far more than this takes.
+        // A stripe that is live now cannot be erased until its grace period ends, which is far longer than a rebuild
+        // takes.
         let live = self.member.metadata.read_applied(shard, |shard| shard.live_stripe(mend.stripe));
         if !matches!(live, Some(Ok(Some(_)))) {
             return Restored::default();
@@ -251,10 +254,10 @@ impl Rebuilder {
         Restored { done, chunk_bytes: mend.chunk_bytes, left, failure }
     }
 
-    /// Has the shard know which chunks are where they should be.
+    /// Records in the shard's log that these chunks are now present.
     async fn tell_mended(&self, shard: ShardId, chunks: Vec<(StripeId, u8, DriveId)>) {
         for chunks in chunks.chunks(MENDED_AT_ONCE) {
-            // Whoever leads next finds them missing, and there.
+            // If this fails, the next leader sees them listed as missing and finds them on the drives.
             let _ = self.member.metadata.submit(shard, Input::Mended { chunks: chunks.to_vec() }).await;
         }
     }
@@ -265,7 +268,8 @@ impl Rebuilder {
         }
     }
 
-    /// What a shard that is led from here beyond doubt says.
+    /// Runs `read` on a shard under confirmed leadership. Returns `None` if this host is not the leader or the read
+    /// fails.
     async fn read<T>(&self, shard: ShardId, read: impl FnOnce(&AnyShard) -> Result<T, ShardError>) -> Option<T> {
         match self.member.metadata.read_led(shard, read).await? {
             Ok(value) => Some(value),
@@ -297,12 +301,12 @@ impl Rebuilder {
     }
 }
 
-/// What came of restoring chunks of a stripe.
+/// The result of rebuilding one stripe's chunks.
 #[derive(Default)]
 struct Restored {
     done: Vec<(StripeId, u8, DriveId)>,
     chunk_bytes: u32,
-    /// Chunks that could not be restored, and why.
+    /// The chunks that could not be rebuilt. `failure` gives the reason.
     left: Vec<u8>,
     failure: Option<String>,
 }

@@ -1,8 +1,8 @@
-//! What a host's drives hold against what they should: chunks of slots that were given to other drives, and of stripes that
-//! were erased while the drive was away, are erased.
+//! Erases chunks that a host's drives should no longer hold: those of slots that have moved to other drives, and those
+//! of stripes that were deleted while the drive was down.
 //!
-//! Slots are looked at by a map that the cluster group has just told, never by one that this host had stored: while it
-//! was away a slot may have been taken from a drive and given back.
+//! Slots are checked against a map fresh from the cluster group, never against the host's stored copy. While the host
+//! was down, a slot may have moved away from a drive and back again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,26 +16,26 @@ use forebay_wire::meta::{MetaCall, MetaError, MetaReply, MetaRequest, StripeCall
 
 use crate::host::Member;
 
-/// Time between looks at the map.
+/// Interval between checks of the map.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Shards are asked about all stripes again after this.
+/// Interval at which the shards are queried about all stripes.
 const ASK_AGAIN: Duration = Duration::from_secs(3600);
-/// Chunks erased at once.
+/// Maximum chunks per erase.
 const AT_ONCE: usize = 1024;
-/// Longest wait for a shard's leader: it may have to read all extents.
+/// Timeout of a query to a shard leader, which may have to scan all extents.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Chunks of a page that are of no use.
+/// The chunks in one page of a listing that can be erased.
 #[derive(Default)]
 struct Useless {
-    /// Of slots that the drive does not have.
+    /// Chunks of slots that the drive does not hold.
     stale: Vec<ChunkKey>,
-    /// Of stripes that are no more.
+    /// Chunks of deleted stripes.
     gone: Vec<ChunkKey>,
 }
 
 impl Member {
-    /// Looks for ever: when slots have changed, when the host has started, and from time to time.
+    /// Background task that reconciles the drives at startup, whenever slots change, and periodically.
     pub(crate) async fn reconcile(self: Arc<Self>) {
         let mut timer = tokio::time::interval(INTERVAL);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -48,7 +48,7 @@ impl Member {
             if !ask && done.as_ref().is_some_and(|done| same_slots(done, &known)) {
                 continue;
             }
-            // Nobody answers while shard 0 has no leader: then later.
+            // This fails while shard 0 has no leader. Retry on the next tick.
             let Ok(map) = self.client.current_map().await else { continue };
             let mut complete = true;
             for drive in self.drives.ids() {
@@ -61,7 +61,8 @@ impl Member {
         }
     }
 
-    /// Goes through what a drive holds; whether all of it was looked at.
+    /// Reconciles one drive. With `ask`, also queries the shards for deleted stripes. Returns whether the pass was
+    /// complete.
     async fn reconcile_drive(&self, map: &ClusterMap, drive: DriveId, ask: bool) -> bool {
         let (mut after, mut complete, mut erased) = (None, true, 0);
         loop {
@@ -103,7 +104,7 @@ impl Member {
         complete
     }
 
-    /// What is of no use of some chunks, and whether every shard that was asked has answered.
+    /// Returns the chunks that can be erased, and whether every queried shard replied.
     async fn useless(&self, map: &ClusterMap, drive: DriveId, chunks: &[ChunkKey], ask: bool) -> (Useless, bool) {
         let mut useless = Useless::default();
         let mut of_shard: BTreeMap<ShardId, Vec<ChunkKey>> = BTreeMap::new();
@@ -113,7 +114,7 @@ impl Member {
                     useless.stale.push((stripe, index))
                 }
                 Some(_) if ask => of_shard.entry(stripe.shard()).or_default().push((stripe, index)),
-                // A group that the map does not have is none of this cluster's; it is left to people.
+                // A group missing from the map is not this cluster's, so leave its chunks to the administrator.
                 _ => {}
             }
         }
@@ -129,7 +130,7 @@ impl Member {
         (useless, answered)
     }
 
-    /// Of stripes of a shard, those that are no more; `None` where nobody says.
+    /// Returns those of a shard's `stripes` that have been deleted, or `None` if the query failed.
     async fn ask_gone(&self, shard: ShardId, stripes: Vec<StripeId>) -> Option<BTreeSet<StripeId>> {
         match self.ask_about_stripes(shard, StripeCall::Gone { stripes }).await? {
             MetaReply::Gone(gone) => Some(gone.into_iter().collect()),
@@ -140,8 +141,8 @@ impl Member {
         }
     }
 
-    /// Asks a shard's leader about stripes; what it says, or nothing where it does not lead or cannot be reached. Who that is the
-    /// present map says, whatever map the caller goes by: by an older one a host may be down that leads now.
+    /// Sends a stripe request to a shard's leader. Returns `None` if the host is unreachable or not the leader. This
+    /// always uses the current map to find the leader, because the caller's older map may list that host as down.
     pub(crate) async fn ask_about_stripes(&self, shard: ShardId, call: StripeCall) -> Option<MetaReply> {
         let map = &*self.map.get();
         let host = self.client.leader(map, shard)?;

@@ -1,9 +1,9 @@
-//! Going through the chunks of this host's drives: each that is in use is there and has the bytes that were written.
+//! Scrub: checks that every live chunk on this host's drives is present and matches its checksums.
 //!
-//! What is in use the shards say, one page of a placement group after the other; chunks that nobody counts on are no loss. What
-//! is damaged or not there is told to the shard at once, and restored ([`crate::damage`]). The pace is the cluster's
-//! setting, and less while drives are busy ([`Pace`]). When the last scrub was is kept in the host's store; one that is
-//! broken off begins anew.
+//! The shards list the live stripes of each placement group, page by page; other chunks do not matter. A corrupt or
+//! missing chunk is reported to its shard at once and rebuilt ([`crate::damage`]). The rate is limited by a cluster
+//! setting, and reduced while drives are busy ([`Pace`]). The time of the last scrub is persisted in the host's store.
+//! An interrupted scrub starts over.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,16 +21,16 @@ use tokio::sync::Notify;
 use crate::host::Member;
 
 pub(crate) const LAST_REPORT: Table<ScrubReport> = Table::new("report of the last scrub", b"h/scrub");
-/// One that had to leave something out is done again after this, in milliseconds; so is the first of all.
+/// Delay in milliseconds before the very first scrub, and before repeating a scrub that skipped something.
 const AGAIN_MS: u64 = 3_600_000;
-/// How long a shard that does not answer is asked: longer than an election takes.
+/// How long to retry a shard that does not reply. Longer than an election takes.
 const LEADERLESS: Duration = Duration::from_secs(10);
-/// Time between such questions.
+/// Interval between those retries.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
-/// Time between looks at whether one is due.
+/// Interval between checks whether a scrub is due.
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// Where the host's scrub stands.
+/// The host's scrub status, and the signal that requests a scrub.
 #[derive(Default)]
 pub(crate) struct Scrubs {
     status: Mutex<ScrubStatus>,
@@ -38,7 +38,7 @@ pub(crate) struct Scrubs {
 }
 
 impl Scrubs {
-    /// As the host's store has it.
+    /// Loads the last report from the host's store.
     pub fn load(kv: &dyn Kv) -> Result<Self, KvError> {
         let last = LAST_REPORT.get(kv, b"")?.map(|(report, _)| report);
         Ok(Self { status: Mutex::new(ScrubStatus { last, ..ScrubStatus::default() }), wanted: Notify::new() })
@@ -48,7 +48,7 @@ impl Scrubs {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How it stands; one begins where none is under way, if that is asked for.
+    /// Returns the status. With `begin`, first starts a scrub unless one is running.
     pub fn ask(&self, begin: bool) -> ScrubStatus {
         let mut status = self.status();
         if begin && status.current.is_none() {
@@ -59,13 +59,13 @@ impl Scrubs {
     }
 }
 
-/// What one task of the host does, for ever.
+/// The host's background task for scrubs.
 pub(crate) struct Scrubber {
     member: Arc<Member>,
     pace: Pace,
     report: ScrubReport,
     since: Instant,
-    /// Shards that did not answer for too long: there is no point in waiting for them with every placement group.
+    /// Shards that timed out in this scrub. They are skipped, to avoid waiting again for every placement group.
     silent: BTreeSet<ShardId>,
 }
 
@@ -75,7 +75,7 @@ impl Scrubber {
         Self { member, pace, report: ScrubReport::default(), since: Instant::now(), silent: BTreeSet::new() }
     }
 
-    /// Scrubs when it is time, and when somebody asks.
+    /// Scrubs on schedule and on request.
     pub async fn run(mut self) {
         loop {
             if !self.is_due() {
@@ -107,7 +107,7 @@ impl Scrubber {
         }
     }
 
-    /// Once through everything.
+    /// Scrubs all of the host's drives once.
     async fn scrub(&mut self) {
         self.since = Instant::now();
         self.silent.clear();
@@ -163,7 +163,7 @@ impl Scrubber {
         }
     }
 
-    /// The chunks that a shard has in a slot.
+    /// Scrubs a shard's chunks in one slot.
     async fn group(&mut self, drive: DriveId, (pg, index): (PgId, u8), shard: ShardId) -> Result<(), String> {
         let mut after = None;
         loop {
@@ -179,7 +179,8 @@ impl Scrubber {
         }
     }
 
-    /// Live stripes of a group, and where to go on; nothing where the shard has no leader for too long.
+    /// Returns a page of a group's live stripes and the cursor for the next, or `None` if the shard has no leader for
+    /// too long.
     async fn live(
         &self,
         shard: ShardId,
@@ -191,7 +192,7 @@ impl Scrubber {
             match self.member.ask_about_stripes(shard, StripeCall::Live { pg, after }).await {
                 Some(MetaReply::Live { stripes, next }) => return Some((stripes, next)),
                 _ if Instant::now() >= until => return None,
-                // The shard has no leader: nothing tells when it has one again.
+                // Poll, because there is no notification when the shard has a leader again.
                 _ => tokio::time::sleep(ASK_AGAIN).await,
             }
         }
@@ -211,12 +212,12 @@ impl Scrubber {
             }
             let bytes = u64::from(live.chunk_bytes);
             self.pace.set_budget(self.member.map.get().settings.scrub_bytes_per_sec);
-            // The rate limit itself: there is nothing else to wait for.
+            // This sleep is the rate limit, so there is no event to wait for.
             tokio::time::sleep(Duration::from_millis(self.pace.take(self.member.clock.millis(), bytes))).await;
             let begun = Instant::now();
             match self.member.drives.verify(drive, key, live.chunk_bytes).await {
                 Ok(()) => self.pace.took(begun.elapsed().as_micros() as u64),
-                // It, or its slot, is gone since it was listed.
+                // The chunk or its slot has been removed since the listing.
                 Err(ChunkError::NotFound { .. }) => {}
                 Err(ChunkError::Corrupt { .. } | ChunkError::Failed { .. }) => damaged.push(key),
                 Err(error) => return Err(error.to_string()),
@@ -224,7 +225,7 @@ impl Scrubber {
             self.report.bytes += bytes;
             self.show();
         }
-        // Only what the shard counts on still: it may have given up the stripe meanwhile.
+        // Count only the chunks that the shard still needs: it may have deleted the stripe meanwhile.
         let lost: Vec<ChunkKey> = absent.iter().chain(&damaged).copied().collect();
         if lost.is_empty() {
             return Ok(());
@@ -233,7 +234,7 @@ impl Scrubber {
             return Err(format!("{shard} could not be told of {} chunks that {drive} has lost", absent.len()));
         };
         self.report.absent += lost.iter().filter(|key| absent.contains(key)).count() as u64;
-        // Of these the shard may have been told by a reader already.
+        // Count all of these, because a read may already have reported some to the shard.
         self.report.damaged += damaged.len() as u64;
         if !absent.is_empty() {
             tracing::error!(%drive, %shard, chunks = absent.len(), "chunks are not on their drive; they are restored");
@@ -241,7 +242,7 @@ impl Scrubber {
         Ok(())
     }
 
-    /// The stripes, of those from the first to the last, whose chunk `index` the drive has.
+    /// Returns the stripes from `first` to `last` whose chunk `index` is on the drive.
     async fn held(
         &self,
         drive: DriveId,

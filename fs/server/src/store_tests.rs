@@ -35,7 +35,7 @@ fn chmod(path: &Path, mode: u32) {
 }
 
 #[test]
-fn a_released_store_is_upgraded_once_and_then_refused_by_the_released_reader() {
+fn released_store_is_upgraded_once_and_blocks_old_readers() {
     let host = FormingHost { name: "h".into(), address: "10.0.0.1:7".into(), drives: vec![(Uuid([2; 16]), 1 << 30)] };
     let (cluster, geometry) = (Uuid([1; 16]), Geometry { data: 1, parity: 0 });
     let formation = Formation { name: "t".into(), cluster, geometry, shards: 1, hosts: vec![host] };

@@ -1,4 +1,4 @@
-//! Calls of the meta service: who may be answered when, and what may be believed of the answer.
+//! Request handlers of the metadata service. They decide when a reply may be sent, and which leases it grants.
 
 mod claims;
 mod split;
@@ -18,10 +18,10 @@ use super::leases::Desk;
 use super::{Metadata, Served, read_lock};
 use claims::Claimant;
 
-/// The session of what hosts do by themselves: it has no leases.
+/// The session of the hosts' own mutations. It holds no leases.
 const OWN: SessionId = SessionId(0);
 
-/// Who reads.
+/// The session, registration number and credentials of a read request.
 pub(super) struct Reader<'a> {
     pub fs: FsId,
     pub session: SessionId,
@@ -30,7 +30,7 @@ pub(super) struct Reader<'a> {
 }
 
 impl Metadata {
-    /// Answers a call, at its deadline at the latest.
+    /// Handles a request, and replies no later than its deadline.
     pub async fn handle(&self, request: MetaRequest, deadline: Duration) -> MetaAnswer {
         let MetaRequest { shard, number, call, .. } = request;
         let Some(served) = self.table.get(shard) else { return self.not_served(shard, None).into() };
@@ -52,11 +52,12 @@ impl Metadata {
                 MetaCall::Stripes(call) => self.about_stripes(shard, call).await.into(),
             }
         };
-        // Nobody waits for the answer any more; a retry of a mutation finds it.
+        // After the deadline the client has stopped waiting. If it retries a mutation, it gets the stored reply.
         tokio::time::timeout(deadline, answer).await.unwrap_or_else(|_| MetaReply::Error(MetaError::Busy).into())
     }
 
-    /// Whether a call of a session can be looked at: its leases are known here, and so are everybody else's.
+    /// Checks that a session's request may proceed: the session is registered, and the leader is not still waiting for
+    /// other sessions to reclaim their leases.
     pub(super) fn admit(
         &self,
         served: &Served,
@@ -73,7 +74,8 @@ impl Metadata {
         Ok(())
     }
 
-    /// `has`: the leases and locks that it has; nothing of a session that wants none.
+    /// Registers a session with this leader. `has` lists the exclusive leases and locks that it reclaims, and is `None`
+    /// for a session that uses no leases.
     async fn introduce(
         &self,
         served: &Served,
@@ -88,7 +90,7 @@ impl Metadata {
         };
         let joined = read_lock(&served.shard).has_joined(session);
         match joined {
-            // Later leaders wait for those that have joined.
+            // Record the session in the log, so that later leaders wait for it to register.
             Ok(Some(joined)) if joined || has.is_none() => {}
             Ok(Some(_)) => match self.submit(served.id, Input::Join { session }).await {
                 MetaReply::Done => {}
@@ -108,7 +110,7 @@ impl Metadata {
                 };
                 let shard = read_lock(&served.shard);
                 let version = |ino| shard.attr(fs, ino).ok().flatten().map(|attr| attr.version);
-                // There may be hundreds of thousands, so nothing is looked up that makes no difference.
+                // There may be hundreds of thousands of leases, so look up a version only if it affects the result.
                 let trusted = desk.beliefs.table.trusts(session, now);
                 let claim = |behind: &Behind| Claim {
                     inode: (fs, behind.ino),
@@ -160,7 +162,8 @@ impl Metadata {
         }
     }
 
-    /// Answers a read if that can be told now, with the orphans that go because of it.
+    /// Serves a read, and also returns the inputs that remove the orphans it has closed. Returns `None` if the read
+    /// must wait.
     fn look(
         &self,
         served: &Served,
@@ -209,7 +212,7 @@ impl Metadata {
             Err(error) => return unreadable(served, &error).into(),
         }
         let (asked, term) = (Asked::of(&mutation), claims.term);
-        // Also where nobody waits any longer: what is on its way changes what is claimed.
+        // Keep the claims even if the caller times out: the mutation in flight still changes those inodes.
         let reply = self.submit_holding(served.id, term, Input::Mutate(mutation), (claims, below)).await;
         let answer = |desk: &mut Desk| {
             if id.session == OWN {
@@ -236,8 +239,8 @@ impl Metadata {
         self.settled(served, told, term, |_| reply).await.unwrap_or_else(MetaReply::Error)
     }
 
-    /// Waits until nobody believes any more what was before the changes that this one is to be told of, which were let go ahead in `term`; then
-    /// answers, by the desk of that same lead.
+    /// Waits until the revocations caused by the change `told`, which was admitted in `term`, have finished. Then
+    /// builds the reply from the lease state of that same term.
     async fn settled<T>(
         &self,
         served: &Served,
@@ -259,8 +262,8 @@ impl Metadata {
         }
     }
 
-    /// Until somebody gives up a lease, or it runs out, or a moment is over for which something was believed; never longer than the call's
-    /// deadline. `looked_at`: not later than it was last looked at.
+    /// Waits until the lease table changes, or a lease or short TTL expires. The request's deadline bounds the wait.
+    /// `looked_at` must be no later than the caller's last check of the table.
     async fn until_news(&self, served: &Served, news: &mut watch::Receiver<()>, looked_at: u64) {
         match served.leases.with(|desk| desk.beliefs.table.next_end(looked_at)) {
             Some(end) => {
@@ -272,7 +275,7 @@ impl Metadata {
     }
 }
 
-/// Attributes cannot be read back.
+/// Logs that the shard's state cannot be read, and returns the error reply.
 fn unreadable(served: &Served, error: &ShardError) -> MetaReply {
     tracing::error!(shard = %served.id, %error, "the shard's state cannot be read");
     MetaReply::Error(MetaError::Storage { reason: error.to_string() })

@@ -1,5 +1,5 @@
-//! The thread that drives all replicas of a host: takes in what has arrived, stores what all of them must keep with one
-//! flush, applies what is committed, answers. While it flushes the next batch gathers.
+//! The thread that drives all replicas of a host. Each iteration takes the queued work, persists the writes of all
+//! replicas with one flush, applies committed entries and replies. The next batch accumulates during the flush.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,39 +23,39 @@ use crate::clock::Clock;
 use crate::peers::SharedMap;
 use crate::placement::MapPlacement;
 
-/// Most works of one turn.
+/// Maximum work items per iteration.
 const BATCH: usize = 512;
-/// Ticks between confirmations that this host leads.
+/// Ticks between leadership confirmations.
 pub(super) const CONFIRM_TICKS: u32 = 2;
-/// Ticks between looks at who should be a member and who should lead.
+/// Ticks between checks of membership and leader placement.
 const BALANCE_TICKS: u32 = 20;
-/// Ticks a replica leads before it hands over to the host that should.
+/// Ticks that a replica leads before it transfers leadership to the preferred host.
 const LEAD_TICKS: u32 = 100;
 
-/// What the driver is given to do.
+/// A work item for the driver.
 pub(crate) enum Work {
-    /// An input for a shard, and who waits for the answer; in a term only, where that is named: in it has been claimed what it is
-    /// about.
+    /// An input for a shard, and the waiter for its reply. If `term` is set, the input is valid only in that term,
+    /// because its inodes were claimed in it.
     Input { shard: ShardId, term: Option<u64>, input: Box<Input>, waiter: Waiter },
-    /// Messages of other replicas.
+    /// Raft messages from other replicas.
     Messages(Vec<RaftMessage>),
-    /// Time passes.
+    /// A timer tick.
     Tick,
     /// Messages to a host were lost.
     Unreachable { host: HostId, shards: BTreeSet<ShardId> },
-    /// A state was fetched, or not.
+    /// A snapshot fetch has finished or failed.
     Fetched { shard: ShardId, from: HostId, staging: Result<Staging, String> },
-    /// A replica fetches the state of a shard from here.
+    /// Another replica is still fetching a snapshot from this host.
     FetchGoesOn { shard: ShardId, by: HostId },
-    /// A replica here is no member of its group any more.
+    /// A local replica has been removed from its group.
     Unwanted(UnwantedReplica),
-    /// Nothing is left of a replica that was erased.
+    /// All rows of a removed replica have been erased.
     Erased { shard: ShardId },
-    /// The host stops.
+    /// The host is stopping.
     Stop,
 }
 
-/// See the module.
+/// The state of the driver thread.
 pub(super) struct Driver {
     pub me: HostId,
     pub table: Table,
@@ -70,7 +70,7 @@ pub(super) struct Driver {
     pub transport: Transport,
     pub pulse: Arc<Pulse>,
     pub most_leases: usize,
-    /// Shards whose rows are being erased: nothing is taken in for them meanwhile.
+    /// Shards whose rows are being erased. Their messages are dropped meanwhile.
     pub erasing: BTreeSet<ShardId>,
     pub took_over: TookOver,
     pub crowded: Crowded,
@@ -83,7 +83,7 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    /// Drives until it is told to stop, or the store has failed: then nothing more can be promised.
+    /// Runs until it receives [`Work::Stop`] or the store fails. After a store failure nothing can be made durable.
     pub fn run(mut self, mut inbox: mpsc::Receiver<Work>) {
         while let Some(first) = inbox.blocking_recv() {
             let mut next = Some(first);
@@ -95,7 +95,7 @@ impl Driver {
                 self.take(work);
                 next = inbox.try_recv().ok();
             }
-            // The last one received may have found no room in this turn.
+            // The last item received may not have fit in this batch.
             if let Some(work) = next {
                 if matches!(work, Work::Stop) {
                     return;
@@ -158,7 +158,7 @@ impl Driver {
         }
     }
 
-    /// Makes sure that there is a replica, if there is such a shard.
+    /// Opens a replica of the shard if there is none yet. Returns whether there is one now.
     fn open(&mut self, shard: ShardId) -> bool {
         if self.replicas.contains_key(&shard) {
             return true;
@@ -193,7 +193,7 @@ impl Driver {
                 None => Err(format!("{from} is not in the map")),
             };
             if let Some(queue) = queue.upgrade() {
-                // The driver ends with the host.
+                // Fails only during shutdown.
                 let _ = queue.send(Work::Fetched { shard, from, staging }).await;
             }
         });
@@ -210,7 +210,7 @@ impl Driver {
         }
     }
 
-    /// Erases a replica that should not be here any more.
+    /// Erases a replica that has been removed from its group.
     fn unwanted(&mut self, unwanted: UnwantedReplica) {
         let UnwantedReplica { shard, term, applied } = unwanted;
         let wanted = self.map.get().shards.get(usize::from(shard.0)).is_none_or(|s| s.replicas.contains(&self.me));
@@ -226,7 +226,7 @@ impl Driver {
             Err(error) => return tracing::error!(%shard, %error, "an unwanted replica cannot be erased"),
         }
         if let Err(error) = self.kv.write(batch, Durability::Flushed) {
-            // It is still whole, or it is gone: nothing in between.
+            // The write is atomic, so the replica is either intact or gone.
             return tracing::error!(%shard, %error, "an unwanted replica cannot be erased");
         }
         tracing::info!(%shard, "the replica has moved to another host and is erased");
@@ -239,7 +239,7 @@ impl Driver {
                 tracing::error!(%shard, %error, "rows of an erased replica are left until the next start");
             }
             if let Some(queue) = outbox.upgrade() {
-                // The driver ends with the host; then the next start goes on.
+                // Fails only during shutdown. The next start finishes any remaining erasure.
                 let _ = queue.blocking_send(Work::Erased { shard });
             }
         });
@@ -247,7 +247,7 @@ impl Driver {
 
     fn tick(&mut self) {
         let now = self.clock.nanos();
-        // Ticks that come late are not made up for: time that seems to pass too fast would break promises.
+        // Do not catch up on late ticks: if election timers ran fast, leader leases would be unsafe.
         if now.saturating_sub(self.last_tick_ns) < TICK_LEAST.as_nanos() as u64 {
             return;
         }
@@ -273,7 +273,7 @@ impl Driver {
         }
     }
 
-    /// Brings members and leaders nearer to what the map says.
+    /// Moves each group's membership and leadership one step towards the cluster map.
     fn balance(&mut self) {
         let map = self.map.get();
         let mine: Vec<ShardId> =
@@ -308,16 +308,16 @@ impl Driver {
                 continue;
             }
             match next_change(&members, wanted, self.me, &|host| replica.group.caught_up(host)) {
-                // What it said before it was removed may still be on its way.
+                // Messages that the host sent before its removal may still be in flight.
                 Some(MembersChange::AddLearner(host)) if replica.removed_lately(host) => {}
-                // Refused while the one before is under way.
+                // Rejected while the previous change is pending.
                 Some(change) => drop(replica.group.change_members(change)),
                 None => {}
             }
         }
     }
 
-    /// Stores, sends and applies until nothing is left to do.
+    /// Persists, sends and applies until no work is left.
     fn turn(&mut self) -> Result<(), String> {
         loop {
             let mut batch = Batch::default();
@@ -345,7 +345,8 @@ impl Driver {
                     self.pulse.flushed(since.elapsed());
                 }
             }
-            // Others wait for what is promised, and nobody for what is applied here but on the leader.
+            // Send before applying: other hosts wait for these acknowledgements, whereas applying is urgent only on a
+            // leader.
             for (id, out) in &mut under_way {
                 let Some(replica) = self.replicas.get_mut(id) else { continue };
                 replica.stored(out);
@@ -376,7 +377,7 @@ impl Driver {
         for effect in todo.effects {
             match effect {
                 Effect::Send(round) => self.outbox.send(&replica.served, round),
-                // Otherwise it goes when its last open ends.
+                // An open orphan is removed on its last close instead.
                 Effect::Orphaned { fs, ino } if !replica.served.opens().is_open(fs, ino) => {
                     self.outbox.submit(Work::Input {
                         shard: id,
@@ -396,14 +397,14 @@ impl Driver {
         Ok(())
     }
 
-    /// The map that the cluster group has decided on is the map.
+    /// Adopts the map in shard 0's applied state, if it is newer.
     fn learn_map(&self, id: ShardId) -> Result<(), String> {
         let Some(replica) = self.replicas.get(&id) else { return Ok(()) };
         let shard = read_lock(&replica.served.shard);
         let map = forebay_cluster::Cluster::load_map(&shard.cluster_state()).map_err(|error| error.to_string())?;
         drop(shard);
         if let Some(map) = map.filter(|map| map.epoch > self.map.epoch()) {
-            // Kept for the next start; the group's own state is what counts.
+            // No flush: this is only a cache for the next start, and the group's state is authoritative.
             self.kv.write(crate::identity::map_batch(&map), Durability::Buffered).map_err(|error| error.to_string())?;
             crate::peers::log_changes(&self.map.get(), &map);
             self.map.learn(&map);

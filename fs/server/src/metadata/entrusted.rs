@@ -1,8 +1,10 @@
-//! Parts of clients' logs that go to several shards side by side ([`LeaseRequest::Entrust`](forebay_wire::lease::LeaseRequest::Entrust)).
+//! Backup submission of operation log batches that a client sends to several shards concurrently
+//! ([`LeaseRequest::Entrust`](forebay_wire::lease::LeaseRequest::Entrust)).
 //!
-//! A client that dies between two of them would leave later operations done and earlier ones not. So a host has all of them first, in memory, and
-//! sends them where the client has not said in time that they were answered. For a shard that is a copy that comes late: it is done once, and only while
-//! the directories are the client's. They are for longer than this takes, so nobody sees the gap.
+//! If the client died after reaching only some of the shards, later operations could be applied without earlier ones.
+//! So it first leaves all parts of the round in a host's memory, and the host sends them unless the client withdraws
+//! them in time. A shard sees that as a delayed duplicate: it applies the part at most once, and only while the client
+//! still holds the delegations. Those outlast the backup submission, so no other client sees the gap.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,15 +19,16 @@ use tokio::time::timeout;
 
 use super::outbox::ask_until_answered;
 
-/// How long a client is left to itself: far longer than a round takes, and far less than a lease is good.
+/// How long the host waits before sending a round itself. Much longer than a round takes, and much shorter than a
+/// lease.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Most rounds kept at a time. A client has one, for milliseconds.
+/// Maximum number of rounds kept. Each client has one at a time, for a few milliseconds.
 const MOST: usize = 1024;
 
-/// See the module.
+/// The rounds that clients have left with this host as a backup.
 pub(super) struct Entrusted {
     client: Cluster,
-    /// Each is withdrawn by being dropped.
+    /// Dropping a round's sender cancels its submission.
     rounds: Mutex<BTreeMap<OpId, oneshot::Sender<()>>>,
 }
 
@@ -38,7 +41,7 @@ impl Entrusted {
         self.rounds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps a round, in the place of one of the same name.
+    /// Stores a round, replacing any with the same id.
     pub fn keep(&self, round: OpId, parts: Vec<MetaRequest>) -> LeaseReply {
         let mut rounds = self.lock();
         rounds.retain(|_, kept| !kept.is_closed());
@@ -54,13 +57,13 @@ impl Entrusted {
             }
             tracing::debug!(?round, "a client's log is sent for it");
             let sent = parts.into_iter().map(|part| ask_until_answered(&client, part, || true));
-            // After that no shard takes it.
+            // Once the client's leases have expired, no shard accepts the round.
             let _ = timeout(Duration::from_millis(limits::LEASE_MS), futures::future::join_all(sent)).await;
         });
         LeaseReply::Done
     }
 
-    /// Its client has the answers to a round.
+    /// Cancels a round, because its client has received all replies.
     pub fn withdraw(&self, round: OpId) -> LeaseReply {
         self.lock().remove(&round);
         LeaseReply::Done

@@ -1,7 +1,7 @@
-//! Questions of a check (`forebay fsck`) to a shard that this host leads.
+//! Serves `forebay fsck` requests for the shards that this host leads.
 //!
-//! A shard is examined as of one moment by a thread of its own, a few pages ahead of whoever asks; writes go on meanwhile.
-//! An examination that is not asked for is dropped, and one that is asked for at another leader has to begin anew.
+//! A dedicated thread scans a snapshot of the shard, a few pages ahead of the requester, while writes continue. An idle
+//! scan is dropped. After a leader change the scan must start over.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,27 +20,27 @@ use super::{Metadata, Served, read_lock};
 
 /// Pages read ahead.
 const AHEAD: usize = 2;
-/// An examination that nobody asks for is dropped after this long.
+/// A scan is dropped after this long without a request.
 const IDLE: Duration = Duration::from_secs(30);
-/// One that has been given to its end is kept for this long, for who asks for its last page again.
+/// How long a finished scan is kept, in case its last page is requested again.
 const ENDED: Duration = Duration::from_secs(5);
-/// Most examinations at once: each keeps the store from forgetting what it reads.
+/// Maximum number of concurrent scans. Each pins a snapshot of the store.
 const CHECKS: usize = 32;
-/// How long a page is waited for before the answer is an empty one: less than clients wait for a leader.
+/// How long to wait for a page before replying with an empty one. Shorter than a client's timeout for a leader.
 const PATIENCE: Duration = Duration::from_millis(700);
 
-/// An examination on its way.
+/// A scan in progress.
 struct Check {
     pages: sync::Receiver<Result<FsckPage, String>>,
-    /// The page last given, which may be asked for again.
+    /// The page returned last, kept for retries.
     last: Option<(u32, MetaReply)>,
     next: u32,
-    /// Whether that was the last one of all.
+    /// Whether the final page has been returned.
     ended: Arc<AtomicBool>,
 }
 
 impl Check {
-    /// A page; may wait for the reading thread.
+    /// Returns the next page, or the previous one again. May block on the scan thread.
     fn page(&mut self, page: u32) -> MetaReply {
         match &self.last {
             Some((number, reply)) if *number == page => return reply.clone(),
@@ -73,12 +73,12 @@ impl Asked {
     }
 }
 
-/// Examinations under way on this host.
+/// The scans in progress on this host.
 #[derive(Default)]
 pub(super) struct Checks(Mutex<BTreeMap<(ShardId, u64), Asked>>);
 
 impl Checks {
-    /// An examination that was begun.
+    /// Looks up a scan and resets its idle timer.
     fn find(&self, shard: ShardId, number: u64) -> Option<Arc<Mutex<Check>>> {
         let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let found = table.get_mut(&(shard, number))?;
@@ -97,7 +97,7 @@ impl Checks {
         let examine = move || {
             let examined = export.examine(&scope, &mut |page| sender.send(Ok(page)).is_ok());
             if let Err(error) = examined {
-                // Refused where nobody waits any more.
+                // Fails if the scan has been dropped.
                 let _ = sender.send(Err(error.to_string()));
             }
         };
@@ -113,7 +113,7 @@ impl Checks {
 }
 
 impl Metadata {
-    /// Answers a question of a check; the superuser's only.
+    /// Handles an `fsck` request. Only root may send one.
     pub(super) async fn fsck(&self, served: &Served, by: &Reader<'_>, question: FsckRead) -> MetaReply {
         if by.cred.uid != 0 {
             return MetaReply::Error(Errno::NotPermitted.into());

@@ -1,8 +1,8 @@
-//! Whether a replica leads its shard, as those see it who read from it.
+//! The leader lease, which decides whether a replica may serve reads.
 //!
-//! A read is answered by the leader alone, from what it has applied. That it still leads is certain until some time
-//! after the last moment a majority of the replicas has confirmed; where that time is over, or leadership has been
-//! handed over, the read waits for a confirmation of a moment after its arrival.
+//! Only the leader serves reads, from its applied state. Its leadership is guaranteed for a fixed time after the last
+//! instant that a majority has confirmed. If that lease has expired, or a leadership transfer has begun, a read waits
+//! for a confirmation that started after the read arrived.
 
 use std::time::Duration;
 
@@ -13,38 +13,38 @@ use tokio::time::timeout;
 
 use super::TICK_LEAST;
 
-/// How long after a confirmed moment nobody else can have been elected: as many ticks as followers wait but one, the
-/// shortest that a driver lets pass, and a fiftieth less again for clocks that run apart.
+/// Length of the leader lease: the time after a confirmation in which no other leader can be elected. It is the
+/// election timeout less one tick, at the shortest tick interval, less 2% for clock drift.
 const LEASE_NS: u64 = (ELECTION_TICKS as u64 - 1) * (TICK_LEAST.as_nanos() as u64) / 50 * 49;
-/// Longest wait for a confirmation.
+/// Timeout for a confirmation.
 const CONFIRM_WAIT: Duration = Duration::from_millis(500);
 
-/// What is known of a shard's leadership.
+/// A replica's view of its shard's leadership.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct LeadState {
-    /// Who leads, as far as this replica knows.
+    /// The leader, if known.
     pub leader: Option<HostId>,
-    /// The term in which this replica leads and has applied all that was committed before.
+    /// The term in which this replica is the leader and has applied everything committed in earlier terms.
     pub ready: Option<u64>,
-    /// The last moment confirmed in it, in nanoseconds of the host's monotonic clock; none where what was confirmed has
-    /// no force, as leadership was handed over.
+    /// The last confirmed instant in that term, in nanoseconds of the host's monotonic clock. `None` once a leadership
+    /// transfer has voided the confirmations.
     pub confirmed_ns: Option<u64>,
 }
 
 impl LeadState {
-    /// Whether what was read under the permit may be answered, where it was read before `now_ns`.
+    /// Whether data that was read under `permit`, before `now_ns`, may be returned.
     fn allows(&self, permit: Permit, now_ns: u64) -> bool {
         let certain = |confirmed: u64| now_ns < confirmed.saturating_add(LEASE_NS) || confirmed >= permit.since_ns;
         self.ready == Some(permit.term) && self.confirmed_ns.is_some_and(certain)
     }
 }
 
-/// See the module.
+/// Publishes a replica's leadership state, and lets reads wait for a confirmation.
 pub(crate) struct Lead {
     state: watch::Sender<LeadState>,
 }
 
-/// The right to answer a read with what was read after `since_ns`.
+/// A permit for a read that starts at `since_ns`. It must be confirmed before the reply is sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Permit {
     term: u64,
@@ -64,13 +64,13 @@ impl Lead {
         self.state.send_if_modified(|old| std::mem::replace(old, state) != state);
     }
 
-    /// Permission to read; `Err` says who may know better.
+    /// Starts a read. If this replica is not a ready leader, the error names the leader, if known.
     pub fn begin(&self, now_ns: u64) -> Result<Permit, Option<HostId>> {
         let state = self.get();
         state.ready.map(|term| Permit { term, since_ns: now_ns }).ok_or(state.leader)
     }
 
-    /// Whether what was read under the permit may be answered. `now_ns`: the time, read after the state was.
+    /// Waits until data read under `permit` may be returned. The caller must take `now_ns` after reading the state.
     pub async fn confirm(&self, permit: Permit, now_ns: u64) -> Result<(), Option<HostId>> {
         let mut watch = self.state.subscribe();
         let decided = |state: &LeadState| state.allows(permit, now_ns) || state.ready != Some(permit.term);

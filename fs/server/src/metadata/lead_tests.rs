@@ -7,8 +7,8 @@ use super::*;
 use crate::metadata::TICK;
 
 const TERM: u64 = 7;
-/// The shortest time in which followers that have just heard of a leader may elect another: their next tick may come at
-/// once, the others at the shortest distance that drivers let pass.
+/// The shortest time after hearing from a leader in which followers can elect another. Their next tick may come at
+/// once, and the rest at the minimum tick interval.
 const OTHERS_WAIT_NS: u64 = (ELECTION_TICKS as u64 - 1) * TICK_LEAST.as_nanos() as u64;
 
 fn leads(confirmed_ns: Option<u64>) -> LeadState {
@@ -25,20 +25,20 @@ fn lead(state: LeadState) -> Arc<Lead> {
     Arc::new(lead)
 }
 
-/// The lease ends before others may elect, and lasts for several confirmations.
+/// The lease must end before another leader can be elected, and must span several confirmations.
 const _: () = {
     assert!(TICK_LEAST.as_nanos() < TICK.as_nanos());
-    // Clocks that run apart by one in a hundred are broken.
+    // Tolerate 1% of clock drift. Clocks that drift more are broken.
     assert!(LEASE_NS < OTHERS_WAIT_NS / 100 * 99);
     let confirm_ns = crate::metadata::driver::CONFIRM_TICKS as u64 * TICK.as_nanos() as u64;
     assert!(LEASE_NS / confirm_ns >= 4);
 };
 
 proptest! {
-    /// Others may lead from `OTHERS_WAIT_NS` after the last confirmed moment on, with clocks a hundredth faster than
-    /// ours: a read that came later than that must not be answered from here.
+    /// Another leader may exist from `OTHERS_WAIT_NS` after the last confirmation, measured by a clock that is 1%
+    /// faster than ours. This replica must not serve a read that arrives later than that.
     #[test]
-    fn no_read_is_answered_that_came_when_others_may_have_led(
+    fn no_read_is_served_once_another_leader_is_possible(
         confirmed in proptest::option::of(0_u64..4_000_000_000), since in 0_u64..4_000_000_000, took in 0_u64..1_500_000_000
     ) {
         let (permit, now) = (Permit { term: TERM, since_ns: since }, since + took);
@@ -51,7 +51,7 @@ proptest! {
     }
 
     #[test]
-    fn who_was_confirmed_a_moment_ago_need_not_ask(confirmed in any::<u32>(), age in 0..LEASE_NS) {
+    fn read_within_the_lease_needs_no_confirmation(confirmed in any::<u32>(), age in 0..LEASE_NS) {
         let (confirmed, now) = (u64::from(confirmed), u64::from(confirmed) + age);
         let (permit, old) = (Permit { term: TERM, since_ns: now }, Permit { term: TERM - 1, since_ns: now });
         prop_assert!(leads(Some(confirmed)).allows(permit, now));
@@ -60,23 +60,23 @@ proptest! {
     }
 }
 
-/// Nothing confirmed was the moment 0: the first 0.8 s of a host counted as confirmed.
+/// Treating "never confirmed" as "confirmed at time 0" would give a host a lease for its first 0.8 s.
 #[test]
-fn a_host_s_start_is_no_confirmation() {
+fn host_start_is_not_a_confirmation() {
     for now in [0, 1, LEASE_NS - 1] {
         assert!(!leads(None).allows(Permit { term: TERM, since_ns: now }, now));
     }
 }
 
 #[tokio::test]
-async fn a_read_waits_for_a_confirmation_of_a_moment_after_its_arrival() {
+async fn read_waits_for_a_confirmation_after_its_arrival() {
     let (arrived, old) = (10 * LEASE_NS, Some(LEASE_NS));
     let lead = lead(leads(old));
     let permit = lead.begin(arrived).unwrap();
     let waiting = lead.clone();
     let read = tokio::spawn(async move { waiting.confirm(permit, arrived + LEASE_NS).await });
     tokio::task::yield_now().await;
-    // One of before, too old by now.
+    // This confirmation predates the read, and its lease has expired.
     lead.set(leads(Some(arrived - 1)));
     tokio::task::yield_now().await;
     assert!(!read.is_finished(), "answered with what was confirmed before it came");
@@ -85,7 +85,7 @@ async fn a_read_waits_for_a_confirmation_of_a_moment_after_its_arrival() {
 }
 
 #[tokio::test]
-async fn who_is_deposed_while_a_read_waits_says_who_leads() {
+async fn deposed_leader_redirects_a_waiting_read() {
     let lead = lead(leads(None));
     let permit = lead.begin(LEASE_NS).unwrap();
     let (waiting, start) = (lead.clone(), Instant::now());
@@ -98,7 +98,7 @@ async fn who_is_deposed_while_a_read_waits_says_who_leads() {
 }
 
 #[tokio::test]
-async fn a_leader_cut_off_answers_nothing() {
+async fn partitioned_leader_serves_no_reads() {
     let lead = lead(leads(Some(0)));
     let now = OTHERS_WAIT_NS;
     let permit = lead.begin(now).unwrap();

@@ -1,4 +1,5 @@
-//! What sessions may believe of a shard's inodes, as the shard's leader keeps it: the core ([`Beliefs`]), and who waits for it.
+//! The lease service. Wraps the shard leader's lease table and held replies ([`Beliefs`]) in a mutex, and wakes the
+//! requests that wait for them to change.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,29 +15,30 @@ use tokio::time::{Instant, timeout_at};
 use super::locks::LockDesk;
 use super::{Metadata, Served};
 
-/// How often leases are looked for that have run out.
+/// Interval between checks for expired leases.
 pub(super) const LAPSE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The core, with locks.
+/// A leader's in-memory lease and file lock state.
 #[derive(Default)]
 pub(crate) struct Desk {
     pub beliefs: Beliefs,
-    /// Locks of programs, which go with their sessions.
+    /// Applications' file locks, which end with their sessions.
     pub locks: LockDesk,
 }
 
 impl Desk {
-    /// Somebody else has taken a lock that a silent session had: it has to introduce itself, and hears of it then.
+    /// Handles a silent session whose lock another session has taken. It must register again, and learns of the loss
+    /// then.
     pub fn displaced(&mut self, shard: ShardId, session: SessionId) {
         tracing::info!(%shard, %session, "the session is silent: others have taken locks that it had");
         self.beliefs.table.end_session(session);
     }
 }
 
-/// See the module.
+/// A shard's [`Desk`] behind a mutex, with change notifications.
 pub(crate) struct LeaseDesk {
     desk: Mutex<Desk>,
-    /// Leases there may be at most.
+    /// Maximum number of leases.
     most: usize,
     news: watch::Sender<()>,
 }
@@ -50,7 +52,7 @@ impl LeaseDesk {
         self.desk.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks at the desk, and has sessions told where they were asked for leases.
+    /// Runs `look` on the locked state, and wakes the sessions' long polls if it queued a revocation.
     pub fn with<T>(&self, look: impl FnOnce(&mut Desk) -> T) -> T {
         let mut desk = self.lock();
         let before = desk.beliefs.table.revocations();
@@ -63,23 +65,23 @@ impl LeaseDesk {
         found
     }
 
-    /// Tells of every change of the table from now on.
+    /// Subscribes to future changes of the lease table.
     pub fn watch(&self) -> watch::Receiver<()> {
         self.news.subscribe()
     }
 
-    /// The table has changed in a way that somebody may wait for.
+    /// Wakes the requests that wait for the lease table to change.
     pub fn notify(&self) {
         self.news.send_replace(());
     }
 
-    /// The lead has begun or ended: whoever waits for news may have to look for them elsewhere.
+    /// Wakes all waiters after leadership was gained or lost, since they may have to retry at another host.
     pub fn turned(&self) {
         self.lock().locks.dismiss();
         self.notify();
     }
 
-    /// The lead begins.
+    /// Resets the state for a new leadership term.
     pub fn begin(&self, term: u64, sessions: Vec<SessionId>, displaced: Vec<(SessionId, u64)>, now_ns: u64) {
         let (locks, table) =
             (LockDesk::new(sessions.clone(), displaced), LeaseTable::new(term, sessions, now_ns).of_at_most(self.most));
@@ -87,7 +89,7 @@ impl LeaseDesk {
         self.notify();
     }
 
-    /// Applies an input to the shard's state while nobody reads, and has others give up what they believe of it.
+    /// Applies an input while reads are locked out, and revokes other sessions' leases on the inodes that it changed.
     pub fn apply<E>(
         &self,
         now_ns: u64,
@@ -108,7 +110,7 @@ impl LeaseDesk {
         Ok(applied)
     }
 
-    /// A session has ended.
+    /// Drops the leases and locks of an ended session.
     pub fn end_session(&self, session: SessionId) {
         let mut desk = self.lock();
         desk.beliefs.table.end_session(session);
@@ -117,7 +119,8 @@ impl LeaseDesk {
         self.notify();
     }
 
-    /// Ends the leases that have run out, and locks that somebody waits for; what is to be put into the log first, and in which term.
+    /// Expires leases, and the locks of silent sessions that others are waiting for. Returns the affected sessions, and
+    /// any input that must be logged first, with its term.
     fn lapse(&self, shard: ShardId, now_ns: u64) -> (Vec<SessionId>, Option<(u64, Input)>) {
         let mut guard = self.lock();
         let desk = &mut *guard;
@@ -138,7 +141,7 @@ impl LeaseDesk {
 }
 
 impl Metadata {
-    /// Answers a call of the lease service.
+    /// Handles a request to the lease service.
     pub async fn lease(&self, request: LeaseRequest, deadline: Duration) -> LeaseReply {
         match request {
             LeaseRequest::Poll { session, shards, wait_ms } => {
@@ -159,9 +162,10 @@ impl Metadata {
         }
     }
 
-    /// Changes a shard's table for a session that is known there by a number.
+    /// Changes a shard's lease table, if the session is registered there under `number`.
     fn change(&self, shard: ShardId, session: SessionId, number: u64, how: impl FnOnce(&mut LeaseTable)) -> LeaseReply {
-        // Who asks somebody else than the leader that has its leases has to ask again: that one may wait for them.
+        // A client that reached the wrong host must retry, because the leader that holds its leases may be waiting for
+        // them.
         let unknown = || LeaseReply::Standings(vec![Standing::Unknown]);
         let Some(served) = self.table.get(shard) else { return unknown() };
         let mut desk = served.leases.lock();
@@ -174,7 +178,7 @@ impl Metadata {
         LeaseReply::Done
     }
 
-    /// A session is alive, and knows of everything that it says; false where it has to introduce itself.
+    /// Renews a session's leases and records which revocations it has seen. Returns `false` if it must register again.
     fn renew(&self, served: &Served, session: SessionId, known: &Known, now_ns: u64) -> bool {
         let mut desk = served.leases.lock();
         let is_known = desk.beliefs.table.renew(session, known.number, known.seen, now_ns);
@@ -200,7 +204,7 @@ impl Metadata {
                     quiet = false;
                     continue;
                 };
-                // Subscribed before looking: nothing is missed.
+                // Subscribe before checking, so that no change is missed.
                 let mut watch = served.leases.watch();
                 let standing = served.leases.lock().beliefs.table.revokes(session, known.number);
                 quiet &= standing.is_some_and(|(told, _)| told <= known.seen) && served.lead.get().ready.is_some();
@@ -220,7 +224,8 @@ impl Metadata {
         standings
     }
 
-    /// How the session stands, if this host has led the shard beyond doubt when the session was heard of.
+    /// Returns the session's lease status, provided that this host is confirmed to have been the leader when the poll
+    /// arrived.
     async fn standing(&self, session: SessionId, known: &Known, served: &Served, arrived: u64) -> Standing {
         let Ok(permit) = served.lead.begin(arrived) else { return Standing::Unknown };
         let standing = served.leases.lock().beliefs.table.revokes(session, known.number);
@@ -231,7 +236,7 @@ impl Metadata {
         }
     }
 
-    /// Ends leases that have run out, for ever.
+    /// Background task that expires leases.
     pub async fn lapse(self: Arc<Self>) {
         let mut timer = tokio::time::interval(LAPSE_INTERVAL);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -1,4 +1,5 @@
-//! Locks of programs, as the leader of their files' shard keeps them: the book, and who waits on this host to hear.
+//! The lock service. The leader of a file's shard keeps its locks in a [`LockBook`], and this module wakes the requests
+//! that wait for them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,41 +13,42 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Metadata;
 
-/// The book, with those that wait for it.
+/// A shard's file locks, and the requests that wait for them.
 #[derive(Default)]
 pub(crate) struct LockDesk {
     book: LockBook,
-    /// Calls that are answered when the wait is over; more than one only where an answer was lost.
+    /// The requests to wake when a wait ends. A wait has more than one only if a reply was lost.
     listening: BTreeMap<WaitId, Vec<oneshot::Sender<()>>>,
 }
 
 impl LockDesk {
-    /// The desk of a lead that begins. `sessions` may have locks of leaders before; what `displaced` have is not known.
+    /// Creates the state for a new leadership term. `sessions` may hold locks from earlier leaders, and the `displaced`
+    /// sessions may have lost theirs.
     pub fn new(sessions: Vec<SessionId>, displaced: Vec<(SessionId, u64)>) -> Self {
         Self { book: LockBook::new(sessions, displaced), ..Self::default() }
     }
 
-    /// An entry was applied to the shard.
+    /// Called after an entry is applied to the shard.
     pub fn applied(&mut self, input: &Input) {
         self.book.applied(input);
     }
 
-    /// These have their locks now.
+    /// Wakes the waiters that have been granted their locks.
     fn tell(&mut self, gone_on: Vec<WaitId>) {
         for id in gone_on {
             for call in self.listening.remove(&id).unwrap_or_default() {
-                // Whoever asked may have stopped waiting, and asks again.
+                // The request may have timed out, in which case the client polls again.
                 let _ = call.send(());
             }
         }
     }
 
-    /// Has every call look again: this host leads the shard no more.
+    /// Wakes every waiting request, because this host no longer leads the shard.
     pub fn dismiss(&mut self) {
         self.listening.clear();
     }
 
-    /// A session begins anew; its locks that are lost.
+    /// Registers a session and reclaims its locks. Returns the locks that it has lost.
     pub fn introduce(
         &mut self,
         fs: FsId,
@@ -58,19 +60,20 @@ impl LockDesk {
         introduced.lost
     }
 
-    /// A session knows what came of that; what is to be put into the log.
+    /// Records that a session has received the result of its registration. Returns the input to log, if any.
     pub fn hears(&mut self, session: SessionId) -> Option<Input> {
         self.book.hears(session)
     }
 
-    /// A session has ended.
+    /// Releases the locks and cancels the waits of an ended session.
     pub fn end_session(&mut self, session: SessionId) {
         let gone_on = self.book.end_session(session);
         self.tell(gone_on);
         self.listening.retain(|(of, _), _| *of != session);
     }
 
-    /// Ends what silent sessions hold others up with; those that have lost locks, and what is to be put into the log first.
+    /// Expires the locks and waits of silent sessions that block others. Returns the sessions that lost locks, and any
+    /// input that must be logged first.
     pub fn expire(&mut self, now_ns: u64, is_silent: &dyn Fn(SessionId) -> bool) -> (Vec<SessionId>, Option<Input>) {
         let LocksExpired { gone_on, displaced, first } = self.book.expire(now_ns, is_silent);
         self.tell(gone_on);
@@ -81,7 +84,7 @@ impl LockDesk {
         (displaced, first)
     }
 
-    /// A call is told when its wait is over.
+    /// Returns a channel that fires when the wait ends.
     fn listen(&mut self, id: WaitId) -> oneshot::Receiver<()> {
         let (call, over) = oneshot::channel();
         self.listening.entry(id).or_default().push(call);
@@ -90,7 +93,7 @@ impl LockDesk {
 }
 
 impl Metadata {
-    /// Answers a call of the lock service.
+    /// Handles a request to the lock service.
     pub async fn lock(&self, request: LockRequest, deadline: Duration) -> LockReply {
         let LockRequest { shard, fs, session, number, op, answered_below, call } = request;
         let refuse = |leader| LockReply::Error(MetaError::NotServed { shard, epoch: self.map.epoch(), leader });

@@ -1,4 +1,5 @@
-//! Steps that shards ask of each other: sent until they are answered, and those that follow from the answers.
+//! Sends the steps of cross-shard transactions. Each step is retried until it is answered, and the steps that follow
+//! from the replies are sent next.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,13 +17,13 @@ use super::driver::Work;
 use super::{Served, read_lock};
 use crate::clock::Clock;
 
-/// Longest wait for one answer.
+/// Timeout of one RPC.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause before a step is sent again: first and longest.
+/// Initial and maximum backoff between retries.
 const PAUSE_FIRST: Duration = Duration::from_millis(5);
 const PAUSE_LONGEST: Duration = Duration::from_millis(100);
 
-/// Sends steps and brings what they come to back to the driver. The steps themselves are kept by the shards.
+/// Sends transaction steps and passes their results to the driver. The shards persist the steps themselves.
 #[derive(Clone)]
 pub(super) struct Outbox {
     queue: mpsc::WeakSender<Work>,
@@ -37,7 +38,7 @@ impl Outbox {
         Self { queue, client, clock, runtime, under_way: Arc::default() }
     }
 
-    /// Sends steps of the shard `from`, unless they are under way already.
+    /// Sends a round of steps for the shard `from`, unless it is already in flight.
     pub fn send(&self, from: &Arc<Served>, round: Round) {
         self.begin(from, Errand::new(round));
     }
@@ -52,7 +53,7 @@ impl Outbox {
             let come_to = run(&this.client, &this.queue, &this.clock, &from, errand).await;
             this.under_way.lock().unwrap_or_else(PoisonError::into_inner).remove(&name);
             if let (Some(Progress::Ends { input, next }), Some(queue)) = (come_to, this.queue.upgrade()) {
-                // The driver ends with the host; then the shard's next leader sends the step again.
+                // Fails only during shutdown. The shard's next leader then resends the step.
                 let _ = queue.send(Work::Input { shard: from.id, term: None, input, waiter: None }).await;
                 if let Some(next) = next {
                     this.begin(&from, *next);
@@ -61,7 +62,7 @@ impl Outbox {
         });
     }
 
-    /// Hands a work back to the driver, later.
+    /// Queues a work item for the driver asynchronously.
     pub fn submit(&self, work: Work) {
         let queue = self.queue.clone();
         self.runtime.spawn(async move {
@@ -72,7 +73,8 @@ impl Outbox {
     }
 }
 
-/// Asks until the shard whose transaction it is has to hear of it; `None` when this host stops.
+/// Sends steps until there is a result for the source shard to log. Returns `None` if this host is stopping or the
+/// transaction cannot be read.
 async fn run(
     client: &Cluster,
     queue: &mpsc::WeakSender<Work>,
@@ -98,7 +100,7 @@ async fn run(
     }
 }
 
-/// Asks whoever leads a shard, again and again as long as an answer is `wanted`.
+/// Sends a request to the shard's leader, and retries with backoff while `wanted` returns true.
 pub(super) async fn ask_until_answered(
     client: &Cluster,
     mut request: MetaRequest,
@@ -120,7 +122,7 @@ pub(super) async fn ask_until_answered(
                 client.not_leader(&map, to, host.id, None);
             }
         }
-        // Nobody announces a new leader, or that what was in the way has gone.
+        // Poll, because there is no notification of a new leader or of a conflict that has ended.
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(PAUSE_LONGEST);
     }

@@ -1,4 +1,4 @@
-//! The core that knows how long things took of late ([`forebay_cluster::Pulse`]), with a clock.
+//! Recent latency statistics: [`forebay_cluster::Pulse`] with a clock and a mutex.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use forebay_types::HostId;
 use tokio::time::Instant;
 
-/// See the module.
+/// Tracks the recent latency of log flushes and of RPCs to other hosts.
 pub(crate) struct Pulse {
     since: Instant,
     core: Mutex<forebay_cluster::Pulse>,
@@ -21,25 +21,25 @@ impl Pulse {
         (self.since.elapsed().as_secs(), self.core.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// A batch became durable.
+    /// Records the latency of a log flush.
     pub fn flushed(&self, took: Duration) {
         let (second, mut core) = self.now();
         core.flushed(second, took);
     }
 
-    /// A host answered.
+    /// Records the latency of an RPC to `host`.
     pub fn answered(&self, host: HostId, took: Duration) {
         let (second, mut core) = self.now();
         core.answered(second, host, took);
     }
 
-    /// A host was asked and has not answered; `waited`: for as long as answers are waited for.
+    /// Records a failed RPC to `host`. `waited` is its duration if it timed out.
     pub fn unanswered(&self, host: HostId, waited: Option<Duration>) {
         let (second, mut core) = self.now();
         core.unanswered(second, host, waited);
     }
 
-    /// How long it takes to make a batch durable, and other hosts to answer, in microseconds, as heartbeats tell it.
+    /// Returns the flush latency and each other host's reply latency, in microseconds, for the heartbeat.
     pub fn told(&self) -> (u32, Vec<(HostId, u32)>) {
         let (second, core) = self.now();
         (core.flush_us(second), core.answers_us(second))

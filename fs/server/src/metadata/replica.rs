@@ -1,4 +1,4 @@
-//! A shard's replica on this host: the consensus group, the state, and who waits for what.
+//! A shard's replica on this host: its Raft group, its state machine, and the requests that wait for replies.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -24,19 +24,19 @@ use crate::placement::MapPlacement;
 
 /// Applied entries kept in the log for replicas that are behind.
 const LOG_KEPT: u64 = 8192;
-/// The log is cut when so many more than that are there.
+/// The log is truncated once it exceeds [`LOG_KEPT`] by this many entries.
 const LOG_SLACK: u64 = 1024;
-/// A host that was removed from the group comes back after this long at the earliest: longer than any message of its
-/// former replica can be on its way, which would speak for entries that the new one does not have. Who leads knows of all that were removed in
-/// its term, and what was said in an earlier one does not count: so it need not outlive the process.
+/// Minimum time before a removed host may rejoin the group. Messages from its old replica must no longer be in flight,
+/// because they could acknowledge entries that the new replica lacks. Removal times need not be persisted: a leader
+/// knows all removals in its own term, and ignores messages from earlier terms.
 const RETURN_AFTER: Duration = Duration::from_secs(30);
 
-/// What others on the host see of a replica.
+/// The part of a replica that the driver shares with request handlers.
 pub(crate) struct Served {
     pub id: ShardId,
     pub shard: RwLock<AnyShard>,
     opens: Mutex<OpenTable>,
-    /// What sessions may believe. Locked after `opens` and before `shard`.
+    /// The lease and file lock state. Lock order: `opens`, then this, then `shard`.
     pub leases: LeaseDesk,
     pub lead: Lead,
     pub wants: Wants,
@@ -53,36 +53,36 @@ impl Served {
     }
 }
 
-/// Whoever waits for an answer.
+/// The reply channel of a request, if a caller is waiting.
 pub(super) type Waiter = Option<oneshot::Sender<MetaReply>>;
 
-/// Answers, if anybody waits.
+/// Sends the reply, if a caller is waiting.
 pub(super) fn answer(waiter: Waiter, reply: MetaReply) {
     if let Some(waiter) = waiter {
-        // Whoever asked may have stopped waiting; a retry finds the answer in the shard's state.
+        // The caller may have timed out. Its retry finds the reply in the shard's state.
         let _ = waiter.send(reply);
     }
 }
 
-/// An entry on its way through the log.
+/// An entry that is proposed but not yet applied.
 struct Proposed {
     at: LogPosition,
     entry: Entry,
     waiter: Waiter,
 }
 
-/// What the driver has to see to after a turn.
+/// Follow-up work for the driver after applying entries.
 #[derive(Default)]
 pub(super) struct Todo {
-    /// Effects of what was applied, on the leader.
+    /// Effects of the applied entries, which only the leader acts on.
     pub effects: Vec<Effect>,
     /// The cluster group's state has changed.
     pub cluster_changed: bool,
-    /// This replica leads now, and has applied everything from before.
+    /// This replica has just become a ready leader: it has applied all entries from earlier terms.
     pub took_over: bool,
 }
 
-/// See the module.
+/// The driver's state for one replica.
 pub(super) struct Replica {
     pub served: Arc<Served>,
     pub group: Group<Arc<dyn Kv>>,
@@ -92,12 +92,12 @@ pub(super) struct Replica {
     me: HostId,
     config: ShardConfig,
     kv: Arc<dyn Kv>,
-    /// A state received and not yet put in place.
+    /// A snapshot that is received but not yet installed.
     staged: Option<Staging>,
-    /// The term in which this replica leads, if it does, and whether it has taken over.
+    /// The term in which this replica leads, if any, and whether it has applied all entries from earlier terms.
     leading: Option<(u64, bool)>,
     proposed: VecDeque<Proposed>,
-    /// Who waits for mutations that need another shard's answer first.
+    /// Callers that wait for cross-shard transactions to finish.
     waiting: BTreeMap<OpId, Vec<oneshot::Sender<MetaReply>>>,
     confirmed_ns: Option<u64>,
     /// Hosts that have been removed from the group, and when.
@@ -105,7 +105,7 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    /// Opens a replica, which may be new: then it waits to be sent a state.
+    /// Opens a replica. A new one is empty until it receives a snapshot.
     pub fn open(
         kv: Arc<dyn Kv>,
         config: ShardConfig,
@@ -156,7 +156,7 @@ impl Replica {
         })
     }
 
-    /// Whether a host was a member of the group not long ago and is none now.
+    /// Whether `host` was removed from the group too recently to rejoin.
     pub fn removed_lately(&self, host: HostId) -> bool {
         self.removed.get(&host).is_some_and(|at| at.elapsed() < RETURN_AFTER)
     }
@@ -169,16 +169,16 @@ impl Replica {
         self.removed.extend(gone.map(|host| (host, Instant::now())));
     }
 
-    /// Whether inputs are taken.
+    /// Whether this replica is a leader that accepts inputs.
     pub fn leads(&self) -> bool {
         matches!(self.leading, Some((_, true)))
     }
 
-    /// What to say to whoever asks the wrong replica.
+    /// Returns the error for a request that this replica cannot serve because it is not a ready leader.
     pub fn not_served(&self, epoch: forebay_types::Epoch) -> MetaReply {
         let leader = self.group.standing().leader;
         match leader {
-            // It is about to take over.
+            // Elected, but not ready yet.
             Some(leader) if leader == self.me => MetaReply::Error(MetaError::Busy),
             leader => MetaReply::Error(MetaError::NotServed { shard: self.served.id, epoch, leader }),
         }
@@ -215,7 +215,8 @@ impl Replica {
         }
     }
 
-    /// Hands the lead to another host. From now on a read needs a confirmation of its own, and will get none.
+    /// Transfers leadership to another host. This voids the leader lease, so reads need a new confirmation and will not
+    /// get one.
     pub fn hand_over(&mut self, to: HostId) {
         self.led_ticks = 0;
         self.confirmed_ns = None;
@@ -223,7 +224,7 @@ impl Replica {
         self.group.hand_over(to);
     }
 
-    /// A state has been fetched from `leader`.
+    /// Offers the Raft group a snapshot fetched from `leader`.
     pub fn fetched(&mut self, leader: HostId, staging: Staging) -> Result<(), ShardError> {
         let (at, members) = staging.received(&*self.kv)?;
         let corrupt = |reason: String| ShardError::Corrupt { what: "members of a group", reason };
@@ -233,7 +234,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Collects what must be stored; whether it must be flushed.
+    /// Adds pending writes to `batch`. Returns whether it must be flushed.
     pub fn collect(&mut self, batch: &mut Batch, out: &mut Outcome) -> bool {
         let flush = self.group.collect(batch, out);
         let staged = self.staged.take();
@@ -243,14 +244,14 @@ impl Replica {
         flush
     }
 
-    /// What was collected is stored: messages that promise it may leave.
+    /// Called once the collected batch is stored. Adds the messages that depend on it to `out`.
     pub fn stored(&mut self, out: &mut Outcome) {
         let before = self.group.standing().members;
         self.group.persisted(out);
         self.note_removed(&before, &self.group.standing().members);
     }
 
-    /// Applies what is committed, after [`Self::stored`].
+    /// Applies committed entries. Call after [`Self::stored`].
     pub fn settle(&mut self, out: &mut Outcome, now_ns: u64) -> Result<Todo, ShardError> {
         if out.installed {
             let shard = Shard::open(self.kv.clone(), self.config.clone())?;
@@ -288,7 +289,7 @@ impl Replica {
     }
 
     fn apply_entry(&mut self, at: LogPosition, bytes: &Bytes, todo: &mut Todo, now_ns: u64) -> Result<(), ShardError> {
-        // What another leader put in the place of ours: whoever waits asks again, with the same name.
+        // Fail our proposals that another leader's entries replaced. Their clients retry with the same operation id.
         while self
             .proposed
             .front()
@@ -302,13 +303,14 @@ impl Replica {
         };
         let Applied { reply, effects, .. } = match self.leading {
             None => self.shard_mut().apply(at, &entry)?,
-            // Nobody reads in between.
+            // No read may run between applying the entry and revoking the leases.
             Some(_) => self.served.leases.apply(now_ns, &entry.input, || self.shard_mut().apply(at, &entry))?,
         };
         if self.leading.is_some() && ours {
             let mut opens = self.served.opens();
             opens.settle(&entry);
-            // What an earlier leader has let sessions open they say themselves: they may have closed it since.
+            // Only for our own entries. Sessions report files opened under an earlier leader themselves, as they may
+            // have closed them since.
             for effect in &effects {
                 if let Effect::Opened { fs, session, ino } = effect {
                     opens.opened(*fs, *session, *ino);
@@ -327,7 +329,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Tells those who wait for mutations that have their answers by these effects.
+    /// Sends the replies in `effects` to the callers that wait for them.
     fn tell(&mut self, effects: &[Effect]) {
         for effect in effects {
             if let Effect::Reply { id, reply } = effect {
@@ -337,7 +339,7 @@ impl Replica {
         }
     }
 
-    /// Nobody waits for the entry that only notes the end of a transaction ([`Shard::foresee`]).
+    /// Replies without waiting for the entry that only records the end of a transaction ([`Shard::foresee`]).
     fn answer_early(&mut self, txn: Option<TxnId>, now_ns: u64) {
         let last = txn.and_then(|txn| self.proposed.iter().rfind(|ours| ours.entry.input.answered() == Some(txn)));
         let Some(Proposed { entry, .. }) = last else { return };
@@ -352,7 +354,7 @@ impl Replica {
         answer(lost.waiter, MetaReply::Error(error));
     }
 
-    /// Notices the beginning and the end of this replica's lead.
+    /// Detects that this replica has gained or lost leadership.
     fn note_role(&mut self) {
         let standing = self.group.standing();
         let leads = standing.leads.then_some(standing.term);
@@ -370,14 +372,14 @@ impl Replica {
         self.confirmed_ns = None;
         self.led_ticks = 0;
         if leads.is_some() {
-            // Its first entry stands right after the group's beginning: nobody has led before.
+            // If its first entry directly follows the start of the log, this is the group's first leader.
             let first = standing.last <= FIRST.index + 1;
             *self.served.opens() = if first { OpenTable::new() } else { OpenTable::after_failover() };
             tracing::info!(shard = %self.served.id, term = standing.term, "elected");
         }
     }
 
-    /// Tells everybody else on the host how the replica stands.
+    /// Publishes the replica's leadership and status to the rest of the host.
     pub fn publish(&mut self, todo: &mut Todo, now_ns: u64) -> Result<(), ShardError> {
         self.note_role();
         let standing = self.group.standing();
@@ -411,7 +413,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Cuts the log where it has grown long.
+    /// Truncates the log if it has grown too long.
     pub fn truncate(&mut self, batch: &mut Batch) -> Result<(), forebay_consensus::ConsensusError> {
         let applied = read_lock(&self.served.shard).applied().index;
         if applied.saturating_sub(self.group.first()) < LOG_KEPT + LOG_SLACK {

@@ -1,4 +1,4 @@
-//! What hosts ask and tell a shard's leader about its stripes.
+//! Handles hosts' queries and reports about a shard's stripes.
 
 use forebay_meta::{Input, ShardError};
 use forebay_types::{DriveId, Errno, PgId, ShardId, StripeId, limits};
@@ -11,7 +11,7 @@ fn storage(error: &ShardError) -> MetaReply {
 }
 
 impl Metadata {
-    /// Answers a call about stripes.
+    /// Handles a request about stripes.
     pub(super) async fn about_stripes(&self, shard: ShardId, call: StripeCall) -> MetaReply {
         match call {
             StripeCall::Gone { stripes } => self.gone(shard, stripes).await,
@@ -20,7 +20,7 @@ impl Metadata {
         }
     }
 
-    /// Of these stripes, those that are no more.
+    /// Returns those of `stripes` that have been deleted: they have no record, and no extent references them.
     async fn gone(&self, shard: ShardId, stripes: Vec<StripeId>) -> MetaReply {
         if stripes.len() > limits::STRIPES_PER_QUESTION {
             return MetaReply::Error(Errno::Invalid.into());
@@ -34,7 +34,7 @@ impl Metadata {
             Ok(unknown) => unknown,
             Err(error) => return storage(&error),
         };
-        // Reading every extent takes a while, and is seldom needed.
+        // Scanning all extents is slow, but rarely needed.
         match tokio::task::spawn_blocking(move || export.without_named(unknown)).await {
             Ok(Ok(gone)) => MetaReply::Gone(gone.into_iter().collect()),
             Ok(Err(error)) => storage(&error),
@@ -58,7 +58,7 @@ impl Metadata {
         }
     }
 
-    /// Nobody counts on these chunks any more, where the drive should have them by the map.
+    /// Marks chunks as missing, if the map assigns their slots to `drive`.
     async fn lost(&self, shard: ShardId, drive: DriveId, mut chunks: Vec<(StripeId, u8)>) -> MetaReply {
         if chunks.len() > limits::STRIPES_PER_QUESTION {
             return MetaReply::Error(Errno::Invalid.into());
@@ -80,10 +80,10 @@ impl Metadata {
         }
     }
 
-    /// Nothing is left of these stripes.
+    /// Records that all chunks of these stripes have been erased.
     pub async fn erased(&self, shard: ShardId, stripes: Vec<StripeId>) {
         if let MetaReply::Error(error) = self.submit(shard, Input::Erased { stripes }).await {
-            // Another leader lists them again, and what is not there is erased at once.
+            // The next leader lists them as garbage again, and erasing absent chunks succeeds at once.
             tracing::debug!(%shard, %error, "erased stripes are not forgotten yet");
         }
     }

@@ -1,8 +1,8 @@
-//! A shard's whole state on its way to a replica that is too far behind for the log.
+//! Raft snapshot transfer, for a replica that is too far behind to catch up from the log.
 //!
-//! The sender's side reads the state as of one moment on a thread of its own, a few pages ahead of whoever asks; a
-//! transfer that is not asked for is dropped. The receiver's side writes the rows beside the state it has
-//! ([`Staging`]) and hands the driver the whole.
+//! The sender reads a point-in-time view of the shard on a dedicated thread, a few pages ahead of the receiver, and
+//! drops transfers that are idle. The receiver writes the rows next to its current state ([`Staging`]), and passes the
+//! complete snapshot to the driver.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,13 +18,13 @@ use forebay_types::ShardId;
 use forebay_wire::raft::{RaftReply, RaftRequest};
 use tokio::time::Instant;
 
-/// Bytes of a page.
+/// Target size of a page.
 const PAGE_BYTES: usize = 512 << 10;
 /// Pages read ahead.
 const AHEAD: usize = 2;
-/// A transfer that nobody asks for is dropped after this long.
+/// A transfer is dropped after this long without a request.
 const IDLE: Duration = Duration::from_secs(30);
-/// Most transfers at once: each keeps the store from forgetting what it reads.
+/// Maximum number of concurrent transfers. Each pins a snapshot of the store.
 const TRANSFERS: usize = 8;
 /// How long the sender may take for one page.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,10 +42,10 @@ struct Transfer {
     asked: Instant,
 }
 
-/// Pages as they are read. Locked until a page is whole, so that two who ask for the same get the same.
+/// The pages of one transfer. The lock is held until a page is complete, so that duplicate requests get the same page.
 struct Pages {
     reader: sync::Receiver<Result<Page, String>>,
-    /// The page last given, which may be asked for again.
+    /// The page returned last, kept for retries.
     last: Option<(u32, RaftReply)>,
     next: u32,
 }
@@ -70,7 +70,7 @@ impl Pages {
     }
 }
 
-/// Transfers from this host.
+/// The transfers that this host is sending.
 #[derive(Default)]
 pub(super) struct Transfers {
     table: Mutex<BTreeMap<u64, Transfer>>,
@@ -101,7 +101,7 @@ impl Transfers {
         self.table.lock().unwrap_or_else(PoisonError::into_inner).get(&id).map(|transfer| transfer.shard)
     }
 
-    /// A page of a transfer: the next one, or the last one again.
+    /// Returns the next page of a transfer, or the previous one again.
     pub async fn page(&self, id: u64, page: u32) -> RaftReply {
         let refused = |reason: &str| RaftReply::Refused { reason: reason.into() };
         let pages = {
@@ -110,13 +110,13 @@ impl Transfers {
             transfer.asked = Instant::now();
             transfer.pages.clone()
         };
-        // The reading thread may be busy with the store. It goes on when nobody waits any more, and no page is lost.
+        // This may block on the reader thread. It continues if the request is cancelled, so that no page is lost.
         let read = tokio::task::spawn_blocking(move || pages.lock().unwrap_or_else(PoisonError::into_inner).page(page));
         read.await.unwrap_or_else(|error| refused(&error.to_string()))
     }
 }
 
-/// Reads everything, page by page; ends early when the transfer is dropped.
+/// Reads the snapshot page by page. Stops early if the transfer is dropped.
 fn read(export: &Export<Arc<dyn Kv>>, pages: &sync::SyncSender<Result<Page, String>>) {
     let (mut rows, mut bytes) = (Vec::new(), 0);
     let visited = export.visit(&mut |key, value| {
@@ -128,11 +128,11 @@ fn read(export: &Export<Arc<dyn Kv>>, pages: &sync::SyncSender<Result<Page, Stri
         bytes = 0;
         pages.send(Ok(Page { rows: std::mem::take(&mut rows), end: false })).is_ok()
     });
-    // Refused where nobody waits any more.
+    // Fails if the transfer has been dropped.
     let _ = pages.send(visited.map(|()| Page { rows, end: true }).map_err(|error| error.to_string()));
 }
 
-/// Fetches the state of a shard from the host at `address`.
+/// Fetches a snapshot of a shard from the host at `address`.
 pub(super) async fn fetch(client: &Cluster, address: &str, shard: ShardId, kv: Arc<dyn Kv>) -> Result<Staging, String> {
     let peer = client.peer(address);
     let ask = async |request: RaftRequest| match call_raft(&peer, &request, TIMEOUT).await {

@@ -10,7 +10,7 @@ fn rows(reply: &RaftReply) -> Vec<(Bytes, Bytes)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_who_ask_for_a_page_at_a_time_get_the_same_and_none_is_passed_over() {
+async fn duplicate_page_requests_agree_and_skip_nothing() {
     let kv: Arc<dyn Kv> = Arc::new(MemoryKv::new());
     let config = forebay_meta::ShardConfig {
         shard: ShardId(0),
@@ -21,7 +21,7 @@ async fn two_who_ask_for_a_page_at_a_time_get_the_same_and_none_is_passed_over()
     };
     let shard = forebay_meta::Shard::open(kv.clone(), config).unwrap();
     let mut batch = Batch::default();
-    // Of the cluster group's state, as much as several pages.
+    // Write several pages' worth of cluster group state.
     for n in 0..40_u32 {
         batch.put([b"m\0\0c".as_slice(), &n.to_be_bytes()].concat(), vec![n as u8; 128 << 10]);
     }
@@ -34,7 +34,7 @@ async fn two_who_ask_for_a_page_at_a_time_get_the_same_and_none_is_passed_over()
             let transfers = transfers.clone();
             tokio::spawn(async move { transfers.page(transfer, page).await })
         };
-        // One whose connection breaks is given up; the others arrive together.
+        // One request is cancelled, as by a broken connection. The other two arrive together.
         ask().abort();
         let (first, second) = (ask(), ask());
         let (first, second) = (first.await.unwrap(), second.await.unwrap());

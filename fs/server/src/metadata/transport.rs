@@ -1,8 +1,9 @@
-//! Messages between replicas: what gathers for a host within a turn of the driver leaves as one frame.
+//! Sends Raft messages to other hosts. The messages for one host from one driver iteration are batched into a frame.
 //!
-//! Most are told without asking for an answer, which would cost as much as the message, and by the driver's own thread, so that
-//! nobody has to be woken for them; now and then one is asked for, which says whether the host is there, and how quick it is. That, what is
-//! large, and what comes meanwhile is for the host's task. What does not find room, or no answer, is dropped: Raft sends again what matters.
+//! Most frames are one-way, since a reply would cost as much as the message, and the driver thread sends them itself to
+//! avoid waking a task. Periodically a frame requests a reply, as a probe of the host's liveness and latency. A task
+//! per host sends the probes, large frames, and any frames queued behind them. Messages are dropped if the queue is
+//! full or a probe fails, because Raft resends what it needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,21 +21,21 @@ use super::driver::Work;
 use super::pulse::Pulse;
 use crate::peers::SharedMap;
 
-/// Frames that wait for a host.
+/// Maximum frames queued per host.
 const QUEUE: usize = 256;
-/// Most messages, and bytes of entries, of one frame.
+/// Limits of a frame, in messages and in bytes of entries.
 const FRAME_MESSAGES: usize = 256;
 const FRAME_BYTES: usize = 2 << 20;
-/// Most bytes of a frame that the driver's thread sends.
+/// The largest frame that the driver thread sends itself.
 const SMALL_BYTES: usize = 64 << 10;
-/// How long a host may take to take messages in.
+/// Timeout of a probe.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// An answer is asked for this long after the last one.
+/// Interval between probes.
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// A host that has not answered for longer is told nothing without being asked.
+/// If a host has not replied for this long, it gets no one-way frames until a probe succeeds.
 const HEARD_FOR: Duration = Duration::from_millis(500);
 
-/// What is needed to send.
+/// The shared handles needed to send frames.
 #[derive(Clone)]
 pub(super) struct Sender {
     pub map: SharedMap,
@@ -44,7 +45,7 @@ pub(super) struct Sender {
     pub runtime: Handle,
 }
 
-/// When a host has answered last.
+/// The time of a host's last reply.
 #[derive(Clone, Default)]
 struct Heard(Arc<Mutex<Option<Instant>>>);
 
@@ -59,20 +60,20 @@ impl Heard {
     }
 }
 
-/// Messages that leave together.
+/// A batch of messages for one host.
 struct Frame {
     messages: Vec<RaftMessage>,
     bytes: usize,
 }
 
-/// The way to a host.
+/// The send state for one host.
 struct Way {
-    /// Of this turn.
+    /// Frames accumulated in this iteration.
     gathered: Vec<Frame>,
-    /// To the host's task.
+    /// The queue of the host's send task.
     queue: mpsc::Sender<Frame>,
     heard: Heard,
-    /// When its task was last given something.
+    /// When a frame was last queued for the send task.
     asked: Option<Instant>,
 }
 
@@ -93,7 +94,8 @@ impl Way {
         }
     }
 
-    /// Whether a frame may be told to the host at once: it is small, follows what was sent before, and the host is there.
+    /// Whether the driver may send a frame directly: no probe is due, nothing is queued ahead of it, it is small, and
+    /// the host replied recently.
     fn is_quick(&self, frame: &Frame) -> bool {
         let to_be_asked = self.asked.is_none_or(|at| Instant::now() >= at + ASK_EVERY);
         let idle = self.queue.capacity() == self.queue.max_capacity();
@@ -112,7 +114,7 @@ impl Transport {
         Self { sender, ways: BTreeMap::new() }
     }
 
-    /// Has a message leave with the next [`Self::flush`], or drops it; whether there was room.
+    /// Queues a message for the next [`Self::flush`]. Drops it and returns `false` if the host's queue is full.
     pub fn send(&mut self, message: RaftMessage) -> bool {
         let to = message.to;
         let way = self.ways.entry(to).or_insert_with(|| {
@@ -128,7 +130,7 @@ impl Transport {
         room
     }
 
-    /// Sends what has gathered.
+    /// Sends the accumulated frames.
     pub fn flush(&mut self) {
         for (to, way) in &mut self.ways {
             for mut frame in std::mem::take(&mut way.gathered) {
@@ -136,7 +138,7 @@ impl Transport {
                     continue;
                 }
                 way.asked = Some(Instant::now());
-                // There was room when its messages were taken, and nobody else sends.
+                // There was capacity when the messages were accepted, and the queue has no other producer.
                 let _ = way.queue.try_send(frame);
             }
         }
@@ -153,20 +155,20 @@ fn size(message: &RaftMessage) -> usize {
 }
 
 impl Sender {
-    /// Ends when the sending side of the queue is dropped.
+    /// The send task for one host. Ends when the queue's sender is dropped.
     async fn send_all(self, to: HostId, mut waiting: mpsc::Receiver<Frame>, heard: Heard) {
         while let Some(frame) = waiting.recv().await {
             let shards: BTreeSet<ShardId> = frame.messages.iter().map(|message| message.shard).collect();
             if !self.deliver(to, frame, &heard).await {
                 let Some(back) = self.back.upgrade() else { return };
-                // The driver ends with the host, and then nobody has to know.
+                // Fails only during shutdown, when the report no longer matters.
                 let _ = back.send(Work::Unreachable { host: to, shards }).await;
             }
         }
     }
 
-    /// Tells a host without waiting for it, and takes the messages of the frame for that; false, and they stay, where it cannot be
-    /// done now.
+    /// Sends a frame one-way without blocking, and takes its messages. If that is not possible now, leaves them in the
+    /// frame and returns `false`.
     fn tell(&self, to: HostId, frame: &mut Frame) -> bool {
         let Some(address) = self.map.get().host(to).map(|host| host.address.clone()) else { return false };
         let request = RaftRequest::Messages(std::mem::take(&mut frame.messages));

@@ -1,4 +1,4 @@
-//! What callers wanted of late and was refused for want of budget, for whoever shares quotas out.
+//! Tracks recent requests that exceeded the shard's quota budget, so that the leader of shard 0 can move budget here.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -6,17 +6,17 @@ use std::sync::{Mutex, PoisonError};
 use forebay_types::{FsId, Owner, Space};
 use forebay_wire::meta::OwnerUsage;
 
-/// How long what somebody wanted is remembered, in nanoseconds: callers ask again more often than that.
+/// How long a refused request is remembered, in nanoseconds. Longer than the clients' retry interval.
 const KEPT_NS: u64 = 2_000_000_000;
-/// Most owners remembered; beyond that, those who ask again are remembered a little later.
+/// Maximum number of owners tracked. Others are recorded on a later retry, once entries have expired.
 const MOST: usize = 1 << 16;
 
-/// See the module. Times are the host's monotonic nanoseconds.
+/// The largest recently refused demand of each owner, and when it expires, in the host's monotonic nanoseconds.
 #[derive(Default)]
 pub(crate) struct Wants(Mutex<HashMap<(FsId, Owner), (Space, u64)>>);
 
 impl Wants {
-    /// Somebody wanted an owner to have as much as `wanted` in the shard.
+    /// Records that a refused request needed a total budget of `wanted` for `owner` in this shard.
     pub fn note(&self, fs: FsId, owner: Owner, wanted: Space, now: u64) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if all.len() >= MOST {
@@ -30,7 +30,7 @@ impl Wants {
         }
     }
 
-    /// Adds what was wanted to what is known of owners.
+    /// Fills in the recent demand of each owner in a usage report.
     pub fn add_to(&self, fs: FsId, owners: &[Owner], usage: &mut [OwnerUsage], now: u64) {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for (owner, usage) in owners.iter().zip(usage) {

@@ -10,7 +10,7 @@ fn wanted(wants: &Wants, now: u64) -> Space {
 }
 
 #[test]
-fn the_most_that_was_wanted_of_late_is_told() {
+fn largest_recent_demand_is_reported() {
     let wants = Wants::default();
     wants.note(FS, OWNER, Space::new(10, 0), 0);
     wants.note(FS, OWNER, Space::new(4, 2), 1);
@@ -20,7 +20,7 @@ fn the_most_that_was_wanted_of_late_is_told() {
 }
 
 #[test]
-fn what_nobody_wants_any_more_is_forgotten() {
+fn old_demand_expires() {
     let wants = Wants::default();
     wants.note(FS, OWNER, Space::new(10, 1), 0);
     assert_eq!(wanted(&wants, KEPT_NS), Space::default());

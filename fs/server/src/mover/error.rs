@@ -1,15 +1,15 @@
-//! What the filesystem's errors mean to a task.
+//! Converts filesystem client errors to task errors.
 
 use forebay_client::ClientError;
 use forebay_types::Errno;
 use forebay_wire::tier::TierError;
 
-/// An error of the filesystem about `path`. What the network or the drives cause may pass.
+/// Converts an error from an operation on `path`. Network and drive failures may be transient.
 pub(super) fn filesystem(path: &str, error: ClientError) -> TierError {
     let errno = match error {
         ClientError::Tier(error) => return error,
         ClientError::Posix(errno) => errno,
-        // The next attempt writes everything again, with a session and a map of its own.
+        // The retry writes everything again, with a new session and map.
         ClientError::SessionEnded
         | ClientError::LeaseLost { .. }
         | ClientError::DelegationLost { .. }
@@ -30,7 +30,7 @@ pub(super) fn filesystem(path: &str, error: ClientError) -> TierError {
     TierError::Filesystem { path: if path.is_empty() { "/" } else { path }.to_owned(), errno }
 }
 
-/// Whether the error says that something is not there.
+/// Whether the error means that the file does not exist.
 pub(super) fn is_gone(error: &TierError) -> bool {
     matches!(error, TierError::Filesystem { errno: Errno::NoEntry, .. })
 }

@@ -1,7 +1,8 @@
-//! Evict: hot bytes are made sure to be in a cold tier, then the file's map is exchanged and the drives have room.
+//! Evict: ensures that hot data is in a cold tier, then points the file's extents at it, which frees space on the
+//! drives.
 //!
-//! Bytes that equal the object they came from are not written again: known by the file's version, or by comparing.
-//! Others go into objects of their own, whose keys nobody else uses.
+//! Data that still equals its source object is not uploaded again. The file's version or a byte comparison establishes
+//! that. Other data is uploaded to new objects with unique keys.
 
 use bytes::Bytes;
 use forebay_client::Filesystem;
@@ -41,7 +42,7 @@ pub(super) async fn run(work: &Work, root: InodeId, range: Option<ByteRange>, ti
     .await
 }
 
-/// Refuses where a directory, or one that it is in, is held.
+/// Fails if the directory or one of its ancestors has a hold.
 async fn nobody_holds_above(work: &Work, dir: InodeId) -> Result<(), TierError> {
     let mut at = dir;
     loop {
@@ -71,20 +72,20 @@ async fn file(work: &Work, found: &Found, range: ByteRange, tier: TierId) -> Res
     Ok(())
 }
 
-/// What all parts of a file are evicted with.
+/// The state shared by all parts of one file's eviction.
 struct Eviction<'a> {
     subject: Subject<'a>,
     fs: Filesystem,
     attr: Attr,
     tier_id: TierId,
     tier: Tier,
-    /// The object the file came from, where it still is what it was.
+    /// The file's source object, if that object is unchanged.
     origin: Option<(Origin, Tier, Copy)>,
     known: &'a Known,
     counted: &'a Counted<'a>,
 }
 
-/// Evicts what is hot of a file by now.
+/// Evicts the data in `range` that is currently hot.
 async fn attempt(
     subject: Subject<'_>,
     range: ByteRange,
@@ -124,11 +125,11 @@ async fn attempt(
             break;
         }
     }
-    // A file that is all cold says itself where it is from.
+    // A fully cold file needs no origin record, because its extents name the object.
     if cold { Ok(()) } else { known.record(&subject).await }
 }
 
-/// A file's origin, where that object still is what it was.
+/// Returns the origin and its tier, if the object still exists unchanged.
 async fn still_there(work: &Work, origin: Origin) -> Result<Option<(Origin, Tier)>, TierError> {
     let tier = match work.tier(origin.tier).await {
         Err(TierError::NoTier { .. }) => return Ok(None),
@@ -159,7 +160,7 @@ impl Eviction<'_> {
         self.upload(part).await
     }
 
-    /// Whether hot bytes are those of the origin.
+    /// Whether a part's hot data equals the origin's.
     async fn equals(&self, part: &Part, origin: &Origin, tier: &Tier) -> Result<bool, TierError> {
         for piece in pieces(&part.expect, part.range, PIECE_BYTES) {
             let range = piece.range;
@@ -193,7 +194,7 @@ impl Eviction<'_> {
             return Err(TierError::Verify { url: self.tier.url(&key), reason });
         }
         let object = ObjectRef { tier: self.tier_id, key: key.clone(), etag: put.etag, object_bytes: len, offset: 0 };
-        // After an error the map may name the object: it stays then.
+        // Keep the object on an error: the exchange may have succeeded, and the extent map would then reference it.
         let moved = self.exchange(part, Location::Object(object), len).await?;
         if moved == Moved::LookAgain {
             self.drop_object(key).await;
@@ -201,7 +202,7 @@ impl Eviction<'_> {
         Ok(moved)
     }
 
-    /// Exchanges a part for the bytes at `location`, of which `moved` were moved for it.
+    /// Replaces a part's extents with `location`. `moved` is the number of bytes uploaded for it.
     async fn exchange(&self, part: Part, location: Location, moved: u64) -> Result<Moved, TierError> {
         let len = part.range.len;
         let replace = Extent { range: part.range, location };
@@ -213,7 +214,7 @@ impl Eviction<'_> {
         Ok(Moved::Done)
     }
 
-    /// Deletes an object that no map names.
+    /// Deletes an object that no extent references.
     async fn drop_object(&self, key: String) {
         if let Err(error) = self.tier.delete(vec![key]).await {
             tracing::info!(%error, "an object that nothing names stays in the cold tier");

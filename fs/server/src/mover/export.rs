@@ -1,7 +1,7 @@
 //! Export: files are copied to plain objects, each is verified, then the manifest is written, and last the marker.
 //!
 //! `source` finds what has to be copied, and `commit` chooses the destination and writes manifest and marker. An export
-//! succeeds only if every file was copied: the stager removes a job's scratch on that answer.
+//! succeeds only if every file was copied, because the stager then removes the job's scratch.
 
 mod commit;
 mod source;
@@ -25,7 +25,7 @@ use super::lock;
 use super::task::{Counted, Work};
 use super::transfer::{PIECE_BYTES, Subject, window};
 
-/// Where to, and how. The fields are those of [`Delivery`].
+/// The destination and options of an export. The fields are those of [`Delivery`].
 pub(super) struct To {
     pub tier: TierId,
     pub prefix: String,
@@ -35,7 +35,7 @@ pub(super) struct To {
     pub marker: String,
     pub label: String,
     pub id: String,
-    /// Empty where the export has no other names to fall back on.
+    /// Empty if the export has no alternative names to fall back on.
     pub tag: String,
 }
 
@@ -49,13 +49,13 @@ impl To {
         Author { label: self.label.clone(), id: self.id.clone() }
     }
 
-    /// Where a result goes below the destination.
+    /// Returns the path of a result below the destination.
     fn place(&self, path: &str) -> String {
         set_aside(path, [&self.manifest, &self.marker])
     }
 }
 
-/// An export under way.
+/// An export in progress.
 struct Export<'a> {
     work: &'a Work,
     tier: &'a Tier,
@@ -117,7 +117,7 @@ async fn digest_of(tier: &Tier, object: &ObjectMeta) -> Result<String, TierError
 }
 
 impl Export<'_> {
-    /// Fails where a file would go to one of the `taken` paths, and the object is still there.
+    /// Fails if a file would go to one of the `taken` paths and the object still exists.
     async fn check_free(&self, taken: &HashSet<String>, path: String, item: Item) -> Result<(), TierError> {
         let path = self.to.place(&path);
         if !matches!(item, Item::File(_)) || !taken.contains(self.keys.shown(&path)) {
@@ -222,7 +222,7 @@ impl Export<'_> {
         Ok((attr, there, digest))
     }
 
-    /// A key that exists is this export's own where it has the same contents: an earlier attempt has written it.
+    /// Accepts an existing object if it has the file's contents, which means that an earlier attempt wrote it.
     async fn accept(
         &self,
         subject: Subject<'_>,
@@ -251,7 +251,8 @@ impl Export<'_> {
     }
 }
 
-/// The bytes of a file as it was at `attr`, looked at a window at a time; an error where it is changed meanwhile.
+/// Streams a file's data at the version in `attr`, one window of extents at a time. Fails if the file changes
+/// meanwhile.
 fn contents<'a>(subject: Subject<'a>, attr: Attr) -> BoxStream<'a, Result<Bytes, TierError>> {
     let whole = ByteRange::new(0, attr.size);
     stream::try_unfold(0, move |at| async move {

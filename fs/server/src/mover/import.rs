@@ -1,7 +1,7 @@
-//! Import: objects become files whose bytes are in the cold tier; metadata only.
+//! Import: creates a file for each object. It writes only metadata, and the data stays in the cold tier.
 //!
-//! Done again, it finds what it has made: a name that is of the same object is done, one of another version of it is
-//! an error, since a dataset must not be of two versions.
+//! Import is idempotent: it skips an existing file from the same object. A file from another version of the object is
+//! an error, because a dataset must not mix versions.
 
 use std::collections::HashMap;
 
@@ -18,12 +18,12 @@ use super::recall::recorded;
 use super::task::Work;
 use super::transfer::Subject;
 
-/// Files made at a time.
+/// Files created concurrently.
 const AT_ONCE: usize = 16;
-/// Directories remembered; more are looked up again.
+/// Capacity of the directory cache. Beyond it, directories are looked up again.
 const DIRECTORIES_KEPT: usize = 16_384;
 
-/// Who owns what is made, the permission bits of files, and whether they are sealed.
+/// The owner of the created files and directories, the files' mode, and whether the files are immutable.
 #[derive(Clone, Copy)]
 pub(super) struct Ownership {
     pub uid: u32,
@@ -32,7 +32,7 @@ pub(super) struct Ownership {
     pub sealed: bool,
 }
 
-/// What an import is of.
+/// An import in progress.
 struct Import<'a> {
     work: &'a Work,
     tier_id: TierId,
@@ -68,21 +68,21 @@ pub(super) async fn run(
     }
 }
 
-/// The object that a prefix names, unless it can only name a directory.
+/// Returns the single object that `prefix` names, or `None` if it can only be a directory.
 pub(super) async fn single(tier: &Tier, prefix: &str) -> Result<Option<ObjectMeta>, TierError> {
     if prefix.is_empty() || prefix.ends_with('/') {
         return Ok(None);
     }
     match tier.head(prefix).await {
         Ok(object) => Ok(Some(object)),
-        // A directory is no object, and says so in its own way.
+        // A directory is not an object, and the backends report that with different errors.
         Err(TierError::Missing { .. } | TierError::BadName { .. }) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
 impl Import<'_> {
-    /// Everything below the prefix. After a failure that may pass, from the start.
+    /// Imports everything below the prefix. After a transient failure the caller restarts it from the beginning.
     async fn listing(&self, prefix: &str, user: Option<&TierUser>) -> Result<(), TierError> {
         self.work.task.change(forebay_tier::progress::Account::start_over);
         let mut listed = false;
@@ -112,7 +112,7 @@ impl Import<'_> {
         imported.boxed().await;
         match broken_off {
             Some(error) => Err(error),
-            // A bucket has no directories, so this is a name that nothing is below of.
+            // S3 has no directories, so an empty listing means that the prefix does not exist.
             None if !listed && self.tier.url("").starts_with("s3:") => {
                 Err(TierError::Missing { url: self.tier.url(prefix) })
             }
@@ -148,7 +148,7 @@ impl Import<'_> {
             .await;
         let made = match made {
             Err(TierError::Filesystem { errno: Errno::NoEntry | Errno::Stale, .. }) => {
-                // A directory remembered is gone: look for it again.
+                // A cached directory has been removed. Look it up again on the retry.
                 self.directories.lock().await.clear();
                 return Err(TierError::Filesystem { path: relative.to_owned(), errno: Errno::Again });
             }
@@ -157,12 +157,12 @@ impl Import<'_> {
         if made.created { Ok(()) } else { self.compare(object, relative, &made.attr, url).await }
     }
 
-    /// A name that exists: is it this object's?
+    /// Checks that an existing file was imported from this object.
     async fn compare(&self, object: &ObjectMeta, relative: &str, attr: &Attr, url: String) -> Result<(), TierError> {
         let subject = Subject { work: self.work, path: relative, ino: attr.ino };
         let (mut found, mut record) = (Vec::new(), None);
         if attr.kind == FileKind::Regular && attr.size > 0 {
-            // Any byte tells, and the first is looked at soonest.
+            // Any byte identifies the source, and the first is the quickest to look up.
             found = subject.look(ByteRange::new(0, 1)).await?.1;
             record = recorded(&subject).await?;
         }
@@ -175,9 +175,9 @@ impl Import<'_> {
         }
     }
 
-    /// The directory of these names below the import's, made where it is missing.
+    /// Returns the directory at the path `names` below the import's root, creating it if necessary.
     async fn directory(&self, names: &[&str], url: &str) -> Result<InodeId, TierError> {
-        // One at a time: files of a listing are mostly neighbours, and the first makes the directory for the others.
+        // Serialized: files in a listing mostly share a directory, and the first one creates it for the others.
         let mut known = self.directories.lock().await;
         let mut at = self.into;
         let mut path = String::new();
@@ -203,7 +203,7 @@ impl Import<'_> {
             .work
             .on_fs(path, |fs| async move {
                 let attr = fs.make_dir(&Cred::ROOT, parent, name.as_bytes(), mode).await?;
-                // One that is still the superuser's was made by an import that got no further than this.
+                // A directory still owned by root is new, or was left by an import that stopped at this point.
                 if attr.uid == 0 && (attr.uid, attr.gid) != (uid, gid) {
                     let set = SetAttr { uid: Some(uid), gid: Some(gid), ..SetAttr::default() };
                     return fs.set(&Cred::ROOT, attr.ino, set).await;

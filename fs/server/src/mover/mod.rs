@@ -1,16 +1,20 @@
-//! The movers of a host: tasks that bring bytes from cold tiers and back.
+//! A host's movers: the tasks that copy data to and from cold tiers.
 //!
-//! Job: start, join, watch and stop tasks by name, and answer probes. What is to be moved is decided by the tier core
-//! from what is there; this module does it, with the host's own session on the filesystem and the tier's credentials,
-//! which only hosts can have.
+//! [`Mover`] starts, joins, polls and cancels tasks by id, and answers probes. `forebay_tier` decides what to move from
+//! the current state. This module does the I/O, with the host's own filesystem session and the tier's credentials,
+//! which only hosts can get.
 //!
-//! Protocol: a file is looked at, its parts are moved, and each part is exchanged in the file's map only if the map
-//! still is what was looked at; if not, the file is looked at again. What may pass is tried again until the task is
-//! stopped; what may not ends a file, and the task once the other files are done.
+//! A task reads a file's extent map, moves its parts, and exchanges each part only if the map is unchanged. Otherwise
+//! it reads the map again. Transient errors are retried until the task is cancelled. A permanent error fails the file,
+//! and fails the task once the other files are done.
 //!
-//! Invariants: bytes are read and written by what the map named, never by the file's present contents, so an exchange
-//! never changes what a file reads as; an object is never replaced by another that the map might be pinned to; what a
-//! host has under way is bounded. A task that is stopped stops where it waits.
+//! Invariants:
+//!
+//! * Data is read through the extents that were listed, never from the file's current contents, so an exchange never
+//!   changes what the file contains.
+//! * An object that an extent may be pinned to is never replaced.
+//! * A host's in-flight work is bounded.
+//! * A cancelled task stops at its current await point.
 
 mod error;
 mod evict;
@@ -39,14 +43,14 @@ use self::probe::{Probes, Source};
 pub(crate) use self::stores::Stores;
 use self::task::{Task, Work};
 
-/// Most tasks that run on a host, and that it remembers after they ended.
+/// Maximum numbers of running tasks and of remembered finished tasks per host.
 const LIMITS: TableLimits = TableLimits { running: 1024, ended: 4096 };
-/// Longest a poll waits for news.
+/// Maximum time that a poll waits for progress.
 const POLL_MAX: Duration = Duration::from_secs(20);
 
 type Table = Arc<Mutex<TaskTable<Arc<Task>>>>;
 
-/// The movers of a host. Dropping it breaks its tasks off.
+/// A host's mover service. Dropping it aborts its tasks.
 pub struct Mover {
     stores: Arc<Stores>,
     table: Table,
@@ -57,7 +61,7 @@ pub struct Mover {
     started: Instant,
 }
 
-/// Says how a task ended, also when it broke off.
+/// A guard that records a task's outcome, even if the task is aborted.
 struct Ending {
     id: TaskId,
     task: Arc<Task>,
@@ -83,7 +87,7 @@ impl Drop for Ending {
 }
 
 impl Mover {
-    /// The movers of the host `host_name`, which knows the cluster. Nothing is mounted or opened before it is needed.
+    /// Creates the mover service of the host `host_name`. Sessions and tiers are opened on first use.
     #[must_use]
     pub fn new(cluster: Cluster, host_name: String) -> Arc<Self> {
         Arc::new(Self {
@@ -96,7 +100,7 @@ impl Mover {
         })
     }
 
-    /// Answers a request.
+    /// Handles a request.
     pub async fn handle(&self, request: TierRequest) -> TierReply {
         let progress = match request {
             TierRequest::Start { task, spec } => self.start(task, *spec),
@@ -168,12 +172,12 @@ impl Mover {
     async fn poll(&self, id: TaskId, wait_ms: u32, version: u64) -> Result<Progress, TierError> {
         let task = self.task(id)?;
         let wait = Duration::from_millis(wait_ms.into()).min(POLL_MAX);
-        // That the wait ends without news is an answer too.
+        // On a timeout, reply with the unchanged progress.
         let _ = tokio::time::timeout(wait, task.news_since(version)).await;
         Ok(task.progress())
     }
 
-    /// Breaks off every task and ends the sessions. The tasks can be started again, here or elsewhere.
+    /// Aborts every task and ends the sessions. The tasks can be restarted on any host.
     pub async fn shutdown(&self) {
         let mut running = std::mem::take(&mut *lock(&self.running));
         running.shutdown().await;

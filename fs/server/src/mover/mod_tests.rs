@@ -6,7 +6,7 @@ use super::*;
 
 const ID: TaskId = Uuid([1; 16]);
 
-/// A mover of a cluster none of whose hosts is there.
+/// Creates a mover whose cluster has no reachable host.
 fn lonely() -> Arc<Mover> {
     let options = ClientOptions { timeout: Duration::from_millis(30), ..ClientOptions::default() };
     let key = ClusterKey::generate().unwrap();
@@ -35,7 +35,7 @@ async fn until(mover: &Mover, wanted: impl Fn(&TaskState) -> bool) -> Progress {
 }
 
 #[tokio::test]
-async fn a_task_without_its_cluster_tries_again_until_it_is_stopped() {
+async fn task_without_a_cluster_retries_until_cancelled() {
     let mover = lonely();
     assert_eq!(mover.handle(TierRequest::Cancel { task: ID }).await, TierReply::Error(TierError::NoTask));
     assert!(matches!(mover.handle(start(1024)).await, TierReply::Progress(_)));
@@ -51,7 +51,7 @@ async fn a_task_without_its_cluster_tries_again_until_it_is_stopped() {
 }
 
 #[tokio::test]
-async fn a_poll_without_news_is_answered_all_the_same() {
+async fn poll_without_progress_still_replies() {
     let mover = lonely();
     let TierReply::Progress(first) = mover.handle(start(1024)).await else { panic!("not started") };
     mover.shutdown().await;

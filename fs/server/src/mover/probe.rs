@@ -1,8 +1,8 @@
-//! Looking at a source before anything is imported.
+//! Probes a source before it is imported.
 //!
-//! A source is listed whole, since its version is told by all of it, and a bucket of millions of objects takes minutes.
-//! So whoever asks gets an answer within seconds that says how far the listing is, and asks again: asking joins the
-//! listing under way. One that nobody asks for any more ends by itself.
+//! A source's version is a digest of its whole listing, which takes minutes for a bucket with millions of objects. A
+//! probe therefore replies within seconds with its progress, and the caller polls. Each poll joins the listing in
+//! progress. A listing that is no longer polled stops by itself.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -20,16 +20,16 @@ use super::import::single;
 use super::lock;
 use super::stores::Stores;
 
-/// Longest an answer takes: callers wait 5 s.
+/// Maximum time to reply. Callers time out after 5 s.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-/// Longest a listing goes on, or its end is remembered, after somebody has asked for it.
+/// How long a listing continues, or its result is kept, after the last poll.
 const ASKED_WITHIN: Duration = Duration::from_secs(60);
-/// Most listings at a time.
+/// Maximum number of concurrent listings.
 const LISTINGS_MAX: usize = 64;
-/// Objects between two looks at whether anybody still asks.
+/// Objects listed between checks that the caller is still polling.
 const LOOK_EVERY: u64 = 1_000;
 
-/// What is looked at, and for whom.
+/// The location to probe, and the user whose access is checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Source {
     pub tier: TierId,
@@ -39,16 +39,16 @@ pub(super) struct Source {
     pub write: bool,
 }
 
-/// What is known of a source so far.
+/// The state of a probe.
 #[derive(Clone)]
 enum Seen {
-    /// Objects and bytes found by now.
+    /// The objects and bytes listed so far.
     Listing(u64, u64),
-    /// The answer.
+    /// The final reply.
     Ended(Result<TierReply, TierError>),
 }
 
-/// A listing under way, or at its end.
+/// A running or finished listing.
 struct Look {
     source: Source,
     seen: watch::Sender<Seen>,
@@ -69,7 +69,8 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    /// Files and bytes of a source and its version, or why it may not be used; how far that is where it takes long.
+    /// Returns a source's file count, size and version, or the reason why it cannot be used. If the listing takes too
+    /// long, returns its progress instead.
     pub async fn probe(&self, stores: &Arc<Stores>, source: Source) -> Result<TierReply, TierError> {
         self.probe_within(ANSWER_WITHIN, stores, source).await
     }
@@ -83,7 +84,7 @@ impl Probes {
         let look = self.join(stores, source)?;
         let mut seen = look.seen.subscribe();
         let ended = seen.wait_for(|seen| matches!(seen, Seen::Ended(_)));
-        // That there is no end in time is an answer too.
+        // On a timeout, reply with the progress.
         let _ = tokio::time::timeout(limit, ended).await;
         let now = look.seen.borrow().clone();
         match now {
@@ -102,14 +103,14 @@ impl Probes {
                 Ok(TierReply::Progress(progress))
             }
             Seen::Ended(answer) => {
-                // Whoever asks from now on gets the source as it is then.
+                // Drop the result, so that a later probe lists the source again.
                 lock(&self.looks).retain(|other| !Arc::ptr_eq(other, &look));
                 answer
             }
         }
     }
 
-    /// The listing of a source, begun where there is none.
+    /// Returns the listing of a source, starting one if there is none.
     fn join(&self, stores: &Arc<Stores>, source: Source) -> Result<Arc<Look>, TierError> {
         let mut looks = lock(&self.looks);
         looks.retain(|look| look.is_asked_for());
@@ -133,19 +134,19 @@ impl Probes {
         Ok(look)
     }
 
-    /// Breaks off every listing.
+    /// Aborts every listing.
     pub async fn shutdown(&self) {
         let mut running = std::mem::take(&mut *lock(&self.running));
         running.shutdown().await;
     }
 }
 
-/// Looks at the source.
+/// Checks access to the source and lists it.
 async fn see(stores: &Stores, look: &Look) -> Result<TierReply, TierError> {
     let Source { tier, prefix, user, write } = &look.source;
     let tier = stores.tier(*tier).await?;
     if let Some(user) = user {
-        // A destination that is an object already is replaced, or left, in its directory.
+        // If the destination is an existing file, check its directory, where it would be replaced or kept.
         let is_object =
             *write && tier.url("").starts_with("file:") && matches!(single(&tier, prefix).await, Ok(Some(_)));
         let place = if is_object { name::split(prefix).0 } else { name::trim(prefix) };

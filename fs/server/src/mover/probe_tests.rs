@@ -6,7 +6,7 @@ use super::*;
 fn stores() -> Arc<Stores> {
     let options = ClientOptions { timeout: Duration::from_secs(2), ..ClientOptions::default() };
     let key = ClusterKey::generate().unwrap();
-    // Nothing listens on the discard port: the tier cannot be had for as long as the timeout.
+    // Nothing listens on the discard port, so opening the tier blocks until the timeout.
     let cluster = Cluster::new(vec!["127.0.0.1:9".into()], key, Role::Host, "h", options);
     Arc::new(Stores::new(cluster, "h".into()))
 }
@@ -16,7 +16,7 @@ fn source(prefix: &str) -> Source {
 }
 
 #[tokio::test]
-async fn who_asks_again_joins_the_listing_and_gets_its_answer_once() {
+async fn repeated_probe_joins_the_listing_and_consumes_its_result() {
     let (probes, stores) = (Probes::default(), stores());
     let first = probes.probe_within(Duration::from_millis(1), &stores, source("a")).await.unwrap();
     assert!(matches!(first, TierReply::Progress(Progress { state: TaskState::Running, .. })), "{first:?}");
@@ -28,7 +28,7 @@ async fn who_asks_again_joins_the_listing_and_gets_its_answer_once() {
 }
 
 #[tokio::test]
-async fn listings_have_a_limit_and_forgotten_ones_make_room() {
+async fn listings_are_limited_and_abandoned_ones_expire() {
     let (probes, stores) = (Probes::default(), stores());
     for n in 0..LISTINGS_MAX {
         probes.probe_within(Duration::ZERO, &stores, source(&n.to_string())).await.unwrap();

@@ -23,7 +23,7 @@ use super::task::{Counted, Work};
 use super::transfer::{LOOKS, Moved, Subject, each_part, window};
 use super::walk::{self, Found, How};
 
-/// Concurrent batches once the walk has ended, and concurrent files among those that one batch has left.
+/// Concurrency limit for batches after the walk has ended, and for the files that one batch has left over.
 const AT_ONCE: usize = 16;
 
 /// A file that was found and counted, and the range of it to recall.
@@ -72,7 +72,7 @@ pub(super) async fn run(work: &Work, root: InodeId, range: Option<ByteRange>) ->
     walked
 }
 
-/// Recalls the files of one stripe together, and then each that this has left.
+/// Recalls the files of one stripe as a batch, then recalls any leftover files individually.
 async fn recall_batch<'a>(work: &'a Work, files: Vec<Wanted<'a>>) {
     let left: Vec<_> =
         batch::recall(work, files).await.into_iter().map(|file| recall_file(work, file).boxed()).collect();
@@ -88,7 +88,7 @@ async fn recall_file<'a>(work: &'a Work, file: Wanted<'a>) {
     }
 }
 
-/// Recalls what is cold of a file by now.
+/// Recalls the data in `range` that is currently cold.
 async fn attempt(subject: Subject<'_>, range: ByteRange, counted: &Counted<'_>) -> Result<(), TierError> {
     let fs = subject.work.filesystem().await?;
     let part_bytes = part_bytes(subject.work.stores.geometry().await?);
@@ -157,11 +157,11 @@ async fn fetch(
     Ok(Moved::Done)
 }
 
-/// What is known of the object a file equals, while its map is being exchanged.
+/// Tracks the source object that a file equals while its extents are being exchanged.
 pub(super) struct Known(Mutex<Option<Tracked>>);
 
 impl Known {
-    /// What the file itself, or the record of an earlier transfer, says.
+    /// Determines the origin from the file's extents, or from the record that an earlier transfer left.
     async fn of(subject: &Subject<'_>, attr: &Attr, extents: &[Extent]) -> Result<Self, TierError> {
         let mut origin = None;
         if attr.cold_bytes == attr.size {
@@ -180,7 +180,7 @@ impl Known {
         Self(Mutex::new(origin.map(Tracked::new)))
     }
 
-    /// The record to leave with the next exchange.
+    /// Returns the origin record to write with the next exchange.
     fn next(&self) -> Option<Origin> {
         lock(&self.0).as_ref().map(Tracked::next)
     }
@@ -196,7 +196,7 @@ impl Known {
         lock(&self.0).as_ref().is_some_and(|tracked| tracked.is_at(attr.version))
     }
 
-    /// Leaves the record with the file.
+    /// Writes the origin record to the file's extended attribute.
     pub async fn record(&self, subject: &Subject<'_>) -> Result<(), TierError> {
         let Some(origin) = lock(&self.0).as_ref().and_then(Tracked::record) else { return Ok(()) };
         let (ino, value) = (subject.ino, origin.encode());
@@ -204,14 +204,14 @@ impl Known {
             fs.setxattr(&Cred::ROOT, ino, origin::XATTR.as_bytes(), &value, XattrWhen::Always).await
         };
         match subject.work.on_fs(subject.path, set).await {
-            // There is no room for it: the file is evicted by way of its bytes then.
+            // No space for the record. A later eviction then has to read the file's data.
             Err(TierError::Filesystem { errno: Errno::NoSpace | Errno::Range, .. }) => Ok(()),
             done => done,
         }
     }
 }
 
-/// The record that an earlier transfer has left with a file.
+/// Reads the origin record that an earlier transfer left on a file.
 pub(super) async fn recorded(subject: &Subject<'_>) -> Result<Option<Origin>, TierError> {
     let ino = subject.ino;
     let get = |fs: Filesystem| async move { fs.getxattr(&Cred::ROOT, ino, origin::XATTR.as_bytes()).await };

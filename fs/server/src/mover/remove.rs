@@ -1,4 +1,4 @@
-//! Removing a tree: depth first. Done again, it goes on with what is left.
+//! Removes a tree, depth first. A repeated run continues with whatever is left.
 
 use forebay_types::{Attr, Cred, FileKind, InodeId};
 use forebay_wire::meta::DirEntry;
@@ -9,14 +9,14 @@ use futures::stream::{self, StreamExt};
 use super::error::is_gone;
 use super::task::Work;
 
-/// Names removed at a time.
+/// Files unlinked concurrently.
 const AT_ONCE: usize = 16;
-/// Entries asked for at once.
+/// Entries per `readdir` request.
 const PAGE: u32 = 512;
-/// How often a directory that got new names meanwhile is emptied again.
+/// Maximum retries for a directory that gains new entries while it is being emptied.
 const ROUNDS: u32 = 8;
 
-/// A directory on the way.
+/// A directory on the traversal stack.
 struct Level {
     parent: InodeId,
     name: Vec<u8>,
@@ -35,7 +35,7 @@ impl Level {
     }
 }
 
-/// Removes a name and everything below it.
+/// Removes a directory entry and everything below it.
 pub(super) async fn run(work: &Work, parent: InodeId, name: &str) -> Result<(), TierError> {
     let found = work.retry_on_fs(name, |fs| async move { fs.lookup(&Cred::ROOT, parent, name.as_bytes()).await });
     let attr: Attr = match found.await {
@@ -59,7 +59,7 @@ pub(super) async fn run(work: &Work, parent: InodeId, name: &str) -> Result<(), 
     Ok(())
 }
 
-/// Unlinks a page of a directory's files, and notes its directories.
+/// Unlinks the files in one page of a directory, and queues its subdirectories.
 async fn empty(work: &Work, level: &mut Level) -> Result<(), TierError> {
     let (dir, after) = (level.ino, level.after);
     let read = |fs: forebay_client::Filesystem| async move { fs.readdir(&Cred::ROOT, dir, after, PAGE, true).await };
@@ -87,7 +87,8 @@ async fn empty(work: &Work, level: &mut Level) -> Result<(), TierError> {
     Ok(())
 }
 
-/// `attr`: nothing where its shard could not tell them with the name, as somebody has the file for himself.
+/// Unlinks a file. `attr` is `None` if the listing had no attributes for it, because a session holds an exclusive lease
+/// on it.
 async fn unlink(work: &Work, parent: InodeId, name: &[u8], path: &str, attr: Option<Attr>) -> Result<(), TierError> {
     let attr = match attr {
         Some(attr) => attr,
@@ -106,7 +107,7 @@ async fn unlink(work: &Work, parent: InodeId, name: &[u8], path: &str, attr: Opt
     }
 }
 
-/// Removes an empty directory; not done where it has got new names, which are to be removed first.
+/// Removes an empty directory. Returns `false` if it has gained new entries, which must be removed first.
 async fn remove_directory(work: &Work, level: &mut Level) -> Result<bool, TierError> {
     let (parent, name) = (level.parent, level.name.as_slice());
     match work.retry_on_fs(&level.path, |fs| async move { fs.rmdir(&Cred::ROOT, parent, name).await }).await {

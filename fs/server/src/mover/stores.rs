@@ -1,4 +1,4 @@
-//! What tasks stand on: sessions on filesystems, and cold tiers, opened when first needed.
+//! The resources that tasks share: filesystem sessions and cold tiers, each opened on first use.
 
 use std::collections::HashMap;
 
@@ -11,18 +11,19 @@ use tokio::sync::{Mutex, Semaphore};
 
 use super::error;
 
-/// Transfers in one direction that a host has under way at a time: each has a few MiB in memory.
+/// Maximum transfers in flight per host and direction. Each holds a few MiB of memory.
 const TRANSFERS: usize = 8;
 
-/// Sessions, tiers, and how much may be moved at a time.
+/// The open sessions and tiers, and the limits on concurrent transfers.
 pub(crate) struct Stores {
     cluster: Cluster,
     client: String,
     mounts: Mutex<HashMap<FsId, Filesystem>>,
     tiers: Mutex<HashMap<TierId, (Epoch, Tier)>>,
-    /// From cold to hot.
+    /// Permits for transfers from cold to hot.
     pub down: Semaphore,
-    /// From hot to cold. Apart from the other way, because one can have to wait for the other.
+    /// Permits for transfers from hot to cold. Separate from `down`, because one direction may have to wait for the
+    /// other.
     pub up: Semaphore,
 }
 
@@ -38,7 +39,7 @@ impl Stores {
         }
     }
 
-    /// A filesystem, mounted by a session of this host's.
+    /// Returns this host's session on a filesystem, mounting it if necessary.
     pub async fn filesystem(&self, id: FsId) -> Result<Filesystem, TierError> {
         let mut mounts = self.mounts.lock().await;
         if let Some(mounted) = mounts.get(&id) {
@@ -56,7 +57,7 @@ impl Stores {
         Ok(mounted)
     }
 
-    /// A session has ended: the next who asks gets another.
+    /// Drops a session that has ended, so that the next caller opens a new one.
     pub async fn forget(&self, id: FsId, session: SessionId) {
         let mut mounts = self.mounts.lock().await;
         if mounts.get(&id).is_some_and(|mounted| mounted.session() == session)
@@ -67,7 +68,7 @@ impl Stores {
         }
     }
 
-    /// A tier. Opened again whenever the map has changed, as its address or its credentials may have.
+    /// Returns a tier. It is reopened whenever the map changes, because its address or credentials may have changed.
     pub async fn tier(&self, id: TierId) -> Result<Tier, TierError> {
         let explain = |error: ClientError| error::filesystem(&id.to_string(), error);
         let mut tiers = self.tiers.lock().await;
@@ -110,7 +111,7 @@ impl Stores {
     }
 }
 
-/// Whether a filesystem's answer means: look again.
+/// Whether an error means that the file has changed and its extent map must be read again.
 pub(super) fn is_again(error: &ClientError) -> bool {
     matches!(error, ClientError::Posix(Errno::Again))
 }

@@ -1,4 +1,5 @@
-//! One task: what it tells of itself, and what its work stands on.
+//! A mover task's progress and cancellation ([`Task`]), and its access to the filesystem and tiers, with retries
+//! ([`Work`]).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -15,7 +16,7 @@ use tokio::sync::watch;
 use super::stores::Stores;
 use super::{error, lock};
 
-/// A task as everyone who asks about it sees it.
+/// The progress and cancellation flag of a task, shared with the requests that poll it.
 pub(super) struct Task {
     account: Mutex<Account>,
     version: watch::Sender<u64>,
@@ -23,7 +24,7 @@ pub(super) struct Task {
 }
 
 impl Task {
-    /// A task whose earlier run had this version last; 0 for none.
+    /// Creates a task. `after` is the last progress version of its previous run, or 0 if there was none.
     pub fn new(after: u64) -> Self {
         let account = Account::new(after);
         let version = watch::Sender::new(account.progress().version);
@@ -34,7 +35,7 @@ impl Task {
         lock(&self.account).progress().clone()
     }
 
-    /// Changes the account, and tells whoever waits.
+    /// Updates the progress and wakes the pollers.
     pub fn change(&self, change: impl FnOnce(&mut Account)) {
         let mut account = lock(&self.account);
         change(&mut account);
@@ -47,13 +48,13 @@ impl Task {
         });
     }
 
-    /// Waits for a version other than this one.
+    /// Waits until the progress version differs from `version`.
     pub async fn news_since(&self, version: u64) {
-        // The sender is this task: it is there while somebody waits.
+        // Cannot fail: `self` owns the sender, so it outlives the wait.
         let _ = self.version.subscribe().wait_for(|now| *now != version).await;
     }
 
-    /// Whether a file could not be done.
+    /// Whether any file has failed.
     pub fn has_failures(&self) -> bool {
         lock(&self.account).first_error().is_some()
     }
@@ -72,7 +73,7 @@ impl Task {
     }
 }
 
-/// Something of the task is being tried again, until this is dropped.
+/// A guard that marks the task as retrying until it is dropped.
 struct Retrying<'a>(&'a Task);
 
 impl Drop for Retrying<'_> {
@@ -81,7 +82,7 @@ impl Drop for Retrying<'_> {
     }
 }
 
-/// A task's work: the task, and what it stands on.
+/// The context of a running task: its progress, the shared resources and its filesystem.
 pub(super) struct Work {
     pub task: Arc<Task>,
     pub stores: Arc<Stores>,
@@ -93,17 +94,17 @@ impl Work {
         Self { task, stores, fs }
     }
 
-    /// The filesystem.
+    /// Returns the session on the task's filesystem.
     pub async fn filesystem(&self) -> Result<Filesystem, TierError> {
         self.stores.filesystem(self.fs).await
     }
 
-    /// A tier.
+    /// Returns an open tier.
     pub async fn tier(&self, id: TierId) -> Result<Tier, TierError> {
         self.stores.tier(id).await
     }
 
-    /// One operation on the filesystem, about `path`.
+    /// Runs one filesystem operation. Errors name `path`.
     pub async fn on_fs<T, R>(&self, path: &str, operation: impl FnOnce(Filesystem) -> R) -> Result<T, TierError>
     where
         R: Future<Output = Result<T, ClientError>>,
@@ -116,7 +117,7 @@ impl Work {
         }
     }
 
-    /// What an error of the filesystem about `path` means; a session that has ended is given up.
+    /// Converts a filesystem error about `path` to a task error, and drops the session if it has ended.
     pub async fn explain(&self, fs: &Filesystem, path: &str, error: ClientError) -> TierError {
         if matches!(error, ClientError::SessionEnded) {
             self.stores.forget(self.fs, fs.session()).await;
@@ -124,7 +125,8 @@ impl Work {
         error::filesystem(path, error)
     }
 
-    /// Tries until it succeeds or fails for good; the task says meanwhile what is the matter.
+    /// Retries transient errors with backoff until `attempt` succeeds or fails permanently. Meanwhile the task's
+    /// progress shows the error.
     pub async fn retry<T, R>(&self, mut attempt: impl FnMut() -> R) -> Result<T, TierError>
     where
         R: Future<Output = Result<T, TierError>>,
@@ -143,7 +145,7 @@ impl Work {
         }
     }
 
-    /// [`Self::retry`] of an operation on the filesystem.
+    /// Runs a filesystem operation under [`Self::retry`].
     pub async fn retry_on_fs<T, R>(&self, path: &str, operation: impl Fn(Filesystem) -> R) -> Result<T, TierError>
     where
         R: Future<Output = Result<T, ClientError>>,
@@ -151,26 +153,26 @@ impl Work {
         self.retry(|| self.on_fs(path, &operation)).await
     }
 
-    /// A file that was found, as the task's figures have it.
+    /// Adds a file to the task's totals, and returns the handle that tracks its progress.
     pub fn found(&self, bytes: u64) -> Counted<'_> {
         self.task.change(|account| account.found(bytes));
         Counted { task: &self.task, bytes, done: AtomicU64::new(0) }
     }
 
-    /// [`Self::found`] a file with these attributes, of which it is told what compression saved.
+    /// Like [`Self::found`], and also counts the bytes that compression saved on the file.
     pub fn found_stored(&self, attr: &Attr) -> Counted<'_> {
         self.task.change(|account| account.saved(attr.saved_bytes));
         self.found(attr.size)
     }
 
-    /// A file that could not be done.
+    /// Records that a file has failed.
     pub fn failed(&self, error: TierError) {
         tracing::debug!(%error, "a file failed");
         self.task.change(|account| account.file_failed(error));
     }
 }
 
-/// A file's share in the figures of its task.
+/// One file's contribution to its task's progress.
 pub(super) struct Counted<'a> {
     task: &'a Task,
     bytes: u64,
@@ -178,13 +180,13 @@ pub(super) struct Counted<'a> {
 }
 
 impl Counted<'_> {
-    /// So many of the file's bytes are done.
+    /// Sets the number of the file's bytes that are done.
     pub fn set(&self, done: u64) {
         let now = done.min(self.bytes);
         self.task.change(|account| account.file_at(self.done.swap(now, Ordering::Relaxed), now));
     }
 
-    /// So many more are, of which this task moved `moved` itself.
+    /// Adds `bytes` to the bytes that are done. This task transferred `moved` of them itself.
     pub fn add(&self, bytes: u64, moved: u64) {
         self.task.change(|account| {
             account.moved(moved);
@@ -195,7 +197,7 @@ impl Counted<'_> {
         });
     }
 
-    /// The file is done.
+    /// Marks the file as done.
     pub fn finish(&self) {
         self.set(self.bytes);
         self.task.change(Account::file_done);

@@ -1,4 +1,4 @@
-//! Bytes by the extents that name them, and parts of a file moved several at a time.
+//! Helpers for transfers: reading data by extent, and moving the parts of a file concurrently.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -13,18 +13,18 @@ use futures::stream::{self, BoxStream, StreamExt};
 use super::stores::is_again;
 use super::task::Work;
 
-/// Most bytes of one read.
+/// Maximum size of one read.
 pub(super) const PIECE_BYTES: u64 = 1 << 20;
-/// Pieces of a file read at a time.
+/// Pieces of a file read concurrently.
 const READ_AHEAD: usize = 4;
-/// Parts of a file moved at a time.
+/// Parts of a file moved concurrently.
 const PARTS_AT_ONCE: usize = 4;
-/// The map of a file is looked at for so many bytes at once, so that the map of a huge file is not all in memory.
+/// The byte range whose extents are fetched at once, so that a huge file's extent map is never all in memory.
 const WINDOW_BYTES: u64 = 1 << 30;
-/// How often a file that is being changed is looked at again without waiting.
+/// Attempts on a file that keeps changing, before backing off.
 pub(super) const LOOKS: u32 = 4;
 
-/// The file a transfer is about.
+/// The file that a transfer works on.
 #[derive(Clone, Copy)]
 pub(super) struct Subject<'a> {
     pub work: &'a Work,
@@ -32,27 +32,27 @@ pub(super) struct Subject<'a> {
     pub ino: InodeId,
 }
 
-/// How moving a part ended.
+/// The result of moving a part.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Moved {
     Done,
-    /// The file's map is another by now.
+    /// The file's extent map has changed and must be read again.
     LookAgain,
 }
 
 impl<'a> Subject<'a> {
-    /// The answer to a file that changes all the time: worth trying again later.
+    /// Returns the transient error for a file that keeps changing.
     pub fn again(&self) -> TierError {
         TierError::Filesystem { path: self.path.to_owned(), errno: forebay_types::Errno::Again }
     }
 
-    /// The file's map of a range, and its attributes at that moment.
+    /// Returns the file's attributes and its extents in `range`, both from the same instant.
     pub async fn look(&self, range: ByteRange) -> Result<(Attr, Vec<Extent>), TierError> {
         let ino = self.ino;
         self.work.on_fs(self.path, |fs| async move { fs.extents_of(ino, range).await }).await
     }
 
-    /// The bytes of one extent.
+    /// Reads the data of one extent.
     async fn fetch(self, piece: Extent) -> Result<Bytes, TierError> {
         match &piece.location {
             Location::Object(object) => {
@@ -63,12 +63,12 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// The bytes of extents, in order.
+    /// Streams the data of the extents, in order.
     pub fn bytes(self, pieces: Vec<Extent>) -> BoxStream<'a, Result<Bytes, TierError>> {
         stream::iter(pieces).map(move |piece| self.fetch(piece).boxed()).buffered(READ_AHEAD).boxed()
     }
 
-    /// Exchanges extents; `None` where the map is another by now. `left`: the record that the file is left with.
+    /// Exchanges extents, and writes `left` as the file's origin record. Returns `None` if the extent map has changed.
     pub async fn exchange(
         &self,
         fs: &Filesystem,
@@ -85,13 +85,13 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// The part of a range that is looked at from `at` on.
+/// Returns the window of `range` that starts at `at`.
 pub(super) fn window(range: ByteRange, at: u64) -> ByteRange {
     ByteRange::between(at, range.end().min(at.saturating_add(WINDOW_BYTES)))
 }
 
-/// Moves parts, some at a time; those of which the file's map is another by now. After a failure no more are begun; what is under way
-/// comes to its end, since what it has written would be lost.
+/// Moves parts concurrently, and returns those whose extents changed meanwhile. After a failure no new part starts, but
+/// parts in flight finish, because the data that they have written would otherwise be lost.
 pub(super) async fn each_part<'a, P: Sync>(
     parts: &'a [P],
     move_part: impl Fn(&'a P) -> BoxFuture<'a, Result<Moved, TierError>> + Sync,

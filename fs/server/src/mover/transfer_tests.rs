@@ -20,7 +20,7 @@ async fn after_a_failure_no_more_parts_are_begun() {
 }
 
 #[tokio::test]
-async fn parts_that_found_another_map_are_told() {
+async fn parts_whose_extents_changed_are_returned() {
     let part =
         |&n: &u32| Box::pin(async move { Ok(if n == 1 { Moved::LookAgain } else { Moved::Done }) }) as BoxFuture<'_, _>;
     assert_eq!(each_part(&[0, 1, 2], part).await, Ok(vec![&1]));

@@ -1,4 +1,4 @@
-//! Walking a tree: depth first, a page of entries at a time, ahead of whoever works on what is found.
+//! Walks a tree depth first, one page of entries at a time, ahead of the visitors that process the entries.
 
 use std::collections::VecDeque;
 
@@ -13,35 +13,35 @@ use tokio::sync::mpsc;
 use super::error::is_gone;
 use super::task::Work;
 
-/// Entries asked for at once.
+/// Entries per `readdir` request.
 const PAGE: u32 = 512;
-/// Most things found ahead of the work.
+/// Maximum entries queued for the visitors.
 const AHEAD: usize = 4096;
-/// Things worked on at a time.
+/// Entries visited concurrently.
 const AT_ONCE: usize = 16;
 
-/// Something found. Directories come after what is in them.
+/// An entry found by the walk. A directory comes after its contents.
 #[derive(Clone, Debug)]
 pub(super) struct Found {
     /// Path below the root; empty for the root itself.
     pub path: String,
-    /// Whether the path is what the names are: not so where one is not UTF-8.
+    /// Whether `path` is exact. False if one of its components is not UTF-8.
     pub exact: bool,
     pub attr: Attr,
     /// Whether it is a directory without entries.
     pub empty: bool,
 }
 
-/// How to walk.
+/// Options of a walk.
 #[derive(Clone)]
 pub(super) struct How {
-    /// As whom directories are read.
+    /// The credentials for reading directories.
     pub cred: Cred,
-    /// Whether what somebody holds is left out, and said to be.
+    /// Whether to skip directories that have a hold, and report them as failures.
     pub respect_holds: bool,
 }
 
-/// A directory on the way.
+/// A directory on the walk's stack.
 struct Level {
     found: Found,
     after: u64,
@@ -49,7 +49,7 @@ struct Level {
     last: bool,
 }
 
-/// Visits everything below `root` and `root` itself, some at a time. `visit` reports its own failures.
+/// Visits `root` and everything below it, with bounded concurrency. `visit` reports its own failures.
 pub(super) async fn each<'a>(
     work: &'a Work,
     root: Attr,
@@ -103,13 +103,13 @@ async fn held(work: &Work, how: &How, found: &Found) -> Result<(), TierError> {
     }
 }
 
-/// Who holds an inode.
+/// Returns the job that has a hold on an inode, if any.
 pub(super) async fn holder(work: &Work, path: &str, ino: InodeId) -> Result<Option<String>, TierError> {
     let names = work.retry_on_fs(path, |fs| async move { fs.listxattr(&Cred::ROOT, ino).await }).await?;
     Ok(hold::holder(names.iter().map(|name| &name[..])))
 }
 
-/// The next page of a directory. One that cannot be read is a failure of the task, but ends nothing else.
+/// Reads the next page of a directory. An unreadable directory fails the task, but the walk continues.
 async fn fill(work: &Work, how: &How, level: &mut Level) {
     let (dir, owner, after) = (level.found.attr.ino, level.found.attr.uid, level.after);
     let read = |fs: forebay_client::Filesystem| {

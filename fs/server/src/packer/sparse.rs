@@ -1,9 +1,10 @@
-//! Room that is lost to stripes of which little is left ([`SparseStripes`]).
+//! Stripe compaction: reclaims the space of mostly dead stripes ([`SparseStripes`]).
 //!
-//! A job's files go together, and their stripes with them: then there is nothing to do. What stays for longer loses a file here and there.
-//! Only stripes that were as sparse at the look before are emptied, since files that go are followed by others, and only where that
-//! wins a part of what the shard has on drives ([`WORTH`]). Once that has begun it goes on until next to nothing is left to win
-//! ([`ENOUGH`]): files that go a few at a time would leave up to the one part for good otherwise.
+//! A job's files are usually deleted together with their stripes, which needs no compaction, but long-lived data loses
+//! a file at a time. A stripe is compacted only if it is unchanged since the previous scan, because one deletion is
+//! often followed by more. Compaction starts when it would free a set fraction of the shard's space ([`WORTH`]), and
+//! continues until almost nothing is left to gain ([`ENOUGH`]). With a single threshold, gradual deletions could waste
+//! that fraction permanently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -15,28 +16,29 @@ use forebay_types::{Errno, Extent, InodeId, ShardId, StripeId, limits};
 
 use super::Packer;
 
-/// Time between two looks at a shard's stripes.
+/// Minimum interval between scans of a shard's stripes.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// A look that takes long is followed by a pause of so many times that.
+/// The pause after a scan is at least this many times its duration.
 const PAUSE_PER_LOOK: u32 = 100;
-/// Stripes are emptied where one byte of so many that the shard has room for is won.
+/// Compaction starts when it would free 1/`WORTH` of the space of the shard's stripes.
 const WORTH: u64 = 8;
-/// That ends where less than one byte of so many can be won.
+/// Compaction stops when it would free less than 1/`ENOUGH` of that space.
 const ENOUGH: u64 = 64;
-/// Rows looked at in one go: nothing is changed in the shard meanwhile.
+/// Rows per page of a scan. The shard cannot apply entries while a page is read.
 const PAGE: usize = 1024;
 
-/// What was found the last time, and when to look again.
+/// The result of a shard's previous scan, and the time of the next.
 #[derive(Default)]
 pub(super) struct Look {
     next: Option<Instant>,
     found: BTreeMap<StripeId, (u64, u64)>,
-    /// Whether stripes are being emptied.
+    /// Whether compaction is in progress.
     emptying: bool,
 }
 
 impl Packer {
-    /// Empties sparse stripes of a shard, if it is time to look for them; whether there were any.
+    /// Scans a shard if a scan is due, and compacts its sparse stripes if that is worthwhile. Returns whether it
+    /// compacted.
     pub(super) async fn thin_out(&self, shard: ShardId, look: &mut Look) -> bool {
         let begun = Instant::now();
         if look.next.is_some_and(|next| begun < next) {
@@ -74,7 +76,7 @@ impl Packer {
         }
     }
 
-    /// Writes everything anew that names one of these stripes.
+    /// Rewrites every extent that references one of these stripes.
     async fn empty(&self, shard: ShardId, sparse: &BTreeSet<StripeId>) {
         let mut after = None;
         loop {
@@ -86,7 +88,7 @@ impl Packer {
                     Err(error) => Err(error),
                 };
                 match moved {
-                    // Where it has changed, or is gone, the next look finds what is left to do.
+                    // If the file was changed or deleted, the next scan finds any remaining work.
                     Ok(()) | Err(ClientError::Posix(Errno::Again | Errno::NoEntry | Errno::Stale)) => {}
                     Err(error) => return tracing::debug!(fs = %id, %ino, %error, "not moved, will be tried again"),
                 }

@@ -1,4 +1,4 @@
-//! Once through the stripes that a shard has in a placement group.
+//! One rebuild pass over a shard's stripes in a placement group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,26 +14,26 @@ use forebay_wire::map::{ClusterMap, PlacementGroup, SlotMove};
 
 use super::{Rebuilder, SlotKey, mend_of};
 
-/// Stripes looked at in one go: few, so that what was live when they were read still is when they are restored.
+/// Stripes per page. Small, so that stripes that were live when listed are still live when rebuilt.
 const PAGE: usize = 64;
-/// Stripes counted in one go.
+/// Stripes per page when only counting.
 const COUNT_PAGE: usize = 4096;
-/// Chunks of one listing.
+/// Maximum chunks per drive listing.
 const LISTED: u32 = 4096;
-/// Longest wait for a drive to list.
+/// Timeout of a drive listing.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How a pass ended.
 pub(super) enum Ended {
     /// Nothing is missing.
     Whole,
-    /// Something could not be restored.
+    /// Some chunks could not be rebuilt.
     Failed,
-    /// Something else needs it more, or this host leads the shard no more.
+    /// More urgent work has appeared, or this host no longer leads the shard.
     Interrupted,
 }
 
-/// A slot on its way, and what this pass has seen of it.
+/// A moving slot, and any failure that this pass had on it.
 struct Slot {
     key: SlotKey,
     drive: DriveId,
@@ -41,7 +41,7 @@ struct Slot {
 }
 
 impl Rebuilder {
-    /// Restores what is missing of a shard's stripes in the slots of a group that are on their way.
+    /// Rebuilds the shard's missing chunks in the group's moving slots.
     pub(super) async fn restore(&self, shard: ShardId, map: &Arc<ClusterMap>, need: Need<'_>) -> Ended {
         let group = need.group;
         let mut slots = self.slots_to_restore(shard, map, group);
@@ -71,7 +71,7 @@ impl Rebuilder {
         self.judge(shard, group.id, slots).await
     }
 
-    /// Slots whose drives are there; of the others it is said that they are not.
+    /// Returns the unfinished moving slots whose drives are up. For the others, records that the drive is down.
     fn slots_to_restore(&self, shard: ShardId, map: &ClusterMap, group: &PlacementGroup) -> Vec<Slot> {
         let mut slots = Vec::new();
         for &SlotMove { index, since, .. } in &group.moves {
@@ -88,7 +88,7 @@ impl Rebuilder {
         slots
     }
 
-    /// Bytes that a slot has of the shard's stripes of a group.
+    /// Returns the bytes per slot of the shard's stripes in a group.
     async fn count(&self, shard: ShardId, pg: PgId) -> Option<u64> {
         let (mut after, mut bytes) = (None, 0);
         loop {
@@ -101,7 +101,8 @@ impl Rebuilder {
         }
     }
 
-    /// Whether the map has changed so that this pass goes on for the wrong slots, or others have lost more.
+    /// Whether this pass should stop: the group's moves or reachable drives have changed, or another group has lost
+    /// more.
     fn is_needed_elsewhere(&self, map: &ClusterMap, need: Need<'_>) -> bool {
         let now = self.member.map.get();
         if now.epoch == map.epoch {
@@ -160,7 +161,7 @@ impl Rebuilder {
         }
     }
 
-    /// The stripes, of those from the first to the last, whose chunk `index` a drive has.
+    /// Returns the stripes from `first` to `last` whose chunk `index` is on the drive.
     async fn held(
         &self,
         map: &ClusterMap,
@@ -190,11 +191,11 @@ impl Rebuilder {
         }
     }
 
-    /// Says of each slot whether it is whole, as far as this shard goes.
+    /// Records for each slot whether it is complete for this shard.
     async fn judge(&self, shard: ShardId, pg: PgId, slots: Vec<Slot>) -> Ended {
         let mut ended = Ended::Whole;
         for slot in slots {
-            // Stripes that were committed meanwhile without the chunk are in the shard's list.
+            // Stripes committed without this chunk during the pass are on the degraded list.
             let Some(lacks) = self.read(shard, |shard| shard.lacks(pg, &[slot.key.2])).await else {
                 return Ended::Interrupted;
             };

@@ -1,4 +1,4 @@
-//! Claims: what a change is about stays in nobody else's hands until it is done.
+//! Claims keep other sessions from holding exclusive leases on the inodes of a mutation until it is applied.
 
 use std::sync::Arc;
 
@@ -9,7 +9,8 @@ use forebay_wire::meta::{MetaError, MutateOp};
 use crate::metadata::{Metadata, Served, read_lock};
 
 impl Metadata {
-    /// Waits until nobody else writes behind these inodes, and keeps it so until the claims are dropped.
+    /// Waits until no other session holds an exclusive lease on these inodes, and blocks new ones until the claims are
+    /// dropped.
     pub(super) async fn claim(
         &self,
         served: &Arc<Served>,
@@ -28,12 +29,12 @@ impl Metadata {
                     Claimant::Shard => {}
                 }
                 let (term, lead) = (desk.beliefs.table.term(), served.lead.get());
-                // Whoever has led here waits for nobody any more: others know better.
+                // A deposed leader must stop waiting and redirect the client.
                 if lead.ready != Some(term) {
                     let (shard, epoch, leader) = (served.id, self.map.epoch(), lead.leader);
                     return Err(MetaError::NotServed { shard, epoch, leader });
                 }
-                // What was claimed of an earlier leader, though it was this host, is claimed no more.
+                // Claims from an earlier term are void, even if this host was the leader then.
                 if claims.term != term {
                     (claims.term, claims.inodes) = (term, Vec::new());
                 }
@@ -53,8 +54,8 @@ impl Metadata {
         }
     }
 
-    /// Claims the directories of this shard that a mutation moves or removes by a name: what somebody, the author
-    /// included, has done in them by itself has to be known first.
+    /// Claims the directories of this shard that a mutation moves or removes by name. Any session that holds a
+    /// delegation on them, including the originator, must flush its operation log first.
     pub(super) async fn claim_directories_below(
         &self,
         served: &Arc<Served>,
@@ -78,28 +79,29 @@ impl Metadata {
     }
 }
 
-/// Who claims inodes.
+/// The party that claims inodes.
 #[derive(Clone, Copy)]
 pub(super) enum Claimant {
-    /// A session, by the number of its introduction.
+    /// A session and its registration number.
     Session(SessionId, u64),
     /// Another shard.
     Shard,
 }
 
-/// Inodes that nobody else may begin to write behind.
+/// A guard that keeps other sessions from getting exclusive leases on some inodes.
 pub(super) struct Claims {
     served: Arc<Served>,
     fs: FsId,
-    /// The term in which they are claimed.
+    /// The term in which the claims are valid.
     pub term: u64,
     inodes: Vec<InodeId>,
-    /// Directories in which something is moved or removed by its name.
+    /// Directories in which an entry is being moved or removed by name.
     moving: Vec<InodeId>,
 }
 
 impl Claims {
-    /// What a mutation moves or removes is not delegated from now on, should it be made only now.
+    /// Until the claims are dropped, prevents delegation of new subdirectories of the directories in which `op` moves
+    /// or removes an entry.
     pub fn begin_moving(&mut self, op: &MutateOp) {
         let all = moved(op).into_iter().map(|(dir, _)| dir);
         let dirs: Vec<InodeId> = all.filter(|dir| dir.shard() == self.served.id).collect();
@@ -107,7 +109,7 @@ impl Claims {
             return;
         }
         self.served.leases.with(|desk| {
-            // In another term it is not carried out.
+            // If the term has changed, the mutation will not be applied.
             if desk.beliefs.table.term() == self.term {
                 self.moving = dirs;
                 self.moving.iter().for_each(|dir| desk.beliefs.table.begin_moving((self.fs, *dir)));

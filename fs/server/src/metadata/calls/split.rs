@@ -1,4 +1,4 @@
-//! Directories that get too large for one shard are split.
+//! Starts splitting directories that have grown too large for one shard.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use forebay_wire::meta::{MetaError, MetaReply};
 use super::claims::Claimant;
 use crate::metadata::Metadata;
 
-/// Longest wait for a directory that is delegated; with the next name that is made in it another begins.
+/// Timeout for the release of a delegated directory. The next create in the directory starts another attempt.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 impl Metadata {
-    /// Splits a directory of a shard that is led from here, once it is delegated to nobody. What is said again while
-    /// that is under way is nothing new.
+    /// Splits a directory of a shard that this host leads, once it is no longer delegated. Further calls for the
+    /// directory are ignored while this one is in progress.
     pub async fn split(&self, shard: ShardId, fs: FsId, dir: InodeId) {
         let splitting = || self.splitting.lock().unwrap_or_else(PoisonError::into_inner);
         if !splitting().insert((fs, dir)) {

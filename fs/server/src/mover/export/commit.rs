@@ -1,4 +1,4 @@
-//! Where an export writes, and its manifest and marker.
+//! Chooses an export's destination, and writes its manifest and marker.
 //!
 //! Exports share no lock, so every name is taken with a write that fails if the name exists. An export that finds a
 //! name taken by another tries the next of [`suffixes`]; one that finds its own earlier write continues there.
@@ -27,7 +27,8 @@ pub(super) struct Destination<'a> {
 }
 
 impl<'a> Destination<'a> {
-    /// The destination for a root of this kind and name; with [`Conflict::Version`], the first free version.
+    /// Chooses the destination for a root of this kind and name. With [`Conflict::Version`], that is the first free
+    /// version.
     pub async fn choose(
         work: &'a Work,
         tier: &'a Tier,
@@ -65,7 +66,8 @@ impl<'a> Destination<'a> {
         Err(TierError::Exists { url: tier.url(&to.prefix) })
     }
 
-    /// Reserves a version by writing a claim in the place of its manifest; [`TierError::Exists`] where it is in use.
+    /// Reserves a version by writing a claim in place of its manifest. Fails with [`TierError::Exists`] if it is in
+    /// use.
     async fn claim(&self, owns_directory: bool) -> Result<(), TierError> {
         let author = self.to.author();
         let exists = || TierError::Exists { url: self.tier.url(&self.keys.file("")) };
@@ -146,7 +148,7 @@ impl<'a> Destination<'a> {
         Err(TierError::Exists { url: self.tier.url(&self.keys.beside(name)) })
     }
 
-    /// The object `name` of the destination directory; empty where it is too large to be a manifest.
+    /// Reads the object `name` in the destination directory. The result is empty if it is too large to be a manifest.
     async fn read(&self, name: &str) -> Result<Option<Bytes>, TierError> {
         let key = self.keys.beside(name);
         let meta = match self.tier.head(&key).await {
@@ -170,7 +172,7 @@ impl<'a> Destination<'a> {
         let key = self.keys.beside(name);
         let data = stream::iter([Ok(text.clone())]);
         let put = match self.tier.put(&key, data, Some(text.len() as u64), mode, self.to.as_user.as_ref()).await {
-            // A request whose answer was lost may have written it.
+            // An earlier request whose reply was lost may have written it.
             Err(exists @ TierError::Exists { .. }) => {
                 return if self.read(name).await?.as_ref() == Some(text) { Ok(()) } else { Err(exists) };
             }

@@ -1,4 +1,4 @@
-//! What an export copies: a tree, and for a job also the targets of its links that would go with the scratch.
+//! Enumerates what an export copies: a tree and, for a job, the symlink targets that would be removed with its scratch.
 //!
 //! | The link leads to | Result |
 //! |---|---|
@@ -26,7 +26,7 @@ use crate::mover::walk::{self, Found, How};
 /// A job's view.
 pub(super) struct View {
     pub ino: InodeId,
-    /// Where the job saw it.
+    /// The path at which the job saw the view.
     pub path: String,
 }
 
@@ -63,7 +63,7 @@ struct Tree {
 pub(super) struct Source<'a> {
     work: &'a Work,
     cred: Cred,
-    /// Absent where links are not followed.
+    /// `None` if links are not followed.
     view: Option<View>,
     root: Tree,
 }
@@ -137,7 +137,7 @@ impl<'a> Source<'a> {
         Ok(source)
     }
 
-    /// What the root is.
+    /// Returns the file type of the root.
     pub fn kind(&self) -> FileKind {
         self.root.attr.kind
     }
@@ -196,7 +196,7 @@ impl<'a> Source<'a> {
         Ok(match found.attr.kind {
             FileKind::Regular => Some(Item::File(found.attr)),
             FileKind::Symlink => return self.link(tree, found, path, later).await,
-            // Other directories show in the paths of their files.
+            // Non-empty directories are implied by the paths of their files.
             FileKind::Directory => {
                 (found.empty && !path.is_empty()).then_some(Item::EmptyDirectory { mode: found.attr.mode })
             }
@@ -204,7 +204,7 @@ impl<'a> Source<'a> {
         })
     }
 
-    /// What becomes of a link; `None` for one to a directory that is added to `later`.
+    /// Decides how to export a symlink. Returns `None` if it leads to a directory, which is added to `later` instead.
     async fn link(
         &self,
         tree: &Tree,
