@@ -1,4 +1,4 @@
-//! Files that are opened, directories that are listed, and attributes that are told, before anybody asks for them.
+//! Prefetch of opens, directory listings and attributes.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use tokio::time::Instant;
 
 const ROOT: Cred = Cred::ROOT;
 const FILES: usize = 400;
-/// Entries asked for at once, as a mount does.
+/// Entries per `readdir`, as a mount requests them.
 const PAGE: u32 = 1024;
-/// Less than what was read rests for, and far more than it takes to be told.
+/// Shorter than the timeout of a deferred close, and much longer than a revocation takes.
 const SOON: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Opens and closes a file; whether a host had to be asked.
+/// Opens, reads and closes a file. Returns whether the lookup or the open needed an RPC.
 async fn look(fs: &Filesystem, dir: InodeId, n: usize) -> bool {
     let before = fs.cluster().answers();
     let file = fs.lookup(&ROOT, dir, n.to_string().as_bytes()).await.unwrap();
@@ -31,7 +31,7 @@ async fn look(fs: &Filesystem, dir: InodeId, n: usize) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_reads_a_directory_asks_for_few_of_its_files_and_what_is_removed_is_gone() {
+async fn opens_are_prefetched_and_do_not_pin_removed_files() {
     let world = Testbed::start(Plan::SIX).await;
     let writer = world.mount("writer").await;
     let empty = writer.statfs().await.unwrap().used_inodes;
@@ -46,7 +46,7 @@ async fn who_reads_a_directory_asks_for_few_of_its_files_and_what_is_removed_is_
         asked += usize::from(look(&reader, dir, n).await);
     }
     assert!(asked < FILES / 2, "a host was asked for {asked} of {FILES} files");
-    // Those that nobody has opened as well, which the reader's shard takes for open.
+    // This includes prefetched files, which the shard considers open although no application opened them.
     for n in 0..FILES {
         writer.unlink(&ROOT, dir, n.to_string().as_bytes()).await.unwrap();
     }
@@ -54,7 +54,7 @@ async fn who_reads_a_directory_asks_for_few_of_its_files_and_what_is_removed_is_
     let until = Instant::now() + SOON;
     while writer.statfs().await.unwrap().used_inodes > empty {
         assert!(Instant::now() < until, "what was removed is kept for nobody");
-        // Nothing tells a client that an inode is gone for good.
+        // Poll, because clients are not notified when an inode is freed.
         tokio::time::sleep(PAUSE).await;
     }
     reader.unmount().await.unwrap();
@@ -62,7 +62,7 @@ async fn who_reads_a_directory_asks_for_few_of_its_files_and_what_is_removed_is_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_goes_through_a_tree_sees_what_others_have_changed_in_what_comes_next() {
+async fn prefetched_listings_reflect_later_changes() {
     let world = Testbed::start(Plan::SIX).await;
     let (writer, reader) = (world.mount("writer").await, world.mount("reader").await);
     let top = directory(&writer, b"tree").await;
@@ -75,7 +75,7 @@ async fn who_goes_through_a_tree_sees_what_others_have_changed_in_what_comes_nex
     writer.sync_all().await.unwrap();
     assert_eq!(names_by(&reader, top, PAGE).await.len(), below.len());
     for (n, dir) in below.iter().enumerate() {
-        // It and others have been listed ahead by now.
+        // By now the listings of this directory and its next siblings are prefetched.
         let expected = match n % 4 {
             0 => {
                 make(&writer, *dir, "new", pattern(10, 7)).await;
@@ -98,7 +98,7 @@ async fn who_goes_through_a_tree_sees_what_others_have_changed_in_what_comes_nex
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn attributes_that_are_asked_for_together_after_a_listing_are_those_of_now() {
+async fn prefetched_attributes_are_current() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount("other").await);
     let dir = directory(&one, b"d").await;
@@ -107,7 +107,7 @@ async fn attributes_that_are_asked_for_together_after_a_listing_are_those_of_now
     }
     let (listed, _) = other.readdir(&ROOT, dir, 2, 1000, false).await.unwrap();
     assert!(listed.len() == 300 && listed.iter().all(|entry| entry.attr.is_none()));
-    // One that is gone is asked for with the others.
+    // The prefetch batch will include a removed file.
     one.unlink(&ROOT, dir, b"f200").await.unwrap();
     for (n, entry) in listed.iter().enumerate() {
         match other.getattr(entry.ino).await {

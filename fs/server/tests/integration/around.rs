@@ -1,4 +1,4 @@
-//! Small reads here and there, and what is read around them.
+//! Small scattered reads: the read-around cache and strided prefetch.
 
 use bytes::Bytes;
 use forebay_client::{ClientOptions, Filesystem};
@@ -19,9 +19,9 @@ async fn reader(world: &Testbed, name: &str, file: InodeId) -> Filesystem {
     fs
 }
 
-/// What is read ahead is what the file has, and is there when it is wanted: drives are asked for nothing then.
+/// Prefetched records match the file and are in memory before they are read, so those reads need no drive request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_with_a_step_between_them_are_read_ahead() {
+async fn strided_reads_are_prefetched() {
     const STEP: usize = 5 << 20;
     let world = Testbed::start(Plan::SIX).await;
     let (writer, content) = (world.mount("writer").await, pattern(10 * STEP, 7));
@@ -44,9 +44,9 @@ async fn records_with_a_step_between_them_are_read_ahead() {
     fs.unmount().await.unwrap();
 }
 
-/// Parity makes up for two drives, and three have lost what they had.
+/// Three drives lose their chunks, and parity covers only two.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_near_is_there_still_and_what_is_left_is_read_though_not_all_around_it_can_be() {
+async fn cached_and_surviving_chunks_are_readable_in_a_lost_stripe() {
     let world = Testbed::start(Plan::SIX).await;
     let (writer, content) = (world.mount("writer").await, pattern(4 * CHUNK, 7));
     let file = make(&writer, writer.root(), "table", content.clone()).await;

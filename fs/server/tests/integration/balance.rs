@@ -1,4 +1,4 @@
-//! Drives that take part anew get their share of what is there, while files are written and read.
+//! Balancing: empty drives receive their share of existing data while files are written and read.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use forebay_types::DriveId;
 use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterStatus};
 use forebay_wire::map::Settings;
 
-/// How long moving the little that there is may take, on a machine that does much else.
+/// Timeout for moving this small amount of data on a busy machine.
 const SOON: Duration = Duration::from_secs(180);
 const FILES: u32 = 48;
-/// Of a drive's size: little is written, so little has to matter.
+/// The balancing threshold, in percent of a drive's size. It is low because the test writes little.
 const ABOVE_PERCENT: u8 = 2;
 
 async fn ask(world: &Testbed, request: AdminRequest) {
@@ -24,13 +24,13 @@ async fn drain(world: &Testbed, name: &str, drain: bool) {
     ask(world, AdminRequest::DrainHost { name: name.into(), drain }).await;
 }
 
-/// Used parts of all drives, in hundredths of a percent.
+/// Returns each drive's utilization, in units of 0.01%.
 fn fills(status: &ClusterStatus) -> BTreeMap<DriveId, u64> {
     status.drives.iter().map(|stats| (stats.drive, stats.live_bytes * 10_000 / stats.capacity_bytes.max(1))).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hosts_that_take_part_anew_get_chunks_of_old_files() {
+async fn undrained_hosts_receive_chunks_of_old_files() {
     let mut world = Testbed::start(Plan { drive_bytes: 64 << 20, ..Plan::EIGHT }).await;
     let settings = Settings { balance_above_percent: 0, rebuild_bytes_per_sec: 1 << 30, ..Settings::default() };
     ask(&world, AdminRequest::Configure(settings)).await;
@@ -52,7 +52,8 @@ async fn hosts_that_take_part_anew_get_chunks_of_old_files() {
     let even = |status: &ClusterStatus| {
         let fills = fills(status);
         let (least, most) = (fills.values().min(), fills.values().max());
-        // What moved is erased where it was a moment later. Slots are large beside these drives, so it is only about even.
+        // Moved chunks are erased from their source shortly afterwards. Slots are large relative to these drives, so
+        // the result is only roughly even.
         !moving(status) && most.zip(least).is_some_and(|(most, least)| least * 2 >= *most)
     };
     world.wait_status("no drive has twice as much as another", SOON, even).await;

@@ -1,5 +1,5 @@
-//! Files whose bytes follow after they were closed: nobody sees a difference, quotas hold within their bound, and what cannot be
-//! written yet is not forgotten.
+//! Write-back after close: it is invisible to other clients, quotas hold within their bound, and data that cannot be
+//! written yet is kept.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,14 +16,14 @@ use tokio::time::Instant;
 const ROOT: Cred = Cred::ROOT;
 const FILES: u32 = 120;
 const BYTES: usize = 100 << 10;
-/// Chunks of what nothing names are gone by then: far longer than anybody may still read them.
+/// Timeout for erasing unreferenced chunks. Much longer than the grace period for readers.
 const ERASED_WITHIN: Duration = Duration::from_secs(4 * forebay_meta::ERASE_GRACE_SECS as u64);
-/// With its shard within this time is what was closed, whoever asks for it.
+/// A closed file reaches its shard within this time, even if no client requests it.
 const BEHIND: Duration = Duration::from_secs(5);
-/// Between looks at what nobody announces; each of them has a deadline.
+/// Polling interval. Every polling loop has a deadline.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Makes a file as a program would whose files are small: open, write, close.
+/// Creates a small file as an application would: open, write, close.
 async fn make(fs: &Filesystem, cred: &Cred, dir: InodeId, name: &str, content: Bytes) -> Result<InodeId, ClientError> {
     let ino = fs.create_open(cred, dir, name.as_bytes(), 0o644.into(), true).await?.attr.ino;
     let written = fs.write(ino, 0, content).await;
@@ -41,7 +41,7 @@ async fn wait_clean(fs: &Filesystem) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_closed_is_there_for_everybody() {
+async fn closed_files_are_visible_to_all_clients() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
@@ -49,7 +49,7 @@ async fn what_was_closed_is_there_for_everybody() {
         make(&one, &ROOT, dir, &format!("f{n}"), pattern(BYTES, n)).await.unwrap();
     }
     assert!(one.dirty_bytes() > 0, "every file was waited for");
-    // Some go, some take the place of others, some are written to again, while their bytes are on their way.
+    // Remove, replace and rewrite some of the files while their data is in flight.
     for n in (0..FILES).step_by(4) {
         one.unlink(&ROOT, dir, format!("f{n}").as_bytes()).await.unwrap();
     }
@@ -83,7 +83,7 @@ async fn what_was_closed_is_there_for_everybody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_smallest_files_stay_near_their_writer_and_are_not_read_old() {
+async fn tiny_files_are_cached_by_their_writer_and_never_stale() {
     const SMALL: usize = 3901;
     let world = Testbed::start(Plan::SIX).await;
     let options = ClientOptions { read_around_bytes: 64 << 20, ..ClientOptions::default() };
@@ -104,7 +104,7 @@ async fn the_smallest_files_stay_near_their_writer_and_are_not_read_old() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_that_are_closed_at_a_time_share_stripes_and_are_whole_for_others() {
+async fn files_closed_together_share_stripes() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount("other").await);
     let dir = directory(&one, b"d").await;
@@ -126,9 +126,9 @@ async fn files_that_are_closed_at_a_time_share_stripes_and_are_whole_for_others(
     }
 }
 
-/// What shards have counted says so: whoever looked at the file would have it written back.
+/// Watches the shards' usage counters, because looking at the file itself would force a flush.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_closed_and_not_synced_is_with_its_shard_within_five_seconds() {
+async fn closed_file_reaches_its_shard_within_five_seconds() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, watcher) = (world.mount_delegating("one").await, world.mount("watcher").await);
     let dir = directory(&one, b"d").await;
@@ -147,9 +147,9 @@ async fn what_was_closed_and_not_synced_is_with_its_shard_within_five_seconds() 
     }
 }
 
-/// As a page cache may write back late what was changed through a mapping.
+/// This happens when the page cache writes back a mapped page late.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bytes_of_a_file_that_is_gone_are_no_failure_for_who_syncs_others() {
+async fn dirty_data_of_a_removed_file_does_not_fail_sync() {
     let world = Testbed::start(Plan::SIX).await;
     for fs in [world.mount_delegating("one").await, world.mount("other").await] {
         let dir = directory(&fs, fs.session().0.to_string().as_bytes()).await;
@@ -163,7 +163,7 @@ async fn bytes_of_a_file_that_is_gone_are_no_failure_for_who_syncs_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attributes_that_are_set_before_a_file_is_closed_stay_as_they_are_set() {
+async fn attributes_set_before_close_survive_write_back() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
@@ -189,7 +189,7 @@ async fn attributes_that_are_set_before_a_file_is_closed_stay_as_they_are_set() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_synced_after_it_was_closed_and_what_replaced_another_is_whole_when_its_node_dies() {
+async fn synced_and_replacing_files_survive_a_client_crash() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount("other").await);
     let dir = directory(&one, b"d").await;
@@ -210,13 +210,13 @@ async fn what_was_synced_after_it_was_closed_and_what_replaced_another_is_whole_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_quota_is_passed_by_what_is_on_its_way_only_and_nothing_of_that_is_lost() {
+async fn only_in_flight_data_exceeds_a_quota_and_none_is_lost() {
     let world = Testbed::start(Plan::SIX).await;
     let (fs, other) = (world.mount_delegating("one").await, world.mount("other").await);
     let dir = directory(&fs, b"d").await;
     let alice = Cred { uid: 1000, gid: 1000, groups: Vec::new() };
     let owner = Owner::User(alice.uid);
-    // The client has the directory before there is a quota to hear of.
+    // The client gets the delegation before the quota exists.
     make(&fs, &ROOT, dir, "first", pattern(BYTES, 0)).await.unwrap();
     let quota = Quota { hard: Limits { bytes: Some(3 << 20), inodes: None }, ..Quota::default() };
     fs.change_quota(QuotaChange::Set { owner, quota }).await.unwrap();
@@ -241,7 +241,7 @@ async fn a_quota_is_passed_by_what_is_on_its_way_only_and_nothing_of_that_is_los
     }
     let used = fs.owner_usage(&[owner]).await.unwrap()[0].0.bytes;
     assert!(used >= (made.len() * BYTES) as u64, "{used} for {}", made.len());
-    // From then on it is as strict as ever.
+    // From now on the quota is enforced strictly.
     for n in 0..5 {
         let refused = make(&fs, &alice, dir, &format!("more{n}"), pattern(BYTES, n)).await;
         assert!(matches!(refused, Err(ClientError::Posix(Errno::Quota))), "{refused:?}");
@@ -249,7 +249,7 @@ async fn a_quota_is_passed_by_what_is_on_its_way_only_and_nothing_of_that_is_los
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writers_of_a_full_filesystem_hear_so_soon_and_what_was_closed_before_is_kept() {
+async fn full_filesystem_fails_writers_soon_and_keeps_closed_files() {
     const DRIVE_BYTES: u64 = 64 << 20;
     let world = Testbed::start(Plan { drive_bytes: DRIVE_BYTES, ..Plan::THREE }).await;
     let fs = world.mount_delegating("one").await;
@@ -267,7 +267,7 @@ async fn writers_of_a_full_filesystem_hear_so_soon_and_what_was_closed_before_is
         let ino = fs.lookup(&ROOT, dir, format!("f{n}").as_bytes()).await.unwrap().ino;
         assert!(fs.read(ino, 0, 1 << 20).await.unwrap() == pattern(BYTES, n), "f{n} of {closed}");
     }
-    // What was written in vain takes no room, though this client goes on.
+    // The chunks of failed writes are freed even though this client's session continues.
     for name in names(&fs, dir).await {
         fs.unlink(&ROOT, dir, name.as_bytes()).await.unwrap();
     }
@@ -282,7 +282,7 @@ async fn writers_of_a_full_filesystem_hear_so_soon_and_what_was_closed_before_is
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hosts_that_die_meanwhile_take_nothing_along() {
+async fn host_failures_during_write_back_lose_nothing() {
     let mut world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount("other").await);
     let dir = directory(&one, b"d").await;

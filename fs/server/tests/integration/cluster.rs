@@ -1,4 +1,4 @@
-//! A whole cluster in one process, over loopback TCP: what clients rely on, end to end.
+//! End-to-end tests of the basic client guarantees, on a whole cluster in one process over loopback TCP.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ async fn read_file(fs: &Filesystem, name: &str) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bytes_come_back_on_another_client_whatever_their_size() {
+async fn files_of_all_sizes_are_readable_on_another_client() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount("one").await, world.mount("other").await);
     for len in [0, 1, 4095, 16 * 1024, 16 * 1024 + 1, 100_000, 1 << 20, (1 << 20) + 1, 9_000_000] {
@@ -52,7 +52,7 @@ async fn bytes_come_back_on_another_client_whatever_their_size() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn names_across_shards() {
+async fn namespace_operations_across_shards() {
     let world = Testbed::start(Plan::SIX).await;
     let fs = world.mount("one").await;
     let mut dirs = Vec::new();
@@ -156,7 +156,7 @@ async fn truncate_punch_and_overwrite() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unlinked_file_lives_until_it_is_closed_and_then_its_stripes_go() {
+async fn unlinked_file_lives_until_closed() {
     let world = Testbed::start(Plan::SIX).await;
     let fs = world.mount("one").await;
     let data = pattern(2_000_000, 5);

@@ -1,6 +1,6 @@
-//! Every code that clusters are made with: as many hosts as it promises may be lost at any time, and nothing is.
+//! For every erasure code that clusters use, losing as many hosts as there are parity chunks loses no data.
 //!
-//! `FOREBAY_SEED=N` has the same hosts die again.
+//! Set `FOREBAY_SEED=N` to kill the same hosts again.
 
 use bytes::Bytes;
 use forebay_client::Filesystem;
@@ -10,12 +10,12 @@ use forebay_types::{Cred, Geometry, InodeId};
 use forebay_wire::meta::NewNode;
 
 const ROOT: Cred = Cred::ROOT;
-/// Files before hosts die: of each size there is one at least.
+/// Files written before hosts die. Enough for at least one of each size.
 const FILES: u32 = 8;
-/// Bytes of the file that is written over again and again: several stripes with every code.
+/// Size of the file that is overwritten repeatedly. It spans several stripes with every code.
 const LARGE: usize = 6_000_000;
 
-/// A file, and what should be in it.
+/// A file and its expected contents.
 struct Rewritten {
     ino: InodeId,
     model: Vec<u8>,
@@ -30,7 +30,7 @@ impl Rewritten {
         file
     }
 
-    /// Writes anew what is there, and syncs it.
+    /// Overwrites a range and syncs it.
     async fn write(&mut self, fs: &Filesystem, at: usize, len: usize) {
         self.turn += 1;
         let bytes: Bytes = pattern(len, 1_000_000 + self.turn);
@@ -41,7 +41,7 @@ impl Rewritten {
         fs.release(self.ino).await.unwrap();
     }
 
-    /// Parts of all sizes: within a block, over blocks, over stripes.
+    /// Overwrites ranges of several sizes: within a block, across blocks and across stripes.
     async fn rewrite(&mut self, fs: &Filesystem) {
         for (at, len) in [(4_000, 200), (100_000, 70_000), (1_000_001, 2_345_678), (LARGE - 5_000, 5_000)] {
             self.write(fs, at, len).await;
@@ -55,7 +55,7 @@ impl Rewritten {
     }
 }
 
-/// Reads everything as somebody who has nothing cached.
+/// Reads everything through a new client with empty caches.
 async fn check(world: &Testbed, files: u32, rewritten: &Rewritten) {
     let reader = world.mount("reader").await;
     for number in 0..files {
@@ -65,7 +65,7 @@ async fn check(world: &Testbed, files: u32, rewritten: &Rewritten) {
     reader.unmount().await.unwrap();
 }
 
-/// As many hosts as there is parity, any.
+/// Picks as many random hosts as there are parity chunks.
 fn victims(plan: &Plan) -> Vec<usize> {
     let drawn = std::env::var("FOREBAY_SEED").ok().and_then(|text| text.parse().ok());
     let seed: u32 = drawn.unwrap_or_else(std::process::id);

@@ -1,4 +1,4 @@
-//! Several clients of one cluster: each sees what any of them has done.
+//! Cache coherence: each client of a cluster sees the changes of all others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,14 +24,14 @@ fn errno<T>(result: Result<T, forebay_client::ClientError>) -> Option<Errno> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_has_written_the_other_reads_at_once() {
+async fn writes_are_visible_to_another_client_at_once() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount("one").await, world.mount("other").await);
     let ino = file(&one, b"f").await;
     other.open(&ROOT, ino, true, true).await.unwrap();
     let mut expected = Vec::new();
     for round in 0..40_u8 {
-        // Neither is flushed, closed or synced by whoever wrote it.
+        // The writer does not flush, close or sync.
         let (writer, reader) = if round % 2 == 0 { (&one, &other) } else { (&other, &one) };
         let piece = vec![round; 1000];
         writer.write(ino, expected.len() as u64, piece.clone().into()).await.unwrap();
@@ -44,9 +44,10 @@ async fn what_one_has_written_the_other_reads_at_once() {
     assert_eq!(one.read(ino, 0, 1 << 20).await.unwrap().len(), 10);
 }
 
-/// Whoever went by a path through a directory that two nodes had changed asked for it, and for the name in it, each time.
+/// Without the short TTL, every path lookup through a contended directory would need RPCs for the directory and the
+/// entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_that_two_have_changed_is_not_asked_for_each_time() {
+async fn contended_directory_is_cached_for_a_short_ttl() {
     const LOOKS: u64 = 2000;
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount("one").await, world.mount("other").await);
@@ -64,7 +65,7 @@ async fn a_directory_that_two_have_changed_is_not_asked_for_each_time() {
     }
     let asked = one.cluster().answers() - before;
     assert!(asked < LOOKS, "{asked} questions for {} looks", 2 * LOOKS);
-    // And nobody believes it for longer than it is so.
+    // The cached state is never stale.
     for n in 0..50 {
         one.getattr(dir).await.unwrap();
         let made = other.mkdir(&ROOT, dir, format!("late{n}").as_bytes(), 0o755).await.unwrap().ino;
@@ -73,15 +74,15 @@ async fn a_directory_that_two_have_changed_is_not_asked_for_each_time() {
     }
 }
 
-/// A file is asked for twice: to be read, and while its bytes are written back for that, to be changed. Found by two nodes that changed
-/// files in turn, of which one read what was before.
+/// The writer's lease is revoked twice: for a read and then, during the resulting flush, for a change. Both must wait
+/// for the flush, or the reader would see old data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_written_back_is_waited_for_also_where_the_file_is_changed_meanwhile() {
+async fn second_revocation_waits_for_the_flush_in_flight() {
     const BYTES: usize = 1 << 20;
     let world = Testbed::start(Plan::SIX).await;
     let (writer, reader) = (world.mount("writer").await, world.mount("reader").await);
     for round in 0..40 {
-        // Another each time: one that is in dispute is not written behind.
+        // Use a new file each time, because a contended file gets no write-back.
         let ino = file(&writer, format!("f{round}").as_bytes()).await;
         writer.write(ino, 0, vec![round; BYTES].into()).await.unwrap();
         let (cred, mode) = (ROOT, SetAttr { mode: Some(0o600), ..SetAttr::default() });
@@ -90,9 +91,9 @@ async fn what_is_written_back_is_waited_for_also_where_the_file_is_changed_meanw
     }
 }
 
-/// As nodes read what the stager says of a job, which replaces it when there is more to say. Found by a job that failed on one of its nodes.
+/// Nodes read a job's control file like this, while the stager replaces it with every update.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_small_file_that_is_replaced_again_and_again_can_always_be_read() {
+async fn repeatedly_replaced_file_is_always_readable() {
     const REPLACED: u32 = 200;
     let world = Testbed::start(Plan::SIX).await;
     let (writer, reader) = (world.mount("writer").await, world.mount("reader").await);
@@ -110,7 +111,7 @@ async fn a_small_file_that_is_replaced_again_and_again_can_always_be_read() {
         let version: u32 = std::str::from_utf8(&said).unwrap().parse().unwrap();
         assert!(version >= last, "{version} after {last}");
         last = version;
-        // What is answered here lets nobody else go on.
+        // A read served from the cache never yields, and would starve the other tasks.
         tokio::task::yield_now().await;
     }
     replacing.await.unwrap();
@@ -120,7 +121,7 @@ async fn a_small_file_that_is_replaced_again_and_again_can_always_be_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn names_made_moved_and_removed_by_one_are_so_for_the_other() {
+async fn namespace_changes_are_visible_to_another_client() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount("one").await, world.mount("other").await);
     let dir = one.mkdir(&ROOT, one.root(), b"d", 0o755).await.unwrap().ino;
@@ -177,7 +178,7 @@ async fn appends_of_three_clients_neither_overlap_nor_get_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writers_of_one_file_on_three_clients_write_what_they_were_given() {
+async fn three_clients_write_disjoint_ranges_of_one_file() {
     const PART: usize = 3000;
     let world = Testbed::start(Plan::SIX).await;
     let fs = world.mount("maker").await;
@@ -206,9 +207,9 @@ async fn writers_of_one_file_on_three_clients_write_what_they_were_given() {
     }
 }
 
-/// A client that dies: others wait for its lease to run out and no longer, and see what it had made durable.
+/// When a client dies, others wait only until its lease expires, and then see the data that it had synced.
 #[test]
-fn a_client_that_dies_holds_others_up_for_the_time_of_a_lease() {
+fn dead_client_blocks_others_only_until_its_lease_expires() {
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let (own, dying) = (runtime(), runtime());
     let world = own.block_on(Testbed::start(Plan::SIX));
@@ -231,7 +232,7 @@ fn a_client_that_dies_holds_others_up_for_the_time_of_a_lease() {
     });
 }
 
-/// Leaders die while two clients change one counter in turn: no change is lost, whoever wrote it behind.
+/// Leaders die while two clients take turns incrementing a counter. No update is lost, even if it was still dirty.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn coherence_outlives_leaders() {
     let mut world = Testbed::start(Plan::SIX).await;
@@ -253,7 +254,7 @@ async fn coherence_outlives_leaders() {
     assert_eq!(&clients[0].read(ino, 0, 6).await.unwrap()[..], format!("{count:06}").as_bytes());
 }
 
-/// What was written behind and lay beyond the new size was thrown away before the shard had answered.
+/// Dirty data beyond the new size must be kept until the shard has accepted the truncation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_truncation_that_fails_loses_nothing() {
     let world = Testbed::start(Plan::SIX).await;
@@ -269,9 +270,9 @@ async fn a_truncation_that_fails_loses_nothing() {
     }
 }
 
-/// Readers found what had been there before the last write, or zeros.
+/// A concurrent reader must never see zeros, or the data from before the last write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_reads_during_a_truncation_finds_the_file_as_it_was_or_as_it_will_be() {
+async fn read_during_truncation_sees_the_old_or_new_file() {
     let world = Testbed::start(Plan::SIX).await;
     let one = world.mount("one").await;
     let ino = file(&one, b"f").await;
@@ -292,7 +293,7 @@ async fn who_reads_during_a_truncation_finds_the_file_as_it_was_or_as_it_will_be
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_a_file_in_dispute_only_who_keeps_its_bytes_gets_a_lease() {
+async fn contended_file_is_leased_only_for_the_page_cache() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount("one").await, world.mount("other").await);
     let (ino, mut refused) = (file(&one, b"f").await, 0);
@@ -306,7 +307,7 @@ async fn of_a_file_in_dispute_only_who_keeps_its_bytes_gets_a_lease() {
     assert!(refused > 0);
 }
 
-/// Who came to a tree just after its author had unmounted waited for a heartbeat.
+/// Otherwise a client that enters a tree just after its creator has unmounted would wait for a heartbeat.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_has_unmounted_has_no_leases() {
     let world = Testbed::start(Plan::SIX).await;
@@ -314,7 +315,8 @@ async fn a_client_that_has_unmounted_has_no_leases() {
     let dir = one.mkdir(&ROOT, one.root(), b"d", 0o755).await.unwrap().ino;
     one.create(&ROOT, dir, b"f", NewNode::File, 0o644, true).await.unwrap();
     let below = one.mkdir(&ROOT, dir, b"below", 0o755).await.unwrap().ino;
-    // A listing waits for no directory in it, and says nothing of one that somebody else has.
+    // A listing does not wait for subdirectories, and returns no attributes for one that is delegated to another
+    // client.
     let is_told = async || {
         let (entries, _) = other.readdir(&ROOT, dir, 0, 10, true).await.unwrap();
         entries.iter().find(|entry| entry.ino == below).unwrap().attr.is_some()

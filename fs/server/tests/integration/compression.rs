@@ -1,5 +1,5 @@
-//! What is written compressed is read as it was: any part, after changes in its middle, with hosts down, packed, in a cold tier and
-//! back; and what it saves is told.
+//! Compressed data reads back unchanged: in any range, after partial overwrites and with hosts down. The savings are
+//! reported.
 
 use std::time::{Duration, Instant};
 
@@ -13,10 +13,10 @@ use forebay_wire::meta::{NewNode, SetAttr};
 
 const ROOT: Cred = Cred::ROOT;
 const MIB: usize = 1 << 20;
-/// Between looks at what a shard has, which tells nobody when a closed file is gone; they have a deadline.
+/// Polling interval for a shard's usage, because clients are not notified when a closed file is freed.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Lines of a log, no two of which are the same: about a third of it is left when it is compressed.
+/// Generates distinct log lines, which compress to about 1/3 of their size.
 fn text(len: usize) -> Vec<u8> {
     let mut all = Vec::with_capacity(len + 100);
     for n in 0u64.. {
@@ -48,7 +48,7 @@ async fn write(fs: &Filesystem, name: &str, content: &[u8]) -> InodeId {
     ino
 }
 
-/// How many of a file's bytes are in frames.
+/// Returns how many of a file's bytes are in compressed frames.
 async fn compressed_bytes(fs: &Filesystem, ino: InodeId) -> u64 {
     let (_, extents) = fs.extents_of(ino, ByteRange::new(0, u64::MAX)).await.unwrap();
     let compressed = extents.iter().filter(|extent| matches!(extent.location, Location::Compressed(_)));
@@ -57,7 +57,7 @@ async fn compressed_bytes(fs: &Filesystem, ino: InodeId) -> u64 {
 
 async fn check(fs: &Filesystem, ino: InodeId, content: &[u8]) {
     assert!(fs.read_all(ino, 1 << 30).await.unwrap() == content, "another file was read");
-    // Here and there, over the ends of blocks, frames and stripes.
+    // Read scattered ranges that cross block, frame and stripe boundaries.
     for n in 0..60_usize {
         let at = n * 104_729 % content.len();
         let len = (1 + n * n * 97).min(content.len() - at);
@@ -67,13 +67,13 @@ async fn check(fs: &Filesystem, ino: InodeId, content: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_compressed_is_read_as_it_was_and_what_it_saves_is_told() {
+async fn compressed_data_reads_back_and_savings_are_reported() {
     let mut world = Testbed::start(Plan::SIX).await;
     let fs = world.mount("one").await;
     for compression in [Compression::Lz4, Compression::Zstd] {
         compress(&world, compression).await;
         let before = fs.usage().await.unwrap();
-        // The client goes by the newest map.
+        // The client takes the setting from the map, so fetch the newest one.
         fs.cluster().current_map().await.unwrap();
         let mut content = text(5 * MIB + 12_345);
         let ino = write(&fs, &compression.to_string(), &content).await;
@@ -85,7 +85,7 @@ async fn what_is_compressed_is_read_as_it_was_and_what_it_saves_is_told() {
         assert!(saved > content.len() as u64 / 2 && saved < content.len() as u64, "{saved}");
         let owned = fs.owner_usage(&[Owner::User(0)]).await.unwrap()[0].0;
         assert_eq!((owned.saved_bytes, owned.bytes), (after.saved_bytes, after.bytes));
-        // Changed in the middle of frames, by what is not compressed, and cut off.
+        // Overwrite the middle of some frames with uncompressed data, then truncate.
         for at in [70_000, MIB - 10, 3 * MIB + 77_777] {
             let data = pattern(20_000, at as u32);
             content[at..at + data.len()].copy_from_slice(&data);
@@ -114,7 +114,7 @@ async fn what_is_compressed_is_read_as_it_was_and_what_it_saves_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_does_not_get_smaller_and_what_is_not_to_is_kept_as_it_is() {
+async fn data_is_stored_raw_if_incompressible_or_compression_is_off() {
     let world = Testbed::start(Plan::SIX).await;
     let fs = world.mount("one").await;
     let noise = pattern(3 * MIB, 7);

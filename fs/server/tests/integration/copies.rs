@@ -1,4 +1,4 @@
-//! Files of different shards that share their bytes.
+//! Copies that share stripes between files on different shards.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use forebay_types::{ByteRange, Cred, Errno, InodeId, ShardId};
 
 const ROOT: Cred = Cred::ROOT;
 const ALL: ByteRange = ByteRange { offset: 0, len: 1 << 40 };
-/// Far longer than garbage waits to be erased.
+/// Much longer than the grace period before garbage is erased.
 const ERASED: Duration = Duration::from_secs(90);
 
 async fn content(fs: &Filesystem, ino: InodeId) -> Bytes {
@@ -19,7 +19,7 @@ async fn content(fs: &Filesystem, ino: InodeId) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_takes_no_room_outlives_its_source_and_leaves_nothing() {
+async fn copy_shares_stripes_outlives_its_source_and_leaks_nothing() {
     let world = Testbed::start(Plan::THREE).await;
     let fs = world.mount_delegating("one").await;
     let (here, there) = (directory_of(&fs, ShardId(1)).await, directory_of(&fs, ShardId(2)).await);
@@ -29,7 +29,7 @@ async fn a_copy_takes_no_room_outlives_its_source_and_leaves_nothing() {
     let copy = make(&fs, there, "copy", "was here before".into()).await;
     assert_eq!(fs.copy_range(source, ALL, (copy, 0), false).await.unwrap(), 3 << 20);
     assert_eq!(world.chunks(0).await, chunks);
-    // When this one is erased, the source's bytes would have been.
+    // Once this file's stripes are erased, the source's would have been too if they were garbage.
     make(&fs, here, "witness", pattern(2 << 20, 2)).await;
     for name in ["source", "witness"] {
         fs.unlink(&ROOT, here, name.as_bytes()).await.unwrap();
@@ -42,7 +42,7 @@ async fn a_copy_takes_no_room_outlives_its_source_and_leaves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_has_what_another_node_has_written_behind_and_few_bytes_are_not_shared() {
+async fn copy_sees_remote_dirty_data_and_rejects_small_ranges() {
     let world = Testbed::start(Plan::THREE).await;
     let (writer, copier) = (world.mount_delegating("writer").await, world.mount_delegating("copier").await);
     let (here, there) = (directory_of(&writer, ShardId(1)).await, directory_of(&copier, ShardId(2)).await);

@@ -1,4 +1,4 @@
-//! Clients that have directories delegated to them: they go on by themselves, and nobody sees a difference.
+//! Directory delegation: a client works locally, and other clients see no difference.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ fn content(n: usize) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_done_here_is_what_others_find() {
+async fn local_operations_are_visible_to_other_clients() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
@@ -25,7 +25,7 @@ async fn what_is_done_here_is_what_others_find() {
         make(&one, dir, &format!("f{n}"), content(n)).await;
     }
     assert!(one.operations_not_sent() > 0, "nothing was done here");
-    // Some are removed, some moved, some changed, none of which any shard has heard of.
+    // Remove, rename and change some of the files, all before any shard has seen them.
     for n in (0..FILES).step_by(3) {
         one.unlink(&ROOT, dir, format!("f{n}").as_bytes()).await.unwrap();
     }
@@ -38,7 +38,7 @@ async fn what_is_done_here_is_what_others_find() {
         let ino = one.lookup(&ROOT, dir, format!("f{n}").as_bytes()).await.unwrap().ino;
         let set = SetAttr { mode: Some(0o600), mtime: Some(SetTime::Now), uid: Some(n as u32), ..SetAttr::default() };
         one.set(&ROOT, ino, set).await.unwrap();
-        // Its bytes may wait for others still, and writing them back changes it once more.
+        // Its data may still be queued for a shared stripe, and the write-back changes the attributes again.
         one.flush(ino).await.unwrap();
         seen.push(one.getattr(ino).await.unwrap());
     }
@@ -61,7 +61,7 @@ async fn what_is_done_here_is_what_others_find() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_that_take_turns_in_a_directory_agree_all_the_time() {
+async fn clients_alternating_in_a_directory_always_agree() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
@@ -86,9 +86,9 @@ async fn two_that_take_turns_in_a_directory_agree_all_the_time() {
     }
 }
 
-/// Each file was four questions to the shard and a commit, since a directory that two change was leased to nobody.
+/// Without time slices, a contended directory is never leased, and each file costs four RPCs and a commit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_that_make_many_files_in_a_directory_have_it_in_turn() {
+async fn concurrent_creators_get_time_slices_of_a_directory() {
     const EACH: u32 = 3000;
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
@@ -109,7 +109,7 @@ async fn two_that_make_many_files_in_a_directory_have_it_in_turn() {
     assert_eq!((found.len(), names(&other, dir).await == found), (2 * EACH as usize, true));
 }
 
-/// Reads a file as a program would. Gives its time of last access before.
+/// Reads a file as an application would. Returns its previous access time.
 async fn access(fs: &Filesystem, ino: InodeId) -> Timestamp {
     let before = fs.getattr(ino).await.unwrap().atime;
     fs.open(&ROOT, ino, true, false).await.unwrap();
@@ -121,7 +121,7 @@ async fn access(fs: &Filesystem, ino: InodeId) -> Timestamp {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn when_files_were_read_is_no_work_for_shards_until_somebody_wants_to_know() {
+async fn access_times_are_sent_lazily() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
@@ -140,18 +140,18 @@ async fn when_files_were_read_is_no_work_for_shards_until_somebody_wants_to_know
     one.unlink(&ROOT, dir, b"removed").await.unwrap();
     for (ino, before) in files.iter().zip(before).take(3) {
         assert!(one.getattr(*ino).await.unwrap().atime > before);
-        // It follows what is given back, and nobody waits for it.
+        // The access time is sent after the lease is released, and no request waits for it.
         let end = Instant::now() + Duration::from_secs(20);
         while other.getattr(*ino).await.unwrap().atime <= before {
             assert!(Instant::now() < end, "{ino} was not read as far as others know");
-            // A shard tells nobody that it has heard of a read: it can only be asked again.
+            // Poll, because a shard does not notify clients of a new access time.
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_open_stays_when_another_removes_it() {
+async fn open_file_survives_unlink_by_another_client() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
@@ -164,7 +164,7 @@ async fn what_is_open_stays_when_another_removes_it() {
     one.fsync(made).await.unwrap();
     assert_eq!(one.read(made, 0, 100).await.unwrap(), "kept on");
     one.release(made).await.unwrap();
-    // And its own, which it has open here only.
+    // The same if the client itself unlinks a file that is open only locally.
     let made = one.create_open(&ROOT, dir, b"g", 0o600.into(), true).await.unwrap().attr.ino;
     one.unlink(&ROOT, dir, b"g").await.unwrap();
     one.write(made, 0, "kept".into()).await.unwrap();
@@ -175,7 +175,7 @@ async fn what_is_open_stays_when_another_removes_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_with_something_in_it_is_not_removed_whoever_has_not_heard_of_it() {
+async fn rmdir_sees_entries_that_are_still_local() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
@@ -194,16 +194,16 @@ async fn a_directory_with_something_in_it_is_not_removed_whoever_has_not_heard_o
     other.rmdir(&ROOT, one.root(), b"e").await.unwrap();
 }
 
-/// The same where the shard could do it all by itself.
+/// The same for a subdirectory on its parent's shard, where the operation needs no cross-shard transaction.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_in_the_shard_of_what_it_is_in_is_asked_for_before_it_is_moved_or_removed() {
+async fn same_shard_rmdir_and_rename_revoke_the_delegation() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
     make(&one, dir, "first", content(1)).await;
     let below = one.mkdir(&ROOT, dir, b"sub", 0o755).await.unwrap().ino;
     assert_eq!(below.shard(), dir.shard(), "it was made here");
-    // That one is asked for, what is in it is not.
+    // This revokes the parent's delegation, but not the subdirectory's.
     assert_eq!(names(&other, dir).await, ["first", "sub"]);
     assert_eq!(one.operations_not_sent(), 0);
     make(&one, below, "f", content(2)).await;
@@ -218,7 +218,7 @@ async fn a_directory_in_the_shard_of_what_it_is_in_is_asked_for_before_it_is_mov
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_synced_is_there_when_its_node_is_not_and_the_rest_is_not_out_of_order() {
+async fn client_crash_keeps_synced_operations_and_their_order() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
@@ -242,7 +242,7 @@ async fn what_was_synced_is_there_when_its_node_is_not_and_the_rest_is_not_out_o
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_dies_takes_nothing_along() {
+async fn leader_failure_loses_no_local_operations() {
     let mut world = Testbed::start(Plan::SIX).await;
     let one = world.mount_delegating("one").await;
     let dir = directory(&one, b"d").await;
@@ -269,9 +269,9 @@ async fn a_leader_that_dies_takes_nothing_along() {
     tokio::time::timeout(Duration::from_secs(60), one.unmount()).await.unwrap().unwrap();
 }
 
-/// Polls that wait leave a lease 6.5 s at most.
+/// A long poll that waits for its full time leaves a lease at most 6.5 s, so more than that takes an explicit renewal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_is_renewed_while_names_are_passed_on() {
+async fn lease_is_renewed_while_dentries_are_handed_out() {
     let world = Testbed::start(Plan::SIX).await;
     let one = world.mount_delegating("one").await;
     let dir = directory(&one, b"d").await;

@@ -1,5 +1,4 @@
-//! Clients that have directories delegated to them, where something goes wrong: nothing is lost in silence, and nobody goes
-//! on with what is not so.
+//! Directory delegation under faults: nothing is lost silently, and no client continues with stale state.
 
 use std::time::Duration;
 
@@ -17,10 +16,10 @@ use tokio::time::Instant;
 
 const ROOT: Cred = Cred::ROOT;
 const SOON: Duration = Duration::from_secs(60);
-/// Introductions to a leader that there may have been in these tests.
+/// Upper bound on the number of registrations with one leader in these tests.
 const INTRODUCTIONS: u64 = 64;
 
-/// A leader, and all numbers that a session's introduction to it may have.
+/// A connection to a leader, and every registration number that a session could have there.
 type Desk = (Peer, Vec<u64>);
 
 async fn desk(fs: &Filesystem, shard: ShardId) -> Desk {
@@ -29,8 +28,7 @@ async fn desk(fs: &Filesystem, shard: ShardId) -> Desk {
     (fs.cluster().peer(&address), (1..=INTRODUCTIONS).map(|n| (term << 32) + n).collect())
 }
 
-/// Has the shard make a file in a directory in the name of a client that does not know of it: what a defect of either
-/// would come to.
+/// Creates a file on the shard in a client's name, without the client's knowledge. This simulates a bug in either.
 async fn make_behind_its_back(fs: &Filesystem, dir: InodeId, name: &'static str) {
     let (peer, numbers) = desk(fs, dir.shard()).await;
     let op = MutateOp::Create {
@@ -57,7 +55,7 @@ async fn make_behind_its_back(fs: &Filesystem, dir: InodeId, name: &'static str)
     panic!("no number of an introduction is right");
 }
 
-/// Has the leader believe that a client gave a directory back.
+/// Sends the leader a forged release of a client's delegation.
 async fn give_back_behind_its_back(fs: &Filesystem, dir: InodeId, (peer, numbers): Desk) {
     for number in numbers {
         let leases = vec![Given { fs: fs.id(), ino: dir, keep: None, number: 0 }];
@@ -67,7 +65,7 @@ async fn give_back_behind_its_back(fs: &Filesystem, dir: InodeId, (peer, numbers
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_shard_refuses_of_a_log_fails_the_sync_and_the_shards_word_counts() {
+async fn rejected_log_operation_fails_sync_and_the_shard_wins() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
@@ -83,7 +81,7 @@ async fn what_a_shard_refuses_of_a_log_fails_the_sync_and_the_shards_word_counts
     );
     assert_eq!(refused.errno(), Errno::Io);
     one.sync_names().await.expect("it is told once");
-    // From here on there is one truth.
+    // From here on both clients agree.
     let theirs = other.lookup(&ROOT, dir, b"f").await.unwrap();
     assert_ne!(theirs.ino, made);
     assert_eq!(one.lookup(&ROOT, dir, b"f").await.unwrap(), theirs);
@@ -94,9 +92,9 @@ async fn what_a_shard_refuses_of_a_log_fails_the_sync_and_the_shards_word_counts
     assert_eq!(read(&other, dir, "h").await, "after");
 }
 
-/// A log goes by itself after a while, when nobody waits who could be told.
+/// The log is flushed in the background after a while, when there is no caller to return the error to.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_refused_when_nobody_waited_fails_the_next_sync() {
+async fn background_log_rejection_fails_the_next_sync() {
     let world = Testbed::start(Plan::SIX).await;
     let one = world.mount_delegating("one").await;
     let dir = directory(&one, b"d").await;
@@ -111,7 +109,7 @@ async fn what_was_refused_when_nobody_waited_fails_the_next_sync() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_delegation_lost_when_nobody_waited_fails_the_next_sync() {
+async fn delegation_lost_in_the_background_fails_the_next_sync() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let mut tries = 0;
@@ -126,7 +124,7 @@ async fn a_delegation_lost_when_nobody_waited_fails_the_next_sync() {
         if there == ["first"] {
             break dir;
         }
-        // A log goes by itself when nothing is done for a moment. It was quicker than this, so nothing is lost.
+        // An idle client flushes its log in the background. That won the race, so nothing was lost.
         assert_eq!(there, ["first", "f"]);
         tries += 1;
         assert!(tries < 20, "it is never lost");
@@ -141,7 +139,7 @@ async fn a_delegation_lost_when_nobody_waited_fails_the_next_sync() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mirror_that_takes_too_much_lets_go_of_files_and_keeps_the_directory() {
+async fn full_delegation_cache_evicts_files_and_keeps_the_directory() {
     const FILES: usize = 200;
     const LIMIT: usize = 256 << 10;
     let world = Testbed::start(Plan::SIX).await;
@@ -153,11 +151,11 @@ async fn a_mirror_that_takes_too_much_lets_go_of_files_and_keeps_the_directory()
     for n in 0..FILES {
         make(&one, dir, &format!("f{n}"), content(n)).await;
     }
-    // One is open meanwhile: the shard has to hear of that.
+    // One file stays open during the eviction, so the client must report the open to the shard.
     let open = one.create_open(&ROOT, dir, b"open", 0o600.into(), true).await.unwrap().attr.ino;
     one.write(open, 0, "still".into()).await.unwrap();
     until("there is room again", SOON, async || one.operations_not_sent() == 0 && one.mirror_bytes() < LIMIT).await;
-    // The directory is here still: what is made in it asks nobody.
+    // The directory is still delegated: a create in it needs no RPC.
     make(&one, dir, "more", content(7)).await;
     assert!(one.operations_not_sent() > 0, "the directory is delegated no more");
     for n in (0..FILES).step_by(17) {
@@ -175,7 +173,7 @@ async fn a_mirror_that_takes_too_much_lets_go_of_files_and_keeps_the_directory()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_that_their_shard_gives_no_lease_of_leave_the_mirror() {
+async fn files_beyond_the_lease_limit_leave_the_delegation_cache() {
     const FILES: usize = 120;
     let world = Testbed::start(Plan { most_leases: 30, ..Plan::SIX }).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
@@ -188,7 +186,7 @@ async fn files_that_their_shard_gives_no_lease_of_leave_the_mirror() {
     let full = one.mirror_bytes();
     one.sync_names().await.unwrap();
     until("most files have left", SOON, async || one.mirror_bytes() < full / 2).await;
-    // What others do with them is seen here.
+    // The client sees another client's changes to them.
     for (n, ino) in made.iter().enumerate() {
         other.set(&ROOT, *ino, SetAttr { mode: Some(0o600 + n as u16 % 8), ..SetAttr::default() }).await.unwrap();
         assert_eq!(one.getattr(*ino).await.unwrap(), other.getattr(*ino).await.unwrap(), "f{n}");
@@ -197,9 +195,9 @@ async fn files_that_their_shard_gives_no_lease_of_leave_the_mirror() {
     assert_eq!(names(&one, dir).await, names(&other, dir).await);
 }
 
-/// Their shard has heard of them, and what is done in them comes after that.
+/// The shard has seen these directories but exceeds its lease limit, and the operations in them arrive afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_done_in_directories_that_are_one_too_many_is_kept() {
+async fn operations_in_directories_beyond_the_lease_limit_are_kept() {
     const DIRECTORIES: usize = 60;
     let world = Testbed::start(Plan { most_leases: 30, ..Plan::SIX }).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
@@ -207,7 +205,7 @@ async fn what_is_done_in_directories_that_are_one_too_many_is_kept() {
     for n in 0..DIRECTORIES {
         let dir = one.mkdir(&ROOT, top, format!("s{n}").as_bytes(), 0o755).await.unwrap().ino;
         let send = async { one.sync_names().await.unwrap() };
-        // Before it is asked for, or at the same time.
+        // Create the file before the delegation is revoked, or concurrently.
         let (_, ino) = tokio::join!(send, make(&one, dir, "f", Bytes::from(format!("{n}"))));
         one.set(&ROOT, ino, SetAttr { mode: Some(0o640), ..SetAttr::default() }).await.unwrap();
         make(&one, dir, "g", Bytes::from(format!("{n}"))).await;
@@ -220,9 +218,9 @@ async fn what_is_done_in_directories_that_are_one_too_many_is_kept() {
     }
 }
 
-/// They are found by who gets their directory, with all that was written to them.
+/// The next client to get the directory finds these files with all the data written to them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_written_to_files_that_their_shard_gives_no_lease_of_others_see_at_once() {
+async fn writes_to_files_beyond_the_lease_limit_are_visible_at_once() {
     let world = Testbed::start(Plan { most_leases: 30, ..Plan::SIX }).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
@@ -242,16 +240,16 @@ async fn what_is_written_to_files_that_their_shard_gives_no_lease_of_others_see_
     }
 }
 
-/// Whoever gives up waiting leaves no seal behind, and no name that only one of both has.
+/// A cancelled server fallback must not leave the directory frozen, or an entry that only the client or the shard has.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_detour_that_is_given_up_midway_leaves_both_with_the_same() {
+async fn cancelled_server_fallback_stays_consistent() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
     let mut given_up = 0;
     for n in 0..30_u64 {
         let name = format!("f{n}");
-        // A file that is open: removing or naming it makes a detour.
+        // Unlinking or linking an open file falls back to the server.
         let ino = one.create_open(&ROOT, dir, name.as_bytes(), 0o644.into(), true).await.unwrap().attr.ino;
         one.write(ino, 0, name.clone().into()).await.unwrap();
         let link = format!("l{n}");
@@ -267,7 +265,7 @@ async fn a_detour_that_is_given_up_midway_leaves_both_with_the_same() {
             .is_ok(),
         };
         given_up += u32::from(!ended);
-        // Goes on at once, whatever the shard is still about to do.
+        // The client can continue at once, whatever the shard is still processing.
         tokio::time::timeout(SOON, make(&one, dir, &format!("after{n}"), "x".into())).await.expect("nothing is sealed");
         one.release(ino).await.unwrap();
     }
@@ -276,7 +274,7 @@ async fn a_detour_that_is_given_up_midway_leaves_both_with_the_same() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_detour_whose_shard_does_not_answer_leaves_both_with_the_same() {
+async fn unanswered_server_fallback_stays_consistent() {
     let mut world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
@@ -292,9 +290,9 @@ async fn a_detour_whose_shard_does_not_answer_leaves_both_with_the_same() {
     world.restart(place).await;
 }
 
-/// Both come to the same names, with the same attributes; what one did and synced is among them.
+/// Waits until both clients see the same entries and attributes, including a file that `one` creates and syncs now.
 async fn the_same(one: &Filesystem, other: &Filesystem, dir: InodeId) {
-    // What was given up may still be on its way, until something later has been done.
+    // A cancelled operation may still be in flight until a later one has completed.
     make(one, dir, "last", "x".into()).await;
     one.sync_names().await.unwrap();
     let end = Instant::now() + SOON;
@@ -315,7 +313,7 @@ async fn the_same(one: &Filesystem, other: &Filesystem, dir: InodeId) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_dies_between_two_shards_leaves_nothing_without_what_it_did_before() {
+async fn client_crash_between_two_shards_keeps_operation_order() {
     let world = Testbed::start_wired(Plan::SIX).await;
     let other = world.mount("other").await;
     let (markers, results) = (directory_of(&other, ShardId(1)).await, directory_of(&other, ShardId(2)).await);
@@ -334,7 +332,7 @@ async fn a_node_that_dies_between_two_shards_leaves_nothing_without_what_it_did_
         }
         until("one shard has its part", SOON, async || one.operations_not_sent() == 1).await;
     };
-    // All its tasks end with its runtime, and tell nobody.
+    // Dropping the runtime kills all of the client's tasks without any cleanup.
     tokio::task::block_in_place(|| tokio::runtime::Runtime::new().unwrap().block_on(life));
     assert_eq!(names(&other, markers).await, ["first", "done"]);
     assert_eq!(names(&other, results).await, ["first", "result"]);

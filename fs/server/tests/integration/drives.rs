@@ -1,4 +1,4 @@
-//! Drives come and go while files are used, and one at another's path is not used.
+//! Drives are added and removed while files are in use, and a foreign drive at a known path is not used.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use forebay_types::{DriveId, Uuid};
 use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterRequest, ClusterStatus};
 use forebay_wire::map::DriveState;
 
-/// How long moving the little that there is may take, on a machine that does much else.
+/// Timeout for moving this small amount of data on a busy machine.
 const SOON: Duration = Duration::from_secs(120);
 const FILES: u32 = 12;
 
@@ -34,7 +34,7 @@ fn is_written_to(status: &ClusterStatus, drive: u32) -> bool {
     status.map.groups.iter().any(|group| group.writable && group.drives.contains(&DriveId(drive)))
 }
 
-/// A cluster whose first host has a second drive, the seventh of all.
+/// Starts a cluster whose first host has a second drive, with id 7.
 async fn with_two_drives() -> Testbed {
     let mut world = Testbed::start(Plan::SIX).await;
     world.equip(0).await;
@@ -46,7 +46,7 @@ async fn with_two_drives() -> Testbed {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drive_is_added_and_another_drained_and_removed_while_files_are_written() {
+async fn drives_are_added_drained_and_removed_under_writes() {
     let mut world = with_two_drives().await;
     let fs = world.mount("one").await;
     write_files(&fs, FILES).await;
@@ -64,7 +64,7 @@ async fn a_drive_is_added_and_another_drained_and_removed_while_files_are_writte
     world.wait_status("its host has closed it", SOON, gone).await;
     let files = writer.end().await;
     world.check_files(files).await;
-    // It is another cluster's from now on, as far as the host goes: nobody is offered it.
+    // The host now treats the removed drive as foreign, and no longer offers it.
     assert_eq!(offered(&world, 0).await.len(), 1);
     world.kill(0);
     world.restart(0).await;
@@ -83,7 +83,7 @@ fn swap(one: &Path, two: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn drives_that_have_changed_places_are_found() {
+async fn swapped_drives_are_found() {
     let mut world = with_two_drives().await;
     let fs = world.mount("one").await;
     write_files(&fs, FILES).await;

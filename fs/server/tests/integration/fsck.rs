@@ -1,5 +1,5 @@
-//! `forebay fsck` on a whole cluster in one process: nothing is found in what is in use, and planted damage is found on all
-//! replicas and repaired.
+//! `forebay fsck` on a whole cluster in one process: it reports nothing on a healthy filesystem in use, and finds and
+//! repairs damage planted on all replicas.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -37,7 +37,8 @@ async fn read(fs: &Filesystem, path: &str) -> Bytes {
     content
 }
 
-/// Names come, go and move over shards until it is told to stop; how many did.
+/// Randomly creates, removes, links and renames entries across shards until `stop` is set. Returns the number of
+/// successful operations.
 async fn churn(fs: Filesystem, me: usize, dirs: Vec<InodeId>, stop: Arc<AtomicBool>) -> u64 {
     let mut dice = me as u64 + 1;
     let mut roll = move |sides: usize| {
@@ -49,7 +50,7 @@ async fn churn(fs: Filesystem, me: usize, dirs: Vec<InodeId>, stop: Arc<AtomicBo
         let (a, b) = (dirs[roll(dirs.len())], dirs[roll(dirs.len())]);
         let (from, to) = (format!("n{}", roll(12)), format!("n{}", roll(12)));
         let (from, to) = (from.as_bytes(), to.as_bytes());
-        // Most of them find nothing, or something in their way.
+        // Most of these fail, because the source is missing or the target exists.
         let worked = match roll(8) {
             0 | 1 => fs.create(&ROOT, a, from, NewNode::File, 0o644, true).await.is_ok(),
             2 => fs.mkdir(&ROOT, a, to, 0o755).await.is_ok(),
@@ -74,7 +75,7 @@ async fn assert_clean(fs: &Filesystem) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn nothing_is_found_while_names_come_and_go() {
+async fn no_findings_during_namespace_churn() {
     let world = Testbed::start(Plan::THREE).await;
     let fs = world.mount("checker").await;
     let mut dirs = Vec::new();
@@ -85,7 +86,7 @@ async fn nothing_is_found_while_names_come_and_go() {
     let mut workers = Vec::new();
     let mut mounts = Vec::new();
     for me in 0..4 {
-        // Three that send everything, and one that has directories delegated to it now and then.
+        // Three clients without delegation, and one with it.
         let mount = if me < 3 { world.mount("worker").await } else { world.mount_delegating("worker").await };
         mounts.push(mount.clone());
         workers.push(tokio::spawn(churn(mount, me, dirs.clone(), stop.clone())));
@@ -126,7 +127,7 @@ async fn a_check_goes_on_while_leaders_die() {
     });
     for n in 0..2 {
         world.kill(n);
-        // One that was under way when the host died, and one that began after it.
+        // Wait for the check that was running when the host died, and for one that began afterwards.
         let wanted = *checks.borrow() + 2;
         let reached = checks.wait_for(|checks| *checks >= wanted);
         tokio::time::timeout(TIMEOUT, reached).await.expect("checks go on").unwrap();
@@ -137,27 +138,27 @@ async fn a_check_goes_on_while_leaders_die() {
     fs.unmount().await.unwrap();
 }
 
-/// The store of a host that does not run.
+/// Opens the store of a stopped host.
 async fn store(dir: &Path) -> RocksKv {
     let until = Instant::now() + TIMEOUT;
     loop {
         match RocksKv::open(dir) {
             Ok(store) => return store,
-            // Threads of the host may still be letting go of it.
+            // The host's threads may not have closed it yet.
             Err(error) => assert!(Instant::now() < until, "{}: {error}", dir.display()),
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Keys of a shard's table that belong to an inode.
+/// Returns the key prefix of an inode's rows in one of its shard's tables.
 fn prefix(store: &RocksKv, table: u8, ino: InodeId) -> Vec<u8> {
     let shard = ino.shard().0.to_be_bytes();
     let slot = store.get(&[&b"l"[..], &shard].concat()).unwrap().unwrap_or_else(|| b"m".to_vec());
     [&slot[..], &shard, &[table], &FS.to_be_bytes(), &ino.0.to_be_bytes()].concat()
 }
 
-/// Deletes all rows that begin so; how many there were.
+/// Deletes all rows with this prefix. Returns how many there were.
 fn delete(store: &RocksKv, prefix: &[u8]) -> usize {
     let mut end = prefix.to_vec();
     end.extend_from_slice(&[0xff; 300]);
@@ -168,8 +169,8 @@ fn delete(store: &RocksKv, prefix: &[u8]) -> usize {
     found.len()
 }
 
-/// Waits until every replica has applied all that its log has: followers do so later than what is in it was answered. What hosts have told
-/// of their replicas before counts no more when all have started again.
+/// Waits until every replica has applied its whole log, which followers do only after the client has its reply.
+/// Restarts all hosts first, to discard their stale status reports.
 async fn apply_everywhere(world: &mut Testbed) {
     (0..3).for_each(|n| world.kill(n));
     for n in 0..3 {
@@ -210,13 +211,13 @@ async fn planted_damage_is_found_and_repaired_on_all_replicas() {
     (0..3).for_each(|n| world.kill(n));
     for dir in &stores {
         let store = store(dir).await;
-        // Not even by its place is there a name of `lost`.
+        // Delete both the entry of `lost` and its cookie row.
         assert_eq!(delete(&store, &[prefix(&store, b'D', away), b"lost".to_vec()].concat()), 1);
         assert_eq!(delete(&store, &[prefix(&store, b'K', away), 3_u64.to_be_bytes().to_vec()].concat()), 1);
-        // The directory itself, with what is in it; a file with names in two shards.
+        // Delete the inodes of a non-empty directory and of a file with links in two shards.
         assert_eq!(delete(&store, &prefix(&store, b'I', second)), 1);
         assert_eq!(delete(&store, &prefix(&store, b'I', gone)), 1);
-        // A name by its place.
+        // Delete only the cookie row of an entry.
         assert_eq!(delete(&store, &[prefix(&store, b'K', InodeId::ROOT), 5_u64.to_be_bytes().to_vec()].concat()), 1);
     }
     for n in 0..3 {
@@ -243,7 +244,7 @@ async fn planted_damage_is_found_and_repaired_on_all_replicas() {
     let place = dirs.iter().position(|dir| *dir == second).unwrap();
     assert!(read(&fs, &format!("/d{place}/other")).await == small);
     fs.unmount().await.unwrap();
-    // Whoever leads next has the same.
+    // The next leader has the repairs too.
     world.kill(0);
     let fs = world.mount("later").await;
     assert_clean(&fs).await;

@@ -1,4 +1,4 @@
-//! A filesystem whose drives are full: writers hear so soon, and nothing that was acknowledged is lost.
+//! A filesystem with full drives: writers get `ENOSPC` promptly, and no acknowledged data is lost.
 
 use std::time::Instant;
 
@@ -16,7 +16,7 @@ const ROOT: Cred = Cred::ROOT;
 const DRIVE_BYTES: u64 = 64 << 20;
 const PIECE: usize = 1 << 20;
 
-/// A piece that does not get smaller when it is compressed.
+/// Returns an incompressible piece of data.
 fn piece(seed: usize) -> Bytes {
     pattern(PIECE, seed as u32)
 }
@@ -34,7 +34,7 @@ async fn append(fs: &Filesystem, ino: InodeId, number: usize) -> Result<(), Clie
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_filesystem_says_enospc_soon_and_keeps_what_it_acknowledged() {
+async fn full_filesystem_returns_enospc_and_keeps_synced_data() {
     let world = Testbed::start(Plan { drive_bytes: DRIVE_BYTES, ..Plan::THREE }).await;
     let fs = world.mount("writer").await;
     let ino = create(&fs, "fill").await;
@@ -58,7 +58,7 @@ async fn a_full_filesystem_says_enospc_soon_and_keeps_what_it_acknowledged() {
         assert!(all[number * PIECE..(number + 1) * PIECE] == piece(number), "MiB {number} is not what was written");
     }
     other.release(seen).await.unwrap();
-    // What is small goes into the metadata, so a user can still rename and remove.
+    // Metadata does not need drive space, so a user can still rename and remove files.
     fs.mkdir(&ROOT, fs.root(), b"room", 0o755).await.unwrap();
     fs.unlink(&ROOT, fs.root(), b"fill").await.unwrap();
     other.unmount().await.unwrap();
@@ -66,7 +66,7 @@ async fn a_full_filesystem_says_enospc_soon_and_keeps_what_it_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_kept_for_restoring_writers_do_not_get() {
+async fn writers_cannot_use_the_rebuild_reserve() {
     const SPARE_PERCENT: u8 = 40;
     let world = Testbed::start(Plan { drive_bytes: DRIVE_BYTES, ..Plan::THREE }).await;
     let world = &world;
@@ -90,7 +90,7 @@ async fn what_is_kept_for_restoring_writers_do_not_get() {
         }
     };
     assert_eq!(error.errno(), Errno::NoSpace, "{error}");
-    // Two chunks of data for each of parity.
+    // The code is 2+1, so two of the three drives' worth of space holds data.
     let room = 2 * DRIVE_BYTES / 100 * u64::from(100 - SPARE_PERCENT);
     assert!((durable * PIECE) as u64 <= room, "{durable} MiB of {room} bytes");
     let is_told = |status: &ClusterStatus| status.drives.iter().all(|drive| drive.live_bytes >= DRIVE_BYTES / 2);
@@ -102,9 +102,9 @@ async fn what_is_kept_for_restoring_writers_do_not_get() {
     fs.abandon().await;
 }
 
-/// A database that made its file longer just after a host had died was told that there is no room.
+/// Otherwise `fallocate` would fail with `ENOSPC` just after the leader's host died.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn there_is_as_much_room_when_the_cluster_group_has_a_new_leader() {
+async fn capacity_is_stable_across_cluster_group_failover() {
     let mut world = Testbed::start(Plan::SIX).await;
     let fs = world.mount("one").await;
     let ino = create(&fs, "f").await;

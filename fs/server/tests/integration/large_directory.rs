@@ -1,5 +1,5 @@
-//! A very large directory through the shards' core on the store that hosts use, without network and consensus: what it
-//! takes of time and memory.
+//! Measures the time and memory that a very large directory takes, using the shards' state machines on the hosts' real
+//! store, without network or Raft.
 //!
 //! `FOREBAY_LARGE_DIRECTORY=10000000 cargo test -p forebay-server --test integration large_directory -- --nocapture`
 
@@ -22,7 +22,7 @@ const FS: FsId = FsId(1);
 const ROOT: Cred = Cred::ROOT;
 const ME: SessionId = SessionId(7);
 const SHARDS: u16 = 8;
-/// Memory that this process may take, however many names there are.
+/// Memory limit of this process, whatever the number of entries.
 const MEMORY_MIB: u64 = 1024;
 
 struct NoGroups;
@@ -33,7 +33,7 @@ impl Placement for NoGroups {
     }
 }
 
-/// All shards of a cluster, one after the other.
+/// All shards of a cluster, run sequentially on one thread.
 struct Core {
     shards: Vec<(Shard<Arc<RocksKv>>, OpenTable)>,
     flying: VecDeque<(ShardId, Input)>,
@@ -135,7 +135,7 @@ impl Core {
         }
     }
 
-    /// Entries of the whole directory, counted a page at a time.
+    /// Counts the entries of the whole directory, one page at a time.
     fn count(&mut self, layout: &Layout) -> usize {
         let (mut count, mut after) = (0, 2);
         loop {
@@ -157,7 +157,7 @@ impl Core {
     }
 }
 
-/// Memory of this process, in MiB.
+/// Returns the resident memory of this process, in MiB.
 fn memory_mib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
@@ -203,8 +203,8 @@ fn run(count: usize, split_above: u64) {
 }
 
 #[test]
-fn long_two_hundred_thousand_names_are_split_as_they_come_and_all_are_listed() {
-    // Or as many as one likes, split where they would be.
+fn long_large_directory_is_split_online_and_fully_listed() {
+    // The variable selects any number of entries, with the production split threshold.
     match std::env::var("FOREBAY_LARGE_DIRECTORY") {
         Ok(count) => run(count.parse().unwrap(), limits::NAMES_PER_DIRECTORY_PART),
         Err(_) => run(200_000, 1000),

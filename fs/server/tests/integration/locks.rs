@@ -1,4 +1,4 @@
-//! Locks of programs on several clients of one cluster.
+//! File locks across several clients of one cluster.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -12,7 +12,7 @@ use forebay_wire::meta::NewNode;
 use tokio::task::JoinHandle;
 
 const ROOT: Cred = Cred::ROOT;
-/// More than a lease holds others up.
+/// Longer than a lease can block other clients.
 const SOON: Duration = Duration::from_millis(2 * limits::LEASE_MS);
 
 async fn file(fs: &Filesystem, name: &[u8]) -> InodeId {
@@ -21,7 +21,7 @@ async fn file(fs: &Filesystem, name: &[u8]) -> InodeId {
     ino
 }
 
-/// A lock of a whole file. Owners of all clients have the same names.
+/// Returns a whole-file lock. All clients use the same owner ids.
 fn whole(kind: LockKind, owner: u64, mode: LockMode) -> FileLock {
     let (session, handle, pid) = (SessionId(0), owner * 10, owner as u32);
     FileLock { session, kind, owner, handle, first: 0, last: i64::MAX as u64, mode, pid }
@@ -35,19 +35,19 @@ fn errno(result: Result<(), ClientError>) -> Option<Errno> {
     result.err().map(|error| error.errno())
 }
 
-/// Waits for a lock beside.
+/// Spawns a task that waits for a lock.
 fn waits(fs: &Arc<Filesystem>, ino: InodeId, lock: FileLock) -> JoinHandle<Result<(), ClientError>> {
     let fs = fs.clone();
     tokio::spawn(async move { fs.lock(ino, lock, true).await })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_of_one_client_keeps_others_out_and_is_passed_on() {
+async fn lock_excludes_other_clients_and_passes_to_waiters() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (Arc::new(world.mount("one").await), Arc::new(world.mount("other").await));
     let ino = file(&one, b"f").await;
     one.lock(ino, alone(1), true).await.unwrap();
-    // The owners are not the same, though they are called so.
+    // The same owner id on another client is a different owner.
     assert_eq!(errno(other.lock(ino, alone(1), false).await), Some(Errno::Again));
     assert_eq!(other.lock_in_the_way(ino, alone(1)).await.unwrap().unwrap().pid, 0, "a process of another node");
     assert_eq!(one.lock_in_the_way(ino, alone(2)).await.unwrap().unwrap().pid, 1);
@@ -69,9 +69,9 @@ async fn a_lock_of_one_client_keeps_others_out_and_is_passed_on() {
     assert_eq!(other.lock_in_the_way(ino, alone(1)).await.unwrap(), None);
 }
 
-/// Nobody waits for its locks when another host leads.
+/// A new leader would not wait for such a session to reclaim its locks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_wants_no_leases_gets_no_locks() {
+async fn session_without_leases_gets_no_locks() {
     let world = Testbed::start(Plan::SIX).await;
     let one = world.mount("one").await;
     let own = world.mount_delegating_with("own", ClientOptions { leases: false, ..ClientOptions::default() }).await;
@@ -82,7 +82,7 @@ async fn who_wants_no_leases_gets_no_locks() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn flock_and_fcntl_are_told_apart() {
+async fn flock_and_fcntl_locks_are_independent() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount("one").await, world.mount("other").await);
     let flock = |owner, mode| whole(LockKind::Flock, owner, mode);
@@ -90,7 +90,7 @@ async fn flock_and_fcntl_are_told_apart() {
     one.lock(ino, alone(1), false).await.unwrap();
     other.lock(ino, flock(2, LockMode::Exclusive), false).await.unwrap();
     assert_eq!(errno(one.lock(ino, flock(3, LockMode::Shared), false).await), Some(Errno::Again));
-    // Closing a descriptor does nothing to it, closing the last one does.
+    // Closing one descriptor keeps an `flock` lock. Closing the last one releases it.
     other.unlock_all(ino, LockKind::Posix, 2).await.unwrap();
     assert_eq!(errno(one.lock(ino, flock(3, LockMode::Shared), false).await), Some(Errno::Again));
     other.close_locks(ino, 20, Some(2)).await.unwrap();
@@ -100,7 +100,7 @@ async fn flock_and_fcntl_are_told_apart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waiting_for_each_other_on_two_clients_is_refused() {
+async fn deadlock_across_clients_is_detected() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (Arc::new(world.mount("one").await), Arc::new(world.mount("other").await));
     let ino = file(&one, b"f").await;
@@ -119,7 +119,7 @@ async fn waiting_for_each_other_on_two_clients_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_stops_waiting_leaves_no_trace() {
+async fn cancelled_waiter_leaves_no_lock() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (Arc::new(world.mount("one").await), Arc::new(world.mount("other").await));
     let ino = file(&one, b"f").await;
@@ -131,13 +131,13 @@ async fn who_stops_waiting_leaves_no_trace() {
     one.unlock(ino, alone(1).span()).await.unwrap();
     tokio::time::timeout(SOON, third).await.expect("nobody is before it").unwrap().unwrap();
     one.unlock(ino, alone(3).span()).await.unwrap();
-    // Asked for, and dropped before anybody could answer: sent or not, had or not.
+    // Cancel a request right after starting it. It may or may not have been sent or granted.
     for _ in 0..20 {
         let mut asks = Box::pin(other.lock(ino, alone(2), true));
         let asked = asks.as_mut().poll(&mut Context::from_waker(Waker::noop()));
         drop(asks);
         if let Poll::Ready(had) = asked {
-            // This thread was not let run for so long that the answer was there already.
+            // This thread was descheduled for so long that the reply had already arrived.
             had.unwrap();
             other.unlock(ino, alone(2).span()).await.unwrap();
         }
@@ -147,9 +147,9 @@ async fn who_stops_waiting_leaves_no_trace() {
     }
 }
 
-/// A client that dies: its locks go when its lease has run out.
+/// A dead client's locks are released when its lease expires.
 #[test]
-fn locks_of_a_client_that_dies_go_within_the_time_of_a_lease() {
+fn dead_clients_locks_expire_with_its_lease() {
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let (own, dying) = (runtime(), runtime());
     let world = own.block_on(Testbed::start(Plan::SIX));
@@ -167,12 +167,12 @@ fn locks_of_a_client_that_dies_go_within_the_time_of_a_lease() {
     });
 }
 
-/// A client that stands still for longer than its lease is told of the locks that others have taken meanwhile, and keeps
-/// those that nobody wanted.
+/// A client that stalls for longer than its lease learns which locks others have taken meanwhile, and keeps the
+/// uncontended ones.
 #[test]
-fn a_client_that_stood_still_is_told_which_locks_it_has_lost() {
+fn stalled_client_learns_which_locks_it_lost() {
     let own = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    // Nothing of it moves but while it is waited for.
+    // This runtime runs only inside `block_on`, so the client stalls at all other times.
     let still = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let world = own.block_on(Testbed::start(Plan::SIX));
     let (fs, wanted, kept) = still.block_on(async {
@@ -186,7 +186,7 @@ fn a_client_that_stood_still_is_told_which_locks_it_has_lost() {
     let other = own.block_on(async {
         let other = world.mount("other").await;
         tokio::time::timeout(SOON, other.lock(wanted, alone(1), true)).await.expect("its lock goes").unwrap();
-        // That nobody has it now does not bring it back.
+        // The lock stays lost even though it is free again.
         other.unlock(wanted, alone(1).span()).await.unwrap();
         other
     });
@@ -204,11 +204,12 @@ fn a_client_that_stood_still_is_told_which_locks_it_has_lost() {
     });
 }
 
-/// The leader that gave a client's lock to another, which gave it back, dies before the client comes again.
+/// The leader gives a stalled client's lock to another client, which releases it. The leader then dies before the first
+/// client resumes.
 #[test]
-fn a_client_that_stood_still_hears_of_its_lost_lock_from_the_next_leader() {
+fn stalled_client_learns_of_a_lost_lock_after_failover() {
     let own = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    // Nothing of it moves but while it is waited for.
+    // This runtime runs only inside `block_on`, so the client stalls at all other times.
     let still = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let mut world = own.block_on(Testbed::start(Plan::SIX));
     let (fs, wanted) = still.block_on(async {
@@ -232,7 +233,7 @@ fn a_client_that_stood_still_hears_of_its_lost_lock_from_the_next_leader() {
     });
 }
 
-/// Leaders die while locks are held and waited for: they stay held, and are passed on.
+/// Leaders die while locks are held and awaited. The locks stay held, and later pass to their waiters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locks_outlive_leaders() {
     let mut world = Testbed::start(Plan::SIX).await;
@@ -258,7 +259,7 @@ async fn locks_outlive_leaders() {
     }
 }
 
-/// Many owners on three clients take one lock in turn: never two at a time.
+/// Many owners on three clients take one lock in turn, and no two ever hold it at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_counter_under_a_lock_loses_no_count() {
     const EACH: u32 = 20;

@@ -1,7 +1,8 @@
-//! A whole cluster in one process: real consensus, stores and connections; no mount and no Slurm.
+//! Integration tests on a whole cluster in one process, with real Raft, stores and connections, but no mount and no
+//! Slurm.
 //!
-//! A module for every subject, all in one test program: each program is linked with RocksDB, which takes longer than
-//! compiling its tests.
+//! Each subject is a module of this one test binary, because linking a binary with RocksDB takes longer than compiling
+//! its tests.
 
 mod ahead;
 mod around;

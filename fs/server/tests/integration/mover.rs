@@ -1,4 +1,4 @@
-//! Movers in a whole cluster in one process: what import, recall, evict, export and remove promise, with a directory as
+//! The guarantees of import, recall, evict, export and remove, on a whole cluster in one process with a directory as
 //! the cold tier.
 
 use std::os::unix::fs::PermissionsExt;
@@ -173,7 +173,7 @@ async fn a_dataset_is_imported_recalled_evicted_and_read_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bytes_without_a_cold_copy_are_written_before_they_are_given_up() {
+async fn eviction_uploads_data_that_has_no_cold_copy() {
     let world = World::new().await;
     world.put("set/changed", &pattern(300_000, 1));
     let dir = world.directory("data").await;
@@ -199,7 +199,7 @@ async fn bytes_without_a_cold_copy_are_written_before_they_are_given_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_held_stays_hot() {
+async fn held_files_are_not_evicted() {
     let world = World::new().await;
     let above = world.directory("data").await;
     let dir = world.fs.mkdir(&ROOT, above, b"set", 0o755).await.unwrap().ino;
@@ -255,7 +255,7 @@ async fn an_export_is_verified_and_ends_with_manifest_and_marker() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_that_keeps_something_else_is_found_out_and_nothing_says_that_all_is_there() {
+async fn corrupting_tier_fails_the_export_and_gets_no_marker() {
     let (disk, bed) = (Disk::mount(), Testbed::start(Plan::THREE).await);
     let tier = bed.attach_cold_at(disk.path()).await;
     let fs = bed.mount("tester").await;
@@ -271,7 +271,7 @@ async fn a_store_that_keeps_something_else_is_found_out_and_nothing_says_that_al
         ("rots", Spoil::Cut, "bad"),
         ("large", Spoil::Cut, "large"),
         ("large", Spoil::Replace, "large"),
-        // How the manifest begins.
+        // The first byte of the manifest.
         ("{", Spoil::Flip, "_manifest.json"),
         ("{", Spoil::Cut, "_manifest.json"),
     ];
@@ -287,7 +287,7 @@ async fn a_store_that_keeps_something_else_is_found_out_and_nothing_says_that_al
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sources_that_changed_are_missing_or_forbidden_are_told_apart() {
+async fn changed_missing_and_forbidden_sources_have_distinct_errors() {
     let world = World::new().await;
     world.put("set/f", &pattern(50_000, 1));
     world.put("set/g", &pattern(50_000, 2));
@@ -328,7 +328,7 @@ async fn sources_that_changed_are_missing_or_forbidden_are_told_apart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_task_that_was_stopped_goes_on_where_it_was() {
+async fn cancelled_task_resumes() {
     let world = World::new().await;
     let data = pattern(40_000_000, 5);
     world.put("set/large", &data);
@@ -344,7 +344,7 @@ async fn a_task_that_was_stopped_goes_on_where_it_was() {
         stopped = cluster.poll_task(id, stopped.version).await.unwrap();
     }
     let cold = world.attr("data/large").await.cold_bytes;
-    // As where its host has died: who imports the same again still knows the file.
+    // As after a mover host's crash, a repeated import must still recognize the partly recalled file.
     world.run(world.import(dir, "set/large")).await.unwrap();
     let done = cluster.run_task(id, world.recall(dir), |_| {}).await.unwrap();
     assert!(done.version > stopped.version || stopped.state == TaskState::Done);
@@ -356,7 +356,7 @@ async fn a_task_that_was_stopped_goes_on_where_it_was() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_written_and_evicted_all_the_time_can_be_read() {
+async fn file_is_readable_during_constant_writes_and_evictions() {
     let world = World::new().await;
     let ino = world.write(world.fs.root(), "f", &pattern(1_000_000, 7)).await;
     let reader = world.bed.mount("reader").await;
@@ -386,7 +386,7 @@ async fn what_is_written_and_evicted_all_the_time_can_be_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_tree_is_removed_and_removing_it_again_is_nothing() {
+async fn tree_removal_is_idempotent() {
     let world = World::new().await;
     dataset(&world);
     let dir = world.directory("data").await;
@@ -404,7 +404,7 @@ async fn a_tree_is_removed_and_removing_it_again_is_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cold_files_are_found_across_pages_and_after_they_are_unlinked() {
+async fn cold_file_scan_spans_pages_and_includes_orphans() {
     let world = World::new().await;
     let ino = world.write(world.fs.root(), "open", &pattern(1, 1)).await;
     world.fs.open(&ROOT, ino, true, true).await.unwrap();

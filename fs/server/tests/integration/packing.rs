@@ -1,4 +1,5 @@
-//! Files in many small pieces are put together while they are left alone, whatever dies meanwhile, and read the same all the time.
+//! Defragmentation and stripe compaction: idle fragmented files are rewritten, despite host failures, and their
+//! contents never change.
 
 use std::time::{Duration, Instant};
 
@@ -17,11 +18,11 @@ use forebay_wire::stats;
 
 const ROOT: Cred = Cred::ROOT;
 const BLOCK: usize = 4096;
-/// How long packing the little that there is may take, on a machine that does much else.
+/// Timeout for defragmenting this small amount of data on a busy machine.
 const SOON: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A file whose blocks were written one by one, in an order of their own, synced every so many.
+/// A file whose blocks were written one at a time in a scattered order, with periodic syncs.
 struct Scattered {
     ino: InodeId,
     content: Vec<u8>,
@@ -37,11 +38,12 @@ impl Scattered {
         file
     }
 
-    /// Writes as many blocks anew, all over the file.
+    /// Overwrites `count` blocks scattered across the file.
     async fn scatter(&mut self, fs: &Filesystem, seed: u32, count: usize, sync_every: usize) {
         let blocks = self.content.len() / BLOCK;
         for n in 0..count {
-            // 769 is a prime and none of a number of blocks here: each is written once in as many turns as there are.
+            // 769 is prime and divides none of the block counts used here, so `blocks` iterations write each block
+            // once.
             let at = (n * 769 + seed as usize) % blocks * BLOCK;
             let data = pattern(BLOCK, seed << 20 | n as u32);
             self.content[at..at + BLOCK].copy_from_slice(&data);
@@ -58,7 +60,7 @@ impl Scattered {
         Ok(fs.extents_of(self.ino, whole).await?.1)
     }
 
-    /// Waits until the file has so few extents.
+    /// Waits until the file has at most `most` extents.
     async fn wait_packed(&self, fs: &Filesystem, most: usize) {
         let until = Instant::now() + SOON;
         loop {
@@ -92,7 +94,7 @@ async fn counted(world: &Testbed, name: &str) -> u64 {
     all
 }
 
-/// Has so many bytes packed a second at most.
+/// Sets the defragmentation rate limit.
 async fn pace(world: &Testbed, pack_bytes_per_sec: u64) {
     let settings = Settings { pack_bytes_per_sec, ..Settings::default() };
     let reply = world.cluster("maker").administer(AdminRequest::Configure(settings)).await;
@@ -100,20 +102,20 @@ async fn pace(world: &Testbed, pack_bytes_per_sec: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_written_at_random_is_put_together_and_the_old_stripes_are_erased() {
+async fn random_writes_are_defragmented_and_old_stripes_erased() {
     let world = Testbed::start(Plan::THREE).await;
     let fs = world.mount("one").await;
     let file = Scattered::make(&fs, "f", 1024, 64).await;
     let before = file.extents(&fs).await.unwrap().len();
     assert!(before > 500, "it has {before} extents only");
     let other = world.mount("two").await;
-    // Stripes of two chunks have 512 KiB.
+    // A stripe with two data chunks holds 512 KiB.
     file.wait_packed(&other, 8).await;
     file.check(&other).await;
     file.check(&fs).await;
     assert!(counted(&world, stats::PACKED_EXTENTS).await >= before as u64 / 2);
     assert_eq!(counted(&world, stats::PACKED_BYTES).await, file.content.len() as u64, "each byte once");
-    // All that is left after a while is the stripes that hold it: eight, of three chunks each.
+    // Eventually only the file's current stripes remain: eight, of three chunks each.
     let until = Instant::now() + SOON;
     loop {
         let mut chunks = 0;
@@ -150,9 +152,9 @@ async fn a_log_of_small_synced_appends_is_folded_into_stripes() {
     file.check(&fs).await;
 }
 
-/// The append-only file of a database, synced line by line, was read as zeros from its 4,097th line on until it was packed.
+/// An append-only file synced line by line has such a map. It must not read as zeros beyond the first 4,096 extents.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_of_more_pieces_than_a_shard_tells_of_at_once_has_all_of_them() {
+async fn read_spanning_several_extent_replies_is_complete() {
     const PIECE: usize = 16;
     const PIECES: usize = EXTENTS_PER_MESSAGE * 5 / 2;
     let world = Testbed::start(Plan::THREE).await;
@@ -182,10 +184,10 @@ async fn a_read_of_more_pieces_than_a_shard_tells_of_at_once_has_all_of_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_that_packs_is_killed_and_another_goes_on() {
+async fn defragmentation_continues_after_its_host_dies() {
     let mut world = Testbed::start(Plan::SIX).await;
     let fs = world.mount("one").await;
-    // Slow enough to be caught in the middle.
+    // Slow enough to kill the host midway.
     pace(&world, 1 << 20).await;
     let file = Scattered::make(&fs, "f", 2048, 128).await;
     let before = file.extents(&fs).await.unwrap().len();
@@ -198,7 +200,7 @@ async fn a_host_that_packs_is_killed_and_another_goes_on() {
     world.kill(first);
     file.check(&fs).await;
     pace(&world, 64 << 20).await;
-    // With a host less stripes are narrower: what would fill one is in two.
+    // With one host down stripes are narrower, so the data of one full stripe takes two.
     file.wait_packed(&fs, 16).await;
     file.check(&fs).await;
     world.restart(first).await;
@@ -209,12 +211,12 @@ async fn a_host_that_packs_is_killed_and_another_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_that_is_written_meanwhile_has_what_was_written_last() {
+async fn writes_during_defragmentation_are_kept() {
     let world = Testbed::start(Plan::THREE).await;
     let fs = world.mount("one").await;
     let mut file = Scattered::make(&fs, "f", 1024, 64).await;
     fs.open(&ROOT, file.ino, true, true).await.unwrap();
-    // It comes to rest for long enough to be packed, and is written again as soon as that has begun.
+    // Leave the file idle until defragmentation begins, then write to it again at once.
     for round in 2..5 {
         let packed = counted(&world, stats::PACKED_BYTES).await;
         let until = Instant::now() + SOON;
@@ -233,10 +235,11 @@ async fn a_file_that_is_written_meanwhile_has_what_was_written_last() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_left_of_files_that_shared_stripes_takes_no_more_room_than_it_must() {
+async fn sparse_shared_stripes_are_compacted() {
     const FILES: u32 = 100;
     const BYTES: usize = 60 << 10;
-    // Smaller than what goes: a stripe that two files have shared is less than half in use then, however files came together.
+    // Smaller than the removed files, so that a shared stripe ends up less than half live however the files were
+    // grouped.
     const KEPT_BYTES: usize = 44 << 10;
     let is_kept = |n: &u32| n.is_multiple_of(7);
     let content = |n: u32| pattern(if is_kept(&n) { KEPT_BYTES } else { BYTES }, n);
@@ -261,7 +264,7 @@ async fn what_is_left_of_files_that_shared_stripes_takes_no_more_room_than_it_mu
         fs.unlink(&ROOT, dir, format!("f{n}").as_bytes()).await.unwrap();
     }
     fs.sync_all().await.unwrap();
-    // A file alone is in a stripe of three chunks, each with half of its bytes in whole blocks.
+    // A file in its own stripe takes three chunks, each of half its size rounded up to whole blocks.
     let kept: Vec<u32> = (0..FILES).filter(is_kept).collect();
     let most = kept.len() as u64 * 3 * (KEPT_BYTES as u64 / 2 + 4096);
     assert!(on_drives().await > most, "there is something to win");

@@ -1,4 +1,5 @@
-//! What a page cache writes back: changed through mappings, by programs that nobody can have wait in a call.
+//! Page cache write-back of data changed through `mmap`, where there is no system call in which to block the
+//! application.
 
 use bytes::Bytes;
 use forebay_client::{ClientOptions, Filesystem};
@@ -9,18 +10,18 @@ use forebay_types::{Cred, InodeId};
 use futures::StreamExt;
 
 const ROOT: Cred = Cred::ROOT;
-/// What a client may keep dirty.
+/// The client's dirty limit.
 const LIMIT: u64 = 4 << 20;
 const REQUEST: usize = 256 << 10;
 const REQUESTS: usize = 192;
-/// Requests that a kernel has under way.
+/// Write-back requests that the kernel keeps in flight.
 const AT_ONCE: usize = 8;
 
 fn options() -> ClientOptions {
     ClientOptions { dirty_limit_bytes: LIMIT, ..ClientOptions::default() }
 }
 
-/// Writes requests back, [`AT_ONCE`] at a time; the most bytes that the client had then.
+/// Sends write-back requests, [`AT_ONCE`] at a time. Returns the client's peak dirty bytes.
 async fn write_back(fs: &Filesystem, ino: InodeId, content: &Bytes, requests: impl Iterator<Item = usize>) -> u64 {
     let write = |n: usize| {
         let part = content.slice(n * REQUEST..(n + 1) * REQUEST);
@@ -32,7 +33,7 @@ async fn write_back(fs: &Filesystem, ino: InodeId, content: &Bytes, requests: im
     futures::stream::iter(requests).map(write).buffer_unordered(AT_ONCE).fold(0, async |most, one| most.max(one)).await
 }
 
-/// Whether another client reads the whole of it.
+/// Whether another client reads the expected contents.
 async fn is_there(world: &Testbed, ino: InodeId, content: &Bytes) -> bool {
     let fs = world.mount("reader").await;
     fs.open(&ROOT, ino, true, false).await.unwrap();
@@ -46,7 +47,7 @@ async fn is_there(world: &Testbed, ino: InodeId, content: &Bytes) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_changes_pages_faster_than_they_are_written_back_takes_no_more_than_the_limit() {
+async fn page_write_back_is_throttled_at_the_dirty_limit() {
     let world = Testbed::start(Plan::SIX).await;
     let fs = world.mount_delegating_with("one", options()).await;
     let dir = directory(&fs, b"d").await;
@@ -58,7 +59,7 @@ async fn who_changes_pages_faster_than_they_are_written_back_takes_no_more_than_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_both_have_too_much_dirty_of_one_file_do_not_wait_for_each_other() {
+async fn two_clients_over_the_dirty_limit_do_not_deadlock() {
     let world = Testbed::start(Plan::SIX).await;
     let one = world.mount_delegating_with("one", options()).await;
     let other = world.mount_delegating_with("other", options()).await;

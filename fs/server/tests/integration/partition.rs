@@ -1,5 +1,5 @@
-//! A leader that is cut off from the other hosts and not from its clients: it may not know that it leads no more, and
-//! must not say so.
+//! A leader that is partitioned from the other hosts but not from its clients may not know that it is deposed. It must
+//! still never serve stale data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,16 +19,16 @@ use tokio::time::Instant;
 
 const ROOT: Cred = Cred::ROOT;
 const NAME: &[u8] = b"user.count";
-/// Pause between two looks at what goes on meanwhile.
+/// Polling interval.
 const LOOK: Duration = Duration::from_millis(2);
 
-/// A number that grows, kept in an attribute of a file, and the highest that was acknowledged.
+/// An increasing number in a file's extended attribute, and its highest acknowledged value.
 struct Counter {
     ino: InodeId,
     acknowledged: AtomicU64,
 }
 
-/// A counter in every shard.
+/// Creates a counter in every shard.
 async fn counters(fs: &Filesystem, shards: u16) -> BTreeMap<ShardId, Arc<Counter>> {
     let mut found = BTreeMap::new();
     for n in 0.. {
@@ -45,7 +45,7 @@ async fn counters(fs: &Filesystem, shards: u16) -> BTreeMap<ShardId, Arc<Counter
     found
 }
 
-/// Counts on for as long as it is let.
+/// Increments a counter while `go_on` is set.
 async fn count(fs: Filesystem, counter: Arc<Counter>, go_on: Arc<AtomicBool>) {
     while go_on.load(Ordering::SeqCst) {
         let next = counter.acknowledged.load(Ordering::SeqCst) + 1;
@@ -55,10 +55,10 @@ async fn count(fs: Filesystem, counter: Arc<Counter>, go_on: Arc<AtomicBool>) {
     }
 }
 
-/// What one host says of a counter; nothing where it says that it does not lead, or says nothing.
+/// Reads a counter from one specific host. Returns `None` if that host is not the leader or does not reply.
 async fn ask(fs: &Filesystem, address: &str, counter: &Counter) -> Option<u64> {
     let op = ReadOp::GetXattr { ino: counter.ino, name: Bytes::from_static(NAME) };
-    // As hosts ask, who need no introduction.
+    // Use the hosts' own session, which needs no registration.
     let call = MetaCall::Read { fs: fs.id(), session: SessionId(0), cred: ROOT, op };
     let request = MetaRequest { shard: counter.ino.shard(), epoch: Epoch(0), number: 0, call };
     match call_meta(&fs.cluster().peer(address), &request, Duration::from_secs(2)).await.map(|answer| answer.reply) {
@@ -84,7 +84,7 @@ async fn leaders(world: &Testbed, fs: &Filesystem, all: &BTreeMap<ShardId, Arc<C
     led
 }
 
-/// Asks one host alone until it does not answer any more; what it says must not be old.
+/// Reads from one host while `go_on` is set, and asserts that no reply is stale. Returns the number of replies.
 async fn watch(fs: Filesystem, address: String, counter: Arc<Counter>, go_on: Arc<AtomicBool>) -> u64 {
     let mut answers = 0;
     while go_on.load(Ordering::SeqCst) {
@@ -98,7 +98,7 @@ async fn watch(fs: Filesystem, address: String, counter: Arc<Counter>, go_on: Ar
     answers
 }
 
-/// Asks the cluster group, by all hosts but one: what that one was asked would keep others waiting behind it.
+/// Sends a cluster request through `others` only. A request to the partitioned host would block those queued behind it.
 async fn ask_others(fs: &Filesystem, others: &[String], request: &ClusterRequest) -> ClusterReply {
     let until = Instant::now() + TIMEOUT;
     loop {
@@ -114,7 +114,7 @@ async fn ask_others(fs: &Filesystem, others: &[String], request: &ClusterRequest
     }
 }
 
-/// Opens and closes sessions for as long as it is let; the last one that is closed.
+/// Opens and closes sessions while `go_on` is set, and stores the last closed one in `closed`.
 async fn open_and_close(fs: Filesystem, others: Vec<String>, closed: Arc<AtomicU64>, go_on: Arc<AtomicBool>) -> u64 {
     let open = ClusterRequest::OpenSession { client: "passer-by".into(), fs: FILESYSTEM.into() };
     while go_on.load(Ordering::SeqCst) {
@@ -127,7 +127,7 @@ async fn open_and_close(fs: Filesystem, others: Vec<String>, closed: Arc<AtomicU
     0
 }
 
-/// Asks one host alone whether the last session that was closed lives.
+/// Asks one host repeatedly to renew the last closed session, which must never succeed.
 async fn watch_sessions(fs: Filesystem, address: String, closed: Arc<AtomicU64>, go_on: Arc<AtomicBool>) -> u64 {
     let mut answers = 0;
     while go_on.load(Ordering::SeqCst) {
@@ -146,7 +146,7 @@ async fn watch_sessions(fs: Filesystem, address: String, closed: Arc<AtomicU64>,
 async fn all_get_further(all: &BTreeMap<ShardId, Arc<Counter>>, steps: u64) {
     let from: Vec<u64> = all.values().map(|counter| counter.acknowledged.load(Ordering::SeqCst)).collect();
     for ((shard, counter), from) in all.iter().zip(from) {
-        // As long as it takes, while it gets further.
+        // The deadline restarts whenever the counter advances.
         let (mut seen, mut until) = (from, Instant::now() + TIMEOUT);
         while seen < from + steps {
             let now = counter.acknowledged.load(Ordering::SeqCst);
@@ -160,7 +160,7 @@ async fn all_get_further(all: &BTreeMap<ShardId, Arc<Counter>>, steps: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_that_reaches_the_cluster_group_and_hardly_anybody_else_is_down_until_it_does() {
+async fn host_that_reaches_only_the_cluster_group_is_marked_down() {
     let world = Testbed::start_wired(Plan::SIX).await;
     let fs = world.mount("client").await;
     let (leader, _) = forebay_testbed::directories::leader(&fs, ShardId(0)).await;
@@ -174,7 +174,7 @@ async fn a_host_that_reaches_the_cluster_group_and_hardly_anybody_else_is_down_u
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_leader_cut_off_says_is_never_old() {
+async fn partitioned_leader_never_serves_stale_reads() {
     let world = Testbed::start_wired(Plan::SIX).await;
     let (writer, reader) = (world.mount("writer").await, world.mount("reader").await);
     let all = counters(&writer, Plan::SIX.shards).await;
@@ -183,13 +183,13 @@ async fn what_a_leader_cut_off_says_is_never_old() {
     for counter in all.values() {
         writers.spawn(count(writer.clone(), counter.clone(), writing.clone()));
     }
-    // A lead may have moved on just before the wire was cut, but not every time.
+    // Leadership may move just before a partition starts, but not in every round.
     let mut heard = 0;
     for round in 0..4 {
         let led = leaders(&world, &reader, &all).await;
         let leads = |host: usize| led.values().filter(|leader| **leader == host).count();
         let busiest = (0..Plan::SIX.hosts).max_by_key(|host| (leads(*host), (host + round) % Plan::SIX.hosts)).unwrap();
-        // In turn the leader of the cluster group, and who leads most.
+        // Alternate between the cluster group's leader and the host that leads the most shards.
         let alone = if round % 2 == 0 { led[&ShardId(0)] } else { busiest };
         let watching = Arc::new(AtomicBool::new(true));
         let mut watchers = JoinSet::new();
@@ -206,7 +206,7 @@ async fn what_a_leader_cut_off_says_is_never_old() {
         }
         all_get_further(&all, 5).await;
         world.cut_off(&[alone]);
-        // Through new leaders, for longer than the old one may have thought that it leads.
+        // Make progress through the new leaders for longer than the old leader's lease.
         all_get_further(&all, 300).await;
         watching.store(false, Ordering::SeqCst);
         while let Some(answers) = watchers.join_next().await {

@@ -1,4 +1,4 @@
-//! The power of all hosts fails at once: what was acknowledged as durable is there when they are back.
+//! All hosts lose power at once. Everything acknowledged as durable must be there after they restart.
 
 use std::time::Duration;
 
@@ -11,23 +11,23 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::Instant;
 
 const ROOT: Cred = Cred::ROOT;
-/// How long writers try what does not work any more: longer than it takes after a restart, on a busy machine, until all is led again.
+/// The writers' retry timeout. Longer than electing all leaders after a restart takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(5);
 const WRITERS: usize = 3;
-/// Inline, inline of several blocks, and stripes, one and more.
+/// File sizes: inline, inline with several blocks, and one or more stripes.
 const SIZES: [usize; 5] = [100, 5_000, 20_000, 300_000, 1_500_000];
 
-/// What a writer has been told.
+/// A progress report from a writer.
 enum Said {
-    /// The file of this number is durable.
+    /// The file with this path and number is durable.
     Written(String, usize),
-    /// It is about to be moved.
+    /// It is about to be renamed to this path.
     Moving(String),
-    /// It has been.
+    /// The rename has succeeded.
     Moved(String),
 }
 
-/// A file that must be there, under the one name or the other.
+/// A file that must exist under one of these names.
 #[derive(Debug)]
 struct Durable {
     names: Vec<String>,
@@ -40,7 +40,7 @@ fn content(number: usize) -> Bytes {
     (0..len).map(byte).collect::<Vec<u8>>().into()
 }
 
-/// Writes and moves files until something fails.
+/// Writes and renames files until an operation fails.
 async fn write(fs: Filesystem, me: String, said: UnboundedSender<Said>) -> Result<(), ClientError> {
     let dir = fs.mkdir(&ROOT, fs.root(), me.as_bytes(), 0o755).await?.ino;
     for number in 0.. {
@@ -49,7 +49,7 @@ async fn write(fs: Filesystem, me: String, said: UnboundedSender<Said>) -> Resul
         fs.open(&ROOT, ino, true, true).await?;
         fs.write(ino, 0, content(number)).await?;
         fs.fsync(ino).await?;
-        // Nobody listens any more when the power has failed.
+        // The receiver may be gone after the power failure.
         let _ = said.send(Said::Written(format!("{me}/{name}"), number));
         fs.release(ino).await?;
         if number % 3 == 0 {
@@ -63,7 +63,7 @@ async fn write(fs: Filesystem, me: String, said: UnboundedSender<Said>) -> Resul
     Ok(())
 }
 
-/// Takes in what a writer has been told.
+/// Applies a writer's report to its list of durable files.
 fn note(durable: &mut Vec<Durable>, said: Said) {
     match said {
         Said::Written(name, number) => durable.push(Durable { names: vec![name], number }),
@@ -94,7 +94,7 @@ async fn check(fs: &Filesystem, durable: &[Durable]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_synced_outlives_a_power_failure_of_every_host() {
+async fn synced_data_survives_power_loss_on_all_hosts() {
     let disk = Disk::mount();
     let plan = Plan { drive_bytes: 96 << 20, ..Plan::THREE };
     let mut world = Testbed::start_on(plan, &disk).await;
@@ -109,7 +109,7 @@ async fn what_was_synced_outlives_a_power_failure_of_every_host() {
             writers.spawn(write(fs.clone(), format!("r{round}w{n}"), said));
         }
         let mut told: Vec<Vec<Durable>> = (0..WRITERS).map(|_| Vec::new()).collect();
-        // The others are somewhere in between when the first one has got so far.
+        // When the first writer gets this far, the others are in the middle of arbitrary operations.
         while told[0].len() < 4 + round as usize * 2 {
             let next = tokio::time::timeout(TIMEOUT, lines[0].recv()).await.expect("the writer gets further");
             let Some(said) = next else { panic!("the writer has given up: {:?}", writers.join_next().await) };
@@ -140,15 +140,16 @@ async fn what_was_synced_outlives_a_power_failure_of_every_host() {
     }
 }
 
-/// A host answered for a chunk that its drive had not flushed yet: that is over too soon for the power to fail in between.
+/// A host must not acknowledge a chunk before its drive has flushed it. That window is too short for the power failure
+/// test to hit, so this test blocks the flushes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_syncs_waits_for_the_drives() {
+async fn fsync_waits_for_drive_flushes() {
     let disk = Disk::mount();
     let world = Testbed::start_on(Plan { drive_bytes: 96 << 20, ..Plan::THREE }, &disk).await;
     let fs = world.mount("writer").await;
     let ino = fs.create(&ROOT, fs.root(), b"f", NewNode::File, 0o644, true).await.unwrap().attr.ino;
     fs.open(&ROOT, ino, true, true).await.unwrap();
-    // Whatever a first write needs is there.
+    // Get any setup that a first write needs out of the way.
     fs.write(ino, 0, content(3)).await.unwrap();
     fs.fsync(ino).await.unwrap();
     disk.hold_syncs("drive");
@@ -160,7 +161,7 @@ async fn who_syncs_waits_for_the_drives() {
         assert!(Instant::now() < until, "{} drives flush", disk.syncs_held());
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    // The metadata goes on: what it was asked before these is done when they are.
+    // Metadata operations still proceed. Once these finish, any earlier metadata request has finished too.
     for n in 0..20 {
         fs.mkdir(&ROOT, fs.root(), format!("d{n}").as_bytes(), 0o755).await.unwrap();
     }

@@ -1,4 +1,4 @@
-//! Quotas over a whole cluster: shared out, enforced, and kept when hosts die.
+//! Quotas on a whole cluster: budgets are distributed, enforced, and survive host failures.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use forebay_wire::meta::{NewNode, QuotaChange, RenameHow};
 use tokio::time::Instant;
 
 const ROOT: Cred = Cred::ROOT;
-/// Longest wait for every shard to have heard of a change.
+/// Timeout for a quota change to reach every shard.
 const HEARD_WITHIN: Duration = Duration::from_secs(20);
 
 fn alice() -> Cred {
@@ -33,7 +33,7 @@ async fn until(what: &str, fs: &Filesystem, owner: Owner, done: impl Fn(Space, b
     }
 }
 
-/// Waits until there is no quota any more.
+/// Waits until no quota is defined.
 async fn definitions_go(fs: &Filesystem) {
     let gone = Instant::now() + HEARD_WITHIN;
     while !fs.quotas().await.unwrap().is_empty() {
@@ -51,7 +51,7 @@ async fn directory(fs: &Filesystem, parent: InodeId, name: &str) -> InodeId {
     fs.mkdir(&ROOT, parent, name.as_bytes(), 0o777).await.unwrap().ino
 }
 
-/// Makes a file of some bytes, as a program would, and has it durable.
+/// Creates a file of `bytes` as an application would, and syncs it.
 async fn write(fs: &Filesystem, cred: &Cred, dir: InodeId, name: &str, bytes: usize) -> Result<(), ClientError> {
     let made = fs.create_open(cred, dir, name.as_bytes(), 0o644.into(), true).await?.attr.ino;
     let written = async {
@@ -71,7 +71,7 @@ fn is_quota<T>(result: &Result<T, ClientError>) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_gets_all_of_its_quota_over_all_shards_and_no_more() {
+async fn user_gets_exactly_the_quota_across_shards() {
     let testbed = Testbed::start(Plan::THREE).await;
     let fs = testbed.mount("client").await;
     let mut dirs = Vec::new();
@@ -94,18 +94,18 @@ async fn a_user_gets_all_of_its_quota_over_all_shards_and_no_more() {
     assert_eq!(kept, 24, "less than the limit");
     let (used, _) = fs.owner_usage(&[owner]).await.unwrap()[0];
     assert_eq!(used.bytes, most);
-    // Others are not concerned, nor is what takes no room.
+    // Other users are not affected, nor are empty files.
     write(&fs, &ROOT, dirs[0], "root's", 1 << 20).await.unwrap();
     fs.create(&alice(), dirs[1], b"empty", NewNode::File, 0o644, true).await.unwrap();
     fs.unlink(&ROOT, dirs[0], b"f0").await.unwrap();
-    // What is freed in one shard is there for another with the next round.
+    // Space freed in one shard becomes available to another in the next round.
     let soon = Instant::now() + HEARD_WITHIN;
     while let Err(error) = write(&fs, &alice(), dirs[3], "again", 1 << 20).await {
         assert!(Instant::now() < soon, "{error}");
         fs.unlink(&ROOT, dirs[3], b"again").await.unwrap();
     }
     assert!(is_quota(&write(&fs, &alice(), dirs[4], "too much", 1 << 20).await));
-    // More is given at once.
+    // A raised limit takes effect promptly.
     limit(&fs, owner, hard(Some(2 * most), Some(1000))).await;
     while let Err(error) = write(&fs, &alice(), dirs[4], "now", 1 << 20).await {
         assert!(Instant::now() < soon, "{error}");
@@ -115,7 +115,7 @@ async fn a_user_gets_all_of_its_quota_over_all_shards_and_no_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_removes_a_file_finds_its_room_though_the_last_close_comes_late() {
+async fn unlink_frees_quota_even_if_the_last_close_is_late() {
     let testbed = Testbed::start(Plan::THREE).await;
     let fs = testbed.mount("client").await;
     let dir = directory(&fs, fs.root(), "d").await;
@@ -123,7 +123,7 @@ async fn who_removes_a_file_finds_its_room_though_the_last_close_comes_late() {
     limit(&fs, Owner::User(1000), hard(Some(4 << 20), None)).await;
     write(&fs, &alice(), dir, "large", 4 << 20).await.unwrap();
     let large = fs.lookup(&ROOT, dir, b"large").await.unwrap().ino;
-    // A program that has ended had it open: its close is on its way, and comes after a write was refused.
+    // An application that has exited had the file open. Its close is in flight, and arrives after a write was refused.
     fs.open(&ROOT, large, true, false).await.unwrap();
     fs.unlink(&ROOT, dir, b"large").await.unwrap();
     let closed = async {
@@ -138,7 +138,7 @@ async fn who_removes_a_file_finds_its_room_though_the_last_close_comes_late() {
     let (written, closed) = tokio::join!(write(&fs, &alice, dir, "small", 6), closed);
     closed.unwrap();
     written.unwrap();
-    // And in another shard, which hears of it with the next round.
+    // The same in another shard, which gets the freed budget in the next round.
     write(&fs, &alice, dir, "large", (4 << 20) - 6).await.unwrap();
     assert!(is_quota(&write(&fs, &alice, other, "other", 6).await), "there was room");
     fs.unlink(&ROOT, dir, b"large").await.unwrap();
@@ -147,13 +147,13 @@ async fn who_removes_a_file_finds_its_room_though_the_last_close_comes_late() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_less_left_than_a_log_holds_gets_exactly_that() {
+async fn quota_smaller_than_an_operation_log_is_exact() {
     let testbed = Testbed::start(Plan::THREE).await;
     let fs = testbed.mount_delegating("client").await;
     let dir = directory(&fs, fs.root(), "d").await;
     limit(&fs, Owner::User(1000), hard(None, Some(9))).await;
     for n in 0..12 {
-        // Beside those of somebody without a limit, which are made in the log.
+        // Interleave with creates by a user without a limit, which go through the operation log.
         let (hers, his) = (format!("hers{n}"), format!("his{n}"));
         let made = fs.create(&alice(), dir, hers.as_bytes(), NewNode::File, 0o644, true).await;
         assert!(if n < 9 { made.is_ok() } else { is_quota(&made) }, "{n}: {made:?}");
@@ -168,13 +168,13 @@ async fn who_has_less_left_than_a_log_holds_gets_exactly_that() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_goes_on_by_itself_passes_the_limit_by_its_log_at_most() {
+async fn delegation_overshoots_a_quota_by_at_most_its_log() {
     let testbed = Testbed::start(Plan::THREE).await;
     let fs = testbed.mount_delegating("client").await;
     let dir = directory(&fs, fs.root(), "d").await;
     let owner = Owner::User(1000);
     let most = 600;
-    // It has the directory before there is a quota to hear of.
+    // The client gets the delegation before the quota exists.
     fs.create(&ROOT, dir, b"first", NewNode::File, 0o644, true).await.unwrap();
     limit(&fs, owner, hard(None, Some(most))).await;
     let mut made = 0_u64;
@@ -191,7 +191,7 @@ async fn a_client_that_goes_on_by_itself_passes_the_limit_by_its_log_at_most() {
     assert!(made >= most, "{made}");
     fs.sync_names().await.unwrap();
     assert_eq!(fs.owner_usage(&[owner]).await.unwrap()[0].0.inodes, made);
-    // It stays refused, however often it is tried, and so is another client.
+    // Further creates keep failing, on this client and on another.
     let other = testbed.mount_delegating("other").await;
     for n in 0..20 {
         let name = format!("more{n}");
@@ -199,7 +199,7 @@ async fn a_client_that_goes_on_by_itself_passes_the_limit_by_its_log_at_most() {
         let result = fs.create(&alice(), dir, name.as_bytes(), NewNode::File, 0o644, true).await;
         assert!(is_quota(&result), "{result:?}");
     }
-    // Somebody else makes files there meanwhile.
+    // Another user can still create files there.
     fs.create(&ROOT, dir, b"root's", NewNode::File, 0o644, true).await.unwrap();
     limit(&fs, owner, hard(None, Some(made + 10))).await;
     let soon = Instant::now() + HEARD_WITHIN;
@@ -211,7 +211,7 @@ async fn a_client_that_goes_on_by_itself_passes_the_limit_by_its_log_at_most() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tree_counts_for_its_directory_and_what_is_moved_there_too() {
+async fn directory_quota_covers_its_tree_and_renames_into_it() {
     let testbed = Testbed::start(Plan::THREE).await;
     let fs = testbed.mount("client").await;
     let team = directory(&fs, fs.root(), "team").await;
@@ -230,7 +230,7 @@ async fn a_tree_counts_for_its_directory_and_what_is_moved_there_too() {
     assert_eq!(fs.owner_usage(&[owner]).await.unwrap()[0].0, Space::new(20_000, 25));
     assert!(is_quota(&write(&fs, &alice(), at, "large", 80_001).await));
     write(&fs, &alice(), at, "just", 50_000).await.unwrap();
-    // A file that was refused has lost what it could not keep, and its name is there.
+    // The file whose write was refused still exists, without the refused data.
     assert_eq!(fs.lookup(&ROOT, at, b"large").await.unwrap().size, 0);
     write(&fs, &alice(), outside, "big", 50_000).await.unwrap();
     let moved = fs.rename(&ROOT, (outside, b"big"), (team, b"big"), RenameHow::Replace).await;
@@ -244,7 +244,7 @@ async fn a_tree_counts_for_its_directory_and_what_is_moved_there_too() {
     fs.unmount().await.unwrap();
 }
 
-/// As a job's scratch has one: it was not enforced where a directory above had a quota too.
+/// A job's scratch has such a quota. It must be enforced even if an ancestor directory has one too.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_quota_below_another_limits_its_own_tree() {
     let testbed = Testbed::start(Plan::THREE).await;
@@ -265,7 +265,7 @@ async fn a_quota_below_another_limits_its_own_tree() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_that_is_removed_takes_its_quota_along() {
+async fn removing_a_directory_removes_its_quota() {
     let testbed = Testbed::start(Plan::THREE).await;
     let fs = testbed.mount("client").await;
     let dir = directory(&fs, fs.root(), "job").await;
@@ -277,7 +277,7 @@ async fn a_directory_that_is_removed_takes_its_quota_along() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn quotas_hold_and_are_shared_out_after_a_host_died() {
+async fn quotas_survive_failover_of_shard_0() {
     let mut testbed = Testbed::start(Plan::SIX).await;
     let fs = testbed.mount("client").await;
     let dir = directory(&fs, fs.root(), "d").await;

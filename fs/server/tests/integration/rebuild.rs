@@ -1,4 +1,4 @@
-//! Redundancy comes back: what lost drives had is put onto others, while files are written and read.
+//! Rebuild: the chunks of lost drives are restored on other drives while files are written and read.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use forebay_types::{Cred, DriveId, Epoch, StripeId};
 use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest, GetChunk, PutChunk};
 use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterStatus, WaitsFor};
 
-/// How long restoring the little that there is may take, on a machine that does much else.
+/// Timeout for rebuilding this small amount of data on a busy machine.
 const SOON: Duration = Duration::from_secs(120);
 const FAST: u64 = 1 << 30;
 const DELAY: Duration = Duration::from_millis(500);
@@ -22,7 +22,7 @@ async fn drain(world: &Testbed, n: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_hosts_die_under_writes_then_two_others_when_it_is_whole() {
+async fn two_more_hosts_may_die_after_a_rebuild() {
     let mut world = Testbed::start(Plan::EIGHT).await;
     world.restore(DELAY, FAST).await;
     let fs = world.mount("one").await;
@@ -48,9 +48,9 @@ async fn two_hosts_die_under_writes_then_two_others_when_it_is_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_hosts_die_at_any_time_also_while_it_is_rebuilt() {
+async fn long_hosts_die_during_a_rebuild() {
     let mut world = Testbed::start(Plan::EIGHT).await;
-    // Slow enough that it is never done before the next one dies.
+    // Slow enough that the rebuild never finishes before the next host dies.
     world.restore(DELAY, 256 << 10).await;
     let fs = world.mount("one").await;
     write_files(&fs, 40).await;
@@ -111,7 +111,7 @@ async fn a_drained_host_is_empty_and_can_be_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_spare_host_it_is_said_and_a_host_that_comes_back_makes_it_whole() {
+async fn rebuild_without_a_spare_waits_for_the_host_to_return() {
     let mut world = Testbed::start(Plan::SIX).await;
     world.restore(DELAY, FAST).await;
     let fs = world.mount("one").await;
@@ -138,16 +138,16 @@ async fn without_a_spare_host_it_is_said_and_a_host_that_comes_back_makes_it_who
     world.assert_sound().await;
 }
 
-/// A stripe is committed with five of six chunks while a host is gone that nobody knows is gone yet; when the host is back
-/// the sixth is put there.
+/// A stripe is committed with five of six chunks while a host's failure is still undetected. The sixth chunk is rebuilt
+/// when the host returns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stripes_written_with_fewer_chunks_become_whole() {
+async fn degraded_stripes_are_repaired() {
     let mut world = Testbed::start(Plan::SIX).await;
     world.restore(Duration::from_secs(600), FAST).await;
     let fs = world.mount("one").await;
     write_files(&fs, 4).await;
     world.kill(5);
-    // At once, before anybody has noticed.
+    // Write at once, before the failure is detected.
     write_file(&fs, 4).await;
     write_file(&fs, 6).await;
     let lacking = world
@@ -156,7 +156,7 @@ async fn stripes_written_with_fewer_chunks_become_whole() {
     assert!(lacking.map.host(forebay_types::HostId(6)).is_some());
     world.restart(5).await;
     world.wait_whole(SOON).await;
-    // Two others die: what was written without the sixth chunk needs it now.
+    // Kill two other hosts, so that reading the degraded stripes needs the rebuilt chunk.
     world.kill(0);
     world.kill(1);
     let reader = world.mount("reader").await;
@@ -171,7 +171,7 @@ async fn stripes_written_with_fewer_chunks_become_whole() {
     world.assert_sound().await;
 }
 
-/// All chunks that a drive lists, asked by somebody who knows no map.
+/// Reads the first block of a chunk directly from a host's drive, without using the map.
 async fn get(world: &Testbed, n: usize, (stripe, index): (StripeId, u8)) -> Result<(), ChunkError> {
     let peer = world.cluster("getter").peer(&world.addresses()[n]);
     let get = GetChunk { drive: DriveId(n as u32 + 1), stripe, index, first_block: 0, blocks: 1 };
@@ -182,9 +182,9 @@ async fn get(world: &Testbed, n: usize, (stripe, index): (StripeId, u8)) -> Resu
     }
 }
 
-/// Its slots were given away while it was gone, and some of its stripes were erased meanwhile.
+/// While the drive was down, its slots moved elsewhere and some of its stripes were deleted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_returning_drive_has_of_before_is_not_served_and_erased() {
+async fn returning_drives_stale_chunks_are_erased_and_not_served() {
     let mut world = Testbed::start(Plan::EIGHT).await;
     world.restore(DELAY, FAST).await;
     let fs = world.mount("one").await;
@@ -204,7 +204,8 @@ async fn what_a_returning_drive_has_of_before_is_not_served_and_erased() {
     world.restart(7).await;
     let until = tokio::time::Instant::now() + SOON;
     loop {
-        // By the map it had it may serve what it has: the bytes of a chunk never change. By the next it does not.
+        // Under its old map the drive may serve these chunks, since a chunk never changes. Under the new map it must
+        // not.
         let left = world.chunks(7).await;
         if !before.iter().any(|chunk| left.contains(chunk)) {
             break;
@@ -216,7 +217,7 @@ async fn what_a_returning_drive_has_of_before_is_not_served_and_erased() {
         assert!(matches!(get(&world, 7, *chunk).await, Err(ChunkError::NotFound { .. })));
     }
     world.wait_whole(SOON).await;
-    // It is written to again, and what it is given stays.
+    // The drive takes new writes again, and keeps them.
     write_file(&fs, 32).await;
     write_file(&fs, 36).await;
     world.kill(0);
@@ -233,10 +234,10 @@ async fn what_a_returning_drive_has_of_before_is_not_served_and_erased() {
     world.assert_sound().await;
 }
 
-/// A chunk was put after its stripe had been erased, as by a drive that was very slow: nothing names it, and nobody will
-/// erase it again.
+/// A very slow drive can store a chunk after its stripe was erased. No extent references it, and garbage collection
+/// will not erase it again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn chunks_of_stripes_that_are_no_more_are_erased_when_the_host_starts() {
+async fn chunks_of_deleted_stripes_are_erased_at_startup() {
     let mut world = Testbed::start(Plan::SIX).await;
     let fs = world.mount("one").await;
     write_files(&fs, 2).await;
@@ -282,7 +283,7 @@ async fn chunks_of_stripes_that_are_no_more_are_erased_when_the_host_starts() {
     world.assert_sound().await;
 }
 
-/// The leaders of all shards change while it is rebuilt: the next ones go on.
+/// Every shard changes leader during a rebuild, and the new leaders continue it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_a_rebuild_goes_on_when_leaders_change() {
     let mut world = Testbed::start(Plan::EIGHT).await;

@@ -1,4 +1,5 @@
-//! Clients that use more files than they have room for leases of: they do with fewer, lose nothing, and believe nothing that is not so.
+//! Clients that use more files than their lease limit allows: they evict leases, lose nothing, and never cache stale
+//! state.
 
 use std::time::Duration;
 
@@ -33,9 +34,9 @@ async fn make_files(fs: &Filesystem, dir: InodeId, count: usize) -> Vec<InodeId>
     made
 }
 
-/// A mount that had made 400,000 files in one directory did little else but give leases back, the same ones again and again.
+/// A client that creates very many files in one directory must not spend its time releasing the same leases repeatedly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_makes_very_many_files_keeps_leases_of_the_last() {
+async fn creator_of_many_files_keeps_the_newest_leases() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating_with("one", with_room_for(MOST)).await, world.mount("other").await);
     let dir = directory(&one, b"d").await;
@@ -50,9 +51,10 @@ async fn who_makes_very_many_files_keeps_leases_of_the_last() {
     }
 }
 
-/// A directory that is given back unasked may be delegated anew before its leader hears of the former: what is done in it then would be refused.
+/// If a client released a directory unasked, it could be delegated again before the leader saw the release. The
+/// operations under the new delegation would then be rejected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_has_room_for_nothing_loses_nothing() {
+async fn lease_limit_of_zero_loses_nothing() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating_with("one", with_room_for(0)).await, world.mount("other").await);
     let dir = directory(&one, b"d").await;
@@ -64,7 +66,7 @@ async fn who_has_room_for_nothing_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_only_looks_makes_room_too() {
+async fn read_only_client_evicts_leases_too() {
     let world = Testbed::start(Plan::SIX).await;
     let (one, looker) =
         (world.mount_delegating("one").await, world.mount_delegating_with("looker", with_room_for(MOST)).await);
@@ -77,9 +79,10 @@ async fn who_only_looks_makes_room_too() {
     assert!(!looker.has_lease(made[0]) && looker.has_lease(made[made.len() - 1]));
 }
 
-/// Who listed a million files took a lease of each, faster than it could give them back: its memory grew with the directory.
+/// A listing can take leases faster than the client can release them, so memory would otherwise grow with the
+/// directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_lists_a_large_directory_takes_no_more_leases_than_it_has_room_for() {
+async fn large_listing_stays_within_the_lease_limit() {
     const PAGE: u32 = 10;
     let world = Testbed::start(Plan::SIX).await;
     let (one, looker) =
@@ -106,7 +109,7 @@ async fn who_lists_a_large_directory_takes_no_more_leases_than_it_has_room_for()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn room_is_made_though_the_oldest_leases_are_of_a_leader_that_does_not_answer() {
+async fn lease_eviction_continues_past_an_unresponsive_leader() {
     let world = Testbed::start_wired(Plan::SIX).await;
     let (one, looker) = (world.mount("one").await, world.mount_delegating_with("looker", with_room_for(MOST)).await);
     let (far, near) = (directory_of(&one, ShardId(1)).await, directory_of(&one, ShardId(2)).await);

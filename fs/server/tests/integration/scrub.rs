@@ -1,4 +1,4 @@
-//! Chunks that a drive has damaged or lost are found, by readers and by scrubs, and restored.
+//! Reads and scrubs detect corrupt and missing chunks, which are then rebuilt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -16,17 +16,17 @@ use forebay_wire::chunk::{ChunkReply, ChunkRequest, GetChunk};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
 use forebay_wire::map::{ClusterMap, HostState, Settings};
 
-/// How long restoring the little that there is may take, on a machine that does much else.
+/// Timeout for rebuilding this small amount of data on a busy machine.
 const SOON: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(100);
 const BLOCK: usize = 4096;
-/// Bytes at the start of a drive that say which one it is.
+/// Size of the area at the start of a drive that holds its identity.
 const HEAD: u64 = 1 << 20;
 const FILES: u32 = 12;
 
 type Chunk = (StripeId, u8);
 
-/// Six hosts with files that nobody has open.
+/// Starts six hosts and writes files, all of which are then closed.
 async fn with_files() -> Testbed {
     let world = Testbed::start(Plan::SIX).await;
     let fs = world.mount("one").await;
@@ -44,7 +44,7 @@ async fn first_block(world: &Testbed, n: usize, (stripe, index): Chunk) -> Bytes
     }
 }
 
-/// Flips a bit in the first block of each of these chunks of a host's drive, wherever the drive has it.
+/// Flips a bit in the first block of each of these chunks, which it finds by searching the host's drive.
 async fn damage(world: &Testbed, n: usize, chunks: &[Chunk]) {
     let mut wanted = BTreeSet::new();
     for chunk in chunks {
@@ -63,8 +63,8 @@ async fn damage(world: &Testbed, n: usize, chunks: &[Chunk]) {
     assert!(wanted.is_empty(), "{} chunks are not on the drive", wanted.len());
 }
 
-/// Of a host's chunks, those whose first block is no other's, and not all zero as what was never written is: what is
-/// damaged in the place of another would be missed.
+/// Returns the chunks whose first block is unique and not all zeros like unwritten space. `damage` finds blocks by
+/// their contents, and could otherwise corrupt the wrong one.
 async fn distinct(world: &Testbed, n: usize, chunks: &[Chunk]) -> Vec<Chunk> {
     let mut by_block: BTreeMap<Vec<u8>, Vec<Chunk>> = BTreeMap::new();
     for chunk in chunks {
@@ -74,7 +74,7 @@ async fn distinct(world: &Testbed, n: usize, chunks: &[Chunk]) -> Vec<Chunk> {
     by_block.into_values().flatten().collect()
 }
 
-/// Waits until a host's drive says that it has these chunks, whole.
+/// Waits until a host's drive lists all of these chunks as intact.
 async fn wait_chunks(world: &Testbed, n: usize, wanted: &[Chunk]) {
     let until = Instant::now() + SOON;
     loop {
@@ -89,7 +89,7 @@ async fn wait_chunks(world: &Testbed, n: usize, wanted: &[Chunk]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_scrub_finds_what_is_damaged_and_what_is_missing_and_has_it_restored() {
+async fn scrub_repairs_corrupt_and_missing_chunks() {
     let mut world = with_files().await;
     for n in 0..6 {
         let report = world.scrub(n).await;
@@ -115,17 +115,17 @@ async fn a_scrub_finds_what_is_damaged_and_what_is_missing_and_has_it_restored()
         let report = world.scrub(n).await;
         assert_eq!((report.damaged, report.absent), (0, 0), "host {n}");
     }
-    // What was restored is what was written.
+    // Force reads of the rebuilt chunks, to check their contents.
     world.kill(0);
     world.kill(1);
     world.check_files(FILES).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_readers_find_damaged_or_missing_is_restored_without_a_scrub() {
+async fn reads_trigger_repair_without_a_scrub() {
     let mut world = with_files().await;
     let all = [world.chunks(4).await, world.chunks(5).await];
-    // All that can be told from others, so that what the reader asks for is among them.
+    // Corrupt every distinguishable chunk, so that the reader is sure to hit some.
     damage(&world, 4, &distinct(&world, 4, &all[0]).await).await;
     let delete = ChunkRequest::Delete { drive: DriveId(6), chunks: all[1].clone() };
     let peer = world.cluster("vandal").peer(&world.addresses()[5]);
@@ -138,7 +138,7 @@ async fn what_readers_find_damaged_or_missing_is_restored_without_a_scrub() {
     status.await;
     until("something that is missing is restored", SOON, async || !world.chunks(5).await.is_empty()).await;
     world.wait_whole(SOON).await;
-    // What nobody has read is still damaged: a scrub finds the rest.
+    // Chunks that were not read are still damaged, and a scrub finds them.
     let (fourth, fifth) = (world.scrub(4).await, world.scrub(5).await);
     assert!((fourth.damaged as usize) < all[0].len() && (fifth.absent as usize) < all[1].len());
     wait_chunks(&world, 4, &all[0]).await;
@@ -149,7 +149,7 @@ async fn what_readers_find_damaged_or_missing_is_restored_without_a_scrub() {
     world.check_files(FILES).await;
 }
 
-/// Zeros the later half of what is written on a drive, as a copy of it that was broken off would have them.
+/// Zeroes the second half of the data on a drive, as an interrupted copy would.
 fn cut(drive: &Path) {
     let file = File::options().read(true).write(true).open(drive).unwrap();
     let size = file.metadata().unwrap().len();
@@ -165,7 +165,7 @@ fn cut(drive: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drive_that_has_lost_what_was_durable_is_scrubbed_as_soon_as_it_is_opened() {
+async fn drive_that_lost_data_is_scrubbed_on_open() {
     let mut world = with_files().await;
     let before = world.chunks(5).await;
     world.kill(5);
@@ -179,7 +179,7 @@ async fn a_drive_that_has_lost_what_was_durable_is_scrubbed_as_soon_as_it_is_ope
     world.check_files(FILES).await;
 }
 
-/// The map by which a host goes.
+/// Returns a host's copy of the cluster map.
 async fn map_of(world: &Testbed, n: usize) -> ClusterMap {
     let peer = world.cluster("reader").peer(&world.addresses()[n]);
     match call_cluster(&peer, &ClusterRequest::GetMap { newer_than: Epoch(0) }, TIMEOUT).await {
@@ -188,9 +188,10 @@ async fn map_of(world: &Testbed, n: usize) -> ClusterMap {
     }
 }
 
-/// The scrub began while the host was down that leads again now: shards went unasked for hours, one after the other.
+/// The scrub begins while a host is down, and that host then becomes a leader again. With the map from its start, the
+/// scrub would skip that host's shards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_scrub_finds_leaders_that_have_come_back_since_it_began() {
+async fn scrub_finds_leaders_that_returned_after_it_began() {
     let mut world = Testbed::start(Plan::SIX).await;
     let fs = world.mount("one").await;
     write_files(&fs, FILES).await;
@@ -198,7 +199,7 @@ async fn a_scrub_finds_leaders_that_have_come_back_since_it_began() {
     world.kill(0);
     let state_is = |state: HostState| move |status: &ClusterStatus| status.map.hosts[0].state == state;
     world.wait_status("the host is down", SOON, state_is(HostState::Down)).await;
-    // Long enough for the host to come back and lead.
+    // Slow the scrub down enough for the host to return and become a leader.
     let slow = whole.bytes / 60 + 1;
     world.configure(Settings { scrub_bytes_per_sec: slow, ..Settings::default() }).await;
     until("who scrubs has heard of it", SOON, async || map_of(&world, 5).await.settings.scrub_bytes_per_sec == slow)
@@ -220,9 +221,9 @@ async fn a_scrub_finds_leaders_that_have_come_back_since_it_began() {
     assert_eq!((report.damaged, report.absent), (0, 0));
 }
 
-/// A shard without a leader is waited for once, not with every placement group, and the report says what was left out.
+/// The scrub waits for a leaderless shard once, not for every placement group, and reports what it skipped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_scrub_ends_where_a_shard_has_no_leader_and_says_so() {
+async fn scrub_skips_and_reports_a_leaderless_shard() {
     let mut world = Testbed::start(Plan { shards: 1, ..Plan::THREE }).await;
     world.kill(0);
     world.kill(1);
@@ -232,9 +233,9 @@ async fn a_scrub_ends_where_a_shard_has_no_leader_and_says_so() {
     assert!(left_out.len() == 1 && left_out[0].contains("does not say what is in use"), "{left_out:?}");
 }
 
-/// More is lost than parity makes up for: nothing wrong is read, and what has enough chunks still is.
+/// A stripe loses more chunks than parity covers. No read returns wrong data, and other stripes stay readable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stripe_that_lost_too_much_is_told_of_and_nothing_else_suffers() {
+async fn lost_stripe_is_reported_and_others_stay_readable() {
     let world = with_files().await;
     let mut all = Vec::new();
     for n in 3..6 {
@@ -248,7 +249,7 @@ async fn a_stripe_that_lost_too_much_is_told_of_and_nothing_else_suffers() {
         damage(&world, n, &chunks).await;
     }
     assert_eq!(world.scrub(3).await.damaged, 1);
-    // Whoever wants to restore that one reads the others, and may find them damaged before their scrubs do.
+    // The rebuild of that chunk reads the others, and may find them corrupt before their own scrubs do.
     for n in 4..6 {
         assert!(world.scrub(n).await.damaged <= 1);
     }

@@ -86,7 +86,7 @@ impl World {
         self.fs.release(ino).await.unwrap();
     }
 
-    /// The stripes that hot files lie in, and the number of chunks that they touch.
+    /// Returns the stripes that these hot files are in, and the number of chunks that they touch.
     async fn placement(&self, files: impl Iterator<Item = u32>) -> (BTreeSet<StripeId>, u32) {
         let (mut stripes, mut chunks) = (BTreeSet::new(), 0);
         for n in files {
@@ -99,7 +99,7 @@ impl World {
         (stripes, chunks)
     }
 
-    /// Chunk requests that the hosts have had from clients.
+    /// Returns the number of chunk requests that the hosts have received from clients.
     async fn chunk_requests(&self) -> u64 {
         let mut requests = 0;
         for address in self.bed.addresses() {
@@ -126,7 +126,7 @@ fn overwritten(n: u32) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recalled_small_file_costs_one_chunk_request_and_is_evicted_without_a_copy() {
+async fn recalled_small_file_costs_one_request_and_evicts_cleanly() {
     const FILES: u32 = 76;
     let total = u64::from(FILES) * BYTES as u64;
     let world = World::new(Plan::SIX, FILES).await;
@@ -153,7 +153,7 @@ async fn a_recalled_small_file_costs_one_chunk_request_and_is_evicted_without_a_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_changed_missing_or_unreachable_object_does_not_hold_back_the_other_files() {
+async fn bad_objects_do_not_block_the_rest_of_a_batch() {
     const FILES: u32 = 12;
     let world = World::new(Plan::THREE, FILES).await;
     let (changed, missing, unreachable) = (1, 5, 8);
@@ -161,7 +161,7 @@ async fn a_changed_missing_or_unreachable_object_does_not_hold_back_the_other_fi
     std::fs::write(world.cold.join(name(changed)), pattern(BYTES + 1, 99)).unwrap();
     std::fs::remove_file(world.cold.join(name(missing))).unwrap();
     std::fs::rename(&object, &aside).unwrap();
-    // Opening a socket fails with an error that the tier takes for temporary.
+    // Opening a socket fails with an error that the tier treats as transient.
     drop(UnixListener::bind(&object).unwrap());
 
     let (id, cluster) = (Cluster::new_task_id().unwrap(), world.fs.cluster());
@@ -188,7 +188,7 @@ async fn a_changed_missing_or_unreachable_object_does_not_hold_back_the_other_fi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_that_are_written_linked_or_removed_during_a_recall_lose_nothing() {
+async fn changes_during_a_recall_are_not_lost() {
     const FILES: u32 = 24;
     let world = World::new(Plan::THREE, FILES).await;
     world.fs.link(&ROOT, world.look(FILES - 1).await.0.ino, world.dir, b"second-name").await.unwrap();
@@ -211,7 +211,7 @@ async fn files_that_are_written_linked_or_removed_during_a_recall_lose_nothing()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_exchange_takes_as_many_stripes_as_it_needs_and_is_refused_whole_if_a_file_has_changed() {
+async fn exchange_all_is_atomic_and_may_span_stripes() {
     const FILES: u32 = 9;
     let mut world = World::new(Plan::THREE, FILES).await;
     let mut files = Vec::new();

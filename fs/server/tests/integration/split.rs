@@ -1,4 +1,4 @@
-//! Directories that are split over shards, on whole clusters: clients see one directory, whatever happens meanwhile.
+//! Directory splits on a whole cluster: clients see a single directory throughout, even when hosts fail.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 const ROOT: Cred = Cred::ROOT;
-/// A directory with more names is split here.
+/// The split threshold in these tests.
 const FEW: u64 = 64;
 const SMALL: Plan = Plan { split_above: FEW, ..Plan::SIX };
-/// Names made side by side.
+/// Files created concurrently.
 const AT_ONCE: usize = 64;
 
 fn name(n: usize) -> String {
     format!("file-{n:07}")
 }
 
-/// Makes files side by side.
+/// Creates files concurrently.
 async fn fill(fs: &Filesystem, dir: InodeId, numbers: std::ops::Range<usize>) {
     let mut makers = JoinSet::new();
     for n in numbers {
@@ -48,7 +48,7 @@ fn assert_complete(found: &[String], count: usize) {
     assert_eq!(found.len(), count);
 }
 
-/// Waits until a directory is split and nothing moves any more: its own part has its share of the names only.
+/// Waits until a directory's split has finished, so that its first partition holds only its own share of the entries.
 async fn split(fs: &Filesystem, dir: InodeId) {
     let until = Instant::now() + Duration::from_secs(60);
     while !fs.is_spread(dir).await.unwrap() {
@@ -68,11 +68,11 @@ fn errno<T>(result: Result<T, ClientError>) -> Option<Errno> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_does_in_a_directory_that_is_being_split_the_other_sees() {
+async fn clients_stay_coherent_during_a_split() {
     let world = Testbed::start(SMALL).await;
     let (one, other) = (world.mount("one").await, world.mount("other").await);
     let dir = directory(&one, b"d").await;
-    // What is made is there for the other at once, and what is removed is not, before, while and after names move.
+    // The other client sees every create and removal at once, before, during and after the split.
     for n in 0..400 {
         let (here, there) = if n % 2 == 0 { (&one, &other) } else { (&other, &one) };
         let text = name(n);
@@ -117,7 +117,7 @@ async fn what_one_does_in_a_directory_that_is_being_split_the_other_sees() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_belongs_to_the_whole_is_the_same_for_everybody_once_it_is_answered() {
+async fn split_directory_attributes_are_coherent() {
     let world = Testbed::start(SMALL).await;
     let (one, other) = (world.mount("one").await, world.mount("other").await);
     let dir = directory(&one, b"d").await;
@@ -149,7 +149,7 @@ async fn what_belongs_to_the_whole_is_the_same_for_everybody_once_it_is_answered
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_delegated_directory_that_grows_is_given_back_and_split() {
+async fn delegated_directory_is_released_and_split() {
     let world = Testbed::start(SMALL).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount("other").await);
     let dir = directory(&one, b"d").await;
@@ -167,7 +167,7 @@ async fn a_delegated_directory_that_grows_is_given_back_and_split() {
         assert_eq!(other.read(ino, 0, 100).await.unwrap(), name(n).as_bytes());
         other.release(ino).await.unwrap();
     }
-    // It goes on by itself in the parts, once they are delegated.
+    // The client works locally again once the partitions are delegated.
     let mut count = 600;
     while one.operations_not_sent() == 0 {
         one.create(&ROOT, dir, name(count).as_bytes(), NewNode::File, 0o644, true).await.unwrap();
@@ -179,7 +179,7 @@ async fn a_delegated_directory_that_grows_is_given_back_and_split() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_split_goes_on_when_hosts_die_and_no_name_is_lost() {
+async fn split_survives_host_failures() {
     let mut world = Testbed::start(SMALL).await;
     let fs = world.mount("one").await;
     let dir = directory(&fs, b"d").await;
@@ -217,7 +217,7 @@ async fn a_split_goes_on_when_hosts_die_and_no_name_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_listing_under_way_gives_every_name_once_while_the_directory_is_split() {
+async fn listing_during_a_split_returns_each_entry_once() {
     let world = Testbed::start(SMALL).await;
     let (fs, other) = (world.mount("one").await, world.mount("other").await);
     let dir = directory(&fs, b"d").await;

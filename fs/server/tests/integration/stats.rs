@@ -1,4 +1,4 @@
-//! What hosts count of themselves.
+//! The hosts' statistics counters.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ fn sum(all: &[HostStats], name: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_host_tells_what_it_was_asked_and_what_its_store_wrote() {
+async fn hosts_count_requests_and_store_writes() {
     const MADE: u64 = 50;
     let mut world = Testbed::start(Plan::SIX).await;
     let fs = world.mount("one").await;
@@ -45,12 +45,12 @@ async fn every_host_tells_what_it_was_asked_and_what_its_store_wrote() {
     let [_, hosts_raft] = stats::requests(Service::Raft);
     assert!(grown(clients_meta) >= MADE, "{}", grown(clients_meta));
     assert!(grown(hosts_raft) > 0);
-    // One after the other, each durable on a majority of five.
+    // The operations are sequential, and each is flushed on a majority of five replicas.
     assert!(grown(stats::STORE_LOG_FLUSHES) >= 3 * MADE, "{}", grown(stats::STORE_LOG_FLUSHES));
     assert!(grown(stats::STORE_PUT_BYTES) > 0);
     assert!(grown(stats::STORE_LOG_BYTES) > grown(stats::STORE_PUT_BYTES), "the log has all, and its own headers");
     assert!(after.iter().all(|told| told.get(stats::MEMORY_BYTES) > 0 && told.get(stats::UPTIME_MS) > 0));
-    // Counted anew.
+    // A restart resets the counters.
     world.kill(5);
     world.restart(5).await;
     let again = told(&world).await;
@@ -59,7 +59,7 @@ async fn every_host_tells_what_it_was_asked_and_what_its_store_wrote() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_is_asked_once_for_each_small_write_that_is_synced() {
+async fn small_synced_write_costs_one_metadata_request() {
     const WRITES: u64 = 50;
     const BYTES: usize = 4 << 10;
     let world = Testbed::start(Plan::SIX).await;
@@ -73,12 +73,12 @@ async fn a_host_is_asked_once_for_each_small_write_that_is_synced() {
         fs.fsync(ino).await.unwrap();
     }
     let asked = sum(&told(&world).await, clients_meta) - before;
-    // A few more are for leases.
+    // The few extra requests are for leases.
     assert!((WRITES..WRITES * 3 / 2).contains(&asked), "{asked} questions for {WRITES} writes");
     fs.release(ino).await.unwrap();
 }
 
-/// One name after the other in each of several shards: what is flushed together is of different groups then.
+/// Creates files sequentially within each of several shards, so any shared flush must combine different Raft groups.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shards_of_a_host_share_flushes() {
     const EACH: usize = 60;
@@ -106,7 +106,7 @@ async fn shards_of_a_host_share_flushes() {
     }
     let between = flushes().await;
     futures::future::join_all(places.values().map(|dir| fill(*dir, "b"))).await;
-    // One after the other, each name is flushed by all five replicas.
+    // When the shards run one at a time, each create is flushed by all five replicas.
     let (alone, together) = (between - before, flushes().await - between);
     assert!(together < alone / 10 * 9, "{alone} flushes one after the other, {together} at the same time");
 }

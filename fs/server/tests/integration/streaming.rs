@@ -23,7 +23,7 @@ async fn create(fs: &Filesystem, name: &str) -> InodeId {
     fs.create_open(&Cred::ROOT, fs.root(), name.as_bytes(), 0o644.into(), true).await.unwrap().attr.ino
 }
 
-/// Incompressible MiBs that all differ.
+/// Returns `count` distinct, incompressible pieces of 1 MiB.
 fn mebibytes(count: usize) -> Vec<Bytes> {
     let source = pattern(MIB + 8 * count, 1);
     (0..count).map(|n| source.slice(8 * n..8 * n + MIB)).collect()
@@ -37,7 +37,7 @@ async fn stream(fs: &Filesystem, ino: InodeId, pieces: &[Bytes]) {
     }
 }
 
-/// Compares the file, and its end, as another client reads it.
+/// Checks the file's contents and length through another client.
 async fn check(world: &Testbed, ino: InodeId, expected: &[u8]) {
     let reader = world.mount_within("reader", LONG).await;
     reader.open(&Cred::ROOT, ino, true, false).await.unwrap();
@@ -83,7 +83,7 @@ async fn stall_one_drive(world: &Testbed, fs: &Filesystem, ino: InodeId) -> Vec<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_takes_at_most_2000_chunk_requests_per_gib_and_is_written_once() {
+async fn stream_is_batched_and_written_once() {
     const MIBS: usize = 96;
     let world = Testbed::start(Plan::SIX).await;
     let fs = world.mount_within("writer", LONG).await;
@@ -99,11 +99,11 @@ async fn a_stream_takes_at_most_2000_chunk_requests_per_gib_and_is_written_once(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_has_32_stripes_in_flight_while_a_drive_holds_its_replies() {
+async fn stream_keeps_32_stripes_in_flight() {
     let world = Testbed::start_wired(Plan::THREE).await;
     let fs = world.mount_within("writer", LONG).await;
     let ino = create(&fs, "checkpoint").await;
-    // Both data chunks of a stripe are the same, so either tells which part of the file it is, also after a retry.
+    // Both data chunks of a stripe are equal, so either one identifies its part of the file, even after a retry.
     let source = pattern(limits::CHUNK_MAX_BYTES + 56, 4);
     let stripes: Vec<Bytes> = (0..56).map(|n| source[n..n + limits::CHUNK_MAX_BYTES].repeat(2).into()).collect();
     // A 2+1 stripe needs all three drives, so none of them finishes.
@@ -118,7 +118,7 @@ async fn a_stream_has_32_stripes_in_flight_while_a_drive_holds_its_replies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_that_changes_while_its_stripes_are_in_flight_is_stored_as_it_is_last() {
+async fn changes_to_data_in_flight_are_kept() {
     let world = Testbed::start_wired(Plan::THREE).await;
     let fs = world.mount_within("writer", LONG).await;
     let pieces = mebibytes(10);
@@ -163,7 +163,7 @@ async fn a_stream_that_fills_the_drives_is_stopped_with_enospc() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_refuses_a_malformed_batch_and_judges_each_chunk_of_a_good_one() {
+async fn put_batch_rejects_malformed_requests_and_checks_each_chunk() {
     let world = Testbed::start(Plan::THREE).await;
     let cluster = world.cluster("writer");
     let (map, peer) = (cluster.map().await.unwrap(), cluster.peer(&world.addresses()[0]));
