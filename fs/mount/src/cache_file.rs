@@ -1,4 +1,4 @@
-//! The file of a mount's read cache.
+//! Creates the file that holds a mount's read cache.
 
 use std::fs::File;
 use std::io;
@@ -6,12 +6,12 @@ use std::path::Path;
 
 use crate::MountError;
 
-/// Makes a file of so many bytes in a directory and takes its space. It has no name by the time this returns, so that
-/// nobody else finds it, and its space is free when the mount ends, however it does.
+/// Creates a file in `dir` and allocates `bytes` for it. It is unlinked before this returns, so no other process can
+/// open it and its space is freed however the mount ends.
 pub fn make(dir: &Path, bytes: u64) -> Result<File, MountError> {
     let path = dir.join(format!(".forebay-read-cache-{}", std::process::id()));
     let failed = |source| MountError::Cache { dir: dir.into(), source };
-    // One that a daemon with our number left when it died between the next two lines.
+    // Remove a file left by an earlier daemon with the same pid that died between creating and unlinking it.
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
         _ => {}

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn the_file_has_its_space_and_no_name() {
+fn file_is_allocated_and_unlinked() {
     let dir = tempfile::tempdir().unwrap();
     let file = make(dir.path(), 1 << 20).unwrap();
     assert_eq!(file.metadata().unwrap().len(), 1 << 20);
@@ -9,7 +9,7 @@ fn the_file_has_its_space_and_no_name() {
 }
 
 #[test]
-fn a_directory_that_is_missing_or_too_small_is_named() {
+fn missing_or_full_directory_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let missing = make(&dir.path().join("none"), 1 << 20).unwrap_err();
     assert!(missing.to_string().contains("/none") && missing.to_string().contains("cache="), "{missing}");

@@ -1,8 +1,8 @@
-//! The daemon: one mount, from its first check to its last flush.
+//! The daemon: runs one mount from startup to the final flush.
 //!
-//! Order: look at the mountpoint, reach the cluster, open a session, take the node's socket, mount, serve. The end
-//! comes by `umount`, by a signal, or by a request of the node's service; it always flushes before the process goes,
-//! except where it is forced.
+//! It checks the mountpoint, connects to the cluster, binds the node socket, opens a session, mounts and serves. It
+//! exits on `umount`, on a signal, or on a request through the node service. It flushes before exiting, unless the
+//! unmount is forced.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -26,61 +26,61 @@ use crate::mounts::{self, MountEntry};
 use crate::node::{DataPaths, Goodbye, Listener, Service};
 use crate::{Datasets, MountError, MountOptions, MountSource, cache_file, guard};
 
-/// How long a cluster that does not answer is waited for before a mount fails.
+/// How long to wait for an unreachable cluster before the mount fails.
 const CLUSTER_WAIT: Duration = Duration::from_secs(15);
-/// Pause between attempts to reach it.
+/// Interval between connection attempts.
 const TRY_AGAIN: Duration = Duration::from_millis(300);
-/// How long requests still under way are waited for at the end, beyond their own deadline.
+/// How long shutdown waits for requests in flight, beyond their own deadline.
 const GRACE: Duration = Duration::from_secs(5);
-/// How long the mount may still be in use when it is to end: by programs that are just ending.
+/// How long an unmount is retried on `EBUSY`, to allow for processes that are just exiting.
 const LETTING_GO: Duration = Duration::from_secs(1);
 
-/// Memory for what is read around others, unless a mount says otherwise: this part of the node's, within these limits.
+/// Default size of the read-around cache: 1/32 of the node's memory, within these limits.
 const READ_AROUND_PART: u64 = 32;
 const READ_AROUND_BYTES: (u64, u64) = (64 << 20, 1 << 30);
 
-/// What is to be mounted where.
+/// The arguments of a mount.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MountRequest {
-    /// What.
+    /// The hosts and the filesystem.
     pub source: MountSource,
-    /// Where.
+    /// The directory to mount on.
     pub mountpoint: PathBuf,
-    /// How.
+    /// The mount options.
     pub options: MountOptions,
 }
 
-/// Why the daemon ends.
+/// Why the daemon is exiting.
 enum End {
     /// The kernel has ended the mount.
     Unmounted,
-    /// A signal.
+    /// SIGTERM or SIGINT.
     Asked,
-    /// At once, without flushing.
+    /// A forced unmount, without flushing.
     Forced,
 }
 
-/// Mounts, calls `ready`, and serves until the end. Blocks.
+/// Mounts, calls `ready`, and serves until the mount ends. Blocks.
 pub fn run(request: &MountRequest, ready: impl FnOnce()) -> Result<(), MountError> {
     let mountpoint = check_mountpoint(&request.mountpoint)?;
     let key = ClusterKey::load(&request.options.key)?;
-    // Threads that read the kernel's requests carry out what needs no waiting: these do the rest.
+    // The FUSE reader threads run requests until they would block. These workers run the rest.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(Sizing::of_this_machine().workers)
         .enable_all()
         .build()
         .map_err(|source| MountError::Start { what: "the runtime".into(), source })?;
     let result = runtime.block_on(serve(request, &mountpoint, key, ready));
-    // A task that hangs must not keep the process.
+    // A hung task must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_secs(1));
     result
 }
 
-/// Whether something can be mounted on a directory; its real path.
+/// Checks that the directory can be mounted on, and returns its canonical path.
 pub fn check_mountpoint(mountpoint: &Path) -> Result<PathBuf, MountError> {
     let failed = |source| MountError::Mountpoint { mountpoint: mountpoint.into(), source };
     let plain = std::path::absolute(mountpoint).map_err(failed)?;
-    // Looked up before anything else touches it: a mount whose daemon is gone answers nothing but an error.
+    // Check the mount table first, because any access to a mount whose daemon has died fails.
     check_free(&plain)?;
     let real = plain.canonicalize().map_err(failed)?;
     check_free(&real)?;
@@ -110,7 +110,7 @@ fn cluster_error(source: ClientError) -> MountError {
     MountError::Cluster { source, remedy }
 }
 
-/// A handle on the cluster once one of its hosts has answered.
+/// Returns a cluster handle once one of its hosts has replied.
 async fn reach(request: &MountRequest, key: ClusterKey, name: &str) -> Result<Cluster, MountError> {
     let MountOptions { timeout: operation, sync, read_around, .. } = request.options;
     let read_around_bytes = read_around.unwrap_or_else(usual_read_around);
@@ -211,7 +211,7 @@ async fn serve(
     let result = mount.finish(end).await;
     if let Some(node) = node {
         node.abort();
-        // The socket's file goes with the task.
+        // Dropping the task removes the socket file.
         let _ = node.await;
     }
     result
@@ -248,7 +248,7 @@ async fn holders(entry: &MountEntry) -> Vec<String> {
     tokio::task::spawn_blocking(move || entry.holders()).await.unwrap_or_default()
 }
 
-/// A mount that is up.
+/// A running mount.
 struct Mount {
     fs: Filesystem,
     session: FuseSession,
@@ -271,7 +271,7 @@ impl Mount {
                 _ = interrupt.recv() => return End::Asked,
                 Some(goodbye) = goodbyes.recv() => {
                     if goodbye.force {
-                        // Nobody is there to be told only when the caller has gone away.
+                        // This fails only if the caller has gone away.
                         let _ = goodbye.answer.send(Ok(()));
                         return End::Forced;
                     }
@@ -286,7 +286,7 @@ impl Mount {
         }
     }
 
-    /// Flushes and unmounts, if nobody uses it.
+    /// Flushes, and unmounts unless the mount is busy.
     async fn leave(&self) -> Result<(), Fault> {
         let infra = |code: &str, text: String| crate::node::fault(FaultClass::Infra, code, text);
         let flushed = match timeout(self.timeout, self.fs.sync_all()).await {
@@ -315,13 +315,14 @@ impl Mount {
         }
     }
 
-    /// On a thread of its own: the kernel may ask us something before it lets go.
+    /// Unmounts on a separate thread, because the kernel may send requests before `umount` returns.
     async fn unmount(&self, lazy: bool) -> io::Result<()> {
         let entry = self.session.entry.clone();
         tokio::task::spawn_blocking(move || entry.unmount(lazy)).await.map_err(io::Error::other)?
     }
 
-    /// Unmounts. A program that has just ended may not have let go of its last file yet, of which nobody is told.
+    /// Unmounts, retrying briefly on `EBUSY`. A process that has just exited may not have released its last file yet,
+    /// and nothing reports when it has.
     async fn unmount_soon(&self) -> io::Result<()> {
         let until = Instant::now() + LETTING_GO;
         loop {
@@ -349,7 +350,7 @@ impl Mount {
             }
             End::Forced => {
                 self.log_unmount(true).await;
-                // The session ends by itself where the cluster cannot be told in time.
+                // If the cluster cannot be notified in time, the session expires by itself.
                 let _ = timeout(Duration::from_secs(1), self.fs.abandon()).await;
                 return Ok(());
             }

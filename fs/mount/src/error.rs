@@ -1,4 +1,4 @@
-//! Why a mount fails.
+//! Mount errors.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,18 +6,18 @@ use std::path::PathBuf;
 use forebay_client::ClientError;
 use forebay_net::KeyError;
 
-/// Why a filesystem is not mounted. Every text names the thing and the remedy: it is what `mount` prints.
+/// Why a mount failed. `mount` prints the message, so each one names the object and the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum MountError {
-    /// The source is not of the form that names hosts and a filesystem.
+    /// The source is not a list of hosts followed by a filesystem name.
     #[error("'{given}' {reason}: a source is HOST[:PORT][,HOST...]/FILESYSTEM, as in storage1,storage2/scratch")]
     Source {
-        /// What was given.
+        /// The source as given.
         given: String,
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// An option is unknown or has a wrong value.
+    /// An option is unknown or has an invalid value.
     #[error("mount option '{option}' {reason}")]
     Option {
         /// The option.
@@ -30,20 +30,20 @@ pub enum MountError {
     Mountpoint {
         /// The mountpoint.
         mountpoint: PathBuf,
-        /// What the operating system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// Something is mounted there.
+    /// The mountpoint already has a mount.
     #[error("{} is in use: {what} ({fstype}) is mounted there; umount it first", mountpoint.display())]
     InUse {
         /// The mountpoint.
         mountpoint: PathBuf,
-        /// Source of what is mounted.
+        /// The existing mount's source.
         what: String,
-        /// Its type.
+        /// Its filesystem type.
         fstype: String,
     },
-    /// A mount of ours is there whose daemon is gone.
+    /// The mountpoint has a Forebay mount whose daemon has died.
     #[error(
         "{mountpoint} still has {what}, whose client has died: run 'umount -l {mountpoint}', then mount again",
         mountpoint = mountpoint.display()
@@ -51,25 +51,25 @@ pub enum MountError {
     Dead {
         /// The mountpoint.
         mountpoint: PathBuf,
-        /// Source of what is mounted.
+        /// The dead mount's source.
         what: String,
     },
     /// The cluster's key cannot be used.
     #[error("{source} (mount option key=FILE names another)")]
     Key {
-        /// What is wrong.
+        /// The cause.
         #[from]
         source: KeyError,
     },
-    /// The cluster refused, or cannot be reached.
+    /// The cluster refused the mount or is unreachable.
     #[error("{source}{remedy}")]
     Cluster {
-        /// What happened.
+        /// The cause.
         source: ClientError,
-        /// What to do, empty where the error says it.
+        /// The remedy; empty if the cause already gives one.
         remedy: &'static str,
     },
-    /// The file of the read cache cannot be made.
+    /// The read cache file cannot be created.
     #[error(
         "cannot create a read cache in {}: {source}; cache=DIRECTORY must exist and have cache_size=SIZE of free \
          space",
@@ -78,20 +78,20 @@ pub enum MountError {
     Cache {
         /// The directory.
         dir: PathBuf,
-        /// What the operating system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// FUSE is not to be had.
+    /// The FUSE mount failed.
     #[error("{} cannot be mounted: {source}{remedy}", mountpoint.display())]
     Fuse {
         /// The mountpoint.
         mountpoint: PathBuf,
-        /// What the operating system said.
+        /// The OS error.
         source: io::Error,
-        /// What to do.
+        /// The remedy.
         remedy: &'static str,
     },
-    /// The node's socket is another daemon's.
+    /// Another daemon is serving the node socket.
     #[error(
         "{} is served by another forebay-client: a second mount on a node needs the option node_socket=none, or a \
          path of its own",
@@ -101,42 +101,42 @@ pub enum MountError {
         /// The socket.
         socket: PathBuf,
     },
-    /// The node's socket cannot be made.
+    /// The node socket cannot be created.
     #[error("{}: {source}; choose another path with the mount option node_socket=PATH, or use node_socket=none", socket.display())]
     Socket {
         /// The socket.
         socket: PathBuf,
-        /// What the operating system said.
+        /// The OS error.
         source: io::Error,
     },
     /// The daemon cannot be started.
     #[error("{what}: {source}")]
     Start {
-        /// What was tried.
+        /// The step that failed.
         what: String,
-        /// What the operating system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// The daemon said why it failed; the text is its own.
+    /// The background daemon reported a failure.
     #[error("{text}")]
     Daemon {
-        /// What it said.
+        /// Its message.
         text: String,
     },
-    /// The daemon says nothing.
+    /// The background daemon did not report in time.
     #[error("forebay-client (pid {pid}) is not ready after {seconds} s and was killed; look into {}", log.display())]
     Silent {
         /// Its process id.
         pid: u32,
-        /// How long it was waited for.
+        /// How long the launcher waited.
         seconds: u64,
         /// Its log.
         log: PathBuf,
     },
-    /// Dirty bytes were lost at the end.
+    /// The final flush failed, so dirty data was lost.
     #[error("some data could not be flushed before unmounting: {source}")]
     Flush {
-        /// What happened.
+        /// The cause.
         source: ClientError,
     },
     /// The dataset mount cannot be set up.
@@ -151,12 +151,12 @@ pub enum MountError {
         /// The cause.
         source: io::Error,
     },
-    /// Copies for passthrough cannot be kept where they are to be.
+    /// The cache directory cannot hold passthrough copies.
     #[error("no passthrough to files in {}: {source}; cache= has to name a directory of a local filesystem, such as ext4, xfs or tmpfs, and not of an overlay", dir.display())]
     Passthrough {
         /// The directory.
         dir: PathBuf,
-        /// What the operating system said.
+        /// The OS error.
         source: io::Error,
     },
 }
@@ -167,7 +167,7 @@ const MOUNT_FAILED: u8 = 32;
 const WRONG_USAGE: u8 = 1;
 
 impl MountError {
-    /// What the process exits with, as mount(8) documents it.
+    /// The process's exit code, as mount(8) documents it.
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         match self {

@@ -1,7 +1,7 @@
-//! Starting the daemon in the background and waiting until it is mounted: what `mount` runs.
+//! Starts the daemon in the background and waits until it has mounted. This is what `mount` runs.
 //!
-//! Protocol: the daemon is given a pipe as its standard output. It writes [`READY`] when it is mounted, or why it is
-//! not, and closes the pipe either way.
+//! The daemon's standard output is a pipe. It writes [`READY`] once it has mounted, or else an error message, and then
+//! closes the pipe.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -16,14 +16,15 @@ use nix::unistd::{dup2_stdout, setsid};
 use crate::daemon::MountRequest;
 use crate::{MountError, daemon};
 
-/// What the daemon writes when it is mounted.
+/// The daemon's report of a successful mount.
 const READY: &str = "mounted\n";
-/// The option by which it knows that it is to report on its standard output.
+/// The option that makes the daemon report on its standard output.
 const REPORT_OPTION: &str = "--report-on-stdout";
-/// How long a daemon may take beyond the timeout of its operations.
+/// Time allowed for startup, in addition to the operation timeout.
 const GRACE: Duration = Duration::from_secs(30);
 
-/// Starts this program again as the daemon, with `arguments` after source and mountpoint, and waits.
+/// Runs this executable again as the daemon, with `arguments` after the source and mountpoint, and waits for its
+/// report.
 pub fn start(request: &MountRequest, arguments: &[String]) -> Result<(), MountError> {
     let mountpoint = daemon::check_mountpoint(&request.mountpoint)?;
     let log = &request.options.log;
@@ -57,28 +58,27 @@ pub fn start(request: &MountRequest, arguments: &[String]) -> Result<(), MountEr
         Some(text) => Err(MountError::Daemon { text: text.trim().into() }),
         None => {
             let (pid, seconds) = (child.id(), patience.as_secs());
-            // It has no mount to take down: it was waited for until one would be there.
+            // The daemon has not reported a mount, so there is nothing to unmount.
             let _ = child.kill();
             Err(MountError::Silent { pid, seconds, log: log.clone() })
         }
     }
 }
 
-/// What the daemon reports; `None` where it does not in time.
+/// Returns the daemon's report, or `None` on timeout.
 fn wait_report(child: &mut Child, patience: Duration) -> io::Result<Option<String>> {
     let mut pipe = child.stdout.take().ok_or_else(|| io::Error::other("no pipe"))?;
     let (heard, report) = mpsc::sync_channel(1);
     std::thread::Builder::new().name("report".into()).spawn(move || {
         let mut text = String::new();
-        // What is not UTF-8 reads as nothing, which is reported as such.
+        // Invalid UTF-8 leaves the text empty, which is reported as no message.
         let _ = pipe.read_to_string(&mut text);
         let _ = heard.send(text);
     })?;
     Ok(report.recv_timeout(patience).ok())
 }
 
-/// In the daemon: leaves the caller's session and control groups, so that neither the end of a login nor the end of a
-/// job takes the mount with it.
+/// Moves the daemon out of the caller's session and cgroups, so that the mount survives the end of a login or a job.
 pub fn detach_from_caller() {
     if let Err(error) = setsid() {
         tracing::info!(%error, "no session of its own");
@@ -91,8 +91,8 @@ pub fn detach_from_caller() {
     }
 }
 
-/// The top of the hierarchy that a line of `/proc/self/cgroup` is of; `None` where the process is at the top already,
-/// or where a service manager has put it: it knows what belongs to what it started.
+/// Returns the root of the hierarchy in a line of `/proc/self/cgroup`. Returns `None` if the process is already at the
+/// root, or if a service manager placed it and tracks it by that cgroup.
 fn cgroup_root(line: &str) -> Option<PathBuf> {
     let (_, rest) = line.split_once(':')?;
     let (controllers, path) = rest.split_once(':')?;
@@ -104,12 +104,12 @@ fn cgroup_root(line: &str) -> Option<PathBuf> {
     Some(Path::new("/sys/fs/cgroup").join(name))
 }
 
-/// In the daemon: says that it is mounted, and lets go of the pipe.
+/// Called in the daemon: reports a successful mount and closes the pipe.
 pub fn report_ready() {
     report(READY);
 }
 
-/// In the daemon: says why it is not.
+/// Called in the daemon: reports why the mount failed.
 pub fn report_failure(error: &MountError) {
     report(&error.to_string());
 }

@@ -14,7 +14,7 @@ fn control_groups_left_and_kept() {
 }
 
 #[test]
-fn a_daemon_that_says_nothing_is_heard_as_nothing() {
+fn silent_daemon_times_out() {
     let mut says = Command::new("/bin/echo").arg("mounted").stdout(Stdio::piped()).spawn().unwrap();
     assert_eq!(wait_report(&mut says, Duration::from_secs(10)).unwrap().as_deref(), Some(READY));
     says.wait().unwrap();

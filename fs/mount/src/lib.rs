@@ -1,13 +1,16 @@
-//! The mount: a filesystem of a cluster under a directory of this node.
+//! Mounts a cluster's filesystem on a compute node.
 //!
-//! Job: translate between the kernel's FUSE requests and the client library ([`fuse`]), bring a mount up and take it
-//! down ([`daemon`], [`launch`], [`guard`], what `forebay-client` is made of), and answer the node's own
-//! callers: Prolog, Epilog and `forebay local` ([`node`]).
+//! [`fuse`] translates between the kernel's FUSE requests and the client library. [`daemon`], [`launch`] and [`guard`]
+//! make up `forebay-client`, which starts and stops a mount. [`node`] serves local requests from Slurm's Prolog and
+//! Epilog and from `forebay local`.
 //!
-//! Invariants: the kernel believes no more than the client does under its leases, and reads by itself only what never changes ([`Passthrough`]);
-//! every request ends at the client's deadline; no
-//! thread that reads requests waits for one. Nothing outside this crate knows FUSE, and this crate knows neither
-//! shards nor drives.
+//! Invariants:
+//!
+//! * The kernel caches only what the client holds under a lease, and reads directly only immutable files
+//!   ([`Passthrough`]).
+//! * Every request ends by the client's deadline.
+//! * A thread that reads requests never waits for one.
+//! * The client library knows nothing of FUSE, and this crate knows nothing of shards or drives.
 #![forbid(unsafe_code)]
 
 mod cache_file;

@@ -1,9 +1,9 @@
-//! The node's client: mounts one filesystem and serves it.
+//! `forebay-client`: mounts one filesystem on a node and serves it.
 //!
-//! Linked as `/sbin/mount.forebay` it is what mount(8) runs for `mount -t forebay HOST[:PORT][,HOST...]/FS DIRECTORY`:
-//! it starts itself as a daemon, waits until that has mounted or failed, and says which. With `--foreground` it serves
-//! itself and logs to standard error, which is what a service manager wants. Exit codes are mount(8)'s: 0, 1 (wrong
-//! usage), 32 (not mounted).
+//! Linked as `/sbin/mount.forebay`, it is the helper that mount(8) runs for `mount -t forebay HOST[:PORT][,HOST...]/FS
+//! DIRECTORY`. It starts itself as a daemon, waits for the mount to succeed or fail, and reports the result. With
+//! `--foreground` it serves the mount itself and logs to standard error, which suits a service manager. Exit codes
+//! follow mount(8): 0, 1 (wrong usage) or 32 (not mounted).
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -59,7 +59,7 @@ fn main() -> ExitCode {
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
         Err(error) => {
-            // Where even that cannot be printed, the exit code has to do.
+            // If printing fails, the exit code still reports the error.
             let _ = error.print();
             return ExitCode::from(u8::from(error.use_stderr()));
         }

@@ -1,4 +1,4 @@
-//! What is mounted on this node, from `/proc/self/mountinfo`, and taking mounts down.
+//! Lists this node's mounts from `/proc/self/mountinfo`, and unmounts or aborts them.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -10,11 +10,11 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-/// Type of our mounts as `/proc/mounts` shows it.
+/// Filesystem type of a Forebay mount in `/proc/mounts`.
 pub const FSTYPE: &str = "fuse.forebay";
-/// What comes after `fuse.` in it.
+/// The FUSE subtype: the part after `fuse.`.
 pub const SUBTYPE: &str = "forebay";
-/// The same for a dataset mount.
+/// The FUSE subtype of a dataset mount.
 pub const DATASETS_SUBTYPE: &str = "forebay-datasets";
 /// How long [`MountEntry::is_dead_dataset_mount`] waits for an answer. A dead connection fails at once.
 const PROBE_WAIT: Duration = Duration::from_secs(1);
@@ -26,11 +26,11 @@ const CONNECTIONS: &str = "/sys/fs/fuse/connections";
 pub struct MountEntry {
     /// Device, `major:minor`.
     pub device: String,
-    /// Where.
+    /// The mountpoint.
     pub mountpoint: PathBuf,
-    /// Type, as in `ext4`.
+    /// Filesystem type, such as `ext4`.
     pub fstype: String,
-    /// What, as in `/dev/sda1`.
+    /// Source, such as `/dev/sda1`.
     pub source: String,
 }
 
@@ -39,17 +39,17 @@ pub fn all() -> io::Result<Vec<MountEntry>> {
     Ok(std::fs::read("/proc/self/mountinfo")?.split(|byte| *byte == b'\n').filter_map(parse).collect())
 }
 
-/// What is mounted on a path; the topmost where there are several.
+/// The mount at a path; the topmost if there are several.
 pub fn at(mountpoint: &Path) -> io::Result<Option<MountEntry>> {
     Ok(all()?.into_iter().rfind(|entry| entry.mountpoint == mountpoint))
 }
 
-/// Our own mounts.
+/// All Forebay mounts.
 pub fn ours() -> io::Result<Vec<MountEntry>> {
     Ok(all()?.into_iter().filter(|entry| entry.fstype == FSTYPE).collect())
 }
 
-/// One line of mountinfo: `id parent major:minor root mountpoint options [optional...] - type source options`.
+/// Parses one line of mountinfo: `id parent major:minor root mountpoint options [optional...] - type source options`.
 fn parse(line: &[u8]) -> Option<MountEntry> {
     let mut fields = line.split(|byte| *byte == b' ');
     let device = String::from_utf8_lossy(fields.nth(2)?).into_owned();
@@ -60,7 +60,7 @@ fn parse(line: &[u8]) -> Option<MountEntry> {
     Some(MountEntry { device, mountpoint, fstype, source })
 }
 
-/// Undoes the kernel's octal escapes of blanks and backslashes.
+/// Decodes the kernel's octal escapes for whitespace and backslashes.
 fn unescape(field: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(field.len());
     let mut rest = field;
@@ -81,8 +81,8 @@ fn unescape(field: &[u8]) -> Vec<u8> {
 }
 
 impl MountEntry {
-    /// Unmounts it, if it still is what is mounted there. With `lazy`, also while files are open: it vanishes from the
-    /// tree now and ends with the last of them.
+    /// Unmounts it, unless it is no longer the mount at its mountpoint. With `lazy`, it is detached even if files are
+    /// open, and ends when the last one is closed.
     pub fn unmount(&self, lazy: bool) -> io::Result<()> {
         if at(&self.mountpoint)?.is_none_or(|entry| entry.device != self.device) {
             return Ok(());
@@ -102,24 +102,24 @@ impl MountEntry {
         matches!(answer.recv_timeout(PROBE_WAIT), Ok(Err(Errno::ENOTCONN | Errno::ECONNABORTED)))
     }
 
-    /// Makes every request that is waiting, and every later one, fail at once.
+    /// Aborts the FUSE connection, so that all waiting and future requests fail at once.
     pub fn abort(&self) -> io::Result<()> {
         self.abort_switch()?.write_all(b"1")
     }
 
-    /// The file that does so when it is written to. Mounts its filesystem where nobody has, as systemd would.
+    /// Opens the control file that aborts the connection when written to. Mounts fusectl if needed, as systemd would.
     pub(crate) fn abort_switch(&self) -> io::Result<File> {
         let minor = self.device.split_once(':').map_or("", |(_, minor)| minor);
         let path = Path::new(CONNECTIONS).join(minor).join("abort");
         if !path.exists() {
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-            // Where another has just done so it is there; else opening says that it is not.
+            // If another process has just mounted it, the open succeeds. Otherwise the open reports the failure.
             let _ = mount(Some("fusectl"), CONNECTIONS, Some("fusectl"), flags, None::<&str>);
         }
         File::options().write(true).open(path)
     }
 
-    /// Processes that have files or their working directory there, as `pid (name)`, at most a few.
+    /// Returns up to 8 processes that have open files or their working directory in the mount, as `pid (name)`.
     #[must_use]
     pub fn holders(&self) -> Vec<String> {
         const MOST: usize = 8;

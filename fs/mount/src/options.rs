@@ -1,4 +1,4 @@
-//! What `mount` is told: the source and the options.
+//! Parses the source and options of a mount.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,16 +10,16 @@ use forebay_wire::node::DEFAULT_SOCKET;
 
 use crate::MountError;
 
-/// Port of a host that is named without one.
+/// Port for a host that is given without one.
 pub const DEFAULT_PORT: u16 = 7440;
-/// Where the cluster's key is unless `key=` says otherwise.
+/// Default path of the cluster key (`key=`).
 pub const DEFAULT_KEY: &str = "/etc/forebay/cluster.key";
-/// Where the daemon logs unless `log=` says otherwise.
+/// Default path of the daemon's log (`log=`).
 pub const DEFAULT_LOG: &str = "/var/log/forebay-client.log";
-/// How long an operation is tried unless `timeo=` says otherwise.
+/// Default operation timeout (`timeo=`).
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Options of fstab, mount(8) and systemd that mean nothing to us.
+/// Options for fstab, mount(8) and systemd, which are accepted and ignored.
 const IGNORED: [&str; 15] = [
     "defaults",
     "auto",
@@ -38,19 +38,19 @@ const IGNORED: [&str; 15] = [
     "loud",
 ];
 
-/// Which filesystem: `HOST[:PORT][,HOST...]/FILESYSTEM`.
+/// The filesystem to mount: `HOST[:PORT][,HOST...]/FILESYSTEM`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MountSource {
     /// Addresses of hosts, each with its port.
     pub seeds: Vec<String>,
     /// Name of the filesystem.
     pub filesystem: String,
-    /// As it was given, which is what `/proc/mounts` shows.
+    /// The source as given, which `/proc/mounts` shows.
     pub text: String,
 }
 
 impl MountSource {
-    /// Reads a source.
+    /// Parses a source.
     pub fn parse(text: &str) -> Result<Self, MountError> {
         let wrong = |reason| MountError::Source { given: text.into(), reason };
         let (hosts, filesystem) = text.rsplit_once('/').ok_or_else(|| wrong("names no filesystem"))?;
@@ -63,7 +63,8 @@ impl MountSource {
     }
 }
 
-/// A host with its port, [`DEFAULT_PORT`] where it has none; an IPv6 address in brackets. `None` where it is no host.
+/// Normalises a host to `host:port`, with [`DEFAULT_PORT`] if it has none and an IPv6 address in brackets. Returns
+/// `None` if it is invalid.
 fn address(host: &str) -> Option<String> {
     let bare_v6 = !host.starts_with('[') && host.matches(':').count() > 1;
     let (name, port) = match host.rsplit_once(':') {
@@ -93,11 +94,11 @@ pub enum Datasets {
 /// The options after `-o`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MountOptions {
-    /// `ro`: nothing can be written.
+    /// `ro`: read-only.
     pub read_only: bool,
-    /// `suid`: programs' set-user-id bits count. Off unless asked for.
+    /// `suid`: honour set-user-id bits. Off by default.
     pub suid: bool,
-    /// `dev`: device files are devices. Off unless asked for.
+    /// `dev`: allow access to device files. Off by default.
     pub dev: bool,
     /// `exec`: programs may be run.
     pub exec: bool,
@@ -107,22 +108,23 @@ pub struct MountOptions {
     pub no_dir_atime: bool,
     /// `sync`: every write is durable when it returns.
     pub sync: bool,
-    /// `timeo=SECONDS`: how long an operation is tried before it fails.
+    /// `timeo=SECONDS`: how long an operation is retried before it fails.
     pub timeout: Duration,
     /// `key=FILE`.
     pub key: PathBuf,
-    /// `node_socket=PATH`, absent for `none`.
+    /// `node_socket=PATH`; `None` for `node_socket=none`.
     pub node_socket: Option<PathBuf>,
     /// `log=FILE`.
     pub log: PathBuf,
-    /// `cache=DIRECTORY,cache_size=SIZE`: where what was read is kept on this node, and how many bytes of it.
+    /// `cache=DIRECTORY,cache_size=SIZE`: the local read cache's directory and size in bytes.
     pub cache: Option<(PathBuf, u64)>,
-    /// `cache=DIRECTORY,passthrough=SIZE`: where whole copies of sealed files are kept, and how many bytes of them, beside those of `cache_size`.
+    /// `cache=DIRECTORY,passthrough=SIZE`: the directory and total size of local copies of immutable files, in addition
+    /// to `cache_size`.
     pub passthrough: Option<(PathBuf, u64)>,
-    /// `read_around=SIZE`: memory for what is read around the bytes that programs ask for here and there; 0 for none. Else a part of
-    /// the node's.
+    /// `read_around=SIZE`: memory for the read-around cache, which serves small scattered reads; 0 disables it.
+    /// Defaults to a fraction of the node's memory.
     pub read_around: Option<u64>,
-    /// `name=NAME`: this client's name, for people; else the host's.
+    /// `name=NAME`: this client's display name. Defaults to the hostname.
     pub name: Option<String>,
     /// `datasets=DIRECTORY|none`.
     pub datasets: Datasets,
@@ -155,8 +157,8 @@ impl Default for MountOptions {
 }
 
 impl MountOptions {
-    /// Reads a list as mount(8) gives it. Where one says the opposite of an earlier one, the later counts. With
-    /// `sloppy`, options nobody knows are passed over.
+    /// Parses a comma-separated list from mount(8). The later of two conflicting options wins. With `sloppy`, unknown
+    /// options are ignored.
     pub fn parse(list: &str, sloppy: bool) -> Result<Self, MountError> {
         let mut options = Self::default();
         let mut cache = (None, None, None);

@@ -14,7 +14,7 @@ fn sources() {
 }
 
 #[test]
-fn wrong_sources_say_what_is_right() {
+fn invalid_sources_show_the_syntax() {
     for text in ["", "s1", "s1/", "/scratch", "s1,/scratch", "s1:/scratch", "s1:0/x", "s1:99999/x", "a b/x", "s1:x/y"] {
         let error = MountSource::parse(text).unwrap_err();
         assert!(error.to_string().contains("HOST[:PORT][,HOST...]/FILESYSTEM"), "{text}: {error}");
@@ -23,7 +23,7 @@ fn wrong_sources_say_what_is_right() {
 }
 
 #[test]
-fn options_of_ours_and_of_everybody() {
+fn parses_own_and_generic_options() {
     let options = "rw,noatime,nodiratime,_netdev,noauto,user,x-systemd.automount,x-a=b,timeo=5,key=/k,node_socket=none,log=/l,name=n1,\
          cache=/nvme,cache_size=2GiB,passthrough=3GiB,read_around=0";
     let options = MountOptions::parse(options, false).unwrap();
@@ -45,7 +45,7 @@ fn options_of_ours_and_of_everybody() {
 }
 
 #[test]
-fn the_later_of_two_opposites_counts() {
+fn later_conflicting_option_wins() {
     assert!(MountOptions::parse("rw,ro", false).unwrap().read_only);
     assert!(!MountOptions::parse("ro,rw", false).unwrap().read_only);
     let default = MountOptions::default();
@@ -53,7 +53,7 @@ fn the_later_of_two_opposites_counts() {
 }
 
 #[test]
-fn wrong_options_are_named() {
+fn invalid_options_are_explained() {
     for (list, part) in [
         ("ro,fast", "there are ro"),
         ("timeo=0", "from 1 to 86400"),
@@ -80,7 +80,7 @@ fn wrong_options_are_named() {
 }
 
 #[test]
-fn the_dataset_mount_goes_beside_a_mount_that_jobs_can_attach_to() {
+fn dataset_directory_depends_on_options_and_node_socket() {
     let dir = |list| MountOptions::parse(list, false).unwrap().dataset_directory(Path::new("/mnt/forebay"));
     assert_eq!(dir(""), Ok("/mnt/forebay-datasets".into()));
     assert_eq!(dir("node_socket=none,datasets=/data"), Ok("/data".into()));

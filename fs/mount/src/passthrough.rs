@@ -1,7 +1,8 @@
-//! Whole copies of sealed files on a drive of this node, or in its memory, which the kernel reads by itself.
+//! FUSE passthrough: whole copies of immutable files, on a local drive or in memory, that the kernel reads directly.
 //!
-//! [`Copies`] says which there are; here they are made. They have no names, and only the kernel holds them: nobody else finds them, and their
-//! space is free when the mount ends, however it does. Nobody waits for a copy: a file that has none is read as any other.
+//! [`Copies`] decides which files to copy, and this module makes the copies. They are unnamed files that only the
+//! kernel holds, so no other process can open them and their space is freed however the mount ends. Reads never wait
+//! for a copy: a file without one is read normally.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -20,13 +21,13 @@ use tokio::sync::Notify;
 
 use crate::MountError;
 
-/// Files that are copied at a time, and bytes of each.
+/// Number of files copied concurrently, and bytes per read.
 const COPIERS: usize = 4;
 const PIECE_BYTES: u32 = 4 << 20;
-/// Pause of a copier after the node's drive has failed it, or was full.
+/// How long a copier pauses after a write to the local drive fails, for example because it is full.
 const PAUSE: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// The passthrough cache and the tasks that fill it.
 pub struct Passthrough {
     fs: Filesystem,
     dir: PathBuf,
@@ -35,7 +36,7 @@ pub struct Passthrough {
     wanted: Notify,
 }
 
-/// Why a file has no copy.
+/// Why a copy failed.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error(transparent)]
@@ -45,12 +46,13 @@ enum Failure {
 }
 
 impl Passthrough {
-    /// Keeps so many bytes in a directory. Nothing is copied before [`Self::start`].
+    /// Creates a cache of up to `bytes` in `dir`. Nothing is copied before [`Self::start`].
     pub(crate) fn new(fs: Filesystem, (dir, bytes): (PathBuf, u64), backings: Backings) -> Arc<Self> {
         Arc::new(Self { fs, dir, backings, copies: Mutex::new(Copies::new(bytes)), wanted: Notify::new() })
     }
 
-    /// The kernel has agreed to passthrough. Fails where the directory cannot have such copies.
+    /// Starts the copiers. Call once the kernel has agreed to passthrough. Fails if the directory cannot hold backing
+    /// files.
     pub(crate) fn start(self: &Arc<Self>, runtime: &Handle) -> Result<(), MountError> {
         let tried = nameless(&self.dir).and_then(|file| self.backings.add(&file));
         tried.map_err(|source| MountError::Passthrough { dir: self.dir.clone(), source })?;
@@ -64,17 +66,17 @@ impl Passthrough {
         self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The kernel is being told that a file is open; the number of the backing file that it is to read, if any.
+    /// Records an open. Returns the id of the backing file that the kernel should read, if any.
     pub(crate) fn open(&self, ino: InodeId) -> Option<u32> {
         self.lock().open(ino).map(Backing::number)
     }
 
-    /// The end of one [`Self::open`].
+    /// Records the release that matches one [`Self::open`].
     pub(crate) fn release(&self, ino: InodeId) {
         self.lock().release(ino);
     }
 
-    /// The kernel has asked for so many bytes of a file.
+    /// Records that the kernel read `len` bytes of a file, which may queue it for copying.
     pub(crate) fn read(&self, ino: InodeId, len: u64) {
         let Some(attr) = self.fs.believed(ino).filter(|attr| attr.sealed) else { return };
         if self.lock().read(ino, attr.size, len) {
@@ -110,7 +112,7 @@ impl Passthrough {
                     self.lock().end(ino, None);
                     let dir = self.dir.display();
                     tracing::warn!(%dir, %error, "no copy for passthrough: make room there, or mount with a smaller passthrough=");
-                    // Nobody says when there is room again.
+                    // Nothing signals when space is free again, so retry later.
                     tokio::time::sleep(PAUSE).await;
                 }
             }
@@ -128,13 +130,13 @@ impl Passthrough {
         let filled = self.fill(file, ino, size).await;
         self.fs.release(ino).await?;
         let (file, backings) = (filled?, self.backings.clone());
-        // What the drive refused later nobody would hear of, and readers would get zeros.
+        // Sync first: a later write-back error would go unnoticed, and readers would get zeros.
         Ok(blocking(move || file.sync_data().and_then(|()| backings.add(&file))).await?)
     }
 
     async fn fill(&self, mut file: File, ino: InodeId, size: u64) -> Result<File, Failure> {
         for offset in (0..size).step_by(PIECE_BYTES as usize) {
-            // Nothing is recalled for the sake of a copy.
+            // Do not recall cold data just to make a copy.
             if self.fs.getattr(ino).await?.cold_bytes > 0 {
                 return Err(ClientError::Posix(Errno::Again).into());
             }

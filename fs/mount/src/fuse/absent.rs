@@ -1,10 +1,9 @@
-//! What an inode is known not to have.
+//! Negative cache for ACL and file capability xattrs.
 //!
-//! The kernel asks for access control lists at every check of a permission that mode bits alone do not grant, and for
-//! file capabilities before a first write: for nearly every inode the answer is that there are none. Attributes say so,
-//! and names and attributes have no lifetime in the kernel: it has just been told them when it asks. So the answer is as
-//! old as what the kernel goes by in the same check, and costs nobody a round trip. The shard checks permissions by
-//! itself in any case.
+//! The kernel requests ACLs on every permission check that the mode bits alone do not grant, and file capabilities
+//! before a first write. Almost no inode has either, and its attributes say so. The kernel has usually just received
+//! those attributes, so answering from them is no staler than the rest of the same check, and saves a round trip. The
+//! shard checks permissions itself in any case.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -12,9 +11,9 @@ use std::time::{Duration, Instant};
 use forebay_types::{Attr, InodeId};
 use rustc_hash::FxHashMap;
 
-/// How long attributes answer for what they say is not there.
+/// How long a cached entry is valid.
 const LIFE: Duration = Duration::from_secs(1);
-/// Inodes kept before all are forgotten.
+/// Maximum number of inodes. A full cache is cleared.
 const MOST_INODES: usize = 8192;
 
 #[derive(Clone, Copy, Debug)]
@@ -24,14 +23,14 @@ struct Seen {
     capability: bool,
 }
 
-/// What attributes told lately say is not there.
+/// Which xattrs inodes lack, according to attributes recently sent to the kernel.
 #[derive(Default)]
 pub(super) struct Absent {
     seen: Mutex<FxHashMap<InodeId, Seen>>,
 }
 
 impl Absent {
-    /// The kernel is being told these attributes.
+    /// Records attributes that are being sent to the kernel.
     pub fn told(&self, attr: &Attr) {
         let mut seen = self.lock();
         if seen.len() >= MOST_INODES {
@@ -40,17 +39,17 @@ impl Absent {
         seen.insert(attr.ino, Seen { at: Instant::now(), acl: attr.acl, capability: attr.capability });
     }
 
-    /// An attribute of the inode has been set or removed.
+    /// Invalidates the inode's entry after an xattr was set or removed.
     pub fn changed(&self, ino: InodeId) {
         self.lock().remove(&ino);
     }
 
-    /// Whether the inode has no access control lists.
+    /// Whether the inode is known to have no ACLs.
     pub fn lacks_lists(&self, ino: InodeId) -> bool {
         self.fresh(ino).is_some_and(|seen| !seen.acl)
     }
 
-    /// Whether the inode has no file capabilities.
+    /// Whether the inode is known to have no file capabilities.
     pub fn lacks_capability(&self, ino: InodeId) -> bool {
         self.fresh(ino).is_some_and(|seen| !seen.capability)
     }

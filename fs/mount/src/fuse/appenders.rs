@@ -1,9 +1,12 @@
-//! Files that are open for appending, and which descriptors go past the kernel's pages because of that.
+//! Tracks files that are open for appending, and decides which descriptors use direct I/O as a result.
 //!
-//! By way of its pages the kernel sends an append that crosses the end of a page in two parts, between which other nodes append; and it keeps
-//! the bytes where it took the end to be. So appends go past them. So do those who open the file for reading meanwhile: a reader that has
-//! the last page in his hands while the file grows past it gets zeros. For readers that do use pages, as all do before Linux 6.6, those are forgotten before
-//! an append is answered: the kernel would make the file longer and keep its last page as it is.
+//! Through the page cache, the kernel splits an append that crosses a page boundary into two requests, between which
+//! other nodes can append. It also caches the data at what it thought was the end of the file. So appends use direct
+//! I/O. So do readers that open the file meanwhile, because a reader that holds the last page while the file grows past
+//! it gets zeros.
+//!
+//! Some readers still use the page cache (all of them before Linux 6.6). Their pages are invalidated before an append
+//! returns, or the kernel would extend the file and keep its stale last page.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -15,22 +18,23 @@ use nix::libc::{O_ACCMODE, O_APPEND, O_RDONLY, O_WRONLY};
 
 use crate::fuse::kernel::lock;
 
-/// See the module.
+/// The open append descriptors that use direct I/O.
 #[derive(Default)]
 pub(super) struct Appenders {
     open: Mutex<BTreeSet<(InodeId, u64)>>,
-    /// Those of these files that have got no pages since the kernel was made to forget them.
+    /// Files in `open` that have had no pages cached since their last invalidation.
     without_pages: Mutex<BTreeSet<InodeId>>,
     may_be_mapped: AtomicBool,
 }
 
 impl Appenders {
-    /// The kernel maps files also by descriptors that go past its pages (Linux 6.6). Otherwise none does that reads.
+    /// Records that the kernel can map direct I/O descriptors (Linux 6.6). Otherwise no readable descriptor uses direct
+    /// I/O.
     pub fn allow_mapping(&self) {
         self.may_be_mapped.store(true, Ordering::Relaxed);
     }
 
-    /// A file is opened with the flags of `open`; whether the descriptor goes past the pages.
+    /// Records an `open` with these flags. Returns whether the descriptor uses direct I/O.
     pub fn open(&self, ino: InodeId, handle: Handle, flags: i32) -> bool {
         match flags & O_ACCMODE {
             access if access != O_WRONLY && !self.may_be_mapped.load(Ordering::Relaxed) => false,
@@ -39,17 +43,17 @@ impl Appenders {
         }
     }
 
-    /// Whether a descriptor writes past the pages.
+    /// Whether the descriptor writes with direct I/O.
     pub fn has(&self, ino: InodeId, handle: Handle) -> bool {
         lock(&self.open).contains(&(ino, handle.0))
     }
 
-    /// Bytes are about to be found for pages of a file, or have been written into them.
+    /// Records that pages of the file are about to be filled or have been written to.
     pub fn paged(&self, ino: InodeId) {
         lock(&self.without_pages).remove(&ino);
     }
 
-    /// Whether a file may have pages, which the caller has the kernel forget then.
+    /// Returns whether the file may have cached pages, which the caller must then invalidate.
     pub fn take_pages(&self, ino: InodeId) -> bool {
         lock(&self.without_pages).insert(ino)
     }

@@ -5,14 +5,14 @@ use super::*;
 const LOG: InodeId = InodeId(2);
 
 #[test]
-fn what_can_be_mapped_keeps_its_pages_on_an_old_kernel() {
+fn mappable_descriptors_use_page_cache_on_old_kernels() {
     let appenders = Appenders::default();
     assert!(appenders.open(LOG, Handle(1), O_WRONLY | O_APPEND));
     assert!(!appenders.open(LOG, Handle(2), O_RDWR | O_APPEND) && !appenders.open(LOG, Handle(3), O_RDONLY));
 }
 
 #[test]
-fn readers_go_past_the_pages_only_while_the_file_is_open_for_appending() {
+fn readers_use_direct_io_only_while_an_appender_is_open() {
     let appenders = Appenders::default();
     appenders.allow_mapping();
     assert!(!appenders.open(LOG, Handle(1), O_WRONLY) && !appenders.open(LOG, Handle(2), O_RDONLY | O_APPEND));
@@ -23,7 +23,7 @@ fn readers_go_past_the_pages_only_while_the_file_is_open_for_appending() {
 }
 
 #[test]
-fn pages_are_forgotten_for_the_first_append_and_after_each_read() {
+fn pages_are_invalidated_on_first_append_and_after_reads() {
     let appenders = Appenders::default();
     assert!(appenders.open(LOG, Handle(1), O_WRONLY | O_APPEND));
     assert_eq!([appenders.take_pages(LOG), appenders.take_pages(LOG)], [true, false]);

@@ -1,4 +1,4 @@
-//! Attributes.
+//! Changing attributes (SETATTR).
 
 use forebay_client::ClientError;
 use forebay_fuse::abi::Caller;
@@ -11,8 +11,8 @@ use crate::fuse::{Ops, Outcome};
 pub(super) const PRIVILEGE_BITS: u16 = 0o6000;
 
 impl Ops {
-    /// Changes attributes; `descriptor` says that it comes from `ftruncate`, whose descriptor has been checked when it
-    /// was opened.
+    /// Changes attributes. `descriptor` means that the request comes from `ftruncate`, whose permissions were checked
+    /// at open.
     pub(super) async fn set(&self, caller: Caller, ino: InodeId, set: SetAttr, descriptor: bool) -> Outcome<Attr> {
         if descriptor && set.size.is_some() {
             return self.fs.set(&Cred::ROOT, ino, set).await;
@@ -21,8 +21,8 @@ impl Ops {
             Err(error @ ClientError::Posix(Errno::NotPermitted)) => error,
             done => return done,
         };
-        // Whoever writes to a program of another user takes its privilege bits off, though not allowed to change its
-        // mode: the kernel asks for exactly that, as itself.
+        // Writing to another user's executable clears its set-id bits, although the writer may not change its mode. The
+        // kernel itself requests exactly that mode change.
         match set.mode {
             Some(mode) if set == (SetAttr { mode: set.mode, ..SetAttr::default() }) => {
                 let attr = self.fs.getattr(ino).await?;
@@ -37,7 +37,7 @@ impl Ops {
     }
 }
 
-/// Whether a change of mode takes privilege bits off and does nothing else.
+/// Whether a mode change clears set-id bits and does nothing else.
 fn takes_privilege_off(old: u16, new: u16) -> bool {
     old != new && old & !PRIVILEGE_BITS == new & !PRIVILEGE_BITS && new & PRIVILEGE_BITS & !old == 0
 }

@@ -1,7 +1,7 @@
 use super::takes_privilege_off;
 
 #[test]
-fn only_privilege_may_go_and_nothing_may_come() {
+fn only_clearing_set_id_bits_is_accepted() {
     assert!(takes_privilege_off(0o4755, 0o755));
     assert!(takes_privilege_off(0o6775, 0o775));
     assert!(takes_privilege_off(0o6775, 0o2775));

@@ -1,34 +1,34 @@
-//! What the log hears of requests that failed: the first of each kind at once, and then how many there have been, as a program that
-//! tries again and again must not fill a node's disk.
+//! Rate-limits the logging of failed requests, so that an application that retries in a loop cannot fill the node's
+//! disk. The first failure of each kind is logged at once, and later ones are counted.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long nothing more is said of a kind.
+/// Minimum interval between log messages of one kind.
 const QUIET: Duration = Duration::from_secs(10);
-/// Kinds that are told apart; what else there is counts as one.
+/// Maximum number of distinct kinds. Any further ones share one entry.
 const MOST_KINDS: usize = 256;
 
-/// An operation, and how it failed.
+/// An operation and its error message.
 type Kind = (&'static str, String);
 
 struct Said {
     at: Instant,
-    /// Failures since that nothing was said of.
+    /// Failures suppressed since `at`.
     unsaid: u64,
 }
 
-/// See the module.
+/// When each kind of failure was last logged.
 pub(super) struct Complaints(Mutex<BTreeMap<Kind, Said>>);
 
 impl Complaints {
-    /// Nothing has failed.
+    /// Creates an empty table.
     pub const fn new() -> Self {
         Self(Mutex::new(BTreeMap::new()))
     }
 
-    /// An operation has failed at `now`: whether to say so, with how many that were like it and that nothing was said of.
+    /// Records a failure. If it should be logged, returns the number of similar failures that were suppressed.
     pub fn note(&self, op: &'static str, how: &str, now: Instant) -> Option<u64> {
         let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut kind = (op, how.to_owned());

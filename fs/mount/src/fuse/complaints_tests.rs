@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn the_first_of_a_kind_is_said_and_the_rest_counted() {
+fn first_failure_is_logged_and_the_rest_counted() {
     let (complaints, start) = (Complaints::new(), Instant::now());
     assert_eq!(complaints.note("GetAttr", "ended", start), Some(0));
     for _ in 0..1000 {
@@ -16,12 +16,12 @@ fn the_first_of_a_kind_is_said_and_the_rest_counted() {
 }
 
 #[test]
-fn what_fails_in_ever_new_ways_is_one_kind_in_the_end() {
+fn excess_kinds_share_one_entry() {
     let (complaints, start) = (Complaints::new(), Instant::now());
     let said = (0..10 * MOST_KINDS).filter(|n| complaints.note("Read", &n.to_string(), start).is_some()).count();
     assert_eq!(said, MOST_KINDS + 1);
     assert!(complaints.0.lock().unwrap().len() <= MOST_KINDS + 1);
-    // Later there is room for others again.
+    // Later there is space for new kinds again.
     assert_eq!(complaints.note("Read", "new", start + QUIET), Some(0));
     assert!(complaints.0.lock().unwrap().len() < MOST_KINDS);
 }

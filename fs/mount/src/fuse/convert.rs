@@ -1,4 +1,4 @@
-//! The kernel's words and ours.
+//! Conversions between FUSE types and Forebay types.
 
 use std::time::Instant;
 
@@ -9,12 +9,12 @@ use forebay_wire::meta::{NewNode, RenameHow, SetAttr, SetTime, XattrWhen};
 
 use crate::fuse::complaints::Complaints;
 
-/// What `stat` calls the best size of a request, in bytes.
+/// Preferred I/O size that `stat` reports (`st_blksize`), in bytes.
 const BLOCK_BYTES: u32 = 128 * 1024;
 /// Unit in which `stat` counts allocated space, in bytes.
 const STAT_UNIT: u64 = 512;
 
-/// The inode of a kernel's node id: all are the same but the root's.
+/// Converts a FUSE node id to an inode id. They are equal except for the root.
 pub(crate) fn inode(node: NodeId) -> InodeId {
     if node == NodeId::ROOT { InodeId::ROOT } else { InodeId(node.0) }
 }
@@ -24,7 +24,7 @@ pub(crate) fn node(ino: InodeId) -> NodeId {
     if ino == InodeId::ROOT { NodeId::ROOT } else { NodeId(ino.0) }
 }
 
-/// What an inode is, as `st_mode` says it.
+/// The file type bits of `st_mode`.
 pub(crate) fn kind(kind: FileKind) -> u32 {
     match kind {
         FileKind::Regular => nix::libc::S_IFREG,
@@ -37,7 +37,7 @@ pub(crate) fn kind(kind: FileKind) -> u32 {
     }
 }
 
-/// Attributes as the kernel takes them.
+/// Converts attributes to their FUSE form.
 pub(crate) fn kernel_attr(attr: &Attr) -> abi::Attr {
     let time = |time: Timestamp| Time { secs: time.secs, nanos: time.nanos };
     abi::Attr {
@@ -57,7 +57,7 @@ pub(crate) fn kernel_attr(attr: &Attr) -> abi::Attr {
     }
 }
 
-/// Attributes to change.
+/// Converts a SETATTR request.
 pub(super) fn set_attr(set: &abi::SetAttr) -> SetAttr {
     SetAttr {
         mode: set.mode.map(permissions),
@@ -83,12 +83,12 @@ pub(super) fn permissions(mode: u32) -> u16 {
     (mode & 0o7777) as u16
 }
 
-/// Permission bits of something new.
+/// Permission bits and umask for a new inode.
 pub(super) fn new_mode(mode: u32, umask: u32) -> NewMode {
     NewMode { mode: permissions(mode), umask: permissions(umask) }
 }
 
-/// What a rename with these flags does; `None` for flags that are not known.
+/// Parses `renameat2` flags. Returns `None` if they are unsupported.
 pub(super) fn rename_how(flags: u32) -> Option<RenameHow> {
     match flags {
         0 => Some(RenameHow::Replace),
@@ -98,7 +98,7 @@ pub(super) fn rename_how(flags: u32) -> Option<RenameHow> {
     }
 }
 
-/// What `mknod` is to make; `None` for a kind it cannot.
+/// The node that `mknod` should create, or `None` for an unsupported file type.
 pub(super) fn new_node(mode: u32, rdev: u32) -> Option<NewNode> {
     Some(match mode & nix::libc::S_IFMT {
         nix::libc::S_IFREG | 0 => NewNode::File,
@@ -110,7 +110,7 @@ pub(super) fn new_node(mode: u32, rdev: u32) -> Option<NewNode> {
     })
 }
 
-/// Condition of `setxattr`.
+/// Parses `setxattr` flags.
 pub(super) fn xattr_when(flags: i32) -> Result<XattrWhen, Errno> {
     match flags {
         0 => Ok(XattrWhen::Always),
@@ -120,7 +120,7 @@ pub(super) fn xattr_when(flags: i32) -> Result<XattrWhen, Errno> {
     }
 }
 
-/// How an `open` uses its file.
+/// The access that an `open` requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct OpenMode {
     pub read: bool,
@@ -129,23 +129,23 @@ pub(super) struct OpenMode {
 }
 
 impl OpenMode {
-    /// From the flags of `open`.
+    /// Parses `open` flags.
     pub fn of(flags: i32) -> Self {
         let access = flags & nix::libc::O_ACCMODE;
         let truncate = flags & nix::libc::O_TRUNC != 0;
-        // The kernel opens programs to run them with a flag of its own, and checks that they may be run.
+        // The kernel opens a file for execution with an internal flag, and checks execute permission itself.
         let run = flags & FMODE_EXEC != 0;
         Self { read: access != nix::libc::O_WRONLY && !run, write: access != nix::libc::O_RDONLY || truncate, truncate }
     }
 }
 
-/// `FMODE_EXEC`: the file is opened to be run.
+/// `FMODE_EXEC`: the file is opened for execution.
 const FMODE_EXEC: i32 = 0o40;
 
-/// What the log has heard.
+/// Rate limiter for the error log.
 static COMPLAINTS: Complaints = Complaints::new();
 
-/// What an application sees of a failure. One that POSIX has no number for is told to the log, here and only here.
+/// Returns the errno that the application sees. Errors that are not plain POSIX errors are logged here, and only here.
 pub(crate) fn errno(op: &'static str, ino: InodeId, error: &ClientError) -> forebay_fuse::Errno {
     let errno = error.errno();
     if !matches!(error, ClientError::Posix(_)) {

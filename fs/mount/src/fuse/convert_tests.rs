@@ -10,8 +10,8 @@ fn the_root_has_two_numbers() {
 }
 
 #[test]
-fn times_before_1970_stay_what_they_are() {
-    // 1.5 s before 1970 is -2 s and half a second, on both sides.
+fn times_before_1970_are_preserved() {
+    // 1.5 s before 1970 is -2 s plus 0.5 s in both representations.
     let time = Timestamp { secs: -2, nanos: 500_000_000 };
     let seen = kernel_attr(&Attr { mtime: time, ..attr() });
     assert_eq!(seen.mtime, Time { secs: -2, nanos: 500_000_000 });
@@ -36,9 +36,9 @@ fn flags_of_open() {
     assert_eq!(mode(nix::libc::O_RDONLY), OpenMode { read: true, write: false, truncate: false });
     assert_eq!(mode(nix::libc::O_WRONLY), OpenMode { read: false, write: true, truncate: false });
     assert_eq!(mode(nix::libc::O_RDWR | nix::libc::O_APPEND), OpenMode { read: true, write: true, truncate: false });
-    // Truncating takes write permission however the file is opened.
+    // Truncating needs write permission, whatever the access mode.
     assert_eq!(mode(nix::libc::O_RDONLY | nix::libc::O_TRUNC), OpenMode { read: true, write: true, truncate: true });
-    // Running a program takes no read permission.
+    // Executing a file needs no read permission.
     assert_eq!(mode(FMODE_EXEC), OpenMode { read: false, write: false, truncate: false });
 }
 

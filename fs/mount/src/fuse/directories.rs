@@ -1,7 +1,7 @@
 //! Reading directories.
 //!
-//! An open directory keeps the entries it was last told, because a shard tells more at once than the kernel takes.
-//! They are asked for again when the reader goes back, so a rewound directory is a fresh one.
+//! An open directory buffers its last batch of entries, because a shard returns more than the kernel takes in one
+//! request. Seeking backwards discards the buffer, so a rewound directory is read fresh.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,10 +13,10 @@ use forebay_wire::meta::DirEntry;
 
 use crate::fuse::{Ops, Outcome};
 
-/// Entries asked for at once, with their attributes: who lists a directory often looks at what is in it.
+/// Entries per RPC. They come with attributes, because applications often stat what they list.
 const BATCH: u32 = 1024;
 
-/// Directories that are open.
+/// The open directories, by handle.
 #[derive(Default)]
 pub(super) struct Listings {
     last: AtomicU64,
@@ -25,22 +25,22 @@ pub(super) struct Listings {
 
 /// An open directory.
 struct Listing {
-    /// Who opened it: reading is checked as theirs, whoever has the descriptor by now.
+    /// The opener's credentials. Reads are checked against them, whichever process has the descriptor now.
     cred: Cred,
     known: tokio::sync::Mutex<Known>,
 }
 
-/// Entries known: all that come after a cookie, as far as they go.
+/// Buffered entries: a contiguous run that follows the cookie `after`.
 #[derive(Default)]
 struct Known {
     after: u64,
     entries: VecDeque<DirEntry>,
-    /// Whether nothing comes after them.
+    /// Whether they reach the end of the directory.
     end: bool,
 }
 
 impl Known {
-    /// Forgets what comes before `after`, or everything where it does not hold the place after it.
+    /// Drops entries up to `after`, or all of them if the buffer does not cover that position.
     fn go_to(&mut self, after: u64) {
         let last = self.entries.back().map_or(self.after, |entry| entry.cookie);
         if after == 0 || after < self.after || after > last {
@@ -58,26 +58,27 @@ impl Listings {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens a directory; the number is its handle.
+    /// Opens a directory and returns its handle.
     fn open(&self, cred: Cred) -> u64 {
         let handle = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         self.lock().insert(handle, Arc::new(Listing { cred, known: tokio::sync::Mutex::default() }));
         handle
     }
 
-    /// Closes one.
+    /// Closes a directory handle.
     pub fn close(&self, handle: u64) {
         self.lock().remove(&handle);
     }
 }
 
 impl Ops {
-    /// `opendir`. The kernel has checked that the caller may.
+    /// `opendir`. The kernel has already checked permissions.
     pub(super) fn open_directory(&self, caller: Caller) -> u64 {
         self.listings.open(self.cred(caller))
     }
 
-    /// Gives entries after a cookie to `take` until it takes no more, at least one unless there are no more.
+    /// Passes the entries after the cookie to `take` until it returns false. Passes at least one, except at the end of
+    /// the directory.
     pub(super) async fn read_directory(
         &self,
         handle: u64,
@@ -94,7 +95,7 @@ impl Ops {
             known.entries = entries.into();
             self.kernel.catch_up(dir).await;
         }
-        // One after the other, and the first that is not taken ends it.
+        // Stop at the first entry that `take` refuses.
         let _ = known.entries.iter().all(&mut take);
         Ok(())
     }

@@ -20,7 +20,7 @@ fn cookies(known: &Known) -> Vec<u64> {
 }
 
 #[test]
-fn reading_on_keeps_what_is_left() {
+fn reading_forward_keeps_remaining_entries() {
     let mut known = known(2, &[5, 6, 9], true);
     known.go_to(6);
     assert_eq!((known.after, cookies(&known), known.end), (6, vec![9], true));
@@ -29,7 +29,7 @@ fn reading_on_keeps_what_is_left() {
 }
 
 #[test]
-fn going_back_asks_again() {
+fn seeking_back_discards_the_buffer() {
     for to in [0, 1] {
         let mut known = known(2, &[5, 6, 9], true);
         known.go_to(to);
@@ -38,14 +38,14 @@ fn going_back_asks_again() {
 }
 
 #[test]
-fn jumping_beyond_asks_again() {
+fn seeking_past_the_buffer_discards_it() {
     let mut known = known(2, &[5, 6, 9], true);
     known.go_to(12);
     assert_eq!((known.after, cookies(&known), known.end), (12, vec![], false));
 }
 
 #[test]
-fn a_cookie_between_two_entries_is_a_place_too() {
+fn cookie_between_entries_is_a_valid_position() {
     let mut known = known(2, &[5, 6, 9], false);
     known.go_to(7);
     assert_eq!((known.after, cookies(&known), known.end), (7, vec![9], false));

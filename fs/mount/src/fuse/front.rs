@@ -1,5 +1,5 @@
-//! The door the kernel's requests come in by: each method takes a request's words, has the operation carried out, and
-//! answers in the kernel's words.
+//! The FUSE filesystem implementation. Each method converts a request's arguments, runs the operation, and converts the
+//! result into a reply.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -27,10 +27,10 @@ use crate::{MountOptions, Passthrough, Traffic};
 
 /// Unit of `statfs`, in bytes.
 const STATFS_UNIT: u32 = 4096;
-/// Inodes that `statfs` calls free: there is no limit but space.
+/// Free inodes that `statfs` reports when space is the only limit.
 const FREE_INODES: u64 = 1 << 32;
 
-/// A filesystem as the kernel is shown it.
+/// Presents a Forebay filesystem to the kernel.
 pub struct Front {
     ops: Arc<Ops>,
     /// Bytes read and written, by path.
@@ -43,7 +43,7 @@ pub struct Front {
 }
 
 impl Front {
-    /// In front of a filesystem; the options say which reads leave a trace.
+    /// Wraps `fs`. The options determine which reads update access times.
     #[must_use]
     pub fn new(
         fs: Filesystem,
@@ -62,7 +62,8 @@ impl Front {
         }
     }
 
-    /// Takes who can be told what the kernel must not believe any more, and the flags agreed on with it; until then it is let believe nothing.
+    /// Returns a callback that takes the notifier, the size probe and the negotiated INIT flags. Until it is called,
+    /// all cache timeouts are zero.
     pub fn reach_kernel_by(&self) -> impl FnOnce(Notifier, Arc<Probe>, u64) + use<> {
         let (kernel, appenders) = (self.ops.kernel.clone(), self.ops.appenders.clone());
         move |notifier, probe, agreed| {
@@ -73,7 +74,7 @@ impl Front {
         }
     }
 
-    /// A name's answer, and what it says is not there noted.
+    /// Builds an entry reply, and records which xattrs the inode lacks.
     fn entry(&self, at: &Context, dir: NodeId, name: &Bytes, attr: &forebay_types::Attr) -> Entry {
         self.ops.absent.told(attr);
         let target = Some((attr.ino, attr.kind));
@@ -86,7 +87,8 @@ impl Front {
         }
     }
 
-    /// A listed name's answer. The listing may be of a moment ago: of what is not believed now, only the name is told.
+    /// Builds a READDIRPLUS entry. The listing may be slightly stale, so an entry that is not currently cached is sent
+    /// without attributes.
     fn listed(&self, at: &Context, dir: NodeId, entry: &DirEntry) -> Entry {
         let target = Some((entry.ino, entry.kind));
         let believed = || {
@@ -108,8 +110,8 @@ impl Front {
         }
     }
 
-    /// Whether the kernel may keep a file's pages when it is opened, as a flag of its opening: it has been told to forget
-    /// those that are not as they were. Not where a read is to be noted, since what the kernel has it does not ask for.
+    /// Returns `KEEP_CACHE` if the kernel may keep the file's pages on open, because stale ones have already been
+    /// invalidated. Returns 0 if a read must update the access time, since page cache hits send no request.
     fn keeps(&self, ino: InodeId) -> u32 {
         match self.ops.fs.believed(ino) {
             Some(attr) if self.no_atime || !attr.access_counts(wall_clock()) => opened::KEEP_CACHE,
@@ -117,12 +119,12 @@ impl Front {
         }
     }
 
-    /// The answer to an `open` with these flags. `is_new`: it has created an empty file.
+    /// Builds the reply to an `open` with these flags. `is_new` means that it created an empty file.
     fn opened(&self, ino: InodeId, flags: i32, is_new: bool) -> Opened {
         let handle = self.ops.new_handle(OpenMode::of(flags).write);
         self.ops.open_files.open((ino, handle), flags, is_new);
         if let Some(backing) = self.passthrough.as_ref().and_then(|copies| copies.open(ino)) {
-            // No read is going to be heard of.
+            // With passthrough, no read will reach the daemon.
             self.accessed(ino, flags);
             return Opened { handle, flags: opened::PASSTHROUGH, backing };
         }
@@ -130,18 +132,18 @@ impl Front {
         Opened { handle, flags: self.keeps(ino) | direct, backing: 0 }
     }
 
-    /// A file is read that was opened with these flags.
+    /// Records a read for the access time, unless the mount options or the open flags disable that.
     fn accessed(&self, ino: InodeId, flags: i32) {
         if !self.no_atime && flags & O_NOATIME == 0 {
             self.ops.fs.accessed(ino);
         }
     }
 
-    /// [`refuse`] of what has been found by name before. Programs replace files by renaming others over them: what is gone may have a
-    /// successor, which the kernel looks for when it hears that what it has found is stale.
+    /// Like [`refuse`], for an inode that was looked up earlier. Applications replace files by renaming over them, so a
+    /// missing inode may have a successor. `ESTALE` makes the kernel repeat the lookup.
     fn refuse_found(&self, at: &Context) -> impl FnOnce(ClientError) -> Errno {
         move |error| match refuse(at)(error) {
-            // In a directory that is gone somebody may be still.
+            // A process may still be inside a removed directory.
             Errno::ENOENT if !self.ops.kernel.has_directory(inode(at.node())) => {
                 self.ops.second_tries.begin(at.caller().pid);
                 Errno::ESTALE
@@ -156,7 +158,7 @@ impl Front {
     }
 }
 
-/// What the kernel is told of a failure.
+/// Converts a client error into the errno for the kernel.
 fn refuse(at: &Context) -> impl FnOnce(ClientError) -> Errno {
     move |error| convert::errno(at.opcode().name(), inode(at.node()), &error)
 }
@@ -180,7 +182,7 @@ impl forebay_fuse::Filesystem for Front {
                 Ok(self.entry(at, node, &name, &attr))
             }
             Err(error) => {
-                // That there is no such name may be believed too.
+                // Negative entries can be cached too.
                 let missing = matches!(error, ClientError::Posix(forebay_types::Errno::NoEntry));
                 let life =
                     if missing { self.ops.kernel.life_of_name(at, inode(node), &name, None) } else { Duration::ZERO };
@@ -192,10 +194,10 @@ impl forebay_fuse::Filesystem for Front {
     async fn getattr(&self, at: &Context, node: NodeId, handle: Option<Handle>) -> Result<(Attr, Duration), Errno> {
         if let Some(found) = self.ops.kernel.probed_size(at) {
             let attr = Box::pin(self.ops.fs.getattr(inode(node))).await.map_err(refuse(at))?;
-            // A greater size would have to wait for pages in doubt, which may wait for this.
+            // A larger size would have to wait for pending page invalidations, which may be waiting for this request.
             return if attr.size < found { Ok((kernel_attr(&attr), Duration::ZERO)) } else { Err(NOT_SHORTER) };
         }
-        // With a handle the kernel asks for itself: before it reads, or seeks the end.
+        // A request with a handle is the kernel's own, before a read or a seek to the end.
         let found = self.ops.kernel.attributes(inode(node), at.caller().pid, handle.is_some()).await;
         Ok(self.attributes(at, &found.map_err(self.refuse_found(at))?))
     }
@@ -326,7 +328,7 @@ impl forebay_fuse::Filesystem for Front {
     ) -> Result<(Entry, Opened), Errno> {
         let (flags, mode) = (flags.cast_signed(), convert::new_mode(mode, umask));
         let attr = self.ops.tmpfile(at.caller(), inode(node), mode, flags).await.map_err(refuse(at))?;
-        // It has no name that could be believed.
+        // There is no dentry to cache.
         let (kept, life) = self.attributes(at, &attr);
         let node = convert::node(attr.ino);
         let entry = Entry { node, generation: attr.generation, name_life: Duration::ZERO, attr_life: life, attr: kept };
@@ -353,7 +355,7 @@ impl forebay_fuse::Filesystem for Front {
             self.ops.check_lock(ino, write.handle).map_err(refuse(at))?;
         }
         let past_pages = !write.from_cache && self.ops.appenders.has(ino, write.handle);
-        // What goes past its pages the kernel does not sync by itself.
+        // The kernel does not sync direct writes itself.
         let syncs = past_pages && write.flags.cast_signed() & O_DSYNC != 0;
         self.ops.write(at, ino, write).await.map_err(refuse(at))?;
         self.traffic.fuse_bytes.fetch_add(size.into(), Ordering::Relaxed);
@@ -368,7 +370,7 @@ impl forebay_fuse::Filesystem for Front {
     async fn flush(&self, at: &Context, node: NodeId, handle: Handle, owner: LockOwner) -> Result<(), Errno> {
         self.ops.kernel.sizes.closed(inode(node), at.caller().pid);
         let unlock = pin!(self.ops.unlock_process(inode(node), owner));
-        // RELEASE comes after the program goes on: what others are to see then is told now.
+        // RELEASE arrives after `close` returns, so anything that other nodes must see by then is sent now.
         let flush = pin!(async { if writes(handle) { self.ops.fs.close(inode(node)).await } else { Ok(()) } });
         let (unlocked, flushed) = tokio::join!(unlock, flush);
         self.ops.fs.tell_access(inode(node)).await;
@@ -434,7 +436,7 @@ impl forebay_fuse::Filesystem for Front {
         Ok(())
     }
 
-    // Names are durable once a change of them has been answered, but for those of delegated directories.
+    // Directory changes are durable once they return, except in delegated directories.
     async fn fsyncdir(&self, at: &Context, _node: NodeId, _handle: Handle, _data_only: bool) -> Result<(), Errno> {
         self.ops.fs.sync_names().await.map_err(refuse(at))
     }

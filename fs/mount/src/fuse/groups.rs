@@ -1,8 +1,8 @@
 //! Supplementary groups of callers.
 //!
-//! FUSE tells user and group of a caller only; the rest is in `/proc`. It is kept for a second, by process and ids, as
-//! a process that changes its ids changes its groups with them. What is kept cannot give access: the kernel has
-//! checked every request with the groups the caller really has before it is sent.
+//! FUSE sends only the caller's uid and gid, so the other groups are read from `/proc`. They are cached for 1 s, keyed
+//! by process and ids, because a process that changes its ids also changes its groups. A stale entry cannot grant
+//! access: the kernel checks every request against the caller's real groups before sending it.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -11,21 +11,21 @@ use std::time::{Duration, Instant};
 use forebay_fuse::abi::Caller;
 use forebay_types::limits;
 
-/// How long groups are believed.
+/// How long groups are cached.
 const LIFE: Duration = Duration::from_secs(1);
-/// Callers kept before all are forgotten.
+/// Maximum number of callers. A full cache is cleared.
 const MOST_CALLERS: usize = 4096;
 
-/// Groups read lately.
+/// Cache of recently read groups.
 #[derive(Default)]
 pub(super) struct GroupCache {
     known: Mutex<HashMap<Caller, (Instant, Vec<u32>)>>,
 }
 
 impl GroupCache {
-    /// A caller's groups, without its own group; none where the process cannot be seen from here.
+    /// Returns the caller's groups without its primary group, or none if the process is not visible to the daemon.
     pub fn of(&self, caller: Caller) -> Vec<u32> {
-        // The superuser needs none, and process 0 is one of another namespace.
+        // Root needs no groups, and pid 0 means a process in another PID namespace.
         if caller.uid == 0 || caller.pid == 0 {
             return Vec::new();
         }
@@ -44,7 +44,7 @@ impl GroupCache {
     }
 }
 
-/// The `Groups:` line of a process's status.
+/// Parses the `Groups:` line of `/proc/PID/status`.
 fn parse(status: &str) -> Vec<u32> {
     let line = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or("");
     line.split_ascii_whitespace().filter_map(|group| group.parse().ok()).take(limits::GROUPS_MAX).collect()

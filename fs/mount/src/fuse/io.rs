@@ -1,4 +1,4 @@
-//! Opening, closing, and the shape of files.
+//! File operations: open, write, resize, allocate, copy and seek.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ const KEEP_SIZE: i32 = nix::libc::FALLOC_FL_KEEP_SIZE;
 const PUNCH_HOLE: i32 = nix::libc::FALLOC_FL_PUNCH_HOLE;
 const ZERO_RANGE: i32 = nix::libc::FALLOC_FL_ZERO_RANGE;
 
-/// Reads a mode of `fallocate`; `None` for what cannot be done: nothing can be taken out of the middle of a file.
+/// Parses a `fallocate` mode. Returns `None` if it is unsupported, such as collapsing a range.
 fn allocation(mode: i32) -> Option<Allocation> {
     const ZERO_KEEP: i32 = ZERO_RANGE | KEEP_SIZE;
     const PUNCH: i32 = PUNCH_HOLE | KEEP_SIZE;
@@ -31,8 +31,8 @@ fn allocation(mode: i32) -> Option<Allocation> {
 }
 
 impl Ops {
-    /// `open` of a file that is there; its new attributes, where this has changed them. The kernel asks to cut a file off by itself, but not
-    /// one that it wanted made and that somebody else has made meanwhile.
+    /// Opens an existing file. Returns its new attributes if the open truncated it. The kernel normally truncates with
+    /// a separate request, but not if it asked to create the file and another process created it first.
     pub(super) async fn open(&self, caller: Caller, ino: InodeId, mode: OpenMode) -> Outcome<Option<Attr>> {
         let cred = self.cred(caller);
         self.fs.open(&cred, ino, mode.read, mode.write).await?;
@@ -41,13 +41,13 @@ impl Ops {
         }
         let truncated = Box::pin(self.fs.set(&cred, ino, SetAttr { size: Some(0), ..SetAttr::default() })).await;
         if truncated.is_err() {
-            // The kernel closes only what it was told is open. The first failure is the one that counts.
+            // The kernel sends no RELEASE for a failed open. Report the first error, not this one.
             let _ = self.fs.release(ino).await;
         }
         truncated.map(Some)
     }
 
-    /// Does the work of a request by `thread` that gives a file another size.
+    /// Runs a request by `thread` that changes a file's size.
     pub(super) async fn resize(
         &self,
         ino: InodeId,
@@ -67,7 +67,7 @@ impl Ops {
         Ok(attr)
     }
 
-    /// `fallocate`. The kernel does not say whether the caller may keep set-id bits: the superuser may.
+    /// `fallocate`. The kernel does not say whether the caller may keep set-id bits, so only root keeps them.
     pub(super) async fn allocate(
         &self,
         caller: Caller,
@@ -80,7 +80,7 @@ impl Ops {
         self.fs.fallocate(ino, range, allocation, caller.uid != 0).await
     }
 
-    /// `write`, at the end of the file where the descriptor appends.
+    /// `write`. An append descriptor writes at the end of the file.
     pub(super) async fn write(&self, at: &Context, ino: InodeId, write: WriteRequest) -> Outcome<()> {
         let (from_cache, thread) = (write.from_cache, at.caller().pid);
         let bytes = write.offset..write.offset + write.data.len() as u64;
@@ -95,18 +95,18 @@ impl Ops {
         self.kernel.sizes.writing(ino, thread, bytes.end);
         let overtaken = self.refills.overtook(ino, &bytes, thread).then(|| self.kernel.pages.doubt(ino));
         if !self.fs.has_lease(ino) {
-            // Nobody is going to say when another node writes over it.
+            // Without a lease, no invalidation would arrive when another node overwrites these pages.
             Box::pin(self.kernel.pages.forget_written(ino, &bytes)).await;
         }
         let written = self.put(at, ino, write, &pages).await;
         if let Some(doubt) = overtaken {
-            // Before the answer: a mapping waits for no doubt.
+            // Invalidate before replying, because mappings do not wait for pending invalidations.
             Box::pin(self.kernel.pages.forget_some(ino, bytes, doubt)).await;
         }
         written
     }
 
-    /// Gives the client what a program has written.
+    /// Passes an application's write to the client.
     async fn put(&self, at: &Context, ino: InodeId, write: WriteRequest, pages: &InUse) -> Outcome<()> {
         let WriteRequest { offset, data, flags, kill_privileges, .. } = write;
         if flags.cast_signed() & nix::libc::O_APPEND == 0 {
@@ -116,7 +116,7 @@ impl Ops {
                 self.fs.write(ino, offset, data).await
             };
         }
-        // The kernel goes by where it takes the end to be, which other nodes may have moved.
+        // The kernel caches the data at what it thinks is the end of the file, which other nodes may have moved.
         let doubt = self.kernel.pages.doubt(ino);
         at.hold(doubt.clone());
         let place = if kill_privileges {
@@ -130,7 +130,7 @@ impl Ops {
         Ok(())
     }
 
-    /// After a write. The kernel has no page that lacks it, where it has gone [past them](super::appenders).
+    /// Call after a write. If it used [direct I/O](super::appenders), invalidates cached pages, which would lack it.
     pub(super) async fn keep_pages_true(&self, ino: InodeId, past_pages: bool) {
         let pages = &self.kernel.pages;
         if !past_pages {
@@ -140,7 +140,7 @@ impl Ops {
         }
     }
 
-    /// `copy_file_range`; where the files' bytes cannot be shared the kernel copies them.
+    /// `copy_file_range`. If the files cannot share the extents, the kernel copies the data.
     pub(super) async fn copy(
         &self,
         caller: Caller,
@@ -151,7 +151,7 @@ impl Ops {
         self.fs.copy_range(from, ByteRange::new(offset, len), to, caller.uid != 0).await
     }
 
-    /// `lseek` to data or to a hole; the kernel does the rest itself.
+    /// `lseek` with `SEEK_DATA` or `SEEK_HOLE`. The kernel handles the other modes itself.
     pub(super) async fn seek(&self, ino: InodeId, offset: i64, whence: i32) -> Outcome<u64> {
         let hole = match whence {
             nix::libc::SEEK_DATA => false,

@@ -1,31 +1,32 @@
-//! Programs that were killed and cannot end, because the kernel writes their pages back first.
+//! Detects killed processes that cannot exit because the kernel is writing their pages back.
 //!
-//! It says of no page whose it is, and nobody who waits for one hears a signal. So while pages wait for room that there is none
-//! for, as storage hosts are dead or slow, somebody looks around.
+//! The kernel does not say which process a page belongs to, and signals do not reach a process that waits for one. So
+//! while pages wait for buffer space, because storage hosts are down or slow, the mount polls `/proc`.
 
 use std::time::Duration;
 
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// Time between looks; whoever was killed ends so much later, and a little more.
+/// Polling interval. It delays a killed process's exit by a little more than this.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// What was seen last, and when.
+/// Time and result of the last check.
 #[derive(Default)]
 pub(super) struct Killed {
     seen: Mutex<Option<(Instant, bool)>>,
 }
 
 impl Killed {
-    /// Ends as soon as some program on this node has been killed and waits for something that no signal ends. Whether that is a
-    /// page of this mount nobody knows. Where it is not, the client keeps somewhat more in memory than it should, for as long.
+    /// Waits until some process on this node has been killed and is in an uninterruptible wait. There is no way to tell
+    /// whether it waits for a page of this mount. If it does not, the client buffers somewhat more than its limit while
+    /// that lasts.
     pub async fn are_stuck(&self) {
         loop {
             if self.seen.lock().await.is_some_and(|(at, stuck)| stuck && at.elapsed() < LOOK) {
                 return;
             }
-            // Nobody is told that another program has been killed: all there is to do is to look again.
+            // There is no notification when another process is killed, so poll.
             tokio::time::sleep(LOOK).await;
             let mut seen = self.seen.lock().await;
             if seen.is_none_or(|(at, _)| at.elapsed() >= LOOK) {

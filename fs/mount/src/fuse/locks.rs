@@ -1,8 +1,8 @@
-//! Locks of programs, in the words of both sides.
+//! File locks: translates FUSE lock requests into client calls.
 //!
-//! A `fcntl` lock of a process goes with the first descriptor of the file that the process closes; one of an open file,
-//! and `flock`, with the last descriptor of that. The kernel tells the first by FLUSH with the owner, and the last by
-//! RELEASE with the handle.
+//! A process's `fcntl` locks are released when it closes any descriptor of the file, which the kernel reports by FLUSH
+//! with the lock owner. Open file description locks and `flock` locks are released with the last descriptor of the open
+//! file, which it reports by RELEASE with the handle.
 
 use forebay_fuse::Context;
 use forebay_fuse::abi::{self, Handle, HeldLock, LockOwner, LockRange, LockRequest};
@@ -11,14 +11,14 @@ use forebay_types::{Errno, FileLock, InodeId, LockKind, LockMode};
 use crate::fuse::{Ops, Outcome};
 
 impl Ops {
-    /// The lock that is in the way of another.
+    /// Returns a lock that conflicts with `request`, if any.
     pub(super) async fn lock_in_the_way(&self, ino: InodeId, request: &LockRequest) -> Outcome<Option<HeldLock>> {
         let Some(mode) = request.mode else { return Ok(None) };
         Ok(self.fs.lock_in_the_way(ino, self.file_lock(request, mode)).await?.map(held))
     }
 
-    /// Takes a lock or gives it back; waits for it where `wait`, until it is broken off. Who waited hears of that when it is known
-    /// what it has.
+    /// Acquires or releases a lock. With `wait`, blocks until it is granted or the request is interrupted. An
+    /// interrupted caller gets `EINTR` only once it is known which lock it holds.
     pub(super) async fn set_lock(&self, at: &Context, ino: InodeId, request: &LockRequest, wait: bool) -> Outcome<()> {
         match request.mode {
             Some(mode) => {
@@ -30,17 +30,18 @@ impl Ops {
         }
     }
 
-    /// A process has closed a descriptor of a file.
+    /// Releases a process's `fcntl` locks when it closes a descriptor of the file.
     pub(super) async fn unlock_process(&self, ino: InodeId, owner: LockOwner) -> Outcome<()> {
         self.fs.unlock_all(ino, LockKind::Posix, owner.0).await
     }
 
-    /// Nobody has an open file any more.
+    /// Releases an open file's locks when its last descriptor is closed.
     pub(super) async fn unlock_handle(&self, ino: InodeId, handle: Handle, flock: Option<LockOwner>) -> Outcome<()> {
         self.fs.close_locks(ino, handle.0, flock.map(|owner| owner.0)).await
     }
 
-    /// Refuses to read or write by an open file whose lock others have taken: its program believes that it has it.
+    /// Fails I/O on an open file that has lost its lock to another session, because the application assumes that it
+    /// still holds it.
     pub(super) fn check_lock(&self, ino: InodeId, handle: Handle) -> Outcome<()> {
         if self.fs.has_lost_lock(ino, handle.0) { Err(Errno::Io.into()) } else { Ok(()) }
     }

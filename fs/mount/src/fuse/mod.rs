@@ -1,17 +1,17 @@
-//! FUSE: the kernel's requests, translated to calls of the client library and back.
+//! Translates FUSE requests into calls to the client library, and the results into replies.
 //!
-//! Job: [`front`] is the filesystem that the FUSE session asks; one file says what each group of operations means
-//! ([`names`], [`attributes`], [`io`], [`reads`], [`directories`], [`xattrs`], [`locks`]), and [`convert`] holds the words of both
-//! sides against each other. [`channel`] serves the reads and writes that bypass the kernel.
+//! [`front`] implements the filesystem trait that the FUSE session calls. Each group of operations has a module
+//! ([`names`], [`attributes`], [`io`], [`reads`], [`directories`], [`xattrs`], [`locks`]), and [`convert`] maps between
+//! FUSE and Forebay types. [`channel`] serves the reads and writes that bypass the kernel.
 //!
-//! Semantics: the kernel checks permissions with everything it knows of the caller (`default_permissions`), the shard
-//! again with the ids and groups it is told. What the client believes under its leases the kernel may believe too, and is
-//! made to forget ([`kernel`]): attributes and pages until then, names for a moment at a time or, in delegated directories, until then. Writes go through to the
-//! client at once, which writes them behind or through. Locks are asked of the shards. Last access is told by what reaches
-//! us, so not by reads of pages the kernel has.
+//! The kernel checks permissions with the caller's full credentials (`default_permissions`), and the shard checks again
+//! with the ids and groups it receives. The kernel may cache what the client caches under a lease ([`kernel`]).
+//! Attributes, pages and dentries in delegated directories stay cached until invalidated; other dentries get a short
+//! timeout. Writes go straight to the client, which uses write-back or write-through. Locks go to the shards. Access
+//! times reflect only requests that reach the daemon, not page cache hits.
 //!
-//! Where programs race, what the kernel does by itself is not enough, and a small table each makes up for it: [`second_tries`] for names;
-//! [`appenders`], [`refills`] and [`under_way`] for pages. `tests/tests/races.rs` has such programs.
+//! The kernel alone does not handle some races between applications. [`second_tries`] closes those on dentries;
+//! [`appenders`], [`refills`] and [`under_way`] close those on pages. `tests/tests/races.rs` exercises them.
 
 mod absent;
 mod appenders;
@@ -44,7 +44,7 @@ use forebay_types::Cred;
 pub use channel::{Channels, FrozenFile, FrozenFiles};
 pub use session::FuseSession;
 
-/// What every operation has: the filesystem, and what is kept between requests.
+/// State shared by all operations: the filesystem, and what is kept between requests.
 struct Ops {
     fs: Filesystem,
     listings: directories::Listings,
@@ -54,7 +54,8 @@ struct Ops {
     killed: killed::Killed,
     second_tries: second_tries::SecondTries,
     kernel: Arc<kernel::Kernel>,
-    /// Writes and truncations of programs. The kernel has written bytes in its pages already: one that it drops and reads meanwhile must have them again.
+    /// Applications' writes and truncations in flight. The kernel has already copied the data into its pages, so a page
+    /// that it drops and rereads meanwhile must include the write.
     writes: under_way::UnderWay,
     refills: refills::Refills,
     open_files: channel::open_files::OpenFiles,
@@ -80,21 +81,21 @@ impl Ops {
         }
     }
 
-    /// The caller's identity, with the supplementary groups that the kernel does not tell.
+    /// The caller's credentials, including the supplementary groups that FUSE does not send.
     fn cred(&self, caller: Caller) -> Cred {
         Cred { uid: caller.uid, gid: caller.gid, groups: self.groups.of(caller) }
     }
 
-    /// A handle for a file that has been opened. It says whether the file can be written by it.
+    /// Allocates a handle for an opened file. The lowest bit records whether it is writable.
     fn new_handle(&self, writes: bool) -> Handle {
         Handle((self.last_handle.fetch_add(1, Ordering::Relaxed) + 1) << 1 | u64::from(writes))
     }
 }
 
-/// Whether a file can be written by a handle.
+/// Whether the handle is open for writing.
 fn writes(handle: Handle) -> bool {
     handle.0 & 1 != 0
 }
 
-/// What an operation comes to.
+/// Result of an operation.
 type Outcome<T> = Result<T, ClientError>;

@@ -1,4 +1,4 @@
-//! Names: making, finding, moving and removing them. What is here is only what a single call of the client does not say.
+//! Namespace operations that need more than a single client call: lookup, create and rename.
 
 use forebay_client::{ClientError, NewEntry};
 use forebay_fuse::abi::Caller;
@@ -8,7 +8,8 @@ use forebay_wire::meta::NewNode;
 use crate::fuse::convert::{OpenMode, rename_how};
 use crate::fuse::{Ops, Outcome, second_tries};
 
-/// How often a name is asked for whose file others remove before it is opened. Each time one of them has made it and removed it again.
+/// Maximum attempts when a file keeps being removed between its lookup and its open. Each retry means that another
+/// process created and removed it again.
 const TRIES: usize = 32;
 
 fn is_gone<T>(outcome: &Outcome<T>) -> bool {
@@ -16,8 +17,8 @@ fn is_gone<T>(outcome: &Outcome<T>) -> bool {
 }
 
 impl Ops {
-    /// Finds a name. `.` is asked for by those who hand out numbers of inodes, such as NFS servers: it is the inode
-    /// itself, whatever kind it is of.
+    /// Looks up a name. Users of file handles, such as NFS servers, look up `.`, which is the inode itself whatever its
+    /// type.
     pub(super) async fn lookup(&self, caller: Caller, parent: InodeId, name: &[u8]) -> Outcome<Attr> {
         if name == b"." {
             self.fs.getattr(parent).await
@@ -28,7 +29,7 @@ impl Ops {
         }
     }
 
-    /// Finds a name, and keeps its file open for the rest of a [second try](second_tries).
+    /// Looks up a name and keeps its file open for the rest of an [`ESTALE` retry](second_tries).
     async fn find_and_keep(&self, caller: Caller, parent: InodeId, name: &[u8]) -> Outcome<Attr> {
         for _ in 0..TRIES {
             let (fs, cred) = (self.fs.clone(), self.cred(caller));
@@ -37,12 +38,12 @@ impl Ops {
                 return Ok(attr);
             }
             let (tell, opened) = tokio::sync::oneshot::channel();
-            // By itself: it is closed also where the request is broken off.
+            // A separate task closes the file even if the request is cancelled.
             tokio::spawn(async move {
                 let open = fs.open(&cred, attr.ino, attr.kind == FileKind::Regular, false).await;
                 let _ = tell.send(is_gone(&open));
                 if open.is_ok() {
-                    // The kernel does not say when a call of a program is over.
+                    // The kernel does not report when the application's system call ends.
                     tokio::time::sleep(second_tries::TIME).await;
                     let _ = fs.release(attr.ino).await;
                 }
@@ -55,7 +56,7 @@ impl Ops {
         Err(Errno::Stale.into())
     }
 
-    /// `open` with `O_CREAT`: makes the file unless it is there, and opens it.
+    /// `open` with `O_CREAT`: creates the file if it does not exist, and opens it.
     pub(super) async fn create(
         &self,
         caller: Caller,
@@ -73,7 +74,7 @@ impl Ops {
                 }
                 Err(error) => Err(error),
             };
-            // What was there has been removed since, unless it is the directory that is gone.
+            // Retry if the existing file was removed meanwhile, but not if the directory itself is gone.
             if exclusive || !is_gone(&opened) || is_gone(&Box::pin(self.fs.getattr(parent)).await) {
                 return opened;
             }
@@ -87,7 +88,7 @@ impl Ops {
         self.fs.tmpfile(&self.cred(caller), dir, mode, linkable).await
     }
 
-    /// `rename`, with the flags that make sense here.
+    /// `rename`. Unsupported flags fail with `EINVAL`.
     pub(super) async fn rename(
         &self,
         caller: Caller,
@@ -99,7 +100,7 @@ impl Ops {
         self.fs.rename(&self.cred(caller), from, to, how).await
     }
 
-    /// Makes what is neither file (by `open`) nor directory.
+    /// Creates an inode for `mknod` or `symlink`.
     pub(super) async fn make(
         &self,
         caller: Caller,

@@ -1,4 +1,5 @@
-//! READ. What goes into the kernel's [pages](super::kernel::pages) is read under a lease, and ends early only where the kernel knows that the file does.
+//! READ. Data for the [page cache](super::kernel::pages) is read under a lease, and a reply is short only if the kernel
+//! knows that the file ends there.
 
 use bytes::Bytes;
 use forebay_fuse::Context;
@@ -8,7 +9,8 @@ use forebay_types::{ByteRange, InodeId};
 use crate::fuse::kernel::pages::{InUse, Phase};
 use crate::fuse::{Ops, Outcome};
 
-/// How often a READ may begin under a lease that it comes to nothing with. Beside a node that changes the file without pause, about one in ten does.
+/// Maximum attempts to complete a READ under a lease. While another node changes the file continuously, about 1 attempt
+/// in 10 fails.
 const TRIES: u32 = 64;
 
 impl Ops {
@@ -31,7 +33,7 @@ impl Ops {
         Ok(pieces)
     }
 
-    /// `None` where no lease is to be had for long enough.
+    /// Reads under a lease. Returns `None` if no lease can be held for long enough.
     async fn read_leased(&self, pages: &InUse, ino: InodeId, range: ByteRange) -> Outcome<Option<Vec<Bytes>>> {
         let mut is_behind = false;
         for _ in 0..TRIES {
@@ -44,16 +46,16 @@ impl Ops {
             }
             let Some(attr) = pages.begin_reading(|| self.fs.seen(ino)) else { continue };
             self.appenders.paged(ino);
-            // The kernel fills up with zeros to where it takes the file to end.
+            // The kernel zero-fills a short reply up to the size it has.
             if attr.size < range.end() && !self.kernel.shorten(&attr).await {
-                // What changes the size may wait for other nodes, and they for the lease.
+                // The request that changes the size may be waiting for other nodes, and they for this lease.
                 pages.end_reading(Phase::Waiting);
                 self.writes.until_over(ino, 0..u64::MAX).await;
                 continue;
             }
             let pieces = self.fs.read_pieces(ino, range.offset, range.len as u32).await?;
             if end_of(range, &pieces) < attr.size.min(range.end()) {
-                // It has been cut off. The shard says so before this client has heard that its lease is asked for.
+                // The file was truncated. The shard's reply can show that before the revocation reaches this client.
                 pages.end_reading(Phase::Waiting);
                 is_behind = true;
             } else if pages.end_reading(Phase::Answering) {
@@ -66,7 +68,7 @@ impl Ops {
         Ok(None)
     }
 
-    /// Bytes for pages that the kernel forgets as soon as it has them.
+    /// Reads without a lease. The pages are invalidated right after the reply.
     async fn read_unleased(&self, pages: &InUse, ino: InodeId, range: ByteRange) -> Outcome<Vec<Bytes>> {
         tracing::debug!(%ino, "pages of the file are filled without a lease");
         pages.must_not_keep();
@@ -78,7 +80,7 @@ impl Ops {
     }
 }
 
-/// Where what was read of a range ends.
+/// End offset of the data that was read for `range`.
 fn end_of(range: ByteRange, pieces: &[Bytes]) -> u64 {
     range.offset + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>()
 }

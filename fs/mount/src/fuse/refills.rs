@@ -1,7 +1,8 @@
-//! Pages that the kernel has read lately.
+//! Tracks recent page reads that may race with a write.
 //!
-//! It puts what a program writes into a page, lets go of that, and then sends the write. Another thread may drop the page in between, as any
-//! does that finds the file's time changed, and read it again: the page then lacks a write that the kernel takes to be in it.
+//! The kernel copies written data into a page, unlocks the page, and then sends the WRITE. In between, another thread
+//! may drop the page, as any thread does that sees a changed mtime, and read it again. The page then lacks a write that
+//! the kernel assumes it contains.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use forebay_types::InodeId;
 
-/// Reads that are remembered, and for how long: they count while a writer waits for a processor.
+/// How many reads are kept, and for how long. They must outlast a writer's wait to be scheduled.
 const MOST: usize = 256;
 const TIME: Duration = Duration::from_secs(1);
 
@@ -21,7 +22,7 @@ struct Read {
     at: Instant,
 }
 
-/// See the module.
+/// The most recent page reads, oldest first.
 #[derive(Default)]
 pub(super) struct Refills(Mutex<VecDeque<Read>>);
 
@@ -38,8 +39,8 @@ impl Refills {
         reads.push_back(Read { ino, bytes, thread, at: Instant::now() });
     }
 
-    /// Whether a write that has arrived may be missing from the pages. The kernel writes to a file's pages one at a time, so
-    /// reads before it say nothing of the next.
+    /// Returns whether a write that has just arrived may be missing from the page cache. Also drops the file's recorded
+    /// reads: the kernel serialises buffered writes to a file, so they cannot affect the next write.
     pub fn overtook(&self, ino: InodeId, bytes: &Range<u64>, thread: u32) -> bool {
         let (mut found, now) = (false, Instant::now());
         self.lock().retain(|read| {

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn only_another_thread_s_read_of_the_same_bytes_overtakes_a_write() {
+fn only_overlapping_reads_by_other_threads_race_a_write() {
     let (file, other) = (InodeId(2), InodeId(3));
     for (ino, bytes, thread, overtook) in
         [(file, 8..16, 2, true), (file, 8..16, 1, false), (file, 4096..5000, 2, false), (other, 8..16, 2, false)]

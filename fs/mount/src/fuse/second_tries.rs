@@ -1,15 +1,16 @@
-//! Threads whose file was gone between finding its name and using it.
+//! Tracks threads that are retrying after `ESTALE`, because their file vanished between its lookup and its use.
 //!
-//! They are told `ESTALE`, at which the kernel looks for the name anew, but only once: the program would hear of a second loss. Where files
-//! are replaced or removed all the time, as lock files are, that happens. So what such a thread finds next is kept from going.
+//! On `ESTALE` the kernel repeats the lookup, but only once, so a second failure would reach the application. That does
+//! happen to files that are constantly replaced or removed, such as lock files. The mount therefore pins the file that
+//! such a thread finds next.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long a second try may take, from `ESTALE` to the name, and from there to the file's use.
+/// Time allowed from `ESTALE` to the repeated lookup, and from that lookup to the file's use.
 pub(super) const TIME: Duration = Duration::from_secs(2);
-/// Files that are kept for one. The kernel asks whether what it has is still good, and then what the name stands for, which may be yet
-/// another file by then; both again where it has to lock the directory.
+/// Files pinned per retry. The kernel revalidates its dentry and then looks the name up, which may find yet another
+/// file. It repeats both if it has to lock the directory.
 const FINDS: u8 = 4;
 
 struct Try {
@@ -18,7 +19,7 @@ struct Try {
     finds: u8,
 }
 
-/// See the module.
+/// The threads that are retrying.
 #[derive(Default)]
 pub(super) struct SecondTries(Mutex<Vec<Try>>);
 
@@ -27,19 +28,19 @@ impl SecondTries {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A thread is told `ESTALE`.
+    /// Records that a thread is getting `ESTALE`.
     pub fn begin(&self, thread: u32) {
         let (mut all, now) = (self.lock(), Instant::now());
         all.retain(|other| other.thread != thread && now < other.until);
         all.push(Try { thread, until: now + TIME, finds: 0 });
     }
 
-    /// Whether a thread is at its second try.
+    /// Whether the thread is retrying.
     pub fn has(&self, thread: u32) -> bool {
         self.lock().iter().any(|known| known.thread == thread && Instant::now() < known.until)
     }
 
-    /// It has found a file.
+    /// Counts a file found by the thread, and ends its retry after `FINDS` of them.
     pub fn found(&self, thread: u32) {
         self.lock().retain_mut(|known| {
             known.finds += u8::from(known.thread == thread);

@@ -1,4 +1,4 @@
-//! A mount's life: the kernel's side of it set up, served, and its end waited for.
+//! Mounts a filesystem and starts the FUSE session that serves it.
 
 use std::io;
 use std::path::Path;
@@ -25,11 +25,11 @@ const READ_AHEAD_KIB: u32 = 4096;
 pub struct FuseSession {
     /// What is mounted where.
     pub entry: MountEntry,
-    /// Ends when the kernel has ended the mount.
+    /// Resolves when the kernel ends the mount.
     pub ended: oneshot::Receiver<io::Result<()>>,
-    /// Requests under way.
+    /// Requests in flight.
     pub in_flight: InFlight,
-    /// Where that is wanted, and the kernel can do it.
+    /// Set if passthrough is enabled and the kernel supports it.
     pub passthrough: Option<Arc<Passthrough>>,
     /// Bytes that applications have read and written, by path.
     pub traffic: Arc<Traffic>,
@@ -49,7 +49,7 @@ pub(crate) fn mount_flags(options: &MountOptions) -> MountFlags {
 }
 
 impl FuseSession {
-    /// Mounts and serves; requests are carried out on `runtime`. Blocks while the kernel and we agree on what we speak.
+    /// Mounts and starts serving, with requests running on `runtime`. Blocks during the INIT negotiation.
     pub fn start(
         fs: Filesystem,
         runtime: Handle,
@@ -75,9 +75,8 @@ impl FuseSession {
         device.mount(mountpoint, &settings).map_err(failed)?;
         let entry = mounts::at(mountpoint).map_err(failed)?;
         let entry = entry.ok_or_else(|| failed(io::Error::other("it is gone as soon as it is mounted")))?;
-        // Modes of what is made come with the umask, which a default list takes the place of; set-id bits are ours to
-        // take off; inodes can be found by their numbers alone, for those who export the mount; listings bring attributes;
-        // what is open for appending can be mapped.
+        // Creates carry the umask, because a default ACL overrides it. The filesystem clears set-id bits. Inodes can be
+        // looked up by number, for NFS export. Listings include attributes. Append descriptors can be mapped.
         let made = init::POSIX_ACL | init::DONT_MASK | init::HANDLE_KILLPRIV_V2 | init::EXPORT_SUPPORT;
         let flags = made | init::DO_READDIRPLUS | init::READDIRPLUS_AUTO | init::DIRECT_IO_ALLOW_MMAP;
         let flags = flags | if options.passthrough.is_some() { init::PASSTHROUGH } else { 0 };
@@ -103,7 +102,7 @@ impl FuseSession {
         })?;
         let probe = Probe::new(entry.mountpoint.clone(), entry.device.clone());
         reach_kernel_by(session.notifier, probe, session.agreed.flags);
-        // Nodes of a site have the same options, and not always the same kernel.
+        // A site's nodes share mount options but may run different kernels.
         if passthrough.take_if(|_| session.agreed.flags & init::PASSTHROUGH == 0).is_some() {
             tracing::warn!(
                 "this kernel has no FUSE passthrough (Linux 6.9, CONFIG_FUSE_PASSTHROUGH): use cache_size= here"
@@ -117,7 +116,8 @@ impl FuseSession {
     }
 }
 
-/// The kernel's greeting offers less read-ahead than it can do; a mount without it works, slower.
+/// Raises read-ahead through sysfs, because INIT offers less than the kernel can do. If this fails, the mount is only
+/// slower.
 pub(crate) fn read_ahead(entry: &MountEntry) {
     let path = format!("/sys/class/bdi/{}/read_ahead_kb", entry.device);
     if let Err(error) = std::fs::write(&path, READ_AHEAD_KIB.to_string()) {

@@ -1,4 +1,4 @@
-//! Work on ranges of files that others have to wait for.
+//! Tracks work in flight on byte ranges of files, so that other requests can wait for it.
 
 use std::collections::hash_map::Entry;
 use std::ops::Range;
@@ -11,17 +11,18 @@ use tokio::sync::Semaphore;
 struct Work {
     ino: InodeId,
     bytes: Range<u64>,
-    /// Closed when it is over.
+    /// Closed when the work completes.
     over: Semaphore,
 }
 
 type ByFile = FxHashMap<InodeId, Vec<Arc<Work>>>;
 
-/// See the module. There may be some on thousands of files, whose leases are given back, and every request asks for that on its own.
+/// Ranges in flight, indexed by file: thousands of files can have some while their leases are released, and every
+/// request checks its own file.
 #[derive(Clone, Default)]
 pub(super) struct UnderWay(Arc<Mutex<ByFile>>);
 
-/// Work that is over when this is dropped.
+/// Marks work as in flight until dropped.
 pub(super) struct Begun(UnderWay, Arc<Work>);
 
 impl UnderWay {
@@ -35,17 +36,17 @@ impl UnderWay {
         Begun(self.clone(), work)
     }
 
-    /// Whether there is any on a file.
+    /// Whether the file has any work in flight.
     pub fn has(&self, ino: InodeId) -> bool {
         self.lock().contains_key(&ino)
     }
 
-    /// Ends when the work on any of these bytes is over that has begun by now.
+    /// Waits for the work already in flight that overlaps `bytes`.
     pub async fn until_over(&self, ino: InodeId, bytes: Range<u64>) {
         let meets = |work: &&Arc<Work>| work.bytes.start < bytes.end && bytes.start < work.bytes.end;
         let begun: Vec<Arc<Work>> = self.lock().get(&ino).into_iter().flatten().filter(meets).cloned().collect();
         for work in begun {
-            // There are no permits: it fails, when it is closed.
+            // The semaphore has no permits, so this returns only when it is closed.
             let _ = work.over.acquire().await;
         }
     }

@@ -5,7 +5,7 @@ use super::*;
 const FILE: InodeId = InodeId(2);
 
 #[test]
-fn a_read_waits_for_the_writes_of_its_bytes_that_came_before_it() {
+fn read_waits_for_earlier_overlapping_writes() {
     let writes = UnderWay::default();
     let earlier = writes.begin(FILE, 10..20);
     for (ino, bytes) in [(FILE, 0..10), (FILE, 20..30), (InodeId(3), 10..20)] {

@@ -1,4 +1,4 @@
-//! Extended attributes: which there are is for the shard to say; what is known not to be there is answered here.
+//! Extended attributes. Requests go to the shard, except for xattrs that are known to be absent.
 
 use bytes::Bytes;
 use forebay_fuse::abi::Caller;

@@ -1,4 +1,4 @@
-//! Attaching a job: Prolog's question.
+//! Attaches a job to this node, at the request of Slurm's Prolog.
 
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use crate::node::{ATTACHED, DETACHED, Service, absent_is_none, fault, is_node_na
 
 /// Largest `attach.json` that is read, in bytes.
 const DOCUMENT_MAX_BYTES: u32 = 1 << 20;
-/// How long a view that is not ready is waited for.
+/// How long to wait for a view to become ready.
 const READY_WAIT: Duration = Duration::from_secs(5);
-/// What is left of the budget for the answer, after an attempt that the stager has not seen was waited for in vain. It
-/// may start before the stager's next look at the queue, which is `[slurm] poll` away.
+/// Part of the time budget reserved for the reply when waiting for the stager to see a new attempt. An attempt can
+/// start before the stager's next poll of the queue, up to `[slurm] poll` later.
 const BEHIND_MARGIN: Duration = Duration::from_secs(2);
-/// Pause between two looks.
+/// Polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 impl Service {
@@ -33,8 +33,8 @@ impl Service {
         let control = match timeout_at(until, self.control(job)).await {
             Ok(Ok(Some(control))) => control,
             Ok(Ok(None)) => return NodeReply::NoView,
-            // Most jobs never asked for a view: none may fail because nobody can say. One that did ask is failed by
-            // its own plugin, which finds no view.
+            // Most jobs have no view, and must not fail just because that cannot be checked. A job that did request one
+            // is failed by its own plugin, which finds no view.
             Ok(Err(error)) => {
                 tracing::error!(job, %error, "whether the job has a view is not known");
                 return NodeReply::NoView;
@@ -80,12 +80,12 @@ impl Service {
         Ok(NodeReply::Attached { view, env })
     }
 
-    /// The document, which the stager replaces whenever it has something else to say.
+    /// Reads `attach.json`, which the stager replaces whenever its content changes.
     async fn document(&self, control: InodeId) -> Result<Option<Bytes>, ClientError> {
         self.fs.read_named(&Cred::ROOT, control, b"attach.json", DOCUMENT_MAX_BYTES).await
     }
 
-    /// The document once it is ready for this attempt, or the answer where it does not become so.
+    /// Waits for the document to be ready for this attempt. Returns the reply to send if it does not become ready.
     async fn ready_document(
         &self,
         asked: &Attach,
@@ -119,8 +119,8 @@ impl Service {
         }
     }
 
-    /// Whether the attempt that a view is ready for was detached from this node, so that who does not know its own
-    /// attempt is a later one.
+    /// Whether the attempt that the view is ready for has already detached from this node. A caller that does not know
+    /// its attempt number must then belong to a later one.
     async fn has_ended_here(&self, asked: &Attach, control: InodeId, document: &Document) -> Result<bool, ClientError> {
         if !asked.at_least {
             return Ok(false);

@@ -1,4 +1,4 @@
-//! Asking the daemon, from a program without a runtime.
+//! A blocking client for the node socket, for programs without an async runtime.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -10,26 +10,26 @@ use forebay_wire::node::{NodeCall, NodeReply, NodeRequest, VERSION};
 /// Longest reply, in bytes.
 const REPLY_MAX_BYTES: u64 = 1 << 20;
 
-/// Why the daemon did not answer.
+/// Why a call to the daemon failed.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeCallError {
-    /// Nobody listens.
+    /// No daemon is listening on the socket.
     #[error("no Forebay client at {}: {source}; is the filesystem mounted here?", socket.display())]
     Away {
         /// The socket.
         socket: PathBuf,
-        /// What the operating system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// The conversation broke, or took too long.
+    /// The connection failed or timed out.
     #[error("the Forebay client at {} did not answer: {source}", socket.display())]
     Broken {
         /// The socket.
         socket: PathBuf,
-        /// What the operating system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// The answer makes no sense.
+    /// The reply is invalid.
     #[error("the Forebay client at {} sent an invalid reply ({reason}): install the same release of both programs", socket.display())]
     Garbled {
         /// The socket.
@@ -39,7 +39,7 @@ pub enum NodeCallError {
     },
 }
 
-/// Asks the daemon behind a socket, and waits at most `timeout`. Blocks.
+/// Sends a request to the daemon at `socket` and blocks for at most `timeout` for its reply.
 pub fn node_call(socket: &Path, request: NodeRequest, timeout: Duration) -> Result<NodeReply, NodeCallError> {
     let away = |source| NodeCallError::Away { socket: socket.into(), source };
     let broken = |source| NodeCallError::Broken { socket: socket.into(), source };

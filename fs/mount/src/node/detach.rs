@@ -1,4 +1,4 @@
-//! Detaching a job: Epilog's question.
+//! Detaches a job from this node, at the request of Slurm's Epilog.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::node::{ATTACHED, DETACHED, PATHS, Service, absent_is_none, fault, is_node_name};
 
-/// Pause between attempts to flush what Epilog did not get flushed.
+/// Interval between retries of a flush that did not finish during the Epilog.
 const TRY_AGAIN: Duration = Duration::from_secs(5);
 
 impl Service {
@@ -32,7 +32,7 @@ impl Service {
             Err(_) => Some(format!("the cluster did not answer within {} ms", asked.budget_ms)),
         };
         if let Some(reason) = attempts {
-            // A daemon that never attached the job knows nothing of it that could be lost.
+            // If this daemon never attached the job, it holds none of its data that could be lost.
             if !self.jobs().attached.contains_key(&job) {
                 tracing::warn!(job, reason, "whether the job was attached here is not known");
                 return NodeReply::Detached { flushed_bytes: 0 };
@@ -84,7 +84,7 @@ impl Service {
         self.paths.detach(job);
     }
 
-    /// Says that the job's data is not safe yet, and goes on trying.
+    /// Replies that the job's data is not durable yet, and keeps flushing in the background.
     fn give_up(self: Arc<Self>, asked: Detach, reason: &str) -> NodeReply {
         let job = asked.job;
         tracing::error!(job, reason, "not flushed; trying on");
@@ -104,8 +104,8 @@ impl Service {
         NodeReply::Failed(fault(FaultClass::Infra, "E-FLUSH-BUDGET", text))
     }
 
-    /// Directories of the attempts, up to the one given, that this node has attached and not detached. Slurm runs the
-    /// Epilog of a job that it starts anew with the number of the attempt that comes next.
+    /// Returns the directories of the attempts, up to the given one, that this node has attached and not detached.
+    /// Slurm runs a requeued job's Epilog with the number of the next attempt.
     async fn attempts(&self, asked: &Detach) -> Result<Vec<InodeId>, ClientError> {
         let Some(control) = self.control(asked.job).await? else { return Ok(Vec::new()) };
         let Some(nodes) = absent_is_none(self.fs.lookup(&Cred::ROOT, control, b"nodes").await)? else {
@@ -125,7 +125,8 @@ impl Service {
     }
 }
 
-/// Whether a directory, `<attempt>` or `<attempt>.<how often it has begun anew>`, is of an attempt up to `restart`.
+/// Whether a directory, named `<attempt>` or `<attempt>.<times it was started over>`, belongs to an attempt up to
+/// `restart`.
 fn is_up_to(entry: &DirEntry, restart: u32) -> bool {
     let attempt = std::str::from_utf8(&entry.name).ok().and_then(|name| name.split('.').next()?.parse::<u32>().ok());
     attempt.is_some_and(|attempt| attempt <= restart)

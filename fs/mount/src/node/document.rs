@@ -1,4 +1,4 @@
-//! `attach.json`: what the stager says of a job's view, and what it means for a node.
+//! Parses `attach.json`, the stager's description of a job's view, and decides whether the job may attach.
 
 use std::collections::BTreeMap;
 
@@ -7,46 +7,47 @@ use serde::Deserialize;
 
 use crate::node::fault;
 
-/// What is read of the document; the stager writes more than a node needs.
+/// The fields of `attach.json` that a node needs. The stager writes more.
 #[derive(Clone, PartialEq, Eq, Deserialize, Debug)]
 pub(super) struct Document {
-    /// Attempt it is for.
+    /// The attempt that it describes.
     pub restart: u32,
     /// The job's user.
     pub uid: u32,
     /// Whether nodes may attach the attempt.
     pub ready: bool,
-    /// Where its staging stands, for people.
+    /// The staging phase, for messages.
     #[serde(default)]
     pub phase: String,
-    /// Variables for the job's tasks.
+    /// Environment variables for the job's tasks.
     pub env: BTreeMap<String, String>,
-    /// Path of the view, as the variables have it.
+    /// Path of the view as it appears in `env`.
     pub view: String,
-    /// Directory below `nodes` where nodes mark that they have the attempt.
+    /// Directory below `nodes` in which nodes create their marks for the attempt.
     pub marks: String,
 }
 
-/// What a node is to do with it.
+/// Whether a job may attach.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Judgement {
     /// Attach.
     Ready,
-    /// Not now, and why.
+    /// Not yet, for this reason.
     NotYet(String),
-    /// The stager has not seen this attempt yet: at its next look at Slurm's queue it will. Why, for people.
+    /// The stager has not seen this attempt yet, but will at its next poll of Slurm's queue. Holds the reason, for
+    /// messages.
     Behind(String),
-    /// Never.
+    /// The job must not attach.
     Refused(Fault),
 }
 
 impl Document {
-    /// Reads one.
+    /// Parses the JSON.
     pub fn parse(bytes: &[u8]) -> Result<Self, serde_json::Error> {
         serde_json::from_slice(bytes)
     }
 
-    /// Whether a job may be attached by it.
+    /// Decides whether the requesting job may attach.
     pub fn judge(&self, asked: &Attach) -> Judgement {
         if self.uid != asked.uid {
             let text = format!(
@@ -68,7 +69,7 @@ impl Document {
         Judgement::Ready
     }
 
-    /// The variables, with paths of the view moved to where it is on this node.
+    /// Returns `env` with paths in the view rewritten to its location on this node.
     pub fn env_at(&self, view: &str) -> BTreeMap<String, String> {
         let moved = |value: &String| match value.strip_prefix(&self.view) {
             Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("{view}{rest}"),

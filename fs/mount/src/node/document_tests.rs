@@ -41,14 +41,14 @@ fn another_attempt_or_an_unready_one_waits() {
 }
 
 #[test]
-fn a_stranger_is_refused() {
+fn another_user_is_refused() {
     let document = Document::parse(TEXT.as_bytes()).unwrap();
     let Judgement::Refused(fault) = document.judge(&Attach { uid: 7, ..asked() }) else { panic!("not refused") };
     assert_eq!((fault.class, fault.code.as_str()), (FaultClass::User, "E-JOB-OWNER"));
 }
 
 #[test]
-fn paths_of_the_view_are_moved_and_nothing_else() {
+fn only_paths_in_the_view_are_rewritten() {
     let env = Document::parse(TEXT.as_bytes()).unwrap().env_at("/scratch/job/47");
     assert_eq!(env["FOREBAY_WORK"], "/scratch/job/47/work");
     assert_eq!(env["FOREBAY_VIEW"], "/scratch/job/47");

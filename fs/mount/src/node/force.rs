@@ -1,4 +1,4 @@
-//! Ending a mount whose daemon does not answer, or must not be waited for.
+//! Forced unmount, for a daemon that does not respond or must not be waited for.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,47 +9,47 @@ use nix::unistd::Pid;
 
 use crate::mounts::{self, MountEntry};
 
-/// Most links that lead to a mountpoint (`MAXSYMLINKS` of the kernel).
+/// Maximum number of symlinks followed to a mountpoint (the kernel's `MAXSYMLINKS`).
 const LINKS_MAX: u32 = 40;
 /// How long a killed daemon may take to exit.
 const EXIT_WAIT: Duration = Duration::from_secs(1);
 
-/// Why a mount could not be ended.
+/// Why a forced unmount failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ForceError {
     /// There is no such mount.
     #[error("no Forebay filesystem is mounted{}", at.as_ref().map(|p| format!(" at {}", p.display())).unwrap_or_default())]
     None {
-        /// Where one was looked for; anywhere where absent.
+        /// The mountpoint that was given, if any.
         at: Option<PathBuf>,
     },
-    /// There are several, and none was named.
+    /// There are several mounts, and no mountpoint was given.
     #[error("several Forebay filesystems are mounted ({mountpoints}): name one")]
     Several {
-        /// Where.
+        /// Their mountpoints.
         mountpoints: String,
     },
-    /// The kernel refused.
+    /// A system call failed.
     #[error("{what}: {source}")]
     Refused {
-        /// What was tried.
+        /// The step that failed.
         what: String,
-        /// What the operating system said.
+        /// The OS error.
         source: io::Error,
     },
 }
 
-/// Ends a mount at once: kills its daemon, makes every request that waits fail, and takes it out of the tree. What has
-/// not been flushed is lost. Returns where it was. `mountpoint` may be absent where there is only one.
+/// Ends a mount at once: kills its daemon, fails all waiting requests, and detaches it. Unflushed data is lost. Returns
+/// the mountpoint. `mountpoint` may be `None` if there is only one mount.
 pub fn force_unmount(mountpoint: Option<&Path>) -> Result<PathBuf, ForceError> {
     let entry = find(mountpoint)?;
     let killed = daemons(&entry);
     for daemon in &killed {
-        // One that is gone already is what is wanted.
+        // It does not matter if the process is already gone.
         let _ = kill(Pid::from_raw(*daemon), Signal::SIGKILL);
     }
     if let Err(error) = entry.abort() {
-        // Not where the control filesystem cannot be mounted; the daemon's death has done the same.
+        // This fails if fusectl cannot be mounted. Killing the daemon has had the same effect.
         tracing::info!(%error, "connection not aborted");
     }
     let what = format!("umount -l {}", entry.mountpoint.display());
@@ -90,7 +90,8 @@ fn find(mountpoint: Option<&Path>) -> Result<MountEntry, ForceError> {
     ours.pop().ok_or_else(|| ForceError::None { at: mountpoint.map(Into::into) })
 }
 
-/// The path that the kernel has of a mountpoint. Nothing is asked of what is mounted there, which may not answer.
+/// Resolves a mountpoint to the path in the kernel's mount table, without accessing the mounted filesystem, which may
+/// hang.
 fn real_path(path: &Path) -> PathBuf {
     let mut path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     for _ in 0..LINKS_MAX {
@@ -104,7 +105,7 @@ fn real_path(path: &Path) -> PathBuf {
     path
 }
 
-/// Processes of ours that serve a mount: they have its source and its directory among their arguments.
+/// Finds the daemons that serve a mount, by its source and mountpoint in their arguments.
 fn daemons(entry: &MountEntry) -> Vec<i32> {
     let mountpoint = entry.mountpoint.as_os_str().as_encoded_bytes();
     let serves = |pid: &i32| {

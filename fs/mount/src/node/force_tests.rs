@@ -2,7 +2,7 @@ use std::os::unix::fs::symlink;
 
 use super::*;
 
-/// Where the site's configuration named a link, nothing was found to be mounted there.
+/// The site's configuration may name a symlink to the mountpoint.
 #[test]
 fn links_lead_to_the_mountpoint() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,12 +1,16 @@
-//! The node's local service: Prolog, Epilog and `forebay local` ask the daemon here.
+//! The node service: handles local requests from Slurm's Prolog and Epilog and from `forebay local`.
 //!
-//! Job: attach jobs to this node and detach them ([`Service`]), report, and end the daemon. The messages are
-//! [`forebay_wire::node`]'s; [`node_call`] asks them, [`force_unmount`] ends what does not answer.
+//! [`Service`] attaches and detaches jobs, reports status and stops the daemon. The messages are defined in
+//! [`forebay_wire::node`]. [`node_call`] sends them, and [`force_unmount`] ends a mount whose daemon does not respond.
 //!
-//! What a job's view is, the stager says in `/job/<id>/.forebay/attach.json`; who has it attached is written beside
-//! it, one empty file a node: `nodes/<marks>/<node>.attached`, and `.detached` once everything this node has written
-//! is durable. Invariants: a job that has no view, or of which that cannot be known, is never failed from here; what
-//! is marked detached has been flushed; every request can be asked twice.
+//! The stager describes a job's view in `/job/<id>/.forebay/attach.json`. Next to it, each node creates the empty file
+//! `nodes/<marks>/<node>.attached`, and then `.detached` once everything it wrote is durable.
+//!
+//! Invariants:
+//!
+//! * This service never fails a job that has no view, or whose view cannot be determined.
+//! * A job that is marked detached has been flushed.
+//! * Every request is idempotent.
 
 mod attach;
 mod call;
@@ -35,22 +39,22 @@ pub(crate) use data_paths::DataPaths;
 pub use force::{ForceError, force_unmount};
 pub use server::Listener;
 
-/// A node's mark that it has a job.
+/// Suffix of the mark that a node has attached a job.
 const ATTACHED: &str = "attached";
-/// A node's mark that it has flushed what it wrote for a job.
+/// Suffix of the mark that a node has flushed a job's writes.
 const DETACHED: &str = "detached";
 /// A node's report of the paths that a job's data took.
 const PATHS: &str = "paths";
 
-/// A request to end the daemon, and where to say how that went.
+/// A request to stop the daemon, with a channel for the result.
 pub struct Goodbye {
     /// Do not wait for anything.
     pub force: bool,
-    /// Answered before the daemon ends.
+    /// Receives the result before the daemon exits.
     pub answer: oneshot::Sender<Result<(), Fault>>,
 }
 
-/// The service.
+/// Handles requests from the node socket.
 pub struct Service {
     fs: Filesystem,
     passthrough: Option<Arc<Passthrough>>,
@@ -62,14 +66,14 @@ pub struct Service {
 
 #[derive(Default)]
 struct Jobs {
-    /// Attached by this daemon.
+    /// Jobs attached by this daemon.
     attached: BTreeMap<u32, JobPaths>,
-    /// Detached by Slurm and not flushed yet.
+    /// Jobs whose Epilog has run but whose data is not flushed yet.
     flushing: BTreeSet<u32>,
 }
 
 impl Service {
-    /// Of a filesystem mounted at `mountpoint`; requests to end go to `goodbye`.
+    /// Creates the service for a filesystem mounted at `mountpoint`. Unmount requests go to `goodbye`.
     #[must_use]
     pub(crate) fn new(
         fs: Filesystem,
@@ -81,7 +85,7 @@ impl Service {
         Self { fs, passthrough, paths, mountpoint: mountpoint.into(), goodbye, jobs: Mutex::default() }
     }
 
-    /// Answers a request.
+    /// Handles a request.
     pub(crate) async fn answer(self: Arc<Self>, request: NodeRequest) -> NodeReply {
         match request {
             NodeRequest::Attach(asked) => self.attach(asked).await,
@@ -135,7 +139,7 @@ impl Service {
             .map(|attr| attr.map(|a| a.ino))
     }
 
-    /// Leaves a mark of this node in the directory of an attempt.
+    /// Durably creates this node's mark in an attempt's directory.
     async fn mark(&self, attempt: InodeId, node: &str, mark: &str) -> Result<(), ClientError> {
         let name = format!("{node}.{mark}");
         self.fs.create(&Cred::ROOT, attempt, name.as_bytes(), NewNode::File, 0o644, false).await?;
@@ -156,7 +160,7 @@ pub(crate) fn fault(class: FaultClass, code: &str, text: impl Into<String>) -> F
     Fault { class, code: code.into(), text: text.into() }
 }
 
-/// Whether a node's name can be part of a file's.
+/// Whether a node name is safe to use in a file name.
 fn is_node_name(name: &str) -> bool {
     !name.is_empty() && name.len() <= 200 && !name.contains(['/', '\0']) && !name.starts_with('.')
 }

@@ -1,4 +1,4 @@
-//! The socket: one JSON line in, one out.
+//! The node socket. Each connection carries one request and one reply, each a line of JSON.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
@@ -17,17 +17,17 @@ use tokio::time::timeout;
 use crate::MountError;
 use crate::node::Service;
 
-/// Longest request, in bytes: a job's nodes are named in it.
+/// Maximum request size, in bytes. A request lists all of a job's nodes.
 const REQUEST_MAX_BYTES: u64 = 4 << 20;
-/// How long a caller may take to say what it wants, and to take the answer.
+/// Timeout for reading a request, and for writing its reply.
 const CALLER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Callers served at once; further ones wait in the kernel.
 const MOST_CALLERS: usize = 64;
-/// How long the daemon of a mount that is gone may take to end, and how often it is looked for. Nobody says when.
+/// How long to wait for a previous mount's daemon to exit, and the polling interval, since nothing signals its exit.
 const PREDECESSOR: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// The socket, bound; it is removed when this is dropped.
+/// The bound socket. Dropping this removes its file.
 pub struct Listener {
     path: PathBuf,
     socket: StdListener,
@@ -42,8 +42,8 @@ impl Drop for Listener {
 }
 
 impl Listener {
-    /// Binds the socket, taking the place of one that nobody serves any more. One that is served is waited for a
-    /// while: umount returns before the daemon of the mount that was has ended.
+    /// Binds the socket, replacing a stale one. If another daemon is serving it, waits a while, because `umount`
+    /// returns before the old daemon has exited.
     pub fn bind(path: &Path) -> Result<Self, MountError> {
         let until = Instant::now() + PREDECESSOR;
         loop {
@@ -81,7 +81,7 @@ impl Listener {
             let stream = match socket.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
-                    // Out of descriptors: those in use must end before another can come.
+                    // Probably out of descriptors, so wait for some to be closed.
                     tracing::warn!(%error, "a caller was not accepted");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     continue;
@@ -98,14 +98,14 @@ impl Listener {
     }
 }
 
-/// Hears one request and answers it.
+/// Reads one request and sends its reply.
 async fn converse(mut stream: UnixStream, service: Arc<Service>) -> io::Result<()> {
     let uid = stream.peer_cred()?.uid();
     let reply = if uid != 0 {
         NodeReply::Error { text: format!("only root may ask this, not user {uid}") }
     } else {
         match hear(&mut stream).await? {
-            // Somebody who only wanted to know whether anybody is here.
+            // The caller was only checking whether the socket is being served.
             None => return Ok(()),
             Some(Ok(call)) => service.answer(call.request).await,
             Some(Err(text)) => NodeReply::Error { text },
@@ -117,7 +117,7 @@ async fn converse(mut stream: UnixStream, service: Arc<Service>) -> io::Result<(
     stream.shutdown().await
 }
 
-/// One request; `None` where the caller hangs up without a word.
+/// Reads one request. Returns `None` if the caller closes without sending anything.
 async fn hear(stream: &mut UnixStream) -> io::Result<Option<Result<NodeCall, String>>> {
     let mut line = Vec::new();
     let mut reader = BufReader::new(stream.take(REQUEST_MAX_BYTES));
@@ -125,7 +125,7 @@ async fn hear(stream: &mut UnixStream) -> io::Result<Option<Result<NodeCall, Str
     Ok((!line.is_empty()).then(|| understand(&line)))
 }
 
-/// Reads a request, its version first: what else another version says may make no sense to us.
+/// Parses a request. The version is checked first, because the rest may not parse in another version.
 fn understand(line: &[u8]) -> Result<NodeCall, String> {
     #[derive(Deserialize)]
     struct Versioned {

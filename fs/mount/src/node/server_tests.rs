@@ -2,7 +2,7 @@ use super::*;
 use forebay_wire::node::NodeRequest;
 
 #[test]
-fn requests_are_understood_or_refused_in_words() {
+fn requests_are_parsed_or_refused_with_a_reason() {
     let call = understand(br#"{"version":1,"request":"status"}"#).unwrap();
     assert_eq!(call.request, NodeRequest::Status);
     let unmount = understand(br#"{"version":1,"request":{"unmount":{"force":true}}}"#).unwrap();
@@ -15,7 +15,7 @@ fn requests_are_understood_or_refused_in_words() {
 }
 
 #[test]
-fn a_socket_is_taken_over_only_from_the_dead() {
+fn only_a_stale_socket_is_taken_over() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("run/node.sock");
     let first = Listener::bind(&path).unwrap();
@@ -29,9 +29,9 @@ fn a_socket_is_taken_over_only_from_the_dead() {
     Listener::bind(&path).unwrap();
 }
 
-/// Found by a mount right after an umount: the first mount's daemon was still writing back.
+/// A mount right after an `umount` can find the old daemon still writing back.
 #[test]
-fn a_predecessor_that_is_about_to_end_is_waited_for() {
+fn bind_waits_for_exiting_daemon() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("node.sock");
     let first = Listener::bind(&path).unwrap();
@@ -39,7 +39,7 @@ fn a_predecessor_that_is_about_to_end_is_waited_for() {
         let path = path.clone();
         std::thread::spawn(move || Listener::bind(&path).map(drop))
     };
-    // It has looked at least once when it has called.
+    // Its connection shows that it has tried at least once.
     first.socket.set_nonblocking(false).unwrap();
     first.socket.accept().unwrap();
     drop(first);

@@ -1,7 +1,8 @@
-//! Directories that the kernel keeps locked for requests that wait.
+//! Tracks directories that the kernel holds locked for blocked requests.
 //!
-//! It forgets no name of such a directory until the request is answered. A rename or `rmdir` that the shards carry out waits for its
-//! directories to be delegated no more: were that to wait for the kernel in turn, each would wait for the other.
+//! The kernel cannot expire a dentry in such a directory until the request gets its reply. A rename or `rmdir` that
+//! goes to the shards waits for the delegations of its directories to end. If ending them waited for the kernel in
+//! turn, the two would deadlock.
 
 use std::pin::pin;
 use std::task::Poll;
@@ -9,15 +10,15 @@ use std::task::Poll;
 use forebay_types::InodeId;
 use tokio::sync::watch;
 
-/// See the module. A directory is there once for each request.
+/// The locked directories. A directory appears once for each request.
 #[derive(Default)]
 pub(super) struct Locked(watch::Sender<Vec<InodeId>>);
 
-/// The directories of one request, until it is over or dropped.
+/// Keeps one request's directories in the list until the request completes or is dropped.
 struct Noted<'a>(&'a Locked, Vec<InodeId>);
 
 impl Locked {
-    /// Does the work of a request; which directories it has locked is asked only if it has to wait.
+    /// Runs a request. Calls `dirs` for its locked directories only if it has to wait.
     pub async fn during<T>(&self, dirs: impl FnOnce() -> Vec<InodeId>, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         if let Poll::Ready(done) = std::future::poll_fn(|task| Poll::Ready(work.as_mut().poll(task))).await {
@@ -28,9 +29,9 @@ impl Locked {
         work.await
     }
 
-    /// Ends when a directory is locked for a request that waits.
+    /// Waits until a blocked request holds the directory's lock.
     pub async fn until(&self, dir: InodeId) {
-        // It fails only without a sender, which is borrowed.
+        // Fails only if the sender is dropped, and `self` borrows it.
         let _ = self.0.subscribe().wait_for(|all| all.contains(&dir)).await;
     }
 }

@@ -7,7 +7,7 @@ use super::*;
 const DIR: InodeId = InodeId::ROOT;
 
 #[test]
-fn who_waits_for_the_kernel_hears_of_a_rename_that_waits_for_him() {
+fn waiter_wakes_when_a_request_blocks_with_the_lock() {
     let locked = Locked::default();
     let mut heard = Box::pin(locked.until(DIR));
     assert_eq!(locked.during(|| vec![DIR], ready(7)).now_or_never(), Some(7));
@@ -18,7 +18,7 @@ fn who_waits_for_the_kernel_hears_of_a_rename_that_waits_for_him() {
 }
 
 #[test]
-fn a_directory_is_locked_until_its_last_request_is_broken_off() {
+fn directory_stays_locked_until_last_request_is_dropped() {
     let locked = Locked::default();
     let mut requests = [1, 2].map(|times| Box::pin(locked.during(move || vec![DIR; times], pending::<()>())));
     assert!(requests.iter_mut().all(|request| request.now_or_never().is_none()));

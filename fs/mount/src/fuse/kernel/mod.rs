@@ -1,18 +1,19 @@
-//! What the kernel is let believe, and how it is made to forget.
+//! Keeps the kernel's attribute, dentry and page caches coherent with the client's leases.
 //!
-//! The kernel may believe attributes for as long as this client's lease of them is good, names for less ([`NAME_LIFE`]) but for
-//! those below, and bytes for as long as nobody tells it otherwise, while this client believes them itself. When the
-//! client stops to, [`Kernel::forget`] first lets answers out that are on their way to the kernel, then has it forget.
+//! The kernel may cache attributes while the client's lease is valid, dentries for a shorter time ([`NAME_LIFE`],
+//! except as described below), and file data until it is invalidated. When the client invalidates an inode,
+//! [`Kernel::forget`] first waits for replies in flight to reach the kernel, then invalidates the kernel's caches.
 //!
-//! The kernel cannot be made to forget while it uses something: names while an operation in their directory is under
-//! way, pages while they are read or written. Such an operation may itself wait for another node to forget. So names are believed for so short a
-//! time that forgetting them is to wait for that; and notices go around pages in use ([`Pages`]).
+//! The kernel cannot invalidate what it is using: dentries during an operation in their directory, or pages during a
+//! read or write. That operation may itself be waiting for an invalidation on another node. Dentries therefore get a
+//! timeout so short that the mount simply waits for it, and page invalidations skip pages in use ([`Pages`]).
 //!
-//! In directories that are delegated to this client, operations wait for nobody. What it has made there itself may be
-//! believed by name for seconds, while the lease is good. The kernel is made to forget these names while the directory is
-//! still delegated ([`Kernel::forget_names`]); should it hold on to some, they are waited for as they are for the brief ones.
+//! Operations in a directory delegated to this client never wait for other nodes. Dentries that the client created
+//! there may be cached for seconds, within the lease. The mount expires them while it still holds the delegation
+//! ([`Kernel::forget_names`]). If the kernel blocks that, the mount waits for their timeouts, as for short-lived
+//! dentries.
 //!
-//! What it is known to have is kept in a table each: [`told`], [`places`] and [`locked`] of names, [`pages`] and [`sizes`] of files.
+//! [`told`], [`places`] and [`locked`] track the kernel's dentries; [`pages`] and [`sizes`] track its files.
 
 mod locked;
 pub(super) mod pages;
@@ -40,27 +41,27 @@ use places::Places;
 use sizes::Sizes;
 use told::{Carried, Name, Names, Told};
 
-/// How long the kernel may believe attributes of which this client has something to tell the shard still.
+/// Attribute timeout while the client has changes that it has not yet sent to the shard.
 const UNTOLD_LIFE: Duration = Duration::from_secs(1);
-/// How long it may believe a name that others may change, and so how long another node may have to wait that does.
+/// Timeout of a dentry that other nodes may change, and so the longest that such a change waits for it.
 const NAME_LIFE: Duration = Duration::from_millis(100);
-/// How much less the kernel is told than is waited for: it counts in ticks of up to 10 ms, rounds up at both ends, and begins when the
-/// program that asked runs again.
+/// Margin subtracted from the timeouts sent to the kernel. The kernel counts in ticks of up to 10 ms, rounds up at both
+/// ends, and starts the timeout only when the requesting thread runs again.
 const LATE: Duration = Duration::from_millis(35);
-/// Longest wait for the kernel to forget names while their directory is still delegated.
+/// Longest wait for the kernel to expire dentries while their directory is still delegated.
 const WHILE_DELEGATED: Duration = Duration::from_millis(500);
 
-/// How long a program that has its answer may have to wait for a processor.
+/// How long a thread may wait to be scheduled after its reply arrives.
 const WAKING: Duration = Duration::from_millis(100);
-/// How often in a row the kernel is made to ask for a smaller size.
+/// Maximum number of consecutive `stat` calls made to get the kernel to accept a smaller size.
 const QUESTIONS: u32 = 16;
-/// The answer to the mount's own question where the kernel's size is not too large.
+/// Reply to the mount's own size probe if the kernel's size is not too large.
 pub(super) const NOT_SHORTER: Errno = Errno::EALREADY;
 
-/// What a name stands for.
+/// The inode that a dentry refers to; `None` for a negative dentry.
 type Target = Option<(InodeId, FileKind)>;
 
-/// See the module.
+/// Tracks what the kernel has cached, chooses its timeouts, and invalidates its caches.
 pub(super) struct Kernel {
     fs: Filesystem,
     notifier: Arc<OnceLock<Notifier>>,
@@ -71,11 +72,12 @@ pub(super) struct Kernel {
     locked: Locked,
     pub pages: Arc<Pages>,
     pub sizes: Sizes,
-    /// Read by answers on their way, written by who wants them to have arrived.
+    /// Read-locked by each cacheable reply in flight. Taking the write lock waits until they have all arrived.
     on_their_way: Arc<RwLock<()>>,
 }
 
-/// Names that expire when this is dropped, with the answer to a rename. The notice waits in the kernel until that has made them.
+/// Expires dentries when dropped, which happens with the reply to a rename. The notification blocks in the kernel until
+/// the rename has created them.
 struct Expiry {
     kernel: Arc<Kernel>,
     dir: InodeId,
@@ -112,20 +114,20 @@ impl Kernel {
         this
     }
 
-    /// From now on the kernel can be told; before, it is let believe nothing.
+    /// Enables notifications to the kernel. Until this is called, all timeouts are zero.
     pub fn reach_by(&self, notifier: Notifier, probe: Arc<Probe>) {
-        // Once, when the mount begins.
+        // Called once, at mount time.
         let _ = (self.notifier.set(notifier), self.probe.set(probe));
     }
 
-    /// An answer that the kernel may believe is on its way until the guard is dropped; `None` while somebody waits for such
-    /// answers to have arrived.
+    /// Marks a cacheable reply as in flight until the guard is dropped. Returns `None` while an invalidation is waiting
+    /// for such replies to arrive.
     fn on_its_way(&self) -> Option<OwnedRwLockReadGuard<()>> {
         self.notifier.get()?;
         self.on_their_way.clone().try_read_owned().ok()
     }
 
-    /// How long the kernel may believe attributes that it is being told.
+    /// Returns the timeout for attributes that are about to be sent to the kernel.
     pub fn life_of(&self, at: &Context, attr: &Attr) -> Duration {
         self.sizes.told(attr);
         let life = self.believes(at, attr);
@@ -142,13 +144,14 @@ impl Kernel {
             return Duration::ZERO;
         }
         at.hold(guard);
-        // Nobody makes the kernel forget what the client itself changes by telling the shard.
+        // No invalidation is sent when the client's own flush changes the attributes.
         if life > UNTOLD_LIFE && self.fs.has_more_to_tell(attr.ino) { UNTOLD_LIFE } else { life }
     }
 
-    /// How long the kernel may believe what a name stands for, which it is being told. A file's name it looks up each
-    /// time, unless nobody else can change the file: with old attributes, which it would not ask for anew, it refuses a
-    /// change that the owner may make.
+    /// Returns the timeout for a dentry that is about to be sent to the kernel.
+    ///
+    /// A file's dentry is not cached unless only this client can change the file. Otherwise the kernel would check
+    /// permissions against stale attributes, without refreshing them, and refuse a change that the owner may make.
     pub fn life_of_name(&self, at: &Context, dir: InodeId, name: &Bytes, target: Target) -> Duration {
         let Some(guard) = self.on_its_way() else { return Duration::ZERO };
         let is_file = target.is_some_and(|(_, kind)| kind != FileKind::Directory);
@@ -161,8 +164,8 @@ impl Kernel {
         life
     }
 
-    /// The same of a name in a listing. Who lists a directory often looks at all that is in it at once, so files' names are
-    /// believed for a moment too: whoever changes a file waits for it.
+    /// Returns the timeout for a dentry in a listing. Applications often stat every entry right after listing, so
+    /// files' dentries are cached briefly too. A change to such a file waits for the timeout.
     pub fn life_of_listed(&self, at: &Context, dir: InodeId, name: &Bytes, target: Target) -> Duration {
         let Some(guard) = self.on_its_way() else { return Duration::ZERO };
         let life = self.long_life(dir, name, target).unwrap_or_else(|| self.brief_life(dir, name, target));
@@ -170,7 +173,7 @@ impl Kernel {
         life
     }
 
-    /// For a name that nobody but this client changes.
+    /// Returns a long timeout if only this client can change the dentry.
     fn long_life(&self, dir: InodeId, name: &Bytes, target: Target) -> Option<Duration> {
         if !self.notifier.get()?.expires_names() {
             return None;
@@ -189,7 +192,7 @@ impl Kernel {
         life.saturating_sub(LATE)
     }
 
-    /// The kernel is being told where something is: it forgets first where else it has had that in mind.
+    /// Call before sending a dentry. If the kernel has this directory under another parent, prunes that dentry first.
     pub async fn place(&self, parent: InodeId, name: &Bytes, attr: &Attr) {
         let is_elsewhere = attr.kind == FileKind::Directory && {
             let mut places = lock(&self.places);
@@ -202,7 +205,7 @@ impl Kernel {
         }
     }
 
-    /// A program of this node has moved something from one of these names to the other, or exchanged them.
+    /// Records that a local application renamed `from` to `to`, or exchanged them.
     pub fn moved(self: &Arc<Self>, at: &Context, from: (InodeId, &Bytes), to: (InodeId, &Bytes), exchanged: bool) {
         lock(&self.places).moved((from.0, from.1), (to.0, to.1));
         let now = Instant::now();
@@ -213,9 +216,10 @@ impl Kernel {
         }
     }
 
-    /// Unless its directory is this client's own, nobody may be going to say when a new name changes: the kernel is told to ask for it again.
+    /// A renamed dentry keeps its timeout. Unless the new directory is delegated to this client, a change to it might
+    /// trigger no invalidation, so the dentry is expired right after the rename.
     fn carry(self: &Arc<Self>, at: &Context, (dir, name): (InodeId, &Bytes), carried: Carried, now: Instant) {
-        // Noted first: who gives the directory back from now on finds it.
+        // Record it first, so that any later release of the directory finds it.
         let is_noted = lock(&self.told).carry(dir, name, carried, now);
         let is_own = |long: &Name| is_noted && self.fs.owns_name(dir, name, long.target).is_some();
         let until = carried.long.filter(|long| !is_own(long)).map(|long| long.until).max(carried.brief);
@@ -224,7 +228,7 @@ impl Kernel {
         }
     }
 
-    /// Does the work of a request for which the kernel has locked the directories of names, and those that they stand for.
+    /// Runs a request for which the kernel holds locks on the parents of `names` and on the directories they refer to.
     pub async fn changing<T>(&self, names: &[(InodeId, &[u8])], work: impl Future<Output = T>) -> T {
         let dirs = || {
             let places = lock(&self.places);
@@ -233,27 +237,28 @@ impl Kernel {
         self.locked.during(dirs, work).await
     }
 
-    /// Ends when names of a directory have ended that this client has stopped believing: a listing must not show what the kernel would deny.
+    /// Waits until the directory's invalidated dentries have expired in the kernel, so that a listing does not show an
+    /// entry that a lookup would deny.
     pub async fn catch_up(&self, dir: InodeId) {
         let end = lock(&self.told).ending(dir);
         if let Some(end) = end {
-            // They end by time alone.
+            // These dentries are never invalidated explicitly; they time out.
             sleep_until(end.into()).await;
         }
     }
 
-    /// Whether the kernel has a directory in mind.
+    /// Whether the kernel has this directory cached.
     pub fn has_directory(&self, ino: InodeId) -> bool {
         lock(&self.places).has(ino)
     }
 
-    /// The kernel has forgotten so many of the times that it was told of an inode.
+    /// Handles FORGET: the kernel has dropped `lookups` references to the inode.
     pub fn forgotten(&self, ino: InodeId, lookups: u64) {
         lock(&self.places).forget(ino, lookups);
     }
 
-    /// Attributes that the kernel has asked for, when it may have them: after that it reads from its pages unasked, as far as it takes the
-    /// file to go. `reads`: that is what it has asked for.
+    /// Returns attributes for GETATTR once it is safe to send them. After the reply, the kernel serves reads from its
+    /// page cache, up to the size it has, with no further request. `reads` is true if the request precedes a read.
     pub async fn attributes(&self, ino: InodeId, thread: u32, reads: bool) -> Outcome<Attr> {
         let size = self.sizes.watch(ino);
         let attr = match self.fs.getattr(ino).await {
@@ -289,7 +294,7 @@ impl Kernel {
         Ok(attr)
     }
 
-    /// Does the work of a request that gives a file another size.
+    /// Runs a request that changes a file's size.
     pub async fn resizing(&self, ino: InodeId, work: impl Future<Output = Outcome<Attr>>) -> Outcome<Attr> {
         self.sizes.cutting(ino, PATIENCE);
         let attr = work.await?;
@@ -298,15 +303,15 @@ impl Kernel {
         Ok(attr)
     }
 
-    /// A write is being answered. Another node may cut it off before the kernel has made the file as long.
+    /// Call before replying to a write. Another node may truncate the file before the kernel applies the new size.
     pub fn written(&self, ino: InodeId) {
         if !self.fs.writes_behind(ino) {
             self.sizes.unsteady(ino, WAKING);
         }
     }
 
-    /// Tells the kernel of a write that bypassed it: the file may be longer, and its times have changed. The size is sent
-    /// at once, because a mapping does not ask for it.
+    /// Notifies the kernel of a write that bypassed it: the file may be longer, and its times have changed. The size is
+    /// sent at once, because a mapping does not request it.
     pub async fn report_bypassed_write(&self, ino: InodeId) {
         let Some(notifier) = self.notifier.get() else { return };
         let (size, node) = (self.sizes.watch(ino), convert::node(ino));
@@ -319,8 +324,8 @@ impl Kernel {
         self.written(ino);
     }
 
-    /// Has the kernel know that a file is not as long as it was before it was last cut off. False where that is to be tried again: it takes
-    /// no size while a program of this node changes that.
+    /// Makes the kernel drop a size from before the file's last truncation. Returns false if the caller must retry,
+    /// because the kernel accepts no size while a local application is changing it.
     pub async fn shorten(&self, attr: &Attr) -> bool {
         if self.sizes.is_short_enough(attr) {
             return true;
@@ -337,7 +342,8 @@ impl Kernel {
     async fn probe(&self, attr: &Attr) -> Result<(), Errno> {
         let (notifier, probe) = self.notifier.get().zip(self.probe.get()).ok_or(Errno::ENODEV)?;
         let file = probe.open(convert::node(attr.ino), attr.generation).await?;
-        // No older size comes after these: notices have arrived, and answers on their way are dropped.
+        // After these two steps no older size can arrive: notifications have been delivered, and the kernel discards
+        // replies still in flight.
         self.sizes.cut(attr).await;
         notifier.inval_attributes(convert::node(attr.ino)).await?;
         for _ in 0..QUESTIONS {
@@ -345,7 +351,7 @@ impl Kernel {
             if found <= attr.size {
                 return Ok(());
             }
-            // The kernel goes on to clear the rest of the last page, which must not have got more by then.
+            // The kernel then zeroes the rest of the last page, which must not have received new data by then.
             let (doubt, mut asked) = (self.pages.doubt(attr.ino), file.ask(found));
             match asked.unless_held().await {
                 Some(answered) => answered?,
@@ -355,12 +361,12 @@ impl Kernel {
         Err(Errno::EBUSY)
     }
 
-    /// The size that the kernel was found to have, where a request is the mount's own question.
+    /// If the request comes from the mount's own size probe, returns the size that the probe found in the kernel.
     pub fn probed_size(&self, at: &Context) -> Option<u64> {
         self.probe.get()?.found_by(at.caller())
     }
 
-    /// The names in a directory, and an inode's own.
+    /// Expires the inode's own dentry and, for a directory, the dentries in it.
     async fn forget_all_names(&self, ino: InodeId) {
         let (end, own) = {
             let mut told = lock(&self.told);
@@ -372,8 +378,9 @@ impl Kernel {
                 lock(&self.told).ended_briefly(ino, end);
             }
         };
-        // Only so that old attributes refuse nothing ([`Self::life_of_name`]): what the name stands for changes by way of its directory, which
-        // waits for it in any case. Whoever has that locked may be waiting for this, by way of any number of others.
+        // This only keeps stale attributes from failing a permission check ([`Self::life_of_name`]). A change to the
+        // dentry itself goes through its directory, which always waits for it. The wait is bounded because the holder
+        // of the directory's lock may be waiting for this invalidation, through any number of other nodes.
         let own = async {
             if let Some((dir, names)) = own {
                 let _ = tokio::time::timeout(NAME_LIFE, self.expire_unless_locked(dir, names)).await;
@@ -383,7 +390,8 @@ impl Kernel {
         tokio::join!(brief, own, self.expire(ino, names));
     }
 
-    /// Ends when the kernel asks for names again that it has been told for long. Once begun, it goes on if it is dropped.
+    /// Expires long-lived dentries and waits until the kernel will revalidate them. Once started, it continues even if
+    /// the future is dropped.
     async fn expire(&self, dir: InodeId, names: Names) {
         let Some(notifier) = self.notifier.get().filter(|_| !names.is_empty()).cloned() else { return };
         let told = self.told.clone();
@@ -391,11 +399,11 @@ impl Kernel {
             notifier.expire_names(convert::node(dir), names.clone()).await;
             lock(&told).ended(dir, &names);
         });
-        // It is broken off only with the runtime, and the mount.
+        // The task is cancelled only when the runtime, and so the mount, shuts down.
         let _ = tell.await;
     }
 
-    /// [`Self::expire`], which is not waited for where that would be to wait for a request.
+    /// Like [`Self::expire`], but stops waiting if a blocked request holds the directory's lock.
     async fn expire_unless_locked(&self, dir: InodeId, names: Names) {
         tokio::select! {
             biased;
@@ -410,7 +418,7 @@ impl Beholder for Kernel {
         let doubt = self.pages.doubt(ino);
         self.sizes.shared(ino, self.fs.seen(ino).map_or(0, |attr| attr.size));
         Box::pin(async move {
-            // Answers that are on their way have been computed from what was believed; they take no time to arrive.
+            // Replies in flight were built from the state being invalidated. They arrive quickly, so wait for them.
             drop(self.on_their_way.write().await);
             self.forget_all_names(ino).await;
             self.pages.forget(ino, doubt).await;
@@ -421,7 +429,7 @@ impl Beholder for Kernel {
         Box::pin(async move {
             drop(self.on_their_way.write().await);
             let names = lock(&self.told).names_in(dir);
-            // What it has not heard by then is waited for by `forget`.
+            // `forget` waits for any dentries that have not expired by then.
             let _ = tokio::time::timeout(WHILE_DELEGATED, self.expire_unless_locked(dir, names)).await;
         })
     }
@@ -431,7 +439,7 @@ impl Beholder for Kernel {
     }
 }
 
-/// A mount that is over believes nothing.
+/// Logs a failed notification. `ENODEV` is ignored, because an unmounted filesystem has no caches.
 pub(super) fn heard(result: Result<(), Errno>) {
     if let Err(error) = result
         && error != Errno::ENODEV

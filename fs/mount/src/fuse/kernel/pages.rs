@@ -1,11 +1,14 @@
-//! The kernel's pages of files: nobody finds one that is older than a write which ended before.
+//! Page cache coherence: no reader sees a page that is older than a completed write.
 //!
-//! Mappings and `splice` ask nobody, so pages are filled under a lease, and forgotten before that is given back. The kernel cannot forget those that a
-//! request has locked, and that may wait for another node, which waits for this one. But nobody can read them either: notices go around them
-//! ([`Pages::sweep`]), and what a READ has found under a lease that was given back is not told ([`Phase`]).
+//! Mappings and `splice` use pages without asking the daemon, so pages are filled under a lease and invalidated before
+//! it is released. The kernel cannot invalidate pages that a request has locked, and that request may be waiting for
+//! another node, which is waiting for this one. But locked pages cannot be read either. So invalidations skip them
+//! ([`Pages::sweep`]), and a READ discards data that it got under a lease that has since been released ([`Phase`]).
 //!
-//! Where that fails, a file is *in doubt*. Its attributes are not believed then, so the kernel asks for them before a `read`, and is answered when the
-//! pages that were in doubt have been forgotten. Invariant: every page is as a lease says, or its file is in doubt.
+//! If that is not enough, the file has an *invalidation pending* ("doubt" in the identifiers). Its attributes are then
+//! not cached, so the kernel requests them before each `read`, and gets its reply once the stale pages are gone.
+//!
+//! Invariant: every page is valid under a lease, or its file has an invalidation pending.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -24,82 +27,83 @@ use crate::fuse::convert;
 use crate::fuse::kernel::{heard, lock};
 use crate::fuse::under_way::{Begun, UnderWay};
 
-/// Longest wait for pages to be forgotten, by all but those who are going to read them.
+/// Longest wait for a page invalidation, except by requests that are about to read the pages.
 pub(in crate::fuse) const PATIENCE: Duration = Duration::from_secs(2);
-/// How long a lease is kept for a READ that has begun under it: beside a node that writes without pause none would end otherwise. It is twice as
-/// long after each lease that the READ has lost so, until that is more than [`PATIENCE`].
+/// How long a READ in progress delays the release of its lease. Without the delay, no READ would finish while another
+/// node writes continuously. It doubles each time the READ loses its lease, until it exceeds [`PATIENCE`].
 const READ_PATIENCE: Duration = Duration::from_millis(100);
-/// How long a notice may be held by what no request accounts for, while requests wait: by one that the kernel has not sent yet, or a large folio.
+/// While requests are waiting, how long an invalidation may block for no known reason, such as a request that the
+/// kernel has not sent yet or a large folio.
 const UNKNOWN_PATIENCE: Duration = Duration::from_millis(200);
-/// Notices of one sweep that may be left waiting in the kernel. Each has a thread.
+/// Maximum number of notifications that one sweep leaves blocked in the kernel. Each occupies a thread.
 const MOST_HELD: usize = 32;
 
-/// A file is in doubt until the last clone of this is dropped.
+/// Marks an invalidation as pending on a file until the last clone is dropped.
 pub(in crate::fuse) type Doubt = Arc<Begun>;
 
 /// What a request is doing with pages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::fuse) enum Phase {
-    /// A READ has nothing that it may tell.
+    /// A READ has no data that it may return yet.
     Waiting,
-    /// It is finding bytes under a lease.
+    /// A READ is fetching data under a lease.
     Reading,
-    /// Its answer is on the way.
+    /// A READ's reply is in flight.
     Answering,
-    /// A program's WRITE. The last page is locked where the kernel does not have the rest of it.
+    /// An application's WRITE. The last page is locked if the kernel does not have the rest of that page.
     Writing,
-    /// A WRITE of mapped pages, as notices themselves cause them.
+    /// A WRITE of mapped pages, which an invalidation can itself trigger.
     WritingBack,
 }
 
-/// See the module.
+/// Tracks the pages that requests are using and the pending invalidations, and invalidates pages.
 pub(in crate::fuse) struct Pages {
     notifier: Arc<OnceLock<Notifier>>,
     runtime: Handle,
     pub page_bytes: u64,
     in_use: Mutex<FxHashMap<InodeId, Vec<Arc<Request>>>>,
-    /// A READ is not [`Phase::Reading`] any more.
+    /// Notified when a READ leaves [`Phase::Reading`].
     has_read: Notify,
     in_doubt: UnderWay,
 }
 
 struct Request {
-    /// Whole pages.
+    /// The byte range, rounded out to whole pages.
     bytes: Range<u64>,
     since: Instant,
     phase: Mutex<Phase>,
-    /// Leases that were given back while it was reading.
+    /// Number of leases that were released while it was reading.
     lost: AtomicU32,
 }
 
-/// Pages in use, to be held until their request is answered.
+/// Marks pages as in use. Hold it until the request's reply has been sent.
 pub(in crate::fuse) struct InUse {
     pages: Arc<Pages>,
     ino: InodeId,
     request: Arc<Request>,
-    /// There where the kernel must not keep them.
+    /// Non-empty if the pages must be invalidated after the reply.
     doubts: Mutex<Vec<Doubt>>,
 }
 
-/// Bytes whose pages requests may keep locked for long.
+/// Byte ranges whose pages requests may keep locked for a long time.
 #[derive(Default, Debug)]
 struct Obstacles {
-    /// They have nothing that could be forgotten.
+    /// Pages that hold no data yet, so there is nothing to invalidate.
     empty: Vec<Range<u64>>,
-    /// Only a notice finds out whether they are locked.
+    /// Pages being written. Only sending an invalidation shows whether they are locked.
     written: Vec<Range<u64>>,
-    /// They are locked for a moment, and can be read then.
+    /// Pages whose READ reply is in flight. They are locked briefly and then become readable.
     answered: Vec<Range<u64>>,
 }
 
 impl Obstacles {
-    /// Whether it is a write that holds up a notice of a piece.
+    /// Whether a write is what blocks the invalidation of `piece`.
     fn is_written(&self, piece: &Range<u64>) -> bool {
         self.written.iter().any(|range| range.contains(&piece.start))
             && !self.answered.iter().any(|range| range.start < piece.end && piece.start < range.end)
     }
 
-    /// What notices are sent of for some bytes, so that none is held up for others.
+    /// Splits `bytes` into ranges to invalidate separately, so that a locked page does not block the others.
     fn around(&self, bytes: &Range<u64>) -> Vec<Range<u64>> {
         let ends = self.empty.iter().chain(&self.written).flat_map(|range| [range.start, range.end]);
         let mut ends: Vec<u64> = ends.filter(|end| bytes.contains(end)).chain([bytes.start, bytes.end]).collect();
@@ -117,7 +121,7 @@ impl Pages {
         Arc::new(Self { notifier, runtime, page_bytes, in_use, has_read, in_doubt })
     }
 
-    /// Bytes are being read or written.
+    /// Registers a read or write of `bytes`.
     pub fn uses(self: &Arc<Self>, ino: InodeId, bytes: &Range<u64>, phase: Phase) -> InUse {
         let bytes = self.whole(bytes);
         let request =
@@ -134,7 +138,7 @@ impl Pages {
         Arc::new(self.in_doubt.begin(ino, 0..u64::MAX))
     }
 
-    /// A doubt lasts until the kernel has done something.
+    /// Keeps an invalidation pending until the blocked call returns.
     pub fn doubt_during(&self, call: Blocking, doubt: Doubt) {
         self.runtime.spawn(async move {
             heard(call.end().await);
@@ -142,29 +146,30 @@ impl Pages {
         });
     }
 
-    /// Whether these are the attributes of a file in doubt.
+    /// Whether `attr` belongs to a regular file with an invalidation pending.
     pub fn doubts(&self, attr: &Attr) -> bool {
         attr.kind == FileKind::Regular && self.in_doubt.has(attr.ino)
     }
 
-    /// Ends when the pages of a file that are in doubt by now are no more.
+    /// Waits for the file's currently pending invalidations to complete.
     pub async fn until_beyond_doubt(&self, ino: InodeId) {
         self.in_doubt.until_over(ino, 0..u64::MAX).await;
     }
 
-    /// The same, for a while at most, before a size is told that others may read up to.
+    /// Waits for pending invalidations, with a timeout. Call before sending a size that readers may then read up to.
     pub async fn settle(&self, attr: &Attr) {
         if self.doubts(attr) {
             let _ = Box::pin(timeout(PATIENCE, self.until_beyond_doubt(attr.ino))).await;
         }
     }
 
-    /// Has the kernel forget the attributes and pages of an inode that is not believed any more.
+    /// Invalidates an inode's attributes and pages in the kernel.
     pub async fn forget(self: &Arc<Self>, ino: InodeId, doubt: Doubt) {
         self.forget_some(ino, 0..u64::MAX, doubt).await;
     }
 
-    /// Has it forget the pages of some bytes, also those that are being filled with what was found by now. Once begun, it goes on if it is dropped.
+    /// Invalidates the pages of `bytes`, including those being filled with data that was already fetched. Once started,
+    /// it continues even if the future is dropped.
     pub async fn forget_some(self: &Arc<Self>, ino: InodeId, bytes: Range<u64>, doubt: Doubt) {
         let (this, bytes) = (self.clone(), self.whole(&bytes));
         if self.requests(ino).is_empty() {
@@ -174,17 +179,18 @@ impl Pages {
             this.end_reading(ino, &bytes).await;
             this.forget_bytes(ino, bytes, doubt).await;
         });
-        // It is broken off only with the runtime, and the mount.
+        // The task is cancelled only when the runtime, and so the mount, shuts down.
         let _ = forget.await;
     }
 
-    /// The pages that some bytes are in.
+    /// Rounds `bytes` out to page boundaries.
     fn whole(&self, bytes: &Range<u64>) -> Range<u64> {
         let end = bytes.end.checked_next_multiple_of(self.page_bytes).unwrap_or(u64::MAX);
         bytes.start / self.page_bytes * self.page_bytes..end
     }
 
-    /// Has it forget what a program is writing without a lease. Of pages that it has not read it keeps those that are written whole.
+    /// Invalidates pages that an application is writing without a lease. The kernel keeps fully overwritten pages even
+    /// if it never read them.
     pub async fn forget_written(self: &Arc<Self>, ino: InodeId, bytes: &Range<u64>) {
         let whole = bytes.start.next_multiple_of(self.page_bytes)..bytes.end / self.page_bytes * self.page_bytes;
         if !whole.is_empty() {
@@ -192,7 +198,7 @@ impl Pages {
         }
     }
 
-    /// READs of some bytes that have begun under the last lease end, or begin again under the next.
+    /// Waits for overlapping READs that started under the old lease. Those that take too long restart under the next.
     async fn end_reading(&self, ino: InodeId, bytes: &Range<u64>) {
         let mut requests = self.requests(ino);
         requests.retain(|request| request.bytes.start < bytes.end && bytes.start < request.bytes.end);
@@ -213,7 +219,8 @@ impl Pages {
         }
     }
 
-    /// Where the kernel holds on to pages this ends all the same, and the doubt lasts. Once begun, it goes on if it is dropped.
+    /// Invalidates `bytes`. If the kernel keeps pages locked, this still returns and the invalidation stays pending.
+    /// Once started, it continues even if the future is dropped.
     async fn forget_bytes(self: &Arc<Self>, ino: InodeId, bytes: Range<u64>, doubt: Doubt) {
         let Some(notifier) = self.notifier.get() else { return };
         let (this, by) = (self.clone(), notifier.clone());
@@ -224,7 +231,8 @@ impl Pages {
         }
     }
 
-    /// Sends notices until every page of some bytes is forgotten or locked. One that a request holds up is left to itself, and others go around.
+    /// Sends invalidations until every page of `bytes` is invalidated or locked. If a request blocks one, it is left to
+    /// finish by itself and new ones cover the pages around the request.
     async fn sweep(&self, notifier: &Notifier, ino: InodeId, bytes: Range<u64>, doubt: Doubt) {
         let (mut pieces, mut held) = (self.obstacles(ino).around(&bytes), 0);
         while let Some(piece) = pieces.pop() {
@@ -239,7 +247,7 @@ impl Pages {
                     break;
                 }
                 let others_wait = !(obstacles.empty.is_empty() && obstacles.written.is_empty());
-                // Not the write holds it where a READ of the page is being answered, or was a moment ago.
+                // The write is not the cause if a READ reply for the page is in flight, or was a moment ago.
                 let is_written = obstacles.is_written(&piece) && notice.is_held();
                 if is_known || is_written || since.elapsed() > if others_wait { UNKNOWN_PATIENCE } else { PATIENCE } {
                     self.doubt_during(notice, doubt.clone());
@@ -250,7 +258,7 @@ impl Pages {
     }
 
     fn obstacles(&self, ino: InodeId) -> Obstacles {
-        /// Pages that are written back for longer may wait for another node.
+        /// A write-back that takes longer than this may be waiting for another node.
         const WRITE_BACK: Duration = Duration::from_millis(20);
         let mut all = Obstacles::default();
         for request in self.requests(ino) {
@@ -272,7 +280,7 @@ impl Request {
         READ_PATIENCE.saturating_mul(2u32.saturating_pow(self.lost.load(Ordering::Relaxed)))
     }
 
-    /// Whether it was reading still.
+    /// Moves from `Reading` to `next`. Returns false if the request was no longer reading.
     fn end_reading(&self, next: Phase) -> bool {
         let mut phase = lock(&self.phase);
         let was = *phase == Phase::Reading;
@@ -284,30 +292,31 @@ impl Request {
 }
 
 impl InUse {
-    /// A READ begins to find bytes, if the file is `believed`: its lease is kept for that.
+    /// Starts fetching data if `believed` returns cached attributes. The lease is then kept for the READ.
     pub fn begin_reading(&self, believed: impl FnOnce() -> Option<Attr>) -> Option<Attr> {
         let mut phase = lock(&self.request.phase);
         believed().inspect(|_| *phase = Phase::Reading)
     }
 
-    /// It has found them, and goes on as this says. False where the lease was given back meanwhile: then it is waiting again.
+    /// Finishes fetching and moves to `next`. Returns false if the lease was released meanwhile, in which case the READ
+    /// is waiting again.
     pub fn end_reading(&self, next: Phase) -> bool {
         let was = self.request.end_reading(next);
         self.pages.has_read.notify_waiters();
         was
     }
 
-    /// Whether no lease is kept for as long as the READ takes.
+    /// Whether the READ has lost so many leases that none will be kept long enough for it.
     pub fn is_too_slow(&self) -> bool {
         self.request.patience() > PATIENCE
     }
 
-    /// The kernel must not keep the pages of the request: it forgets them as soon as that is answered.
+    /// Has the request's pages invalidated right after its reply is sent.
     pub fn must_not_keep(&self) {
         self.confirms(self.pages.doubt(self.ino));
     }
 
-    /// The same where they have been in doubt already: who waits for that waits for this too.
+    /// Like `must_not_keep`, but extends an existing pending invalidation, so that its waiters wait for this one too.
     pub fn confirms(&self, doubt: Doubt) {
         lock(&self.doubts).push(doubt);
     }

@@ -11,7 +11,7 @@ fn pages() -> Arc<Pages> {
 }
 
 #[tokio::test]
-async fn notices_leave_out_what_is_being_read_and_have_the_last_page_of_a_write_alone() {
+async fn invalidation_skips_reads_and_isolates_last_page_of_write() {
     let pages = pages();
     let page = pages.page_bytes;
     let pieces = || -> Vec<(u64, u64)> {
@@ -30,7 +30,7 @@ async fn notices_leave_out_what_is_being_read_and_have_the_last_page_of_a_write_
 }
 
 #[tokio::test]
-async fn a_lease_is_kept_for_a_read_for_a_while_and_then_that_begins_again() {
+async fn read_delays_lease_release_then_restarts() {
     let pages = pages();
     let read = pages.uses(FILE, &(0..1), Phase::Waiting);
     assert_eq!(read.begin_reading(|| None), None);
@@ -46,7 +46,7 @@ async fn a_lease_is_kept_for_a_read_for_a_while_and_then_that_begins_again() {
 }
 
 #[tokio::test]
-async fn each_lease_is_kept_for_twice_as_long_as_the_last_that_a_read_has_lost() {
+async fn read_allowance_doubles_after_each_lost_lease() {
     let pages = pages();
     let (read, mut kept) = (pages.uses(FILE, &(0..1), Phase::Waiting), Vec::new());
     while !read.is_too_slow() {
@@ -59,7 +59,7 @@ async fn each_lease_is_kept_for_twice_as_long_as_the_last_that_a_read_has_lost()
 }
 
 #[tokio::test]
-async fn a_notice_is_not_left_to_a_write_while_a_read_of_the_page_is_answered() {
+async fn write_is_not_blamed_while_read_reply_is_in_flight() {
     let pages = pages();
     let (_write, page) = (pages.uses(FILE, &(8..16), Phase::Writing), 0..pages.page_bytes);
     let read = pages.uses(FILE, &(0..4 * page.end), Phase::Answering);
@@ -68,9 +68,9 @@ async fn a_notice_is_not_left_to_a_write_while_a_read_of_the_page_is_answered() 
     assert!(pages.obstacles(FILE).is_written(&page));
 }
 
-/// The pages counted as forgotten where a signal had broken an append off.
+/// If a signal interrupts an append, its pages must not count as invalidated until they are.
 #[tokio::test]
-async fn pages_are_forgotten_though_nobody_waits_for_that_any_more() {
+async fn invalidation_continues_after_its_future_is_dropped() {
     let pages = pages();
     let read = pages.uses(FILE, &(0..1), Phase::Waiting);
     read.begin_reading(|| Some(attr()));

@@ -1,32 +1,34 @@
-//! Where the kernel has directories in mind.
+//! Tracks the parent that the kernel has cached for each directory.
 //!
-//! A directory is in one place, and the kernel knows that. Where it finds one that it has somewhere else in mind, as another node has
-//! moved it, it moves it too; but not while it holds directories for a rename, maybe the very one that looks for this
-//! name: that ends with `ESTALE`. So it has to be told before that it may forget the old place, and this is who knows that there is one.
+//! A directory has exactly one dentry. If a lookup finds a directory that the kernel has cached elsewhere, because
+//! another node moved it, the kernel relocates the dentry. It cannot do so while it holds the rename lock, possibly for
+//! the very rename that did the lookup, and fails with `ESTALE`. The mount must therefore invalidate the old dentry
+//! first, and this table says whether there is one.
 
 use bytes::Bytes;
 use forebay_types::{Attr, InodeId};
 use rustc_hash::FxHashMap;
 
-/// Directories whose places are kept, in about 30 MiB. The kernel may know more; their old places it is not told of.
+/// Maximum number of directories tracked, about 30 MiB. The kernel may cache more; their old dentries are not
+/// invalidated.
 const MOST: usize = 1 << 16;
 
 type Place = (InodeId, Bytes);
 
-/// See the module.
+/// The location, last attributes and lookup count of each directory that the kernel has cached.
 #[derive(Default)]
 pub(super) struct Places {
-    /// The directory that one is in; `None` where this node's own programs may have moved it.
+    /// Each directory's parent; `None` if a local application may have moved it.
     of: FxHashMap<InodeId, Option<InodeId>>,
     at: FxHashMap<Place, InodeId>,
-    /// Attributes that it was last found with.
+    /// Attributes from each directory's last lookup.
     found: FxHashMap<InodeId, Attr>,
-    /// How often its place was told, less what the kernel has forgotten.
+    /// Lookup count: entries sent to the kernel, minus those it has released with FORGET.
     lookups: FxHashMap<InodeId, u64>,
 }
 
 impl Places {
-    /// The kernel is told where a directory is; whether it may have it in mind elsewhere.
+    /// Records a directory's entry sent to the kernel. Returns whether the kernel may have it under another parent.
     pub fn tell(&mut self, parent: InodeId, name: &Bytes, dir: InodeId) -> bool {
         let known = self.has(dir);
         if !known && self.of.len().max(self.at.len()) >= MOST {
@@ -37,7 +39,7 @@ impl Places {
         self.of.insert(dir, Some(parent)).is_some_and(|before| before != Some(parent))
     }
 
-    /// A program of this node has moved something from one name to another, or exchanged them: the kernel knows where it is now.
+    /// Records a local rename or exchange, after which the kernel already has the new location.
     pub fn moved(&mut self, from: (InodeId, &[u8]), to: (InodeId, &[u8])) {
         let [from, to] = [from, to].map(|(dir, name)| (dir, Bytes::copy_from_slice(name)));
         let (moved, other) = (self.at.remove(&from), self.at.remove(&to));
@@ -47,30 +49,31 @@ impl Places {
         self.at.extend(moved.map(|dir| (to, dir)));
     }
 
-    /// The directory that the kernel has in mind by a name, as far as that is known.
+    /// The directory that the kernel has cached under this name, if known.
     pub fn at(&self, parent: InodeId, name: &[u8]) -> Option<InodeId> {
         self.at.get(&(parent, Bytes::copy_from_slice(name))).copied()
     }
 
-    /// Whether the kernel has a directory in mind.
+    /// Whether the kernel has this directory cached.
     pub fn has(&self, dir: InodeId) -> bool {
         self.of.contains_key(&dir)
     }
 
-    /// A directory whose place was told has these attributes.
+    /// Records the attributes of a tracked directory.
     pub fn found(&mut self, attr: &Attr) {
         if self.has(attr.ino) {
             self.found.insert(attr.ino, *attr);
         }
     }
 
-    /// What is left of a directory that is gone, for who is in it or has just found it: as on a local disk, it is empty and has no links.
+    /// Attributes of a removed directory, for a process that is in it or has just looked it up. As on a local
+    /// filesystem, it is empty and has no links.
     pub fn remains(&self, dir: InodeId) -> Option<Attr> {
         self.found.get(&dir).map(|attr| Attr { nlink: 0, size: 0, acl: false, ..*attr })
     }
 
-    /// The kernel has forgotten so many of the times that it was told of an inode. It may have been told again since: of the new place of
-    /// a directory, after it was made to forget the old one.
+    /// Handles FORGET by subtracting `lookups`. The count may stay positive if the directory's new location was sent
+    /// after its old dentry was invalidated.
     pub fn forget(&mut self, ino: InodeId, lookups: u64) {
         if let Some(left) = self.lookups.get_mut(&ino).filter(|left| **left > lookups) {
             *left -= lookups;

@@ -9,13 +9,14 @@ fn name(number: usize) -> Bytes {
 }
 
 #[test]
-fn only_a_directory_that_comes_from_elsewhere_is_in_mind_elsewhere() {
+fn only_a_change_of_parent_needs_invalidation() {
     let mut places = Places::default();
     assert!(!places.tell(TOP, &name(1), DIR), "the kernel has not heard of it");
     assert!(!places.tell(TOP, &name(2), DIR), "within its directory it can be moved at any time");
     assert!(places.tell(OTHER, &name(2), DIR));
     assert!(!places.tell(OTHER, &name(2), DIR));
-    // A program of this node takes it back where it was first: the kernel has it there, and another node moves it once more.
+    // A local application moves it back to its first parent, where the kernel now has it. Then another node moves it
+    // again.
     places.moved((OTHER, b"2"), (TOP, b"3"));
     assert_eq!((places.at(OTHER, b"2"), places.at(TOP, b"3")), (None, Some(DIR)));
     assert!(places.tell(OTHER, &name(2), DIR));
@@ -25,7 +26,7 @@ fn only_a_directory_that_comes_from_elsewhere_is_in_mind_elsewhere() {
 }
 
 #[test]
-fn what_the_kernel_has_forgotten_takes_no_room() {
+fn forgotten_directories_free_capacity() {
     let mut places = Places::default();
     for number in 0..3 * MOST {
         let dir = InodeId(10 + number as u64);
@@ -44,9 +45,9 @@ fn what_the_kernel_has_forgotten_takes_no_room() {
     assert!(places.tell(OTHER, &name(0), InodeId(10)));
 }
 
-/// The kernel's word that it had forgotten the old place came after the new one was told, which was then taken for forgotten.
+/// A FORGET for the old location that arrives after the new one was sent must not drop the new one.
 #[test]
-fn a_directory_that_moves_twice_is_known_to_be_elsewhere_both_times() {
+fn second_move_is_detected_after_late_forget() {
     let (mut places, name, dir) = (Places::default(), Bytes::from_static(b"name"), InodeId(9));
     assert!(!places.tell(InodeId(1), &name, dir));
     assert!(places.tell(InodeId(2), &name, dir));

@@ -1,13 +1,16 @@
-//! Sizes of files that the kernel is known to have.
+//! Keeps the kernel's file sizes current.
 //!
-//! It drops the attributes of an answer where anything has happened to the file since it asked: a write, a notice, another answer. A `read` would
-//! then end where the file did before another node made it longer. A notice is never dropped, so it must not be late: it says the
-//! newest size that was told of the file since its request came, and who cuts the file off waits for it. `stat` tells its program the size of an
-//! answer that is dropped, and a mapping of so many bytes would end by SIGBUS: it gets a notice too, where the kernel may have a smaller one. That is
-//! also so beside a write of this node, which makes the file longer there only when its thread runs again.
+//! The kernel discards the attributes in a reply if anything happened to the file since the request: a write, a
+//! notification or another reply. A `read` would then stop at the size from before another node extended the file. So
+//! the mount also sends the size in a notification. The kernel never discards those, so they must not be stale: each
+//! carries the newest size reported since its request arrived, and a truncation waits for it.
 //!
-//! No notice makes a file shorter. After each truncation the mount looks once, before the kernel goes by its size, and has it ask until it has
-//! taken an answer ([`Probe`](forebay_fuse::session::Probe)).
+//! `stat` returns the size even from a discarded reply, and a mapping of that length would fault with SIGBUS. So `stat`
+//! also triggers a notification if the kernel's size may be smaller. That includes during a local write, which extends
+//! the file in the kernel only when its thread runs again.
+//!
+//! No notification shrinks a file. After each truncation, before the kernel relies on its size, the mount checks that
+//! size once and forces GETATTRs until the kernel accepts a reply ([`Probe`](forebay_fuse::session::Probe)).
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -19,7 +22,7 @@ use rustc_hash::FxHashMap;
 use crate::fuse::kernel::lock;
 use crate::fuse::under_way::UnderWay;
 
-/// Files of which it is remembered that they were told, before all are forgotten.
+/// Maximum number of files in each table. A full table is cleared.
 const MOST_FILES: usize = 8192;
 
 #[derive(Default)]
@@ -29,24 +32,25 @@ struct Newest {
     size: u64,
 }
 
-/// See the module.
+/// What is known about the size that the kernel has for each file.
 #[derive(Default)]
 pub(in crate::fuse) struct Sizes {
     watched: Mutex<FxHashMap<InodeId, Newest>>,
     notices: UnderWay,
-    /// Versions whose sizes the kernel has. Within one only its own programs change them.
+    /// The version whose size the kernel has. Within one version, only local applications change the size.
     sure: Mutex<FxHashMap<InodeId, u64>>,
-    /// The least size that it may have, of files that other nodes may have changed since it has heard of them.
+    /// Lower bound on the kernel's size, for files that other nodes may have changed since it cached them.
     least: Mutex<FxHashMap<InodeId, u64>>,
-    /// The last write of a file, which the kernel may not have ended: its thread, and where it ends. There is one at a time.
+    /// Thread and end offset of each file's last write, which the kernel may not have completed. A file has one write
+    /// at a time.
     writes: Mutex<FxHashMap<InodeId, (u32, u64)>>,
-    /// How many truncations it has followed, of files that have had any.
+    /// Number of truncations that the kernel has caught up with, for files that have had any.
     shortened: Mutex<FxHashMap<InodeId, u32>>,
-    /// Until when programs of this node may leave it with too large a size.
+    /// Until when local applications may leave the kernel with too large a size.
     unsteady: Mutex<FxHashMap<InodeId, Instant>>,
 }
 
-/// What is told of a file is noted until this is dropped.
+/// Tracks the newest size reported for a file until dropped.
 pub(in crate::fuse) struct Watch<'a>(&'a Sizes, InodeId);
 
 impl Sizes {
@@ -55,34 +59,34 @@ impl Sizes {
         Watch(self, ino)
     }
 
-    /// The kernel is going to be told these attributes.
+    /// Records attributes that are about to be sent to the kernel.
     pub fn told(&self, attr: &Attr) {
         if let Some(newest) = lock(&self.watched).get_mut(&attr.ino).filter(|newest| newest.version <= attr.version) {
-            // Within a version a file only grows, by what is written behind.
+            // Within a version a file only grows, through buffered writes.
             let least = if newest.version == attr.version { newest.size } else { 0 };
             (newest.version, newest.size) = (attr.version, attr.size.max(least));
         }
         lock(&self.least).entry(attr.ino).and_modify(|least| *least = attr.size.min(*least));
     }
 
-    /// Other nodes may change a file from now on, of which the kernel has been told this size.
+    /// Records that other nodes may now change the file, and that the kernel was sent `size`.
     pub fn shared(&self, ino: InodeId, size: u64) {
         let mut all = lock(&self.least);
         let least = all.get(&ino).map_or(size, |least| size.min(*least));
         remember(&mut all, ino, least);
     }
 
-    /// Whether the kernel may take a file to be shorter than these attributes say.
+    /// Whether the kernel's size may be smaller than the one in `attr`.
     pub fn may_be_behind(&self, attr: &Attr) -> bool {
         lock(&self.least).get(&attr.ino).is_some_and(|least| *least < attr.size)
     }
 
-    /// A thread writes to a file, up to byte `end`.
+    /// Records that `thread` is writing up to offset `end`.
     pub fn writing(&self, ino: InodeId, thread: u32, end: u64) {
         remember(&mut lock(&self.writes), ino, (thread, end));
     }
 
-    /// A thread closes a file, so the kernel has ended its writes.
+    /// Records that `thread` closed the file, which means that the kernel has completed its writes.
     pub fn closed(&self, ino: InodeId, thread: u32) {
         self.forget_write(ino, |(writer, _)| writer == thread);
     }
@@ -94,17 +98,17 @@ impl Sizes {
         }
     }
 
-    /// Whether these attributes may have their size from a write of another thread that the kernel has not ended.
+    /// Whether the size in `attr` may come from another thread's write that the kernel has not completed.
     pub fn may_be_early(&self, attr: &Attr, thread: u32) -> bool {
         lock(&self.writes).get(&attr.ino).is_some_and(|&(writer, end)| writer != thread && end == attr.size)
     }
 
-    /// Whether it has the size of these attributes already.
+    /// Whether the kernel already has the size in `attr`.
     pub fn is_sure(&self, attr: &Attr) -> bool {
         lock(&self.sure).get(&attr.ino) == Some(&attr.version)
     }
 
-    /// Whether it has no size from before the last truncation that these attributes know of.
+    /// Whether the kernel is known to have no size from before the last truncation counted in `attr`.
     pub fn is_short_enough(&self, attr: &Attr) -> bool {
         match lock(&self.shortened).get(&attr.ino) {
             Some(followed) => *followed == attr.truncations && !lock(&self.unsteady).contains_key(&attr.ino),
@@ -112,7 +116,7 @@ impl Sizes {
         }
     }
 
-    /// A look that was begun then has found it so.
+    /// Records that a probe started at `begun` found the kernel's size small enough.
     pub fn shortened(&self, attr: &Attr, begun: Instant) {
         remember(&mut lock(&self.shortened), attr.ino, attr.truncations);
         let mut unsteady = lock(&self.unsteady);
@@ -121,18 +125,19 @@ impl Sizes {
         }
     }
 
-    /// A program of this node changes a file's size, which the kernel follows when that runs again: no look counts for so long.
+    /// Records a local size change, which the kernel applies only when the thread runs again. Probes started within
+    /// `time` do not count.
     pub fn unsteady(&self, ino: InodeId, time: Duration) {
         remember(&mut lock(&self.unsteady), ino, Instant::now() + time);
     }
 
-    /// The same of a truncation. Its shard does not count one that cuts off only what was written behind.
+    /// Like `unsteady`, for a truncation. The shard does not count a truncation that removes only buffered writes.
     pub fn cutting(&self, ino: InodeId, time: Duration) {
         remember(&mut lock(&self.shortened), ino, 0);
         self.unsteady(ino, time);
     }
 
-    /// A file has been cut off: ends when no notice can undo that.
+    /// Call after a truncation. Waits for size notifications in flight, which could undo it.
     pub async fn cut(&self, attr: &Attr) {
         self.told(attr);
         self.notices.until_over(attr.ino, 0..1).await;
@@ -147,7 +152,7 @@ fn remember<T>(all: &mut FxHashMap<InodeId, T>, ino: InodeId, what: T) {
 }
 
 impl Watch<'_> {
-    /// Has the newest size told. Once begun, the notice goes on if this is dropped.
+    /// Sends the newest size with `notice`. Once started, the notification continues even if the future is dropped.
     pub async fn tell<F>(self, notice: impl FnOnce(u64) -> F) -> Result<(), Errno>
     where
         F: Future<Output = Result<(), Errno>> + Send + 'static,

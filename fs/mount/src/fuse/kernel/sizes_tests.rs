@@ -6,7 +6,7 @@ use super::*;
 use crate::fuse::convert::tests::attr;
 
 #[tokio::test]
-async fn a_notice_says_the_newest_size_and_counts_where_it_has_arrived() {
+async fn notification_has_newest_size_and_counts_only_if_delivered() {
     let (sizes, newer) = (Sizes::default(), Attr { version: 2, size: 7, ..attr() });
     for outcome in [Err(Errno::ENOMEM), Ok(())] {
         let watch = sizes.watch(newer.ino);
@@ -22,7 +22,7 @@ async fn a_notice_says_the_newest_size_and_counts_where_it_has_arrived() {
 }
 
 #[tokio::test]
-async fn who_cuts_a_file_off_waits_for_a_notice_whose_request_was_broken_off() {
+async fn truncation_waits_for_notification_of_cancelled_request() {
     let (sizes, attr, (arrive, arrived)) = (Sizes::default(), attr(), tokio::sync::oneshot::channel());
     assert!(sizes.watch(attr.ino).tell(|_| arrived.map(Result::unwrap)).now_or_never().is_none());
     assert!(sizes.cut(&attr).now_or_never().is_none());
@@ -31,7 +31,7 @@ async fn who_cuts_a_file_off_waits_for_a_notice_whose_request_was_broken_off() {
 }
 
 #[test]
-fn the_kernel_is_looked_at_once_for_each_truncation() {
+fn size_is_probed_once_per_truncation() {
     let (sizes, [never, once, twice]) = (Sizes::default(), [0, 1, 2].map(|truncations| Attr { truncations, ..attr() }));
     assert!(sizes.is_short_enough(&never) && !sizes.is_short_enough(&once));
     sizes.shortened(&once, Instant::now());
@@ -39,7 +39,7 @@ fn the_kernel_is_looked_at_once_for_each_truncation() {
 }
 
 #[test]
-fn and_again_until_what_its_own_programs_do_has_had_its_time() {
+fn size_is_probed_again_until_local_changes_settle() {
     let (sizes, attr, hour) = (Sizes::default(), attr(), Duration::from_secs(3600));
     sizes.unsteady(attr.ino, hour);
     assert!(sizes.is_short_enough(&attr), "nobody has ever cut it off");
@@ -51,7 +51,7 @@ fn and_again_until_what_its_own_programs_do_has_had_its_time() {
 }
 
 #[tokio::test]
-async fn the_kernel_may_be_behind_from_when_others_make_a_file_longer_until_a_notice_has_said_so() {
+async fn size_may_lag_from_remote_growth_until_notification() {
     let (sizes, [short, long]) = (Sizes::default(), [1, 2].map(|n| Attr { version: n, size: n, ..attr() }));
     sizes.told(&short);
     assert!(!sizes.may_be_behind(&long), "its own programs have made it longer");
@@ -67,7 +67,7 @@ async fn the_kernel_may_be_behind_from_when_others_make_a_file_longer_until_a_no
 }
 
 #[tokio::test]
-async fn the_size_that_a_write_gives_is_early_for_other_threads_until_it_is_told_or_its_own_goes_on() {
+async fn write_size_is_early_for_other_threads_until_sent_or_closed() {
     let (sizes, attr, [writer, other]) = (Sizes::default(), Attr { size: 7, ..attr() }, [1, 2]);
     sizes.writing(attr.ino, writer, 3);
     assert!(!sizes.may_be_early(&attr, other), "it was as long before");

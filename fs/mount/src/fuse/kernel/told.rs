@@ -1,8 +1,8 @@
-//! Until when the kernel believes names that it has been told.
+//! Tracks when the kernel's cached dentries expire.
 //!
-//! Names are told *briefly*, and end by themselves; or for *long*, and the kernel has to be told that they have ended.
-//! Of the former only the last end in a directory is kept, of the latter each name. What the kernel renames it believes by its new name for as long
-//! as it would have by the old one ([`Carried`]).
+//! A *short-lived* dentry ("brief") just times out, so only the latest expiry per directory is kept. A *long-lived* one
+//! ("long") must be expired by a notification, so each is kept by name. A renamed dentry keeps its old expiry under its
+//! new name ([`Carried`]).
 
 use std::time::{Duration, Instant};
 
@@ -10,55 +10,56 @@ use bytes::Bytes;
 use forebay_types::InodeId;
 use rustc_hash::FxHashMap;
 
-/// Ends of names told briefly that are kept before those that have passed are dropped.
+/// Number of short-lived expiry times at which those in the past are dropped.
 const MOST_ENDS: usize = 1 << 16;
-/// Names told for long at a time: about 20 MiB.
+/// Maximum number of long-lived dentries, about 20 MiB.
 const MOST_NAMES: usize = 1 << 17;
-/// Where there are so many, those that have ended are looked for no more often than this.
+/// Minimum interval between scans for expired dentries while the table is full.
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
-/// How long the first name of a directory is worth telling for, and how much longer each further one: from 320 on, as long as a lease is good.
+/// Timeout of a directory's first long-lived dentry, and the increase for each further one. From 320 dentries on, the
+/// lease is the limit.
 const FIRST_LIFE: Duration = Duration::from_secs(1);
 const LIFE_PER_NAME: Duration = Duration::from_millis(25);
 
-/// Names of a directory, each with its end.
+/// Dentries of one directory, each with its expiry time.
 pub(super) type Names = Vec<(Bytes, Instant)>;
 
-/// What a name stands for, if anything, and until when the kernel believes that.
+/// A long-lived dentry: its inode (`None` if negative) and when it expires in the kernel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Name {
     pub target: Option<InodeId>,
     pub until: Instant,
 }
 
-/// What a rename takes along to the new name.
+/// The expiry times that a renamed dentry keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Carried {
-    /// The old one, where it was told for long.
+    /// The old dentry, if it was long-lived.
     pub long: Option<Name>,
-    /// When it ends at the latest, where it may have been told briefly.
+    /// Its latest possible expiry, if it may have been short-lived.
     pub brief: Option<Instant>,
 }
 
-/// See the module.
+/// Expiry times of the dentries that were sent to the kernel.
 #[derive(Default)]
 pub(super) struct Told {
-    /// The last end of those told briefly in a directory.
+    /// Latest expiry of the short-lived dentries in each directory.
     in_directory: FxHashMap<InodeId, Instant>,
-    /// An inode's own.
+    /// Latest expiry of the short-lived dentries that refer to each inode.
     own: FxHashMap<InodeId, Instant>,
-    /// Ends of both kinds that were taken, and are waited for.
+    /// Expiry times taken from the two maps above, which an invalidation is waiting for.
     ending: FxHashMap<InodeId, Instant>,
-    /// Names told for long, by directory.
+    /// Long-lived dentries, by directory.
     names: FxHashMap<InodeId, FxHashMap<Bytes, Name>>,
-    /// The last name told for long of an inode.
+    /// The last long-lived dentry sent for each inode.
     of_inode: FxHashMap<InodeId, (InodeId, Bytes)>,
-    /// How many names there are.
+    /// Total number of dentries in `names`.
     count: usize,
     swept: Option<Instant>,
 }
 
 impl Told {
-    /// A name is told for a moment. `target`: what it stands for, if anything.
+    /// Records a short-lived dentry. `target` is `None` for a negative one.
     pub fn tell_briefly(&mut self, dir: InodeId, target: Option<InodeId>, now: Instant, life: Duration) {
         if self.in_directory.len() + self.own.len() >= MOST_ENDS {
             self.in_directory.retain(|_, until| *until > now);
@@ -72,13 +73,15 @@ impl Told {
         }
     }
 
-    /// How long another name of a directory is worth telling for. Two nodes that each have a directory locked while they wait for the
-    /// other's go on only when its names end; and few names cost little to ask for again.
+    /// Returns the timeout for the directory's next long-lived dentry. It starts low because two nodes that each hold a
+    /// directory locked while waiting for the other's continue only when the dentries expire, and because a few
+    /// dentries are cheap to look up again.
     pub fn worth(&self, dir: InodeId) -> Duration {
         FIRST_LIFE + LIFE_PER_NAME * self.names.get(&dir).map_or(0, FxHashMap::len) as u32
     }
 
-    /// A name is told for long; false where there is no room, and it must not be. `target`: what it stands for, if anything.
+    /// Records a long-lived dentry; `target` is `None` for a negative one. Returns false if the table is full, in which
+    /// case the dentry must not get a long timeout.
     pub fn tell(&mut self, dir: InodeId, name: &Bytes, target: Option<InodeId>, now: Instant, life: Duration) -> bool {
         if self.count.max(self.of_inode.len()) >= MOST_NAMES && !self.sweep(now) {
             return false;
@@ -92,14 +95,14 @@ impl Told {
         true
     }
 
-    /// What the kernel may believe still of a name that it renames.
+    /// Returns the expiry times still in effect for a dentry that is being renamed.
     pub fn carried(&self, dir: InodeId, name: &[u8], now: Instant) -> Carried {
         let long = self.names.get(&dir).and_then(|names| names.get(name)).copied();
         let brief = self.in_directory.get(&dir).copied().max(self.ending(dir));
         Carried { long: long.filter(|name| name.until > now), brief: brief.filter(|until| *until > now) }
     }
 
-    /// It believes that of a new name; false where there is no room to keep it.
+    /// Applies those expiry times to the new name. Returns false if the table is full.
     pub fn carry(&mut self, dir: InodeId, name: &Bytes, Carried { long, brief }: Carried, now: Instant) -> bool {
         if let Some(until) = brief {
             self.tell_briefly(dir, None, now, until - now);
@@ -107,7 +110,7 @@ impl Told {
         long.is_none_or(|Name { target, until }| self.tell(dir, name, target, now, until - now))
     }
 
-    /// Drops what has ended; whether there is room then.
+    /// Drops expired dentries. Returns whether the table then has space.
     fn sweep(&mut self, now: Instant) -> bool {
         if self.swept.is_some_and(|at| now < at + SWEEP_PAUSE) {
             return false;
@@ -123,31 +126,31 @@ impl Told {
         self.count < MOST_NAMES
     }
 
-    /// When the last of an inode's names ends that were told briefly, and of those in it where it is a directory.
+    /// Takes the latest expiry of the short-lived dentries that refer to `ino` or, for a directory, are in it.
     pub fn take_brief(&mut self, ino: InodeId) -> Option<Instant> {
         let end = self.in_directory.remove(&ino).max(self.own.remove(&ino)).max(self.ending(ino))?;
         self.ending.insert(ino, end);
         Some(end)
     }
 
-    /// Until when the kernel believes names that were taken, and that this client does not believe any more.
+    /// When the taken dentries, which the client has already invalidated, expire in the kernel.
     pub fn ending(&self, ino: InodeId) -> Option<Instant> {
         self.ending.get(&ino).copied()
     }
 
-    /// An end that was taken has come.
+    /// Records that a taken expiry time has passed.
     pub fn ended_briefly(&mut self, ino: InodeId, end: Instant) {
         if self.ending(ino) == Some(end) {
             self.ending.remove(&ino);
         }
     }
 
-    /// A directory's names that were told for long. They stay until they have [`Self::ended`]: whoever else needs that waits too.
+    /// A directory's long-lived dentries. They stay listed until [`Self::ended`], so concurrent invalidations wait too.
     pub fn names_in(&self, dir: InodeId) -> Names {
         self.names.get(&dir).into_iter().flatten().map(|(name, told)| (name.clone(), told.until)).collect()
     }
 
-    /// The kernel has heard that names have ended. Those that it was told again meanwhile stay.
+    /// Records that the kernel has expired these dentries. Those that were sent again meanwhile stay.
     pub fn ended(&mut self, dir: InodeId, names: &Names) {
         let Some(known) = self.names.get_mut(&dir) else { return };
         for (name, until) in names {
@@ -161,7 +164,7 @@ impl Told {
         }
     }
 
-    /// The name that was told for long of an inode, and its directory, among whose names it stays.
+    /// Takes the inode's long-lived dentry and returns it with its directory. It stays in that directory's list.
     pub fn take_name_of(&mut self, ino: InodeId) -> Option<(InodeId, Names)> {
         let (dir, name) = self.of_inode.remove(&ino)?;
         let until = self.names.get(&dir)?.get(&name)?.until;

@@ -9,14 +9,14 @@ fn seconds(secs: u64) -> Duration {
 }
 
 #[test]
-fn a_directory_is_forgotten_when_its_names_have_ended_and_its_own() {
+fn directory_waits_for_its_entries_and_its_own_dentry() {
     let (mut told, now) = (Told::default(), Instant::now());
     told.tell_briefly(DIR, None, now, seconds(2));
     told.tell_briefly(TOP, Some(DIR), now, seconds(3));
     told.tell_briefly(DIR, Some(OTHER), now, seconds(1));
     assert_eq!(told.take_brief(OTHER), Some(now + seconds(1)));
     assert_eq!(told.take_brief(DIR), Some(now + seconds(3)));
-    // Whoever comes meanwhile waits too.
+    // A concurrent invalidation waits too.
     assert_eq!([told.take_brief(DIR), told.ending(DIR)], [Some(now + seconds(3)); 2]);
     assert_eq!(told.ending(TOP), None);
     told.ended_briefly(DIR, now + seconds(3));
@@ -25,13 +25,13 @@ fn a_directory_is_forgotten_when_its_names_have_ended_and_its_own() {
 }
 
 #[test]
-fn names_told_for_long_are_all_found_by_directory_and_by_what_they_stand_for() {
+fn long_lived_dentries_are_found_by_directory_and_inode() {
     let (mut told, now) = (Told::default(), Instant::now());
     let (a, b, gone) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"), Bytes::from_static(b"gone"));
     assert!(told.tell(DIR, &a, Some(OTHER), now, seconds(1)));
     assert!(told.tell(DIR, &b, Some(InodeId(4)), now, seconds(2)));
     assert!(told.tell(DIR, &gone, None, now, seconds(3)));
-    // Told again: the last end counts, and it is still one name.
+    // Sent again: the last expiry counts, and it is still one dentry.
     assert!(told.tell(DIR, &a, Some(OTHER), now + seconds(1), seconds(9)));
     assert_eq!(told.count, 3);
     assert_eq!((told.worth(TOP), told.worth(DIR)), (FIRST_LIFE, FIRST_LIFE + 3 * LIFE_PER_NAME));
@@ -40,16 +40,16 @@ fn names_told_for_long_are_all_found_by_directory_and_by_what_they_stand_for() {
     let mut names = told.names_in(DIR);
     names.sort();
     assert_eq!(names, [(a, now + seconds(10)), (b, now + seconds(2)), (gone.clone(), now + seconds(3))]);
-    // Told again before the kernel has heard of the end.
+    // Sent again before the kernel has expired it.
     assert!(told.tell(DIR, &gone, None, now, seconds(4)));
     told.ended(DIR, &names);
     assert_eq!((told.names_in(DIR), told.count), (vec![(gone, now + seconds(4))], 1));
-    // What it stood for has no name any more that the kernel believes.
+    // The kernel no longer caches a dentry for that inode.
     assert_eq!(told.take_name_of(InodeId(4)), None);
 }
 
 #[test]
-fn no_more_names_are_told_than_there_is_room_for_until_some_have_ended() {
+fn full_table_refuses_dentries_until_some_expire() {
     let (mut told, now) = (Told::default(), Instant::now());
     for at in 0..MOST_NAMES as u64 {
         let life = if at % 2 == 0 { seconds(1) } else { seconds(60) };
@@ -66,7 +66,7 @@ fn no_more_names_are_told_than_there_is_room_for_until_some_have_ended() {
 }
 
 #[test]
-fn a_name_that_is_renamed_is_believed_in_its_new_directory_until_it_would_have_ended() {
+fn renamed_dentry_keeps_its_expiry() {
     let (mut told, now) = (Told::default(), Instant::now());
     let (old, new) = (Bytes::from_static(b"old"), Bytes::from_static(b"new"));
     told.tell(TOP, &old, Some(OTHER), now, seconds(8));
