@@ -1,4 +1,4 @@
-//! What a filesystem is asked for: one method an operation.
+//! The trait that a filesystem implements, with one method per operation.
 
 use std::future::Future;
 
@@ -18,17 +18,17 @@ macro_rules! operations {
         $(#[doc = $doc:literal])*
         $name:ident($($argument:ident: $type:ty),*) -> $out:ty, else $errno:ident;
     )*) => {
-        /// A filesystem. Every method may wait; what it waits for is dropped with its future when the caller has had a
-        /// deadly signal, or the deadline has passed. What is not implemented answers as the kernel expects of
-        /// a filesystem that lacks it.
+        /// A FUSE filesystem. Any method may wait. Its future is dropped if the caller receives a fatal signal or the
+        /// deadline passes. Unimplemented methods return the errno that the kernel expects from a filesystem without
+        /// that operation.
         pub trait Filesystem: Send + Sync + 'static {
-            /// A number that changes whenever something is heard from whoever requests wait for: while it does,
-            /// requests that move data are let go on beyond their deadline.
+            /// A counter that changes whenever a server replies. While it changes, requests that move data may run past
+            /// their deadline.
             fn progress(&self) -> u64 {
                 0
             }
 
-            /// The kernel has forgotten so many answers that named `node`. Must not wait.
+            /// Handles FORGET: the kernel has dropped `lookups` references to `node`. Must not block.
             fn forget(&self, node: NodeId, lookups: u64) {
                 let _ = (node, lookups);
             }
@@ -50,85 +50,85 @@ macro_rules! operations {
 }
 
 operations! {
-    /// Finds `name` in the directory `node`.
+    /// Looks up `name` in the directory `node`.
     lookup(name: Bytes) -> Entry, else ENOSYS;
-    /// Attributes, and how long they may be believed.
+    /// Returns the attributes and their cache timeout.
     getattr(handle: Option<Handle>) -> (Attr, Duration), else ENOSYS;
-    /// [`Self::getattr`] for `statx`, whose flags and mask these are. Asked for where [`Self::getattr`] does not say
-    /// enough: `ENOSYS` makes the kernel do without the time of creation.
+    /// [`Self::getattr`] with the flags and mask of `statx`. Called when [`Self::getattr`] is not enough. After
+    /// `ENOSYS` the kernel does without the birth time.
     statx(handle: Option<Handle>, flags: u32, mask: u32) -> (Attr, Duration), else ENOSYS;
-    /// Changes attributes; the answer are those after it.
+    /// Changes attributes and returns the new ones.
     setattr(set: SetAttr) -> (Attr, Duration), else ENOSYS;
-    /// Target of a symlink.
+    /// Returns a symlink's target.
     readlink() -> Bytes, else ENOSYS;
-    /// Makes a symlink.
+    /// Creates a symlink.
     symlink(name: Bytes, target: Bytes) -> Entry, else ENOSYS;
-    /// Makes a file, pipe, socket or device; `mode` has the kind.
+    /// Creates a file, FIFO, socket or device; `mode` includes the file type.
     mknod(name: Bytes, mode: u32, rdev: u32, umask: u32) -> Entry, else ENOSYS;
-    /// Makes a directory.
+    /// Creates a directory.
     mkdir(name: Bytes, mode: u32, umask: u32) -> Entry, else ENOSYS;
-    /// Removes a name that is not a directory's.
+    /// Removes an entry that is not a directory.
     unlink(name: Bytes) -> (), else ENOSYS;
     /// Removes an empty directory.
     rmdir(name: Bytes) -> (), else ENOSYS;
-    /// Moves a name; `flags` are those of `renameat2`.
+    /// Renames an entry; `flags` are those of `renameat2`.
     rename(name: Bytes, new_parent: NodeId, new_name: Bytes, flags: u32) -> (), else ENOSYS;
-    /// Gives `target` another name in the directory `node`.
+    /// Creates a hard link to `target` in the directory `node`.
     link(target: NodeId, name: Bytes) -> Entry, else ENOSYS;
     /// Opens a file; `flags` are those of `open`.
     open(flags: u32, kill_privileges: bool) -> Opened, else ENOSYS;
-    /// Makes a file, or finds it where `flags` allow that, and opens it.
+    /// Creates and opens a file, or opens an existing one if `flags` allow that.
     create(name: Bytes, flags: u32, mode: u32, umask: u32) -> (Entry, Opened), else ENOSYS;
-    /// Makes a file without a name in the directory `node`, and opens it.
+    /// Creates and opens an unnamed file in the directory `node`.
     tmpfile(flags: u32, mode: u32, umask: u32) -> (Entry, Opened), else EOPNOTSUPP;
-    /// Reads up to `size` bytes; fewer only where the file ends.
+    /// Reads up to `size` bytes; fewer only at the end of the file.
     read(read: ReadRequest) -> Vec<Bytes>, else ENOSYS;
-    /// Writes all of the data; the answer is its length.
+    /// Writes all of the data and returns its length.
     write(write: WriteRequest) -> u32, else ENOSYS;
-    /// A descriptor is being closed, and with it go the `fcntl` locks of `owner` on the file.
+    /// Called when a descriptor is closed. Must release the `fcntl` locks of `owner` on the file.
     flush(handle: Handle, owner: LockOwner) -> (), else ENOSYS;
-    /// Nobody has the open file any more. `flock` is the owner of its `flock`, where it had one.
+    /// Called when the last reference to an open file is gone. `flock` is the owner of its `flock` lock, if any.
     release(handle: Handle, flags: u32, flock: Option<LockOwner>) -> (), else ENOSYS;
-    /// Makes what was written durable.
+    /// Makes written data durable.
     fsync(handle: Handle, data_only: bool) -> (), else ENOSYS;
     /// Opens a directory.
     opendir(flags: u32) -> Opened, else ENOSYS;
-    /// Entries after the cookie `after` (0: from the start), as a [`Listing`](crate::abi::Listing) of `size` bytes; an
-    /// empty one is the end. With `plus` each has its attributes and counts as looked up.
+    /// Returns the entries after the cookie `after` (0 for the start) as a [`Listing`](crate::abi::Listing) of at most
+    /// `size` bytes. An empty listing marks the end. With `plus`, each entry has attributes and counts as a lookup.
     readdir(handle: Handle, after: u64, size: u32, plus: bool) -> Reply, else ENOSYS;
-    /// Nobody has the open directory any more.
+    /// Called when the last reference to an open directory is gone.
     releasedir(handle: Handle, flags: u32) -> (), else ENOSYS;
-    /// Makes changes of a directory durable.
+    /// Makes a directory's changes durable.
     fsyncdir(handle: Handle, data_only: bool) -> (), else ENOSYS;
-    /// Space and inodes.
+    /// Returns space and inode usage.
     statfs() -> StatFs, else ENOSYS;
     /// Makes everything durable.
     syncfs() -> (), else ENOSYS;
     /// Sets an extended attribute; `flags` are those of `setxattr`.
     setxattr(name: Bytes, value: Bytes, flags: u32, clear_sgid: bool) -> (), else EOPNOTSUPP;
-    /// Value of an extended attribute; see [`SizedValue::fit`] for `size`.
+    /// Returns an extended attribute's value; see [`SizedValue::fit`] for `size`.
     getxattr(name: Bytes, size: u32) -> SizedValue, else EOPNOTSUPP;
-    /// Names of extended attributes, each with a NUL after it; see [`SizedValue::fit`] for `size`.
+    /// Returns the NUL-terminated names of the extended attributes; see [`SizedValue::fit`] for `size`.
     listxattr(size: u32) -> SizedValue, else EOPNOTSUPP;
     /// Removes an extended attribute.
     removexattr(name: Bytes) -> (), else EOPNOTSUPP;
-    /// Whether the caller may; not asked where the kernel checks permissions itself.
+    /// Checks access. Not called if the kernel checks permissions itself.
     access(mask: u32) -> (), else ENOSYS;
-    /// The lock that is in the way of another, if one is.
+    /// Returns a lock that conflicts with `lock`, if any.
     getlk(lock: LockRequest) -> Option<HeldLock>, else ENOSYS;
-    /// Takes a lock or gives it back: at once or `EAGAIN`, or with `wait` when it can be had. Such a wait has no
-    /// deadline, and every signal ends it: a lock that has been taken when the future is dropped must be given back.
+    /// Acquires or releases a lock. On a conflict, fails with `EAGAIN` or, with `wait`, blocks. That wait has no
+    /// deadline and any signal ends it. A lock that was granted when the future is dropped must be released.
     setlk(lock: LockRequest, wait: bool) -> (), else ENOSYS;
-    /// Sets space aside, punches, zeroes; `mode` is that of `fallocate`.
+    /// Allocates space, punches a hole or zeroes a range; `mode` is that of `fallocate`.
     fallocate(handle: Handle, offset: u64, length: u64, mode: u32) -> (), else EOPNOTSUPP;
     /// Finds data or a hole; `whence` is `SEEK_DATA` or `SEEK_HOLE`.
     lseek(handle: Handle, offset: u64, whence: u32) -> u64, else ENOSYS;
-    /// Copies up to so many bytes to another file; the answer is how many. `ENOSYS` makes the kernel copy.
+    /// Copies a range to another file and returns the number of bytes copied. After `ENOSYS` the kernel copies.
     copy_file_range(copy: CopyRequest) -> u64, else ENOSYS;
-    /// `ioctl`: its result and output.
+    /// Runs an `ioctl` and returns its result and output.
     ioctl(ioctl: IoctlRequest) -> (i32, Bytes), else ENOTTY;
-    /// Events that there are, of those asked for.
+    /// Returns which of the requested events are ready.
     poll(handle: Handle, events: u32) -> u32, else ENOSYS;
-    /// Block of the device under a block of the file.
+    /// Maps a file block to a device block.
     bmap(block: u64, block_bytes: u32) -> u64, else ENOSYS;
 }

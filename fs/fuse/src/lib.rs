@@ -1,8 +1,8 @@
-//! The kernel's side of a mount: the FUSE protocol, typed, and a session that serves a filesystem.
+//! A typed implementation of the FUSE protocol, and a session that serves a filesystem over it.
 //!
-//! Job: [`abi`] turns bytes into operations and answers into bytes; [`transport`] carries them; [`session`] greets the
-//! kernel, hands every operation to the [`Filesystem`]'s method, and sees to it that no caller waits for ever. The
-//! kernel's protocol is described in its `Documentation/filesystems/fuse/`. Knows nothing of Forebay: nodes and
+//! [`abi`] decodes requests and encodes replies, and [`transport`] carries them. [`session`] negotiates with the
+//! kernel, dispatches each operation to a [`Filesystem`] method, and ensures that no caller waits forever. The kernel
+//! describes the protocol in `Documentation/filesystems/fuse/`. This crate is independent of Forebay: node ids and
 //! handles are numbers that the filesystem chooses.
 #![deny(unsafe_code)]
 

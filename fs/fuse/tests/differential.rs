@@ -1,5 +1,5 @@
-//! The same system calls on two mounts of the same filesystem, one served by us and one by `fuser`: what programs see
-//! must be the same.
+//! Differential test: runs the same system calls on two mounts of the same in-memory filesystem implementation, one
+//! served by this crate and one by `fuser`. The results must be identical.
 
 mod theirs;
 
@@ -94,7 +94,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What came of a step, in words that can be compared.
+/// Formats a step's result for comparison.
 fn said<T: Debug, E: Into<std::io::Error>>(result: Result<T, E>) -> String {
     match result {
         Ok(value) => format!("{value:?}"),
@@ -123,11 +123,11 @@ fn text(path: &Path) -> CString {
     CString::new(path.as_os_str().as_bytes()).unwrap()
 }
 
-/// `getxattr` and `listxattr` into so much room: the value, or the error.
+/// Calls `getxattr`, or `listxattr` if there is no `name`, with a buffer of `room` bytes.
 fn attribute(path: &Path, name: Option<&str>, room: usize) -> std::io::Result<Vec<u8>> {
     let (path, mut value) = (text(path), vec![0u8; room]);
     let name = name.map(|name| CString::new(name).unwrap());
-    // SAFETY: both texts end with a NUL, and the buffer is as large as is said.
+    // SAFETY: both strings are NUL-terminated, and the buffer has `room` bytes.
     let got = unsafe {
         match &name {
             Some(name) => nix::libc::lgetxattr(path.as_ptr(), name.as_ptr(), value.as_mut_ptr().cast(), room),
@@ -142,7 +142,7 @@ fn attribute(path: &Path, name: Option<&str>, room: usize) -> std::io::Result<Ve
 
 fn set_attribute(path: &Path, name: &str, value: Option<&[u8]>) -> std::io::Result<()> {
     let (path, name) = (text(path), CString::new(name).unwrap());
-    // SAFETY: both texts end with a NUL, and the value is as long as is said.
+    // SAFETY: both strings are NUL-terminated, and the length passed is the value's.
     let result = unsafe {
         match value {
             Some(value) => nix::libc::lsetxattr(path.as_ptr(), name.as_ptr(), value.as_ptr().cast(), value.len(), 0),
@@ -152,7 +152,7 @@ fn set_attribute(path: &Path, name: &str, value: Option<&[u8]>) -> std::io::Resu
     if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
 }
 
-/// Opening a pipe does not wait for its other end.
+/// Open options with `O_NONBLOCK`, so that opening a FIFO does not wait for its other end.
 fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.custom_flags(nix::libc::O_NONBLOCK);
@@ -248,7 +248,7 @@ struct Mounts {
 }
 
 impl Mounts {
-    /// How many steps succeeded.
+    /// Runs the steps on both mounts, asserts equal results, and returns how many succeeded.
     fn compare(&self, steps: &[Step]) -> usize {
         let mut succeeded = 0;
         for (number, step) in steps.iter().enumerate() {
@@ -290,7 +290,7 @@ async fn programs_see_the_same() {
     drop(theirs);
 }
 
-/// Permissions are the kernel's to check on both, and bits that a mode can have are the same in both.
+/// The kernel checks permissions on both mounts, and both must preserve the same mode bits.
 #[tokio::test(flavor = "multi_thread")]
 async fn modes_survive() {
     let dir = tempfile::tempdir().unwrap();

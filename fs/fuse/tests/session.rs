@@ -1,4 +1,4 @@
-//! A session under a real kernel: signals, deadlines, locks, notices, and what a kernel's requests look like.
+//! Tests a session against a real kernel: signals, deadlines, locks, notifications and request decoding.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -14,27 +14,27 @@ use forebay_memory_fs::{Door, HANGS, NEVER_CLOSED, unmount};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// Patience with what should be over at once.
+/// Timeout for things that should finish at once.
 const SOON: Duration = Duration::from_secs(4);
 const LATE: Duration = Duration::from_secs(30);
-/// Pause between two looks at what tells nobody when it changes.
+/// Polling interval.
 const POLL: Duration = Duration::from_millis(5);
 
 struct Stage {
     dir: tempfile::TempDir,
     session: Session,
-    /// Ends with it.
+    /// Unmounts when dropped.
     _mount: Mount,
 }
 
-/// A mount that is taken down with all who wait for it, also when a test fails: who waits for the test's own process
-/// would keep that from ending.
+/// Force-unmounts on drop, even if the test fails. Otherwise a process waiting on the mount would keep the test process
+/// from exiting.
 struct Mount(PathBuf);
 
 impl Drop for Mount {
     fn drop(&mut self) {
         use nix::mount::{MntFlags, umount2};
-        // Gone already where the test has gone well.
+        // If the test passed, it is already unmounted.
         let _ = umount2(&self.0, MntFlags::MNT_FORCE | MntFlags::MNT_DETACH);
     }
 }
@@ -58,7 +58,7 @@ impl Stage {
     }
 }
 
-/// Waits until a session has ended, as it does when its mount has gone.
+/// Waits for the session to end after its unmount.
 async fn served_to_the_end(session: Session) {
     tokio::time::timeout(LATE, session.ended).await.expect("it ends with its mount").unwrap().unwrap();
 }
@@ -73,7 +73,7 @@ fn signal(child: &Child, signal: Signal) {
     kill(Pid::from_raw(child.id().cast_signed()), signal).unwrap();
 }
 
-/// Looks again and again until something is seen; `None` where that takes too long.
+/// Polls until `look` returns a value. Returns `None` on timeout.
 fn poll<T>(patience: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let start = Instant::now();
     loop {
@@ -85,13 +85,13 @@ fn poll<T>(patience: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T>
     }
 }
 
-/// Waits for the end of a process; how long that took, or `None` where it took too long.
+/// Waits for a process to exit. Returns how long that took, or `None` on timeout.
 fn ended(child: &mut Child, patience: Duration) -> Option<Duration> {
     let start = Instant::now();
     poll(patience, || child.try_wait().unwrap().map(|_| start.elapsed()))
 }
 
-/// Waits until a process is inside a request.
+/// Waits until a process is blocked in a FUSE request.
 fn inside(child: &Child) {
     let wchan = || fs::read_to_string(format!("/proc/{}/wchan", child.id())).unwrap_or_default();
     let waits = poll(LATE, || wchan().contains("request_wait_answer").then_some(()));
@@ -99,7 +99,7 @@ fn inside(child: &Child) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deadly_signals_end_who_waits_for_an_answer() {
+async fn fatal_signals_end_a_waiting_caller() {
     let stage = Stage::new(600, 2);
     for deadly in [Signal::SIGKILL, Signal::SIGINT, Signal::SIGTERM, Signal::SIGUSR1] {
         let mut child = sh("exec cat \"$1\"", &stage.path(HANGS));
@@ -111,9 +111,9 @@ async fn deadly_signals_end_who_waits_for_an_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_handler_runs_after_a_moment_and_sooner_where_it_is_for_the_end() {
+async fn handled_signals_interrupt_later_and_termination_sooner() {
     let stage = Stage::new(600, 2);
-    // Waiting inside the shell itself: its handler can run only when the request has been broken off.
+    // The shell itself waits, so its handler can run only after the request is cancelled.
     let script = "trap 'exit 7' INT ALRM; [ -e \"$1\" ]; exit 8";
     let mut child = sh(script, &stage.path(HANGS));
     inside(&child);
@@ -129,8 +129,8 @@ async fn a_handler_runs_after_a_moment_and_sooner_where_it_is_for_the_end() {
     stage.end().await;
 }
 
-/// The signal's message overtakes its request where both come by different descriptors. Each looks for a name of its
-/// own: the kernel lets one look at a time, and the others wait for that without hearing signals.
+/// An INTERRUPT can overtake its request if they arrive on different descriptors. Each process looks up its own name,
+/// because the kernel serialises lookups of one name and the others would wait uninterruptibly.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_signal_is_lost_between_many_descriptors() {
     let stage = Stage::new(600, 8);
@@ -162,9 +162,9 @@ async fn the_deadline_ends_a_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_ending_does_not_wait_for_its_files_for_long() {
+async fn exiting_process_does_not_wait_long_for_flush() {
     let stage = Stage::new(600, 2);
-    // Not a shell: it closes what it has opened when it gives it a number, and waits there.
+    // A shell would not do: it closes a file when it assigns a descriptor number, and would block there.
     let hold = "import os, sys, time
 file = os.open(sys.argv[1], os.O_CREAT | os.O_WRONLY)
 held = [file, os.dup(file), os.dup(file)]
@@ -176,20 +176,20 @@ time.sleep(100)";
         descriptors.filter(|descriptor| fs::read_link(descriptor.path()).is_ok_and(|to| to == path)).count()
     };
     poll(LATE, || (held() == 3).then_some(())).expect("it opens the file");
-    // One that waits for a close already.
+    // This process is already blocked in a close.
     let mut closing = sh("exec 3>\"$1\"", &stage.path(NEVER_CLOSED));
     inside(&closing);
     for child in [&mut child, &mut closing] {
         signal(child, Signal::SIGKILL);
         let took = ended(child, LATE).expect("it ends");
-        // However many descriptors, one patience; kernels from 6.3 on have none.
+        // One grace period covers all descriptors. Kernels from 6.3 on do not wait at all.
         assert!(took < Duration::from_secs(12), "{took:?}");
     }
     stage.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn locks_of_both_kinds_are_told_apart_and_waits_for_them_interrupted() {
+async fn lock_kinds_are_distinct_and_waits_are_interruptible() {
     let stage = Stage::new(1, 2);
     let path = stage.path("locked");
     let at = path.clone();
@@ -205,7 +205,7 @@ async fn locks_of_both_kinds_are_told_apart_and_waits_for_them_interrupted() {
     .unwrap();
     let mut child = sh("exec flock \"$1\" true", &path);
     inside(&child);
-    // A lock is waited for as long as it takes: what was asked for later is over by its deadline.
+    // A lock wait has no deadline: it outlasts a later request that times out.
     let hangs = stage.path(HANGS);
     let later = tokio::task::spawn_blocking(move || fs::metadata(hangs).unwrap_err()).await.unwrap();
     assert_eq!(later.raw_os_error(), Some(nix::libc::ETIMEDOUT));
@@ -216,7 +216,7 @@ async fn locks_of_both_kinds_are_told_apart_and_waits_for_them_interrupted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn notices_reach_the_kernel() {
+async fn notifications_reach_the_kernel() {
     let stage = Stage::new(60, 2);
     let path = stage.path("file");
     let ino = tokio::task::spawn_blocking(move || {
@@ -249,7 +249,7 @@ async fn large_requests_go_through_whole() {
     stage.end().await;
 }
 
-/// Writes down every request that comes by.
+/// A transport that records every request.
 struct Recording {
     inner: Classic,
     seen: Arc<Mutex<Vec<Vec<u8>>>>,
@@ -285,10 +285,10 @@ impl Lane for RecordingLane {
     }
 }
 
-/// Every request of a session with this kernel is understood. With `FOREBAY_RECORD=FILE` they are written down as the
-/// decoder's golden requests are, two of each kind.
+/// Every request that this kernel sends can be decoded. With `FOREBAY_RECORD=FILE`, two of each kind are saved in the
+/// format of the decoder's golden requests.
 #[tokio::test(flavor = "multi_thread")]
-async fn everything_this_kernel_says_is_understood() {
+async fn all_requests_of_this_kernel_decode() {
     let (dir, seen) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(Vec::new())));
     let settings = Settings { readers: 1, ..Settings::default() };
     let recorded = seen.clone();

@@ -1,32 +1,32 @@
-//! Numbers of the protocol, as `linux/fuse.h` has them.
+//! Protocol constants from `linux/fuse.h`.
 
 macro_rules! opcodes {
     ($($name:ident = $number:literal;)*) => {
-        /// What a request asks for, by its number; the names are the kernel's.
+        /// A request's operation code. The names are the kernel's.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
         pub enum Opcode {
             $(#[doc = concat!("Number ", $number, ".")] $name,)*
-            /// A number that this version of the protocol does not have.
+            /// An opcode that this protocol version does not define.
             Unknown(u32),
         }
 
         impl Opcode {
-            /// All that have a name.
+            /// All known opcodes.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
-            /// By number.
+            /// Converts from the wire value.
             #[must_use]
             pub fn from_raw(raw: u32) -> Self {
                 match raw { $($number => Self::$name,)* other => Self::Unknown(other) }
             }
 
-            /// Its number.
+            /// Returns the wire value.
             #[must_use]
             pub fn raw(self) -> u32 {
                 match self { $(Self::$name => $number,)* Self::Unknown(raw) => raw }
             }
 
-            /// Its name, for the log.
+            /// Returns the name, for logging.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $(Self::$name => stringify!($name),)* Self::Unknown(_) => "Unknown" }
@@ -45,73 +45,73 @@ opcodes! {
     TmpFile = 51; Statx = 52; CopyFileRange64 = 53;
 }
 
-/// Version of the protocol spoken here: 7, and this.
+/// Major protocol version.
 pub const MAJOR: u32 = 7;
-/// Minor version: what is newer than this in a kernel is not asked for.
+/// Minor protocol version. Newer kernel features are not requested.
 pub const MINOR: u32 = 41;
-/// Oldest minor version whose structures are read right; kernel 4.5 speaks it.
+/// Oldest minor version whose structures this crate can decode (Linux 4.5).
 pub const OLDEST_MINOR: u32 = 24;
 
-/// Flags of INIT, 64 bits: the kernel offers, the reply takes.
+/// The 64-bit INIT flags. The kernel offers them and the reply accepts a subset.
 pub mod init {
-    /// Reads of one file may be under way together.
+    /// A file may have concurrent reads.
     pub const ASYNC_READ: u64 = 1;
-    /// `fcntl` locks are asked for.
+    /// The filesystem handles `fcntl` locks.
     pub const POSIX_LOCKS: u64 = 1 << 1;
-    /// `O_TRUNC` comes with the open.
+    /// `O_TRUNC` is passed with OPEN.
     pub const ATOMIC_O_TRUNC: u64 = 1 << 3;
     /// `.` and `..` are looked up, which NFS export needs.
     pub const EXPORT_SUPPORT: u64 = 1 << 4;
-    /// Writes of more than a page.
+    /// Writes may be larger than a page.
     pub const BIG_WRITES: u64 = 1 << 5;
-    /// The umask is left to the filesystem.
+    /// The filesystem applies the umask.
     pub const DONT_MASK: u64 = 1 << 6;
-    /// `flock` locks are asked for.
+    /// The filesystem handles `flock` locks.
     pub const FLOCK_LOCKS: u64 = 1 << 10;
-    /// Cached pages go when attributes show a change.
+    /// Cached pages are invalidated when attributes show a change.
     pub const AUTO_INVAL_DATA: u64 = 1 << 12;
-    /// READDIRPLUS is known.
+    /// READDIRPLUS is supported.
     pub const DO_READDIRPLUS: u64 = 1 << 13;
     /// The kernel chooses between READDIR and READDIRPLUS.
     pub const READDIRPLUS_AUTO: u64 = 1 << 14;
-    /// Direct I/O of one file may be under way together.
+    /// A file may have concurrent direct I/O requests.
     pub const ASYNC_DIO: u64 = 1 << 15;
-    /// The kernel keeps dirty pages.
+    /// The kernel buffers writes in dirty pages.
     pub const WRITEBACK_CACHE: u64 = 1 << 16;
-    /// Lookups and listings of one directory may be under way together.
+    /// A directory may have concurrent lookups and listings.
     pub const PARALLEL_DIROPS: u64 = 1 << 18;
-    /// POSIX ACLs are kept by the filesystem and checked by the kernel.
+    /// The filesystem stores POSIX ACLs and the kernel checks them.
     pub const POSIX_ACL: u64 = 1 << 20;
-    /// The reply says how many pages a request may have.
+    /// The reply sets the maximum number of pages per request.
     pub const MAX_PAGES: u64 = 1 << 22;
-    /// Targets of symlinks are cached.
+    /// Symlink targets are cached.
     pub const CACHE_SYMLINKS: u64 = 1 << 23;
-    /// Cached pages go only when the daemon says so.
+    /// Cached pages are invalidated only on the daemon's request.
     pub const EXPLICIT_INVAL_DATA: u64 = 1 << 25;
-    /// Privilege bits are taken off by the filesystem, which is told when.
+    /// The filesystem clears set-id bits, and requests say when.
     pub const HANDLE_KILLPRIV_V2: u64 = 1 << 28;
-    /// SETXATTR has flags of its own.
+    /// SETXATTR has an extra flags field.
     pub const SETXATTR_EXT: u64 = 1 << 29;
-    /// The upper 32 bits count.
+    /// The upper 32 flag bits are valid.
     pub const INIT_EXT: u64 = 1 << 30;
     /// Files opened for direct I/O may be mapped shared.
     pub const DIRECT_IO_ALLOW_MMAP: u64 = 1 << 36;
-    /// Files may be opened with a backing file, which the kernel reads by itself (Linux 6.9).
+    /// Files may be opened with a backing file, which the kernel reads directly (Linux 6.9).
     pub const PASSTHROUGH: u64 = 1 << 37;
 }
 
-/// Flags of an opened file or directory.
+/// Flags in the reply to an open of a file or directory.
 pub mod opened {
-    /// No page cache.
+    /// Bypass the page cache.
     pub const DIRECT_IO: u32 = 1;
-    /// Cached pages stay.
+    /// Keep the cached pages.
     pub const KEEP_CACHE: u32 = 1 << 1;
-    /// Listings of this directory are cached.
+    /// Cache listings of this directory.
     pub const CACHE_DIR: u32 = 1 << 3;
-    /// Closing needs no FLUSH.
+    /// Send no FLUSH on close.
     pub const NOFLUSH: u32 = 1 << 5;
-    /// Direct writes of one file may be under way together.
+    /// The file may have concurrent direct writes.
     pub const PARALLEL_DIRECT_WRITES: u32 = 1 << 6;
-    /// Bytes are those of the backing file. Not with [`KEEP_CACHE`], nor while the file is open without this.
+    /// I/O goes to the backing file. Not allowed with [`KEEP_CACHE`], or while the file is also open without this flag.
     pub const PASSTHROUGH: u32 = 1 << 7;
 }

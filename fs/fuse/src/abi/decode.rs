@@ -1,4 +1,4 @@
-//! From bytes to a [`Request`].
+//! Decodes bytes into a [`Request`].
 
 use bytes::Bytes;
 
@@ -8,46 +8,46 @@ use super::{
     LockRequest, NodeId, Opcode, Operation, ReadRequest, Request, SetAttr, SetTime, Time, WriteRequest,
 };
 
-/// Bytes of a header.
+/// Size of a request's header.
 pub const HEADER_BYTES: usize = 40;
 
-/// What is said about a request that cannot be read.
+/// Why a request could not be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// Too short for a header.
     #[error("a request of {bytes} bytes has no header")]
     NoHeader {
-        /// Its length.
+        /// The request's length.
         bytes: usize,
     },
-    /// Its length is not what its header says.
+    /// The request's length differs from the one in its header.
     #[error("request {unique} ({opcode:?}) says it has {said} bytes and has {bytes}")]
     Length {
-        /// Its number.
+        /// The request's id.
         unique: u64,
-        /// What it asks for.
+        /// Its opcode.
         opcode: Opcode,
         /// Length in its header.
         said: u32,
-        /// Its length.
+        /// Its actual length.
         bytes: usize,
     },
-    /// It ends before a field does.
+    /// The request ends in the middle of a field.
     #[error("request {unique} ({opcode:?}) ends before its {field} does")]
     Short {
-        /// Its number.
+        /// The request's id.
         unique: u64,
-        /// What it asks for.
+        /// Its opcode.
         opcode: Opcode,
         /// The field.
         field: &'static str,
     },
-    /// A field has a value that means nothing.
+    /// A field has an invalid value.
     #[error("request {unique} ({opcode:?}) has a {field} of {value}")]
     Value {
-        /// Its number.
+        /// The request's id.
         unique: u64,
-        /// What it asks for.
+        /// Its opcode.
         opcode: Opcode,
         /// The field.
         field: &'static str,
@@ -57,7 +57,7 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// Number of the request, where it could be read: it can be refused.
+    /// The request's id, if it could be read, so that an error reply can be sent.
     #[must_use]
     pub fn unique(&self) -> Option<u64> {
         match self {
@@ -67,14 +67,14 @@ impl DecodeError {
     }
 }
 
-/// What was agreed on that changes how requests look.
+/// Negotiated options that change the layout of requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Dialect {
-    /// SETXATTR has flags of its own.
+    /// SETXATTR has an extra flags field.
     pub setxattr_ext: bool,
 }
 
-/// What a field can be wrong with.
+/// An error in one field.
 enum Wrong {
     Short(Short),
     Value { field: &'static str, value: u64 },
@@ -86,7 +86,7 @@ impl From<Short> for Wrong {
     }
 }
 
-/// Reads a request: the bytes of one read of `/dev/fuse`.
+/// Decodes the bytes from one read of `/dev/fuse`.
 pub fn decode(bytes: Bytes, dialect: Dialect) -> Result<Request, DecodeError> {
     let total = bytes.len();
     let mut reader = Reader::new(bytes);
@@ -99,14 +99,14 @@ pub fn decode(bytes: Bytes, dialect: Dialect) -> Result<Request, DecodeError> {
         Wrong::Short(Short { field }) => DecodeError::Short { unique, opcode, field },
         Wrong::Value { field, value } => DecodeError::Value { unique, opcode, field, value },
     };
-    // Extensions stand at the end; those that were not asked for mean nothing here.
+    // Extensions are at the end. None was requested, so they are ignored.
     let body = reader.remaining().checked_sub(extension_bytes).ok_or(fail(Short { field: "extensions" }.into()))?;
     let body = reader.take(body, "body").map_err(|short| fail(short.into()))?;
     let operation = operation(opcode, &mut Reader::new(body), dialect).map_err(fail)?;
     Ok(Request { header, operation })
 }
 
-/// `fuse_in_header`: the length it says, the bytes of its extensions, and the rest.
+/// Decodes `fuse_in_header`. Returns the declared length, the size of the extensions, and the other fields.
 fn header(r: &mut Reader) -> Result<(u32, usize, Header), Short> {
     let said = r.u32("length")?;
     let opcode = Opcode::from_raw(r.u32("opcode")?);
@@ -167,7 +167,7 @@ fn handle(r: &mut Reader) -> Result<Handle, Short> {
 fn batch_forget(r: &mut Reader) -> Result<Operation, Wrong> {
     let count = r.u32("count")?;
     r.skip(4, "padding")?;
-    // Checked before anything is made that large.
+    // Validate the count before allocating for it.
     if r.remaining() / 16 < count as usize {
         return Err(Wrong::Value { field: "count", value: count.into() });
     }
@@ -213,7 +213,7 @@ fn naming(opcode: Opcode, r: &mut Reader) -> Result<Operation, Wrong> {
         _ => {
             let (flags, mode, umask) = (r.u32("flags")?, r.u32("mode")?, r.u32("umask")?);
             let kill_privileges = r.u32("open flags")? & OPEN_KILL != 0;
-            // What stands for the name of a file that has none is not one.
+            // For TMPFILE the name is only a placeholder.
             let name = r.text("name")?;
             if opcode == Opcode::TmpFile {
                 Operation::TmpFile { flags, mode, umask }

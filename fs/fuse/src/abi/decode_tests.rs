@@ -41,7 +41,7 @@ fn names() {
 }
 
 #[test]
-fn a_lock_says_whose_rules_it_follows() {
+fn locks_decode_as_posix_or_flock() {
     let body = |kind: i32, flags: u32| numbers(&[5, 0, 6, 0, 10, 0, 20, 0, kind.cast_unsigned(), 4242, flags, 0]);
     let lock = |mode, kind| LockRequest {
         handle: Handle(5),
@@ -62,7 +62,7 @@ fn a_lock_says_whose_rules_it_follows() {
 }
 
 #[test]
-fn closing_a_file_says_whose_flock_goes() {
+fn release_carries_the_flock_owner() {
     let release = |flags| read(Opcode::Release, &numbers(&[5, 0, 1, flags, 6, 0]));
     assert_eq!(release(0), Ok(Operation::Release { handle: Handle(5), flags: 1, flock: None }));
     assert_eq!(release(2), Ok(Operation::Release { handle: Handle(5), flags: 1, flock: Some(LockOwner(6)) }));
@@ -82,7 +82,7 @@ fn data_is_not_copied() {
 }
 
 #[test]
-fn setxattr_looks_as_was_agreed() {
+fn setxattr_layout_follows_the_dialect() {
     let set = |ext, head: &[u32]| {
         let body = [&numbers(head)[..], b"user.a\0value"].concat();
         decode(request(Opcode::SetXattr, &body).into(), Dialect { setxattr_ext: ext }).map(|r| r.operation)
@@ -99,7 +99,7 @@ fn setxattr_looks_as_was_agreed() {
 }
 
 #[test]
-fn changed_attributes_are_those_that_are_said_to_be() {
+fn setattr_decodes_only_valid_fields() {
     let mut body = numbers(&[1 << 3 | 1 << 5 | 1 << 4 | 1 << 7, 0]);
     for number in [0u64, 4097, 0, 1, (-2i64).cast_unsigned(), 3] {
         body.extend(number.to_ne_bytes());
@@ -115,7 +115,7 @@ fn changed_attributes_are_those_that_are_said_to_be() {
 }
 
 #[test]
-fn extensions_at_the_end_are_passed_over() {
+fn trailing_extensions_are_ignored() {
     let mut bytes = request(Opcode::Lookup, b"name\0\0\0\0then eight more..");
     bytes[36..38].copy_from_slice(&2u16.to_ne_bytes());
     let operation = decode(bytes.clone().into(), Dialect::default()).unwrap().operation;
@@ -125,23 +125,23 @@ fn extensions_at_the_end_are_passed_over() {
 }
 
 #[test]
-fn what_is_malformed_is_named() {
+fn malformed_requests_have_specific_errors() {
     let text = |bytes: &[u8]| decode(Bytes::copy_from_slice(bytes), Dialect::default()).unwrap_err().to_string();
     assert_eq!(text(b"short"), "a request of 5 bytes has no header");
     let whole = request(Opcode::Lookup, b"name\0");
     assert_eq!(text(&whole[..44]), "request 77 (Lookup) says it has 45 bytes and has 44");
     assert_eq!(text(&request(Opcode::Lookup, b"name")), "request 77 (Lookup) ends before its name does");
     assert_eq!(text(&request(Opcode::Read, &[0; 12])), "request 77 (Read) ends before its offset does");
-    // A count that would take gigabytes is not believed.
+    // A count that would allocate gigabytes is rejected.
     let forget = request(Opcode::BatchForget, &numbers(&[u32::MAX, 0, 1, 0, 1, 0]));
     assert_eq!(text(&forget), "request 77 (BatchForget) has a count of 4294967295");
 }
 
-/// What a kernel 6.18 sent to the session of `tests/session.rs`, which can record it again.
+/// Requests that Linux 6.18 sent to the session in `tests/session.rs`, which can record them again.
 const GOLDEN: &str = include_str!("golden.txt");
 
 #[test]
-fn a_kernel_s_own_requests() {
+fn recorded_kernel_requests_decode() {
     let mut seen = Vec::new();
     for line in GOLDEN.lines().filter(|line| !line.starts_with('#')) {
         let (expected, hex) = line.rsplit_once(": ").expect("operation: bytes");
@@ -188,7 +188,7 @@ proptest! {
 
     /// Golden requests with a few bytes changed, cut or added.
     #[test]
-    fn no_change_of_a_real_request_makes_it_panic(
+    fn mutated_real_requests_do_not_panic(
         which in any::<prop::sample::Index>(),
         changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
         cut in any::<prop::sample::Index>(),
@@ -208,7 +208,7 @@ proptest! {
             bytes[..4].copy_from_slice(&length.to_ne_bytes());
         }
         if let Ok(request) = decode(bytes.into(), Dialect { setxattr_ext: true }) {
-            // Whatever it is taken for is no larger than what came.
+            // The decoded operation is no larger than its input.
             if let Operation::BatchForget { nodes } = request.operation {
                 prop_assert!(nodes.len() <= 64);
             }

@@ -1,4 +1,4 @@
-//! Listings: entries one after the other, as many as fit.
+//! Encodes directory listings, with as many entries as fit.
 
 use bytes::Bytes;
 
@@ -6,14 +6,14 @@ use super::layout::Put;
 use super::reply::put_entry;
 use super::{Entry, Reply};
 
-/// Bytes of an entry before its name.
+/// Size of an entry without its name.
 const FIXED_BYTES: usize = 24;
-/// Bytes of the attributes before an entry of READDIRPLUS.
+/// Size of the attributes that precede a READDIRPLUS entry.
 const ENTRY_BYTES: usize = 128;
-/// Most bytes set aside before anything is put in.
+/// Maximum initial allocation, in bytes.
 const FIRST_BYTES: usize = 64 << 10;
 
-/// A listing under way.
+/// A listing being built.
 #[derive(Clone, Debug)]
 pub struct Listing {
     out: Vec<u8>,
@@ -21,15 +21,15 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// One that takes `size` bytes at most, as READDIR says.
+    /// Creates a listing of at most `size` bytes, the limit in the READDIR request.
     #[must_use]
     pub fn new(size: u32) -> Self {
         let room = size as usize;
         Self { out: Vec::with_capacity(room.min(FIRST_BYTES)), room }
     }
 
-    /// Adds an entry; false where it does not fit, which ends the listing. `kind` is `st_mode`'s kind (`S_IFDIR`, …).
-    /// Reading goes on after `cookie`.
+    /// Adds an entry. Returns false if it does not fit, which ends the listing. `kind` is the file type from `st_mode`
+    /// (`S_IFDIR`, …), and `cookie` is the position from which reading resumes after this entry.
     #[must_use]
     pub fn add(&mut self, ino: u64, cookie: u64, kind: u32, name: &[u8]) -> bool {
         if !self.fits(0, name) {
@@ -39,8 +39,8 @@ impl Listing {
         true
     }
 
-    /// Adds an entry with its attributes, for READDIRPLUS. One that is added counts as a lookup of its node, unless
-    /// the node is 0: then the kernel takes only the name.
+    /// Adds an entry with its attributes, for READDIRPLUS. It counts as a lookup of its node, unless the node id is 0,
+    /// in which case the kernel uses only the name.
     #[must_use]
     pub fn add_plus(&mut self, entry: &Entry, cookie: u64, name: &[u8]) -> bool {
         if !self.fits(ENTRY_BYTES, name) {
@@ -51,7 +51,7 @@ impl Listing {
         true
     }
 
-    /// The answer.
+    /// Returns the listing as a reply.
     #[must_use]
     pub fn done(self) -> Reply {
         Reply::Data(Bytes::from(self.out))

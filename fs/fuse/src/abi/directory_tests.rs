@@ -52,7 +52,7 @@ fn attributes_come_before_the_name() {
 }
 
 #[test]
-fn no_room_is_an_empty_listing() {
+fn zero_size_listing_is_empty() {
     let mut listing = Listing::new(0);
     assert!(!listing.add(7, 1, nix::libc::S_IFREG, b""));
     assert!(bytes(listing).is_empty());

@@ -1,17 +1,17 @@
-//! Reading and writing the kernel's structures: little steps over bytes, each of them checked.
+//! Bounds-checked helpers for reading and writing the kernel's structures.
 //!
-//! Numbers are in the machine's byte order, as kernel and daemon share a machine.
+//! Integers are in native byte order, since the kernel and the daemon run on the same machine.
 
 use bytes::{Buf, Bytes};
 
-/// What the bytes of a request lack.
+/// The request ended in the middle of a field.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Short {
-    /// What was to be read.
+    /// The field being read.
     pub field: &'static str,
 }
 
-/// A place in the bytes of a request. What is read out of it shares their memory.
+/// A cursor over a request. Slices read from it share the request's memory.
 pub(super) struct Reader {
     rest: Bytes,
 }
@@ -51,7 +51,7 @@ impl Reader {
         self.array(field).map(i64::from_ne_bytes)
     }
 
-    /// Passes over bytes that mean nothing.
+    /// Skips padding or unused fields.
     pub fn skip(&mut self, len: usize, field: &'static str) -> Result<(), Short> {
         if self.rest.len() < len {
             return Err(Short { field });
@@ -60,7 +60,7 @@ impl Reader {
         Ok(())
     }
 
-    /// A text that ends with a NUL, which is not part of it.
+    /// Reads a NUL-terminated string, without the NUL.
     pub fn text(&mut self, field: &'static str) -> Result<Bytes, Short> {
         let end = self.rest.iter().position(|byte| *byte == 0).ok_or(Short { field })?;
         let text = self.rest.split_to(end);
@@ -74,7 +74,7 @@ impl Reader {
     }
 }
 
-/// Puts numbers one after the other.
+/// Appends integers to a buffer.
 pub(super) trait Put {
     fn u16(&mut self, value: u16) -> &mut Self;
     fn u32(&mut self, value: u32) -> &mut Self;

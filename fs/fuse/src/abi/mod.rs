@@ -1,9 +1,10 @@
-//! The kernel's words: requests from bytes, answers and notices to bytes.
+//! The FUSE wire format: decodes requests, and encodes replies and notifications.
 //!
-//! Job: [`decode`] reads what one read of `/dev/fuse` returns, [`encode`] and [`Notice::encode`] make what is written
-//! to it. Layouts and numbers are those of `linux/fuse.h`, version 7, minor versions from 24 on. Invariants: no bytes
-//! make it panic or take more memory than they have; what is malformed is an error that names the opcode; data is
-//! neither copied on its way in nor on its way out. Knows no descriptor, no thread and no filesystem.
+//! [`decode`] parses one read from `/dev/fuse`; [`encode`] and [`Notice::encode`] build what is written to it. Layouts
+//! and constants follow `linux/fuse.h`, from version 7.24 on. This module does no I/O and uses no threads.
+//!
+//! Invariants: no input causes a panic or an allocation larger than the input. A malformed request is an error that
+//! names the opcode. File data is not copied in either direction.
 
 pub mod codes;
 mod decode;

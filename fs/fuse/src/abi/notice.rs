@@ -1,53 +1,53 @@
-//! What the daemon tells the kernel of its own accord.
+//! Notifications: unsolicited messages from the daemon to the kernel.
 
 use bytes::Bytes;
 
 use super::layout::Put;
 use super::{Encoded, NodeId};
 
-/// Something the kernel must not believe any more, or may.
+/// A notification that invalidates or fills one of the kernel's caches.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Notice {
-    /// Attributes of an inode and cached pages of a range are old; `length` 0 means to the end, and a negative `offset`
-    /// that only attributes are.
+    /// Invalidates an inode's attributes and a range of its pages. A `length` of 0 means to the end of the file; a
+    /// negative `offset` invalidates only the attributes.
     InvalInode {
         /// The inode.
         node: NodeId,
         /// First byte.
         offset: i64,
-        /// Bytes.
+        /// Length in bytes.
         length: i64,
     },
-    /// A name is old.
+    /// Invalidates a dentry.
     InvalEntry {
         /// The directory.
         parent: NodeId,
         /// The name.
         name: Bytes,
-        /// It is asked for again when it is next used, and not thrown out before: a directory stays where it is for those
-        /// who are in it. From version 7.38 on.
+        /// Revalidate the dentry on its next use instead of dropping it, so that a directory stays in place for
+        /// processes inside it. Needs version 7.38.
         expire: bool,
     },
-    /// A name is gone: who watches the directory is told, and if it is a directory nothing below it is found.
+    /// An entry was deleted. Watchers of the directory are notified, and if the entry is a directory, nothing below it
+    /// is found any more.
     Delete {
         /// The directory.
         parent: NodeId,
-        /// The inode it named.
+        /// The inode it referred to.
         child: NodeId,
         /// The name.
         name: Bytes,
     },
-    /// These bytes are what a range of a file holds: into the page cache with them.
+    /// Stores a range of a file in the page cache.
     Store {
         /// The file.
         node: NodeId,
         /// First byte.
         offset: u64,
-        /// The bytes.
+        /// The data.
         data: Bytes,
     },
-    /// What the kernel knows of an inode's place is thrown out, unless somebody uses the inode or knows of something in it. From
-    /// version 7.45 on.
+    /// Drops an inode's dentry, unless the inode is in use or has cached children. Needs version 7.45.
     Prune {
         /// The inode.
         node: NodeId,
@@ -55,7 +55,7 @@ pub enum Notice {
 }
 
 impl Notice {
-    /// As the kernel reads it.
+    /// Encodes the notification for the kernel.
     #[must_use]
     pub fn encode(self) -> Encoded {
         let mut head = Vec::with_capacity(64);
@@ -78,7 +78,7 @@ impl Notice {
                 data.push(bytes);
             }
             Self::Prune { node } => {
-                // One of them.
+                // A count of one node id.
                 head.u32(1).u32(0).u64(0).u64(node.0);
             }
         }

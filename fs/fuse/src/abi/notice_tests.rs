@@ -4,13 +4,13 @@ fn checked(notice: Notice) -> (i32, Vec<u8>) {
     let encoded = notice.encode();
     let all = [&encoded.head[..], &encoded.data.concat()].concat();
     assert_eq!(all[..4], (all.len() as u32).to_ne_bytes());
-    // Number 0 says that it is no answer.
+    // A request id of 0 marks a notification.
     assert_eq!(all[8..16], [0; 8]);
     (i32::from_ne_bytes(all[4..8].try_into().unwrap()), all[16..].to_vec())
 }
 
 #[test]
-fn notices_have_the_kernel_s_codes_and_sizes() {
+fn notifications_have_kernel_codes_and_sizes() {
     let (node, name) = (NodeId(7), Bytes::from_static(b"name"));
     let (code, body) = checked(Notice::InvalInode { node, offset: -1, length: 0 });
     assert_eq!((code, body.len(), &body[8..16]), (2, 24, &(-1i64).to_ne_bytes()[..]));

@@ -1,10 +1,10 @@
-//! Requests as the kernel means them. Names, values and data share the memory of the request they came in.
+//! Decoded requests. Names, values and data share the memory of the request buffer.
 
 use bytes::Bytes;
 
 use super::Opcode;
 
-/// An inode as the kernel names it; the number was told to it by an [`Entry`](super::Entry).
+/// The kernel's id for an inode, which it received in an [`Entry`](super::Entry).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct NodeId(pub u64);
 
@@ -13,15 +13,15 @@ impl NodeId {
     pub const ROOT: Self = Self(1);
 }
 
-/// An open file or directory; the number was told to the kernel by an [`Opened`](super::Opened).
+/// The id of an open file or directory, which the kernel received in an [`Opened`](super::Opened).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Handle(pub u64);
 
-/// Who holds a lock: a process's table of files, or an open file. Meaningless but for comparison.
+/// An opaque id of a lock's owner: a process's file table, or an open file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LockOwner(pub u64);
 
-/// A time since 1970, nanoseconds counted forwards from the second.
+/// A time relative to the Unix epoch. The nanoseconds always count forwards.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Time {
     /// Seconds, negative before 1970.
@@ -33,33 +33,33 @@ pub struct Time {
 /// A time to set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SetTime {
-    /// The time when it is carried out.
+    /// The time at which the operation runs.
     Now,
-    /// This one.
+    /// The given time.
     At(Time),
 }
 
-/// Who asks, in the terms of the daemon's namespaces.
+/// The caller's ids, as seen from the daemon's namespaces.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Caller {
-    /// User that counts for files.
+    /// Filesystem user id.
     pub uid: u32,
-    /// Group that counts for files.
+    /// Filesystem group id.
     pub gid: u32,
-    /// Thread; 0 where it cannot be seen from here, or where the kernel asks by itself.
+    /// Thread id; 0 if the thread is not visible to the daemon or the request is the kernel's own.
     pub pid: u32,
 }
 
-/// What every request begins with.
+/// The header of every request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
-    /// What it asks for.
+    /// The operation code.
     pub opcode: Opcode,
-    /// Number of the request, never used twice by a mount.
+    /// The request's id, unique within a mount.
     pub unique: u64,
-    /// What it is about; 0 for some.
+    /// The inode that the request applies to; 0 for some operations.
     pub node: NodeId,
-    /// Who asks.
+    /// The caller.
     pub caller: Caller,
 }
 
@@ -68,14 +68,14 @@ pub struct Header {
 pub struct Request {
     /// Its header.
     pub header: Header,
-    /// What is to be done.
+    /// The operation and its arguments.
     pub operation: Operation,
 }
 
-/// Attributes to change; absent ones stay.
+/// Attributes to change. `None` leaves a field unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SetAttr {
-    /// Permission bits, perhaps with those of the kind.
+    /// Permission bits, possibly with the file type bits.
     pub mode: Option<u32>,
     /// Owner.
     pub uid: Option<u32>,
@@ -83,39 +83,39 @@ pub struct SetAttr {
     pub gid: Option<u32>,
     /// Size in bytes.
     pub size: Option<u64>,
-    /// Time of access.
+    /// Access time.
     pub atime: Option<SetTime>,
-    /// Time of change of content.
+    /// Modification time.
     pub mtime: Option<SetTime>,
-    /// Time of change of anything, where the kernel keeps it.
+    /// Status change time, if the kernel maintains it.
     pub ctime: Option<Time>,
-    /// The open file it was asked on.
+    /// The open file that the call was made on.
     pub handle: Option<Handle>,
-    /// Who truncates, where that matters for mandatory locks.
+    /// The truncating lock owner, for mandatory locks.
     pub lock_owner: Option<LockOwner>,
-    /// Privilege bits go (with `HANDLE_KILLPRIV_V2`).
+    /// Clear the set-id bits (with `HANDLE_KILLPRIV_V2`).
     pub kill_privileges: bool,
 }
 
-/// Whose rules a lock follows.
+/// The API that a lock belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum LockKind {
-    /// `fcntl`: byte ranges; of a process, or with `F_OFD_SETLK` of an open file.
+    /// `fcntl`: a byte range, owned by a process or, with `F_OFD_SETLK`, by an open file.
     Posix,
-    /// `flock`: whole files, of an open file.
+    /// `flock`: the whole file, owned by an open file.
     Flock,
 }
 
-/// What a lock allows others.
+/// Whether a lock is shared or exclusive.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum LockMode {
-    /// Others may share it.
+    /// Other owners may hold shared locks too.
     Shared,
-    /// Nobody else may have it.
+    /// No other owner may hold a lock.
     Exclusive,
 }
 
-/// Bytes locked, the last included; what goes to the end of any file has `i64::MAX` there.
+/// An inclusive byte range. A lock to the end of the file has `last` set to `i64::MAX`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct LockRange {
     /// First byte.
@@ -124,69 +124,70 @@ pub struct LockRange {
     pub last: u64,
 }
 
-/// A lock to take, to give back or to ask about.
+/// A lock to acquire, release or test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LockRequest {
-    /// The open file it is asked on.
+    /// The open file that the call was made on.
     pub handle: Handle,
-    /// Whose.
+    /// The lock's owner.
     pub owner: LockOwner,
-    /// Whose rules.
+    /// `fcntl` or `flock`.
     pub kind: LockKind,
-    /// Which bytes.
+    /// The byte range.
     pub range: LockRange,
-    /// What is wanted; `None` gives the bytes back.
+    /// The requested mode; `None` unlocks the range.
     pub mode: Option<LockMode>,
-    /// The owner's process, which `F_GETLK` shows to others.
+    /// The owner's process id, which `F_GETLK` reports to other processes.
     pub pid: u32,
 }
 
-/// Bytes to write.
+/// Arguments of WRITE.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteRequest {
     /// The open file.
     pub handle: Handle,
-    /// Where they go.
+    /// File offset.
     pub offset: u64,
-    /// They.
+    /// The data to write.
     pub data: Bytes,
-    /// Flags of the open file, as `open` had them and `fcntl` has changed them.
+    /// The open file's current flags, from `open` and `fcntl`.
     pub flags: u32,
-    /// The kernel writes pages back, with a handle that it has guessed.
+    /// This is page cache write-back, for which the kernel guesses the handle.
     pub from_cache: bool,
-    /// Privilege bits go (with `HANDLE_KILLPRIV_V2`).
+    /// Clear the set-id bits (with `HANDLE_KILLPRIV_V2`).
     pub kill_privileges: bool,
 }
 
-/// Bytes to read.
+/// Arguments of READ.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadRequest {
     /// The open file.
     pub handle: Handle,
-    /// Where they begin.
+    /// File offset.
     pub offset: u64,
-    /// How many, at most.
+    /// Maximum number of bytes.
     pub size: u32,
-    /// Flags of the open file, as `open` had them and `fcntl` has changed them.
+    /// The open file's current flags, from `open` and `fcntl`.
     pub flags: u32,
-    /// Whose memory they go to. Nobody's where the kernel reads into its pages, which are locked until the answer.
+    /// The reader, for direct I/O. `None` if the kernel is filling its page cache; those pages stay locked until the
+    /// reply.
     pub lock_owner: Option<LockOwner>,
 }
 
-/// A range to copy from the open file of the request to another.
+/// Arguments of COPY_FILE_RANGE. The source is the request's inode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CopyRequest {
-    /// The open file.
+    /// The open source file.
     pub handle: Handle,
-    /// Where the range begins in it.
+    /// Source offset.
     pub offset: u64,
-    /// The other file.
+    /// The destination inode.
     pub target: NodeId,
-    /// It, open.
+    /// The open destination file.
     pub target_handle: Handle,
-    /// Where the range goes to in it.
+    /// Destination offset.
     pub target_offset: u64,
-    /// Bytes.
+    /// Length in bytes.
     pub length: u64,
     /// Flags of `copy_file_range`.
     pub flags: u64,
@@ -197,62 +198,62 @@ pub struct CopyRequest {
 pub struct IoctlRequest {
     /// The open file.
     pub handle: Handle,
-    /// How the kernel passes it on (`FUSE_IOCTL_…`).
+    /// FUSE's flags for the call (`FUSE_IOCTL_…`).
     pub flags: u32,
-    /// Its number.
+    /// The command number.
     pub command: u32,
     /// Its argument.
     pub argument: u64,
-    /// What the argument points to, as far as the number says.
+    /// The data that the argument points to, with the length encoded in the command number.
     pub input: Bytes,
-    /// Most bytes of the output.
+    /// Maximum output size, in bytes.
     pub output_bytes: u32,
 }
 
-/// What the kernel says when it says hello.
+/// Arguments of INIT, the kernel's first request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct InitRequest {
-    /// Its version: 7.
+    /// The kernel's major version: 7.
     pub major: u32,
-    /// And this.
+    /// The kernel's minor version.
     pub minor: u32,
-    /// How far it would read ahead, in bytes.
+    /// The kernel's read-ahead limit, in bytes.
     pub max_readahead: u32,
-    /// What it can do, of [`init`](super::codes::init).
+    /// Offered flags, from [`init`](super::codes::init).
     pub flags: u64,
 }
 
-/// What a request asks for. `node` of the header is what it is about, where nothing else is said.
+/// An operation and its arguments. Unless stated otherwise, it applies to the header's `node`.
 #[derive(Clone, PartialEq, Debug)]
 #[allow(missing_docs, reason = "fields are those of the system call of the same name, in its units")]
 pub enum Operation {
-    /// Finds a name in a directory.
+    /// Looks up a name in a directory.
     Lookup { name: Bytes },
-    /// The kernel has forgotten so many answers that named the inode. No answer.
+    /// The kernel has dropped `lookups` references to the inode. No reply.
     Forget { lookups: u64 },
-    /// [`Self::Forget`] for many. No answer.
+    /// [`Self::Forget`] for several inodes. No reply.
     BatchForget { nodes: Vec<(NodeId, u64)> },
-    /// Attributes.
+    /// Gets attributes.
     GetAttr { handle: Option<Handle> },
-    /// Attributes, with the time of creation.
+    /// Gets attributes, including the birth time.
     Statx { handle: Option<Handle>, flags: u32, mask: u32 },
     /// Changes attributes.
     SetAttr(SetAttr),
-    /// Target of a symlink.
+    /// Reads a symlink's target.
     ReadLink,
-    /// Makes a symlink.
+    /// Creates a symlink.
     Symlink { name: Bytes, target: Bytes },
-    /// Makes a file, pipe, socket or device.
+    /// Creates a file, FIFO, socket or device.
     MkNod { name: Bytes, mode: u32, rdev: u32, umask: u32 },
-    /// Makes a directory.
+    /// Creates a directory.
     MkDir { name: Bytes, mode: u32, umask: u32 },
-    /// Removes a name that is not a directory's.
+    /// Removes an entry that is not a directory.
     Unlink { name: Bytes },
     /// Removes an empty directory.
     RmDir { name: Bytes },
-    /// Moves a name; `flags` are those of `renameat2`.
+    /// Renames an entry; `flags` are those of `renameat2`.
     Rename { name: Bytes, new_parent: NodeId, new_name: Bytes, flags: u32 },
-    /// Gives `node` another name, in the header's directory.
+    /// Creates a hard link to `node` in the header's directory.
     Link { node: NodeId, name: Bytes },
     /// Opens a file; `flags` are those of `open`.
     Open { flags: u32, kill_privileges: bool },
@@ -260,73 +261,73 @@ pub enum Operation {
     Read(ReadRequest),
     /// Writes.
     Write(WriteRequest),
-    /// Space and inodes.
+    /// Gets space and inode usage.
     StatFs,
-    /// Closes an open file that nobody has any more. `flock` names the owner of its `flock`, if it had one.
+    /// The last reference to an open file is gone. `flock` is the owner of its `flock` lock, if any.
     Release { handle: Handle, flags: u32, flock: Option<LockOwner> },
-    /// Makes what was written durable.
+    /// Makes written data durable.
     Fsync { handle: Handle, data_only: bool },
     /// Sets an extended attribute; `flags` are those of `setxattr`.
     SetXattr { name: Bytes, value: Bytes, flags: u32, clear_sgid: bool },
-    /// Value of an extended attribute, of `size` bytes at most; 0 asks for its size.
+    /// Gets an extended attribute's value, of at most `size` bytes; 0 requests only its size.
     GetXattr { name: Bytes, size: u32 },
-    /// Names of extended attributes, each with a NUL, of `size` bytes at most; 0 asks for their size.
+    /// Lists extended attribute names, NUL-terminated, in at most `size` bytes; 0 requests only the size.
     ListXattr { size: u32 },
     /// Removes an extended attribute.
     RemoveXattr { name: Bytes },
-    /// A descriptor of an open file is being closed by this owner of locks.
+    /// `lock_owner` is closing a descriptor of an open file.
     Flush { handle: Handle, lock_owner: LockOwner },
-    /// Says hello.
+    /// Negotiates the protocol version and features.
     Init(InitRequest),
     /// Opens a directory.
     OpenDir { flags: u32 },
-    /// Entries of a directory after a cookie, of `size` bytes at most; with attributes where `plus`.
+    /// Lists the entries after the cookie `after`, in at most `size` bytes, with attributes if `plus`.
     ReadDir { handle: Handle, after: u64, size: u32, plus: bool },
     /// Closes an open directory.
     ReleaseDir { handle: Handle, flags: u32 },
-    /// Makes changes of a directory durable.
+    /// Makes a directory's changes durable.
     FsyncDir { handle: Handle, data_only: bool },
-    /// Who would be in the way of a lock.
+    /// Tests for a conflicting lock.
     GetLock(LockRequest),
-    /// Takes a lock or gives it back; waits for it where `wait`.
+    /// Acquires or releases a lock, blocking if `wait`.
     SetLock { lock: LockRequest, wait: bool },
-    /// Whether the caller may; `mask` is that of `access`.
+    /// Checks access; `mask` is that of `access`.
     Access { mask: u32 },
-    /// Makes a file and opens it.
+    /// Creates and opens a file.
     Create { name: Bytes, flags: u32, mode: u32, umask: u32, kill_privileges: bool },
-    /// Makes a file without a name, and opens it.
+    /// Creates and opens an unnamed file.
     TmpFile { flags: u32, mode: u32, umask: u32 },
-    /// A signal has come for who waits for the request of this number.
+    /// The caller of request `unique` has received a signal.
     Interrupt { unique: u64 },
-    /// Block of the device under a block of the file.
+    /// Maps a file block to a device block.
     Bmap { block: u64, block_bytes: u32 },
-    /// The mount is over.
+    /// The mount has ended.
     Destroy,
     /// `ioctl`.
     Ioctl(IoctlRequest),
     /// `poll`.
     Poll { handle: Handle, kernel_handle: u64, flags: u32, events: u32 },
-    /// Sets space aside, punches, zeroes; `mode` is that of `fallocate`.
+    /// Allocates space, punches a hole or zeroes a range; `mode` is that of `fallocate`.
     Fallocate { handle: Handle, offset: u64, length: u64, mode: u32 },
     /// Finds data or a hole; `whence` is that of `lseek`.
     Lseek { handle: Handle, offset: u64, whence: u32 },
-    /// Copies between files. `long_reply` where the answer has 64 bits.
+    /// Copies between files. `long_reply` means that the reply has a 64-bit count.
     CopyFileRange { copy: CopyRequest, long_reply: bool },
     /// Makes everything durable.
     SyncFs,
-    /// Something that is not served here.
+    /// An operation that this crate does not support.
     Unsupported,
 }
 
 impl Operation {
-    /// Whether it waits for another process and not for a server, so that no deadline fits.
+    /// Whether it waits for another process's lock rather than for a server, and so has no deadline.
     #[must_use]
     pub fn waits_for_a_lock(&self) -> bool {
-        // Giving one back is said to wait, too.
+        // The kernel can set `wait` on an unlock too.
         matches!(self, Self::SetLock { lock: LockRequest { mode: Some(_), .. }, wait: true })
     }
 
-    /// Whether it may have much to move, and takes its time for that.
+    /// Whether it may move a lot of data and so take a long time.
     #[must_use]
     pub fn moves_data(&self) -> bool {
         match self {

@@ -1,4 +1,4 @@
-//! Answers, typed, and as bytes: a header with the small parts, and data that is passed on where it lies.
+//! Typed replies and their encoding: a header with the fixed-size fields, followed by data that is not copied.
 
 use std::time::Duration;
 
@@ -8,15 +8,15 @@ use nix::errno::Errno;
 use super::layout::Put;
 use super::{Handle, LockMode, LockRange, NodeId, Time};
 
-/// Bytes of an answer's header.
+/// Size of a reply's header.
 pub const REPLY_HEADER_BYTES: usize = 16;
 
-/// Attributes as the kernel takes them.
+/// Inode attributes in FUSE form.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Attr {
-    /// Number that programs see.
+    /// The inode number that applications see.
     pub ino: u64,
-    /// Kind and permission bits, as `st_mode`.
+    /// File type and permission bits, as in `st_mode`.
     pub mode: u32,
     /// Hard links.
     pub nlink: u32,
@@ -30,35 +30,35 @@ pub struct Attr {
     pub size: u64,
     /// Space in units of 512 bytes.
     pub blocks: u64,
-    /// Best size of a request, in bytes; a power of two.
+    /// Preferred I/O size, in bytes; a power of two.
     pub block_bytes: u32,
     /// Last access.
     pub atime: Time,
-    /// Last change of content.
+    /// Last modification.
     pub mtime: Time,
-    /// Last change of anything.
+    /// Last status change.
     pub ctime: Time,
-    /// Creation; only STATX shows it.
+    /// Birth time; only STATX reports it.
     pub btime: Time,
 }
 
-/// A name that was found or made.
+/// A directory entry that was looked up or created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// The inode; `NodeId(0)` says that there is none, for as long as `name_life`.
+    /// The inode. `NodeId(0)` is a negative entry, cached for `name_life`.
     pub node: NodeId,
-    /// Tells apart two inodes that had one number.
+    /// Distinguishes inodes that reuse a number.
     pub generation: u64,
-    /// How long the name may be believed.
+    /// How long the kernel may cache the dentry (FUSE's entry timeout).
     pub name_life: Duration,
-    /// How long the attributes may be believed.
+    /// How long the kernel may cache the attributes (FUSE's attribute timeout).
     pub attr_life: Duration,
     /// The attributes.
     pub attr: Attr,
 }
 
 impl Entry {
-    /// There is no such name, which may be believed for so long.
+    /// A negative entry that the kernel may cache for `life`.
     #[must_use]
     pub fn missing(life: Duration) -> Self {
         Self { node: NodeId(0), generation: 0, name_life: life, attr_life: Duration::ZERO, attr: Attr::default() }
@@ -68,26 +68,26 @@ impl Entry {
 /// An open file or directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Opened {
-    /// What later requests name it by.
+    /// The handle that later requests use.
     pub handle: Handle,
-    /// How the kernel is to treat it, of [`opened`](super::codes::opened).
+    /// Flags from [`opened`](super::codes::opened).
     pub flags: u32,
-    /// With [`PASSTHROUGH`](super::codes::opened::PASSTHROUGH) the number of its backing file; else 0.
+    /// The backing file's id with [`PASSTHROUGH`](super::codes::opened::PASSTHROUGH), otherwise 0.
     pub backing: u32,
 }
 
-/// Space and inodes.
+/// Space and inode usage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct StatFs {
-    /// Blocks in all.
+    /// Total blocks.
     pub blocks: u64,
-    /// Of those, free.
+    /// Free blocks.
     pub blocks_free: u64,
-    /// Of those, free for anybody.
+    /// Free blocks available to unprivileged users.
     pub blocks_available: u64,
-    /// Inodes in all.
+    /// Total inodes.
     pub files: u64,
-    /// Of those, free.
+    /// Free inodes.
     pub files_free: u64,
     /// Size of a block, in bytes.
     pub block_bytes: u32,
@@ -95,28 +95,29 @@ pub struct StatFs {
     pub name_max: u32,
 }
 
-/// A lock that is in the way.
+/// A conflicting lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HeldLock {
-    /// Which bytes.
+    /// The byte range.
     pub range: LockRange,
-    /// What it allows.
+    /// Shared or exclusive.
     pub mode: LockMode,
-    /// Whose process; 0 where that is unknown.
+    /// The holder's process id; 0 if unknown.
     pub pid: u32,
 }
 
-/// A value to a caller who may only want to know its size.
+/// A value, or only its size if that is what the caller requested.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SizedValue {
-    /// Its size, in bytes.
+    /// The value's size, in bytes.
     Size(u32),
-    /// It.
+    /// The value.
     Data(Bytes),
 }
 
 impl SizedValue {
-    /// What fits into `room` bytes, as `getxattr` and `listxattr` have it: 0 asks for the size.
+    /// Fits `data` to a buffer of `room` bytes, as `getxattr` and `listxattr` do: 0 requests the size, and too small a
+    /// buffer is `ERANGE`.
     pub fn fit(data: Bytes, room: u32) -> Result<Self, Errno> {
         match u32::try_from(data.len()) {
             Ok(len) if room == 0 => Ok(Self::Size(len)),
@@ -126,101 +127,101 @@ impl SizedValue {
     }
 }
 
-/// What the daemon says to the kernel's hello.
+/// The daemon's reply to INIT.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct InitReply {
-    /// Minor version that is spoken from now on.
+    /// The negotiated minor version.
     pub minor: u32,
     /// How far to read ahead, in bytes.
     pub max_readahead: u32,
-    /// What is taken of what was offered.
+    /// The accepted subset of the offered flags.
     pub flags: u64,
-    /// Most requests under way that nobody waits for.
+    /// Maximum number of background requests in flight.
     pub max_background: u16,
-    /// From so many on, the kernel holds back.
+    /// Number of background requests at which the kernel starts to throttle.
     pub congestion_threshold: u16,
-    /// Most bytes of a write.
+    /// Maximum size of a write, in bytes.
     pub max_write: u32,
-    /// Most pages of a request.
+    /// Maximum number of pages per request.
     pub max_pages: u16,
 }
 
-/// A successful answer.
+/// A successful reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// It is done.
+    /// Success with no payload.
     Done,
-    /// Bytes.
+    /// Data in one buffer.
     Data(Bytes),
-    /// Bytes, piece after piece.
+    /// Data in several consecutive buffers.
     Pieces(Vec<Bytes>),
-    /// A name.
+    /// A directory entry.
     Entry(Entry),
-    /// Attributes, and how long they may be believed.
+    /// Attributes and their cache timeout.
     Attr(Attr, Duration),
     /// Attributes for STATX.
     Statx(Attr, Duration),
-    /// Opened.
+    /// An opened file or directory.
     Opened(Opened),
-    /// Made and opened.
+    /// A file that was created and opened.
     Created(Entry, Opened),
-    /// So many bytes were written or copied.
+    /// Number of bytes written or copied.
     Written(u32),
-    /// So many bytes were copied, in 64 bits.
+    /// Number of bytes copied, as a 64-bit count.
     Copied(u64),
-    /// Space and inodes.
+    /// Space and inode usage.
     StatFs(StatFs),
     /// A value, or its size.
     Sized(SizedValue),
-    /// What is in the way of a lock; nothing where `None`.
+    /// The conflicting lock, if any.
     Lock(Option<HeldLock>),
-    /// An offset.
+    /// A file offset.
     Offset(u64),
-    /// A block.
+    /// A device block number.
     Block(u64),
     /// What `ioctl` returned, and its output.
     Ioctl(i32, Bytes),
     /// Events of `poll`.
     Events(u32),
-    /// Hello.
+    /// The reply to INIT.
     Init(InitReply),
 }
 
-/// An answer as bytes.
+/// An encoded reply or notification.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Encoded {
-    /// Header and small parts.
+    /// The header and fixed-size fields.
     pub head: Vec<u8>,
-    /// What comes after them, piece after piece.
+    /// The data that follows, in order.
     pub data: Vec<Bytes>,
 }
 
 impl Encoded {
-    /// Length in all.
+    /// Total length in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.head.len() + self.data.iter().map(Bytes::len).sum::<usize>()
     }
 
-    /// Writes the length into the header, which begins with it.
+    /// Writes the total length into the header's first field.
     pub(super) fn with_length(mut self) -> Self {
         let length = self.len() as u32;
         self.head[..4].copy_from_slice(&length.to_ne_bytes());
         self
     }
 
-    /// Never: there is a header.
+    /// Always false, because there is a header.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// An answer to request `unique`.
+/// Encodes the reply to request `unique`.
 #[must_use]
 pub fn encode(unique: u64, answer: Result<Reply, Errno>) -> Encoded {
     let mut head = Vec::with_capacity(REPLY_HEADER_BYTES + 144);
-    // The length comes when it is known.
+    // Placeholder for the length.
     head.u32(0);
     let data = match answer {
         Ok(reply) => {
@@ -313,7 +314,7 @@ fn put_statx(out: &mut Vec<u8>, attr: &Attr, life: Duration) {
     out.u32(major).u32(minor).zeros(8 + 14 * 8);
 }
 
-/// Major and minor number of a device, as the kernel packs them (`new_encode_dev`).
+/// Unpacks a device's major and minor number from the kernel's encoding (`new_encode_dev`).
 fn device(rdev: u32) -> (u32, u32) {
     ((rdev >> 8) & 0xfff, (rdev & 0xff) | ((rdev >> 12) & 0xf_ff00))
 }
@@ -336,11 +337,11 @@ fn put_lock(out: &mut Vec<u8>, held: Option<HeldLock>) {
 
 /// `fuse_init_out`, 64 bytes.
 fn put_init(out: &mut Vec<u8>, init: &InitReply) {
-    /// Times are exact to the nanosecond.
+    /// Timestamp granularity: 1 ns.
     const TIME_UNIT: u32 = 1;
     out.u32(super::codes::MAJOR).u32(init.minor).u32(init.max_readahead).u32(init.flags as u32);
     out.u16(init.max_background).u16(init.congestion_threshold).u32(init.max_write).u32(TIME_UNIT);
-    // Backing files are of filesystems that are stacked on no other, so that an overlay can be stacked on this one.
+    // Backing files must be on an unstacked filesystem, which leaves a level for an overlay on top of this one.
     let stack_depth = u32::from(init.flags & super::codes::init::PASSTHROUGH != 0);
     out.u16(init.max_pages).u16(0).u32((init.flags >> 32) as u32).u32(stack_depth).zeros(24);
 }

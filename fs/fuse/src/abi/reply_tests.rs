@@ -27,7 +27,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_ne_bytes(bytes[at..at + 8].try_into().unwrap())
 }
 
-/// Length of an answer without its header, checked against what the header says.
+/// Encodes a reply, checks its header, and returns the rest.
 fn body(reply: Reply) -> Vec<u8> {
     let encoded = encode(9, Ok(reply));
     assert_eq!(u32_at(&encoded.head, 0) as usize, encoded.len());
@@ -35,9 +35,9 @@ fn body(reply: Reply) -> Vec<u8> {
     [&encoded.head[REPLY_HEADER_BYTES..], &encoded.data.concat()].concat()
 }
 
-/// Sizes as `linux/fuse.h` has them: the kernel refuses an answer of another.
+/// The sizes are from `linux/fuse.h`. The kernel rejects a reply of any other size.
 #[test]
-fn answers_have_the_kernel_s_sizes() {
+fn replies_have_kernel_sizes() {
     let life = Duration::from_millis(1500);
     let entry = Entry { node: NodeId(1025), generation: 2, name_life: life, attr_life: life, attr: attr() };
     let opened = Opened { handle: Handle(3), flags: 0, backing: 0 };
@@ -74,7 +74,7 @@ fn answers_have_the_kernel_s_sizes() {
 }
 
 #[test]
-fn fields_stand_where_the_kernel_looks() {
+fn fields_are_at_kernel_offsets() {
     let life = Duration::from_millis(1500);
     let entry = body(Reply::Entry(Entry {
         node: NodeId(1025),
@@ -105,7 +105,7 @@ fn errors_are_negative_and_never_zero() {
 }
 
 #[test]
-fn data_is_passed_on_where_it_lies() {
+fn data_is_not_copied() {
     let data = Bytes::from(vec![1; 100_000]);
     let encoded = encode(9, Ok(Reply::Data(data.clone())));
     assert_eq!(encoded.data[0].as_ptr(), data.as_ptr());

@@ -1,4 +1,4 @@
-//! System calls that the kernel may hold until a request has been answered: they wait for pages which that has locked.
+//! Runs system calls that may block until a FUSE request gets its reply, because they need pages that it has locked.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -10,16 +10,18 @@ use tokio::task::JoinHandle;
 
 use super::caller;
 
-/// How often a thread is looked at that has not come back: nobody says when it begins to wait. The runtime's clock is no finer.
+/// Polling interval for a call that has not returned, since nothing signals that it has blocked. This is the resolution
+/// of the runtime's timer.
 const LOOK_AGAIN: Duration = Duration::from_millis(1);
 
-/// Such a call, on a thread that carries out no request. It goes on when this is dropped.
+/// A system call running on a thread that serves no requests. It continues if this is dropped.
 #[derive(Debug)]
 pub struct Blocking {
     thread: Arc<OnceLock<Pid>>,
     task: JoinHandle<Result<(), Errno>>,
     outcome: Option<Result<(), Errno>>,
-    /// Kept for as long as such calls usually take: many quick ones share a few threads, and slow ones hold up no others.
+    /// Held only for as long as such calls usually take, so that fast calls share a few threads and slow ones block no
+    /// others.
     turn: Option<OwnedSemaphorePermit>,
 }
 
@@ -37,7 +39,7 @@ impl Blocking {
         Self { thread, task, outcome: None, turn }
     }
 
-    /// Waits for what it comes to; `None` as soon as it is found waiting in the kernel, a millisecond from now at the earliest.
+    /// Waits for the result. Returns `None` once the call is seen blocked in the kernel, after 1 ms at the earliest.
     pub async fn unless_held(&mut self) -> Option<Result<(), Errno>> {
         loop {
             self.wait_briefly().await;
@@ -47,13 +49,13 @@ impl Blocking {
         }
     }
 
-    /// Whether it is waiting in the kernel just now.
+    /// Whether the call is currently blocked in the kernel.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.thread.get().is_some_and(|thread| caller::is_held(*thread))
     }
 
-    /// Waits for what it comes to, however long it is held. `ENODEV` where the runtime is over.
+    /// Waits for the result, however long the call blocks. Returns `ENODEV` if the runtime has shut down.
     pub async fn end(mut self) -> Result<(), Errno> {
         self.wait_briefly().await;
         match self.outcome {

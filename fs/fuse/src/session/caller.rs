@@ -1,30 +1,30 @@
-//! What has become of a caller: the signals that wait for it, from `/proc`.
+//! Reads a caller's pending signals and state from `/proc`.
 //!
-//! The kernel says that a signal has come, not which, and says it once. Most signals are no reason to break off:
-//! timers of profilers and the preemption of some runtimes come many times a second, and programs that would never see
-//! `EINTR` on a local disk would see it here.
+//! The kernel reports that a signal arrived, but not which one, and only once. Most signals are no reason to cancel a
+//! request. Profiler timers and the preemption signals of some runtimes arrive many times a second, and applications
+//! would get `EINTR` here that they never get from a local disk.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-/// Signals by number, bit 0 for signal 1.
+/// A set of signals as a bit mask; bit 0 is signal 1.
 type Set = u64;
 
-/// What is to be done for a caller that has had a signal.
+/// How soon to cancel the request of a caller that has received a signal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Urgency {
-    /// It is to end, and nothing it does any more depends on the answer: break off.
+    /// The signal is fatal, so the reply no longer matters: cancel now.
     Now,
-    /// It is asked to end, and has a handler for that, which may be about to save its results.
+    /// A termination signal with a handler, which may be about to save results.
     Soon,
-    /// It can wait a little.
+    /// Any other signal: the caller can wait a little.
     Later,
 }
 
-/// Signals that a person or a batch system sends to end something, whether or not it has a handler for them.
+/// Termination signals, which a user or batch system sends to end a process, with or without a handler.
 const ASKS_TO_END: [i32; 4] = [nix::libc::SIGHUP, nix::libc::SIGINT, nix::libc::SIGQUIT, nix::libc::SIGTERM];
-/// Signals that end nobody who does not handle them.
+/// Signals whose default action does not terminate the process.
 const HARMLESS: [i32; 8] = [
     nix::libc::SIGCHLD,
     nix::libc::SIGCONT,
@@ -35,14 +35,14 @@ const HARMLESS: [i32; 8] = [
     nix::libc::SIGTTIN,
     nix::libc::SIGTTOU,
 ];
-/// `PF_EXITING`: the process is past its last instruction.
+/// `PF_EXITING`: the process is exiting and will run no more user code.
 const EXITING: u64 = 4;
 
 fn set(signals: &[i32]) -> Set {
     signals.iter().fold(0, |set, signal| set | 1 << (signal - 1))
 }
 
-/// How a thread takes the signals that wait for it.
+/// A thread's pending signals and their dispositions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Signals {
     pending: Set,
@@ -52,7 +52,7 @@ struct Signals {
 }
 
 impl Signals {
-    /// From `/proc/PID/status`.
+    /// Parses `/proc/PID/status`.
     fn parse(status: &str) -> Self {
         let mut signals = Self::default();
         for line in status.lines() {
@@ -80,25 +80,25 @@ impl Signals {
     }
 }
 
-/// How urgent it is for a thread that has had a signal. For one that cannot be seen, or has gone: not.
+/// Returns the urgency of a thread's pending signals; `Later` if the thread is not visible or has exited.
 pub(super) fn urgency(pid: u32) -> Urgency {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     Signals::parse(&status).urgency()
 }
 
-/// Whether a thread is ending: no signal reaches it any more, and nobody sees what it is answered.
+/// Whether a thread is exiting, so that no signal reaches it and no application sees its reply.
 #[must_use]
 pub fn is_ending(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     flags(&stat).is_some_and(|flags| flags & EXITING != 0)
 }
 
-/// Whether a thread of this process waits where no signal reaches it, as for a page.
+/// Whether a thread of this process is in an uninterruptible wait, such as for a page.
 pub(super) fn is_held(thread: nix::unistd::Pid) -> bool {
     std::fs::read_to_string(format!("/proc/self/task/{thread}/stat")).is_ok_and(|stat| field(&stat, 3) == Some('D'))
 }
 
-/// Whether some thread of this machine has been killed, or is ending, and waits where no signal reaches it.
+/// Whether any thread on this machine is killed or exiting, and in an uninterruptible wait.
 pub fn is_killed_program_stuck() -> bool {
     let entries = |path: &Path| std::fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
     let is_number =
@@ -108,7 +108,7 @@ pub fn is_killed_program_stuck() -> bool {
     threads.filter_map(|thread| std::fs::read_to_string(thread.join("stat")).ok()).any(|stat| is_stuck(&stat))
 }
 
-/// Whether that is so of the thread that this is the `stat` of.
+/// Whether this `/proc/PID/stat` shows a killed or exiting thread in an uninterruptible wait.
 fn is_stuck(stat: &str) -> bool {
     const SIGNAL: usize = 31;
     let is_killed = || field(stat, SIGNAL).is_some_and(|pending: Set| pending & set(&[nix::libc::SIGKILL]) != 0);
@@ -120,7 +120,8 @@ fn flags(stat: &str) -> Option<u64> {
     field(stat, 9)
 }
 
-/// A field of `/proc/PID/stat` after the second, by its number in proc(5); the second is a name in parentheses that can hold anything.
+/// Parses a field of `/proc/PID/stat` by its number in proc(5), from 3 on. Field 2 is a name in parentheses that can
+/// contain any character.
 fn field<T: FromStr>(stat: &str, number: usize) -> Option<T> {
     stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(number - 3)?.parse().ok()
 }

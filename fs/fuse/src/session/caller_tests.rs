@@ -23,7 +23,7 @@ fn deadly_signals_are_urgent() {
 }
 
 #[test]
-fn who_is_asked_to_end_has_a_moment_where_it_has_a_handler() {
+fn handled_termination_signal_is_less_urgent() {
     for asks in ASKS_TO_END {
         assert_eq!(status(&[], &[asks], &[], &[], &[asks]), Urgency::Soon, "{asks}");
         assert_eq!(status(&[], &[asks], &[], &[], &[]), Urgency::Now, "{asks}");
@@ -31,7 +31,7 @@ fn who_is_asked_to_end_has_a_moment_where_it_has_a_handler() {
 }
 
 #[test]
-fn what_is_handled_blocked_ignored_or_harmless_can_wait() {
+fn handled_blocked_ignored_or_harmless_signals_can_wait() {
     use nix::libc::{SIGALRM, SIGCHLD, SIGINT, SIGPROF, SIGURG, SIGUSR1};
     assert_eq!(status(&[], &[], &[], &[], &[]), Urgency::Later);
     assert_eq!(status(&[], &[SIGALRM], &[], &[], &[SIGALRM]), Urgency::Later);
@@ -42,21 +42,21 @@ fn what_is_handled_blocked_ignored_or_harmless_can_wait() {
 }
 
 #[test]
-fn this_process_lives_and_is_in_no_hurry() {
+fn own_process_is_not_exiting_or_urgent() {
     assert!(!is_ending(std::process::id()));
     assert_eq!(urgency(std::process::id()), Urgency::Later);
     assert_eq!((urgency(u32::MAX), is_ending(u32::MAX)), (Urgency::Later, false));
 }
 
 #[test]
-fn flags_stand_after_a_name_that_can_hold_anything() {
+fn flags_are_parsed_after_any_process_name() {
     assert_eq!(flags("12 (a) b (c) S 1 2 3 4 5 4194308 0 0"), Some(4_194_308));
     assert_eq!(flags("12 (a"), None);
     assert_eq!(flags(""), None);
 }
 
 #[test]
-fn who_was_killed_or_ends_is_stuck_where_no_signal_reaches_it() {
+fn killed_or_exiting_thread_in_d_state_is_stuck() {
     let stat = |state: char, flags: u64, pending: u64| {
         let nothing = "0 ".repeat(21);
         format!("12 (a) b) {state} 1 2 3 4 5 {flags} {nothing}{pending} 0 0 0")

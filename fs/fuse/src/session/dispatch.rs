@@ -1,4 +1,4 @@
-//! From an operation to the filesystem's method, and from its result to an answer.
+//! Dispatches each operation to its filesystem method and sends the result as a reply.
 
 use std::future::{Future, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,15 +17,15 @@ use crate::Filesystem;
 use crate::abi::{Dialect, NodeId, Operation, Reply, Request, decode};
 use crate::transport::{Lane, Received, Ticket};
 
-/// Most requests under way; further ones wait in the kernel.
+/// Maximum number of requests in flight. Further ones queue in the kernel.
 pub(super) const MOST_REQUESTS: u32 = 16_384;
-/// Most waits for locks; further ones are refused.
+/// Maximum number of lock waits. Further ones fail with `ENOLCK`.
 const MOST_LOCK_WAITS: usize = 65_536;
 
-/// Where the work of a request is done: a large place, which the next one takes over where nothing had to be waited for.
+/// Heap slot for a request's future, which is large. The next request reuses it if this one completed without waiting.
 type Place<W> = Option<Pin<Box<Option<W>>>>;
 
-/// What carries requests out.
+/// Runs requests against a filesystem.
 pub(super) struct Dispatcher<F> {
     filesystem: Arc<F>,
     requests: Arc<Requests>,
@@ -42,12 +42,12 @@ impl<F: Filesystem> Dispatcher<F> {
         Self { filesystem, requests, runtime, dialect, room, lock_room }
     }
 
-    /// Permits for requests under way.
+    /// The semaphore that limits requests in flight.
     pub fn room(&self) -> Arc<Semaphore> {
         self.room.clone()
     }
 
-    /// Serves a lane to its end, on the thread that calls this.
+    /// Serves a lane on the calling thread until it ends.
     pub fn serve(&self, lane: &mut dyn Lane) -> std::io::Result<()> {
         let _within = self.runtime.enter();
         let mut place = None;
@@ -62,7 +62,7 @@ impl<F: Filesystem> Dispatcher<F> {
         }
     }
 
-    /// Does at once what nobody waits for, and what the filesystem has no part in; anything else is to be carried out.
+    /// Decodes a request. Handles it at once if it needs no reply or no filesystem method; otherwise returns it.
     fn take(&self, bytes: Bytes, ticket: Ticket) -> Option<(Arc<Pending>, Operation)> {
         let request = match decode(bytes, self.dialect) {
             Ok(request) => request,
@@ -87,7 +87,7 @@ impl<F: Filesystem> Dispatcher<F> {
         None
     }
 
-    /// Carries a request out to its answer.
+    /// Returns a future that runs the request and sends its reply.
     fn carry_out(&self, pending: Arc<Pending>, operation: Operation) -> impl Future<Output = ()> + Send + use<F> {
         let (filesystem, context) = (self.filesystem.clone(), Context { pending });
         async move {
@@ -112,9 +112,9 @@ impl<F: Filesystem> Dispatcher<F> {
         }
     }
 
-    /// Carries a request out on this thread as far as it goes without waiting, and the rest on the runtime: what needs
-    /// no waiting is spared the way to another thread. `place` is where that was done the last time, if it is free: the work is
-    /// large, and made there so that it is not moved about.
+    /// Runs a request on this thread until it would block, and the rest on the runtime, which saves a thread switch for
+    /// requests that never wait. `place` is the previous request's slot, if free. The future is large, so it is built
+    /// there to avoid moving it.
     fn begin<W: Future<Output = ()> + Send + 'static>(
         &self,
         pending: Arc<Pending>,
@@ -131,7 +131,7 @@ impl<F: Filesystem> Dispatcher<F> {
                 return;
             }
             Ok(false) => {}
-            // The panic has been reported; its caller must be too.
+            // The panic has been logged, but the caller still needs a reply.
             Err(_) => return pending.answer(Err(Errno::EIO)),
         }
         let Some(permit) = self.permit(&pending) else {
@@ -146,20 +146,20 @@ impl<F: Filesystem> Dispatcher<F> {
         });
     }
 
-    /// Room for one more; `None` where too many wait for locks.
+    /// Takes a permit for one more request. Returns `None` if too many are waiting for locks.
     fn permit(&self, pending: &Pending) -> Option<OwnedSemaphorePermit> {
         if pending.waits_for_lock {
             return self.lock_room.clone().try_acquire_owned().ok();
         }
         match self.room.clone().try_acquire_owned() {
             Ok(permit) => Some(permit),
-            // Each of those under way ends at its deadline at the latest.
+            // This wait is bounded, because every request in flight has a deadline.
             Err(_) => self.runtime.block_on(self.room.clone().acquire_owned()).ok(),
         }
     }
 }
 
-/// Takes a request off the table when its task ends in any way, and answers if that was by a panic.
+/// Removes a request from the table however its task ends, and replies `EIO` if it panicked.
 struct Over {
     requests: Arc<Requests>,
     pending: Arc<Pending>,
@@ -227,7 +227,7 @@ async fn perform<F: Filesystem>(fs: &F, at: &Context, operation: Operation) -> R
 
 type Answer = Result<Reply, Errno>;
 
-/// Operations that make, move and remove names; others are given back.
+/// Runs operations that create, move or remove entries. Returns any other operation as `Err`.
 async fn perform_on_names<F: Filesystem>(
     fs: &F,
     at: &Context,
@@ -252,7 +252,7 @@ async fn perform_on_names<F: Filesystem>(
     })
 }
 
-/// Operations on files.
+/// Runs operations on files.
 async fn perform_on_file<F: Filesystem>(fs: &F, at: &Context, node: NodeId, operation: Operation) -> Answer {
     use Operation as O;
     match operation {
@@ -267,7 +267,7 @@ async fn perform_on_file<F: Filesystem>(fs: &F, at: &Context, node: NodeId, oper
         }
         O::Lseek { handle, offset, whence } => fs.lseek(at, node, handle, offset, whence).await.map(Reply::Offset),
         O::CopyFileRange { mut copy, long_reply } => {
-            // What the short answer cannot say is not copied: the caller asks again for the rest.
+            // Cap the length so that it fits the 32-bit reply. The caller asks again for the rest.
             copy.length = if long_reply { copy.length } else { copy.length.min(1 << 30) };
             let copied = fs.copy_file_range(at, node, copy).await?;
             Ok(if long_reply { Reply::Copied(copied) } else { Reply::Written(copied as u32) })

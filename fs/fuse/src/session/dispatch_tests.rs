@@ -7,15 +7,15 @@ use super::*;
 use crate::abi::{Caller, Encoded, Header, NodeId, Opcode};
 use crate::transport::Port;
 
-/// Longest wait for what another thread does.
+/// Timeout for waiting on another thread.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Has no part in these tests.
+/// A filesystem that these tests never call.
 struct Nothing;
 
 impl Filesystem for Nothing {}
 
-/// Passes on what the kernel would be told: the errno, negative, of each answer.
+/// A port that forwards the negated errno of each reply.
 struct Told(Mutex<Sender<i32>>);
 
 impl Port for Told {
@@ -50,7 +50,7 @@ async fn work(pending: Arc<Pending>, does: Does, go: Arc<Semaphore>) {
 }
 
 #[test]
-fn only_work_that_is_done_at_once_leaves_its_place_and_a_panic_is_answered() {
+fn slot_is_reused_only_without_waiting_and_panic_gets_eio() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
     let requests = Requests::new(PATIENCE);
     let dispatcher = Dispatcher::new(Arc::new(Nothing), requests, runtime.handle().clone(), Dialect::default());
@@ -68,7 +68,7 @@ fn only_work_that_is_done_at_once_leaves_its_place_and_a_panic_is_answered() {
         begin(Does::Answer);
         let (told, is_left) = begin(Does::Wait);
         assert!(told.try_recv().is_err() && !is_left);
-        // Another one is done while it waits.
+        // Another request completes while that one waits.
         assert_eq!(begin(Does::Answer).0.try_recv(), Ok(0));
         go.add_permits(1);
         assert_eq!(told.recv_timeout(PATIENCE), Ok(0));

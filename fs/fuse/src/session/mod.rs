@@ -1,11 +1,15 @@
-//! A mount being served: the greeting, the threads that read, the table of what waits.
+//! Serves a mount: INIT negotiation, reader threads, and the table of waiting requests.
 //!
-//! Protocol: [`Session::start`] answers the kernel's INIT, then opens as many lanes as asked for, a thread each.
-//! A thread carries a request out as far as it goes without waiting; what waits goes on as a task of the runtime and is
-//! looked after by [`requests`]. The session is over when the kernel says so on every lane: after `umount`, an abort
-//! through `/sys/fs/fuse/connections`, or the end of the process.
-//! Invariants: every request is answered once; every wait but that for a lock ends at a deadline, and every one by
-//! a signal; no thread that reads waits for a request, but for room where very many are under way.
+//! [`Session::start`] replies to the kernel's INIT, then opens the configured number of lanes (request channels), each
+//! with a thread. A thread runs a request until it would block. The rest continues as a task on the runtime, monitored
+//! by [`requests`]. The session ends when the kernel has closed every lane: after `umount`, an abort through
+//! `/sys/fs/fuse/connections`, or process exit.
+//!
+//! Invariants:
+//!
+//! * Every request gets exactly one reply.
+//! * A signal can end every wait, and every wait except for a lock has a deadline.
+//! * A reader thread never waits for a request, except for a permit when too many are in flight.
 
 mod blocking;
 mod caller;
@@ -38,61 +42,61 @@ pub use notifier::Notifier;
 pub use pending::Context;
 pub use probe::{Probe, Probed};
 
-/// Bytes of a request beside its data.
+/// Buffer space for a request's headers, in addition to its data.
 const REQUEST_FIXED_BYTES: usize = 4096;
 
-/// Why a mount is not served.
+/// Why a session could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
-    /// The kernel's side failed.
+    /// A system call failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was tried.
+        /// The step that failed.
         what: &'static str,
-        /// What the operating system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// The kernel's first request cannot be read.
+    /// The kernel's first request could not be decoded.
     #[error(transparent)]
     Greeting(#[from] DecodeError),
     /// The kernel's first request is not INIT, or there was none.
     #[error("the kernel sent no FUSE INIT request")]
     NoGreeting,
-    /// The kernel speaks a version that is not understood here.
+    /// The kernel's protocol version is unsupported.
     #[error("the kernel speaks version {major}.{minor} of FUSE, which is too old: version 7.24 (Linux 4.5) is needed")]
     Version {
-        /// Its version.
+        /// The kernel's major version.
         major: u32,
-        /// And minor version.
+        /// The kernel's minor version.
         minor: u32,
     },
 }
 
 /// A mount being served.
 pub struct Session {
-    /// What was agreed on with the kernel.
+    /// The parameters negotiated with the kernel.
     pub agreed: Agreed,
-    /// Ends when the mount is over; with an error where it was not the kernel that ended it.
+    /// Resolves when the mount ends, with an error unless the kernel ended it.
     pub ended: oneshot::Receiver<io::Result<()>>,
-    /// Tells the kernel of changes.
+    /// Sends notifications to the kernel.
     pub notifier: Notifier,
-    /// Requests under way.
+    /// Requests in flight.
     pub in_flight: InFlight,
 }
 
-/// Requests under way.
+/// A handle for waiting on the requests in flight.
 #[derive(Clone)]
 pub struct InFlight(Arc<Semaphore>);
 
 impl InFlight {
-    /// Waits until none is, at most `timeout`; whether that was so. Those that wait for locks do not count.
+    /// Waits up to `timeout` for all requests except lock waits to finish. Returns whether they did.
     pub async fn drain(&self, timeout: Duration) -> bool {
         matches!(tokio::time::timeout(timeout, self.0.acquire_many(MOST_REQUESTS)).await, Ok(Ok(_)))
     }
 }
 
 impl Session {
-    /// Serves a mount; requests that wait do so on `runtime`. Blocks until the kernel has been greeted.
+    /// Starts serving a mount. Requests that have to wait continue on `runtime`. Blocks until INIT has been answered.
     pub fn start<F: Filesystem>(
         mut transport: impl Transport,
         filesystem: Arc<F>,
@@ -129,7 +133,7 @@ fn thread(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), Session
     started.map(drop).map_err(|source| SessionError::Io { what: "no thread to serve with", source })
 }
 
-/// Answers the kernel's first request.
+/// Replies to the kernel's first request, INIT.
 fn greet(lane: &mut dyn Lane, settings: &Settings) -> Result<Agreed, SessionError> {
     let failed = |source| SessionError::Io { what: "the kernel's greeting", source };
     let Received::Request(bytes, ticket) = lane.receive().map_err(failed)? else {
@@ -144,14 +148,14 @@ fn greet(lane: &mut dyn Lane, settings: &Settings) -> Result<Agreed, SessionErro
             Ok(agreed)
         }
         None => {
-            // What is said to a kernel that will not be served matters to nobody.
+            // The session fails anyway, so the result of this reply does not matter.
             let _ = ticket.answer(Err(Errno::EPROTO));
             Err(SessionError::Version { major: kernel.major, minor: kernel.minor })
         }
     }
 }
 
-/// The end of a session, which is that of its last lane.
+/// Ends the session when its last lane ends.
 struct End {
     requests: Arc<Requests>,
     lanes: AtomicUsize,
@@ -169,7 +173,7 @@ impl End {
         }
         let end = self.end.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
         if let Some(end) = end {
-            // Nobody is there to hear it only when the daemon is ending anyway.
+            // The receiver is gone only if the daemon is already exiting.
             let _ = end.send(result);
         }
     }

@@ -1,34 +1,34 @@
-//! The greeting: what the kernel offers, what is wanted, and what comes of it.
+//! INIT negotiation: combines the kernel's offer with the filesystem's settings.
 
 use std::time::Duration;
 
 use crate::abi::codes::{MINOR, OLDEST_MINOR, init};
 use crate::abi::{Dialect, InitReply, InitRequest};
 
-/// Bytes of a page, in which the kernel counts the data of a request.
+/// Page size, the unit in which the kernel limits a request's data.
 const PAGE_BYTES: u32 = 4096;
 
-/// What a filesystem wants of the kernel, and of its session.
+/// A filesystem's settings for the kernel and the session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
     /// Threads that read requests.
     pub readers: usize,
-    /// How long a request may take that makes no progress (mount option `timeo`).
+    /// How long a request may take without progress (mount option `timeo`).
     pub timeout: Duration,
-    /// Most bytes of a read or a write; the kernel has a limit of its own.
+    /// Maximum size of a read or write, in bytes. The kernel has its own limit too.
     pub request_bytes: u32,
     /// How far the kernel reads ahead, in bytes.
     pub readahead_bytes: u32,
-    /// Most requests under way that nobody waits for, such as read-ahead.
+    /// Maximum number of background requests in flight, such as read-ahead.
     pub background_requests: u16,
-    /// Flags wanted, of [`init`](crate::abi::codes::init).
+    /// Requested flags, from [`init`](crate::abi::codes::init).
     pub flags: u64,
 }
 
 impl Default for Settings {
-    /// For a network filesystem that keeps pages honest by attributes and locks by itself. Requests of 1 MiB, which is
-    /// what the kernel takes at most unless it is told otherwise, move data at memory speed. Files are cut off apart from being opened
-    /// (no `ATOMIC_O_TRUNC`): the kernel finds out only after the open that a file is being executed.
+    /// Defaults for a network filesystem that validates pages by attributes and implements its own locks. Requests of 1
+    /// MiB, the kernel's default maximum, move data at memory speed. Truncation is separate from open (no
+    /// `ATOMIC_O_TRUNC`), because the kernel checks only after the open whether the file is being executed.
     fn default() -> Self {
         Self {
             readers: 2,
@@ -49,32 +49,33 @@ impl Default for Settings {
     }
 }
 
-/// What was agreed on.
+/// The parameters negotiated with the kernel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Agreed {
-    /// Minor version of the protocol that the kernel speaks.
+    /// The kernel's minor protocol version.
     pub kernel_minor: u32,
-    /// Flags that were wanted and are offered.
+    /// Flags that were both requested and offered.
     pub flags: u64,
-    /// Most bytes of a write.
+    /// Maximum size of a write, in bytes.
     pub write_bytes: u32,
 }
 
 impl Agreed {
-    /// What it changes about requests.
+    /// The negotiated options that change the layout of requests.
     pub(super) fn dialect(&self) -> Dialect {
         Dialect { setxattr_ext: self.flags & init::SETXATTR_EXT != 0 }
     }
 }
 
-/// What follows from a greeting. `None` where the kernel is too old, or so new that it must say hello again.
+/// Negotiates with the kernel's INIT. Returns `None` if the kernel is too old, or has a newer major version and would
+/// have to send INIT again.
 pub(super) fn agree(kernel: &InitRequest, settings: &Settings) -> Option<(Agreed, InitReply)> {
     if kernel.major != crate::abi::codes::MAJOR || kernel.minor < OLDEST_MINOR {
         return None;
     }
-    // The upper half counts only where both say so.
+    // The upper 32 flag bits apply only if both sides set `INIT_EXT`.
     let flags = kernel.flags & (settings.flags | init::INIT_EXT);
-    // Without the flag the kernel stops at 32 pages.
+    // Without this flag the kernel's limit is 32 pages.
     let pages = if flags & init::MAX_PAGES != 0 { settings.request_bytes / PAGE_BYTES } else { 32 };
     let write_bytes = pages * PAGE_BYTES;
     let reply = InitReply {

@@ -5,19 +5,19 @@ fn kernel(minor: u32, flags: u64) -> InitRequest {
 }
 
 #[test]
-fn what_is_wanted_and_offered_is_taken() {
+fn requested_and_offered_flags_are_accepted() {
     let settings = Settings::default();
     let (agreed, reply) = agree(&kernel(38, u64::MAX), &settings).unwrap();
     assert_eq!(reply.flags, settings.flags | init::INIT_EXT);
     assert_eq!((reply.minor, reply.max_readahead), (38, 128 << 10));
     assert_eq!((agreed.write_bytes, reply.max_write, reply.max_pages), (1 << 20, 1 << 20, 256));
     assert!(agreed.dialect().setxattr_ext);
-    // A kernel that is newer speaks as we do.
+    // A newer kernel uses this crate's version.
     assert_eq!(agree(&kernel(99, 0), &settings).unwrap().1.minor, MINOR);
 }
 
 #[test]
-fn what_an_older_kernel_has_not_is_done_without() {
+fn features_missing_in_older_kernels_are_dropped() {
     let settings =
         Settings { flags: init::MAX_PAGES | init::SETXATTR_EXT | init::DIRECT_IO_ALLOW_MMAP, ..Settings::default() };
     let (agreed, reply) = agree(&kernel(27, init::ASYNC_READ), &settings).unwrap();

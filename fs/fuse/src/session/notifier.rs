@@ -1,10 +1,12 @@
-//! Notices to the kernel, from anywhere.
+//! Sends FUSE notifications to the kernel from any task.
 //!
-//! The kernel may hold a notice until a request under way for the same file has been answered: it waits for pages that
-//! are being read. So notices are written by threads that carry out no request ([`Blocking`]), and whoever sends one
-//! can wait for it without standing in the way. A handler must not wait for a notice about what its own request holds:
-//! it would wait for itself, until its deadline. Names have threads of their own: the kernel holds a notice of one
-//! for as long as any request changes or reads its directory, which is longer than pages are held.
+//! The kernel may block a notification until a request in flight on the same file gets its reply, because it waits for
+//! pages that are being read. Notifications are therefore written by threads that serve no requests ([`Blocking`]), so
+//! a sender can wait for one without blocking those. A handler must not wait for a notification about something that
+//! its own request has locked, or it deadlocks until its deadline.
+//!
+//! Dentry expiry has its own threads. The kernel blocks it while any request changes or reads the directory, which
+//! takes longer than page locks do.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,27 +20,28 @@ use super::Blocking;
 use crate::abi::{NodeId, Notice};
 use crate::transport::Port;
 
-/// Threads for notices, beside those that are held up.
+/// Threads for notifications, not counting blocked ones.
 const THREADS: usize = 4;
-/// Threads for names that expire: so many directories can be held up without holding up others.
+/// Threads for dentry expiry. Only when this many directories are blocked do others have to wait.
 const NAME_THREADS: usize = 4;
-/// Directories whose names wait to be told of before senders do.
+/// Capacity of the dentry expiry queue, in directories. Senders wait when it is full.
 const QUEUE: usize = 4096;
-/// The first version of the protocol in which a name can be made to expire: in those before, it is thrown out.
+/// First minor version that can expire a dentry. Earlier versions drop it instead.
 const EXPIRES_FROM_MINOR: u32 = 38;
-/// The first version in which an inode's place can be forgotten without waiting for its directory (Linux 6.18).
+/// First minor version that can prune an inode's dentry without locking its directory (Linux 6.18).
 const PRUNES_FROM_MINOR: u32 = 45;
 
 type Receiver<T> = Arc<Mutex<mpsc::Receiver<T>>>;
 
-/// Names of a directory that are to be asked for again, each until when it would have been believed.
+/// Dentries of one directory to expire, each with the time at which it times out anyway.
 struct Expiring {
     parent: NodeId,
     names: Vec<(Bytes, Instant)>,
     done: oneshot::Sender<()>,
 }
 
-/// Sends notices. Cheap to clone. The threads end when the last clone is gone, or nothing can be written any more.
+/// Sends notifications. Cheap to clone. Its threads exit when the last clone is dropped or writing is no longer
+/// possible.
 #[derive(Clone)]
 pub struct Notifier {
     port: Arc<dyn Port>,
@@ -58,14 +61,14 @@ impl Notifier {
         Ok(Self { port: port.clone(), turns: Arc::new(Semaphore::new(THREADS)), expiring, kernel_minor })
     }
 
-    /// Whether [`Self::expire_names`] leaves directories where they are.
+    /// Whether [`Self::expire_names`] only marks dentries for revalidation, rather than dropping them.
     #[must_use]
     pub fn expires_names(&self) -> bool {
         self.kernel_minor >= EXPIRES_FROM_MINOR
     }
 
-    /// An inode may have moved: its place is looked for anew when it is next used. Does nothing with kernels that cannot, nor where
-    /// the inode or anything in it is in use.
+    /// Prunes the dentry of an inode that may have moved, so that its next use looks it up again. Does nothing on older
+    /// kernels, or if the inode or anything in it is in use.
     pub async fn prune(&self, node: NodeId) -> Result<(), Errno> {
         if self.kernel_minor < PRUNES_FROM_MINOR {
             return Ok(());
@@ -73,22 +76,23 @@ impl Notifier {
         self.send(Notice::Prune { node }).await
     }
 
-    /// Names of a directory are asked for again when they are next used. Ends when the kernel has heard of all of them but
-    /// those whose time came first; where it holds a notice, not before the last one's time.
+    /// Makes the kernel revalidate these dentries on their next use. Returns when each has been expired or has timed
+    /// out. If the kernel blocks a notification, that is when the last one times out.
     pub async fn expire_names(&self, parent: NodeId, names: Vec<(Bytes, Instant)>) {
         let Some(end) = names.iter().map(|(_, until)| *until).max() else { return };
         let (done, heard) = oneshot::channel();
         let told = async {
             if self.expiring.send(Expiring { parent, names, done }).await.is_ok() {
-                // Dropped where the mount is over, and nobody believes anything.
+                // The sender is dropped if the mount has ended, and then nothing is cached.
                 let _ = heard.await;
             }
         };
-        // By then the kernel asks by itself.
+        // By `end` the dentries have timed out anyway.
         let _ = tokio::time::timeout_at(end.into(), told).await;
     }
 
-    /// Sends a notice and waits until the kernel has acted on it, or does not know what it is about. `ENODEV` where the mount is over.
+    /// Sends a notification and waits until the kernel has applied it or found nothing cached. Returns `ENODEV` if the
+    /// mount has ended.
     pub async fn send(&self, notice: Notice) -> Result<(), Errno> {
         self.begin(move |port| port.send(0, &notice.encode()).map_err(errno)).await.end().await
     }
@@ -98,13 +102,13 @@ impl Notifier {
         Blocking::start(turn, move || known(send(&*port)))
     }
 
-    /// What the kernel knows of an inode's attributes, and of its bytes from `offset` on, is old. `length` 0 means to
-    /// the end; a negative `offset` leaves the bytes alone.
+    /// Invalidates an inode's attributes, and its pages from `offset` on. A `length` of 0 means to the end of the file;
+    /// a negative `offset` keeps the pages.
     pub async fn inval_inode(&self, node: NodeId, offset: i64, length: i64) -> Result<(), Errno> {
         self.send(Notice::InvalInode { node, offset, length }).await
     }
 
-    /// Begins [`Self::inval_inode`] of some bytes, at least one. The kernel goes from page to page, and waits for each that is locked.
+    /// Starts [`Self::inval_inode`] on a non-empty range. The kernel goes page by page and waits for each locked one.
     pub async fn inval_pages(&self, node: NodeId, bytes: Range<u64>) -> Blocking {
         let offset = bytes.start.cast_signed();
         let notice =
@@ -112,41 +116,41 @@ impl Notifier {
         self.begin(move |port| port.send(0, &notice.encode()).map_err(errno)).await
     }
 
-    /// What the kernel knows of an inode's attributes is old. That waits for no page, nor behind notices that do.
+    /// Invalidates an inode's attributes only. This waits neither for pages nor behind notifications that do.
     pub async fn inval_attributes(&self, node: NodeId) -> Result<(), Errno> {
         self.inval_inode(node, -1, 0).await
     }
 
-    /// A file has so many bytes at least. The kernel takes that in any case, where it drops the attributes of an answer if anything has
-    /// happened to the file since it asked.
+    /// Raises the kernel's size of a file to at least `size`. The kernel always applies this, whereas it discards the
+    /// attributes in a reply if the file changed since the request.
     ///
-    /// There is no notice for this alone. One that stores bytes makes the file longer before it looks at them, so the last byte is stored from
-    /// where it cannot be read: no page is changed.
+    /// No notification does only this. A STORE extends the file before it reads its data, so this stores the last byte
+    /// from an unreadable address, which changes no page.
     pub async fn grow(&self, node: NodeId, size: u64) -> Result<(), Errno> {
         let Some(offset) = size.checked_sub(1) else { return Ok(()) };
         let head = Notice::Store { node, offset, data: Bytes::from_static(&[0]) }.encode().head;
         let mut notice = self.begin(move |port| port.send_faulting(&head).map_err(errno)).await;
-        // What it waits for is the last page.
+        // If it blocks, it is waiting for the last page.
         notice.unless_held().await.filter(|told| *told != Err(Errno::EFAULT)).unwrap_or(Ok(()))
     }
 
-    /// A name is old.
+    /// Invalidates a dentry.
     pub async fn inval_entry(&self, parent: NodeId, name: Bytes) -> Result<(), Errno> {
         self.send(Notice::InvalEntry { parent, name, expire: false }).await
     }
 
-    /// A name is gone.
+    /// Reports that an entry was deleted.
     pub async fn delete(&self, parent: NodeId, child: NodeId, name: Bytes) -> Result<(), Errno> {
         self.send(Notice::Delete { parent, child, name }).await
     }
 
-    /// Bytes for the page cache.
+    /// Stores data in the page cache.
     pub async fn store(&self, node: NodeId, offset: u64, data: Bytes) -> Result<(), Errno> {
         self.send(Notice::Store { node, offset, data }).await
     }
 }
 
-/// What the kernel does not know it cannot believe.
+/// Treats `ENOENT` as success: the kernel had nothing cached to invalidate.
 fn known(sent: Result<(), Errno>) -> Result<(), Errno> {
     match sent {
         Err(Errno::ENOENT) => Ok(()),
@@ -154,7 +158,7 @@ fn known(sent: Result<(), Errno>) -> Result<(), Errno> {
     }
 }
 
-/// The next of a queue. One thread waits for it, the others for the lock: each takes one and lets the next come.
+/// Receives the next item. One thread waits on the queue and the others on the lock, so each takes one item in turn.
 fn next<T>(queue: &Receiver<T>) -> Option<T> {
     queue.lock().unwrap_or_else(PoisonError::into_inner).blocking_recv()
 }
@@ -163,11 +167,11 @@ fn expire(port: &dyn Port, expiring: &Receiver<Expiring>) {
     while let Some(Expiring { parent, names, done }) = next(expiring) {
         for (name, until) in names {
             if Instant::now() < until {
-                // What the kernel does not know it cannot believe; and a mount that is over believes nothing.
+                // An error means that the dentry is not cached or that the mount has ended.
                 let _ = port.send(0, &Notice::InvalEntry { parent, name, expire: true }.encode());
             }
         }
-        // Whoever sent them may have waited long enough.
+        // The sender may have timed out.
         let _ = done.send(());
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 use super::*;
 use crate::abi::Encoded;
 
-/// Holds notices about node 1 until it may not any more.
+/// A port that blocks notifications about node 1 until it is released.
 struct Held(Mutex<std::sync::mpsc::Receiver<()>>);
 
 impl Port for Held {
@@ -21,7 +21,7 @@ impl Port for Held {
 }
 
 #[tokio::test]
-async fn one_notice_that_is_held_up_does_not_hold_up_others() {
+async fn blocked_notification_does_not_block_others() {
     let (release, held) = std::sync::mpsc::channel();
     let port: Arc<dyn Port> = Arc::new(Held(Mutex::new(held)));
     let notifier = Notifier::start(&port, 38).unwrap();
@@ -29,7 +29,7 @@ async fn one_notice_that_is_held_up_does_not_hold_up_others() {
     let first = tokio::spawn(async move { first.inval_inode(NodeId(1), 0, 0).await });
     let others = async {
         notifier.inval_inode(NodeId(4), 0, 0).await.unwrap();
-        // What the kernel does not know it cannot believe.
+        // `ENOENT` counts as success: the kernel had nothing cached.
         notifier.inval_entry(NodeId(2), "name".into()).await.unwrap();
         assert_eq!(notifier.delete(NodeId(3), NodeId(5), "name".into()).await, Err(Errno::ENODEV));
         notifier.store(NodeId(4), 0, "data".into()).await.unwrap();
@@ -41,15 +41,15 @@ async fn one_notice_that_is_held_up_does_not_hold_up_others() {
 }
 
 #[tokio::test]
-async fn names_that_are_held_up_are_waited_for_until_they_end_and_hold_up_no_other_notice() {
+async fn blocked_expiry_waits_for_timeout_and_blocks_nothing_else() {
     let (release, held) = std::sync::mpsc::channel();
     let port: Arc<dyn Port> = Arc::new(Held(Mutex::new(held)));
     let notifier = Notifier::start(&port, 38).unwrap();
     let names = |life| vec![(Bytes::from_static(b"a"), Instant::now() + life), ("b".into(), Instant::now())];
     let all = async {
-        // Told at once, and long before they would have ended.
+        // Returns at once, long before the dentries would time out.
         notifier.expire_names(NodeId(4), names(Duration::from_secs(3600))).await;
-        // Nothing has to be told of what has ended.
+        // Dentries that have timed out need no notification.
         notifier.expire_names(NodeId(1), names(Duration::ZERO)).await;
         let held = Instant::now();
         for _ in 0..2 * NAME_THREADS {
@@ -63,7 +63,7 @@ async fn names_that_are_held_up_are_waited_for_until_they_end_and_hold_up_no_oth
 }
 
 #[tokio::test]
-async fn kernels_that_throw_names_out_are_known() {
+async fn dentry_expiry_needs_version_38() {
     let (_release, held) = std::sync::mpsc::channel();
     let port: Arc<dyn Port> = Arc::new(Held(Mutex::new(held)));
     assert!(!Notifier::start(&port, 37).unwrap().expires_names());
@@ -71,7 +71,7 @@ async fn kernels_that_throw_names_out_are_known() {
 }
 
 #[tokio::test]
-async fn attributes_are_forgotten_while_all_threads_wait_for_pages() {
+async fn attributes_are_invalidated_while_all_threads_block() {
     let (_release, held) = std::sync::mpsc::channel();
     let port: Arc<dyn Port> = Arc::new(Held(Mutex::new(held)));
     let notifier = Notifier::start(&port, 38).unwrap();

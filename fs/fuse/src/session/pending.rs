@@ -1,4 +1,4 @@
-//! A request under way: who asked, who answers, and whether it is to be broken off.
+//! State of a request in flight: its caller, its reply ticket, and whether it has been cancelled.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
@@ -13,26 +13,26 @@ use crate::transport::Ticket;
 
 type Parting = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A request under way.
+/// A request in flight.
 pub(super) struct Pending {
     pub header: Header,
     pub since: Instant,
     /// It waits for another process's lock, not for a server.
     pub waits_for_lock: bool,
-    /// It may move much data.
+    /// It may move a lot of data.
     pub moves_data: bool,
-    /// When its caller had a signal.
+    /// When its caller received a signal.
     pub interrupted: OnceLock<Instant>,
-    /// Kept until it is answered.
+    /// Guards that are dropped after the reply is sent.
     held: Mutex<Vec<Box<dyn Send>>>,
-    /// What is waited for before its caller hears that it was interrupted.
+    /// Cleanup to await before replying with `EINTR`.
     before_interruption: Mutex<Option<Parting>>,
     parts: AtomicBool,
-    /// Whoever takes it answers.
+    /// Taken by whichever side sends the reply.
     ticket: Mutex<Option<Ticket>>,
-    /// Why it is to be broken off; 0 while it is not.
+    /// The errno it was cancelled with, or 0.
     broken: AtomicI32,
-    /// When that was.
+    /// When it was cancelled.
     broken_at: OnceLock<Instant>,
     wake: Notify,
 }
@@ -59,12 +59,12 @@ impl Pending {
         self.header.caller.pid
     }
 
-    /// Answers, unless that has been done.
+    /// Sends the reply, unless one has already been sent.
     pub fn answer(&self, answer: Result<Reply, Errno>) {
         let Some(ticket) = self.ticket.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
         let Header { opcode, unique, node, .. } = self.header;
         match ticket.answer(answer).map_err(|error| (error.raw_os_error(), error)) {
-            // The mount ended, or was aborted, before its answer came.
+            // The mount ended or was aborted before the reply.
             Ok(()) | Err((Some(nix::libc::ENOENT | nix::libc::ENODEV | nix::libc::EPERM), _)) => {}
             Err((_, error)) => tracing::error!(?opcode, unique, node = node.0, %error, "the kernel refuses an answer"),
         }
@@ -72,27 +72,27 @@ impl Pending {
         drop(held);
     }
 
-    /// Whether nobody has answered yet.
+    /// Whether no reply has been sent yet.
     pub fn is_open(&self) -> bool {
         self.ticket.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
-    /// Breaks it off: whoever carries it out stops, and answers this.
+    /// Cancels the request. Its handler stops and replies with `errno`.
     pub fn break_off(&self, errno: Errno) {
         if self.broken.compare_exchange(0, errno as i32, Ordering::AcqRel, Ordering::Relaxed).is_ok() {
-            // Only the first to come here sets it.
+            // Only the first caller gets here.
             let _ = self.broken_at.set(Instant::now());
             self.wake.notify_waiters();
         }
     }
 
-    /// What it was broken off with, and when.
+    /// The errno and time of the cancellation, if any.
     pub fn broken(&self) -> Option<(Errno, Instant)> {
         let errno = self.broken.load(Ordering::Acquire);
         (errno != 0).then(|| (Errno::from_raw(errno), self.broken_at.get().copied().unwrap_or(self.since)))
     }
 
-    /// Ends when its caller may hear of what it was broken off with. Nothing of what was carried out is there any more.
+    /// For `EINTR`, awaits the cleanup that must precede the reply. The handler's future has already been dropped.
     pub async fn part(&self, errno: Errno) {
         let parting = self.before_interruption.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let (Some(parting), Errno::EINTR) = (parting, errno) {
@@ -101,17 +101,17 @@ impl Pending {
         }
     }
 
-    /// Whether it has stopped, and its caller will hear of that.
+    /// Whether the handler has stopped and the reply is only waiting for that cleanup.
     pub fn parts(&self) -> bool {
         self.parts.load(Ordering::Acquire)
     }
 
-    /// Ends when it is broken off, with the error to answer.
+    /// Waits until the request is cancelled, and returns the errno to reply with.
     pub async fn until_broken(&self) -> Errno {
         loop {
             let woken = self.wake.notified();
             tokio::pin!(woken);
-            // Listen first, look then: what comes between is heard.
+            // Register before checking, so that a wakeup in between is not lost.
             woken.as_mut().enable();
             if let Some((errno, _)) = self.broken() {
                 return errno;
@@ -121,51 +121,51 @@ impl Pending {
     }
 }
 
-/// What a filesystem knows of the request it carries out.
+/// The request that a filesystem method is handling.
 #[derive(Clone)]
 pub struct Context {
     pub(super) pending: Arc<Pending>,
 }
 
 impl Context {
-    /// Who asks.
+    /// The calling thread and its ids.
     #[must_use]
     pub fn caller(&self) -> Caller {
         self.pending.header.caller
     }
 
-    /// What is asked.
+    /// The request's opcode.
     #[must_use]
     pub fn opcode(&self) -> Opcode {
         self.pending.header.opcode
     }
 
-    /// What it is about.
+    /// The inode that the request applies to.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.pending.header.node
     }
 
-    /// Number of the request.
+    /// The request's id.
     #[must_use]
     pub fn unique(&self) -> u64 {
         self.pending.header.unique
     }
 
-    /// Keeps something until the kernel has been given the answer: for what must not happen before that.
+    /// Keeps `guard` alive until the reply has been written to the kernel.
     pub fn hold(&self, guard: impl Send + 'static) {
         self.pending.held.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(guard));
     }
 
-    /// Has the caller hear of a signal that has come only when this is over, which must end by itself soon after the method's
-    /// future was dropped.
+    /// Delays an `EINTR` reply until `parting` completes. It must complete by itself soon after the method's future is
+    /// dropped.
     pub fn before_interruption(&self, parting: impl Future<Output = ()> + Send + 'static) {
         let mut before = self.pending.before_interruption.lock().unwrap_or_else(PoisonError::into_inner);
         *before = Some(Box::pin(parting));
     }
 
-    /// Ends when the request is broken off; the method's future is dropped soon after. For what must be told so and
-    /// cannot tell by being dropped.
+    /// Waits until the request is cancelled; the method's future is dropped soon after. Use it for work that dropping
+    /// the future does not stop.
     pub async fn broken_off(&self) {
         self.pending.until_broken().await;
     }

@@ -1,7 +1,7 @@
-//! A mount as its programs see it: which size the kernel takes a file to have, and a way to make it ask.
+//! Reads the size that the kernel has cached for a file, and forces a GETATTR, by calling `statx` on the mount.
 //!
-//! No notice makes a file shorter, and the kernel drops the attributes of an answer, without a word, where anything has happened to the file since
-//! it asked. So who has to be sure looks.
+//! No notification shrinks a file, and the kernel silently discards the attributes in a reply if the file changed since
+//! the request. Checking from outside is the only way to be sure of its size.
 #![allow(unsafe_code, reason = "`open_by_handle_at` and `statx`, which nix does not have")]
 
 use std::collections::HashMap;
@@ -18,19 +18,20 @@ use nix::sys::stat::Mode;
 use super::Blocking;
 use crate::abi::{Caller, NodeId};
 
-/// `FILEID_INO64_GEN`: the handles of FUSE are the halves of a node's number, the upper first, and its generation (`fuse_encode_fh`).
+/// `FILEID_INO64_GEN`. A FUSE file handle is the upper and lower half of the node id, then the generation
+/// (`fuse_encode_fh`).
 const HANDLE_TYPE: u32 = 0x81;
 
-/// See the module.
+/// Opens files through the daemon's own mount, and recognises the requests that this causes.
 #[derive(Debug)]
 pub struct Probe {
     mountpoint: PathBuf,
     device: String,
-    /// Threads that make the kernel ask, and the sizes that they have found before.
+    /// Threads that are forcing a GETATTR, each with the size that it found before.
     asking: Mutex<HashMap<u32, u64>>,
 }
 
-/// A file that is looked at. The mount is in use meanwhile.
+/// A file opened for probing. The mount is busy while this exists.
 #[derive(Debug)]
 pub struct Probed {
     probe: Arc<Probe>,
@@ -38,7 +39,7 @@ pub struct Probed {
 }
 
 impl Probe {
-    /// Of the mount that has this device, `major:minor`.
+    /// Creates a probe for the mount with this device number, `major:minor`.
     #[must_use]
     pub fn new(mountpoint: PathBuf, device: String) -> Arc<Self> {
         Arc::new(Self { mountpoint, device, asking: Mutex::default() })
@@ -48,16 +49,16 @@ impl Probe {
         self.asking.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The size that the kernel had, where a request is one that [`Probed::ask`] has caused.
+    /// If [`Probed::ask`] caused this caller's request, returns the size that the kernel had.
     #[must_use]
     pub fn found_by(&self, caller: Caller) -> Option<u64> {
         self.asking().get(&caller.pid).copied()
     }
 
-    /// Takes hold of a file that a request under way is about. The mount's root is opened for that.
+    /// Opens, by handle, a file that has a request in flight. This also opens the mount's root.
     ///
     /// # Errors
-    /// `EPERM` without `CAP_DAC_READ_SEARCH`; `EXDEV` where something else is at the mountpoint by now.
+    /// `EPERM` without `CAP_DAC_READ_SEARCH`; `EXDEV` if another filesystem is now at the mountpoint.
     pub async fn open(self: &Arc<Self>, node: NodeId, generation: u64) -> Result<Probed, Errno> {
         let probe = self.clone();
         let find = move || {
@@ -68,10 +69,11 @@ impl Probe {
             }
             let handle = [12, HANDLE_TYPE, (node.0 >> 32) as u32, node.0 as u32, generation as u32];
             let (root, flags) = (root.as_raw_fd(), libc::O_PATH | libc::O_CLOEXEC);
-            // SAFETY: `handle` is a `file_handle` with as many bytes behind its two fields as it says, alive during the call.
+            // SAFETY: `handle` is a `file_handle` whose length field matches the bytes after its header, and it
+            // outlives the call.
             let file =
                 Errno::result(unsafe { libc::syscall(libc::SYS_open_by_handle_at, root, &raw const handle, flags) })?;
-            // SAFETY: the descriptor has just been made, and nobody else has it.
+            // SAFETY: the descriptor was just created and has no other owner.
             Ok(Probed { probe, file: Arc::new(unsafe { OwnedFd::from_raw_fd(file as i32) }) })
         };
         tokio::task::spawn_blocking(find).await.unwrap_or(Err(Errno::ENODEV))
@@ -79,12 +81,13 @@ impl Probe {
 }
 
 impl Probed {
-    /// Bytes that the kernel takes it to have. Asks nobody and waits for nothing.
+    /// Returns the kernel's cached size. Sends no request and does not block.
     pub fn size(&self) -> Result<u64, Errno> {
         Ok(stat(&self.file, libc::AT_STATX_DONT_SYNC)?.stx_size)
     }
 
-    /// Makes the kernel ask for its attributes, where it was `found` to have that size. It takes another one before it waits for pages.
+    /// Forces a GETATTR; `found` is the size that the kernel had. The kernel applies a new size before it waits for
+    /// pages.
     #[must_use]
     pub fn ask(&self, found: u64) -> Blocking {
         let (probe, file) = (self.probe.clone(), self.file.clone());
@@ -100,8 +103,8 @@ impl Probed {
 
 fn stat(file: &OwnedFd, sync: i32) -> Result<libc::statx, Errno> {
     let (mut found, flags) = (MaybeUninit::zeroed(), libc::AT_EMPTY_PATH | sync);
-    // SAFETY: the path is an empty string, and `found` has room for a `statx`; both are alive during the call.
+    // SAFETY: the path is an empty string and `found` is large enough for a `statx`; both outlive the call.
     Errno::result(unsafe { libc::statx(file.as_raw_fd(), c"".as_ptr(), flags, libc::STATX_SIZE, found.as_mut_ptr()) })?;
-    // SAFETY: it has only numbers, which were zeroed.
+    // SAFETY: `statx` contains only integers, and was zeroed.
     Ok(unsafe { found.assume_init() })
 }

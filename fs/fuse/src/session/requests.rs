@@ -1,21 +1,23 @@
-//! Requests that wait, and what ends their waiting: a signal for the caller, the caller's end, the deadline.
+//! Monitors waiting requests, and cancels them on a signal, on the caller's exit or at their deadline.
 //!
-//! Protocol: the dispatcher adds a request that does not answer at once and removes it when it has been answered. An
-//! INTERRUPT can come by another lane than its request, so before it too: the number is kept and counts when the
-//! request is added. One thread looks after all that wait, four times a second, and sleeps while none does.
+//! The dispatcher adds a request that does not complete at once, and removes it after the reply. An INTERRUPT can
+//! arrive on another lane, and so before its request; its id is kept and applied when the request is added. One thread
+//! checks all waiting requests every 250 ms, and sleeps while there are none.
 //!
-//! When a request is broken off:
-//! * a wait for a lock: by every signal;
-//! * else by a signal that ends its caller, at once; by one that asks it to end, and for which it has a handler, after [`ASKED`]
-//!   without an answer, as batch systems have programs save their results so; by another one, after [`GRACE`]. What makes bytes durable
-//!   is broken off after [`GRACE`] by one that asks to end, and by no other: databases have timers, and give up where a sync fails;
-//! * FLUSH of a caller that is ending already, which no signal reaches, or that closes its files because a signal has
-//!   asked it to end: after [`GRACE`] once for all its files. Writing back goes on without it;
-//! * all but waits for locks: at the deadline. For what moves data it counts from the last sign of progress,
-//!   [`LONGEST`] deadlines at most.
+//! When a request is cancelled:
 //!
-//! Who carries a request out is told to stop and answers; if nobody has a moment later, the answer goes out from here,
-//! so that no defect above holds a caller for ever.
+//! * A lock wait: on any signal.
+//! * Other requests: at once on a fatal signal. After [`ASKED`] on a termination signal that the caller handles, since
+//!   batch systems use those to have applications save their results. After [`GRACE`] on any other signal.
+//! * A sync: at once on a fatal signal, after [`GRACE`] on a handled termination signal, and never on other signals,
+//!   because databases use timers and abort if a sync fails.
+//! * A FLUSH by a caller that is already exiting, which no signal reaches, or that is closing its files after a
+//!   termination signal: after [`GRACE`], counted once for all its files. Write-back continues without it.
+//! * Everything except a lock wait: at the deadline. For requests that move data, the timeout counts from the last sign
+//!   of progress, up to [`LONGEST`] timeouts in total.
+//!
+//! A cancelled request's handler stops and replies. If it has not done so shortly afterwards, this module sends the
+//! reply, so that a bug in the filesystem cannot block a caller forever.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,32 +30,34 @@ use super::caller::{self, Urgency};
 use super::pending::Pending;
 use crate::abi::Opcode;
 
-/// Patience after a signal that is not urgent, and with callers that are ending.
+/// Delay before cancelling after a non-urgent signal, or for a caller that is exiting.
 pub(super) const GRACE: Duration = Duration::from_secs(5);
-/// Patience after a signal that asks to end: fail-overs take less, and a person that interrupts a program can wait so long.
+/// Delay before cancelling after a handled termination signal. A failover is shorter, and a user pressing Ctrl-C can
+/// wait this long.
 pub(super) const ASKED: Duration = Duration::from_secs(2);
-/// How long a caller that was asked to end may be closing its files.
+/// How long after a termination signal the caller is assumed to be closing its files.
 const CLOSING: Duration = Duration::from_secs(60);
-/// Pause between two looks.
+/// Interval between checks.
 const LOOK: Duration = Duration::from_millis(250);
-/// How old a read is before its caller is looked at, signal or not.
+/// Age at which a read's caller is checked for signals even without an INTERRUPT.
 const READ_LOOK: Duration = Duration::from_secs(1);
-/// How much later than its own deadlines a filesystem is broken off.
+/// Added to the timeout, so that the filesystem's own deadlines fire first.
 const MARGIN: Duration = Duration::from_secs(1);
-/// Deadlines that a request may take while it makes progress.
+/// Maximum duration of a request that makes progress, in multiples of the timeout.
 const LONGEST: u32 = 10;
-/// Interrupts kept whose request has not been seen. Far more than there are threads between a read and a look here.
+/// Maximum number of INTERRUPTs kept whose request has not been seen. Far more than the number of threads that can be
+/// between reading a request and adding it.
 const EARLY_MAX: usize = 1024;
-/// Callers known to be ending, before all are forgotten.
+/// Maximum number of exiting callers tracked. A full table is cleared.
 const ENDING_MAX: usize = 4096;
 
-/// Requests that wait.
+/// The table of waiting requests.
 pub(super) struct Requests {
     table: Mutex<Table>,
-    /// There is something to look after again.
+    /// Wakes the monitor thread when a request is added.
     busy: Condvar,
     timeout: Duration,
-    /// The log has been told that deadlines pass, and none has been kept since.
+    /// Set when a timeout is logged, and cleared when a request completes in time.
     told: AtomicBool,
 }
 
@@ -61,9 +65,9 @@ pub(super) struct Requests {
 struct Table {
     waiting: HashMap<u64, Arc<Pending>>,
     early: VecDeque<u64>,
-    /// Callers whose FLUSH waited while they were ending, since when.
+    /// Exiting callers whose FLUSH had to wait, and since when.
     ending: HashMap<u32, Instant>,
-    /// Callers whose requests were broken off because they were asked to end, since when.
+    /// Callers whose requests were cancelled by a termination signal, and since when.
     asked_to_end: HashMap<u32, Instant>,
     asleep: bool,
     over: bool,
@@ -78,7 +82,7 @@ impl Requests {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a request that waits.
+    /// Adds a waiting request.
     pub fn add(&self, request: &Arc<Pending>) {
         let mut table = self.lock();
         table.waiting.insert(request.header.unique, request.clone());
@@ -99,7 +103,7 @@ impl Requests {
         }
     }
 
-    /// Removes one that has been answered.
+    /// Removes a request after its reply.
     pub fn remove(&self, request: &Pending) {
         self.lock().waiting.remove(&request.header.unique);
         if self.told.load(Ordering::Relaxed) && request.broken().is_none() {
@@ -107,7 +111,7 @@ impl Requests {
         }
     }
 
-    /// A signal has come for who waits for request `unique`.
+    /// Handles INTERRUPT: the caller of request `unique` has received a signal.
     pub fn interrupt(&self, unique: u64) {
         let mut table = self.lock();
         match table.waiting.get(&unique).cloned() {
@@ -130,7 +134,7 @@ impl Requests {
         self.busy.notify_one();
     }
 
-    /// Looks after what waits until [`Self::end`]. `progress` changes while servers answer.
+    /// Monitors waiting requests until [`Self::end`]. The value of `progress` changes while servers are replying.
     pub fn watch(&self, progress: impl Fn() -> u64) {
         let (mut seen, mut progress_at) = (progress(), Instant::now());
         loop {
@@ -176,7 +180,7 @@ impl Requests {
                 _ => {}
             }
         }
-        // Nobody waits for read-ahead itself, so no signal is told; but who reads waits for its pages.
+        // Read-ahead is a background request and gets no INTERRUPT, but the reader still waits for its pages.
         let age = now.saturating_duration_since(request.since);
         if request.header.opcode == Opcode::Read && age >= READ_LOOK && request.pid() != 0 {
             match caller::urgency(request.pid()) {
@@ -194,7 +198,7 @@ impl Requests {
         }
     }
 
-    /// Whether a caller has been ending for too long.
+    /// Whether the caller has been exiting for longer than the grace period.
     fn is_out_of_patience(&self, pid: u32, now: Instant) -> bool {
         if pid == 0 {
             return false;
@@ -208,15 +212,15 @@ impl Requests {
         if table.ending.len() >= ENDING_MAX {
             table.ending.clear();
         }
-        // Who was asked has been waited for already.
+        // Count the time already waited after the termination signal.
         let begin = asked.map_or(now, |at| at.min(now.checked_sub(ASKED).unwrap_or(now)));
         let since = *table.ending.entry(pid).or_insert(begin);
         now.saturating_duration_since(since) >= GRACE
     }
 
-    /// The caller of a request has had a signal.
+    /// Handles a signal to the request's caller.
     fn signalled(&self, request: &Pending) {
-        // A second signal for one request is not told.
+        // The kernel reports only the first signal for a request.
         let _ = request.interrupted.set(Instant::now());
         match caller::urgency(request.pid()) {
             Urgency::Now => self.end_for_signal(request),
@@ -226,7 +230,7 @@ impl Requests {
         }
     }
 
-    /// Breaks off a request whose caller is asked to end: what it does next is to close its files.
+    /// Cancels a request after a termination signal, and records the caller, which will close its files next.
     fn end_for_signal(&self, request: &Pending) {
         let mut table = self.lock();
         if table.asked_to_end.len() >= ENDING_MAX {
@@ -246,7 +250,7 @@ impl Requests {
         from_start.max(progress_at + self.timeout).min(request.since + self.timeout * LONGEST) + MARGIN
     }
 
-    /// Once, until a request has been answered in time again.
+    /// Logs a timeout, but only once until a request completes in time again.
     fn tell(&self, request: &Pending) {
         if !self.told.swap(true, Ordering::Relaxed) {
             let (opcode, node, pid) = (request.header.opcode, request.header.node.0, request.pid());
@@ -265,7 +269,7 @@ fn makes_durable(opcode: Opcode) -> bool {
     matches!(opcode, Opcode::Fsync | Opcode::FsyncDir | Opcode::SyncFs)
 }
 
-/// What a request that is late is answered: closing and syncing can fail with `EIO` only.
+/// The errno for a request that timed out. Close and sync may only fail with `EIO`.
 fn late(opcode: Opcode) -> Errno {
     let ends = matches!(opcode, Opcode::Flush | Opcode::Release) || makes_durable(opcode);
     if ends { Errno::EIO } else { Errno::ETIMEDOUT }

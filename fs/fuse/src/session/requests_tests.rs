@@ -7,7 +7,7 @@ use crate::abi::{Caller, Encoded, Handle, Header, LockKind, LockMode, LockOwner,
 use crate::abi::{NodeId, Operation, SetAttr};
 use crate::transport::{Port, Ticket};
 
-/// Keeps what the kernel would be told.
+/// A port that records the id and errno of each reply.
 #[derive(Default)]
 struct Told(Mutex<Vec<(u64, i32)>>);
 
@@ -27,7 +27,7 @@ struct Stage {
 }
 
 impl Stage {
-    /// Deadlines of `timeout_ms`; the watch runs.
+    /// Starts the monitor thread with a timeout of `timeout_ms`.
     fn new(timeout_ms: u64) -> Self {
         let (told, progress) = (Arc::new(Told::default()), Arc::new(AtomicU64::new(0)));
         let requests = Requests::new(Duration::from_millis(timeout_ms));
@@ -65,7 +65,7 @@ impl Drop for Stage {
     }
 }
 
-/// Waits for what another thread does, a few seconds at most.
+/// Polls until `holds` is true, for up to 20 s.
 fn until(what: &str, holds: impl Fn() -> bool) {
     let start = Instant::now();
     while !holds() {
@@ -75,7 +75,7 @@ fn until(what: &str, holds: impl Fn() -> bool) {
 }
 
 #[test]
-fn a_signal_ends_a_wait_for_a_lock_at_once_and_its_deadline_does_not() {
+fn lock_wait_ends_on_signal_but_has_no_deadline() {
     let stage = Stage::new(50);
     let lock = stage.lock(10);
     stage.requests.add(&lock);
@@ -88,13 +88,13 @@ fn a_signal_ends_a_wait_for_a_lock_at_once_and_its_deadline_does_not() {
 }
 
 #[test]
-fn an_interrupt_that_comes_before_its_request_counts() {
+fn interrupt_before_its_request_is_applied() {
     let stage = Stage::new(60_000);
     stage.requests.interrupt(10);
     let lock = stage.lock(10);
     stage.requests.add(&lock);
     assert_eq!(lock.broken().unwrap().0, Errno::EINTR);
-    // And once only.
+    // It is applied only once.
     stage.requests.remove(&lock);
     let again = stage.lock(10);
     stage.requests.add(&again);
@@ -102,14 +102,14 @@ fn an_interrupt_that_comes_before_its_request_counts() {
 }
 
 #[test]
-fn interrupts_of_what_is_never_seen_are_forgotten() {
+fn unmatched_interrupts_are_bounded() {
     let stage = Stage::new(60_000);
     (0..10_000).for_each(|unique| stage.requests.interrupt(unique));
     assert_eq!(stage.requests.lock().early.len(), EARLY_MAX);
 }
 
 #[test]
-fn a_signal_that_is_not_urgent_leaves_some_time() {
+fn non_urgent_signal_cancels_after_grace() {
     let stage = Stage::new(60_000);
     let request = stage.lookup(10, std::process::id());
     stage.requests.add(&request);
@@ -121,9 +121,9 @@ fn a_signal_that_is_not_urgent_leaves_some_time() {
     assert!(at.duration_since(request.since) >= GRACE);
 }
 
-/// A database that had a timer gave up when it was told `EINTR` of a sync.
+/// A database with a timer aborts if a sync returns `EINTR`.
 #[test]
-fn a_timer_of_its_caller_breaks_no_sync_off() {
+fn timer_signal_does_not_cancel_a_sync() {
     let stage = Stage::new(GRACE.as_millis() as u64);
     let sync = Operation::Fsync { handle: Handle(1), data_only: true };
     let sync = stage.pending(10, Opcode::Fsync, &sync, std::process::id());
@@ -134,7 +134,7 @@ fn a_timer_of_its_caller_breaks_no_sync_off() {
 }
 
 #[test]
-fn a_caller_that_is_killed_is_let_go_at_once() {
+fn fatal_signal_cancels_at_once() {
     let stage = Stage::new(60_000);
     // A process that is stopped keeps the signal pending, as one inside the kernel would.
     let mut child = std::process::Command::new("sleep").arg("100").spawn().unwrap();
@@ -154,7 +154,7 @@ fn a_caller_that_is_killed_is_let_go_at_once() {
 }
 
 #[test]
-fn deadlines_say_what_posix_lets_them() {
+fn timeouts_return_the_errno_that_posix_allows() {
     let stage = Stage::new(50);
     let lookup = stage.lookup(10, 0);
     let flush = Operation::Flush { handle: Handle(1), lock_owner: LockOwner(1) };
@@ -163,14 +163,14 @@ fn deadlines_say_what_posix_lets_them() {
     until("both are late", || lookup.broken().is_some() && flush.broken().is_some());
     assert_eq!((lookup.broken().unwrap().0, flush.broken().unwrap().0), (Errno::ETIMEDOUT, Errno::EIO));
     assert!(stage.requests.told.load(Ordering::Relaxed));
-    // In time again: the next to be late is worth a word.
+    // After a request completes in time, the next timeout is logged again.
     let fine = stage.lookup(12, 0);
     stage.requests.remove(&fine);
     assert!(!stage.requests.told.load(Ordering::Relaxed));
 }
 
 #[test]
-fn who_moves_data_has_time_while_there_is_progress() {
+fn progress_extends_deadline_of_data_requests() {
     let stage = Stage::new(1500);
     let truncate = Operation::SetAttr(SetAttr { size: Some(0), ..SetAttr::default() });
     let request = stage.pending(10, Opcode::SetAttr, &truncate, 0);
@@ -186,29 +186,29 @@ fn who_moves_data_has_time_while_there_is_progress() {
 }
 
 #[test]
-fn who_does_not_stop_is_answered_for() {
+fn monitor_replies_for_handler_that_does_not_stop() {
     let stage = Stage::new(60_000);
     let lock = stage.lock(10);
     stage.requests.add(&lock);
     stage.requests.interrupt(10);
     until("it is answered", || !lock.is_open());
     assert_eq!(stage.told.0.lock().unwrap()[..], [(10, -nix::libc::EINTR)]);
-    // Whoever carries it out comes too late.
+    // The handler's own reply comes too late.
     lock.answer(Ok(crate::abi::Reply::Done));
     assert_eq!(stage.told.0.lock().unwrap().len(), 1);
 }
 
 #[test]
-fn a_request_that_is_dropped_is_refused() {
+fn dropped_request_gets_eio() {
     let stage = Stage::new(60_000);
     drop(stage.lookup(10, 0));
     assert_eq!(stage.told.0.lock().unwrap()[..], [(10, -nix::libc::EIO)]);
     assert_eq!(stage.requests.waiting(), 0);
 }
 
-/// It has stopped by then, so the watch leaves it alone.
+/// The handler has stopped by then, so the monitor does not reply for it.
 #[tokio::test]
-async fn who_is_interrupted_hears_of_it_when_it_is_known_what_it_has() {
+async fn eintr_reply_waits_for_cleanup() {
     let stage = Stage::new(60_000);
     let request = stage.lock(11);
     stage.requests.add(&request);
@@ -223,7 +223,7 @@ async fn who_is_interrupted_hears_of_it_when_it_is_known_what_it_has() {
     drop(known);
     parting.await;
     request.answer(Err(Errno::EINTR));
-    // Whoever is told of anything else is told at once.
+    // Any other errno is sent at once.
     let other = stage.lock(12);
     Context { pending: other.clone() }.before_interruption(std::future::pending());
     other.part(Errno::EIO).await;
@@ -233,7 +233,7 @@ async fn who_is_interrupted_hears_of_it_when_it_is_known_what_it_has() {
 }
 
 #[tokio::test]
-async fn who_is_broken_off_before_listening_hears_it() {
+async fn cancellation_before_waiting_is_not_lost() {
     let stage = Stage::new(60_000);
     let request = stage.lookup(10, 0);
     request.break_off(Errno::EINTR);

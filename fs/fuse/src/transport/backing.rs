@@ -1,4 +1,4 @@
-//! Backing files: files of another filesystem that the kernel reads in the place of a mount's (passthrough).
+//! Backing files for passthrough: files on another filesystem that the kernel reads in place of the mount's own.
 #![allow(unsafe_code, reason = "two ioctls")]
 
 use std::fs::File;
@@ -9,16 +9,17 @@ use std::sync::Arc;
 use super::Device;
 
 mod ioctl {
-    //! `FUSE_DEV_IOC_BACKING_OPEN`, of a `fuse_backing_map`: a descriptor, flags and padding; and `FUSE_DEV_IOC_BACKING_CLOSE`.
+    //! `FUSE_DEV_IOC_BACKING_OPEN`, which takes a `fuse_backing_map` (descriptor, flags and padding), and
+    //! `FUSE_DEV_IOC_BACKING_CLOSE`.
     nix::ioctl_write_ptr!(open, 229, 1, [i32; 4]);
     nix::ioctl_write_ptr!(close, 229, 2, u32);
 }
 
-/// Gives the kernel backing files of one mount. Cheap to clone.
+/// Registers backing files for one mount. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Backings(pub(super) Arc<Device>);
 
-/// A file that the kernel holds, without a descriptor, until this is dropped and nothing is open by it any more.
+/// A registered backing file. The kernel holds it, with no descriptor, until this is dropped and no open file uses it.
 #[derive(Debug)]
 pub struct Backing {
     device: Arc<Device>,
@@ -26,20 +27,21 @@ pub struct Backing {
 }
 
 impl Backings {
-    /// Has the kernel hold a file.
+    /// Registers a backing file with the kernel.
     ///
     /// # Errors
-    /// `EPERM` without `CAP_SYS_ADMIN`, or where passthrough was not agreed on; `ELOOP` for a file of a stacked filesystem.
+    /// `EPERM` without `CAP_SYS_ADMIN` or if passthrough was not negotiated; `ELOOP` for a file on a stacked
+    /// filesystem.
     pub fn add(&self, file: &File) -> io::Result<Backing> {
         let map = [file.as_raw_fd(), 0, 0, 0];
-        // SAFETY: the kernel reads 16 bytes at the address given, which is that of `map`, alive during the call.
+        // SAFETY: the kernel reads 16 bytes from `map`, which outlives the call.
         let number = unsafe { ioctl::open(self.0.file().as_raw_fd(), &raw const map) }?;
         Ok(Backing { device: self.0.clone(), number: number.cast_unsigned() })
     }
 }
 
 impl Backing {
-    /// What [`Opened::backing`](crate::abi::Opened::backing) names it by.
+    /// The id to put in [`Opened::backing`](crate::abi::Opened::backing).
     #[must_use]
     pub fn number(&self) -> u32 {
         self.number
@@ -48,7 +50,7 @@ impl Backing {
 
 impl Drop for Backing {
     fn drop(&mut self) {
-        // SAFETY: the kernel reads one u32 at the address given, which is that of a field, alive during the call.
+        // SAFETY: the kernel reads one u32 from `self.number`, which outlives the call.
         if let Err(error) = unsafe { ioctl::close(self.device.file().as_raw_fd(), &raw const self.number) } {
             tracing::debug!(%error, "a backing file stays until the mount has ended");
         }

@@ -1,12 +1,12 @@
 //! Buffers that requests are read into.
 //!
-//! A request that fills much of its buffer keeps it: its data is used where it lies, and the buffer comes back when
-//! nobody does any more. A small one is copied out, so that little data does not hold a large buffer.
+//! A request that fills at least half of its buffer keeps it: the data is used in place, and the buffer returns to the
+//! pool when the last reference is dropped. A smaller request is copied out, so that it does not pin a large buffer.
 
 use bytes::Bytes;
 use forebay_direct::{BufferPool, PoolBuffer};
 
-/// Room for one request, from a pool.
+/// A pooled buffer for one request.
 #[derive(Debug)]
 pub(super) struct Buffer {
     pool: &'static BufferPool,
@@ -22,7 +22,8 @@ impl Buffer {
         self.memory.unfilled()
     }
 
-    /// The first `len` bytes, which were just read into [`Self::memory`]. The buffer is then ready for the next request.
+    /// Returns the first `len` bytes, which were just read into [`Self::memory`]. The buffer is then ready for the next
+    /// request.
     pub fn fill(&mut self, len: usize) -> Bytes {
         let bytes = self.memory().len();
         if len < bytes / 2 {

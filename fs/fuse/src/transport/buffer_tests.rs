@@ -5,7 +5,7 @@ fn pool() -> &'static BufferPool {
 }
 
 #[test]
-fn large_requests_are_not_copied_and_their_buffer_comes_back() {
+fn large_requests_are_not_copied_and_buffer_is_reused() {
     let pool = pool();
     let mut buffer = Buffer::new(pool, 1000);
     buffer.memory()[..3].copy_from_slice(b"abc");

@@ -1,4 +1,4 @@
-//! The classic way: a thread reads a descriptor of `/dev/fuse`, answers are written to the same.
+//! The classic transport: a thread reads requests from a `/dev/fuse` descriptor, and replies go to the same descriptor.
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::sync::Arc;
@@ -11,22 +11,23 @@ use super::buffer::Buffer;
 use super::{Backings, Device, Lane, Port, Received, Ticket, Transport};
 use crate::abi::{Encoded, Opcode};
 
-/// An answer of more pieces is copied into one: the kernel takes 1024 at most (`UIO_MAXIOV`), and small ones not sooner than that.
+/// A reply with more pieces is copied into one buffer. The kernel accepts at most 1024 (`UIO_MAXIOV`), and small pieces
+/// are no faster than a copy.
 const MOST_PIECES: usize = 64;
 
-/// Descriptors of one mount.
+/// The `/dev/fuse` transport of one mount.
 pub struct Classic {
     device: Arc<Device>,
 }
 
 impl Classic {
-    /// Of a device that has been mounted with.
+    /// Wraps a device that has already been mounted.
     #[must_use]
     pub fn new(device: Device) -> Self {
         Self { device: Arc::new(device) }
     }
 
-    /// What the kernel is given backing files of this mount by.
+    /// Returns a handle for registering this mount's backing files.
     #[must_use]
     pub fn backings(&self) -> Backings {
         Backings(self.device.clone())
@@ -48,7 +49,7 @@ impl Transport for Classic {
     }
 }
 
-/// One descriptor.
+/// A lane that reads one descriptor.
 struct Descriptor {
     device: Arc<Device>,
     buffer: Buffer,
@@ -73,7 +74,7 @@ impl Lane for Descriptor {
             };
             match (error.raw_os_error(), error.kind()) {
                 (Some(ENODEV), _) => return Ok(Received::End),
-                // The request was taken back before it could be read.
+                // The request was withdrawn before it could be read.
                 (Some(ENOENT), _) | (_, ErrorKind::Interrupted | ErrorKind::WouldBlock) => {}
                 _ => return Err(error),
             }
@@ -81,7 +82,7 @@ impl Lane for Descriptor {
     }
 }
 
-/// Number of the request, unless it is of a kind that must not be answered, or has none.
+/// Returns the request's id, or `None` if its opcode takes no reply or it is too short to have an id.
 fn wants_answer(request: &[u8]) -> Option<u64> {
     let opcode = u32::from_ne_bytes(request.get(4..8)?.try_into().ok()?);
     let unique = u64::from_ne_bytes(request.get(8..16)?.try_into().ok()?);
@@ -101,7 +102,7 @@ impl Port for Device {
     }
 }
 
-/// Writes an answer with one call: the kernel takes all or nothing.
+/// Writes a reply with a single call, because the kernel accepts all of it or nothing.
 fn write(mut device: impl Write, what: &Encoded) -> io::Result<()> {
     let joined;
     let data = if what.data.len() > MOST_PIECES {

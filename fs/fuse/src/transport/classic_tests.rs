@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn what_must_not_be_answered_has_no_number() {
+fn requests_without_a_reply_have_no_id() {
     let request = |opcode: Opcode| {
         let mut bytes = vec![0; 40];
         bytes[4..8].copy_from_slice(&opcode.raw().to_ne_bytes());
@@ -17,7 +17,7 @@ fn what_must_not_be_answered_has_no_number() {
     assert_eq!(wants_answer(&[0; 12]), None);
 }
 
-/// How many parts each call had, and the bytes of all.
+/// Records the number of slices in each write call, and all bytes written.
 #[derive(Default)]
 struct Calls {
     parts: Vec<usize>,
@@ -39,7 +39,7 @@ impl Write for &mut Calls {
 }
 
 #[test]
-fn an_answer_is_one_call_however_many_pieces_it_has() {
+fn reply_is_one_write_for_any_number_of_pieces() {
     for (pieces, parts) in [(0, 1), (1, 2), (MOST_PIECES, MOST_PIECES + 1), (5000, 2)] {
         let data: Vec<Bytes> = (0..pieces).map(|n| Bytes::from(vec![n as u8; 3])).collect();
         let (mut calls, all) = (Calls::default(), data.concat());

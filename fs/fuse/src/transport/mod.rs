@@ -1,9 +1,11 @@
-//! How requests come and answers go.
+//! Carries requests from the kernel and replies back to it.
 //!
-//! Job: a [`Transport`] opens lanes; a [`Lane`] is read by one thread, and each request that comes by it carries the
-//! [`Ticket`] its answer is written with. The dispatcher above knows nothing else, so that another way to the kernel
-//! (queues of io_uring) fits below it. Invariant: every ticket is used; one that is dropped answers `EIO`, as
-//! a request without an answer would hold its caller for ever.
+//! A [`Transport`] opens lanes. A [`Lane`] is a request channel read by one thread, and each request comes with the
+//! [`Ticket`] used to reply to it. The dispatcher depends on nothing else, so another transport, such as io_uring
+//! queues, could be added below it.
+//!
+//! Invariant: every ticket is used. A dropped ticket replies `EIO`, because a request without a reply would block its
+//! caller forever.
 
 mod backing;
 mod buffer;
@@ -22,59 +24,61 @@ pub use backing::{Backing, Backings};
 pub use classic::Classic;
 pub use device::{Device, MountFlags, MountSettings};
 
-/// A way to the kernel.
+/// A connection to the kernel.
 pub trait Transport: Send + Sync + 'static {
-    /// The lane that the first request, INIT, comes by. Called once, first.
+    /// Opens the lane on which the first request, INIT, arrives. Called once, before the other methods.
     fn first(&mut self, buffer_bytes: usize) -> io::Result<Box<dyn Lane>>;
 
-    /// Further lanes. Called once, after INIT has been answered.
+    /// Opens further lanes. Called once, after the reply to INIT.
     fn more(&mut self, lanes: usize, buffer_bytes: usize) -> io::Result<Vec<Box<dyn Lane>>>;
 
-    /// What notices are sent by.
+    /// Returns the port for notifications.
     fn notices(&self) -> Arc<dyn Port>;
 }
 
-/// Where requests come in.
+/// A channel on which requests arrive.
 pub trait Lane: Send {
     /// Waits for a request. An error ends the lane.
     fn receive(&mut self) -> io::Result<Received>;
 }
 
-/// What a lane brings.
+/// The result of reading a lane.
 pub enum Received {
-    /// A request's bytes, and what its answer is written with.
+    /// An encoded request and the ticket for its reply.
     Request(Bytes, Ticket),
-    /// The mount is over.
+    /// The mount has ended.
     End,
 }
 
-/// Where bytes for the kernel go.
+/// A channel for writing to the kernel.
 pub trait Port: Send + Sync {
-    /// Writes an answer to what came by `slot`, or a notice.
+    /// Writes a notification, or the reply to the request that arrived in `slot`.
     fn send(&self, slot: u64, what: &Encoded) -> io::Result<()>;
 
-    /// Sends the head of a notice, and for its one byte of data an address that cannot be read. `EFAULT` where the kernel has come so far.
+    /// Sends a notification's header with an unreadable address for its one byte of data. Fails with `EFAULT` if the
+    /// kernel got as far as reading that byte.
     fn send_faulting(&self, _head: &[u8]) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 }
 
-/// The right, and the duty, to answer a request.
+/// Sends a request's reply. It must be used exactly once.
 pub struct Ticket {
     port: Arc<dyn Port>,
     slot: u64,
-    /// Number of the request; nothing is to be answered where absent.
+    /// The request's id; `None` if no reply is due.
     unique: Option<u64>,
 }
 
 impl Ticket {
-    /// For a request that came by `slot` of a port; `unique` is its number, absent where it wants no answer.
+    /// Creates a ticket for a request that arrived in `slot` of `port`. `unique` is its id, or `None` if it takes no
+    /// reply.
     #[must_use]
     pub fn new(port: Arc<dyn Port>, slot: u64, unique: Option<u64>) -> Self {
         Self { port, slot, unique }
     }
 
-    /// Answers.
+    /// Sends the reply.
     pub fn answer(mut self, answer: Result<Reply, Errno>) -> io::Result<()> {
         match self.unique.take() {
             Some(unique) => self.port.send(self.slot, &encode(unique, answer)),
@@ -82,7 +86,7 @@ impl Ticket {
         }
     }
 
-    /// Gives up a ticket for what wants no answer.
+    /// Discards the ticket of a request that takes no reply.
     pub fn discard(mut self) {
         self.unique = None;
     }

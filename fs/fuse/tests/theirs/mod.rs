@@ -1,4 +1,4 @@
-//! The door of `fuser`.
+//! Serves the in-memory filesystem through `fuser`, as the reference implementation.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
