@@ -1,4 +1,4 @@
-//! Calls by service: encode what is asked, decode what is answered.
+//! Typed RPCs for each service: encode the request, send it, and decode the reply.
 
 use std::time::Duration;
 
@@ -19,13 +19,13 @@ use crate::connection::Answer;
 use crate::error::NetError;
 use crate::peer::Peer;
 
-/// Asks a metadata shard at `peer`; waits at most `deadline`.
+/// Calls a metadata shard at `peer`, waiting at most `deadline`.
 pub async fn call_meta(peer: &Peer, request: &MetaRequest, deadline: Duration) -> Result<MetaAnswer, NetError> {
     Ok(call(peer, Service::Meta, request, Bytes::new(), deadline).await?.0)
 }
 
-/// Asks a drive at `peer`, with the bytes to store where it is told to store; waits at most `deadline`. Beside the
-/// reply are the bytes read. Requests that move chunk bytes use RDMA where there is a link.
+/// Calls a drive at `peer`, waiting at most `deadline`. `payload` is the data to store, if any. Returns the reply and
+/// any data read. Requests that move chunk data use RDMA if there is a link.
 pub async fn call_chunk(
     peer: &Peer,
     request: &ChunkRequest,
@@ -56,33 +56,33 @@ fn refusal(reply: &ChunkReply) -> Option<&ChunkError> {
     }
 }
 
-/// Asks the cluster service at `peer`; waits at most `deadline`.
+/// Calls the cluster service at `peer`, waiting at most `deadline`.
 pub async fn call_cluster(peer: &Peer, request: &ClusterRequest, deadline: Duration) -> Result<ClusterReply, NetError> {
     Ok(call(peer, Service::Cluster, request, Bytes::new(), deadline).await?.0)
 }
 
-/// Asks the movers at `peer`; waits at most `deadline`.
+/// Calls the movers at `peer`, waiting at most `deadline`.
 pub async fn call_tier(peer: &Peer, request: &TierRequest, deadline: Duration) -> Result<TierReply, NetError> {
     Ok(call(peer, Service::Tier, request, Bytes::new(), deadline).await?.0)
 }
 
-/// Asks the replicas at `peer`; waits at most `deadline`.
+/// Calls the Raft replicas at `peer`, waiting at most `deadline`.
 pub async fn call_raft(peer: &Peer, request: &RaftRequest, deadline: Duration) -> Result<RaftReply, NetError> {
     Ok(call(peer, Service::Raft, request, Bytes::new(), deadline).await?.0)
 }
 
-/// Tells the replicas at `peer` without asking for an answer; false where that cannot be done now. It may be lost.
+/// Sends a one-way message to the Raft replicas at `peer`. Returns false if it cannot be queued now. It may be lost.
 #[must_use]
 pub fn tell_raft(peer: &Peer, request: &RaftRequest) -> bool {
     peer.tell(Service::Raft, forebay_wire::encode(request))
 }
 
-/// Asks the leaders at `peer` about leases; waits at most `deadline`.
+/// Sends a lease request to the shard leaders at `peer`, waiting at most `deadline`.
 pub async fn call_lease(peer: &Peer, request: &LeaseRequest, deadline: Duration) -> Result<LeaseReply, NetError> {
     Ok(call(peer, Service::Lease, request, Bytes::new(), deadline).await?.0)
 }
 
-/// Asks a shard's leader at `peer` about a lock; waits at most `deadline`.
+/// Sends a lock request to a shard leader at `peer`, waiting at most `deadline`.
 pub async fn call_lock(peer: &Peer, request: &LockRequest, deadline: Duration) -> Result<LockReply, NetError> {
     Ok(call(peer, Service::Lock, request, Bytes::new(), deadline).await?.0)
 }
@@ -98,7 +98,7 @@ async fn call<Q: Serialize, R: DeserializeOwned>(
 }
 
 fn decode<R: DeserializeOwned>(peer: &Peer, answer: Answer) -> Result<(R, Bytes), NetError> {
-    // It did answer, but what it did cannot be told.
+    // The peer replied, but if the reply cannot be decoded the outcome is unknown.
     let unknown = |e: forebay_wire::DecodeError| NetError::Unknown {
         peer: peer.address().to_owned(),
         reason: format!("{e}: do both sides run the same version?"),

@@ -1,7 +1,8 @@
-//! A connection that we made: requests out, answers in, any number in flight up to a bound.
+//! An outgoing connection, with a bounded number of requests in flight.
 //!
-//! Requests leave by its [`Outlet`]; a task hands each answer to whoever waits for it. A request is *sent* from the moment it is about
-//! to be written: until then a failure, or a caller who leaves, means it was not carried out; from then on nobody knows.
+//! Requests go through its send queue ([`Outlet`]), and a task routes each reply to its caller. A request counts as
+//! *sent* from just before it is written. If the connection fails or the caller gives up before then, the request was
+//! not executed; afterwards, the outcome is unknown.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,10 +26,10 @@ use crate::peer::Peer;
 use crate::rdma::{ChunkTraffic, RdmaMode, RdmaRequired, Transport};
 use crate::socket;
 
-/// Most requests in flight on a connection.
+/// Maximum number of requests in flight on a connection.
 const IN_FLIGHT: usize = 256;
 
-/// What connections are made with: our key and who we are.
+/// Opens connections with this process's cluster key and identity.
 #[derive(Clone, Debug)]
 pub struct Connector {
     key: ClusterKey,
@@ -37,7 +38,7 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Connections made with this will say that we are `name`, in `role`.
+    /// Creates a connector that identifies itself as `name` with `role`.
     #[must_use]
     pub fn new(key: ClusterKey, role: Role, name: impl Into<String>) -> Self {
         Self { key, us: Endpoint { role, name: name.into() }, transport: Arc::default() }
@@ -64,14 +65,14 @@ impl Connector {
         &self.key
     }
 
-    /// A handle for the host at `address` (`name:port`, `1.2.3.4:port` or `[::1]:port`) that connects when first
-    /// called. `lanes` connections at most: with two or more, chunks do not stand in the way of everything else.
+    /// Returns a handle for the host at `address` (`name:port`, `1.2.3.4:port` or `[::1]:port`) that connects on first
+    /// use. It opens up to `lanes` connections; with two or more, chunk transfers do not delay other requests.
     #[must_use]
     pub fn peer(&self, address: impl Into<String>, lanes: usize) -> Peer {
         Peer::new(self.clone(), address.into(), lanes)
     }
 
-    /// Connects to `address` and does the handshake, in at most [`handshake::DEADLINE`].
+    /// Connects to `address` and completes the handshake within [`handshake::DEADLINE`].
     pub async fn connect(&self, address: &str) -> Result<Connection, NetError> {
         let not_sent = |reason: String| NetError::NotSent { peer: address.to_owned(), reason };
         let begin = async {
@@ -85,12 +86,12 @@ impl Connector {
     }
 }
 
-/// What a request was answered with.
+/// The reply to a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answer {
     /// The encoded reply.
     pub body: Bytes,
-    /// Bulk bytes; from one block on, they begin on a block boundary in memory.
+    /// Bulk data. If it is at least one block long, it is block-aligned in memory.
     pub payload: Bytes,
 }
 
@@ -115,7 +116,7 @@ struct Shared {
 
 #[derive(Default, Debug)]
 struct Waiting {
-    /// Why the connection is closed; open where absent.
+    /// Why the connection closed; `None` while it is open.
     closed: Option<String>,
     callers: HashMap<u64, Caller>,
 }
@@ -127,7 +128,7 @@ struct Caller {
 }
 
 struct Queued {
-    /// The number of its caller; none waits for a notice.
+    /// The request id; `None` for a one-way message.
     id: Option<u64>,
     frame: Frame,
     shared: Arc<Shared>,
@@ -158,7 +159,7 @@ impl Connection {
         Self { shared, them, next_id: AtomicU64::new(1), outlet, room: Semaphore::new(IN_FLIGHT), tasks }
     }
 
-    /// Who is at the other end.
+    /// The peer's identity.
     #[must_use]
     pub fn them(&self) -> &Endpoint {
         &self.them
@@ -176,14 +177,16 @@ impl Connection {
         let _ = self.shared.ended.subscribe().wait_for(|ended| *ended).await;
     }
 
-    /// Tells without asking for an answer, after all that was told before; whether there was room. It may be lost with the connection.
+    /// Queues a one-way message after all earlier ones. Returns false if it could not be queued. It may be lost if the
+    /// connection fails.
     pub fn tell(&self, service: Service, body: Vec<u8>) -> bool {
         let frame = Frame::new(service, Kind::Notice, 0, Duration::ZERO, body, Bytes::new());
         let room = self.is_open() && self.outlet.backlog() < IN_FLIGHT;
         frame.is_ok_and(|frame| room && self.outlet.put(Queued { id: None, frame, shared: self.shared.clone() }))
     }
 
-    /// Asks, and waits at most `deadline` for the answer. A caller who drops the future only stops waiting.
+    /// Sends a request and waits at most `deadline` for the reply. Dropping the future does not cancel a request that
+    /// was sent.
     pub async fn call(
         &self,
         service: Service,
@@ -238,7 +241,7 @@ impl Drop for Connection {
     }
 }
 
-/// A caller's place in the table of those who wait; given up when dropped.
+/// A caller's entry in the table of pending requests. Dropping it removes the entry.
 struct Waiter<'a> {
     shared: &'a Shared,
     id: u64,
@@ -246,10 +249,10 @@ struct Waiter<'a> {
 }
 
 impl Waiter<'_> {
-    /// Stops waiting; says what that means for the request.
+    /// Stops waiting. The error says whether the request had been sent.
     fn leave(&mut self, reason: &str) -> Result<Answer, NetError> {
         let caller = self.shared.lock().callers.remove(&self.id);
-        // The answer, or the reader's word on how the connection ended, may have come just now.
+        // The reply, or the reason why the connection closed, may have just arrived.
         if let Ok(result) = self.answer.try_recv() {
             return result;
         }
@@ -265,7 +268,7 @@ impl Drop for Waiter<'_> {
 
 impl Shared {
     fn lock(&self) -> std::sync::MutexGuard<'_, Waiting> {
-        // Nothing that holds the lock can leave the table half changed.
+        // No holder of the lock can leave the table inconsistent, so ignore poisoning.
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -290,7 +293,7 @@ impl Shared {
         Ok(Waiter { shared: self, id, answer })
     }
 
-    /// Ends every wait: no answer will come any more.
+    /// Marks the connection closed and fails all pending requests.
     fn close(&self, reason: &str) {
         let mut waiting = self.lock();
         if waiting.closed.is_some() {
@@ -299,7 +302,7 @@ impl Shared {
         waiting.closed = Some(reason.to_owned());
         self.ended.send_replace(true);
         for (_, caller) in waiting.callers.drain() {
-            // A caller who has left does not mind.
+            // The caller may have stopped waiting.
             let _ = caller.answer.send(Err(self.lost(caller.sent, reason)));
         }
     }
@@ -314,7 +317,7 @@ async fn read_answers(mut from: FrameReader<OwnedReadHalf>, shared: Arc<Shared>)
     let reason = loop {
         match read_answer(&mut from).await {
             Ok(Some((id, answer))) => {
-                // Nobody there: the caller has left, which is no fault of the peer's.
+                // A missing entry means that the caller stopped waiting, which is not the peer's fault.
                 if let Some(caller) = shared.lock().callers.remove(&id) {
                     let _ = caller.answer.send(Ok(answer));
                 }

@@ -1,47 +1,47 @@
-//! Why a call failed, and whether it may have been carried out all the same.
+//! RPC errors, which also say whether the request may have been executed.
 
 use std::sync::Arc;
 
 use forebay_wire::frame::FrameError;
 
-/// Why a call has no answer.
+/// Why a call got no reply.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NetError {
-    /// The request did not leave this process: it was not carried out, and may be sent again.
+    /// The request never left this process, so it was not executed and is safe to retry.
     #[error("{peer} was sent nothing: {reason}")]
     NotSent {
         /// Address of the peer.
         peer: String,
-        /// What was seen.
+        /// The cause.
         reason: String,
     },
-    /// The request was sent and not answered: it may or may not have been carried out.
+    /// The request was sent but got no reply, so it may or may not have been executed.
     #[error("{peer} did not answer, and may or may not have done as asked: {reason}")]
     Unknown {
         /// Address of the peer.
         peer: String,
-        /// What was seen.
+        /// The cause.
         reason: String,
     },
-    /// The peer speaks another version of the protocol. Nothing was carried out.
+    /// The peer uses another protocol version. Nothing was executed.
     #[error("{peer} speaks protocol version {theirs}, this program {ours}: upgrade the older one")]
     Version {
         /// Address of the peer.
         peer: String,
         /// The peer's version.
         theirs: u16,
-        /// Ours.
+        /// This program's version.
         ours: u16,
     },
-    /// The peer has another cluster key than we. Nothing was carried out.
+    /// The peer has a different cluster key. Nothing was executed.
     #[error("{peer} {failure}")]
     Auth {
         /// Address of the peer.
         peer: String,
-        /// Which side found the other wanting.
+        /// Which side rejected the other.
         failure: AuthFailure,
     },
-    /// The request is over a limit, or what answers at that address is no host of ours. Nothing was carried out.
+    /// The request exceeds a limit, or the peer is not a Forebay host. Nothing was executed.
     #[error("{peer}: {error}")]
     Frame {
         /// Address of the peer.
@@ -52,7 +52,7 @@ pub enum NetError {
     },
 }
 
-/// Which side of a handshake found the other wanting.
+/// Which side of a handshake rejected the other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AuthFailure {
     /// The peer refused our proof.
@@ -64,13 +64,13 @@ pub enum AuthFailure {
 }
 
 impl NetError {
-    /// Whether the request may have been carried out.
+    /// Whether the request may have been executed.
     #[must_use]
     pub fn may_have_happened(&self) -> bool {
         matches!(self, Self::Unknown { .. })
     }
 
-    /// Whether the same call may succeed later without anybody mending anything.
+    /// Whether a retry may succeed without any intervention.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Unknown { .. } | Self::NotSent { .. })

@@ -1,8 +1,8 @@
-//! Frames in and out of a byte stream.
+//! Reads and writes frames on a byte stream.
 //!
-//! Out: frames that wait together leave in one vectored write, their bodies and payloads uncopied. In: headers and
-//! small parts come through one buffer, the rest of a large part is read straight to where it stays. A payload is
-//! received into the process's buffer pool, on a block boundary, so a drive can write it without a copy.
+//! Queued frames go out in one vectored write, without copying their bodies or payloads. Incoming headers and small
+//! parts pass through one buffer, and the rest of a large part is read directly into its destination. A payload is
+//! received into the process's buffer pool, block-aligned, so a drive can write it without a copy.
 
 use std::io::{self, IoSlice};
 use std::time::Duration;
@@ -14,14 +14,14 @@ use forebay_wire::frame::{FrameError, HEADER_BYTES, Header, Kind, Service};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// Most frames in one write.
+/// Maximum number of frames in one write.
 pub(crate) const FRAMES_PER_WRITE: usize = 16;
-/// A peer that takes no byte for this long, or stops in the middle of a frame for this long, is given up.
+/// A connection is closed if the peer accepts no data, or stalls in the middle of a frame, for this long.
 pub(crate) const STALL: Duration = Duration::from_secs(30);
-/// Bytes of the read buffer: small, as what is read ahead of a large part is copied.
+/// Size of the read buffer. It is small because whatever it holds of a large part has to be copied.
 const BUFFER_BYTES: usize = 16 * 1024;
 
-/// A frame on its way out.
+/// An outgoing frame.
 pub(crate) struct Frame {
     header: [u8; HEADER_BYTES],
     body: Bytes,
@@ -29,7 +29,7 @@ pub(crate) struct Frame {
 }
 
 impl Frame {
-    /// Puts a frame together, or says which part is over its limit.
+    /// Builds a frame. Fails if the body or payload exceeds its limit.
     pub(crate) fn new(
         service: Service,
         kind: Kind,
@@ -50,18 +50,18 @@ impl Frame {
         Ok(Self { header: header.encode(&body), body: body.into(), payload })
     }
 
-    /// Its bytes, in order.
+    /// Its non-empty parts, in wire order.
     pub(crate) fn parts(&self) -> impl Iterator<Item = &[u8]> {
         [&self.header[..], &self.body, &self.payload].into_iter().filter(|part| !part.is_empty())
     }
 
-    /// How many there are.
+    /// Total length in bytes.
     pub(crate) fn len(&self) -> usize {
         self.parts().map(<[u8]>::len).sum()
     }
 }
 
-/// Whether a message's parts are within their limits.
+/// Checks a message's body and payload against their size limits.
 pub(crate) fn check(body: &[u8], payload: &[u8]) -> Result<(), FrameError> {
     let over = |field, len: usize| Err(FrameError::Field { field, value: len as u64 });
     if body.len() > limits::BODY_MAX_BYTES {
@@ -103,12 +103,12 @@ pub(crate) enum ReadError {
     /// The stream failed or ended in the middle of a frame.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// What was read is not a frame.
+    /// The data is not a valid frame.
     #[error("{0}")]
     Frame(#[from] FrameError),
 }
 
-/// A header that has been read, and whose parts have not.
+/// A header whose body and payload have not been read yet.
 pub(crate) struct Pending {
     /// The header.
     pub(crate) header: Header,
@@ -126,12 +126,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { io, buffer: BytesMut::with_capacity(BUFFER_BYTES) }
     }
 
-    /// The stream, without what was read ahead.
+    /// Returns the stream, discarding any buffered data.
     pub(crate) fn into_inner(self) -> R {
         self.io
     }
 
-    /// Waits for the next header, however long; none where the peer has closed between frames.
+    /// Waits for the next header, with no timeout. Returns `None` if the peer closed between frames.
     pub(crate) async fn header(&mut self) -> Result<Option<Pending>, ReadError> {
         while self.buffer.len() < HEADER_BYTES {
             if self.fill().await? == 0 {
@@ -148,7 +148,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer stopped in the middle of a message");
         timeout(STALL, async {
             let body = self.take(pending.header.body_bytes as usize).await?;
-            // Before the payload: its length is only to be believed once the checksum agrees.
+            // Verify before reading the payload, whose length cannot be trusted until the checksum matches.
             Header::verify(&pending.raw, &body)?;
             let payload = self.take_payload(pending.header.payload_bytes as usize).await?;
             Ok((body, payload))
@@ -201,7 +201,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(payload.freeze())
     }
 
-    /// Reads what there is into the buffer.
+    /// Reads the available data into the buffer.
     async fn fill(&mut self) -> io::Result<usize> {
         if self.buffer.capacity() - self.buffer.len() < HEADER_BYTES || self.buffer.is_empty() {
             self.buffer.reserve(BUFFER_BYTES - self.buffer.len().min(BUFFER_BYTES));

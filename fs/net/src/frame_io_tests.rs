@@ -6,7 +6,7 @@ fn frame(id: u64, body: usize, payload: usize) -> Frame {
 }
 
 #[tokio::test]
-async fn frames_of_every_size_come_out_as_they_went_in() {
+async fn frames_of_every_size_round_trip() {
     let (mut near, far) = tokio::io::duplex(5000);
     let sizes = [(0, 0), (1, 0), (0, 1), (4095, 4096), (16_384, 16_385), (100, 1 << 20), (1 << 20, 40_000), (31, 33)];
     let frames: Vec<Frame> =
@@ -29,7 +29,7 @@ async fn frames_of_every_size_come_out_as_they_went_in() {
 }
 
 #[tokio::test]
-async fn damage_and_early_ends_are_errors() {
+async fn corrupt_or_truncated_frames_are_errors() {
     let mut raw = Vec::new();
     write_frames(&mut raw, [frame(1, 100, 5000)].iter()).await.unwrap();
     for cut in [1, HEADER_BYTES, HEADER_BYTES + 99, HEADER_BYTES + 100, raw.len() - 1] {

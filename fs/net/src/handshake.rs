@@ -12,13 +12,13 @@
 //! * connector's proof = BLAKE3 keyed with `key` over `"C"`, `t`
 //! * acceptor's proof = BLAKE3 keyed with `key` over `"A"`, `t`, its own role, name length and name
 //!
-//! Each proof covers a nonce that the other side drew, so none can be replayed, and the letter keeps one side's proof
-//! from serving as the other's. Proofs are compared in constant time. The first ten bytes each way are the same in
-//! every version of the protocol: a peer of another version gets them, so that both can say which is older, and then
-//! a close. Whoever has not proved the key learns the version, and that the proof was wrong; nothing else.
+//! Each proof covers a nonce chosen by the other side, so it cannot be replayed, and the letter keeps one side's proof
+//! from serving as the other's. Proofs are compared in constant time. The first 10 bytes in each direction have the
+//! same layout in every protocol version. A peer with another version receives them before the connection is closed, so
+//! both sides can report which is older. An unauthenticated peer learns only the version and that its proof was wrong.
 //!
-//! The handshake says who is at the other end when the connection begins. It does not encrypt, and what follows
-//! carries checksums, not seals: the storage network is trusted to deliver what was sent.
+//! The handshake authenticates the peer at the start of the connection. It does not encrypt, and later frames carry
+//! checksums, not MACs: the storage network is trusted to deliver what was sent.
 
 use std::io;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use tokio::net::TcpStream;
 use crate::error::{AuthFailure, NetError};
 use crate::key::ClusterKey;
 
-/// Longest a handshake may take.
+/// Timeout for a handshake.
 pub const DEADLINE: Duration = Duration::from_secs(5);
 /// Longest name, in bytes.
 pub const NAME_MAX_BYTES: usize = 255;
@@ -42,26 +42,26 @@ const PREFIX_BYTES: usize = MAGIC.len() + 2;
 const NONCE_BYTES: usize = 32;
 const PROOF_BYTES: usize = 32;
 
-/// What a process is to the cluster.
+/// A process's role in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[repr(u8)]
 pub enum Role {
-    /// It stores: forebayd.
+    /// A storage host: forebayd.
     Host = 1,
-    /// It uses: a client daemon, the stager, the command line.
+    /// A client daemon, the stager or the command-line tool.
     Client = 2,
 }
 
-/// Who is at one end of a connection.
+/// The identity of one end of a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Endpoint {
-    /// What it is.
+    /// Its role.
     pub role: Role,
-    /// Its name, for people; at most [`NAME_MAX_BYTES`], the rest is cut off.
+    /// Its display name, truncated to [`NAME_MAX_BYTES`] when sent.
     pub name: String,
 }
 
-/// How a handshake fails on the accepting side; the connector's side has [`NetError`].
+/// Why a handshake failed on the accepting side. The connecting side gets a [`NetError`].
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
     /// Connection lost.
@@ -73,13 +73,13 @@ pub(crate) enum Refusal {
     /// Another version.
     #[error("it speaks protocol version {theirs}, this program {VERSION}: upgrade the older one")]
     Version {
-        /// The connector's.
+        /// The connector's version.
         theirs: u16,
     },
     /// Wrong proof.
     #[error("it has another cluster key: is its key file the cluster's?")]
     Proof,
-    /// A role or name that no program of ours sends.
+    /// The role or name is invalid.
     #[error("it sent an invalid identity in the handshake")]
     Endpoint,
 }
@@ -111,7 +111,7 @@ fn prefix() -> [u8; PREFIX_BYTES] {
     out
 }
 
-/// Reads the other side's prefix: its version, or none where it is not our protocol.
+/// Reads the peer's prefix. Returns its version, or `None` if it uses another protocol.
 async fn read_version(stream: &mut TcpStream) -> io::Result<Option<u16>> {
     let mut theirs = [0; PREFIX_BYTES];
     stream.read_exact(&mut theirs).await?;
@@ -135,7 +135,7 @@ fn encode_endpoint(endpoint: &Endpoint) -> Vec<u8> {
     out
 }
 
-/// Reads an endpoint and the proof after it, as they were sent; what they say is looked at once the proof is right.
+/// Reads an endpoint and its proof as raw bytes. The endpoint is parsed only after the proof has been verified.
 async fn read_endpoint(stream: &mut TcpStream) -> io::Result<(Vec<u8>, blake3::Hash)> {
     let mut raw = vec![0; 2];
     stream.read_exact(&mut raw).await?;
@@ -155,7 +155,7 @@ fn decode_endpoint(raw: &[u8]) -> Option<Endpoint> {
     Some(Endpoint { role, name: String::from_utf8(raw[2..].to_vec()).ok()? })
 }
 
-/// `C` or `A`, then what both sides have seen, in order.
+/// Computes a proof over `side` (`C` or `A`), the version, and the transcript in `parts`.
 fn proof(key: &ClusterKey, side: u8, parts: &[&[u8]]) -> blake3::Hash {
     let mut hasher = blake3::Hasher::new_keyed(&key.derive(CONTEXT));
     hasher.update(&[side]).update(&VERSION.to_le_bytes());
@@ -165,7 +165,7 @@ fn proof(key: &ClusterKey, side: u8, parts: &[&[u8]]) -> blake3::Hash {
     hasher.finalize()
 }
 
-/// Begins a connection that we made. `peer` is its address, for errors. Does not limit its own time.
+/// Runs the connecting side of the handshake. `peer` is the address, for errors. The caller must apply a timeout.
 pub(crate) async fn connect(
     stream: &mut TcpStream,
     key: &ClusterKey,
@@ -205,7 +205,7 @@ fn foreign(peer: &str) -> NetError {
     NetError::Frame { peer: peer.to_owned(), error: Arc::new(FrameError::Magic(*b"??")) }
 }
 
-/// Begins a connection that was made to us. Does not limit its own time.
+/// Runs the accepting side of the handshake. The caller must apply a timeout.
 pub(crate) async fn accept(stream: &mut TcpStream, key: &ClusterKey, us: &Endpoint) -> Result<Endpoint, Refusal> {
     match read_version(stream).await? {
         Some(VERSION) => {}

@@ -18,7 +18,7 @@ async fn pair() -> (TcpStream, TcpStream) {
 }
 
 #[tokio::test]
-async fn both_sides_learn_who_the_other_is() {
+async fn both_sides_learn_the_peer_identity() {
     let (mut near, mut far) = pair().await;
     let (us, them) = (endpoint(Role::Client, "node7"), endpoint(Role::Host, &"ß".repeat(200)));
     let (key, same) = (key(1), key(1));
@@ -40,7 +40,7 @@ async fn another_key_is_refused_on_both_sides_with_a_remedy() {
 }
 
 #[tokio::test]
-async fn an_acceptor_that_takes_any_proof_is_found_out() {
+async fn acceptor_without_the_key_is_detected() {
     let (mut near, mut far) = pair().await;
     let us = endpoint(Role::Client, "node7");
     let key = key(1);
@@ -48,7 +48,7 @@ async fn an_acceptor_that_takes_any_proof_is_found_out() {
         far.write_all(&Hello::draw().unwrap().encode()).await.unwrap();
         read_version(&mut far).await.unwrap();
         read_nonce(&mut far).await.unwrap();
-        // Its best guess: our own proof, said back.
+        // Without the key, its best attempt is to echo the connector's proof.
         let (raw, proof) = read_endpoint(&mut far).await.unwrap();
         far.write_all(&[&[1], &raw[..], proof.as_bytes()].concat()).await.unwrap();
     };
@@ -74,7 +74,7 @@ async fn versions_are_compared_before_anything_else() {
 }
 
 #[tokio::test]
-async fn other_protocols_are_told_apart() {
+async fn other_protocols_are_rejected() {
     let us = endpoint(Role::Host, "host1");
     let (mut near, mut far) = pair().await;
     near.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();

@@ -1,18 +1,18 @@
-//! The cluster's key: the one secret that every host and client of a cluster shares.
+//! The cluster key: the secret shared by all hosts and clients of a cluster.
 //!
-//! Kept in a file of 64 hexadecimal digits and a newline, mode 0600. Nothing prints it.
+//! It is stored in a file with mode 0600, as 64 hexadecimal digits and a newline. It is never printed.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// Bytes of a key.
+/// Size of a key.
 const KEY_BYTES: usize = 32;
-/// Permission bits that would let somebody else read or change the key: others anything, the group writing.
+/// Permission bits that a key file must not have: any for others, and write for the group.
 const FOREIGN_BITS: u32 = 0o027;
 
-/// 32 random bytes that the hosts and clients of one cluster have, and nobody else.
+/// 32 random bytes known only to the hosts and clients of one cluster.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterKey([u8; KEY_BYTES]);
 
@@ -24,16 +24,16 @@ pub enum KeyError {
     Io {
         /// The file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// A new key would replace one that is there.
+    /// Saving would overwrite an existing key.
     #[error("cluster key {path} exists already: remove it first if the cluster it belongs to is no more")]
     Exists {
         /// The file.
         path: PathBuf,
     },
-    /// Others may read it, or change it.
+    /// Other users can read or change the file.
     #[error(
         "cluster key {path} has mode {mode:04o}, so others can get at it: chmod 600 {path}, and if it has been \
              so for long, make a new one"
@@ -50,23 +50,23 @@ pub enum KeyError {
         /// The file.
         path: PathBuf,
     },
-    /// The operating system has no random bytes.
+    /// The operating system's random number generator failed.
     #[error("no random bytes for a cluster key: {reason}")]
     Random {
-        /// What it said.
+        /// Its error message.
         reason: String,
     },
 }
 
 impl ClusterKey {
-    /// Draws a new key.
+    /// Generates a random key.
     pub fn generate() -> Result<Self, KeyError> {
         let mut key = [0; KEY_BYTES];
         getrandom::fill(&mut key).map_err(|e| KeyError::Random { reason: e.to_string() })?;
         Ok(Self(key))
     }
 
-    /// The key that is these bytes.
+    /// Creates a key from raw bytes.
     #[must_use]
     pub fn from_bytes(key: [u8; KEY_BYTES]) -> Self {
         Self(key)
@@ -99,7 +99,7 @@ impl ClusterKey {
         File::open(parent).and_then(|dir| dir.sync_all()).map_err(io)
     }
 
-    /// A key for one purpose. `context` is a constant of the program that names the purpose and is used for no other.
+    /// Derives a subkey. `context` is a constant string that names one purpose and is used for no other.
     #[must_use]
     pub fn derive(&self, context: &str) -> [u8; 32] {
         blake3::derive_key(context, &self.0)

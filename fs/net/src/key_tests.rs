@@ -3,7 +3,7 @@ use std::os::unix::fs::PermissionsExt;
 use super::*;
 
 #[test]
-fn saved_key_loads_and_is_its_owners() {
+fn saved_key_loads_and_has_mode_0600() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("cluster.key");
     let key = ClusterKey::generate().unwrap();
@@ -32,7 +32,7 @@ fn open_or_damaged_files_are_refused_with_a_remedy() {
 }
 
 #[test]
-fn purposes_have_keys_of_their_own_and_nothing_is_printed() {
+fn subkeys_differ_and_debug_hides_the_key() {
     let key = ClusterKey::from_bytes([0xab; 32]);
     assert_ne!(key.derive("one purpose"), key.derive("another purpose"));
     assert_eq!(format!("{key:?}"), "ClusterKey(hidden)");

@@ -1,18 +1,18 @@
 //! Authenticated, framed connections over TCP, and chunk transfers over RDMA.
 //!
-//! Job: carry a request of a [`forebay_wire::frame::Service`] from a caller to a [`Handler`] and its answer back, many
-//! in flight on one connection, and say of every failure whether the request may have been carried out
+//! Carries a request for a [`forebay_wire::frame::Service`] from a caller to a [`Handler`] and the reply back, with
+//! many requests in flight on one connection. Every failure says whether the request may have been executed
 //! ([`NetError`]). A caller holds a [`Peer`] for each address; a host runs one [`Server`].
 //!
-//! Protocol: the handshake of [`handshake`], then frames of [`forebay_wire::frame`] both ways, requests from the side
-//! that connected and replies, in any order, from the other.
+//! A connection starts with the [`handshake`], followed by frames ([`forebay_wire::frame`]) in both directions:
+//! requests from the side that connected, and replies, in any order, from the other.
 //!
 //! Chunk reads and writes ([`call_chunk`]) prefer an RDMA link after [`Connector::use_rdma`], and are repeated over
 //! TCP if it fails.
 //!
-//! Invariants: no request is read from, and none is sent to, a peer that has not proved the cluster's key; every wait
-//! has a deadline; every queue is bounded; a connection on which anything unexpected was read is closed. Knows what a
-//! service is called, and nothing of what it does.
+//! Invariants: no request is read from or sent to a peer that has not proved that it has the cluster key. Every wait
+//! has a deadline, and every queue is bounded. Any unexpected input closes the connection. This crate knows the
+//! services' names but nothing of what they do.
 #![forbid(unsafe_code)]
 
 mod call;

@@ -1,8 +1,9 @@
-//! The way out of a connection: frames leave in the order in which they were put, each whole.
+//! A connection's send queue. Frames are written in order and never interleaved.
 //!
-//! Whoever puts a frame writes it itself where nothing else is on its way and the socket takes it, so that nobody has to be woken
-//! for that. What is left then, and what is put meanwhile, is written by the connection's task ([`Outlet::run`]), as much as waits
-//! together in one call. Invariant: one at a time writes, whoever has made the outlet busy.
+//! If the queue is idle, the caller writes its frame directly, which avoids waking a task. The connection's task
+//! ([`Outlet::run`]) writes whatever the socket did not accept, and frames queued meanwhile, in batches.
+//!
+//! Invariant: there is one writer at a time, the one that set `busy`.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -14,27 +15,27 @@ use tokio::time::timeout;
 
 use crate::frame_io::{FRAMES_PER_WRITE, Frame, STALL};
 
-/// Something that leaves as a frame.
+/// An item in the send queue.
 pub(crate) trait Leaving {
     /// The frame.
     fn frame(&self) -> &Frame;
-    /// It is about to leave; false where nobody wants it to any more.
+    /// Called just before the frame is written. Returns false if it should no longer be sent.
     fn leave(&self) -> bool;
 }
 
 struct State<T> {
-    /// Those that have begun to leave, with the bytes of them that have.
+    /// A partly written batch, and how many of its bytes have been written.
     begun: Option<(Vec<T>, usize)>,
     waiting: VecDeque<T>,
     busy: bool,
     closed: bool,
 }
 
-/// See the module.
+/// The send queue and write half of a connection.
 pub(crate) struct Outlet<T> {
     write: OwnedWriteHalf,
     state: Mutex<State<T>>,
-    /// There is something for the task.
+    /// Wakes the connection's task.
     work: Notify,
 }
 
@@ -54,8 +55,8 @@ impl<T: Leaving> Outlet<T> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Has something leave, after all that was put before; false where nothing leaves any more. Does not wait: how much may wait
-    /// is bounded by the caller.
+    /// Sends or queues an item, after all earlier ones. Returns false if the connection has failed. Never blocks, so
+    /// the caller must bound the queue.
     pub fn put(&self, item: T) -> bool {
         {
             let mut state = self.lock();
@@ -69,7 +70,7 @@ impl<T: Leaving> Outlet<T> {
             state.busy = true;
         }
         let item = vec![item];
-        // An error comes again, for the task.
+        // Ignore an error here; the task gets it again.
         let written = if item[0].leave() { self.try_write(&item, 0).unwrap_or(0) } else { item[0].frame().len() };
         let mut state = self.lock();
         state.begun = (written < item[0].frame().len()).then_some((item, written));
@@ -80,12 +81,12 @@ impl<T: Leaving> Outlet<T> {
         true
     }
 
-    /// How much waits.
+    /// Number of queued items.
     pub fn backlog(&self) -> usize {
         self.lock().waiting.len()
     }
 
-    /// Writes what is left to the connection's task, until the connection fails.
+    /// The connection's task: writes queued frames until the connection fails.
     pub async fn run(&self) -> io::Error {
         loop {
             self.work.notified().await;
@@ -100,7 +101,7 @@ impl<T: Leaving> Outlet<T> {
         }
     }
 
-    /// What to write next, with how much of it has left already. The outlet is busy until there is nothing.
+    /// Returns the next batch and how many of its bytes are already written. Clears `busy` if there is none.
     fn next(&self) -> Option<(Vec<T>, usize)> {
         loop {
             let mut state = self.lock();
@@ -137,7 +138,7 @@ impl<T: Leaving> Outlet<T> {
         Ok(())
     }
 
-    /// Writes as much as the socket takes at once, from the byte `from` on.
+    /// Writes as much of the batch as the socket accepts without blocking, starting at byte `from`.
     fn try_write(&self, batch: &[T], from: usize) -> io::Result<usize> {
         let mut slices = [IoSlice::new(&[]); 3 * FRAMES_PER_WRITE];
         let parts = batch.iter().flat_map(|item| item.frame().parts());

@@ -1,7 +1,7 @@
-//! A host that we call: connects when needed, and again when the connection has gone.
+//! A handle for calling one host. It connects on demand and reconnects after a failure.
 //!
-//! Callers that find no connection wait together for one attempt, each at most until its own deadline; the attempt
-//! goes on without them. After a failed attempt, calls fail at once for a short while instead of trying again.
+//! Callers that find no connection share one connection attempt. Each waits at most until its own deadline, and the
+//! attempt continues without it. After a failed attempt, calls fail at once for a short backoff period.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,10 +17,10 @@ use crate::connection::{Answer, Connection, Connector};
 use crate::error::NetError;
 use crate::rdma::{Attempt, Route};
 
-/// After a failed attempt to connect, how long calls fail without another.
+/// How long calls fail at once after a failed connection attempt.
 const BACKOFF: Duration = Duration::from_millis(100);
 
-/// A host that we call. Cheap to clone; clones share the connections.
+/// A handle for calling one host. Cheap to clone; clones share the connections.
 #[derive(Clone, Debug)]
 pub struct Peer {
     shared: Arc<Shared>,
@@ -30,7 +30,8 @@ pub struct Peer {
 struct Shared {
     connector: Connector,
     address: String,
-    /// The first is for everything but chunks, which take the others in turn; all share the one where there is one.
+    /// One connection each. Chunk requests use all but the first, round-robin, and everything else uses the first. A
+    /// single lane carries both.
     lanes: Vec<Lane>,
     turn: AtomicUsize,
     route: Arc<Route>,
@@ -44,7 +45,7 @@ struct Lane {
 #[derive(Debug)]
 enum State {
     Idle,
-    /// The attempt's task drops its end once it has changed the state.
+    /// The connecting task drops the sender after it has updated the state.
     Connecting(watch::Receiver<()>),
     Up(Arc<Connection>),
     Failed {
@@ -70,8 +71,8 @@ impl Peer {
         &self.shared.address
     }
 
-    /// Asks, and waits at most `deadline` for the answer, connecting included. Dropping the future stops waiting; a
-    /// request that has not been written by then is not sent.
+    /// Sends a request and waits at most `deadline` for the reply, including the time to connect. Dropping the future
+    /// stops waiting; a request that has not been written by then is not sent.
     pub async fn call(
         &self,
         service: Service,
@@ -91,8 +92,8 @@ impl Peer {
         connection.call(service, body, payload, until.saturating_duration_since(Instant::now())).await
     }
 
-    /// Sends an idempotent chunk request over RDMA, or else over TCP, and counts its payload bytes. The reply's
-    /// payload has at most `reply_bytes`. Beside the answer is whether the host may also have got it over RDMA before.
+    /// Sends an idempotent chunk request over RDMA, falling back to TCP, and counts its payload bytes. The reply's
+    /// payload has at most `reply_bytes`. Also returns whether the host may have received an earlier copy over RDMA.
     pub(crate) async fn transfer(
         &self,
         body: Vec<u8>,
@@ -102,7 +103,7 @@ impl Peer {
     ) -> Result<(Answer, bool), NetError> {
         let (until, sent_bytes) = (Instant::now() + deadline, payload.len());
         let transport = self.shared.connector.transport();
-        // TCP refuses what is over the limits.
+        // An oversized request goes to the TCP path, which rejects it.
         let attempt = if sent_bytes.max(reply_bytes) <= PAYLOAD_MAX_BYTES {
             self.shared.route.call(&body, &payload, reply_bytes, until).await
         } else {
@@ -133,7 +134,8 @@ impl Peer {
         }
     }
 
-    /// Tells without asking for an answer, where there is a connection that has room for it; whether there was. It may be lost.
+    /// Sends a one-way message if there is a connection with space in its queue, and returns whether there was. The
+    /// message may be lost.
     pub fn tell(&self, service: Service, body: Vec<u8>) -> bool {
         let connection = match &*self.shared.lanes[self.lane(service)].lock() {
             State::Up(connection) => connection.clone(),
@@ -150,7 +152,7 @@ impl Peer {
         1 + self.shared.turn.fetch_add(1, Ordering::Relaxed) % bulk
     }
 
-    /// The lane's connection, made if need be.
+    /// Returns the lane's connection, connecting if necessary.
     async fn connection(&self, lane: usize) -> Result<Arc<Connection>, NetError> {
         loop {
             let mut attempt = {
@@ -158,7 +160,7 @@ impl Peer {
                 match &*state {
                     State::Up(connection) if connection.is_open() => return Ok(connection.clone()),
                     State::Failed { since, error } if since.elapsed() < BACKOFF => return Err(error.clone()),
-                    // Where its other end is gone, the attempt died with its runtime.
+                    // If the sender is gone, the attempt died with its runtime.
                     State::Connecting(attempt) if attempt.has_changed().is_ok() => attempt.clone(),
                     _ => {
                         let attempt = self.begin(lane);
@@ -167,12 +169,12 @@ impl Peer {
                     }
                 }
             };
-            // The only news is that the other end is gone, which is what we wait for.
+            // No value is ever sent; this waits for the sender to be dropped.
             let _ = attempt.changed().await;
         }
     }
 
-    /// Starts an attempt to connect, which its callers may outlive or not.
+    /// Starts a connection attempt that runs independently of its callers.
     fn begin(&self, lane: usize) -> watch::Receiver<()> {
         let (done, attempt) = watch::channel(());
         let shared = self.shared.clone();
@@ -193,7 +195,7 @@ impl Peer {
 
 impl Lane {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A state is replaced whole, so it is whole whatever happened to whoever held the lock.
+        // The state is only ever replaced as a whole, so ignore poisoning.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

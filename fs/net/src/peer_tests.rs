@@ -13,7 +13,7 @@ fn failed(since: Instant) -> State {
 }
 
 #[tokio::test]
-async fn after_a_failed_attempt_calls_fail_for_a_while_and_then_try_again() {
+async fn calls_fail_during_backoff_and_then_reconnect() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer = peer(&listener.local_addr().unwrap().to_string(), 1);
     *peer.shared.lanes[0].lock() = failed(Instant::now() + Duration::from_secs(3600));
@@ -32,7 +32,7 @@ async fn after_a_failed_attempt_calls_fail_for_a_while_and_then_try_again() {
 }
 
 #[tokio::test]
-async fn callers_wait_together_for_one_attempt() {
+async fn callers_share_one_connection_attempt() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer = peer(&listener.local_addr().unwrap().to_string(), 1);
     let impatient = peer.call(Service::Meta, Vec::new(), Bytes::new(), Duration::from_millis(1));
@@ -48,7 +48,7 @@ async fn callers_wait_together_for_one_attempt() {
 }
 
 #[test]
-fn chunks_take_the_lanes_that_nothing_else_takes() {
+fn chunks_use_their_own_lanes() {
     let peer = peer("host:1", 3);
     let lanes: Vec<usize> = (0..4).map(|_| peer.lane(Service::Chunk)).collect();
     assert_eq!(lanes, [1, 2, 1, 2]);

@@ -1,10 +1,11 @@
-//! A host's port: lets in who has the key, and hands what they ask to a [`Handler`].
+//! A host's RPC server: authenticates peers by the cluster key and passes their requests to a [`Handler`].
 //!
-//! Each connection has a reader, which starts a task for every request, and a writer, which sends the answers that
-//! are ready in one call. A connection with as many requests as it may have, or as many bytes of them, is not read
-//! any further until an answer has been written, so a peer that does not read its answers stops its own requests and
-//! nobody else's. A request that has been read is carried out to its end, whether or not anybody is left to answer;
-//! only [`Server::shutdown`]'s grace running out, or dropping the server, breaks it off.
+//! Each connection has a reader, which spawns a task for every request, and a writer, which sends ready replies in
+//! batches. A connection at its limit of requests or bytes in flight is not read until a reply has been written, so a
+//! peer that does not read its replies stalls only itself.
+//!
+//! A request that has been read runs to completion even if its connection closes. It is cancelled only when the grace
+//! period of [`Server::shutdown`] ends or the server is dropped.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -25,27 +26,27 @@ use crate::key::ClusterKey;
 use crate::rdma::RdmaPort;
 use crate::socket;
 
-/// How long a closing connection waits for the peer to have read what was said last.
+/// How long a closing connection waits for the peer to read the last data sent.
 const LINGER: Duration = Duration::from_secs(1);
-/// Between attempts to accept while the process has no descriptor free: none of them is told when one is.
+/// Pause after a failed accept, as when descriptors have run out. Nothing signals when one is free again.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Who asks.
+/// The peer that sent a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerInfo {
-    /// What it says it is; all that is sure is that it has the cluster's key.
+    /// The role that it claims. Only its possession of the cluster key is verified.
     pub role: Role,
     /// Its name.
     pub name: String,
-    /// Where its connection comes from.
+    /// Its remote address.
     pub addr: SocketAddr,
 }
 
-/// What is behind a server.
+/// Handles a server's requests.
 #[async_trait::async_trait]
 pub trait Handler: Send + Sync + 'static {
-    /// Answers a request: the encoded reply and its bulk bytes. The caller waits for `deadline` from now. A handler
-    /// that panics, or answers beyond the limits of a frame, closes the connection.
+    /// Returns the encoded reply and its bulk data. The caller waits for `deadline` from now. If the handler panics or
+    /// its reply exceeds the frame limits, the connection is closed.
     async fn handle(
         &self,
         peer: &PeerInfo,
@@ -56,18 +57,18 @@ pub trait Handler: Send + Sync + 'static {
     ) -> (Vec<u8>, Bytes);
 }
 
-/// How much a server takes on.
+/// A server's resource limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServerLimits {
-    /// Most requests in flight on a connection.
+    /// Maximum number of requests in flight on a connection.
     pub requests_per_connection: usize,
-    /// Most bytes of requests in flight on a connection. One request larger than this is still taken, alone.
+    /// Maximum bytes of requests in flight on a connection. A larger request is still accepted, but runs alone.
     pub bytes_per_connection: usize,
-    /// Most connections that have not proved the key yet; more wait to be accepted.
+    /// Maximum number of unauthenticated connections. Further ones wait to be accepted.
     pub handshakes: usize,
-    /// How long a connection may take to prove the key.
+    /// Timeout for the handshake.
     pub handshake_deadline: Duration,
-    /// Most connections; more wait to be accepted.
+    /// Maximum number of connections. Further ones wait to be accepted.
     pub connections: usize,
 }
 
@@ -83,7 +84,7 @@ impl Default for ServerLimits {
     }
 }
 
-/// A listening port and its connections. Dropping it breaks everything off at once.
+/// A listening port and its connections. Dropping it cancels everything at once.
 #[derive(Debug)]
 pub struct Server {
     local: SocketAddr,
@@ -91,7 +92,7 @@ pub struct Server {
     accepting: JoinSet<()>,
 }
 
-/// What every connection of a server shares.
+/// State shared by all connections of a server.
 struct Shared {
     key: ClusterKey,
     us: Endpoint,
@@ -113,7 +114,7 @@ impl Server {
         Self::bind_with(addr, key, name, handler, ServerLimits::default()).await
     }
 
-    /// Listens at `addr` with limits of its own.
+    /// Listens at `addr` with the given limits.
     pub async fn bind_with(
         addr: SocketAddr,
         key: ClusterKey,
@@ -153,14 +154,14 @@ impl Server {
         Ok(Self { local, stop, accepting })
     }
 
-    /// The address it listens at, with the port that was given.
+    /// The listening address, with the port that was actually assigned.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.local
     }
 
-    /// Accepts and reads no more, answers what has been read, and closes; after `grace`, breaks off what is left.
-    /// Says whether everything was answered in time.
+    /// Stops accepting and reading, replies to the requests already read, and closes. Cancels whatever remains after
+    /// `grace`. Returns whether everything finished in time.
     pub async fn shutdown(mut self, grace: Duration) -> bool {
         self.stop.send_replace(true);
         timeout(grace, async { while self.accepting.join_next().await.is_some() {} }).await.is_ok()
@@ -183,11 +184,11 @@ async fn accept_all(listener: TcpListener, shared: Arc<Shared>, mut stopping: wa
 }
 
 async fn stopped(stopping: &mut watch::Receiver<bool>) {
-    // The server being gone without a word means the same.
+    // A dropped server also means stop.
     let _ = stopping.wait_for(|stop| *stop).await;
 }
 
-/// A connection's right to exist, and to be without proof for a while.
+/// A connection's permits: one for its lifetime, and one until it has authenticated.
 struct Turns {
     connection: OwnedSemaphorePermit,
     handshake: OwnedSemaphorePermit,
@@ -229,7 +230,7 @@ async fn admit(
         Err(Refusal::Io(error)) => tracing::debug!(%addr, %error, "connection lost in the handshake"),
         Err(refusal) => {
             tracing::warn!(%addr, %refusal, "connection refused");
-            // A FIN, so that what we said is read before the close.
+            // Send a FIN and drain, so that the peer reads the refusal before the close.
             let (read, write) = stream.into_split();
             drop(write);
             socket::drain(read, LINGER).await;
@@ -238,7 +239,7 @@ async fn admit(
     drop(turns.connection);
 }
 
-/// An answer on its way out, with the room that its request takes up until it has left.
+/// A queued reply. It holds its request's permits until it has been written.
 struct Outgoing {
     frame: Frame,
     _room: Room,
@@ -249,12 +250,12 @@ struct Room {
     _bytes: OwnedSemaphorePermit,
 }
 
-/// What the tasks of one connection share.
+/// State shared by the tasks of one connection.
 struct Line {
     peer: Arc<PeerInfo>,
     shared: Arc<Shared>,
     answers: mpsc::Sender<Outgoing>,
-    /// Tells the reader that the connection is of no use any more.
+    /// Signals the reader that the connection is unusable.
     broken: Arc<Notify>,
     /// The address of this host that the peer connected to.
     reached: IpAddr,
@@ -278,10 +279,10 @@ async fn serve(stream: TcpStream, peer: Arc<PeerInfo>, shared: Arc<Shared>, mut 
         end = read_requests(&mut from, &line, &mut handlers) => end.map_err(|e| tell(&line.peer, &e)).is_ok(),
     };
     if !intact {
-        // The peer learns at once that there will be no answers, while what it asked for is carried to its end.
+        // Let the peer see at once that no replies will come. Its requests still run to completion.
         writer.abort_all();
     }
-    // Only the handlers hold senders from here on: when they have ended, the writer does.
+    // From here on only the handlers hold senders, so the writer ends after they do.
     drop(line);
     while handlers.join_next().await.is_some() {}
     while writer.join_next().await.is_some() {}
@@ -295,7 +296,7 @@ fn tell(peer: &PeerInfo, error: &ReadError) {
     }
 }
 
-/// Starts a task for each request, and takes notices in by itself, in their order; ends when the peer has closed.
+/// Spawns a task for each request, and handles one-way messages inline, in order. Returns when the peer closes.
 async fn read_requests(
     from: &mut FrameReader<OwnedReadHalf>,
     line: &Line,
@@ -319,7 +320,7 @@ async fn read_requests(
         let (body, payload) = from.parts(&pending).await?;
         if header.kind == Kind::Notice {
             let deadline = Duration::from_millis(header.deadline_ms.into());
-            // Nobody waits for what is said to it.
+            // A one-way message gets no reply.
             let _ = line.shared.handler.handle(&line.peer, header.service, body, payload, deadline).await;
             continue;
         }
@@ -352,7 +353,7 @@ async fn offer_link(line: &Line, header: Header, room: Room, handlers: &mut Join
     Ok(())
 }
 
-/// A request that has been read, and what its task needs beside.
+/// A request that has been read, with the state that its task needs.
 struct Asked {
     header: Header,
     body: Bytes,
@@ -372,14 +373,14 @@ async fn answer(shared: Arc<Shared>, peer: Arc<PeerInfo>, asked: Asked) {
     match Frame::new(header.service, Kind::Reply, header.request_id, Duration::ZERO, body, payload) {
         Ok(frame) => {
             finish.answered = true;
-            // Refused where the writer has ended, and then nobody is there to be answered.
+            // This fails only if the writer has ended, and then the reply cannot be delivered anyway.
             let _ = answers.send(Outgoing { frame, _room: room }).await;
         }
         Err(error) => tracing::error!(service = ?header.service, %error, "an answer is over the limit"),
     }
 }
 
-/// Closes the connection where a request ends without an answer: its caller must not wait for one.
+/// Closes the connection if a request ends without a reply, so that its caller does not keep waiting.
 struct Finish {
     broken: Arc<Notify>,
     answered: bool,

@@ -11,8 +11,8 @@ use crate::{AuthFailure, Connector, NetError};
 
 const LONG: Duration = Duration::from_secs(60);
 
-/// Says back what it is told; told "hang" it waits for [`Echo::release`], told "panic" it does, told "huge" it answers
-/// too much.
+/// Echoes each request. For the body "hang" it waits for [`Echo::release`], for "panic" it panics, and for "huge" it
+/// returns an oversized reply.
 struct Echo {
     running: AtomicUsize,
     most: AtomicUsize,
@@ -105,7 +105,7 @@ async fn a_thousand_callers_each_get_their_own_answer() {
 }
 
 #[tokio::test]
-async fn another_key_is_refused_and_no_key_learns_nothing() {
+async fn wrong_key_is_refused_and_garbage_gets_no_reply() {
     let echo = Echo::new();
     let (_server, addr) = start_default(echo.clone()).await;
     let stranger = Connector::new(ClusterKey::from_bytes([4; 32]), Role::Host, "host9").peer(&addr, 1);
@@ -116,7 +116,7 @@ async fn another_key_is_refused_and_no_key_learns_nothing() {
     let mut garbage = TcpStream::connect(&addr).await.unwrap();
     garbage.write_all(&[0xff; 200]).await.unwrap();
     let mut told = Vec::new();
-    // A reset is as good as an end: what counts is that nothing was said before it.
+    // A reset is as good as a clean close, as long as nothing was sent before it.
     let _ = timeout(LONG, garbage.read_to_end(&mut told)).await.expect("closed");
     assert!(told.is_empty());
     assert_eq!(echo.most.load(Ordering::SeqCst), 0);
@@ -131,7 +131,7 @@ async fn a_silent_connector_is_closed() {
 }
 
 #[tokio::test]
-async fn an_older_program_is_told_the_version() {
+async fn older_peer_receives_the_version() {
     let (_server, addr) = start_default(Echo::new()).await;
     let mut older = TcpStream::connect(&addr).await.unwrap();
     let mut hello = b"forebay\n".to_vec();
@@ -162,7 +162,7 @@ async fn a_damaged_request_closes_the_connection() {
         let mut raw = [&header.encode(b"body")[..], b"body"].concat();
         raw[damage] ^= 0x80;
         stream.write_all(&raw).await.unwrap();
-        // The length may be what is damaged: then it is the end of the stream that shows it.
+        // If the length is what is corrupt, the server notices only at the end of the stream.
         stream.shutdown().await.unwrap();
         let mut told = Vec::new();
         let _ = timeout(LONG, stream.read_to_end(&mut told)).await.expect("closed");
@@ -172,7 +172,7 @@ async fn a_damaged_request_closes_the_connection() {
 }
 
 #[tokio::test]
-async fn a_damaged_answer_ends_every_call_as_unknown() {
+async fn corrupt_reply_fails_all_calls_as_unknown() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let liar = async {
@@ -193,7 +193,7 @@ async fn a_damaged_answer_ends_every_call_as_unknown() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_killed_in_the_middle_leaves_the_outcome_unknown_and_its_successor_is_found() {
+async fn server_crash_gives_unknown_outcome_then_reconnects() {
     let echo = Echo::new();
     let (server, addr) = start_default(echo.clone()).await;
     let peer = client().peer(&addr, 1);
@@ -227,13 +227,13 @@ async fn deadlines_end_calls() {
     let peer = client().peer(&addr, 1);
     let error = peer.call(Service::Meta, b"hang".to_vec(), Bytes::new(), Duration::from_millis(50)).await.unwrap_err();
     assert!(matches!(error, NetError::Unknown { .. }), "{error}");
-    // The connection is none the worse, and the late answer is nobody's.
+    // The connection still works, and the late reply is discarded.
     echo.release.add_permits(1);
     assert_eq!(peer.call(Service::Meta, b"x".to_vec(), Bytes::new(), LONG).await.unwrap().body, "x");
 }
 
 #[tokio::test]
-async fn a_host_that_never_completes_a_handshake_costs_only_the_deadline() {
+async fn stalled_handshake_fails_at_the_call_deadline() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer = client().peer(listener.local_addr().unwrap().to_string(), 1);
     let error = peer.call(Service::Meta, b"x".to_vec(), Bytes::new(), Duration::from_millis(50)).await.unwrap_err();
@@ -261,7 +261,7 @@ async fn requests_over_the_limit_are_not_sent() {
 }
 
 #[tokio::test]
-async fn a_handler_that_fails_to_answer_closes_the_connection() {
+async fn handler_failure_closes_the_connection() {
     let (_server, addr) = start_default(Echo::new()).await;
     let peer = client().peer(&addr, 1);
     for ask in ["panic", "huge"] {
@@ -271,7 +271,7 @@ async fn a_handler_that_fails_to_answer_closes_the_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_has_no_more_requests_in_flight_than_it_may() {
+async fn requests_in_flight_are_limited_per_connection() {
     let echo = Echo::new();
     let limits = ServerLimits { requests_per_connection: 4, ..ServerLimits::default() };
     let server = start(echo.clone(), limits).await;
@@ -292,7 +292,7 @@ async fn a_connection_has_no_more_requests_in_flight_than_it_may() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_does_not_read_its_answers_stops_being_read() {
+async fn unread_replies_stall_only_their_own_peer() {
     let echo = Echo::new();
     let limits = ServerLimits { requests_per_connection: 8, ..ServerLimits::default() };
     let server = start(echo.clone(), limits).await;
@@ -310,20 +310,20 @@ async fn a_peer_that_does_not_read_its_answers_stops_being_read() {
         deadline_ms: 1000,
     };
     let request = [&header.encode(b"")[..], &payload].concat();
-    // Far more than sockets buffer: at some point the server must stop taking them.
+    // This is far more than the sockets can buffer, so the server must stop reading at some point.
     let sent = async {
         for _ in 0..1000 {
             stream.write_all(&request).await.unwrap();
         }
     };
     assert!(timeout(Duration::from_secs(2), sent).await.is_err(), "everything was taken");
-    // And nobody else suffers.
+    // Other peers are unaffected.
     let peer = client().peer(&addr, 1);
     assert_eq!(peer.call(Service::Meta, b"x".to_vec(), Bytes::new(), LONG).await.unwrap().body, "x");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shutting_down_answers_what_was_asked_and_then_closes() {
+async fn shutdown_finishes_requests_in_flight() {
     let echo = Echo::new();
     let (server, addr) = start_default(echo.clone()).await;
     let peer = client().peer(&addr, 1);

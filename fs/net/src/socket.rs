@@ -1,4 +1,4 @@
-//! What every connection's socket is set to.
+//! TCP socket options and shutdown.
 
 use std::io;
 use std::time::Duration;
@@ -7,14 +7,14 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-/// A peer that acknowledges nothing for this long is gone.
+/// A peer that acknowledges nothing for this long is considered dead.
 const DEAD_AFTER: Duration = Duration::from_secs(15);
-/// Silence on an idle connection after which the kernel asks whether the peer is still there.
+/// Idle time before the first keepalive probe.
 const PROBE_AFTER: Duration = Duration::from_secs(5);
-/// Between such questions.
+/// Interval between keepalive probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Sends at once, and notices a peer that has vanished without a word.
+/// Disables Nagle's algorithm, and enables keepalives and a timeout to detect a peer that vanishes silently.
 pub(crate) fn configure(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
@@ -23,10 +23,10 @@ pub(crate) fn configure(stream: &TcpStream) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(DEAD_AFTER))
 }
 
-/// Reads and forgets until the peer closes, at most `limit` long: closing a socket that has unread bytes resets the
-/// connection, and the peer would lose what we said last.
+/// Discards input until the peer closes, for at most `limit`. Closing a socket with unread data resets the connection,
+/// and the peer would lose the last data sent to it.
 pub(crate) async fn drain<R: tokio::io::AsyncRead + Unpin>(mut from: R, limit: Duration) {
     let mut sink = [0; 4096];
-    // Whatever ends the reading ends the connection; there is nothing left to tell anybody.
+    // The connection is closing however the read ends, so there is no error to report.
     let _ = tokio::time::timeout(limit, async { while matches!(from.read(&mut sink).await, Ok(n) if n > 0) {} }).await;
 }
