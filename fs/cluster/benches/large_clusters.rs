@@ -1,5 +1,5 @@
-//! What clusters of many hosts ask of the cluster group: how long its core takes for what comes all the time, and for the loss of a
-//! host, and how large the messages are. `cargo bench -p forebay-cluster` prints it; `docs/performance.md` has the figures.
+//! Measures the cluster group's core in large clusters: the time for heartbeats, ticks and a host failure, and the
+//! message sizes. Run `cargo bench -p forebay-cluster`; `docs/performance.md` has the results.
 
 use std::time::{Duration, Instant};
 
@@ -32,7 +32,7 @@ fn formation(hosts: usize) -> Formation {
     }
 }
 
-/// A host's sign of life, as `server` makes it: every client is known to every shard.
+/// Builds a host's heartbeat as `server` does, assuming that every client is registered with every shard.
 fn beat(map: &ClusterMap, host: HostId, sessions: &[SessionId]) -> Heartbeat {
     let mine = map.shards.iter().filter(|shard| shard.replicas.contains(&host));
     let replica = |shard: &forebay_wire::map::ShardEntry| ReplicaStatus {

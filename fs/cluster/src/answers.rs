@@ -1,7 +1,7 @@
-//! Answers to administrators' requests, by the request's name.
+//! Stored replies to administrative requests, by request id.
 //!
-//! An answer that was lost, because the leader died after it had kept what it decided, is given again when the request
-//! comes again. The newest [`KEPT`] are there, far more than are asked while one request is tried.
+//! If the leader dies after committing a decision, its reply may be lost. A retry of the request then gets the stored
+//! reply. The newest [`KEPT`] replies are stored, far more than arrive while one request is being retried.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,12 +11,12 @@ use forebay_wire::cluster::ClusterReply;
 
 use crate::records::{Table, parse_number};
 
-/// Answers that are kept.
+/// Number of replies to keep.
 const KEPT: usize = 256;
-/// Request ids and their answers, numbered in order.
+/// Request ids and their replies, keyed by sequence number.
 pub(crate) const ANSWERS: Table<(Uuid, ClusterReply)> = Table::new("remembered answer", b"c/answer/");
 
-/// The table.
+/// In-memory copy of the stored replies.
 #[derive(Debug, Default)]
 pub(crate) struct Answers {
     replies: BTreeMap<[u8; 16], ClusterReply>,
@@ -24,7 +24,7 @@ pub(crate) struct Answers {
 }
 
 impl Answers {
-    /// The table as stored.
+    /// Loads the replies from the store.
     pub fn load(kv: &dyn Kv) -> Result<Self, KvError> {
         let mut answers = Self::default();
         for (number, (id, reply)) in ANSWERS.load(kv, parse_number)? {
@@ -34,12 +34,12 @@ impl Answers {
         Ok(answers)
     }
 
-    /// The answer to a request that was answered before.
+    /// Returns the stored reply to request `id`, if any.
     pub fn get(&self, id: Uuid) -> Option<&ClusterReply> {
         self.replies.get(&id.0)
     }
 
-    /// Keeps an answer, in the batch that also keeps what was done.
+    /// Records a reply. `stores` must be the batch that also holds the request's effects.
     pub fn keep(&mut self, id: Uuid, reply: &ClusterReply, stores: &mut Batch) {
         let number = self.order.back().map_or(1, |(last, _)| last + 1);
         ANSWERS.put(stores, &number.to_be_bytes(), &(id, reply.clone()));

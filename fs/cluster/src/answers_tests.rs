@@ -16,7 +16,7 @@ fn load(kv: &MemoryKv) -> Answers {
 }
 
 #[test]
-fn the_newest_answers_are_there_also_after_a_restart_and_the_store_does_not_grow() {
+fn newest_replies_survive_restart_and_store_is_bounded() {
     let kv = MemoryKv::new();
     let mut answers = Answers::default();
     for n in 0..3 * KEPT as u64 {

@@ -1,9 +1,9 @@
-//! Evens out how full drives are, where some are much fuller than others: after hosts or drives have joined, mostly.
+//! Rebalances drives when some are much fuller than others, typically after hosts or drives were added.
 //!
-//! A slot of a placement group goes from a fuller drive to an emptier one in the same way as slots of lost drives do
-//! (`rebuild`), but that the drive it comes from serves it until all of it is on the other. [`even_out`] moves only what leaves the
-//! fuller drive the fuller one: so every move makes the sum of used²/size over all drives smaller, and it ends. No drive becomes
-//! [full](is_full) by it.
+//! A placement group's slot moves from a fuller drive to an emptier one like a slot of a lost drive (see `rebuild`),
+//! except that the source serves reads until the move completes. [`even_out`] only makes moves that leave the source
+//! the fuller of the two. Each move therefore lowers the sum of used²/size over all drives, so balancing converges. No
+//! move makes a drive [full](is_full).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,27 +15,27 @@ use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth};
 use crate::drives::is_full;
 use crate::rebuild::{give, members, others};
 
-/// Most slots on their way at a time: what has been moved counts for what is moved next.
+/// Maximum number of slots moving at once. The next round is planned from the results of this one.
 const AT_ONCE: usize = 16;
-/// So many of the fullest drives, and of the emptiest, are looked at: enough that some fit, few enough for large clusters.
+/// Number of fullest and of emptiest drives to consider: enough to find a move, few enough for large clusters.
 const TRIED: usize = 256;
-/// Parts that a drive's size is counted in.
+/// Fixed-point scale for fractions of a drive's size.
 const WHOLE: u128 = 1_000_000;
 
-/// A drive that may give and take slots.
+/// Usage of a drive that takes part in balancing.
 struct Load {
     drive: DriveId,
-    /// Whether it may be given anything.
+    /// Whether the drive may receive slots.
     takes: bool,
     host: HostId,
     size_bytes: u64,
     used_bytes: u64,
-    /// Bytes that have been given to it in this round.
+    /// Bytes assigned to the drive in this round.
     given_bytes: u64,
 }
 
 impl Load {
-    /// Which part of it so many bytes are, in [`WHOLE`]ths.
+    /// Returns `bytes` as a fraction of the drive's size, scaled by [`WHOLE`].
     fn part(&self, bytes: u64) -> u128 {
         u128::from(bytes) * WHOLE / u128::from(self.size_bytes)
     }
@@ -45,7 +45,7 @@ impl Load {
     }
 }
 
-/// A slot that can go to another drive, and its bytes.
+/// A movable slot and its size.
 #[derive(Clone, Copy)]
 struct Candidate {
     group: usize,
@@ -53,8 +53,9 @@ struct Candidate {
     bytes: u64,
 }
 
-/// Moves slots from drives to others that are emptier by `above_percent` of their size or more; how many. `stats` are of all drives, by a
-/// map that has the same slots. Nothing moves while anything else does, or is missing.
+/// Moves slots to drives that are emptier by at least `above_percent` of their size, and returns the number moved.
+/// `stats` must cover all drives and be reported under a map with the same slots. Does nothing while any slot is moving
+/// or is on an unavailable drive.
 pub(crate) fn even_out(map: &mut ClusterMap, stats: &BTreeMap<DriveId, &DriveStats>, above_percent: u8) -> usize {
     let settled = map
         .groups
@@ -79,7 +80,8 @@ pub(crate) fn even_out(map: &mut ClusterMap, stats: &BTreeMap<DriveId, &DriveSta
     moved
 }
 
-/// Every drive that takes new stripes, with the bytes of the slots that it has by the map; `None` where one has not been heard of.
+/// Returns the load of every drive that takes new stripes, counting only the slots that the map assigns to it. Returns
+/// `None` if one of these drives has no usable stats.
 fn loads(map: &ClusterMap, stats: &BTreeMap<DriveId, &DriveStats>) -> Option<Vec<Load>> {
     let mut held: BTreeMap<DriveId, BTreeSet<PgId>> = BTreeMap::new();
     for group in &map.groups {
@@ -91,7 +93,7 @@ fn loads(map: &ClusterMap, stats: &BTreeMap<DriveId, &DriveStats>) -> Option<Vec
         let (drive, host, takes) = (entry.id, entry.host, entry.health == DriveHealth::Well);
         let stats = stats.get(&drive).filter(|stats| stats.failure.is_empty() && stats.capacity_bytes > 0)?;
         let slots = held.get(&drive);
-        // What it has of others is being erased.
+        // Chunks of slots that the drive no longer has are being erased, so they do not count.
         let own = stats.groups.iter().filter(|(pg, _)| slots.is_some_and(|slots| slots.contains(pg)));
         let (size_bytes, used_bytes) = (stats.capacity_bytes, own.map(|(_, bytes)| bytes).sum());
         Some(Load { drive, takes, host, size_bytes, used_bytes, given_bytes: 0 })
@@ -99,8 +101,8 @@ fn loads(map: &ClusterMap, stats: &BTreeMap<DriveId, &DriveStats>) -> Option<Vec
     map.drives.iter().filter(|drive| map.drive_takes_new(drive.id)).map(load).collect()
 }
 
-/// The largest slot that goes from the fullest drive that has one to the emptiest that can take it. `loads` are sorted, the
-/// fullest first.
+/// Picks the fullest drive that has a movable slot, the emptiest drive that can take one, and the largest slot that
+/// fits. `loads` must be sorted fullest first.
 fn best_move(
     map: &ClusterMap,
     stats: &BTreeMap<DriveId, &DriveStats>,
@@ -128,8 +130,8 @@ fn best_move(
     None
 }
 
-/// The slots of a drive that have anything in them and can go. Of a group one goes at a time, so that no host has chunks of two; and a
-/// drive keeps a slot of each layout, so that it is one that the layout reaches.
+/// Returns the drive's non-empty slots that may move. A group moves one slot at a time, so that no host holds chunks of
+/// two of its slots. A drive keeps one slot of each layout, so that the layout still includes it.
 fn candidates(map: &ClusterMap, stats: &BTreeMap<DriveId, &DriveStats>, drive: DriveId) -> Vec<Candidate> {
     let of_group: BTreeMap<PgId, u64> =
         stats.get(&drive).map_or_else(BTreeMap::new, |s| s.groups.iter().copied().collect());

@@ -7,7 +7,7 @@ use super::*;
 
 const GIB: u64 = 1 << 30;
 
-/// A cluster, and what each placement group has on each of its drives.
+/// A cluster map and the bytes that each placement group stores per drive.
 struct World {
     map: ClusterMap,
     group_bytes: BTreeMap<PgId, u64>,
@@ -26,7 +26,7 @@ impl World {
         Self { map, group_bytes: BTreeMap::new() }
     }
 
-    /// Another host with one drive takes part.
+    /// Adds a host with one drive.
     fn join(&mut self, size: u64) {
         let id = self.map.hosts.len() as u32 + 1;
         let (name, address) = (format!("h{id}"), format!("a{id}"));
@@ -57,14 +57,14 @@ impl World {
         even_out(&mut self.map, &stats.iter().map(|stats| (stats.drive, stats)).collect(), above_percent)
     }
 
-    /// What is on its way has arrived.
+    /// Completes all slot moves.
     fn arrive(&mut self) {
         self.map.groups.iter_mut().for_each(|group| group.moves.clear());
         self.map.epoch = self.map.epoch.next();
         crate::placement::regroup(&mut self.map);
     }
 
-    /// Used parts of all drives, in percent.
+    /// Utilisation of each drive, in percent.
     fn fills(&self) -> Vec<f64> {
         let fill = |stats: DriveStats| {
             stats.groups.iter().map(|(_, bytes)| *bytes as f64).sum::<f64>() * 100.0 / stats.capacity_bytes as f64
@@ -79,7 +79,7 @@ fn gap(fills: &[f64]) -> f64 {
 }
 
 #[test]
-fn hosts_that_join_get_their_share_of_what_is_there() {
+fn new_hosts_get_their_share_of_existing_data() {
     let mut world = World::formed(&vec![vec![GIB]; 6], Geometry { data: 4, parity: 2 });
     world.group_bytes = world.map.groups.iter().map(|group| (group.id, GIB / 40)).collect();
     assert_eq!(world.balance(10), 0, "nothing is to be won");
@@ -98,9 +98,9 @@ fn hosts_that_join_get_their_share_of_what_is_there() {
     assert_eq!(reached.len(), 8, "new stripes go to all drives as before");
 }
 
-/// Found by the simulator: a drive was given what it had no room for, and that waited there for ever.
+/// A slot moved to a drive without free space would wait there forever.
 #[test]
-fn a_drive_without_room_gets_nothing_however_little_it_seems_to_have() {
+fn drive_without_free_space_receives_no_slots() {
     let mut world = World::formed(&vec![vec![GIB]; 6], Geometry { data: 4, parity: 2 });
     world.group_bytes = world.map.groups.iter().map(|group| (group.id, GIB / 40)).collect();
     world.join(GIB);
@@ -111,7 +111,7 @@ fn a_drive_without_room_gets_nothing_however_little_it_seems_to_have() {
 }
 
 #[test]
-fn nothing_moves_while_a_drive_is_missing_or_unheard_of() {
+fn nothing_moves_while_a_drive_is_down_or_unreported() {
     let mut world = World::formed(&vec![vec![GIB]; 6], Geometry { data: 4, parity: 2 });
     world.group_bytes = world.map.groups.iter().map(|group| (group.id, GIB / 40)).collect();
     world.join(GIB);
@@ -125,9 +125,9 @@ fn nothing_moves_while_a_drive_is_missing_or_unheard_of() {
 }
 
 proptest! {
-    /// Whatever there is, moving ends, makes things more even with every step, and keeps the chunks of a stripe on distinct hosts.
+    /// Balancing terminates, improves the balance in every round, and keeps a stripe's chunks on distinct hosts.
     #[test]
-    fn it_ends_and_every_step_is_one_forward(
+    fn balancing_converges(
         sizes in proptest::collection::vec(proptest::collection::vec(1u64..8, 1..4), 3..9),
         data in 1u8..5, parity in 0u8..3, joins in 0usize..3, above in 1u8..30,
         filled in proptest::collection::vec(0u64..100, 1..60),

@@ -24,23 +24,23 @@ use crate::sessions::{SESSION_TIMEOUT_MS, SESSIONS, Sessions};
 use crate::slow::Detector;
 use crate::tiers::{CREDENTIALS, Tiers};
 
-/// A host not heard of for this long is down, in milliseconds. Hosts send a heartbeat at a sixth of it.
+/// A host is down after this many milliseconds without a heartbeat. Hosts send heartbeats at 1/6 of this interval.
 pub const HOST_TIMEOUT_MS: u64 = 3_000;
 
-/// Time between looks at how evenly drives are filled, in milliseconds.
+/// Interval between balancing passes, in milliseconds.
 const BALANCE_EVERY_MS: u64 = 5_000;
 
-/// More than half of a drive is never needed for what one host of several had.
+/// Upper limit of the spare setting. Rebuilding one of several hosts never needs more than half of a drive.
 const MOST_SPARE_PERCENT: u8 = 50;
 
 pub(crate) const MAP: Table<ClusterMap> = Table::new("cluster map", b"c/map");
 
-/// What a step came to: store the batch (flushed) before the reply leaves.
+/// The result of a request. The caller must write and flush the batch before it sends the reply.
 #[derive(Debug)]
 pub struct Outcome {
-    /// The answer.
+    /// The reply to send.
     pub reply: ClusterReply,
-    /// What must be durable first; may be empty.
+    /// Writes that must be durable first; may be empty.
     pub stores: Batch,
 }
 
@@ -50,7 +50,7 @@ pub struct Cluster {
     pub(crate) sessions: Sessions,
     pub(crate) heard_ms: BTreeMap<HostId, u64>,
     pub(crate) drives: BTreeMap<HostId, Vec<DriveStats>>,
-    /// The map that each host knew when it said so.
+    /// The map epoch in each host's last heartbeat, and so the map that its drive stats refer to.
     pub(crate) told_by: BTreeMap<HostId, Epoch>,
     pub(crate) replicas: BTreeMap<HostId, Vec<ReplicaStatus>>,
     pub(crate) ids: Ids,
@@ -64,12 +64,12 @@ pub struct Cluster {
     /// Moves records of release 0.1.0 to their versioned keys. It begins the first batch that this core returns, so all
     /// replicas apply it atomically, at one place in the log, and before any other versioned write.
     migration: Batch,
-    /// When the next look at how evenly drives are filled is due.
+    /// When the next balancing pass is due.
     balance_at_ms: u64,
 }
 
 impl Cluster {
-    /// Writes of a freshly formed cluster, to be stored before anything else.
+    /// Returns the initial writes of a new cluster, which must be stored before anything else.
     #[must_use]
     pub fn first_batch(map: &ClusterMap) -> Batch {
         let mut batch = Batch::default();
@@ -77,12 +77,12 @@ impl Cluster {
         batch
     }
 
-    /// The stored map; `None` where the store belongs to no cluster yet.
+    /// Loads the stored map. Returns `None` if the store belongs to no cluster yet.
     pub fn load_map(kv: &dyn Kv) -> Result<Option<ClusterMap>, KvError> {
         Ok(MAP.get(kv, b"")?.map(|(map, _)| map))
     }
 
-    /// The state as stored, every host and session heard of just now.
+    /// Loads the stored state. The timeouts of all hosts and sessions start at `now_ms`.
     pub fn load(now_ms: u64, kv: &dyn Kv) -> Result<Option<Self>, KvError> {
         let Some((map, map_extensions)) = MAP.get(kv, b"")? else { return Ok(None) };
         let mut migration = Batch::default();
@@ -116,7 +116,7 @@ impl Cluster {
         &self.map
     }
 
-    /// When [`Self::tick`] has something to do at the earliest.
+    /// Returns the earliest time at which a host or session times out, for scheduling [`Self::tick`].
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
         let up = self.map.hosts.iter().filter(|host| host.state == HostState::Up);
@@ -124,14 +124,18 @@ impl Cluster {
         silent.into_iter().chain(self.sessions.next_deadline()).min()
     }
 
-    /// Nobody could be heard of for so long, as this host stood still: that time counts for nobody.
+    /// Records that this host stalled for `for_ms`. It could receive nothing meanwhile, so that time counts against no
+    /// host's or session's timeout.
     pub fn stood_still(&mut self, for_ms: u64) {
         self.heard_ms.values_mut().for_each(|at| *at += for_ms);
         self.sessions.stood_still(for_ms);
     }
 
-    /// Marks hosts not heard of, and those that others cannot reach, as down and ends silent sessions; moves leads away from slow hosts, and replicas to where
-    /// they should be, one after the other; gives slots of lost drives to others, and some of full ones to emptier ones.
+    /// Runs periodic work and returns the writes to commit.
+    ///
+    /// * Expires sessions, and marks silent or unreachable hosts as down.
+    /// * Reassigns the slots of lost drives, and moves slots from fuller drives to emptier ones.
+    /// * Marks slow hosts so that they give up shard leadership, and moves metadata replicas one at a time.
     pub fn tick(&mut self, now_ms: u64) -> Batch {
         let mut stores = std::mem::take(&mut self.migration);
         self.sessions.expire(now_ms, &mut stores);
@@ -153,7 +157,7 @@ impl Cluster {
         let unwell = self.map.drives.iter().filter(|drive| drive.health != DriveHealth::Well).map(|drive| drive.id);
         let avoided: BTreeSet<DriveId> = full.map(|stats| stats.drive).chain(unwell).collect();
         changed |= self.rebuilds.tick(now_ms, &mut self.map, &|drive| avoided.contains(&drive));
-        // Once the map has changed it is not the one that hosts have told by.
+        // If the map has just changed, the hosts' drive stats no longer match it.
         changed |= !changed && self.even_out(now_ms);
         if changed {
             placement::regroup(&mut self.map);
@@ -166,7 +170,8 @@ impl Cluster {
         stores
     }
 
-    /// Moves slots from full drives to emptier ones, when all hosts have told what is on their drives by this map; whether there are any.
+    /// Runs a balancing pass if one is due and all live hosts have reported drive usage under the current map. Returns
+    /// whether any slot moved.
     fn even_out(&mut self, now_ms: u64) -> bool {
         let above_percent = self.map.settings.balance_above_percent;
         let mut up = self.map.hosts.iter().filter(|host| host.state == HostState::Up);
@@ -181,7 +186,7 @@ impl Cluster {
         balance::even_out(&mut self.map, &stats, above_percent) > 0
     }
 
-    /// Answers a request. `is_host`: the caller has authenticated as a storage host.
+    /// Handles a request. `is_host` says whether the caller authenticated as a storage host.
     pub fn handle(&mut self, now_ms: u64, request: ClusterRequest, is_host: bool) -> Outcome {
         let mut stores = std::mem::take(&mut self.migration);
         let reply = self.answer(now_ms, request, is_host, &mut stores).unwrap_or_else(ClusterReply::Error);
@@ -243,7 +248,7 @@ impl Cluster {
         }
     }
 
-    /// A refusal has changed nothing, so it is not kept: asked again, the request is looked at anew.
+    /// Executes an administrative request. An error changes nothing and is not stored, so a retry is evaluated again.
     fn administer(&mut self, request: AdminRequest, stores: &mut Batch) -> Result<ClusterReply, ClusterError> {
         match request {
             AdminRequest::CreateFs { name, compression } => self.create_fs(name, compression, stores),

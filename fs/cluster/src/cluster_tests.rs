@@ -45,7 +45,7 @@ impl World {
         hosts.for_each(|host| self.beat_telling(now_ms, host, &[]));
     }
 
-    /// A host's heartbeat, with how long others take to answer it.
+    /// Sends a heartbeat that reports the reply latencies of other hosts.
     fn beat_telling(&mut self, now_ms: u64, host: u32, answers_us: &[(u32, u32)]) {
         let beat = Heartbeat {
             host: HostId(host),
@@ -71,7 +71,7 @@ impl World {
     }
 }
 
-/// A request that was never made before.
+/// Wraps `request` with an unused request id.
 fn admin(request: AdminRequest) -> ClusterRequest {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -83,7 +83,7 @@ fn fs(name: &str) -> ClusterRequest {
 }
 
 #[test]
-fn silent_hosts_go_down_and_come_back_with_a_new_epoch_each_time() {
+fn host_going_down_or_up_raises_the_epoch() {
     let mut world = World::new();
     let first = world.cluster.map().epoch;
     world.beat(2_000, 1..=4);
@@ -99,7 +99,7 @@ fn silent_hosts_go_down_and_come_back_with_a_new_epoch_each_time() {
 }
 
 #[test]
-fn what_was_answered_survives_a_crash() {
+fn acknowledged_changes_survive_a_crash() {
     let mut world = World::new();
     assert!(matches!(world.ask(0, fs("scratch")), ClusterReply::Filesystem { .. }));
     let open = ClusterRequest::OpenSession { client: "n1".into(), fs: "scratch".into() };
@@ -123,9 +123,9 @@ fn what_was_answered_survives_a_crash() {
     assert!(second > session, "a session id is never given twice");
 }
 
-/// A virtual machine that was suspended has heard of nobody, and ends nobody's session for that.
+/// A suspended virtual machine receives nothing, and must not expire sessions because of that.
 #[test]
-fn while_the_leader_stands_still_nobody_is_silent() {
+fn leader_stall_does_not_count_against_timeouts() {
     let mut world = World::new();
     world.ask(0, fs("scratch"));
     let open = ClusterRequest::OpenSession { client: "n1".into(), fs: "scratch".into() };
@@ -143,10 +143,10 @@ fn while_the_leader_stands_still_nobody_is_silent() {
 }
 
 #[test]
-fn a_host_that_most_others_cannot_reach_is_down_though_it_speaks() {
+fn unreachable_host_is_down_despite_heartbeats() {
     let mut world = World::new();
     let pass = |world: &mut World, now_ms, without: &[u32]| {
-        // Host 6 reaches nobody but the cluster group's leader.
+        // Host 6 can reach only the cluster group's leader.
         world.beat_telling(now_ms, 6, &[(2, NO_ANSWER_US), (3, NO_ANSWER_US), (4, NO_ANSWER_US), (5, NO_ANSWER_US)]);
         for host in 1..6 {
             let time = if without.contains(&host) { NO_ANSWER_US } else { 300 };
@@ -165,7 +165,7 @@ fn a_host_that_most_others_cannot_reach_is_down_though_it_speaks() {
 }
 
 #[test]
-fn a_silent_session_ends_and_its_shards_are_told() {
+fn expired_session_is_reported_to_shards() {
     let mut world = World::new();
     world.ask(0, fs("scratch"));
     let open = ClusterRequest::OpenSession { client: "n1".into(), fs: "scratch".into() };
@@ -197,7 +197,7 @@ fn clients_get_no_credentials() {
 }
 
 #[test]
-fn refusals_name_the_thing_and_the_remedy() {
+fn errors_name_the_object_and_the_fix() {
     let mut world = World::new();
     let open = ClusterRequest::OpenSession { client: "n1".into(), fs: "scratsh".into() };
     let text = |reply| match reply {
@@ -215,7 +215,7 @@ fn refusals_name_the_thing_and_the_remedy() {
 }
 
 #[test]
-fn of_the_sessions_that_a_host_tells_of_those_that_have_ended_are_found() {
+fn ended_of_returns_ended_and_unknown_sessions() {
     let (mut sessions, mut stores) = (Sessions::default(), Batch::default());
     let all: Vec<SessionId> =
         (0..4).map(|n| sessions.open(0, format!("n{n}"), "scratch".into(), &mut stores)).collect();

@@ -1,4 +1,4 @@
-//! Drives come and go: added to hosts that are there, drained, removed; and what is lost with drives.
+//! Adding, draining and removing drives, including the check that a removal loses no data.
 
 use std::collections::BTreeSet;
 
@@ -11,17 +11,17 @@ use forebay_wire::map::{DriveEntry, DriveHealth, DriveState, HostState, Placemen
 use crate::Cluster;
 use crate::placement::{geometry_for, regroup};
 
-/// A drive with less than this part of it free is full.
+/// A drive is full when less than 1/`FULL_PART` of it is free.
 const FULL_PART: u64 = 10;
 
-/// Whether a drive has, or would have with so many bytes more, so little room that it is given slots only where there is no other, as one that is
-/// not well.
+/// Whether a drive would be full after storing `more_bytes`. Like an unhealthy drive, a full one receives slots only if
+/// no other drive can take them.
 pub(crate) fn is_full(stats: &DriveStats, more_bytes: u64) -> bool {
     stats.free_bytes.saturating_sub(more_bytes) < stats.capacity_bytes / FULL_PART
 }
 
 impl Cluster {
-    /// Takes drives of a host into the map. They take part when the host says that they work.
+    /// Adds drives of a host to the map. They are used once the host reports that they work.
     pub(crate) fn add_drives(
         &mut self,
         host: &str,
@@ -57,7 +57,7 @@ impl Cluster {
         self.map.drive(id).ok_or_else(missing)
     }
 
-    /// Begins to drain a drive, or ends it.
+    /// Starts or cancels draining a drive.
     pub(crate) fn drain_drive(
         &mut self,
         id: DriveId,
@@ -80,7 +80,7 @@ impl Cluster {
         Ok(ClusterReply::Done { epoch: self.map.epoch })
     }
 
-    /// Takes a drive out of the map, if nothing is on it.
+    /// Removes a drive from the map if it is empty or, with `force`, if no data depends on it.
     pub(crate) fn remove_drive(
         &mut self,
         id: DriveId,
@@ -109,7 +109,7 @@ impl Cluster {
         self.map.drives.iter().filter(|drive| drive.host == host).map(|drive| drive.id).collect()
     }
 
-    /// Takes drives out of the map, and out of where slots were before.
+    /// Removes drives from the map and from the previous holders of moving slots.
     pub(crate) fn forget_drives(&mut self, drives: &BTreeSet<DriveId>) {
         self.map.drives.retain(|drive| !drives.contains(&drive.id));
         let left: BTreeSet<DriveId> = self.map.drives.iter().map(|drive| drive.id).collect();
@@ -121,13 +121,13 @@ impl Cluster {
         }
     }
 
-    /// The groups that any of these drives has a slot of, or had before a move that is under way.
+    /// Returns the groups in which one of `drives` holds a slot, or is a previous holder of a moving slot.
     pub(crate) fn groups_on(&self, drives: &BTreeSet<DriveId>) -> impl Iterator<Item = &PlacementGroup> {
         self.map.groups.iter().filter(move |group| drives.iter().any(|drive| group.is_held_by(*drive)))
     }
 
-    /// How many chunks are on drives; `None` where that is not known of one. What a host said before it knew of the latest
-    /// map does not count: a drive was written to until then.
+    /// Returns the number of chunks on `drives`, or `None` if it is unknown for any of them. A report made under an
+    /// older map does not count, because the drive may have been written to since.
     fn chunks_on(&self, drives: &BTreeSet<DriveId>) -> Option<u64> {
         drives.iter().try_fold(0, |sum, id| {
             let entry = self.map.drive(*id)?;
@@ -138,7 +138,7 @@ impl Cluster {
         })
     }
 
-    /// Why drives cannot go.
+    /// Returns the reason why `drives` cannot be removed, if any.
     pub(crate) fn stripes_on(&self, drives: &BTreeSet<DriveId>, force: bool) -> Option<String> {
         self.groups_on(drives).next()?;
         let chunks = self.chunks_on(drives);
@@ -164,14 +164,14 @@ impl Cluster {
         Some(format!("{what}, and {why}. --force abandons them if all data can be read without them"))
     }
 
-    /// Why bytes could be lost with drives. A committed stripe has at least k+1 chunks that were durable, so k
-    /// are left elsewhere if all other drives of its group work and have theirs.
+    /// Returns the reason why removing `drives` could lose data, if any. A committed stripe has at least k+1 durable
+    /// chunks, so k remain if all other drives of its group work and have all their chunks.
     fn lost_without(&self, drives: &BTreeSet<DriveId>) -> Option<String> {
         for group in self.groups_on(drives) {
             if group.geometry.parity == 0 {
                 return Some(format!("stripes written {} have no parity: they would be lost", group.geometry));
             }
-            // The slots that lose something; the others must have all of theirs.
+            // Find the slots that the removal affects. All other slots must be complete.
             let loses = |index: u8| group.holders(index).any(|drive| drives.contains(&drive));
             let slots = (0..group.drives.len() as u8).filter(|index| loses(*index)).count();
             if slots > 1 {

@@ -15,9 +15,9 @@ struct World {
     asked: u64,
     /// Drives that hold a chunk.
     full: BTreeSet<DriveId>,
-    /// Drives that found a chunk damaged, and whether it still is.
+    /// Drives that have found a corrupt chunk, and whether it is still corrupt.
     damaged: BTreeMap<DriveId, bool>,
-    /// Whether shards have put the chunks of slots that move onto the new drives.
+    /// Whether shards report that moving slots are rebuilt on their new drives.
     restored: bool,
 }
 
@@ -59,7 +59,7 @@ impl World {
         self.ask(AdminRequest::AddDrives { host: host.into(), drives: vec![(Uuid([uuid; 16]), 1 << 30)] })
     }
 
-    /// Until nothing changes any more.
+    /// Sends heartbeats until the map stops changing.
     fn pass(&mut self) {
         for _ in 0..10 {
             let before = self.cluster.map.epoch;
@@ -71,7 +71,7 @@ impl World {
         panic!("the map does not come to rest");
     }
 
-    /// Every host says that its drives work, and that what is on its way is there.
+    /// Sends a heartbeat from every host, reporting working drives and the progress of moving slots.
     fn beat(&mut self) {
         self.now_ms += 500;
         let map = self.cluster.map.clone();
@@ -127,7 +127,7 @@ impl World {
 const WIDE: Geometry = Geometry { data: 4, parity: 2 };
 
 #[test]
-fn an_added_drive_takes_part_once_its_host_says_that_it_works() {
+fn added_drive_is_used_once_reported_working() {
     let mut world = World::new(6, WIDE);
     world.add("s1", 101).unwrap();
     let added = world.cluster.map.drive(DriveId(7)).unwrap().clone();
@@ -144,7 +144,7 @@ fn an_added_drive_takes_part_once_its_host_says_that_it_works() {
 }
 
 #[test]
-fn a_drained_drive_s_slots_go_to_others_and_it_is_removed_when_nothing_is_on_it() {
+fn drained_drive_loses_its_slots_and_can_be_removed() {
     let mut world = World::new(6, WIDE);
     world.add("s1", 101).unwrap();
     world.pass();
@@ -158,20 +158,20 @@ fn a_drained_drive_s_slots_go_to_others_and_it_is_removed_when_nothing_is_on_it(
     assert_eq!(world.slots_of(1), 0, "its slots are the other drive's of its host");
     let reason = world.ask(remove(false)).unwrap_err();
     assert!(reason.contains("1 chunks are on it") && reason.contains("wait until"), "{reason}");
-    // What it still has is of no use to anybody once it is elsewhere.
+    // Once its chunks are rebuilt elsewhere, the copies left on the drive do not matter.
     world.restored = true;
     world.pass();
     world.ask(remove(false)).unwrap();
     assert!(world.cluster.map.drive(DriveId(1)).is_none());
     assert!(!world.cluster.map.groups.iter().any(|group| group.is_held_by(DriveId(1))));
     assert!(world.ask(remove(false)).unwrap_err().contains("drive-1"));
-    // Its number is in the names of old groups for ever.
+    // Drive ids are not reused, because old groups may refer to them forever.
     world.add("s1", 102).unwrap();
     assert!(world.cluster.map.drive(DriveId(8)).is_some());
 }
 
 #[test]
-fn draining_can_be_ended_and_is_refused_where_too_few_hosts_would_be_left() {
+fn drain_can_be_cancelled_and_must_leave_enough_hosts() {
     let mut world = World::new(3, Geometry { data: 2, parity: 1 });
     let drain = |drive, drain| AdminRequest::DrainDrive { drive: DriveId(drive), drain };
     world.ask(drain(1, true)).unwrap();
@@ -184,9 +184,9 @@ fn draining_can_be_ended_and_is_refused_where_too_few_hosts_would_be_left() {
     assert!(world.ask(drain(9, true)).unwrap_err().contains("drive-9"));
 }
 
-/// There is no other host that could have its slots, so only force takes it out, and only where parity makes up for it.
+/// No other host can take the slots, so removal needs `force`, and works only if parity covers the loss.
 #[test]
-fn a_broken_drive_can_be_given_up_where_every_byte_can_be_had_without_it() {
+fn forced_drive_removal_requires_all_data_to_be_readable() {
     let mut world = World::new(6, WIDE);
     world.ask(AdminRequest::DrainDrive { drive: DriveId(1), drain: true }).unwrap();
     world.pass();
@@ -200,7 +200,7 @@ fn a_broken_drive_can_be_given_up_where_every_byte_can_be_had_without_it() {
 }
 
 #[test]
-fn damage_that_has_been_repaired_keeps_no_broken_drive() {
+fn repaired_corruption_does_not_block_forced_removal() {
     let mut world = World::new(6, WIDE);
     world.ask(AdminRequest::DrainDrive { drive: DriveId(1), drain: true }).unwrap();
     world.damaged.insert(DriveId(3), true);

@@ -1,4 +1,4 @@
-//! Forming a cluster.
+//! Builds the first map of a new cluster.
 
 use forebay_types::{DriveId, Epoch, Geometry, HostId, ShardId, limits};
 use forebay_wire::cluster::{ClusterError, Formation, FormingHost};
@@ -7,7 +7,7 @@ use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, DriveState, HostEnt
 use crate::placement;
 use crate::replicas::{self, Standing};
 
-/// The first map of a new cluster, or why there can be none.
+/// Validates `formation` and returns the new cluster's first map.
 pub fn form(formation: &Formation) -> Result<ClusterMap, ClusterError> {
     check(formation)?;
     let mut hosts = Vec::new();
@@ -54,23 +54,23 @@ pub fn form(formation: &Formation) -> Result<ClusterMap, ClusterError> {
     Ok(map)
 }
 
-/// Replicas of a metadata shard, each on a host of its own: 2·m+1, however many hosts there are. What a majority of them has
-/// made durable outlives any m of them, as a stripe does, and the others still are a majority and can go on.
+/// Number of replicas of a metadata shard, each on a different host: 2·m+1, regardless of the number of hosts. Like a
+/// stripe, an entry that is durable on a majority survives any m failures, and the survivors are still a majority.
 #[must_use]
 pub fn replica_count(geometry: Geometry) -> usize {
     2 * usize::from(geometry.parity) + 1
 }
 
-/// The hosts of shard `n`, its first leader first. Leaders go round the hosts, so each leads about as many shards as
-/// any other; the others follow at steps that change with every round, so that the shards one host leads are spread
-/// over all the others when it dies.
+/// Returns the hosts of shard `n`, initial leader first. Leaders are assigned round-robin, so all hosts lead about
+/// equally many shards. The followers' offset changes with each round, so a failed host's shards spread over all other
+/// hosts.
 fn replicas_of(n: u16, hosts: &[HostId], count: usize) -> Vec<HostId> {
     let (n, len) = (usize::from(n), hosts.len());
     let others = (1..len).map(|k| (n + 1 + (k - 1 + n / len) % (len - 1)) % len);
     std::iter::once(n % len).chain(others).take(count).map(|at| hosts[at]).collect()
 }
 
-/// Why there are enough hosts for the stripes of a code and not for names that are as safe.
+/// Error message for a cluster with enough hosts for the code's stripes, but too few for equally safe metadata.
 fn too_few_for_names(hosts: usize, code: Geometry) -> String {
     let (needed, lost) = (replica_count(code), code.parity);
     let parity = hosts.saturating_sub(1) / 2;
@@ -116,7 +116,8 @@ fn check(formation: &Formation) -> Result<(), ClusterError> {
     Ok(())
 }
 
-/// Names of clusters, hosts, filesystems and tiers: 1 to 63 letters, digits, `-`, `_` and `.`, a letter or digit first.
+/// Validates a cluster, host, filesystem or tier name: 1 to 63 letters, digits, `-`, `_` and `.`, starting with a
+/// letter or digit.
 pub(crate) fn check_name(what: &str, name: &str) -> Result<(), ClusterError> {
     let legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if (1..=63).contains(&name.len())

@@ -14,7 +14,7 @@ fn formation(hosts: usize, geometry: Geometry, shards: u16) -> Formation {
     Formation { name: "t".into(), cluster: Uuid([1; 16]), geometry, shards, hosts: (0..hosts).map(host).collect() }
 }
 
-/// How often each host is at a place of shards' lists.
+/// Counts how often each host is at position `place` in the replica lists of the shards that `of` selects.
 fn at_place(map: &ClusterMap, place: usize, of: impl Fn(&ShardEntry) -> bool) -> BTreeMap<HostId, usize> {
     let mut count: BTreeMap<HostId, usize> = map.hosts.iter().map(|host| (host.id, 0)).collect();
     for shard in map.shards.iter().filter(|shard| of(shard)) {
@@ -28,7 +28,7 @@ fn is_even(counts: impl Iterator<Item = usize> + Clone) -> bool {
 }
 
 #[test]
-fn five_of_six_hosts_for_four_and_two() {
+fn code_4_2_gets_five_replicas() {
     let code = |data, parity| Geometry { data, parity };
     assert_eq!(replica_count(code(4, 2)), 5);
     assert_eq!(replica_count(code(1, 1)), 3);
@@ -39,9 +39,9 @@ fn five_of_six_hosts_for_four_and_two() {
     assert_eq!(map.shards[1].replicas, ids(&[2, 3, 4, 5, 6]));
 }
 
-/// Two hosts with everything twice had each name once: one lost disk was the end of them.
+/// With 1+1 on two hosts, data is mirrored but metadata is not safe: one disk failure could lose all of it.
 #[test]
-fn hosts_that_are_enough_for_bytes_and_not_for_names_are_refused() {
+fn too_few_hosts_for_metadata_are_rejected() {
     let refused = |hosts, data, parity| form(&formation(hosts, Geometry { data, parity }, 8)).unwrap_err().to_string();
     let pair = refused(2, 1, 1);
     assert!(pair.contains("1+1 needs 3 hosts, there are 2") && pair.contains("Name 1 more"), "{pair}");
@@ -56,7 +56,7 @@ fn hosts_that_are_enough_for_bytes_and_not_for_names_are_refused() {
 }
 
 #[test]
-fn numbers_of_shards_that_make_no_sense_are_refused() {
+fn invalid_shard_counts_are_rejected() {
     let code = Geometry { data: 2, parity: 1 };
     for shards in [0, limits::MAX_SHARDS + 1] {
         let refused = form(&formation(3, code, shards)).unwrap_err().to_string();
@@ -67,7 +67,7 @@ fn numbers_of_shards_that_make_no_sense_are_refused() {
 
 proptest! {
     #[test]
-    fn a_shard_s_replicas_outlive_as_many_hosts_as_its_stripes_do(
+    fn replicas_tolerate_as_many_failures_as_stripes(
         hosts in 1_usize..14, data in 1_u8..6, parity in 0_u8..4, shards in 1_u16..200
     ) {
         let geometry = Geometry { data, parity };
@@ -84,7 +84,7 @@ proptest! {
     }
 
     #[test]
-    fn every_host_leads_about_as_many_shards_and_leaves_them_to_all_others(
+    fn leaders_and_their_successors_are_spread_evenly(
         hosts in 1_usize..14, data in 1_u8..4, parity in 1_u8..3, shards in 1_u16..400
     ) {
         let geometry = Geometry { data, parity };

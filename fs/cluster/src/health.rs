@@ -1,9 +1,10 @@
-//! How drives are, by what they do: their latency and their errors, not what they say of themselves.
+//! Judges drive health from observed latency and errors, not from the drive's self-reported status.
 //!
-//! A drive is *slow* when its writes and flushes, or its reads, take much longer than those of most others, by the same rule as a host
-//! (`slow`). It is *damaging* when [`DAMAGED`] of its chunks or more were found damaged within an hour. New stripes go round a drive that is
-//! not well as long as others will do for the whole code (`placement`). What is not asked any more is not measured either: a slow drive is
-//! tried again after [`TRY_AGAIN_MS`].
+//! A drive is *slow* if its writes and flushes, or its reads, take much longer than those of most other drives, by the
+//! same rule as for hosts (see `slow`). It is corrupting (`Damaging`) if at least [`DAMAGED`] of its chunks were found
+//! corrupt within an hour. New stripes avoid unhealthy drives as long as the others suffice for the full code (see
+//! `placement`). An avoided drive may yield no more measurements, so a slow drive is tried again after
+//! [`TRY_AGAIN_MS`].
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,33 +14,34 @@ use forebay_wire::map::{ClusterMap, DriveHealth};
 
 use crate::slow::{Opinion, seen, sorted};
 
-/// Times are means over as long, in milliseconds.
+/// Window over which latencies are averaged, in milliseconds.
 const WINDOW_MS: u64 = 5_000;
-/// Slow is at least this long, in microseconds, for writes and for reads; less than half of it is well.
+/// Minimum write or read latency of a slow drive, in microseconds. Less than half of this is always healthy.
 const FLOOR_US: u64 = 100_000;
-/// Writes and reads.
+/// Number of metrics: write latency and read latency.
 const MEASURES: usize = 2;
-/// A slow drive that nothing was measured of for as long is taken for well.
+/// A slow drive is considered healthy again after this long without a measurement.
 const TRY_AGAIN_MS: u64 = 600_000;
-/// So many damaged chunks within [`DAMAGE_MS`] are more than bad luck: drives are specified for less than one unreadable sector in 10^14 bits.
+/// This many corrupt chunks within [`DAMAGE_MS`] are not chance: drives are specified for less than one unreadable
+/// sector in 10^14 bits.
 const DAMAGED: u64 = 16;
 const DAMAGE_MS: u64 = 3_600_000;
 
-/// What is known of one drive.
+/// Measurements and verdicts for one drive.
 #[derive(Debug, Default)]
 struct Known {
-    /// When, and the sums until then; the oldest first.
+    /// Timestamped samples of the cumulative I/O counters, oldest first.
     times: VecDeque<(u64, DeviceTimes)>,
     opinions: [Opinion; MEASURES],
     measured_ms: [u64; MEASURES],
     damaging: bool,
-    /// When damaged chunks were counted from, and how many there were.
+    /// Start of the current corruption window, and the corrupt-chunk counter at that time.
     counted_from: Option<(u64, u64)>,
 }
 
 impl Known {
     fn note(&mut self, now_ms: u64, stats: &DriveStats) {
-        // Its host counts anew since it has started again: not all of its counts need have become less by now.
+        // A host restart resets the counters. Some may already have passed their old values, so check them all.
         let counts = |times: &DeviceTimes| [times.writes, times.write_us, times.reads, times.read_us];
         let is_less = |last: &DeviceTimes| counts(last).iter().zip(counts(&stats.times)).any(|(old, new)| *old > new);
         if self.times.back().is_some_and(|(_, last)| is_less(last)) {
@@ -50,7 +52,7 @@ impl Known {
             self.times.pop_front();
         }
         let (since_ms, before) = *self.counted_from.get_or_insert((now_ms, stats.corrupt_chunks));
-        // The count begins anew with its host.
+        // The counter resets when the host restarts.
         let more = stats.corrupt_chunks.checked_sub(before).unwrap_or(stats.corrupt_chunks);
         if more >= DAMAGED || since_ms + DAMAGE_MS <= now_ms {
             self.damaging = more >= DAMAGED;
@@ -60,7 +62,7 @@ impl Known {
         }
     }
 
-    /// Mean microseconds of late; `None` where nothing has ended.
+    /// Mean latencies over the window, in microseconds; `None` if no such operation completed.
     fn means(&self) -> [Option<u64>; MEASURES] {
         let (Some((_, first)), Some((_, last))) = (self.times.front(), self.times.back()) else {
             return [None; MEASURES];
@@ -80,14 +82,14 @@ impl Known {
     }
 }
 
-/// See the module.
+/// Tracks the health of all drives.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     drives: BTreeMap<DriveId, Known>,
 }
 
 impl Health {
-    /// Thinks what the map says.
+    /// Starts from the health recorded in the map.
     pub fn new(now_ms: u64, map: &ClusterMap) -> Self {
         let known = |health| Known {
             opinions: [Opinion::known(health == DriveHealth::Slow); MEASURES],
@@ -98,12 +100,12 @@ impl Health {
         Self { drives: map.drives.iter().map(|drive| (drive.id, known(drive.health))).collect() }
     }
 
-    /// What a host tells of a drive.
+    /// Records a drive's stats from a heartbeat.
     pub fn note(&mut self, now_ms: u64, stats: &DriveStats) {
         self.drives.entry(stats.drive).or_default().note(now_ms, stats);
     }
 
-    /// Brings the map in line with what is thought now; whether that changed it.
+    /// Re-evaluates all drives and updates their health in the map. Returns whether the map changed.
     pub fn judge(&mut self, now_ms: u64, map: &mut ClusterMap) -> bool {
         self.drives.retain(|drive, _| map.drive(*drive).is_some());
         let up = self.drives.iter().filter(|(drive, _)| map.drive_is_up(**drive));

@@ -24,7 +24,7 @@ impl World {
         Self { health: Health::new(0, &map), map, now_ms: 0, told }
     }
 
-    /// Half a second, in which each drive has ended one write that took as long; none where it took nothing.
+    /// Advances 500 ms, in which each drive completes one write that takes `write_us`, or none if that is 0.
     fn pass(&mut self, write_us: impl Fn(DriveId) -> u64) -> bool {
         self.now_ms += 500;
         for stats in &mut self.told {
@@ -59,18 +59,18 @@ fn third_takes(us: u64) -> impl Fn(DriveId) -> u64 {
 }
 
 #[test]
-fn new_stripes_go_round_a_slow_drive_until_it_is_tried_again() {
+fn new_stripes_avoid_a_slow_drive_until_it_is_retried() {
     let mut world = World::new(8);
     let groups = world.map.groups.len();
     world.for_ms(10_000, third_takes(4_000));
-    // A hiccup of a second is none.
+    // A one-second latency spike is ignored.
     world.for_ms(1_000, third_takes(300_000));
     world.for_ms(10_000, third_takes(4_000));
     assert_eq!(world.health(3), DriveHealth::Well);
     world.for_ms(15_000, third_takes(300_000));
     assert_eq!(world.health(3), DriveHealth::Slow);
     assert!(!world.is_written_to(3) && (1..=8).filter(|drive| *drive != 3).all(|drive| world.is_written_to(drive)));
-    // Nothing is asked of it now, so nothing is known of it.
+    // The drive gets no more I/O, so there are no measurements.
     world.for_ms(TRY_AGAIN_MS / 2, third_takes(0));
     assert_eq!(world.health(3), DriveHealth::Slow);
     world.for_ms(TRY_AGAIN_MS, third_takes(0));
@@ -80,7 +80,7 @@ fn new_stripes_go_round_a_slow_drive_until_it_is_tried_again() {
 }
 
 #[test]
-fn a_slow_drive_is_written_to_where_there_is_no_other() {
+fn slow_drive_is_used_if_there_is_no_other() {
     let mut world = World::new(6);
     world.for_ms(15_000, third_takes(300_000));
     assert_eq!(world.health(3), DriveHealth::Slow);
@@ -88,14 +88,14 @@ fn a_slow_drive_is_written_to_where_there_is_no_other() {
 }
 
 #[test]
-fn all_drives_that_are_slow_together_are_not() {
+fn uniformly_slow_drives_are_healthy() {
     let mut world = World::new(8);
     world.for_ms(20_000, |_| 400_000);
     assert!((1..=8).all(|drive| world.health(drive) == DriveHealth::Well));
 }
 
 #[test]
-fn many_damaged_chunks_within_an_hour_are_more_than_bad_luck() {
+fn many_corrupt_chunks_within_an_hour_mark_the_drive() {
     let mut world = World::new(8);
     let damage = |world: &mut World, more: u64| {
         world.told[4].corrupt_chunks += more;
@@ -109,19 +109,19 @@ fn many_damaged_chunks_within_an_hour_are_more_than_bad_luck() {
     assert_eq!(damage(&mut world, DAMAGED - 1), DriveHealth::Well, "an hour later");
     assert_eq!(damage(&mut world, 1), DriveHealth::Damaging);
     assert!(!world.is_written_to(5));
-    // Its host has started again, and counts from nothing.
+    // The host restarts, which resets its counter.
     world.told[4].corrupt_chunks = 0;
     assert_eq!(damage(&mut world, 3), DriveHealth::Damaging);
     world.now_ms += DAMAGE_MS;
     assert_eq!(damage(&mut world, 0), DriveHealth::Well);
 }
 
-/// Found by the simulator: fewer microseconds for as many writes were taken for less than nothing.
+/// After a restart, less total time for the same number of writes must not underflow the difference.
 #[test]
-fn a_host_that_starts_again_counts_anew() {
+fn host_restart_resets_latency_samples() {
     let mut world = World::new(7);
     world.for_ms(5_000, |_| 4_000);
-    // As many writes since, each much faster.
+    // The same number of writes since the restart, each much faster.
     for stats in &mut world.told {
         stats.times.write_us = stats.times.writes * 100;
     }

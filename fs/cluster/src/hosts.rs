@@ -1,4 +1,4 @@
-//! Hosts come and go: added, drained, removed; and the replicas that have to move for it.
+//! Adding, draining and removing hosts, and moving metadata replicas accordingly.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,13 +12,13 @@ use crate::form::{check_name, replica_count};
 use crate::placement::{geometry_for, regroup};
 use crate::replicas::{Standing, missing_hosts, next_move};
 
-/// Groups that change their members at once.
+/// Maximum number of Raft groups that change membership at once.
 pub(crate) const MOVES_AT_ONCE: usize = 2;
 
 const NEXT_HOST_KEY: &[u8] = b"c/next-host";
 const NEXT_DRIVE_KEY: &[u8] = b"c/next-drive";
 
-/// The ids that come next. Those of hosts and drives that were removed are in the names of old placement groups.
+/// The next host and drive ids. Ids are never reused, because old placement groups may still refer to removed ones.
 #[derive(Debug)]
 pub(crate) struct Ids {
     host: u32,
@@ -26,7 +26,7 @@ pub(crate) struct Ids {
 }
 
 impl Ids {
-    /// As stored, or those after the ones in use where no host was added yet.
+    /// Loads the stored counters. If no host was added yet, continues after the highest ids in the map.
     pub fn load(kv: &dyn Kv, map: &ClusterMap) -> Result<Self, KvError> {
         let stored = |key| -> Result<u32, KvError> {
             Ok(kv.get(key)?.and_then(|bytes| bytes.try_into().ok()).map_or(1, u32::from_be_bytes))
@@ -52,11 +52,11 @@ impl Ids {
     }
 }
 
-/// What the leader of each shard last said of it.
+/// The last reported status of each shard's leader.
 type Leaders<'a> = BTreeMap<ShardId, (HostId, &'a ReplicaStatus)>;
 
 impl Cluster {
-    /// Takes a host into the map. It is down until it is heard of.
+    /// Adds a host to the map. It is down until its first heartbeat.
     pub(crate) fn add_host(&mut self, new: FormingHost, stores: &mut Batch) -> Result<ClusterReply, ClusterError> {
         let FormingHost { name, address, drives } = new;
         let invalid = |reason: String| Err(ClusterError::Invalid { reason });
@@ -94,7 +94,7 @@ impl Cluster {
         Ok(self.map.host_named(name).ok_or_else(missing)?.id)
     }
 
-    /// Begins to drain a host, or ends it.
+    /// Starts or cancels draining a host.
     pub(crate) fn drain_host(
         &mut self,
         name: &str,
@@ -119,7 +119,8 @@ impl Cluster {
         Ok(ClusterReply::Done { epoch: self.map.epoch })
     }
 
-    /// Takes a host out of the map, if nothing is on it.
+    /// Removes a host from the map if it holds no replicas, and either no chunks or, with `force`, none that data
+    /// depends on.
     pub(crate) fn remove_host(
         &mut self,
         name: &str,
@@ -144,7 +145,7 @@ impl Cluster {
         Ok(ClusterReply::Done { epoch: self.map.epoch })
     }
 
-    /// Why a host cannot do without being drained, as far as metadata shards go.
+    /// Returns the reason why a host cannot be removed yet: it still has metadata replicas, or has not been drained.
     fn metadata_on(&self, id: HostId) -> Option<String> {
         let drain = "drain it ('forebay cluster host drain') and wait until 'forebay status -v' calls it drained";
         let wanted = self.map.shards.iter().filter(|shard| shard.replicas.contains(&id)).count();
@@ -175,7 +176,7 @@ impl Cluster {
         (used && !host.draining).then(|| format!("stripes may be written to its drives; {drain}"))
     }
 
-    /// What the leaders of shards last said, each of the latest term that anybody claims to lead in.
+    /// Returns each shard leader's last report. If several hosts claim to lead a shard, the highest term wins.
     fn leaders(&self) -> Leaders<'_> {
         let mut leaders: Leaders<'_> = BTreeMap::new();
         for (host, replicas) in &self.replicas {
@@ -189,8 +190,8 @@ impl Cluster {
         leaders
     }
 
-    /// Takes the next step towards where replicas should be, if few are on their way; whether there was one. Hosts that have
-    /// been away for too long should have none, like those that are being drained.
+    /// Makes the next replica move, unless too many are in progress, and returns whether it made one. Hosts that have
+    /// been down for too long are treated as draining.
     pub(crate) fn move_replicas(&mut self, now_ms: u64) -> bool {
         let leaders = self.leaders();
         let standing = |shard: ShardId| {
@@ -217,7 +218,8 @@ impl Cluster {
         found
     }
 
-    /// Of a host's replicas, those that should not be there and that are no members of their groups any more.
+    /// Returns the host's replicas that it may erase: the map no longer assigns them to it, and they have left their
+    /// groups.
     pub(crate) fn unwanted(&self, host: HostId, replicas: &[ReplicaStatus]) -> Vec<UnwantedReplica> {
         let wanted = |shard: ShardId| {
             self.map.shards.get(usize::from(shard.0)).is_none_or(|entry| entry.replicas.contains(&host))
@@ -230,8 +232,8 @@ impl Cluster {
         stray.into_iter().filter_map(|shard| self.gone(&leaders, host, shard)).collect()
     }
 
-    /// Whether a host is no member of a shard's group any more, by what the leader has applied, and all the other members
-    /// know that, but those that are down: who does not know would wait for its vote.
+    /// Returns `Some` if `host` has left the shard's group: the leader has applied the removal, and a majority of the
+    /// voters, including all live ones, know of it. A member that did not know would wait for the host's vote.
     fn gone(&self, leaders: &Leaders<'_>, host: HostId, shard: ShardId) -> Option<UnwantedReplica> {
         let (_, said) = leaders.get(&shard)?;
         let without = |replica: &ReplicaStatus| {

@@ -16,7 +16,7 @@ fn joining(n: u32) -> FormingHost {
     }
 }
 
-/// A group as its leader sees it.
+/// A Raft group as its leader sees it.
 #[derive(Clone, Debug)]
 struct Members {
     leader: HostId,
@@ -26,20 +26,20 @@ struct Members {
     learners: Vec<HostId>,
 }
 
-/// The cluster core, groups that follow what it says one member at a time, and hosts that say how they stand.
+/// The cluster core, model Raft groups that follow the map one member at a time, and hosts that send heartbeats.
 struct World {
     kv: MemoryKv,
     cluster: Cluster,
     now_ms: u64,
     groups: Vec<Members>,
-    /// Replicas on hosts, members or not.
+    /// The replicas stored on each host, whether or not they are still members.
     on: BTreeMap<HostId, BTreeSet<ShardId>>,
     dead: BTreeSet<HostId>,
     chunks: BTreeMap<HostId, u64>,
     asked: u64,
-    /// Whether shards put the chunks of slots that move onto the new drives.
+    /// Whether shards report that moving slots are rebuilt on their new drives.
     rebuilds: bool,
-    /// A host that has not heard of any change of members since.
+    /// A host that misses all further membership changes, and the memberships that it last saw.
     behind: Option<(HostId, Vec<Members>)>,
 }
 
@@ -101,8 +101,8 @@ impl World {
         }
     }
 
-    /// Half a second: every living host sends a sign of life, the core takes a step, every group that has a majority
-    /// takes one towards what the map says.
+    /// Advances 500 ms: every live host sends a heartbeat, the core ticks, and every group that has a majority takes
+    /// one step towards the map's membership.
     fn pass(&mut self) {
         self.now_ms += 500;
         let hosts: Vec<HostId> = self.cluster.map.hosts.iter().map(|host| host.id).collect();
@@ -156,7 +156,7 @@ impl World {
         }
     }
 
-    /// What the leader of a shard says of slots on their way.
+    /// The progress of moving slots, as the shard's leader reports it.
     fn restored(&self, shard: ShardId) -> Vec<SlotProgress> {
         let moves =
             self.cluster.map.groups.iter().flat_map(|group| group.moves.iter().map(move |slot| (group.id, slot)));
@@ -177,7 +177,7 @@ impl World {
         group.voters.iter().filter(|host| !self.dead.contains(host)).count() * 2 > group.voters.len()
     }
 
-    /// What consensus does, in the order in which it does.
+    /// Models one step of a Raft membership change, in the same order as the real implementation.
     fn step(&mut self, shard: usize) {
         let wanted = self.cluster.map.shards[shard].replicas.clone();
         let mut group = self.groups[shard].clone();
@@ -219,7 +219,7 @@ impl World {
         self.groups.iter().zip(&self.cluster.map.shards).filter(differs).count()
     }
 
-    /// What holds at every step.
+    /// Checks the invariants that hold after every step.
     fn check(&self) {
         let map = &self.cluster.map;
         assert!(self.moving() <= MOVES_AT_ONCE, "{} groups move at once", self.moving());
@@ -238,7 +238,7 @@ impl World {
         }
     }
 
-    /// Passes time until nothing changes any more.
+    /// Advances time until nothing changes.
     fn settle(&mut self) {
         let mut still = 0;
         for _ in 0..4_000 {
@@ -285,7 +285,7 @@ fn a_host_that_joins_gets_its_share_of_everything() {
     world.settle();
     assert_eq!(world.replicas_on(7), 10);
     assert_eq!(wide(&world), (24, 28), "six of every seven groups");
-    // Asked again, by another administrator, nothing happens.
+    // The same request under another request id changes nothing.
     let (again, epoch) = (world.ask(AdminRequest::AddHost(joining(7))), world.cluster.map.epoch);
     assert_eq!(again, ClusterReply::Host { host: HostId(7), epoch });
     world.settle();
@@ -293,7 +293,7 @@ fn a_host_that_joins_gets_its_share_of_everything() {
 }
 
 #[test]
-fn a_drained_host_loses_its_replicas_and_gets_nothing_new_but_is_read() {
+fn drained_host_loses_its_replicas_and_slots() {
     let mut world = World::new(7, 8, CODE);
     assert!(matches!(world.drain(2, true), ClusterReply::Done { .. }));
     assert!(world.refused(2, true).contains("still to be moved"));
@@ -303,14 +303,14 @@ fn a_drained_host_loses_its_replicas_and_gets_nothing_new_but_is_read() {
     let map = &world.cluster.map;
     assert!(world.cluster.groups_on(&world.cluster.drives_of(HostId(2))).next().is_none(), "its slots are others' now");
     assert!(map.groups.iter().any(|group| group.writable && group.geometry == CODE));
-    // It may change its mind.
+    // A drain can be cancelled.
     world.drain(2, false);
     world.settle();
     assert!(world.replicas_on(2) >= 5);
 }
 
 #[test]
-fn a_replica_stays_until_every_member_that_is_up_knows_that_it_has_gone() {
+fn replica_is_kept_until_live_members_know_of_removal() {
     let mut world = World::new(4, 1, MIRROR);
     world.pass();
     let voters = world.groups[0].voters.clone();
@@ -323,7 +323,7 @@ fn a_replica_stays_until_every_member_that_is_up_knows_that_it_has_gone() {
     assert!(!world.groups[0].voters.contains(&leaves));
     assert_eq!(world.on[&leaves].len(), 1);
     assert!(world.refused(leaves.0, true).contains("still count it"));
-    // One that is down is not waited for.
+    // The cluster does not wait for a member that is down.
     world.dead.insert(behind);
     for _ in 0..10 {
         world.pass();
@@ -342,7 +342,7 @@ fn a_host_is_removed_only_when_nothing_is_on_it() {
     world.settle();
     let said = world.refused(3, false);
     assert!(said.contains("12 chunks") && said.contains("being rebuilt") && said.contains("--force"), "{said}");
-    // Its chunks are elsewhere: what its drives still have does not matter.
+    // Once its chunks are rebuilt elsewhere, the copies left on its drives do not matter.
     world.rebuilds = true;
     world.settle();
     assert!(matches!(world.remove(3, false), ClusterReply::Done { .. }));
@@ -361,7 +361,7 @@ fn a_host_is_removed_only_when_nothing_is_on_it() {
     };
     let answer = world.send(ClusterRequest::Heartbeat(beat));
     assert_eq!(answer, ClusterReply::Error(ClusterError::Removed { host: HostId(3) }));
-    // Its ids are gone for good, also for the next leader.
+    // Its ids are never reused, even by the next leader.
     world.restart();
     let ClusterReply::Host { host, .. } = world.ask(AdminRequest::AddHost(joining(3))) else { panic!() };
     assert_eq!(host, HostId(8));
@@ -369,7 +369,7 @@ fn a_host_is_removed_only_when_nothing_is_on_it() {
 }
 
 #[test]
-fn force_gives_up_a_dead_host_once_while_every_byte_can_be_had_without_it() {
+fn forced_host_removal_requires_all_data_to_be_readable() {
     let mut world = World::new(7, 8, CODE);
     world.rebuilds = false;
     world.pass();
@@ -381,7 +381,7 @@ fn force_gives_up_a_dead_host_once_while_every_byte_can_be_had_without_it() {
     world.drain(5, true);
     world.settle();
     assert!(world.refused(5, false).contains("not known"));
-    // Another one is away for a moment: together they may hold too much.
+    // Another host is briefly down. Losing both could lose data.
     world.dead.insert(HostId(6));
     for _ in 0..10 {
         world.pass();
@@ -394,7 +394,7 @@ fn force_gives_up_a_dead_host_once_while_every_byte_can_be_had_without_it() {
     world.settle();
     let said = world.refused(6, true);
     assert!(said.contains("does not have all of its chunks yet"), "{said}");
-    // When the other one's chunks are all there again there is still no host that could have this one's.
+    // After the first host's chunks are rebuilt, there is still no host that could take the second one's.
     world.rebuilds = true;
     world.settle();
     let said = world.refused(6, false);
@@ -403,7 +403,7 @@ fn force_gives_up_a_dead_host_once_while_every_byte_can_be_had_without_it() {
 }
 
 #[test]
-fn a_drive_that_is_away_for_long_loses_its_slots_and_one_that_is_not_keeps_them() {
+fn drive_loses_its_slots_only_after_the_rebuild_delay() {
     let mut world = World::new(8, 4, CODE);
     let settings = forebay_wire::map::Settings { rebuild_delay_ms: 20_000, ..Default::default() };
     assert!(matches!(world.ask(AdminRequest::Configure(settings)), ClusterReply::Done { .. }));
@@ -433,7 +433,7 @@ fn a_drive_that_is_away_for_long_loses_its_slots_and_one_that_is_not_keeps_them(
     assert_eq!(slots(&world, 3), 0);
     let moves = |world: &World| world.cluster.map.groups.iter().map(|group| group.moves.len()).sum::<usize>();
     assert_eq!(moves(&world), before);
-    // The next leader of the cluster group goes on from what is stored.
+    // The cluster group's next leader continues from the stored state.
     world.restart();
     world.pass();
     assert_eq!(moves(&world), before);
@@ -441,10 +441,10 @@ fn a_drive_that_is_away_for_long_loses_its_slots_and_one_that_is_not_keeps_them(
     world.rebuilds = true;
     world.settle();
     assert_eq!(moves(&world), 0);
-    // The next leader has waited anew before it moves what is left.
+    // The new leader restarts the rebuild delay before it moves the replicas.
     (0..120).for_each(|_| world.pass());
     assert_eq!(world.replicas_on(3), 0, "its metadata is elsewhere too");
-    // It is like new when it comes back, and what it was is others' now.
+    // The host returns as if it were new: its old slots stay on other hosts.
     world.dead.clear();
     world.settle();
     assert_eq!(moves(&world), 0);
@@ -454,7 +454,7 @@ fn a_drive_that_is_away_for_long_loses_its_slots_and_one_that_is_not_keeps_them(
 }
 
 #[test]
-fn where_there_is_no_spare_host_slots_stay_and_it_is_said() {
+fn slots_stay_and_are_reported_without_a_spare_host() {
     let mut world = World::new(6, 4, CODE);
     let settings = forebay_wire::map::Settings { rebuild_delay_ms: 1_000, ..Default::default() };
     world.ask(AdminRequest::Configure(settings));
@@ -473,7 +473,7 @@ fn where_there_is_no_spare_host_slots_stay_and_it_is_said() {
 }
 
 #[test]
-fn stripes_without_parity_are_never_given_up() {
+fn forced_removal_is_refused_without_parity() {
     let mut world = World::new(3, 2, Geometry { data: 1, parity: 0 });
     world.rebuilds = false;
     world.pass();
@@ -491,9 +491,9 @@ fn draining_leaves_enough_hosts_to_write_to() {
     assert!(error.to_string().contains("too few"), "{error}");
 }
 
-/// A third of a cluster that was drained or dead for long left the names of the other two on one of them.
+/// Shrinking the groups when one of three hosts is drained or long dead could leave metadata on a single host.
 #[test]
-fn names_stay_on_three_hosts_when_two_are_left() {
+fn metadata_keeps_three_replicas_when_two_hosts_are_left() {
     let mut world = World::new(3, 4, MIRROR);
     world.drain(1, true);
     world.settle();
@@ -514,7 +514,7 @@ fn names_stay_on_three_hosts_when_two_are_left() {
 }
 
 #[test]
-fn hosts_that_cannot_join_are_refused_by_name() {
+fn invalid_new_hosts_are_rejected_with_a_reason() {
     let mut world = World::new(3, 2, MIRROR);
     let mut text = |host: FormingHost| match world.ask(AdminRequest::AddHost(host)) {
         ClusterReply::Error(error) => error.to_string(),
@@ -527,9 +527,9 @@ fn hosts_that_cannot_join_are_refused_by_name() {
     assert!(text(FormingHost { name: "a b".into(), ..joining(9) }).contains("letters"));
 }
 
-/// The first answer was lost with the leader that gave it.
+/// The first reply is lost when its leader fails.
 #[test]
-fn a_request_asked_again_of_the_next_leader_has_the_first_answer() {
+fn retry_after_failover_gets_the_original_reply() {
     let mut world = World::new(3, 2, MIRROR);
     let id = Uuid([9; 16]);
     let create = |id| ClusterRequest::Admin {
@@ -542,7 +542,7 @@ fn a_request_asked_again_of_the_next_leader_has_the_first_answer() {
     assert_eq!(world.send(create(id)), first);
     let other = world.send(create(Uuid([8; 16])));
     assert!(matches!(other, ClusterReply::Error(ClusterError::Exists { .. })), "{other:?}");
-    // A refusal changed nothing, and is not remembered.
+    // A failed request changes nothing, and its reply is not stored.
     let open = |id| ClusterRequest::Admin { id, request: AdminRequest::DrainHost { name: "s4".into(), drain: true } };
     assert!(matches!(world.send(open(Uuid([7; 16]))), ClusterReply::Error(_)));
     world.ask(AdminRequest::AddHost(joining(4)));
@@ -552,8 +552,8 @@ fn a_request_asked_again_of_the_next_leader_has_the_first_answer() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
 
-    /// Hosts join, are drained, die, come back and are removed, at any time; the core dies with its leader. Groups keep
-    /// their majorities, few move at once, and at the end everything is where it should be.
+    /// Hosts join, drain, fail, return and are removed in any order, and the core restarts on failover. Groups must
+    /// keep their majorities, only a few may change at once, and all replicas must end up correctly placed.
     #[test]
     fn hosts_come_and_go_in_any_order(
         mirror in any::<bool>(), shards in 1u16..10,

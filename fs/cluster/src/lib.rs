@@ -1,14 +1,26 @@
-//! The cluster core: who takes part, and where stripes go.
+//! The cluster core: membership, sessions and data placement.
 //!
-//! Job: own the cluster map. [`form`] makes the first one, [`Cluster`] changes it as hosts come and go, filesystems
-//! are made and tiers attached, and keeps the clients' sessions. [`placement`] lays out placement groups, `rebuild` gives
-//! slots of lost drives to others, `balance` some of those of full drives to emptier ones, `need` says what is restored first, [`Pace`] says how fast their chunks may be
-//! written anew, `replicas` says where metadata shards should be, [`Pulse`] how quick a host was of late, `slow` which hosts should not lead, `health` which drives new
-//! stripes had better avoid, `room` whether what a host has would fit on the others.
-//! Invariants: the epoch grows with every change of the map; a group's drives are in distinct hosts; groups are never
-//! removed, and altered only in `writable` and where a slot goes to another drive, which is remembered until the slot is whole; ids are never reused; few groups change their members at once; what an
-//! administrator asks for twice with one name happens once. Time comes in as milliseconds of a monotonic clock.
-//! Knows no I/O, clock, randomness or threads: what must be stored comes out as a batch.
+//! This crate owns the cluster map. [`form`] builds the first map. [`Cluster`] updates it as hosts join and leave,
+//! filesystems are created and tiers are attached, and tracks client sessions. It uses no I/O, clock, randomness or
+//! threads: callers pass in milliseconds of a monotonic clock, and get back a batch of writes to store.
+//!
+//! * [`placement`] lays out placement groups.
+//! * `rebuild` reassigns the slots of lost drives, and `balance` moves slots from fuller drives to emptier ones.
+//! * `need` orders rebuild work by urgency, and [`Pace`] limits its rate.
+//! * `replicas` places metadata replicas.
+//! * [`Pulse`] collects a host's recent latencies. `slow` finds hosts that should not lead shards, and `health` finds
+//!   drives that new stripes should avoid.
+//! * `room` checks whether one host's data could be rebuilt on the others.
+//!
+//! Invariants:
+//!
+//! * Every change of the map raises its epoch.
+//! * A placement group's drives are on distinct hosts.
+//! * Groups are never removed. Only `writable` and the drives of slots change, and a slot's previous drives are
+//!   recorded until it is fully redundant.
+//! * Ids are never reused.
+//! * Only a few Raft groups change membership at once.
+//! * An administrative request that is repeated with the same id takes effect once.
 #![forbid(unsafe_code)]
 
 mod answers;

@@ -1,31 +1,32 @@
-//! What is restored first: what has lost most, whether a drive was lost with it or it was written while one was missing.
+//! Orders rebuild work. Stripes that have lost the most redundancy go first, whether they lost a drive or were written
+//! while one was down.
 
 use forebay_wire::map::{ClusterMap, PlacementGroup};
 
-/// A placement group that has slots on their way.
+/// A placement group with moving slots, and its remaining redundancy.
 #[derive(Clone, Copy, Debug)]
 pub struct Need<'a> {
-    /// The group.
+    /// The placement group.
     pub group: &'a PlacementGroup,
-    /// How many more of its drives may be lost, by what is there now, before stripes are; less than none where some
-    /// cannot be read at present.
+    /// How many more of its available drives can fail before stripes are lost. Negative if some stripes are currently
+    /// unreadable.
     pub spare: i32,
 }
 
-/// What whoever leads a shard restores.
+/// A unit of rebuild work for a shard leader.
 #[derive(Clone, Copy, Debug)]
 pub enum Work<'a> {
-    /// Stripes that lack chunks, because a drive was missing when they were written or has damaged them, and can lose so
-    /// many more at most.
+    /// Repair degraded stripes that can lose at most `spare` more chunks. They lack chunks because a drive was down
+    /// when they were written, or corrupted them.
     Lacking {
         /// See [`spare`].
         spare: i32,
     },
-    /// What a group's slots that are on their way do not have yet.
+    /// Rebuild the chunks that a group's moving slots still lack.
     Group(Need<'a>),
 }
 
-/// Everything there may be to restore, in the order in which it is.
+/// Returns all possible rebuild work, most urgent first.
 #[must_use]
 pub fn in_order(map: &ClusterMap) -> Vec<Work<'_>> {
     let parity = map.groups.iter().map(|group| group.geometry.parity).max().unwrap_or(0);
@@ -40,7 +41,7 @@ pub fn in_order(map: &ClusterMap) -> Vec<Work<'_>> {
     work
 }
 
-/// The placement groups that have slots on their way, those that have lost most first.
+/// Returns the placement groups with moving slots, least redundant first.
 #[must_use]
 pub fn by_need(map: &ClusterMap) -> Vec<Need<'_>> {
     let need = |group| Need { group, spare: spare(map, group, 0) };
@@ -49,12 +50,12 @@ pub fn by_need(map: &ClusterMap) -> Vec<Need<'_>> {
     needs
 }
 
-/// How many more chunks a stripe of a group can lose, by the drives that are there now, if it lacks those whose bits are
-/// set in `missing`; less than none where it cannot be read at present.
+/// Returns how many more chunks a stripe of `group` can lose, given the drives that are up. `missing` is a bitmask of
+/// the chunks that the stripe lacks. Negative if the stripe is currently unreadable.
 #[must_use]
 pub fn spare(map: &ClusterMap, group: &PlacementGroup, missing: u64) -> i32 {
     let there = |index: u8| match group.moving(index) {
-        // One that is being drained still has them.
+        // A previous holder that is being drained still has the chunks.
         Some(_) => group.holders(index).skip(1).any(|drive| map.drive_is_up(drive)),
         None => map.drive_is_up(group.drives[usize::from(index)]),
     };

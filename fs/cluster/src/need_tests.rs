@@ -7,7 +7,7 @@ use forebay_wire::map::HostState;
 use super::*;
 use crate::rebuild::reassign;
 
-/// Two of nine hosts have failed for good, and others have got their slots.
+/// A map in which two of nine hosts have failed permanently and their slots have been reassigned.
 fn after_two_have_failed() -> ClusterMap {
     let host =
         |h: u8| FormingHost { name: format!("h{h}"), address: format!("a{h}"), drives: vec![(Uuid([h; 16]), 1 << 30)] };
@@ -29,7 +29,7 @@ fn groups_that_have_lost_most_come_first() {
         |map: &ClusterMap| by_need(map).iter().map(|need| (need.spare, need.group.moves.len())).collect::<Vec<_>>();
     let moving = order(&map);
     assert!(moving.contains(&(0, 2)) && moving.contains(&(1, 1)) && moving.is_sorted(), "{moving:?}");
-    // Hosts that are drained and up have their chunks still.
+    // Draining hosts that are up still have their chunks.
     for host in [0, 1] {
         (map.hosts[host].state, map.hosts[host].draining) = (HostState::Up, true);
     }
@@ -37,7 +37,7 @@ fn groups_that_have_lost_most_come_first() {
 }
 
 #[test]
-fn stripes_that_lack_a_chunk_come_after_groups_that_have_lost_more() {
+fn degraded_stripes_come_after_less_redundant_groups() {
     let map = after_two_have_failed();
     let order: Vec<(i32, bool)> = in_order(&map)
         .iter()
@@ -54,7 +54,7 @@ fn stripes_that_lack_a_chunk_come_after_groups_that_have_lost_more() {
 }
 
 #[test]
-fn what_a_stripe_lacks_counts_once() {
+fn missing_chunk_of_a_moving_slot_counts_once() {
     let map = after_two_have_failed();
     for group in &map.groups {
         let of_group = spare(&map, group, 0);

@@ -1,28 +1,28 @@
-//! How fast redundancy may be restored: a budget of bytes a second, less while drives are busy with others.
+//! Adaptive rate limit for rebuilds: a budget in bytes per second, reduced while drives are busy.
 //!
-//! What background work waits for a drive shows how busy it is with foreground requests: they share its queue. While
-//! requests take much longer than they did when the drive was idle, the rate is halved, down to a sixteenth of the
-//! budget, so that it goes on always; while they do not, it grows again.
+//! Background and foreground requests share a drive's queue, so the latency of background requests shows the foreground
+//! load. While latency is far above the idle latency, the rate is halved repeatedly, but never below 1/16 of the
+//! budget, so the work always progresses. Otherwise the rate grows back.
 
-/// Requests that take so many times as long as the fastest of late mean a busy drive.
+/// A request is slow if it takes this many times as long as the fastest recent one.
 const SLOW_FACTOR: u64 = 6;
 /// Requests faster than this are never slow, in microseconds.
 const SLOW_LEAST_US: u64 = 30_000;
-/// The rate is at least the budget divided by this.
+/// The rate never falls below the budget divided by this.
 const LEAST_PART: u64 = 16;
-/// The rate is looked at again after so many requests.
+/// The rate is adjusted once per this many requests.
 const LOOK_EVERY: u32 = 8;
-/// What may be used at once after a pause, in milliseconds of the rate.
+/// Burst allowed after a pause, in milliseconds at the current rate.
 const BURST_MS: u64 = 250;
 
-/// See the module. Time comes in as milliseconds of a monotonic clock.
+/// An adaptive rate limiter. Times are milliseconds of a monotonic clock.
 #[derive(Debug)]
 pub struct Pace {
     budget_per_sec: u64,
     rate_per_sec: u64,
-    /// When everything that was taken so far is paid for.
+    /// The time at which the rate will have covered all bytes taken so far.
     paid_ms: u64,
-    /// What does not make a whole millisecond yet, in bytes times 1000.
+    /// Remainder that does not amount to a full millisecond, in bytes times 1000.
     rest: u64,
     least_us: u64,
     requests: u32,
@@ -30,7 +30,7 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// A pace of so many bytes a second.
+    /// Creates a limiter with a budget in bytes per second.
     #[must_use]
     pub fn new(budget_per_sec: u64) -> Self {
         let budget_per_sec = budget_per_sec.max(1);
@@ -45,20 +45,20 @@ impl Pace {
         }
     }
 
-    /// Sets another budget.
+    /// Changes the budget.
     pub fn set_budget(&mut self, budget_per_sec: u64) {
         if self.budget_per_sec != budget_per_sec.max(1) {
             *self = Self { paid_ms: self.paid_ms, ..Self::new(budget_per_sec) };
         }
     }
 
-    /// The bytes a second at present.
+    /// The current rate in bytes per second.
     #[must_use]
     pub fn rate_per_sec(&self) -> u64 {
         self.rate_per_sec
     }
 
-    /// Takes so many bytes; how long to wait before they may be moved, in milliseconds.
+    /// Charges `bytes` and returns how many milliseconds the caller must wait before transferring them.
     pub fn take(&mut self, now_ms: u64, bytes: u64) -> u64 {
         let begin = self.paid_ms.max(now_ms.saturating_sub(BURST_MS));
         let cost = bytes.saturating_mul(1000).saturating_add(self.rest);
@@ -67,9 +67,9 @@ impl Pace {
         begin.saturating_sub(now_ms)
     }
 
-    /// A request of a drive took so long.
+    /// Records the latency of a drive request, in microseconds.
     pub fn took(&mut self, us: u64) {
-        // What was fastest is forgotten slowly, as drives and what is asked of them change.
+        // Let the minimum drift upwards slowly, because drives and workloads change.
         self.least_us = us.min(self.least_us.saturating_add(self.least_us >> 10));
         self.requests += 1;
         self.slow += u32::from(us >= SLOW_LEAST_US && us / SLOW_FACTOR > self.least_us);

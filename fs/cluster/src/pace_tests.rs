@@ -4,11 +4,11 @@ use super::*;
 
 proptest! {
     #[test]
-    fn no_more_than_the_budget_goes_out_in_any_span(
+    fn budget_is_never_exceeded_in_any_interval(
         budget in 1u64..1 << 40, takes in proptest::collection::vec((0u64..3_000, 1u64..1 << 24), 1..80)
     ) {
         let mut pace = Pace::new(budget);
-        // When what goes out, waiting for its turn.
+        // Record the time and size of each transfer, after its wait.
         let (mut now, mut out) = (1_000_000u64, Vec::new());
         for (later, bytes) in takes {
             now += later;
@@ -19,7 +19,7 @@ proptest! {
         for (from, (begin, _)) in out.iter().enumerate() {
             let mut sum = 0u128;
             for (end, bytes) in &out[from..] {
-                // The last one is only begun.
+                // The last transfer has only started, so it is not counted.
                 let allowed = u128::from(budget) * u128::from(end - begin + BURST_MS + 1) / 1000 + 1;
                 prop_assert!(sum <= allowed, "{sum} bytes in {} ms at {budget}", end - begin);
                 sum += u128::from(*bytes);
@@ -28,7 +28,7 @@ proptest! {
     }
 
     #[test]
-    fn the_rate_stays_between_a_part_of_the_budget_and_all_of_it(
+    fn rate_stays_between_the_minimum_and_the_budget(
         budget in 1u64..1 << 40, times in proptest::collection::vec(1u64..10_000_000, 0..400)
     ) {
         let mut pace = Pace::new(budget);
@@ -59,6 +59,6 @@ fn waits_add_up_to_the_rate() {
     for _ in 0..100 {
         now += pace.take(now, 100_000);
     }
-    // The first goes at once, and the pause before is worth a quarter of a second.
+    // The first transfer does not wait, and the preceding idle time allows a 250 ms burst.
     assert_eq!(now, 5_000 + 99 * 100 - BURST_MS);
 }

@@ -1,28 +1,29 @@
 //! Placement groups.
 //!
-//! A group is a list of drives in distinct hosts. Groups are laid out greedily so that any two hosts share about as
-//! many groups as any other two (a balanced block design, approximately): the rebuild of a lost drive then reads from
-//! all others evenly. Every group's positions are rotated, so that data and parity chunks spread evenly too.
+//! A group is a list of drives on distinct hosts. Groups are laid out greedily so that every pair of hosts shares about
+//! the same number of groups (approximately a balanced block design). Rebuilding a lost drive then reads evenly from
+//! all others. Each group's positions are rotated, so that data and parity chunks spread evenly too.
 //!
-//! While hosts are down, stripes are written to narrower groups over the hosts that are up, with the same parity:
-//! full redundancy at the price of space. [`geometry_for`] says which. Groups laid out together are a *layout*; where
-//! hosts or drives have joined that the layout in use does not know, a new one takes its place. Hosts that are being
-//! drained count as absent. Slots of drives that are lost go to others: `rebuild`.
+//! While hosts are down, new stripes go to narrower groups with the same parity, which costs space but not redundancy;
+//! see [`geometry_for`]. Draining hosts count as down. Groups that were computed together form a *layout*. When hosts
+//! or drives join that the current layout does not include, a new layout replaces it. `rebuild` reassigns the slots of
+//! lost drives.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{DriveId, Geometry, HostId, PgId};
 use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, PlacementGroup};
 
-/// Groups laid out for each host that takes part: enough that a host's load is even within a few percent, few enough
-/// that a map stays small.
+/// Groups per host in a layout: enough to even out the load to within a few percent, few enough to keep the map small.
 const GROUPS_PER_HOST: usize = 4;
-/// Groups that each drive is in at least, as far as the drives of a host are alike.
+/// Minimum number of groups per drive, provided that a host's drives are alike.
 const GROUPS_PER_DRIVE: usize = 2;
 
-/// How new stripes are cut with `hosts` hosts up, for a cluster whose full geometry is `full`. Parity is kept as long
-/// as a data chunk remains beside it; with two hosts a mirror is written; with one, nothing, unless the cluster has no
-/// parity at all. `None`: stripes cannot be written safely.
+/// Returns the code for new stripes when `hosts` hosts are up in a cluster configured for `full`, or `None` if stripes
+/// cannot be written safely.
+///
+/// Parity is kept as long as one data chunk still fits. Below that, data is mirrored on all hosts. A single host can be
+/// written to only if the cluster has no parity.
 #[must_use]
 pub fn geometry_for(full: Geometry, hosts: usize) -> Option<Geometry> {
     let parity = usize::from(full.parity);
@@ -40,12 +41,13 @@ pub fn geometry_for(full: Geometry, hosts: usize) -> Option<Geometry> {
     }
 }
 
-/// Brings the groups of a map in line with the drives that take new stripes. Of the layouts of the right geometry that
-/// know all of these drives, the one whose usable groups reach most of them, the newest of several, becomes writable as
-/// far as its drives are all there; every other group does not. Where no layout will do a new one is made. Returns
-/// whether anything changed.
+/// Updates which groups are writable to match the drives that take new stripes. Returns whether anything changed.
 ///
-/// Drives that are not well do not count as long as the others will do for the same geometry.
+/// Among the layouts that have the right geometry and include all these drives, it picks the one whose usable groups
+/// cover the most drives, and the newest on a tie. If there is none, it computes a new layout. Only the groups of that
+/// layout whose drives are all available are writable.
+///
+/// Unhealthy drives are excluded as long as the others suffice for the same geometry.
 pub fn regroup(map: &mut ClusterMap) -> bool {
     let all = drives_by_host(map, &|_| true);
     let well = drives_by_host(map, &|drive| drive.health == DriveHealth::Well);
@@ -83,7 +85,7 @@ fn best_layout(map: &ClusterMap, geometry: Geometry, drives: &BTreeSet<DriveId>)
     complete.map(|(layout, reached)| (reached.len(), *layout)).max().map(|(_, layout)| layout)
 }
 
-/// Drives that take new stripes and are wanted, by host.
+/// Returns the drives that take new stripes and satisfy `is_wanted`, by host.
 fn drives_by_host(map: &ClusterMap, is_wanted: &dyn Fn(&DriveEntry) -> bool) -> BTreeMap<HostId, Vec<DriveId>> {
     let mut out: BTreeMap<HostId, Vec<DriveId>> = BTreeMap::new();
     for drive in map.drives.iter().filter(|drive| map.drive_takes_new(drive.id) && is_wanted(drive)) {
@@ -92,7 +94,7 @@ fn drives_by_host(map: &ClusterMap, is_wanted: &dyn Fn(&DriveEntry) -> bool) -> 
     out
 }
 
-/// Lays out groups of `geometry` over `hosts`, with ids from `first` on. `hosts` has at least `geometry.width()`.
+/// Lays out groups of `geometry` over `hosts`, with ids starting at `first`. Needs at least `geometry.width()` hosts.
 fn lay_out(geometry: Geometry, hosts: &BTreeMap<HostId, Vec<DriveId>>, first: u32, layout: u32) -> Vec<PlacementGroup> {
     let most = hosts.values().map(Vec::len).max().unwrap_or(0);
     let count = (hosts.len() * GROUPS_PER_HOST).max((hosts.len() * most * GROUPS_PER_DRIVE).div_ceil(geometry.width()));

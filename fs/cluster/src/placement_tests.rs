@@ -82,7 +82,7 @@ fn two_of_six_hosts_down_still_writes_with_full_parity() {
 }
 
 #[test]
-fn hosts_that_return_bring_their_groups_back() {
+fn returning_hosts_reactivate_their_groups() {
     let mut map = formed(6, 1, Geometry { data: 4, parity: 2 });
     let full = map.groups.len();
     map.hosts[0].state = HostState::Down;
@@ -98,7 +98,7 @@ fn hosts_that_return_bring_their_groups_back() {
 }
 
 #[test]
-fn a_host_that_joins_is_written_to_like_the_others_and_the_old_groups_rest() {
+fn new_host_triggers_a_new_even_layout() {
     let mut map = formed(6, 2, Geometry { data: 4, parity: 2 });
     let old = map.groups.len();
     let like = map.hosts[0].clone();
@@ -117,7 +117,7 @@ fn a_host_that_joins_is_written_to_like_the_others_and_the_old_groups_rest() {
         map.groups.iter().filter(|group| group.writable && group.drives.iter().any(mine)).count()
     };
     assert_eq!((1..=7).map(on).collect::<Vec<_>>(), [24; 7]);
-    // While it is away the groups of before serve, all of them; then the new ones again.
+    // While the new host is down, all the old groups are writable. When it returns, the new ones are.
     map.hosts[6].state = HostState::Down;
     regroup(&mut map);
     assert!(map.groups.iter().enumerate().all(|(n, group)| group.writable == (n < old)));
@@ -129,7 +129,7 @@ fn a_host_that_joins_is_written_to_like_the_others_and_the_old_groups_rest() {
 }
 
 #[test]
-fn a_host_that_is_drained_is_written_to_no_more() {
+fn draining_host_gets_no_new_stripes() {
     let mut map = formed(7, 1, Geometry { data: 4, parity: 2 });
     map.hosts[2].draining = true;
     assert!(regroup(&mut map));
@@ -140,7 +140,7 @@ fn a_host_that_is_drained_is_written_to_no_more() {
 }
 
 #[test]
-fn every_drive_is_in_a_group_also_of_hosts_with_many() {
+fn every_drive_is_used_on_hosts_with_many_drives() {
     let map = formed(6, 9, Geometry { data: 4, parity: 2 });
     let named: BTreeSet<_> = map.groups.iter().flat_map(|group| &group.drives).collect();
     assert_eq!(named.len(), map.drives.len());

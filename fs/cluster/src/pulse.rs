@@ -1,5 +1,5 @@
-//! How long things took a host of late: its metadata store to make a batch durable, other hosts to answer. It says so with its
-//! heartbeats, and the cluster group compares hosts by it. Time comes in as seconds of a monotonic clock.
+//! A host's recent latencies: flushes of its metadata store, and replies from other hosts. The host reports them in
+//! heartbeats, and the cluster group uses them to compare hosts. Times are seconds of a monotonic clock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -9,13 +9,14 @@ use forebay_wire::cluster::NO_ANSWER_US;
 
 use crate::HOST_TIMEOUT_MS;
 
-/// Seconds that count.
+/// Length of the sampling window, in seconds.
 const WINDOW: usize = 10;
-/// Seconds after which a host that was asked again and again does not answer at all.
+/// A host is unreachable after requests to it have kept failing for this many seconds.
 const NO_ANSWER_AFTER: u64 = HOST_TIMEOUT_MS / 1000;
 
-/// The longest time of each of the last seconds in which there was one. The median of them is what counts: one that is
-/// held up now and then does most things quickly, for little is begun while it stands still, and a hiccup is one second's.
+/// The maximum latency of each recent second that had a sample. The median of these maxima is reported. A median of all
+/// samples would miss a host that stalls repeatedly, because few operations start during a stall. A single spike
+/// affects only one second.
 #[derive(Debug, Default)]
 struct Recent(VecDeque<(u64, u32)>);
 
@@ -39,17 +40,17 @@ impl Recent {
     }
 }
 
-/// How long a host takes to answer, and whether it does at all.
+/// Reply latency and reachability of one other host.
 #[derive(Debug, Default)]
 struct Answers {
     times: Recent,
-    /// The seconds of the first and the last time it was asked in vain since it last answered.
+    /// Times, in seconds, of the first and last failed requests since the host last replied.
     in_vain: Option<(u64, u64)>,
 }
 
 impl Answers {
     fn unanswered(&mut self, second: u64) {
-        // Where nobody asked for long, it is not known what was in between.
+        // After a long gap without requests, the host's state in between is unknown, so start a new run of failures.
         let lately = self.in_vain.filter(|(_, last)| last + WINDOW as u64 > second);
         self.in_vain = Some((lately.map_or(second, |(first, _)| first), second));
     }
@@ -64,7 +65,7 @@ impl Answers {
     }
 }
 
-/// See the module.
+/// The latency statistics that one host collects.
 #[derive(Debug, Default)]
 pub struct Pulse {
     flushes: Recent,
@@ -72,19 +73,19 @@ pub struct Pulse {
 }
 
 impl Pulse {
-    /// A batch became durable.
+    /// Records the latency of a metadata store flush.
     pub fn flushed(&mut self, second: u64, took: Duration) {
         self.flushes.add(second, took);
     }
 
-    /// A host answered.
+    /// Records the latency of a reply from `host`.
     pub fn answered(&mut self, second: u64, host: HostId, took: Duration) {
         let answers = self.answers.entry(host).or_default();
         answers.times.add(second, took);
         answers.in_vain = None;
     }
 
-    /// A host was asked and has not answered; `waited`: for as long as answers are waited for.
+    /// Records a request that `host` did not answer. `waited` is the time spent waiting, if the request timed out.
     pub fn unanswered(&mut self, second: u64, host: HostId, waited: Option<Duration>) {
         let answers = self.answers.entry(host).or_default();
         if let Some(took) = waited {
@@ -93,13 +94,13 @@ impl Pulse {
         answers.unanswered(second);
     }
 
-    /// How long it takes to make a batch durable, in microseconds; 0 where none was of late.
+    /// Returns the recent flush latency in microseconds, or 0 if there was no recent flush.
     #[must_use]
     pub fn flush_us(&self, second: u64) -> u32 {
         self.flushes.median(second).unwrap_or(0)
     }
 
-    /// How long hosts take to answer, in microseconds; [`NO_ANSWER_US`] of those that have not for long.
+    /// Returns each host's reply latency in microseconds, or [`NO_ANSWER_US`] if the host is unreachable.
     #[must_use]
     pub fn answers_us(&self, second: u64) -> Vec<(HostId, u32)> {
         self.answers.iter().filter_map(|(host, answers)| Some((*host, answers.told(second)?))).collect()

@@ -5,7 +5,7 @@ fn millis(millis: u64) -> Duration {
 }
 
 #[test]
-fn a_hiccup_is_one_second_s_and_old_ones_count_no_more() {
+fn spike_affects_one_second_and_old_samples_expire() {
     let mut recent = Recent::default();
     assert_eq!(recent.median(0), None);
     for second in 0..10 {
@@ -20,9 +20,9 @@ fn a_hiccup_is_one_second_s_and_old_ones_count_no_more() {
     assert_eq!(recent.median(70), Some(1), "0 would say that there was none");
 }
 
-/// Found by the test of a slow host: what is stopped for three quarters of the time answers nearly everything at once.
+/// A host that is stopped for 3/4 of the time still answers nearly all requests immediately.
 #[test]
-fn one_that_is_held_up_again_and_again_is_slow_although_most_is_quick() {
+fn repeated_stalls_count_as_slow() {
     let mut recent = Recent::default();
     for second in 0..10 {
         for _ in 0..5 {
@@ -34,14 +34,14 @@ fn one_that_is_held_up_again_and_again_is_slow_although_most_is_quick() {
 }
 
 #[test]
-fn a_host_asked_in_vain_for_three_seconds_does_not_answer() {
+fn host_is_unreachable_after_three_seconds_of_failures() {
     let mut answers = Answers::default();
     answers.times.add(0, millis(1));
     (1..=3).for_each(|second| answers.unanswered(second));
     assert_eq!(answers.told(3), Some(1_000));
     answers.unanswered(4);
     assert_eq!(answers.told(4), Some(NO_ANSWER_US));
-    // Nobody has asked for long: it is not known, and one question in vain says little.
+    // After a long gap without requests the state is unknown, and one failed request is not enough evidence.
     assert_eq!(answers.told(30), None);
     answers.unanswered(30);
     assert_eq!(answers.told(30), None);

@@ -1,11 +1,12 @@
-//! Slots of placement groups whose drives are lost get other drives.
+//! Reassigns the placement group slots of lost drives.
 //!
-//! A drive is *lost* when it has been away for longer than the cluster's settings say, when it or its host is being drained,
-//! and when it is in the map no more. [`reassign`] gives each of its slots to a drive that is up, of a host that has no
-//! other slot of the group, so that slots stay spread evenly, over hosts, pairs of hosts and drives. What the slot had
-//! before is remembered in the map ([`SlotMove`]) until the leaders of all shards say that their chunks are on the new
-//! drive: [`finish`]. A slot that no drive can take stays as it is. One whose new drive turns out to have no room goes on to another
-//! one, or back: [`redirect`].
+//! A drive is *lost* if it has been down for longer than the rebuild delay, if it or its host is draining, or if it has
+//! left the map. [`reassign`] gives each of its slots to a live drive on a host that has no other slot of the group,
+//! keeping slots even across hosts, host pairs and drives. A slot that no drive can take stays where it is.
+//!
+//! The map records a slot's previous drives ([`SlotMove`]) until all shard leaders report that their chunks are on the
+//! new drive; see [`finish`]. If the new drive turns out to be full, [`redirect`] moves the slot to another drive, or
+//! back.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,12 +14,12 @@ use forebay_types::{DriveId, Epoch, HostId, PgId, ShardId};
 use forebay_wire::cluster::{RebuildStatus, SlotProgress, Waiting, WaitsFor};
 use forebay_wire::map::{ClusterMap, HostState, PlacementGroup, SlotMove};
 
-/// How long the rate that is told looks back, in milliseconds.
+/// Window for the reported rebuild rate, in milliseconds.
 const RATE_OVER_MS: u64 = 15_000;
-/// A slot that has got no further for so long, in milliseconds, and should not have gone where it goes, goes elsewhere.
+/// A moving slot is redirected after this many milliseconds without progress, if its target is full or unhealthy.
 const STALLED_AFTER_MS: u64 = 30_000;
 
-/// Slots of one layout: how many each host and each drive has, and how many groups each two hosts share.
+/// Slot counts of one layout: per host, per drive, and groups shared per pair of hosts.
 #[derive(Default)]
 struct Loads {
     hosts: BTreeMap<HostId, u32>,
@@ -51,7 +52,7 @@ impl Loads {
     }
 }
 
-/// The slots of a group whose drives are in the map, with their hosts.
+/// Returns the index and host of each slot of `group` whose drive is in the map.
 pub(crate) fn members<'a>(
     map: &'a ClusterMap,
     group: &'a PlacementGroup,
@@ -63,8 +64,8 @@ pub(crate) fn others(members: &[(usize, HostId)], index: usize) -> Vec<HostId> {
     members.iter().filter(|(at, _)| *at != index).map(|(_, host)| *host).collect()
 }
 
-/// Gives every slot of a lost drive to another one, where there is any that may have it; how many were given. Drives
-/// that `is_avoided` says are taken only where there is no other.
+/// Gives each slot of a lost drive to an eligible drive, if there is one, and returns the number reassigned. Drives for
+/// which `is_avoided` holds are a last resort.
 pub(crate) fn reassign(
     map: &mut ClusterMap,
     is_lost: &dyn Fn(DriveId) -> bool,
@@ -88,7 +89,7 @@ pub(crate) fn reassign(
     given
 }
 
-/// The drive that a slot should have in place of the one that it has, if there is any; it is counted in `loads`.
+/// Picks the best replacement drive for a slot, if there is one, and adds it to `loads`.
 fn best(
     map: &ClusterMap,
     loads: &mut Loads,
@@ -110,8 +111,8 @@ fn best(
     Some(best.id)
 }
 
-/// Sends slots on that do not get onto the drives that they were given: to one that is not avoided, or else back to where all of their chunks
-/// were when they set out. Whether any was.
+/// Moves each stalled slot to a drive that is not avoided, or else back to the drive that had all its chunks when the
+/// move began. Returns whether any slot was redirected.
 fn redirect(
     map: &mut ClusterMap,
     stalled: &[(PgId, u8)],
@@ -139,7 +140,7 @@ fn redirect(
     redirected
 }
 
-/// Gives a slot to another drive, with this epoch, and remembers which ones had it.
+/// Assigns a slot to `drive` as of epoch `since`, and records its previous holders.
 pub(crate) fn give(group: &mut PlacementGroup, index: usize, drive: DriveId, since: Epoch) {
     let old = std::mem::replace(&mut group.drives[index], drive);
     let index = index as u8;
@@ -153,7 +154,7 @@ pub(crate) fn give(group: &mut PlacementGroup, index: usize, drive: DriveId, sin
     }
 }
 
-/// Forgets where slots were that are whole now, but for those that have to wait ([`ending`]); whether there was any.
+/// Ends the moves of fully redundant slots, except those that must wait (see [`ending`]). Returns whether any ended.
 pub(crate) fn finish(map: &mut ClusterMap, is_whole: &dyn Fn(PgId, u8, Epoch) -> bool) -> bool {
     let mut changed = false;
     for at in 0..map.groups.len() {
@@ -164,8 +165,9 @@ pub(crate) fn finish(map: &mut ClusterMap, is_whole: &dyn Fn(PgId, u8, Epoch) ->
     changed
 }
 
-/// The slots of a group that need the drives of before no more: those that are whole, on a host that no slot is still leaving. Else that
-/// host would be the only one to have two chunks of a stripe, and losing it would count twice. Slots that leave each other's hosts end together.
+/// Returns the slots of a group that no longer need their previous drives: those that are fully redundant and on a host
+/// that no other slot is still leaving. Otherwise that host would be the only holder of two chunks of a stripe, and its
+/// failure would lose both. Slots that move to each other's hosts finish together.
 fn ending(map: &ClusterMap, group: &PlacementGroup, is_whole: &dyn Fn(PgId, u8, Epoch) -> bool) -> Vec<u8> {
     let host = |drive: &DriveId| map.drive(*drive).map(|drive| drive.host);
     let (mut ending, mut staying): (Vec<&SlotMove>, Vec<&SlotMove>) =
@@ -180,35 +182,35 @@ fn ending(map: &ClusterMap, group: &PlacementGroup, is_whole: &dyn Fn(PgId, u8, 
     ending.into_iter().map(|slot| slot.index).collect()
 }
 
-/// Drives that are away, what the leaders of shards tell of slots on their way, and how fast that goes.
+/// Tracks down drives and hosts, the shard leaders' progress reports for moving slots, and the rebuild rate.
 #[derive(Debug, Default)]
 pub(crate) struct Rebuilds {
     away_since_ms: BTreeMap<DriveId, u64>,
     down_since_ms: BTreeMap<HostId, u64>,
     told: BTreeMap<(PgId, u8, Epoch, ShardId), SlotProgress>,
-    /// Slots that some shard says do not get on: the bytes that were there when that was last more than before, and when it was.
+    /// Slots for which a shard reports an error: the bytes done at the last progress, and the time of that progress.
     standing: BTreeMap<(PgId, u8, Epoch), (u64, u64)>,
     lacking: BTreeMap<ShardId, u64>,
-    /// Bytes that were put onto new drives, since this leader leads.
+    /// Bytes rebuilt onto new drives since this host became leader.
     restored_bytes: u64,
-    /// When, and how many until then.
+    /// Timestamped samples of `restored_bytes`.
     samples: VecDeque<(u64, u64)>,
 }
 
 impl Rebuilds {
-    /// Takes in what a host tells of the shards it leads. What was whole stays whole: from then on the shard takes no
-    /// proof of another drive, whoever leads it.
+    /// Records a host's progress reports for the shards that it leads. A slot that a shard has reported complete stays
+    /// complete: from then on, under any leader, the shard accepts no receipts from other drives for it.
     pub fn note(&mut self, map: &ClusterMap, slots: Vec<SlotProgress>, lacking: Vec<(ShardId, u64)>) {
         let moves = |slot: &SlotProgress| {
             map.group(slot.pg).and_then(|group| group.moving(slot.index)).is_some_and(|now| now.since == slot.since)
         };
-        // A host whose map is older tells of slots that are whole already.
+        // A host with an older map may report moves that have already finished.
         for mut new in slots.into_iter().filter(moves) {
             let key = (new.pg, new.index, new.since, new.shard);
             let old = self.told.get(&key);
             let before = old.map_or(0, |old| old.done_bytes);
             new.whole |= old.is_some_and(|old| old.whole);
-            // One who begins anew soon finds what is done.
+            // A new shard leader counts from zero, but soon finds the finished chunks.
             new.done_bytes = new.done_bytes.max(before);
             self.restored_bytes += new.done_bytes - before;
             self.told.insert(key, new);
@@ -216,8 +218,8 @@ impl Rebuilds {
         self.lacking.extend(lacking);
     }
 
-    /// Notices which drives are away, gives slots of those that are lost to others, and ends what is whole; whether the
-    /// map has changed.
+    /// Tracks which drives are down, reassigns the slots of lost drives, and ends completed moves. Returns whether the
+    /// map changed.
     pub fn tick(&mut self, now_ms: u64, map: &mut ClusterMap, is_avoided: &dyn Fn(DriveId) -> bool) -> bool {
         let away: BTreeSet<DriveId> =
             map.drives.iter().map(|drive| drive.id).filter(|drive| !map.drive_is_up(*drive)).collect();
@@ -251,7 +253,7 @@ impl Rebuilds {
         given > 0 || redirected || ended
     }
 
-    /// Slots that have been standing still, on their way to drives that are avoided by now.
+    /// Returns the slots that have stalled while moving to a drive that is now avoided.
     fn stalled(&mut self, now_ms: u64, map: &ClusterMap, is_avoided: &dyn Fn(DriveId) -> bool) -> Vec<(PgId, u8)> {
         let mut all: BTreeMap<(PgId, u8, Epoch), (u64, bool)> = BTreeMap::new();
         for ((pg, index, since, _), slot) in &self.told {
@@ -275,7 +277,7 @@ impl Rebuilds {
         stalled.map(|(group, slot)| (group.id, slot.index)).collect()
     }
 
-    /// The map with hosts that have been away for too long as if they were being drained.
+    /// Returns a copy of the map in which hosts that have been down for the rebuild delay are marked as draining.
     pub fn without_lost_hosts(&self, now_ms: u64, map: &ClusterMap) -> ClusterMap {
         let mut map = map.clone();
         let delay_ms = map.settings.rebuild_delay_ms;
@@ -290,7 +292,7 @@ impl Rebuilds {
         of_slots.into_iter().filter(|drive| self.left_ms(now_ms, map, *drive) == Some(0)).collect()
     }
 
-    /// How long a drive is waited for before it is lost; `None` where it is as it should be.
+    /// Returns the time left until a drive counts as lost, or `None` if it is up and not draining.
     fn left_ms(&self, now_ms: u64, map: &ClusterMap, drive: DriveId) -> Option<u64> {
         let Some(entry) = map.drive(drive) else { return Some(0) };
         if entry.draining || map.host(entry.host).is_none_or(|host| host.draining) {
@@ -300,7 +302,7 @@ impl Rebuilds {
         Some((since + map.settings.rebuild_delay_ms).saturating_sub(now_ms))
     }
 
-    /// How it stands.
+    /// Returns the rebuild status for reporting.
     pub fn status(&self, now_ms: u64, map: &ClusterMap) -> RebuildStatus {
         let mut slots: BTreeMap<DriveId, u32> = BTreeMap::new();
         map.groups.iter().flat_map(|group| &group.drives).for_each(|drive| *slots.entry(*drive).or_default() += 1);

@@ -20,7 +20,7 @@ fn told(shard: u16, pg: PgId, slot: &SlotMove, done_bytes: u64, whole: bool) -> 
     SlotProgress { shard: ShardId(shard), pg, index, since, done_bytes, total_bytes: 100, whole, reason }
 }
 
-/// Everything that must hold of a change of the map, whatever was lost.
+/// Checks the invariants of a reassignment, for any set of lost drives.
 fn check(before: &ClusterMap, after: &ClusterMap, lost: &BTreeSet<DriveId>) {
     for (old, new) in before.groups.iter().zip(&after.groups) {
         assert_eq!((old.id, old.geometry, old.drives.len()), (new.id, new.geometry, new.drives.len()));
@@ -36,7 +36,7 @@ fn check(before: &ClusterMap, after: &ClusterMap, lost: &BTreeSet<DriveId>) {
             assert!(after.drive_takes_new(*is) && !lost.contains(is), "{is} cannot take a slot");
             let slot = new.moving(index).expect("what it was before is remembered");
             assert_eq!(slot.since, before.epoch.next());
-            // Never fewer than there were: whoever may have had chunks of the slot may have them still.
+            // No holder is dropped: any drive that may have had chunks of the slot may still have them.
             let holders: BTreeSet<DriveId> = new.holders(index).collect();
             assert!(old.holders(index).all(|drive| holders.contains(&drive)), "{old:?} {new:?}");
             assert_eq!(new.holders(index).next(), Some(*is));
@@ -52,7 +52,7 @@ fn check(before: &ClusterMap, after: &ClusterMap, lost: &BTreeSet<DriveId>) {
 
 proptest! {
     #[test]
-    fn slots_of_lost_drives_go_to_others_and_nothing_else_changes(
+    fn only_slots_of_lost_drives_are_reassigned(
         hosts in 2usize..12, drives in 1usize..4, k in 1u8..5, m in 0u8..3,
         rounds in proptest::collection::vec(
             (proptest::collection::vec(any::<prop::sample::Index>(), 0..6), 0u8..4), 1..6)
@@ -80,7 +80,7 @@ proptest! {
             };
             prop_assert_eq!(given, before.groups.iter().zip(&map.groups).map(moved).sum::<usize>());
             map.epoch = map.epoch.next();
-            // Once more there is nothing to do.
+            // A second run changes nothing.
             let again = map.clone();
             prop_assert_eq!(reassign(&mut map, &|drive| lost.contains(&drive), &|_| false), 0);
             prop_assert_eq!(again, map.clone());
@@ -117,7 +117,7 @@ fn full_drives_are_the_last_to_be_given_slots() {
 
 /// A failed drive's slots may go to another drive of the same host: it is the same failure domain.
 #[test]
-fn another_drive_of_the_same_host_will_do() {
+fn slot_may_move_to_another_drive_of_the_same_host() {
     let mut map = formed(6, 2, Geometry { data: 4, parity: 2 });
     map.drives[0].state = DriveState::Failed;
     let lost = BTreeSet::from([DriveId(1)]);
@@ -128,7 +128,7 @@ fn another_drive_of_the_same_host_will_do() {
 }
 
 #[test]
-fn a_slot_is_whole_when_all_shards_have_said_so_of_its_latest_drive() {
+fn move_ends_when_all_shards_confirm_the_latest_drive() {
     let mut map = formed(8, 1, Geometry { data: 4, parity: 2 });
     let mut rebuilds = Rebuilds::default();
     map.hosts[0].draining = true;
@@ -141,11 +141,11 @@ fn a_slot_is_whole_when_all_shards_have_said_so_of_its_latest_drive() {
     say(&mut rebuilds, &map, &slot, 0..3, true);
     say(&mut rebuilds, &map, &slot, 3..4, false);
     assert!(!rebuilds.tick(1000, &mut map, &|_| false));
-    // A new leader of a shard begins anew, but what was whole stays so.
+    // A new shard leader starts over, but completed slots stay complete.
     say(&mut rebuilds, &map, &slot, 0..4, false);
     assert_eq!(rebuilds.status(2000, &map).slots.iter().filter(|slot| slot.whole).count(), 3);
     assert_eq!(rebuilds.restored_bytes, 200, "what is said twice counts once");
-    // The new drive is lost too: what was said was of that one.
+    // The new drive is lost too, so the reports about it no longer count.
     let second = map.group(pg).unwrap().drives[usize::from(slot.index)];
     map.hosts.iter_mut().find(|host| host.id.0 == second.0).unwrap().draining = true;
     assert!(rebuilds.tick(3000, &mut map, &|_| false));
@@ -161,9 +161,9 @@ fn a_slot_is_whole_when_all_shards_have_said_so_of_its_latest_drive() {
     assert!(rebuilds.status(6000, &map).bytes_per_sec > 0);
 }
 
-/// Found by the simulator: a slot waited for ever for room on the drive that it had been given to, though others were empty.
+/// Ending the move early would make the new host the only holder of two chunks of a stripe.
 #[test]
-fn a_slot_keeps_its_drive_of_before_while_another_one_is_leaving_its_new_host() {
+fn move_waits_while_another_slot_leaves_its_new_host() {
     let mut map = formed(4, 2, Geometry { data: 2, parity: 1 });
     let (old, since) = (map.groups[0].drives.clone(), map.epoch.next());
     let host = |drive: DriveId| map.drive(drive).unwrap().host;
@@ -175,21 +175,21 @@ fn a_slot_keeps_its_drive_of_before_while_another_one_is_leaving_its_new_host() 
         finish(&mut map, &|_, index, _| whole.contains(&index));
         map.groups[0].moves.iter().map(|slot| slot.index).collect::<Vec<u8>>()
     };
-    // Each comes to the host that the one before it is leaving.
+    // Each slot moves to the host that the previous slot is leaving.
     for (index, drive) in [free, beside_0, old[1]].into_iter().enumerate() {
         give(&mut map.groups[0], index, drive, since);
     }
     assert_eq!(moving_after(&map, &[1, 2]), [0, 1, 2]);
     assert_eq!(moving_after(&map, &[0, 2]), [1, 2]);
     assert_eq!(moving_after(&map, &[0, 1]), [2]);
-    // In a circle.
+    // The moves now form a cycle.
     give(&mut map.groups[0], 0, beside_2, since);
     assert_eq!(moving_after(&map, &[0, 1]), [0, 1, 2]);
     assert_eq!(moving_after(&map, &[0, 1, 2]), [0_u8; 0]);
 }
 
 #[test]
-fn a_slot_that_finds_no_room_goes_elsewhere_and_back_where_there_is_nowhere_else() {
+fn stalled_move_is_redirected_or_reverted() {
     let mut map = formed(9, 1, Geometry { data: 4, parity: 2 });
     let (pg, old) = (map.groups[0].id, map.groups[0].drives[0]);
     let free = |map: &ClusterMap| {
@@ -207,7 +207,7 @@ fn a_slot_that_finds_no_room_goes_elsewhere_and_back_where_there_is_nowhere_else
         rebuilds.note(map, vec![progress], Vec::new());
     };
     let full = BTreeSet::from([first, old]);
-    // It gets on, however slowly.
+    // The move makes progress, however slowly.
     for round in 0..5 {
         say(&mut rebuilds, &map, round, "no room");
         assert!(!rebuilds.tick(round * STALLED_AFTER_MS / 2, &mut map, &|drive| full.contains(&drive)));
@@ -219,7 +219,7 @@ fn a_slot_that_finds_no_room_goes_elsewhere_and_back_where_there_is_nowhere_else
     let second = now(&map);
     assert!(second != first && second != old);
     assert_eq!(map.group(pg).unwrap().moving(0).unwrap().from, [old, first]);
-    // Nor is there room in that one, or in any other.
+    // That drive is full too, and so are all others.
     say(&mut rebuilds, &map, 0, "no room");
     assert!(!rebuilds.tick(now_ms, &mut map, &|_| true));
     now_ms += STALLED_AFTER_MS;

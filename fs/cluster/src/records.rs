@@ -25,7 +25,7 @@ pub struct Table<T> {
 }
 
 impl<T: Serialize + DeserializeOwned> Table<T> {
-    /// A table. `what` names a record in errors, and `prefix` must not begin another table's keys.
+    /// Declares a table. `what` names a record in errors. `prefix` must not be a prefix of another table's keys.
     #[must_use]
     pub const fn new(what: &'static str, prefix: &'static [u8]) -> Self {
         Self { what, prefix, record: PhantomData }
@@ -70,7 +70,7 @@ impl<T: Serialize + DeserializeOwned> Table<T> {
         records.into_iter().map(read).collect()
     }
 
-    /// Adds the writes that move this table's released records to their versioned keys; none if that is done.
+    /// Adds the writes that move this table's 0.1.0 records to their versioned keys, if any are left.
     pub fn migrate(&self, kv: &dyn Kv, batch: &mut Batch) -> Result<(), KvError> {
         for (id, released) in scan(kv, self.prefix)? {
             let Some(record) = versioned(&released) else { continue };
@@ -82,7 +82,7 @@ impl<T: Serialize + DeserializeOwned> Table<T> {
         Ok(())
     }
 
-    /// Makes release 0.1.0 fail when it reads this table's single record, instead of taking it for absent.
+    /// Makes release 0.1.0 fail when it reads this table's single record, instead of treating it as absent.
     pub fn block_released_reader(&self, batch: &mut Batch) {
         batch.put(self.prefix, Vec::new());
     }
@@ -100,12 +100,12 @@ impl<T: Serialize + DeserializeOwned> Table<T> {
     }
 }
 
-/// A released value as a versioned record. No released value is empty; see [`Table::block_released_reader`].
+/// Converts a 0.1.0 value to a versioned record. Such values are never empty; see [`Table::block_released_reader`].
 fn versioned(released: &[u8]) -> Option<Vec<u8>> {
     (!released.is_empty()).then(|| [&[FIRST_VERSION], released].concat())
 }
 
-/// All rows whose keys begin with `prefix`, without it. Prefixes are text, so their last byte can be incremented.
+/// Returns all rows under `prefix`, with the prefix stripped. Prefixes are text, so their last byte can be incremented.
 fn scan(kv: &dyn Kv, prefix: &[u8]) -> Result<Vec<Pair>, KvError> {
     let mut end = prefix.to_vec();
     if let Some(last) = end.last_mut() {
@@ -115,7 +115,7 @@ fn scan(kv: &dyn Kv, prefix: &[u8]) -> Result<Vec<Pair>, KvError> {
     Ok(rows.into_iter().map(|(key, value)| (key[prefix.len()..].into(), value)).collect())
 }
 
-/// The id of a record that is numbered with 8 big-endian bytes.
+/// Parses a record id that is an 8-byte big-endian number.
 pub(crate) fn parse_number(id: &[u8]) -> Option<u64> {
     id.try_into().ok().map(u64::from_be_bytes)
 }

@@ -18,7 +18,7 @@ const REMEMBERED: Uuid = Uuid([9; 16]);
 
 fn map() -> ClusterMap {
     let host = FormingHost { name: "h".into(), address: "10.0.0.1:7".into(), drives: vec![(Uuid([2; 16]), 1 << 30)] };
-    // The map's first byte is its cluster's, which here looks like a version.
+    // An encoded map starts with the cluster's UUID, chosen here to look like a version byte.
     let (cluster, geometry) = (Uuid([FIRST_VERSION; 16]), Geometry { data: 1, parity: 0 });
     let mut map =
         crate::form(&Formation { name: "t".into(), cluster, geometry, shards: 1, hosts: vec![host] }).unwrap();
@@ -68,7 +68,7 @@ fn assert_all_is_there(kv: &MemoryKv, sessions: &[&str]) {
 }
 
 #[test]
-fn the_first_batch_of_a_leader_migrates_everything_and_a_lost_one_is_made_again() {
+fn first_batch_migrates_and_is_repeated_if_lost() {
     let kv = released();
     assert_all_is_there(&kv, &["node4", "node5"]);
     let lost = load(&kv).tick(0);
@@ -95,7 +95,7 @@ fn a_deletion_in_the_migrating_batch_is_not_undone() {
 }
 
 #[test]
-fn a_replica_that_replays_released_entries_has_the_right_map_after_each_and_ends_like_the_leader() {
+fn replica_replaying_old_entries_matches_the_leader() {
     let (leader, follower) = (released(), released());
     let newer = ClusterMap { epoch: map().epoch.next(), ..map() };
     let mut released_entry = Batch::default();
@@ -121,7 +121,7 @@ fn with_map_extension(tag: Tag) -> (MemoryKv, Extensions) {
 }
 
 #[test]
-fn a_change_of_the_map_keeps_its_unknown_optional_extensions() {
+fn map_update_keeps_unknown_optional_extensions() {
     let (kv, extensions) = with_map_extension(Tag::optional(5));
     let mut core = load(&kv);
     kv.write(core.handle(0, create_fs(Uuid([3; 16])), true).stores, Durability::Flushed).unwrap();
@@ -130,7 +130,7 @@ fn a_change_of_the_map_keeps_its_unknown_optional_extensions() {
 }
 
 #[test]
-fn a_record_that_cannot_be_read_is_named_and_not_dropped() {
+fn unreadable_record_is_an_error_naming_its_key() {
     let error = |kv: &MemoryKv| Cluster::load(0, kv).err().expect("refused").reason;
     let required = error(&with_map_extension(Tag::required(5)).0);
     assert!(required.contains("cluster map (key v/c/map): it needs extension 5"), "{required}");

@@ -1,12 +1,12 @@
-//! Where the replicas of metadata shards should be, and the next step towards it.
+//! Placement of metadata replicas.
 //!
-//! Every shard should have [`replica_count`] replicas, on hosts that are not being drained, spread evenly, and every
-//! host should lead about as many as any other. The map says for each shard where its replicas should be; its group
-//! follows by itself, one member at a time. So that few states travel at once, [`next_move`] changes one shard's entry,
-//! and the caller asks again only while few groups are on their way.
+//! Every shard should have [`replica_count`] replicas, spread evenly over hosts that are not draining, and all hosts
+//! should lead about equally many shards. The map lists each shard's desired replicas, and its Raft group follows one
+//! member at a time. To limit concurrent state transfers, [`next_move`] changes one shard's entry, and the caller
+//! requests another move only while few groups are changing.
 //!
-//! A move never makes things worse: what should leave a host stays there until another host can have it. A group is not made smaller
-//! for hosts that are missing, because a majority of fewer is fewer copies of each name than its bytes have.
+//! A move never reduces redundancy: a replica that should leave a host stays until another host can take it. A group
+//! does not shrink when hosts are missing, because a smaller majority would make metadata less safe than data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,19 +16,19 @@ use forebay_wire::map::{ClusterMap, HostEntry, HostState, ShardEntry};
 
 use crate::form::replica_count;
 
-/// How a shard's group stands to what the map says.
+/// Whether a shard's Raft group matches the map.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Standing {
-    /// Its members are what the map says.
+    /// The group's members match the map.
     Settled,
-    /// It is on its way; these hosts are members now, or were when that was last said. Nobody, where nothing was.
+    /// The group is changing membership, or its leader has not reported.
     Moving {
-        /// The members.
+        /// The voters in the leader's last report; empty if there is no report.
         members: Vec<HostId>,
     },
 }
 
-/// A new entry of one shard.
+/// A new replica list for one shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Move {
     pub shard: ShardId,
@@ -36,7 +36,7 @@ pub(crate) struct Move {
 }
 
 impl Move {
-    /// Makes it so.
+    /// Writes the new replica list into the map.
     pub fn apply(self, map: &mut ClusterMap) {
         if let Some(entry) = map.shards.get_mut(usize::from(self.shard.0)) {
             entry.replicas = self.replicas;
@@ -44,7 +44,7 @@ impl Move {
     }
 }
 
-/// Whether every shard has all of its replicas, on hosts that are up, and its group has taken them in.
+/// Whether every shard has all its replicas on live hosts, and all of them are voters of its Raft group.
 #[must_use]
 pub fn metadata_is_whole(status: &ClusterStatus) -> bool {
     let map = &status.map;
@@ -60,14 +60,14 @@ pub fn metadata_is_whole(status: &ClusterStatus) -> bool {
     })
 }
 
-/// Hosts that are missing for every shard to have all of its replicas on hosts that are up and not being drained; 0 where there are
-/// enough. While it is more, replicas stay where they are, also on hosts that should have none.
+/// Returns how many more live, non-draining hosts are needed to place all replicas of a shard. While this is above 0,
+/// replicas stay where they are, even on hosts that should have none.
 #[must_use]
 pub fn missing_hosts(map: &ClusterMap) -> usize {
     replica_count(map.geometry).saturating_sub(map.hosts.iter().filter(|host| takes(map, host.id)).count())
 }
 
-/// Replicas and preferred leads of each host that may have any.
+/// Number of replicas and of preferred leaderships on each eligible host.
 struct Loads {
     replicas: BTreeMap<HostId, usize>,
     leads: BTreeMap<HostId, usize>,
@@ -97,7 +97,7 @@ impl Loads {
     }
 }
 
-/// Whether a host counts: it is not being drained, and has been heard of at least once.
+/// Whether a host counts for placement: it is not draining, and is up or already holds a replica.
 fn serves(map: &ClusterMap, host: &HostEntry) -> bool {
     let holds = || map.shards.iter().any(|shard| shard.replicas.contains(&host.id));
     !host.draining && (host.state == HostState::Up || holds())
@@ -108,20 +108,20 @@ fn takes(map: &ClusterMap, host: HostId) -> bool {
     map.host(host).is_some_and(|host| host.state == HostState::Up && !host.draining)
 }
 
-/// The next change of the map, or `None` where nothing is to be done or everything waits for something.
+/// Returns the next change of the map, or `None` if no move is needed or currently possible.
 pub(crate) fn next_move(map: &ClusterMap, standing: &dyn Fn(ShardId) -> Standing) -> Option<Move> {
     let loads = Loads::of(map);
     let mended = map.shards.iter().find_map(|shard| mend(map, &loads, shard, &standing(shard.id)));
     mended.or_else(|| balance(map, &loads, standing)).or_else(|| balance_leads(map, &loads))
 }
 
-/// A shard whose replicas are too few, or where they should not be.
+/// Returns a move for a shard that has too few replicas, or has one on a host that should have none.
 fn mend(map: &ClusterMap, loads: &Loads, shard: &ShardEntry, standing: &Standing) -> Option<Move> {
     let stays = |host: &HostId| {
         let entry = map.host(*host);
         match standing {
             Standing::Settled => entry.is_some_and(|entry| !entry.draining),
-            // What a group is on its way to is let be, but for a host that died before it had everything.
+            // Leave a change in progress alone, unless a new host failed or began draining before it became a voter.
             Standing::Moving { members } => {
                 members.is_empty()
                     || members.contains(host)
@@ -137,14 +137,14 @@ fn mend(map: &ClusterMap, loads: &Loads, shard: &ShardEntry, standing: &Standing
     let mut free: Vec<HostId> = loads.replicas.keys().copied().collect();
     free.retain(|host| takes(map, *host) && !replicas.contains(host));
     free.sort_by_key(|host| (loads.replicas(*host), *host));
-    // Where nobody can take their places those that should go stay, first those that are up.
+    // If there are too few replacements, keep the outgoing hosts, preferring those that are up.
     let mut left: Vec<HostId> = shard.replicas.iter().copied().filter(|host| !replicas.contains(host)).collect();
     left.sort_by_key(|host| map.host(*host).is_none_or(|entry| entry.state != HostState::Up));
     replicas.extend(free.into_iter().chain(left).take(missing));
     (replicas != shard.replicas).then_some(Move { shard: shard.id, replicas })
 }
 
-/// One replica goes from the host that has most to the one that has least.
+/// Moves one replica from the host with the most replicas to the host with the fewest.
 fn balance(map: &ClusterMap, loads: &Loads, standing: &dyn Fn(ShardId) -> Standing) -> Option<Move> {
     let (least, few) = loads
         .replicas
@@ -158,7 +158,7 @@ fn balance(map: &ClusterMap, loads: &Loads, standing: &dyn Fn(ShardId) -> Standi
     for (most, _) in crowded {
         let there = map.shards.iter().filter(|s| s.replicas.contains(&most) && !s.replicas.contains(&least));
         let movable = there.filter(|shard| standing(shard.id) == Standing::Settled);
-        // Places are the order in which hosts are asked who leads: those of the last disturb least.
+        // Callers look for the leader in list order, so replacing a late entry is least disruptive.
         let place = |shard: &ShardEntry| shard.replicas.iter().position(|host| *host == most);
         if let Some(shard) = movable.min_by_key(|shard| (std::cmp::Reverse(place(shard)), shard.id)) {
             let replicas = shard.replicas.iter().map(|host| if *host == most { least } else { *host }).collect();
@@ -168,7 +168,7 @@ fn balance(map: &ClusterMap, loads: &Loads, standing: &dyn Fn(ShardId) -> Standi
     None
 }
 
-/// One shard should be led by another of its hosts. No state moves.
+/// Changes one shard's preferred leader to even out leadership. No state is transferred.
 fn balance_leads(map: &ClusterMap, loads: &Loads) -> Option<Move> {
     let few = |host: HostId| loads.leads.get(&host).copied();
     let better = |shard: &ShardEntry| {

@@ -27,7 +27,7 @@ fn settled(_: ShardId) -> Standing {
     Standing::Settled
 }
 
-/// Moves until there is nothing to do; every move changes one shard, and by one host unless the number of replicas
+/// Applies moves until none is left. Each must change one shard, and only one of its hosts unless the replica count
 /// changes.
 fn settle(map: &mut ClusterMap) -> Result<usize, TestCaseError> {
     for moves in 0..10_000 {
@@ -57,7 +57,7 @@ fn check_even(map: &ClusterMap) -> Result<(), TestCaseError> {
     let count = replica_count(map.geometry);
     for shard in &map.shards {
         prop_assert_eq!(shard.replicas.len(), count, "never fewer, whoever is drained");
-        // Those that are drained keep what nobody else can have.
+        // Draining hosts keep the replicas that no other host can take.
         let kept = shard.replicas.iter().filter(|host| map.host(**host).unwrap().draining).count();
         prop_assert_eq!(kept, count.saturating_sub(loads.replicas.len()), "{:?}", shard);
     }
@@ -79,7 +79,7 @@ proptest! {
     }
 
     #[test]
-    fn hosts_that_join_and_are_drained_end_in_an_even_spread(
+    fn spread_is_even_after_joins_and_drains(
         hosts in 5u32..9, shards in 1u16..40, parity in 0u8..3,
         steps in proptest::collection::vec((0u8..3, 0usize..16), 1..8)
     ) {
@@ -101,7 +101,7 @@ proptest! {
     }
 
     #[test]
-    fn a_host_that_joins_gets_its_share_and_no_more_moves_than_that(hosts in 3u32..12, shards in 1u16..70) {
+    fn new_host_gets_its_share_with_minimal_moves(hosts in 3u32..12, shards in 1u16..70) {
         let mut map = formed(hosts, shards, 1);
         let like = map.hosts[0].clone();
         map.hosts.push(HostEntry { id: HostId(hosts + 1), name: "new".into(), ..like });
@@ -115,18 +115,18 @@ proptest! {
 }
 
 #[test]
-fn nothing_moves_to_hosts_that_are_down_and_a_shard_never_has_fewer_replicas_for_it() {
+fn down_hosts_get_no_replicas_and_groups_never_shrink() {
     let mut map = formed(5, 4, 2);
     map.hosts[1].state = HostState::Down;
     assert_eq!(next_move(&map, &settled), None, "it may come back");
     map.hosts[0].draining = true;
-    // Four serve, one of them down: the one that should go stays.
+    // Only four hosts are eligible, and one of them is down, so the draining host keeps its replicas.
     while let Some(next) = next_move(&map, &settled) {
         next.apply(&mut map);
     }
     assert!(map.shards.iter().all(|shard| shard.replicas.len() == 5), "{:?}", map.shards);
     assert_eq!(missing_hosts(&map), 2);
-    // A host that joins takes its place, and not that of the one which is down.
+    // A new host replaces the draining host, not the one that is down.
     let like = map.hosts[2].clone();
     map.hosts.push(HostEntry { id: HostId(6), name: "new".into(), ..like });
     while let Some(next) = next_move(&map, &settled) {
@@ -138,7 +138,7 @@ fn nothing_moves_to_hosts_that_are_down_and_a_shard_never_has_fewer_replicas_for
 }
 
 #[test]
-fn groups_that_are_on_their_way_are_let_be() {
+fn changing_groups_are_left_alone() {
     let mut map = formed(4, 2, 1);
     map.hosts[0].draining = true;
     let moving = |shard: ShardId| Standing::Moving { members: map.shards[usize::from(shard.0)].replicas.clone() };
@@ -148,17 +148,17 @@ fn groups_that_are_on_their_way_are_let_be() {
 }
 
 #[test]
-fn a_host_that_dies_before_it_has_the_state_is_replaced() {
+fn host_that_fails_before_catching_up_is_replaced() {
     let mut map = formed(5, 1, 1);
     let replicas = map.shards[0].replicas.clone();
     let outside: Vec<HostId> = map.hosts.iter().map(|h| h.id).filter(|host| !replicas.contains(host)).collect();
-    // Half way from replicas[0] to outside[0], which then dies.
+    // The replica is moving from replicas[0] to outside[0] when the target fails.
     map.shards[0].replicas[0] = outside[0];
     map.hosts.iter_mut().find(|host| host.id == outside[0]).unwrap().state = HostState::Down;
     let members = replicas.clone();
     let next = next_move(&map, &|_| Standing::Moving { members: members.clone() }).unwrap();
     assert!(!next.replicas.contains(&outside[0]) && next.replicas.len() == 3, "{next:?}");
-    // A member that dies is waited for.
+    // A failed voter is not replaced; it may come back.
     map.shards[0].replicas = replicas.clone();
     map.hosts.iter_mut().find(|host| host.id == replicas[1]).unwrap().state = HostState::Down;
     assert_eq!(next_move(&map, &|_| Standing::Moving { members: members.clone() }), None);

@@ -1,6 +1,6 @@
-//! Whether what a host has would find room on the others. Where an administrator has none kept for that
-//! ([`spare_percent`](forebay_wire::map::Settings::spare_percent)), a cluster may be filled to the last byte, and
-//! is told from when on the loss of a host would leave stripes without all of their chunks.
+//! Checks whether a host's data could be rebuilt on the other hosts. Without reserved space
+//! ([`spare_percent`](forebay_wire::map::Settings::spare_percent)), a cluster can be filled completely. This check
+//! warns the administrator once losing a host would leave stripes degraded.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,19 +11,19 @@ use forebay_wire::cluster::ClusterStatus;
 
 use crate::rebuild::members;
 
-/// The host that has most, and what of it would find no room elsewhere.
+/// The host with the most data, and how much of that could not be rebuilt elsewhere.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NoRoom {
-    /// The host.
+    /// The host with the most data.
     pub host: HostId,
-    /// Bytes of its chunks.
+    /// Total size of its live chunks.
     pub live_bytes: u64,
-    /// Of these, those of slots that no other host could take.
+    /// The part of `live_bytes` in slots that no other host could take.
     pub homeless_bytes: u64,
 }
 
-/// What would find no room if the host that has most were lost; `None` where all would. Also where stripes are as wide as there are hosts: then
-/// nothing can go elsewhere, however empty drives are.
+/// Returns what could not be rebuilt if the host with the most data were lost, or `None` if everything fits. Also
+/// returns `None` if stripes span all hosts: then nothing can be rebuilt, however much space is free.
 #[must_use]
 pub fn no_room(status: &ClusterStatus) -> Option<NoRoom> {
     let map = &status.map;

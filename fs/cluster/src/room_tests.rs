@@ -7,7 +7,7 @@ use super::*;
 
 const SIZE: u64 = 1 << 30;
 
-/// So many hosts with a drive each, whose groups all have `percent` of what would fill the drives.
+/// Builds a cluster with one drive per host and equally large groups, in which the fullest drive is `percent` full.
 fn filled(hosts: u8, geometry: Geometry, percent: u64) -> ClusterStatus {
     let host =
         |n: u8| FormingHost { name: format!("h{n}"), address: format!("a{n}"), drives: vec![(Uuid([n; 16]), SIZE)] };
@@ -28,7 +28,7 @@ fn filled(hosts: u8, geometry: Geometry, percent: u64) -> ClusterStatus {
 const CODE: Geometry = Geometry { data: 4, parity: 2 };
 
 #[test]
-fn there_is_room_as_long_as_the_others_have_as_much_free() {
+fn data_fits_while_other_hosts_have_enough_free_space() {
     assert_eq!(no_room(&filled(8, CODE, 0)), None);
     assert_eq!(no_room(&filled(8, CODE, 60)), None);
     let full = no_room(&filled(8, CODE, 97)).unwrap();
@@ -36,7 +36,7 @@ fn there_is_room_as_long_as_the_others_have_as_much_free() {
 }
 
 #[test]
-fn a_host_without_room_is_no_help() {
+fn space_on_down_hosts_does_not_count() {
     let mut status = filled(5, Geometry { data: 1, parity: 1 }, 70);
     assert_eq!(no_room(&status), None);
     status.map.hosts.iter_mut().take(2).for_each(|host| host.state = HostState::Down);
@@ -44,14 +44,14 @@ fn a_host_without_room_is_no_help() {
 }
 
 #[test]
-fn where_there_is_no_spare_host_it_is_not_for_want_of_room() {
+fn no_warning_when_stripes_span_all_hosts() {
     assert_eq!(no_room(&filled(6, CODE, 99)), None);
 }
 
 proptest! {
-    /// What is told to find no room could not all have found it, and nothing is told while every other host has room for all.
+    /// There is a warning if the data exceeds all free space, and none if it would fit on any single other host.
     #[test]
-    fn it_is_told_when_it_is_so(hosts in 4u8..14, percent in 0u64..100) {
+    fn warning_matches_free_space(hosts in 4u8..14, percent in 0u64..100) {
         let status = filled(hosts, Geometry { data: 2, parity: 1 }, percent);
         let found = no_room(&status);
         let live = status.drives.iter().map(|drive| drive.live_bytes).max().unwrap();

@@ -1,7 +1,7 @@
-//! Clients' sessions: who has mounted, and who has gone silent.
+//! Client sessions and their expiry.
 //!
-//! A session that has not been renewed for [`SESSION_TIMEOUT_MS`] has ended, for good: its id is never given again.
-//! The table is stored, so that a restart of the cluster group ends nobody's session: everyone gets a full timeout.
+//! A session ends permanently if it is not renewed for [`SESSION_TIMEOUT_MS`], and its id is never reused. The table is
+//! stored, so a restart of the cluster group ends no session: each one gets a full timeout.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::records::{Table, parse_number};
 
-/// A session not renewed for this long has ended, in milliseconds. Clients renew at a third of it.
+/// A session ends after this many milliseconds without renewal. Clients renew at 1/3 of this interval.
 pub const SESSION_TIMEOUT_MS: u64 = 30_000;
 
 /// Key of the next session id.
@@ -19,7 +19,7 @@ const NEXT_KEY: &[u8] = b"c/next-session";
 /// Live sessions, by id.
 pub(crate) const SESSIONS: Table<Stored> = Table::new("session", b"c/session/");
 
-/// What is stored of a session.
+/// The stored record of a session.
 #[derive(Clone, Serialize, Deserialize, Debug, PartialEq, Eq)]
 pub(crate) struct Stored {
     pub client: String,
@@ -32,7 +32,7 @@ struct Live {
     renewed_ms: u64,
 }
 
-/// The table.
+/// The table of live sessions.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     live: BTreeMap<SessionId, Live>,
@@ -40,7 +40,7 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    /// The table as stored, every session renewed now.
+    /// Loads the stored sessions, treating each as renewed at `now_ms`.
     pub fn load(now_ms: u64, kv: &dyn Kv) -> Result<Self, KvError> {
         let stored = SESSIONS.load(kv, parse_number)?.into_iter();
         let live = stored.map(|(id, stored)| (SessionId(id), Live { stored, renewed_ms: now_ms })).collect();
@@ -57,7 +57,7 @@ impl Sessions {
         id
     }
 
-    /// Whether the session was alive.
+    /// Renews a session. Returns `false` if it has ended.
     pub fn renew(&mut self, now_ms: u64, id: SessionId) -> bool {
         match self.live.get_mut(&id) {
             Some(session) => {
@@ -80,14 +80,14 @@ impl Sessions {
         ended.into_iter().for_each(|id| self.close(id, stores));
     }
 
-    /// Nobody could renew for so long.
+    /// Extends every session by `for_ms`, during which this host was stalled and could accept no renewals.
     pub fn stood_still(&mut self, for_ms: u64) {
         self.live.values_mut().for_each(|session| session.renewed_ms += for_ms);
     }
 
-    /// Those of some sessions that have ended.
+    /// Returns the sessions in `told` that have ended.
     pub fn ended_of(&self, mut told: Vec<SessionId>) -> Vec<SessionId> {
-        // Every host tells of thousands twice a second, in this order: one look at the table for all of them.
+        // Each host reports thousands of ids twice a second, already sorted, so check them in one pass over the table.
         told.sort_unstable();
         let mut live = self.live.keys().peekable();
         told.retain(|id| {

@@ -1,12 +1,12 @@
-//! Which hosts take much longer than the others, and should not lead.
+//! Detects hosts that are much slower than the others and should not lead shards.
 //!
-//! Two things are measured, each on its own: how long a host's metadata store takes to make a batch durable, which it
-//! says itself; and how long it takes to answer other hosts, which they say. A host is slow when one of them was
-//! [`FACTOR`] times what is usual among the others, and long in itself, for [`SLOW_AFTER_MS`] on end; it is well again
-//! when both were near the usual for [`WELL_AFTER_MS`]. In between, and while nothing is measured, the opinion stays:
-//! so leads do not go to and fro. At most half of the hosts that are up are called slow at a time: somebody has to lead.
+//! Two metrics are judged separately: the flush latency of a host's metadata store, which it reports itself, and its
+//! reply latency, which other hosts report. A host becomes slow when either has been [`FACTOR`] times the others'
+//! median, and above an absolute floor, for [`SLOW_AFTER_MS`] continuously. It recovers when both have been near the
+//! median for [`WELL_AFTER_MS`]. Between the thresholds, or without measurements, the verdict stays, so leadership does
+//! not flap. At most half of the live hosts are marked slow, because some hosts have to lead.
 //!
-//! A host that most others cannot reach is *cut off*, whatever it tells the cluster group.
+//! A host that most others cannot reach is *cut off*, even if the cluster group receives its heartbeats.
 
 use std::collections::BTreeMap;
 
@@ -14,41 +14,41 @@ use forebay_types::HostId;
 use forebay_wire::cluster::NO_ANSWER_US;
 use forebay_wire::map::{ClusterMap, HostState};
 
-/// So many times the usual is slow.
+/// A latency of at least this multiple of the median is slow.
 const FACTOR: u64 = 5;
-/// At most so many times the usual is well.
+/// A latency of at most this multiple of the median is healthy.
 const WELL_FACTOR: u64 = 2;
-/// Slow is at least this long, by what is measured, in microseconds; less than half of it is well.
+/// Minimum latency of a slow host for each metric, in microseconds. Less than half of this is always healthy.
 const FLOORS_US: [u64; MEASURES] = [50_000, 30_000];
-/// Durability and answers.
+/// Number of metrics: flush latency and reply latency.
 const MEASURES: usize = 2;
-/// So long on end makes a host slow, in milliseconds.
+/// Milliseconds of continuously high latency after which a host is marked slow.
 pub(crate) const SLOW_AFTER_MS: u64 = 5_000;
-/// So long on end makes it well again, in milliseconds.
+/// Milliseconds of continuously normal latency after which a slow host recovers.
 pub(crate) const WELL_AFTER_MS: u64 = 30_000;
 
-/// What a host said last.
+/// The latencies in a host's last heartbeat.
 #[derive(Debug, Default)]
 struct Said {
     flush_us: u32,
     answers_us: Vec<(HostId, u32)>,
 }
 
-/// What is thought of one measure of one host, or drive.
+/// The verdict on one metric of a host or drive, with hysteresis.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Opinion {
     pub slow: bool,
-    /// Since when what is measured says otherwise.
+    /// Since when the measurements have contradicted the verdict.
     otherwise_since_ms: Option<u64>,
 }
 
 impl Opinion {
-    /// The opinion that the map has.
+    /// Starts with a given verdict, such as the one recorded in the map.
     pub fn known(slow: bool) -> Self {
         Self { slow, otherwise_since_ms: None }
     }
 
-    /// Takes in what one look says: slow, well, or nothing.
+    /// Applies one observation: `Some(true)` is slow, `Some(false)` healthy, and `None` inconclusive.
     pub fn look(&mut self, now_ms: u64, seen: Option<bool>) {
         let Some(slow) = seen.filter(|slow| *slow != self.slow) else {
             self.otherwise_since_ms = None;
@@ -62,7 +62,7 @@ impl Opinion {
     }
 }
 
-/// See the module.
+/// Tracks the reported latencies and the verdicts of all hosts.
 #[derive(Debug, Default)]
 pub(crate) struct Detector {
     said: BTreeMap<HostId, Said>,
@@ -70,24 +70,24 @@ pub(crate) struct Detector {
 }
 
 impl Detector {
-    /// A detector that thinks what the map says.
+    /// Starts from the verdicts recorded in the map.
     pub fn new(map: &ClusterMap) -> Self {
         let opinions = map.hosts.iter().map(|host| (host.id, [Opinion::known(host.slow); MEASURES])).collect();
         Self { said: BTreeMap::new(), opinions }
     }
 
-    /// A host's word.
+    /// Records the latencies from a host's heartbeat.
     pub fn note(&mut self, host: HostId, flush_us: u32, answers_us: Vec<(HostId, u32)>) {
         self.said.insert(host, Said { flush_us, answers_us });
     }
 
-    /// A host has gone for good.
+    /// Drops the state of a removed host.
     pub fn forget(&mut self, host: HostId) {
         self.said.remove(&host);
         self.opinions.remove(&host);
     }
 
-    /// Brings the map in line with what is thought now; whether that changed it.
+    /// Re-evaluates all live hosts and updates their `slow` flags in the map. Returns whether the map changed.
     pub fn judge(&mut self, now_ms: u64, map: &mut ClusterMap) -> bool {
         let up: Vec<HostId> = map.hosts.iter().filter(|h| h.state == HostState::Up).map(|h| h.id).collect();
         let times: [BTreeMap<HostId, u64>; MEASURES] =
@@ -113,8 +113,8 @@ impl Detector {
         changed
     }
 
-    /// Whether more than half of those that ask a host get no answer from it, and at least two: what it says of itself is worth nothing
-    /// then. Only who is up in `map` counts.
+    /// Whether more than half of the hosts that call `host`, and at least two, get no reply. Its own heartbeats then do
+    /// not count. Only reports from hosts that are up in `map` are considered.
     pub fn is_cut_off(&self, host: HostId, map: &ClusterMap) -> bool {
         let others = map.hosts.iter().filter(|other| other.state == HostState::Up && other.id != host);
         let told = others.filter_map(|other| {
@@ -129,7 +129,7 @@ impl Detector {
         self.said.get(&host).map(|said| u64::from(said.flush_us)).filter(|time| *time > 0)
     }
 
-    /// How long hosts take to answer, as most of those see it who are up: `up`, in the order of their ids.
+    /// Returns each host's median reply latency as the other live hosts measure it. `up` must be sorted by id.
     fn answers(&self, up: &[HostId]) -> BTreeMap<HostId, u64> {
         let mut times: Vec<Vec<u64>> = vec![Vec::new(); up.len()];
         for (from, said) in up.iter().filter_map(|host| Some((host, self.said.get(host)?))) {
@@ -140,7 +140,7 @@ impl Detector {
             }
         }
         let heard = up.iter().zip(times).filter(|(_, times)| !times.is_empty());
-        // The lower median: one that is slow itself finds everybody else slow.
+        // Use the lower median, because a slow host sees all others as slow.
         let median = |mut times: Vec<u64>| {
             let middle = (times.len() - 1) / 2;
             *times.select_nth_unstable(middle).1
@@ -149,14 +149,15 @@ impl Detector {
     }
 }
 
-/// Times in their order, for [`seen`].
+/// Sorts latencies for [`seen`].
 pub(crate) fn sorted<'a>(times: impl Iterator<Item = &'a u64>) -> Vec<u64> {
     let mut all: Vec<u64> = times.copied().collect();
     all.sort_unstable();
     all
 }
 
-/// What a time, one of `all`, says beside the median of the others: slow, well, or nothing.
+/// Compares `mine`, an element of the sorted `all`, with the median of the others. Returns `Some(true)` if it is slow,
+/// `Some(false)` if it is healthy, and `None` if that is inconclusive.
 pub(crate) fn seen(mine: u64, all: &[u64], floor: u64) -> Option<bool> {
     let at = all.partition_point(|time| *time < mine);
     let middle = all.len().saturating_sub(1) / 2;

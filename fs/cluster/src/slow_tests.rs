@@ -33,7 +33,7 @@ impl World {
         Self { detector: Detector::new(&map), map, now_ms: 0 }
     }
 
-    /// Half a second in which everybody says what was measured: by host, its flushes and how long it takes to answer.
+    /// Advances 500 ms, in which every host reports. `times` has each host's flush latency and reply latency.
     fn pass(&mut self, times: &[(u32, u32)]) -> bool {
         self.now_ms += 500;
         for (n, (flush, _)) in times.iter().enumerate() {
@@ -53,7 +53,7 @@ impl World {
 const USUAL: (u32, u32) = (4_000, 1_000);
 
 #[test]
-fn a_host_that_stays_slow_is_called_so_once_and_well_again_once() {
+fn slow_host_is_marked_once_and_cleared_once() {
     for slow in [(400_000, 1_000), (4_000, 90_000), (0, 90_000)] {
         let mut world = World::new(4);
         let sick = [USUAL, USUAL, slow, USUAL];
@@ -67,30 +67,30 @@ fn a_host_that_stays_slow_is_called_so_once_and_well_again_once() {
 }
 
 #[test]
-fn what_is_neither_slow_nor_well_changes_nothing() {
+fn inconclusive_measurements_change_nothing() {
     let mut world = World::new(4);
     for _ in 0..20 {
         world.pass(&[USUAL, (400_000, 1_000), USUAL, USUAL]);
     }
     assert_eq!(world.slow(), [2]);
-    // Three times the others' time, or no time at all: still thought slow.
+    // With 3x the others' latency, or with no measurement, the host stays marked slow.
     for (others, mine) in [(20_000, 60_000), (4_000, 0)] {
         let times = [(others, 1_000), (mine, 1_000), (others, 1_000), (others, 1_000)];
         assert_eq!((0..200).filter(|_| world.pass(&times)).count(), 0);
     }
-    // The next leader of the cluster group thinks so too.
+    // The cluster group's next leader keeps the verdict.
     world.detector = Detector::new(&world.map);
     assert!(!world.pass(&[USUAL, (0, 0), USUAL, USUAL]));
     assert_eq!(world.slow(), [2]);
 }
 
 #[test]
-fn a_host_that_sees_everybody_slow_is_the_slow_one() {
+fn host_that_sees_all_others_as_slow_is_the_slow_one() {
     let mut world = World::new(4);
     for _ in 0..100 {
         world.now_ms += 500;
         for host in 1..=4 {
-            // Host 1 is slow: the others wait for it, and it, stopped half of the time, for everybody.
+            // Host 1 is stopped half of the time, so both its replies and its own calls look slow.
             let about = |other| if host == 1 || other == 1 { 100_000 } else { 1_000 };
             let answers = (1..=4).filter(|other| *other != host).map(|other| (HostId(other), about(other))).collect();
             world.detector.note(HostId(host), 0, answers);
@@ -102,7 +102,7 @@ fn a_host_that_sees_everybody_slow_is_the_slow_one() {
 
 proptest! {
     #[test]
-    fn steady_times_change_an_opinion_once_and_most_hosts_are_never_slow(
+    fn steady_latencies_do_not_flap_and_at_most_half_are_slow(
         times in proptest::collection::vec((0u32..2_000_000, 1u32..2_000_000), 2..9)
     ) {
         let mut world = World::new(times.len() as u32);
@@ -112,7 +112,7 @@ proptest! {
     }
 
     #[test]
-    fn times_that_differ_by_less_than_the_factor_make_nobody_slow(
+    fn differences_below_the_factor_mark_no_host_slow(
         base in 1u32..400_000, rounds in proptest::collection::vec(proptest::collection::vec(100u32..499, 5), 60)
     ) {
         let mut world = World::new(5);
@@ -123,7 +123,7 @@ proptest! {
     }
 
     #[test]
-    fn an_opinion_changes_no_more_often_than_it_may(
+    fn verdict_changes_respect_the_minimum_delays(
         rounds in proptest::collection::vec(proptest::collection::vec((0u32..2_000_000, 1u32..2_000_000), 4), 400)
     ) {
         let mut world = World::new(4);

@@ -1,7 +1,7 @@
 //! Attaches and detaches cold tiers.
 //!
-//! Cold extents name their tier by id, so a tier that comes back must get its old id. Detaching therefore leaves a record
-//! of the tier, without its credentials, and attaching the same place again takes the id from there.
+//! Cold extents refer to their tier by id, so a reattached tier must get its old id. Detaching therefore leaves a
+//! record of the tier, without its credentials, and attaching the same location again reuses the id in that record.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ const NEXT_KEY: &[u8] = b"c/next-tier";
 pub(crate) const CREDENTIALS: Table<TierCredentials> = Table::new("credentials of a tier", b"c/credentials/");
 pub(crate) const DETACHED: Table<TierEntry> = Table::new("record of a detached tier", b"c/detached/");
 
-/// What the cluster group stores about tiers beside the map.
+/// Tier state that the cluster group stores outside the map.
 pub(crate) struct Tiers {
     credentials: BTreeMap<TierId, TierCredentials>,
     detached: BTreeMap<TierId, TierEntry>,
@@ -47,7 +47,8 @@ impl Tiers {
         self.credentials.get(&tier).cloned().map(ClusterReply::Credentials).ok_or_else(missing)
     }
 
-    /// The id of a detached tier at the same place, preferring one of the same name, then the newest; else a new id.
+    /// Returns the id of a detached tier at the same location, preferring the same name and then the newest. Allocates
+    /// a new id if there is none.
     fn id_for(&mut self, fs: FsId, url: &str, tier: &AttachTier, stores: &mut Batch) -> TierId {
         let same_place = |old: &&TierEntry| old.fs == fs && old.url == url && old.endpoint == tier.endpoint;
         if let Some(old) = self.detached.values().filter(same_place).max_by_key(|old| (old.name == tier.name, old.id)) {
@@ -96,7 +97,8 @@ impl Cluster {
         Ok(ClusterReply::Tier { tier: id, epoch: self.map.epoch })
     }
 
-    /// Release 0.1.0 kept no record of detached tiers, so an id that was given out and has no record is accepted.
+    /// Checks that `id` may be reused. Release 0.1.0 kept no record of detached tiers, so a previously allocated id
+    /// without a record is accepted.
     fn check_reusable(&self, id: TierId, fs: FsId) -> Result<(), ClusterError> {
         let number = id.0;
         let reason = if number == 0 || number >= self.tiers.next {

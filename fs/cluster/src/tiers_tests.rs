@@ -59,7 +59,7 @@ impl World {
 }
 
 #[test]
-fn a_detached_tier_gets_its_id_back_at_the_same_place_only() {
+fn detached_tier_id_is_reused_only_at_the_same_location() {
     let mut world = World::new();
     assert_eq!(world.attach("a", "cold", "s3://bucket/x", None), Ok(1));
     world.detach("a", "cold");
@@ -74,7 +74,7 @@ fn a_detached_tier_gets_its_id_back_at_the_same_place_only() {
 }
 
 #[test]
-fn among_detached_tiers_of_one_place_the_name_decides_and_then_the_newest() {
+fn reattach_prefers_the_same_name_then_the_newest() {
     let mut world = World::new();
     let names = ["one", "two", "three"];
     assert_eq!(names.map(|name| world.attach("a", name, "file:///cold", None)), [Ok(1), Ok(2), Ok(3)]);
@@ -98,7 +98,7 @@ fn an_explicit_id_must_be_free_and_of_the_same_filesystem() {
 }
 
 #[test]
-fn a_tier_that_was_detached_without_a_record_comes_back_by_its_id() {
+fn tier_without_a_detach_record_is_reattached_by_id() {
     let mut world = World::new();
     world.attach("a", "cold", "file:///cold", None).unwrap();
     world.detach("a", "cold");
