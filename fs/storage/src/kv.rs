@@ -1,8 +1,8 @@
-//! The key-value door over RocksDB.
+//! The RocksDB implementation of the `Kv` trait.
 //!
-//! One database a directory, one write-ahead log: a buffered batch goes into the log without a flush, a flushed one
-//! flushes the log, and the log is replayed as a prefix, which is the door's contract. Concurrent flushed writes share
-//! flushes (RocksDB's write groups).
+//! Each directory holds one database with one write-ahead log. A buffered batch is appended to the log without a flush,
+//! and a flushed batch also syncs the log. Recovery replays a prefix of the log, as the trait requires. Concurrent
+//! flushed writes share syncs through RocksDB's write groups.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,24 +14,24 @@ use rocksdb::{
     ReadOptions, WriteBatch, WriteOptions,
 };
 
-/// Bits of a Bloom filter for each key of a table: one look in a hundred for a key that is not there reads a block.
+/// Bloom filter bits per key of a table. About 1% of lookups of absent keys then read a block.
 const BLOOM_BITS: f64 = 10.0;
-/// Part of a write buffer that is its Bloom filter.
+/// Size of a memtable's Bloom filter, as a fraction of the write buffer.
 const MEMTABLE_BLOOM: f64 = 0.05;
-/// Blocks, indexes and filters of tables that are kept in memory.
+/// Size of the cache for the tables' data blocks, indexes and filters.
 const BLOCK_CACHE_BYTES: usize = 64 << 20;
-/// The cache has two to the power of this many shards. A block has to fit into one, and may hold an entry of a log, of up to 4 MiB: RocksDB's own
-/// 64 shards would never keep that. One thread does nearly all reading.
+/// Log2 of the number of cache shards. A block must fit into one shard and may hold a log entry of up to 4 MiB, which
+/// RocksDB's default of 64 shards could never cache. Few shards suffice, because one thread does nearly all reads.
 const BLOCK_CACHE_SHARD_BITS: i32 = 2;
 
-/// Log files that are written again once nothing needs what they hold. Flushing such a file writes no records of the file system's own,
-/// as one that grows does: that takes half as long.
+/// Number of obsolete WAL files kept for reuse. Syncing a reused file takes half as long as syncing a growing one,
+/// because it writes no filesystem metadata.
 const RECYCLED_LOGS: usize = 2;
 
-/// Indexes and filters of tables are in blocks of this size.
+/// Block size of the tables' partitioned indexes and filters.
 const INDEX_BLOCK_BYTES: usize = 4 << 10;
 
-/// A database directory that cannot be opened.
+/// Why a database could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Another process has it open.
@@ -40,26 +40,26 @@ pub enum OpenError {
         /// The directory.
         path: PathBuf,
     },
-    /// Anything else RocksDB says.
+    /// Any other RocksDB error.
     #[error("{path}: {reason}", path = path.display())]
     Failed {
         /// The directory.
         path: PathBuf,
-        /// What RocksDB said.
+        /// RocksDB's error message.
         reason: String,
     },
 }
 
-/// What a database has done since it was opened.
+/// Write counters of a database since it was opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct KvStats {
     /// Bytes of keys and values that were put, and of keys that were deleted.
     pub put_bytes: u64,
     /// Bytes written into the write-ahead log.
     pub log_bytes: u64,
-    /// Bytes written when a table in memory became a file.
+    /// Bytes written by memtable flushes.
     pub flush_bytes: u64,
-    /// Bytes written when files were merged.
+    /// Bytes written by compactions.
     pub compaction_bytes: u64,
     /// Times the write-ahead log was made durable.
     pub log_flushes: u64,
@@ -68,7 +68,7 @@ pub struct KvStats {
 /// A RocksDB database.
 pub struct RocksKv {
     db: DB,
-    /// Has the database's statistics.
+    /// Holds the database's statistics.
     options: Options,
     put_bytes: AtomicU64,
 }
@@ -83,14 +83,14 @@ impl RocksKv {
         options.set_max_background_jobs(2);
         options.set_keep_log_file_num(2);
         options.set_bytes_per_sync(1 << 20);
-        // Much of what is asked for is not there: names about to be made, inodes about to be.
+        // Many lookups are for absent keys: directory entries and inodes that are about to be created.
         let mut tables = BlockBasedOptions::default();
         tables.set_bloom_filter(BLOOM_BITS, false);
         let mut cache = LruCacheOptions::default();
         cache.set_capacity(BLOCK_CACHE_BYTES);
         cache.set_num_shard_bits(BLOCK_CACHE_SHARD_BITS);
         tables.set_block_cache(&Cache::new_lru_cache_opts(&cache));
-        // Indexes of whole tables would push each other out of the cache, and be read again for each key.
+        // Unpartitioned indexes would evict each other from the cache and be reread for each key.
         tables.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         tables.set_partition_filters(true);
         tables.set_metadata_block_size(INDEX_BLOCK_BYTES);
@@ -102,17 +102,17 @@ impl RocksKv {
         options.set_wal_recovery_mode(rocksdb::DBRecoveryMode::PointInTime);
         options.set_recycle_log_file_num(RECYCLED_LOGS);
         options.enable_statistics();
-        // Counters only, one for each core: no clock is read for them.
+        // Collect only the per-core counters, which need no clock reads.
         options.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
         options
     }
 
-    /// Reads one key of the database in `path` and changes no file. Fails where there is no database.
+    /// Reads one key of the database in `path` without changing any file. Fails if there is no database.
     pub fn peek(path: &Path, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
         DB::open_for_read_only(&Self::options(), path, false).and_then(|db| db.get(key)).map_err(failed)
     }
 
-    /// Opens the database in `path`, creating it where there is none.
+    /// Opens the database in `path`, creating it if needed.
     pub fn open(path: &Path) -> Result<Self, OpenError> {
         let mut options = Self::options();
         options.create_if_missing(true);
@@ -127,7 +127,7 @@ impl RocksKv {
         Ok(Self { db, options, put_bytes: AtomicU64::new(0) })
     }
 
-    /// What it has done since it was opened.
+    /// Returns the write counters since the database was opened.
     #[must_use]
     pub fn stats(&self) -> KvStats {
         let count = |ticker| self.options.get_ticker_count(ticker);
@@ -140,7 +140,7 @@ impl RocksKv {
         }
     }
 
-    /// Sees the database as it is now, from one key to before the other.
+    /// Returns an iterator over a snapshot of the keys in `start..end`.
     fn within(&self, start: &[u8], end: &[u8]) -> DBRawIterator<'_> {
         let mut options = ReadOptions::default();
         options.set_iterate_lower_bound(start);

@@ -16,7 +16,7 @@ fn batch(pairs: &[(&str, Option<&str>)]) -> Batch {
     batch
 }
 
-/// What the door promises, on any store behind it.
+/// Checks the contract of the `Kv` trait on any implementation.
 fn keeps_the_contract(kv: &dyn Kv) {
     kv.write(batch(&[("a", Some("1")), ("b", Some("2")), ("b", Some("3"))]), Durability::Buffered).unwrap();
     kv.write(batch(&[("c", Some("4")), ("a", None), ("d", Some(""))]), Durability::Flushed).unwrap();
@@ -46,14 +46,14 @@ fn rocks_keeps_the_contract() {
 }
 
 #[test]
-fn rocks_remembers() {
+fn rocks_persists_across_reopening() {
     let dir = tempfile::tempdir().unwrap();
     RocksKv::open(dir.path()).unwrap().write(batch(&[("k", Some("v"))]), Durability::Flushed).unwrap();
     assert_eq!(RocksKv::open(dir.path()).unwrap().get(b"k").unwrap(), Some(b"v".to_vec()));
 }
 
 #[test]
-fn a_directory_in_use_is_named() {
+fn directory_in_use_error_names_the_path() {
     let dir = tempfile::tempdir().unwrap();
     let _first = RocksKv::open(dir.path()).unwrap();
     let Err(error) = RocksKv::open(dir.path()) else { panic!("opened twice") };
@@ -62,7 +62,7 @@ fn a_directory_in_use_is_named() {
 }
 
 #[test]
-fn what_is_written_is_counted() {
+fn stats_count_writes() {
     let dir = tempfile::tempdir().unwrap();
     let kv = RocksKv::open(dir.path()).unwrap();
     let before = kv.stats();
@@ -84,7 +84,7 @@ fn what_is_written_is_counted() {
     assert!(kv.stats().flush_bytes > 0);
 }
 
-/// Inodes of the log files in a directory, oldest file first.
+/// Returns the paths and inodes of the WAL files in `dir`, oldest first.
 fn logs(dir: &Path) -> Vec<(PathBuf, u64)> {
     let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
     let logs = entries.filter(|entry| entry.path().extension().is_some_and(|kind| kind == "log"));
@@ -93,16 +93,16 @@ fn logs(dir: &Path) -> Vec<(PathBuf, u64)> {
     found
 }
 
-/// A log file that is written again ends with what it held before: none of that comes back, nor anything after a part of the log that
-/// was lost with the power.
+/// A recycled WAL file ends with stale records. Recovery must replay neither those nor anything after a part of the log
+/// that a power cut destroyed.
 #[test]
-fn of_a_log_that_is_written_again_what_survives_is_a_prefix() {
+fn recycled_wal_recovers_a_prefix() {
     const LARGE: usize = 1 << 20;
     let dir = tempfile::tempdir().unwrap();
     let kv = RocksKv::open(dir.path()).unwrap();
     let mut seen = BTreeMap::new();
     let mut filled = 0_u32;
-    // Until the file that is written now has been a log before.
+    // Write until the current WAL file is a recycled one.
     loop {
         assert!(filled < 500, "no log file is used again: {seen:?}");
         let (path, inode) = logs(dir.path()).pop().unwrap();
@@ -146,9 +146,10 @@ fn of_a_log_that_is_written_again_what_survives_is_a_prefix() {
     }
 }
 
-/// The block was larger than a shard of the cache, so it was read and unpacked each time. Entries of logs come right after the rows of shards.
+/// A block larger than a cache shard would be read and decompressed on every scan that ends at it. This matters because
+/// log entries directly follow the rows of metadata shards.
 #[test]
-fn who_looks_at_a_range_before_a_large_value_does_not_read_that_again_and_again() {
+fn large_block_after_a_scanned_range_is_cached() {
     let dir = tempfile::tempdir().unwrap();
     let kv = RocksKv::open(dir.path()).unwrap();
     let mut batch = Batch::default();

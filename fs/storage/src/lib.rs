@@ -1,7 +1,7 @@
-//! The storage doors.
+//! Storage I/O of a host.
 //!
-//! Job: put RocksDB behind the key-value door ([`kv`]) and files or block devices behind the drive core ([`drive`]).
-//! Does not know what the keys or the chunks mean.
+//! [`kv`] implements the key-value trait on RocksDB, and [`drive`] runs the drive core on files or block devices.
+//! Neither interprets the keys or chunks that it stores.
 
 pub mod drive;
 pub mod kv;

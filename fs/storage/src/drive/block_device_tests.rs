@@ -1,4 +1,4 @@
-//! A drive on a raw block device: a loop device over a file.
+//! Tests a drive on a raw block device, using a loop device over a file.
 
 use std::os::unix::fs::FileExt;
 use std::process::Command;
@@ -10,14 +10,14 @@ use super::*;
 
 const SIZE_BYTES: u64 = 17 << 20;
 
-/// Gives the device back when the test is over, well or not.
+/// A loop device that is detached on drop, even if the test fails.
 struct LoopDevice {
     path: PathBuf,
     _file: tempfile::NamedTempFile,
 }
 
 impl LoopDevice {
-    /// Nothing where the kernel has no loop devices.
+    /// Returns `None` if the kernel has no loop devices.
     fn new() -> Option<Self> {
         if !Path::new("/dev/loop-control").exists() {
             eprintln!("skipped: this kernel has no loop devices");
@@ -46,11 +46,11 @@ impl Drop for LoopDevice {
 }
 
 #[tokio::test]
-async fn a_raw_block_device_is_a_drive_like_a_file() {
+async fn drive_works_on_a_raw_block_device() {
     let Some(device) = LoopDevice::new() else { return };
     let too_large = NewDrive { size_bytes: SIZE_BYTES + (1 << 20), ..new_drive() };
     assert!(matches!(create(&device.path, &too_large), Err(OpenError::Truncated { .. })));
-    // The beginning of what ext4 keeps of a filesystem.
+    // Offset 1024 is where ext4 keeps its superblock.
     let raw = std::fs::File::options().write(true).open(&device.path).unwrap();
     raw.write_all_at(&[1; 512], 1024).unwrap();
     assert!(
@@ -77,7 +77,7 @@ async fn a_raw_block_device_is_a_drive_like_a_file() {
         drive.shutdown().await.unwrap();
     }
     assert_eq!(inspect(&device.path).unwrap().starts, 2);
-    // The first copy of the superblock goes, as when somebody partitions the disk.
+    // Erase the first superblock copy, as partitioning the disk would.
     let file = File::options().write(true).open(&device.path).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, &[0; 4096], SUPERBLOCK_OFFSETS[0]).unwrap();
     drop(file);

@@ -1,4 +1,4 @@
-//! What the engine asks of whatever moves the bytes, and the choice between the two that do.
+//! The I/O trait that the drive engine uses, and the choice between its two backends: io_uring and blocking threads.
 
 use std::fs::File;
 use std::io;
@@ -10,58 +10,58 @@ use super::uring::Uring;
 use bytes::Bytes;
 use forebay_direct::AlignedBuffer;
 
-/// What moves the bytes between memory and a drive.
+/// The I/O backend of a drive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum IoEngine {
-    /// io_uring where the kernel allows it, threads elsewhere.
+    /// Use io_uring if the kernel allows it, and threads otherwise.
     #[default]
     Auto,
-    /// io_uring, or failure to open.
+    /// Use io_uring, and fail to open the drive if it is unavailable.
     Uring,
-    /// Blocking calls on a few threads.
+    /// Use blocking calls on a few threads.
     Threads,
 }
 
-/// Most operations of one drive under way at the device.
+/// Maximum number of operations in flight on one device.
 pub(super) const IN_FLIGHT_MAX: usize = 128;
 
-/// One operation.
+/// A device operation.
 #[derive(Debug)]
 pub(super) enum Io {
-    /// Write the buffer and then the payload, which is empty or starts on a block boundary, at a position of the file.
+    /// Write `buffer` and then `payload` at file offset `at`. The payload must be empty or block-aligned.
     Write { at: u64, buffer: AlignedBuffer, payload: Bytes },
-    /// Fill the buffer from a position of the file.
+    /// Fill `buffer` from file offset `at`.
     Read { at: u64, buffer: AlignedBuffer },
-    /// Make what was written durable.
+    /// Make completed writes durable.
     Flush,
 }
 
-/// An operation that has ended.
+/// A completed operation.
 #[derive(Debug)]
 pub(super) struct Completion {
     pub(super) id: u64,
-    /// The buffer of a read, or why the operation failed.
+    /// The filled buffer if this was a read, or the error.
     pub(super) result: io::Result<Option<AlignedBuffer>>,
 }
 
-/// Wakes the engine from its wait. May be called from any thread, never blocks.
+/// Wakes the engine from its wait. Callable from any thread; never blocks.
 pub(super) type Waker = Arc<dyn Fn() + Send + Sync>;
 
-/// Carries out operations, several at a time and in any order.
+/// Executes operations concurrently, in any order.
 pub(super) trait Device {
-    /// Begins an operation; the engine keeps at most a bounded number under way.
+    /// Starts an operation. The engine bounds the number in flight.
     fn begin(&mut self, id: u64, io: Io);
-    /// Waits until an operation ends, the waker is called, or the time is over; adds what has ended.
+    /// Waits until an operation completes, the waker is called or `most` has passed. Appends completions to `ended`.
     fn wait(&mut self, most: Duration, ended: &mut Vec<Completion>) -> io::Result<()>;
-    /// What wakes [`Device::wait`].
+    /// Returns a waker that interrupts [`Device::wait`].
     fn waker(&self) -> Waker;
-    /// The time by which it is judged how long operations take.
+    /// The clock used for operation latencies and timeouts.
     fn now(&self) -> Instant {
         Instant::now()
     }
 }
 
-/// A device on `file` with the engine asked for.
+/// Starts the requested I/O backend on `file`.
 pub(super) fn start(file: Arc<File>, engine: IoEngine) -> io::Result<Box<dyn Device>> {
     match engine {
         IoEngine::Threads => Ok(Box::new(Threads::start(file)?)),

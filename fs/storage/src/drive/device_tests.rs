@@ -10,7 +10,7 @@ fn uring(file: Arc<File>, registered: bool, polled: bool) -> io::Result<Box<dyn 
     Ok(Box::new(Uring::start_with(file, Extras { registered, polled })?))
 }
 
-/// Every way to a device that there is here.
+/// Starts every backend variant that this machine supports.
 fn engines() -> Vec<(&'static str, Box<dyn Device>, tempfile::NamedTempFile)> {
     let ways: [(&str, Start); 4] = [
         ("threads", |file| start(file, IoEngine::Threads)),
@@ -40,7 +40,7 @@ fn finish(device: &mut dyn Device, wanted: usize) -> Vec<Completion> {
 }
 
 #[test]
-fn what_is_written_is_read() {
+fn written_data_reads_back() {
     for (engine, mut device, _file) in engines() {
         for n in 0..300u64 {
             let buffer = AlignedBuffer::of(&[&[n as u8; 8192]]);
@@ -61,7 +61,7 @@ fn what_is_written_is_read() {
 }
 
 #[test]
-fn a_header_and_its_payload_are_read_back_into_registered_and_other_buffers() {
+fn vectored_write_reads_back_into_pool_and_heap_buffers() {
     const BYTES: usize = 65 * 4096;
     let pool = BufferPool::global();
     for (engine, mut device, _file) in engines() {
@@ -79,9 +79,9 @@ fn a_header_and_its_payload_are_read_back_into_registered_and_other_buffers() {
     }
 }
 
-/// Without `O_DIRECT` nothing can be polled.
+/// Polled I/O requires `O_DIRECT`.
 #[test]
-fn what_cannot_be_polled_is_used_as_ever() {
+fn unpollable_file_falls_back_to_interrupts() {
     let file = Arc::new(tempfile::tempfile().unwrap());
     let Ok(mut device) = uring(file.clone(), true, true) else {
         return eprintln!("skipped: io_uring is not to be had here");
@@ -103,10 +103,10 @@ fn reading_past_the_end_is_an_error_and_not_zeros() {
     }
 }
 
-/// A flush that never comes to the kernel would change nothing that a test sees with the power on: what the kernel cannot
-/// flush has to say so.
+/// Without a power cut, a test cannot see a skipped flush. So flush `/dev/null`, which the kernel rejects, and expect
+/// that error.
 #[test]
-fn a_flush_is_the_kernels() {
+fn flush_reaches_the_kernel() {
     for engine in [IoEngine::Threads, IoEngine::Uring] {
         let file = File::options().read(true).write(true).open("/dev/null").unwrap();
         let mut device = match start(Arc::new(file), engine) {

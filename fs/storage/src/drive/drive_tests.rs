@@ -49,7 +49,7 @@ impl Bench {
         file.write_all_at(&[byte[0] ^ 1], at).unwrap();
     }
 
-    /// Where the key's newest record is in the file.
+    /// Returns the file offset of the newest record for `wanted`.
     fn record_at(&self, wanted: ChunkKey) -> u64 {
         let bytes = std::fs::read(&self.path).unwrap();
         let blocks = bytes.chunks(4096).enumerate().filter_map(|(n, block)| {
@@ -97,7 +97,7 @@ pub(super) async fn expect(drive: &Drive, want: &ChunkPut) {
 }
 
 #[tokio::test]
-async fn chunks_come_back_also_after_reopening() {
+async fn chunks_survive_reopening() {
     for engine in engines() {
         let bench = Bench::new();
         let (drive, _) = bench.open(engine);
@@ -124,7 +124,7 @@ async fn chunks_come_back_also_after_reopening() {
 }
 
 #[tokio::test]
-async fn a_copy_taken_without_closing_has_everything_acknowledged() {
+async fn copy_of_an_open_drive_has_all_acknowledged_writes() {
     for engine in engines() {
         let bench = Bench::new();
         let (drive, _) = bench.open(engine);
@@ -146,7 +146,7 @@ fn rows_of(store: &MemoryKv) -> usize {
     store.scan(&[], &[0xff; 32], usize::MAX).unwrap().len()
 }
 
-/// Fills three segments of a class, and waits until the store has a row of each.
+/// Fills three segments of one class and waits until the store has an index row for each. Returns the chunk count.
 async fn with_rows(bench: &Bench, store: &Arc<MemoryKv>) -> u64 {
     let (drive, _) = bench.open_with(store);
     for n in 0..13 {
@@ -155,7 +155,7 @@ async fn with_rows(bench: &Bench, store: &Arc<MemoryKv>) -> u64 {
     let until = Instant::now() + Duration::from_secs(60);
     while rows_of(store) < 3 {
         assert!(Instant::now() < until, "the store has {} rows after a minute", rows_of(store));
-        // Answered by the thread that gives rows away.
+        // The engine thread serves this request, which gives it a chance to hand off the next row.
         drive.stats().await.unwrap();
     }
     drive.shutdown().await.unwrap();
@@ -164,10 +164,10 @@ async fn with_rows(bench: &Bench, store: &Arc<MemoryKv>) -> u64 {
 }
 
 #[tokio::test]
-async fn what_the_store_knows_of_full_segments_is_not_read_again() {
+async fn segments_with_index_rows_are_not_rescanned() {
     let (bench, store) = (Bench::new(), Arc::new(MemoryKv::new()));
     let chunks = with_rows(&bench, &store).await;
-    // Who reads this header finds no record there; the first one is not what a row is compared with.
+    // Corrupt the first record's header. A scan would lose that record, but validating a row does not read it.
     bench.flip(bench.record_at(key(0)) + 100);
     let (drive, report) = bench.open_with(&store);
     assert_eq!(report, RecoveryReport { chunks, ..RecoveryReport::default() });
@@ -181,7 +181,7 @@ async fn what_the_store_knows_of_full_segments_is_not_read_again() {
     assert_eq!((report.chunks, report.corrupt.len()), (chunks - 1, 1));
 }
 
-/// A store whose disk is broken, and how often it was to write.
+/// A store on a broken disk, which counts the write attempts.
 #[derive(Default)]
 struct Broken(AtomicU32);
 
@@ -209,7 +209,7 @@ impl Kv for Broken {
 }
 
 #[tokio::test]
-async fn a_store_that_fails_costs_a_drive_nothing_but_time() {
+async fn failing_index_store_loses_no_chunks() {
     let (bench, store) = (Bench::new(), Arc::new(Broken::default()));
     let (drive, _) = bench.open_with(&store);
     for n in 0..13 {
@@ -218,7 +218,7 @@ async fn a_store_that_fails_costs_a_drive_nothing_but_time() {
     let until = Instant::now() + Duration::from_secs(60);
     while store.0.load(Ordering::Relaxed) < 3 {
         assert!(Instant::now() < until, "the store was to keep {:?} rows after a minute", store.0);
-        // Answered by the thread that gives rows away.
+        // The engine thread serves this request, which gives it a chance to hand off the next row.
         drive.stats().await.unwrap();
     }
     drive.shutdown().await.unwrap();
@@ -230,7 +230,7 @@ async fn a_store_that_fails_costs_a_drive_nothing_but_time() {
 }
 
 #[tokio::test]
-async fn a_drive_that_went_is_forgotten_by_the_store() {
+async fn forget_rows_removes_the_index_rows() {
     let (bench, store) = (Bench::new(), Arc::new(MemoryKv::new()));
     let chunks = with_rows(&bench, &store).await;
     forget_rows(&*store, &inspect(&bench.path).unwrap()).unwrap();
@@ -256,7 +256,7 @@ async fn a_torn_last_write_is_dropped_and_the_rest_stays() {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_is_found_named_and_repaired_by_putting_the_chunk_again() {
+async fn flipped_bit_is_reported_and_repaired_by_a_put() {
     for engine in engines() {
         let bench = Bench::new();
         let (drive, _) = bench.open(engine);
@@ -277,7 +277,7 @@ async fn a_flipped_bit_is_found_named_and_repaired_by_putting_the_chunk_again() 
 }
 
 #[tokio::test]
-async fn a_full_drive_says_so_and_keeps_what_it_has() {
+async fn full_drive_reports_no_space_and_keeps_its_chunks() {
     for engine in engines() {
         let bench = Bench::new();
         let (drive, _) = bench.open(engine);
@@ -317,7 +317,7 @@ async fn deleting_everything_frees_whole_segments() {
 }
 
 #[tokio::test]
-async fn puts_at_once_share_flushes_and_reads_go_on_meanwhile() {
+async fn concurrent_puts_share_flushes_and_reads_continue() {
     for engine in engines() {
         let bench = Bench::new();
         let (drive, _) = bench.open(engine);
@@ -335,7 +335,7 @@ async fn puts_at_once_share_flushes_and_reads_go_on_meanwhile() {
     }
 }
 
-/// Runs futures at once on this task.
+/// Runs futures concurrently on this task.
 async fn futures_of<F: Future<Output = Result<(), DriveError>>>(all: impl Iterator<Item = F>) -> Vec<F::Output> {
     let mut open: Vec<_> = all.map(|future| Some(Box::pin(future))).collect();
     let mut results = Vec::new();
@@ -375,7 +375,7 @@ fn a_drive_in_use_names_the_process() {
 }
 
 #[test]
-fn what_is_wrong_with_a_drive_is_said_with_the_remedy() {
+fn open_errors_name_the_problem_and_the_fix() {
     let bench = Bench::new();
     let other = OpenDrive { path: bench.path.clone(), cluster: Some(Uuid([1; 16])), engine: IoEngine::Auto };
     let message = Drive::open(&other, None).err().unwrap().to_string();
@@ -398,14 +398,14 @@ fn one_superblock_is_enough_and_none_is_not() {
     drop(bench.open(IoEngine::Auto));
     bench.flip(SUPERBLOCK_OFFSETS[1] + 20);
     drop(bench.open(IoEngine::Auto));
-    // Opening has written both again.
+    // Opening rewrote both copies.
     SUPERBLOCK_OFFSETS.iter().for_each(|at| bench.flip(at + 20));
     let message = bench.refusal();
     assert!(message.contains("damaged") && message.contains("replace the drive"), "{message}");
 }
 
 #[test]
-fn creating_over_something_is_refused_and_adopting_happens_once() {
+fn create_never_overwrites_and_adopt_binds_once() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("drive");
     create(&path, &NewDrive { cluster: Uuid::NIL, drive_id: DriveId(0), ..new_drive() }).unwrap();

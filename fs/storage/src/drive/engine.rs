@@ -1,4 +1,5 @@
-//! The thread that owns a drive: requests in, effects out, completions back.
+//! The thread that owns a drive. It passes requests to the drive core, runs the resulting I/O on the device, and feeds
+//! completions back.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
@@ -20,8 +21,8 @@ use super::error::DriveError;
 use super::rows::RowWriter;
 use super::{ChunkRead, DriveFigures, IO_DEADLINE};
 
-/// Where the answer to a request goes, with the request's turn: a caller that has given up waiting still holds its turn
-/// until the drive is done with the request.
+/// The reply channel of a request, with the request's semaphore permit. If the caller stops waiting, the permit is
+/// still held until the drive has finished the request.
 pub(super) struct Reply<T> {
     to: oneshot::Sender<T>,
     _turn: OwnedSemaphorePermit,
@@ -32,13 +33,13 @@ impl<T> Reply<T> {
         Self { to, _turn: turn }
     }
 
-    /// Answers; nobody may be listening any more.
+    /// Sends the reply. The caller may have stopped waiting.
     fn send(self, answer: T) {
         drop(self.to.send(answer));
     }
 }
 
-/// What callers ask.
+/// A request to the engine thread.
 pub(super) enum Request {
     Put(ChunkPut, Reply<Result<(), DriveError>>),
     Get(ChunkKey, Wanted, Reply<Result<ChunkRead, DriveError>>),
@@ -53,36 +54,37 @@ pub(super) enum Request {
 enum Waiting {
     Change(ChunkKey, Reply<Result<(), DriveError>>),
     Get(ChunkKey, Wanted, Reply<Result<ChunkRead, DriveError>>),
-    /// The mark that closes the drive.
+    /// The write of the clean-shutdown record.
     Close,
 }
 
-/// A read under way.
+/// A chunk read in flight.
 struct Reading {
     purpose: Purpose,
     key: ChunkKey,
     sequence: u64,
     info: ChunkInfo,
     wanted: Wanted,
-    /// The header block, alone or with the blocks after it; and the blocks, where they are not with it.
+    /// The first part is the header block, followed by the data blocks if they are adjacent to it. Otherwise the second
+    /// part holds the data blocks.
     parts: [Option<AlignedBuffer>; 2],
     missing: usize,
     error: Option<io::Error>,
 }
 
-/// What an operation at the device is for.
+/// The purpose of a device operation.
 enum Errand {
     Write(u64),
     Flush,
     Read(ReadNumber, usize),
 }
 
-/// Whether the drive takes requests.
+/// Whether the drive accepts requests.
 enum State {
     Open,
-    /// What is under way is finished first.
+    /// Shutdown was requested, and requests in flight are being finished.
     Draining,
-    /// The closing mark is on its way.
+    /// The clean-shutdown record is being written.
     Closing,
     Closed,
 }
@@ -94,7 +96,7 @@ pub(super) struct Engine {
     inbox: Receiver<Request>,
     waiting: BTreeMap<OpNumber, Waiting>,
     readings: HashMap<ReadNumber, Reading>,
-    /// Operations at the device, oldest first, and when they began.
+    /// Device operations in flight with their start times, oldest first.
     errands: BTreeMap<u64, (Instant, Errand)>,
     last_op: OpNumber,
     last_errand: u64,
@@ -102,7 +104,7 @@ pub(super) struct Engine {
     closers: Vec<Reply<()>>,
     failure: String,
     times: DeviceTimes,
-    /// Keeps rows of the index beside the drive, if anybody does.
+    /// Writes index rows to the host's store, if the drive was opened with one.
     rows: Option<RowWriter>,
 }
 
@@ -136,7 +138,7 @@ impl Engine {
         (engine, report)
     }
 
-    /// Until the drive is closed and nothing is under way.
+    /// Runs until the drive is closed and idle, or the device stops responding.
     pub(super) fn run(&mut self) {
         let mut ended = Vec::new();
         loop {
@@ -161,7 +163,8 @@ impl Engine {
         }
     }
 
-    /// One at a time: what a row is made of is looked up here.
+    /// Hands the next index row to the writer if that is idle. Only one at a time, because rows are built on this
+    /// thread.
     fn keep_row(&mut self) {
         if let Some(rows) = self.rows.as_ref().filter(|rows| rows.has_time())
             && let Some(row) = self.core.next_row()
@@ -207,7 +210,7 @@ impl Engine {
                     self.state = State::Draining;
                 }
             }
-            // The reply is dropped, which the caller reads as closed.
+            // Dropping the reply makes the caller return `Closed`.
             Request::Put(..) | Request::Get(..) | Request::Delete(..) if !is_open => {}
             Request::Put(chunk, reply) => {
                 self.waiting.insert(op, Waiting::Change(chunk.key, reply));
@@ -253,7 +256,7 @@ impl Engine {
     }
 
     fn perform(&mut self, effects: Vec<Effect>) {
-        // What a refused read gives back to the core may lead to more.
+        // A rejected read is reported back to the core, which may produce more effects.
         let mut todo = VecDeque::from(effects);
         while let Some(effect) = todo.pop_front() {
             match effect {
@@ -283,7 +286,8 @@ impl Engine {
         self.device.begin(self.last_errand, io);
     }
 
-    /// The blocks to read; `None` where the caller asked for blocks the chunk does not have, and has been told.
+    /// Returns the blocks to read. If the caller requested blocks beyond the chunk, fails the request and returns
+    /// `None`.
     fn wanted(&mut self, purpose: Purpose, info: ChunkInfo) -> Option<Wanted> {
         let Purpose::Get(op) = purpose else {
             return Some(Wanted::all_of(info.chunk_bytes));
@@ -351,7 +355,7 @@ impl Engine {
         }
     }
 
-    /// Keeps why the device failed, for whoever asks.
+    /// Returns whether `result` is a success. Records the first device failure for later errors and stats.
     fn note(&mut self, action: &str, result: io::Result<()>) -> bool {
         match result {
             Ok(()) => true,
@@ -416,7 +420,7 @@ impl Engine {
         }
     }
 
-    /// The device answers no more: everyone is told, nothing is waited for.
+    /// Abandons an unresponsive device: fails all pending requests and waits for no I/O.
     fn give_up(&mut self, why: &str) {
         tracing::error!(drive = %self.path.display(), failure = why, "the drive is given up");
         let failed = || DriveError::Failed { path: self.path.clone(), reason: why.to_owned() };
@@ -428,17 +432,17 @@ impl Engine {
             }
         }
         self.closers.clear();
-        // Who asks from now on hears at once that the drive is closed, however long it takes to let go of the device.
+        // Drop the inbox now, so new requests fail with `Closed` at once, however long releasing the device takes.
         self.inbox = sync_channel(0).1;
     }
 }
 
-/// `len` bytes that are to be overwritten, all of them.
+/// Returns a pool buffer of `len` bytes with stale contents. The caller must overwrite all of it.
 fn buffer(len: usize) -> AlignedBuffer {
     BufferPool::global().take_for_overwrite(len)
 }
 
-/// The write of a header and its payload. The payload goes to the device from where it is, unless it is unaligned.
+/// Builds the write of a header and its payload. The payload is copied only if it is unaligned.
 fn write_record(at: u64, head: &[u8], payload: Bytes) -> Io {
     let is_usable = payload.is_empty() || payload.as_ptr().addr().is_multiple_of(BLOCK);
     let payload = if is_usable { payload } else { BufferPool::global().copy_in(&payload) };
@@ -450,7 +454,7 @@ impl Reading {
         Self { purpose, key, sequence, info, wanted, parts: [None, None], missing: 0, error: None }
     }
 
-    /// The bytes and the CRCs they were written with, or the first bad block ([`Wanted::verify`]).
+    /// Returns the data and its stored CRCs, or the first bad block; see [`Wanted::verify`].
     fn check(&mut self) -> Result<(Bytes, Vec<u32>), u32> {
         let head = Bytes::from_owner(self.parts[0].take().ok_or(self.wanted.blocks.start)?);
         let payload = self.parts[1].take().map_or_else(|| head.slice(BLOCK..), Bytes::from_owner);

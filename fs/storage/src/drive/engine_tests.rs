@@ -1,4 +1,4 @@
-//! What the engine says, and when, over a device whose flushes end when the test lets them.
+//! Tests what the engine replies, and when, using a device whose flushes the test can hold back.
 
 use std::sync::{Arc, Mutex};
 
@@ -9,16 +9,16 @@ use super::*;
 use crate::drive::device::{self, Waker};
 use crate::drive::{Drive, IoEngine, NewDrive, OpenDrive, create};
 
-/// Patience with what should be there at once.
+/// Timeout for things that should happen immediately.
 const SOON: Duration = Duration::from_secs(30);
 
-/// Keeps flushes back while it is shut.
+/// Holds back flushes while it is shut.
 #[derive(Default)]
 struct Gate {
     shut: bool,
     waiting: Vec<u64>,
     ended: Vec<Completion>,
-    /// How much time has passed: only as much as the test says.
+    /// Simulated elapsed time, advanced only by the test.
     passed: Duration,
 }
 
@@ -64,7 +64,7 @@ impl Device for Gated {
     }
 }
 
-/// An open drive, and the gate of its flushes.
+/// An open drive and the gate that controls its flushes.
 struct Bench {
     drive: Drive,
     gate: SharedGate,
@@ -93,7 +93,7 @@ impl Bench {
         self.gate.lock().unwrap().shut = true;
     }
 
-    /// Waits until a flush is kept back, and the engine has gone through everything that came before.
+    /// Waits until a flush is held back and the engine has processed all earlier requests.
     async fn flush_waits(&self) {
         let until = Instant::now() + SOON;
         while self.gate.lock().unwrap().waiting.is_empty() {
@@ -101,11 +101,11 @@ impl Bench {
             self.drive.stats().await.unwrap();
         }
         self.drive.stats().await.unwrap();
-        // Whoever has been answered by now goes on first.
+        // Let any task that has already received a reply run first.
         tokio::task::yield_now().await;
     }
 
-    /// Lets the flushes end that are kept back, with this outcome, and later ones through.
+    /// Completes the held flushes with `outcome`, and lets later ones through.
     async fn open(&self, outcome: fn() -> io::Result<Option<AlignedBuffer>>) {
         {
             let mut gate = self.gate.lock().unwrap();
@@ -127,7 +127,7 @@ fn chunk(n: u64) -> ChunkPut {
 }
 
 #[tokio::test]
-async fn nobody_is_told_of_what_is_not_flushed_yet() {
+async fn changes_are_acknowledged_only_after_the_flush() {
     let bench = Bench::new();
     bench.drive.put(chunk(1)).await.unwrap();
     bench.shut();
@@ -147,7 +147,7 @@ async fn nobody_is_told_of_what_is_not_flushed_yet() {
 }
 
 #[tokio::test]
-async fn who_waits_for_a_flush_that_fails_is_told_so() {
+async fn failed_flush_fails_waiting_and_later_puts() {
     let bench = Bench::new();
     bench.shut();
     let drive = bench.drive.clone();
@@ -160,7 +160,7 @@ async fn who_waits_for_a_flush_that_fails_is_told_so() {
 }
 
 #[tokio::test]
-async fn a_device_that_never_answers_is_given_up_when_its_time_is_over_and_not_before() {
+async fn hung_device_fails_only_after_the_deadline() {
     let bench = Bench::new();
     bench.drive.put(chunk(1)).await.unwrap();
     bench.shut();
@@ -171,7 +171,7 @@ async fn a_device_that_never_answers_is_given_up_when_its_time_is_over_and_not_b
     bench.drive.stats().await.unwrap();
     assert!(!put.is_finished(), "it had time left");
     bench.gate.lock().unwrap().passed = IO_DEADLINE + Duration::from_millis(1);
-    // Wakes the engine; it may have given up before it answers.
+    // Wakes the engine, which may abandon the device before it replies.
     let _ = bench.drive.stats().await;
     let told = tokio::time::timeout(SOON, put).await.expect("who waits is told").unwrap().unwrap_err().to_string();
     assert!(told.contains("did not answer within 30 seconds"), "{told}");

@@ -1,4 +1,4 @@
-//! What can go wrong with a drive, when it is opened and when it is used.
+//! Errors from opening and using a drive.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,34 +14,34 @@ pub enum OpenError {
     InUse {
         /// The drive.
         path: PathBuf,
-        /// The process that has it, where the kernel tells.
+        /// The id of the process that holds the lock, if the kernel reports it.
         process: Option<u32>,
     },
-    /// There already is something at the path.
+    /// The path already exists, or the block device already holds a drive.
     #[error("{} already exists: choose another path, or remove it if nothing in it is needed", path.display())]
     Exists {
         /// The path.
         path: PathBuf,
     },
-    /// The drive at the path is not one of this host.
+    /// The drive does not belong to this host.
     #[error(
         "{} is drive {drive} of cluster {cluster}, which this host has never had: give it back to its host, or wipe it if nothing on it is needed", path.display()
     )]
     NotOurs {
         /// The path.
         path: PathBuf,
-        /// What the drive says it is.
+        /// The drive UUID in the superblock.
         drive: Uuid,
-        /// Whose it says it is.
+        /// The cluster UUID in the superblock.
         cluster: Uuid,
     },
-    /// A block device has something on it that is not a drive.
+    /// A block device holds data that is not a drive.
     #[error("{} is not empty: choose another device, or wipe it if nothing on it is needed (blkdiscard -z)", path.display())]
     NotEmpty {
-        /// The device.
+        /// Path of the device.
         path: PathBuf,
     },
-    /// There is nothing at the path.
+    /// The path does not exist.
     #[error("drive {} does not exist: check the path and that its disk is mounted", path.display())]
     Missing {
         /// The path.
@@ -50,7 +50,7 @@ pub enum OpenError {
     /// Neither superblock can be used.
     #[error("drive {}: {reason}: {}", path.display(), remedy(reason))]
     Superblock {
-        /// The drive.
+        /// Path of the drive.
         path: PathBuf,
         /// What is wrong.
         reason: SuperblockError,
@@ -60,7 +60,7 @@ pub enum OpenError {
         "drive {} belongs to cluster {found}, not to {wanted}: give this forebayd the right drive, or remove the file if that cluster is gone", path.display()
     )]
     WrongCluster {
-        /// The drive.
+        /// Path of the drive.
         path: PathBuf,
         /// The cluster in the superblock.
         found: Uuid,
@@ -72,29 +72,29 @@ pub enum OpenError {
         "drive {} has {found_bytes} bytes and was created with {wanted_bytes}: it has been truncated; restore it from a copy, or remove it and add a new drive, whose chunks are then rebuilt from parity", path.display()
     )]
     Truncated {
-        /// The drive.
+        /// Path of the drive.
         path: PathBuf,
-        /// Its size now, in bytes.
+        /// The current size, in bytes.
         found_bytes: u64,
-        /// The size it needs, in bytes.
+        /// The required size, in bytes.
         wanted_bytes: u64,
     },
-    /// The size cannot be a drive's.
+    /// The drive size or segment size is invalid.
     #[error("drive {}: {reason}", path.display())]
     Layout {
-        /// The drive.
+        /// Path of the drive.
         path: PathBuf,
         /// What is wrong.
         reason: LayoutError,
     },
-    /// The operating system refused.
+    /// A system call failed.
     #[error("drive {}: cannot {action}: {source}", path.display())]
     Io {
-        /// The drive.
+        /// Path of the drive.
         path: PathBuf,
-        /// What was tried.
+        /// The action that failed.
         action: &'static str,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -113,7 +113,7 @@ fn remedy(reason: &SuperblockError) -> &'static str {
     }
 }
 
-/// Why a drive refused a request.
+/// Why a drive request failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DriveError {
     /// The chunk is not on the drive.
@@ -121,15 +121,15 @@ pub enum DriveError {
     NotFound {
         /// The stripe.
         stripe: StripeId,
-        /// Which chunk of it.
+        /// Index of the chunk in the stripe.
         index: u8,
     },
-    /// The bytes on the drive are not those that were written.
+    /// The chunk failed verification.
     #[error("{stripe} chunk {index} is corrupt from block {block} on")]
     Corrupt {
         /// The stripe.
         stripe: StripeId,
-        /// Which chunk of it.
+        /// Index of the chunk in the stripe.
         index: u8,
         /// First bad block of the chunk.
         block: u32,
@@ -137,20 +137,20 @@ pub enum DriveError {
     /// The drive is full.
     #[error("drive {} is full", path.display())]
     NoSpace {
-        /// The drive.
+        /// Path of the drive.
         path: PathBuf,
     },
-    /// The drive has other bytes for the chunk, written under a later map.
+    /// The drive holds different data for the chunk, written under a later map.
     #[error("{stripe} chunk {index} was already written under map {held}: refetch the map")]
     StaleEpoch {
         /// The stripe.
         stripe: StripeId,
-        /// Which chunk of it.
+        /// Index of the chunk in the stripe.
         index: u8,
-        /// The epoch of what is there.
+        /// The epoch of the stored chunk.
         held: Epoch,
     },
-    /// The request makes no sense; a defect of the caller.
+    /// The request is invalid, which is a bug in the caller.
     #[error("bad chunk request: {reason}")]
     Invalid {
         /// What is wrong.
@@ -159,15 +159,15 @@ pub enum DriveError {
     /// The device failed.
     #[error("drive {} failed: {reason}", path.display())]
     Failed {
-        /// The drive.
+        /// Path of the drive.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         reason: String,
     },
     /// The drive has been shut down.
     #[error("drive {} is closed", path.display())]
     Closed {
-        /// The drive.
+        /// Path of the drive.
         path: PathBuf,
     },
 }

@@ -1,4 +1,4 @@
-//! The file or block device: created, locked, checked.
+//! Creates, locks and validates the file or block device of a drive.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -14,29 +14,29 @@ use forebay_types::{DriveId, Uuid};
 
 use super::error::OpenError;
 
-/// Longest time that a lock is waited for whose process has been killed: the kernel lets go of what that had in io_uring a moment later.
+/// How long to wait for the lock of a killed process. The kernel releases its io_uring files shortly after it exits.
 const CLEARING_UP: Duration = Duration::from_secs(5);
 
-/// What a new drive is to be.
+/// Parameters of a new drive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NewDrive {
-    /// Size in bytes; for a block device at most the device's own, which 0 stands for.
+    /// Size in bytes. For a block device, at most the device's size; 0 means the whole device.
     pub size_bytes: u64,
-    /// Bytes of a segment, a power of two from 1 MiB; chosen by the drive's size where absent.
+    /// Segment size in bytes, a power of two of at least 1 MiB. `None` chooses it from the drive's size.
     pub segment_bytes: Option<u64>,
-    /// The drive's identity: random, and never that of another drive.
+    /// The drive's identity, a random and unique UUID.
     pub drive: Uuid,
     /// The cluster, or [`Uuid::NIL`] where it is not known yet.
     pub cluster: Uuid,
-    /// The drive's number in the cluster, 0 where it is not known yet.
+    /// The drive's id in the cluster, or 0 if it is not known yet.
     pub drive_id: DriveId,
 }
 
-/// Makes a drive at `path`: a new file, whose space is taken from its filesystem at once, or a block device that is no drive
-/// yet. Nothing but the size may be there before.
+/// Creates a drive at `path`, which is either a new file or an empty block device. A file's space is preallocated.
 ///
 /// # Errors
-/// Something is there, the size is too small, or the operating system refuses.
+///
+/// The file exists or the device is not empty, the size is too small, or a system call fails.
 pub fn create(path: &Path, new: &NewDrive) -> Result<Superblock, OpenError> {
     let is_device = std::fs::metadata(path).is_ok_and(|meta| meta.file_type().is_block_device());
     let size_bytes = match new.size_bytes {
@@ -77,7 +77,7 @@ pub fn create(path: &Path, new: &NewDrive) -> Result<Superblock, OpenError> {
     Ok(superblock)
 }
 
-/// Whose drive is at `path`; the drive may be in use.
+/// Reads the superblock of the drive at `path`. The drive may be in use.
 ///
 /// # Errors
 /// There is no drive, or it cannot be read.
@@ -86,10 +86,10 @@ pub fn inspect(path: &Path) -> Result<Superblock, OpenError> {
     superblock(&file, path)
 }
 
-/// Gives a drive that belongs to no cluster to one. A drive that is already that cluster's with that number stays as it is.
+/// Assigns a drive that belongs to no cluster to `cluster`. A drive that already has this cluster and id is unchanged.
 ///
 /// # Errors
-/// The drive is another cluster's, in use, or cannot be written.
+/// The drive belongs to another cluster, is in use, or cannot be written.
 pub fn adopt(path: &Path, cluster: Uuid, drive_id: DriveId) -> Result<Superblock, OpenError> {
     let file = open_file(path, false)?;
     lock(&file, path)?;
@@ -103,8 +103,8 @@ pub fn adopt(path: &Path, cluster: Uuid, drive_id: DriveId) -> Result<Superblock
     Ok(new)
 }
 
-/// Opens, locks and checks the drive at `path` and counts the start; all that was written before is durable then. The
-/// file stays locked while it is open.
+/// Opens, locks and validates the drive at `path`, and increments its start count. This also makes all earlier writes
+/// durable. The file stays locked while it is open.
 pub(super) fn open(path: &Path, cluster: Option<Uuid>) -> Result<(File, Superblock), OpenError> {
     let file = open_file(path, false)?;
     lock(&file, path)?;
@@ -122,7 +122,8 @@ pub(super) fn open(path: &Path, cluster: Option<Uuid>) -> Result<(File, Superblo
     Ok((file, superblock))
 }
 
-/// Whether a device begins with nothing but zeros: filesystems, partition tables and volume managers all say there what they are.
+/// Whether the device starts with `bytes` zeros. Filesystems, partition tables and volume managers all put their
+/// signatures there.
 fn is_empty(file: &File, bytes: u64) -> io::Result<bool> {
     let mut start = AlignedBuffer::zeroed(bytes as usize);
     file.read_exact_at(start.as_mut(), 0)?;
@@ -150,27 +151,27 @@ fn lock(file: &File, path: &Path) -> Result<(), OpenError> {
                 if process.is_some_and(is_running) || Instant::now() >= until {
                     return Err(OpenError::InUse { path: path.to_owned(), process });
                 }
-                // Nothing tells when the kernel is done.
+                // There is no notification when the kernel releases the lock, so poll.
                 thread::sleep(Duration::from_millis(10));
             }
         }
     }
 }
 
-/// Whether a process has not ended. Of one that has, and whose parent has not looked yet, nothing but the number is left.
+/// Whether a process is still running. A zombie still has its id, but no `exe` link.
 fn is_running(process: u32) -> bool {
     let program = std::fs::read_link(format!("/proc/{process}/exe"));
     !program.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
-/// The process that holds the lock on the file, from the kernel's table of locks.
+/// Finds the process that holds the file's lock in `/proc/locks`.
 fn lock_holder(file: &File) -> Option<u32> {
     let inode = file.metadata().ok()?.ino().to_string();
     let table = std::fs::read_to_string("/proc/locks").ok()?;
     holder_in(&table, &inode)
 }
 
-/// A line is like `7: FLOCK  ADVISORY  WRITE 4711 fe:00:1234 0 EOF`: process, then device and inode.
+/// Parses lines like `7: FLOCK  ADVISORY  WRITE 4711 fe:00:1234 0 EOF`, which have the process, then device and inode.
 fn holder_in(table: &str, inode: &str) -> Option<u32> {
     table.lines().find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -191,7 +192,8 @@ enum Unusable {
     Superblock(SuperblockError),
 }
 
-/// The younger of the copies that can be used; where there is none, what is wrong with the first that is a superblock.
+/// Returns the newer valid superblock copy. If neither is valid, returns the error of the first that looks like a
+/// superblock.
 fn read_superblocks(file: &File) -> Result<Superblock, Unusable> {
     let mut best: Option<Superblock> = None;
     let mut worst = SuperblockError::NotADrive;
@@ -212,7 +214,7 @@ fn read_superblocks(file: &File) -> Result<Superblock, Unusable> {
     best.ok_or(Unusable::Superblock(worst))
 }
 
-/// One copy after the other, each durable before the next, so that one of them is whole at any time.
+/// Writes and flushes one copy at a time, so that one of them is always intact.
 fn write_superblocks(file: &File, superblock: &Superblock) -> io::Result<()> {
     let block = AlignedBuffer::of(&[&superblock.encode()]);
     for at in SUPERBLOCK_OFFSETS {
@@ -228,7 +230,7 @@ fn size_of(file: &File, path: &Path) -> Result<u64, OpenError> {
     if !meta.file_type().is_block_device() {
         return Ok(meta.len());
     }
-    // A block device's metadata has no size; its end does.
+    // A block device's metadata has no size, so seek to its end.
     io::Seek::seek(&mut &*file, io::SeekFrom::End(0)).map_err(failed)
 }
 

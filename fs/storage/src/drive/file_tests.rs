@@ -9,7 +9,7 @@ fn the_lock_table_names_the_holder() {
 }
 
 #[test]
-fn a_process_that_nobody_has_looked_after_yet_has_ended_all_the_same() {
+fn zombie_process_is_not_running() {
     assert!(is_running(std::process::id()));
     let mut child = std::process::Command::new("true").spawn().unwrap();
     let until = Instant::now() + Duration::from_secs(60);

@@ -1,15 +1,19 @@
 //! A drive on a file or a raw block device.
 //!
-//! Job: the I/O around [`forebay_drive::DriveCore`]. One thread per drive owns the core and, through io_uring or a few
-//! blocking threads, the device; callers on any runtime or none talk to it through [`Drive`].
+//! This module does the I/O for [`forebay_drive::DriveCore`]. One thread per drive owns the core and accesses the
+//! device through io_uring or a few blocking threads. Callers use it through [`Drive`], from any async runtime or none.
+//! It knows nothing of clusters, networks or the meaning of chunks.
 //!
-//! Protocol: [`create`] makes a drive, [`adopt`] gives it to a cluster, [`Drive::open`] scans it and starts its thread. A put or a delete is
-//! answered when it is durable; those that arrive during a flush share the next one. Reads go on meanwhile.
+//! [`create`] formats a drive, [`adopt`] assigns it to a cluster, and [`Drive::open`] scans it and starts its thread. A
+//! put or delete returns when it is durable. Those that arrive during a flush share the next one, and reads continue
+//! meanwhile.
 //!
-//! Invariants: at most [`REQUESTS_MAX`] requests are under way, the others wait for a turn; every request is answered: when the
-//! device gives no answer within [`IO_DEADLINE`] the drive counts as failed and says so. The file is locked while it is
-//! open. Bytes are checked against their CRCs before they are stored and, but for [`Drive::fetch`], before they are handed out. Does
-//! not know clusters, networks or what chunks mean.
+//! Invariants:
+//!
+//! * At most [`REQUESTS_MAX`] requests are in flight; further callers wait.
+//! * Every request gets a reply. If the device does not respond within [`IO_DEADLINE`], the drive fails its requests.
+//! * The file is locked while it is open.
+//! * Data is verified against its CRCs before it is stored and, except by [`Drive::fetch`], before it is returned.
 
 mod device;
 mod engine;
@@ -48,11 +52,11 @@ use device::Device;
 use engine::{Engine, Reply, Request};
 use rows::{RowWriter, Rows};
 
-/// Most requests of one drive under way; a caller beyond them waits for its turn.
+/// Maximum number of requests in flight on one drive. Further callers wait.
 pub const REQUESTS_MAX: usize = 256;
-/// Longest time a device may take to answer before its drive counts as failed.
+/// A drive counts as failed if a device operation takes longer than this.
 pub const IO_DEADLINE: Duration = Duration::from_secs(30);
-/// Most keys one deletion or one page of a listing may have.
+/// Maximum number of keys in one delete or one page of a listing.
 pub const KEYS_MAX: usize = 4096;
 
 /// Which drive to open, and how.
@@ -60,37 +64,37 @@ pub const KEYS_MAX: usize = 4096;
 pub struct OpenDrive {
     /// The file or block device.
     pub path: PathBuf,
-    /// The cluster it must belong to; any where absent.
+    /// The cluster that the drive must belong to; `None` accepts any.
     pub cluster: Option<Uuid>,
-    /// What moves the bytes.
+    /// The I/O backend.
     pub engine: IoEngine,
 }
 
-/// Blocks of a chunk as they were written.
+/// Blocks read from a chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChunkRead {
-    /// The bytes.
+    /// The data.
     pub payload: Bytes,
-    /// CRC32C of each block of `payload` as it was written.
+    /// The stored CRC32C of each block of `payload`.
     pub crcs: Vec<u32>,
-    /// What is known of the whole chunk.
+    /// Metadata of the whole chunk.
     pub info: ChunkInfo,
 }
 
 /// Space and health of a drive.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DriveFigures {
-    /// Counts and bytes.
+    /// Space and operation counters of the drive core.
     pub core: CoreStats,
-    /// What is wrong with the device; empty where nothing is.
+    /// The device's failure; empty if there is none.
     pub failure: String,
     /// Bytes of chunks by placement group.
     pub groups: Vec<(PgId, u64)>,
-    /// How long the device has taken since the drive was opened.
+    /// Cumulative I/O counts and latencies since the drive was opened.
     pub times: DeviceTimes,
 }
 
-/// An open drive. Clones are the same drive; when the last one is dropped it is closed as by [`Drive::shutdown`].
+/// A handle to an open drive. Dropping the last clone closes the drive, as [`Drive::shutdown`] does.
 #[derive(Clone)]
 pub struct Drive {
     shared: Arc<Shared>,
@@ -99,7 +103,7 @@ pub struct Drive {
 struct Shared {
     path: PathBuf,
     superblock: Superblock,
-    /// As many permits as the channel has room, so that sending never waits.
+    /// One permit per slot of the request channel, so sending never blocks.
     turns: Arc<Semaphore>,
     requests: Mutex<Option<SyncSender<Request>>>,
     waker: device::Waker,
@@ -107,18 +111,20 @@ struct Shared {
 }
 
 impl Drive {
-    /// Opens a drive: locks and checks it, finds out what is on it, and starts its thread. `index`: a store of the host that keeps what is
-    /// in full segments, for the next time. Blocks meanwhile: 6 s for each million chunks that `index` knows of and 40 s for each
-    /// that has to be looked for, as measured on a busy machine with two cores.
+    /// Locks, validates and scans a drive, and starts its thread. `index` is a host store that caches the index of full
+    /// segments, to speed up the next open.
+    ///
+    /// Blocks for about 6 s per million chunks that `index` covers and 40 s per million that must be scanned, as
+    /// measured on a busy two-core machine.
     ///
     /// # Errors
-    /// The drive is in use, not a drive, another cluster's, truncated, or cannot be read.
+    /// The drive is in use, is not a drive, belongs to another cluster, is truncated, or cannot be read.
     pub fn open(which: &OpenDrive, index: Option<Arc<dyn Kv>>) -> Result<(Self, RecoveryReport), OpenError> {
         let engine = which.engine;
         Self::open_by(which, index, move |file| device::start(file, engine))
     }
 
-    /// [`Self::open`] with a device of one's own.
+    /// Like [`Self::open`], with a caller-supplied device.
     fn open_by(
         which: &OpenDrive,
         index: Option<Arc<dyn Kv>>,
@@ -134,7 +140,7 @@ impl Drive {
         let recovered = recover::recover(&file, &superblock, rows.as_ref());
         let (requests, inbox) = sync_channel(REQUESTS_MAX);
         let kind = path.clone();
-        // The device is made on the thread that uses it: an io_uring belongs to one thread.
+        // Create the device on the thread that uses it, because an io_uring belongs to one thread.
         let (started, ready) = sync_channel(1);
         let set_up = move || -> io::Result<_> {
             let device = start(Arc::new(file))?;
@@ -169,29 +175,29 @@ impl Drive {
         Ok((Self { shared: Arc::new(shared) }, report))
     }
 
-    /// The drive's identity.
+    /// The drive's superblock, which holds its identity.
     #[must_use]
     pub fn superblock(&self) -> Superblock {
         self.shared.superblock
     }
 
-    /// Where the drive is.
+    /// The path of the file or block device.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.shared.path
     }
 
-    /// Stores a chunk; returns when it is durable. The same chunk again is as good as once.
+    /// Stores a chunk and returns when it is durable. Idempotent.
     ///
     /// # Errors
-    /// See [`DriveError`]; nothing is promised about the chunk then.
+    /// See [`DriveError`]. After an error the chunk may or may not be stored.
     pub async fn put(&self, chunk: ChunkPut) -> Result<(), DriveError> {
         crc::verify(&chunk.payload, &chunk.crcs)
             .map_err(|_| DriveError::Invalid { reason: "the payload does not have the checksums sent with it" })?;
         self.ask(|reply| Request::Put(chunk, reply)).await?
     }
 
-    /// Blocks `blocks` of a chunk, checked against the CRCs they were written with.
+    /// Reads `blocks` of a chunk and verifies them against their stored CRCs.
     ///
     /// # Errors
     /// See [`DriveError`]; `Corrupt` names the first bad block.
@@ -199,19 +205,19 @@ impl Drive {
         self.ask(|reply| Request::Get(key, Wanted { blocks, checked: true }, reply)).await?
     }
 
-    /// [`Self::get`] of blocks that are not checked here, for whoever checks them where they arrive; [`Self::get`] finds out whether they
-    /// are damaged on the drive.
+    /// Like [`Self::get`], but leaves verifying the blocks to the receiver. After a mismatch, [`Self::get`] shows
+    /// whether they are corrupt on the drive.
     ///
     /// # Errors
-    /// See [`DriveError`]; `Corrupt` only where the chunk's header is damaged.
+    /// See [`DriveError`]. `Corrupt` is returned only if the chunk's header is corrupt.
     pub async fn fetch(&self, key: ChunkKey, blocks: Range<u32>) -> Result<ChunkRead, DriveError> {
         self.ask(|reply| Request::Get(key, Wanted { blocks, checked: false }, reply)).await?
     }
 
-    /// Erases chunks, at most [`KEYS_MAX`]; returns when that is durable. Chunks that are not there are as good as erased.
+    /// Deletes up to [`KEYS_MAX`] chunks and returns when that is durable. Missing chunks are ignored.
     ///
     /// # Errors
-    /// See [`DriveError`]; some of the chunks may be erased then.
+    /// See [`DriveError`]. After an error some of the chunks may have been deleted.
     pub async fn delete(&self, keys: Vec<ChunkKey>) -> Result<(), DriveError> {
         if keys.len() > KEYS_MAX {
             return Err(DriveError::Invalid { reason: "more than 4096 chunks in one deletion" });
@@ -219,8 +225,8 @@ impl Drive {
         self.ask(|reply| Request::Delete(keys, reply)).await?
     }
 
-    /// Chunks after `after` in order, at most `limit`, and whether there are no more. With `intact`, without those that were
-    /// found damaged.
+    /// Lists up to `limit` keys after `after`, in order, and returns whether the listing is complete. With `intact`,
+    /// omits chunks that were found corrupt.
     ///
     /// # Errors
     /// The drive is closed.
@@ -233,7 +239,7 @@ impl Drive {
         self.ask(|reply| Request::List(after, limit.min(KEYS_MAX), intact, reply)).await
     }
 
-    /// What the drive knows of a chunk, `None` where it has none.
+    /// Returns a chunk's metadata, or `None` if the drive does not have the chunk.
     ///
     /// # Errors
     /// The drive is closed.
@@ -241,7 +247,7 @@ impl Drive {
         self.ask(|reply| Request::Info(key, reply)).await
     }
 
-    /// Space and health.
+    /// Returns the drive's space and health statistics.
     ///
     /// # Errors
     /// The drive is closed.
@@ -249,14 +255,14 @@ impl Drive {
         self.ask(Request::Stats).await
     }
 
-    /// Finishes what is under way, writes down that everything is durable, and closes the drive. Later requests are
-    /// refused. Returns when the file is unlocked.
+    /// Finishes requests in flight, records a clean shutdown, and closes the drive. Later requests are rejected.
+    /// Returns once the file is unlocked.
     ///
     /// # Errors
     /// The drive is already closed.
     pub async fn shutdown(&self) -> Result<(), DriveError> {
         let ended = self.ask(Request::Shutdown).await;
-        // The thread has nothing left to do but to let go of the file.
+        // The thread only has to release the file now, so joining it is quick.
         self.shared.close();
         ended
     }
@@ -276,7 +282,7 @@ impl Shared {
         let Some(sender) = requests.as_ref() else {
             return Err(());
         };
-        // There are as many turns as places, so this fails only where the thread has ended.
+        // Permits match the channel's capacity, so this fails only if the engine has stopped.
         sender.try_send(request).map_err(drop)?;
         (self.waker)();
         Ok(())

@@ -1,4 +1,5 @@
-//! What is on a drive when it is opened: many segments are read at once, and of those that are full the host's store knows what is in them.
+//! Rebuilds a drive's index on open. Segments are scanned concurrently, and full ones use the index rows cached in the
+//! host's store.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -11,10 +12,10 @@ use forebay_drive::{Need, Recovered, Scan, SegmentScan, Superblock};
 
 use super::rows::Rows;
 
-/// Segments read at once: as many reads as keep a device busy, of which each waits for the one before.
+/// Segments scanned concurrently. Each scan's reads are sequential, so it takes this many to keep a device busy.
 const READERS: usize = 16;
 
-/// Reads what a scan needs.
+/// Serves a scan's requests from the device and the index store.
 struct Source<'a> {
     file: &'a File,
     superblock: &'a Superblock,
@@ -22,7 +23,7 @@ struct Source<'a> {
     spares: Spares,
 }
 
-/// What was read.
+/// The result of a scan's request.
 enum Found {
     Bytes(AlignedBuffer),
     Row(Vec<u8>),
@@ -38,7 +39,8 @@ impl AsRef<[u8]> for Found {
 }
 
 impl Source<'_> {
-    /// Nothing where nothing is needed any more; within that nothing where it is not to be had. Blocks that cannot be read are damage like any other.
+    /// Returns `None` if the scan needs nothing more, and `Some(None)` if the requested data is unavailable. Unreadable
+    /// blocks are treated like any other corruption.
     fn get(&self, need: Need) -> Option<Option<Found>> {
         match need {
             Need::Nothing => None,
@@ -62,7 +64,7 @@ impl Source<'_> {
     }
 }
 
-/// Reads what recovery needs, with the rows that the host's store has of the drive; it is given those that it lacks.
+/// Scans the drive, using the index rows in the host's store, and writes the rows that the store lacks.
 pub(super) fn recover(file: &File, superblock: &Superblock, rows: Option<&Rows>) -> Recovered {
     let Superblock { layout, drive, .. } = *superblock;
     let source = Source { file, superblock, rows, spares: Spares::default() };

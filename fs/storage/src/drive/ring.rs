@@ -1,4 +1,4 @@
-//! A ring with the drive's file, and what can be told the kernel once instead of with each operation.
+//! An io_uring for a drive's file, with the file and buffers registered to save per-operation overhead.
 
 use std::fs::File;
 use std::io;
@@ -19,22 +19,22 @@ pub(super) type Vectors = [libc::iovec; 2];
 pub(super) struct Ring {
     pub(super) uring: IoUring,
     fd: types::Fd,
-    /// The kernel has the file in its own table, as number 0.
+    /// Whether the file is registered, at index 0.
     knows_file: bool,
-    /// Addresses of the registered buffer, number 0; empty if there is none.
+    /// Address range of the registered buffer, at index 0; empty if there is none.
     registered: Range<usize>,
 }
 
 impl Ring {
-    /// `polled`: operations end when they are looked at, and not with an interrupt of the device.
+    /// Creates a ring. With `polled`, completions are found by polling instead of device interrupts.
     pub(super) fn new(file: &File, polled: bool) -> io::Result<Self> {
-        // One entry more than operations: the poll on the wake-up socket.
+        // The ring needs an entry per operation, plus one for the poll on the wake-up socket.
         let entries = 2 * IN_FLIGHT_MAX as u32;
         let uring = if polled { IoUring::builder().setup_iopoll().build(entries)? } else { IoUring::new(entries)? };
         Ok(Self { uring, fd: types::Fd(file.as_raw_fd()), knows_file: false, registered: 0..0 })
     }
 
-    /// Tells the kernel of the file, so that it does not look it up for each operation; goes on without where it does not want to know.
+    /// Registers the file, which saves the kernel a lookup per operation. Failure is harmless.
     pub(super) fn register_file(&mut self) {
         match self.uring.submitter().register_files(&[self.fd.0]) {
             Ok(()) => (self.fd, self.knows_file) = (types::Fd(0), true),
@@ -42,7 +42,7 @@ impl Ring {
         }
     }
 
-    /// Has the kernel keep buffers in place; goes on without where that is more than may be locked.
+    /// Registers the start of the buffer pool. Failure, such as exceeding the locked memory limit, is harmless.
     pub(super) fn register_buffers(&mut self) {
         let (start, len) = BufferPool::global().pin(REGISTERED_BYTES);
         let region = libc::iovec { iov_base: start.cast(), iov_len: len };
@@ -53,13 +53,13 @@ impl Ring {
         }
     }
 
-    /// Queues an operation; where the queue is full what is in it goes to the kernel first.
+    /// Queues an operation. If the submission queue is full, submits it first.
     ///
     /// # Safety
-    /// What the entry names, its buffer and its file, stays until the kernel has reported the operation's end.
+    /// The entry's buffers and file must stay valid until the kernel reports the operation's completion.
     pub(super) unsafe fn push(&mut self, entry: &squeue::Entry) -> io::Result<()> {
         loop {
-            // SAFETY: as this function's.
+            // SAFETY: the caller guarantees this function's safety requirements.
             if unsafe { self.uring.submission().push(entry) }.is_ok() {
                 return Ok(());
             }
@@ -67,22 +67,22 @@ impl Ring {
         }
     }
 
-    /// Hands the queue to the kernel; one that is polled also has it look what has ended. Waits for nothing.
+    /// Submits queued operations without waiting. On a polled ring, this also polls for completions.
     pub(super) fn submit(&self) -> io::Result<()> {
         match self.uring.submit() {
             Ok(_) => Ok(()),
-            // A signal, or completions to reap first.
+            // Interrupted by a signal, or completions must be reaped first.
             Err(error) if matches!(error.raw_os_error(), Some(libc::EINTR | libc::EBUSY | libc::EAGAIN)) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// What has ended, and how.
+    /// Drains the completion queue and returns each operation's user data and result.
     pub(super) fn reaped(&mut self) -> Vec<(u64, i32)> {
         self.uring.completion().map(|entry| (entry.user_data(), entry.result())).collect()
     }
 
-    /// To write what is left of two parts after `done` bytes. The entry points to `vectors`, which this fills in.
+    /// Builds a write of `parts`, skipping the first `done` bytes. The entry points to `vectors`, which this fills in.
     pub(super) fn write(&self, parts: [&[u8]; 2], done: usize, at: u64, vectors: &mut Vectors) -> squeue::Entry {
         let (mut skip, mut count) = (done, 0);
         for part in parts {
@@ -96,7 +96,7 @@ impl Ring {
         self.for_file(opcode::Writev::new(self.fd, vectors.as_ptr(), count as u32).offset(at + done as u64).build())
     }
 
-    /// To read what is missing in a buffer.
+    /// Builds a read that fills `buffer` after its first `done` bytes.
     pub(super) fn read(&self, buffer: &mut AlignedBuffer, done: usize, at: u64) -> squeue::Entry {
         let place = self.place(buffer);
         let rest = &mut buffer.as_mut()[done..];
@@ -111,7 +111,7 @@ impl Ring {
         self.for_file(opcode::Fsync::new(self.fd).flags(types::FsyncFlags::DATASYNC).build())
     }
 
-    /// The number of the registered buffer, if `buffer` lies in it.
+    /// Returns the index of the registered buffer, if `buffer` lies within it.
     fn place(&self, buffer: &AlignedBuffer) -> Option<u16> {
         let Range { start, end } = buffer.as_ref().as_ptr_range();
         (self.registered.contains(&start.addr()) && end.addr() <= self.registered.end).then_some(0)
@@ -121,7 +121,8 @@ impl Ring {
         if self.knows_file { entry.flags(squeue::Flags::FIXED_FILE) } else { entry }
     }
 
-    /// The file is closed with its last descriptor then, and not when the kernel comes to clearing the ring away.
+    /// Unregisters the file, so that it closes with its last descriptor and not only when the kernel tears down the
+    /// ring.
     pub(super) fn forget_file(&mut self) {
         if std::mem::take(&mut self.knows_file) && self.uring.submitter().unregister_files().is_err() {
             tracing::debug!("io_uring still knows a file that is being closed");

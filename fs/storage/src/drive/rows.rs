@@ -1,7 +1,7 @@
-//! Rows of drives' indexes in a key-value store of their host.
+//! Caches a drive's index in the host's key-value store, one row per full segment.
 //!
-//! A row's key is the drive's identity and the number of the segment, big-endian. Rows are written without a flush, one after the other by a
-//! thread of their own, so that no request waits for them; one that is lost only makes the next start longer.
+//! A row's key is the drive's UUID followed by the big-endian segment number. A dedicated thread writes rows one at a
+//! time, without a flush, so no request waits for them. A lost row only slows down the next open.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,10 +16,10 @@ use forebay_types::Uuid;
 
 use super::device::Waker;
 
-/// Time between two rows. They are up to some hundred KiB, and who makes something durable in the same store waits for what was written
-/// before: so they take a few MiB a second of it at most. Segments of 256 MiB are filled more slowly than this.
+/// Pause between rows. A row is up to a few hundred KiB, and a flush in the same store waits for all earlier writes, so
+/// rows are limited to a few MiB/s. Segments of 256 MiB fill more slowly than this.
 const PAUSE: Duration = Duration::from_millis(10);
-/// Rows removed together.
+/// Number of rows deleted per batch.
 const REMOVED_AT_ONCE: usize = 4096;
 
 /// The rows of one drive.
@@ -38,7 +38,7 @@ fn key(drive: Uuid, segment: u32) -> Key {
 /// Removes all rows of a drive that will not be opened with this store again.
 ///
 /// # Errors
-/// The store has failed; what is left takes room and does no harm.
+/// The store failed. Leftover rows waste space but are harmless.
 pub fn forget_rows(store: &dyn Kv, superblock: &Superblock) -> Result<(), KvError> {
     let segments: Vec<u32> = (0..superblock.layout.segments).collect();
     for some in segments.chunks(REMOVED_AT_ONCE) {
@@ -54,7 +54,7 @@ impl Rows {
         Self { store, drive }
     }
 
-    /// The row of a segment, if the store has one and can tell it.
+    /// Returns a segment's row, or `None` if it is missing or the store fails.
     pub(super) fn get(&self, segment: u32) -> Option<Vec<u8>> {
         self.store.get(&key(self.drive, segment)).unwrap_or_else(|error| {
             tracing::debug!(drive = %self.drive, segment, %error, "no row, the segment is scanned");
@@ -71,16 +71,16 @@ impl Rows {
     }
 }
 
-/// Writes rows, one at a time.
+/// Writes rows on a background thread, one at a time.
 pub(super) struct RowWriter {
-    /// `None` once the thread is told to end.
+    /// Set to `None` to stop the thread.
     rows: Option<SyncSender<IndexRow>>,
     is_busy: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl RowWriter {
-    /// `wake` is called whenever there is time for another row.
+    /// Starts the thread. It calls `wake` whenever it is ready for another row.
     pub(super) fn start(rows: Rows, wake: Waker) -> io::Result<Self> {
         let (to, todo) = sync_channel(1);
         let is_busy = Arc::new(AtomicBool::new(false));
@@ -94,10 +94,10 @@ impl RowWriter {
         !self.is_busy.load(Ordering::Acquire)
     }
 
-    /// To be called when there is time.
+    /// Queues a row. Call this only when `has_time` is true.
     pub(super) fn write(&self, row: IndexRow) {
         self.is_busy.store(true, Ordering::Release);
-        // It fails only where the thread has ended, and rows may be lost.
+        // This fails only if the thread has ended, and losing a row is harmless.
         let _ = self.rows.as_ref().map(|rows| rows.try_send(row));
     }
 }
@@ -105,7 +105,7 @@ impl RowWriter {
 fn write_all(rows: &Rows, todo: &Receiver<IndexRow>, busy: &AtomicBool, wake: &Waker) {
     while let Ok(row) = todo.recv() {
         rows.put(row);
-        // The pace itself: there is nothing else to wait for.
+        // This sleep is the rate limit; there is no event to wait for.
         thread::sleep(PAUSE);
         busy.store(false, Ordering::Release);
         wake();
@@ -113,7 +113,7 @@ fn write_all(rows: &Rows, todo: &Receiver<IndexRow>, busy: &AtomicBool, wake: &W
 }
 
 impl Drop for RowWriter {
-    /// Afterwards nobody holds the store.
+    /// Joins the thread, so that it no longer holds the store.
     fn drop(&mut self) {
         drop(mem::take(&mut self.rows));
         if let Some(thread) = self.thread.take()

@@ -11,15 +11,15 @@ use std::time::Duration;
 
 use super::device::{Completion, Device, IN_FLIGHT_MAX, Io, Waker};
 
-/// Enough that reads go on while writes and a flush are under way.
+/// Enough threads for reads to continue while writes and a flush are in flight.
 const THREADS: usize = 6;
 
 pub(super) struct Threads {
-    /// `None` once the threads are told to end.
+    /// Set to `None` to stop the threads.
     work: Option<SyncSender<(u64, Io)>>,
-    /// What could not be handed over yet; drained before every wait.
+    /// Operations that did not fit into the work channel; retried before every wait.
     backlog: VecDeque<(u64, Io)>,
-    /// `None` is a wake-up.
+    /// Completed operations. `None` is a wake-up.
     ended: Receiver<Option<Completion>>,
     wake: SyncSender<Option<Completion>>,
     threads: Vec<JoinHandle<()>>,
@@ -29,7 +29,7 @@ pub(super) struct Threads {
 impl Threads {
     pub(super) fn start(file: Arc<File>) -> io::Result<Self> {
         let (work, todo) = sync_channel::<(u64, Io)>(IN_FLIGHT_MAX);
-        // Room for the end of everything handed over, so that no thread waits for the engine.
+        // Large enough for the completions of all queued work, so that no thread blocks on the engine.
         let (wake, ended) = sync_channel(4 * IN_FLIGHT_MAX);
         let todo = Arc::new(Mutex::new(todo));
         let mut threads = Vec::new();
@@ -53,7 +53,8 @@ impl Threads {
 
 fn work_through(file: &File, todo: &Mutex<Receiver<(u64, Io)>>, done: &SyncSender<Option<Completion>>) {
     loop {
-        // The lock is held while waiting: the others wait for it instead of for the channel, with the same effect.
+        // The lock is held while waiting. Other threads then wait on the lock instead of the channel, which is
+        // equivalent.
         let next = todo.lock().unwrap_or_else(PoisonError::into_inner).recv();
         let Ok((id, io)) = next else {
             return;
@@ -97,7 +98,7 @@ impl Device for Threads {
 
     fn waker(&self) -> Waker {
         let wake = self.wake.clone();
-        // Where the channel is full the engine is awake anyway.
+        // If the channel is full, the engine is awake anyway.
         Arc::new(move || drop(wake.try_send(None)))
     }
 }
@@ -105,7 +106,7 @@ impl Device for Threads {
 impl Drop for Threads {
     fn drop(&mut self) {
         self.work = None;
-        // A thread stuck in the kernel must not hold up whoever closes the drive: it is left to itself.
+        // A thread stuck in the kernel must not block closing the drive, so detach the threads if I/O is in flight.
         for thread in self.threads.drain(..) {
             if self.under_way == 0 && thread.join().is_err() {
                 tracing::error!("an I/O thread of a drive panicked");

@@ -1,7 +1,7 @@
-//! io_uring on the engine's own thread.
+//! The io_uring backend, which runs on the engine's own thread.
 //!
-//! Invariant: a buffer handed to the kernel is owned by `flying` from before its submission until after its completion, and is
-//! leaked rather than freed where the kernel never gives it back.
+//! Invariant: `flying` owns each buffer from before its submission until after its completion. A buffer whose operation
+//! never completes is leaked, not freed.
 
 use std::collections::{HashMap, VecDeque};
 use std::fs::File;
@@ -18,47 +18,47 @@ use super::device::{Completion, Device, IN_FLIGHT_MAX, Io, Waker};
 use super::polled;
 use super::ring::{Ring, Vectors};
 
-/// User data of the poll on the wake-up socket; operations count up from 0 and never get here.
+/// User data of the poll on the wake-up socket. Operation ids count up from 0 and never reach it.
 const WAKE: u64 = u64::MAX;
-/// How long closing waits for operations under way.
+/// How long closing waits for operations in flight.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(30);
 
-/// What is used beyond what every kernel with io_uring has. Each is gone without where it is not to be had.
+/// Optional io_uring features. Each is skipped if it is unavailable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Extras {
-    /// The kernel is told once of the file and of buffers.
+    /// Register the file and buffers with the kernel.
     pub(super) registered: bool,
-    /// Whether the device is asked again and again whether it has done something, instead of waiting for its interrupts.
+    /// Poll the device for completions instead of waiting for interrupts.
     pub(super) polled: bool,
 }
 
 struct Flying {
     io: Io,
-    /// What the entry of a write points to; boxed so that it stays in place.
+    /// The iovecs that a write's entry points to; boxed to keep their address stable.
     vectors: Box<Vectors>,
-    /// Bytes already moved.
+    /// Bytes already transferred.
     done: usize,
-    /// Whether it went to the ring that polls.
+    /// Whether the operation was submitted to the polled ring.
     polled: bool,
 }
 
 pub(super) struct Uring {
     ring: Ring,
-    /// Reads and writes go here where the device is polled; such a ring takes nothing else.
+    /// The ring for reads and writes if the device is polled. A polled ring accepts no other operations.
     polled: Option<Ring>,
-    /// Whether they still do: the device may refuse what it was not asked in the trial.
+    /// Whether the polled ring is still in use. The device may reject operations that the trial read did not cover.
     polls: bool,
-    /// How many are there.
+    /// Number of operations in flight on the polled ring.
     polling: usize,
-    /// Open for as long as the rings have its number.
+    /// Keeps the file open while the rings use its descriptor.
     _file: Arc<File>,
     flying: HashMap<u64, Flying>,
-    /// Not submitted: the ring is full.
+    /// Operations not yet submitted. They wait here while the ring is full.
     backlog: VecDeque<(u64, Flying)>,
     woken: UnixStream,
     wake: Arc<UnixStream>,
     wake_is_armed: bool,
-    /// A wake-up is in the socket, so more of them need no system call.
+    /// A wake-up is already in the socket, so further ones need no system call.
     wake_is_sent: Arc<AtomicBool>,
 }
 
@@ -115,8 +115,8 @@ impl Uring {
         flying.polled = is_polled;
         self.flying.insert(id, flying);
         self.polling += usize::from(is_polled);
-        // SAFETY: the entry's buffers and vectors, where it has any, do not move and are owned by `self.flying` until the kernel reports the
-        // operation's end; the file lives as long as `self`.
+        // SAFETY: the entry's buffers and vectors, if any, do not move, and `self.flying` owns them until the operation
+        // completes. The file lives as long as `self`.
         unsafe { ring.push(&entry.user_data(id)) }
     }
 
@@ -139,7 +139,7 @@ impl Uring {
         Ok(())
     }
 
-    /// Takes in what has ended on both rings; whether anything has, a wake-up included.
+    /// Processes the completions of both rings. Returns whether there were any, including a wake-up.
     fn reap(&mut self, ended: &mut Vec<Completion>) -> io::Result<bool> {
         let polled: Vec<(u64, i32)> = self.polled.iter_mut().flat_map(Ring::reaped).collect();
         self.polling -= polled.len();
@@ -150,7 +150,7 @@ impl Uring {
                 self.wake_is_armed = false;
                 let mut byte = [0; 64];
                 while self.woken.read(&mut byte).is_ok_and(|n| n == byte.len()) {}
-                // The engine looks at its inbox after this, so it sees the requests of callers that sent no wake-up.
+                // The engine checks its inbox after this, so it sees the requests of callers that skipped the wake-up.
                 self.wake_is_sent.swap(false, Ordering::AcqRel);
             } else if let Some(flying) = self.flying.remove(&id) {
                 self.end(id, flying, result, ended)?;
@@ -159,7 +159,7 @@ impl Uring {
         Ok(is_any)
     }
 
-    /// An operation has ended, or has to go on.
+    /// Handles a completion: reports the result, or resubmits after a short transfer or a retryable error.
     fn end(&mut self, id: u64, mut flying: Flying, result: i32, ended: &mut Vec<Completion>) -> io::Result<()> {
         let wanted = match &flying.io {
             Io::Write { buffer, payload, .. } => buffer.as_ref().len() + payload.len(),
@@ -188,7 +188,7 @@ impl Uring {
         Ok(())
     }
 
-    /// Waits while the device is to be asked what it has done: each submission of a polled ring does.
+    /// Busy-polls until an operation completes or `most` has passed. Each submit on the polled ring polls the device.
     fn poll(&mut self, most: Duration, ended: &mut Vec<Completion>) -> io::Result<()> {
         let until = Instant::now() + most;
         self.ring.submit()?;
@@ -218,7 +218,7 @@ impl Device for Uring {
         let args = types::SubmitArgs::new().timespec(&most);
         match self.ring.uring.submitter().submit_with_args(1, &args) {
             Ok(_) => {}
-            // Time is over, a signal, or completions to reap first.
+            // Timed out, interrupted by a signal, or completions must be reaped first.
             Err(error) if matches!(error.raw_os_error(), Some(libc::ETIME | libc::EINTR | libc::EBUSY)) => {}
             Err(error) => return Err(error),
         }
