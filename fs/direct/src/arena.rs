@@ -28,7 +28,7 @@ struct Ranges {
     /// Length of each free range by its offset. No two are adjacent.
     free: BTreeMap<usize, usize>,
     used_bytes: usize,
-    /// End of the highest range that was handed out since the last trim.
+    /// End of the highest range allocated since the last trim.
     touched_end: usize,
 }
 
@@ -38,7 +38,7 @@ unsafe impl Send for Arena {}
 unsafe impl Sync for Arena {}
 
 impl Arena {
-    /// Maps `bytes`, rounded down to whole blocks. The arena is empty if the kernel refuses.
+    /// Maps `bytes`, rounded down to whole blocks. The arena is empty if the mapping fails.
     pub fn new(bytes: usize) -> Self {
         let wanted = NonZeroUsize::new(bytes / BLOCK_BYTES * BLOCK_BYTES);
         let (base, len) = wanted.and_then(|len| Some((map(len)?, len.get()))).unwrap_or((NonNull::dangling(), 0));
@@ -62,7 +62,7 @@ impl Arena {
         self.ranges.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The lowest free range of at least `bytes`, if there is one.
+    /// Allocates the lowest free range of at least `bytes`, if there is one.
     pub fn allocate(self: &Arc<Self>, bytes: usize) -> Option<Allocation> {
         let len = bytes.max(1).checked_next_multiple_of(BLOCK_BYTES)?;
         let mut ranges = self.ranges();
@@ -76,18 +76,20 @@ impl Arena {
         Some(Allocation { arena: Arc::clone(self), offset, len })
     }
 
-    /// Exempts the first `bytes` from trimming for good.
+    /// Permanently exempts the first `bytes` from trimming.
     pub fn pin(&self, bytes: usize) {
         let mut pinned = self.pinned.lock().unwrap_or_else(PoisonError::into_inner);
         *pinned = bytes.max(*pinned);
     }
 
-    /// Returns the pages of free ranges beyond the first `keep_bytes` to the kernel, and says how many bytes that was.
+    /// Releases the pages of free ranges beyond the first `keep_bytes` to the kernel. Returns the number of bytes
+    /// released.
     pub fn trim(&self, keep_bytes: usize) -> usize {
         // A device keeps using the old pages of a pinned range, so the process would no longer see what it transfers.
         let pinned = self.pinned.lock().unwrap_or_else(PoisonError::into_inner);
         let from = keep_bytes.max(*pinned).min(self.len);
-        // Out of the free list meanwhile, so that allocations do not wait for the system calls.
+        // Take the ranges off the free list instead of holding its lock, so allocations do not wait for the system
+        // calls.
         let idle = self.ranges().take_idle(from);
         for &(offset, len) in &idle {
             // SAFETY: the range lies in the mapping, and is in no allocation and not in the free list. Failure only
@@ -126,7 +128,7 @@ impl Ranges {
         self.free.insert(start, end - start);
     }
 
-    /// Removes from the free list, and returns, the whole trim units from `from` on that may have been touched.
+    /// Removes from the free list, and returns, all complete trim units at or after `from` that may have been touched.
     fn take_idle(&mut self, from: usize) -> Vec<(usize, usize)> {
         let touched_end = self.touched_end.next_multiple_of(TRIM_UNIT_BYTES);
         let mut idle = Vec::new();

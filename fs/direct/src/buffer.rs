@@ -1,4 +1,4 @@
-//! Memory that O_DIRECT accepts.
+//! Block-aligned buffers for `O_DIRECT`.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -6,10 +6,10 @@ use forebay_types::limits::BLOCK_BYTES;
 
 use crate::arena::Allocation;
 
-/// Most buffers that are kept for the next.
+/// Maximum number of buffers kept for reuse.
 const SPARE: usize = 32;
 
-/// Bytes whose address is a multiple of [`BLOCK_BYTES`], by taking one block more than asked for.
+/// A buffer whose address is a multiple of [`BLOCK_BYTES`]. On the heap, it allocates one extra block for alignment.
 #[derive(Debug)]
 pub struct AlignedBuffer {
     memory: Vec<u8>,
@@ -18,17 +18,17 @@ pub struct AlignedBuffer {
     home: Home,
 }
 
-/// Where the memory goes when nobody uses it any more.
+/// Where the memory is returned when the buffer is dropped.
 #[derive(Debug)]
 enum Home {
     Nowhere,
     Spares(Spares),
-    /// The bytes are this range of a pool, and `memory` is empty.
+    /// The data is in this range of a pool, and `memory` is empty.
     Pool(Allocation),
 }
 
 impl AlignedBuffer {
-    /// `len` zeros.
+    /// Allocates `len` zeroed bytes.
     #[must_use]
     pub fn zeroed(len: usize) -> Self {
         Self::in_memory(vec![0; len + BLOCK_BYTES], len, Home::Nowhere)
@@ -40,7 +40,7 @@ impl AlignedBuffer {
         Self { memory, start, len, home }
     }
 
-    /// The parts, one after the other.
+    /// Allocates a buffer that holds the concatenation of `parts`.
     #[must_use]
     pub fn of(parts: &[&[u8]]) -> Self {
         Self::zeroed(parts.iter().map(|part| part.len()).sum()).filled_with(parts)
@@ -50,7 +50,7 @@ impl AlignedBuffer {
         Self { memory: Vec::new(), start: 0, len, home: Home::Pool(allocation) }
     }
 
-    /// The parts, one after the other; they have as many bytes as the buffer.
+    /// Fills the buffer with the concatenation of `parts`, whose total length must equal the buffer's.
     #[must_use]
     pub fn filled_with(mut self, parts: &[&[u8]]) -> Self {
         let mut rest = self.as_mut();
@@ -89,17 +89,17 @@ impl Drop for AlignedBuffer {
     }
 }
 
-/// Buffers that nobody uses any more, for whoever needs the next ones: to zero memory takes as long as to move it.
+/// A free list of buffers. Reuse avoids zeroing new memory, which costs as much as copying it.
 #[derive(Clone, Debug, Default)]
 pub struct Spares(Arc<Mutex<Vec<Vec<u8>>>>);
 
 impl Spares {
-    /// `len` bytes that are to be overwritten, all of them: they are what somebody had there before. The memory comes back when they
-    /// are dropped.
+    /// Returns a buffer of `len` bytes with stale contents, all of which the caller must overwrite. Dropping the buffer
+    /// returns its memory to the list.
     #[must_use]
     pub fn take(&self, len: usize) -> AlignedBuffer {
         let need = len + BLOCK_BYTES;
-        // Not much more than is needed: who reads little may keep it for long.
+        // Reuse at most 2x the needed size, because the result of a small read may be held for long.
         let fits = |memory: &Vec<u8>| (need..=2 * need).contains(&memory.len());
         let mut spare = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let found = spare.iter().rposition(fits).map(|at| spare.swap_remove(at));
@@ -108,7 +108,7 @@ impl Spares {
         AlignedBuffer::in_memory(memory, len, Home::Spares(self.clone()))
     }
 
-    /// The parts, one after the other.
+    /// Returns a buffer that holds the concatenation of `parts`.
     #[must_use]
     pub fn take_with(&self, parts: &[&[u8]]) -> AlignedBuffer {
         self.take(parts.iter().map(|part| part.len()).sum()).filled_with(parts)
@@ -117,7 +117,7 @@ impl Spares {
     fn keep(&self, memory: Vec<u8>) {
         let mut spare = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if spare.len() >= SPARE {
-            // What is of no use any more would fill the place for ever.
+            // Evict an old buffer. Otherwise sizes that are no longer used would fill the list forever.
             spare.remove(0);
         }
         spare.push(memory);

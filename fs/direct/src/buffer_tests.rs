@@ -5,7 +5,7 @@ fn is_aligned(buffer: &AlignedBuffer) -> bool {
 }
 
 #[test]
-fn memory_comes_back_and_is_used_for_what_takes_about_as_much() {
+fn memory_is_reused_for_similar_sizes() {
     let spares = Spares::default();
     let first = spares.take_with(&[&[1; 3 * BLOCK_BYTES], &[2; BLOCK_BYTES]]);
     assert!(is_aligned(&first));
@@ -20,7 +20,7 @@ fn memory_comes_back_and_is_used_for_what_takes_about_as_much() {
 }
 
 #[test]
-fn few_are_kept_and_the_latest() {
+fn spares_are_bounded_and_keep_the_newest() {
     let spares = Spares::default();
     let many: Vec<AlignedBuffer> = (0..SPARE + 3).map(|_| spares.take(BLOCK_BYTES)).collect();
     let last = many[SPARE + 2].as_ref().as_ptr();

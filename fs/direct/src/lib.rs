@@ -1,8 +1,9 @@
-//! Files past the page cache.
+//! Direct I/O, which bypasses the page cache.
 //!
-//! Job: what drives and the read cache of a node need alike: a file that is open with `O_DIRECT` ([`open`]) and has its
-//! space ([`allocate`]), and memory that can be read into and written from there ([`AlignedBuffer`]), which is kept for the next
-//! one ([`keep_freed_memory`]). Also the process's [`BufferPool`] and its [`Sizing`]. Does not know what is in the files.
+//! Drives and a node's read cache share these helpers: [`open`] opens a file with `O_DIRECT`, [`allocate`] reserves its
+//! space, [`AlignedBuffer`] is memory suitable for its reads and writes, and [`keep_freed_memory`] makes the allocator
+//! reuse that memory. The crate also has the process's [`BufferPool`] and [`Sizing`]. It does not interpret file
+//! contents.
 #![deny(unsafe_code)]
 
 #[allow(unsafe_code, reason = "the pool maps its own memory")]
@@ -25,13 +26,13 @@ pub use heap::keep_freed_memory;
 pub use pool::{BufferPool, PoolBuffer, PoolStats};
 pub use sizing::Sizing;
 
-/// Opens a file for reading and writing with `O_DIRECT`, or without where its filesystem has none. With `new` it is made,
-/// for its owner alone, and nothing may be there before.
+/// Opens a file read-write with `O_DIRECT`, or without it if the filesystem does not support it. With `new`, creates
+/// the file with mode 0600 and fails if it exists.
 pub fn open(path: &Path, new: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).mode(0o600).create_new(new);
     match options.clone().custom_flags(O_DIRECT).open(path) {
-        // The failed attempt may have made the file, so the second one must not insist on making it.
+        // The failed attempt may have created the file, so the second one must not use `O_EXCL`.
         Err(error) if error.raw_os_error() == Some(EINVAL) => {
             options.create_new(false).create(new).truncate(false).open(path)
         }
@@ -39,14 +40,14 @@ pub fn open(path: &Path, new: bool) -> io::Result<File> {
     }
 }
 
-/// Takes the space for a file's first `bytes` now, so that a full filesystem is found out here and not by a write that was
-/// promised.
+/// Preallocates the first `bytes` of a file, so that a full filesystem fails here and not in a write that was already
+/// accepted.
 pub fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     let len = off_t::try_from(bytes).map_err(io::Error::other)?;
     nix::fcntl::posix_fallocate(file, 0, len).map_err(io::Error::from)
 }
 
-/// Writes `parts` one after the other from position `at`, with one system call unless that writes only some.
+/// Writes `parts` consecutively at offset `at`. Uses one system call unless the write is short.
 pub fn write_parts_at(file: &File, mut parts: &mut [IoSlice<'_>], mut at: u64) -> io::Result<()> {
     IoSlice::advance_slices(&mut parts, 0);
     while !parts.is_empty() {

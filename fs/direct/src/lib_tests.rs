@@ -5,7 +5,7 @@ use forebay_types::limits::BLOCK_BYTES;
 use super::*;
 
 #[test]
-fn what_is_written_from_aligned_memory_is_read_into_it() {
+fn aligned_buffers_round_trip() {
     let dir = tempfile::tempdir_in(".").unwrap();
     let path = dir.path().join("f");
     let file = open(&path, true).unwrap();
@@ -20,13 +20,13 @@ fn what_is_written_from_aligned_memory_is_read_into_it() {
 }
 
 #[test]
-fn more_space_than_there_is_cannot_be_taken() {
+fn allocate_fails_without_enough_space() {
     let dir = tempfile::tempdir_in(".").unwrap();
     let file = open(&dir.path().join("f"), true).unwrap();
     assert!(allocate(&file, 1 << 60).is_err());
 }
 
 #[test]
-fn the_allocator_keeps_freed_memory_where_it_is_told_to() {
+fn allocator_accepts_keep_freed_memory() {
     assert!(keep_freed_memory());
 }

@@ -1,10 +1,10 @@
 //! The process's buffer pool: the memory that file data passes through.
 //!
 //! The pool is one contiguous, page-aligned mapping, so a device (RDMA, io_uring) can register it once. Taking a buffer
-//! never waits: when the pool has no room, the buffer comes from the heap and [`PoolStats::heap_fallbacks`] counts it.
+//! never waits: when the pool is full, the buffer comes from the heap and [`PoolStats::heap_fallbacks`] counts it.
 //!
-//! Memory is reused without being cleared. A [`PoolBuffer`] therefore shows only the bytes that were put into it, which
-//! keeps one user's old data out of another's file or padding. Data that stays for long, such as a cache's, must be
+//! Memory is reused without being cleared. A [`PoolBuffer`] therefore exposes only the bytes that were put into it,
+//! which keeps one user's old data out of another's file or padding. Long-lived data, such as a cache's, must be
 //! [copied out](BufferPool::copy_out), or it would drain the pool.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,7 +36,7 @@ pub struct PoolStats {
     pub capacity_bytes: u64,
     /// Bytes in buffers that are in use.
     pub used_bytes: u64,
-    /// Buffers that came from the heap because the pool had no room.
+    /// Buffers that came from the heap because the pool was full.
     pub heap_fallbacks: u64,
     /// Bytes copied by `copy_in` and `copy_out`, or reported with [`BufferPool::count_copy`].
     pub copied_bytes: u64,
@@ -49,19 +49,20 @@ impl BufferPool {
         GLOBAL.get_or_init(|| Self::new(Sizing::of_this_machine().pool_bytes as usize))
     }
 
-    /// A separate pool. It takes address space only, until buffers are used.
+    /// Creates a separate pool. It uses only address space until buffers are used.
     #[must_use]
     pub fn new(bytes: usize) -> Self {
         Self { arena: Arc::new(Arena::new(bytes)), heap_fallbacks: AtomicU64::new(0), copied_bytes: AtomicU64::new(0) }
     }
 
-    /// An empty buffer with room for exactly `capacity` bytes.
+    /// Returns an empty buffer with a capacity of exactly `capacity` bytes.
     #[must_use]
     pub fn take(&self, capacity: usize) -> PoolBuffer {
         PoolBuffer { memory: self.take_for_overwrite(capacity), filled: 0 }
     }
 
-    /// `len` bytes with old contents, for a device read: the caller overwrites all of them or discards the buffer.
+    /// Returns `len` bytes with stale contents, for a device read. The caller must overwrite them all or discard the
+    /// buffer.
     #[must_use]
     pub fn take_for_overwrite(&self, len: usize) -> AlignedBuffer {
         match self.arena.allocate(len) {
@@ -73,7 +74,7 @@ impl BufferPool {
         }
     }
 
-    /// A copy of `data` in a buffer of the pool.
+    /// Copies `data` into a pool buffer.
     #[must_use]
     pub fn copy_in(&self, data: &[u8]) -> Bytes {
         self.count_copy(data.len());
@@ -82,7 +83,7 @@ impl BufferPool {
         buffer.freeze()
     }
 
-    /// The same bytes outside the pool: a copy if they are in it.
+    /// Copies `data` to the heap if it is in the pool, and otherwise returns it unchanged.
     #[must_use]
     pub fn copy_out(&self, data: Bytes) -> Bytes {
         if !self.contains(&data) {
@@ -105,8 +106,9 @@ impl BufferPool {
         offset.is_some_and(|offset| offset < capacity && data.len() <= capacity - offset)
     }
 
-    /// Address and length of the first `most_bytes` of the mapping (`usize::MAX`: all), to register with a device. The
-    /// range is valid as long as the pool, and is never trimmed from now on. Buffers are taken from the front first.
+    /// Returns the address and length of the first `most_bytes` of the mapping (`usize::MAX` for all), to register with
+    /// a device. The range is valid as long as the pool, and is never trimmed again. Buffers are allocated from the
+    /// front first.
     #[must_use]
     pub fn pin(&self, most_bytes: usize) -> (*mut u8, usize) {
         let len = most_bytes.min(self.arena.capacity_bytes());
@@ -114,7 +116,8 @@ impl BufferPool {
         (self.arena.base(), len)
     }
 
-    /// Returns unused pages to the kernel, except for the first 32 MiB and what is pinned; says how many bytes.
+    /// Releases unused pages to the kernel, except the first 32 MiB and pinned pages. Returns the number of bytes
+    /// released.
     pub fn trim(&self) -> usize {
         self.arena.trim(KEPT_BYTES)
     }
@@ -151,16 +154,16 @@ impl PoolBuffer {
         self.filled == 0
     }
 
-    /// The room after the filled part, for `read` or a device to write into; then call [`Self::advance`]. It has old
-    /// contents, which the caller must not read.
+    /// The spare capacity, for `read` or a device to write into before [`Self::advance`] is called. Its contents are
+    /// stale, and the caller must not read them.
     pub fn unfilled(&mut self) -> &mut [u8] {
         &mut self.memory.as_mut()[self.filled..]
     }
 
-    /// Counts `len` more bytes as filled. The caller has overwritten all of them through [`Self::unfilled`].
+    /// Marks `len` more bytes as filled. The caller must have overwritten all of them through [`Self::unfilled`].
     ///
     /// # Panics
-    /// There is less room.
+    /// If `len` exceeds the spare capacity.
     pub fn advance(&mut self, len: usize) {
         assert!(len <= self.unfilled().len(), "a buffer cannot be filled beyond its capacity");
         self.filled += len;
@@ -169,13 +172,13 @@ impl PoolBuffer {
     /// Appends `data`.
     ///
     /// # Panics
-    /// There is less room.
+    /// If `data` exceeds the spare capacity.
     pub fn extend_from_slice(&mut self, data: &[u8]) {
         self.unfilled()[..data.len()].copy_from_slice(data);
         self.filled += data.len();
     }
 
-    /// The filled part. The memory returns to the pool when the last clone or slice is dropped.
+    /// Converts the filled part to `Bytes`. The memory returns to the pool when the last clone or slice is dropped.
     #[must_use]
     pub fn freeze(self) -> Bytes {
         Bytes::from_owner(self)

@@ -20,7 +20,7 @@ pub struct Sizing {
 }
 
 impl Sizing {
-    /// The sizing for a machine with so many cores and so much memory.
+    /// The sizing for a machine with the given cores and memory.
     #[must_use]
     pub fn new(cores: usize, memory_bytes: u64) -> Self {
         Self {
