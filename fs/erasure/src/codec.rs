@@ -1,7 +1,7 @@
-//! The erasure code behind a trait, so that faster kernels with the same matrix can take its place.
+//! The erasure code, behind a trait so that a faster implementation with the same matrix can replace it.
 //!
 //! The matrix is the systematic Vandermonde matrix over GF(2^8) with polynomial 0x11d that `reed-solomon-erasure`
-//! builds; parity on drives depends on it, so it is part of the format and pinned by a test.
+//! builds. Stored parity depends on it, so it is part of the format and pinned by a test.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -16,17 +16,17 @@ pub enum CodecError {
     /// The geometry is outside what Forebay supports.
     #[error("erasure code {geometry} is not supported: K goes from 1 to 32 and M from 0 to 8")]
     Geometry {
-        /// The geometry asked for.
+        /// The requested geometry.
         geometry: Geometry,
     },
-    /// The number of chunks handed in is not the geometry's.
+    /// The number of chunks does not match the geometry.
     #[error("{given} chunks were given where {geometry} needs {wanted}")]
     Count {
         /// The geometry.
         geometry: Geometry,
-        /// Chunks handed in.
+        /// Number of chunks passed in.
         given: usize,
-        /// Chunks needed.
+        /// Number of chunks needed.
         wanted: usize,
     },
     /// Chunks of one stripe differ in length.
@@ -39,21 +39,21 @@ pub enum CodecError {
         /// Length of the first chunk present, in bytes.
         wanted_bytes: usize,
     },
-    /// The chunks' length is no whole number of blocks, or is none, or passes the limit.
+    /// The chunk length is zero, not a multiple of the block size, or above the limit.
     #[error("chunks of {bytes} bytes: a chunk is 1 to 64 blocks of 4096 bytes")]
     Block {
         /// The length in bytes.
         bytes: usize,
     },
-    /// Fewer chunks are left than the geometry's data chunks.
+    /// Fewer than k chunks are present.
     #[error("{present} chunks are left of a {geometry} stripe: at least {} are needed to rebuild it", geometry.data)]
     TooFew {
         /// The geometry.
         geometry: Geometry,
-        /// Chunks handed in.
+        /// Number of chunks present.
         present: usize,
     },
-    /// A chunk index the geometry does not have was wanted.
+    /// A requested chunk index is out of range.
     #[error("chunk {index} was wanted of a {geometry} stripe, which has chunks 0 to {}", geometry.width() - 1)]
     Index {
         /// The geometry.
@@ -65,23 +65,23 @@ pub enum CodecError {
 
 /// Computes parity and rebuilds chunks.
 pub trait Codec: Send + Sync {
-    /// The parity chunks, in order (index k first), of `data`: exactly k chunks of one length.
+    /// Computes the parity chunks, in order from index k. `data` must be exactly k chunks of equal length.
     fn encode(&self, geometry: Geometry, data: &[&[u8]]) -> Result<Vec<Vec<u8>>, CodecError>;
 
-    /// Fills in the chunks named by `wanted` where they are absent, from any k that are present. `chunks` has one entry
-    /// per chunk of the stripe, data first. Chunks that are absent and not wanted stay absent.
+    /// Reconstructs the missing chunks listed in `wanted` from any k present ones. `chunks` has one entry per chunk of
+    /// the stripe, data first. Other missing chunks stay missing.
     fn reconstruct(&self, geometry: Geometry, chunks: &mut [Option<Bytes>], wanted: &[usize])
     -> Result<(), CodecError>;
 }
 
-/// The codec on `reed-solomon-erasure` with its SIMD kernels. Keeps one matrix per geometry that was asked for.
+/// A codec that uses `reed-solomon-erasure` and its SIMD kernels. Caches one matrix per geometry.
 #[derive(Default)]
 pub struct ReedSolomonCodec {
     matrices: RwLock<BTreeMap<Geometry, Arc<ReedSolomon>>>,
 }
 
 impl ReedSolomonCodec {
-    /// A codec that has built no matrix yet.
+    /// Creates a codec. Matrices are built on first use.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -127,7 +127,7 @@ fn check_count(geometry: Geometry, given: usize, wanted: usize) -> Result<(), Co
     Ok(())
 }
 
-/// The one length, in bytes, of the chunks given with their indices; 0 where there are none.
+/// Validates the lengths of the indexed chunks and returns their common length in bytes, or 0 if there are no chunks.
 fn common_length<'a>(chunks: impl Iterator<Item = (usize, &'a [u8])>) -> Result<usize, CodecError> {
     let mut length = None;
     for (index, chunk) in chunks {
@@ -174,7 +174,7 @@ impl Codec for ReedSolomonCodec {
         let matrix = self.matrix(geometry)?;
         let data = usize::from(geometry.data);
         let missing_data: Vec<usize> = (0..data).filter(|&i| chunks[i].is_none()).collect();
-        // Parity is computed from data, so a wanted parity chunk brings every missing data chunk with it.
+        // Parity is computed from data, so rebuilding a parity chunk needs every missing data chunk too.
         let parity_wanted = wanted.iter().any(|&i| i >= data && chunks[i].is_none());
         let rebuilt = if missing_data.is_empty() { Vec::new() } else { rebuild_data(&matrix, chunks, bytes) };
         let at = |i: usize| rebuilt.iter().find(|(index, _)| *index == i).map(|(_, chunk)| chunk);
@@ -201,7 +201,8 @@ impl Codec for ReedSolomonCodec {
     }
 }
 
-/// Every missing data chunk with its index. At least k chunks are present and all have `bytes` bytes.
+/// Reconstructs all missing data chunks and returns them with their indices. Needs at least k chunks, each `bytes`
+/// long.
 fn rebuild_data(matrix: &ReedSolomon, chunks: &[Option<Bytes>], bytes: usize) -> Vec<(usize, Bytes)> {
     let data = matrix.data_shard_count();
     let mut spare = data;

@@ -9,7 +9,7 @@ fn geometry((data, parity): (u8, u8)) -> Geometry {
     Geometry { data, parity }
 }
 
-/// Bytes that depend on `seed` and position, without a period that blocks share.
+/// Generates pseudo-random bytes from `seed` that do not repeat from block to block.
 fn noise(seed: u64, bytes: usize) -> Vec<u8> {
     let mut state = seed | 1;
     (0..bytes)
@@ -48,7 +48,7 @@ proptest! {
 }
 
 #[test]
-fn every_pair_lost_of_four_and_two_rebuilds() {
+fn any_two_lost_chunks_of_4_2_rebuild() {
     let codec = ReedSolomonCodec::new();
     let geometry = geometry((4, 2));
     let whole = stripe(&codec, geometry, 7, limits::BLOCK_BYTES);
@@ -76,7 +76,7 @@ fn parity_bytes_are_part_of_the_format() {
 }
 
 #[test]
-fn wrong_input_is_named() {
+fn invalid_input_returns_specific_errors() {
     let codec = ReedSolomonCodec::new();
     let block = vec![0u8; limits::BLOCK_BYTES];
     let two = vec![0u8; 2 * limits::BLOCK_BYTES];
@@ -92,7 +92,7 @@ fn wrong_input_is_named() {
 }
 
 #[test]
-fn parity_does_not_depend_on_what_its_buffers_held() {
+fn parity_ignores_old_buffer_contents() {
     let (codec, geometry) = (ReedSolomonCodec::new(), Geometry { data: 2, parity: 2 });
     let data: [&[u8]; 2] = [&[0; 4096], &[9; 4096]];
     let (mut first, mut second) = (vec![0xee; 4096], vec![0x55; 4096]);

@@ -1,16 +1,16 @@
-//! Compression: bytes become a *frame*, block by block, and a part of a frame becomes bytes again.
+//! Compresses data block by block into a *frame*, and decompresses any part of a frame.
 //!
-//! Blocks are of [`limits::COMPRESSION_BLOCK_BYTES`]. One that does not get smaller by a sixteenth is kept as it is, and what does not
-//! by an eighth altogether is not worth a frame: whoever reads it has to read whole blocks. What is given up on after its first,
-//! middle and last block did not get smaller costs little.
+//! Blocks are [`limits::COMPRESSION_BLOCK_BYTES`] long. A block that shrinks by less than 1/16 is stored raw. Data that
+//! shrinks by less than 1/8 overall gets no frame, because readers of a frame must read whole blocks. To keep
+//! incompressible data cheap, compression stops if the first, middle and last blocks all fail to shrink.
 
 use bytes::{Bytes, BytesMut};
 use forebay_types::{Codec, FrameRef, FrameWindow, limits};
 
-/// Zstandard's level: the one that costs least.
+/// The Zstandard compression level, chosen for speed.
 const ZSTD_LEVEL: i32 = 1;
 
-/// Why a block cannot be had.
+/// A block failed to decompress.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a block compressed with {codec:?} does not become {expected} bytes: {reason}")]
 pub struct CompressionError {
@@ -19,16 +19,16 @@ pub struct CompressionError {
     reason: String,
 }
 
-/// Bytes that were compressed.
+/// Compressed data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Frame {
-    /// How many of `stored` each block takes; as many as it has where it is not compressed.
+    /// The length of each block in `stored`. A raw block has its original length.
     pub blocks: Vec<u32>,
-    /// The blocks, end to end.
+    /// The concatenated blocks.
     pub stored: Vec<u8>,
 }
 
-/// Compresses at most [`limits::FRAME_MAX_BYTES`]; `None` where that is not worth it.
+/// Compresses up to [`limits::FRAME_MAX_BYTES`]. Returns `None` if the data is larger, or the saving is too small.
 #[must_use]
 pub fn compress(codec: Codec, data: &[u8]) -> Option<Frame> {
     let blocks: Vec<&[u8]> = data.chunks(limits::COMPRESSION_BLOCK_BYTES).collect();
@@ -61,7 +61,7 @@ enum Packer {
 }
 
 impl Packer {
-    /// `None` where there is no memory for it.
+    /// Returns `None` if the compressor cannot be allocated.
     fn new(codec: Codec) -> Option<Self> {
         match codec {
             Codec::Lz4 => {
@@ -71,7 +71,7 @@ impl Packer {
         }
     }
 
-    /// A block, compressed; `None` where it is kept as it is.
+    /// Compresses a block. Returns `None` if it should be stored raw.
     fn pack(&mut self, block: &[u8]) -> Option<Vec<u8>> {
         let packed = match self {
             Self::Lz4(room) => {
@@ -84,11 +84,12 @@ impl Packer {
     }
 }
 
-/// The bytes of a window of a frame, from what the stripe has of it ([`FrameWindow::stored`]).
+/// Decompresses a window of a frame. `stored` holds the stripe's bytes in the range [`FrameWindow::stored`].
 ///
 /// # Errors
 ///
-/// Where a block is not what the frame says. Its checksums were right, so whoever wrote it went wrong.
+/// A block does not decompress to the size that the frame records. Its checksums were valid, so the writer was at
+/// fault.
 pub fn decompress(frame: &FrameRef, window: &FrameWindow, stored: Bytes) -> Result<Bytes, CompressionError> {
     let is_whole = |block: usize| frame.blocks[block] as usize == frame.block_bytes(block);
     if window.blocks.clone().all(is_whole) {

@@ -6,7 +6,8 @@ use super::*;
 
 const BLOCK: usize = limits::COMPRESSION_BLOCK_BYTES;
 
-/// Bytes of which some blocks get smaller and some do not.
+/// Generates a compressible block for each `true` in `kinds` and a random one for each `false`, less `cut` bytes at the
+/// end.
 fn data(kinds: &[bool], cut: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut random = || {
@@ -38,7 +39,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn any_part_of_a_frame_is_what_it_was(
+    fn any_window_of_a_frame_round_trips(
         kinds in proptest::collection::vec(any::<bool>(), 1..=16),
         cut in 0..BLOCK,
         zstd: bool,
@@ -47,7 +48,7 @@ proptest! {
     ) {
         let (codec, data) = (if zstd { Codec::Zstd } else { Codec::Lz4 }, data(&kinds, cut));
         let Some(frame) = compress(codec, &data) else {
-            // So much of it is random that it is not worth it, or only blocks that were not tried get smaller.
+            // Either too much of the data is random, or only blocks that were not probed would shrink.
             let text = kinds.iter().filter(|text| **text).count();
             let tried = [0, kinds.len() / 2, kinds.len() - 1].iter().any(|n| kinds[*n]);
             prop_assert!(!tried || text * 8 <= kinds.len() + 8, "{kinds:?}");
@@ -65,7 +66,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_not_a_frame_is_an_error_and_never_a_panic(mut noise in proptest::collection::vec(any::<u8>(), 1..2000), zstd: bool) {
+    fn garbage_frame_never_panics(mut noise in proptest::collection::vec(any::<u8>(), 1..2000), zstd: bool) {
         let codec = if zstd { Codec::Zstd } else { Codec::Lz4 };
         noise.insert(0, 0xff);
         let frame = Frame { blocks: vec![noise.len() as u32], stored: noise.clone() };
@@ -75,7 +76,7 @@ proptest! {
 }
 
 #[test]
-fn random_bytes_are_not_worth_a_frame_and_text_is() {
+fn text_compresses_and_random_data_does_not() {
     for codec in [Codec::Lz4, Codec::Zstd] {
         assert_eq!(compress(codec, &data(&[false; 16], 0)), None);
         let text = compress(codec, &data(&[true; 16], 0)).unwrap();

@@ -1,4 +1,5 @@
-//! CRC32C (CRC-32/ISCSI), one per block of [`BLOCK_BYTES`]: on drives, on the wire and in memory the same values.
+//! CRC32C (CRC-32/ISCSI), one per block of [`BLOCK_BYTES`]. The same values are used on drives, on the wire and in
+//! memory.
 
 use forebay_types::limits::BLOCK_BYTES;
 
@@ -14,16 +15,15 @@ pub fn block_crcs(bytes: &[u8]) -> Vec<u32> {
     bytes.chunks(BLOCK_BYTES).map(crc32c).collect()
 }
 
-/// A block whose bytes do not have the CRC they should.
+/// A block does not match its CRC.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("block {block} does not have the checksum it was written with")]
 pub struct Mismatch {
-    /// The first such block, counted from the first block handed in.
+    /// Index of the first bad block, relative to the data passed in.
     pub block: u32,
 }
 
-/// Checks that block i of `bytes` has the CRC `crcs[i]`, for every block. A missing CRC is a mismatch, a CRC without a
-/// block as well.
+/// Checks that block i of `bytes` has the CRC `crcs[i]`, for every block. A missing or extra CRC is also a mismatch.
 ///
 /// # Errors
 /// The first block that differs.

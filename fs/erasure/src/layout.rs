@@ -1,26 +1,26 @@
-//! Which chunk of a stripe holds which bytes.
+//! Maps a stripe's data to its chunks.
 //!
-//! A stripe's data is its data chunks laid end to end: byte b is in chunk b / chunk_bytes. What is read is whole
-//! blocks, because a checksum covers a block.
+//! A stripe's data is the concatenation of its data chunks: byte b is in chunk b / chunk_bytes. Reads cover whole
+//! blocks, because each checksum covers a block.
 
 use std::ops::Range;
 
 use forebay_types::{Geometry, limits};
 
-/// Why bytes do not fit a stripe.
+/// Why a stripe layout is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LayoutError {
-    /// More bytes than a stripe of this geometry can have, or none.
+    /// The data is empty, or too large for a stripe of this geometry.
     #[error("{data_bytes} bytes do not fit a {geometry} stripe, which has 1 to {most_bytes}")]
     Size {
         /// The geometry.
         geometry: Geometry,
         /// Bytes to lay out.
         data_bytes: usize,
-        /// Most bytes such a stripe has.
+        /// Maximum data size of such a stripe.
         most_bytes: usize,
     },
-    /// A chunk size that is no whole number of blocks, or is none, or passes the limit.
+    /// The chunk size is zero, not a multiple of the block size, or above the limit.
     #[error("chunks of {chunk_bytes} bytes: a chunk is 1 to 64 blocks of 4096 bytes")]
     Chunk {
         /// The chunk size in bytes.
@@ -28,7 +28,7 @@ pub enum LayoutError {
     },
 }
 
-/// How a stripe is cut.
+/// A stripe's geometry and chunk size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StripeLayout {
     /// Data and parity chunks.
@@ -37,21 +37,21 @@ pub struct StripeLayout {
     pub chunk_bytes: u32,
 }
 
-/// Bytes wanted of one chunk.
+/// The part of a requested range that lies in one chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Piece {
     /// The data chunk, 0 to k-1.
     pub index: u8,
-    /// The wanted bytes within the chunk.
+    /// The requested byte range within the chunk.
     pub bytes: Range<u32>,
-    /// Blocks of the chunk that cover them.
+    /// The chunk's blocks that cover that range.
     pub blocks: Range<u32>,
-    /// Where in the stripe's data the first wanted byte is.
+    /// Offset of the first requested byte in the stripe's data.
     pub stripe_offset: u32,
 }
 
 impl Piece {
-    /// The wanted bytes within the blocks read.
+    /// The requested byte range, relative to the start of `blocks`.
     #[must_use]
     pub fn within_blocks(&self) -> Range<usize> {
         let base = self.blocks.start * limits::BLOCK_BYTES as u32;
@@ -63,7 +63,7 @@ impl StripeLayout {
     /// The layout with the smallest chunks that holds `data_bytes` bytes.
     ///
     /// # Errors
-    /// No bytes, or more than a stripe can have.
+    /// The data is empty, or too large for a stripe.
     pub fn for_data(geometry: Geometry, data_bytes: usize) -> Result<Self, LayoutError> {
         let k = usize::from(geometry.data);
         let most_bytes = k * limits::CHUNK_MAX_BYTES;
@@ -74,13 +74,15 @@ impl StripeLayout {
         Ok(Self { geometry, chunk_bytes })
     }
 
-    /// A layout for things that are read each on its own, and where in the stripe's data each of them goes: within one chunk,
-    /// so that one drive has all of it, unless that would leave more than a fifth of the stripe empty. Then they go end to end.
+    /// Lays out items that are read independently, and returns each item's offset in the stripe's data. Each item lies
+    /// within one chunk, so that one drive serves it. If that does not fit, or would leave more than 1/5 of the stripe
+    /// empty, the items are concatenated instead.
     ///
-    /// Largest first into whichever chunk has least (Graham's LPT rule): the fullest has at most a third more than it must.
+    /// Items go largest first into the emptiest chunk (Graham's LPT rule), so the fullest chunk is at most 1/3 above
+    /// the optimum.
     ///
     /// # Errors
-    /// No bytes, or more than a stripe can have.
+    /// The data is empty, or too large for a stripe.
     pub fn for_several(geometry: Geometry, sizes: &[usize]) -> Result<(Self, Vec<u32>), LayoutError> {
         let total: usize = sizes.iter().sum();
         let end_to_end = Self::for_data(geometry, total)?;
@@ -109,10 +111,10 @@ impl StripeLayout {
         Ok((end_to_end, offsets.collect()))
     }
 
-    /// The layout of a stripe that exists.
+    /// The layout of an existing stripe.
     ///
     /// # Errors
-    /// A chunk size no stripe has.
+    /// The chunk size is invalid.
     pub fn new(geometry: Geometry, chunk_bytes: u32) -> Result<Self, LayoutError> {
         let bytes = chunk_bytes as usize;
         if bytes == 0 || !bytes.is_multiple_of(limits::BLOCK_BYTES) || bytes > limits::CHUNK_MAX_BYTES {
@@ -121,20 +123,20 @@ impl StripeLayout {
         Ok(Self { geometry, chunk_bytes })
     }
 
-    /// Bytes of data a stripe has room for.
+    /// The stripe's data capacity in bytes.
     #[must_use]
     pub fn data_bytes(self) -> u32 {
         u32::from(self.geometry.data) * self.chunk_bytes
     }
 
-    /// Bytes the stripe takes on drives, parity included, headers not.
+    /// The stripe's size on drives, including parity but not headers.
     #[must_use]
     pub fn stored_bytes(self) -> u64 {
         self.geometry.width() as u64 * u64::from(self.chunk_bytes)
     }
 
-    /// The pieces that hold `len` bytes from `offset` of the stripe's data, in order; what lies beyond the stripe's
-    /// data is left out.
+    /// Splits `len` bytes at `offset` of the stripe's data into per-chunk pieces, in order. The range is clipped to the
+    /// stripe's data.
     #[must_use]
     pub fn pieces(self, offset: u32, len: u32) -> Vec<Piece> {
         let block = limits::BLOCK_BYTES as u32;

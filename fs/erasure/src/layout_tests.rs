@@ -17,7 +17,7 @@ proptest! {
     }
 
     #[test]
-    fn several_things_lie_beside_each_other_and_waste_little(
+    fn packed_items_do_not_overlap_and_waste_little(
         k in 1u8..=16,
         sizes in prop::collection::vec(1usize..200_000, 1..40),
     ) {
@@ -57,7 +57,7 @@ proptest! {
 }
 
 #[test]
-fn sizes_no_stripe_has_are_refused() {
+fn invalid_sizes_are_rejected() {
     let geometry = Geometry { data: 4, parity: 2 };
     assert!(StripeLayout::for_data(geometry, 0).is_err());
     assert!(StripeLayout::for_data(geometry, 4 * limits::CHUNK_MAX_BYTES + 1).unwrap_err().to_string().contains("4+2"));
@@ -67,14 +67,14 @@ fn sizes_no_stripe_has_are_refused() {
 }
 
 #[test]
-fn files_of_one_size_are_on_one_drive_each() {
+fn equal_sized_files_are_on_one_drive_each() {
     let geometry = Geometry { data: 4, parity: 2 };
     let (layout, offsets) = StripeLayout::for_several(geometry, &[100_000; 8]).unwrap();
     assert_eq!(layout.chunk_bytes, 200_704);
     for at in offsets {
         assert_eq!(layout.pieces(at, 100_000).len(), 1, "{at}");
     }
-    // One alone is on all: three chunks would be empty.
+    // A single file is spread over all chunks, because three would otherwise be empty.
     let (layout, offsets) = StripeLayout::for_several(geometry, &[100_000]).unwrap();
     assert_eq!((layout, offsets), (StripeLayout::for_data(geometry, 100_000).unwrap(), vec![0]));
 }

@@ -1,11 +1,15 @@
-//! Stripes: how user bytes become chunks, and chunks user bytes again.
+//! Encodes user data into the chunks of a stripe, and decodes it again.
 //!
-//! Job: parity of a stripe's data chunks and the rebuilding of lost chunks ([`Codec`]), the CRC32C that guards every
-//! block ([`crc`]), compression ([`compress`]), and the arithmetic between bytes of a stripe and pieces of its chunks ([`StripeLayout`]).
-//! Invariants: all chunks of a stripe have one length, a multiple of [`forebay_types::limits::BLOCK_BYTES`]; parity is
-//! a function of geometry and data alone, so any member of a cluster computes the same bytes; chunks given to
-//! [`Codec::reconstruct`] have been verified by the caller, because the code itself cannot tell a wrong byte from a
-//! right one. This crate knows no drive, no network and no clock.
+//! [`Codec`] computes parity and reconstructs lost chunks, [`crc`] has the per-block CRC32C, [`compress`] has
+//! compression, and [`StripeLayout`] maps a stripe's bytes to pieces of its chunks. The crate uses no drive, network or
+//! clock.
+//!
+//! Invariants:
+//!
+//! * All chunks of a stripe have the same length, a multiple of [`forebay_types::limits::BLOCK_BYTES`].
+//! * Parity depends only on geometry and data, so every member of a cluster computes the same bytes.
+//! * The caller verifies chunks before passing them to [`Codec::reconstruct`], because the code cannot detect
+//!   corruption.
 #![forbid(unsafe_code)]
 
 mod codec;
