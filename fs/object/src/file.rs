@@ -1,12 +1,12 @@
 //! A directory as a cold tier.
 //!
-//! Objects are regular files; symbolic links and everything else are not there, and no link below the root is ever
-//! followed, so nothing outside it can be reached however a user rearranges what is inside. The directories *above*
-//! the root are the operator's: who attached the tier vouches for them.
+//! Objects are regular files. Symlinks and special files are treated as absent. No symlink below the root is ever
+//! followed, so users cannot reach anything outside the root by rearranging its contents. The directories *above* the
+//! root are trusted: the operator who attached the tier is responsible for them.
 //!
-//! A write goes to a hidden file beside its target ([`TEMP_PREFIX`], never listed), is flushed, and is then renamed
-//! or linked into place, and the directory flushed. The entity tag is modification time, size and inode number:
-//! whatever a program writes changes it.
+//! A write goes to a hidden file next to its target ([`TEMP_PREFIX`], never listed). The file is flushed and renamed or
+//! linked into place, and then the directory is flushed. The ETag consists of modification time, size and inode number,
+//! so any write by an application changes it.
 
 mod access;
 mod path;
@@ -26,9 +26,9 @@ use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use crate::{ObjectMeta, name};
 
-/// Names that begin so are writes under way.
+/// Name prefix of the temporary files of writes in progress.
 pub const TEMP_PREFIX: &str = ".forebay-part.";
-/// Longest an operation on the directory may take: a network filesystem can hang for good.
+/// Timeout for each operation on the directory, because a network filesystem can hang forever.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A directory as a cold tier.
@@ -38,7 +38,7 @@ pub struct FileTier {
 }
 
 impl FileTier {
-    /// The tier whose root is the directory `path`.
+    /// Opens the tier whose root is the directory `path`.
     pub(crate) fn open(path: &str) -> Result<Self, TierError> {
         if !path.starts_with('/') && !path.is_empty() {
             let reason = format!("tier URL 'file://{path}' has no absolute directory: write file:///directory");
@@ -51,13 +51,13 @@ impl FileTier {
         format!("file://{}", name::join(&self.root.to_string_lossy(), key))
     }
 
-    /// What an operating system's error about `key` means to a mover.
+    /// Converts an I/O error on `key` to the error that movers report.
     fn explain(&self, key: &str, error: &io::Error) -> TierError {
         let (url, reason) = (self.url(key), error.to_string());
         match error.kind() {
             _ if path::is_link(error) => TierError::Forbidden { url, reason: "it is a symbolic link".to_owned() },
             io::ErrorKind::NotFound => TierError::Missing { url },
-            // Something that is no directory stands where one would have to be, or the other way round.
+            // A file is where a directory is needed, or the reverse.
             io::ErrorKind::NotADirectory | io::ErrorKind::IsADirectory => TierError::BadName { url, reason },
             io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => TierError::Forbidden { url, reason },
             io::ErrorKind::AlreadyExists => TierError::Exists { url },
@@ -70,7 +70,7 @@ impl FileTier {
         name::check(key).map_err(|reason| TierError::BadName { url: self.url(key), reason: reason.to_owned() })
     }
 
-    /// Does something that may block, about `key`.
+    /// Validates `key` and runs `work` on a blocking thread, with a timeout.
     async fn block<T: Send + 'static>(
         self: Arc<Self>,
         key: &str,
@@ -121,7 +121,7 @@ impl FileTier {
         }
         let mut data = vec![0; range.len as usize];
         let read = file.read_exact_at(&mut data, range.offset);
-        // Looked at again: somebody may have written, or cut the file short, while we were reading.
+        // Check again, because another process may have written or truncated the file during the read.
         unchanged(etag_of(&file.metadata().map_err(explain)?))?;
         read.map_err(explain)?;
         Ok(data.into())
@@ -159,7 +159,7 @@ impl FileTier {
     }
 }
 
-/// What is known of a file.
+/// Builds an object's metadata from a file's.
 fn object(key: String, meta: &std::fs::Metadata) -> ObjectMeta {
     let mtime = Timestamp { secs: meta.mtime(), nanos: meta.mtime_nsec() as u32 };
     ObjectMeta { key, size_bytes: meta.len(), etag: etag_of(meta), mtime }

@@ -28,7 +28,7 @@ fn ok(keys: &[&str]) -> Vec<Result<String, TierError>> {
     keys.iter().map(|key| Ok((*key).to_owned())).collect()
 }
 
-/// A user who owns nothing in these tests and is in no group of theirs.
+/// A user that owns none of the test files and is in none of their groups.
 fn stranger() -> TierUser {
     TierUser { uid: 54_321, gid: 54_321, groups: vec![54_322] }
 }
@@ -38,7 +38,7 @@ fn chmod(path: &Path, mode: u32) {
 }
 
 #[tokio::test]
-async fn what_is_put_can_be_looked_at_read_listed_and_deleted() {
+async fn put_head_read_list_and_delete() {
     let (dir, tier) = tier();
     let meta = put(&tier, "a b/ü%20/c", "hello world", PutMode::Create).await.unwrap();
     assert_eq!((meta.key.as_str(), meta.size_bytes), ("a b/ü%20/c", 11));
@@ -78,7 +78,7 @@ async fn a_write_that_fails_halfway_leaves_nothing() {
     let broken = TierError::Invalid { reason: "the source broke".into() };
     let data = stream::iter([Ok(Bytes::from_static(b"half")), Err(broken.clone())]);
     assert_eq!(tier.put("k", data, None, PutMode::Overwrite, None).await, Err(broken));
-    // The same for one that nobody waits for any more.
+    // The same holds for a cancelled write.
     let never = stream::iter([Ok(Bytes::from_static(b"half"))]).chain(stream::pending());
     let put = tier.put("k", never, None, PutMode::Overwrite, None);
     assert!(tokio::time::timeout(Duration::from_millis(50), put).await.is_err());
@@ -86,7 +86,7 @@ async fn a_write_that_fails_halfway_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn links_odd_files_and_parts_are_not_there() {
+async fn symlinks_special_files_and_temp_files_are_absent() {
     let (dir, tier) = tier();
     let outside = tempfile::tempdir().unwrap();
     std::fs::write(outside.path().join("secret"), "x").unwrap();
@@ -101,14 +101,14 @@ async fn links_odd_files_and_parts_are_not_there() {
     for key in ["out/new", "../new", "a/../../new", ".forebay-part.2", ""] {
         assert!(put(&tier, key, "x", PutMode::Overwrite).await.is_err(), "{key}");
     }
-    // Put in the place of a link, not through it.
+    // A put replaces a symlink instead of following it.
     put(&tier, "file", "mine", PutMode::Overwrite).await.unwrap();
     assert_eq!(std::fs::read(outside.path().join("secret")).unwrap(), b"x");
     assert_eq!(std::fs::read_dir(outside.path()).unwrap().count(), 1);
 }
 
 #[tokio::test]
-async fn a_name_that_is_not_text_is_an_error_in_its_place() {
+async fn non_utf8_name_is_an_error_item_in_the_listing() {
     use std::os::unix::ffi::OsStrExt;
     let (dir, tier) = tier();
     std::fs::write(dir.path().join(std::ffi::OsStr::from_bytes(b"\xff\xfe")), "x").unwrap();
@@ -118,7 +118,7 @@ async fn a_name_that_is_not_text_is_an_error_in_its_place() {
 }
 
 #[tokio::test]
-async fn many_objects_are_listed_as_they_are_read() {
+async fn large_listing_is_streamed() {
     let (dir, tier) = tier();
     for i in 0..3000 {
         std::fs::write(dir.path().join(i.to_string()), "").unwrap();
@@ -128,7 +128,7 @@ async fn many_objects_are_listed_as_they_are_read() {
 }
 
 #[tokio::test]
-async fn users_read_what_modes_let_them() {
+async fn reads_respect_file_modes() {
     let (dir, tier) = tier();
     let user = stranger();
     for key in ["open/a", "open/secret", "closed/b", "blind/c"] {
@@ -158,7 +158,7 @@ async fn users_read_what_modes_let_them() {
 }
 
 #[tokio::test]
-async fn users_write_where_modes_let_them() {
+async fn writes_respect_file_modes() {
     let (dir, tier) = tier();
     let user = stranger();
     chmod(dir.path(), 0o755);
@@ -179,7 +179,7 @@ async fn users_write_where_modes_let_them() {
 }
 
 #[tokio::test]
-async fn what_is_written_for_a_user_is_the_users() {
+async fn files_written_for_a_user_are_owned_by_the_user() {
     if !nix::unistd::geteuid().is_root() {
         return; // Only root can give files away.
     }
@@ -195,7 +195,7 @@ async fn what_is_written_for_a_user_is_the_users() {
 }
 
 #[test]
-fn urls_that_are_no_tiers_are_refused() {
+fn invalid_tier_urls_are_rejected() {
     for url in ["file://relative", "http://x", "s3://", "/dir", "s3://b/../c"] {
         let error = Tier::open(url, "", "", &TierCredentials::default()).unwrap_err();
         assert!(matches!(error, TierError::Invalid { .. }), "{url}");
@@ -209,7 +209,7 @@ fn urls_that_are_no_tiers_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn writes_of_a_user_below_one_new_directory_do_not_stand_in_each_others_way() {
+async fn concurrent_user_writes_share_a_new_directory() {
     if !nix::unistd::geteuid().is_root() {
         return;
     }

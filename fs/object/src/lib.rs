@@ -1,13 +1,16 @@
-//! The cold-tier door: directories and S3 buckets as sets of objects.
+//! Cold tier I/O: directories and S3 buckets as object stores.
 //!
-//! Job: list, look at, read, write and delete the objects of a cold tier, whichever kind it is, with the errors that
+//! [`Tier`] lists, stats, reads, writes and deletes the objects of either kind of tier, and returns the errors that
 //! movers report ([`TierError`]). A tier is a URL: `file:///absolute/directory` ([`file`]) or `s3://bucket/prefix`
-//! ([`s3`]). An object's key is its name below the tier's root, `/` between its parts, UTF-8, nothing encoded.
+//! ([`s3`]). An object's key is its `/`-separated path below the tier's root, in UTF-8 without escaping. The crate
+//! knows nothing of Forebay filesystems or tasks, and makes only a few immediate retries.
 //!
-//! Invariants: a read returns bytes of exactly the object whose entity tag was asked for, or says that it has changed;
-//! a write is there whole or not at all, and durable once acknowledged; every request has a deadline, and a failure
-//! that may pass is [`TierError::Unavailable`]; no message holds a credential. Knows no filesystem of ours, no task
-//! and no retry beyond a few in a row.
+//! Invariants:
+//!
+//! * A read returns data of exactly the object with the requested ETag, or reports that the object has changed.
+//! * A write is atomic, and durable once acknowledged.
+//! * Every request has a deadline, and a transient failure is [`TierError::Unavailable`].
+//! * No message contains a credential.
 #![forbid(unsafe_code)]
 
 pub mod file;
@@ -26,20 +29,20 @@ use futures::stream::{BoxStream, StreamExt};
 use crate::file::FileTier;
 use crate::s3::S3Tier;
 
-/// What is known of an object without reading it.
+/// An object's metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ObjectMeta {
     /// Its key below the tier's root.
     pub key: String,
     /// Its size, in bytes.
     pub size_bytes: u64,
-    /// Its entity tag: changes with its contents. Opaque.
+    /// Its ETag, an opaque value that changes with the contents.
     pub etag: String,
     /// When it was last written.
     pub mtime: Timestamp,
 }
 
-/// What a write does where the key exists already.
+/// What a write does if the key already exists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PutMode {
     /// Fails with [`TierError::Exists`].
@@ -61,8 +64,8 @@ enum Store {
 }
 
 impl Tier {
-    /// The tier at `url`. For `s3`, `endpoint` is the store's URL (empty for Amazon's; `http://` is taken at its
-    /// word), `region` may be empty, and so may `credentials` for a public bucket. Asks the store nothing yet.
+    /// Opens the tier at `url` without contacting it. For `s3`, `endpoint` is the store's URL, or empty for Amazon S3;
+    /// an `http://` endpoint is used without TLS. `region` may be empty, and so may `credentials` for a public bucket.
     pub fn open(url: &str, endpoint: &str, region: &str, credentials: &TierCredentials) -> Result<Self, TierError> {
         let invalid = |reason: String| TierError::Invalid { reason };
         let url = url.trim_end_matches('/');
@@ -85,11 +88,11 @@ impl Tier {
         }
     }
 
-    /// Every object below `prefix` taken as a directory (`""` for the whole tier), in no particular order, fetched as
-    /// the stream is read. `as_user` is the user on whose behalf: where the tier has owners, what that user may not
-    /// read is an error in its place. An object whose key cannot be used is an error in its place too; after any
-    /// other error the stream ends. A prefix that is not there at all is [`TierError::Missing`] for `file`, and empty
-    /// for `s3`, which has no directories.
+    /// Streams all objects below the directory `prefix` (`""` for the whole tier), lazily and in no particular order.
+    ///
+    /// An object whose key is unusable yields an error item, and the stream continues. So does one that `as_user` may
+    /// not read, if the tier has owners. Any other error ends the stream. A prefix that does not exist is
+    /// [`TierError::Missing`] for `file`, and empty for `s3`, which has no directories.
     #[must_use]
     pub fn list(&self, prefix: &str, as_user: Option<&TierUser>) -> BoxStream<'static, Result<ObjectMeta, TierError>> {
         match &self.store {
@@ -98,7 +101,7 @@ impl Tier {
         }
     }
 
-    /// What is known of the object `key`.
+    /// Returns the metadata of the object `key`.
     pub async fn head(&self, key: &str) -> Result<ObjectMeta, TierError> {
         match &self.store {
             Store::File(tier) => tier.clone().head(key).await,
@@ -106,8 +109,8 @@ impl Tier {
         }
     }
 
-    /// Bytes of the object `key`, which must still be the one with this `etag`. A range that passes the object's end
-    /// is an error.
+    /// Reads a range of the object `key`, which must still have this `etag`. A range beyond the object's end is an
+    /// error.
     pub async fn get_range(&self, key: &str, etag: &str, range: ByteRange) -> Result<Bytes, TierError> {
         match &self.store {
             Store::File(tier) => tier.clone().get_range(key, etag, range).await,
@@ -115,12 +118,12 @@ impl Tier {
         }
     }
 
-    /// Writes the object `key` from `data`, of about `size_hint` bytes, and returns what is known of it then. An error
-    /// in `data` ends the write, and leaves nothing. `owner` is on whose behalf: where the tier has owners, that user
-    /// must be allowed to, and becomes the owner of the file and of the directories made for it.
+    /// Writes the object `key` from `data`, of about `size_hint` bytes, and returns its metadata. An error in `data`
+    /// aborts the write and leaves nothing behind. If the tier has owners, `owner` must have permission, and becomes
+    /// the owner of the file and of any directories created for it.
     ///
-    /// For `s3`, [`PutMode::Create`] is certain up to [`s3::SINGLE_PUT_BYTES`]; above, the key is looked for right
-    /// before the upload begins and right before it is completed.
+    /// For `s3`, [`PutMode::Create`] is atomic up to [`s3::SINGLE_PUT_BYTES`]. For larger objects, the key is only
+    /// checked just before the upload begins and just before it is completed.
     pub async fn put<S>(
         &self,
         key: &str,
@@ -138,7 +141,7 @@ impl Tier {
         }
     }
 
-    /// Deletes objects; those that are not there are as good as deleted.
+    /// Deletes objects. Missing ones are ignored.
     pub async fn delete(&self, keys: Vec<String>) -> Result<(), TierError> {
         match &self.store {
             Store::File(tier) => tier.clone().delete(keys).await,
@@ -146,8 +149,8 @@ impl Tier {
         }
     }
 
-    /// Whether `user` may read what is at `prefix` (an object, or a directory to list), or with `write` may make
-    /// objects below it. Where the tier has no owners, everybody may.
+    /// Checks that `user` may read the object or list the directory at `prefix`, or, with `write`, create objects below
+    /// it. Always succeeds if the tier has no owners.
     pub async fn check_access(&self, user: &TierUser, prefix: &str, write: bool) -> Result<(), TierError> {
         match &self.store {
             Store::File(tier) => tier.clone().check_access(user.clone(), prefix, write).await,

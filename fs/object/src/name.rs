@@ -1,11 +1,11 @@
-//! Which keys can be objects.
+//! Validates, joins and splits object keys.
 
-/// Longest part of a key between two `/`, in bytes.
+/// Maximum length of a key component, in bytes.
 const PART_MAX_BYTES: usize = forebay_types::limits::NAME_MAX;
-/// Longest key, in bytes (S3's limit).
+/// Maximum length of a key, in bytes (S3's limit).
 const KEY_MAX_BYTES: usize = 1024;
 
-/// What is wrong with a key; an empty one is the root's. Nothing that passes can lead out of a directory.
+/// Validates a key. The empty key is the root. No valid key can escape its directory.
 pub(crate) fn check(key: &str) -> Result<(), &'static str> {
     if key.len() > KEY_MAX_BYTES {
         return Err("its key is longer than 1024 bytes");
@@ -25,7 +25,7 @@ pub(crate) fn check(key: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// `key` below `prefix`, either of which may be empty.
+/// Joins `prefix` and `key`, either of which may be empty.
 pub(crate) fn join(prefix: &str, key: &str) -> String {
     match (prefix.is_empty(), key.is_empty()) {
         (true, _) => key.to_owned(),
@@ -34,7 +34,7 @@ pub(crate) fn join(prefix: &str, key: &str) -> String {
     }
 }
 
-/// The directory that a key is in, and its name there.
+/// Splits a key into its directory and its last component.
 pub(crate) fn split(key: &str) -> (&str, &str) {
     key.rsplit_once('/').unwrap_or(("", key))
 }

@@ -1,9 +1,9 @@
-//! A bucket, or what is below a prefix of one, as a cold tier.
+//! An S3 bucket, or a prefix in one, as a cold tier.
 //!
-//! Requests name the bucket in their path, which every S3 there is understands. Objects above [`SINGLE_PUT_BYTES`] go
-//! up in parts, several at a time, and an upload that does not come to its end is aborted. Keys that end in `/`, which
-//! some tools make to stand for directories, are not objects here. Keys with empty parts, `.`, `..` or control
-//! characters cannot be files and end a listing with an error that names them.
+//! Requests use path-style addressing, which every S3 implementation supports. Objects above [`SINGLE_PUT_BYTES`] use a
+//! concurrent multipart upload, which is aborted if it does not complete. Keys that end in `/`, which some tools create
+//! as directory markers, are not treated as objects. Keys with empty components, `.`, `..` or control characters cannot
+//! be files, and end a listing with an error that names them.
 
 mod upload;
 
@@ -25,23 +25,23 @@ use crate::{ObjectMeta, name};
 
 /// Up to this size, in bytes, an object is written with one request.
 pub const SINGLE_PUT_BYTES: usize = 8 * 1024 * 1024;
-/// Longest a connection may take to be made.
+/// Timeout for establishing a connection.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
-/// Longest one request may take.
+/// Timeout for one request.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(60);
-/// A failing request is tried again this often, and not later than this after it was first sent.
+/// A failed request is retried up to this many times, and only within `RETRY_DEADLINE` of its first attempt.
 const RETRIES: usize = 3;
 const RETRY_DEADLINE: Duration = Duration::from_secs(15);
-/// Longest an operation of a few requests may take, whatever the store does.
+/// Timeout for an operation of a few requests, including retries.
 const OPERATION_DEADLINE: Duration = Duration::from_secs(120);
-/// Region that stores without regions are content with.
+/// The region used if none is configured. Stores without regions accept it.
 const DEFAULT_REGION: &str = "us-east-1";
-/// Empty objects of a listing that are looked at at a time, to tell them from directory markers.
+/// Concurrent `HEAD` requests in a listing, which distinguish empty objects from directory markers.
 const MARKER_LOOKUPS: usize = 16;
-/// Most bytes of a store's error that are passed on.
+/// A store's error message is truncated to this many bytes.
 const REASON_MAX_BYTES: usize = 400;
 
-/// A bucket, or what is below a prefix of one.
+/// An S3 bucket, or a prefix in one.
 #[derive(Debug)]
 pub struct S3Tier {
     store: AmazonS3,
@@ -50,7 +50,7 @@ pub struct S3Tier {
 }
 
 impl S3Tier {
-    /// The tier at `bucket/prefix` (the prefix may be absent).
+    /// Opens the tier at `bucket/prefix`. The prefix is optional.
     pub(crate) fn open(
         location: &str,
         endpoint: &str,
@@ -97,14 +97,14 @@ impl S3Tier {
         name::join(&format!("s3://{}", self.bucket), &name::join(&self.prefix, key))
     }
 
-    /// The object's whole key in the bucket.
+    /// Returns the object's full key in the bucket.
     fn path(&self, key: &str) -> Result<Path, TierError> {
         let bad = |reason: String| TierError::BadName { url: self.url(key), reason };
         name::check(key).map_err(|reason| bad(reason.to_owned()))?;
         Path::parse(name::join(&self.prefix, key)).map_err(|e| bad(e.to_string()))
     }
 
-    /// What a store's error about `key` means to a mover.
+    /// Converts a store error on `key` to the error that movers report.
     fn explain(&self, key: &str, error: &Error) -> TierError {
         let (url, reason) = (self.url(key), reason(error));
         match error {
@@ -123,7 +123,7 @@ impl S3Tier {
         }
     }
 
-    /// Waits for something about `key`, no longer than an operation may take.
+    /// Runs an operation on `key` with the operation timeout.
     async fn within<T>(&self, key: &str, work: impl Future<Output = Result<T, TierError>>) -> Result<T, TierError> {
         let late = || TierError::Unavailable {
             url: self.url(key),
@@ -153,7 +153,7 @@ impl S3Tier {
         let path = self.path(key)?;
         let options = GetOptions {
             if_match: Some(etag.to_owned()),
-            // A range of no bytes cannot be asked for: ask for no bytes of the object instead.
+            // S3 cannot express an empty range, so send a `HEAD` request instead.
             range: (range.len > 0).then(|| GetRange::Bounded(range.offset..range.end())),
             head: range.len == 0,
             ..GetOptions::default()
@@ -163,7 +163,7 @@ impl S3Tier {
                 Err(Error::Precondition { .. }) => return Err(self.changed(key, etag).await),
                 other => other.map_err(|e| self.explain(key, &e))?,
             };
-            // Some stores take no notice of the condition.
+            // Some stores ignore `If-Match`.
             match &got.meta.e_tag {
                 Some(found) if found != etag => return Err(self.changed(key, etag).await),
                 _ if range.len == 0 => return Ok(Bytes::new()),
@@ -203,11 +203,12 @@ impl S3Tier {
                 async move {
                     let meta = found.map_err(|e| tier.explain(&prefix, &e))?;
                     let key = meta.location.as_ref().get(root..).unwrap_or_default().to_owned();
-                    // Some stores list no tags; an object without one could not be told from a later one of its key.
+                    // Some stores list no ETags. Without one, an object cannot be distinguished from a later version.
                     if meta.size > 0 && meta.e_tag.is_some() {
                         return Ok(Some(tier.object(key, &meta)));
                     }
-                    // The listing has lost the slash that tells a marker: an object of that name would be found.
+                    // The listing strips a directory marker's trailing slash. A `HEAD` finds only a real object of that
+                    // name.
                     if key == prefix {
                         return Ok(None);
                     }
@@ -239,13 +240,13 @@ impl S3Tier {
     }
 }
 
-/// The HTTP status that a generic error speaks of. Listings and the first and last request of an upload fail with
-/// nothing else to tell it by.
+/// Extracts the HTTP status from a generic error's text. Errors from listings, and from the first and last request of a
+/// multipart upload, carry no other indication.
 fn status(reason: &str) -> Option<&str> {
     reason.split_once("status code: ")?.1.get(..3)
 }
 
-/// What the store said, without the page it may have said it on.
+/// Returns the store's error message, truncated because it may include a whole error page.
 fn reason(error: &Error) -> String {
     let mut text = error.to_string();
     let mut end = text.len().min(REASON_MAX_BYTES);

@@ -1,4 +1,4 @@
-//! A directory as a tier on a filesystem that knows no `RENAME_NOREPLACE`, as network filesystems do not.
+//! Tests a directory tier on a filesystem that lacks `RENAME_NOREPLACE`, as network filesystems do.
 
 use bytes::Bytes;
 use forebay_object::{PutMode, Tier};
@@ -6,13 +6,13 @@ use forebay_testbed::Disk;
 use forebay_wire::cluster::TierCredentials;
 use futures::stream::{self, StreamExt, TryStreamExt};
 
-/// Writers of one new directory; objects of each.
+/// Concurrent writers per new directory, and the number of directories tested.
 const WRITERS: usize = 8;
 const ROUNDS: usize = 40;
 
-/// A directory that one write had just made was replaced by another's, and the first write ended in ENOENT.
+/// One write may replace the directory that another has just created. That write must not fail with `ENOENT`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_that_make_the_same_directory_at_once_all_arrive() {
+async fn concurrent_writes_creating_one_directory_all_succeed() {
     let disk = Disk::mount();
     let tier = Tier::open(&format!("file://{}", disk.path().display()), "", "", &TierCredentials::default()).unwrap();
     for round in 0..ROUNDS {

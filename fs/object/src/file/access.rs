@@ -1,5 +1,5 @@
-//! What a user may do with a file, from its owner, group and mode, as the operating system would decide for a process
-//! of that user. Access control lists count as far as the mode shows them: not for a named user or group.
+//! Permission checks on behalf of a user, based on owner, group and mode, as the kernel would make them. ACLs count
+//! only as far as the mode reflects them; entries for named users and groups are ignored.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -16,7 +16,7 @@ use crate::name;
 pub(super) const READ: u32 = 4;
 /// Permission to change a file, or the entries of a directory.
 pub(super) const WRITE: u32 = 2;
-/// Permission to pass through a directory.
+/// Permission to traverse a directory.
 pub(super) const SEARCH: u32 = 1;
 const STICKY: u32 = 0o1000;
 
@@ -36,7 +36,7 @@ fn metadata(file: &impl AsFd) -> io::Result<Metadata> {
     File::from(file.as_fd().try_clone_to_owned()?).metadata()
 }
 
-/// Refuses unless `user` has all of `wanted` on an open file; the operator, who is no user, has.
+/// Fails unless `user` has all of `wanted` on an open file. `None` is the operator, and always passes.
 pub(super) fn may(file: &impl AsFd, user: Option<&TierUser>, wanted: u32) -> io::Result<()> {
     let Some(user) = user else { return Ok(()) };
     let meta = metadata(file)?;
@@ -54,7 +54,7 @@ pub(super) fn may(file: &impl AsFd, user: Option<&TierUser>, wanted: u32) -> io:
     Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
 }
 
-/// Refuses unless `user` may put a file called `name` in the open directory `dir`, in place of one that is there.
+/// Fails unless `user` may create or replace the file `name` in the open directory `dir`.
 pub(super) fn may_replace(dir: &OwnedFd, name: &str, user: Option<&TierUser>) -> io::Result<()> {
     may(dir, user, WRITE | SEARCH)?;
     let (Some(user), Ok(there)) = (user, open_file_in(dir, name)) else { return Ok(()) };
@@ -67,7 +67,7 @@ pub(super) fn may_replace(dir: &OwnedFd, name: &str, user: Option<&TierUser>) ->
 }
 
 impl FileTier {
-    /// Whether `user` may read the object, or list the directory, at `prefix`.
+    /// Checks that `user` may read the object, or list the directory, at `prefix`.
     pub(super) fn may_read(&self, prefix: &str, user: &TierUser) -> Result<(), TierError> {
         let explain = |e: io::Error| self.explain(prefix, &e);
         let (dir, name) = name::split(prefix);
@@ -79,7 +79,7 @@ impl FileTier {
         may(&dir, Some(user), READ | SEARCH).map_err(explain)
     }
 
-    /// Whether `user` may make objects below `prefix`; directories that are not there yet would be made.
+    /// Checks that `user` may create objects below `prefix`, including any missing directories.
     pub(super) fn may_write(&self, prefix: &str, user: &TierUser) -> Result<(), TierError> {
         let mut dir = prefix;
         loop {

@@ -1,4 +1,4 @@
-//! From keys to open files, one part at a time, never through a link.
+//! Resolves keys to open files, one path component at a time and without following symlinks.
 
 use std::fs::File;
 use std::io;
@@ -13,7 +13,7 @@ use super::{FileTier, TEMP_PREFIX};
 use crate::name;
 
 const DIR: OFlag = OFlag::O_RDONLY.union(OFlag::O_DIRECTORY).union(OFlag::O_CLOEXEC);
-// Without O_NONBLOCK, opening a FIFO would wait for somebody to write to it.
+// Without O_NONBLOCK, opening a FIFO would block until it has a writer.
 const FILE: OFlag = OFlag::O_RDONLY.union(OFlag::O_NONBLOCK).union(OFlag::O_CLOEXEC);
 
 impl FileTier {
@@ -22,8 +22,8 @@ impl FileTier {
         Ok(open(&self.root, DIR, Mode::empty())?)
     }
 
-    /// Opens the directory `dir`; on behalf of `user`, who must be allowed to pass through every directory on the way
-    /// and through it.
+    /// Opens the directory `dir`. If `user` is given, checks search permission on it and on every directory leading to
+    /// it.
     pub(super) fn open_dir(&self, dir: &str, user: Option<&TierUser>) -> io::Result<OwnedFd> {
         let mut fd = self.open_root()?;
         may(&fd, user, SEARCH)?;
@@ -41,12 +41,12 @@ impl FileTier {
     }
 }
 
-/// Opens the directory `name` of a directory.
+/// Opens the subdirectory `name` of `dir`.
 pub(super) fn step(dir: &OwnedFd, name: &str) -> io::Result<OwnedFd> {
     Ok(openat(dir, name, DIR | OFlag::O_NOFOLLOW, Mode::empty())?)
 }
 
-/// Opens the regular file `name` of a directory. What is not a regular file is not there.
+/// Opens the regular file `name` in `dir`. Other file types are treated as absent.
 pub(super) fn open_file_in(dir: &OwnedFd, name: &str) -> io::Result<File> {
     if name.is_empty() || name.starts_with(TEMP_PREFIX) {
         return Err(io::ErrorKind::NotFound.into());
@@ -58,7 +58,7 @@ pub(super) fn open_file_in(dir: &OwnedFd, name: &str) -> io::Result<File> {
     }
 }
 
-/// Whether opening failed because a symbolic link stands there.
+/// Whether an open failed because it hit a symlink.
 pub(super) fn is_link(error: &io::Error) -> bool {
     error.raw_os_error() == Some(nix::errno::Errno::ELOOP as i32)
 }

@@ -1,4 +1,4 @@
-//! Writing a file: beside its target, flushed, then put in place in one step.
+//! Atomic file writes: write a temporary file next to the target, flush it, and move it into place.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -19,10 +19,10 @@ use super::path::step;
 use super::{FileTier, TEMP_PREFIX, object};
 use crate::{ObjectMeta, PutMode, name};
 
-/// How often a write begins anew because the directory it has made is gone again.
+/// Maximum number of retries when the directory that a write created has been replaced.
 const REPLACED_MOST: u32 = 16;
 
-/// A write under way; its file is removed where it does not come to its end.
+/// A write in progress. Dropping it before it completes removes the temporary file.
 struct Part {
     dir: OwnedFd,
     name: String,
@@ -34,7 +34,7 @@ struct Part {
 impl Drop for Part {
     fn drop(&mut self) {
         if !self.placed {
-            // Nothing can be done about it; the name says what it is, and it is never listed.
+            // A failure cannot be handled here. The leftover file has a recognisable name and is never listed.
             let _ = unlinkat(&self.dir, self.temp.as_str(), UnlinkatFlags::NoRemoveDir);
         }
     }
@@ -76,7 +76,7 @@ impl FileTier {
         let mut tries = 0;
         loop {
             match self.begin_once(key, user) {
-                // Another write has put its directory in the place of ours, which was still empty: see `make_dir`.
+                // A concurrent write replaced our new, still empty directory with its own; see `make_dir`.
                 Err(error) if gone(&error) && tries < REPLACED_MOST => tries += 1,
                 begun => return begun,
             }
@@ -93,7 +93,7 @@ impl FileTier {
         Ok(Part { dir, name: name.to_owned(), temp, file, placed: false })
     }
 
-    /// Opens the directory `dir`, making what is missing of it, durably.
+    /// Opens the directory `dir`, durably creating any missing components.
     fn make_dirs(&self, dir: &str, user: Option<&TierUser>) -> io::Result<OwnedFd> {
         let mut fd = self.open_root()?;
         may(&fd, user, SEARCH)?;
@@ -108,7 +108,7 @@ impl FileTier {
     }
 }
 
-/// A name that no object has, and no other write under way.
+/// Returns a random name that collides with no object and no other write in progress.
 fn temp_name() -> io::Result<String> {
     let mut random = [0; 8];
     getrandom::fill(&mut random).map_err(|e| io::Error::other(e.to_string()))?;
@@ -117,13 +117,13 @@ fn temp_name() -> io::Result<String> {
 
 fn make_dir(parent: &OwnedFd, name: &str, user: Option<&TierUser>) -> io::Result<OwnedFd> {
     may(parent, user, WRITE | SEARCH)?;
-    // Made aside and given away there: another write below the same directory must not find it before it is the user's.
+    // Create and chown it under a temporary name, so that a concurrent write cannot find it before the user owns it.
     let temp = temp_name()?;
     mkdirat(parent, temp.as_str(), Mode::from_bits_truncate(0o755))?;
     let placed = step(parent, &temp).and_then(|dir| {
         give(&dir, user)?;
         match renameat2(parent, temp.as_str(), parent, name, RenameFlags::RENAME_NOREPLACE) {
-            // Network filesystems know no such flag; without it only an empty directory could be replaced.
+            // Network filesystems lack this flag. A plain rename can replace only an empty directory.
             Err(Errno::EINVAL | Errno::ENOSYS) => renameat(parent, temp.as_str(), parent, name)?,
             other => other?,
         }
@@ -159,7 +159,7 @@ fn end(mut part: Part, key: &str, mode: PutMode, owner: Option<&TierUser>) -> io
             renameat(&part.dir, part.temp.as_str(), &part.dir, part.name.as_str())?;
             part.placed = true;
         }
-        // The hidden name goes away with the part.
+        // Unlike a rename, a link fails if the target exists. The temporary name is removed either way.
         PutMode::Create => {
             linkat(&part.dir, part.temp.as_str(), &part.dir, part.name.as_str(), AtFlags::empty())?;
             unlinkat(&part.dir, part.temp.as_str(), UnlinkatFlags::NoRemoveDir)?;

@@ -1,4 +1,4 @@
-//! Listing a directory tree: depth first, one page of objects ahead of the reader.
+//! Lists a directory tree depth first, staying at most one page of objects ahead of the reader.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -14,9 +14,9 @@ use super::path::{is_link, open_file_in, step};
 use super::{FileTier, TEMP_PREFIX, object};
 use crate::{ObjectMeta, name};
 
-/// Most objects found ahead of the reader.
+/// Maximum number of objects buffered ahead of the reader.
 const AHEAD: usize = 1024;
-/// Deepest nesting of directories: each level holds two descriptors while it is walked.
+/// Maximum directory depth. Each level holds two descriptors while it is walked.
 const DEPTH_MAX: usize = 128;
 
 type Found = Result<ObjectMeta, TierError>;
@@ -29,7 +29,7 @@ struct Level {
 
 impl Level {
     fn open(key: String, dir: OwnedFd) -> io::Result<Self> {
-        // A descriptor of its own: reading entries moves the one it is done with.
+        // Use a separate descriptor, because reading entries advances its offset.
         let entries = Dir::from_fd(step(&dir, ".")?)?.into_iter();
         Ok(Self { key, dir, entries })
     }
@@ -43,17 +43,17 @@ impl FileTier {
     ) -> impl Stream<Item = Found> + Send + 'static {
         let (sender, found) = mpsc::channel(AHEAD);
         let prefix = prefix.to_owned();
-        // Ends with the stream: when nobody reads any more, sending fails.
+        // The task ends with the stream: once the receiver is dropped, sending fails.
         tokio::task::spawn_blocking(move || {
             if let Err(error) = self.walk(prefix, user.as_ref(), &sender) {
-                // Nobody is there any more to whom it would matter.
+                // If this fails, the reader is gone and no longer needs the error.
                 let _ = sender.blocking_send(Err(error));
             }
         });
         stream::unfold(found, |mut found| async move { Some((found.recv().await?, found)) })
     }
 
-    /// Sends every object below `prefix`; an error is one that ends the walk.
+    /// Sends every object below `prefix`. Returns only errors that end the walk; others are sent in the stream.
     fn walk(&self, prefix: String, user: Option<&TierUser>, found: &mpsc::Sender<Found>) -> Result<(), TierError> {
         self.checked(&prefix)?;
         let begin = || {
@@ -111,7 +111,7 @@ impl FileTier {
         let look = || match kind {
             Some(Type::File) => look_at_file(dir, name, key, user),
             Some(Type::Directory) => look_at_dir(dir, name, key, user),
-            // The filesystem does not say what it is.
+            // The filesystem does not report entry types.
             None => match look_at_dir(dir, name, key, user) {
                 Err(e) if e.kind() == io::ErrorKind::NotADirectory => look_at_file(dir, name, key, user),
                 other => other,
@@ -119,7 +119,8 @@ impl FileTier {
             Some(_) => Ok(Visit::Nothing),
         };
         match look() {
-            // Gone, or become something else, since the directory was read; or a link, which is not there for us.
+            // The entry was removed or changed type since the directory was read, or is a symlink, which counts as
+            // absent.
             Err(e) if e.kind() == io::ErrorKind::NotFound || is_link(&e) => Ok(Visit::Nothing),
             other => other.map_err(|e| self.explain(key, &e)),
         }

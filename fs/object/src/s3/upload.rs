@@ -1,4 +1,4 @@
-//! Writing an object: one request while it is small, in parts from there on.
+//! Writes an object: one request if it is small, and a multipart upload otherwise.
 
 use bytes::Bytes;
 use forebay_wire::tier::TierError;
@@ -9,15 +9,15 @@ use super::{S3Tier, SINGLE_PUT_BYTES};
 use crate::{ObjectMeta, PutMode};
 
 const MIB: u64 = 1024 * 1024;
-/// Size of parts where the object's is not known beforehand: enough for 160 GB in S3's 10,000 parts.
+/// Part size if the object's size is unknown: enough for 160 GB within S3's limit of 10,000 parts.
 const PART_BYTES: u64 = 16 * MIB;
 const PART_MIN_BYTES: u64 = 8 * MIB;
-/// Parts that an object may have, with some to spare for hints that are too low.
+/// Target maximum number of parts, leaving a margin for size hints that are too low.
 const PARTS: u64 = 9000;
-/// Parts under way at a time, so at most this many and one more are in memory.
+/// Maximum number of parts in flight. At most this many plus one are in memory.
 const PARTS_AT_A_TIME: usize = 4;
 
-/// An upload in parts; aborted where it does not come to its end, so that the store keeps no parts.
+/// A multipart upload. Dropping it before it completes aborts it, so that the store keeps no parts.
 struct Upload {
     parts: Option<Box<dyn MultipartUpload>>,
     under_way: FuturesUnordered<UploadPart>,
@@ -56,7 +56,7 @@ impl Drop for Upload {
     }
 }
 
-/// Bytes that have come and are not yet sent.
+/// Data that has been received but not yet uploaded.
 #[derive(Default)]
 struct Gathered {
     chunks: Vec<Bytes>,
@@ -69,7 +69,7 @@ impl Gathered {
         self.chunks.push(bytes);
     }
 
-    /// The first `len` bytes; fewer where there are no more.
+    /// Removes and returns the first `len` bytes, or all if there are fewer.
     fn take(&mut self, len: u64) -> PutPayload {
         let mut taken = Vec::new();
         let mut left = len.min(self.len);
@@ -89,7 +89,7 @@ impl Gathered {
     }
 }
 
-/// All parts but the last must be of one size: the one that fits an object of `size_hint` bytes into [`PARTS`].
+/// Chooses a part size that fits `size_hint` bytes into [`PARTS`] parts. All parts but the last must have this size.
 fn part_bytes(size_hint: Option<u64>) -> u64 {
     match size_hint {
         Some(size) => (size.div_ceil(PARTS).div_ceil(MIB) * MIB).max(PART_MIN_BYTES),
@@ -170,7 +170,7 @@ impl S3Tier {
         self.head(key).await
     }
 
-    /// Refuses to create what is there already.
+    /// In `Create` mode, fails if the object already exists.
     async fn absent(&self, key: &str, mode: PutMode) -> Result<(), TierError> {
         if mode == PutMode::Overwrite {
             return Ok(());
