@@ -1,18 +1,18 @@
-//! How long to wait before trying again.
+//! Exponential backoff for retries.
 
-/// Wait after the first failure, in milliseconds.
+/// Delay after the first failure, in milliseconds.
 pub const FIRST_MS: u64 = 200;
-/// Longest wait, in milliseconds: what a store that is back is left idle at most.
+/// Maximum delay, in milliseconds. It bounds how long a recovered store stays idle.
 pub const LONGEST_MS: u64 = 15_000;
 
-/// Waits that grow with every failure in a row.
+/// A delay that doubles with each consecutive failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backoff {
     failures: u32,
 }
 
 impl Backoff {
-    /// One more failure: how long to wait, in milliseconds.
+    /// Records a failure and returns the delay before the next attempt, in milliseconds.
     pub fn failed(&mut self) -> u64 {
         let wait = FIRST_MS.saturating_mul(1 << self.failures.min(32)).min(LONGEST_MS);
         self.failures += 1;

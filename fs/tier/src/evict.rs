@@ -1,25 +1,25 @@
-//! Which hot bytes are given up, and where they are cold.
+//! Plans evictions: which hot data to free, and whether it already has a cold copy.
 //!
-//! Hot are stripes and inline bytes; holes have nothing to give up. A part ends where the hot bytes do, and where its
-//! exchange or its object would become too large.
+//! Stripes and inline data are hot; holes have nothing to evict. A part ends where the hot data ends, or where its
+//! extent exchange or its object would become too large.
 
 use forebay_types::{Attr, ByteRange, Extent, Location, limits};
 
 use crate::origin::Origin;
 
-/// Most bytes of an object that evicting makes.
+/// Maximum size of an object that eviction writes.
 pub const OBJECT_MAX_BYTES: u64 = 64 << 20;
 
-/// One object, or part of one, and one exchange.
+/// A unit of eviction: one object, or a range of one, and one extent exchange.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Part {
-    /// The file's bytes.
+    /// The range of the file.
     pub range: ByteRange,
-    /// What must still be the map of `range` when it is exchanged.
+    /// The extents that `range` must still have when it is exchanged.
     pub expect: Vec<Extent>,
 }
 
-/// The parts of what is hot among `extents`, which are in order.
+/// Splits the hot data in the sorted `extents` into parts.
 #[must_use]
 pub fn plan(extents: &[Extent]) -> Vec<Part> {
     let mut parts: Vec<Part> = Vec::new();
@@ -53,24 +53,25 @@ pub fn plan(extents: &[Extent]) -> Vec<Part> {
     parts
 }
 
-/// An extent in pieces no larger than an object may be.
+/// Splits an extent into pieces of at most the maximum object size.
 fn cut(extent: &Extent) -> impl Iterator<Item = Extent> {
     (0..extent.range.len.div_ceil(OBJECT_MAX_BYTES))
         .filter_map(move |n| extent.clip(ByteRange::new(extent.range.offset + n * OBJECT_MAX_BYTES, OBJECT_MAX_BYTES)))
 }
 
-/// Where a file's hot bytes are, or may be, cold already.
+/// Whether a file's hot data already has a cold copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Copy {
-    /// In the object the file came from.
+    /// The file equals the object that it was imported from.
     Known,
-    /// There as well, unless they have been changed: compare the bytes.
+    /// The file may still equal that object; the caller must compare the data.
     Likely,
-    /// Nowhere.
+    /// There is no cold copy.
     None,
 }
 
-/// What a file's origin says of its hot bytes. It says so of the object as it was: look whether it still is.
+/// Decides from a file's origin record whether it has a cold copy. The record describes the object as it was, so the
+/// caller must check that the object is unchanged.
 #[must_use]
 pub fn copy(attr: &Attr, origin: Option<&Origin>) -> Copy {
     match origin {
@@ -80,7 +81,7 @@ pub fn copy(attr: &Attr, origin: Option<&Origin>) -> Copy {
     }
 }
 
-/// Bytes among `extents` that are hot.
+/// Returns the number of hot bytes in `extents`.
 #[must_use]
 pub fn hot_bytes(extents: &[Extent]) -> u64 {
     let is_hot = |extent: &&Extent| {

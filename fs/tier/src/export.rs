@@ -1,24 +1,24 @@
-//! What an export may read, how it tells contents apart, and where it writes.
+//! Export policy: read permission, content hashes and destination keys.
 
 use forebay_types::{Attr, FileKind};
 use forebay_wire::tier::TierUser;
 
 use crate::name;
 
-/// Objects up to this size, in bytes, are read back after they were written.
+/// Objects up to this size, in bytes, are read back for verification after the upload.
 pub const READ_BACK_MAX_BYTES: u64 = 8 << 20;
 
-/// Added to the name of a result that is called like the export's manifest or marker.
+/// Suffix for a result that has the same name as the export's manifest or marker.
 const SET_ASIDE: &str = ".earlier";
-/// Most names that are tried for a manifest, marker or version.
+/// Maximum number of names to try for a manifest, marker or version.
 const NAMES_MAX: u32 = 100;
 
-/// Contents, as they are read.
+/// An incremental hash of a file's contents.
 #[derive(Clone, Debug, Default)]
 pub struct Digest(blake3::Hasher);
 
 impl Digest {
-    /// The next bytes.
+    /// Adds `bytes` to the hash.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
@@ -30,7 +30,7 @@ impl Digest {
     }
 }
 
-/// Whether a user may read a file, by its owner, group and mode; the operator may.
+/// Whether `user` may read a file, based on its owner, group and mode. The operator (`None`) and root always may.
 #[must_use]
 pub fn may_read(attr: &Attr, user: Option<&TierUser>) -> bool {
     let Some(user) = user.filter(|user| user.uid != 0) else { return true };
@@ -42,8 +42,8 @@ pub fn may_read(attr: &Attr, user: Option<&TierUser>) -> bool {
     attr.mode >> shift & 4 != 0
 }
 
-/// The keys an export of `root` to `prefix` writes: a directory's files are below the prefix, a file becomes the object
-/// `prefix` itself, and its manifest and marker lie beside it.
+/// The keys that an export to `prefix` writes. A directory's files go below the prefix. A single file becomes the
+/// object `prefix` itself, with its manifest and marker next to it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Keys {
     prefix: String,
@@ -51,7 +51,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// The keys for a root of this kind.
+    /// The keys for an export whose root has this kind.
     #[must_use]
     pub fn new(kind: FileKind, prefix: &str) -> Self {
         let prefix = name::trim(prefix).to_owned();
@@ -82,20 +82,22 @@ impl Keys {
         name::join(&self.beside, key)
     }
 
-    /// The path of a file for people and for the manifest: below the root, or the file's own name.
+    /// The path to show in messages and in the manifest: relative to the root, or the file's own name if it is the
+    /// root.
     #[must_use]
     pub fn shown<'a>(&'a self, path: &'a str) -> &'a str {
         if path.is_empty() { name::split(&self.prefix).1 } else { path }
     }
 }
 
-/// Whether a destination prefix is written as a directory.
+/// Whether a destination prefix denotes a directory: it is empty or ends in `/`.
 #[must_use]
 pub fn is_directory(prefix: &str) -> bool {
     prefix.is_empty() || prefix.ends_with('/')
 }
 
-/// The suffixes to try, in order, until a name is free: none, `.TAG`, `.TAG.2` and so on. Only the first without a tag.
+/// The suffixes to try, in order, until a name is free: none, `.TAG`, `.TAG.2` and so on. With an empty tag, only the
+/// first.
 #[must_use]
 pub fn suffixes(tag: &str) -> Vec<String> {
     let suffix = |n| match n {

@@ -3,7 +3,7 @@ use forebay_types::{InodeId, Timestamp};
 use super::*;
 
 #[test]
-fn a_file_is_the_prefix_and_a_directory_is_below_it() {
+fn keys_of_file_and_directory_exports() {
     let dir = Keys::new(FileKind::Directory, "out/7/");
     assert_eq!((dir.file("a/b"), dir.beside("_manifest")), ("out/7/a/b".into(), "out/7/_manifest".into()));
     assert_eq!(dir.shown("a/b"), "a/b");
@@ -14,7 +14,7 @@ fn a_file_is_the_prefix_and_a_directory_is_below_it() {
 }
 
 #[test]
-fn reading_goes_by_the_first_class_that_fits() {
+fn may_read_uses_the_first_matching_class() {
     let time = Timestamp::default();
     let attr = |mode| Attr {
         ino: InodeId(1024),
@@ -49,7 +49,7 @@ fn reading_goes_by_the_first_class_that_fits() {
 }
 
 #[test]
-fn a_digest_does_not_depend_on_how_the_bytes_came() {
+fn digest_does_not_depend_on_chunking() {
     let (mut one, mut two) = (Digest::default(), Digest::default());
     one.update(b"abc");
     two.update(b"a");
@@ -80,7 +80,7 @@ fn a_name_that_is_taken_gets_the_tag() {
 }
 
 #[test]
-fn results_named_like_the_manifest_or_marker_move_aside_and_stay_distinct() {
+fn results_with_reserved_names_are_renamed_uniquely() {
     let moved = |path| set_aside(path, ["_m.json", "DONE"]);
     assert_eq!(moved("_m.json"), "_m.json.earlier");
     assert_eq!(moved("_m.json.earlier"), "_m.json.earlier.earlier");

@@ -1,4 +1,4 @@
-//! Fences: while a tier is checked and detached, a mover starts no task that could make a file depend on it.
+//! Tier fences. While a tier is checked and detached, a mover starts no task that could make a file depend on it.
 //!
 //! A fence expires unless it is renewed, so a killed `forebay fs tier detach` blocks nothing for long.
 
@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use forebay_types::{FsId, TierId, Uuid};
 use forebay_wire::tier::{TaskSpec, TierError};
 
-/// Longest time that one request keeps a fence in place.
+/// Maximum time for which one request keeps a fence in place.
 const HOLD_MAX_MS: u32 = 120_000;
 
-/// Whether a task writes to a tier, or can leave files with bytes in it.
+/// Whether a task writes to the tier `fenced` of filesystem `of`, or can leave files with data in it.
 #[must_use]
 pub fn uses(spec: &TaskSpec, of: FsId, fenced: TierId) -> bool {
     match spec {
@@ -41,18 +41,18 @@ impl Fences {
         self.0.insert(token, Fence { fs, tier, until_ms }).is_some()
     }
 
-    /// Whether a task may start.
+    /// Checks that a task may start.
     ///
     /// # Errors
-    /// [`TierError::Unavailable`] where a fence refuses it.
+    /// [`TierError::Unavailable`] if a fence blocks it.
     pub fn admit(&self, now_ms: u64, spec: &TaskSpec) -> Result<(), TierError> {
         self.check(now_ms, |fence| uses(spec, fence.fs, fence.tier))
     }
 
-    /// Whether a tier may be probed; the stager admits a job only after a probe.
+    /// Checks that a tier may be probed. The stager admits a job only after a probe.
     ///
     /// # Errors
-    /// [`TierError::Unavailable`] where the tier is fenced.
+    /// [`TierError::Unavailable`] if the tier is fenced.
     pub fn admit_probe(&self, now_ms: u64, tier: TierId) -> Result<(), TierError> {
         self.check(now_ms, |fence| fence.tier == tier)
     }

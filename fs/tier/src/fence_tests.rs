@@ -10,7 +10,7 @@ fn evict(fs: u32, tier: u32) -> TaskSpec {
 }
 
 #[test]
-fn a_fence_refuses_evictions_to_any_tier_of_its_filesystem_and_lets_recalls_pass() {
+fn fence_blocks_its_filesystems_evictions_but_not_recalls() {
     let mut fences = Fences::default();
     fences.set(0, TOKEN, FENCED, 100);
     assert!(fences.admit(1, &evict(1, 2)).unwrap_err().is_transient());
@@ -20,7 +20,7 @@ fn a_fence_refuses_evictions_to_any_tier_of_its_filesystem_and_lets_recalls_pass
 }
 
 #[test]
-fn a_fence_ends_when_it_expires_or_is_lifted_and_reports_a_gap() {
+fn fence_expires_or_is_lifted_and_reports_a_gap() {
     let mut fences = Fences::default();
     assert!(!fences.set(0, TOKEN, FENCED, 100));
     assert!(fences.set(99, TOKEN, FENCED, 100));

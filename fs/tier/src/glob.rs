@@ -1,14 +1,16 @@
-//! Globs over relative keys.
+//! Glob patterns for relative keys.
 //!
-//! `?` is one character, `*` any number, neither of them a `/`; `[a-z]` and `[!a-z]` one character (not) listed; `**`
-//! anything, `/` too, and `**/` any number of directories, none included. A pattern without a `/` is compared with the
-//! name alone, at any depth; one with a `/` with the whole relative key; one that ends in `/` means everything below.
-//! Case counts, and `%` is an ordinary character. Matching takes time proportional to pattern times key, whatever both
-//! are.
+//! * `?` matches one character and `*` any number. Neither matches `/`.
+//! * `[a-z]` matches one listed character, and `[!a-z]` one that is not listed.
+//! * `**` matches anything, including `/`. `**/` matches zero or more directories.
+//!
+//! A pattern without `/` matches the last component, at any depth. A pattern with `/` matches the whole relative key,
+//! and one that ends in `/` matches everything below that directory. Matching is case-sensitive, and `%` is an ordinary
+//! character. The time is at worst proportional to pattern length times key length.
 
 use forebay_wire::tier::TierError;
 
-/// Longest pattern, in bytes.
+/// Maximum length of a pattern, in bytes.
 pub const PATTERN_MAX_BYTES: usize = 1024;
 
 /// A parsed pattern.

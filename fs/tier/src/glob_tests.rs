@@ -7,7 +7,7 @@ fn matches(pattern: &str, key: &str) -> bool {
 }
 
 #[test]
-fn patterns_mean_what_the_module_says() {
+fn patterns_match_as_documented() {
     for (pattern, yes, no) in [
         ("*.tar", &["a.tar", "x/y/a.tar", ".tar"][..], &["a.tar.gz", "a.tar/b"][..]),
         ("train/*.jpg", &["train/1.jpg"], &["train/a/1.jpg", "x/train/1.jpg", "1.jpg"]),
@@ -27,7 +27,7 @@ fn patterns_mean_what_the_module_says() {
 }
 
 #[test]
-fn broken_patterns_are_refused_by_name() {
+fn invalid_pattern_errors_quote_the_pattern() {
     for pattern in ["", "[abc", "[", "[!", "x[a-", &"x".repeat(1025)] {
         let TierError::Invalid { reason } = Glob::parse(pattern).unwrap_err() else { panic!("{pattern}") };
         assert!(reason.contains(&format!("'{pattern}'")), "{reason}");
@@ -55,7 +55,7 @@ fn naive(pattern: &[u8], text: &[u8]) -> bool {
 proptest! {
     #[test]
     fn matching_agrees_with_the_obvious_matcher(pattern in "[ab?*]{0,4}x?/[ab*]{1,4}", text in "[abx/]{0,8}") {
-        // `**/` also matches no directory at all, which the obvious matcher does not know, and a leading slash anchors.
+        // The naive matcher does not know that `**/` also matches zero directories, or that a leading slash anchors.
         prop_assume!(!pattern.contains("**/") && !pattern.starts_with('/'));
         prop_assert_eq!(matches(&pattern, &text), naive(pattern.as_bytes(), text.as_bytes()));
     }

@@ -1,11 +1,11 @@
-//! Holds: who keeps data hot.
+//! Holds, which protect data from eviction.
 //!
-//! A hold is an extended attribute of a file or a directory, named after its holder; it covers everything below.
+//! A hold is an extended attribute on a file or directory, named after its holder. It covers everything below.
 
-/// What the name of a hold begins with; the rest is the holder's name.
+/// Prefix of a hold's attribute name. The rest is the holder's name.
 pub const XATTR_PREFIX: &str = "trusted.forebay.hold.";
 
-/// The first holder among the names of an inode's extended attributes.
+/// Returns the alphabetically first holder among an inode's extended attribute names.
 pub fn holder<'a>(names: impl IntoIterator<Item = &'a [u8]>) -> Option<String> {
     names
         .into_iter()

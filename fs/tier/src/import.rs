@@ -1,4 +1,4 @@
-//! Which objects are imported, as what, and what an existing file means.
+//! Import policy: which objects to import, the files that they become, and how to treat existing files.
 
 use forebay_types::{Attr, ByteRange, Extent, FileKind, Location, ObjectRef, TierId};
 use forebay_wire::tier::TierError;
@@ -6,10 +6,10 @@ use forebay_wire::tier::TierError;
 use crate::glob::Glob;
 use crate::origin::Origin;
 
-/// Most patterns of one kind.
+/// Maximum number of include patterns, and of exclude patterns.
 const PATTERNS_MAX: usize = 64;
 
-/// Which keys are taken.
+/// An include/exclude filter for keys.
 #[derive(Clone, Debug, Default)]
 pub struct Selection {
     include: Vec<Glob>,
@@ -17,10 +17,10 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// Keys that match one of `include` (all where there are none) and none of `exclude`.
+    /// Builds a filter for keys that match some `include` pattern (all keys if there is none) and no `exclude` pattern.
     ///
     /// # Errors
-    /// [`TierError::Invalid`] for a pattern that is none, or too many.
+    /// [`TierError::Invalid`] if a pattern is invalid, or there are too many.
     pub fn parse(include: &[String], exclude: &[String]) -> Result<Self, TierError> {
         let parse = |patterns: &[String]| {
             if patterns.len() > PATTERNS_MAX {
@@ -32,7 +32,7 @@ impl Selection {
         Ok(Self { include: parse(include)?, exclude: parse(exclude)? })
     }
 
-    /// Whether a relative key is taken.
+    /// Whether a relative key is selected.
     #[must_use]
     pub fn takes(&self, relative: &str) -> bool {
         let among = |globs: &[Glob]| globs.iter().any(|glob| glob.matches(relative));
@@ -40,13 +40,13 @@ impl Selection {
     }
 }
 
-/// Permission bits of directories made for files of `mode`: execute where the files have read.
+/// Returns the mode of directories created for files of `mode`: execute is added wherever the files have read.
 #[must_use]
 pub fn directory_mode(mode: u16) -> u16 {
     mode & 0o777 | (mode & 0o444) >> 2
 }
 
-/// The extents of a file that is an object.
+/// Returns the extents of a file that is backed by one whole object.
 #[must_use]
 pub fn extents(tier: TierId, key: &str, etag: &str, size_bytes: u64) -> Vec<Extent> {
     if size_bytes == 0 {
@@ -56,20 +56,21 @@ pub fn extents(tier: TierId, key: &str, etag: &str, size_bytes: u64) -> Vec<Exte
     vec![Extent { range: ByteRange::new(0, size_bytes), location: Location::Object(object) }]
 }
 
-/// What a name that exists already means for the import of an object.
+/// How an existing directory entry relates to the object being imported.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Existing {
-    /// It is this object's file: nothing to do.
+    /// It was imported from this object, so there is nothing to do.
     Same,
-    /// It was imported from this key, but the object has changed since; the entity tag it had.
+    /// It was imported from this key, but the object has changed since. Holds the old ETag.
     Changed(String),
-    /// It is a directory: one key is both a file and a directory.
+    /// It is a directory, so the key is both a file and a directory.
     Directory,
-    /// It is something that was not imported from this key.
+    /// It was not imported from this key.
     Foreign,
 }
 
-/// What the file `attr`, with some of its extents and its origin record, is to the import of an object.
+/// Classifies an existing file from its attributes, some of its extents and its origin record. `wanted` is the object's
+/// tier, key, ETag and size.
 #[must_use]
 pub fn existing(attr: &Attr, found: &[Extent], origin: Option<&Origin>, wanted: (TierId, &str, &str, u64)) -> Existing {
     let (tier, key, etag, size_bytes) = wanted;
@@ -86,7 +87,7 @@ pub fn existing(attr: &Attr, found: &[Extent], origin: Option<&Origin>, wanted: 
     match recorded.or(cold) {
         Some(had) if had == etag => Existing::Same,
         Some(had) => Existing::Changed(had.to_owned()),
-        // An empty file has no extent that could say where it is from.
+        // An empty file has no extent that could identify its source.
         None if attr.size == 0 && size_bytes == 0 => Existing::Same,
         None => Existing::Foreign,
     }

@@ -39,7 +39,7 @@ fn directories_get_execute_where_files_have_read() {
 }
 
 #[test]
-fn selection_takes_what_is_included_and_not_excluded() {
+fn selection_applies_includes_and_excludes() {
     let selection = |include: &[&str], exclude: &[&str]| {
         let own = |list: &[&str]| list.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>();
         Selection::parse(&own(include), &own(exclude))
@@ -53,7 +53,7 @@ fn selection_takes_what_is_included_and_not_excluded() {
 }
 
 #[test]
-fn existing_tells_the_same_object_from_others() {
+fn existing_distinguishes_the_same_object_from_others() {
     let tier = TierId(3);
     let wanted = (tier, "k", "e", 10);
     let file = attr(FileKind::Regular, 10);

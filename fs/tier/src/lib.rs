@@ -1,13 +1,17 @@
-//! The tier core: what movers do, decided without doing it.
+//! The tier core: the movers' decisions, without I/O, clock, async code or threads.
 //!
-//! Job: say which path an object's key becomes ([`name`], [`glob`], [`import`]), which parts of a file are fetched
-//! ([`recall`]) or given up ([`evict`]), when a cold copy is known to be the file's ([`origin`]), who keeps data hot
-//! ([`hold`]), what an export reads and writes ([`export`], [`link`], [`manifest`], [`pieces`]), how far a task is
-//! ([`progress`], [`table`], [`backoff`]), and which tasks must wait while a tier is detached ([`fence`]).
+//! * [`name`], [`glob`] and [`import`] select objects and map their keys to paths.
+//! * [`recall`] and [`evict`] plan which parts of a file to fetch or free.
+//! * [`origin`] tracks whether a file still equals its cold copy, and [`hold`] whether it is protected from eviction.
+//! * [`export`], [`link`], [`manifest`] and [`pieces`] decide what an export reads and writes.
+//! * [`progress`], [`table`] and [`backoff`] track tasks and their retries.
+//! * [`fence`] blocks tasks while a tier is being detached.
 //!
-//! Invariants: every plan is computed from what is there now, so a task started again goes on where it was; a part
-//! covers bytes that are neighbours both in the file and where they come from, and names exactly the extents that must
-//! still be there when it is exchanged. Knows no I/O, clock, async or thread.
+//! Invariants:
+//!
+//! * Every plan is computed from the current state, so a restarted task resumes where it stopped.
+//! * A part is contiguous both in the file and in its source, and lists exactly the extents that must still be there
+//!   when it is exchanged.
 #![forbid(unsafe_code)]
 
 pub mod backoff;

@@ -1,33 +1,33 @@
-//! Resolves a path in a job's view as the job's kernel did, but never looks at anything outside the view.
+//! Resolves a path in a job's view as the job's kernel did, but never accesses anything outside the view.
 //!
 //! The caller alternates [`Resolver::step`] and [`Resolver::found`], and does each lookup with the user's credentials.
-//! Outside the view the path is followed by its text alone, so that a link which leaves the view and returns is still
+//! Outside the view the path is resolved lexically, so that a link which leaves the view and returns is still
 //! recognised.
 
 use std::collections::VecDeque;
 
 use forebay_types::InodeId;
 
-/// Most links followed in one path, as in Linux.
+/// Maximum number of symlinks followed in one path, as in Linux.
 const LINKS_MAX: u32 = 40;
 /// The directory of a view that holds links to its inputs.
 const INPUTS: &[u8] = b"in";
 
-/// The names and inodes that lead from the view to a file, without any link.
+/// The symlink-free path from the view to a file, as names and inodes.
 pub type Trail = Vec<(Vec<u8>, InodeId)>;
 
-/// Where a path leads.
+/// The result of resolving a path.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Target {
-    /// To something in the view; the view itself has an empty trail.
+    /// A file or directory in the view. The view itself has an empty trail.
     Inside(Trail),
-    /// To nothing.
+    /// The path does not exist.
     Missing,
-    /// Through too many links.
+    /// The path has too many symlinks.
     Loop,
-    /// To this absolute path, which the removal of a scratch does not affect.
+    /// An absolute path outside the view, which removing a scratch directory does not affect.
     Outside(String),
-    /// To this absolute path in another job's view, or in what may be this view below another mount point.
+    /// An absolute path in another job's view, or in what may be this view below another mount point.
     OtherScratch(String),
 }
 
@@ -41,7 +41,7 @@ pub enum Step {
         /// The name.
         name: Vec<u8>,
     },
-    /// The result.
+    /// Resolution has finished.
     Done(Target),
 }
 
@@ -63,9 +63,9 @@ pub enum Entry {
 pub struct Resolver {
     view: InodeId,
     view_path: Vec<Vec<u8>>,
-    /// The position while it is outside the view, from the node's root.
+    /// The current position while it is outside the view, relative to the node's root.
     outside: Option<Vec<Vec<u8>>>,
-    /// The position while it is inside.
+    /// The current position while it is inside the view.
     trail: Trail,
     pending: VecDeque<Vec<u8>>,
     links: u32,
@@ -114,7 +114,7 @@ impl Resolver {
         Step::Done(self.outside.as_ref().map_or_else(|| Target::Inside(self.trail.clone()), |path| self.classify(path)))
     }
 
-    /// Takes the result of the lookup that [`Self::step`] returned.
+    /// Supplies the result of the lookup that [`Self::step`] returned.
     pub fn found(&mut self, entry: Entry) {
         let name = self.pending.pop_front().unwrap_or_default();
         match entry {

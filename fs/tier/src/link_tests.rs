@@ -24,7 +24,7 @@ fn resolve(target: &str) -> Target {
 }
 
 #[test]
-fn every_spelling_of_a_path_in_the_view_leads_to_the_same_file() {
+fn equivalent_paths_resolve_to_the_same_file() {
     let trail = [("work", 2), ("run-3", 4), ("model", 5)].map(|(name, ino)| (name.into(), InodeId(ino)));
     for target in [
         "../run-3/model",
@@ -49,7 +49,7 @@ fn dangling_and_looping_links_lead_nowhere() {
 }
 
 #[test]
-fn a_path_out_of_the_view_is_told_apart_from_one_into_another_scratch() {
+fn outside_paths_are_distinguished_from_other_views() {
     for path in ["/", "/etc/hostname", "/mnt/forebay/alice/x", "/mnt/forebay-datasets/job/7/in/set", "/home/job/8/x"] {
         assert_eq!(resolve(path), Target::Outside(path.into()));
     }

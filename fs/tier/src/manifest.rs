@@ -1,7 +1,7 @@
-//! What an export writes about itself: a manifest of everything it copied, and a marker that says it is complete.
+//! The metadata of an export: a manifest of everything it copied, and a marker that shows it is complete.
 //!
-//! JSON, entries ordered by path, so that the same export writes the same bytes. Times are seconds and nanoseconds
-//! since 1970 UTC, permission bits octal.
+//! Both are JSON. Entries are sorted by path, so repeating an export writes the same bytes. Times are seconds and
+//! nanoseconds since the Unix epoch, and permission bits are octal.
 
 use std::collections::HashSet;
 
@@ -10,22 +10,22 @@ use serde::{Deserialize, Serialize};
 
 /// Version of the format.
 pub const VERSION: u32 = 1;
-/// Largest manifest that is read back, in bytes.
+/// Maximum size of a manifest that is read back, in bytes.
 pub const READ_MAX_BYTES: u64 = 256 << 20;
 
-/// A manifest.
+/// The list of everything that an export copied.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct Manifest {
     /// [`VERSION`].
     pub version: u32,
-    /// What the export was asked to carry along.
+    /// The label given in the export request.
     pub label: String,
-    /// Tells apart exports with one label; empty in manifests of release 0.1.0.
+    /// Distinguishes exports with the same label; empty in manifests of release 0.1.0.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,
-    /// Files, each an object.
+    /// Regular files, each stored as an object.
     pub files: Vec<FileEntry>,
-    /// Directories that are empty, of which objects would tell nothing.
+    /// Empty directories, which no object represents.
     pub directories: Vec<DirectoryEntry>,
     /// Symbolic links that were not replaced by a copy of their target.
     pub symlinks: Vec<SymlinkEntry>,
@@ -34,21 +34,21 @@ pub struct Manifest {
     pub special_files: Vec<String>,
 }
 
-/// A file.
+/// An exported file.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct FileEntry {
     /// Path below the export's root, and key below its prefix.
     pub path: String,
     /// Size in bytes.
     pub size: u64,
-    /// Entity tag of the object.
+    /// ETag of the object.
     pub etag: String,
     /// BLAKE3 of the contents, in hexadecimal.
     pub blake3: String,
     /// Permission bits.
     #[serde(with = "octal")]
     pub mode: u16,
-    /// Last change of the contents.
+    /// Modification time.
     pub mtime: Timestamp,
 }
 
@@ -67,9 +67,9 @@ pub struct DirectoryEntry {
 pub struct SymlinkEntry {
     /// Path below the export's root.
     pub path: String,
-    /// What it points to.
+    /// The link's target.
     pub target: String,
-    /// Path of the target below the export's root, where the export has copied it.
+    /// Path of the target below the export's root, if the export has copied it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolves_to: Option<String>,
 }
@@ -79,17 +79,17 @@ pub struct SymlinkEntry {
 pub struct Marker {
     /// [`VERSION`].
     pub version: u32,
-    /// What the export was asked to carry along.
+    /// The label given in the export request.
     pub label: String,
     /// [`Manifest::id`].
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,
-    /// Name of the manifest, where that is not the usual one.
+    /// Name of the manifest, if it is not the default one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manifest: Option<String>,
-    /// Files in the manifest.
+    /// Number of files in the manifest.
     pub files: u64,
-    /// Their bytes.
+    /// Their total size in bytes.
     pub bytes: u64,
 }
 
@@ -104,7 +104,7 @@ pub struct Author {
 }
 
 impl Author {
-    /// Whether this export, or an interrupted run of it, wrote `text`. Without an id in the text, the label decides.
+    /// Whether this export, or an interrupted run of it, wrote `text`. If `text` has no id, only the label is compared.
     #[must_use]
     pub fn wrote(&self, text: &[u8]) -> bool {
         serde_json::from_slice::<Self>(text)
@@ -119,21 +119,21 @@ impl Author {
 }
 
 impl Manifest {
-    /// Whether an export that overwrites has outdated the manifest `old`: it has replaced one of its files, or `old`
-    /// lists none.
+    /// Whether this export, run in overwrite mode, makes the manifest `old` obsolete: it has replaced one of the files
+    /// in `old`, or `old` lists none.
     #[must_use]
     pub fn outdates(&self, old: &Self) -> bool {
         let paths: HashSet<&str> = self.files.iter().map(|file| file.path.as_str()).collect();
         old.files.is_empty() || old.files.iter().any(|file| paths.contains(file.path.as_str()))
     }
 
-    /// A manifest of nothing yet.
+    /// Creates an empty manifest.
     #[must_use]
     pub fn new(label: &str) -> Self {
         Self { version: VERSION, label: label.to_owned(), ..Self::default() }
     }
 
-    /// The manifest as text, in the order of paths.
+    /// Sorts the entries by path and encodes the manifest as JSON.
     #[must_use]
     pub fn encode(&mut self) -> Vec<u8> {
         self.files.sort_by(|a, b| a.path.cmp(&b.path));
@@ -143,13 +143,13 @@ impl Manifest {
         text(self)
     }
 
-    /// Reads a manifest; `None` where it is none of this version.
+    /// Decodes a manifest. Returns `None` if `text` is not a manifest of this version.
     #[must_use]
     pub fn decode(text: &[u8]) -> Option<Self> {
         serde_json::from_slice(text).ok().filter(|manifest: &Self| manifest.version == VERSION)
     }
 
-    /// The marker that goes with it.
+    /// Builds the marker for this manifest.
     #[must_use]
     pub fn marker(&self) -> Marker {
         Marker {
@@ -164,13 +164,13 @@ impl Manifest {
 }
 
 impl Marker {
-    /// Reads a marker; `None` where it is none of this version.
+    /// Decodes a marker. Returns `None` if `text` is not a marker of this version.
     #[must_use]
     pub fn decode(text: &[u8]) -> Option<Self> {
         serde_json::from_slice(text).ok().filter(|marker: &Self| marker.version == VERSION)
     }
 
-    /// The marker as text.
+    /// Encodes the marker as JSON.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         text(self)

@@ -65,13 +65,13 @@ fn golden_manifest_and_marker() {
 }
 
 #[test]
-fn what_is_no_manifest_of_this_version_is_none() {
+fn invalid_or_newer_manifest_decodes_to_none() {
     assert_eq!(Manifest::decode(b"not json"), None);
     assert_eq!(Manifest::decode(br#"{"version":2,"label":"","files":[],"directories":[],"symlinks":[]}"#), None);
 }
 
 #[test]
-fn the_order_things_were_found_in_does_not_show() {
+fn encoding_does_not_depend_on_entry_order() {
     let (mut one, mut other) = (Manifest::new("x"), Manifest::new("x"));
     one.files = vec![file("a", 1), file("b", 2), file("a/b", 3)];
     other.files = one.files.iter().rev().cloned().collect();
@@ -93,7 +93,7 @@ fn an_export_recognises_its_own_manifest_marker_and_claim() {
 }
 
 #[test]
-fn a_manifest_is_outdated_only_by_an_export_of_one_of_its_files() {
+fn manifest_is_outdated_only_by_overlapping_exports() {
     let of =
         |paths: &[&str]| Manifest { files: paths.iter().map(|path| file(path, 1)).collect(), ..Manifest::new("x") };
     assert!(of(&["a", "b"]).outdates(&of(&["b", "c"])) && of(&["a"]).outdates(&of(&[])));

@@ -1,21 +1,21 @@
-//! From object keys to paths and back.
+//! Maps object keys to paths and back.
 //!
-//! A key is split at `/`; its parts are the names. Nothing is folded or decoded: `A` and `a` are two files, and `%2F`
-//! is four characters. A key that cannot be a path is refused by name rather than changed.
+//! A key is split at `/` into path components. There is no case folding or decoding: `A` and `a` are two files, and
+//! `%2F` stays as it is. A key that cannot be a path is not changed, but rejected with an error that names it.
 
 use forebay_types::limits;
 use forebay_wire::tier::TierError;
 
-/// Objects that evicting made are below this key; they are no part of what can be imported.
+/// Key prefix of the objects that eviction writes. They are never imported.
 pub const EVICTED_PREFIX: &str = ".forebay-evicted";
 
-/// What a prefix names, as a key: without `/` at its end.
+/// Strips trailing slashes from a prefix.
 #[must_use]
 pub fn trim(prefix: &str) -> &str {
     prefix.trim_end_matches('/')
 }
 
-/// `name` below `prefix`, either of which may be empty.
+/// Joins `prefix` and `name`, either of which may be empty.
 #[must_use]
 pub fn join(prefix: &str, name: &str) -> String {
     match (trim(prefix), name) {
@@ -25,13 +25,13 @@ pub fn join(prefix: &str, name: &str) -> String {
     }
 }
 
-/// The key's directory (empty for none) and its name.
+/// Splits a key into its directory (empty if there is none) and its last component.
 #[must_use]
 pub fn split(key: &str) -> (&str, &str) {
     key.rsplit_once('/').unwrap_or(("", key))
 }
 
-/// The part of `key` below `prefix` as a directory; `None` where it is not below it, or is of [`EVICTED_PREFIX`].
+/// Returns `key` relative to the directory `prefix`, or `None` if it is outside that or under [`EVICTED_PREFIX`].
 #[must_use]
 pub fn below<'a>(prefix: &str, key: &'a str) -> Option<&'a str> {
     if key.strip_prefix(EVICTED_PREFIX).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) {
@@ -43,10 +43,10 @@ pub fn below<'a>(prefix: &str, key: &'a str) -> Option<&'a str> {
     }
 }
 
-/// The names a relative key becomes, the file's last. `url` is for the message.
+/// Splits a relative key into path components, ending with the file name. `url` is used in the error.
 ///
 /// # Errors
-/// [`TierError::BadName`] where a part is empty, `.`, `..`, over-long, or has a NUL.
+/// [`TierError::BadName`] if a component is empty, `.`, `..` or too long, or contains a NUL.
 pub fn components<'a>(relative: &'a str, url: &str) -> Result<Vec<&'a str>, TierError> {
     let parts: Vec<&str> = relative.split('/').collect();
     let wrong = |part: &&str| match *part {
@@ -62,8 +62,8 @@ pub fn components<'a>(relative: &'a str, url: &str) -> Result<Vec<&'a str>, Tier
     }
 }
 
-/// The key of an object that holds evicted bytes. `unique` makes it one that nobody else writes: two hosts that evict
-/// the same bytes must not replace each other's object, since the file's map is pinned to one.
+/// Returns the key for an object of evicted data. `unique` keeps writers apart: two hosts that evict the same range
+/// must not replace each other's object, because the file's extents are pinned to one of them.
 #[must_use]
 pub fn evicted_key(
     fs: forebay_types::FsId,

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use super::*;
 
 #[test]
-fn keys_that_cannot_be_paths_are_refused_with_their_url() {
+fn invalid_keys_are_rejected_with_their_url() {
     for bad in ["", "a//b", "/a", "a/", "./a", "a/../b", "..", "a\0", &"x".repeat(256)] {
         let error = components(bad, "s3://b/k").unwrap_err();
         assert!(matches!(error, TierError::BadName { ref url, .. } if url == "s3://b/k"), "{bad:?}: {error}");
@@ -28,7 +28,7 @@ fn below_takes_the_prefix_as_a_directory() {
 
 proptest! {
     #[test]
-    fn a_key_comes_back_from_its_parts(parts in prop::collection::vec("[a-z%. ]{1,8}", 1..6), prefix in "[a-z]{0,4}/?") {
+    fn key_round_trips_through_its_components(parts in prop::collection::vec("[a-z%. ]{1,8}", 1..6), prefix in "[a-z]{0,4}/?") {
         let relative = parts.join("/");
         let key = join(&prefix, &relative);
         prop_assert_eq!(below(&prefix, &key), Some(relative.as_str()));

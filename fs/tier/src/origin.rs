@@ -1,9 +1,9 @@
-//! Which object a file's bytes are known to equal.
+//! Tracks which object a file's data is known to equal.
 //!
-//! A recalled file's extents no longer name the object they came from, so the recall leaves a record of it, together
-//! with the inode's version from which on it holds: any later change makes the version another, and the record a hint
-//! that has to be checked against the bytes. Each exchange of bytes brings the record along: a recall may end at any moment, and who
-//! imports the object again has to know the file for it.
+//! A recalled file's extents no longer reference their source object, so recall stores an origin record with the inode
+//! version for which it is valid. Any later change raises the version, which turns the record into a hint that must be
+//! verified against the data. Every extent exchange also writes the record, because a recall may stop at any point, and
+//! a repeated import must still recognise the file.
 
 use forebay_types::{Attr, Extent, Location, ObjectRef, TierId};
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,7 @@ pub struct Origin {
     pub tier: TierId,
     /// Its key below the tier's root.
     pub key: String,
-    /// Its entity tag.
+    /// Its ETag.
     pub etag: String,
     /// Its size in bytes, which was the file's.
     pub size: u64,
@@ -27,19 +27,19 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// The record's text; `None` for one that cannot be read.
+    /// Decodes a record. Returns `None` if it is unreadable.
     #[must_use]
     pub fn decode(value: &[u8]) -> Option<Self> {
         serde_json::from_slice(value).ok()
     }
 
-    /// The record as text.
+    /// Encodes the record as JSON.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings and numbers can always be written")
     }
 
-    /// The origin of a file that is all cold: each of its bytes is in one object, in its place.
+    /// Returns the origin of a file whose extents are all cold and map one whole object at the same offsets.
     #[must_use]
     pub fn of_cold(attr: &Attr, extents: &[Extent]) -> Option<Self> {
         let mut at = 0;
@@ -63,13 +63,13 @@ impl Origin {
         })
     }
 
-    /// Whether the record is of the file as it is in `attr`.
+    /// Whether the record is valid for the file's current version and size.
     #[must_use]
     pub fn holds_for(&self, attr: &Attr) -> bool {
         self.version == attr.version && self.size == attr.size
     }
 
-    /// The object's bytes from `offset` on, as an extent names them.
+    /// Returns the extent location of the object's data at `offset`.
     #[must_use]
     pub fn location(&self, offset: u64) -> Location {
         Location::Object(ObjectRef {
@@ -82,18 +82,18 @@ impl Origin {
     }
 }
 
-/// A file that is known to equal its origin, while bytes of it are exchanged for the same bytes elsewhere.
+/// Tracks a file that equals its origin, across extent exchanges that move its data without changing it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tracked {
     origin: Origin,
     exchanges: u64,
     latest: u64,
-    /// The version that the record holds for which the file has been left with.
+    /// The latest version for which an exchange has written a valid record.
     recorded: u64,
 }
 
 impl Tracked {
-    /// A file that equals `origin` at the version the record names.
+    /// Starts tracking a file that equals `origin` at the record's version.
     #[must_use]
     pub fn new(origin: Origin) -> Self {
         Self { latest: origin.version, exchanges: 0, recorded: 0, origin }
@@ -105,13 +105,14 @@ impl Tracked {
         &self.origin
     }
 
-    /// The record that the next exchange of bytes leaves with the file. It holds where no other comes before.
+    /// Returns the record to write with the next exchange. It is valid only if no other change comes first.
     #[must_use]
     pub fn next(&self) -> Origin {
         Origin { version: self.latest + 1, ..self.origin.clone() }
     }
 
-    /// Bytes were exchanged, which made the inode this version, and left the record `left`. Exchanges may be told of in any order.
+    /// Notes an exchange that produced inode `version` and wrote the record `left`. Exchanges may be reported in any
+    /// order.
     pub fn exchanged(&mut self, version: u64, left: Option<&Origin>) {
         self.exchanges += 1;
         self.latest = self.latest.max(version);
@@ -120,14 +121,15 @@ impl Tracked {
         }
     }
 
-    /// Whether nobody else has changed the inode up to this version.
+    /// Whether the tracked exchanges are the only changes to the inode up to `version`.
     #[must_use]
     pub fn is_at(&self, version: u64) -> bool {
         self.origin.version + self.exchanges == version
     }
 
-    /// The record to leave; `None` where nothing was exchanged, the last exchange has left it, or somebody else has changed the inode
-    /// meanwhile. Setting the record is one more change, so it is written for the version that this makes.
+    /// Returns the record that still has to be written. Returns `None` if nothing was exchanged, the last exchange
+    /// wrote a valid one, or another writer has changed the inode. Writing the record is itself a change, so it carries
+    /// the resulting version.
     #[must_use]
     pub fn record(&self) -> Option<Origin> {
         let version = self.latest + 1;

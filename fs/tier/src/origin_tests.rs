@@ -37,7 +37,7 @@ fn cold(offset: u64, len: u64, object_offset: u64, etag: &str, object_bytes: u64
 }
 
 #[test]
-fn only_a_file_that_is_one_whole_object_has_a_cold_origin() {
+fn cold_origin_requires_one_whole_object() {
     let origin = Origin::of_cold(&attr(10, 7), &[cold(0, 4, 0, "e", 10), cold(4, 6, 4, "e", 10)]).unwrap();
     assert_eq!((origin.size, origin.version, origin.etag.as_str()), (10, 7, "e"));
     assert_eq!(origin.location(4), cold(4, 6, 4, "e", 10).location);
@@ -54,7 +54,7 @@ fn only_a_file_that_is_one_whole_object_has_a_cold_origin() {
 }
 
 #[test]
-fn a_record_is_left_only_where_nobody_else_changed_the_file() {
+fn record_is_written_only_without_foreign_changes() {
     let origin = Origin::of_cold(&attr(10, 7), &[cold(0, 10, 0, "e", 10)]).unwrap();
     let mut tracked = Tracked::new(origin);
     assert_eq!(tracked.record(), None, "nothing to record");
@@ -69,12 +69,12 @@ fn a_record_is_left_only_where_nobody_else_changed_the_file() {
 }
 
 #[test]
-fn the_record_that_an_exchange_leaves_is_the_last_one_where_nothing_came_between() {
+fn final_record_is_needed_only_after_concurrent_exchanges() {
     let origin = Origin::of_cold(&attr(10, 7), &[cold(0, 10, 0, "e", 10)]).unwrap();
     let mut tracked = Tracked::new(origin.clone());
     let [first, second] = [tracked.next(), tracked.next()];
     assert!(first.holds_for(&attr(10, 8)));
-    // Two at a time: the second record is of the version that the first exchange has made.
+    // Two concurrent exchanges: the second one's record has the version that the first one produced.
     tracked.exchanged(8, Some(&first));
     assert_eq!(tracked.record(), None);
     tracked.exchanged(9, Some(&second));
@@ -82,7 +82,7 @@ fn the_record_that_an_exchange_leaves_is_the_last_one_where_nothing_came_between
     let third = tracked.next();
     tracked.exchanged(10, Some(&third));
     assert_eq!(tracked.record(), None);
-    // They may be told of the other way round.
+    // The exchanges may be reported in reverse order.
     let mut tracked = Tracked::new(origin);
     tracked.exchanged(9, Some(&second));
     tracked.exchanged(8, Some(&first));

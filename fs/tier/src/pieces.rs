@@ -1,9 +1,8 @@
-//! A file's bytes in reads of bounded size.
+//! Splits a file range into reads of bounded size.
 
 use forebay_types::{ByteRange, Extent, Location};
 
-/// The bytes of `range`, in order and without gap, in pieces of at most `piece_bytes` bytes; what no extent covers is a
-/// hole.
+/// Covers `range` with consecutive pieces of at most `piece_bytes`. Gaps between extents become holes.
 #[must_use]
 pub fn pieces(extents: &[Extent], range: ByteRange, piece_bytes: u64) -> Vec<Extent> {
     let mut out = Vec::new();

@@ -1,8 +1,8 @@
-//! One figure for the version of a whole source: another where any object's key, size or entity tag is.
+//! The version of a whole source, as a digest that changes if any object's key, size or ETag does.
 
 use forebay_types::Uuid;
 
-/// The digest of objects, in whatever order they are listed.
+/// An order-independent digest of a set of objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pin {
     sum: u128,
@@ -10,7 +10,7 @@ pub struct Pin {
 }
 
 impl Pin {
-    /// One object of the source, by its key below the source.
+    /// Adds an object. `key` is relative to the source.
     pub fn add(&mut self, key: &str, size_bytes: u64, etag: &str) {
         let mut hasher = blake3::Hasher::new();
         for part in [key.as_bytes(), etag.as_bytes()] {
@@ -20,12 +20,12 @@ impl Pin {
         hasher.update(&size_bytes.to_le_bytes());
         let mut first = [0; 16];
         first.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
-        // A sum does not depend on the order, and unlike exclusive-or it does not lose what comes twice.
+        // A sum does not depend on the order and, unlike XOR, does not cancel duplicates.
         self.sum = self.sum.wrapping_add(u128::from_le_bytes(first));
         self.objects += 1;
     }
 
-    /// The figure.
+    /// Returns the digest of the objects added so far.
     #[must_use]
     pub fn digest(&self) -> Uuid {
         let mut hasher = blake3::Hasher::new();

@@ -7,7 +7,7 @@ fn pin(objects: &[(&str, u64, &str)]) -> Uuid {
 }
 
 #[test]
-fn every_part_of_every_object_counts_and_the_order_does_not() {
+fn digest_covers_all_fields_and_ignores_order() {
     let one = pin(&[("a", 1, "x"), ("b", 2, "y")]);
     assert_eq!(one, pin(&[("b", 2, "y"), ("a", 1, "x")]));
     for other in [

@@ -1,11 +1,11 @@
-//! How far a task is: the figures and the state, and what changes them.
+//! Tracks a task's progress counters and state.
 //!
-//! The version grows with every change, and goes on growing when the task is started again, so that whoever waits for
-//! news always sees it. An ended task does not change any more.
+//! Every change raises the version, which keeps growing across restarts of the task, so a caller that waits for a newer
+//! version never misses an update. A task that has ended no longer changes.
 
 use forebay_wire::tier::{Progress, TaskState, TierError};
 
-/// The account of one task.
+/// The progress of one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Account {
     progress: Progress,
@@ -16,16 +16,16 @@ pub struct Account {
 /// How a task ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It got to its end; files may have failed, of which the account knows.
+    /// It ran to the end. Individual files may have failed; the account records the first such error.
     Finished,
-    /// It could not go on.
+    /// It could not continue.
     Failed(TierError),
-    /// It was stopped.
+    /// It was cancelled.
     Cancelled,
 }
 
 impl Account {
-    /// The account of a task that starts, whose earlier run's last version was `after` (0 for none).
+    /// Starts the account of a task. `after` is the last version of its previous run, or 0.
     #[must_use]
     pub fn new(after: u64) -> Self {
         let progress = Progress {
@@ -41,7 +41,7 @@ impl Account {
         Self { progress, retrying: 0, first_error: None }
     }
 
-    /// What to tell.
+    /// The progress to report.
     #[must_use]
     pub fn progress(&self) -> &Progress {
         &self.progress
@@ -62,7 +62,7 @@ impl Account {
         }
     }
 
-    /// A file was found.
+    /// Counts a newly found file of size `bytes`.
     pub fn found(&mut self, bytes: u64) {
         self.change(|this| {
             this.progress.files += 1;
@@ -70,31 +70,31 @@ impl Account {
         });
     }
 
-    /// Compression saved so much of a file that was found.
+    /// Adds the bytes that compression saved in a found file.
     pub fn saved(&mut self, bytes: u64) {
         if bytes > 0 {
             self.change(|this| this.progress.saved_bytes += bytes);
         }
     }
 
-    /// Of a file found with `bytes` bytes, `now` are done, where `before` were. A plan made anew can find fewer.
+    /// Changes a file's completed bytes from `before` to `now`. The count may go down after replanning.
     pub fn file_at(&mut self, before: u64, now: u64) {
         if before != now {
             self.change(|this| this.progress.done_bytes = this.progress.done_bytes - before + now);
         }
     }
 
-    /// A file is done.
+    /// Counts a completed file.
     pub fn file_done(&mut self) {
         self.change(|this| this.progress.done_files += 1);
     }
 
-    /// The task has moved bytes itself.
+    /// Adds bytes that this task has transferred itself.
     pub fn moved(&mut self, bytes: u64) {
         self.change(|this| this.progress.moved_bytes += bytes);
     }
 
-    /// Everything will be found again.
+    /// Resets the file counters before the task finds all files again.
     pub fn start_over(&mut self) {
         self.change(|this| {
             let Progress { files, done_files, bytes, done_bytes, saved_bytes, .. } = &mut this.progress;
@@ -102,7 +102,7 @@ impl Account {
         });
     }
 
-    /// Something failed and will be tried again.
+    /// Records that an operation failed and is waiting to be retried.
     pub fn begin_retry(&mut self, error: TierError) {
         self.change(|this| {
             this.retrying += 1;
@@ -110,7 +110,7 @@ impl Account {
         });
     }
 
-    /// It is being tried again: or rather, it is no longer waited for.
+    /// Records that an operation has stopped waiting for its retry.
     pub fn end_retry(&mut self) {
         self.change(|this| {
             this.retrying = this.retrying.saturating_sub(1);
@@ -120,20 +120,20 @@ impl Account {
         });
     }
 
-    /// A file cannot be done; the others go on.
+    /// Records a file's failure. The other files continue.
     pub fn file_failed(&mut self, error: TierError) {
         self.change(|this| {
             this.first_error.get_or_insert(error);
         });
     }
 
-    /// Whether a file has failed.
+    /// Returns the first file error, if any.
     #[must_use]
     pub fn first_error(&self) -> Option<&TierError> {
         self.first_error.as_ref()
     }
 
-    /// The task has ended.
+    /// Ends the task.
     pub fn end(&mut self, outcome: Outcome) {
         self.change(|this| {
             this.progress.state = match outcome {

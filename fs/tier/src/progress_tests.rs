@@ -8,7 +8,7 @@ fn error(text: &str) -> TierError {
 }
 
 #[test]
-fn retrying_lasts_until_the_last_of_several_is_over() {
+fn state_is_retrying_until_the_last_retry_ends() {
     let mut account = Account::new(0);
     account.begin_retry(error("a"));
     account.begin_retry(error("b"));
@@ -19,7 +19,7 @@ fn retrying_lasts_until_the_last_of_several_is_over() {
 }
 
 #[test]
-fn the_first_file_that_failed_is_what_a_finished_task_reports() {
+fn finished_task_reports_its_first_file_error() {
     let mut account = Account::new(0);
     account.file_failed(error("first"));
     account.file_failed(error("second"));
@@ -33,7 +33,7 @@ fn the_first_file_that_failed_is_what_a_finished_task_reports() {
 }
 
 #[test]
-fn versions_go_on_where_the_last_run_stopped() {
+fn versions_continue_across_restarts() {
     let mut account = Account::new(41);
     assert_eq!(account.progress().version, 42);
     account.found(5);
@@ -42,7 +42,7 @@ fn versions_go_on_where_the_last_run_stopped() {
 
 proptest! {
     #[test]
-    fn every_change_is_news_and_an_ended_task_has_none(steps in prop::collection::vec(0u8..9, 1..60)) {
+    fn changes_raise_the_version_until_the_task_ends(steps in prop::collection::vec(0u8..9, 1..60)) {
         let mut account = Account::new(0);
         for step in steps {
             let before = account.clone();

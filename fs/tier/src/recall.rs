@@ -1,43 +1,43 @@
-//! Which parts of a file are fetched, and as what.
+//! Plans recalls: which parts of a file to fetch.
 //!
-//! Only what the map says is cold is fetched, so a recall that was broken off goes on with the rest. Parts are whole
-//! numbers of stripes long, except where the cold bytes end, so that a part becomes full stripes.
+//! Only extents that are still cold are fetched, so an interrupted recall resumes with the rest. A part's length is a
+//! multiple of the stripe size, except where the cold data ends, so that it fills whole stripes.
 
 mod batch;
 
 pub use batch::{StripeQueue, shares_stripe};
 use forebay_types::{ByteRange, Extent, Geometry, Location, ObjectRef, limits};
 
-/// Aim for the size of a part, in bytes: enough to keep a store busy, little enough to hold several in memory.
+/// Target size of a part, in bytes: large enough to keep a store busy, small enough to hold several in memory.
 pub const PART_AIM_BYTES: u64 = 4 << 20;
 
-/// One read of the cold tier and one exchange.
+/// A unit of recall: one read from the cold tier and one extent exchange.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Part {
-    /// The file's bytes.
+    /// The range of the file.
     pub range: ByteRange,
-    /// The object they are in; its offset is that of the first byte.
+    /// The source object, with the offset of the part's first byte.
     pub object: ObjectRef,
-    /// What must still be the map of `range` when it is exchanged.
+    /// The extents that `range` must still have when it is exchanged.
     pub expect: Vec<Extent>,
 }
 
 impl Part {
-    /// The object's bytes.
+    /// The range to read from the object.
     #[must_use]
     pub fn object_range(&self) -> ByteRange {
         ByteRange::new(self.object.offset, self.range.len)
     }
 }
 
-/// The size of a part: as many whole stripes as [`PART_AIM_BYTES`] has room for, at least one.
+/// Returns the part size: as many whole stripes as fit into [`PART_AIM_BYTES`], and at least one.
 #[must_use]
 pub fn part_bytes(geometry: Geometry) -> u64 {
     let stripe = u64::from(geometry.data.max(1)) * limits::CHUNK_MAX_BYTES as u64;
     (PART_AIM_BYTES / stripe).max(1) * stripe
 }
 
-/// The parts of what is cold among `extents`, which are in order: each of at most `part_bytes` bytes of one object.
+/// Splits the cold data in the sorted `extents` into parts, each at most `part_bytes` of one object.
 #[must_use]
 pub fn plan(extents: &[Extent], part_bytes: u64) -> Vec<Part> {
     let mut runs: Vec<Part> = Vec::new();
@@ -74,23 +74,23 @@ fn cut(run: &Part, part_bytes: u64) -> impl Iterator<Item = Part> {
     })
 }
 
-/// What a recall has yet to do of a range. What it has fetched once it is done with, though that be evicted again: else it would never
-/// end for a file that others write and evict meanwhile.
+/// The ranges that a recall still has to fetch. A range that was recalled once is finished, even if it is evicted
+/// again. Otherwise the recall of a file that is concurrently written and evicted might never end.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Left {
-    /// In order, and apart.
+    /// Sorted and disjoint.
     ranges: Vec<ByteRange>,
     in_vain: u32,
 }
 
 impl Left {
-    /// Nothing of the range is done.
+    /// Starts with all of `range` left to do.
     #[must_use]
     pub fn all_of(range: ByteRange) -> Self {
         Self { ranges: vec![range], in_vain: 0 }
     }
 
-    /// What is left of `extents`, which are in order.
+    /// Clips the sorted `extents` to the remaining ranges.
     #[must_use]
     pub fn among(&self, extents: &[Extent]) -> Vec<Extent> {
         let mut left = Vec::new();
@@ -101,27 +101,27 @@ impl Left {
         left
     }
 
-    /// Of `tried` parts, those with these ranges found the file's map changed: they are all that is left.
+    /// Records a pass over `tried` parts. `overtaken` are the ranges whose extents had changed; only they remain to do.
     pub fn tried(&mut self, tried: usize, mut overtaken: Vec<ByteRange>) {
         self.in_vain = if overtaken.len() < tried { 0 } else { self.in_vain + 1 };
         overtaken.sort_unstable_by_key(|range| range.offset);
         self.ranges = overtaken;
     }
 
-    /// Whether all is done.
+    /// Whether no range is left.
     #[must_use]
     pub fn is_nothing(&self) -> bool {
         self.ranges.is_empty()
     }
 
-    /// How many times in a row no part was done.
+    /// The number of consecutive passes that completed no part.
     #[must_use]
     pub fn in_vain(&self) -> u32 {
         self.in_vain
     }
 }
 
-/// Bytes among `extents` that are cold.
+/// Returns the number of cold bytes in `extents`.
 #[must_use]
 pub fn cold_bytes(extents: &[Extent]) -> u64 {
     extents.iter().filter(|extent| matches!(extent.location, Location::Object(_))).map(|extent| extent.range.len).sum()

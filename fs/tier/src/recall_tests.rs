@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Extents end to end: (kind, length, gap in the object before it).
+/// Builds consecutive extents from (kind, length, preceding gap in the object).
 fn extents(shape: &[(u8, u64, u64)]) -> Vec<Extent> {
     let (mut at, mut object_at) = (0, 0);
     let mut out = Vec::new();
@@ -39,15 +39,15 @@ fn parts_are_whole_stripes() {
 }
 
 #[test]
-fn neighbours_of_one_object_are_one_part_and_others_are_not() {
+fn only_adjacent_ranges_of_one_object_merge() {
     let parts = plan(&extents(&[(2, 5, 0), (2, 5, 0), (2, 5, 1), (3, 5, 0), (0, 5, 0), (3, 5, 0), (1, 5, 0)]), 100);
     let ranges: Vec<_> = parts.iter().map(|p| (p.range.offset, p.range.len, p.expect.len())).collect();
     assert_eq!(ranges, [(0, 10, 2), (10, 5, 1), (15, 5, 1), (25, 5, 1)]);
 }
 
-/// A recall began anew with the whole range whenever one part had been written to, and found all of it evicted again.
+/// Restarting with the whole range after each concurrent write could find it all evicted again, and never finish.
 #[test]
-fn what_is_evicted_behind_a_recall_is_not_fetched_again() {
+fn range_evicted_after_its_recall_is_not_refetched() {
     let cold = extents(&[(2, 12, 0)]);
     let mut left = Left::all_of(ByteRange::new(0, 12));
     assert_eq!(left.among(&cold), cold);
@@ -63,7 +63,7 @@ fn what_is_evicted_behind_a_recall_is_not_fetched_again() {
 
 proptest! {
     #[test]
-    fn what_is_left_is_what_was_overtaken_however_the_map_has_changed(
+    fn only_overtaken_ranges_remain_after_a_pass(
         before in prop::collection::vec((0u8..4, 1u64..40, 0u64..2), 0..20),
         after in prop::collection::vec((0u8..4, 1u64..40, 0u64..2), 0..20),
         overtakes in any::<u64>(),
@@ -88,7 +88,7 @@ proptest! {
         for part in &parts {
             prop_assert!(part.range.offset >= at && part.range.len <= part_bytes && !part.range.is_empty());
             at = part.range.end();
-            // The extents expected cover the part without gap and are what the map says.
+            // The expected extents cover the part without gaps and match the extent map.
             let mut next = part.range.offset;
             for extent in &part.expect {
                 prop_assert_eq!(extent.range.offset, next);

@@ -1,11 +1,11 @@
-//! The tasks of a host: which run, which have ended, and how many may.
+//! A host's table of running and recently ended tasks.
 
 use std::collections::{HashMap, VecDeque};
 
 use forebay_types::TaskId;
 use forebay_wire::tier::{TaskSpec, TierError};
 
-/// Tasks by name; `T` is whatever their shell needs of them.
+/// Tasks by id. `T` is the caller's handle for a task.
 #[derive(Debug)]
 pub struct TaskTable<T> {
     slots: HashMap<TaskId, Slot<T>>,
@@ -14,12 +14,12 @@ pub struct TaskTable<T> {
     limits: TableLimits,
 }
 
-/// How much a table holds.
+/// Size limits of a task table.
 #[derive(Clone, Copy, Debug)]
 pub struct TableLimits {
-    /// Most tasks that run.
+    /// Maximum number of running tasks.
     pub running: u32,
-    /// Most tasks that have ended and are still remembered.
+    /// Maximum number of ended tasks to remember.
     pub ended: usize,
 }
 
@@ -37,27 +37,27 @@ enum SlotState {
     Undone,
 }
 
-/// What starting a task comes to.
+/// The result of [`TaskTable::start`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Started<T> {
-    /// It runs, or is done, already.
+    /// The task is already running or done.
     Joined(T),
-    /// It is to be run.
+    /// The caller must run the task.
     New(T),
 }
 
 impl<T: Clone> TaskTable<T> {
-    /// A table without tasks.
+    /// Creates an empty table.
     #[must_use]
     pub fn new(limits: TableLimits) -> Self {
         Self { slots: HashMap::new(), ended: VecDeque::new(), running: 0, limits }
     }
 
-    /// The task of a name, started where it does not run and is not done; `make` gets what it was before, if anything.
+    /// Joins the task `id` if it is running or done, and starts it otherwise. `make` gets its previous run, if any.
     ///
     /// # Errors
-    /// [`TierError::Invalid`] where the name is of a task that does something else, [`TierError::TooManyTasks`] where
-    /// as many run as may.
+    /// [`TierError::Invalid`] if `id` belongs to a task with another specification, and [`TierError::TooManyTasks`] if
+    /// the limit of running tasks is reached.
     pub fn start(
         &mut self,
         id: TaskId,
@@ -84,8 +84,8 @@ impl<T: Clone> TaskTable<T> {
         Ok(Started::New(task))
     }
 
-    /// A running task has ended, with everything done or not. The oldest ended ones are forgotten where there are too
-    /// many.
+    /// Marks a running task as ended; `done` says whether it completed all its work. Drops the oldest ended tasks
+    /// beyond the limit.
     pub fn end(&mut self, id: TaskId, done: bool) {
         let Some(slot) = self.slots.get_mut(&id).filter(|slot| slot.state == SlotState::Running) else { return };
         slot.state = if done { SlotState::Done } else { SlotState::Undone };
@@ -97,7 +97,7 @@ impl<T: Clone> TaskTable<T> {
         }
     }
 
-    /// The task of a name.
+    /// Returns the task `id`.
     ///
     /// # Errors
     /// [`TierError::NoTask`].
@@ -105,12 +105,12 @@ impl<T: Clone> TaskTable<T> {
         self.slots.get(&id).map(|slot| &slot.task).ok_or(TierError::NoTask)
     }
 
-    /// The specifications of the tasks that run.
+    /// The specifications of the running tasks.
     pub fn running_specs(&self) -> impl Iterator<Item = &TaskSpec> {
         self.slots.values().filter(|slot| slot.state == SlotState::Running).map(|slot| &slot.spec)
     }
 
-    /// Every task that runs.
+    /// The running tasks.
     pub fn running(&self) -> impl Iterator<Item = &T> {
         self.slots.values().filter(|slot| slot.state == SlotState::Running).map(|slot| &slot.task)
     }

@@ -16,7 +16,7 @@ fn table(running: u32, ended: usize) -> TaskTable<u32> {
 }
 
 #[test]
-fn a_task_is_joined_while_it_runs_and_when_it_is_done_and_restarted_when_it_failed() {
+fn start_joins_running_or_done_tasks_and_restarts_failed() {
     let mut table = table(8, 8);
     assert_eq!(table.start(id(1), &spec(1), |_| 10).unwrap(), Started::New(10));
     assert_eq!(table.start(id(1), &spec(1), |_| 11).unwrap(), Started::Joined(10));
@@ -30,7 +30,7 @@ fn a_task_is_joined_while_it_runs_and_when_it_is_done_and_restarted_when_it_fail
 }
 
 #[test]
-fn the_host_has_a_limit_and_forgets_the_oldest_ended() {
+fn table_limits_running_tasks_and_drops_old_ones() {
     let mut table = table(1, 1);
     table.start(id(1), &spec(1), |_| 1).unwrap();
     assert_eq!(table.start(id(2), &spec(1), |_| 2), Err(TierError::TooManyTasks { limit: 1 }));

@@ -13,7 +13,7 @@ pub fn shares_stripe(size_bytes: u64) -> bool {
     size_bytes > limits::INLINE_MAX as u64 && size_bytes <= CHUNK_BYTES
 }
 
-/// Files of one metadata shard that wait for a stripe, at most [`limits::FILES_PER_COMMIT`].
+/// Files of one metadata shard that are waiting for a stripe, at most [`limits::FILES_PER_COMMIT`].
 #[derive(Debug)]
 pub struct StripeQueue<T> {
     data_chunks: usize,

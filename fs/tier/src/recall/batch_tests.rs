@@ -12,7 +12,8 @@ fn stripes(geometry: Geometry, sizes: &[u64]) -> Vec<Vec<usize>> {
     stripes
 }
 
-/// Chunks that the files touch in the client's layout, and the bytes of data chunks that their stripes take.
+/// Returns the number of chunks that the files touch in the client's layout, and the total data capacity of their
+/// stripes.
 fn chunks_and_bytes(geometry: Geometry, sizes: &[u64]) -> (usize, u64) {
     let (mut chunks, mut bytes) = (0, 0);
     for stripe in stripes(geometry, sizes) {
@@ -44,7 +45,7 @@ fn files_of_one_size_stay_in_order() {
 }
 
 #[test]
-fn every_file_is_in_one_stripe_and_no_stripe_has_too_many() {
+fn stripes_partition_the_files_within_the_limit() {
     for data in [1, 4, 16] {
         let stripes = stripes(Geometry { data, parity: 2 }, &scattered(300, 16 * KIB + 1, 20 * KIB));
         assert!(stripes.iter().all(|stripe| stripe.len() <= limits::FILES_PER_COMMIT));
@@ -55,7 +56,7 @@ fn every_file_is_in_one_stripe_and_no_stripe_has_too_many() {
 }
 
 #[test]
-fn a_file_takes_at_most_1_2_chunk_requests_and_little_space_is_lost() {
+fn packing_needs_few_requests_and_wastes_little_space() {
     for data in [2, 4, 8] {
         for (least, most) in [(100, 100), (17, 40), (50, 150), (130, 256), (17, 256)] {
             let sizes = scattered(500, least * KIB, most * KIB);
