@@ -16,7 +16,7 @@ use crate::error::UsageError;
 use crate::output::Output;
 use crate::{drive, host, settings};
 
-/// Longest wait for a host to take its part; it allocates its drives meanwhile.
+/// Timeout for a request to one host, which allocates its drives while it joins.
 const FORM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 #[derive(Subcommand)]
@@ -99,7 +99,7 @@ fn cluster_of(connection: &Connection, members: &[String]) -> anyhow::Result<Clu
     Ok(Cluster::new(members.to_vec(), key, forebay_net::Role::Client, &name, forebay_client::ClientOptions::default()))
 }
 
-/// Asks one host, not the cluster group.
+/// Sends a request to one host instead of the cluster group.
 pub(crate) async fn ask(cluster: &Cluster, address: &str, request: &ClusterRequest) -> anyhow::Result<ClusterReply> {
     match call_cluster(&cluster.peer(address), request, FORM_TIMEOUT).await? {
         ClusterReply::Error(error) => Err(error.into()),
@@ -107,7 +107,7 @@ pub(crate) async fn ask(cluster: &Cluster, address: &str, request: &ClusterReque
     }
 }
 
-/// Forms a cluster of hosts that answer; public to `forebay dev`.
+/// Forms a cluster from `members`, which must all be reachable. Also used by `forebay dev`.
 pub async fn create(
     cluster: &Cluster,
     name: String,
@@ -146,7 +146,7 @@ pub async fn create(
     Ok(map)
 }
 
-/// The map of a cluster that an earlier, interrupted `create` of the same hosts began to make.
+/// Returns the map left by an earlier, interrupted `create` with the same name and hosts.
 async fn half_made(
     cluster: &Cluster,
     name: &str,

@@ -1,4 +1,4 @@
-//! Which cluster to talk to.
+//! Finds the cluster's hosts and key, and connects to it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use forebay_site_config::SiteConfig;
 
 use crate::error::UsageError;
 
-/// How long a command tries before it gives up.
+/// How long a command retries a request before it fails.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where the cluster is, and its key. What is not given is read from the site's configuration.
@@ -28,7 +28,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// The site's configuration; `None` where none is named and the default one does not exist.
+    /// Loads the site configuration. Returns `None` if no file was given and the default one does not exist.
     pub fn site(&self) -> anyhow::Result<Option<SiteConfig>> {
         let path = self.site.clone().unwrap_or_else(SiteConfig::default_path);
         if self.site.is_none() && !path.exists() {
@@ -37,7 +37,7 @@ impl Connection {
         Ok(Some(SiteConfig::load(&path)?))
     }
 
-    /// The cluster's key.
+    /// Loads the cluster key.
     pub fn cluster_key(&self) -> anyhow::Result<ClusterKey> {
         let given = self.key.clone().or_else(|| std::env::var_os("FOREBAY_KEY").map(PathBuf::from));
         let path = match given {
@@ -60,20 +60,20 @@ impl Connection {
         }
     }
 
-    /// A handle on the cluster.
+    /// Creates a client handle for the cluster.
     pub fn cluster(&self) -> anyhow::Result<Cluster> {
         let options = ClientOptions { timeout: TIMEOUT, ..ClientOptions::default() };
         Ok(Cluster::new(self.seeds()?, self.cluster_key()?, Role::Client, &client_name(), options))
     }
 
-    /// A filesystem of the cluster, with a session of its own.
+    /// Opens a filesystem with a new session.
     pub async fn filesystem(&self, name: &str) -> anyhow::Result<Filesystem> {
         let cluster = self.cluster()?;
         Filesystem::mount(&cluster, name, &client_name()).await.with_context(|| format!("filesystem '{name}'"))
     }
 }
 
-/// How this program calls itself in session lists.
+/// The client name that this program shows in session lists.
 pub fn client_name() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     format!("forebay@{}", host.trim())

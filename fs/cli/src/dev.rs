@@ -1,4 +1,4 @@
-//! `forebay dev`: the smallest way to try the filesystem. Six hosts in this process, one mount, no Slurm.
+//! `forebay dev`: the quickest way to try the filesystem. Runs six hosts and one mount in this process, without Slurm.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

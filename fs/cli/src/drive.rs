@@ -1,4 +1,4 @@
-//! `forebay cluster drive`: drives come and go, and how they are.
+//! `forebay cluster drive`: lists, adds, drains and removes drives.
 
 use std::str::FromStr;
 
@@ -43,7 +43,7 @@ pub enum Command {
     },
 }
 
-/// A drive by its name.
+/// A drive argument, such as `drive-7`.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted(DriveId);
 
@@ -103,7 +103,7 @@ async fn change(cluster: &Cluster, request: AdminRequest) -> anyhow::Result<()> 
     }
 }
 
-/// Has the drives of a host that are nobody's added.
+/// Adds the host's drives that are not in the cluster yet, and returns their map entries.
 async fn add(cluster: &Cluster, name: &str) -> anyhow::Result<Vec<DriveEntry>> {
     let map = cluster.current_map().await?;
     let Some(host) = map.host_named(name) else {
@@ -150,7 +150,7 @@ fn as_json(status: &ClusterStatus, drive: &DriveEntry) -> Value {
     })
 }
 
-/// Mean time since the host started, in milliseconds.
+/// Formats the mean latency since the host started, in milliseconds.
 fn mean(sum_us: u64, count: u64) -> Option<String> {
     (count > 0).then(|| format!("{:.1} ms", sum_us as f64 / count as f64 / 1000.0))
 }

@@ -1,21 +1,21 @@
-//! What a command is asked that makes no sense; exit code 2.
+//! Usage errors, which have exit code 2.
 
-/// Why a command cannot be carried out as it was given.
+/// Why a command cannot run with the given arguments.
 #[derive(Debug, thiserror::Error)]
 pub enum UsageError {
-    /// Nothing says where the cluster is.
+    /// No storage host is configured.
     #[error("no storage host given: pass --hosts HOST:PORT, set FOREBAY_HOSTS, or set [storage] hosts in {site_file}")]
     NoHosts {
-        /// The site's configuration.
+        /// Path of the site configuration.
         site_file: String,
     },
-    /// The filesystem has nothing to move data to.
+    /// The filesystem has no cold tier.
     #[error("filesystem '{fs}' has no cold tier: attach one with 'forebay fs tier attach'")]
     NoTier {
         /// The filesystem.
         fs: String,
     },
-    /// One of several tiers has to be chosen.
+    /// The filesystem has several tiers, and none was chosen.
     #[error("filesystem '{fs}' has several cold tiers: choose one with --tier, of {have}")]
     WhichTier {
         /// The filesystem.
@@ -28,7 +28,7 @@ pub enum UsageError {
     UnknownTier {
         /// The filesystem.
         fs: String,
-        /// What was asked for.
+        /// The requested tier.
         tier: String,
         /// Its tiers.
         have: String,
@@ -38,15 +38,15 @@ pub enum UsageError {
     TierInUse {
         /// The tier.
         tier: String,
-        /// What needs it, and what to do.
+        /// What still uses the tier, and what to do.
         reason: String,
     },
     /// No host of that name.
     #[error("there is no host '{host}'; there are: {have}")]
     UnknownHost {
-        /// What was asked for.
+        /// The requested host.
         host: String,
-        /// What there is.
+        /// The existing hosts.
         have: String,
     },
     /// A host has no drive to add.
@@ -58,12 +58,12 @@ pub enum UsageError {
     /// No filesystem of that name.
     #[error("there is no filesystem '{fs}'; there are: {have}")]
     UnknownFilesystem {
-        /// What was asked for.
+        /// The requested filesystem.
         fs: String,
-        /// What there is.
+        /// The existing filesystems.
         have: String,
     },
-    /// A URL that no attached tier has.
+    /// The URL is not below any attached tier.
     #[error("{url} is not below a cold tier of '{fs}'; attached tiers: {have}")]
     OutsideTiers {
         /// The URL.
@@ -73,15 +73,15 @@ pub enum UsageError {
         /// Roots of its tiers.
         have: String,
     },
-    /// A file of credentials that cannot be used.
+    /// The credentials file cannot be used.
     #[error("credentials file {file} {reason}")]
     Credentials {
         /// The file.
         file: String,
-        /// What is wrong, and what would be right.
+        /// What is wrong, and how to fix it.
         reason: String,
     },
-    /// Hosts that are in a cluster already.
+    /// The host already belongs to a cluster.
     #[error("host {name} ({address}) already belongs to cluster '{cluster}': name hosts that are in none")]
     HostTaken {
         /// The host.
@@ -97,10 +97,10 @@ pub enum UsageError {
         /// The path.
         path: String,
     },
-    /// A quota for a job that has nothing here.
+    /// The job has no directory in the filesystem.
     #[error("job {job} has no directory in filesystem '{fs}': it uses none of it, or has ended")]
     NoJob {
-        /// Slurm's id.
+        /// The Slurm job id.
         job: u32,
         /// The filesystem.
         fs: String,
@@ -108,15 +108,15 @@ pub enum UsageError {
     /// A quota without any limit.
     #[error("no limit given: pass --hard-limit, --soft-limit, --hard-files or --soft-files")]
     NoLimit,
-    /// A quota that is not there.
+    /// The owner has no quota.
     #[error("{owner} has no quota in '{fs}': 'forebay fs quota list {fs}' shows all")]
     NoQuota {
-        /// Whose.
+        /// The user, group or directory.
         owner: String,
         /// The filesystem.
         fs: String,
     },
-    /// A user or group that this machine does not know.
+    /// The user or group does not exist on this machine.
     #[error("there is no {what} '{name}' on this machine: give its number")]
     Unknown {
         /// User or group.

@@ -1,4 +1,4 @@
-//! From an error to the documented exit code.
+//! Maps errors to the documented exit codes.
 
 use forebay_client::ClientError;
 use forebay_mount::node::{ForceError, NodeCallError};

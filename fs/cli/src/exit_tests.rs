@@ -5,7 +5,7 @@ use forebay_types::TierId;
 use super::*;
 
 fn of(error: impl std::error::Error + Send + Sync + 'static) -> u8 {
-    // Behind a context, as commands give them one.
+    // Wrap the error in a context, as the commands do.
     code(&anyhow::Error::new(error).context("filesystem 'scratch'"))
 }
 

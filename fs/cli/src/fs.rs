@@ -1,4 +1,4 @@
-//! `forebay fs`: filesystems, and data between tiers.
+//! `forebay fs`: manages filesystems and moves data between tiers.
 
 use anyhow::Context;
 use clap::Subcommand;
@@ -109,13 +109,13 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
     }
 }
 
-/// What is at a path; the message of a failure names it.
+/// Resolves a path to its inode. An error includes the path.
 async fn find(fs: &Filesystem, path: &str) -> anyhow::Result<InodeId> {
     let found = fs.resolve(&Cred::ROOT, path).await;
     Ok(found.with_context(|| format!("{path} in filesystem '{}'", fs.name()))?.ino)
 }
 
-/// Makes a filesystem; public to `forebay dev`.
+/// Creates a filesystem. Also used by `forebay dev`.
 pub async fn create(cluster: &Cluster, name: String, compression: Compression, output: &Output) -> anyhow::Result<()> {
     let request = AdminRequest::CreateFs { name: name.clone(), compression };
     let ClusterReply::Filesystem { fs, .. } = cluster.administer(request).await? else {
@@ -169,7 +169,7 @@ async fn list(connection: &Connection, output: &Output) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The tier of a filesystem that a name means, or the only one.
+/// Returns the filesystem's tier called `name`, or its only tier if no name is given.
 fn choose_tier(map: &ClusterMap, fs: &Filesystem, name: Option<&str>) -> anyhow::Result<TierId> {
     let all: Vec<&TierEntry> = map.tiers.iter().filter(|tier| tier.fs == fs.id()).collect();
     let names = || all.iter().map(|tier| tier.name.as_str()).collect::<Vec<_>>().join(", ");
@@ -184,7 +184,7 @@ fn choose_tier(map: &ClusterMap, fs: &Filesystem, name: Option<&str>) -> anyhow:
     }
 }
 
-/// The tier whose root is the longest prefix of a URL, and what follows the root.
+/// Returns the tier whose root is the longest prefix of `url`, and the rest of the URL.
 fn locate<'a>(map: &'a ClusterMap, fs: &Filesystem, url: &str) -> anyhow::Result<(&'a TierEntry, String)> {
     let below = |tier: &TierEntry| {
         let rest = url.strip_prefix(&tier.url)?;
@@ -203,7 +203,7 @@ async fn import(fs: &Filesystem, url: &str, path: &str, sealed: bool, output: &O
     let map = fs.cluster().current_map().await?;
     let (tier, prefix) = locate(&map, fs, url)?;
     let into = fs.make_dirs(&Cred::ROOT, path, 0o755).await?;
-    // What is recalled of it dies when it is evicted: segments of its own.
+    // Recalled data of an import is freed together when it is evicted, so keep it in separate segments.
     let set = SetAttr { class: Some(LifetimeClass::Dataset), ..SetAttr::default() };
     if into.kind == FileKind::Directory {
         fs.set(&Cred::ROOT, into.ino, set).await?;

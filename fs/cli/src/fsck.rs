@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::connect::Connection;
 use crate::output::Output;
 
-/// Findings whose paths are looked for; finding a path takes a few calls.
+/// Maximum number of findings whose paths are looked up. Each lookup takes a few RPCs.
 const PATHS_MAX: usize = 1000;
 
 #[derive(clap::Args)]
@@ -26,7 +26,7 @@ pub struct Arguments {
     repair: bool,
 }
 
-/// The exit code.
+/// Runs the check and returns the exit code.
 pub async fn run(connection: &Connection, arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
     let fs = connection.filesystem(&arguments.fs).await?;
     let shows = std::io::stderr().is_terminal() && !output.is_json();

@@ -1,4 +1,4 @@
-//! `forebay cluster host`: storage hosts come and go.
+//! `forebay cluster host`: adds, drains and removes storage hosts.
 
 use std::sync::Arc;
 
@@ -101,7 +101,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
     Ok(())
 }
 
-/// Takes one host into the map and has it join.
+/// Adds a host to the map, and then sends it a `Join` request.
 async fn add(cluster: &Cluster, address: &str) -> anyhow::Result<(HostId, String)> {
     let ClusterReply::Identity(identity) = ask(cluster, address, &ClusterRequest::Identify).await? else {
         bail!("unexpected reply from the host to Identify");
@@ -113,7 +113,7 @@ async fn add(cluster: &Cluster, address: &str) -> anyhow::Result<(HostId, String
         return Err(UsageError::HostTaken { name, address: address.into(), cluster }.into());
     }
     if identity.cluster == map.cluster && map.host(identity.host).is_none() {
-        // It was removed; what it holds is of no use to the cluster, and its id never comes back.
+        // The host was removed earlier. Its data is obsolete, and its id is never reused.
         return Err(UsageError::HostTaken { name, address: address.into(), cluster: map.name.clone() }.into());
     }
     let host = FormingHost { name: name.clone(), address: address.into(), drives: identity.drives };
@@ -125,7 +125,7 @@ async fn add(cluster: &Cluster, address: &str) -> anyhow::Result<(HostId, String
     Ok((host, name))
 }
 
-/// Has the cluster changed; the map after it.
+/// Sends an administrative request and returns the updated map.
 async fn changed(cluster: &Cluster, request: AdminRequest) -> anyhow::Result<Arc<ClusterMap>> {
     let ClusterReply::Done { .. } = cluster.administer(request).await? else {
         bail!("unexpected reply from the cluster to a host change");

@@ -1,4 +1,4 @@
-//! `forebay job`: what the stager does for jobs. Talks to the stager's socket on this machine.
+//! `forebay job`: inspects and controls the staging of jobs, through the stager's socket on this machine.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -25,9 +25,9 @@ pub enum Command {
     },
 }
 
-/// Longest wait for the daemon's answer.
+/// Timeout for the daemon's reply.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest wait for dirty data to be flushed.
+/// Timeout for flushing dirty data.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<u8> {
@@ -44,7 +44,7 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
         },
         Command::Umount { mountpoint, force } => {
             let mountpoint = if force {
-                // Whatever is wrong with the site's configuration, this is to work.
+                // A forced unmount must work even if the site configuration is broken.
                 let of_site = || connection.site().ok().flatten().map(|site| site.node.mount);
                 force_unmount(mountpoint.or_else(of_site).as_deref())?
             } else {
@@ -57,7 +57,7 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
     }
 }
 
-/// Has the daemon flush and unmount, and waits until it is gone.
+/// Asks the daemon to flush and unmount, and waits until it exits.
 fn unmount(socket: &Path, wanted: Option<&Path>) -> anyhow::Result<PathBuf> {
     let NodeReply::Status(status) = node_call(socket, NodeRequest::Status, TIMEOUT)? else {
         anyhow::bail!("unexpected reply from the client daemon to Status");
@@ -76,7 +76,7 @@ fn unmount(socket: &Path, wanted: Option<&Path>) -> anyhow::Result<PathBuf> {
         if Instant::now() > until {
             anyhow::bail!("{} is still being flushed; --force discards the unflushed data", status.mountpoint);
         }
-        // Nothing wakes us when a process that is not our child has gone.
+        // Poll, because the daemon is not a child process and its exit sends no notification.
         std::thread::sleep(Duration::from_millis(20));
     }
     Ok(status.mountpoint.into())

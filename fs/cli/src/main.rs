@@ -1,7 +1,7 @@
 //! `forebay`: the command line for users and operators.
 //!
-//! One file a noun. Every command prints text for people, or with `--json` one JSON value on standard output; errors go
-//! to standard error. Exit codes are those of [`exit::HELP`].
+//! Each top-level command has its own module. A command prints text, or one JSON value with `--json`, on standard
+//! output. Errors go to standard error. [`exit::HELP`] lists the exit codes.
 
 mod cluster;
 mod connect;

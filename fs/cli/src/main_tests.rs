@@ -1,4 +1,4 @@
-//! The manual's examples go through the real parsers, and its reference names everything that they accept.
+//! Checks that the manual's examples pass the real parsers, and that its reference lists everything they accept.
 
 use std::path::{Path, PathBuf};
 

@@ -1,9 +1,9 @@
-//! Text for people, JSON for programs.
+//! Prints command results as text or JSON.
 
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::Value;
 
-/// How to print.
+/// The selected output format.
 pub struct Output {
     json: bool,
 }
@@ -13,12 +13,12 @@ impl Output {
         Self { json }
     }
 
-    /// Whether JSON is wanted.
+    /// Whether `--json` was given.
     pub fn is_json(&self) -> bool {
         self.json
     }
 
-    /// Prints a result, one way or the other.
+    /// Prints a result as JSON or as text.
     pub fn print(&self, value: &Value, text: impl FnOnce() -> String) {
         if self.json {
             println!("{value}");
@@ -27,7 +27,7 @@ impl Output {
         }
     }
 
-    /// A progress bar of bytes on a terminal; nothing elsewhere.
+    /// Returns a progress bar for bytes. It is shown only on a terminal, and never with `--json`.
     pub fn progress(&self) -> ProgressBar {
         if self.json {
             return ProgressBar::hidden();
@@ -41,12 +41,12 @@ impl Output {
     }
 }
 
-/// Bytes as people read them.
+/// Formats a byte count with binary units.
 pub fn bytes(n: u64) -> String {
     HumanBytes(n).to_string()
 }
 
-/// Columns, aligned; the first row is the heading.
+/// Formats rows as aligned columns. The first row is the heading.
 pub fn table(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns)

@@ -1,4 +1,4 @@
-//! `forebay fs quota`: what users, groups, jobs and directories may use.
+//! `forebay fs quota`: manages the quotas of users, groups, jobs and directories.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use crate::connect::Connection;
 use crate::error::UsageError;
 use crate::output::{Output, bytes, table};
 
-/// How long to wait for every shard to have heard of a quota.
+/// How long to wait for a quota change to reach every shard.
 const IN_FORCE_WITHIN: Duration = Duration::from_secs(20);
-/// Pause between looks at that.
+/// Polling interval during that wait.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
 #[derive(Subcommand)]
@@ -115,7 +115,7 @@ impl Whose {
     }
 }
 
-/// The number of a user or group, given by number or by a name of this machine.
+/// Resolves a user or group, given as a number or as a name on this machine, to its id.
 fn number(what: &'static str, given: &str, find: impl FnOnce(&str) -> nix::Result<Option<u32>>) -> anyhow::Result<u32> {
     if let Ok(number) = given.parse() {
         return Ok(number);
@@ -177,7 +177,7 @@ async fn unset(fs: &Filesystem, whose: &Whose, output: &Output) -> anyhow::Resul
     Ok(())
 }
 
-/// Waits until every shard has heard of a change.
+/// Waits until a quota change has reached every shard.
 async fn wait(fs: &Filesystem, owner: Owner, done: fn(bool) -> bool, late: &'static str) -> anyhow::Result<()> {
     let look = async {
         loop {
@@ -192,7 +192,7 @@ async fn wait(fs: &Filesystem, owner: Owner, done: fn(bool) -> bool, late: &'sta
     Ok(())
 }
 
-/// What people call an owner.
+/// Returns the display name of a quota's owner.
 async fn name(fs: &Filesystem, owner: Owner) -> anyhow::Result<String> {
     let or_number = |name: Option<String>, number: u32| name.unwrap_or_else(|| number.to_string());
     Ok(match owner {
@@ -206,7 +206,7 @@ async fn name(fs: &Filesystem, owner: Owner) -> anyhow::Result<String> {
         }
         Owner::Directory(dir) => match fs.path_of(dir).await {
             Ok(path) => path,
-            // Removed since; its quota can go too.
+            // The directory has been removed, so its quota can be removed too.
             Err(ClientError::Posix(Errno::NoEntry)) => format!("directory {dir} (gone)"),
             Err(error) => return Err(error.into()),
         },
@@ -243,7 +243,7 @@ async fn list(fs: &Filesystem, all: bool, output: &Output) -> anyhow::Result<()>
 struct Row {
     name: String,
     used: Space,
-    /// The quota, and whether every shard has heard of it.
+    /// The quota, and whether it has reached every shard.
     state: Option<(QuotaState, bool)>,
 }
 
@@ -260,7 +260,7 @@ impl Row {
         self.state.and_then(|(state, _)| state.quota)
     }
 
-    /// What has to be said of it.
+    /// The status note for the table's last column.
     fn remark(&self) -> &'static str {
         match &self.state {
             None => "",

@@ -1,4 +1,4 @@
-//! What `forebay status` says of redundancy: what is lost, what is being restored, and why something is not.
+//! The redundancy part of `forebay status`: what is degraded, rebuild progress, and why a rebuild is blocked.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use crate::output::bytes;
 
-/// Reasons shown, of slots that do not get on.
+/// Maximum number of stalled slots whose reasons are shown.
 const REASONS_SHOWN: usize = 3;
 
-/// A slot on its way.
+/// A moving slot and the shards' progress reports for it.
 struct Slot<'a> {
     pg: PgId,
     index: u8,
@@ -31,8 +31,8 @@ impl Slot<'_> {
         self.told.iter().map(|told| told.total_bytes).sum()
     }
 
-    /// Whether nothing is missing: all chunks are on a drive that is up, of a host that has no other slot of the group. So it is where a slot
-    /// moves because drives are filled unevenly.
+    /// Whether the slot is fully redundant despite the move: all its chunks are on a live source drive, on a host with
+    /// no other slot of the group. This is the case for balancing moves.
     fn is_whole(&self, map: &ClusterMap) -> bool {
         let [from] = self.from else { return false };
         let host = |drive: DriveId| map.drive(drive).map(|entry| entry.host);
@@ -65,7 +65,7 @@ fn lacking(status: &ClusterStatus) -> u64 {
     status.rebuild.lacking.iter().map(|(_, stripes)| stripes).sum()
 }
 
-/// Bytes done and wanted, and the seconds that are left, where that can be said.
+/// Returns the bytes done, the total bytes, and the estimated seconds left if there is an estimate.
 fn progress<'a>(status: &ClusterStatus, slots: impl IntoIterator<Item = &'a Slot<'a>>) -> (u64, u64, Option<u64>) {
     let sum = |(done, total), slot: &Slot<'_>| (done + slot.done_bytes(), total + slot.total_bytes());
     let (done, total) = slots.into_iter().fold((0, 0), sum);
@@ -74,7 +74,7 @@ fn progress<'a>(status: &ClusterStatus, slots: impl IntoIterator<Item = &'a Slot
     (done, total, left)
 }
 
-/// For programs.
+/// The redundancy status as JSON.
 pub fn as_json(status: &ClusterStatus) -> Value {
     let slots = slots(status);
     let (done_bytes, total_bytes, eta_s) = progress(status, &slots);
@@ -112,7 +112,7 @@ pub fn as_json(status: &ClusterStatus) -> Value {
     })
 }
 
-/// For people, a line each; nothing where redundancy is whole and drives are filled evenly.
+/// The redundancy status as lines of text; empty if everything is fully redundant and no slot is moving.
 pub fn lines(status: &ClusterStatus) -> Vec<String> {
     let slots = slots(status);
     let mut lines = Vec::new();
@@ -168,7 +168,7 @@ pub fn lines(status: &ClusterStatus) -> Vec<String> {
     lines
 }
 
-/// What there is too little of for redundancy: hosts for names, and room for what a host has.
+/// Returns warnings about too few hosts for the metadata replicas, and too little free space to rebuild a host.
 fn shortages(status: &ClusterStatus) -> Vec<String> {
     let mut lines = Vec::new();
     match missing_hosts(&status.map) {

@@ -15,14 +15,14 @@ fn status() -> ClusterStatus {
 }
 
 #[test]
-fn nothing_is_said_where_nothing_is_lost() {
+fn healthy_cluster_prints_nothing() {
     let status = status();
     assert!(lines(&status).is_empty());
     assert_eq!(as_json(&status)["whole"], true);
 }
 
 #[test]
-fn progress_rate_and_what_is_in_the_way_are_told() {
+fn shows_progress_rate_and_stall_reasons() {
     let mut status = status();
     let (pg, since) = (status.map.groups[0].id, Epoch(5));
     let removed = DriveId(99);
@@ -53,7 +53,7 @@ fn progress_rate_and_what_is_in_the_way_are_told() {
 }
 
 #[test]
-fn why_something_stays_degraded_is_told() {
+fn shows_why_a_rebuild_is_waiting() {
     let mut status = status();
     let back = WaitsFor::Return { left_ms: 599_001 };
     status.rebuild.waiting = vec![
@@ -70,7 +70,7 @@ fn why_something_stays_degraded_is_told() {
 }
 
 #[test]
-fn names_whose_hosts_are_too_few_are_told_of() {
+fn warns_of_too_few_hosts_for_metadata() {
     let mut status = status();
     status.map.hosts.iter_mut().take(3).for_each(|host| host.state = HostState::Down);
     assert_eq!(as_json(&status)["metadata_hosts_missing"], 0);
@@ -81,7 +81,7 @@ fn names_whose_hosts_are_too_few_are_told_of() {
 }
 
 #[test]
-fn fewer_replicas_than_there_should_be_are_not_whole() {
+fn metadata_with_too_few_replicas_is_not_whole() {
     let mut status = status();
     let settle = |status: &mut ClusterStatus| {
         let led = |shard: &forebay_wire::map::ShardEntry| {
@@ -101,7 +101,7 @@ fn fewer_replicas_than_there_should_be_are_not_whole() {
 }
 
 #[test]
-fn slots_that_move_to_emptier_drives_miss_nothing() {
+fn balancing_moves_are_fully_redundant() {
     let mut status = status();
     let group = &mut status.map.groups[0];
     let spare = (1..=8).map(DriveId).find(|drive| !group.drives.contains(drive)).unwrap();
@@ -110,7 +110,7 @@ fn slots_that_move_to_emptier_drives_miss_nothing() {
     let said = lines(&status).join("\n");
     assert!(said.starts_with("BALANCE 1 slots") && !said.contains("REBUILD"), "{said}");
     assert_eq!(as_json(&status)["whole"], true);
-    // Its host has another slot by now: without it two are gone.
+    // The source's host now holds another slot of the group too, so its failure would lose two chunks.
     status.map.groups[0].drives[3] = from;
     assert_eq!(as_json(&status)["whole"], false);
     assert!(lines(&status).join("\n").starts_with("REBUILD 1 slots"));

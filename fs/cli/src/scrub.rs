@@ -1,4 +1,4 @@
-//! `forebay scrub`: has hosts compare the chunks of their drives with what was written, and says what they found.
+//! `forebay scrub`: asks the hosts to verify the chunks on their drives, and prints the results.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use serde_json::{Value, json};
 use crate::connect::Connection;
 use crate::output::{Output, bytes, table};
 
-/// Longest wait for a host's answer.
+/// Timeout for a host's reply.
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time between questions.
+/// Interval between status requests.
 const POLL: Duration = Duration::from_millis(500);
-/// Answers that may be missing in a row before a host is given up.
+/// The command stops waiting for a host after more than this many consecutive failed requests.
 const MISSES_MAX: u32 = 20;
 
 #[derive(Args, Clone, Copy)]
@@ -40,7 +40,7 @@ struct Host {
     said: Result<ScrubStatus, String>,
 }
 
-/// The exit code.
+/// Runs the command and returns the exit code.
 pub async fn run(connection: &Connection, wanted: Wanted, output: &Output) -> anyhow::Result<u8> {
     let cluster = connection.cluster()?;
     let map = cluster.refresh().await?;
@@ -59,22 +59,22 @@ pub async fn run(connection: &Connection, wanted: Wanted, output: &Output) -> an
     Ok(u8::from(!clean))
 }
 
-/// Waits for a scrub of a host that is asked for now. As long as the host answers it is waited for: how long that takes is
-/// the host's pace, and whoever waits can break it off.
+/// Tracks a requested scrub on one host until it ends. There is no deadline while the host replies: the duration
+/// depends on its scrub rate, and the user can interrupt the command.
 #[derive(Default)]
 struct Watch {
-    /// How many have ended on the host when it is over; nothing before the host has said that it scrubs.
+    /// The host's count of ended scrubs once this one is over; `None` until the host has confirmed the request.
     until: Option<u64>,
     misses: u32,
 }
 
 impl Watch {
-    /// Whether the host is to be told to begin with the next question.
+    /// Whether the next request must ask the host to start a scrub.
     fn begins(&self) -> bool {
         self.until.is_none()
     }
 
-    /// Takes in an answer; whether it is over.
+    /// Processes a reply, and returns whether the wait is over.
     fn heard(&mut self, said: &Result<ScrubStatus, String>) -> bool {
         let Ok(status) = said else {
             self.misses += 1;
@@ -83,7 +83,7 @@ impl Watch {
         self.misses = 0;
         match self.until {
             Some(until) if status.ended >= until => return true,
-            // It was started anew meanwhile, and has forgotten.
+            // The host has restarted and lost the scrub, so request it again.
             Some(_) if status.current.is_none() => self.until = None,
             Some(_) => {}
             None => self.until = Some(status.ended + 1),

@@ -1,13 +1,13 @@
 use super::*;
 
 fn status(ended: u64, is_under_way: bool) -> Result<ScrubStatus, String> {
-    // That of long ago is told all the time.
+    // Every status includes the report of an old scrub.
     let last = Some(ScrubReport { chunks: 1, ..ScrubReport::default() });
     Ok(ScrubStatus { ended, last, current: is_under_way.then(ScrubReport::default) })
 }
 
 #[test]
-fn it_is_over_when_the_one_that_was_asked_for_has_ended() {
+fn wait_ends_with_the_requested_scrub() {
     let mut watch = Watch::default();
     assert!(watch.begins());
     assert!(!watch.heard(&status(3, true)) && !watch.begins());
@@ -15,9 +15,9 @@ fn it_is_over_when_the_one_that_was_asked_for_has_ended() {
     assert!(watch.heard(&status(4, false)));
 }
 
-/// What the host found long ago was taken for what it has found now.
+/// After a restart, an old report must not be mistaken for the result of the requested scrub.
 #[test]
-fn a_host_that_is_started_anew_is_asked_again() {
+fn restarted_host_is_asked_again() {
     for misses in [0, 3] {
         let mut watch = Watch::default();
         assert!(!watch.heard(&status(0, true)));
@@ -32,7 +32,7 @@ fn a_host_that_is_started_anew_is_asked_again() {
 }
 
 #[test]
-fn a_host_that_does_not_answer_is_given_up() {
+fn wait_ends_for_an_unreachable_host() {
     let mut watch = Watch::default();
     let silent = || Err("nobody answers".to_owned());
     for _ in 0..MISSES_MAX {

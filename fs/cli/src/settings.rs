@@ -1,4 +1,4 @@
-//! `forebay cluster set`: what an administrator may set.
+//! `forebay cluster set`: shows and changes the cluster's settings.
 
 use anyhow::bail;
 use clap::Args;

@@ -1,4 +1,4 @@
-//! `forebay stats`: what hosts have counted since they started, and what that comes to.
+//! `forebay stats`: the hosts' counters since they started, with totals and ratios.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,16 +13,16 @@ use serde_json::{Value, json};
 use crate::connect::Connection;
 use crate::output::{Output, bytes, table};
 
-/// Requests of clients, whatever for.
+/// Total requests from clients, for all services.
 const CLIENT_REQUESTS: &str = "client_requests";
-/// Requests of other hosts.
+/// Total requests from other hosts.
 const HOST_REQUESTS: &str = "host_requests";
-/// Bytes that the metadata store wrote, whatever for.
+/// Total bytes that the metadata store wrote.
 const STORE_WRITTEN_BYTES: &str = "store_written_bytes";
-/// Longest wait for a host's answer.
+/// Timeout for a host's reply.
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What was heard of a host.
+/// A host's counters, or the error from requesting them.
 struct Heard {
     id: HostId,
     name: String,
@@ -57,7 +57,7 @@ async fn ask(cluster: &Cluster, address: &str) -> Result<HostStats, String> {
     }
 }
 
-/// What a host said, and sums of that, by name.
+/// Returns a host's counters and the totals derived from them, by name.
 fn counts(said: &HostStats) -> BTreeMap<&str, u64> {
     let [clients, hosts] = said.requests();
     let sums = [(CLIENT_REQUESTS, clients), (HOST_REQUESTS, hosts), (STORE_WRITTEN_BYTES, said.store_written_bytes())];
@@ -70,12 +70,12 @@ fn total(heard: &[Heard]) -> BTreeMap<&str, u64> {
     for (name, value) in heard.iter().filter_map(|host| host.said.as_ref().ok()).flat_map(counts) {
         *total.entry(name).or_default() += value;
     }
-    // A sum of times tells nothing.
+    // A sum of uptimes is meaningless.
     total.remove(stats::UPTIME_MS);
     total
 }
 
-/// Bytes written for each byte put; none where nothing was.
+/// Returns bytes written per byte put, or `None` if nothing was put.
 fn amplification(written: u64, put: u64) -> Option<f64> {
     (put > 0).then(|| written as f64 / put as f64)
 }
@@ -84,14 +84,14 @@ fn of_host(said: &HostStats) -> Option<f64> {
     amplification(said.store_written_bytes(), said.get(stats::STORE_PUT_BYTES))
 }
 
-/// The same over all hosts.
+/// The metadata stores' write amplification over all hosts.
 fn of_all(heard: &[Heard]) -> Option<f64> {
     let total = total(heard);
     let sum = |name| total.get(name).copied().unwrap_or(0);
     amplification(sum(STORE_WRITTEN_BYTES), sum(stats::STORE_PUT_BYTES))
 }
 
-/// Bytes copied by drives, or taken out of stripes that were nearly empty, for each byte written; over all hosts.
+/// Bytes copied by segment cleaning and stripe compaction per byte written, over all hosts.
 fn copied_of_all(heard: &[Heard]) -> Option<f64> {
     let total = total(heard);
     let sum = |name| total.get(name).copied().unwrap_or(0);

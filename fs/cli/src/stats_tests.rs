@@ -22,7 +22,7 @@ fn heard() -> Vec<Heard> {
 }
 
 #[test]
-fn counts_are_summed_and_amplification_is_of_the_sums() {
+fn amplification_is_computed_from_the_totals() {
     let value = as_json(&heard());
     assert_eq!(value["hosts"][0]["counts"][stats::STORE_PUT_BYTES], 100);
     assert_eq!(value["hosts"][0]["store_write_amplification"], 2.5);
@@ -37,14 +37,14 @@ fn counts_are_summed_and_amplification_is_of_the_sums() {
 }
 
 #[test]
-fn a_host_that_has_put_nothing_has_no_amplification() {
+fn host_without_puts_has_no_amplification() {
     let value = as_json(&[host(1, 0, 10)]);
     assert!(value["store_write_amplification"].is_null());
     assert!(as_text(&[host(1, 0, 10)], false).contains(" -  "));
 }
 
 #[test]
-fn a_host_that_does_not_answer_is_named_with_the_reason() {
+fn unreachable_host_is_listed_with_its_error() {
     let text = as_text(&heard(), true);
     assert!(text.contains("storage3  does not answer") && text.contains("storage3: no connection"), "{text}");
     assert!(text.contains("1.50 bytes written"), "{text}");

@@ -86,14 +86,14 @@ fn replicas(status: &ClusterStatus, host: HostId) -> impl Iterator<Item = &Repli
     status.replicas.iter().filter(move |(id, _)| *id == host).flat_map(|(_, replicas)| replicas)
 }
 
-/// The host that leads a shard, with its replica: of those that say so, the one of the latest term.
+/// Returns a shard's leader and its replica status. If several hosts claim to lead, the highest term wins.
 fn leader(status: &ClusterStatus, shard: ShardId) -> Option<(HostId, &ReplicaStatus)> {
     let all = status.replicas.iter().flat_map(|(host, replicas)| replicas.iter().map(|replica| (*host, replica)));
     all.filter(|(_, replica)| replica.shard == shard && replica.leads).max_by_key(|(_, replica)| replica.term)
 }
 
-/// Whether a host that is being drained has no replica any more, is no member of any group, and is to have none; and no
-/// stripe has a chunk on its drives that is not elsewhere.
+/// Whether a draining host is done: it stores no replica, is in no Raft group, has no replica assigned in the map, and
+/// holds no chunk that is still needed.
 fn is_drained(status: &ClusterStatus, host: &HostEntry) -> bool {
     let wanted = status.map.shards.iter().any(|shard| shard.replicas.contains(&host.id));
     let member = status.map.shards.iter().any(|shard| {
@@ -104,7 +104,7 @@ fn is_drained(status: &ClusterStatus, host: &HostEntry) -> bool {
     host.draining && !wanted && !member && !left && slots_on(status, host.id) == 0
 }
 
-/// Chunks on a host's drives, where they are all known.
+/// Returns the number of chunks on a host's drives, or `None` if it is unknown for any drive.
 fn chunks_on(status: &ClusterStatus, host: HostId) -> Option<u64> {
     let mut drives = status.map.drives.iter().filter(|drive| drive.host == host);
     drives.try_fold(0, |sum, drive| {
@@ -112,7 +112,7 @@ fn chunks_on(status: &ClusterStatus, host: HostId) -> Option<u64> {
     })
 }
 
-/// Slots of placement groups whose chunks may be on a host's drives and nowhere else.
+/// Counts the placement group slots whose only copy of some chunks may be on the host's drives.
 fn slots_on(status: &ClusterStatus, host: HostId) -> usize {
     let mine: Vec<_> = status.map.drives.iter().filter(|drive| drive.host == host).map(|drive| drive.id).collect();
     let of_group = |group: &PlacementGroup| {
@@ -121,7 +121,7 @@ fn slots_on(status: &ClusterStatus, host: HostId) -> usize {
     status.map.groups.iter().map(of_group).sum()
 }
 
-/// How a host stands, for people.
+/// Formats a host's state.
 fn state_of(status: &ClusterStatus, host: &HostEntry) -> String {
     let mut state = match host.state {
         HostState::Up => "Up",
@@ -137,7 +137,7 @@ fn state_of(status: &ClusterStatus, host: &HostEntry) -> String {
     state
 }
 
-/// What is still to happen on hosts that are being drained, a line each.
+/// Returns a line for each draining host that shows what is left to move.
 fn draining(status: &ClusterStatus) -> Vec<String> {
     let line = |host: &HostEntry| {
         let chunks = chunks_on(status, host.id).map_or("an unknown number of".into(), |chunks| chunks.to_string());
@@ -164,7 +164,7 @@ fn draining(status: &ClusterStatus) -> Vec<String> {
     status.map.hosts.iter().filter(|host| host.draining).map(line).collect()
 }
 
-/// Hosts that may die, beside those that are down, before some shard has no majority left.
+/// Returns how many more hosts can fail while every shard keeps a majority.
 fn spare_hosts(map: &ClusterMap) -> usize {
     let is_up = |host: &&HostId| map.host(**host).is_some_and(|entry| entry.state == HostState::Up);
     let spare =

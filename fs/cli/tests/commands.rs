@@ -1,4 +1,4 @@
-//! The command line as people meet it: help for every command, and exit codes that the help lists.
+//! Tests the binary as a user would: every command has help, and exit codes match those that the help lists.
 
 use std::process::{Command, Output};
 
@@ -14,10 +14,10 @@ fn help(words: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Names of a help text's commands, each of which it describes.
+/// Returns the subcommands that a help text lists, and checks that each has a description.
 fn commands(words: &[&str], text: &str) -> Vec<String> {
     let listed = text.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
-    // What is indented further goes on with what the line before says.
+    // A line with a deeper indent continues the previous description.
     let entries = listed.filter_map(|line| line.strip_prefix("  ").filter(|rest| !rest.starts_with(' ')));
     let described = entries.filter_map(|line| {
         let (name, about) = line.trim().split_once(' ').unwrap_or((line.trim(), ""));
@@ -27,7 +27,7 @@ fn commands(words: &[&str], text: &str) -> Vec<String> {
     described.collect()
 }
 
-/// Every command that does something, below `words`.
+/// Collects all leaf commands below `words`, checking the help of each.
 fn leaves(words: &[&str], found: &mut Vec<String>) {
     let text = help(words);
     assert!(text.lines().next().is_some_and(|line| !line.starts_with("Usage:")), "{words:?} does not say what it does");
@@ -72,14 +72,14 @@ fn every_command_has_help_and_json() {
     assert!(help(&[]).contains("Exit codes:"));
 }
 
-/// The exit code, and what standard error says.
+/// Runs a command and returns its exit code and standard error.
 fn refused(words: &[&str]) -> (Option<i32>, String) {
     let output = forebay(words);
     (output.status.code(), String::from_utf8(output.stderr).unwrap())
 }
 
 #[test]
-fn wrong_usage_is_exit_code_2_and_says_what_would_be_right() {
+fn usage_errors_exit_with_2_and_name_the_fix() {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("none.key").display().to_string();
     let open = dir.path().join("open.key").display().to_string();
@@ -105,7 +105,7 @@ fn wrong_usage_is_exit_code_2_and_says_what_would_be_right() {
 }
 
 #[test]
-fn who_cannot_be_reached_is_exit_code_8_and_is_named() {
+fn unreachable_daemon_exits_with_8_and_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let site = dir.path().join("site.toml").display().to_string();
     let sockets = format!("stagerd = \"{0}/stagerd.sock\"\nnode = \"{0}/node.sock\"", dir.path().display());

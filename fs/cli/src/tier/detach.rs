@@ -1,7 +1,7 @@
 //! `forebay fs tier detach`: detaches a tier only if no transfer, file or job needs it.
 //!
-//! The movers of all hosts are fenced first, so that no import or eviction adds a file behind the scan. The fence is
-//! renewed during the scan and once more before the tier is detached; a gap in it refuses the detach.
+//! The movers of all hosts are fenced first, so that no import or eviction adds a file that the scan misses. The fence
+//! is renewed during the scan and once more before the detach, which fails if the fence had a gap.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long files that were just removed may take to leave the metadata.
 const REMOVAL_WAIT: Duration = Duration::from_secs(15);
 const REMOVAL_POLL: Duration = Duration::from_millis(500);
-/// Largest control file of a job that is read.
+/// Maximum size of a job control file that is read.
 const CONTROL_MAX_BYTES: u32 = 4 << 20;
 
 /// A tier that is being detached.
@@ -38,7 +38,7 @@ struct Detach<'a> {
     token: Uuid,
 }
 
-/// Detaches the tier `name`, or fails with what needs it.
+/// Detaches the tier `name`, or fails with an error that says what still uses it.
 pub async fn if_unused(fs: &Filesystem, name: &str) -> anyhow::Result<()> {
     let map = fs.cluster().current_map().await?;
     let tier = map.tiers.iter().find(|tier| tier.fs == fs.id() && tier.name == name);
@@ -87,7 +87,8 @@ impl Detach<'_> {
         Ok(())
     }
 
-    /// Sets the fence on every host that is up. Returns the tasks running behind it, and whether all hosts had it already.
+    /// Sets the fence on every live host. Returns the number of conflicting tasks that are still running, and whether
+    /// all hosts already had the fence.
     async fn fence(&self, hold_ms: u32) -> anyhow::Result<(u32, bool)> {
         let cluster = self.fs.cluster();
         let map = cluster.current_map().await?;
@@ -129,9 +130,9 @@ impl Detach<'_> {
         }
     }
 
-    /// The path or inode number of a file; `None` where it has been removed.
+    /// Returns a file's path or inode number, or `None` if it has been removed.
     async fn describe(&self, ino: InodeId) -> anyhow::Result<Option<String>> {
-        // The path first: reading the directory makes a client that has cached a removal send it.
+        // Resolve the path first: reading the directory makes a client flush a removal that it has buffered.
         let path = self.fs.path_of_any(ino).await;
         match self.fs.getattr(ino).await {
             Ok(attr) if attr.nlink > 0 => Ok(Some(path.unwrap_or_else(|| format!("inode {}", ino.0)))),
@@ -140,7 +141,7 @@ impl Detach<'_> {
         }
     }
 
-    /// Looks at the jobs' views, since the stager may run on another machine or be stopped.
+    /// Checks that no job needs the tier. Reads the jobs' views, since the stager may be on another machine or stopped.
     async fn check_jobs(&self) -> anyhow::Result<()> {
         let Some(jobs) = absent_is_none(self.fs.resolve(&Cred::ROOT, JOBS).await)? else { return Ok(()) };
         let views = absent_is_none(self.fs.list(&Cred::ROOT, jobs.ino).await)?.unwrap_or_default();
@@ -153,17 +154,17 @@ impl Detach<'_> {
         Ok(())
     }
 
-    /// A source or destination in the tier that the job of this view is not finished with.
+    /// Returns a source or destination in the tier that this view's job still needs.
     async fn needed_by(&self, view: InodeId) -> Result<Option<String>, ClientError> {
         let control = absent_is_none(self.fs.lookup(&Cred::ROOT, view, CONTROL.as_bytes()).await)?;
-        // A user can put a directory of their own in its place.
+        // A user can replace the control directory, so trust it only if root owns it.
         let Some(control) = control.filter(|attr| attr.uid == 0) else { return Ok(None) };
         let read = async |file: ControlFile| {
             let text = self.fs.read_named(&Cred::ROOT, control.ino, file.name().as_bytes(), CONTROL_MAX_BYTES).await;
             let value = absent_is_none(text)?.flatten().and_then(|text| serde_json::from_slice::<Value>(&text).ok());
             Ok::<_, ClientError>(value.unwrap_or_default())
         };
-        // Not the phase in status.json, which release 0.1.0 can leave out of date.
+        // Do not use the phase in status.json, which release 0.1.0 can leave out of date.
         let attach = read(ControlFile::Attach).await?;
         let phase = attach["phase"].as_str().unwrap_or_default();
         if matches!(phase, "DONE" | "CLOSED") {

@@ -8,10 +8,10 @@ use serde_json::json;
 
 use crate::output::{Output, bytes, table};
 
-/// Files that are kept as examples, for each tier.
+/// Number of example files kept per tier.
 const EXAMPLES: usize = 16;
 
-/// The bytes that are only in one tier.
+/// The data that exists only in one tier.
 #[derive(Default)]
 pub struct Usage {
     pub files: u64,
@@ -20,7 +20,7 @@ pub struct Usage {
     pub examples: Vec<(InodeId, String)>,
 }
 
-/// The usage of every tier that a file needs.
+/// Scans the filesystem and returns the usage of every tier that holds file data.
 pub async fn scan(fs: &Filesystem) -> Result<BTreeMap<TierId, Usage>, ClientError> {
     let mut tiers = BTreeMap::<TierId, Usage>::new();
     fs.cold_files(|file| {
