@@ -12,7 +12,7 @@ pub enum OpenError {
     /// Another process, or this one, has the drive open.
     #[error("drive {} is in use by {}: stop that forebayd first", path.display(), holder(*process))]
     InUse {
-        /// The drive.
+        /// Path of the drive.
         path: PathBuf,
         /// The id of the process that holds the lock, if the kernel reports it.
         process: Option<u32>,

@@ -35,7 +35,6 @@ pub struct NewDrive {
 /// Creates a drive at `path`, which is either a new file or an empty block device. A file's space is preallocated.
 ///
 /// # Errors
-///
 /// The file exists or the device is not empty, the size is too small, or a system call fails.
 pub fn create(path: &Path, new: &NewDrive) -> Result<Superblock, OpenError> {
     let is_device = std::fs::metadata(path).is_ok_and(|meta| meta.file_type().is_block_device());
