@@ -1,4 +1,4 @@
-//! `forebay job check`: what would happen to a script, without submitting it.
+//! `forebay job check`: validates a script's directives without submitting it.
 
 use forebay_directive::{Directives, Substitutions};
 use forebay_wire::stager::{CheckReport, InputStatus, OutputStatus, Problem};
@@ -17,12 +17,12 @@ fn substitutions(script_of: Option<&nix::unistd::User>, uid: u32) -> Substitutio
     }
 }
 
-/// Whether what a URI becomes is known before the job has an id.
+/// Whether a URI can be expanded before the job is submitted, that is, it uses no substitution but `%u`.
 fn is_fixed(uri: &str) -> bool {
     !uri.replace("%%", "").replace("%u", "").contains('%')
 }
 
-/// Parses a script and looks at its sources and destinations as its user.
+/// Parses a script and probes its sources and destinations as the given user.
 pub async fn check(performer: &Performer, script: &str, uid: u32, gid: u32) -> CheckReport {
     let mut report = CheckReport { inputs: vec![], outputs: vec![], scratch_bytes: 0, problems: vec![] };
     let directives = match read_directives(script, "") {
@@ -87,7 +87,8 @@ async fn check_outputs(
     }
 }
 
-/// Files and bytes of one URI. One that depends on the job's id is only known when the job is submitted.
+/// Probes one URI and returns its file and byte counts. A source that depends on the job, such as on its id, is not
+/// known before submission and counts as empty.
 async fn look(
     performer: &Performer,
     script: &str,

@@ -1,8 +1,8 @@
-//! `forebay job …`: blocking calls of the stager's socket, and what is printed.
+//! The client side of `forebay job`: blocking calls to the stager's socket, and formatting of the replies.
 //!
-//! No async runtime and no daemon code is needed to ask. Every call has a deadline. Exit codes are those of the
-//! command line: 0 ok, 2 usage, 3 source missing or denied, 4 quota or size, 5 staging failed, 6 out failed, 7 still
-//! waiting, 8 stager, filesystem or cold tier away, 9 version mismatch.
+//! It needs no async runtime and no daemon code. Every call has a deadline. The exit codes are those of the command
+//! line: 0 ok, 2 usage, 3 source missing or denied, 4 quota or size, 5 staging failed, 6 stage-out failed, 7 still
+//! waiting, 8 stager, filesystem or cold tier unreachable, 9 version mismatch.
 
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -19,30 +19,30 @@ use serde::Serialize;
 use crate::core::{printable, short_size};
 use crate::reached::{Reached, reached};
 
-/// Longest answer, in bytes.
+/// Maximum size of a reply, in bytes.
 const REPLY_MAX_BYTES: u64 = 256 << 20;
-/// Longest time an answer may take, beyond what the request itself waits for.
+/// Timeout for a reply, on top of the time for which the request itself waits.
 const PATIENCE: Duration = Duration::from_secs(330);
 
-/// Why there is no answer.
+/// Why a call got no usable reply.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// Nobody listens, or whoever did has gone.
+    /// The stager is not listening, closed the connection, or did not reply in time.
     #[error(
         "the stager does not answer on {socket}: {reason}; is forebay-stagerd running? (systemctl status forebay-stagerd)"
     )]
     Away {
         /// The socket.
         socket: PathBuf,
-        /// What was seen.
+        /// The underlying error.
         reason: String,
     },
-    /// The answer is not understood.
+    /// The reply cannot be parsed.
     #[error("the stager's answer on {socket} is not understood: {reason}; use the same release of Forebay")]
     Malformed {
         /// The socket.
         socket: PathBuf,
-        /// What is wrong.
+        /// The parse error.
         reason: String,
     },
 }
@@ -58,31 +58,31 @@ impl ClientError {
     }
 }
 
-/// What a command prints and exits with.
+/// A command's output and exit code.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Printed {
     /// Exit code.
     pub exit_code: u8,
-    /// Text for people; goes to standard error where the stager refused.
+    /// Human-readable text. It goes to standard error if the stager refused the request.
     pub text: String,
-    /// The answer as JSON, for `--json`.
+    /// The reply as JSON, for `--json`.
     pub json: String,
 }
 
-/// The stager's socket.
+/// A blocking client of the stager's socket.
 #[derive(Clone, Debug)]
 pub struct StagerClient {
     socket: PathBuf,
 }
 
 impl StagerClient {
-    /// A client of the socket at `path`.
+    /// Creates a client for the socket at `path`.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { socket: path.into() }
     }
 
-    /// Asks, and waits for the answer.
+    /// Sends a request and waits for the reply.
     pub fn call(&self, request: StagerRequest) -> Result<StagerReply, ClientError> {
         let own_wait = match &request {
             StagerRequest::Wait { timeout_ms, .. } => Duration::from_millis(*timeout_ms),
@@ -158,7 +158,7 @@ fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap_or_default()
 }
 
-/// What an answer prints and exits with; `until` is what was waited for.
+/// Formats a reply and picks the exit code. `until` is the condition that the command waited for, if any.
 #[must_use]
 pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
     match reply {
@@ -181,7 +181,7 @@ pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
     }
 }
 
-/// Exit code of waiting.
+/// Returns the exit code of `forebay job wait`.
 #[must_use]
 pub fn wait_code(job: &JobStatus, until: WaitFor) -> u8 {
     match reached(job, until) {

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_stager_that_is_away_is_exit_code_8_and_names_the_socket() {
+fn unreachable_stager_exits_8_and_names_the_socket() {
     let error = StagerClient::new("/nowhere/stagerd.sock").status(None).unwrap_err();
     assert_eq!(error.exit_code(), 8);
     assert!(error.to_string().contains("/nowhere/stagerd.sock"), "{error}");

@@ -1,7 +1,8 @@
-//! The loop: wait for Slurm's list, an answer, a request or a deadline; let the core decide; journal; perform.
+//! The daemon's event loop: wait for a job list, a reply, a request or a deadline; step the core; write the journal;
+//! perform the effects.
 //!
-//! One task owns the core. Effects run as tasks of their own and answer over a bounded channel. A journal that cannot
-//! be written ends the daemon: going on would promise what may be forgotten.
+//! One task owns the core. Each effect runs as its own task and replies over a bounded channel. The daemon exits if it
+//! cannot write the journal, because it would otherwise act on state that a restart could lose.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -17,39 +18,39 @@ use crate::perform::Performer;
 use crate::settings::Settings;
 use crate::slurm::{Listing, Slurm, SlurmError};
 
-/// Answers that may wait to be taken in.
+/// Capacity of the event queue.
 const QUEUE: usize = 1024;
-/// Longest pause of the loop.
+/// Maximum time for which the loop sleeps.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
-/// Whose jobs a caller may see.
+/// The identity of a caller, which determines the jobs it may see.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Caller {
-    /// User id; 0 sees all.
+    /// User id; root sees all jobs.
     pub uid: u32,
 }
 
-/// What the server asks the loop.
+/// A request from the server to the loop.
 #[derive(Debug)]
 pub enum Question {
-    /// A job, or all of the caller's.
+    /// The status of one job, or of all the caller's jobs.
     Status(Option<u32>),
     /// A job's report.
     Report(u32),
-    /// Try again.
+    /// Retry a job's staging.
     Retry(u32),
-    /// Stop.
+    /// Cancel a job's staging.
     Cancel(u32),
 }
 
-/// What the loop answers.
+/// The loop's reply to a request.
 #[derive(Debug)]
 pub enum Told {
-    /// Jobs.
+    /// The status of the requested jobs.
     Jobs(Vec<JobStatus>),
-    /// A report.
+    /// A job's report.
     Report(Box<JobReport>),
-    /// No.
+    /// The request was refused.
     Refused(Refusal),
 }
 
@@ -60,7 +61,7 @@ enum Event {
     Asked(Caller, Question, oneshot::Sender<Told>),
 }
 
-/// How the server reaches the loop.
+/// The server's handle for sending requests to the loop.
 #[derive(Clone)]
 pub struct Handle {
     events: mpsc::Sender<Event>,
@@ -68,14 +69,14 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Asks the loop; `None` when it has ended.
+    /// Sends a request to the loop and returns the reply, or `None` if the loop has ended.
     pub async fn ask(&self, caller: Caller, question: Question) -> Option<Told> {
         let (reply, told) = oneshot::channel();
         self.events.send(Event::Asked(caller, question, reply)).await.ok()?;
         told.await.ok()
     }
 
-    /// A number that changes with every step.
+    /// Returns a watch channel whose value changes with every step of the core.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changed.clone()
@@ -112,7 +113,7 @@ pub struct Daemon {
     changed: watch::Sender<u64>,
     stops: HashMap<(crate::core::JobKey, Slot), watch::Sender<bool>>,
     slurm_down: bool,
-    /// Jobs whose ending Slurm is asked to record.
+    /// Jobs whose ending the completion hook should record.
     watched: HashSet<u32>,
     /// Final entries of jobs that Slurm no longer lists, to be added to the next list.
     ended: Vec<SlurmJob>,
@@ -120,7 +121,7 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// Recovers from the journal.
+    /// Creates the daemon and recovers its state from the journal.
     pub fn new(
         settings: Settings,
         journal: Journal,
@@ -161,13 +162,13 @@ impl Daemon {
         Ok((daemon, handle))
     }
 
-    /// What performs effects; a server checks scripts with it.
+    /// Returns the effect performer, which the server also uses to check scripts.
     #[must_use]
     pub fn performer(&self) -> Arc<Performer> {
         self.performer.clone()
     }
 
-    /// Runs until `shutdown` completes. What is under way is dropped: it is asked for again at the next start.
+    /// Runs until `shutdown` completes. Effects in flight are dropped, and are requested again at the next start.
     pub async fn run(mut self, shutdown: impl Future<Output = ()>) -> Result<(), JournalError> {
         tokio::pin!(shutdown);
         self.step(Input::Tick)?;
@@ -209,7 +210,7 @@ impl Daemon {
         }
     }
 
-    /// How long nothing has to be done.
+    /// Returns how long the loop may sleep.
     fn pause(&self, at_most: Duration) -> Duration {
         let deadline = self.core.next_deadline().map(|at| Duration::from_millis(at.saturating_sub(self.clock.now())));
         deadline.unwrap_or(LONGEST_PAUSE).min(LONGEST_PAUSE).min(at_most).max(Duration::from_millis(1))
@@ -235,7 +236,7 @@ impl Daemon {
         }
     }
 
-    /// Adds to a list what is known about our jobs that it lacks: a recorded ending, or the last entry that was readable.
+    /// Fills the gaps in a job list with recorded endings, and with the last good entry of each unreadable job.
     fn complete(&mut self, Listing { mut jobs, unreadable }: Listing) -> Vec<SlurmJob> {
         for record in unreadable.iter().filter_map(|job| self.core.find(*job)) {
             tracing::warn!(job = record.key.job, "Slurm's entry for the job is not understood; keeping the last one");
@@ -248,7 +249,8 @@ impl Daemon {
         jobs
     }
 
-    /// Looks up how jobs ended that have left Slurm's list unobserved. The polls go on meanwhile: slurmdbd may be slow.
+    /// Looks up the endings of jobs that left Slurm's list unobserved. Polling continues meanwhile, since slurmdbd may
+    /// be slow.
     fn seek_endings(&mut self) {
         let missing: Vec<SlurmJob> = self.core.missing_without_ending().cloned().collect();
         if missing.is_empty() || std::mem::replace(&mut self.seeking_endings, true) {
@@ -299,7 +301,7 @@ impl Daemon {
         let (performer, events) = (self.performer.clone(), self.events.clone());
         tokio::spawn(async move {
             let (progress_events, progress_id) = (events.clone(), id.clone());
-            // Progress that finds the queue full is dropped: newer follows.
+            // Drop the progress report if the queue is full; a newer one will follow.
             let report = move |progress| {
                 let _ = progress_events.try_send(Event::Input(Input::Progress(progress_id.clone(), progress)));
             };
@@ -324,7 +326,7 @@ impl Daemon {
             }
             Question::Status(Some(job)) | Question::Report(job) | Question::Retry(job) | Question::Cancel(job) => *job,
         };
-        // Another user's job is answered for as if it were not there.
+        // Reply as if another user's job did not exist.
         let Some(record) = self.core.find(job).filter(|record| allowed(record.seen.uid)) else {
             let text = format!(
                 "job {job} is not known to the stager: it has no #FOREBAY lines, is another user's, or is long over"

@@ -1,4 +1,4 @@
-//! The loop with doors of the test's own: a Slurm of one job, a filesystem that remembers.
+//! Tests the loop and the socket against fakes: a Slurm with one job, and a filesystem that records its calls.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -137,7 +137,7 @@ impl StagingFs for Remembers {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_is_staged_through_the_doors_and_its_user_follows_it_on_the_socket() {
+async fn job_is_staged_and_observable_on_the_socket() {
     let uid = nix::unistd::getuid().as_raw();
     let job = SlurmJob {
         job: 7,
@@ -168,7 +168,8 @@ async fn a_job_is_staged_through_the_doors_and_its_user_follows_it_on_the_socket
         while matches!(client.call(StagerRequest::Status { job: Some(7) }).unwrap(), StagerReply::Refused(_)) {}
         let StagerReply::Job(ready) = wait(WaitFor::Ready) else { panic!("no job") };
         assert_eq!(wait_code(&ready, WaitFor::Ready), 0);
-        // Ready comes before the release that makes the job run; what ended first would be made to run again.
+        // `Ready` precedes the release that starts the job. If the test ended the job first, the fake's release would
+        // make it run again.
         let until = std::time::Instant::now() + Duration::from_secs(20);
         while slurm.job.lock().unwrap().state != SlurmState::Running {
             assert!(std::time::Instant::now() < until, "the job was not released");

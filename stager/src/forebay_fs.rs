@@ -1,8 +1,8 @@
-//! The door to the filesystem, over the client library.
+//! Implements the stager's filesystem interface with the client library.
 //!
-//! Holds one session at a time. A predecessor's is ended before anything is done, so that a change that a killed daemon
-//! had on its way does not come after what this one does; one of its own that the cluster has ended, as after an outage
-//! of the network, is replaced.
+//! The stager has one session at a time. It first fences its predecessor's sessions, so that a killed daemon's requests
+//! in flight cannot overwrite this daemon's changes. If the cluster ends the stager's own session, for example after a
+//! network outage, it opens a new one.
 
 mod calls;
 mod paths;
@@ -23,11 +23,11 @@ use crate::core::{NodeMark, ViewSpec};
 use crate::forebay_fs::calls::{Calls, dataset_path};
 use crate::fs::{CONTROL, Found, FsError, JOBS, Located, StagingFs};
 
-/// How long one operation is tried before it counts as failed for now.
+/// How long one operation is retried before it fails with a transient error.
 const TIMEOUT: Duration = Duration::from_secs(15);
 const ROOT: Cred = Cred::ROOT;
 
-/// A filesystem of a Forebay cluster, as the superuser.
+/// Root access to one filesystem of a Forebay cluster.
 pub struct ForebayFs {
     cluster: Cluster,
     name: String,
@@ -37,8 +37,8 @@ pub struct ForebayFs {
 }
 
 impl ForebayFs {
-    /// Opens a session on the filesystem `name` of the cluster that the hosts lead to. `client` is what the stager of
-    /// one Slurm cluster is called, and nobody else: sessions of that name are a predecessor's, and are ended.
+    /// Connects to the cluster through `hosts` and opens a session on the filesystem `name`. `client` must be unique to
+    /// the stager of one Slurm cluster: other sessions with that name belong to a predecessor and are fenced.
     pub async fn connect(
         hosts: Vec<String>,
         key: ClusterKey,
@@ -64,7 +64,7 @@ impl ForebayFs {
         }
     }
 
-    /// The session, opened anew where the last one has ended.
+    /// Returns the current session, opening a new one if the last has ended.
     async fn calls(&self) -> Result<Calls, FsError> {
         let mut opened = self.opened.lock().await;
         if let Some(calls) = &*opened {
@@ -74,7 +74,8 @@ impl ForebayFs {
         Ok(opened.insert(Calls { fs }).clone())
     }
 
-    /// What came of calls of a session; one that has ended is given up.
+    /// Converts the result of a session's calls. If the session has ended, drops it so that the next call opens a new
+    /// one.
     async fn said<T>(&self, session: SessionId, path: String, result: Result<T, ClientError>) -> Result<T, FsError> {
         if let Err(ClientError::SessionEnded) = result {
             let mut opened = self.opened.lock().await;
@@ -87,7 +88,7 @@ impl ForebayFs {
     }
 }
 
-/// Ends the other sessions of this name, at every shard.
+/// Fences all other sessions with this client name, on every shard.
 async fn end_predecessors(fs: &Filesystem, client: &str) -> Result<(), ClientError> {
     let status = fs.status().await?;
     let others = status.sessions.iter().filter(|(session, of, ..)| of == client && *session != fs.session());
@@ -98,7 +99,7 @@ async fn end_predecessors(fs: &Filesystem, client: &str) -> Result<(), ClientErr
     Ok(())
 }
 
-/// What a client error is to the stager.
+/// Returns a function that converts a client error on `path` to the stager's error type.
 fn failed(path: String) -> impl FnOnce(ClientError) -> FsError {
     move |error| match error {
         ClientError::Tier(error) => FsError::Tier(error),
@@ -114,7 +115,7 @@ impl StagingFs for ForebayFs {
     }
 
     async fn locate(&self, uri: &str) -> Result<Option<Located>, FsError> {
-        // Tiers may have been attached since the map was last seen.
+        // Tiers may have been attached since the map was last fetched.
         let map = self.cluster.current_map().await.map_err(failed(uri.into()))?;
         let below = |url: &str| {
             let rest = uri.strip_prefix(url)?;

@@ -1,7 +1,8 @@
-//! The door to the filesystem: exactly what staging needs from it.
+//! The stager's interface to the filesystem, and the mapping of its errors to error codes.
 //!
-//! Contract: every call may be repeated and may have happened already. Nothing here deletes but a removal task
-//! ([`forebay_wire::tier::TaskSpec::Remove`]), which the core asks for only when a job's references have ended.
+//! Every call must be idempotent, since it may already have been performed. Only a removal task
+//! ([`forebay_wire::tier::TaskSpec::Remove`]) deletes data, and the core requests one only when the job no longer needs
+//! its view.
 
 use std::collections::BTreeMap;
 
@@ -15,113 +16,113 @@ use crate::core::{NodeMark, ViewSpec};
 
 /// Directory of datasets in the filesystem's namespace: `<DATASETS>/<hex id>`, each 0500 and owned by its user.
 pub const DATASETS: &str = "/.forebay/datasets";
-/// Directory of jobs' views: `<JOBS>/<job id>`, each 0700 and owned by its user; itself 0755 and root's.
+/// Directory of the jobs' views, mode 0755 and owned by root. Each `<JOBS>/<job id>` is 0700 and owned by its user.
 pub const JOBS: &str = "/job";
-/// Directory in a view that only root writes, readable by the job's user.
+/// The control directory of a view. Only root can write it; the job's user can read it.
 pub const CONTROL: &str = ".forebay";
-/// Directory of datasets as a link `in/<name>` of a view sees it.
+/// The directory of datasets, relative to a view's `in/<name>` symlink.
 pub const DATASETS_FROM_INPUT: &str = "../../../.forebay/datasets";
 
-/// Name of the extended attribute of a dataset's directory that keeps it hot for a job.
+/// Returns the name of the xattr on a dataset's directory that holds it in the hot tier for a job.
 #[must_use]
 pub fn hold_attribute(job: u32) -> String {
     format!("trusted.forebay.hold.{job}")
 }
 
-/// Why the filesystem could not.
+/// Why a filesystem call failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FsError {
-    /// A mover or a tier.
+    /// A mover or a cold tier reported an error.
     #[error(transparent)]
     Tier(#[from] TierError),
-    /// The namespace refused.
+    /// A metadata operation failed.
     #[error("{path}: {errno}")]
     Namespace {
         /// The path.
         path: String,
-        /// The answer.
+        /// The error number.
         errno: Errno,
     },
-    /// No storage host answers.
+    /// No storage host responds.
     #[error("the filesystem cannot be reached: {reason}")]
     Unreachable {
-        /// What was seen.
+        /// The underlying error.
         reason: String,
     },
 }
 
-/// Where a URI is.
+/// A URI, resolved to a tier and a key prefix.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Located {
     /// The attached tier whose root URL is the longest prefix of the URI.
     pub tier: TierId,
-    /// What follows the root: a key prefix.
+    /// The rest of the URI after the tier's root.
     pub prefix: String,
 }
 
-/// What is below a prefix of a tier.
+/// The result of probing a prefix of a tier.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {
-    /// Objects.
+    /// Number of objects.
     pub files: u64,
-    /// Their bytes.
+    /// Total size of the objects.
     pub bytes: u64,
-    /// For a prefix that is one object: the name it is imported as.
+    /// If the prefix is a single object: the file name it is imported under.
     pub file: Option<String>,
-    /// Text that differs where the content differs, as far as a look can tell.
+    /// The source's version: it changes when the content changes, as far as a probe can detect.
     pub pin: String,
 }
 
-/// The filesystem.
+/// The filesystem operations that staging needs.
 #[async_trait]
 pub trait StagingFs: Send + Sync {
     /// The filesystem's id, for task specifications.
     fn fs_id(&self) -> FsId;
-    /// Finds the tier of a URI; `None` where no attached tier has it.
+    /// Finds the tier of a URI; `None` if no attached tier contains it.
     async fn locate(&self, uri: &str) -> Result<Option<Located>, FsError>;
-    /// Looks at a source or (with `write`) a destination as a user. A source that does not exist is
-    /// [`TierError::Missing`]; a destination need not exist. Listing a large source takes its time, and has no limit
-    /// but that it goes on.
+    /// Probes a source, or with `write` a destination, as `user`. A source that does not exist is
+    /// [`TierError::Missing`]; a destination need not exist. Listing a large source is slow, so there is no timeout as
+    /// long as the listing makes progress.
     async fn probe(&self, at: &Located, user: TierUser, write: bool) -> Result<Found, FsError>;
-    /// Makes `<DATASETS>/<id>` where it is not there, and returns it.
+    /// Creates `<DATASETS>/<id>` if it does not exist, and returns its inode.
     async fn ensure_dataset(&self, dataset: Uuid, uid: u32, gid: u32) -> Result<InodeId, FsError>;
-    /// Keeps a dataset hot for a job.
+    /// Sets a job's hold on a dataset, which protects it from eviction.
     async fn set_hold(&self, dataset: Uuid, job: u32) -> Result<(), FsError>;
-    /// Ends that; fine where there was no hold or no dataset.
+    /// Removes a job's hold on a dataset. Succeeds if the hold or the dataset does not exist.
     async fn drop_hold(&self, dataset: Uuid, job: u32) -> Result<(), FsError>;
-    /// Makes a job's view, or completes one: scratch directories (0700, the user's, lifetime class job), `out` (same),
-    /// links `in/<name>`, and [`CONTROL`]. What is there already stays as it is, links excepted.
+    /// Creates or completes a job's view: the scratch directories and `out` (0700, owned by the user, lifetime class
+    /// `Job`), the symlinks `in/<name>`, and [`CONTROL`]. Existing contents are kept, except for outdated symlinks.
     async fn create_view(&self, view: &ViewSpec) -> Result<(), FsError>;
-    /// Gives the view of a job another name below [`JOBS`]; fine where there is none any more.
+    /// Renames a job's view within [`JOBS`]. Succeeds if the view no longer exists.
     async fn move_view(&self, job: u32, to: &str) -> Result<(), FsError>;
-    /// Replaces a file of the view's [`CONTROL`] in one step, so that a reader never sees half of it.
+    /// Atomically replaces a file in the view's [`CONTROL`] directory, so that a reader never sees a partial file.
     async fn write_control(&self, job: u32, name: &str, content: &[u8]) -> Result<(), FsError>;
     /// The nodes' path reports, summed for each directory of marks in the view.
     async fn paths(&self, job: u32) -> Result<BTreeMap<String, PathReport>, FsError>;
-    /// Nodes that have attached an attempt.
+    /// Returns the nodes that have attached an attempt.
     async fn nodes(&self, job: u32, restart: u32) -> Result<Vec<NodeMark>, FsError>;
-    /// What is at a path below `<JOBS>/<view>`; `None` where nothing is. The path is the user's: no link in it is
-    /// followed.
+    /// Resolves a path below `<JOBS>/<view>`; `None` if it does not exist. The user controls the path, so symlinks are
+    /// not followed.
     async fn resolve(&self, view: &str, path: &str) -> Result<Option<InodeId>, FsError>;
-    /// Whether anything but empty directories is at a path below `<JOBS>/<view>`. No link is followed.
+    /// Whether a path below `<JOBS>/<view>` holds anything but empty directories. Symlinks are not followed.
     async fn holds_files(&self, view: &str, path: &str) -> Result<bool, FsError>;
-    /// The directory [`JOBS`], made where it is not there.
+    /// Returns the directory [`JOBS`], creating it if necessary.
     async fn jobs_directory(&self) -> Result<InodeId, FsError>;
-    /// Starts a task on some storage host, or joins it; where that host is lost, on another.
+    /// Starts a task on a storage host, or joins it if it is running. If that host is lost, another one is used.
     async fn start_task(&self, task: TaskId, spec: TaskSpec) -> Result<(), FsError>;
-    /// How far a task is: answers when `version` has changed or after `wait_ms`. [`TierError::NoTask`] where its host
-    /// was lost: start it again.
+    /// Returns a task's progress once it differs from `version`, or after `wait_ms`. [`TierError::NoTask`] means that
+    /// the task's host was lost, and the caller must start the task again.
     async fn poll_task(&self, task: TaskId, version: u64, wait_ms: u32) -> Result<Progress, FsError>;
-    /// Stops a task; fine where there is none.
+    /// Cancels a task. Succeeds if the task does not exist.
     async fn cancel_task(&self, task: TaskId) -> Result<(), FsError>;
 }
 
-/// What was being done when the filesystem could not.
+/// The direction of staging in which an error occurred. It selects `E-IN-` or `E-OUT-` error codes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Doing {
-    /// Inputs.
+    /// Stage-in.
     In,
-    /// Outputs.
+    /// Stage-out.
     Out,
 }
 
@@ -131,7 +132,7 @@ impl Doing {
     }
 }
 
-/// What a failure means to the job's user.
+/// Maps a filesystem error to the error code, fault class and remedy that the job's user sees.
 #[must_use]
 pub fn problem_of(error: &FsError, doing: Doing) -> Problem {
     let make = |class, code: String, remedy: &str| Problem {

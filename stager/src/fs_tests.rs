@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn only_what_a_user_can_mend_is_a_users_fault() {
+fn only_fixable_errors_are_user_faults() {
     let url = || "s3://org/x".to_owned();
     let missing = problem_of(&TierError::Missing { url: url() }.into(), Doing::In);
     assert_eq!((missing.code.as_str(), missing.class), ("E-IN-404", FaultClass::User));
@@ -15,6 +15,6 @@ fn only_what_a_user_can_mend_is_a_users_fault() {
 }
 
 #[test]
-fn movers_know_holds_by_their_name() {
+fn hold_attribute_has_the_name_movers_expect() {
     assert_eq!(hold_attribute(7), "trusted.forebay.hold.7");
 }

@@ -1,7 +1,7 @@
-//! Where records survive: one key a job in a key-value store.
+//! Durable storage for the records: one key per job in a key-value store.
 //!
-//! Invariants: a step's records are flushed in one batch before any of its effects is performed; a record is one
-//! version byte and JSON, and a version that is not known is an error, never skipped.
+//! A step's records are flushed in one batch before any of its effects is performed. A record is a version byte
+//! followed by JSON. An unknown version is an error; the record is never skipped.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub enum JournalError {
     /// The store failed.
     #[error(transparent)]
     Store(#[from] KvError),
-    /// A record of another version.
+    /// A record has an unsupported format version.
     #[error(
         "journal record {key} has format {found}, this program knows {RECORD_VERSION}: use the program that wrote it"
     )]
@@ -29,7 +29,7 @@ pub enum JournalError {
         /// Its version.
         found: u8,
     },
-    /// A record that cannot be read.
+    /// A record cannot be encoded or decoded.
     #[error("journal record {key} is damaged: {reason}; move the journal directory away to start from Slurm alone")]
     Damaged {
         /// The record's key.
@@ -39,7 +39,7 @@ pub enum JournalError {
     },
 }
 
-/// The journal.
+/// Reads and writes the job records in a key-value store.
 pub struct Journal {
     kv: Arc<dyn Kv>,
 }
@@ -64,13 +64,13 @@ fn decode(key: &[u8], value: &[u8]) -> Result<Record, JournalError> {
 }
 
 impl Journal {
-    /// A journal in a store.
+    /// Creates a journal backed by `kv`.
     #[must_use]
     pub fn new(kv: Arc<dyn Kv>) -> Self {
         Self { kv }
     }
 
-    /// Every record.
+    /// Reads all records.
     pub fn load(&self) -> Result<Vec<Record>, JournalError> {
         let mut records = Vec::new();
         let mut from = Key::from(PREFIX);
@@ -85,7 +85,7 @@ impl Journal {
         }
     }
 
-    /// Makes the journal effects of a step durable, all or none.
+    /// Makes the journal effects of a step durable, atomically.
     pub fn write(&self, effects: &[Effect]) -> Result<(), JournalError> {
         let mut batch = Batch::default();
         for effect in effects {

@@ -18,7 +18,7 @@ fn some_record() -> Record {
 }
 
 #[test]
-fn what_was_written_is_loaded_after_a_crash() {
+fn written_records_survive_a_crash() {
     let kv = Arc::new(MemoryKv::new());
     let record = some_record();
     Journal::new(kv.clone()).write(&[Effect::Journal(Box::new(record.clone()))]).unwrap();
@@ -48,7 +48,7 @@ fn a_damaged_record_is_refused() {
 }
 
 #[test]
-fn a_record_of_the_first_release_loads_and_its_skipped_output_can_be_retried() {
+fn record_of_0_1_0_loads_and_can_be_retried() {
     let value = [&[RECORD_VERSION][..], include_bytes!("../samples/record-released.json")].concat();
     let core = Core::recover(Policy::default(), vec![decode(b"job", &value).unwrap()], 10_000);
     assert_eq!(core.may_retry(core.find(7).unwrap()), Ok(()));

@@ -1,9 +1,10 @@
-//! Job staging.
+//! Job staging: brings a job's inputs to the hot tier before it starts and exports its outputs after it ends, as its
+//! `#FOREBAY` lines direct.
 //!
-//! Job: bring a job's inputs to the hot tier before it starts and its outputs back after it ends, told by `#FOREBAY`
-//! lines. [`core`] decides, the rest performs: [`slurm`] and [`fs`] are the doors to Slurm and to the filesystem,
-//! [`journal`] keeps records, [`server`] answers users, [`daemon`] runs the loop; [`client`] is what `forebay job`
-//! calls. Losing the daemon delays jobs but never damages data; `docs/internals/staging.md` has the invariants.
+//! [`core`] makes all decisions and the other modules do the I/O. [`slurm`] and [`fs`] are the interfaces to Slurm and
+//! the filesystem, [`journal`] stores the records, [`server`] serves users' requests, and [`daemon`] runs the loop.
+//! `forebay job` calls [`client`]. Losing the daemon delays jobs but never damages data; see
+//! `docs/internals/staging.md` for the invariants.
 #![forbid(unsafe_code)]
 
 pub mod check;

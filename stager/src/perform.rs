@@ -1,4 +1,5 @@
-//! Performs effects through the doors. Knows no record: everything needed is in the action.
+//! Performs effects through the Slurm and filesystem interfaces, with deadlines and bounded concurrency. It never reads
+//! a record: each action carries all the data it needs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,18 +17,18 @@ use crate::fs::{Doing, FsError, Located, StagingFs, problem_of};
 use crate::slurm::{Slurm, SlurmError};
 use crate::standstill::Standstill;
 
-/// Most Slurm commands at once.
+/// Maximum number of concurrent Slurm commands.
 const SLURM_AT_ONCE: usize = 8;
-/// Most filesystem calls at once; tasks that are only watched do not count.
+/// Maximum number of concurrent filesystem calls. Tasks that are only being polled do not count.
 const FS_AT_ONCE: usize = 64;
-/// Most sources and destinations looked at at once.
+/// Maximum number of concurrent probes.
 const PROBES_AT_ONCE: usize = 64;
-/// Longest time one filesystem call may take.
+/// Timeout of one filesystem call.
 const FS_TIMEOUT: Duration = Duration::from_secs(120);
-/// Longest time a poll of a task is held open by its host, in milliseconds.
+/// Maximum time for which a host holds a task poll open, in milliseconds.
 const POLL_MS: u32 = 2_000;
 
-/// The doors, with limits.
+/// Runs actions against Slurm and the filesystem, within concurrency limits.
 pub struct Performer {
     slurm: Arc<dyn Slurm>,
     fs: Arc<dyn StagingFs>,
@@ -36,7 +37,7 @@ pub struct Performer {
     probe_slots: Semaphore,
 }
 
-/// How a task under way is told to stop.
+/// Becomes true when a task in flight should be cancelled.
 pub type Stop = watch::Receiver<bool>;
 
 fn infra(code: &str, text: String) -> Problem {
@@ -51,7 +52,8 @@ fn slurm_problem(error: &SlurmError) -> Problem {
     }
 }
 
-/// A job that Slurm does not know, or that is past the command, needs nothing: the next job list says where it is.
+/// Treats a command as successful if its job is unknown to Slurm or has moved past it. The next job list shows the
+/// job's state.
 fn unless_gone(result: Result<(), SlurmError>) -> Result<Answer, Problem> {
     match result {
         Ok(()) | Err(SlurmError::NotThere { .. }) => Ok(Answer::Done),
@@ -59,7 +61,7 @@ fn unless_gone(result: Result<(), SlurmError>) -> Result<Answer, Problem> {
     }
 }
 
-/// Who the user is now, by the name service.
+/// Returns the user's credentials, with the current supplementary groups from the name service.
 pub async fn tier_user(uid: u32, gid: u32) -> Result<TierUser, Problem> {
     let look_up = move || {
         let user = nix::unistd::User::from_uid(uid.into()).map_err(|error| error.to_string())?;
@@ -75,7 +77,7 @@ pub async fn tier_user(uid: u32, gid: u32) -> Result<TierUser, Problem> {
 }
 
 impl Performer {
-    /// A performer.
+    /// Creates a performer that uses these interfaces.
     #[must_use]
     pub fn new(slurm: Arc<dyn Slurm>, fs: Arc<dyn StagingFs>) -> Self {
         Self {
@@ -87,7 +89,7 @@ impl Performer {
         }
     }
 
-    /// Does it.
+    /// Performs one action. For a task, `stop` cancels it and `report` receives its progress.
     pub async fn perform(
         &self,
         action: Action,
@@ -135,13 +137,13 @@ impl Performer {
         }
     }
 
-    /// One call of the filesystem, with a deadline.
+    /// Runs one filesystem call, with a deadline and within the concurrency limit.
     async fn call<T>(&self, doing: Doing, call: impl Future<Output = Result<T, FsError>> + Send) -> Result<T, Problem> {
         let _slot = self.fs_slots.acquire().await;
         self.call_free(doing, call).await
     }
 
-    /// The same for calls that mostly wait, and so take no slot.
+    /// Runs one filesystem call with a deadline, without taking a concurrency slot.
     async fn call_free<T>(
         &self,
         doing: Doing,
@@ -169,7 +171,8 @@ impl Performer {
             }
             Action::ReadNodes { job, restart } => {
                 let marks = self.call(Doing::Out, fs.nodes(job, restart)).await?;
-                // After the marks, as a node writes its report before its mark. Counters never hold up results.
+                // Read the reports after the marks, because a node writes its report before its mark. A failure to read
+                // counters must never delay the results.
                 let paths = self.call(Doing::Out, fs.paths(job)).await.unwrap_or_else(|problem| {
                     tracing::warn!(job, "cannot read the nodes' path reports: {}", problem.text);
                     BTreeMap::new()
@@ -192,7 +195,7 @@ impl Performer {
         })
     }
 
-    /// Fails where a job has left files in `$FOREBAY_OUT`.
+    /// Fails if the job has left files in `$FOREBAY_OUT`.
     async fn check_drop_box(&self, view: &str, shown: &str) -> Result<(), Problem> {
         if !self.call(Doing::Out, self.fs.holds_files(view, Output::DROP_BOX)).await? {
             return Ok(());
@@ -201,18 +204,18 @@ impl Performer {
         Err(user_problem("E-OUT-UNCLAIMED", text, "move them elsewhere"))
     }
 
-    /// Finds a URI's tier and looks at it.
+    /// Finds a URI's tier and probes it.
     pub async fn probe(&self, uri: &str, user: TierUser, write: bool) -> Result<Probed, Problem> {
         let doing = if write { Doing::Out } else { Doing::In };
         let at = self.locate(uri, doing).await?;
-        // No deadline: listing millions of objects takes minutes, and the door ends what comes no further.
+        // No deadline: listing millions of objects takes minutes, and the filesystem call fails by itself if it stalls.
         let _slot = self.probe_slots.acquire().await;
         let found = self.fs.probe(&at, user, write).await.map_err(|error| problem_of(&error, doing))?;
         let (tier, prefix) = (at.tier, at.prefix);
         Ok(Probed { tier, prefix, file: found.file, files: found.files, bytes: found.bytes, pin: found.pin })
     }
 
-    /// What the movers are told; `None` where there is nothing to do it to.
+    /// Builds the task specification for the movers; `None` if there is nothing to work on.
     async fn spec(&self, view: &str, (uid, gid): (u32, u32), work: Work) -> Result<Option<TaskSpec>, Problem> {
         let fs = self.fs.fs_id();
         Ok(Some(match work {
@@ -265,7 +268,7 @@ impl Performer {
         }))
     }
 
-    /// Starts or joins a task and watches it to its end.
+    /// Starts or joins a task and polls it until it ends.
     async fn run_task(
         &self,
         task: TaskId,
@@ -280,7 +283,7 @@ impl Performer {
         let Some(spec) = self.spec(view, owner, work).await? else { return Ok(Answer::NothingThere) };
         let watched = self.watch_task(task, spec, doing, report);
         let stopped = async {
-            // A sender that is gone never stops anything.
+            // A dropped sender is not a request to stop.
             if stop.wait_for(|stopped| *stopped).await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -293,7 +296,7 @@ impl Performer {
             }
         };
         match ended {
-            // What is to be removed is not there: done.
+            // The view to remove does not exist, which counts as success.
             Err(FsError::Namespace { errno: forebay_types::Errno::NoEntry, .. })
             | Err(FsError::Tier(TierError::Filesystem { errno: forebay_types::Errno::NoEntry, .. }))
                 if removing =>

@@ -1,17 +1,17 @@
-//! Whether a job has come to where somebody waits for it; the daemon and its callers must agree on it.
+//! The end condition of `forebay job wait`, shared so that the daemon and its clients agree on it.
 
 use forebay_wire::stager::{JobPhase, JobStatus, WaitFor};
 
 /// How waiting for a job ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reached {
-    /// It has come to where it was waited for.
+    /// The job has reached the awaited state.
     Yes,
-    /// It never will without somebody mending something.
+    /// The job will not reach it unless the user or the operator intervenes.
     Never,
 }
 
-/// Whether a job has reached `until`; `None` while it may still.
+/// Whether a job has reached `until`; `None` while it still may.
 #[must_use]
 pub fn reached(status: &JobStatus, until: WaitFor) -> Option<Reached> {
     use JobPhase::{

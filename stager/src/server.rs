@@ -1,6 +1,7 @@
-//! The unix socket that users ask: one JSON line in, one JSON line out.
+//! The Unix socket that serves users' requests: one JSON line in, one JSON line out.
 //!
-//! Who asks is taken from the socket, never from the message. Lines, connections and every wait are bounded.
+//! The caller's identity comes from the socket's peer credentials, never from the message. Line length, the number of
+//! connections and every wait are bounded.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -18,37 +19,37 @@ use crate::daemon::{Caller, Handle, Question, Told};
 use crate::perform::Performer;
 use crate::reached::reached;
 
-/// Most callers at once.
+/// Maximum number of concurrent callers.
 const CALLERS: usize = 256;
-/// Longest line, in bytes: a script of the greatest size with every character escaped.
+/// Maximum request size in bytes. It fits the largest allowed script with every character escaped.
 const LINE_MAX_BYTES: u64 = 8 << 20;
-/// Longest time a caller may take to send its line or take its answer.
+/// Timeout for a caller to send its request or read the reply.
 const CALLER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest time a caller may wait for a job in one call.
+/// Maximum time for which one call may wait for a job.
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Longest time a check may take.
+/// Timeout of a script check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A socket that cannot be made.
+/// Why the socket cannot be created.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// Another daemon answers on it.
+    /// Another daemon is listening on it.
     #[error("{path} is served by another forebay-stagerd: stop it first, or give this one another --socket")]
     InUse {
         /// The socket.
         path: PathBuf,
     },
-    /// Anything else.
+    /// Any other I/O error.
     #[error("{path} cannot be made: {source}")]
     Failed {
         /// The socket.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
 }
 
-/// The server.
+/// Accepts connections on the stager's socket and forwards their requests to the loop.
 pub struct Server {
     listener: UnixListener,
     handle: Handle,
@@ -60,7 +61,7 @@ fn refused(exit_code: u8, code: &str, text: impl Into<String>) -> StagerReply {
 }
 
 impl Server {
-    /// Listens on `path`, open to every user. A socket left by a daemon that is gone is replaced.
+    /// Listens on `path`, open to every user. Replaces a stale socket left by a dead daemon.
     pub fn bind(path: &Path, handle: Handle, performer: Arc<Performer>) -> Result<Self, BindError> {
         let failed = |source| BindError::Failed { path: path.into(), source };
         if std::os::unix::net::UnixStream::connect(path).is_ok() {
@@ -85,7 +86,7 @@ impl Server {
             let stream = match self.listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
-                    // Out of descriptors: those in use must end before another can come.
+                    // Out of file descriptors: wait for some connections to close.
                     tracing::warn!(%error, "accept");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     continue;
@@ -137,7 +138,7 @@ async fn answer(handle: &Handle, performer: &Performer, mut stream: UnixStream) 
     send(&mut stream, &reply).await
 }
 
-/// Completes when the caller has closed its end, so that nobody is waited for in vain.
+/// Completes when the caller closes its end, so that the server can stop working on its request.
 async fn watch_hangup(stream: &UnixStream) {
     loop {
         if stream.readable().await.is_err() {
@@ -153,7 +154,7 @@ async fn watch_hangup(stream: &UnixStream) {
 }
 
 fn read_call(line: &[u8]) -> Result<StagerRequest, Box<StagerReply>> {
-    // The version is looked at first: another version may have requests that are not known here.
+    // Check the version first, because another version may send requests that this one cannot parse.
     let call: serde_json::Value = serde_json::from_slice(line)
         .map_err(|error| Box::new(refused(2, "E-CALL-MALFORMED", format!("the request is not JSON: {error}"))))?;
     let version = call.get("version").and_then(serde_json::Value::as_u64);

@@ -1,4 +1,4 @@
-//! From `site.toml` to what the core and the loop go by.
+//! Derives the settings of the core and the loop from `site.toml`.
 
 use std::time::Duration;
 
@@ -6,12 +6,12 @@ use forebay_site_config::{Backoff, GateKind, Retries, Seconds, SiteConfig};
 
 use crate::core::{Millis, Policy};
 
-/// What the loop goes by.
+/// The daemon's settings.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Settings {
-    /// What the core goes by.
+    /// The core's policy.
     pub policy: Policy,
-    /// Time between two looks at Slurm's job list.
+    /// Interval between polls of Slurm's job list.
     pub poll: Duration,
 }
 
@@ -31,7 +31,7 @@ fn tries(retries: Retries) -> u32 {
 }
 
 impl Settings {
-    /// Reads the settings out of a site's configuration.
+    /// Extracts the settings from a site's configuration.
     #[must_use]
     pub fn of(config: &SiteConfig) -> Self {
         let defaults = Policy::default();
@@ -48,7 +48,8 @@ impl Settings {
             park_after_ms: ms(config.stage_out.park_after),
             keep_parked_ms: ms(config.stage_out.keep_parked),
             hold_max_ms: ms(config.gate.hold_max),
-            // Epilog's own wait is over when Slurm says that the job has ended; what it handed over gets as long again.
+            // The Epilog's own wait is over by the time Slurm reports the job as ended. A flush that continues in the
+            // background gets twice that budget, and at least the default.
             flush_budget_ms: ms(config.flush.epilog_budget).saturating_mul(2).max(defaults.flush_budget_ms),
             comment_interval_ms: ms(config.slurm.comment_min_interval),
             comments: config.notify.admin_comment,
@@ -58,7 +59,7 @@ impl Settings {
     }
 }
 
-/// Local time less UTC, in seconds, as `date` has it; 0 where it cannot be told.
+/// Returns the offset of local time from UTC in seconds, according to `date`, or 0 if that fails.
 pub async fn utc_offset_s() -> i64 {
     let asked = tokio::process::Command::new("/bin/date").arg("+%z").kill_on_drop(true).output();
     match tokio::time::timeout(Duration::from_secs(5), asked).await {
@@ -67,7 +68,7 @@ pub async fn utc_offset_s() -> i64 {
     }
 }
 
-/// Seconds of an offset as `+0530`.
+/// Parses an offset such as `+0530` into seconds.
 fn read_offset(text: &str) -> Option<i64> {
     let text = text.trim();
     let (sign, digits) = match text.split_at_checked(1)? {

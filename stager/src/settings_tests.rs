@@ -5,7 +5,7 @@ use forebay_site_config::SiteConfig;
 use super::{Settings, read_offset};
 
 #[test]
-fn what_a_site_sets_arrives() {
+fn site_settings_reach_the_policy() {
     let text = "schema = 1\n[cluster]\nname = \"hpc1\"\n[storage]\nhosts = [\"st1:7000\"]\nfilesystem = \"fs\"\n";
     let of = |more: &str| Settings::of(&SiteConfig::parse(&format!("{text}{more}"), Path::new("site.toml")).unwrap());
     let policy = of("").policy;

@@ -1,28 +1,29 @@
-//! Whether a task comes no further.
+//! Detects a task that has stalled.
 //!
-//! Movers try again for ever what may pass: that is right for an outage of seconds, and says nothing to a job that
-//! waits for hours. A task at a standstill is stopped, so that the core counts a failure: it pauses, tries again as
-//! often and as long as the site says (`[stage_in] retries, give_up`, `[stage_out] retries, park_after`), and then
-//! turns to the user.
+//! Movers retry transient errors forever. That suits an outage of seconds, but would leave a job waiting for hours with
+//! no feedback. The stager therefore cancels a stalled task, and the core counts a failure: it backs off, retries
+//! within the site's limits (`[stage_in] retries, give_up`, `[stage_out] retries, park_after`), and then hands the
+//! problem to the user.
 
 use std::time::{Duration, Instant};
 
 use forebay_wire::tier::{Progress, TaskState};
 
-/// How long a task may try again without getting anything done.
+/// How long a task may keep retrying without making progress.
 pub const STANDSTILL_MAX: Duration = Duration::from_secs(60);
 
-/// Watches one task.
+/// The stall detector of one task.
 #[derive(Default, Debug)]
 pub struct Standstill {
     since: Option<(Instant, Done)>,
 }
 
-/// Files and bytes that are done, and bytes that were moved.
+/// Files done, bytes done and bytes moved.
 type Done = (u64, u64, u64);
 
 impl Standstill {
-    /// Takes in what the task says at `now`. True when it has only been trying again for [`STANDSTILL_MAX`].
+    /// Records the task's progress at `now`. Returns true if it has been retrying without progress for
+    /// [`STANDSTILL_MAX`].
     pub fn is_reached(&mut self, now: Instant, progress: &Progress) -> bool {
         if !matches!(progress.state, TaskState::Retrying(_)) {
             self.since = None;

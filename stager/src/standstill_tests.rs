@@ -20,7 +20,7 @@ fn retrying() -> TaskState {
 }
 
 #[test]
-fn a_store_that_stays_away_ends_the_wait() {
+fn retrying_without_progress_is_a_stall() {
     let (start, mut task) = (Instant::now(), Standstill::default());
     assert!(!task.is_reached(start, &says(retrying(), 10)));
     assert!(!task.is_reached(start + STANDSTILL_MAX - Duration::from_millis(1), &says(retrying(), 10)));
@@ -28,7 +28,7 @@ fn a_store_that_stays_away_ends_the_wait() {
 }
 
 #[test]
-fn a_task_that_gets_something_done_goes_on() {
+fn progress_resets_the_stall_timer() {
     let (start, mut task) = (Instant::now(), Standstill::default());
     assert!(!task.is_reached(start, &says(retrying(), 10)));
     assert!(!task.is_reached(start + STANDSTILL_MAX, &says(retrying(), 11)));

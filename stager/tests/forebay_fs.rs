@@ -1,4 +1,4 @@
-//! The door to the filesystem against a whole cluster in one process.
+//! Tests the stager's filesystem interface against a complete in-process cluster.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ fn view(file: Option<&str>) -> ViewSpec {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_view_is_made_and_completed_and_what_is_in_it_stays() {
+async fn recreating_a_view_keeps_its_contents() {
     let world = World::new().await;
     let stager = world.stager().await;
     let inode = stager.ensure_dataset(SET, 2001, 2002).await.unwrap();
@@ -86,7 +86,7 @@ async fn a_view_is_made_and_completed_and_what_is_in_it_stays() {
     let set = world.attr(&format!("/.forebay/datasets/{SET}")).await;
     assert_eq!((set.ino, set.uid, set.mode), (inode, 2001, 0o500));
     world.fs.create(&ROOT, work.ino, b"kept", NewNode::File, 0o600, true).await.unwrap();
-    // Another attempt, whose input is one object.
+    // A second attempt, whose input is a single object.
     stager.create_view(&view(Some("data.tar"))).await.unwrap();
     world.attr("/job/7/work/kept").await;
     let link = world.attr("/job/7/in/set").await.ino;
@@ -95,7 +95,7 @@ async fn a_view_is_made_and_completed_and_what_is_in_it_stays() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_view_makes_room_for_that_of_another_job_with_the_same_id() {
+async fn view_is_moved_aside_for_a_reused_job_id() {
     let world = World::new().await;
     let stager = world.stager().await;
     stager.create_view(&view(None)).await.unwrap();
@@ -111,7 +111,7 @@ async fn a_view_makes_room_for_that_of_another_job_with_the_same_id() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn holds_marks_and_control_files_may_be_asked_for_twice() {
+async fn holds_marks_and_control_files_are_idempotent() {
     let world = World::new().await;
     let stager = world.stager().await;
     stager.drop_hold(SET, 7).await.unwrap();
@@ -138,7 +138,7 @@ async fn holds_marks_and_control_files_may_be_asked_for_twice() {
     }
     let mark = |node: &str, detached| NodeMark { node: node.into(), detached };
     assert_eq!(stager.nodes(7, 1).await.unwrap(), [mark("n1", false), mark("n2", true)]);
-    // The attempt has begun anew, and there is a tenth.
+    // Attempt 1 was started again (`1.1`), and attempt 10 must not be mistaken for it.
     for (marks, node) in [("1.1", "n2"), ("1.1", "n3"), ("10", "n4")] {
         let marks = world.fs.make_dirs(&ROOT, &format!("/job/7/.forebay/nodes/{marks}"), 0o755).await.unwrap().ino;
         let attached = format!("{node}.attached");
@@ -165,7 +165,7 @@ async fn holds_marks_and_control_files_may_be_asked_for_twice() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_path_is_resolved_without_following_what_its_user_linked() {
+async fn resolve_does_not_follow_user_symlinks() {
     let world = World::new().await;
     let stager = world.stager().await;
     stager.create_view(&view(None)).await.unwrap();
@@ -179,7 +179,7 @@ async fn a_path_is_resolved_without_following_what_its_user_linked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sources_are_found_below_tiers_and_looked_at() {
+async fn sources_are_located_and_probed() {
     let world = World::new().await;
     let stager = world.stager().await;
     let root = format!("file://{}", world.cold.display());
@@ -197,7 +197,7 @@ async fn sources_are_found_below_tiers_and_looked_at() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_that_a_killed_stager_had_on_its_way_does_not_come_after_its_successor_s() {
+async fn successor_fences_a_killed_stager() {
     let world = World::new().await;
     let killed = world.stager().await;
     killed.ensure_dataset(SET, 2001, 2002).await.unwrap();
@@ -209,9 +209,9 @@ async fn a_change_that_a_killed_stager_had_on_its_way_does_not_come_after_its_su
     assert_eq!(world.holds().await, [] as [&str; 0]);
 }
 
-/// Hosts were told by heartbeats, each of the sessions that it had heard of.
+/// The fence must also reach shards that have not seen the killed stager's session yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_stager_is_refused_by_shards_too_that_had_never_heard_of_it() {
+async fn fence_reaches_shards_that_never_saw_the_session() {
     let world = World::new().await;
     let killed = world.stager().await;
     let _successor = world.stager().await;
@@ -229,7 +229,7 @@ async fn a_session_that_the_cluster_has_ended_is_replaced() {
     let (own, ..) = status.sessions.iter().find(|(_, client, _, _)| client == STAGER).unwrap();
     world.fs.cluster().ask(&ClusterRequest::CloseSession { session: *own }).await.unwrap();
     let until = Instant::now() + TIMEOUT;
-    // Hosts hear of it with a heartbeat.
+    // Hosts learn of the closed session with the next heartbeat.
     let refused = loop {
         match stager.set_hold(SET, 7).await {
             Ok(()) => assert!(Instant::now() < until, "a session that was ended is still heard"),

@@ -1,4 +1,4 @@
-//! `forebay-stagerd`: brings jobs' data in before they start and their results out after they end.
+//! `forebay-stagerd`: stages jobs' inputs in before they start and their results out after they end.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -56,7 +56,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let mut settings = Settings::of(&config);
     settings.policy.utc_offset_s = utc_offset_s().await;
     let path = &config.store.journal;
-    // The journal names every user's jobs, sources and destinations.
+    // The journal lists every user's jobs, sources and destinations, so only its owner may read it.
     std::fs::create_dir_all(path)
         .and_then(|()| std::fs::set_permissions(path, Permissions::from_mode(0o700)))
         .with_context(|| format!("[store] journal {}", path.display()))?;

@@ -1,4 +1,4 @@
-//! What an effect of a record does, in full; derived from the record when it is performed.
+//! Builds the full action of an effect from the job's record, at the time the effect is requested.
 
 use forebay_directive::{Conflict, Output};
 
@@ -10,10 +10,10 @@ use crate::core::policy::Policy;
 use crate::core::record::Record;
 use crate::core::{attach, status};
 
-/// Name of the manifest of an output, below its prefix.
+/// Name of an output's manifest, below the output's prefix.
 pub const MANIFEST: &str = "_forebay_manifest.json";
 
-/// The action of a slot; `None` where the record has nothing (left) for it.
+/// Returns the action for a slot, or `None` if the record has no work for that slot.
 pub(crate) fn action_of(record: &Record, slot: Slot, live: &Live, policy: &Policy, now: Millis) -> Option<Action> {
     let job = record.key.job;
     let (uid, gid) = (record.seen.uid, record.seen.gid);
@@ -79,8 +79,8 @@ fn run(record: &Record, slot: Slot, policy: &Policy) -> Option<Action> {
     Some(Action::Run { task, view: record.view_name(), uid: record.seen.uid, gid: record.seen.gid, work })
 }
 
-/// The object key prefix of an output. With `conflict=version` it names the attempt; the mover adds the job's id where
-/// another job has used that prefix.
+/// Returns the object key prefix of an output. With `conflict=version` it includes the attempt number; the mover adds
+/// the job id if another job has already used that prefix.
 #[must_use]
 pub fn export_prefix(prefix: &str, conflict: Conflict, attempt: u32) -> String {
     if conflict != Conflict::Version {
@@ -102,7 +102,7 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
     let job = record.key.job;
     Some(Work::Export {
         path,
-        // The job's own path: its links do not change when the view is moved aside.
+        // The path that the job itself used: its symlinks do not change when the view is moved aside.
         view_path: format!("{}/job/{job}", policy.mount.trim_end_matches('/')),
         uri: output.uri.clone(),
         conflict: output.conflict,

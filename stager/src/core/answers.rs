@@ -1,4 +1,4 @@
-//! What came of effects.
+//! Applies the replies, failures and progress reports of effects to the records.
 
 use forebay_directive::OnError;
 use forebay_wire::tier::Progress;
@@ -45,12 +45,13 @@ impl Core {
 
 impl Turn<'_> {
     fn answered(&mut self, id: &EffectId, answer: Result<Answer, Failure>, progress: Option<Progress>) {
-        // A hold that happened has to be released, whatever it was for.
+        // A Slurm hold that took effect must be released later, even if its generation is obsolete.
         if id.slot == Slot::Hold && answer.is_ok() {
             self.record.held = true;
             self.record.hold_wanted = false;
         }
-        // Newer than the last list, whatever it was for: a job that is staged again now has to be held again.
+        // This reply is newer than the last job list, whatever its generation. A job that is staged again from now on
+        // needs a new hold.
         if id.slot == Slot::Release && answer.is_ok() {
             self.record.seen.held = false;
         }
@@ -65,7 +66,7 @@ impl Turn<'_> {
             Err(problem) => {
                 if id.slot == Slot::Comment {
                     self.record.comment.0.clear();
-                    // Slurm may be about to forget the release before it, too.
+                    // The controller may have crashed, in which case it may also have lost the preceding release.
                     if self.record.release == Release::Seen {
                         self.record.release = Release::Unseen;
                     }
@@ -119,8 +120,8 @@ impl Turn<'_> {
             }
             (Slot::Export(index), Answer::NothingThere) => self.output_nothing(index),
             (Slot::Control(ControlFile::Attach), _) => {
-                // What was written is what stood in the record when it was asked for; if that has changed since, the
-                // document differs and is written again.
+                // The file holds the document as it was when the write was requested. If the record has changed since,
+                // the documents differ and the file is written again.
                 self.record.attach = self.live.attach_asked.remove(&self.record.key).unwrap_or_default();
             }
             (Slot::Release, _) => (self.record.held, self.record.release) = (false, Release::Unseen),
@@ -145,7 +146,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Remembers what is being written, so that the answer says what stands there.
+    /// Remembers the `attach.json` being written, so that the record can store it when the write completes.
     pub(super) fn note_attach_asked(&mut self) {
         let document = attach::document(self.record, self.policy);
         self.live.attach_asked.insert(self.record.key.clone(), document);

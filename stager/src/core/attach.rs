@@ -1,4 +1,4 @@
-//! `attach.json`: what a node's client daemon needs to attach a job, and the variables a job's tasks see.
+//! `attach.json`: the data a node's client daemon needs to attach a job, including the job's environment variables.
 
 use std::collections::BTreeMap;
 
@@ -14,23 +14,23 @@ use crate::core::turn::Turn;
 /// Content of `/job/<job>/.forebay/attach.json`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct AttachDocument {
-    /// Attempt it is for.
+    /// The attempt that this document describes.
     pub restart: u32,
     /// The job's user.
     pub uid: u32,
     /// Whether nodes may attach the attempt.
     pub ready: bool,
-    /// Where its staging stands.
+    /// The job's staging phase.
     pub phase: JobPhase,
-    /// Variables for the job's tasks; no secrets.
+    /// Environment variables for the job's tasks. Contains no secrets.
     pub env: BTreeMap<String, String>,
     /// Absolute path of the view on a node.
     pub view: String,
-    /// Directory below `nodes`, beside this document, where nodes mark that they have the job.
+    /// Subdirectory of `nodes` (next to this document) in which nodes create their attach and detach marks.
     pub marks: String,
 }
 
-/// The variables of a job.
+/// Returns the `FOREBAY_*` environment variables of a job.
 #[must_use]
 pub fn environment(record: &Record, policy: &Policy) -> BTreeMap<String, String> {
     let view = record.view_path(&policy.mount);
@@ -62,7 +62,7 @@ pub fn environment(record: &Record, policy: &Policy) -> BTreeMap<String, String>
     env
 }
 
-/// The document as it should stand in the view now.
+/// Returns the JSON that `attach.json` should contain now.
 #[must_use]
 pub fn document(record: &Record, policy: &Policy) -> String {
     let document = AttachDocument {
@@ -78,12 +78,12 @@ pub fn document(record: &Record, policy: &Policy) -> String {
 }
 
 impl Turn<'_> {
-    /// Whether the nodes see the document as it should stand.
+    /// Whether the `attach.json` that nodes see is up to date.
     pub(super) fn attach_is_written(&self) -> bool {
         self.record.attach == document(self.record, self.policy)
     }
 
-    /// Writes control files that have changed, as long as there is a view to write them into.
+    /// Rewrites the control files that have changed, unless the view is missing or is being moved or removed.
     pub(super) fn control_files(&mut self) {
         let leaving = matches!(self.record.stage, Stage::Cancelling | Stage::Closed);
         let removing = self.record.remove_at_ms.is_some_and(|at| at <= self.now);
@@ -100,7 +100,7 @@ impl Turn<'_> {
             }
         }
         let current = (self.record.phase(), self.record.attempt);
-        // A write in flight has the older phase; its answer brings the record here again.
+        // A write in flight carries the older phase. Its reply drives the record again, which writes the new one.
         let writing = self.live.runs(&self.record.key, Slot::Control(ControlFile::Status));
         if !writing && self.live.status_for.get(&self.record.key) != Some(&current) {
             self.live.status_for.insert(self.record.key.clone(), current);

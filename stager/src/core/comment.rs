@@ -1,4 +1,4 @@
-//! What the user reads in `squeue -O AdminComment`: one line, at most 200 characters.
+//! The admin comment that users see in `squeue -O AdminComment`: one line of at most 200 characters.
 
 use forebay_wire::stager::JobPhase;
 use forebay_wire::tier::TaskState;
@@ -12,11 +12,11 @@ use crate::core::record::{OutputState, Record, Stage};
 use crate::core::status::totals;
 use crate::core::turn::Turn;
 
-/// Most characters of our part of the comment.
+/// Maximum length of Forebay's part of the comment, in characters.
 pub const MAX_CHARS: usize = 200;
 const SEPARATOR: &str = " | ";
 
-/// Bytes in the shortest form that still says something, as in `1.2T`.
+/// Formats a byte count compactly, as in `1.2T`.
 #[must_use]
 pub fn short_size(bytes: u64) -> String {
     const UNITS: [(&str, u64); 5] = [("P", 1 << 50), ("T", 1 << 40), ("G", 1 << 30), ("M", 1 << 20), ("K", 1 << 10)];
@@ -27,14 +27,14 @@ pub fn short_size(bytes: u64) -> String {
     }
 }
 
-/// Time of day, local.
+/// Formats a timestamp as local time of day, `HH:MM`.
 #[must_use]
 pub fn clock(at: Millis, policy: &Policy) -> String {
     let seconds = (i64::try_from(at / 1000).unwrap_or(0) + policy.utc_offset_s).rem_euclid(86_400);
     format!("{:02}:{:02}", seconds / 3_600, seconds % 3_600 / 60)
 }
 
-/// Bytes a second that the job's recall moves, where that can be told.
+/// Returns the job's recall rate in bytes per second, or `None` if it cannot be measured yet.
 pub(crate) fn rate(record: &Record, live: &Live, now: Millis) -> Option<u64> {
     let (since, from) = live.rate_from.get(&record.key)?;
     let elapsed = now.saturating_sub(*since);
@@ -42,7 +42,7 @@ pub(crate) fn rate(record: &Record, live: &Live, now: Millis) -> Option<u64> {
     (elapsed >= 1_000 && moved > 0).then(|| (u128::from(moved) * 1000 / u128::from(elapsed)) as u64)
 }
 
-/// Seconds until the inputs are there, where that can be told.
+/// Estimates the seconds until the inputs are staged, or returns `None` if there is no rate yet.
 pub(crate) fn eta_s(record: &Record, live: &Live, now: Millis) -> Option<u64> {
     if record.stage != Stage::Staging {
         return None;
@@ -83,7 +83,7 @@ fn seconds(record: &Record, from: JobPhase, to: JobPhase) -> u64 {
     }
 }
 
-/// The compact record that stays when the job is over.
+/// Returns the compact summary that remains as the comment after the job has ended.
 fn last_word(record: &Record, live: &Live) -> String {
     let bytes_in = totals(record, live).bytes;
     let out: u64 = record.outputs.iter().filter_map(|output| output.committed).map(|(_, bytes)| bytes).sum();
@@ -99,7 +99,7 @@ fn last_word(record: &Record, live: &Live) -> String {
     format!("forebay:v1 in={}/{stage_in}s out={}/{stage_out}s {verdict}", short_size(bytes_in), short_size(out))
 }
 
-/// The comment as it should read now.
+/// Returns the comment that the job should have now.
 pub(crate) fn of(record: &Record, live: &Live, policy: &Policy, now: Millis) -> String {
     let job = record.key.job;
     let text = match record.phase() {
@@ -161,12 +161,12 @@ fn clip(text: &str) -> String {
     short
 }
 
-/// Whether our part of a comment is this text.
+/// Whether `comment` contains `ours` as one of its parts.
 pub(crate) fn shows(comment: &str, ours: &str) -> bool {
     comment.split(SEPARATOR).any(|part| part.trim() == ours.trim())
 }
 
-/// Puts our part into a comment, leaving what others wrote there.
+/// Replaces Forebay's part of a comment and keeps the parts that others wrote.
 #[must_use]
 pub fn merge(existing: &str, ours: &str) -> String {
     let others = existing.split(SEPARATOR).filter(|part| !part.is_empty() && !part.starts_with(MARK));
@@ -174,7 +174,7 @@ pub fn merge(existing: &str, ours: &str) -> String {
 }
 
 impl Turn<'_> {
-    /// Sets the comment where it should read otherwise: at once when the phase changes, rarely for progress.
+    /// Updates the comment if it is out of date: immediately for a phase change, rate-limited for progress.
     pub(super) fn comment(&mut self) {
         if !self.record.comments || self.record.missing_since_ms.is_some() || self.is_being_released() {
             return;

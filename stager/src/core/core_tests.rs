@@ -12,7 +12,7 @@ fn ready_world(script: &str) -> World {
 }
 
 #[test]
-fn a_job_goes_all_the_way_and_its_results_arrive() {
+fn job_is_staged_run_and_exported() {
     let mut world = ready_world(SCRIPT);
     assert_eq!(world.released, [7]);
     let document = world.attach[&7].clone();
@@ -36,7 +36,7 @@ fn a_job_goes_all_the_way_and_its_results_arrive() {
 }
 
 #[test]
-fn a_missing_source_waits_for_the_user_and_a_retry_goes_on() {
+fn missing_source_waits_for_user_retry() {
     let mut world = World::new();
     world.sources.clear();
     world.submit(7, SCRIPT);
@@ -53,7 +53,7 @@ fn a_missing_source_waits_for_the_user_and_a_retry_goes_on() {
 }
 
 #[test]
-fn a_store_that_is_down_is_waited_for_and_never_reported_to_slurm() {
+fn store_outage_is_waited_out() {
     let mut world = World::new();
     world.store_down = true;
     world.submit(7, SCRIPT);
@@ -66,7 +66,7 @@ fn a_store_that_is_down_is_waited_for_and_never_reported_to_slurm() {
 }
 
 #[test]
-fn a_store_that_stays_down_is_given_up_to_the_user() {
+fn long_store_outage_gives_up() {
     let mut world = World::new();
     world.store_down = true;
     world.submit(7, SCRIPT);
@@ -87,7 +87,7 @@ fn a_pending_job_that_is_cancelled_leaves_nothing() {
 }
 
 #[test]
-fn a_failed_job_keeps_its_scratch_and_exports_no_success_output() {
+fn failed_job_keeps_scratch_and_skips_success_outputs() {
     let mut world = ready_world(SCRIPT);
     world.start(7);
     world.end(7, SlurmState::Failed);
@@ -100,7 +100,7 @@ fn a_failed_job_keeps_its_scratch_and_exports_no_success_output() {
 }
 
 #[test]
-fn a_requeued_job_finds_its_scratch_and_its_inputs_are_not_staged_again() {
+fn requeue_keeps_scratch_and_inputs() {
     let mut world = ready_world(SCRIPT);
     world.start(7);
     world.settle();
@@ -118,7 +118,7 @@ fn a_requeued_job_finds_its_scratch_and_its_inputs_are_not_staged_again() {
 }
 
 #[test]
-fn a_requeued_job_seen_while_it_leaves_its_nodes_is_the_same_job_with_its_scratch() {
+fn requeue_seen_while_completing_keeps_record_and_scratch() {
     let mut world = ready_world(SCRIPT);
     world.start(7);
     world.requeue_begins(7);
@@ -130,7 +130,7 @@ fn a_requeued_job_seen_while_it_leaves_its_nodes_is_the_same_job_with_its_scratc
     assert_eq!(world.core.records().count(), 1, "{:?}", world.core.records().collect::<Vec<_>>());
     assert_eq!((world.attach[&7].restart, world.attach[&7].ready), (1, true));
     assert_eq!(world.attach[&7].env["FOREBAY_RESUMED"], "1");
-    // Cancelled in the same state, it had nodes: its scratch is kept.
+    // A job cancelled in that state has had nodes, so its scratch is kept.
     world.start(7);
     world.requeue_begins(7);
     world.end(7, SlurmState::Cancelled);
@@ -140,7 +140,7 @@ fn a_requeued_job_seen_while_it_leaves_its_nodes_is_the_same_job_with_its_scratc
 }
 
 #[test]
-fn a_job_with_the_id_of_an_older_one_gets_a_view_of_its_own_and_takes_nothing_from_it() {
+fn reused_job_id_gets_a_separate_view() {
     type Before = (&'static str, fn(&mut World));
     let before: [Before; 5] = [
         ("has not started", |_| {}),
@@ -174,7 +174,7 @@ fn a_job_with_the_id_of_an_older_one_gets_a_view_of_its_own_and_takes_nothing_fr
         assert!(world.attach[&7].ready && !world.attach[&7].env.contains_key("FOREBAY_RESUMED"), "{what}");
         assert_eq!(world.holds.len(), 1, "{what}: the new job's hold");
         assert_eq!(world.views.contains("7.107"), ran, "{what}: {:?}", world.views);
-        // Whatever becomes of the older job, the newer keeps what it has.
+        // Nothing that happens to the older job affects the newer job's view and hold.
         world.start(7);
         let older = world.core.records().next().unwrap().key.clone();
         world.input(Input::Retry(older));
@@ -187,7 +187,7 @@ fn a_job_with_the_id_of_an_older_one_gets_a_view_of_its_own_and_takes_nothing_fr
 }
 
 #[test]
-fn an_attempt_that_came_and_went_between_two_looks_left_its_scratch() {
+fn attempt_between_two_polls_keeps_its_scratch() {
     let requeued_unseen = || {
         let mut world = ready_world(SCRIPT);
         world.unwatched = true;
@@ -208,7 +208,7 @@ fn an_attempt_that_came_and_went_between_two_looks_left_its_scratch() {
 }
 
 #[test]
-fn outputs_for_requeue_are_out_before_the_next_attempt_starts() {
+fn requeue_outputs_are_exported_before_next_attempt() {
     let script = format!("{SCRIPT}#FOREBAY out work:ckpt/ s3://b/ckpt/%j/ when=requeue\n");
     let mut world = ready_world(&script);
     world.start(7);
@@ -226,7 +226,7 @@ fn outputs_for_requeue_are_out_before_the_next_attempt_starts() {
 }
 
 #[test]
-fn a_job_released_too_early_by_its_user_ends_without_outputs_of_success() {
+fn job_released_early_by_user_exports_nothing() {
     let mut world = World::new();
     world.store_down = true;
     world.submit(7, SCRIPT);
@@ -242,7 +242,7 @@ fn a_job_released_too_early_by_its_user_ends_without_outputs_of_success() {
 }
 
 #[test]
-fn a_running_job_slurm_forgets_is_never_taken_for_a_success() {
+fn job_forgotten_by_slurm_is_not_a_success() {
     let script = format!("{SCRIPT}#FOREBAY out work:log/ s3://b/log/%j/ when=always\n");
     let mut world = ready_world(&script);
     world.start(7);
@@ -258,7 +258,7 @@ fn a_running_job_slurm_forgets_is_never_taken_for_a_success() {
 }
 
 #[test]
-fn an_output_that_cannot_be_delivered_is_parked_and_a_retry_delivers_it() {
+fn undeliverable_output_is_parked_until_retry() {
     let mut world = ready_world(SCRIPT);
     world.start(7);
     world.store_down = true;
@@ -276,7 +276,7 @@ fn an_output_that_cannot_be_delivered_is_parked_and_a_retry_delivers_it() {
 }
 
 #[test]
-fn steps_are_tried_as_often_as_the_site_says() {
+fn site_retry_limits_are_honoured() {
     let mut world = World::with(Policy { tries: 3, out_tries: 2, ..super::world::policy() });
     world.store_down = true;
     world.submit(7, SCRIPT);
@@ -297,14 +297,14 @@ fn steps_are_tried_as_often_as_the_site_says() {
 }
 
 #[test]
-fn outputs_are_tried_again_after_pauses_of_their_own() {
+fn outputs_use_their_own_backoff() {
     let mut world = World::with(Policy { out_backoff_ms: (200_000, 200_000), ..super::world::policy() });
     world.submit(7, SCRIPT);
     world.settle();
     world.start(7);
     world.store_down = true;
     world.end(7, SlurmState::Completed);
-    // 500 s.
+    // `settle` advances the clock by 500 s.
     world.settle();
     let record = world.core.find(7).unwrap();
     let tries: Vec<u32> = record.retries.iter().map(|retry| retry.tries).collect();
@@ -312,7 +312,7 @@ fn outputs_are_tried_again_after_pauses_of_their_own() {
 }
 
 #[test]
-fn an_output_that_is_not_there_is_a_warning() {
+fn missing_output_path_is_reported() {
     let mut world = ready_world(SCRIPT);
     world.start(7);
     world.nothing_written = true;
@@ -365,7 +365,7 @@ fn an_array_has_all_tasks_but_one_split_off() {
 }
 
 #[test]
-fn what_its_user_held_is_not_released() {
+fn user_hold_is_not_released() {
     let mut world = World::new();
     world.submit(7, SCRIPT);
     world.jobs.get_mut(&7).unwrap().admin_comment = forebay_directive::mark::COMMENT_USER_HOLD.into();
@@ -394,7 +394,7 @@ fn transfers_take_turns_between_users() {
 }
 
 #[test]
-fn a_user_stops_staging_and_goes_on_later() {
+fn user_can_cancel_and_retry_staging() {
     let mut world = World::new();
     world.store_down = true;
     world.submit(7, SCRIPT);
@@ -410,7 +410,7 @@ fn a_user_stops_staging_and_goes_on_later() {
 }
 
 #[test]
-fn comments_keep_what_others_wrote_and_stay_short() {
+fn comments_preserve_other_parts_and_sizes_are_short() {
     assert_eq!(merge_comment("forebay: a | site note", "forebay: b"), "forebay: b | site note");
     assert_eq!(merge_comment("", "forebay: b"), "forebay: b");
     assert_eq!(short_size(1_319_413_953_331), "1.1T");
@@ -418,7 +418,7 @@ fn comments_keep_what_others_wrote_and_stay_short() {
 }
 
 #[test]
-fn names_are_the_same_after_a_restart_and_differ_between_attempts() {
+fn ids_are_deterministic_and_differ_between_attempts() {
     let key = JobKey { cluster: "lab".into(), job: 7, submit_s: 1 };
     let id = |attempt, round| task_id(&key, attempt, TaskKind::Recall, 0, round);
     assert_eq!(id(0, 0), id(0, 0));
@@ -427,7 +427,7 @@ fn names_are_the_same_after_a_restart_and_differ_between_attempts() {
     assert!(set(1, "p") != set(2, "p") && set(1, "p") != set(1, "q"));
 }
 
-/// A job that has just been released; Slurm has saved what it knew of it before.
+/// Returns a world whose job has just been released. Slurm's saved state is from before the release.
 fn released_world() -> World {
     let mut world = World::new();
     world.submit(7, SCRIPT);
@@ -441,7 +441,8 @@ fn released_world() -> World {
     world
 }
 
-/// Slurm's controller dies at `moment` of a job's life and comes back with what it knew before the job was released; the job gets there again.
+/// Runs `moment`, then restarts Slurm's controller with its state from before the release. Checks that the job becomes
+/// ready again and completes.
 fn goes_on_after(moment: impl FnOnce(&mut World)) -> World {
     let mut world = released_world();
     moment(&mut world);
@@ -460,7 +461,7 @@ fn goes_on_after(moment: impl FnOnce(&mut World)) -> World {
 }
 
 #[test]
-fn a_job_that_slurm_has_forgotten_to_be_free_is_released_again() {
+fn release_lost_by_slurm_is_repeated() {
     let start_and_end = |world: &mut World| {
         world.settle();
         world.start(7);
@@ -492,7 +493,7 @@ fn a_job_that_slurm_has_forgotten_to_be_free_is_released_again() {
 }
 
 #[test]
-fn a_list_that_is_older_than_a_release_does_not_undo_it() {
+fn stale_job_list_does_not_undo_a_release() {
     let mut world = released_world();
     let now = world.jobs.clone();
     world.jobs.get_mut(&7).unwrap().held = true;
@@ -504,7 +505,7 @@ fn a_list_that_is_older_than_a_release_does_not_undo_it() {
 }
 
 #[test]
-fn what_its_user_holds_once_it_is_free_stays_held() {
+fn user_hold_after_release_stays() {
     let mut world = ready_world(SCRIPT);
     world.jobs.get_mut(&7).unwrap().held = true;
     world.settle();
@@ -512,7 +513,7 @@ fn what_its_user_holds_once_it_is_free_stays_held() {
 }
 
 #[test]
-fn a_comment_that_slurm_has_lost_is_told_again_and_one_that_it_never_shows_only_once_more() {
+fn lost_comment_is_resent_once() {
     let mut world = World::new();
     world.sources.clear();
     world.submit(7, SCRIPT);

@@ -1,4 +1,4 @@
-//! What the core asks the shell to do, and what comes back.
+//! Effects that the core asks the daemon to perform, and their replies.
 
 use std::collections::BTreeMap;
 
@@ -13,35 +13,35 @@ use crate::core::ids::JobKey;
 use crate::core::record::Record;
 use crate::core::slurm_job::SlurmJob;
 
-/// Names one effect of one job. A job has at most one effect of a slot under way.
+/// Identifies one effect of one job. A job has at most one effect in flight per slot.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct EffectId {
     /// The job.
     pub key: JobKey,
-    /// The record's generation when it was asked for; the answer to an older one is dropped.
+    /// The record's generation when the effect was requested. Replies for older generations are ignored.
     pub generation: u64,
-    /// Which of the job's effects.
+    /// The kind of effect.
     pub slot: Slot,
 }
 
-/// The effects a job can have under way, one of each. Numbers are indices of inputs or outputs.
+/// The kinds of effect; a job can have one of each in flight. The numbers are indices of inputs or outputs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub enum Slot {
     /// Fetch the script.
     Script,
-    /// Give array tasks records of their own.
+    /// Give array tasks their own Slurm entries.
     Split,
-    /// Look at a source.
+    /// Probe a source.
     Probe(u32),
-    /// Look at a destination.
+    /// Probe a destination.
     ProbeOut(u32),
-    /// Make a dataset's directory and hold it.
+    /// Create a dataset's directory and hold it.
     Dataset(u32),
-    /// Make the job's view.
+    /// Create the job's view.
     View,
-    /// Import names.
+    /// Import an input's metadata.
     Import(u32),
-    /// Recall bytes.
+    /// Recall an input's data.
     Recall(u32),
     /// Write a control file.
     Control(ControlFile),
@@ -53,7 +53,7 @@ pub enum Slot {
     CancelJob,
     /// Set the admin comment.
     Comment,
-    /// Look which nodes are attached.
+    /// Read which nodes are attached.
     Nodes,
     /// Export an output.
     Export(u32),
@@ -61,18 +61,18 @@ pub enum Slot {
     DropHold(u32),
     /// Remove view and scratch.
     Remove,
-    /// Move the view away from the job's id.
+    /// Rename the view, to free the job's id for a newer job.
     Aside,
 }
 
 impl Slot {
-    /// Whether it counts against the most transfers at once.
+    /// Whether the effect counts against the limit on concurrent transfers.
     #[must_use]
     pub fn is_transfer(self) -> bool {
         matches!(self, Self::Recall(_) | Self::Export(_))
     }
 
-    /// Whether the job waits for it before it may start.
+    /// Whether the effect must complete before the job may start.
     #[must_use]
     pub fn stages_in(self) -> bool {
         matches!(
@@ -87,13 +87,13 @@ impl Slot {
         )
     }
 
-    /// Whether it says something to Slurm about the job.
+    /// Whether the effect changes the job in Slurm.
     #[must_use]
     pub fn is_for_slurm(self) -> bool {
         matches!(self, Self::Release | Self::Hold | Self::CancelJob | Self::Comment)
     }
 
-    /// Whether it is watched on a storage host until it ends.
+    /// Whether the effect is a task on a storage host, which the stager polls until it ends.
     #[must_use]
     pub fn is_task(self) -> bool {
         matches!(self, Self::Import(_) | Self::Recall(_) | Self::Export(_) | Self::Remove)
@@ -103,16 +103,16 @@ impl Slot {
 /// Files of `/job/<id>/.forebay/` that the stager writes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub enum ControlFile {
-    /// `attach.json`: what a node needs to attach the job.
+    /// `attach.json`: the data a node needs to attach the job.
     Attach,
-    /// `status.json`: what `forebay job status` shows.
+    /// `status.json`: the output of `forebay job status`.
     Status,
-    /// `report.json`: the report.
+    /// `report.json`: the job's final report.
     Report,
 }
 
 impl ControlFile {
-    /// Its file name.
+    /// Returns the file name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -126,20 +126,20 @@ impl ControlFile {
 /// A scratch directory of a view.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ScratchDir {
-    /// Its name.
+    /// The directory's name in the view.
     pub name: String,
-    /// Bytes asked for; nothing where absent.
+    /// The requested capacity in bytes; `None` for no quota.
     pub capacity_bytes: Option<u64>,
 }
 
-/// A link of a view to a dataset.
+/// A symlink from a view to a dataset.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct InputLink {
     /// Name below `in/`.
     pub name: String,
     /// The dataset, `/.forebay/datasets/<id>`.
     pub dataset: Uuid,
-    /// For a source that is one file: its name in the dataset, which the link then points at.
+    /// If the source is a single file: its name in the dataset. The link then points at that file.
     pub file: Option<String>,
 }
 
@@ -148,22 +148,22 @@ pub struct InputLink {
 pub struct ViewSpec {
     /// Slurm's job id.
     pub job: u32,
-    /// Attempt it is made for; an existing view of an earlier attempt is kept with all it holds.
+    /// The attempt that needs the view. An existing view of an earlier attempt is kept with all its contents.
     pub restart: u32,
     /// Owner.
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// Scratch directories, lifetime class job.
+    /// Scratch directories, with the lifetime class `Job`.
     pub scratch: Vec<ScratchDir>,
-    /// Links below `in/`.
+    /// Symlinks below `in/`.
     pub inputs: Vec<InputLink>,
 }
 
-/// What a task is to do, as far as the core knows it.
+/// The work of a task, as far as the core knows it. The performer turns it into a full task specification.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Work {
-    /// Names of an input into its dataset.
+    /// Create an input's files in its dataset, without copying data.
     Import {
         /// The dataset's directory.
         into: InodeId,
@@ -171,71 +171,71 @@ pub enum Work {
         tier: TierId,
         /// Key prefix below the tier's root.
         prefix: String,
-        /// Only these globs.
+        /// Globs of the files to include.
         include: Vec<String>,
-        /// But not these.
+        /// Globs of the files to exclude.
         exclude: Vec<String>,
     },
-    /// Bytes of a dataset to the hot tier.
+    /// Copy a dataset's data to the hot tier.
     Recall {
         /// The dataset's directory.
         root: InodeId,
     },
-    /// An output to a cold tier.
+    /// Copy an output to a cold tier.
     Export {
         /// Path below the view.
         path: String,
         /// Absolute path at which the job saw its view.
         view_path: String,
-        /// The destination. Its tier is looked up for each run, as it may have been attached again since submission.
+        /// The destination. Its tier is looked up on each run, because it may have been reattached since submission.
         uri: String,
-        /// What happens where a key exists.
+        /// What to do if a key already exists.
         conflict: Conflict,
-        /// The attempt, which names a version.
+        /// The attempt, which `conflict=version` puts in the prefix.
         attempt: u32,
         /// Name of the marker.
         marker: String,
-        /// Text the manifest carries.
+        /// The label to store in the manifest.
         label: String,
-        /// Tells this export from others with the same label.
+        /// Distinguishes this export from others with the same label.
         id: String,
-        /// The job's id, for names that another job has taken.
+        /// The job id, used to make the prefix unique if another job has taken it.
         job: u32,
     },
-    /// Answers [`Answer::NothingThere`] if `$FOREBAY_OUT` holds no file, and fails otherwise.
+    /// Replies [`Answer::NothingThere`] if `$FOREBAY_OUT` contains no file, and fails otherwise.
     CheckDropBox {
-        /// Its absolute path, for the message.
+        /// The absolute path of `$FOREBAY_OUT`, for the error message.
         shown: String,
     },
-    /// The view, with everything below.
+    /// Remove the view and everything below it.
     RemoveView,
 }
 
-/// What the shell is asked to do. Journal effects come first in a step, and are durable before anything else of that
-/// step is performed. Everything with an [`EffectId`] may happen more than once, but not after its answer was given.
+/// A request from the core to the daemon. A step's journal effects come first and must be durable before its other
+/// effects run. An effect with an [`EffectId`] may run more than once, but never after its reply.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Effect {
-    /// Keep this record.
+    /// Write this record to the journal.
     Journal(Box<Record>),
-    /// Forget this record.
+    /// Delete this record from the journal.
     Forget(JobKey),
-    /// Do something and answer with [`crate::core::Input::Done`] or [`crate::core::Input::Failed`].
+    /// Perform an action and reply with [`crate::core::Input::Done`] or [`crate::core::Input::Failed`].
     Perform {
-        /// Its name.
+        /// The id to reply with.
         id: EffectId,
         /// What to do.
         action: Box<Action>,
     },
-    /// Stop the task under way in a slot; its own answer still comes.
+    /// Stop the task that is in flight in a slot. The task's effect still gets its reply.
     CancelTask(EffectId),
 }
 
-/// Things the shell can do for a job.
+/// An operation that the daemon performs for a job.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Action {
     /// Fetch the job's script.
     FetchScript(SlurmJob),
-    /// Give these array tasks (as in `0-9`) records of their own.
+    /// Give these array tasks their own Slurm entries.
     SplitArray {
         /// The array's job id.
         job: u32,
@@ -244,18 +244,18 @@ pub enum Action {
         /// The array's admin comment, which the tasks keep.
         comment: String,
     },
-    /// Find the tier of a URI and look at it as the job's user.
+    /// Find the tier of a URI and probe it as the job's user.
     Probe {
-        /// The URI, substitutions replaced.
+        /// The URI, with substitutions expanded.
         uri: String,
         /// User.
         uid: u32,
         /// Group.
         gid: u32,
-        /// Whether it is to be written to.
+        /// True for a destination, false for a source.
         write: bool,
     },
-    /// Make the dataset's directory, owned by the user, and hold it for the job.
+    /// Create the dataset's directory, owned by the user, and hold it for the job.
     Dataset {
         /// The dataset.
         dataset: Uuid,
@@ -263,21 +263,21 @@ pub enum Action {
         uid: u32,
         /// Group.
         gid: u32,
-        /// The job it is held for.
+        /// The job that holds the dataset.
         job: u32,
     },
-    /// Make the view.
+    /// Create the view.
     CreateView(ViewSpec),
     /// Move the view `/job/<job>` to `/job/<to>`.
     MoveView {
         /// The job.
         job: u32,
-        /// The other name.
+        /// The view's new name.
         to: String,
     },
-    /// Start or join a task and watch it to its end, reporting progress.
+    /// Start or join a task and poll it until it ends, reporting progress.
     Run {
-        /// Its name.
+        /// The task's id.
         task: TaskId,
         /// Name of the job's view below `/job`.
         view: String,
@@ -292,14 +292,14 @@ pub enum Action {
     Control {
         /// The job.
         job: u32,
-        /// Which.
+        /// The file to write.
         file: ControlFile,
         /// Its content.
         json: String,
     },
     /// `scontrol release`.
     Release(JobRef),
-    /// `scontrol hold`.
+    /// `scontrol uhold`.
     Hold(JobRef),
     /// `scancel`.
     CancelJob(JobRef),
@@ -307,10 +307,10 @@ pub enum Action {
     Comment {
         /// The job.
         job: JobRef,
-        /// The whole text.
+        /// The complete comment, including the parts that others wrote.
         text: String,
     },
-    /// Which nodes have attached and detached the attempt.
+    /// Read which nodes have attached and detached the attempt.
     ReadNodes {
         /// The job.
         job: u32,
@@ -326,12 +326,13 @@ pub enum Action {
     },
 }
 
-/// How Slurm's commands must name a job. The bare id of an array's last task means the whole array there.
+/// A job's name in Slurm commands. Array tasks need `ARRAY_TASK`, because the plain id of an array's last task means
+/// the whole array.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JobRef(pub String);
 
 impl JobRef {
-    /// Names a job.
+    /// Returns the name by which Slurm commands address `job`.
     #[must_use]
     pub fn of(job: &SlurmJob) -> Self {
         match (job.array_job, job.array_task) {
@@ -341,50 +342,50 @@ impl JobRef {
     }
 }
 
-/// Whether a node has the job attached.
+/// A node that attached an attempt, and whether it has detached.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct NodeMark {
     /// The node's name.
     pub node: String,
-    /// Whether it has ended its attachment of this attempt.
+    /// Whether the node has detached this attempt.
     pub detached: bool,
 }
 
-/// What came of an effect.
+/// The reply to a successful effect.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Answer {
-    /// It is done.
+    /// Success, with no further result.
     Done,
-    /// Answer to [`Action::FetchScript`]; `None` where the job has none.
+    /// Reply to [`Action::FetchScript`]; `None` if the job has no script.
     Script(Option<String>),
-    /// Answer to [`Action::Probe`].
+    /// Reply to [`Action::Probe`].
     Probed(Probed),
-    /// Answer to [`Action::Dataset`]: the directory.
+    /// Reply to [`Action::Dataset`]: the dataset's directory.
     Dataset(InodeId),
-    /// Answer to [`Action::Run`]: it finished.
+    /// Reply to [`Action::Run`]: the task finished.
     Finished(Progress),
-    /// Answer to [`Action::Run`]: what was to be exported does not exist.
+    /// Reply to [`Action::Run`]: there is nothing to export.
     NothingThere,
-    /// Answer to [`Action::ReadNodes`]: the attempt's marks, and the path reports summed for each directory of marks.
+    /// Reply to [`Action::ReadNodes`]: the attempt's marks, and the sum of the path reports in each marks directory.
     Nodes(Vec<NodeMark>, BTreeMap<String, PathReport>),
 }
 
-/// What a source or destination looks like.
+/// The result of probing a source or destination.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Probed {
     /// Its tier.
     pub tier: TierId,
     /// Key prefix below the tier's root.
     pub prefix: String,
-    /// For a source that is one object: the name it gets as a file.
+    /// If the source is a single object: the file name it is imported under.
     pub file: Option<String>,
-    /// Objects.
+    /// Number of objects.
     pub files: u64,
-    /// Their bytes.
+    /// Total size of the objects.
     pub bytes: u64,
-    /// Text that differs where the content differs, as far as a look can tell.
+    /// The source's version: it changes when the content changes, as far as a probe can detect.
     pub pin: String,
 }
 
-/// Why an effect did not happen; whose fault decides what follows.
+/// Why an effect failed. Its fault class decides whether it is retried or left to the user.
 pub type Failure = Problem;

@@ -1,11 +1,12 @@
-//! What Slurm was told and has forgotten.
+//! Recovery from a Slurm controller crash that loses recent updates.
 //!
-//! Its controller saves what it knows every few seconds. One that dies comes back with what it knew then: a job that was released is held
-//! again, one that had nodes waits for some as if it never had any, and comments are older ones. Nobody else would set such a job free.
+//! The controller saves its state every few seconds and restarts from the last save. After a crash, a released job may
+//! be held again, a job that had nodes may be pending as if it had never started, and comments may be out of date. Only
+//! the stager would ever release such a job.
 //!
-//! A hold that is shown after a release is ours as long as no list has shown the job without it, also where its user was that quick. After
-//! that it may be its user's, and is taken for ours only where the comment is older than the release too: `data ready` is said after the job
-//! was seen to be free.
+//! A hold that appears after a release counts as the stager's until a job list has shown the job released, even if the
+//! user placed it that quickly. A later hold may be the user's. It counts as the stager's only if the comment also
+//! predates the release: the stager sets `data ready` only after it has seen the job released.
 
 use crate::core::comment::{self, shows};
 use crate::core::effect::Slot;
@@ -14,7 +15,7 @@ use crate::core::slurm_job::{SlurmJob, SlurmState};
 use crate::core::turn::Turn;
 
 impl Record {
-    /// Takes note of a job that waits again though it had nodes, and Slurm has not counted another attempt.
+    /// Detects a lost start: the job had nodes and is pending again, but Slurm has not counted a new attempt.
     pub(super) fn note_lost_start(&mut self, job: &SlurmJob) {
         let same_attempt = job.restart == self.seen.restart && job.submit_s == self.seen.submit_s;
         let was_started = self.seen.state != SlurmState::Pending;
@@ -24,7 +25,8 @@ impl Record {
         }
     }
 
-    /// Takes note of whether a job that was released is free.
+    /// Tracks whether a release took effect. One job list may be stale, so it takes two that show the job held to
+    /// repeat it.
     pub(super) fn note_release(&mut self, job: &SlurmJob) {
         let is_held = job.state == SlurmState::Pending && job.held;
         match self.release {
@@ -35,7 +37,7 @@ impl Record {
         }
     }
 
-    /// What it was told last is to be told again. It may have run, so its nodes begin anew.
+    /// Arranges to repeat the release and the comment. The job may have run, so its nodes get a new marks directory.
     fn tell_again(&mut self, held: bool) {
         self.held |= held;
         self.release = Release::Never;
@@ -45,14 +47,15 @@ impl Record {
 }
 
 impl Turn<'_> {
-    /// Whether the job may run as far as is known: until a list has shown that, nobody is told that its data is ready.
+    /// Whether the job's release is pending or unconfirmed. The comment must not say `data ready` until a job list has
+    /// shown the job released.
     pub(super) fn is_being_released(&self) -> bool {
         self.record.stage == Stage::Ready
             && !self.record.seen.held_by_admin()
             && (self.record.held || matches!(self.record.release, Release::Unseen | Release::Doubted))
     }
 
-    /// Looks at whether Slurm shows the comment that it was told last.
+    /// Checks that Slurm shows the comment that the stager set last, and sets it again if not.
     pub(super) fn note_comment(&mut self) {
         let (key, told) = (self.record.key.clone(), self.record.comment.0.clone());
         let is_told = !told.is_empty() && self.record.comments && !self.live.runs(&key, Slot::Comment);
@@ -60,7 +63,8 @@ impl Turn<'_> {
             self.live.untold.remove(&key);
             return;
         }
-        // This list may have been made before; the next one was not. Where Slurm does not show it after it was told again, it never will.
+        // The first list without the comment may predate the update; the second cannot. The comment is resent only
+        // once: if Slurm still does not show it, it never will.
         let looks = match self.live.untold.get(&key) {
             Some((text, looks)) if *text == told => looks.saturating_add(1),
             _ => 1,

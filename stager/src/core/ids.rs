@@ -1,15 +1,15 @@
-//! Names that are derived, never drawn: the same job asks for the same task and the same dataset after any restart.
+//! Deterministic ids, so that a job gets the same task ids and dataset ids after any restart of the stager.
 
 use std::fmt;
 
 use forebay_types::{TaskId, Uuid};
 use serde::{Deserialize, Serialize};
 
-/// Milliseconds since 1970-01-01 UTC, as the shell's clock has them; never goes backwards within a run.
+/// Milliseconds since 1970-01-01 UTC on the daemon's clock, which never goes backwards within one run.
 pub type Millis = u64;
 
-/// What a staging record is about. Slurm reuses job ids and changes the submit time at a requeue, so the key carries
-/// the submit time at which the job was first seen.
+/// Identifies a job's staging record. Slurm reuses job ids and changes the submit time on a requeue, so the key holds
+/// the submit time with which the job was first seen.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub struct JobKey {
     /// Slurm's cluster name.
@@ -29,13 +29,13 @@ impl fmt::Display for JobKey {
 /// Kinds of task a job starts on the storage hosts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TaskKind {
-    /// Names of an input into its dataset's directory.
+    /// Creates an input's files in its dataset directory, without copying data.
     Import,
-    /// Bytes of an input to the hot tier.
+    /// Copies an input's data to the hot tier.
     Recall,
-    /// An output to a cold tier.
+    /// Copies an output to a cold tier.
     Export,
-    /// The job's view and scratch.
+    /// Removes the job's view and scratch.
     Remove,
 }
 
@@ -50,8 +50,8 @@ fn digest(parts: &[&[u8]]) -> [u8; 16] {
     out
 }
 
-/// Name of the `index`-th task of a kind in one attempt of a job. `round` grows when a user asks to try again, since
-/// hosts remember how a task of the same name ended.
+/// Returns the id of the `index`-th task of a kind in one attempt of a job. A user's retry increments `round` to get a
+/// new id, because hosts remember how a task with the old id ended.
 #[must_use]
 pub fn task_id(key: &JobKey, attempt: u32, kind: TaskKind, index: u32, round: u32) -> TaskId {
     let kind: &[u8] = match kind {
@@ -72,9 +72,9 @@ pub fn task_id(key: &JobKey, attempt: u32, kind: TaskKind, index: u32, round: u3
     ]))
 }
 
-/// Name of a dataset: one version of one selection of one source, private to one user.
+/// Returns the id of a dataset: one version of one selection of one source, private to one user.
 ///
-/// The first part of the digest differs from that of release 0.1.0. Its datasets are not frozen, so a job may have
+/// The digest's prefix differs from that of release 0.1.0. That release's datasets are not frozen, so a job may have
 /// changed them, and a new job must not use them.
 #[must_use]
 pub fn dataset_id(uid: u32, uri: &str, include: &[String], exclude: &[String], pin: &str) -> Uuid {

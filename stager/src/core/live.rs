@@ -1,4 +1,4 @@
-//! What the core knows beside the records, and loses at a restart without harm.
+//! The core's in-memory state. It is not journaled, and losing it in a restart is harmless.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,42 +12,42 @@ use crate::core::slurm_job::SlurmJob;
 /// Places in the transfer queue are counted up to here; exact ones would cost a scan of the queue for every job in it.
 pub(crate) const QUEUE_PLACE_MAX: usize = 100;
 
-/// Effects under way, transfers that wait for their turn, progress, deadlines.
+/// Effects in flight, queued transfers, task progress and deadlines.
 #[derive(Default, Debug)]
 pub(crate) struct Live {
-    /// Effects under way, with the generation they were asked for in.
+    /// Effects in flight, with the generation in which each was requested.
     pub in_flight: BTreeMap<(JobKey, Slot), u64>,
-    /// Transfers that wait for their turn: since when, and whose.
+    /// Queued transfers, with the time since which each has waited and its user's uid.
     pub queue: BTreeMap<(JobKey, Slot), (Millis, u32)>,
-    /// Transfers under way: whose.
+    /// Transfers in flight, with each one's uid.
     pub transfers: BTreeMap<(JobKey, Slot), u32>,
-    /// How far tasks are.
+    /// The latest progress of each task.
     pub progress: BTreeMap<(JobKey, Slot), Progress>,
-    /// When a job's recall was first seen moving, and the bytes it had moved then.
+    /// When a job's recall first reported progress, and the bytes it had moved by then.
     pub rate_from: BTreeMap<JobKey, (Millis, u64)>,
-    /// `attach.json` as it is being written.
+    /// The contents of each `attach.json` write in flight.
     pub attach_asked: BTreeMap<JobKey, String>,
     /// Phase and attempt that `status.json` was last written for.
     pub status_for: BTreeMap<JobKey, (JobPhase, u32)>,
-    /// When a job has to be looked at again.
+    /// When each job's record must next be driven.
     deadlines: BTreeSet<(Millis, JobKey)>,
     wakes: BTreeMap<JobKey, Millis>,
     /// Jobs whose script has not been read yet.
     pub candidates: BTreeMap<u32, SlurmJob>,
     /// Jobs without directives, with their submit times.
     pub ignored: BTreeMap<u32, u64>,
-    /// Jobs whose id a newer one has.
+    /// Jobs whose id Slurm has reused for a newer job.
     pub replaced: BTreeSet<JobKey>,
-    /// Jobs whose view cannot be made yet, as an older one's is at their id.
+    /// Jobs whose view cannot be created yet, because an older job with the same id still has its view there.
     pub waits_for_id: BTreeSet<JobKey>,
-    /// Comments that Slurm was told and does not show, with how many lists in a row have not shown them.
+    /// Comments that the stager set but Slurm does not show, with the number of consecutive job lists without them.
     pub untold: BTreeMap<JobKey, (String, u32)>,
     /// Scripts being fetched and arrays being split.
     pub fetching: BTreeSet<(u32, Slot)>,
 }
 
 impl Live {
-    /// Sets or clears when a job has to be looked at again.
+    /// Sets or clears the time at which a job's record must next be driven.
     pub fn set_wake(&mut self, key: &JobKey, at: Option<Millis>) {
         if let Some(old) = self.wakes.remove(key) {
             self.deadlines.remove(&(old, key.clone()));
@@ -58,28 +58,28 @@ impl Live {
         }
     }
 
-    /// The next time any job has to be looked at.
+    /// Returns the earliest deadline of any job.
     pub fn next_wake(&self) -> Option<Millis> {
         self.deadlines.first().map(|(at, _)| *at)
     }
 
-    /// Jobs whose time has come.
+    /// Returns the jobs whose deadline has passed.
     pub fn due(&self, now: Millis) -> Vec<JobKey> {
         self.deadlines.iter().take_while(|(at, _)| *at <= now).map(|(_, key)| key.clone()).collect()
     }
 
-    /// Whether an effect is under way.
+    /// Whether an effect is in flight.
     pub fn runs(&self, key: &JobKey, slot: Slot) -> bool {
         self.in_flight.contains_key(&(key.clone(), slot))
     }
 
-    /// Effects of a job under way.
+    /// Returns a job's effects in flight, with their generations.
     pub fn running(&self, key: &JobKey) -> Vec<(Slot, u64)> {
         let of_job = self.in_flight.range((key.clone(), Slot::Script)..);
         of_job.take_while(|((k, _), _)| k == key).map(|((_, slot), generation)| (*slot, *generation)).collect()
     }
 
-    /// Takes a job's transfers out of the queue.
+    /// Removes a job's transfers from the queue.
     pub fn unqueue(&mut self, key: &JobKey) {
         let of_job = self.queue.range((key.clone(), Slot::Script)..).take_while(|((k, _), _)| k == key);
         let slots: Vec<_> = of_job.map(|(id, _)| id.clone()).collect();
@@ -88,7 +88,7 @@ impl Live {
         }
     }
 
-    /// The transfer whose turn it is: the user with fewest running first, then the longest waiting.
+    /// Returns the next transfer to start. Users with fewer running transfers go first; ties go to the longest wait.
     pub fn next_transfer(&self) -> Option<(JobKey, Slot)> {
         let mut running: BTreeMap<u32, usize> = BTreeMap::new();
         for uid in self.transfers.values() {
@@ -98,14 +98,14 @@ impl Live {
         self.queue.iter().min_by_key(|(id, (since, uid))| (rank(uid), *since, *id)).map(|(id, _)| id.clone())
     }
 
-    /// Place of a job's transfers in the queue, from 1 to [`QUEUE_PLACE_MAX`].
+    /// Returns a job's position in the transfer queue, from 1 to [`QUEUE_PLACE_MAX`].
     pub fn queue_place(&self, key: &JobKey) -> Option<usize> {
         let of_job = self.queue.range((key.clone(), Slot::Script)..).take_while(|((k, _), _)| k == key);
         let since = of_job.map(|(_, (since, _))| *since).min()?;
         Some(1 + self.queue.values().filter(|(other, _)| *other < since).take(QUEUE_PLACE_MAX - 1).count())
     }
 
-    /// Forgets a job.
+    /// Drops the state of a job whose record was deleted.
     pub fn forget(&mut self, key: &JobKey) {
         self.set_wake(key, None);
         self.unqueue(key);

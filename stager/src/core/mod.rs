@@ -1,13 +1,15 @@
-//! The staging state machine: pure, synchronous, knows no I/O, clock or randomness.
+//! The staging state machine. It is pure and synchronous: no I/O, clock or randomness.
 //!
-//! Protocol: the shell calls [`Core::step`] with one [`Input`] at a time, makes the journal effects durable, performs
-//! the others (in any order) and brings every answer back as an input. An effect may happen any number of times until
-//! its answer is brought back, and never after: what undoes it is asked for only once it is no longer under way.
-//! [`Core::recover`] starts from the journal; every effect that was under way is asked for again.
+//! The daemon calls [`Core::step`] with one [`Input`] at a time, makes the journal effects durable, performs the other
+//! effects in any order, and feeds each reply back as an input. An effect may run any number of times before its reply
+//! and never after it, so the core requests an effect that undoes another only when that one is no longer in flight.
+//! [`Core::recover`] restarts from the journal and requests again every effect that was in flight.
 //!
-//! Invariants, checked after each step in debug builds ([`Core::check_invariants`]): a job is released only once its
-//! nodes may attach it; nothing of a job that had nodes is removed before its selected outputs are settled and its
-//! scratch has expired; at most [`Policy::max_transfers`] transfers are under way.
+//! Invariants (debug builds run [`Core::check_invariants`] after each step):
+//!
+//! * A job is released only once its nodes may attach it.
+//! * If a job had nodes, none of its data is removed before its selected outputs are settled and its scratch expires.
+//! * At most [`Policy::max_transfers`] transfers are in flight.
 
 mod actions;
 mod answers;
@@ -56,26 +58,26 @@ pub use status::printable;
 use live::Live;
 use turn::Turn;
 
-/// What happens to the core.
+/// An event that drives the state machine.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Input {
-    /// All jobs Slurm lists.
+    /// Slurm's complete job list.
     Snapshot(Vec<SlurmJob>),
-    /// An effect is done.
+    /// An effect succeeded.
     Done(EffectId, Answer),
     /// An effect failed.
     Failed(EffectId, Failure),
-    /// A task has come further.
+    /// A task reported progress.
     Progress(EffectId, Progress),
-    /// A user asks to try again; see [`Core::may_retry`].
+    /// A user ran `forebay job retry`; see [`Core::may_retry`].
     Retry(JobKey),
-    /// A user asks to stop; see [`Core::may_cancel`].
+    /// A user ran `forebay job cancel`; see [`Core::may_cancel`].
     Cancel(JobKey),
     /// Time has passed.
     Tick,
 }
 
-/// The state machine.
+/// The staging state machine: all job records and their in-memory state.
 pub struct Core {
     policy: Policy,
     records: BTreeMap<JobKey, Record>,
@@ -84,13 +86,13 @@ pub struct Core {
 }
 
 impl Core {
-    /// A core without jobs.
+    /// Creates a core with no jobs.
     #[must_use]
     pub fn new(policy: Policy) -> Self {
         Self { policy, records: BTreeMap::new(), by_job: BTreeMap::new(), live: Live::default() }
     }
 
-    /// A core that goes on from these records; follow with [`Input::Tick`].
+    /// Creates a core that resumes from journaled records. The caller must then send [`Input::Tick`].
     #[must_use]
     pub fn recover(policy: Policy, records: Vec<Record>, now: Millis) -> Self {
         let mut core = Self::new(policy);
@@ -106,7 +108,7 @@ impl Core {
         core
     }
 
-    /// Takes in one input.
+    /// Handles one input and appends the resulting effects to `effects`, journal effects first.
     pub fn step(&mut self, now: Millis, input: Input, effects: &mut Vec<Effect>) {
         let mut out = Vec::new();
         match input {
@@ -130,13 +132,13 @@ impl Core {
         self.check_invariants();
     }
 
-    /// When [`Input::Tick`] is due at the latest.
+    /// Returns the latest time at which the caller must send [`Input::Tick`].
     #[must_use]
     pub fn next_deadline(&self) -> Option<Millis> {
         self.live.next_wake()
     }
 
-    /// Changes a record and does everything that follows; the journal gets it if it is another than before.
+    /// Applies `change` to a record, requests the effects that follow, and journals the record if it changed.
     fn touch(&mut self, now: Millis, key: &JobKey, effects: &mut Vec<Effect>, change: impl FnOnce(&mut Turn<'_>)) {
         self.note_id_use(key);
         let Some(record) = self.records.get_mut(key) else { return };
@@ -163,7 +165,7 @@ impl Core {
         }
     }
 
-    /// Gives free transfer slots to those whose turn it is.
+    /// Starts queued transfers, in fair-share order, until the concurrency limit is reached.
     fn start_transfers(&mut self, now: Millis, effects: &mut Vec<Effect>) {
         while self.live.transfers.len() < self.policy.max_transfers {
             let Some((key, slot)) = self.live.next_transfer() else { return };
@@ -177,7 +179,7 @@ impl Core {
         }
     }
 
-    /// The newest record of a job id.
+    /// Returns the newest record with this job id.
     #[must_use]
     pub fn find(&self, job: u32) -> Option<&Record> {
         self.by_job.get(&job).and_then(|key| self.records.get(key))
@@ -189,24 +191,24 @@ impl Core {
         missing.filter(|record| record.awaits_ending()).map(|record| &record.seen)
     }
 
-    /// Every record.
+    /// Iterates over all records.
     pub fn records(&self) -> impl Iterator<Item = &Record> {
         self.records.values()
     }
 
-    /// A record as `forebay job status` shows it.
+    /// Returns a record's status, as `forebay job status` shows it.
     #[must_use]
     pub fn status(&self, record: &Record, now: Millis) -> JobStatus {
         status::job_status(record, &self.live, &self.policy, now)
     }
 
-    /// A record's report.
+    /// Returns a record's report, as `forebay job report` shows it.
     #[must_use]
     pub fn report(&self, record: &Record, now: Millis) -> JobReport {
         status::report(record, &self.live, &self.policy, now)
     }
 
-    /// Panics where the core has broken its own rules.
+    /// Panics if an invariant of the core is violated.
     pub fn check_invariants(&self) {
         assert!(
             self.live.transfers.len() <= self.policy.max_transfers,
@@ -231,7 +233,7 @@ impl Core {
 }
 
 impl Record {
-    /// I1: nothing a job wrote goes before its outputs are settled.
+    /// Checks invariant I1: nothing that a job wrote is removed before its outputs are settled.
     fn assert_removable(&self) {
         let settled = |state| !matches!(state, OutputState::Selected | OutputState::Parked);
         assert!(

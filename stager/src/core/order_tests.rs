@@ -1,5 +1,5 @@
-//! Any order of effects, lost and doubled answers, restarts: the invariants of the contract hold, and once the world
-//! is calm every job comes to its end.
+//! Property tests with reordered effects, lost and duplicate replies, and restarts. The invariants must hold
+//! throughout, and every job must finish once the faults stop.
 
 use forebay_wire::stager::JobPhase;
 use proptest::prelude::*;
@@ -105,7 +105,7 @@ fn begin() -> World {
     world
 }
 
-/// The store works, users retry, jobs start and end: everything must come to its end.
+/// Stops the faults, retries every job, and lets all jobs run to completion.
 fn calm_down(world: &mut World) {
     world.store_down = false;
     world.unwatched = false;
@@ -131,7 +131,7 @@ fn calm_down(world: &mut World) {
     world.settle();
 }
 
-/// A failure becomes a test of its own, named after what went wrong, so seeds are not kept.
+/// Seeds are not persisted, because each failure gets its own named regression test.
 fn config() -> ProptestConfig {
     let asked = std::env::var("PROPTEST_CASES").ok().and_then(|cases| cases.parse().ok());
     ProptestConfig { cases: asked.unwrap_or(64), failure_persistence: None, ..ProptestConfig::default() }
@@ -140,9 +140,9 @@ fn config() -> ProptestConfig {
 proptest! {
     #![proptest_config(config())]
 
-    // What each effect may do when is asserted by the model as it is performed.
+    // The model asserts each effect's preconditions when it performs the effect.
     #[test]
-    fn i1_i3_i9_any_order_of_effects_loses_nothing_and_comes_to_an_end(
+    fn any_effect_order_loses_nothing_and_terminates(
         events in prop::collection::vec(event(), 1..120)
     ) {
         let mut world = begin();
@@ -161,7 +161,7 @@ proptest! {
     }
 
     #[test]
-    fn i9_the_journal_gives_the_same_state_at_any_point(events in prop::collection::vec(event(), 1..60)) {
+    fn journal_always_matches_records(events in prop::collection::vec(event(), 1..60)) {
         let mut world = begin();
         world.list();
         for event in events {
@@ -173,13 +173,13 @@ proptest! {
     }
 
     #[test]
-    fn i3_a_job_list_seen_again_changes_nothing(events in prop::collection::vec(event(), 1..60)) {
+    fn repeated_job_list_changes_nothing(events in prop::collection::vec(event(), 1..60)) {
         let mut world = begin();
         world.list();
         for event in events {
             apply(&mut world, event);
         }
-        // A comment that is not shown is told again after the second list without it.
+        // A comment that Slurm does not show is resent after the second list without it.
         world.list();
         world.list();
         let before: Vec<Record> = world.core.records().cloned().collect();
@@ -191,7 +191,7 @@ proptest! {
     }
 }
 
-/// A job, everything of which has happened but this effect and what came with it.
+/// Runs a job's staging until the effect in `slot` is pending.
 fn up_to(slot: Slot) -> World {
     let mut world = World::new();
     world.submit(7, SCRIPT);
@@ -212,7 +212,7 @@ fn perform(world: &mut World, slot: Slot, then: Then) {
 }
 
 #[test]
-fn the_hold_of_a_cancelled_job_is_not_dropped_while_setting_it_is_under_way_and_may_happen_again() {
+fn dataset_hold_is_not_dropped_while_being_set() {
     let mut world = up_to(Slot::Dataset(0));
     perform(&mut world, Slot::Dataset(0), Then::Again);
     world.end(7, SlurmState::Cancelled);
@@ -226,7 +226,7 @@ fn the_hold_of_a_cancelled_job_is_not_dropped_while_setting_it_is_under_way_and_
 }
 
 #[test]
-fn a_hold_whose_answer_died_with_the_daemon_is_dropped_when_the_job_is_cancelled() {
+fn hold_with_lost_reply_is_dropped_on_cancel() {
     let mut world = up_to(Slot::Dataset(0));
     perform(&mut world, Slot::Dataset(0), Then::Lost);
     world.end(7, SlurmState::Cancelled);
@@ -235,7 +235,7 @@ fn a_hold_whose_answer_died_with_the_daemon_is_dropped_when_the_job_is_cancelled
 }
 
 #[test]
-fn the_view_of_a_job_cancelled_while_its_release_is_under_way_stays_until_the_release_is_over() {
+fn view_removal_waits_for_release_in_flight() {
     let mut world = up_to(Slot::Release);
     world.end(7, SlurmState::Cancelled);
     while let Some(at) = world.pending.iter().position(|(id, _)| id.slot != Slot::Release) {
@@ -248,7 +248,7 @@ fn the_view_of_a_job_cancelled_while_its_release_is_under_way_stays_until_the_re
 }
 
 #[test]
-fn a_job_requeued_while_its_release_is_under_way_is_staged_again_only_after_it() {
+fn restaging_waits_for_release_in_flight() {
     let mut world = up_to(Slot::Release);
     world.end(7, SlurmState::Cancelled);
     world.requeue(7);

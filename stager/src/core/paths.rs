@@ -1,4 +1,4 @@
-//! The paths that a job's data took: sums of the nodes' reports, and their lines in the job report.
+//! A job's traffic by data path: sums the nodes' reports and formats them for the job report.
 
 use forebay_wire::node::PathReport;
 use forebay_wire::stager::JobPaths;
@@ -7,7 +7,7 @@ use crate::core::comment::short_size;
 use crate::core::record::Record;
 use crate::core::status::printable;
 
-/// Adds a report to a sum. Of several reasons why a path was not in use, the first stays.
+/// Adds a report to a sum. If reports give different reasons why a path was unused, the first is kept.
 pub fn add_report(sum: &mut PathReport, report: &PathReport) {
     sum.bytes = sum.bytes.plus(report.bytes);
     for (path, reason) in &report.unused {

@@ -1,4 +1,4 @@
-//! From a script's directives to a new record.
+//! Builds a new record from a script's directives.
 
 use forebay_directive::{Directives, Gate, Notify, Ready, Substitutions, mark};
 use forebay_wire::node::FaultClass;
@@ -10,29 +10,29 @@ use crate::core::policy::Policy;
 use crate::core::record::{InputRecord, OutputRecord, OutputState, Record, Release, Stage};
 use crate::core::slurm_job::SlurmJob;
 
-/// What marks a job as ours in its admin comment.
+/// The admin comment prefix that marks a job as a Forebay job.
 pub const MARK: &str = "forebay:";
 
-/// The text of `--forebay=` that the job carries.
+/// Returns the job's `--forebay=` option text, which its admin comment carries.
 #[must_use]
 pub fn option_text(job: &SlurmJob) -> &str {
     job.admin_comment.strip_prefix(mark::COMMENT_REQUEST).unwrap_or_default().trim()
 }
 
-/// Whether the job was marked when it was submitted.
+/// Whether the job was marked as a Forebay job at submission.
 #[must_use]
 pub fn is_marked(job: &SlurmJob) -> bool {
     job.admin_comment.starts_with(MARK)
 }
 
-/// A user's error.
+/// Creates a problem that the user has to fix.
 #[must_use]
 pub fn user_problem(code: &str, text: impl Into<String>, remedy: impl Into<String>) -> Problem {
     let (text, remedy) = (text.into(), remedy.into());
     Problem { code: code.into(), class: FaultClass::User, text, remedy, line: 0, column: 0 }
 }
 
-/// Reads the job's directives; `None` where it has none.
+/// Parses the job's directives; `None` if it has none.
 pub fn read_directives(script: &str, option: &str) -> Result<Option<Directives>, Problem> {
     match Directives::from_script_and_option(script, option) {
         Ok(directives) if directives.is_empty() => Ok(None),
@@ -48,7 +48,7 @@ pub fn read_directives(script: &str, option: &str) -> Result<Option<Directives>,
     }
 }
 
-/// What `%` substitutions stand for in the job.
+/// Returns the values of the `%` substitutions for the job.
 #[must_use]
 pub fn substitutions(job: &SlurmJob) -> Substitutions {
     Substitutions {
@@ -107,7 +107,7 @@ fn expand_problem(error: forebay_directive::ExpandError) -> Problem {
     user_problem("E-DIR-VALUE", error.to_string(), "scancel the job, correct the directive and submit again")
 }
 
-/// A record for a job with these directives, or with the reason why they cannot be met.
+/// Creates the record of a job from its directives. If they are invalid, the record is blocked with the reason.
 #[must_use]
 pub fn new_record(
     key: JobKey,
@@ -133,7 +133,7 @@ pub fn new_record(
     });
     let kept = directives.scratch.iter().filter_map(|scratch| scratch.keep_s).max();
     let stage = if blocked.is_some() { Stage::New } else { Stage::Resolving };
-    // What its user held is released by its user.
+    // A hold that the user placed is left for the user to release.
     let held = job.held && is_marked(&job) && job.admin_comment != mark::COMMENT_USER_HOLD;
     let mut record = Record {
         key,

@@ -1,8 +1,8 @@
-//! The numbers a site sets.
+//! Limits and timeouts of staging, most of which come from `site.toml`.
 
 use crate::core::ids::Millis;
 
-/// How jobs are staged.
+/// The site's staging policy.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Policy {
     /// Slurm's cluster name.
@@ -11,43 +11,43 @@ pub struct Policy {
     pub mount: String,
     /// Whether `gate=auto` means `lazy`.
     pub lazy_by_default: bool,
-    /// Most recalls and exports at once.
+    /// Maximum number of concurrent recalls and exports.
     pub max_transfers: usize,
-    /// Most scripts fetched at once.
+    /// Maximum number of concurrent script fetches.
     pub max_script_fetches: usize,
-    /// Most tasks of one job array that have a record of their own before they run.
+    /// Maximum number of tasks per job array that have their own record and have not started yet.
     pub array_window: usize,
-    /// First and longest pause before something transient is tried again, outputs excepted.
+    /// Initial and maximum backoff after a transient error, for everything except outputs.
     pub backoff_ms: (Millis, Millis),
-    /// Most tries of one step of a stage-in before the user is asked.
+    /// Maximum number of tries of one stage-in step before the job waits for its user.
     pub tries: u32,
-    /// How long a transient error of a stage-in is retried before the user is asked.
+    /// How long a transient stage-in error is retried before the job waits for its user.
     pub give_up_ms: Millis,
-    /// First and longest pause before an output is tried again.
+    /// Initial and maximum backoff before an output is retried.
     pub out_backoff_ms: (Millis, Millis),
-    /// Most tries of one output before it is parked.
+    /// Maximum number of tries of one output before it is parked.
     pub out_tries: u32,
     /// How long a transient error of a stage-out is retried before the output is parked.
     pub park_after_ms: Millis,
     /// How long parked outputs are kept.
     pub keep_parked_ms: Millis,
-    /// Longest wait for stage-in where the job does not say.
+    /// Stage-in timeout for jobs that do not set their own.
     pub hold_max_ms: Millis,
     /// How long after a job's end its nodes may take to flush.
     pub flush_budget_ms: Millis,
-    /// Pause between two looks at which nodes have detached.
+    /// Interval between checks of which nodes have detached.
     pub flush_poll_ms: Millis,
-    /// How long a pending job may be missing from Slurm's list before its references are released.
+    /// How long a pending job may be missing from Slurm's list before its holds and view are released.
     pub gone_after_ms: Millis,
     /// How long a started job may be missing before it counts as ended with outcome unknown.
     pub unknown_after_ms: Millis,
-    /// Whether anything is written to admin comments.
+    /// Whether the stager writes admin comments at all.
     pub comments: bool,
-    /// Pause between two progress comments of one job.
+    /// Minimum interval between two progress comments of one job.
     pub comment_interval_ms: Millis,
-    /// How long a closed record stays for reports.
+    /// How long a closed record is kept for reports.
     pub closed_keep_ms: Millis,
-    /// Local time less UTC, in seconds, for times in comments.
+    /// Offset of local time from UTC, in seconds, for times in comments.
     pub utc_offset_s: i64,
 }
 

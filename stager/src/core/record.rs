@@ -1,7 +1,7 @@
-//! The staging record of a job: all that survives a restart.
+//! A job's staging record: all the state that survives a restart.
 //!
-//! Invariant: what has to be done for a job follows from its record alone. Whatever was under way at a crash is asked
-//! for again, so nothing about running effects is kept.
+//! Invariant: the record alone determines what must be done for a job. Effects that were in flight at a crash are
+//! requested again, so the record stores nothing about running effects.
 
 use std::collections::BTreeMap;
 
@@ -17,69 +17,69 @@ use crate::core::slurm_job::{Ending, SlurmJob};
 
 /// Version of the record's format in the journal.
 pub const RECORD_VERSION: u8 = 1;
-/// Most transitions a record remembers.
+/// Maximum number of transitions in a record's history.
 pub const HISTORY_MAX: usize = 128;
 
-/// Where a job's staging stands. What holds it up ([`Record::blocked`], [`Record::retries`]) is kept beside it, so that
-/// trying again goes on where it was.
+/// The stage of a job's staging. Obstacles ([`Record::blocked`], [`Record::retries`]) are stored separately, so that a
+/// retry resumes at the same stage.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
 pub enum Stage {
-    /// Directives could not be read; only the user can mend it.
+    /// The directives are invalid; only the user can fix them.
     New,
-    /// Sources and destinations are looked at.
+    /// Probing sources and destinations.
     Resolving,
-    /// Dataset directories, holds and the view are made.
+    /// Creating dataset directories, holds and the view.
     Admitted,
-    /// Names are imported and bytes recalled.
+    /// Importing files and recalling their data.
     Staging,
-    /// Inputs are there.
+    /// The inputs are staged.
     Ready,
-    /// Slurm has given the job nodes.
+    /// Slurm has allocated nodes to the job.
     Bound,
-    /// The job runs.
+    /// The job is running.
     Running,
-    /// The job has left its nodes, or was requeued; waiting for their data.
+    /// The job has ended or was requeued; waiting for its nodes to flush.
     Flushing,
-    /// Outputs are selected by how the job ended.
+    /// Selecting outputs according to how the job ended.
     Sealed,
-    /// Outputs are copied.
+    /// Exporting outputs.
     Outgoing,
-    /// References are dropped, scratch is kept until it expires.
+    /// Dataset holds are dropped; the scratch is kept until it expires.
     Done,
     /// Nothing is left but the record.
     Closed,
-    /// References are dropped because the job will not run.
+    /// Dropping the holds and the view, because the job will not run.
     Cancelling,
 }
 
-/// An input.
+/// The state of one input.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct InputRecord {
     /// Name in the view.
     pub name: String,
-    /// Source, substitutions replaced.
+    /// The source, with substitutions expanded.
     pub uri: String,
-    /// Only these globs.
+    /// Globs of the files to include.
     pub include: Vec<String>,
-    /// But not these.
+    /// Globs of the files to exclude.
     pub exclude: Vec<String>,
-    /// Whether the job waits until it is hot.
+    /// Whether the job must wait until the input is in the hot tier.
     pub wait_hot: bool,
-    /// What a look at the source found.
+    /// The result of probing the source.
     pub probed: Option<Probed>,
-    /// Its dataset, once the source is known.
+    /// The dataset's id, once the source has been probed.
     pub dataset: Option<Uuid>,
-    /// The dataset's directory, once it is there and held.
+    /// The dataset's directory, once it exists and is held.
     pub inode: Option<InodeId>,
-    /// Files and bytes imported, once they are.
+    /// Number of files and bytes, once the import has finished.
     pub imported: Option<(u64, u64)>,
-    /// Whether everything is hot.
+    /// Whether all data is in the hot tier.
     pub hot: bool,
     /// Bytes that were recalled for this job.
     pub recalled_bytes: u64,
     /// Whether the hold on the dataset has been dropped.
     pub dropped: bool,
-    /// Why the job starts without it.
+    /// The reason why the job starts without this input, if it does.
     pub skipped: Option<Problem>,
 }
 
@@ -92,143 +92,143 @@ pub enum OutputState {
     Selected,
     /// Copied, verified, manifest and marker written.
     Committed,
-    /// Not asked for after this kind of end.
+    /// Not selected for the way the job ended.
     Skipped,
     /// The job left nothing at its path.
     Nothing,
-    /// Could not be delivered and need not be.
+    /// Could not be delivered, and is not parked.
     Dropped,
-    /// Could not be delivered; kept.
+    /// Could not be delivered; its files are kept for a retry.
     Parked,
 }
 
-/// An output.
+/// The state of one output.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct OutputRecord {
-    /// Scratch it is in.
+    /// The scratch directory that contains the output.
     pub scratch: String,
-    /// Path in the scratch, substitutions replaced.
+    /// Path in the scratch, with substitutions expanded.
     pub path: String,
-    /// Destination, substitutions replaced.
+    /// The destination, with substitutions expanded.
     pub uri: String,
-    /// After which end.
+    /// The job endings after which it is exported.
     pub when: When,
-    /// Where the destination is taken.
+    /// What to do if the destination already exists.
     pub conflict: Conflict,
-    /// Whether it must arrive.
+    /// Whether a failed export parks the output instead of dropping it.
     pub required: bool,
     /// Name of the marker.
     pub marker: String,
-    /// What a look at the destination found.
+    /// The result of probing the destination.
     pub probed: Option<Probed>,
-    /// State.
+    /// How far the export has come.
     pub state: OutputState,
     /// Files and bytes copied, once committed.
     pub committed: Option<(u64, u64)>,
-    /// Bytes of what was copied that took no space, because others were compressed.
+    /// Hot-tier space that compression saved in the exported files, in bytes.
     #[serde(default)]
     pub saved_bytes: u64,
     /// What is wrong, if anything.
     pub problem: Option<Problem>,
 }
 
-/// What is tried again by itself.
+/// A failed effect that is retried automatically.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Retry {
-    /// Which effect.
+    /// The effect that failed.
     pub slot: Slot,
     /// Failures so far.
     pub tries: u32,
-    /// When the first was.
+    /// Time of the first failure.
     pub since_ms: Millis,
-    /// When it is tried again.
+    /// Time of the next try.
     pub at_ms: Millis,
-    /// What was seen.
+    /// The latest error.
     pub problem: Problem,
 }
 
-/// What Slurm has shown of a job since it was last released.
+/// What Slurm's job lists have shown since the stager last released the job.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 pub enum Release {
-    /// It was not released.
+    /// The job has not been released.
     #[default]
     Never,
-    /// Nothing yet.
+    /// No job list has arrived since the release.
     Unseen,
-    /// That it is held, in a list that may be older than the release.
+    /// One list showed the job held, but that list may predate the release.
     Doubted,
-    /// That it is free.
+    /// A list showed the job released.
     Seen,
 }
 
-/// A record.
+/// The journaled staging state of one job.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Record {
-    /// Which job.
+    /// Identifies the job.
     pub key: JobKey,
-    /// Grows when what is under way no longer counts.
+    /// Incremented to invalidate the effects in flight.
     pub generation: u64,
-    /// Grows when the user asks to try again.
+    /// Incremented when the user retries or the job is staged again, which gives its tasks new ids.
     pub round: u32,
-    /// Attempt, from 0.
+    /// The current attempt, counted from 0.
     pub attempt: u32,
     /// The attempt that follows this one, once Slurm has shown it.
     pub next_attempt: Option<u32>,
-    /// Where it stands.
+    /// The current stage.
     pub stage: Stage,
-    /// Since when, in milliseconds.
+    /// When the stage was entered, in milliseconds.
     pub since_ms: Millis,
     /// Transitions, oldest first.
     pub history: Vec<(Millis, JobPhase)>,
     /// The job as Slurm last showed it.
     pub seen: SlurmJob,
-    /// Since when it is missing from Slurm's list.
+    /// When the job was first found missing from Slurm's list.
     pub missing_since_ms: Option<Millis>,
-    /// Gate, never `auto`.
+    /// The job's `gate=` option, with `auto` resolved.
     pub gate: Gate,
     /// What happens when inputs cannot be staged.
     pub on_error: OnError,
-    /// Longest wait for staging, in milliseconds.
+    /// Stage-in timeout, in milliseconds.
     pub wait_ms: Millis,
-    /// When waiting began: at first sight, at a retry.
+    /// When the stage-in timeout started: when the job was first seen, retried or staged again.
     pub wait_since_ms: Millis,
-    /// Whether progress is told in the admin comment.
+    /// Whether progress is reported in the admin comment.
     pub comments: bool,
     /// Scratch directories.
     pub scratch: Vec<ScratchDir>,
-    /// Seconds the scratch is kept after the end.
+    /// Seconds for which the scratch is kept after the job ends.
     pub keep_s: u64,
-    /// Whether the scratch is kept that long even though every output is committed.
+    /// Whether the job set `keep=`, so that the scratch is kept even if every output is committed.
     pub keep_claimed: bool,
     /// Inputs.
     pub inputs: Vec<InputRecord>,
     /// Outputs.
     pub outputs: Vec<OutputRecord>,
-    /// Whether the view is there, with the links it should have.
+    /// Whether the view exists, with all its links.
     pub view: bool,
-    /// Whether anything of a view may be there.
+    /// Whether any part of the view may exist.
     pub view_begun: bool,
-    /// Whether the view has made room for that of a newer job with the same id.
+    /// Whether the view was renamed to free its path for a newer job with the same id.
     #[serde(default)]
     pub aside: bool,
-    /// Whether holds are dropped before inputs are looked at again.
+    /// Whether the inputs must be staged again: their holds are dropped, then they are probed again.
     pub restage: bool,
     /// Whether `$FOREBAY_OUT` was found empty after the attempt ended.
     #[serde(default)]
     pub drop_box_checked: bool,
-    /// Whether the job is held on our behalf.
+    /// Whether the job has a Slurm hold that the stager must release.
     pub held: bool,
     /// Whether the job must be held before Slurm starts it again.
     pub hold_wanted: bool,
-    /// What is known of its last release.
+    /// Whether the last release is confirmed.
     #[serde(default)]
     pub release: Release,
-    /// How often Slurm has forgotten that it had let this job go, without counting another attempt.
+    /// How often Slurm has lost this job's release or start without counting a new attempt.
     #[serde(default)]
     pub again: u32,
-    /// Whether the user has stopped staging; references are dropped until a retry.
+    /// Whether the user has cancelled staging. The dataset holds are dropped until a retry.
     pub withdrawn: bool,
-    /// Whether Slurm has given this attempt nodes.
+    /// Whether Slurm has allocated nodes to this attempt.
     pub started: bool,
     /// Whether an earlier attempt has used the scratch.
     pub resumed: bool,
@@ -237,40 +237,40 @@ pub struct Record {
     /// The nodes' traffic by path, summed for each start of the job and keyed by [`Self::marks`].
     #[serde(default)]
     pub paths: BTreeMap<String, PathReport>,
-    /// When the nodes were last looked at since the attempt ended.
+    /// When the nodes' marks were last read after the attempt ended.
     pub nodes_read_ms: Option<Millis>,
-    /// When Slurm said how the attempt ended.
+    /// When the stager learned how the attempt ended.
     pub ended_ms: Option<Millis>,
     /// How the attempt ended.
     pub ending: Option<Ending>,
     /// When view and scratch may be removed.
     pub remove_at_ms: Option<Millis>,
-    /// Bytes of all that was in the view, once it is removed, and those of them that took no space because others were compressed.
+    /// Total bytes in the view and bytes saved by compression, once the view has been removed.
     #[serde(default)]
     pub removed: Option<(u64, u64)>,
-    /// Since when outputs are parked.
+    /// When the outputs were parked.
     pub parked_ms: Option<Millis>,
-    /// What only the user can mend.
+    /// A problem that only the user can fix.
     pub blocked: Option<Problem>,
-    /// What is tried again by itself.
+    /// Failed effects that are retried automatically.
     pub retries: Vec<Retry>,
-    /// Admin comment last set, and when.
+    /// The admin comment that was set last, and when.
     pub comment: (String, Millis),
     /// `attach.json` as last written.
     pub attach: String,
 }
 
-/// A node of an attempt.
+/// A node that attached an attempt.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct NodeRecord {
-    /// Its name.
+    /// The node's name.
     pub node: String,
     /// Whether its data is flushed.
     pub detached: bool,
 }
 
 impl Record {
-    /// The phase as users and the protocol name it.
+    /// Returns the phase that users and the socket protocol see.
     #[must_use]
     pub fn phase(&self) -> JobPhase {
         if self.stage <= Stage::Staging {
@@ -301,7 +301,7 @@ impl Record {
         }
     }
 
-    /// Directory below `nodes` of the view's control directory where this attempt's nodes leave their marks.
+    /// Returns the subdirectory of `.forebay/nodes` in which this attempt's nodes create their marks.
     #[must_use]
     pub fn marks(&self) -> String {
         if self.again == 0 { self.attempt.to_string() } else { format!("{}.{}", self.attempt, self.again) }
@@ -319,13 +319,13 @@ impl Record {
         self.stage <= Stage::Staging
     }
 
-    /// Whether references are still held for the job.
+    /// Whether the job may still have dataset holds or a view.
     #[must_use]
     pub fn active(&self) -> bool {
         self.stage != Stage::Closed
     }
 
-    /// The view's specification.
+    /// Returns the specification of the job's view.
     #[must_use]
     pub fn view_spec(&self) -> ViewSpec {
         let link = |input: &InputRecord| {
@@ -342,7 +342,7 @@ impl Record {
         }
     }
 
-    /// Path of the view below the mount.
+    /// Returns the view's absolute path on a node that mounts the filesystem at `mount`.
     #[must_use]
     pub fn view_path(&self, mount: &str) -> String {
         format!("{}/job/{}", mount.trim_end_matches('/'), self.view_name())

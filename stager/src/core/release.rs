@@ -1,11 +1,11 @@
-//! Dropping references, and the end of a record. Only here is anything of a job removed.
+//! The last stages: dropping holds, removing the view and deleting the record. No other module removes a job's data.
 
 use crate::core::effect::{Effect, Slot};
 use crate::core::record::Stage;
 use crate::core::turn::Turn;
 
 impl Turn<'_> {
-    /// Drops the job's hold on an input's dataset, once nothing can set it any more.
+    /// Drops the job's hold on an input's dataset, once no effect in flight can set the hold again.
     pub(super) fn want_drop(&mut self, index: u32) {
         let Some(input) = self.record.inputs.get(index as usize) else { return };
         let held = input.dataset.is_some() && !input.dropped;
@@ -31,7 +31,7 @@ impl Turn<'_> {
         if !self.record.view_begun {
             return self.enter(Stage::Closed);
         }
-        // A release under way could still start the job, which must then find its view.
+        // A release in flight could still start the job, which would then need its view.
         let needs =
             |slot: &Slot| matches!(slot, Slot::View | Slot::Control(_) | Slot::Nodes | Slot::Export(_) | Slot::Release);
         if !self.live.running(&self.record.key).iter().any(|(slot, _)| needs(slot)) {

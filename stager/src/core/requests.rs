@@ -1,4 +1,4 @@
-//! What users ask of a record.
+//! User requests: `forebay job retry` and `forebay job cancel`.
 
 use forebay_wire::stager::Refusal;
 
@@ -14,7 +14,7 @@ fn refusal(exit_code: u8, code: &str, text: String) -> Refusal {
 }
 
 impl Core {
-    /// Whether trying again makes sense for the record.
+    /// Checks that the job has something to retry.
     pub fn may_retry(&self, record: &Record) -> Result<(), Refusal> {
         let job = record.key.job;
         if record.stage == Stage::New {
@@ -37,7 +37,7 @@ impl Core {
         Err(refusal(2, "E-RETRY-NOTHING", format!("job {job} has nothing to try again (it is {:?})", record.stage)))
     }
 
-    /// Whether there is something to stop.
+    /// Checks that the job has a stage-in or stage-out to cancel.
     pub fn may_cancel(&self, record: &Record) -> Result<(), Refusal> {
         if record.before_ready() || record.stage == Stage::Outgoing {
             return Ok(());
@@ -72,7 +72,8 @@ impl Turn<'_> {
             self.record.restage = true;
             return self.enter(Stage::Resolving);
         }
-        // Only once all else is settled: retrying a parked log must not also publish results of unknown worth.
+        // Outputs skipped for an unknown ending are selected only in `Done`, once all others are settled. Retrying a
+        // parked log must not also publish results that may be bad.
         for index in 0..self.record.outputs.len() {
             if self.record.stage == Stage::Done && self.record.skipped_for_unknown_ending(&self.record.outputs[index]) {
                 self.record.outputs[index].state = OutputState::Selected;
@@ -88,7 +89,7 @@ impl Turn<'_> {
         self.enter(Stage::Outgoing);
     }
 
-    /// Stops what is moved for the job; what it wrote stays.
+    /// Cancels the job's transfers. The data that the job wrote is kept.
     fn withdraw(&mut self) {
         self.abandon();
         let job = self.record.key.job;

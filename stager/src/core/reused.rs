@@ -1,10 +1,9 @@
-//! Job ids that come again: Slurm starts from the first one when its controller has lost its state, and when it has
-//! used the last.
+//! Reused job ids. Slurm restarts its numbering when the controller loses its state, and when the ids wrap around.
 //!
-//! Two jobs cannot have the view `/job/<id>`. The older one has left its nodes, or lost them with the controller; once
-//! they have written their data its view moves to `/job/<id>.<submit time>`, where its outputs are copied from and its
-//! scratch stays as long as was promised. Only then is the newer one's made. Nothing is said to Slurm for the older job
-//! any more: it would be said of the newer.
+//! Two jobs cannot share the view `/job/<id>`. The older job has left its nodes, or lost them with the controller. Once
+//! those nodes have flushed, its view moves to `/job/<id>.<submit time>`, where its outputs are exported from and its
+//! scratch is kept for the usual time. Only then is the newer job's view created. The stager sends no more Slurm
+//! commands for the older job, because they would affect the newer one.
 
 use crate::core::Core;
 use crate::core::effect::{Effect, Slot};
@@ -13,7 +12,7 @@ use crate::core::record::Record;
 use crate::core::turn::Turn;
 
 impl Record {
-    /// Whether anything of this job may be at `/job/<id>`.
+    /// Whether any part of this job's view may exist at `/job/<id>`.
     pub(super) fn has_the_id_s_view(&self) -> bool {
         self.view_begun && !self.aside
     }
@@ -24,14 +23,14 @@ impl Record {
         if self.aside { self.name_aside() } else { self.key.job.to_string() }
     }
 
-    /// Name of the view once another job has this one's id.
+    /// Returns the name that the view gets when a newer job reuses the id.
     pub(super) fn name_aside(&self) -> String {
         format!("{}.{}", self.key.job, self.key.submit_s)
     }
 }
 
 impl Core {
-    /// Notes whether another job has this one's id.
+    /// Updates whether this job has been replaced by a newer one with its id, or waits for an older one's view to move.
     pub(super) fn note_id_use(&mut self, key: &JobKey) {
         let first = JobKey { submit_s: 0, ..key.clone() };
         let same_id = |other: &&JobKey| other.cluster == key.cluster && other.job == key.job;
@@ -48,7 +47,7 @@ impl Core {
         }
     }
 
-    /// The newer job of an id goes on when an older one has made room.
+    /// Resumes the newest job with an id after an older job's view has been moved or removed.
     pub(super) fn tell_newest(&mut self, now: Millis, older: &JobKey, effects: &mut Vec<Effect>) {
         let newest = self.by_job.get(&older.job).filter(|key| *key != older && self.live.waits_for_id.contains(*key));
         if let Some(key) = newest.cloned() {
@@ -58,13 +57,13 @@ impl Core {
 }
 
 impl Turn<'_> {
-    /// Whether another job has been given this one's id.
+    /// Whether Slurm has reused this job's id for a newer job.
     pub(super) fn is_replaced(&self) -> bool {
         self.live.replaced.contains(&self.record.key)
     }
 
-    /// Whether the view is where it can stay. Where a newer job has the id, it is moved away first, and before that the
-    /// holds are dropped that carry the id.
+    /// Returns true if the view can stay where it is. If a newer job needs its path, returns false and starts to free
+    /// it: first drops the dataset holds, which are named after the job id, then moves the view.
     pub(super) fn has_made_room(&mut self) -> bool {
         if !self.is_replaced() || !self.record.has_the_id_s_view() {
             return true;

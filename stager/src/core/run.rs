@@ -1,4 +1,4 @@
-//! From a job that may start to one that has left its nodes, following what Slurm shows.
+//! The stages from ready to flushed, which follow the job's state in Slurm.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ use crate::core::slurm_job::{Ending, SlurmJob, SlurmState};
 use crate::core::turn::Turn;
 
 impl Record {
-    /// Takes over what Slurm shows.
+    /// Updates the record from the job's entry in Slurm's list.
     pub(super) fn observe(&mut self, job: &SlurmJob) {
         self.missing_since_ms = None;
         let mut job = job.clone();
-        // Slurm (22.05) counts the next attempt as soon as it is asked for, but changes the submit time only when the last
-        // node is free: until then the count is one ahead of the attempt that is shown.
+        // Slurm (22.05) raises the restart count as soon as a requeue is requested, but changes the submit time only
+        // when the last node is free. Until then the count is one ahead of the attempt that the entry describes.
         if job.leaves_its_nodes() && job.submit_s == self.seen.submit_s {
             job.restart = job.restart.min(self.next_attempt.unwrap_or(self.attempt));
         }
@@ -33,7 +33,7 @@ impl Record {
         self.seen = job;
     }
 
-    /// Slurm has one hold a job, so an administrator who lifts their own has lifted the stager's too.
+    /// Slurm has one hold per job, so an administrator who lifts their own hold also lifts the stager's.
     fn note_admin_release(&mut self, job: &SlurmJob) {
         if self.seen.held_by_admin() && !job.held {
             self.hold_wanted |= self.before_ready() && job.state == SlurmState::Pending;
@@ -58,7 +58,7 @@ impl Record {
 }
 
 impl Turn<'_> {
-    /// Moves the record to where Slurm says the job is.
+    /// Advances the record to match the job's state in Slurm.
     pub(super) fn follow_slurm(&mut self) {
         if self.record.missing_since_ms.is_some() {
             return self.follow_missing();
@@ -84,7 +84,7 @@ impl Turn<'_> {
         }
     }
 
-    /// The job has left its nodes, or never had any.
+    /// Handles a job that has left its nodes, or has ended without ever getting any.
     fn attempt_ended(&mut self, ending: Option<Ending>) {
         self.abandon();
         self.record.blocked = None;
@@ -107,7 +107,7 @@ impl Turn<'_> {
         self.record.nodes_read_ms = None;
     }
 
-    /// Slurm's list no longer has the job. What ran is never taken for a success.
+    /// Handles a job that is missing from Slurm's list. After a timeout its ending is unknown, never a success.
     fn follow_missing(&mut self) {
         let Some(since) = self.record.missing_since_ms else { return };
         let touched = self.record.started || self.record.resumed || self.record.stage == Stage::Ready;
@@ -132,22 +132,22 @@ impl Turn<'_> {
         }
     }
 
-    /// Slurm has given the job another attempt.
+    /// Handles a requeue: Slurm has given the job a new attempt.
     fn follow_requeue(&mut self, next: u32) {
         match self.record.stage {
             Stage::New | Stage::Resolving | Stage::Admitted | Stage::Staging => {
                 self.record.next_attempt = None;
                 self.record.attempt = next;
                 self.record.started = false;
-                // The view is made again for the new attempt's number; what is in it stays.
+                // Create the view again for the new attempt number. Its contents are kept.
                 if self.record.stage == Stage::Staging {
                     self.record.view = false;
                     self.enter(Stage::Admitted);
                 }
             }
-            // What it sets free would be held again for the outputs at the same time.
+            // Wait for the release in flight, or it would race with the hold that the requeue outputs need.
             Stage::Ready if self.live.runs(&self.record.key, Slot::Release) => {}
-            // Ready too: an attempt may come and go between two looks at Slurm's list.
+            // Includes `Ready`, because an attempt may start and end between two polls.
             Stage::Ready | Stage::Bound | Stage::Running => {
                 self.record.started = true;
                 if !self.record.wants_requeue_outputs() {
@@ -170,7 +170,7 @@ impl Turn<'_> {
         }
     }
 
-    /// The next attempt starts from where the last one left the scratch; inputs are still there and held.
+    /// Starts the next attempt with the scratch that the last one left. The inputs are still staged and held.
     pub(super) fn begin_attempt(&mut self, next: u32) {
         self.abandon();
         self.settle_hold();
@@ -198,7 +198,7 @@ impl Turn<'_> {
         }
     }
 
-    /// A job whose references were dropped is to run again.
+    /// Restarts staging for a job that was requeued after its holds were dropped.
     fn stage_again(&mut self, next: u32) {
         let busy = |slot: &Slot| matches!(slot, Slot::Remove | Slot::DropHold(_) | Slot::Release);
         if self.live.running(&self.record.key).iter().any(|(slot, _)| busy(slot)) {
@@ -216,7 +216,7 @@ impl Turn<'_> {
         self.enter(Stage::Resolving);
     }
 
-    /// Forgets what is known about inputs, so that they are looked at and held again.
+    /// Clears the state of the inputs, so that they are probed and held again.
     pub(super) fn reset_inputs(&mut self) {
         self.record.view = false;
         for input in &mut self.record.inputs {
@@ -230,7 +230,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Waits until every node that attached the attempt has flushed it, or its time is over.
+    /// Waits until every node that attached the attempt has flushed, or the flush budget has run out.
     pub(super) fn flushing(&mut self) {
         let (Some(ended), Some(_)) = (self.record.ended_ms, self.record.ending) else { return };
         if !self.record.view {
@@ -251,7 +251,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Goes on to the outputs, unless neither Slurm nor any node shows that the job has run.
+    /// Moves on to the outputs, unless neither Slurm nor any node shows that the job has run.
     fn flushed(&mut self) {
         self.record.started |= !self.record.nodes.is_empty();
         if self.record.started || self.record.resumed || self.record.ending != Some(Ending::Unknown) {
@@ -260,14 +260,14 @@ impl Turn<'_> {
         if self.is_replaced() {
             return self.enter(Stage::Cancelling);
         }
-        // Nothing is exported unasked, but the scratch stays as it does after every unknown ending.
+        // Export nothing until the user retries, but keep the scratch as after any unknown ending.
         for output in &mut self.record.outputs {
             output.state = OutputState::Skipped;
         }
         self.enter(Stage::Outgoing);
     }
 
-    /// Takes over which nodes are attached, and the traffic of those that have detached.
+    /// Records which nodes are attached, and the traffic of those that have detached.
     pub(super) fn nodes_read(&mut self, marks: Vec<NodeMark>, paths: BTreeMap<String, PathReport>) {
         self.record.paths.extend(paths);
         self.record.nodes =

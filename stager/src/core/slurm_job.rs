@@ -1,4 +1,4 @@
-//! A job as Slurm shows it, reduced to what staging decides by.
+//! A Slurm job, reduced to the fields that staging needs.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,26 +9,26 @@ pub struct SlurmJob {
     pub job: u32,
     /// Submit time, in seconds since 1970-01-01 UTC; a requeue changes it.
     pub submit_s: u64,
-    /// How often it was requeued: the number of the attempt, from 0.
+    /// The requeue count, which is the attempt number, counted from 0.
     pub restart: u32,
-    /// The array it is a task of.
+    /// The id of the job array that this task belongs to.
     pub array_job: Option<u32>,
-    /// Its index in the array.
+    /// The task's index in the array.
     pub array_task: Option<u32>,
-    /// Tasks that have no record of their own yet, as in `0-9%2`; empty for everything but such a group.
+    /// For an array's shared entry: the tasks that have no entry of their own yet, as in `0-9%2`. Otherwise empty.
     pub array_pending: String,
     /// For a component of a heterogeneous job other than the first: the leader's id.
     pub het_leader: Option<u32>,
     /// State.
     pub state: SlurmState,
-    /// For a job that is completing: the state it ends in, where Slurm's list says so.
+    /// For a completing job: its final state, if Slurm's list shows it.
     #[serde(default)]
     pub ends_as: Option<SlurmState>,
     /// User id.
     pub uid: u32,
     /// Group id.
     pub gid: u32,
-    /// The user's name; empty where Slurm does not say.
+    /// The user's name; empty if Slurm does not report it.
     pub user: String,
     /// Job name.
     pub name: String,
@@ -36,13 +36,13 @@ pub struct SlurmJob {
     pub work_dir: String,
     /// Admin comment.
     pub admin_comment: String,
-    /// Whether it has a script.
+    /// Whether the job has a batch script.
     pub batch: bool,
-    /// Whether its priority is zero.
+    /// Whether the job is held, that is, its priority is zero.
     pub held: bool,
-    /// Nodes it has or had, as a host list; empty before it was given any.
+    /// The nodes it has or had, as a host list; empty until nodes are allocated.
     pub nodes: String,
-    /// Why it waits, in Slurm's word.
+    /// Slurm's reason why the job is pending.
     pub reason: String,
 }
 
@@ -55,26 +55,26 @@ impl SlurmJob {
         self.held && reasons.iter().any(|reason| self.reason.starts_with(reason))
     }
 
-    /// Whether an attempt is on its way from its nodes, or has left them.
+    /// Whether the attempt is completing or has ended.
     #[must_use]
     pub fn leaves_its_nodes(&self) -> bool {
         self.state == SlurmState::Completing || self.state.ending().is_some()
     }
 }
 
-/// States of a job, as far as staging tells them apart.
+/// The job states that staging distinguishes.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub enum SlurmState {
-    /// Waits.
+    /// Waiting in the queue.
     #[default]
     Pending,
     /// Has nodes that are being prepared.
     Configuring,
-    /// Runs.
+    /// Running on its nodes.
     Running,
     /// Suspended or stopped: has its nodes.
     Suspended,
-    /// Has ended, but not on all nodes yet; how it ended is not known.
+    /// Has ended, but not on all nodes yet; the state does not show how it ended.
     Completing,
     /// Ended with exit code 0.
     Completed,
@@ -82,7 +82,7 @@ pub enum SlurmState {
     Failed,
     /// A node failed.
     NodeFail,
-    /// The time limit or deadline was over.
+    /// Exceeded its time limit or deadline.
     Timeout,
     /// Cancelled.
     Cancelled,
@@ -91,7 +91,7 @@ pub enum SlurmState {
 }
 
 impl SlurmState {
-    /// The state of a word of Slurm's, `None` for one that is not known.
+    /// Parses one of Slurm's state names; `None` if it is unknown.
     #[must_use]
     pub fn from_word(word: &str) -> Option<Self> {
         Some(match word {
@@ -111,7 +111,7 @@ impl SlurmState {
         })
     }
 
-    /// Slurm's word for it.
+    /// Returns Slurm's name for the state.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -129,7 +129,7 @@ impl SlurmState {
         }
     }
 
-    /// How the job ended, `None` while it has not.
+    /// Returns how the job ended, or `None` if it has not ended.
     #[must_use]
     pub fn ending(self) -> Option<Ending> {
         match self {
@@ -155,12 +155,12 @@ pub enum Ending {
     Success,
     /// Another exit code, or a node failed.
     Fail,
-    /// The time limit was over.
+    /// The job exceeded its time limit.
     Timeout,
     /// Cancelled after it had nodes.
     Cancelled,
     /// Requeued or preempted: another attempt follows.
     Requeue,
-    /// Slurm no longer knows; never taken for success.
+    /// Slurm no longer knows. This is never treated as success.
     Unknown,
 }

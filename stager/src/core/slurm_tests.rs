@@ -1,4 +1,4 @@
-//! Holds that are not the stager's, endings that it did not see, and the nodes' path reports.
+//! Tests of administrators' holds, job endings that the stager missed, and the nodes' path reports.
 
 use forebay_wire::node::{PathBytes, PathReport};
 use forebay_wire::stager::{JobPhase, JobStatus};
@@ -24,7 +24,7 @@ fn retry(world: &mut World) {
     world.settle();
 }
 
-/// Slurm forgets the job, and nothing has recorded its ending.
+/// Makes Slurm forget the job, with no record of its ending.
 fn purge(world: &mut World) {
     world.detach(7);
     world.jobs.clear();
@@ -56,7 +56,7 @@ fn an_admin_hold_stays_until_the_admin_lifts_it() {
 }
 
 #[test]
-fn a_job_that_an_admin_frees_before_its_data_is_there_is_held_again() {
+fn early_admin_release_is_held_again() {
     let mut world = held_while_staging();
     world.set_hold(7, None);
     world.settle();
@@ -67,7 +67,7 @@ fn a_job_that_an_admin_frees_before_its_data_is_there_is_held_again() {
 }
 
 #[test]
-fn a_job_requeued_into_a_hold_stays_held_after_its_checkpoint_is_out() {
+fn requeuehold_survives_checkpoint_export() {
     let mut world = ready_world(&format!("{SCRIPT}#FOREBAY out work:ckpt/ s3://b/ckpt/%j/ when=requeue\n"));
     world.start(7);
     world.set_hold(7, Some("job requeued in held state"));
@@ -115,7 +115,7 @@ fn a_job_that_ran_entirely_unobserved_keeps_its_scratch() {
 }
 
 #[test]
-fn the_report_sums_paths_over_attempts_and_survives_a_restart() {
+fn path_totals_span_attempts_and_restarts() {
     let mut world = ready_world(SCRIPT);
     let report = |fuse_bytes, unused: &[(&str, &str)]| PathReport {
         bytes: PathBytes { fuse_bytes, rdma_bytes: 1, ..PathBytes::default() },

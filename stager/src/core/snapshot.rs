@@ -1,4 +1,4 @@
-//! Slurm's job list: which jobs are ours, which are new, which are gone.
+//! Reconciles the records with Slurm's job list: updates known jobs, admits new Forebay jobs and detects missing ones.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +43,8 @@ impl Core {
         self.fetch_scripts(effects);
     }
 
-    /// Whether the job only waits for nodes, as it did at the last poll. Most of a long queue does, and needs no work.
+    /// Whether the job is only waiting for nodes, unchanged since the last poll. Most jobs in a long queue are, and
+    /// need no work.
     fn waits_unchanged(&self, key: &JobKey, job: &SlurmJob) -> bool {
         self.records.get(key).is_some_and(|record| {
             let released = record.stage == Stage::Ready && record.release == Release::Seen;
@@ -53,8 +54,8 @@ impl Core {
         })
     }
 
-    /// The record a job belongs to. A requeue changes the submit time and raises the restart count; another submit
-    /// time without that is another job with a used id.
+    /// Finds the record of a job. A requeue changes the submit time and raises the restart count. A new submit time
+    /// without a higher count is a different job that reuses the id.
     fn record_of(&self, job: &SlurmJob) -> Option<JobKey> {
         let key = self.by_job.get(&job.job)?;
         let record = self.records.get(key)?;
@@ -63,7 +64,7 @@ impl Core {
         (same && job.uid == record.seen.uid).then(|| key.clone())
     }
 
-    /// Looks at a job that has no record.
+    /// Decides whether a job without a record is ignored, admitted, split, or needs its script fetched.
     fn consider(&mut self, now: Millis, job: SlurmJob, effects: &mut Vec<Effect>) {
         let over = job.state.ending().is_some() || job.state == SlurmState::Completing;
         if over
@@ -87,7 +88,7 @@ impl Core {
         self.live.candidates.insert(job.job, job);
     }
 
-    /// Makes the record of a job from its directives, if it has any.
+    /// Creates a job's record from its directives, if it has any.
     fn admit(&mut self, now: Millis, job: SlurmJob, script: &str, effects: &mut Vec<Effect>) {
         let read = match read_directives(script, option_text(&job)) {
             Ok(None) => {
@@ -110,7 +111,7 @@ impl Core {
         self.touch(now, &key, effects, |_| {});
     }
 
-    /// Asks for the scripts of candidates.
+    /// Requests the scripts of candidates, up to the limit on concurrent fetches.
     fn fetch_scripts(&mut self, effects: &mut Vec<Effect>) {
         let fetching = self.live.fetching.iter().filter(|(_, slot)| *slot == Slot::Script).count();
         let mut free = self.policy.max_script_fetches.saturating_sub(fetching);
@@ -148,13 +149,13 @@ impl Core {
             self.live.candidates.remove(&job.job);
             self.admit(now, job, script.as_deref().unwrap_or_default(), effects);
         }
-        // A failed fetch stays a candidate: the next list from Slurm asks again.
+        // After a failed fetch the job stays a candidate, so the next job list retries it.
         if id.slot == Slot::Script {
             self.fetch_more(id.key.job, effects);
         }
     }
 
-    /// A free place for a script fetch goes to the next candidate, but not to the one that just failed.
+    /// Gives a free fetch slot to the next candidate, skipping the job `but`, whose fetch may have just failed.
     fn fetch_more(&mut self, but: u32, effects: &mut Vec<Effect>) {
         if let Some(failed) = self.live.candidates.remove(&but) {
             self.fetch_scripts(effects);
@@ -164,8 +165,8 @@ impl Core {
         }
     }
 
-    /// A held job array is one entry until its tasks get entries of their own. Only then can each task's view be made
-    /// before it starts, so a window of them is split off at a time.
+    /// Splits tasks off a held job array, one window at a time. The array is a single entry in Slurm, and a task needs
+    /// its own entry so that its view can be created before it starts.
     fn split_array(&mut self, job: &SlurmJob, effects: &mut Vec<Effect>) {
         if !job.held || self.live.fetching.contains(&(job.job, Slot::Split)) {
             return;
@@ -174,7 +175,7 @@ impl Core {
         let open = self.records.values().filter(of_array).count();
         let free = self.policy.array_window.saturating_sub(open);
         let mut tasks = pending_tasks(&job.array_pending, free.saturating_add(1));
-        // Slurm splits nothing off where all are named; the one that is left then is an entry of its own, too.
+        // Slurm splits nothing off if all tasks are named. Leave one out: the last task is its own entry anyway.
         tasks.pop();
         if !tasks.is_empty() {
             self.live.fetching.insert((job.job, Slot::Split));
@@ -188,7 +189,7 @@ impl Core {
     }
 }
 
-/// The first `most` indices of a list as `0-9:2,12%4`; an abbreviated list (`...`) ends where it is cut.
+/// Returns the first `most` indices of a list such as `0-9:2,12%4`. An abbreviated list ends at its `...`.
 fn pending_tasks(text: &str, most: usize) -> Vec<u32> {
     let text = text.split('%').next().unwrap_or_default();
     let mut out = Vec::new();

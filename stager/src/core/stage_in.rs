@@ -1,4 +1,4 @@
-//! From a record to inputs that are there: resolving, admitted, staging, ready.
+//! Stage-in: the stages `Resolving`, `Admitted`, `Staging` and `Ready`.
 
 use forebay_directive::OnError;
 use forebay_wire::stager::Problem;
@@ -10,7 +10,8 @@ use crate::core::record::Stage;
 use crate::core::turn::Turn;
 
 impl Turn<'_> {
-    /// Whether staging rests until the user does something; also enforces the longest wait.
+    /// Whether staging is paused, because it waits for the user or for old holds to be dropped. Also enforces the
+    /// stage-in timeout.
     fn rests(&mut self) -> bool {
         if self.record.withdrawn {
             for index in 0..self.record.inputs.len() as u32 {
@@ -37,7 +38,7 @@ impl Turn<'_> {
         self.record.blocked.is_some()
     }
 
-    /// Drops the holds of what was staged before, and forgets it once that is done.
+    /// Drops the holds of previously staged inputs. Once all are dropped, resets the inputs and returns true.
     fn drop_for_restage(&mut self) -> bool {
         for index in 0..self.record.inputs.len() as u32 {
             self.want_drop(index);
@@ -50,7 +51,7 @@ impl Turn<'_> {
         true
     }
 
-    /// Something the job waits for cannot be had.
+    /// Handles a permanent stage-in failure. Blocks the job, unless its error policy lets it start without the input.
     pub fn input_refused(&mut self, slot: Slot, problem: Problem) {
         if self.record.on_error != OnError::Start {
             self.record.blocked = Some(problem);
@@ -147,7 +148,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Inputs are there: first the nodes may attach, then Slurm may start the job.
+    /// Releases the job in Slurm, but only after `attach.json` allows nodes to attach.
     pub(super) fn ready(&mut self) {
         let holding = self.live.runs(&self.record.key, Slot::Hold);
         if self.record.held && !holding && !self.record.seen.held_by_admin() && self.attach_is_written() {
@@ -155,7 +156,7 @@ impl Turn<'_> {
         }
     }
 
-    /// A hold that was wanted may have happened already: from now on it is one that has to be released.
+    /// Cancels a wanted hold. It may already have taken effect, so it is treated as a hold that must be released.
     pub(super) fn settle_hold(&mut self) {
         self.record.held |= self.record.hold_wanted;
         self.record.hold_wanted = false;

@@ -1,4 +1,4 @@
-//! From a job that has ended to outputs delivered or parked.
+//! Stage-out: selects the outputs of a job that has ended, and delivers or parks them.
 //!
 //! A scratch is removed before its `keep` time only if every output is committed, every node has flushed, and
 //! `$FOREBAY_OUT` holds nothing that no output names. That last check runs as one more output at the end of the list,
@@ -13,10 +13,10 @@ use crate::core::record::{OutputRecord, OutputState, Stage};
 use crate::core::slurm_job::Ending;
 use crate::core::turn::Turn;
 
-/// Code of the problem of an output whose path does not exist.
+/// Error code for an output whose path does not exist.
 const NO_PATH: &str = "E-OUT-NOPATH";
 
-/// Whether an output is copied after this end of its job.
+/// Whether an output with this `when` is exported after this ending.
 #[must_use]
 pub fn selects(when: When, ending: Ending) -> bool {
     match when {
@@ -101,7 +101,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Adds the check of `$FOREBAY_OUT` to the outputs where it is due.
+    /// Appends the check of `$FOREBAY_OUT` to the outputs, if it is needed.
     fn plan_drop_box_check(&mut self) {
         let record = &mut *self.record;
         if record.next_attempt.is_some() {
@@ -115,11 +115,11 @@ impl Turn<'_> {
         }
     }
 
-    /// Everything asked for is done: decides how long the scratch stays.
+    /// Enters `Done` once all outputs are settled, and decides how long the scratch is kept.
     fn finish(&mut self) {
         let record = &self.record;
         let committed = record.outputs.iter().all(|output| output.state == OutputState::Committed);
-        // A node that missed its flush budget may still write files that the copies do not have.
+        // A node that missed its flush budget may still write files that the exports do not contain.
         let flushed = record.nodes.iter().all(|node| node.detached);
         let all_out = !record.outputs.is_empty() && committed && flushed;
         let keep_ms = if record.ending == Some(Ending::Unknown) {
@@ -134,7 +134,7 @@ impl Turn<'_> {
         self.enter(Stage::Done);
     }
 
-    /// An output cannot be delivered until its user or the operator fixes something.
+    /// Handles an output that cannot be delivered until its user or the operator fixes something.
     pub(super) fn output_refused(&mut self, index: u32, problem: Problem) {
         if problem.code == NO_PATH {
             return self.output_nothing(index);

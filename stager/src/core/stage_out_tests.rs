@@ -29,7 +29,7 @@ fn retry(world: &mut World) {
     world.input(Input::Retry(key));
 }
 
-/// Performs all effects, and fails the check of `$FOREBAY_OUT` as files in it do. Returns how often it was checked.
+/// Performs all effects, failing the check of `$FOREBAY_OUT` as if it contained files. Returns the number of checks.
 fn settle_with_full_drop_box(world: &mut World) -> usize {
     let mut checks = 0;
     world.list();
@@ -46,7 +46,7 @@ fn settle_with_full_drop_box(world: &mut World) -> usize {
 }
 
 #[test]
-fn a_missing_path_is_a_failure_that_keeps_the_scratch_and_can_be_retried() {
+fn missing_path_fails_keeps_scratch_and_can_be_retried() {
     let mut world = running(SCRIPT);
     world.nothing_written = true;
     world.end(JOB, SlurmState::Completed);
@@ -61,7 +61,7 @@ fn a_missing_path_is_a_failure_that_keeps_the_scratch_and_can_be_retried() {
 }
 
 #[test]
-fn a_failed_job_that_never_made_its_path_keeps_its_scratch_for_the_keep_time_only() {
+fn missing_path_keeps_scratch_for_keep_time_only() {
     let mut world = running("#!/bin/sh\n#FOREBAY scratch keep=1h\n#FOREBAY out work:*.log s3://b/l/ when=fail\n");
     world.nothing_written = true;
     world.end(JOB, SlurmState::Failed);
@@ -118,7 +118,7 @@ fn a_node_that_has_not_flushed_keeps_the_scratch() {
 }
 
 #[test]
-fn a_record_of_the_first_release_with_a_missing_path_is_not_taken_for_a_success() {
+fn missing_path_in_0_1_0_record_is_a_failure() {
     let mut world = running(&format!("{SCRIPT}#FOREBAY out work:log/ s3://b/log/\n"));
     world.store_down = true;
     world.end(JOB, SlurmState::Completed);

@@ -1,4 +1,4 @@
-//! Records as users see them: status, report.
+//! Builds the job status and job report that users see from a record.
 
 use forebay_wire::stager::{InputStatus, JobPhase, JobReport, JobStatus, OutputStatus, Problem};
 
@@ -79,7 +79,7 @@ pub fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
 }
 
-/// The job as `forebay job status` shows it.
+/// Returns the job's status, as `forebay job status` shows it.
 pub(crate) fn job_status(record: &Record, live: &Live, policy: &Policy, now: Millis) -> JobStatus {
     let waiting = || record.retries.iter().find(|retry| retry.slot.stages_in()).map(|retry| retry.problem.clone());
     let outputs: Vec<_> = (0..record.outputs.len()).map(|index| output_status(record, live, index)).collect();
@@ -100,7 +100,7 @@ pub(crate) fn job_status(record: &Record, live: &Live, policy: &Policy, now: Mil
     }
 }
 
-/// Seconds from the first time any of `from` was entered to the first later time any of `to` was; up to now if none.
+/// Returns the seconds from the first entry into a phase in `from` to the next entry into one in `to`, or to `now`.
 fn between(record: &Record, from: &[JobPhase], to: &[JobPhase], now: Millis) -> f64 {
     let Some(start) = record.history.iter().position(|(_, phase)| from.contains(phase)) else { return 0.0 };
     let start_ms = record.history[start].0;
@@ -108,7 +108,7 @@ fn between(record: &Record, from: &[JobPhase], to: &[JobPhase], now: Millis) -> 
     end.saturating_sub(start_ms) as f64 / 1000.0
 }
 
-/// The report.
+/// Returns the job's report, as `forebay job report` shows it.
 pub(crate) fn report(record: &Record, live: &Live, policy: &Policy, now: Millis) -> JobReport {
     use JobPhase::{Bound, Cancelling, Closed, Done, Flushing, Outgoing, Parked, Ready, Running, Sealed};
     let status = job_status(record, live, policy, now);
@@ -132,7 +132,7 @@ pub(crate) fn report(record: &Record, live: &Live, policy: &Policy, now: Millis)
     report
 }
 
-/// Bytes that the job left, as far as is known, and those of them that took no space.
+/// Returns the bytes that the job left behind, as far as known, and the bytes that compression saved on them.
 fn compressed(record: &Record) -> (u64, u64) {
     let copied = record.outputs.iter().filter_map(|output| Some((output.committed?.1, output.saved_bytes)));
     record.removed.unwrap_or_else(|| copied.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1)))
@@ -142,7 +142,7 @@ fn per_second(bytes: u64, seconds: f64) -> String {
     if seconds <= 0.0 { "-".into() } else { format!("{}/s", short_size((bytes as f64 / seconds) as u64)) }
 }
 
-/// The report for people: only what was measured.
+/// Formats the human-readable report. It contains only measured values.
 fn text(record: &Record, report: &JobReport) -> String {
     let status = &report.status;
     let state = &status.slurm_state;

@@ -1,8 +1,8 @@
-//! One look at one record: decides what has to happen next and asks for it.
+//! Reconciles one record: decides what must happen next and requests those effects.
 //!
-//! Protocol: whatever changed, [`Turn::drive`] is called and derives from the record alone which effects are wanted.
-//! One that is under way already, or pauses after a failure, is not asked for again. So a lost answer, a doubled one
-//! and a restart all end in the same place.
+//! After any change, [`Turn::drive`] derives the wanted effects from the record alone. It skips effects that are in
+//! flight or backing off after a failure. Lost replies, duplicate replies and restarts therefore all converge on the
+//! same state.
 
 use forebay_wire::node::FaultClass;
 use forebay_wire::stager::Problem;
@@ -15,7 +15,7 @@ use crate::core::plan::user_problem;
 use crate::core::policy::Policy;
 use crate::core::record::{HISTORY_MAX, Record, Retry, Stage};
 
-/// A look at a record.
+/// One reconciliation pass over a record, with the state that it needs.
 pub(crate) struct Turn<'a> {
     pub now: Millis,
     pub policy: &'a Policy,
@@ -26,7 +26,7 @@ pub(crate) struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    /// Does everything that can be done now.
+    /// Advances the record as far as possible and requests all effects that are due.
     pub fn drive(&mut self) {
         self.live.unqueue(&self.record.key);
         self.wake = None;
@@ -60,7 +60,7 @@ impl Turn<'_> {
         self.live.set_wake(&self.record.key, self.wake);
     }
 
-    /// Moves the record on.
+    /// Moves the record to `stage`.
     pub fn enter(&mut self, stage: Stage) {
         if self.record.stage != stage {
             self.record.stage = stage;
@@ -79,12 +79,12 @@ impl Turn<'_> {
         }
     }
 
-    /// Looks at the record again at this time at the latest.
+    /// Schedules another pass over the record, no later than `at`.
     pub fn wake_at(&mut self, at: Millis) {
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }
 
-    /// Asks for an effect, unless it is under way or pauses after a failure.
+    /// Requests an effect, unless it is in flight or backing off. Transfers are queued instead of started.
     pub fn want(&mut self, slot: Slot) {
         if self.live.runs(&self.record.key, slot) || (slot.is_for_slurm() && self.is_replaced()) {
             return;
@@ -102,7 +102,7 @@ impl Turn<'_> {
         self.perform(slot);
     }
 
-    /// Asks for an effect now.
+    /// Requests an effect immediately.
     pub fn perform(&mut self, slot: Slot) {
         let key = self.record.key.clone();
         let Some(action) = actions::action_of(self.record, slot, self.live, self.policy, self.now) else { return };
@@ -112,7 +112,7 @@ impl Turn<'_> {
         self.effects.push(Effect::Perform { id, action: Box::new(action) });
     }
 
-    /// Makes everything under way count no longer, and stops tasks.
+    /// Invalidates all effects in flight by starting a new generation, and cancels their tasks.
     pub fn abandon(&mut self) {
         for (slot, generation) in self.live.running(&self.record.key) {
             if slot.is_task() && generation == self.record.generation {
@@ -124,7 +124,7 @@ impl Turn<'_> {
         self.record.retries.clear();
     }
 
-    /// Notes that an effect failed: a user's fault blocks or parks, anything else is tried again later.
+    /// Handles a failed effect. A user error blocks the job or parks the output; other errors are retried with backoff.
     pub fn failed(&mut self, slot: Slot, problem: Problem) {
         if problem.class == FaultClass::User {
             self.record.retries.retain(|retry| retry.slot != slot);
@@ -149,12 +149,13 @@ impl Turn<'_> {
         self.record.retries.push(Retry { slot, tries, since_ms, at_ms: self.now + pause, problem });
     }
 
-    /// An effect cannot succeed without somebody mending something.
+    /// Handles a failure that persists until the user or the operator fixes something.
     fn refused(&mut self, slot: Slot, problem: Problem) {
         match slot {
             Slot::Export(index) => self.output_refused(index, problem),
             slot if slot.stages_in() && self.record.before_ready() => self.input_refused(slot, problem),
-            // Comments, status files and the like: nothing to mend for the user, so it is left.
+            // The user cannot fix the rest. Essential effects are retried after the maximum backoff; failures of
+            // comments, status files and the like are ignored.
             Slot::Control(ControlFile::Attach) => {
                 let at_ms = self.now + self.policy.backoff_ms.1;
                 self.record.retries.push(Retry { slot, tries: 1, since_ms: self.now, at_ms, problem });

@@ -1,5 +1,5 @@
-//! A model of Slurm, the filesystem and a cold tier for tests: performs effects at any time, any number of times, and
-//! checks at each what the contract promises.
+//! A test model of Slurm, the filesystem and a cold tier. It can perform effects at any time and any number of times,
+//! and checks the core's guarantees on each one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,17 +9,17 @@ use forebay_wire::tier::{Progress, TaskState};
 
 use super::*;
 
-/// What becomes of an effect that is performed. It may happen any number of times, but only until its answer has been
-/// taken in: had it happened after that, the removal of one attempt's view could hit the next attempt's.
+/// What happens after an effect is performed. An effect may repeat, but only until the core has received its reply.
+/// Otherwise the removal of one attempt's view could delete the next attempt's.
 #[derive(Clone, Copy, Debug)]
 pub enum Then {
-    /// Its answer comes.
+    /// The reply is delivered.
     Answered,
-    /// Its answer comes twice.
+    /// The reply is delivered twice.
     AnsweredTwice,
-    /// It is still under way, and happens again.
+    /// The effect stays in flight and runs again.
     Again,
-    /// The daemon dies before the answer comes.
+    /// The daemon dies before the reply arrives.
     Lost,
 }
 
@@ -45,11 +45,11 @@ pub struct World {
     pub exported: Vec<(u32, String)>,
     pub released: Vec<u32>,
     pub comments: Vec<(u32, String)>,
-    /// Views whose user wrote into the scratch, with what the user wants out and has not got.
+    /// Views that a job has written to, each with the outputs that are due but not yet exported.
     pub owed: BTreeMap<String, BTreeSet<String>>,
-    /// What Slurm's controller has saved.
+    /// The state that Slurm's controller has saved to disk.
     pub saved: BTreeMap<u32, SlurmJob>,
-    /// Nobody looks at Slurm's list when jobs change, only later.
+    /// If set, job changes do not trigger a poll, so the stager sees them only later.
     pub unwatched: bool,
 }
 
@@ -149,11 +149,11 @@ impl World {
         self.input(Input::Snapshot(jobs));
     }
 
-    /// The daemon dies; what it had asked for and not done is lost.
+    /// Crashes and restarts the daemon. Pending effects are lost.
     pub fn restart(&mut self) {
         self.pending.clear();
         self.stopped.clear();
-        // Through the journal's own format, as a restart does.
+        // Round-trip through the journal's format, as a real restart does.
         let stored = self.journal.values().map(|record| serde_json::to_vec(record).unwrap());
         let records: Vec<Record> = stored.map(|json| serde_json::from_slice(&json).unwrap()).collect();
         self.core = Core::recover(self.policy.clone(), records, self.now);
@@ -181,7 +181,7 @@ impl World {
         }
     }
 
-    /// Lets everything happen until nothing more does.
+    /// Polls Slurm and performs all effects for 500 simulated seconds.
     pub fn settle(&mut self) {
         for _ in 0..500 {
             self.list();
@@ -202,7 +202,8 @@ impl World {
     pub fn start(&mut self, job: u32) {
         let marks = self.attach.get(&job).map(|doc| doc.marks.clone()).unwrap_or_default();
         if self.nodes.contains_key(&(job, marks)) {
-            // Forgotten and started anew before anybody has looked: its nodes take it for a later attempt, and Slurm makes it one.
+            // Slurm forgot the start and runs the job again before the stager has polled. The nodes find their old
+            // marks and treat this as a later attempt, and Slurm then makes it one.
             return self.requeue(job);
         }
         let entry = self.jobs.get_mut(&job).unwrap();
@@ -243,7 +244,7 @@ impl World {
         self.requeue_is_over(job);
     }
 
-    /// As Slurm 22.05 does it: first the next attempt is counted, though the last is still leaving its nodes.
+    /// Starts a requeue as Slurm 22.05 does: the restart count rises while the last attempt is still completing.
     pub fn requeue_begins(&mut self, job: u32) {
         let entry = self.jobs.get_mut(&job).unwrap();
         entry.restart += 1;
@@ -251,7 +252,7 @@ impl World {
         self.changed();
     }
 
-    /// When the last node is free, the job gets a submit time for its next attempt.
+    /// Finishes a requeue: when the last node is free, the job gets a new submit time.
     pub fn requeue_is_over(&mut self, job: u32) {
         let entry = self.jobs.get_mut(&job).unwrap();
         entry.state = SlurmState::Pending;
@@ -261,7 +262,7 @@ impl World {
         self.changed();
     }
 
-    /// Slurm's controller loses its state, and gives the job's id to another.
+    /// Makes Slurm's controller lose its state and give the job's id to a new job.
     pub fn reuse(&mut self, job: u32) {
         let last = self.jobs[&job].submit_s;
         if let (Some(record), Some(owed)) = (self.core.find(job), self.owed.get_mut(&job.to_string()))
@@ -277,7 +278,8 @@ impl World {
         self.changed();
     }
 
-    /// Slurm's controller dies, and comes back with what it had saved of jobs that waited then. What is being said to it fails.
+    /// Crashes Slurm's controller. Jobs that were pending at its last save revert to that state, and commands in flight
+    /// fail.
     pub fn forget(&mut self) {
         let (to_slurm, others) =
             std::mem::take(&mut self.pending).into_iter().partition(|(id, _)| id.slot.is_for_slurm());
@@ -352,7 +354,7 @@ impl World {
                 let document = self.attach.get(&id).expect("released without a view");
                 assert!(document.view.ends_with(&format!("/job/{id}")));
                 self.released.push(id);
-                // As root's release does, whoever has placed the hold.
+                // Like root's `scontrol release`, this lifts any kind of hold.
                 if self.entry(&job).is_some() {
                     self.set_hold(id, None);
                 }
@@ -372,7 +374,7 @@ impl World {
             }
             Action::Comment { job, text } => {
                 assert!(text.chars().count() <= 300, "{text}");
-                // Slurm answers "Job has already finished" for an ended job, which the performer takes for done.
+                // Slurm replies "Job has already finished" for an ended job, which the performer treats as success.
                 if let Some(entry) = self.entry(&job).filter(|entry| entry.state.ending().is_none()) {
                     entry.admin_comment.clone_from(&text);
                     self.comments.push((job.0.parse().unwrap(), text));

@@ -1,4 +1,4 @@
-//! What staging does in a filesystem, call by call.
+//! The filesystem operations behind each staging step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,17 +12,17 @@ use crate::core::{NodeMark, ViewSpec};
 use crate::fs::{CONTROL, DATASETS, DATASETS_FROM_INPUT, JOBS, hold_attribute};
 
 const ROOT: Cred = Cred::ROOT;
-/// Most directories that are searched for a file.
+/// Maximum number of directories that are searched for a file.
 const EMPTY_DIRECTORIES_MAX: u32 = 256;
 
-/// A session on the filesystem, as the superuser. Every call may be repeated.
+/// A session on the filesystem, acting as root. Every call is idempotent.
 #[derive(Clone)]
 pub(super) struct Calls {
     pub fs: Filesystem,
 }
 
 impl Calls {
-    /// Makes `<DATASETS>/<id>` where it is not there.
+    /// Creates `<DATASETS>/<id>` if it does not exist, and marks it frozen.
     pub async fn ensure_dataset(&self, dataset: Uuid, owner: (u32, u32)) -> Result<InodeId, ClientError> {
         let parent = self.fs.make_dirs(&ROOT, DATASETS, 0o755).await?.ino;
         let class = Some(LifetimeClass::Dataset);
@@ -34,13 +34,13 @@ impl Calls {
         }
     }
 
-    /// Keeps a dataset hot for a job.
+    /// Sets a job's hold on a dataset, which protects it from eviction.
     pub async fn set_hold(&self, dataset: Uuid, job: u32) -> Result<(), ClientError> {
         let dir = self.fs.resolve(&ROOT, &dataset_path(dataset)).await?.ino;
         self.fs.setxattr(&ROOT, dir, hold_attribute(job).as_bytes(), b"1", XattrWhen::Always).await
     }
 
-    /// Ends that.
+    /// Removes a job's hold on a dataset, if it has one.
     pub async fn drop_hold(&self, dataset: Uuid, job: u32) -> Result<(), ClientError> {
         let Some(dir) = self.find(&dataset_path(dataset)).await? else { return Ok(()) };
         match self.fs.removexattr(&ROOT, dir.ino, hold_attribute(job).as_bytes()).await {
@@ -49,7 +49,7 @@ impl Calls {
         }
     }
 
-    /// A directory in another, made if it is missing, with this owner, mode and lifetime class.
+    /// Creates a subdirectory if it is missing, and gives it this owner, mode and lifetime class.
     async fn directory(
         &self,
         parent: InodeId,
@@ -65,7 +65,7 @@ impl Calls {
         }
         let set = SetAttr { uid: Some(owner.0), gid: Some(owner.1), class, ..SetAttr::default() };
         self.fs.set(&ROOT, attr.ino, set).await?;
-        // Last, as giving a directory away takes its set-id bits.
+        // Set the mode last, because changing the owner clears the set-id bits.
         self.fs.set(&ROOT, attr.ino, SetAttr { mode: Some(mode), ..SetAttr::default() }).await
     }
 
@@ -77,7 +77,7 @@ impl Calls {
         }
     }
 
-    /// A path from the root on, links not followed.
+    /// Resolves an absolute path without following symlinks; `None` if it does not exist.
     pub async fn find(&self, path: &str) -> Result<Option<Attr>, ClientError> {
         match self.fs.resolve(&ROOT, path).await {
             Ok(attr) => Ok(Some(attr)),
@@ -86,7 +86,7 @@ impl Calls {
         }
     }
 
-    /// Whether anything but empty directories is at a path. A tree too large to look through counts as holding files.
+    /// Whether a path holds anything but empty directories. A tree too large to search counts as holding files.
     pub async fn holds_files(&self, path: &str) -> Result<bool, ClientError> {
         let Some(top) = self.find(path).await? else { return Ok(false) };
         let mut waiting = vec![(top.ino, top.kind)];
@@ -148,7 +148,7 @@ impl Calls {
         }
     }
 
-    /// Lets a scratch directory have as many bytes and no more, unless it is limited already. The quota goes with the
+    /// Sets a hard quota of `bytes` on a scratch directory, unless it already has one. The quota is removed with the
     /// directory.
     async fn limit(&self, dir: InodeId, bytes: u64) -> Result<(), ClientError> {
         let usage = self.fs.owner_usage_in(dir.shard(), &[Owner::Directory(dir)]).await?;
@@ -159,7 +159,7 @@ impl Calls {
         self.fs.set_directory_quota(dir, Quota { hard, ..Quota::default() }).await.map(drop)
     }
 
-    /// Writes a file beside its final name and renames it over.
+    /// Replaces a control file atomically: writes a temporary file and renames it over the old one.
     pub async fn replace(&self, job: u32, name: &str, content: &[u8]) -> Result<(), ClientError> {
         let control = self.fs.resolve(&ROOT, &format!("{JOBS}/{job}/{CONTROL}")).await?.ino;
         let fresh = format!(".{name}.new");
@@ -179,7 +179,7 @@ impl Calls {
         };
         let mut nodes: BTreeMap<String, bool> = BTreeMap::new();
         for marks in self.fs.list(&ROOT, dir.ino).await? {
-            // One for each time that the attempt has begun.
+            // An attempt has one marks directory for each time it was started: `<attempt>`, `<attempt>.1`, and so on.
             let attempt = marks.name.split(|byte| *byte == b'.').next().unwrap_or_default();
             if attempt != restart.to_string().as_bytes() {
                 continue;
@@ -195,7 +195,7 @@ impl Calls {
     }
 }
 
-/// Where a dataset is.
+/// Returns the path of a dataset's directory.
 pub(super) fn dataset_path(dataset: Uuid) -> String {
     format!("{DATASETS}/{dataset}")
 }

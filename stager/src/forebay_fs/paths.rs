@@ -10,7 +10,7 @@ use crate::core::add_report;
 use crate::forebay_fs::calls::Calls;
 use crate::fs::{CONTROL, JOBS};
 
-/// Most bytes of a report that are read.
+/// Maximum number of bytes read from one report.
 const REPORT_MAX_BYTES: u32 = 64 << 10;
 
 /// Sums the reports in each directory of marks of a job. A report that cannot be read is left out.

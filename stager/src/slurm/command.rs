@@ -1,4 +1,4 @@
-//! Slurm through its own commands: no shell, a deadline, bounded output.
+//! Talks to Slurm by running its commands, without a shell, with a deadline and with bounded output.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -14,15 +14,15 @@ use crate::core::{JobRef, SlurmJob};
 use crate::slurm::endings::{EndingFiles, Recording, SACCT_FORMAT, final_entry};
 use crate::slurm::{Listing, Slurm, SlurmError, compact, parse_jobs};
 
-/// Longest time a command may take.
+/// Timeout of one command.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Most bytes of a job list in JSON: about 65,000 jobs.
+/// Maximum size of a JSON job list: about 65,000 jobs.
 const JSON_MAX_BYTES: usize = 512 << 20;
-/// Most bytes of a script, a configuration or accounting records; Slurm itself allows a script 4 MiB.
+/// Maximum size of a script, a configuration or accounting records. Slurm itself limits a script to 4 MiB.
 const TEXT_MAX_BYTES: usize = 8 << 20;
-/// Most bytes of messages.
+/// Maximum number of bytes kept of a command's messages.
 const MESSAGE_MAX_BYTES: usize = 64 << 10;
-/// Most job ids in one call of `sacct`.
+/// Maximum number of job ids in one call of `sacct`.
 const SACCT_JOBS: usize = 200;
 /// Prefixes of inherited variables that would filter or reformat what the commands do.
 const FOREIGN_VARIABLES: [&str; 5] = ["SQUEUE_", "SCONTROL_", "SCANCEL_", "SACCT_", "SLURM_CLUSTERS"];
@@ -93,7 +93,8 @@ fn random() -> Result<u64, SlurmError> {
 }
 
 impl SlurmCommands {
-    /// Commands at these paths, with `SLURM_CONF` set to `conf`. `scancel` and `sacct` lie beside `scontrol`.
+    /// Uses the commands at these paths, with `SLURM_CONF` set to `conf`. `scancel` and `sacct` must be in the same
+    /// directory as `scontrol`.
     #[must_use]
     pub fn new(squeue: PathBuf, scontrol: PathBuf, conf: PathBuf) -> Self {
         Self { squeue, scontrol, conf, ending_files: None, config_read: false.into(), uses_json: false.into() }
@@ -129,7 +130,8 @@ impl SlurmCommands {
         Ok(Output { stdout, ..output })
     }
 
-    /// Lists all jobs, or at least those that `job` names: compactly, or as JSON where squeue cannot do that.
+    /// Lists all jobs, or at least those that `job` names. Uses the compact format, or JSON if squeue does not support
+    /// it.
     async fn list(&self, job: Option<&JobRef>) -> Result<Listing, SlurmError> {
         let only = job.map(|job| format!("--jobs={}", job.0));
         // Since 24.05 squeue leaves ended jobs out of every format unless they are asked for.
@@ -154,7 +156,7 @@ impl SlurmCommands {
         let mut parser = compact::Parser::new(random()?);
         // Without --array, squeue merges pending tasks that have job records of their own into their array's line.
         let mut command = self.command(&self.squeue, &[args, &["--array", "--sort=i"]].concat());
-        // Not an argument: every user of this host can read those, and the separator has to be secret.
+        // Not passed as an argument: every user of this host can read those, and the separator must stay secret.
         command.env("SQUEUE_FORMAT2", parser.format());
         let output = stream(command, |piece| parser.feed(piece)).await?;
         if !output.ok {
@@ -170,7 +172,7 @@ impl SlurmCommands {
         Ok(self.list(Some(job)).await?.jobs.iter().any(|entry| entry.held_by_admin() && named(entry)))
     }
 
-    /// Once: lets Slurm's user record endings, and warns where nothing records them.
+    /// Runs once: gives `SlurmUser` access to the endings directory, and warns if nothing records endings.
     async fn prepare_recording(&self) {
         let Some(files) = self.ending_files.as_ref().filter(|_| !self.config_read.load(Ordering::Relaxed)) else {
             return;
@@ -189,7 +191,7 @@ impl SlurmCommands {
         }
     }
 
-    /// Accounting records of the jobs; empty where the site has no slurmdbd, or it does not answer.
+    /// Returns the jobs' accounting records; empty if the site has no slurmdbd or it does not respond.
     async fn accounted(&self, jobs: &[&SlurmJob]) -> String {
         let ids: Vec<String> = jobs.iter().map(|job| job.job.to_string()).collect();
         let ids = format!("--jobs={}", ids.join(","));
@@ -203,7 +205,7 @@ impl SlurmCommands {
         String::new()
     }
 
-    /// Runs `scontrol` on a job, reading from its messages whose fault a failure is.
+    /// Runs `scontrol` on a job, and classifies a failure by its error message.
     async fn control(&self, job: &str, args: &[&str]) -> Result<(), SlurmError> {
         let output = self.run(&self.scontrol, args, MESSAGE_MAX_BYTES).await?;
         if output.ok {
@@ -213,7 +215,7 @@ impl SlurmCommands {
     }
 }
 
-/// What a message of Slurm's means.
+/// Classifies a Slurm error message: the job is gone, the controller is down, or the command was refused.
 fn failure(job: &str, command: &str, reason: String) -> SlurmError {
     const GONE: [&str; 6] = [
         "Invalid job id",
@@ -231,7 +233,7 @@ fn failure(job: &str, command: &str, reason: String) -> SlurmError {
         "Communication",
         "Socket",
         "resolve",
-        // What `scontrol release`, `hold` and `update` say when no controller listens.
+        // Printed by `scontrol release`, `hold` and `update` when no controller is listening.
         "Unexpected message received",
         "Zero Bytes were transmitted",
         "in standby mode",
@@ -282,7 +284,7 @@ impl Slurm for SlurmCommands {
         let job = job.to_string();
         let args = ["write", "batch_script", &job, "-"];
         let output = self.run(&self.scontrol, &args, TEXT_MAX_BYTES).await?;
-        // scontrol of 22.05 exits with 0 when it has failed, so its messages count.
+        // In Slurm 22.05, scontrol exits with 0 on failure, so check its messages too.
         if !output.ok || (output.stdout.is_empty() && !output.stderr.is_empty()) {
             return match failure(&job, "scontrol write batch_script", output.stderr) {
                 SlurmError::NotThere { .. } => Ok(None),
@@ -309,7 +311,7 @@ impl Slurm for SlurmCommands {
     }
 
     async fn cancel(&self, job: &JobRef) -> Result<(), SlurmError> {
-        // scontrol has no cancel; scancel lies beside it.
+        // scontrol cannot cancel a job; scancel is in the same directory.
         let scancel = self.scontrol.with_file_name("scancel");
         let output = self.run(&scancel, &[&job.0], MESSAGE_MAX_BYTES).await?;
         if output.ok { Ok(()) } else { Err(failure(&job.0, "scancel", output.stderr)) }
@@ -323,7 +325,7 @@ impl Slurm for SlurmCommands {
     async fn split(&self, array: u32, tasks: &[u32], comment: &str) -> Result<(), SlurmError> {
         let list: Vec<String> = tasks.iter().map(u32::to_string).collect();
         let job = format!("{array}_[{}]", list.join(","));
-        // Slurm gives a task an entry of its own when something about it alone is changed.
+        // Slurm gives a task its own entry when an update applies to that task and not to the whole array.
         let comment = format!("admincomment={comment}");
         self.control(&job, &["update", &format!("jobid={job}"), &comment]).await
     }

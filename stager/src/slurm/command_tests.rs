@@ -2,7 +2,7 @@ use super::*;
 use crate::core::SlurmState;
 
 #[test]
-fn messages_say_whose_fault_it_is() {
+fn error_messages_are_classified() {
     let kind = |text: &str| failure("7", "scontrol release 7", text.to_owned());
     assert!(matches!(kind("Invalid job id specified for job 99"), SlurmError::NotThere { .. }));
     assert!(matches!(kind("Job has already finished for job 2"), SlurmError::NotThere { .. }));
@@ -12,7 +12,7 @@ fn messages_say_whose_fault_it_is() {
 }
 
 #[tokio::test]
-async fn a_program_that_is_not_there_is_named_with_the_setting() {
+async fn missing_program_error_names_path_and_setting() {
     let slurm = SlurmCommands::new("/nowhere/squeue".into(), "/nowhere/scontrol".into(), "/nowhere/conf".into());
     let error = slurm.jobs().await.unwrap_err();
     assert!(error.to_string().contains("/nowhere/squeue") && error.to_string().contains("[slurm]"), "{error}");
@@ -25,8 +25,8 @@ async fn output_over_the_limit_is_refused() {
     assert!(error.to_string().contains("more than 5 bytes"), "{error}");
 }
 
-/// Commands that are these shell scripts, run in `dir`. A child process writes them: a file that this process had open
-/// for writing while another test forks could not be executed.
+/// Installs these shell scripts as Slurm's commands; they run in `dir`. A child process writes them, because a file
+/// that this process has open for writing while another test forks cannot be executed (`ETXTBSY`).
 fn scripted(dir: &Path, scripts: &[(&str, &str)]) -> SlurmCommands {
     for (name, body) in scripts {
         let write = "printf '#!/bin/sh\\ncd %s\\n%s\\n' \"$PWD\" \"$2\" >\"$1\" && chmod +x \"$1\"";
@@ -54,7 +54,7 @@ async fn json_is_the_fallback_unless_the_controller_is_down() {
 }
 
 #[tokio::test]
-async fn an_admin_hold_newer_than_the_last_poll_is_neither_lifted_nor_replaced() {
+async fn fresh_admin_hold_is_neither_lifted_nor_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let slurm = scripted(dir.path(), &[("squeue", HELD_BY_ADMIN), ("scontrol", "echo \"$@\" >>called")]);
     let (held, other) = (JobRef("7".into()), JobRef("8".into()));
@@ -66,7 +66,7 @@ async fn an_admin_hold_newer_than_the_last_poll_is_neither_lifted_nor_replaced()
 }
 
 #[tokio::test]
-async fn endings_come_from_the_hook_then_the_last_entry_then_accounting() {
+async fn endings_prefer_hook_then_last_entry_then_sacct() {
     let dir = tempfile::tempdir().unwrap();
     let sacct = "case \"$*\" in *--jobs=3,4) echo '3|0|0|CANCELLED by 0|n1';; esac";
     let slurm = scripted(dir.path(), &[("sacct", sacct)]).recording_beside(&dir.path().join("journal")).unwrap();
@@ -74,7 +74,7 @@ async fn endings_come_from_the_hook_then_the_last_entry_then_accounting() {
     slurm.watch(1, true);
     assert!(file.exists());
     std::fs::write(&file, "1|0|0|COMPLETED|n1\n").unwrap();
-    // As a restarted stager does.
+    // A restarted stager repeats this call.
     slurm.watch(1, true);
     let mut missing = [1, 2, 3, 4].map(|job| SlurmJob { job, ..SlurmJob::default() });
     missing[1].ends_as = Some(SlurmState::Timeout);

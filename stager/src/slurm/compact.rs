@@ -27,9 +27,9 @@ const FIELDS: [&str; 18] = [
     "WorkDir",
     "admin_comment",
 ];
-/// Most bytes of one field that are kept; Slurm's own limits are far lower.
+/// Limit beyond which an oversized field is truncated. Slurm's own limits are far lower.
 const FIELD_MAX_BYTES: usize = 1 << 20;
-/// Most tasks kept of an array's pending tasks; only the first few are split off at a time.
+/// Maximum number of an array's pending tasks that are kept; only the first few are split off at a time.
 const PENDING_TASKS_MAX: usize = 1024;
 
 /// An incremental parser for one listing.
@@ -63,7 +63,7 @@ impl Parser {
         FIELDS.map(|field| format!("{field}:0{separator}")).join(",")
     }
 
-    /// Takes the next piece of output.
+    /// Parses the next piece of output.
     pub fn feed(&mut self, piece: &[u8]) -> Result<(), String> {
         let mut text = std::mem::take(&mut self.rest);
         let mut at = text.len().saturating_sub(self.separator.len());
@@ -110,7 +110,8 @@ impl Parser {
         if !std::mem::replace(&mut self.header_seen, true) {
             return Ok(());
         }
-        // No user controls this field: if it is wrong, the columns are, and every job would look as if it were gone.
+        // No user controls this field. If it is wrong, the columns are misaligned and every job would appear to be
+        // gone.
         let id = fields[0].strip_prefix('\n').and_then(|id| id.parse().ok());
         let id = id.ok_or_else(|| format!("an entry starts with {:?}, not with a job id", fields[0]))?;
         match entry(id, fields) {
@@ -120,7 +121,7 @@ impl Parser {
         Ok(())
     }
 
-    /// Adds a line. Pending array tasks that have no job record yet are printed one a line, all with the same job id.
+    /// Adds a line. Pending array tasks that have no job record yet are printed one per line, all with the same job id.
     fn add(&mut self, job: SlurmJob) {
         let group = self.listing.jobs.last_mut().filter(|last| last.job == job.job);
         let (Some(group), Some(task)) = (group, job.array_task) else {

@@ -19,7 +19,7 @@ fn job(id: &str, task: &str, state: &str, text: &str) -> String {
 }
 
 #[test]
-fn the_list_of_a_real_squeue_is_read_in_pieces_of_any_size() {
+fn real_squeue_output_parses_in_pieces_of_any_size() {
     let listing = parse(SAMPLE, SAMPLE.len()).unwrap();
     for piece_bytes in 1..40 {
         assert_eq!(parse(SAMPLE, piece_bytes).unwrap(), listing);
@@ -55,7 +55,7 @@ fn an_unknown_state_or_a_huge_field_affects_one_job_only() {
 }
 
 #[test]
-fn a_large_array_is_one_entry_and_a_single_pending_task_is_that_task() {
+fn pending_array_tasks_merge_unless_there_is_only_one() {
     let tasks: String = (0..3000).map(|task| job("7", &task.to_string(), "PENDING", "x")).collect();
     let text = line(&FIELDS) + &tasks + &job("9", "5", "PENDING", "x");
     let jobs = parse(text.as_bytes(), 4096).unwrap().jobs;
@@ -64,7 +64,7 @@ fn a_large_array_is_one_entry_and_a_single_pending_task_is_that_task() {
 }
 
 #[test]
-fn only_a_header_makes_an_empty_list() {
+fn empty_list_requires_a_header() {
     assert_eq!(parse(line(&FIELDS).as_bytes(), 64), Ok(Listing::default()));
     let shifted = line(&FIELDS) + &line(&["x"]) + &job("7", "N/A", "PENDING", "x");
     for text in [&b""[..], b"{\"jobs\": []}", &SAMPLE[..SAMPLE.len() - 30], shifted.as_bytes()] {

@@ -19,14 +19,14 @@ pub(super) struct EndingFiles {
 }
 
 impl EndingFiles {
-    /// Creates the directory where it is missing.
+    /// Creates the directory if it is missing.
     pub fn open(dir: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(&dir)?;
         fs::set_permissions(&dir, Permissions::from_mode(0o700))?;
         Ok(Self { dir })
     }
 
-    /// Lets Slurm's user, who runs the hook, enter the directory.
+    /// Gives the directory to `SlurmUser`, the account that runs the hook.
     pub fn give_to(&self, uid: u32) -> io::Result<()> {
         chown(&self.dir, Some(uid), None)
     }
@@ -78,8 +78,8 @@ fn attempt<'a>(line: &'a str, of: &SlurmJob) -> Option<Attempt<'a>> {
 
 /// The final entry of the job that was last seen as `seen`, if `lines` record its ending.
 ///
-/// A requeue changes the submit time, and so does the reuse of an id. A later submit time is therefore taken for the same
-/// job only after a state that Slurm requeues from.
+/// Both a requeue and the reuse of an id change the submit time. A later submit time therefore counts as the same job
+/// only if it follows a state that Slurm requeues from.
 pub(super) fn final_entry(lines: &str, seen: &SlurmJob) -> Option<SlurmJob> {
     let mut attempts: Vec<Attempt<'_>> = lines.split_inclusive('\n').filter_map(|line| attempt(line, seen)).collect();
     attempts.sort_by_key(|attempt| attempt.submit_s);
@@ -107,7 +107,7 @@ pub(super) struct Recording {
 }
 
 impl Recording {
-    /// Parses the configuration; `None` where it names no `SlurmUser`.
+    /// Parses the configuration; `None` if it has no `SlurmUser`.
     pub fn parse(config: &str) -> Option<Self> {
         let value = |key: &str| {
             let mut pairs = config.lines().filter_map(|line| line.split_once('='));

@@ -1,7 +1,7 @@
-//! The door to Slurm: its job list, and the few commands the stager gives.
+//! The stager's interface to Slurm: the job list and a few commands.
 //!
-//! Every command is idempotent or harmless when repeated. A controller that is down is a passing condition; a job that
-//! Slurm does not know (any more) is an answer, not a failure of ours.
+//! Every command is idempotent or harmless when repeated. A controller that is down is a transient error. A job that
+//! Slurm does not know, or no longer knows, is a normal result and not a failure of the stager.
 
 mod command;
 mod compact;
@@ -15,35 +15,35 @@ use async_trait::async_trait;
 
 use crate::core::{JobRef, SlurmJob};
 
-/// Why a call to Slurm gave nothing.
+/// Why a call to Slurm failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SlurmError {
-    /// The controller cannot be reached or does not answer in time.
+    /// The controller is unreachable or does not reply in time.
     #[error("Slurm's controller does not answer: {reason}")]
     Down {
-        /// What was seen.
+        /// The underlying error.
         reason: String,
     },
-    /// Slurm does not know the job, or it is over, or it is in no state for the command.
+    /// The job is unknown to Slurm, has ended, or is in the wrong state for the command.
     #[error("{job}: {reason}")]
     NotThere {
-        /// The job, as it was named.
+        /// The job, as named in the command.
         job: String,
-        /// What Slurm said.
+        /// Slurm's message.
         reason: String,
     },
-    /// Slurm refuses.
+    /// Slurm refused the command.
     #[error("{command}: {reason}")]
     Refused {
-        /// What was run.
+        /// The command that was run.
         command: String,
-        /// What Slurm said.
+        /// Slurm's message.
         reason: String,
     },
     /// An administrator holds the job, so the stager did not release it.
     #[error("job {job} is held by an administrator, who has to release it")]
     AdminHold {
-        /// The job, as it was named.
+        /// The job, as named in the command.
         job: String,
     },
     /// The program could not be run.
@@ -51,15 +51,15 @@ pub enum SlurmError {
     Program {
         /// The program.
         program: String,
-        /// Why.
+        /// The underlying error.
         reason: String,
     },
-    /// What Slurm printed is not understood.
+    /// Slurm's output cannot be parsed.
     #[error("{command} printed something that is not understood: {reason}")]
     Malformed {
-        /// What was run.
+        /// The command that was run.
         command: String,
-        /// What is wrong with it.
+        /// The parse error.
         reason: String,
     },
 }
@@ -67,23 +67,23 @@ pub enum SlurmError {
 /// Slurm's job list.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Listing {
-    /// The entries that were understood.
+    /// The entries that could be parsed.
     pub jobs: Vec<SlurmJob>,
     /// Ids of the other entries: these jobs exist, but their state is not known.
     pub unreadable: Vec<u32>,
 }
 
-/// Slurm.
+/// The Slurm operations that staging needs.
 #[async_trait]
 pub trait Slurm: Send + Sync {
-    /// Every job the controller knows, ended ones included as long as it keeps them.
+    /// Lists every job that the controller knows, including ended jobs that it still keeps.
     async fn jobs(&self) -> Result<Listing, SlurmError>;
     /// Starts or stops having a job's ending recorded for [`Self::endings`].
     fn watch(&self, job: u32, wanted: bool);
     /// The final entries of jobs that the controller no longer lists, given their last known entries. A job whose ending
     /// is recorded nowhere is left out.
     async fn endings(&self, missing: &[SlurmJob]) -> Vec<SlurmJob>;
-    /// A job's script; `None` where it has none.
+    /// Returns a job's batch script; `None` if it has none.
     async fn script(&self, job: u32) -> Result<Option<String>, SlurmError>;
     /// Lets a held job start, unless an administrator holds it.
     async fn release(&self, job: &JobRef) -> Result<(), SlurmError>;
@@ -93,6 +93,6 @@ pub trait Slurm: Send + Sync {
     async fn cancel(&self, job: &JobRef) -> Result<(), SlurmError>;
     /// Sets a job's admin comment.
     async fn set_admin_comment(&self, job: &JobRef, text: &str) -> Result<(), SlurmError>;
-    /// Gives tasks of a pending array job entries of their own, by setting the admin comment they have.
+    /// Gives tasks of a pending job array their own entries, by setting their admin comment to its current value.
     async fn split(&self, array: u32, tasks: &[u32], comment: &str) -> Result<(), SlurmError>;
 }

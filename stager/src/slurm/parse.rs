@@ -1,7 +1,7 @@
-//! Reading `squeue --json`, from 22.05 (plain values) to the later shapes (`{"set", "infinite", "number"}`, lists of
-//! states). Unknown fields are ignored; a job without a user or a known state is listed as unreadable.
+//! Parses `squeue --json`, from Slurm 22.05 (plain values) to the later formats (`{"set", "infinite", "number"}`, lists
+//! of states). Unknown fields are ignored; a job without a user or a known state is listed as unreadable.
 //!
-//! This list costs squeue about 150 KiB of memory a job, so it is only the fallback for the compact one.
+//! This format costs squeue about 150 KiB of memory per job, so it is only the fallback for the compact one.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -9,13 +9,13 @@ use serde_json::Value;
 use crate::core::{SlurmJob, SlurmState};
 use crate::slurm::Listing;
 
-/// Output that is no job list.
+/// Why the output is not a valid job list.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ParseError {
     /// It is not JSON.
     #[error("not JSON: {reason}")]
     Json {
-        /// Where and why.
+        /// The position and cause of the error.
         reason: String,
     },
     /// It has no list of jobs.
@@ -53,7 +53,7 @@ impl From<Value> for Entry {
     }
 }
 
-/// Reads a job list. Slurm copies the bytes of names into it, which need not be UTF-8.
+/// Parses a job list. Slurm copies names into it as raw bytes, which need not be UTF-8.
 pub fn parse_jobs(text: &[u8]) -> Result<Listing, ParseError> {
     let document: Document =
         serde_json::from_str(&String::from_utf8_lossy(text)).map_err(|e| ParseError::Json { reason: e.to_string() })?;
@@ -70,7 +70,7 @@ pub fn parse_jobs(text: &[u8]) -> Result<Listing, ParseError> {
     Ok(listing)
 }
 
-/// A number in any of the shapes Slurm has printed it in.
+/// Reads a number in any of the forms that Slurm releases print.
 fn number(value: Option<&Value>) -> Option<u64> {
     match value? {
         Value::Number(number) => number.as_u64(),
@@ -85,7 +85,7 @@ fn text(value: Option<&Value>) -> String {
     value.and_then(Value::as_str).unwrap_or_default().to_owned()
 }
 
-/// The state, and how a job that is completing ends: flags such as `COMPLETING` come beside the base state.
+/// Returns the state and, for a completing job, its final state. Flags such as `COMPLETING` accompany the base state.
 fn state(value: Option<&Value>) -> Option<(SlurmState, Option<SlurmState>)> {
     let words: Vec<&str> = match value? {
         Value::String(word) => vec![word.as_str()],
@@ -104,7 +104,7 @@ fn job(value: &Value) -> Option<SlurmJob> {
     let set = |name: &str| id(name).filter(|n| *n != 0);
     let array_job = set("array_job_id");
     let pending = text(value.get("array_task_string"));
-    // An array of one task has no other entry than this.
+    // An array of one task has only this entry.
     let only_task = pending.split('%').next().and_then(|task| task.trim_matches(['[', ']']).parse().ok());
     let offset = id("het_job_offset").unwrap_or(0);
     let (state, ends_as) = state(value.get("job_state"))?;

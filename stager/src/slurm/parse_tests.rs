@@ -43,7 +43,7 @@ fn a_completing_job_keeps_its_base_state() {
 }
 
 #[test]
-fn what_is_no_job_list_is_refused() {
+fn invalid_job_list_is_refused() {
     assert!(matches!(parse_jobs(b"slurm_load_jobs error"), Err(ParseError::Json { .. })));
     assert_eq!(parse_jobs(b"{}"), Err(ParseError::NoJobs));
     assert!(matches!(parse_jobs(br#"{"jobs":[],"errors":[{"error":"x"}]}"#), Err(ParseError::Reported { .. })));
