@@ -12,7 +12,7 @@ pub fn is_requested(var: impl Fn(&str) -> Option<String>) -> bool {
     var("JOBSTATE").is_some() && var("SLURM_JOB_ID").is_none()
 }
 
-/// Appends the ending that `var` describes to the job's file in `dir`. A job without a file is not Forebay's.
+/// Appends the ending that `var` describes to the job's file in `dir`. A job without a file is not a Forebay job.
 pub fn record(dir: &Path, var: impl Fn(&str) -> Option<String>) -> io::Result<()> {
     let number = |name: &str| {
         let value = var(name).and_then(|text| text.parse::<u64>().ok());

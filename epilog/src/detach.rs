@@ -1,14 +1,14 @@
-//! What Epilog does: ask, then remove what Prolog left.
+//! Epilog's work: ask the daemon to detach the job, then remove the state file that Prolog wrote.
 
 use forebay_hook::{Deadline, JobKey, Settings, StateDir, call};
 use forebay_wire::node::{Detach, FaultClass, NodeReply, NodeRequest};
 
-/// What Slurm is told.
+/// The outcome that Epilog reports to Slurm through its exit code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     /// The node may take the next job.
     Done,
-    /// This node is broken, proven by its daemon: Slurm drains it.
+    /// The daemon has proven that this node is broken. Slurm drains it.
     Drain,
 }
 

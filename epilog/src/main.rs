@@ -1,10 +1,10 @@
-//! Slurm's Epilog on a compute node: asks the node's client daemon to flush the job's dirty data and to end its
-//! attachment, and removes the job's state file.
+//! Slurm's Epilog on a compute node: asks the node's client daemon to flush the job's dirty data and detach the job,
+//! and removes the job's state file.
 //!
-//! Slurm runs it as root, without arguments and without PATH, after the last task of a job on this node: also when
-//! Prolog never ran, when nothing is mounted, and once more after the node was booted again. An Epilog that fails
-//! drains its node, so this one fails only when the daemon has proven a fault of this very node. What is left undone
-//! otherwise, the stager finds and finishes. It takes at most the budget (`[flush] epilog_budget`, 20 s).
+//! Slurm runs it as root, without arguments or `PATH`, after the job's last task on this node. It also runs when Prolog
+//! never did, when nothing is mounted, and again after a reboot of the node. A failing Epilog drains its node, so this
+//! one fails only when the daemon has proven a fault of this node. The stager finds and finishes any other work that is
+//! left undone. It takes at most `[flush] epilog_budget` (20 s by default).
 //!
 //! On the controller the same program is Slurm's job completion hook; see [`completion`].
 #![forbid(unsafe_code)]

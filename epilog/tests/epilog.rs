@@ -1,4 +1,4 @@
-//! The Epilog binary as slurmd runs it, against a stand-in for the daemon.
+//! Runs the Epilog binary as slurmd does, against a fake daemon.
 
 #[path = "../../prolog/hook/tests/fake_daemon/mod.rs"]
 mod fake_daemon;
@@ -33,7 +33,7 @@ impl Node {
         StateDir::new(self.dir.path().join("job"))
     }
 
-    /// As Prolog of attempt `restart` leaves it.
+    /// Writes the state file that the Prolog of attempt `restart` would leave.
     fn leave_state(&self, restart: u32) {
         let state = JobState { restart, view: "/mnt/forebay/job/43".to_owned(), env: BTreeMap::new(), fault: None };
         self.states().write(43, &state).unwrap();
@@ -80,7 +80,7 @@ fn detaches_and_removes_the_state_any_number_of_times() {
 }
 
 #[test]
-fn succeeds_where_there_is_nothing() {
+fn succeeds_without_daemon_state_or_environment() {
     let node = Node::new();
     assert!(node.succeeds("10000").contains("no Forebay client"));
     node.leave_state(1);
@@ -131,7 +131,7 @@ fn a_late_epilog_leaves_the_next_attempts_state() {
 }
 
 #[test]
-fn on_the_controller_it_records_the_endings_of_the_stager_s_jobs_only() {
+fn completion_hook_records_only_watched_jobs() {
     let dir = tempfile::tempdir().unwrap();
     let (site, endings) = (dir.path().join("site.toml"), dir.path().join("journal-endings"));
     std::fs::write(&site, format!("[store]\njournal = \"{}/journal/\"\n", dir.path().display())).unwrap();

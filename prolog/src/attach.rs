@@ -1,16 +1,16 @@
-//! What Prolog does: ask, then leave the answer for the SPANK plugin.
+//! Prolog's work: ask the daemon to attach the job, then store the reply for the SPANK plugin.
 
 use std::collections::BTreeMap;
 
 use forebay_hook::{Deadline, EnvError, JobKey, Placement, Settings, StateDir, call, call_fault, env_fault};
 use forebay_wire::node::{Attach, Fault, FaultClass, JobState, NodeReply, NodeRequest};
 
-/// What Slurm is told.
+/// The outcome that Prolog reports to Slurm through its exit code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// The job may start here; the SPANK plugin deals with what is wrong, if anything.
+    /// The job may start on this node. The SPANK plugin handles any fault.
     Go,
-    /// This node is broken, proven by its daemon: Slurm drains it and tries the job elsewhere.
+    /// The daemon has proven that this node is broken. Slurm drains it and tries the job elsewhere.
     Drain,
 }
 
@@ -44,7 +44,7 @@ pub fn run(settings: &Settings, var: impl Fn(&str) -> Option<String>, deadline: 
             Verdict::Go
         }
         Ok(NodeReply::NoView) => {
-            // A state of an earlier attempt, or of a job long ago with the same id, would speak for this one.
+            // Remove any state of an earlier attempt, or of an old job with the same id, or the plugin would use it.
             if let Err(error) = StateDir::new(&settings.job_dir).remove(key.job) {
                 eprintln!("forebay-prolog: job {}: {error}", key.job);
             }
@@ -68,7 +68,8 @@ pub fn run(settings: &Settings, var: impl Fn(&str) -> Option<String>, deadline: 
     }
 }
 
-/// Without a usable environment there is nobody to attach; the job hears of it when its id, at least, is known.
+/// Handles an environment that does not identify the attempt, so nothing can be attached. If at least the job id is
+/// known, leaves a fault for the job.
 fn without_key(settings: &Settings, var: impl Fn(&str) -> Option<String>, error: &EnvError) -> Verdict {
     let number = |name| var(name).and_then(|text| text.parse().ok());
     match number("SLURM_JOB_ID") {
@@ -87,8 +88,8 @@ fn leave_fault(settings: &Settings, job: u32, restart: u32, fault: Fault) {
     leave(settings, job, &state);
 }
 
-/// Writes the state. When it cannot be written, an older one must not stay: the plugin then finds none and fails a
-/// job that needs its data, which is right, and leaves alone one that does not.
+/// Writes the state. If that fails, removes any older state. The plugin then finds none, so it never runs a job on
+/// stale state, and jobs that do not use Forebay are unaffected.
 fn leave(settings: &Settings, job: u32, state: &JobState) {
     let dir = StateDir::new(&settings.job_dir);
     if let Err(error) = dir.write(job, state) {

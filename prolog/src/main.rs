@@ -1,10 +1,10 @@
-//! Slurm's Prolog on a compute node: asks the node's client daemon to attach the job, and leaves the answer in a job
+//! Slurm's Prolog on a compute node: asks the node's client daemon to attach the job, and stores the reply in a job
 //! state file for the SPANK plugin.
 //!
-//! Slurm runs it as root, without arguments and without PATH, before the first task of a job on this node; it may run
-//! any number of times for one attempt. A Prolog that fails drains its node, so this one fails only when the daemon
-//! has proven a fault of this very node. Everything else is written into the state file, where the plugin fails the
-//! job and leaves the node alone, and ends with 0. It takes at most the budget (`[node] prolog_budget`, 15 s).
+//! Slurm runs it as root, without arguments or `PATH`, before the job's first task on this node, possibly several times
+//! for one attempt. A failing Prolog drains its node, so this one fails only when the daemon has proven a fault of this
+//! node. For any other fault it exits with 0 and records the fault in the state file, so that the plugin fails the job
+//! without draining the node. It takes at most `[node] prolog_budget` (15 s by default).
 #![forbid(unsafe_code)]
 
 mod attach;

@@ -1,4 +1,4 @@
-//! The Prolog binary as slurmd runs it, against a stand-in for the daemon.
+//! Runs the Prolog binary as slurmd does, against a fake daemon.
 
 #[path = "../hook/tests/fake_daemon/mod.rs"]
 mod fake_daemon;
@@ -21,7 +21,7 @@ const ENV: &[(&str, &str)] = &[
     ("SLURM_JOB_GID", "2002"),
     ("SLURM_JOB_RESTART_COUNT", "1"),
     ("SLURM_NODELIST", "n[1-2]"),
-    // Users reach these: they must change nothing.
+    // Users can set these, so they must have no effect.
     ("SPANK_FOREBAY_SOCKET", "/tmp/evil.sock"),
     ("FOREBAY_SOCKET", "/tmp/evil.sock"),
 ];
@@ -55,7 +55,7 @@ impl Node {
             .unwrap()
     }
 
-    /// Runs Prolog and expects it to let the job go.
+    /// Runs Prolog and expects it to let the job start.
     fn goes(&self, budget_ms: &str) {
         let output = self.prolog(budget_ms, &[]);
         assert!(output.status.success(), "{output:?}");
@@ -86,7 +86,7 @@ fn failed(class: FaultClass) -> NodeReply {
 fn attached_leaves_view_and_environment() {
     let node = Node::new();
     let calls = node.daemon(line(&attached()));
-    // Twice: Slurm may run it any number of times.
+    // Run it twice, because Slurm may run it any number of times.
     for _ in 0..2 {
         node.goes("10000");
         let NodeRequest::Attach(question) = calls.next() else { panic!("attach expected") };
@@ -100,7 +100,7 @@ fn attached_leaves_view_and_environment() {
 }
 
 #[test]
-fn no_view_leaves_nothing_and_takes_away_what_is_stale() {
+fn no_view_removes_stale_state() {
     let node = Node::new();
     node.daemon(line(&NodeReply::NoView));
     node.goes("10000");
@@ -113,7 +113,7 @@ fn no_view_leaves_nothing_and_takes_away_what_is_stale() {
 }
 
 #[test]
-fn a_users_fault_or_a_shared_one_never_drains() {
+fn user_and_infra_faults_never_drain() {
     for class in [FaultClass::User, FaultClass::Infra] {
         let node = Node::new();
         node.daemon(line(&failed(class)));
@@ -135,7 +135,7 @@ fn a_fault_of_this_node_drains_with_one_line() {
 }
 
 #[test]
-fn a_daemon_that_is_away_or_silent_is_a_shared_fault() {
+fn absent_or_silent_daemon_is_an_infra_fault() {
     let node = Node::new();
     node.goes("10000");
     assert_eq!(node.fault_code(), CLIENT_AWAY);
@@ -150,7 +150,7 @@ fn a_daemon_that_is_away_or_silent_is_a_shared_fault() {
     node.goes("200");
     assert_eq!(node.fault_code(), CLIENT_LATE);
 
-    // Nobody accepts: the call itself goes through and the answer never comes.
+    // The listener never accepts: the request is sent, but no reply comes.
     let node = Node::new();
     let _listener = std::os::unix::net::UnixListener::bind(node.socket()).unwrap();
     node.goes("200");
@@ -162,7 +162,7 @@ fn a_full_backlog_is_a_late_daemon() {
     let node = Node::new();
     let _listener = std::os::unix::net::UnixListener::bind(node.socket()).unwrap();
     let address = UnixAddr::new(&node.socket()).unwrap();
-    // The length of the backlog is the kernel's affair: connect without waiting until it says that it is full.
+    // The kernel decides the backlog's length, so connect without blocking until it reports the backlog full.
     let mut waiting = Vec::new();
     loop {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
@@ -177,7 +177,7 @@ fn a_full_backlog_is_a_late_daemon() {
 }
 
 #[test]
-fn nonsense_is_a_shared_fault() {
+fn invalid_reply_is_an_infra_fault() {
     let mut oversized = vec![b' '; MAX_REPLY_BYTES + 1];
     oversized.push(b'\n');
     for answer in [
@@ -197,7 +197,7 @@ fn nonsense_is_a_shared_fault() {
 }
 
 #[test]
-fn an_environment_without_something_is_a_shared_fault_or_a_line() {
+fn incomplete_environment_is_reported_without_draining() {
     for missing in ["SLURM_JOB_UID", "SLURM_JOB_GID", "SLURM_NODELIST"] {
         let node = Node::new();
         let output = node.prolog("10000", &[missing]);

@@ -1,7 +1,7 @@
-//! One question to the node's client daemon, within a deadline.
+//! Sends one request to the node's client daemon, within a deadline.
 //!
-//! Protocol: see [`forebay_wire::node`]. Connect, send, and receive each wait at most for what is left of the budget;
-//! a socket that is not there, or that nobody listens on, is answered at once.
+//! See [`forebay_wire::node`] for the protocol. Connect, send and receive each wait at most for the rest of the budget.
+//! A socket that is missing or has no listener fails immediately.
 
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
@@ -14,10 +14,10 @@ use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr, sockop
 use nix::sys::time::TimeVal;
 use nix::unistd::geteuid;
 
-/// Longest reply that is read, in bytes.
+/// Maximum size of a reply, in bytes.
 pub const MAX_REPLY_BYTES: usize = 1 << 20;
 
-/// When a hook must be done.
+/// The time by which a hook must finish.
 #[derive(Clone, Copy, Debug)]
 pub struct Deadline {
     start: Instant,
@@ -37,31 +37,32 @@ impl Deadline {
         u64::try_from(self.budget.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// What the daemon may use: a tenth is kept so that its own, better, account of a delay arrives in time.
+    /// The daemon's share of the budget, in milliseconds. 1/10 is held back so that the daemon's own, more specific,
+    /// timeout error arrives before the hook's deadline.
     #[must_use]
     pub fn daemon_budget_ms(self) -> u64 {
         self.budget_ms() - self.budget_ms() / 10
     }
 
-    /// What is left; `None` when nothing is.
+    /// Returns the time left, or `None` if the deadline has passed.
     #[must_use]
     pub fn remaining(self) -> Option<Duration> {
         self.budget.checked_sub(self.start.elapsed()).filter(|left| !left.is_zero())
     }
 }
 
-/// Why a question has no answer.
+/// Why a request got no usable reply.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// Nobody listens on the socket.
+    /// The socket is missing or has no listener.
     #[error("no Forebay client at {}: {source}; mount the filesystem, or see the client's log", socket.display())]
     Away {
         /// The socket.
         socket: PathBuf,
-        /// What the kernel said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The budget is over.
+    /// The budget ran out.
     #[error("the Forebay client at {} did not answer within {budget_ms} ms; look into its log", socket.display())]
     Late {
         /// The socket.
@@ -69,12 +70,12 @@ pub enum CallError {
         /// The budget, in milliseconds.
         budget_ms: u64,
     },
-    /// Somebody listens who is neither root nor us.
+    /// The listening process belongs neither to root nor to the hook's own user.
     #[error("{} belongs to a process of user {uid}, not of root, so it is not used; find out what created it", socket.display())]
     Stranger {
         /// The socket.
         socket: PathBuf,
-        /// Who listens.
+        /// The listener's user id.
         uid: u32,
     },
     /// The connection broke.
@@ -82,10 +83,10 @@ pub enum CallError {
     Broken {
         /// The socket.
         socket: PathBuf,
-        /// What the kernel said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// What came back is no reply.
+    /// The response is not a valid reply.
     #[error("the Forebay client at {} answered {reason}; install client and hooks of one version", socket.display())]
     Garbled {
         /// The socket.
@@ -95,8 +96,8 @@ pub enum CallError {
     },
 }
 
-/// Asks `request` at `socket`. A reply of another kind than the request's is for the caller to judge;
-/// [`NodeReply::Error`] comes back as [`CallError::Garbled`].
+/// Sends `request` to `socket` and returns the reply. The caller must check that the reply's kind matches the request.
+/// [`NodeReply::Error`] is returned as [`CallError::Garbled`].
 pub fn call(socket: &Path, request: NodeRequest, deadline: Deadline) -> Result<NodeReply, CallError> {
     let garbled = |reason: String| CallError::Garbled { socket: socket.to_owned(), reason };
     let mut stream = connect(socket, deadline)?;
@@ -119,7 +120,7 @@ fn remaining(socket: &Path, deadline: Deadline) -> Result<Duration, CallError> {
     deadline.remaining().ok_or_else(|| late(socket, deadline))
 }
 
-/// Turns a kernel error into ours: timeouts are lateness.
+/// Converts an I/O error: a timeout becomes `Late`, anything else `Broken`.
 fn broken(source: io::Error, socket: &Path, deadline: Deadline) -> CallError {
     match source.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => late(socket, deadline),
@@ -127,7 +128,7 @@ fn broken(source: io::Error, socket: &Path, deadline: Deadline) -> CallError {
     }
 }
 
-/// Connects with the send timeout set beforehand: a full backlog makes connect wait, too.
+/// Connects, setting the send timeout first, because `connect` also blocks when the listener's backlog is full.
 fn connect(socket: &Path, deadline: Deadline) -> Result<UnixStream, CallError> {
     let away = |e: nix::Error| match e {
         nix::Error::EAGAIN | nix::Error::EINPROGRESS => late(socket, deadline),

@@ -1,10 +1,10 @@
-//! Slurm's hostlists: `n[1-3,07-09],x5` to names and back.
+//! Expands and compresses Slurm hostlists such as `n[1-3,07-09],x5`.
 //!
-//! Slurm gives hooks the short form and its own expander needs `scontrol`, which a hook should not run.
+//! Slurm passes hooks the compressed form. Its own expander needs `scontrol`, which a hook should not run.
 
-/// Most names one hostlist may expand to.
+/// Maximum number of names that one hostlist may expand to.
 pub const MAX_NAMES: usize = 65_536;
-/// Most digits of a number in a range; longer ones are part of a name.
+/// Maximum number of digits of a number in a range. Longer digit strings are treated as part of the name.
 const MAX_DIGITS: usize = 18;
 
 /// A hostlist that cannot be expanded.
@@ -13,13 +13,13 @@ const MAX_DIGITS: usize = 18;
 pub struct HostlistError {
     /// The list as given, cut to 200 characters.
     pub list: String,
-    /// Where, from 1.
+    /// Column of the error, counted from 1.
     pub column: usize,
     /// What is wrong there.
     pub reason: &'static str,
 }
 
-/// All names of a hostlist, in its order, duplicates kept. An empty list has no names.
+/// Returns all names of a hostlist in order, keeping duplicates. An empty list has no names.
 pub fn expand(list: &str) -> Result<Vec<String>, HostlistError> {
     let fail =
         |column: usize, reason| HostlistError { list: list.chars().take(200).collect(), column: column + 1, reason };
@@ -38,7 +38,7 @@ pub fn expand(list: &str) -> Result<Vec<String>, HostlistError> {
     Ok(names)
 }
 
-/// Splits at commas that are not within brackets; on unbalanced brackets, where.
+/// Splits at commas outside brackets. The error is the offset of an unbalanced bracket.
 fn split_outside_brackets(list: &str) -> Result<Vec<&str>, usize> {
     let mut entries = Vec::new();
     let mut start = 0;
@@ -62,7 +62,7 @@ fn split_outside_brackets(list: &str) -> Result<Vec<&str>, usize> {
     Ok(entries)
 }
 
-/// Expands one entry, every bracket of it; on error, the byte offset within the entry and why.
+/// Expands all brackets of one entry. The error is the byte offset within the entry and the reason.
 fn expand_entry(entry: &str, names: &mut Vec<String>) -> Result<(), (usize, &'static str)> {
     let mut partial = vec![String::new()];
     let mut at = 0;
@@ -115,7 +115,7 @@ fn number(digits: &str) -> Result<u64, &'static str> {
     digits.parse().map_err(|_| "number expected")
 }
 
-/// The short form of names, in their order: neighbours that count up share a range.
+/// Compresses names into a hostlist, keeping their order. Adjacent names with consecutive numbers share a range.
 #[must_use]
 pub fn compress<S: AsRef<str>>(names: &[S]) -> String {
     let mut groups: Vec<Group<'_>> = Vec::new();
@@ -129,14 +129,14 @@ pub fn compress<S: AsRef<str>>(names: &[S]) -> String {
     groups.iter().map(Group::text).collect::<Vec<_>>().join(",")
 }
 
-/// A name's trailing number, empty where it has none that fits.
+/// Splits a name into its prefix and trailing digits. The digits are empty if there are none or too many.
 fn split_suffix(name: &str) -> (&str, &str) {
     let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
     let digits = &name[stem.len()..];
     if digits.len() > MAX_DIGITS { (name, "") } else { (stem, digits) }
 }
 
-/// Neighbours of one prefix: ranges of (first as written, last).
+/// Adjacent names with the same prefix. Each range is its first number as written, and its last number.
 struct Group<'a> {
     prefix: &'a str,
     ranges: Vec<(&'a str, u64)>,
@@ -148,7 +148,8 @@ impl<'a> Group<'a> {
         Self { prefix, ranges }
     }
 
-    /// Adds a number when the group has numbers: to its last range where it counts on, else as a range of its own.
+    /// Adds a number, extending the last range if it is consecutive and starting a new one otherwise. Returns false if
+    /// the group or the name has no number.
     fn take(&mut self, digits: &'a str) -> bool {
         let (Ok(value), Some((first, last))) = (number(digits), self.ranges.last_mut()) else {
             return false;

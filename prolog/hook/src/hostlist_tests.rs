@@ -45,12 +45,12 @@ fn compresses_neighbours() {
 
 proptest! {
     #[test]
-    fn what_is_compressed_expands_to_the_same(list in prop::collection::vec("[a-c]{1,2}-?[0-9]{0,3}", 0..40)) {
+    fn compress_then_expand_round_trips(list in prop::collection::vec("[a-c]{1,2}-?[0-9]{0,3}", 0..40)) {
         prop_assert_eq!(expand(&compress(&list)).unwrap(), list);
     }
 
     #[test]
-    fn counting_ranges_come_back(prefix in "[a-z]{1,4}", first in 0u64..2000, count in 1u64..300, width in 0usize..5) {
+    fn ranges_round_trip(prefix in "[a-z]{1,4}", first in 0u64..2000, count in 1u64..300, width in 0usize..5) {
         let list: Vec<String> = (first..first + count).map(|i| format!("{prefix}{i:0width$}")).collect();
         let short = compress(&list);
         prop_assert!(short.len() <= prefix.len() + 16, "{}", short);

@@ -1,8 +1,9 @@
-//! The environment Slurm gives Prolog and Epilog: no PATH, no HOME, `SLURM_*` and text of users' (`SPANK_*`, ignored).
+//! Reads the environment that Slurm gives Prolog and Epilog. It has the `SLURM_*` variables and user-controlled
+//! `SPANK_*` variables, which are ignored, but no `PATH` or `HOME`.
 
 use crate::hostlist;
 
-/// A variable that Slurm should have set.
+/// A variable that Slurm should have set is missing or invalid.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{name} {reason}: is this run by slurmd as Prolog or Epilog?")]
 pub struct EnvError {
@@ -12,20 +13,20 @@ pub struct EnvError {
     pub reason: String,
 }
 
-/// Which attempt of which job, and where: what every hook knows.
+/// The job, attempt and node for which a hook runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JobKey {
-    /// Slurm's job id: names the state file. For an array task its own, for a part of a het job the part's.
+    /// Slurm's job id, which names the state file. An array task or a component of a heterogeneous job has its own.
     pub job: u32,
-    /// The job id the view belongs to: as `job`, but the leader's for a part of a het job.
+    /// The id of the job that owns the view: the leader's for a component of a heterogeneous job, otherwise `job`.
     pub leader: u32,
-    /// Which attempt, from 0.
+    /// The attempt, counted from 0.
     pub restart: u32,
     /// This node's name as Slurm knows it.
     pub node: String,
 }
 
-/// Whose job it is and where it runs: what Prolog must know besides.
+/// The job's owner and nodes, which Prolog needs in addition to the key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Placement {
     /// The job's user.
@@ -37,11 +38,11 @@ pub struct Placement {
 }
 
 impl JobKey {
-    /// Reads the key through `var`, which looks a variable up.
+    /// Reads the key from the environment; `var` looks up a variable.
     pub fn read(var: impl Fn(&str) -> Option<String>) -> Result<Self, EnvError> {
         let job = number(&var, "SLURM_JOB_ID")?;
         let leader = if var("SLURM_HET_JOB_ID").is_some() { number(&var, "SLURM_HET_JOB_ID")? } else { job };
-        // Slurm leaves the count out of some hooks of a first attempt.
+        // On a first attempt, Slurm omits the restart count for some hooks.
         let restart =
             if var("SLURM_JOB_RESTART_COUNT").is_some() { number(&var, "SLURM_JOB_RESTART_COUNT")? } else { 0 };
         let node = var("SLURMD_NODENAME").filter(|name| !name.is_empty()).ok_or_else(|| missing("SLURMD_NODENAME"))?;
@@ -50,10 +51,10 @@ impl JobKey {
 }
 
 impl Placement {
-    /// Reads the placement through `var`, which looks a variable up.
+    /// Reads the placement from the environment; `var` looks up a variable.
     pub fn read(var: impl Fn(&str) -> Option<String>) -> Result<Self, EnvError> {
         let (uid, gid) = (number(&var, "SLURM_JOB_UID")?, number(&var, "SLURM_JOB_GID")?);
-        // slurmd says SLURM_NODELIST, slurmctld and newer versions say SLURM_JOB_NODELIST.
+        // slurmd sets SLURM_NODELIST; slurmctld and newer versions set SLURM_JOB_NODELIST.
         let name = if var("SLURM_JOB_NODELIST").is_some() { "SLURM_JOB_NODELIST" } else { "SLURM_NODELIST" };
         let list = var(name).filter(|list| !list.is_empty()).ok_or_else(|| missing(name))?;
         let nodes = hostlist::expand(&list).map_err(|e| EnvError { name, reason: format!("is wrong ({e})") })?;

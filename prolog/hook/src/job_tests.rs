@@ -1,6 +1,6 @@
 use super::*;
 
-/// What slurmd 22.05 gives Prolog of a two-node job.
+/// The environment that slurmd 22.05 gives the Prolog of a two-node job.
 const PROLOG: &[(&str, &str)] = &[
     ("SLURMD_NODENAME", "n1"),
     ("SLURM_JOB_ID", "43"),

@@ -1,13 +1,15 @@
-//! What Slurm's hooks on a node share.
+//! Code shared by Forebay's Slurm hooks on a compute node.
 //!
-//! Job: read the environment Slurm gives a hook ([`JobKey`], [`Placement`]), expand hostlists ([`hostlist`]), ask the
-//! node's client daemon one question within a deadline ([`call`]), keep one state file a job ([`StateDir`]), and take
-//! settings from the command line and `site.toml` ([`Settings`]).
+//! It reads the environment that Slurm gives a hook ([`JobKey`], [`Placement`]), expands hostlists ([`hostlist`]),
+//! sends one request to the node's client daemon within a deadline ([`call`]), keeps one state file per job
+//! ([`StateDir`]), and loads settings from the command line and `site.toml` ([`Settings`]). It does not know how the
+//! daemon handles a request, nor which failures drain a node: that is each hook's own policy.
 //!
-//! Invariants: nothing a user can set redirects a hook (paths come from the command line and a file of root's, never
-//! from the environment); no wait is longer than the hook's budget; no reply, file or list is read without a limit; no
-//! thread and no async runtime, because a hook starts and ends within milliseconds. This crate does not know what the
-//! daemon does with a question, nor which failure drains a node: that is each hook's own policy.
+//! Invariants:
+//!
+//! * Users cannot redirect a hook: paths come from the command line and a root-owned file, never from the environment.
+//! * No wait exceeds the hook's budget, and every reply, file and list is read with a size limit.
+//! * There are no threads and no async runtime, because a hook starts and ends within milliseconds.
 #![forbid(unsafe_code)]
 
 mod call;

@@ -1,28 +1,29 @@
-//! Faults that a hook states itself, because the daemon could not.
+//! Faults that a hook raises itself, because it got no reply from the daemon.
 //!
-//! They say that Forebay was not reachable, not that the job needs it: whoever raises them must know the latter.
+//! Such a fault only means that Forebay was unreachable. Before failing a job for one, the caller must check that the
+//! job needs Forebay.
 
 use forebay_wire::node::{Fault, FaultClass};
 
 use crate::call::CallError;
 use crate::job::EnvError;
 
-/// Nobody listens on the daemon's socket.
+/// The daemon's socket is missing or has no listener.
 pub const CLIENT_AWAY: &str = "E-CLIENT-AWAY";
-/// The daemon did not answer within the budget.
+/// The daemon did not reply within the budget.
 pub const CLIENT_LATE: &str = "E-CLIENT-LATE";
-/// The daemon's answer made no sense.
+/// The daemon's reply was invalid.
 pub const CLIENT_REPLY: &str = "E-CLIENT-REPLY";
-/// Slurm gave the hook an environment that it cannot work with.
+/// The environment that Slurm gave the hook is incomplete or invalid.
 pub const HOOK_ENV: &str = "E-HOOK-ENV";
 
-/// Whether a fault is a hook's own statement, made without knowing whether the job uses Forebay.
+/// Whether a hook raised this fault itself, without knowing whether the job uses Forebay.
 #[must_use]
 pub fn is_own(fault: &Fault) -> bool {
     [CLIENT_AWAY, CLIENT_LATE, CLIENT_REPLY, HOOK_ENV].contains(&fault.code.as_str())
 }
 
-/// The fault of a question without an answer. It may be shared by many nodes, so it is never the node's.
+/// Returns the fault for a failed request. The cause may affect many nodes, so it is never classed as a node fault.
 #[must_use]
 pub fn call_fault(error: &CallError, node: &str) -> Fault {
     let code = match error {
@@ -33,7 +34,7 @@ pub fn call_fault(error: &CallError, node: &str) -> Fault {
     infra(code, node, error)
 }
 
-/// The fault of an environment that lacks something.
+/// Returns the fault for an incomplete or invalid environment.
 #[must_use]
 pub fn env_fault(error: &EnvError, node: &str) -> Fault {
     infra(HOOK_ENV, node, error)

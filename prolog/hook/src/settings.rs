@@ -1,4 +1,5 @@
-//! A hook's settings: the command line, else `site.toml`, else defaults. Never the environment, which users reach.
+//! A hook's settings: from the command line, else `site.toml`, else the defaults. They never come from the environment,
+//! which users can influence.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -9,14 +10,14 @@ use std::time::Duration;
 use forebay_wire::node::{DEFAULT_JOB_DIR, DEFAULT_SOCKET};
 use forebay_wire::stager::{DEFAULT_JOURNAL, endings_dir};
 
-/// Where the site's configuration is unless `--site` says otherwise.
+/// Path of the site's configuration, unless `--site` overrides it.
 pub const DEFAULT_SITE: &str = "/etc/forebay/site.toml";
-/// Longest `site.toml` that is read, in bytes.
+/// Maximum size of `site.toml`, in bytes.
 const MAX_SITE_BYTES: u64 = 1 << 20;
-/// Longest budget that is taken, so that a slip of a unit does not hold a node for days.
+/// Maximum budget, so that a mistyped unit does not block a node for days.
 const MAX_BUDGET: Duration = Duration::from_secs(3600);
 
-/// A setting that cannot be used; the hook goes on with its default.
+/// An unusable setting. The hook continues with the default.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     /// An unknown flag, or one without its value.
@@ -27,7 +28,7 @@ pub enum SettingsError {
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// `site.toml` exists and cannot be read.
+    /// `site.toml` exists, but is unreadable or invalid.
     #[error("{}: {reason}; defaults are used until `forebay-site check` passes", path.display())]
     Site {
         /// The file.
@@ -37,7 +38,7 @@ pub enum SettingsError {
     },
 }
 
-/// Where a hook asks, where it keeps state, and how long it may take.
+/// A hook's socket, directories and time budget.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
     /// The daemon's socket.
@@ -46,13 +47,13 @@ pub struct Settings {
     pub job_dir: PathBuf,
     /// On the controller: the directory in which the endings of jobs are recorded for the stager.
     pub endings_dir: PathBuf,
-    /// Longest time the hook may take.
+    /// Maximum time that the hook may take.
     pub budget: Duration,
 }
 
 impl Settings {
-    /// Settings of a hook whose budget is `[section] key` of `site.toml`, in words as `15s`, or else `default`. Every
-    /// problem is reported beside usable settings, because a hook must go on.
+    /// Loads the settings. The hook's budget is `[section] key` of `site.toml`, written as in `15s`, or else `default`.
+    /// Always returns usable settings along with any problems, because a hook must not abort.
     #[must_use]
     pub fn load(
         args: impl Iterator<Item = OsString>,
@@ -120,7 +121,7 @@ impl Flags {
     }
 }
 
-/// Reads `site.toml`; an absent one is an empty one.
+/// Reads `site.toml`. A missing file counts as empty.
 fn read_site(path: &Path) -> Result<toml::Table, String> {
     let file = match File::open(path) {
         Ok(file) => file,
@@ -135,7 +136,7 @@ fn read_site(path: &Path) -> Result<toml::Table, String> {
     text.parse::<toml::Table>().map_err(|e| e.message().to_owned())
 }
 
-/// A duration in words: a whole number and `ms`, `s`, `m` or `h`, above zero and at most an hour.
+/// Parses a duration: an integer followed by `ms`, `s`, `m` or `h`, above zero and at most 1 hour.
 fn parse_duration(words: &str) -> Option<Duration> {
     let digits = words.trim_end_matches(|c: char| c.is_ascii_lowercase());
     let value: u64 = digits.parse().ok()?;

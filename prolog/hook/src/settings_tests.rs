@@ -14,7 +14,7 @@ fn site(text: &str) -> (tempfile::TempDir, String) {
 }
 
 #[test]
-fn defaults_where_nothing_is_said() {
+fn defaults_apply_without_configuration() {
     let (settings, problems) = load(&["--site", "/nonexistent/site.toml"]);
     assert!(problems.is_empty());
     assert_eq!(settings.socket, Path::new(DEFAULT_SOCKET));
@@ -34,7 +34,7 @@ fn the_site_overrides_defaults_and_flags_override_the_site() {
 }
 
 #[test]
-fn what_is_wrong_is_said_and_the_default_used() {
+fn bad_settings_are_reported_and_defaults_used() {
     for (text, said) in [
         ("[node", "defaults are used"),
         ("[node]\nprolog_budget = \"15\"\n", "prolog_budget"),

@@ -1,7 +1,7 @@
-//! Job state files: what Prolog leaves for the SPANK plugin, one file a job, readable by root only.
+//! Job state files, which pass Prolog's result to the SPANK plugin. There is one per job, readable only by root.
 //!
-//! Invariants: a file is there whole or not at all (written beside, then renamed); directory 0700, files 0600; links
-//! are not followed; a file of another user is not believed.
+//! Files are replaced atomically, by writing a temporary file and renaming it. The directory has mode 0700 and the
+//! files 0600. Symlinks are not followed, and a file that another user owns is rejected.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
@@ -12,21 +12,21 @@ use forebay_wire::node::JobState;
 use nix::fcntl::OFlag;
 use nix::unistd::geteuid;
 
-/// Longest state file that is written or read, in bytes.
+/// Maximum size of a state file, in bytes.
 pub const MAX_STATE_BYTES: u64 = 1 << 20;
 
 /// A state file that cannot be written, read or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
-    /// The kernel said no.
+    /// A system call failed.
     #[error("{}: {source}", path.display())]
     Io {
         /// File or directory.
         path: PathBuf,
-        /// What the kernel said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// File or directory belongs to somebody else.
+    /// The file or directory belongs to another user.
     #[error("{} belongs to user {uid}, not to root: it is not used; remove it", path.display())]
     Stranger {
         /// File or directory.
@@ -34,7 +34,7 @@ pub enum StateError {
         /// Its owner.
         uid: u32,
     },
-    /// Too long, or not a state.
+    /// The file is too large or is not a valid job state.
     #[error("{} is not a valid job state file ({reason}); the Prolog and the SPANK plugin must be of one version", path.display())]
     Garbled {
         /// The file.
@@ -51,13 +51,13 @@ pub struct StateDir {
 }
 
 impl StateDir {
-    /// A directory, which [`StateDir::write`] makes when it is not there.
+    /// Uses the directory at `path`. [`StateDir::write`] creates it if necessary.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into() }
     }
 
-    /// The file of a job.
+    /// Returns the path of a job's state file.
     #[must_use]
     pub fn file(&self, job: u32) -> PathBuf {
         self.path.join(format!("{job}.json"))
@@ -75,13 +75,13 @@ impl StateDir {
         let beside = self.path.join(format!(".{job}.{}", std::process::id()));
         let written = write_new(&beside, &bytes).and_then(|()| fs::rename(&beside, &target));
         written.map_err(|source| {
-            // Best effort: the error that matters is the one that stopped us.
+            // Best-effort cleanup: the error to report is the one from the write.
             fs::remove_file(&beside).ok();
             StateError::Io { path: target.clone(), source }
         })
     }
 
-    /// A job's state; `None` where there is none.
+    /// Reads a job's state; `None` if it has none.
     pub fn read(&self, job: u32) -> Result<Option<JobState>, StateError> {
         let path = self.file(job);
         let fail = |source| StateError::Io { path: path.clone(), source };
@@ -111,8 +111,8 @@ impl StateDir {
         }
     }
 
-    /// Removes a job's state unless it is of a later attempt: a late Epilog must not take it from a running job.
-    /// A state that cannot be read is of no use to anybody and is removed.
+    /// Removes a job's state unless it belongs to a later attempt: a late Epilog must not remove the state of a running
+    /// job. An unreadable state is useless and is removed.
     pub fn remove_unless_newer(&self, job: u32, restart: u32) -> Result<(), StateError> {
         match self.read(job) {
             Ok(Some(state)) if state.restart > restart => Ok(()),
@@ -120,7 +120,7 @@ impl StateDir {
         }
     }
 
-    /// Makes the directory, and mends its mode.
+    /// Creates the directory if necessary, checks its owner and corrects its mode.
     fn prepare(&self) -> Result<(), StateError> {
         let fail = |source| StateError::Io { path: self.path.clone(), source };
         if let Some(parent) = self.path.parent().filter(|p| !p.as_os_str().is_empty()) {
@@ -144,7 +144,7 @@ impl StateDir {
     }
 }
 
-/// Writes a file that must not be there yet; one left by a killed run of our own process id is removed first.
+/// Creates and writes a new file. A leftover from a killed run with the same process id is removed first.
 fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let open = || -> io::Result<File> {
         OpenOptions::new().write(true).create_new(true).mode(0o600).custom_flags(OFlag::O_NOFOLLOW.bits()).open(path)

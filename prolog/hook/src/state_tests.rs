@@ -13,7 +13,7 @@ fn dir() -> (tempfile::TempDir, StateDir) {
 }
 
 #[test]
-fn what_is_written_is_read_and_private() {
+fn state_round_trips_and_is_private() {
     let (root, dir) = dir();
     assert_eq!(dir.read(7).unwrap(), None);
     dir.write(7, &state(0)).unwrap();
@@ -40,7 +40,7 @@ fn a_late_epilog_leaves_the_next_attempt_alone() {
 }
 
 #[test]
-fn an_open_directory_is_closed_again() {
+fn directory_mode_is_corrected() {
     let (root, dir) = dir();
     let path = root.path().join("run/job");
     fs::create_dir_all(&path).unwrap();
@@ -57,7 +57,7 @@ fn links_and_garbage_are_refused() {
     fs::write(&elsewhere, serde_json::to_vec(&state(0)).unwrap()).unwrap();
     std::os::unix::fs::symlink(&elsewhere, dir.file(2)).unwrap();
     assert!(matches!(dir.read(2), Err(StateError::Io { .. })));
-    // Writing replaces the link and leaves alone what it points to.
+    // Writing replaces the symlink and does not touch its target.
     dir.write(2, &state(3)).unwrap();
     assert_eq!(dir.read(2).unwrap(), Some(state(3)));
     assert_eq!(fs::read(&elsewhere).unwrap(), serde_json::to_vec(&state(0)).unwrap());
