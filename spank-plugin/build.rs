@@ -1,5 +1,5 @@
-//! Finds the installed Slurm's version, which a SPANK plugin must state. Without Slurm's headers the plugin is built
-//! empty, so that everything else can be built on a machine without Slurm.
+//! Finds the installed Slurm's version, which a SPANK plugin must declare. Without Slurm's headers the plugin is built
+//! empty, so that the rest of the workspace still builds on a machine without Slurm.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -30,7 +30,7 @@ fn main() {
     fs::write(out.join("slurm_version.rs"), format!("{version}u32")).expect("OUT_DIR is writable");
 }
 
-/// `SLURM_VERSION_NUMBER` of a header; `None` where there is none.
+/// Reads `SLURM_VERSION_NUMBER` from a header; `None` if the header or the definition is missing.
 fn version(header: &Path) -> Option<u32> {
     let text = fs::read_to_string(header).ok()?;
     let number = text.lines().find_map(|line| {

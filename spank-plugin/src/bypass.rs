@@ -1,4 +1,4 @@
-//! On a node, right before a task: add the bypass library to its `LD_PRELOAD`.
+//! Adds the bypass library to a task's `LD_PRELOAD`, on the node, just before the task starts.
 //!
 //! The library only makes I/O faster, so nothing here ever fails a task.
 
@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::host::Host;
 use crate::options::{Chosen, PluginArgs};
 
-/// The user's switch: `0` keeps the library out, whatever the job or the site asks for.
+/// The user's opt-out variable: `0` disables the library, even if the job or the site enables it.
 pub const SWITCH: &str = "FOREBAY_BYPASS";
 const PRELOAD: &str = "LD_PRELOAD";
 /// Set once the user has been warned. Later steps of the job inherit it and do not repeat the warning.
@@ -40,7 +40,8 @@ pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &Chosen) {
     }
 }
 
-/// The list `preload` with or without `library`; `None` if it needs no change. The loader splits it at colons and spaces.
+/// Returns the list `preload` with `library` added or removed, or `None` if it needs no change. The loader splits the
+/// list at colons and spaces.
 fn edit(preload: &str, library: &str, wanted: bool) -> Option<String> {
     let entries = || preload.split([':', ' ']).filter(|entry| !entry.is_empty());
     if entries().any(|entry| entry == library) == wanted {

@@ -14,7 +14,7 @@ fn task(env: &[(&str, &str)]) -> Fake {
 }
 
 #[test]
-fn the_option_or_the_site_default_loads_the_library_unless_it_is_switched_off() {
+fn option_or_site_enables_library_unless_switched_off() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let library = file.path().to_str().unwrap();
     for (site, option, switch, loaded) in [
@@ -32,7 +32,7 @@ fn the_option_or_the_site_default_loads_the_library_unless_it_is_switched_off() 
 }
 
 #[test]
-fn the_library_is_appended_once_and_other_entries_keep_their_order() {
+fn library_is_appended_once_and_order_is_kept() {
     assert_eq!(edit("", "/b.so", true).as_deref(), Some("/b.so"));
     assert_eq!(edit("/z.so /a.so:", "/b.so", true).as_deref(), Some("/z.so:/a.so:/b.so"));
     assert_eq!(edit("/b.so.1", "/b.so", true).as_deref(), Some("/b.so.1:/b.so"));
@@ -42,7 +42,7 @@ fn the_library_is_appended_once_and_other_entries_keep_their_order() {
 }
 
 #[test]
-fn a_missing_library_is_reported_once_and_taken_out_of_an_inherited_list() {
+fn missing_library_is_reported_once_and_removed() {
     let site = args(&["bypass_library=/nonexistent/b.so"]);
     let mut host = task(&[(PRELOAD, "/a.so:/nonexistent/b.so")]);
     // The second call is a later step, with the environment of the first.

@@ -1,4 +1,4 @@
-//! Which call of Slurm's is for whom, and what a failure or a panic means there.
+//! Routes Slurm's hook calls to their handlers, and decides whether a failure or panic is reported to Slurm.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -6,25 +6,25 @@ use crate::host::{Context, Host};
 use crate::options::{self, PluginArgs};
 use crate::{bypass, submit, task};
 
-/// Answer to Slurm: all is well.
+/// Return code for Slurm: success.
 pub const OK: i32 = 0;
-/// Answer to Slurm: refuse the submission, or fail the task.
+/// Return code for Slurm: refuse the submission, or fail the task.
 pub const FAILED: i32 = -1;
 
-/// The calls the plugin takes.
+/// The SPANK hooks that the plugin implements.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Hook {
     /// The plugin has been loaded.
     Init,
-    /// The options are known.
+    /// The options have been parsed.
     InitPostOpt,
-    /// A task is about to start, and we are still root.
+    /// A task is about to start, and the process is still root.
     TaskInitPrivileged,
 }
 
-/// Takes a call. `args` are the plugin's arguments in `plugstack.conf`.
+/// Handles one hook call and returns the code for Slurm. `args` are the plugin's arguments in `plugstack.conf`.
 pub fn dispatch(hook: Hook, host: &mut dyn Host, args: &[String]) -> i32 {
-    // Whatever was half done is ended with this call: the program refuses, or the task ends.
+    // Unwind safety: half-finished state does not outlive this call, because the command refuses or the task ends.
     match catch_unwind(AssertUnwindSafe(|| take(hook, host, &PluginArgs::parse(args)))) {
         Ok(answer) => answer,
         Err(_) => {
@@ -34,7 +34,8 @@ pub fn dispatch(hook: Hook, host: &mut dyn Host, args: &[String]) -> i32 {
     }
 }
 
-/// Whether a failure of this call harms the caller only. On a node every call but the last before a task drains it.
+/// Whether a failure of this hook affects only the user's command or job. On a node, a failure of any hook but the last
+/// before a task drains the node.
 fn may_fail(hook: Hook, context: Context) -> bool {
     match context {
         Context::Allocator | Context::Local => true,
@@ -62,7 +63,7 @@ fn take(hook: Hook, host: &mut dyn Host, args: &PluginArgs) -> i32 {
     }
 }
 
-/// The call is refused, and the user knows why.
+/// The hook failed, and the reason has already been reported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Refused;
 

@@ -6,7 +6,7 @@ fn call(hook: Hook, host: &mut Fake) -> i32 {
 }
 
 #[test]
-fn a_panic_fails_only_where_that_harms_nobody_else() {
+fn panic_never_drains_a_node() {
     for (hook, context, answer) in [
         (Hook::Init, Context::Allocator, FAILED),
         (Hook::Init, Context::Remote, OK),
@@ -37,7 +37,7 @@ fn other_programs_are_left_alone() {
 }
 
 #[test]
-fn an_argument_that_is_not_understood_is_said() {
+fn unknown_argument_is_logged() {
     let mut host = Fake::new(Context::Allocator);
     assert_eq!(dispatch(Hook::Init, &mut host, &["jobdir=/x".to_owned(), "job_dir=x".to_owned()]), OK);
     assert_eq!(host.errors.len(), 2);

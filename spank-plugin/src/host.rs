@@ -1,6 +1,6 @@
-//! What the plugin needs of the program that loaded it.
+//! The plugin's interface to the Slurm program that loaded it.
 
-/// Which program that is, as far as it matters here.
+/// The kind of Slurm program that loaded the plugin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Context {
     /// `sbatch` or `salloc`: a job is being submitted.
@@ -9,31 +9,31 @@ pub enum Context {
     Local,
     /// The step daemon on a node.
     Remote,
-    /// slurmd itself, or a runner of job scripts: nothing to do there.
+    /// slurmd itself, or a runner of job scripts. The plugin does nothing there.
     Other,
 }
 
-/// The loading program, real ([`crate::slurm::Slurm`]) or a test's.
+/// The program that loaded the plugin: the real one ([`crate::slurm::Slurm`]) or a test's fake.
 pub trait Host {
-    /// Which program.
+    /// The kind of program.
     fn context(&self) -> Context;
     /// Slurm's id of the job.
     fn job_id(&self) -> Option<u32>;
     /// The job's user and group.
     fn owner(&self) -> Option<(u32, u32)>;
-    /// Which attempt of the job, from 0, at least: Slurm 22.05 tells 0 for all.
+    /// A lower bound on the job's attempt number, counted from 0. Slurm 22.05 reports 0 for every attempt.
     fn restart(&self) -> Option<u32>;
-    /// Number of the task within the node, from 0.
+    /// The task's index on this node, counted from 0.
     fn local_task(&self) -> Option<u32>;
     /// Slurm's name of this node.
     fn machine(&self) -> String;
-    /// A variable of the task's environment.
+    /// Reads a variable of the task's environment.
     fn getenv(&self, name: &str) -> Option<String>;
-    /// Sets a variable of the task's environment; on failure, Slurm's error code.
+    /// Sets a variable of the task's environment. The error is Slurm's error code.
     fn setenv(&mut self, name: &str, value: &str) -> Result<(), i32>;
-    /// Registers the plugin's options with the program; on failure, Slurm's error code.
+    /// Registers the plugin's options with the program. The error is Slurm's error code.
     fn register_options(&mut self) -> Result<(), i32>;
-    /// Removes from the program's own environment what starts with `prefix`, except the variable `keep`.
+    /// Removes the variables that start with `prefix`, except `keep`, from the program's own environment.
     fn forget_own_env(&mut self, prefix: &str, keep: &str);
     /// Prints a line where the user sees it.
     fn tell_user(&mut self, line: &str);

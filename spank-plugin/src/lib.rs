@@ -1,15 +1,21 @@
-//! Forebay's SPANK plugin: what Slurm's commands and step daemons load.
+//! Forebay's SPANK plugin, which Slurm's commands and step daemons load.
 //!
-//! Job: in `sbatch`, `salloc` and `srun`, offer `--forebay=`, `--forebay-strict` and `--forebay-bypass`, and refuse a
-//! directive that is wrong (`submit`). Before each task on a node, set the `FOREBAY_*` variables that Prolog left in
-//! the job's state file, asking the daemon where Prolog had no answer, or end the task with a reason (`task`); then add
-//! the bypass library to `LD_PRELOAD` (`bypass`). `dispatch` routes Slurm's calls to them.
+//! In `sbatch`, `salloc` and `srun`, it adds the options `--forebay=`, `--forebay-strict` and `--forebay-bypass`, and
+//! refuses invalid directives (`submit`). Before each task on a node, it sets the `FOREBAY_*` variables that Prolog
+//! left in the job's state file, asks the daemon itself if Prolog got no reply, or fails the task with a reason
+//! (`task`). It then adds the bypass library to `LD_PRELOAD` (`bypass`). `dispatch` routes Slurm's calls to these
+//! modules.
 //!
-//! Invariants: one call, one answer, no thread, nothing kept but the options; no panic reaches C; on a node only the
-//! hook before a task ever fails, because every other failure would drain the node; a job that asks for data never
-//! runs without it (I6). The bindings (`sys`, `numbers`) are written by hand: seven functions and a dozen numbers
-//! that have been stable for as long as SPANK has, so that the plugin needs from Slurm's headers nothing but the
-//! version. Without headers the crate is empty, see `build.rs`.
+//! Invariants:
+//!
+//! * Every hook call is synchronous, starts no thread, and keeps no state except the options.
+//! * No panic unwinds into C.
+//! * On a node, only the hook before a task ever fails, because any other failure would drain the node.
+//! * A job that asks for data never runs without it.
+//!
+//! The bindings (`sys`, `numbers`) are written by hand. They cover seven functions and a dozen constants that have been
+//! stable since SPANK began, so the plugin needs only the version from Slurm's headers. Without the headers the crate
+//! is empty; see `build.rs`.
 
 #[cfg(any(slurm_headers, test))]
 mod bypass;

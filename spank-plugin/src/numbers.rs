@@ -1,5 +1,5 @@
-//! The numbers of `slurm/spank.h` and `slurm/slurm_errno.h` that are used. Slurm only ever appends to these lists; a
-//! test compares them with the installed headers.
+//! The constants from `slurm/spank.h` and `slurm/slurm_errno.h` that the plugin uses. Slurm only ever appends to these
+//! enums, and a test compares the values with the installed headers.
 
 use std::ffi::c_int;
 
@@ -25,7 +25,7 @@ pub const SLURM_RESTART_COUNT: c_int = 29;
 pub const SUCCESS: c_int = 0;
 /// `ESPANK_NOSPACE`
 pub const NOSPACE: c_int = 3005;
-/// `ESPANK_JOB_FAILURE` of Slurm 25.05 and later; older ones do not look.
+/// `ESPANK_JOB_FAILURE` of Slurm 25.05 and later. Older releases ignore it.
 pub const JOB_FAILURE: c_int = 3012;
 
 #[cfg(test)]

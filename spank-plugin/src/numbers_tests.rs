@@ -5,7 +5,7 @@ fn header(name: &str) -> String {
     fs::read_to_string(format!("{}/slurm/{name}", env!("FOREBAY_SLURM_INCLUDE"))).unwrap()
 }
 
-/// The comma-separated names after `start` and before the closing brace, comments dropped.
+/// Returns the comma-separated names between `start` and the closing brace, without comments.
 fn names(text: &str, start: &str) -> Vec<String> {
     let body = text.split(start).nth(1).unwrap().split('}').next().unwrap();
     let mut bare = String::new();
@@ -38,6 +38,6 @@ fn numbers_are_those_of_the_installed_headers() {
     assert!(errors[0].starts_with("ESPANK_ERROR") && errors[0].ends_with("3000"));
     let number = |name: &str| errors.iter().position(|n| n == name).map(|i| 3000 + i as c_int);
     assert_eq!(number("ESPANK_NOSPACE"), Some(NOSPACE));
-    // Older Slurm has none.
+    // Older Slurm releases do not define it.
     assert!(number("ESPANK_JOB_FAILURE").is_none_or(|theirs| theirs == JOB_FAILURE));
 }

@@ -1,15 +1,15 @@
-//! What the user chose, and what the administrator gave the plugin in `plugstack.conf`.
+//! The user's command-line options, and the plugin's arguments in `plugstack.conf`.
 
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
 use forebay_wire::node::{DEFAULT_JOB_DIR, DEFAULT_SOCKET};
 
-/// Number of `--forebay=` among the plugin's options.
+/// Option id of `--forebay=`, which Slurm passes to the callback.
 pub const SPEC: i32 = 1;
-/// Number of `--forebay-strict`.
+/// Option id of `--forebay-strict`.
 pub const STRICT: i32 = 2;
-/// Number of `--forebay-bypass`.
+/// Option id of `--forebay-bypass`.
 pub const BYPASS: i32 = 3;
 
 /// Options the user gave.
@@ -26,7 +26,7 @@ pub struct Chosen {
 /// Slurm hands options to a callback that has no handle, so they must be kept here until the next hook.
 static CHOSEN: Mutex<Chosen> = Mutex::new(Chosen { spec: None, strict: false, bypass: false });
 
-/// Keeps one option; `false` when there is no such option or its value is missing.
+/// Stores one option. Returns false if the option is unknown or its value is missing.
 pub fn keep(number: i32, value: Option<&str>) -> bool {
     let mut chosen = CHOSEN.lock().unwrap_or_else(PoisonError::into_inner);
     match (number, value) {
@@ -38,7 +38,7 @@ pub fn keep(number: i32, value: Option<&str>) -> bool {
     true
 }
 
-/// The options kept so far.
+/// Returns the options stored so far.
 pub fn kept() -> Chosen {
     CHOSEN.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
@@ -54,7 +54,7 @@ pub struct PluginArgs {
     pub bypass_library: Option<String>,
     /// `bypass=on`: every job gets the library, as if it had `--forebay-bypass`.
     pub bypass: bool,
-    /// What is not understood.
+    /// The arguments that were not recognised.
     pub unknown: Vec<String>,
 }
 

@@ -2,7 +2,7 @@ use super::*;
 use std::path::Path;
 
 #[test]
-fn the_last_text_given_counts() {
+fn last_option_value_wins() {
     assert_eq!(kept(), Chosen::default());
     assert!(keep(SPEC, Some("scratch")) && keep(SPEC, Some("in s3://org/set/ as=set")) && keep(STRICT, None));
     assert_eq!(kept(), Chosen { spec: Some("in s3://org/set/ as=set".to_owned()), strict: true, bypass: false });

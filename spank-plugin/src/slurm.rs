@@ -1,4 +1,4 @@
-//! The real host: the Slurm program that loaded the plugin.
+//! Implements the plugin's host interface with the SPANK API of the Slurm program that loaded it.
 
 use std::env;
 use std::ffi::{CStr, CString, c_char, c_int};
@@ -9,26 +9,27 @@ use crate::numbers;
 use crate::options;
 use crate::sys::{self, Handle, SpankOption};
 
-/// Longest value of a variable, in bytes. Linux starts no program with a longer one, so no usable value is cut short.
+/// Maximum size of a variable's value, in bytes. Linux cannot start a program with a longer one, so no usable value is
+/// truncated.
 const MAX_VALUE: usize = 128 << 10;
 
-/// A handle that Slurm gave us, for the time of one call.
+/// Slurm's SPANK handle, valid for one hook call.
 pub struct Slurm {
     handle: *mut Handle,
 }
 
 impl Slurm {
-    /// Takes the handle of a call.
+    /// Wraps the handle of the current hook call.
     ///
     /// # Safety
-    /// `handle` must be what Slurm passed to the hook that is running, and the value must not outlive that call.
+    /// `handle` must be the one that Slurm passed to the running hook, and the result must not outlive that call.
     pub unsafe fn new(handle: *mut Handle) -> Self {
         Self { handle }
     }
 
     fn item_u32(&self, item: c_int) -> Option<u32> {
         let mut value = 0u32;
-        // SAFETY: the handle is that of the running call, and the items asked for write one 32-bit integer.
+        // SAFETY: the handle belongs to the running hook call, and each requested item writes one 32-bit integer.
         let code = unsafe { sys::spank_get_item(self.handle, item, &raw mut value) };
         (code == numbers::SUCCESS).then_some(value)
     }
@@ -38,7 +39,7 @@ fn check(code: c_int) -> Result<(), i32> {
     if code == numbers::SUCCESS { Ok(()) } else { Err(code) }
 }
 
-/// A C string; what follows a NUL is dropped, as C would.
+/// Converts to a C string, truncating at the first NUL as C would.
 fn c_string(text: &str) -> CString {
     CString::new(text.split('\0').next().unwrap_or_default()).unwrap_or_default()
 }
@@ -71,8 +72,8 @@ impl Host for Slurm {
     }
 
     fn machine(&self) -> String {
-        // Epilog looks for the mark under Slurm's name of the node, which need not be its host name. slurmstepd has that
-        // name in its own environment; the job's copy is the user's to set, and may come from the submitting node.
+        // Epilog looks for the mark under Slurm's name for the node, which need not be its host name. Read it from
+        // slurmstepd's own environment: the user can set the job's copy, which may also come from the submitting node.
         if let Some(name) = env::var("SLURMD_NODENAME").ok().filter(|name| !name.is_empty()) {
             return name;
         }
@@ -84,7 +85,7 @@ impl Host for Slurm {
         let name = c_string(name);
         let mut buffer = vec![0u8; MAX_VALUE];
         let len = (MAX_VALUE - 1) as c_int;
-        // SAFETY: the name ends with a NUL, and at most `len` bytes of the buffer are written, which is longer.
+        // SAFETY: the name is NUL-terminated, and at most `len` bytes are written to the buffer, which is longer.
         let code = unsafe { sys::spank_getenv(self.handle, name.as_ptr(), buffer.as_mut_ptr().cast::<c_char>(), len) };
         if code != numbers::SUCCESS && code != numbers::NOSPACE {
             return None;
@@ -94,7 +95,7 @@ impl Host for Slurm {
 
     fn setenv(&mut self, name: &str, value: &str) -> Result<(), i32> {
         let (name, value) = (c_string(name), c_string(value));
-        // SAFETY: both strings end with a NUL and outlive the call, which copies them.
+        // SAFETY: both strings are NUL-terminated and outlive the call, which copies them.
         check(unsafe { sys::spank_setenv(self.handle, name.as_ptr(), value.as_ptr(), 1) })
     }
 
@@ -126,7 +127,7 @@ impl Host for Slurm {
             },
         ];
         for mut option in options {
-            // SAFETY: the handle is that of the running call; Slurm copies the option, whose strings are static.
+            // SAFETY: the handle belongs to the running hook call; Slurm copies the option, whose strings are static.
             check(unsafe { sys::spank_option_register(self.handle, &raw mut option) })?;
         }
         Ok(())
@@ -135,7 +136,7 @@ impl Host for Slurm {
     fn forget_own_env(&mut self, prefix: &str, keep: &str) {
         for name in env::vars_os().map(|(name, _)| name) {
             if name.to_string_lossy().starts_with(prefix) && name != keep {
-                // SAFETY: sbatch and salloc have one thread when they call plugins, and Slurm reads `environ` anew.
+                // SAFETY: sbatch and salloc are single-threaded when they call plugins, and Slurm rereads `environ`.
                 unsafe { env::remove_var(name) };
             }
         }
@@ -143,21 +144,21 @@ impl Host for Slurm {
 
     fn tell_user(&mut self, line: &str) {
         let line = c_string(line);
-        // SAFETY: the format takes one string, which ends with a NUL and outlives the call.
+        // SAFETY: the format takes one string, which is NUL-terminated and outlives the call.
         unsafe { sys::slurm_spank_log(c"%s".as_ptr(), line.as_ptr()) };
     }
 
     fn log_error(&mut self, line: &str) {
         let line = c_string(line);
-        // SAFETY: the format takes one string, which ends with a NUL and outlives the call.
+        // SAFETY: the format takes one string, which is NUL-terminated and outlives the call.
         unsafe { sys::slurm_error(c"%s".as_ptr(), line.as_ptr()) };
     }
 }
 
-/// Slurm's call for each option given.
+/// The callback that Slurm invokes for each option that the user gave.
 extern "C" fn option_given(number: c_int, value: *const c_char, _remote: c_int) -> c_int {
     let kept = std::panic::catch_unwind(|| {
-        // SAFETY: Slurm passes null or a string that ends with a NUL and outlives the call.
+        // SAFETY: Slurm passes null or a NUL-terminated string that outlives the call.
         let value = (!value.is_null()).then(|| unsafe { CStr::from_ptr(value) }.to_string_lossy());
         options::keep(number, value.as_deref())
     });

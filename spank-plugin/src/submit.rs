@@ -1,4 +1,4 @@
-//! In `sbatch`, `salloc` and `srun`: refuse wrong directives before there is a job.
+//! Refuses invalid directives in `sbatch`, `salloc` and `srun`, before a job is created.
 
 use forebay_directive::Directives;
 
@@ -7,11 +7,11 @@ use crate::dispatch::Refused;
 use crate::host::{Context, Host};
 use crate::options::Chosen;
 
-/// Variables of ours all start so.
+/// The prefix of all Forebay environment variables.
 pub const OUR_ENV: &str = "FOREBAY_";
 
-/// Checks the text of `--forebay=`. A submission from within a job must not carry that job's variables into the new
-/// one, where they would name its data, or claim directives that the new job does not have.
+/// Checks the text of `--forebay=`, and clears inherited Forebay variables. A job submitted from within another job
+/// must not inherit them: they would point at the outer job's data, or claim directives that the new job lacks.
 pub fn check(host: &mut dyn Host, chosen: &Chosen) -> Result<(), Refused> {
     if host.context() == Context::Allocator {
         host.forget_own_env(OUR_ENV, bypass::SWITCH);

@@ -6,7 +6,7 @@ fn chosen(spec: &str) -> Chosen {
 }
 
 #[test]
-fn good_directives_pass_and_old_variables_are_forgotten() {
+fn valid_directives_pass_and_old_variables_are_cleared() {
     let mut host = Fake::new(Context::Allocator);
     assert_eq!(check(&mut host, &chosen("in s3://org/set/ as=set; scratch capacity=2GiB")), Ok(()));
     assert!(host.errors.is_empty());

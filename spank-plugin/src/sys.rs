@@ -1,8 +1,8 @@
-//! The functions and structures of `slurm/spank.h` that are used, written by hand.
+//! Hand-written bindings for the functions and structures of `slurm/spank.h` that the plugin uses.
 
 use std::ffi::{c_char, c_int};
 
-/// `struct spank_handle`, Slurm's own.
+/// Slurm's opaque `struct spank_handle`.
 #[repr(C)]
 pub struct Handle {
     opaque: [u8; 0],
@@ -16,13 +16,13 @@ pub type OptionCallback = extern "C" fn(val: c_int, optarg: *const c_char, remot
 pub struct SpankOption {
     /// Long name, without dashes.
     pub name: *const c_char,
-    /// What stands for the argument in the help, null without one.
+    /// The argument's placeholder in the help text; null if the option takes no argument.
     pub arginfo: *const c_char,
     /// Help text.
     pub usage: *const c_char,
     /// Whether there is an argument.
     pub has_arg: c_int,
-    /// Handed to the callback.
+    /// The option id, passed to the callback.
     pub val: c_int,
     /// Called when the option is given.
     pub cb: Option<OptionCallback>,

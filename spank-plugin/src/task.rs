@@ -1,7 +1,7 @@
-//! On a node, right before a task: give it its variables, or end it with a reason.
+//! Sets a task's variables, or fails it with a reason, on the node just before the task starts.
 //!
-//! This is the only hook on a node whose failure fails the job and never drains the node, and the last one that runs
-//! as root, who alone may read the job's state.
+//! This is the only hook on a node whose failure fails the job without draining the node. It is also the last one that
+//! runs as root, and only root can read the job's state file.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use crate::submit::OUR_ENV;
 
 /// Set in jobs that have directives.
 const DIRECTIVES: &str = "FOREBAY_DIRECTIVES";
-/// Longest time the daemon may take where Prolog has not asked it.
+/// Time budget for the attach request that the plugin sends if Prolog left no reply.
 const ATTACH_BUDGET: Duration = Duration::from_secs(5);
 
 /// Sets the task's variables from the job's state.
 ///
-/// A fault that the daemon stated ends the task. Where Prolog has left no answer of the daemon's, the daemon is asked
-/// again when the job asks for Forebay, and no view ends the task; other jobs do not suffer from an outage of ours.
+/// A fault that the daemon reported fails the task. If Prolog left no reply from the daemon and the job uses Forebay,
+/// this asks the daemon itself, and fails the task if there is no view. A Forebay outage does not affect other jobs.
 pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &Chosen) -> Result<(), Refused> {
     let wanted = chosen.strict || chosen.spec.is_some() || has_directives(host);
     let outcome = match state(host, args) {
@@ -37,7 +37,7 @@ pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &Chosen) -> Resul
     };
     let outcome = outcome.and_then(|env| set(host, env, chosen));
     outcome.map_err(|text| {
-        // All tasks of a node fail for one reason: the first one tells.
+        // All tasks on a node fail for the same reason, so only the first reports it.
         if host.local_task().unwrap_or(0) == 0 {
             host.tell_user(&text);
         }
@@ -45,10 +45,10 @@ pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &Chosen) -> Resul
     })
 }
 
-/// The variables for a task, or why it ends.
+/// A task's variables, or the reason why it must fail.
 type Outcome = Result<BTreeMap<String, String>, String>;
 
-/// What a job's state means for its task.
+/// Turns a job's state into the task's variables or an error.
 fn judge(host: &dyn Host, state: JobState, wanted: bool) -> Outcome {
     match state.fault {
         Some(fault) => Err(faulty(&fault)),
@@ -57,8 +57,8 @@ fn judge(host: &dyn Host, state: JobState, wanted: bool) -> Outcome {
     }
 }
 
-/// Asks the daemon in Prolog's place: Slurm leaves Prolog out when an attempt of a job starts on a node within two
-/// minutes of the end of the one before.
+/// Attaches the job in place of Prolog. Slurm skips Prolog when an attempt starts on a node within 2 minutes of the end
+/// of the previous one.
 fn attach(host: &mut dyn Host, args: &PluginArgs) -> Outcome {
     let (Some(job), Some((uid, gid))) = (host.job_id(), host.owner()) else {
         return Err(no_view(host, "Slurm does not tell whose job it is"));
@@ -72,7 +72,7 @@ fn attach(host: &mut dyn Host, args: &PluginArgs) -> Outcome {
     match call(&args.socket, NodeRequest::Attach(question), deadline) {
         Ok(NodeReply::Attached { view, env }) => {
             let state = JobState { restart, view, env: env.clone(), fault: None };
-            // Other tasks would only have to ask again.
+            // Save the reply, so that other tasks need not ask again. A failure to save it is not fatal.
             if let Err(error) = StateDir::new(&args.job_dir).write(job, &state) {
                 host.log_error(&format!("forebay: {error}"));
             }
@@ -94,8 +94,9 @@ fn has_directives(host: &dyn Host) -> bool {
     host.getenv(DIRECTIVES).is_some_and(|value| !value.is_empty() && value != "0")
 }
 
-/// The daemon's answer for this attempt. That for an earlier one is none, as is a fault of Prolog's own, who then had
-/// no answer either. A later attempt than Slurm tells is ours: Slurm 22.05 always tells 0 here, and Prolog knows.
+/// Reads the daemon's reply for this attempt from the state file. Returns `None` for an earlier attempt's state, and
+/// for a fault that Prolog raised itself because it got no reply. A later attempt than Slurm reports is accepted: Slurm
+/// 22.05 always reports 0 here, while Prolog sees the real number.
 fn state(host: &dyn Host, args: &PluginArgs) -> Result<Option<JobState>, String> {
     let job = host.job_id().ok_or("Slurm does not tell the job's id")?;
     let restart = host.restart().unwrap_or(0);

@@ -7,7 +7,7 @@ use std::path::Path;
 #[path = "../../prolog/hook/tests/fake_daemon/mod.rs"]
 mod fake_daemon;
 
-/// A Slurm program that remembers what was done to it.
+/// A fake Slurm program that records the plugin's calls.
 pub struct Fake {
     pub context: Context,
     pub restart: u32,
@@ -105,7 +105,7 @@ fn fault(class: FaultClass, code: &str) -> JobState {
     JobState { view: String::new(), env: BTreeMap::new(), fault: Some(fault), ..view() }
 }
 
-/// A job directory with a state in it.
+/// Creates a job directory that contains `state`, if given.
 fn left(state: Option<&JobState>) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     if let Some(state) = state {
@@ -118,12 +118,12 @@ fn args(dir: &Path) -> PluginArgs {
     PluginArgs { job_dir: dir.join("job"), socket: dir.join("node.sock"), ..PluginArgs::parse(&[]) }
 }
 
-/// Prepares a task where there is a state, or none, and no daemon.
+/// Prepares a task with the given state, if any, and no daemon.
 fn prepared(host: &mut Fake, state: Option<&JobState>, chosen: &Chosen) -> Result<(), Refused> {
     prepare(host, &args(left(state).path()), chosen)
 }
 
-/// Prepares a task where Prolog has left no answer and the daemon answers now; also, what is left in the end.
+/// Prepares a task for which Prolog left no reply, against a daemon that sends `reply`. Also returns the final state.
 fn asked(host: &mut Fake, state: Option<&JobState>, reply: &NodeReply) -> (Result<(), Refused>, Option<JobState>) {
     let dir = left(state);
     let calls = fake_daemon::listen(&dir.path().join("node.sock"), fake_daemon::line(reply));
@@ -154,7 +154,7 @@ fn a_slurm_that_does_not_count_attempts_still_gets_the_view() {
 }
 
 #[test]
-fn i6_a_job_with_directives_never_runs_without_its_view() {
+fn job_with_directives_never_runs_without_its_view() {
     let empty = JobState { view: String::new(), ..view() };
     let other_attempt = JobState { restart: 0, ..view() };
     for (state, code) in
@@ -177,7 +177,7 @@ fn i6_a_job_with_directives_never_runs_without_its_view() {
 }
 
 #[test]
-fn i3_the_daemon_is_asked_where_prolog_did_not_run() {
+fn plugin_attaches_when_prolog_did_not_run() {
     let JobState { view: path, env, .. } = view();
     let mut host = Fake::with_directives();
     let attached = NodeReply::Attached { view: path, env };
@@ -197,7 +197,7 @@ fn i3_the_daemon_is_asked_where_prolog_did_not_run() {
 }
 
 #[test]
-fn what_the_daemon_says_is_wrong_ends_the_job() {
+fn daemon_fault_fails_the_job() {
     for class in [FaultClass::User, FaultClass::Infra, FaultClass::Node] {
         let mut host = Fake::new(Context::Remote);
         assert_eq!(prepared(&mut host, Some(&fault(class, "E-IN-404")), &NOTHING), Err(Refused));
@@ -216,7 +216,7 @@ fn an_outage_ends_only_jobs_that_use_forebay() {
 }
 
 #[test]
-fn one_task_of_a_node_tells() {
+fn only_the_first_task_reports() {
     let mut host = Fake { task: 3, ..Fake::with_directives() };
     assert_eq!(prepared(&mut host, None, &NOTHING), Err(Refused));
     assert!(host.told.is_empty());

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Builds the library, which cargo does not do for tests of a crate that is nothing else, and says where it lies.
+/// Builds the shared library and returns its path. Cargo does not build it for the tests of a cdylib-only crate.
 fn library() -> PathBuf {
     let test = std::env::current_exe().unwrap();
     // target/debug/deps/symbols-…
