@@ -1,6 +1,6 @@
-//! Reads `site.toml` and says what is wrong with it, and how a configuration differs from the defaults.
+//! Parses and validates `site.toml`, and lists how a configuration differs from the defaults.
 //!
-//! Keys are compared with the defaults' own serialised form, so that the schema is written down once.
+//! Keys are checked against the serialised defaults, so that the schema is defined in only one place.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::error::{Fault, SiteError};
 use crate::schema::SiteConfig;
 use crate::value::DatasetMount;
 
-/// Keys and sections of the design that this release does nothing with, and what holds instead.
+/// Planned keys and sections that this release does not support, each with a hint on what applies instead.
 const LATER: &[(&str, &str)] = &[
     ("socket.shim", "there is no burst buffer gate in this release"),
     ("store.sync", "the journal is always synchronous"),
@@ -60,7 +60,7 @@ const LATER: &[(&str, &str)] = &[
     ("compat", "there are no other directive formats in this release"),
 ];
 
-/// Longest budget of a hook that runs while a node can do nothing else, in seconds.
+/// Maximum budget of a hook, in seconds. A node can do nothing else while the hook runs.
 const MAX_HOOK_BUDGET_S: u64 = 3_600;
 
 /// Parses and checks `text`.
@@ -80,7 +80,7 @@ pub(crate) fn parse(text: &str, path: &Path) -> Result<SiteConfig, SiteError> {
     }
 }
 
-/// Line and column of a byte, both from 1, the column in characters.
+/// Returns the line and column of a byte offset, both counted from 1. The column is in characters.
 fn position(text: &str, at: usize) -> (u32, u32) {
     let before = &text.as_bytes()[..at.min(text.len())];
     let line_start = before.iter().rposition(|b| *b == b'\n').map_or(0, |newline| newline + 1);
@@ -99,7 +99,7 @@ fn syntax(text: &str, found: &toml::de::Error) -> Fault {
     fault_at(text, at, "", found.message().to_owned(), "write it as TOML, as in site.example.toml".to_owned())
 }
 
-/// The defaults as data: sections and keys with their values.
+/// Returns the default configuration as a JSON tree of sections and keys.
 fn known() -> Value {
     serde_json::to_value(SiteConfig::blank()).unwrap_or_default()
 }
@@ -137,7 +137,7 @@ fn unknown(text: &str, at: usize, full: &str, name: &str, among: &Value, what: &
     fault_at(text, at, full, format!("unknown {what}{near}"), format!("known are {}", names.join(", ")))
 }
 
-/// The key that a byte of the text belongs to, as in `gate.default`.
+/// Returns the key that contains byte offset `at`, as in `gate.default`.
 fn key_at(tree: &DeTable<'_>, at: usize) -> String {
     for (section, value) in tree {
         if let DeValue::Table(table) = value.get_ref() {
@@ -173,7 +173,7 @@ fn wrong_value(text: &str, tree: &toml::Spanned<DeTable<'_>>, found: &toml::de::
     fault_at(text, span.start, &key, what, remedy)
 }
 
-/// Where a key's value stands, or its section where the key is not written.
+/// Returns the byte offset of a key's value, or of its section if the key is absent.
 fn span_of(tree: &DeTable<'_>, section: &str, key: &str) -> usize {
     let Some((name, value)) = tree.get_key_value(section) else { return 0 };
     match value.get_ref() {
@@ -182,7 +182,7 @@ fn span_of(tree: &DeTable<'_>, section: &str, key: &str) -> usize {
     }
 }
 
-/// Values that are well formed and cannot work.
+/// Finds values that are well formed but cannot work.
 fn impossible(text: &str, tree: &toml::Spanned<DeTable<'_>>, config: &SiteConfig) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut refuse = |section: &str, key: &str, what: String, remedy: &str| {
@@ -260,9 +260,9 @@ fn impossible_bypass(config: &SiteConfig) -> Option<(&'static str, &'static str,
 pub struct Difference {
     /// The key, as in `gate.default`.
     pub key: String,
-    /// The default; null where there is none.
+    /// The default value; null if the key has none.
     pub default: Value,
-    /// What holds.
+    /// The configured value.
     pub value: Value,
 }
 

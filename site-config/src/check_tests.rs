@@ -18,7 +18,7 @@ fn faults(text: &str) -> Vec<Fault> {
     }
 }
 
-/// The only fault of the minimal file with `more` at its end, which starts at line 7.
+/// Appends `more` to the minimal file, starting at line 7, and returns the single resulting fault.
 fn fault(more: &str) -> Fault {
     let mut found = faults(&format!("{MINIMAL}{more}"));
     assert_eq!(found.len(), 1, "{more}: {found:?}");
@@ -59,7 +59,7 @@ fn the_example_shows_every_key_with_its_default() {
 }
 
 #[test]
-fn settings_arrive() {
+fn settings_are_parsed_and_listed_as_differences() {
     let config = read(&format!("{MINIMAL}[gate]\ndefault = \"lazy\"\n[stage_in]\nretries = 3\n")).unwrap();
     assert_eq!((config.gate.default, config.stage_in.retries), (GateKind::Lazy, Retries::AtMost(3)));
     let changed = differences(&config);
@@ -131,7 +131,7 @@ fn columns_count_characters() {
 }
 
 #[test]
-fn what_has_no_default_is_required() {
+fn keys_without_defaults_are_required() {
     for (without, named) in [
         ("schema = 1\n", "schema"),
         ("name = \"hpc1\"\n", "name"),
@@ -160,7 +160,7 @@ fn all_unknown_keys_are_named_at_once() {
 }
 
 #[test]
-fn every_later_key_is_indeed_unknown() {
+fn unsupported_keys_are_not_in_the_schema() {
     let known = known();
     for (key, _) in LATER {
         let found = match key.split_once('.') {

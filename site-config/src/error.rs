@@ -1,24 +1,24 @@
-//! Why a `site.toml` is refused.
+//! Errors from reading and validating `site.toml`.
 
 use std::path::PathBuf;
 
-/// What is wrong with the file.
+/// Why `site.toml` cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SiteError {
-    /// It cannot be read at all.
+    /// The file cannot be read.
     #[error("{}: {reason}; write one as in site.example.toml, or name another with --file", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         reason: std::io::Error,
     },
-    /// Its content is refused.
+    /// The file's content is invalid.
     #[error("{}", lines(path, faults))]
     Refused {
         /// The file.
         path: PathBuf,
-        /// Everything found wrong, in the order of the file; never empty.
+        /// All faults found, in file order; never empty.
         faults: Vec<Fault>,
     },
 }
@@ -31,19 +31,19 @@ fn lines(path: &std::path::Path, faults: &[Fault]) -> String {
     faults.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// One thing wrong with the file.
+/// One error in the file, with its position and remedy.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, serde::Serialize)]
 #[error("{}{text}; {remedy}", named(key))]
 pub struct Fault {
-    /// Line, from 1; 0 where it is about the whole file.
+    /// Line, counted from 1; 0 if the fault concerns the whole file.
     pub line: u32,
-    /// Column in characters, from 1; 0 where it is about the whole file.
+    /// Column in characters, counted from 1; 0 if the fault concerns the whole file.
     pub column: u32,
-    /// The key, as in `gate.default`; empty where it is about none.
+    /// The key, as in `gate.default`; empty if the fault concerns no key.
     pub key: String,
     /// What is wrong.
     pub text: String,
-    /// What to do.
+    /// How to fix it.
     pub remedy: String,
 }
 

@@ -1,6 +1,6 @@
-//! Configuration for Slurm, systemd and container runtimes, made from a [`SiteConfig`].
+//! Generates configuration for Slurm, systemd and container runtimes from a [`SiteConfig`].
 //!
-//! Everything here is text in, text out; asking the installed Slurm for its version is the caller's work.
+//! These functions only produce text. The caller is responsible for finding the installed Slurm's version.
 
 mod containers;
 mod lua;
@@ -13,7 +13,7 @@ pub use containers::{apptainer, enroot};
 pub use lua::job_submit;
 pub use systemd::{Unit, systemd};
 
-/// From this release on Prolog and Epilog have a timeout each.
+/// The first Slurm release with separate timeouts for Prolog and Epilog.
 const SEPARATE_TIMEOUTS: SlurmVersion = SlurmVersion::Release(25, 5);
 
 /// The lines of `slurm.conf` that Forebay needs, for Slurm `version` ([`SlurmVersion::Auto`] counts as the oldest).
@@ -21,7 +21,7 @@ const SEPARATE_TIMEOUTS: SlurmVersion = SlurmVersion::Release(25, 5);
 pub fn slurm_conf(config: &SiteConfig, version: SlurmVersion) -> String {
     let version = version.max(SlurmVersion::OLDEST);
     let libexec = config.paths.libexec.display();
-    // A hook ends by itself well before Slurm's patience does: Slurm drains the node of a hook it has to kill.
+    // Slurm's timeout must be well above a hook's own budget, because Slurm drains the node if it has to kill a hook.
     let prolog_s = (2 * config.node.prolog_budget.0 + 30).max(60);
     let epilog_s = (2 * config.flush.epilog_budget.0 + 30).max(120);
     let timeouts = match version >= SEPARATE_TIMEOUTS {

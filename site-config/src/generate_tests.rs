@@ -62,7 +62,7 @@ fn settings(text: &str) -> Vec<&str> {
 }
 
 #[test]
-fn containers_get_both_mounts_and_the_library_at_their_host_paths() {
+fn containers_bind_mounts_and_library_at_host_paths() {
     let site = config("node = { mount = \"/fb/\" }\nbypass = { library = \"/b.so\" }\n");
     assert_eq!(settings(&apptainer(&site)), ["bind path = /fb/", "bind path = /fb-datasets", "bind path = /b.so"]);
     assert_eq!(
@@ -76,7 +76,7 @@ fn containers_get_both_mounts_and_the_library_at_their_host_paths() {
 }
 
 #[test]
-fn the_dataset_mount_and_rdma_reach_the_mount_unit_and_the_containers() {
+fn bypass_settings_reach_mount_unit_and_containers() {
     for (keys, options, binds) in [
         ("", "node.sock\n", 3),
         ("dataset_mount = \"none\", rdma = \"off\"", "node.sock,datasets=none,rdma=off\n", 2),

@@ -1,9 +1,9 @@
-//! The site's configuration: the schema of `site.toml`, its checks, and what is generated from it.
+//! The site's configuration: the schema of `site.toml`, its validation, and the files generated from it.
 //!
-//! Job: one file says how Forebay runs at a site; every daemon and hook reads it through [`SiteConfig`], and Slurm's
-//! and systemd's own configuration is generated from it by [`generate`]. Invariants: an unknown key, a wrong type or
-//! an impossible value is an error that names file, line, column, key and remedy, never a silent default; what is
-//! generated depends on nothing but the file and the Slurm version. This crate runs nothing and knows no network.
+//! One file describes how Forebay runs at a site. Programs read it through [`SiteConfig`], and [`generate`] derives the
+//! configuration of Slurm and systemd from it. An unknown key, a wrong type or an impossible value never falls back to
+//! a default: it is an error that names the file, line, column, key and remedy. Generated files depend only on
+//! `site.toml` and the Slurm version. This library runs no programs and does not use the network.
 #![forbid(unsafe_code)]
 
 mod check;

@@ -1,6 +1,6 @@
 //! `forebay-site`: checks `site.toml` and generates what Slurm and systemd need from it.
 //!
-//! Exit codes: 0 done, 2 wrong usage or a `site.toml` that is refused.
+//! Exit codes: 0 success, 2 usage error or invalid `site.toml`.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -92,7 +92,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Writes to standard output; a reader that went away is no error.
+/// Writes to standard output. A broken pipe is not an error.
 fn print(text: &str) -> anyhow::Result<()> {
     match std::io::stdout().lock().write_all(text.as_bytes()) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error).context("standard output"),
@@ -163,7 +163,7 @@ fn produce(what: What, path: &Path, dir: Option<&Path>, json: bool) -> anyhow::R
     print(&texts.join("\n"))
 }
 
-/// The version to generate for: as configured, or as the installed Slurm says, or else the oldest that works.
+/// Returns the Slurm version to generate for: the configured one, else the installed one, else the oldest supported.
 fn slurm_version(config: &SiteConfig) -> SlurmVersion {
     if config.cluster.slurm != SlurmVersion::Auto {
         return config.cluster.slurm;
@@ -173,7 +173,7 @@ fn slurm_version(config: &SiteConfig) -> SlurmVersion {
         let asked = Command::new(program).arg(flag).env("SLURM_CONF", &config.slurm.conf).output().ok()?;
         SlurmVersion::find_in(&String::from_utf8_lossy(&asked.stdout))
     };
-    // The daemons answer without any configuration; scontrol waits long for a slurm.conf that is not there.
+    // Ask the daemons first, as they need no configuration. scontrol waits a long time if slurm.conf is missing.
     let daemon = |name: &str| scontrol.parent()?.parent().map(|prefix| prefix.join("sbin").join(name));
     let found = daemon("slurmd")
         .and_then(|slurmd| ask(&slurmd, "-V"))

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::SiteError;
 use crate::value::{Backoff, DatasetMount, Endpoint, Retries, Seconds, SlurmVersion};
 
-/// Everything `site.toml` says, defaults filled in.
+/// The contents of `site.toml`, with defaults filled in.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SiteConfig {
@@ -55,7 +55,7 @@ pub struct SiteConfig {
 impl SiteConfig {
     /// The schema this release reads.
     pub const SCHEMA: u32 = 1;
-    /// Where the file is unless said otherwise.
+    /// The default path of the file.
     pub const DEFAULT_PATH: &'static str = "/etc/forebay/site.toml";
     /// Environment variable that names another file; for tests and for several clusters on one host.
     pub const PATH_VARIABLE: &'static str = "FOREBAY_SITE";
@@ -73,13 +73,13 @@ impl SiteConfig {
         crate::check::parse(text, path)
     }
 
-    /// The file to read where none is named: [`Self::PATH_VARIABLE`] of the environment, or [`Self::DEFAULT_PATH`].
+    /// Returns the file to read by default: the value of [`Self::PATH_VARIABLE`], or else [`Self::DEFAULT_PATH`].
     #[must_use]
     pub fn default_path() -> PathBuf {
         std::env::var_os(Self::PATH_VARIABLE).map_or_else(|| PathBuf::from(Self::DEFAULT_PATH), PathBuf::from)
     }
 
-    /// Where compute nodes have the dataset mount; `None` if the site has turned it off.
+    /// Returns the path of the dataset mount on compute nodes; `None` if the site has turned it off.
     #[must_use]
     pub fn dataset_mount(&self) -> Option<PathBuf> {
         match &self.bypass.dataset_mount {
@@ -115,7 +115,7 @@ impl SiteConfig {
         paths
     }
 
-    /// A configuration of nothing but defaults; what has no default is empty.
+    /// Returns the default configuration. Keys without a default are empty.
     pub(crate) fn blank() -> Self {
         Self {
             schema: Self::SCHEMA,
@@ -136,22 +136,22 @@ impl SiteConfig {
     }
 }
 
-/// `[cluster]`: which cluster this is.
+/// `[cluster]`: the Slurm cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cluster {
     /// Slurm's `ClusterName`. Required.
     pub name: String,
-    /// Version of Slurm, as in "22.05", or "auto": ask `scontrol --version` when configuration is generated.
+    /// Slurm's version, as in "22.05", or "auto" to detect it when configuration is generated.
     #[serde(default)]
     pub slurm: SlurmVersion,
 }
 
-/// `[storage]`: where the bytes are.
+/// `[storage]`: the Forebay cluster and filesystem.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Storage {
-    /// Addresses of storage hosts, "host:port"; any that answers leads to the rest. Required.
+    /// Addresses of storage hosts, as "host:port". The others are discovered from any one that responds. Required.
     pub hosts: Vec<Endpoint>,
     /// Name of the filesystem that nodes mount. Required.
     pub filesystem: String,
@@ -184,40 +184,40 @@ macro_rules! section {
 section! {
     /// `[socket]`: unix sockets of the daemons.
     Socket {
-        /// The stager's; open to every user, who is known by the socket's peer credentials.
+        /// The stager's socket. It is open to every user, and identifies callers by their peer credentials.
         stagerd: PathBuf = forebay_wire::stager::DEFAULT_SOCKET.into(),
-        /// The node's client daemon's; root only.
+        /// The socket of the node's client daemon; root only.
         node: PathBuf = forebay_wire::node::DEFAULT_SOCKET.into(),
     }
 }
 section! {
-    /// `[store]`: what the stager must not forget.
+    /// `[store]`: the stager's persistent state.
     Store {
-        /// Directory of its journal.
+        /// Directory of the stager's journal.
         journal: PathBuf = "/var/lib/forebay/stagerd".into(),
     }
 }
 section! {
-    /// `[slurm]`: how the stager sees Slurm.
+    /// `[slurm]`: how the stager talks to Slurm.
     Slurm {
-        /// Time between two looks at the queue, each of which compares every record with Slurm.
+        /// Interval between polls of the queue. Each poll compares every record with Slurm's job list.
         poll: Seconds = Seconds(10),
-        /// Least time between two progress comments on one job.
+        /// Minimum interval between two progress comments on one job.
         comment_min_interval: Seconds = Seconds(30),
         /// The `squeue` to run.
         squeue: PathBuf = "/usr/bin/squeue".into(),
         /// The `scontrol` to run.
         scontrol: PathBuf = "/usr/bin/scontrol".into(),
-        /// `SLURM_CONF` of both.
+        /// The `SLURM_CONF` for both commands.
         conf: PathBuf = "/etc/slurm/slurm.conf".into(),
     }
 }
 section! {
-    /// `[gate]`: how jobs are kept from starting before their data is there.
+    /// `[gate]`: how jobs are kept from starting before their data is staged.
     Gate {
         /// What `gate=auto` means.
         default: GateKind = GateKind::Auto,
-        /// Longest a job is held; after that it waits for its user.
+        /// Maximum time that a job is held for staging; after that it waits for its user.
         hold_max: Seconds = Seconds(48 * 3_600),
     }
 }
@@ -226,35 +226,35 @@ section! {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum GateKind {
-    /// Whatever suits the job; in this release [`GateKind::Hold`].
+    /// Chosen per job; in this release always [`GateKind::Hold`].
     Auto,
-    /// Held until the data is there.
+    /// The job is held until its data is staged.
     Hold,
-    /// Started at once; reads of cold ranges recall them.
+    /// The job starts without waiting for its data; reading a cold range recalls it.
     Lazy,
 }
 
 section! {
     /// `[stage_in]`: recalling inputs.
     StageIn {
-        /// Most transfers at a time, over all jobs.
+        /// Maximum number of concurrent transfers, over all jobs.
         max_transfers: u32 = 256,
-        /// Most tries of one step that fails for a passing reason; after that the job waits for its user.
+        /// Maximum number of tries of a step that fails with a transient error; then the job waits for its user.
         retries: Retries = Retries::Forever,
-        /// Wait before the second try, and the longest wait between tries.
+        /// Initial and maximum backoff between tries.
         backoff: Backoff = Backoff { first: Seconds(1), longest: Seconds(300) },
-        /// Longest that tries go on; after that the job waits for its user.
+        /// Maximum time for which a step is retried; then the job waits for its user.
         give_up: Seconds = Seconds(24 * 3_600),
     }
 }
 section! {
     /// `[stage_out]`: delivering outputs.
     StageOut {
-        /// Most tries of one output that fails for a passing reason; after that it is parked.
+        /// Maximum number of tries of an output that fails with a transient error; then it is parked.
         retries: Retries = Retries::Forever,
-        /// Wait before the second try, and the longest wait between tries.
+        /// Initial and maximum backoff between tries.
         backoff: Backoff = Backoff { first: Seconds(5), longest: Seconds(900) },
-        /// Longest that tries go on; after that the output is parked.
+        /// Maximum time for which an output is retried; then it is parked.
         park_after: Seconds = Seconds(3_600),
         /// How long parked output is kept.
         keep_parked: Seconds = Seconds(30 * 86_400),
@@ -274,7 +274,7 @@ pub enum Commit {
 section! {
     /// `[flush]`: what happens to dirty data at the end of a job.
     Flush {
-        /// Longest that Epilog waits for a node's data; the client daemon goes on with what is left then.
+        /// Maximum time that Epilog waits for a node's flush. The client daemon then continues in the background.
         epilog_budget: Seconds = Seconds(20),
     }
 }
@@ -284,12 +284,12 @@ section! {
     Node {
         /// Where the filesystem is mounted.
         mount: PathBuf = "/mnt/forebay".into(),
-        /// Longest that Prolog waits for the client daemon.
+        /// Maximum time that Prolog waits for the client daemon.
         prolog_budget: Seconds = Seconds(15),
     }
 }
 section! {
-    /// `[notify]`: how users are told.
+    /// `[notify]`: how users are notified.
     Notify {
         /// Whether progress is written to the job's admin comment.
         admin_comment: bool = true,

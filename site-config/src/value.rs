@@ -1,4 +1,4 @@
-//! Values with a form of their own.
+//! Value types that have their own syntax in `site.toml`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct Seconds(pub u64);
 
 impl Seconds {
-    /// The same as the standard library's.
+    /// Converts to a standard `Duration`.
     #[must_use]
     pub fn duration(self) -> std::time::Duration {
         std::time::Duration::from_secs(self.0)
@@ -39,13 +39,13 @@ impl fmt::Display for Seconds {
     }
 }
 
-/// How often something is tried: "forever", or a number of at least 1.
+/// A limit on the number of tries: "forever", or a number of at least 1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "RetriesForm", into = "RetriesForm")]
 pub enum Retries {
-    /// Until another limit ends it.
+    /// Retry until a time limit is reached.
     Forever,
-    /// This often.
+    /// At most this many tries.
     AtMost(u32),
 }
 
@@ -78,13 +78,13 @@ impl From<Retries> for RetriesForm {
     }
 }
 
-/// Waits between tries: the first, doubled each time up to the longest. Written `["1s", "5m"]`.
+/// Exponential backoff: the first delay doubles after each try, up to the longest. Written `["1s", "5m"]`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "(Seconds, Seconds)", into = "(Seconds, Seconds)")]
 pub struct Backoff {
-    /// Wait before the second try.
+    /// Delay before the second try.
     pub first: Seconds,
-    /// Longest wait.
+    /// Maximum delay.
     pub longest: Seconds,
 }
 
@@ -106,7 +106,7 @@ impl From<Backoff> for (Seconds, Seconds) {
 }
 
 impl Backoff {
-    /// The wait after `failures` tries that failed, in seconds.
+    /// Returns the delay after `failures` failed tries, in seconds.
     #[must_use]
     pub fn wait_s(self, failures: u32) -> u64 {
         let doubled = self.first.0.checked_mul(1u64.checked_shl(failures.saturating_sub(1)).unwrap_or(u64::MAX));
@@ -167,7 +167,7 @@ impl fmt::Display for Endpoint {
 pub enum DatasetMount {
     /// Beside the main mount, with `-datasets` appended to its name.
     Auto,
-    /// There is none; jobs read their datasets through the main mount.
+    /// No dataset mount; jobs read their datasets through the main mount.
     Off,
     /// At this path.
     At(std::path::PathBuf),
@@ -200,10 +200,10 @@ impl From<DatasetMount> for String {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum SlurmVersion {
-    /// Whatever is installed.
+    /// The installed version.
     #[default]
     Auto,
-    /// This one: year and month, as in 22.05.
+    /// A specific release: year and month, as in 22.05.
     Release(u16, u16),
 }
 
@@ -211,7 +211,7 @@ impl SlurmVersion {
     /// The oldest release that Forebay's hooks and options work with.
     pub const OLDEST: Self = Self::Release(22, 5);
 
-    /// The version in what `scontrol --version` prints, as in `slurm-wlm 22.05.8`.
+    /// Extracts the version from the output of `scontrol --version`, such as `slurm-wlm 22.05.8`.
     #[must_use]
     pub fn find_in(printed: &str) -> Option<Self> {
         printed.split_whitespace().find_map(|word| {

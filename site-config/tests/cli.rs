@@ -1,10 +1,10 @@
-//! `forebay-site` as a site uses it: output, messages and exit codes.
+//! End-to-end tests of `forebay-site`: output, messages and exit codes.
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
 fn example() -> PathBuf {
-    // Asked when it runs: two checkouts that share a build folder share the compiled test as well.
+    // Read at run time, because two checkouts that share a build directory also share the compiled test.
     let of_crate = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo or nextest runs this");
     PathBuf::from(of_crate).join("site.example.toml")
 }
@@ -23,7 +23,7 @@ fn text(bytes: &[u8]) -> &str {
 }
 
 #[test]
-fn check_says_what_differs() {
+fn check_lists_differences() {
     let out = site(&["check"], Some(&example()));
     assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
     assert!(text(&out.stdout).contains("cluster.name = \"hpc1\""), "{}", text(&out.stdout));

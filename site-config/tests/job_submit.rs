@@ -1,5 +1,6 @@
-//! The generated `job_submit.lua` accepts and refuses exactly what `forebay-directive` does, with the same words, and
-//! marks and holds jobs as the stager expects. Needs a Lua interpreter, 5.1 to 5.4; says so and ends where there is none.
+//! Checks that the generated `job_submit.lua` accepts and refuses exactly what `forebay-directive` does, with the same
+//! messages, and that it marks and holds jobs as the stager expects. Needs Lua 5.1 to 5.4; without an interpreter the
+//! tests print a note and pass.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -11,7 +12,7 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
-/// A job as it comes to slurmctld.
+/// A job as it is submitted to slurmctld.
 #[derive(Clone, Default, Debug)]
 struct Job {
     script: Option<String>,
@@ -41,7 +42,7 @@ fn interactive(option: &str) -> Job {
     Job { option: Some(option.to_owned()), uid: 1000, ..Job::default() }
 }
 
-/// Every Lua that Slurm may be built with and that is installed here.
+/// Returns the installed Lua interpreters, out of the versions that Slurm may be built with.
 fn interpreters() -> Vec<&'static str> {
     let runs = |name: &&str| Command::new(name).arg("-v").output().is_ok();
     let found: Vec<&str> = ["lua5.1", "lua5.2", "lua5.3", "lua5.4", "lua"].into_iter().filter(runs).collect();
@@ -58,8 +59,8 @@ fn lua_string(text: &str) -> String {
     }) + "\""
 }
 
-/// Runs the generated script over all jobs, in one interpreter as slurmctld does, once with every Lua there is: all
-/// must do the same. `None` where there is none.
+/// Runs the generated script over all jobs in one interpreter process, as slurmctld does. Repeats this with every
+/// installed Lua version and asserts that they agree. Returns `None` if no Lua is installed.
 fn submit(jobs: &[Job]) -> Option<Vec<Outcome>> {
     let interpreters = interpreters();
     let first = interpreters.first()?;
@@ -86,7 +87,7 @@ fn submit(jobs: &[Job]) -> Option<Vec<Outcome>> {
     }
     text.push_str("return all\n");
     std::fs::write(&cases, text).unwrap();
-    // Asked when it runs: two checkouts that share a build folder share the compiled test as well.
+    // Read at run time, because two checkouts that share a build directory also share the compiled test.
     let of_crate = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo or nextest runs this");
     let driver = Path::new(&of_crate).join("tests/driver.lua");
     let run = |lua: &str| {
@@ -116,7 +117,7 @@ fn outcome(line: &str) -> Outcome {
     Outcome { accepted, message, script: next(), priority: next(), comment: next(), env: next() }
 }
 
-/// Asserts that both readers say the same of every job.
+/// Asserts that the Lua and Rust parsers agree on every job.
 fn assert_same(jobs: &[Job]) {
     let Some(outcomes) = submit(jobs) else { return };
     let mut refused = 0;
@@ -148,7 +149,7 @@ fn assert_same(jobs: &[Job]) {
     assert!(refused > 0 && refused < jobs.len(), "{refused} of {} refused", jobs.len());
 }
 
-/// Option text comes before the script's own lines once it is written into the script.
+/// Sorts directives for comparison, because the option's text is inserted before the script's own lines.
 fn sort(directives: &mut Directives) {
     directives.scratch.sort_by(|a, b| a.name.cmp(&b.name));
     directives.inputs.sort_by(|a, b| a.name.cmp(&b.name));
@@ -262,7 +263,7 @@ const LINES: &[&str] = &[
 ];
 
 #[test]
-fn every_line_is_judged_alike() {
+fn parsers_agree_on_every_sample_line() {
     let mut jobs: Vec<Job> = LINES.iter().map(|line| batch(&format!("#!/bin/bash\n{line}\nsrun true\n"))).collect();
     jobs.extend(LINES.iter().filter_map(|line| line.strip_prefix("#FOREBAY")).map(interactive));
     for line in LINES {
@@ -296,7 +297,7 @@ fn piece() -> impl Strategy<Value = String> {
 }
 
 #[test]
-fn thousands_of_scripts_are_judged_alike() {
+fn parsers_agree_on_random_scripts() {
     let mut runner = TestRunner::deterministic();
     let scripts = prop::collection::vec(piece(), 1..4);
     let options = prop::option::weighted(0.2, prop::collection::vec(piece(), 1..3));

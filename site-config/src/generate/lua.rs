@@ -1,7 +1,7 @@
-//! `job_submit.lua`: the same grammar as `forebay-directive`, for Slurm's controller.
+//! Generates `job_submit.lua`, which implements the grammar of `forebay-directive` for Slurm's controller.
 //!
-//! The reader is written in Lua; its tables of verbs, keys, units and limits are generated from the ones that the
-//! Rust parser reads, so that a word added there is known here.
+//! The parser is written in Lua. Its tables of verbs, keys, units and limits are generated from those of the Rust
+//! parser, so a word added there is known here too.
 
 use std::fmt::Write;
 
@@ -13,7 +13,7 @@ const VALUES: &str = include_str!("job_submit/values.lua");
 const STATEMENTS: &str = include_str!("job_submit/statements.lua");
 const SUBMIT: &str = include_str!("job_submit/submit.lua");
 
-/// The whole `job_submit.lua`.
+/// Returns the complete `job_submit.lua`.
 #[must_use]
 pub fn job_submit() -> String {
     let words = WORDS.replacen("@TABLES@\n", &tables(), 1);
@@ -48,7 +48,7 @@ fn tables() -> String {
     for (name, units, most) in
         [("CAPACITY_UNITS", UNITS, MAX_CAPACITY_BYTES), ("DURATION_UNITS", DURATION_UNITS, MAX_DURATION_S)]
     {
-        // The most of each unit that is allowed, as a string: Lua's numbers may lack the precision.
+        // The maximum count of each unit, as a string, because Lua's numbers may lack the precision.
         let most_of = |(unit, size): &(&str, u64)| format!("{unit} = \"{}\"", most / size);
         line(&mut out, name, &list(units.iter().map(most_of)));
     }
@@ -70,7 +70,7 @@ fn words(items: &[&str]) -> String {
     list(items.iter().map(|item| quoted(item)))
 }
 
-/// A Lua string: printable ASCII as it is, every other byte by number.
+/// Formats a Lua string literal: printable ASCII as is, every other byte as a decimal escape.
 fn quoted(text: &str) -> String {
     let mut out = String::from("\"");
     for byte in text.bytes() {

@@ -1,4 +1,4 @@
-//! Units: a storage daemon a drive directory, the stager, and the mount of compute nodes.
+//! Generates systemd units: one storage daemon per storage directory, the stager, and the compute nodes' mount.
 
 use crate::schema::{Rdma, SiteConfig};
 use crate::value::DatasetMount;
@@ -14,7 +14,7 @@ pub struct Unit {
     pub hosts: &'static str,
 }
 
-/// All units of a site; `site` is the path of `site.toml` on every host.
+/// Returns all units of a site. `site` is the path of `site.toml` on every host.
 #[must_use]
 pub fn systemd(config: &SiteConfig, site: &str) -> Vec<Unit> {
     vec![forebayd(config), stagerd(config, site), mount(config)]
@@ -121,7 +121,7 @@ WantedBy=multi-user.target
     Unit { name, content, hosts: "compute nodes" }
 }
 
-/// A path as the name of a unit: systemd insists that a mount's unit is called after its mount point.
+/// Escapes a path as a unit name. systemd requires a mount unit to be named after its mount point.
 fn escape_path(path: &str) -> String {
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     if parts.is_empty() {
