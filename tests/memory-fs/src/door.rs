@@ -1,4 +1,4 @@
-//! The door of our FUSE session.
+//! Implements the FUSE session's filesystem trait for the in-memory filesystem.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,28 +16,28 @@ use forebay_fuse::{Context, Errno, Filesystem, Session, Settings};
 use crate::wire::Wire;
 use crate::{Answer, Change, Memory, Stat};
 
-/// Names that begin like this are never found: looking for one does not end.
+/// A lookup of a name with this prefix never returns.
 pub const HANGS: &str = "hangs";
-/// A file whose FLUSH does not end.
+/// The name of a file whose FLUSH never returns.
 pub const NEVER_CLOSED: &str = "never closed";
 
-/// A filesystem in memory, as a FUSE session asks it.
+/// The adapter that serves FUSE requests from an in-memory filesystem.
 pub struct Door {
     memory: Memory,
     life: Duration,
     never_closed: AtomicU64,
-    /// How bytes come that are read, where not from here.
+    /// If set, read data passes through a TCP connection.
     wire: Option<Wire>,
 }
 
 impl Door {
-    /// An empty filesystem. What is told of it the kernel may believe for so long.
+    /// Creates an empty filesystem whose entries and attributes the kernel may cache for `life`.
     #[must_use]
     pub fn new(life: Duration) -> Arc<Self> {
         Arc::new(Self { memory: Memory::default(), life, never_closed: AtomicU64::new(0), wire: None })
     }
 
-    /// [`Self::new`], where bytes that are read come over a TCP connection.
+    /// Like [`Self::new`], but read data passes through a TCP connection.
     #[must_use]
     pub fn far(life: Duration) -> Arc<Self> {
         let (memory, never_closed, wire) = (Memory::default(), AtomicU64::new(0), Some(Wire::default()));
@@ -52,15 +52,15 @@ impl Door {
     /// Mounts a filesystem and serves it.
     ///
     /// # Panics
-    /// Where nothing can be mounted.
+    /// If mounting fails.
     pub fn mount<F: Filesystem>(filesystem: Arc<F>, mountpoint: &Path, settings: Settings) -> Session {
         Self::mount_by(filesystem, mountpoint, settings, Classic::new)
     }
 
-    /// [`Self::mount`] with another transport.
+    /// Like [`Self::mount`], but with another transport.
     ///
     /// # Panics
-    /// Where nothing can be mounted.
+    /// If mounting fails.
     pub fn mount_by<F: Filesystem, T: Transport>(
         filesystem: Arc<F>,
         mountpoint: &Path,
@@ -71,7 +71,7 @@ impl Door {
         let how = MountSettings {
             source: "memory".into(),
             subtype: "ours".into(),
-            // A test makes devices of any number: nobody may open them.
+            // Tests create device nodes with arbitrary numbers, so opening them must be impossible.
             flags: MountFlags::MS_NODEV,
             default_permissions: true,
         };
@@ -101,7 +101,7 @@ fn attr(stat: &Stat) -> Attr {
 
 fn time(time: SetTime) -> (i64, u32) {
     match time {
-        // A test compares two mounts: no clock.
+        // A fixed time, because a test compares two mounts.
         SetTime::Now => (1_000_000, 0),
         SetTime::At(time) => (time.secs, time.nanos),
     }
@@ -226,7 +226,7 @@ impl Filesystem for Door {
     async fn readdir(&self, _: &Context, node: NodeId, _: Handle, after: u64, size: u32, plus: bool) -> Answer<Reply> {
         let mut listing = Listing::new(size);
         for (cookie, stat, name) in self.memory.list(node.0, after)? {
-            // The kernel has the two that stand for the directory itself and its parent already.
+            // The kernel already knows the inodes of `.` and `..`.
             let own = name == b"." || name == b"..";
             let node = if own { NodeId(0) } else { NodeId(stat.ino) };
             let added = match plus {
@@ -281,7 +281,8 @@ impl Filesystem for Door {
         self.memory.seek(node.0, offset, whence.cast_signed())
     }
 
-    // So that it is seen which kind comes here: `flock` can be had, `fcntl` cannot, and neither waited for.
+    // Lets a test see which kind of lock arrived: `flock` succeeds, `fcntl` fails, and a blocking request never
+    // returns.
     async fn setlk(&self, _: &Context, _: NodeId, lock: LockRequest, wait: bool) -> Answer<()> {
         match (lock.kind, lock.mode) {
             (_, None) => Ok(()),

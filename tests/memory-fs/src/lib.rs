@@ -1,7 +1,7 @@
-//! A filesystem in memory, and our FUSE session's door to it.
+//! An in-memory filesystem, and its adapter for Forebay's FUSE session.
 //!
-//! Every call is answered at once, with the errno a local filesystem has for it. So it shows what the session does, and how
-//! fast anything behind FUSE can be at most.
+//! Every call returns immediately, with the errno that a local filesystem would give. It therefore isolates the
+//! session's behaviour in tests, and gives benchmarks an upper bound for any filesystem behind FUSE.
 #![forbid(unsafe_code)]
 
 mod door;
@@ -15,13 +15,13 @@ use nix::errno::Errno;
 
 pub use door::{Door, HANGS, NEVER_CLOSED};
 
-/// What a call comes to.
+/// The result of a filesystem call.
 pub type Answer<T> = Result<T, Errno>;
 
-/// Number of the root directory.
+/// Inode number of the root directory.
 pub const ROOT: u64 = 1;
 
-/// What `stat` tells.
+/// A file's attributes, as `stat` returns them.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "the fields are those of stat(2)")]
 pub struct Stat {
@@ -45,7 +45,7 @@ struct Node {
     xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-/// What `setattr` changes.
+/// The attributes that a `setattr` changes.
 #[derive(Clone, Copy, Debug, Default)]
 #[allow(missing_docs, reason = "the fields are those of stat(2)")]
 pub struct Change {
@@ -57,7 +57,7 @@ pub struct Change {
     pub mtime: Option<(i64, u32)>,
 }
 
-/// The filesystem. Nodes stay when their last name goes, as they may be open.
+/// The in-memory filesystem. Inodes are kept after their last link is removed, because they may still be open.
 pub struct Memory {
     nodes: Mutex<HashMap<u64, Node>>,
 }
@@ -195,7 +195,7 @@ impl Memory {
         Ok(bytes.len() as u32)
     }
 
-    /// Entries with their cookies, `.` and `..` first.
+    /// Lists a directory's entries after cookie `after`, with their cookies. `.` and `..` come first.
     pub fn list(&self, ino: u64, after: u64) -> Answer<Vec<(u64, Stat, Vec<u8>)>> {
         let nodes = self.lock();
         let node = nodes.get(&ino).ok_or(Errno::ESTALE)?;
@@ -234,7 +234,7 @@ impl Memory {
         nodes.get_mut(&ino).ok_or(Errno::ESTALE)?.xattrs.remove(name).map(drop).ok_or(Errno::ENODATA)
     }
 
-    /// `SEEK_DATA` and `SEEK_HOLE` of a file without holes.
+    /// Implements `SEEK_DATA` and `SEEK_HOLE`, treating every file as having no holes.
     pub fn seek(&self, ino: u64, offset: u64, whence: i32) -> Answer<u64> {
         let size = self.stat(ino)?.size;
         match whence {
@@ -260,10 +260,10 @@ fn node(ino: u64, parent: u64, mode: u32, (uid, gid): (u32, u32), rdev: u32) -> 
     Node { stat, parent, data: Vec::new(), names: BTreeMap::new(), xattrs: BTreeMap::new() }
 }
 
-/// Takes a mount down, whatever it is used by.
+/// Unmounts lazily, even if the mount is in use.
 ///
 /// # Panics
-/// Where nothing is mounted.
+/// If nothing is mounted there.
 pub fn unmount(mountpoint: &Path) {
     nix::mount::umount2(mountpoint, nix::mount::MntFlags::MNT_DETACH).expect("it is mounted");
 }

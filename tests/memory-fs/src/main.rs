@@ -1,7 +1,8 @@
-//! Serves a filesystem in memory at a mountpoint, with what our mount asks of the kernel.
+//! Serves an in-memory filesystem at a mountpoint, with the same FUSE settings as Forebay's mount.
 //!
-//! `forebay-memory-fs [--far] MOUNTPOINT`. With `--far`, bytes that are read come over a TCP connection. When it is unmounted it is mounted again at once, with all that was in it, so that a
-//! benchmark can have the kernel forget what it knows; it ends with its process.
+//! Usage: `forebay-memory-fs [--far] MOUNTPOINT`. With `--far`, read data passes through a TCP connection. After an
+//! unmount the filesystem is mounted again immediately with its contents intact, so a benchmark can unmount it to drop
+//! the kernel's caches. The contents are lost when the process exits.
 #![forbid(unsafe_code)]
 
 use std::path::PathBuf;
@@ -12,7 +13,7 @@ use forebay_fuse::Settings;
 use forebay_fuse::abi::codes::init;
 use forebay_memory_fs::Door;
 
-/// What the kernel may believe for so long: as under a lease.
+/// How long the kernel may cache entries and attributes, as it would under a lease.
 const LIFE: Duration = Duration::from_secs(10);
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 1)]

@@ -1,4 +1,4 @@
-//! Bytes that travel: from a thread that stands for a server, over a TCP connection of this machine.
+//! Simulates a network hop: a thread that stands in for a server sends data over a loopback TCP connection.
 
 use std::io::{self, Write};
 use std::net::{TcpListener, TcpStream};
@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use bytes::Bytes;
 use tokio::io::AsyncReadExt;
 
-/// A connection, and who has its other end send something.
+/// A TCP connection, and a channel to the thread that writes to its other end.
 struct Link {
     here: tokio::net::TcpStream,
     there: Sender<Bytes>,
@@ -21,7 +21,7 @@ impl Link {
         let (mut other, _) = listener.accept()?;
         here.set_nonblocking(true)?;
         let (there, inbox) = channel::<Bytes>();
-        // It ends with the connection.
+        // The thread exits when the link is dropped.
         std::thread::spawn(move || inbox.iter().try_for_each(|bytes| other.write_all(&bytes)));
         Ok(Self { here: tokio::net::TcpStream::from_std(here)?, there })
     }
@@ -34,12 +34,12 @@ impl Link {
     }
 }
 
-/// As many connections as there are bytes on their way at a time.
+/// A pool of connections, one for each concurrent transfer.
 #[derive(Default)]
 pub(crate) struct Wire(Mutex<Vec<Link>>);
 
 impl Wire {
-    /// Bytes as they arrive.
+    /// Sends `bytes` through a connection and returns the received copy.
     pub async fn carry(&self, bytes: Bytes) -> io::Result<Bytes> {
         let idle = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let mut link = idle.map_or_else(Link::new, Ok)?;

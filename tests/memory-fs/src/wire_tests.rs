@@ -1,7 +1,7 @@
 use super::*;
 
 #[tokio::test]
-async fn bytes_arrive_as_they_were_sent_many_at_a_time() {
+async fn concurrent_transfers_arrive_intact() {
     let wire = Wire::default();
     let sent: Vec<Bytes> = (0..3_u8).map(|n| vec![n; usize::from(n) << 18].into()).collect();
     for _ in 0..2 {
