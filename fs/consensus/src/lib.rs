@@ -20,7 +20,7 @@
 //! * A committed entry has been flushed by a majority of the voters.
 //! * A vote or an acknowledgement is sent only after the flush that makes it durable.
 //! * A restarted replica does not vote for [`ELECTION_TICKS`], until every leader lease that it confirmed earlier has
-//!   expired. [`Group::confirmed`] relies on this.
+//!   expired. [`Group::confirm`] relies on this.
 //!
 //! The caller supplies randomness as a closure and time as ticks. The crate has no clock, threads or network, does not
 //! interpret entries, and does not transfer snapshots.

@@ -25,7 +25,8 @@ struct Arguments {
     /// Where to mount it
     mountpoint: PathBuf,
     /// Options, separated by commas: ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, log=FILE,
-    /// node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE, read_around=SIZE, name=NAME
+    /// node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, read_around=SIZE,
+    /// datasets=DIRECTORY|none, rdma=auto|off|require, name=NAME
     #[arg(short, value_name = "OPTIONS")]
     options: Vec<String>,
     /// Ignore unknown options
