@@ -89,12 +89,20 @@ impl Stripes {
 
     /// [`Self::write`] of data that is in several buffers.
     pub async fn write_pieces(&self, id: StripeId, data: StripePieces) -> Result<Vec<Receipt>, WriteFailure> {
-        self.write_batch(vec![(id, data)]).await?.remove(0)
+        self.write_batch(vec![(id, data)]).await.remove(0)
     }
 
-    /// Writes 1 to [`CHUNKS_PER_BATCH`] stripes of one placement group, and returns the result of each in order. The
-    /// outer error means that nothing was sent.
-    pub async fn write_batch(
+    /// Writes 1 to [`CHUNKS_PER_BATCH`] stripes of one placement group, and returns the result of each in order.
+    ///
+    /// Every failure is that of a stripe, which the caller retries with a fresh map. That includes a group that this
+    /// client's map lacks: shards allocate stripes in new groups as soon as a host is marked down.
+    pub async fn write_batch(&self, stripes: Vec<(StripeId, StripePieces)>) -> Vec<Result<Vec<Receipt>, WriteFailure>> {
+        let count = stripes.len();
+        self.send_batch(stripes).await.unwrap_or_else(|error| (0..count).map(|_| Err(error.clone().into())).collect())
+    }
+
+    /// The outer error means that nothing was sent.
+    async fn send_batch(
         &self,
         stripes: Vec<(StripeId, StripePieces)>,
     ) -> Result<Vec<Result<Vec<Receipt>, WriteFailure>>, ClientError> {

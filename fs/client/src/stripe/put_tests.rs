@@ -1,5 +1,5 @@
 use forebay_cache::{Run, lay_out_pieces};
-use forebay_types::{LifetimeClass, ShardId, StripeRef};
+use forebay_types::{LifetimeClass, PgId, ShardId, StripeRef};
 
 use super::*;
 use crate::cluster::Attempts;
@@ -23,7 +23,7 @@ async fn batch_reads_back_zero_padded_from_data_and_parity() {
     let bench = Bench::with_timeout(Duration::from_secs(60)).await;
     drop(BufferPool::global().copy_in(&vec![0xee; 1 << 20]));
     let (stripes, contents) = batch(&bench);
-    let results = bench.stripes.write_batch(stripes.clone()).await.unwrap();
+    let results = bench.stripes.write_batch(stripes.clone()).await;
     assert_eq!(results.len(), CHUNKS_PER_BATCH);
     for (((id, laid), content), result) in stripes.iter().zip(contents).zip(results) {
         let (receipts, chunk_bytes) = (result.unwrap(), laid.layout.chunk_bytes);
@@ -45,7 +45,7 @@ async fn stripes_of_a_batch_fail_one_by_one() {
     let (stripes, _) = batch(&bench);
     let blocks: Vec<u32> = stripes.iter().map(|(_, laid)| laid.layout.chunk_bytes / 4096).collect();
     assert_eq!(blocks, [1, 1, 2, 3]);
-    let results = bench.stripes.write_batch(stripes).await.unwrap();
+    let results = bench.stripes.write_batch(stripes).await;
     let is_full = |failure: &WriteFailure| failure.settled && failure.error.errno() == Errno::NoSpace;
     let found: Vec<_> = results.iter().map(|result| result.as_ref().map(Vec::len).map_err(is_full)).collect();
     assert_eq!(found, [Ok(6), Ok(6), Err(true), Err(true)]);
@@ -55,9 +55,19 @@ async fn stripes_of_a_batch_fail_one_by_one() {
 async fn a_batch_with_a_quorum_does_not_wait_for_a_stalled_drive() {
     let bench = Bench::with_timeout(Duration::from_secs(60)).await;
     bench.break_drives(&[(2, Fault::Stalls)]);
-    let results = bench.stripes.write_batch(batch(&bench).0).await.unwrap();
+    let results = bench.stripes.write_batch(batch(&bench).0).await;
     assert_eq!(results.into_iter().map(|result| result.unwrap().len()).collect::<Vec<_>>(), [5; CHUNKS_PER_BATCH]);
     // A call that timed out would have counted as a reply.
     let stalled = BTreeSet::from([bench.group[2]]);
     assert!(bench.stripes.latecomers().patience(&stalled) < forebay_cache::Latecomers::default().patience(&stalled));
+}
+
+#[tokio::test]
+async fn batch_in_a_group_that_the_map_lacks_fails_stripe_by_stripe() {
+    let bench = Bench::with_timeout(Duration::from_secs(60)).await;
+    let newer = PgId(bench.at.stripe.pg().0 + 1000);
+    let moved = |(n, (_, data))| (StripeId::new(newer, ShardId(0), LifetimeClass::Job, n), data);
+    let results = bench.stripes.write_batch((10..).zip(batch(&bench).0).map(moved).collect()).await;
+    assert_eq!(results.len(), CHUNKS_PER_BATCH);
+    assert!(results.iter().all(|result| result.as_ref().is_err_and(|failure| failure.settled)));
 }

@@ -122,7 +122,7 @@ impl Filesystem {
         let send = async {
             let slot = async { Ok(self.stripes.batch_slots.acquire().await) };
             let _slot = retries.attempts.within("the drives do not finish earlier writes", slot).await?;
-            self.stripes.write_batch(batch).await
+            Ok::<_, ClientError>(self.stripes.write_batch(batch).await)
         };
         let (results, ()) = tokio::join!(send, self.pool.allocate_ahead(&self.shards, ino.shard(), class));
         let mut done = Vec::new();
