@@ -1,5 +1,5 @@
-//! Programs that keep a mount's names busy: each makes, renames, links and removes names, every one exactly once, and at
-//! the end checks that all of it is there and nothing else.
+//! A background metadata workload. Each worker creates, renames, links and removes entries in a way that fails unless
+//! every operation is applied exactly once. At the end it checks that exactly the expected entries exist.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::node::{Node, User};
 use crate::process::Daemon;
 use crate::wait;
 
-/// Any error ends it: one that was not there, one that was there already, a wrong count, a lost byte.
+/// The worker script. It exits on any error: a missing or already existing entry, a wrong link count, or wrong data.
 const WORKER: &str = r#"
 import os, sys
 os.chdir("/mnt/forebay/alice")
@@ -42,7 +42,7 @@ for n in range(done):
 print("all well")
 "#;
 
-/// How long it may take until every worker has got further, or has ended.
+/// Timeout for every worker to make progress or to exit.
 const SOON: Duration = Duration::from_secs(120);
 
 /// One worker on each client.
@@ -52,7 +52,7 @@ pub struct Churn {
 }
 
 impl Churn {
-    /// Starts them.
+    /// Starts the workers.
     pub fn start(at: &Mounted) -> Result<Self, LabError> {
         let workers = (0..at.clients.len()).map(|place| {
             at.run(place, "true")?;
@@ -74,7 +74,7 @@ impl Churn {
         (0..self.workers.len()).map(count).collect()
     }
 
-    /// Waits until every worker has got further; panics with what it said if one has ended.
+    /// Waits until every worker has made progress. Panics with a worker's output if it has exited.
     pub fn wait_progress(&self) -> Result<(), LabError> {
         let before = self.done();
         wait::until("every worker gets further", SOON, || {
@@ -87,7 +87,7 @@ impl Churn {
         })
     }
 
-    /// Has them stop, and waits until each has found all it did; panics with what it said if one has not.
+    /// Stops the workers and waits for their final checks. Panics with a worker's output if its check fails.
     pub fn end(self) -> Result<(), LabError> {
         std::fs::write(self.shared.join("stop"), "").map_err(|error| LabError::Lab(format!("stop: {error}")))?;
         for worker in &self.workers {

@@ -1,8 +1,7 @@
-//! A Forebay storage cluster in a lab: one `forebayd` on each storage host, formed and used through the command line.
+//! A Forebay storage cluster in a lab, with one `forebayd` on each storage host.
 //!
-//! The hosts are the lab's nodes `s1`, `s2`, ….
-//! A node that uses the cluster is *equipped*: it gets the cluster's key and the folder for sockets. Everything else that a
-//! site would do is done here the way a site does it: by `forebay` and `mount`.
+//! The hosts are the lab's nodes `s1`, `s2`, …. A node that uses the cluster must be *equipped*, which installs the
+//! cluster key and creates the socket directory. Everything else is done as at a real site, with `forebay` and `mount`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,32 +19,32 @@ use crate::wait;
 pub const CLIENT_PROGRAM: &str = "forebay-client";
 /// Where the filesystem is mounted on every node.
 pub const MOUNT: &str = "/mnt/forebay";
-/// The cluster's key on every equipped node.
+/// Path of the cluster key on every equipped node.
 pub const KEY: &str = "/etc/forebay/cluster.key";
 /// Port of every `forebayd`.
 pub const PORT: u16 = 7000;
-/// Folder of a `forebayd` on its host.
+/// The state directory of `forebayd` on each host.
 pub const DIR: &str = "/run/lab/disk/forebay";
 
 const UP: Duration = Duration::from_secs(60);
 const ASK: Duration = Duration::from_secs(60);
 
-/// What kind of cluster.
+/// The configuration of a test cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterSettings {
     /// Name of its filesystem.
     pub filesystem: String,
     /// The erasure code, as in `4+2`.
     pub code: String,
-    /// Storage hosts that [`crate::Mounted`] starts.
+    /// Number of storage hosts that [`crate::Mounted`] starts.
     pub hosts: u32,
-    /// Of the storage hosts, how many of the last ones the cluster is not formed of.
+    /// Number of hosts, counted from the last, that are left out when the cluster is created.
     pub spare: usize,
-    /// Metadata shards.
+    /// Number of metadata shards.
     pub shards: u16,
-    /// Size of each host's one drive, in MiB.
+    /// Size of each host's single drive, in MiB.
     pub drive_mib: u64,
-    /// Filter of the daemons' logs.
+    /// The daemons' log filter (`FOREBAY_LOG`).
     pub log: String,
 }
 
@@ -63,7 +62,7 @@ impl Default for ClusterSettings {
     }
 }
 
-/// A running cluster. Dropping it does not end it: the lab's end does.
+/// A running cluster. It stops when the lab ends, not when this value is dropped.
 pub struct Cluster {
     settings: ClusterSettings,
     hosts: Vec<Node>,
@@ -72,14 +71,14 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a daemon on each storage host of the lab, forms a cluster from them and makes its filesystem.
+    /// Starts a daemon on each storage host of the lab, and creates the cluster and its filesystem.
     pub fn start(lab: &Lab, settings: &ClusterSettings) -> Result<Self, LabError> {
         let cluster = Self::unformed(lab, settings)?;
         cluster.form()?;
         Ok(cluster)
     }
 
-    /// Starts the daemons only.
+    /// Starts the daemons without creating a cluster.
     pub fn unformed(lab: &Lab, settings: &ClusterSettings) -> Result<Self, LabError> {
         let hosts: Vec<Node> = lab.names().iter().filter(|name| is_storage(name)).map(|name| lab.node(name)).collect();
         let first =
@@ -99,7 +98,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Forms the cluster and makes its filesystem.
+    /// Creates the cluster and its filesystem.
     pub fn form(&self) -> Result<(), LabError> {
         let settings = &self.settings;
         let create = own_program(&self.hosts[0], "forebay")?
@@ -111,7 +110,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives a node what it needs to use the cluster; once more after the node's power failed.
+    /// Installs the cluster key and the socket directory on a node. Call it again after the node loses power.
     pub fn equip(&self, node: &Node) -> Result<(), LabError> {
         let install = "mkdir -p /etc/forebay /run/forebay && install -m 600 /dev/stdin /etc/forebay/cluster.key";
         node.command("/bin/bash").args(["-euc", install]).input(self.key.clone()).run()?;
@@ -133,7 +132,7 @@ impl Cluster {
         self.hosts.iter().map(|node| format!("{}:{PORT}", node.address())).collect()
     }
 
-    /// The `forebayd` of a host; panics on a name that is none of the cluster's, which is a mistake in the test.
+    /// The `forebayd` of a host. Panics on an unknown host, which is a bug in the test.
     pub fn daemon(&mut self, host: &str) -> &mut Daemon {
         self.daemons.get_mut(host).unwrap_or_else(|| panic!("no storage host {host}"))
     }
@@ -155,7 +154,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// `ip:port` of a host; panics on a name that is none of the cluster's.
+    /// `ip:port` of a host. Panics on an unknown host.
     pub fn address_of(&self, host: &str) -> String {
         let place = self.hosts.iter().position(|node| node.name() == host);
         self.addresses().swap_remove(place.unwrap_or_else(|| panic!("no storage host {host}")))
@@ -166,12 +165,12 @@ impl Cluster {
         self.hosts.iter().map(|node| node.name().to_owned()).collect()
     }
 
-    /// `forebay` on an equipped node, told where the cluster is.
+    /// A `forebay` command for an equipped node, with the cluster's addresses and key already set.
     pub fn forebay(&self, node: &Node) -> Result<NodeCommand, LabError> {
         Ok(own_program(node, "forebay")?.args(["--hosts", &self.addresses().join(","), "--key", KEY]).deadline(ASK))
     }
 
-    /// What `forebay --json args…` on the first host answers.
+    /// Runs `forebay --json args…` on the first host and parses its output.
     pub fn ask(&self, args: &[&str]) -> Result<Value, LabError> {
         let said = self.forebay(&self.hosts[0])?.arg("--json").args(args).run()?;
         serde_json::from_str(&said).context(|| format!("parse what `forebay {}` answered: {said}", args.join(" ")))
@@ -193,7 +192,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Mounts the filesystem once more on a node that has it, as another client would; where that is.
+    /// Mounts the filesystem a second time on a node, as a separate client. Returns the new mount point.
     pub fn mount_again(&self, node: &Node) -> Result<String, LabError> {
         let second = format!("{MOUNT}-again");
         let source = format!("{}/{}", self.addresses().join(","), self.settings.filesystem);
@@ -204,13 +203,13 @@ impl Cluster {
         Ok(second)
     }
 
-    /// Unmounts it, which writes back everything.
+    /// Unmounts the filesystem, which flushes all its data.
     pub fn unmount(&self, node: &Node) -> Result<(), LabError> {
         node.command("umount").arg(MOUNT).deadline(ASK).run()?;
         Ok(())
     }
 
-    /// Waits until the cluster says that exactly these hosts are down.
+    /// Waits until the cluster reports exactly these hosts as down.
     pub fn wait_down(&self, down: &[&str], deadline: Duration) -> Result<(), LabError> {
         wait::until(&format!("the hosts that are down are {down:?}"), deadline, || {
             let seen = self.down()?;
@@ -218,7 +217,7 @@ impl Cluster {
         })
     }
 
-    /// Names of the hosts that the cluster says are down, in order.
+    /// The sorted names of the hosts that the cluster reports as down.
     pub fn down(&self) -> Result<Vec<String>, LabError> {
         let status = self.ask(&["status"])?;
         let hosts = status["hosts"].as_array().cloned().unwrap_or_default();
@@ -229,14 +228,14 @@ impl Cluster {
         Ok(names)
     }
 
-    /// A drive file of a host, as this machine sees it.
+    /// The path of a host's drive file outside the lab.
     pub fn drive(&self, host: &str) -> PathBuf {
         let node =
             self.hosts.iter().find(|node| node.name() == host).unwrap_or_else(|| panic!("no storage host {host}"));
         node.disk().join("drive0")
     }
 
-    /// Runs a shell script on a mounted node as alice, in a folder of hers on the mount.
+    /// Runs a shell script on a mounted node as alice, in her directory on the mount.
     pub fn as_alice(&self, node: &Node, script: &str) -> Result<String, LabError> {
         let mine = format!("{MOUNT}/alice");
         node.shell(&User::root(), &format!("test -d {mine} || install -d -o alice -g alice {mine}"))?;
@@ -249,7 +248,7 @@ impl Cluster {
     }
 }
 
-/// Deadline of a script on a mount.
+/// Timeout for a script on a mount.
 const LONG: Duration = Duration::from_secs(300);
 
 fn forebayd(node: &Node, drive_mib: u64, log: &str) -> Result<NodeCommand, LabError> {

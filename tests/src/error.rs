@@ -1,12 +1,12 @@
-//! What goes wrong in a lab, with enough beside it to see why without opening a log.
+//! Harness errors, with enough context to diagnose a failure without opening a log.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// A fault of the harness, or of a program it ran.
+/// An error of the harness or of a program that it ran.
 #[derive(Debug, thiserror::Error)]
 pub enum LabError {
-    /// A lab needs namespaces, mounts and other users' processes.
+    /// A lab needs root to create namespaces and mounts and to run processes as other users.
     #[error("a lab needs root: run this as root (it changes nothing outside its own namespaces)")]
     NotRoot,
     /// A program the harness calls is not installed.
@@ -14,7 +14,7 @@ pub enum LabError {
     MissingProgram {
         /// File name of the program.
         program: String,
-        /// Debian package that has it.
+        /// The Debian package that provides it.
         package: String,
     },
     /// A program of this workspace is not built.
@@ -31,23 +31,23 @@ pub enum LabError {
     Io {
         /// What was attempted, naming the file or process.
         what: String,
-        /// The operating system's answer.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// A condition did not come true in time.
+    /// A wait timed out.
     #[error("{what}: not so after {:.1} s{}", waited.as_secs_f64(), detail(.last_seen))]
     Deadline {
         /// The awaited condition.
         what: String,
-        /// How long was waited.
+        /// The time spent waiting.
         waited: Duration,
-        /// The last thing seen while waiting, empty when there is nothing to show.
+        /// The last observed state; may be empty.
         last_seen: String,
     },
-    /// A program ended with something else than success.
+    /// A program exited unsuccessfully.
     #[error("on {node}: `{command}` ended with {status}{}", detail(.output))]
     CommandFailed {
-        /// Where it ran.
+        /// The node on which it ran.
         node: String,
         /// The command line.
         command: String,
@@ -56,34 +56,34 @@ pub enum LabError {
         /// Its standard output and standard error.
         output: String,
     },
-    /// Daemons logged ERROR or WARN lines that nobody expected.
+    /// Daemons logged ERROR or WARN lines that the test did not expect.
     #[error("complaints in the daemons' logs that the test does not expect:\n{0}")]
     Complaints(String),
     /// The lab did not come up, or died.
     #[error("the lab {0}")]
     Lab(String),
-    /// Something to be measured was not.
+    /// A measurement failed or is missing.
     #[error("not everything was measured:\n{0}")]
     Bench(String),
-    /// Debian packages that a peer of the benchmark needs are not there and cannot be installed.
+    /// Debian packages for a benchmark baseline are missing and cannot be installed.
     #[error(
         "cannot install {packages}: apt-get install {packages} by hand, or leave it out of --peers; apt-get said:\n{said}"
     )]
     Packages {
-        /// Their names.
+        /// The package names.
         packages: String,
-        /// The end of what was said meanwhile.
+        /// The tail of the installer's output.
         said: String,
     },
-    /// A peer of the benchmark did not start, or failed at the work.
+    /// A benchmark baseline failed to start or failed during a workload.
     #[error("{error}\nthe ends of its logs:\n{logs}\nto go on without it, leave it out of --peers")]
     Peer {
-        /// What went wrong.
+        /// The underlying error.
         error: Box<LabError>,
         /// The last lines that its daemons logged.
         logs: String,
     },
-    /// An answer of Slurm could not be read.
+    /// Slurm's output could not be parsed, or Slurm is in an unexpected state.
     #[error("slurm: {0}")]
     Slurm(String),
 }
@@ -92,7 +92,7 @@ fn detail(text: &str) -> String {
     if text.trim().is_empty() { String::new() } else { format!("; seen:\n{}", text.trim_end()) }
 }
 
-/// Names what was attempted beside an I/O error.
+/// Adds a description of the attempted operation to an I/O error.
 pub trait Context<T> {
     /// Turns an I/O error into [`LabError::Io`] with `what` in front.
     fn context(self, what: impl FnOnce() -> String) -> Result<T, LabError>;

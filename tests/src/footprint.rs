@@ -1,7 +1,8 @@
-//! What a lab may have left behind, measured from `/proc` and the file system of this machine, never assumed.
+//! Finds anything that a lab left behind, by inspecting `/proc` and this machine's filesystem.
 //!
-//! Four independent looks: processes that carry the lab's mark or live in one of its namespaces, mounts whose table line
-//! names the lab's folder, namespaces of the lab that something still holds, files below the lab's folder.
+//! There are four independent checks: processes that have the lab's environment variable or are in one of its
+//! namespaces, mounts that mention the lab's directory, lab namespaces that are still in use, and files under the lab's
+//! directory.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,16 +14,16 @@ use crate::spec::{self, LabRecord};
 
 const KINDS: [&str; 5] = ["pid", "mnt", "net", "uts", "ipc"];
 
-/// What has to be gone after a lab: made while it runs, asked after its end.
+/// The resources that must be gone after a lab ends. Captured while the lab runs and checked afterwards.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Footprint {
     /// The lab's id.
     pub lab_id: String,
-    /// Its namespaces, as `/proc` names them (`net:[4026532008]`); those of this machine are not among them.
+    /// The lab's namespaces, as `/proc` names them (`net:[4026532008]`), excluding this machine's own.
     pub namespaces: BTreeSet<String>,
 }
 
-/// What is still there; each entry names the thing.
+/// The resources of a lab that still exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leftovers {
     /// Running processes: id and command line.
@@ -36,7 +37,7 @@ pub struct Leftovers {
 }
 
 impl Leftovers {
-    /// How many things are left, the `leftovers` of the demo's report.
+    /// The total number of leftovers, which the demo reports as `leftovers`.
     pub fn count(&self) -> usize {
         self.processes.len() + self.mounts.len() + self.namespaces.len() + self.files.len()
     }
@@ -48,14 +49,14 @@ impl Leftovers {
 }
 
 impl Footprint {
-    /// Of a running lab.
+    /// Captures the footprint of a running lab.
     pub(crate) fn of(record: &LabRecord) -> Self {
         let own = namespaces_of("self");
         let all = record.nodes.values().chain([&record.hub_pid]).flat_map(|pid| namespaces_of(&pid.to_string()));
         Footprint { lab_id: record.id.clone(), namespaces: all.filter(|name| !own.contains(name)).collect() }
     }
 
-    /// What of it is still there.
+    /// Finds the resources that still exist.
     pub fn leftovers(&self) -> Leftovers {
         let folder = spec::state_dir(&self.lab_id);
         let processes = processes();
@@ -84,8 +85,8 @@ impl Footprint {
         found
     }
 
-    /// Its namespaces, without those whose name another lab has by now: Linux gives the number of one that is gone to
-    /// the next.
+    /// The lab's namespaces, except those whose number now belongs to another lab. Linux reuses the numbers of
+    /// destroyed namespaces.
     fn still_its_own(&self, processes: &[Process]) -> BTreeSet<String> {
         let others = processes.iter().filter(|process| process.lab.as_ref().is_some_and(|lab| *lab != self.lab_id));
         let taken: BTreeSet<&String> = others.flat_map(|process| &process.namespaces).collect();
@@ -93,7 +94,7 @@ impl Footprint {
     }
 }
 
-/// What a lab known only by its id has left: as [`Footprint::leftovers`], without the look at its namespaces.
+/// Like [`Footprint::leftovers`] for a lab known only by its ID, and so without the namespace check.
 pub fn leftovers(lab_id: &str) -> Leftovers {
     Footprint { lab_id: lab_id.to_owned(), namespaces: BTreeSet::new() }.leftovers()
 }
@@ -102,7 +103,7 @@ pub fn leftovers(lab_id: &str) -> Leftovers {
 struct Process {
     pid: String,
     namespaces: BTreeSet<String>,
-    /// The lab it says it belongs to.
+    /// The lab that its environment or arguments name.
     lab: Option<String>,
 }
 
@@ -120,7 +121,7 @@ fn namespaces_of(pid: &str) -> BTreeSet<String> {
     KINDS.iter().filter_map(link).map(|name| name.to_string_lossy().into_owned()).collect()
 }
 
-/// The lab whose mark a process carries, or whose folder one of its arguments names.
+/// The ID of the lab in a process's environment, or else of the lab whose directory one of its arguments names.
 fn lab_of(pid: &str) -> Option<String> {
     let read = |file: &str| fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
     let (mark, folder) = (format!("{}=", spec::MARK), spec::state_dir(""));
@@ -135,7 +136,7 @@ fn lab_of(pid: &str) -> Option<String> {
 fn command_line(pid: &str) -> String {
     let bytes = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     if bytes.is_empty() {
-        // Already dead, but not yet waited for by its parent.
+        // The process has exited, but its parent has not reaped it yet.
         return fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim_end().to_owned() + " (zombie)";
     }
     String::from_utf8_lossy(&bytes).replace('\0', " ").trim_end().to_owned()

@@ -1,8 +1,9 @@
-//! The first process of the hub and of each node: builds the mounts, then reaps orphans until it is killed.
+//! The init process of the hub and of each node: sets up the mounts, then reaps orphans until it is killed.
 //!
-//! A node sees this machine's `/` with its own `/proc`, `/run`, `/tmp`, `/var/tmp`, `/mnt`, `/dev/shm` (tmpfs), its own
-//! `/etc` (an overlay: a bind of single files would be detached by the kernel whenever the machine renames a new file into
-//! place), `/usr/sbin` (an overlay with our mount program), `/home` and `/run/lab` (see [`crate::paths`]). Readiness is one byte on standard output.
+//! A node sees this machine's `/` with its own `/proc`, `/home` and `/run/lab` (see [`crate::paths`]), and with a tmpfs
+//! on `/run`, `/tmp`, `/var/tmp`, `/mnt` and `/dev/shm`. `/usr/sbin` is an overlay that adds our mount helper. `/etc`
+//! is an overlay too, because the kernel detaches a bind mount of a single file whenever the machine renames a new file
+//! over it. The init process signals readiness with one byte on standard output.
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
@@ -28,7 +29,7 @@ use crate::spec::{self, NodeSpec};
 
 const NO_DATA: Option<&str> = None;
 
-/// First process of the hub: owns the network that joins the nodes, and with its death everything ends.
+/// Runs the hub's init process. It owns the network between the nodes, and its exit kills the whole lab.
 pub fn hub(state: &Path) -> Result<(), LabError> {
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET).context(|| "make the hub's namespaces".to_owned())?;
     private_mounts()?;
@@ -39,10 +40,11 @@ pub fn hub(state: &Path) -> Result<(), LabError> {
     reap(true)
 }
 
-/// Parent of a node's first process: makes the node's namespaces and ends with it.
+/// Runs the parent of a node's init process. It creates the node's namespaces and exits when the node does.
 pub fn node_parent(state: &Path, name: &str) -> Result<(), LabError> {
-    // Ids of mount namespaces come from batches per CPU, and the kernel refuses to bind a namespace "older" than its parent:
-    // on one CPU the order is right, whatever CPU the hub was made on. The node itself runs on all of them again.
+    // Mount namespace IDs are allocated in per-CPU batches, and the kernel refuses to bind a namespace that looks older
+    // than its parent. Pinning to one CPU keeps the IDs in order, whichever CPU created the hub. The node then runs on
+    // all CPUs.
     let all = sched_getaffinity(Pid::from_raw(0)).context(|| "read the CPU set".to_owned())?;
     let first = (0..CpuSet::count()).find(|&cpu| all.is_set(cpu).unwrap_or(false)).unwrap_or(0);
     let mut one = CpuSet::new();
@@ -63,7 +65,7 @@ pub fn node_parent(state: &Path, name: &str) -> Result<(), LabError> {
     Err(LabError::Lab(format!("node {name} ended ({status})")))
 }
 
-/// First process of a node.
+/// Runs a node's init process.
 pub fn node(state: &Path, name: &str) -> Result<(), LabError> {
     let dir = spec::node_dir(state, name);
     let node: NodeSpec = spec::read(&dir.join("spec.json"))?;
@@ -83,7 +85,7 @@ pub fn node(state: &Path, name: &str) -> Result<(), LabError> {
         tmpfs(Path::new(target), mode)?;
     }
     mount(Some(&run), "/run", NO_DATA, MsFlags::MS_MOVE, NO_DATA).context(|| "move /run into place".to_owned())?;
-    // Last: the lab's own state folder lies below it.
+    // Mount this last, because it hides the lab's state directory.
     tmpfs(Path::new(spec::STATE_PARENT), "1777")?;
     tell_ready()?;
     reap(false)
@@ -107,7 +109,7 @@ fn bind(source: &Path, target: &Path) -> Result<(), LabError> {
         .context(|| format!("bind {} on {}", source.display(), target.display()))
 }
 
-/// Builds the node's `/run` aside, because folders to be bound may themselves lie below what it will cover.
+/// Builds the node's `/run` in a staging location, because bind sources may be under the `/run` that it will hide.
 fn stage_run(node: &NodeSpec, dir: &Path) -> Result<PathBuf, LabError> {
     let run = dir.join("run");
     tmpfs(&run, "755")?;
@@ -132,7 +134,8 @@ fn stage_run(node: &NodeSpec, dir: &Path) -> Result<PathBuf, LabError> {
     Ok(run)
 }
 
-/// Lays a writable layer of the node's own over a folder of this machine, with the files of `between` between the two.
+/// Mounts a private writable overlay on `target`. `between` is an optional read-only layer above the machine's own
+/// files.
 fn overlay(target: &str, between: Option<&Path>, layers: &Path) -> Result<(), LabError> {
     tmpfs(layers, "755")?;
     let (upper, work) = (layers.join("upper"), layers.join("work"));
@@ -150,18 +153,18 @@ fn slurm_tree(state: &Path) -> Option<PathBuf> {
     fs::read_link(state.join(slurm_release::LINK)).ok()
 }
 
-/// Puts the commands and libraries of another Slurm release in place of the installed ones. They include a newer C library, on
-/// which this machine's programs run as well.
+/// Overlays the installed Slurm's commands and libraries with those of another release. They include a newer C library,
+/// which this machine's programs can also use.
 fn replace_slurm(tree: &Path, dir: &Path) -> Result<(), LabError> {
     let libraries = format!("lib/{}-linux-gnu", std::env::consts::ARCH);
     overlay("/usr/bin", Some(&tree.join("bin")), &dir.join("bin"))?;
     overlay(&format!("/usr/{libraries}"), Some(&tree.join(&libraries)), &dir.join("lib"))?;
-    // Slurm tries every plugin in this folder and complains of those of another release, so none may show through.
+    // Slurm tries to load every plugin in this directory and warns about those of another release, so hide them all.
     let plugins = Path::new(&libraries).join("slurm-wlm");
     bind(&tree.join(&plugins), &Path::new("/usr").join(plugins))
 }
 
-/// `mount -t forebay` looks for `/sbin/mount.forebay`, and nowhere else.
+/// Installs the mount helper. `mount -t forebay` looks for it only at `/sbin/mount.forebay`.
 fn sbin(dir: &Path, slurm: Option<&Path>) -> Result<(), LabError> {
     overlay("/usr/sbin", slurm.map(|tree| tree.join("sbin")).as_deref(), &dir.join("sbin"))?;
     let link = Path::new("/usr/sbin/mount.forebay");
@@ -196,7 +199,7 @@ fn add_accounts(file: &str, users: &[User], line: impl Fn(&User) -> String) -> R
     write_etc(file, &text)
 }
 
-/// Lets go of mounts that belong to others: a private copy would keep them busy after this machine unmounts them.
+/// Detaches unrelated mounts. This namespace's private copies would keep them busy after the machine unmounts them.
 fn drop_foreign_mounts(keep: &[PathBuf]) {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     for line in table.lines().rev() {
@@ -205,7 +208,7 @@ fn drop_foreign_mounts(keep: &[PathBuf]) {
         let disk = source.starts_with("/dev/") && !point.starts_with("/mnt") && !point.starts_with("/media");
         let needed = point == Path::new("/") || keep.iter().any(|path| path.starts_with(&point));
         if !system && !needed && (!disk || kind.starts_with("fuse")) {
-            // A mount that cannot be let go of is only a pinned copy, not a fault of the lab.
+            // A failure only leaves a pinned copy of the mount, which does not affect the lab.
             let _ = umount2(&point, MntFlags::MNT_DETACH);
         }
     }
@@ -224,7 +227,7 @@ fn tell_ready() -> Result<(), LabError> {
     stdout.write_all(b"r").and_then(|()| stdout.flush()).context(|| "tell that the node is ready".to_owned())
 }
 
-/// Reaps orphans; with `lifeline`, ends when standard input closes.
+/// Reaps orphans. With `lifeline`, returns when standard input closes.
 fn reap(lifeline: bool) -> Result<(), LabError> {
     let mut set = SigSet::empty();
     set.add(Signal::SIGCHLD);

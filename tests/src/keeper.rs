@@ -1,11 +1,12 @@
-//! The keeper: the one process of a lab outside its namespaces, which ends the lab and removes its files.
+//! The keeper: a supervisor outside the lab's namespaces that shuts the lab down and removes its files.
 //!
-//! Protocol: the owner starts `forebay-lab __keeper <id>` in a process group of its own and holds the write end of its
-//! standard input, the *lifeline*. The keeper starts the hub's first process, writes the hub's process id and a newline to its
-//! standard output, and waits. The lab ends when the lifeline closes (the owner dropped the lab, or died in any way), when the
-//! keeper gets SIGTERM, or when the hub dies. The byte `K` on the lifeline detaches the lab: it then outlives its owner.
-//! Invariants: the hub's first process ends when the keeper's end of its standard input closes, so killing the keeper ends the
-//! lab as well; then only files stay, which the next lab sweeps up.
+//! The lab's owner starts `forebay-lab __keeper <id>` in a separate process group and holds the write end of its
+//! standard input, the *lifeline*. The keeper starts the hub's init process, prints the hub's PID and a newline, and
+//! waits. The lab ends when the lifeline closes (the owner dropped the lab or died), when the keeper gets SIGTERM, or
+//! when the hub dies. The byte `K` on the lifeline detaches the lab, which then outlives its owner.
+//!
+//! The hub's init process exits when the keeper's end of its standard input closes, so killing the keeper also ends the
+//! lab. Only files then remain, and the next lab removes them.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -24,9 +25,9 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use crate::error::{Context, LabError};
 use crate::{spec, wait};
 
-/// How long the hub's processes may take to be gone after SIGKILL.
+/// Timeout for the hub's processes to exit after SIGKILL.
 const HUB_END: Duration = Duration::from_secs(60);
-/// The lifeline's byte that lets the lab outlive its owner.
+/// The lifeline byte that lets the lab outlive its owner.
 pub const DETACH: u8 = b'K';
 
 /// Runs the keeper of lab `id` until the lab has ended and its files are gone.
@@ -111,7 +112,7 @@ fn end_hub(hub: &mut Child) -> Result<(), LabError> {
     .map(|_| ())
 }
 
-/// Removes the files of a lab, or of a node without power. Its mounts were in namespaces that have ended, so nothing can be mounted below.
+/// Removes the files of a lab or of a powered-off node. Their mount namespaces are gone, so nothing is mounted below.
 pub fn remove(state: &Path) -> Result<(), LabError> {
     match std::fs::remove_dir_all(state) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

@@ -1,10 +1,12 @@
-//! A lab: named nodes with their own processes, network, mounts and host name, on one machine, gone without trace at its end.
+//! A lab: named nodes on one machine, each with its own processes, network, mounts and host name. It leaves nothing
+//! behind.
 //!
-//! The *hub* is a process namespace that holds all nodes and the bridge between them; killing its first process kills
-//! everything. The [`crate::keeper`] does that when the lab is dropped or its owner dies in any way. The owner enters
-//! namespaces to run commands, so it needs no agent inside.
-//! Invariants: nothing is mounted, linked or configured outside the hub; every child of the owner inside the hub is reaped
-//! before the lab is gone, because a process namespace ends only then.
+//! The *hub* is a PID namespace that contains all nodes and the bridge between them, so killing its init process kills
+//! everything. The [`crate::keeper`] does that when the lab is dropped or its owner dies. The owner runs commands by
+//! entering a node's namespaces, so nodes need no agent.
+//!
+//! Invariants: nothing is mounted, linked or configured outside the hub. The owner reaps all its children inside the
+//! hub during shutdown, because a PID namespace cannot end until they are reaped.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -32,13 +34,13 @@ use crate::{paths, wait};
 
 /// The harness's own program.
 pub const PROGRAM: &str = "forebay-lab";
-/// The node that carries Slurm's controller.
+/// The node that runs Slurm's controller.
 pub const CONTROLLER: &str = "ctl";
 
 const START: Duration = Duration::from_secs(60);
 const END: Duration = Duration::from_secs(90);
 
-/// How many nodes a lab has, and what they see.
+/// Configures a lab's nodes and the directories that they see.
 #[derive(Default)]
 pub struct Builder {
     names: Vec<String>,
@@ -47,7 +49,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Adds the controller `ctl` and compute nodes `n1` … `nN` (the nodes only; [`crate::Slurm::start`] starts Slurm on them).
+    /// Adds the controller `ctl` and compute nodes `n1` … `nN`. [`crate::Slurm::start`] starts Slurm on them.
     pub fn slurm_nodes(self, count: u32) -> Self {
         (1..=count).fold(self.node(CONTROLLER), |builder, n| builder.node(&format!("n{n}")))
     }
@@ -89,7 +91,7 @@ impl Builder {
         make_state(&state)?;
         slurm_release.link_into(&state)?;
         let keeper = Keeper::start(&program, &id).inspect_err(|_| {
-            // Nothing runs: without a keeper the files are the only thing to take back.
+            // Nothing is running without a keeper, so only the files need cleaning up.
             let _ = keeper::remove(&state);
         })?;
         let record = LabRecord {
@@ -123,7 +125,7 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// A lab to be described.
+    /// Returns a builder for a new lab.
     pub fn builder() -> Builder {
         Builder::default()
     }
@@ -138,7 +140,7 @@ impl Lab {
         &self.slurm_release
     }
 
-    /// The node `name`; panics on a name the lab was not built with, which is a mistake in the test.
+    /// The node `name`. Panics on an unknown name, which is a bug in the test.
     pub fn node(&self, name: &str) -> Node {
         assert!(self.inner.address(name).is_some(), "the lab has no node {name}");
         Node::new(self.inner.clone(), name.to_owned())
@@ -149,17 +151,17 @@ impl Lab {
         self.inner.hosts.iter().map(|(name, _)| name.clone()).collect()
     }
 
-    /// The shared folder, as this machine sees it ([`paths::SHARED`] inside).
+    /// The shared directory's path outside the lab ([`paths::SHARED`] inside).
     pub fn shared(&self) -> PathBuf {
         self.inner.state.join("shared")
     }
 
-    /// The cold tier's folder, as this machine sees it ([`paths::COLD`] inside).
+    /// The cold tier directory's path outside the lab ([`paths::COLD`] inside).
     pub fn cold(&self) -> PathBuf {
         self.inner.state.join("cold")
     }
 
-    /// The folder of all logs, as this machine sees it ([`paths::LOG`] inside).
+    /// The log directory's path outside the lab ([`paths::LOG`] inside).
     pub fn logs(&self) -> PathBuf {
         self.inner.state.join("log")
     }
@@ -169,50 +171,50 @@ impl Lab {
         self.inner.state.join("slurm")
     }
 
-    /// Cuts the power of a node: every process and mount of it is gone at once, its disk stays.
+    /// Simulates a power failure: all of the node's processes and mounts disappear at once, and its disk remains.
     pub fn power_fail(&self, name: &str) -> Result<(), LabError> {
         self.inner.power_fail(name)
     }
 
-    /// Boots a node after [`Self::power_fail`]; its daemons are the caller's to start.
+    /// Boots a node after [`Self::power_fail`]. The caller must start its daemons.
     pub fn boot(&self, name: &str) -> Result<(), LabError> {
         self.inner.boot(&[name.to_owned()])
     }
 
-    /// What has to be gone when this lab has ended.
+    /// The resources that must be gone after this lab ends.
     pub fn footprint(&self) -> Footprint {
         Footprint::of(&self.inner.lock().record)
     }
 
-    /// What ends the lab from another thread, while this one uses it.
+    /// Returns a handle with which another thread can stop the lab.
     pub fn stopper(&self) -> Stopper {
         Stopper { inner: self.inner.clone(), keeper_pid: self.keeper.process.id() }
     }
 
-    /// Keeps the logs beside the build outputs, for somebody to look at after the lab's end.
+    /// Copies the logs to the build directory, so that they can be read after the lab ends.
     pub fn save_logs(&self) {
         self.inner.save_logs();
     }
 
-    /// The test provokes complaints (ERROR and WARN lines of our daemons) that hold one of these texts, in
-    /// which `*` stands for anything. Any other fails it when the lab is dropped.
+    /// Allows ERROR and WARN lines of our daemons that contain one of these patterns, in which `*` is a wildcard. Any
+    /// other such line fails the test when the lab is dropped.
     pub fn expect_logged(&self, texts: &[&str]) {
         self.inner.expected.add(texts);
     }
 
-    /// Whatever daemons complain of is no failure.
+    /// Allows all ERROR and WARN lines.
     pub fn expect_anything_logged(&self) {
         self.inner.expected.add_everything();
     }
 
-    /// Ends the lab and reports what it failed to end.
+    /// Shuts the lab down. Fails if the shutdown fails or a daemon logged an unexpected error or warning.
     pub fn end(mut self) -> Result<(), LabError> {
         let complaints = self.complaints();
         self.keeper.end(&self.inner)?;
         if complaints.is_empty() { Ok(()) } else { Err(LabError::Complaints(complaints)) }
     }
 
-    /// What our daemons complained of, once: keeps the logs when there is anything.
+    /// Returns the daemons' unexpected log lines, and saves the logs if there are any. Empty once the lab has ended.
     fn complaints(&self) -> String {
         if self.keeper.over || !self.logs().exists() {
             return String::new();
@@ -224,7 +226,8 @@ impl Lab {
         found
     }
 
-    /// Waits until somebody else ends the lab (`forebay-lab down`, or a signal to this process, which then does not return).
+    /// Waits until the lab is stopped from outside by `forebay-lab down`. If a signal ends this process, it never
+    /// returns.
     pub fn wait_for_end(mut self) -> Result<(), LabError> {
         while self.keeper.process.try_wait().context(|| "wait for the keeper".to_owned())?.is_none() {
             self.inner.reap();
@@ -233,15 +236,15 @@ impl Lab {
         self.keeper.end(&self.inner)
     }
 
-    /// Lets the lab outlive this process, which should end soon: commands it has started stay its children, and the lab cannot be
-    /// gone before it. `forebay-lab down <id>` ends the lab. The result is the id.
+    /// Lets the lab outlive this process, and returns its ID for `forebay-lab down <id>`. This process should exit
+    /// soon: the commands that it started remain its children, and the lab cannot finish shutting down before it exits.
     pub fn detach(mut self) -> Result<String, LabError> {
         self.keeper.detach()?;
         Ok(self.inner.id.clone())
     }
 }
 
-/// Ends a lab that somebody else owns. The owner's later calls fail.
+/// Stops a lab that another thread owns. The owner's later calls fail.
 pub struct Stopper {
     inner: Arc<Inner>,
     keeper_pid: u32,
@@ -335,7 +338,7 @@ impl Keeper {
     }
 }
 
-/// What the lab's handles share.
+/// State shared by the lab's handles.
 pub(crate) struct Inner {
     id: String,
     state: PathBuf,
@@ -372,7 +375,7 @@ impl Inner {
         self.lock().record.nodes.get(name).copied().ok_or_else(|| LabError::NodeDown(name.to_owned()))
     }
 
-    /// Takes note of a child of this process inside the hub, so that its end does not go unnoticed.
+    /// Registers a child of this process inside the hub, so that it is reaped when it exits.
     pub(crate) fn watch(&self, child: NodeChild) {
         let mut shared = self.lock();
         shared.children.retain(|child| matches!(child.ended(), Ok(None)));
@@ -383,7 +386,7 @@ impl Inner {
         self.lock().children.retain(|child| matches!(child.ended(), Ok(None)));
     }
 
-    /// Keeps the logs of a failed test beside the build outputs.
+    /// Copies the logs of a failed test to the build directory.
     fn save_logs(&self) {
         let target = paths::build_dir().join("lab-logs").join(&self.id);
         let copy = || {
@@ -403,7 +406,7 @@ impl Inner {
         self.ip(self.lock().record.hub_pid, "link add br0 type bridge\nlink set br0 up\nlink set lo up\n")
     }
 
-    /// Runs a batch of `ip` commands in the network of process `pid`.
+    /// Runs a batch of `ip` commands in the network namespace of process `pid`.
     fn ip(&self, pid: u32, batch: &str) -> Result<(), LabError> {
         let namespaces = Namespaces::network_of(pid).context(|| format!("enter the network of process {pid}"))?;
         let mut command = Command::new("ip");
@@ -418,7 +421,7 @@ impl Inner {
         Err(LabError::Lab(format!("network: ip said: {}", String::from_utf8_lossy(&output.stderr))))
     }
 
-    /// Starts the first processes of these nodes and plugs them into the network.
+    /// Starts the init processes of these nodes and connects them to the network.
     fn boot(&self, names: &[String]) -> Result<(), LabError> {
         let hub_pid = self.lock().record.hub_pid;
         let hub = Namespaces::of(hub_pid).context(|| "enter the hub".to_owned())?;
@@ -431,7 +434,7 @@ impl Inner {
             inits.push((name, pid));
             self.watch(NodeChild::adopt(format!("node {name}"), parent));
         }
-        // A bridge port of an earlier boot goes some time after its namespace, when the kernel comes to it.
+        // The kernel removes the bridge port of an earlier boot asynchronously, some time after its namespace ends.
         wait::until("the nodes' old network links are gone", START, || {
             let old = self.link_names(hub_pid)?;
             let stale: Vec<_> = names.iter().filter(|name| old.contains(&format!("v-{name}"))).collect();
@@ -466,7 +469,7 @@ impl Inner {
         hub.spawn(&mut command).context(|| format!("start node {name}"))
     }
 
-    /// Waits until a node's first process is ready; the result is its id on this machine's numbering.
+    /// Waits until a node's init process is ready. Returns its PID outside the lab.
     fn await_node(&self, name: &str, parent: &mut Child) -> Result<u32, LabError> {
         let mut ready = [0];
         let mut stdout = parent.stdout.take().expect("the node's output is piped");
@@ -498,7 +501,7 @@ fn address(place: u16) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, high, low)
 }
 
-/// The owner's process id, which [`sweep`] looks at, and something that no earlier lab of the same number had.
+/// A new lab ID: the owner's PID, which [`sweep`] checks, plus a timestamp and a counter in case the PID is reused.
 fn new_id() -> String {
     use std::sync::atomic::{AtomicU32, Ordering};
     static LABS: AtomicU32 = AtomicU32::new(1);
@@ -528,7 +531,7 @@ fn make_state(state: &Path) -> Result<(), LabError> {
     Ok(())
 }
 
-/// Removes the files of labs whose owner and keeper were both killed before they could.
+/// Removes the files of labs whose owner and keeper were both killed before they could clean up.
 fn sweep() {
     let alive = |pid: &str| Path::new("/proc").join(pid).exists();
     for entry in fs::read_dir(spec::STATE_PARENT).into_iter().flatten().flatten() {

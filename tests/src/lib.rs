@@ -1,11 +1,14 @@
-//! The harness of Forebay's real-process tests, its demo and its benchmark.
+//! The harness for Forebay's real-process tests, demo and benchmark.
 //!
-//! Job: run whole clusters on one machine without touching it. A [`lab::Lab`] is one process tree in namespaces of its
-//! own, with named nodes that have their own address, mounts, processes and host name; [`slurm::Slurm`] runs a real
-//! Slurm on such nodes; [`process::Daemon`] runs one of our daemons; [`logs`] reads what they said; [`churn`] keeps mounts busy; [`footprint`] measures
-//! what is left after the end; [`cluster`] and [`site`] run Forebay itself, [`demo`] shows it and [`bench`] measures it; [`tidy`] checks the source tree itself.
-//! Invariants: every wait has a deadline; everything a lab made is gone after it, however its owner ended; no `unsafe`.
-//! This crate knows the programs of Forebay by name only and links none of them.
+//! It runs whole clusters on one machine without changing that machine. A [`lab::Lab`] is a process tree in private
+//! namespaces, with named nodes that each have their own address, mounts, processes and host name.
+//!
+//! * [`cluster`] and [`site`] run Forebay, [`slurm::Slurm`] runs a real Slurm, and [`process::Daemon`] runs one daemon.
+//! * [`churn`] generates metadata load, [`logs`] checks the daemons' logs, and [`footprint`] finds leftovers.
+//! * [`demo`] and [`bench`] implement the demo and the benchmark, and [`tidy`] checks the source tree.
+//!
+//! Invariants: every wait has a timeout; a lab leaves nothing behind, however its owner exits; no `unsafe`. This crate
+//! runs Forebay's programs by name and links none of them.
 #![forbid(unsafe_code)]
 
 pub mod bench;

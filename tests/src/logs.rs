@@ -1,17 +1,18 @@
-//! What daemons logged: a test fails on any line of level ERROR or WARN that it does not expect.
+//! Log checking: a test fails on any ERROR or WARN line that it does not expect.
 //!
-//! A [`crate::Lab`] looks at the logs of our daemons when it ends; a test that provokes a complaint says so beforehand
-//! ([`crate::Lab::expect_logged`]). Understands the lines of `tracing`'s formatters (plain and JSON) and panics; everything else is taken as continuation.
+//! A [`crate::Lab`] scans our daemons' logs when it ends. A test that provokes such a line declares it beforehand with
+//! [`crate::Lab::expect_logged`]. The scanner recognizes `tracing`'s plain and JSON formats and panics, and treats all
+//! other lines as continuations.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use crate::error::{Context, LabError};
 
-/// A line that asks for attention.
+/// An ERROR, WARN or panic line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogLine {
-    /// The log.
+    /// The log file.
     pub file: PathBuf,
     /// Line number, from 1.
     pub line: usize,
@@ -19,8 +20,8 @@ pub struct LogLine {
     pub text: String,
 }
 
-/// All ERROR, WARN and panic lines of the logs in `dir` whose file name holds one of `programs`, except those that hold one of
-/// the `expected` texts.
+/// Returns the ERROR, WARN and panic lines of the logs in `dir` whose path contains one of `programs`, except lines
+/// that match one of the `expected` patterns.
 pub fn unexpected(dir: &Path, programs: &[&str], expected: &[&str]) -> Result<Vec<LogLine>, LabError> {
     let mut files: Vec<PathBuf> = std::fs::read_dir(dir)
         .context(|| format!("list {}", dir.display()))?
@@ -42,34 +43,34 @@ pub fn unexpected(dir: &Path, programs: &[&str], expected: &[&str]) -> Result<Ve
     Ok(found)
 }
 
-/// Daemons whose logs are looked at when a lab ends.
+/// Daemons whose logs are checked when a lab ends.
 const DAEMONS: [&str; 3] = ["forebayd", "forebay-client", "forebay-stagerd"];
 
-/// What the daemons of a lab may complain of.
+/// Patterns of the log lines that a test allows. `None` allows every line.
 #[derive(Debug)]
 pub struct Expected(Mutex<Option<Vec<String>>>);
 
 impl Default for Expected {
-    /// Nothing.
+    /// Allows no errors or warnings.
     fn default() -> Self {
         Expected(Mutex::new(Some(Vec::new())))
     }
 }
 
 impl Expected {
-    /// Lines that hold one of these texts are fine; `*` in a text stands for anything.
+    /// Allows lines that contain one of these patterns, in which `*` is a wildcard.
     pub fn add(&self, texts: &[&str]) {
         if let Some(expected) = self.0.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
             expected.extend(texts.iter().map(|&text| text.to_owned()));
         }
     }
 
-    /// Every line is fine.
+    /// Allows every line.
     pub fn add_everything(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// What else the daemons whose logs are in `dir` complained of, a line each; empty for nothing.
+    /// Returns the unexpected lines of the daemons' logs in `dir`, or an empty string if there are none.
     pub fn complaints(&self, dir: &Path) -> Result<String, LabError> {
         let expected = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let Some(expected) = expected else { return Ok(String::new()) };
@@ -85,7 +86,7 @@ fn in_text(text: &str, expected: &[&str]) -> Vec<(usize, String)> {
     lines.filter(|(_, line)| asks_attention(line) && !expected.iter().any(|text| holds(line, text))).collect()
 }
 
-/// Whether a line holds a text, in which `*` stands for anything.
+/// Whether a line contains a pattern, in which `*` is a wildcard.
 fn holds(line: &str, text: &str) -> bool {
     let mut rest = Some(line);
     for part in text.split('*') {

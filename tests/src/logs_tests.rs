@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn errors_warnings_and_panics_are_found_and_the_rest_is_not() {
+fn only_errors_warnings_and_panics_are_found() {
     let text = "2026-11-20T13:00:00Z  INFO forebayd: an ERROR in prose\n\
                 2026-11-20T13:00:01Z \u{1b}[31mERROR\u{1b}[0m forebayd: drive lost\n\
                 2026-11-20T13:00:02Z  WARN forebayd: slow drive d1\n\
@@ -14,7 +14,7 @@ fn errors_warnings_and_panics_are_found_and_the_rest_is_not() {
 }
 
 #[test]
-fn a_star_in_what_is_expected_stands_for_anything_between_and_nothing_else() {
+fn star_in_a_pattern_is_a_wildcard() {
     let line = "t  WARN c: request failed op=\"Read\" ino=ino-7 error=no success within 4000 ms";
     for text in ["op=\"Read\" * error=no success", "request failed", "WARN*4000 ms", "*"] {
         assert!(holds(line, text), "{text}");
@@ -25,7 +25,7 @@ fn a_star_in_what_is_expected_stands_for_anything_between_and_nothing_else() {
 }
 
 #[test]
-fn complaints_of_our_daemons_are_found_unless_expected() {
+fn daemon_errors_are_reported_unless_expected() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("s1-forebayd.log"), "t  INFO x: fine\nt ERROR x: drive lost\n").unwrap();
     std::fs::write(dir.path().join("n1-slurmd.log"), "t ERROR x: not ours\n").unwrap();
@@ -39,6 +39,6 @@ fn complaints_of_our_daemons_are_found_unless_expected() {
 }
 
 #[test]
-fn colours_are_taken_off() {
+fn colours_are_stripped() {
     assert_eq!(plain("\u{1b}[2m12:00\u{1b}[0m \u{1b}[33mWARN\u{1b}[0m x"), "12:00 WARN x");
 }

@@ -1,4 +1,4 @@
-//! The usual stage of a filesystem test: storage hosts, six unless set otherwise, and clients with the filesystem mounted; no Slurm.
+//! The standard fixture for filesystem tests: storage hosts (six by default) and mounted clients, without Slurm.
 
 pub mod staged;
 
@@ -15,7 +15,7 @@ use crate::site::cold_folder;
 use crate::wait;
 
 const REPORTED: Duration = Duration::from_secs(60);
-/// How long restoring the little that there is may take, and looking at all of it, on a machine that does much else.
+/// Timeout for rebuilding or checking a test's small amount of data on a busy machine.
 const RESTORED: Duration = Duration::from_secs(240);
 
 /// A cluster with clients `c1`, `c2`, …
@@ -24,12 +24,12 @@ pub struct Mounted {
     pub cluster: Cluster,
     /// The clients, in order; their filesystem is mounted.
     pub clients: Vec<Node>,
-    /// The lab; ends after the others.
+    /// The lab. Declared last, so that it is dropped last.
     pub lab: Lab,
 }
 
 impl Mounted {
-    /// Starts the hosts and so many clients.
+    /// Starts the hosts and `clients` clients.
     pub fn start(clients: u32, settings: &ClusterSettings) -> Result<Self, LabError> {
         let names: Vec<String> = (1..=clients).map(|number| format!("c{number}")).collect();
         let builder =
@@ -41,7 +41,7 @@ impl Mounted {
         Ok(Mounted { cluster, clients, lab })
     }
 
-    /// A client, from 0.
+    /// The client with this zero-based index.
     pub fn client(&self, place: usize) -> &Node {
         &self.clients[place]
     }
@@ -51,18 +51,18 @@ impl Mounted {
         self.cluster.as_alice(self.client(place), script)
     }
 
-    /// Unmounts and mounts on a client: everything is written back, nothing is cached any more.
+    /// Remounts a client, which flushes all its data and empties its caches.
     pub fn remount(&self, place: usize) -> Result<(), LabError> {
         self.cluster.unmount(self.client(place))?;
         self.cluster.mount(self.client(place))
     }
 
-    /// A path on the mount of client `place`, as this machine reaches it.
+    /// The path by which this machine reaches `below` on the mount of client `place`.
     pub fn path(&self, place: usize, below: &str) -> Result<PathBuf, LabError> {
         Ok(self.client(place).root()?.join(Path::new(MOUNT).strip_prefix("/").expect("absolute")).join(below))
     }
 
-    /// Makes a folder of the cold tier, as this machine sees it; its tier is not attached by that.
+    /// Creates a directory in the cold tier and returns its path outside the lab. Does not attach the tier.
     pub fn cold_folder(&self, name: &str) -> Result<PathBuf, LabError> {
         cold_folder(&self.lab.cold(), name)
     }
@@ -74,15 +74,15 @@ impl Mounted {
         Ok(())
     }
 
-    /// Chunks that drives found damaged, in all.
+    /// The total number of corrupt chunks that the drives have found.
     pub fn corrupt_chunks(&self) -> Result<u64, LabError> {
         let status = self.cluster.ask(&["status"])?;
         let drives = status["drives"].as_array().cloned().unwrap_or_default();
         Ok(drives.iter().filter_map(|drive| drive["corrupt_chunks"].as_u64()).sum())
     }
 
-    /// Waits until nothing is being restored, then has hosts compare all chunks with what was written, and names, extents and
-    /// counts with each other: nothing may be missing and nothing damaged. What a test of failures ends with. All hosts have to run.
+    /// Waits for full redundancy, then runs `scrub` and `fsck`, which must find nothing missing or corrupt. Fault tests
+    /// end with this check. All hosts must be running.
     pub fn check_sound(&self) -> Result<(), LabError> {
         let whole =
             |status: &Value| status["redundancy"]["whole"] == true && status["redundancy"]["metadata_whole"] == true;
@@ -93,7 +93,7 @@ impl Mounted {
         Ok(())
     }
 
-    /// Waits until the status of the cluster is as wanted.
+    /// Waits until the cluster status satisfies `wanted`.
     pub fn wait_status(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Result<Value, LabError> {
         self.wait_status_within(REPORTED, what, wanted)
     }

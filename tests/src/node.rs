@@ -18,9 +18,9 @@ use crate::lab::Inner;
 use crate::ns::Namespaces;
 use crate::{paths, spec, wait};
 
-/// Deadline of a command that sets none.
+/// Default timeout for a command.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(60);
-/// How long a killed process may take to be gone.
+/// Timeout for a killed process to exit.
 const KILL_DEADLINE: Duration = Duration::from_secs(20);
 /// Search path of commands on a node.
 pub const PATH: &str = "/run/lab/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -66,7 +66,7 @@ impl User {
     }
 }
 
-/// A named node of a running lab. Cloning is cheap; the lab's end makes every use fail with a clear error.
+/// A named node of a running lab. Cloning is cheap. After the lab ends, every use fails with a clear error.
 #[derive(Clone)]
 pub struct Node {
     inner: Arc<Inner>,
@@ -88,28 +88,28 @@ impl Node {
         self.inner.address(&self.name).expect("a node is made with its address")
     }
 
-    /// The node's own disk as this machine sees it (inside it is [`paths::DISK`]); survives a power failure.
+    /// The path of the node's disk outside the lab ([`paths::DISK`] inside). The disk survives a power failure.
     pub fn disk(&self) -> PathBuf {
         spec::node_dir(self.inner.state(), &self.name).join("disk")
     }
 
-    /// The node's `/`, mounts included, as this machine reaches it.
+    /// The path by which this machine reaches the node's `/`, including its mounts.
     pub fn root(&self) -> Result<PathBuf, LabError> {
         Ok(PathBuf::from(format!("/proc/{}/root", self.inner.init_pid(&self.name)?)))
     }
 
-    /// Where the log of `program` on this node goes, as this machine sees it.
+    /// The path, outside the lab, of the log of `program` on this node.
     pub fn log_path(&self, program: &str) -> PathBuf {
         self.inner.state().join("log").join(format!("{}-{program}.log", self.name))
     }
 
-    /// A command to be run on this node as root, with a clean environment. `program` without a slash is looked up in the build
-    /// outputs and the system's folders.
+    /// Builds a command that runs on this node as root, with a clean environment. A `program` without a slash is looked
+    /// up in the build outputs and the system directories.
     pub fn command(&self, program: impl AsRef<OsStr>) -> NodeCommand {
         NodeCommand::new(self.clone(), program.as_ref())
     }
 
-    /// Runs `script` in a shell on this node as `user`; the result is its standard output.
+    /// Runs `script` in a shell on this node as `user`. Returns its standard output.
     pub fn shell(&self, user: &User, script: &str) -> Result<String, LabError> {
         self.command("/bin/bash").args(["-euc", script]).user(user).run()
     }
@@ -124,10 +124,10 @@ pub struct NodeCommand {
     deadline: Duration,
 }
 
-/// What a finished command said.
+/// The exit status and output of a finished command.
 #[derive(Debug)]
 pub struct Output {
-    /// How it ended.
+    /// Exit status.
     pub status: ExitStatus,
     /// Standard output.
     pub stdout: String,
@@ -139,7 +139,7 @@ impl NodeCommand {
     fn new(node: Node, program: &OsStr) -> Self {
         let mut command = Command::new(program);
         command.env_clear().env("PATH", PATH).env("LANG", "C.UTF-8").env(spec::MARK, node.inner.id());
-        // A Ctrl-C on the terminal is for the lab's owner, who ends the lab in order.
+        // Use a separate process group, so that Ctrl-C reaches only the lab's owner, which shuts the lab down cleanly.
         command.process_group(0);
         let line = vec![program.to_owned()];
         NodeCommand { node, line, command, input: Vec::new(), deadline: COMMAND_DEADLINE }.user(&User::root())
@@ -179,7 +179,7 @@ impl NodeCommand {
         self
     }
 
-    /// Gives it these bytes as standard input (default: none).
+    /// Sets its standard input (default: empty).
     pub fn input(mut self, bytes: impl Into<Vec<u8>>) -> Self {
         self.input = bytes.into();
         self
@@ -196,7 +196,7 @@ impl NodeCommand {
         self.line.iter().map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
     }
 
-    /// Starts it, with both outputs appended to the file `log` of this machine.
+    /// Starts the command, and appends its standard output and error to `log`, a path outside the lab.
     pub fn spawn(mut self, log: &Path) -> Result<NodeChild, LabError> {
         let open = || File::options().create(true).append(true).open(log);
         let out = open().context(|| format!("open {}", log.display()))?;
@@ -204,7 +204,7 @@ impl NodeCommand {
         self.start(out.into(), err.into())
     }
 
-    /// Runs it to its end. Ending with an error is not an error here.
+    /// Runs the command to completion. A non-zero exit status is not an error.
     pub fn output(mut self) -> Result<Output, LabError> {
         let spool = || tempfile::tempfile().context(|| "make a temporary file".to_owned());
         let (mut out, mut err) = (spool()?, spool()?);
@@ -228,7 +228,7 @@ impl NodeCommand {
         }
     }
 
-    /// Runs it to its end; anything but success is an error. The result is its standard output.
+    /// Runs the command to completion and returns its standard output. Fails unless it exits successfully.
     pub fn run(self) -> Result<String, LabError> {
         let (node, command) = (self.node.name.clone(), self.line());
         let output = self.output()?;
@@ -266,7 +266,7 @@ fn read_back(file: &mut File) -> Result<String, LabError> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// A program running on a node. Dropping it does not end it: the lab's end does.
+/// A program running on a node. It stops when the lab ends, not when this value is dropped.
 #[derive(Clone)]
 pub struct NodeChild {
     line: String,
@@ -274,7 +274,7 @@ pub struct NodeChild {
 }
 
 impl NodeChild {
-    /// Wraps a process of the harness's own inside the hub.
+    /// Wraps one of the harness's own child processes inside the hub.
     pub(crate) fn adopt(line: String, child: Child) -> Self {
         NodeChild { line, child: Arc::new(Mutex::new(child)) }
     }
@@ -283,12 +283,12 @@ impl NodeChild {
         self.child.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Process id on this machine's numbering.
+    /// Its PID outside the lab.
     pub fn pid(&self) -> u32 {
         self.lock().id()
     }
 
-    /// How it ended, if it has.
+    /// Its exit status, or `None` if it is still running.
     pub fn ended(&self) -> Result<Option<ExitStatus>, LabError> {
         self.lock().try_wait().context(|| format!("wait for `{}`", self.line))
     }
@@ -317,7 +317,7 @@ impl NodeChild {
     }
 }
 
-/// Fails unless the build outputs hold `program`; the command then runs it from [`paths::BIN`].
+/// A command that runs the workspace's `program` from [`paths::BIN`]. Fails if the program is not built.
 pub fn own_program(node: &Node, program: &str) -> Result<NodeCommand, LabError> {
     Ok(node.command(paths::inside(program)?))
 }

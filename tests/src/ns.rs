@@ -1,7 +1,7 @@
-//! Namespaces of a process, and starting a program inside them.
+//! Starts programs inside the namespaces of another process.
 //!
-//! A thread enters the namespaces, starts the program and ends: the program is then a plain child of this process, so
-//! killing and waiting for it is exact, and no other thread of this process is moved.
+//! A temporary thread enters the namespaces, starts the program and exits. The program is thus a direct child of this
+//! process, which can kill and reap it reliably, and no other thread changes namespace.
 
 use std::fs::File;
 use std::io;
@@ -14,7 +14,7 @@ pub struct Namespaces {
     files: Vec<(File, CloneFlags)>,
 }
 
-/// Order of entering: mounts last, because they replace `/proc`.
+/// The order in which to enter namespaces. The mount namespace is last, because it replaces `/proc`.
 const ALL: [(&str, CloneFlags); 5] = [
     ("pid", CloneFlags::CLONE_NEWPID),
     ("ipc", CloneFlags::CLONE_NEWIPC),
@@ -29,7 +29,8 @@ impl Namespaces {
         Self::open(pid, &ALL)
     }
 
-    /// Only the network of process `pid`: a program started there keeps this machine's processes and mounts.
+    /// Only the network namespace of process `pid`. A program started there still sees this machine's processes and
+    /// mounts.
     pub fn network_of(pid: u32) -> io::Result<Self> {
         Self::open(pid, &[("net", CloneFlags::CLONE_NEWNET)])
     }
@@ -39,12 +40,12 @@ impl Namespaces {
         Ok(Namespaces { files: kinds.iter().map(open).collect::<io::Result<_>>()? })
     }
 
-    /// Starts `command` inside. Relative names in it are looked up inside; open files given to it stay as they are.
+    /// Starts `command` in these namespaces. Its relative paths resolve inside them, and files passed to it stay open.
     pub fn spawn(&self, command: &mut Command) -> io::Result<Child> {
         std::thread::scope(|scope| {
             scope
                 .spawn(|| {
-                    // Changing mounts needs a root and working folder that no other thread shares.
+                    // Entering a mount namespace requires a root and working directory that no other thread shares.
                     unshare(CloneFlags::CLONE_FS)?;
                     for (file, flag) in &self.files {
                         setns(file, *flag)?;
@@ -57,7 +58,7 @@ impl Namespaces {
     }
 }
 
-/// Host process ids of the children of process `pid`.
+/// The PIDs, outside the lab, of the children of process `pid`.
 pub fn children_of(pid: u32) -> Vec<u32> {
     let list = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
     list.split_whitespace().filter_map(|word| word.parse().ok()).collect()

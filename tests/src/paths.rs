@@ -1,12 +1,12 @@
-//! Where things are: the build outputs and the workspace outside, and the fixed places inside a node.
+//! Paths of the build outputs and the workspace outside a lab, and the fixed paths inside a node.
 
 use std::path::{Path, PathBuf};
 
 use crate::error::LabError;
 
-/// Inside a node: the folder of the build outputs (read and execute for everybody).
+/// Inside a node: the build outputs, readable and executable by all users.
 pub const BIN: &str = "/run/lab/bin";
-/// Inside a node: a folder shared by all nodes, writable by everybody (the site's other filesystem).
+/// Inside a node: a world-writable directory shared by all nodes, which stands in for the site's other filesystem.
 pub const SHARED: &str = "/run/lab/shared";
 /// Inside a node: the cold tier's folder, shared by all nodes.
 pub const COLD: &str = "/run/lab/cold";
@@ -24,7 +24,7 @@ pub fn build_dir() -> PathBuf {
     if dir.ends_with("deps") { dir.parent().expect("deps lies in a folder").to_owned() } else { dir.to_owned() }
 }
 
-/// Path of a program (or `lib….so`) of this workspace, outside.
+/// Path of a program (or `lib….so`) of this workspace outside the lab.
 pub fn built(name: &str) -> Result<PathBuf, LabError> {
     let path = build_dir().join(name);
     if path.exists() { Ok(path) } else { Err(LabError::NotBuilt(path)) }
@@ -36,14 +36,14 @@ pub fn inside(name: &str) -> Result<PathBuf, LabError> {
     Ok(Path::new(BIN).join(name))
 }
 
-/// Root folder of the workspace whose test runs. Asked when it runs: two checkouts that share a build folder share the
-/// compiled test as well.
+/// The root of the workspace under test. Resolved at run time, because two checkouts that share a build directory also
+/// share the compiled test.
 pub fn workspace() -> PathBuf {
     let of_crate = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from).expect("cargo or nextest runs this");
     of_crate.parent().expect("this crate lies in a workspace").to_owned()
 }
 
-/// Fails unless `program` can be found; `package` is named as the remedy.
+/// Finds an installed `program`. If it is missing, the error says to install `package`.
 pub fn require(program: &str, package: &str) -> Result<PathBuf, LabError> {
     ["/usr/sbin", "/usr/bin", "/sbin", "/bin", "/usr/local/sbin", "/usr/local/bin"]
         .iter()

@@ -1,4 +1,4 @@
-//! A daemon on a node: started from a recipe, so that it can be killed and started again the same way.
+//! A daemon on a node. It keeps the closure that builds its command, so it can be killed and restarted the same way.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
@@ -12,7 +12,7 @@ use crate::wait;
 
 type Recipe = Box<dyn Fn(&Node) -> Result<NodeCommand, LabError> + Send + Sync>;
 
-/// A daemon that runs, or ran, on a node. Dropping it does not end it: the lab's end does.
+/// A running or exited daemon on a node. It stops when the lab ends, not when this value is dropped.
 pub struct Daemon {
     name: String,
     node: Node,
@@ -43,12 +43,12 @@ impl Daemon {
         &self.node
     }
 
-    /// Its log, as this machine sees it. Restarts append.
+    /// The path of its log outside the lab. Restarts append to it.
     pub fn log(&self) -> &Path {
         &self.log
     }
 
-    /// Process id on this machine's numbering.
+    /// Its PID outside the lab.
     pub fn pid(&self) -> u32 {
         self.child.pid()
     }
@@ -58,7 +58,7 @@ impl Daemon {
         Ok(self.child.ended()?.is_none())
     }
 
-    /// Waits until `ready` says yes; fails at once, with the end of the log, when the daemon ends first.
+    /// Waits until `ready` returns true. If the daemon exits first, fails immediately with the tail of its log.
     pub fn wait_ready(&self, deadline: Duration, mut ready: impl FnMut() -> bool) -> Result<(), LabError> {
         wait::until(&format!("{} on {} is ready", self.name, self.node.name()), deadline, || {
             if ready() {
@@ -71,7 +71,7 @@ impl Daemon {
         })
     }
 
-    /// Waits until the log holds `text`.
+    /// Waits until the log contains `text`.
     pub fn wait_log(&self, text: &str, deadline: Duration) -> Result<(), LabError> {
         self.wait_ready(deadline, || self.log_text().contains(text))
     }
@@ -81,7 +81,7 @@ impl Daemon {
         self.child.signal(signal)
     }
 
-    /// Asks it to end (SIGTERM) and waits until it has.
+    /// Sends SIGTERM and waits for the daemon to exit.
     pub fn stop(&self, deadline: Duration) -> Result<ExitStatus, LabError> {
         self.signal(Signal::SIGTERM)?;
         self.child.wait(deadline)
@@ -92,7 +92,7 @@ impl Daemon {
         self.child.kill()
     }
 
-    /// Starts it again after its end; kills it first when it still runs.
+    /// Restarts the daemon, killing it first if it is still running.
     pub fn restart(&mut self) -> Result<(), LabError> {
         self.child.kill()?;
         self.child = (self.recipe)(&self.node)?.spawn(&self.log)?;

@@ -1,6 +1,6 @@
 //! A real Slurm on the nodes of a lab: `munged` everywhere, `slurmctld` on `ctl`, `slurmd` on the compute nodes.
 //!
-//! Every daemon runs in the foreground as a child of this process, so killing one is exact.
+//! Every daemon runs in the foreground as a child of this process, so it can be killed reliably.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -71,20 +71,20 @@ impl Slurm {
         self.controller.command(program).user(user).deadline(ASK)
     }
 
-    /// Submits `script` with `sbatch args…` from the user's home; the result is the job's id.
+    /// Submits `script` with `sbatch args…` from the user's home directory. Returns the job ID.
     pub fn submit(&self, user: &User, script: &str, args: &[&str]) -> Result<u32, LabError> {
         let said = self.command(user, "sbatch").arg("--parsable").args(args).input(script).run()?;
         let id = said.trim().split(';').next().unwrap_or_default();
         id.parse().map_err(|_| LabError::Slurm(format!("sbatch answered {said:?} where a job id was expected")))
     }
 
-    /// What Slurm knows about a job.
+    /// Returns a job's state from `scontrol show job`.
     pub fn job(&self, id: u32) -> Result<Job, LabError> {
         let text = self.command(&User::root(), "scontrol").args(["show", "job"]).arg(id.to_string()).run()?;
         Ok(Job::parse(&text))
     }
 
-    /// Waits until `wanted` says yes about the job.
+    /// Waits until the job satisfies `wanted`.
     pub fn wait_job(
         &self,
         id: u32,
@@ -98,24 +98,24 @@ impl Slurm {
         })
     }
 
-    /// Waits until the job is over, its nodes given back.
+    /// Waits until the job has ended and released its nodes.
     pub fn wait_job_end(&self, id: u32, deadline: Duration) -> Result<Job, LabError> {
         self.wait_job(id, "is over", deadline, Job::is_over)
     }
 
-    /// Waits until the controller has saved that a job is as it is now. It does so a little later, and knows no more than that when it
-    /// is started again after a kill.
+    /// Waits until the controller has saved a job's current state. It saves with a delay, and loses anything unsaved
+    /// when it is killed.
     pub fn wait_saved(&self, lab: &Lab, id: u32) -> Result<(), LabError> {
         let file = lab.node(CONTROLLER).disk().join("slurmctld/job_state");
         let saved = || fs::metadata(&file).and_then(|found| found.modified()).ok();
         let before = saved();
-        // Something that it has to save.
+        // Make a change that forces a save.
         let update = ["update", &format!("jobid={id}"), "comment=saved"].map(str::to_owned);
         self.command(&User::root(), "scontrol").args(update).run()?;
         wait::until_true("the controller has saved its jobs", UP, || saved() > before)
     }
 
-    /// Kills the controller and takes its state away: it knows no job, and counts their ids from 1.
+    /// Kills the controller, deletes its state and restarts it. It then has no jobs, and job IDs restart at 1.
     pub fn lose_controller_state(&mut self, lab: &Lab) -> Result<(), LabError> {
         self.slurmctld().kill()?;
         let state = lab.node(CONTROLLER).disk().join("slurmctld");
@@ -128,14 +128,14 @@ impl Slurm {
         self.wait_idle(UP)
     }
 
-    /// Has the controller save what it knows, of this job too, for [`Self::forget`].
+    /// Takes a snapshot of the controller's saved state, including this job, for [`Self::forget`].
     pub fn remember(&self, lab: &Lab, id: u32) -> Result<(), LabError> {
         self.wait_saved(lab, id)?;
         let state = format!("{}/slurmctld", paths::DISK);
         lab.node(CONTROLLER).shell(&User::root(), &format!("cp -a {state} {state}.saved")).map(drop)
     }
 
-    /// Kills the controller, which comes back with what it had saved by [`Self::remember`], as if it had saved nothing since.
+    /// Kills the controller and restarts it from the snapshot of [`Self::remember`], as if it had saved nothing since.
     pub fn forget(&mut self, lab: &Lab) -> Result<(), LabError> {
         self.slurmctld().kill()?;
         let state = format!("{}/slurmctld", paths::DISK);
@@ -191,7 +191,7 @@ impl Slurm {
     }
 
     fn run_slurmd(&mut self, node: &Node) -> Result<(), LabError> {
-        // A node that was shut down and one whose power failed come back the same way: with what their disk holds.
+        // After a clean shutdown or a power failure alike, the node restarts from the state on its disk.
         self.launch(node, "slurmd", |node| Ok(node.command("slurmd").arg("-D")))
     }
 
@@ -237,7 +237,7 @@ fn write_config(lab: &Lab, settings: &SlurmSettings, nodes: &[String]) -> Result
         // Newer releases otherwise ask systemd for a control group, and nodes have no systemd.
         files.push(("cgroup.conf".to_owned(), "CgroupPlugin=disabled\n".to_owned()));
     }
-    // A file without any line makes every command complain.
+    // An empty file makes every Slurm command print a warning.
     files.push(("plugstack.conf".to_owned(), format!("# SPANK plugins\n{}", settings.plugstack)));
     files.extend(settings.job_submit_lua.iter().map(|text| ("job_submit.lua".to_owned(), text.clone())));
     for (name, text) in files {
@@ -272,17 +272,17 @@ fn write_munge_key(lab: &Lab, munge: &User) -> Result<(), LabError> {
     write().context(|| format!("write {}", key.display()))
 }
 
-/// What `scontrol show job` says.
+/// The parsed output of `scontrol show job`.
 #[derive(Clone, Debug, Default)]
 pub struct Job {
     /// Fields by name (`JobState`, `Reason`, `NodeList`, `AdminComment`, …).
     pub fields: BTreeMap<String, String>,
-    /// The text they were read from.
+    /// The raw output.
     pub text: String,
 }
 
 impl Job {
-    /// Fields that have a line of their own, and values with spaces.
+    /// Fields that take a whole line and whose values may contain spaces.
     const OWN_LINE: [&str; 8] =
         ["AdminComment", "Comment", "SystemComment", "Command", "WorkDir", "StdErr", "StdIn", "StdOut"];
 
@@ -307,7 +307,7 @@ impl Job {
                     fields.insert(name.to_owned(), value.to_owned());
                     last = Some(name.to_owned());
                 }
-                // A value with spaces goes on until the next name.
+                // A value with spaces continues until the next field name.
                 _ => {
                     if let Some(value) = last.as_ref().and_then(|name| fields.get_mut(name)) {
                         *value = format!("{value} {word}");
@@ -332,7 +332,7 @@ impl Job {
         self.field("Reason")
     }
 
-    /// Whether it neither waits, runs nor completes.
+    /// Whether the job has reached a final state.
     pub fn is_over(&self) -> bool {
         let live = ["PENDING", "RUNNING", "CONFIGURING", "COMPLETING", "SUSPENDED", "STAGE_OUT", "REQUEUED", ""];
         !live.contains(&self.state())

@@ -1,8 +1,8 @@
-//! The configuration files of a lab's Slurm: the part that makes it run in namespaces, and the caller's parts.
+//! Slurm configuration for a lab: the base settings that let it run in namespaces, plus the caller's settings.
 
 use std::collections::BTreeSet;
 
-/// What a test or the demo wants of its Slurm.
+/// The Slurm settings of a test or the demo.
 #[derive(Clone, Debug, Default)]
 pub struct SlurmSettings {
     /// Lines of slurm.conf, as `forebay-site gen slurm.conf` prints them. A key set here replaces the lab's own.
@@ -68,7 +68,7 @@ PartitionName=main Nodes=ALL Default=YES MaxTime=INFINITE State=UP
     kept.chain(settings.fragment.lines()).map(|line| format!("{line}\n")).collect()
 }
 
-/// The key a line sets, in lower case as Slurm compares them.
+/// The key that a line sets, in lower case, because Slurm's keys are case-insensitive.
 fn key(line: &str) -> Option<String> {
     let line = line.trim_start();
     let (key, _) = line.split_once('=')?;

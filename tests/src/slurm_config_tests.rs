@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_key_of_the_fragment_replaces_the_lab_s_own_whatever_its_case() {
+fn fragment_key_overrides_the_default_ignoring_case() {
     let fragment = "# Forebay\nprologflags=Alloc\nProlog=/usr/sbin/forebay-prolog\n".to_owned();
     let settings = SlurmSettings { fragment, ..SlurmSettings::default() };
     let conf = slurm_conf(&settings, "ctl", "10.77.0.10", &["n1".to_owned(), "n2".to_owned()]);

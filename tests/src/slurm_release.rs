@@ -1,8 +1,8 @@
 //! Slurm releases other than the installed one.
 //!
-//! `tests/slurm-release VERSION` leaves the folder `slurm-VERSION` among the build outputs. It holds the SPANK plugin for that
-//! release and `usr`, a link to its unpacked programs and libraries. A lab's nodes lay that tree over their own `/usr`, so every
-//! Slurm command has its usual path and needs no environment.
+//! `tests/slurm-release VERSION` creates the directory `slurm-VERSION` among the build outputs. It holds the SPANK
+//! plugin for that release and `usr`, a link to its unpacked programs and libraries. A lab's nodes overlay that tree on
+//! their own `/usr`, so every Slurm command has its usual path and needs no environment variables.
 
 use std::path::{Path, PathBuf};
 
@@ -59,7 +59,7 @@ impl SlurmRelease {
         Path::new(paths::BIN).join(self.folder.as_deref().unwrap_or_default()).join(PLUGIN)
     }
 
-    /// Tells the nodes of the lab with this state folder to use this release.
+    /// Makes the nodes of the lab with this state directory use this release.
     pub(crate) fn link_into(&self, state: &Path) -> Result<(), LabError> {
         let Some(folder) = &self.folder else { return Ok(()) };
         let usr = paths::build_dir().join(folder).join("usr");

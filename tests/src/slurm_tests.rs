@@ -10,7 +10,7 @@ JobId=7 JobName=wrap
 ";
 
 #[test]
-fn fields_are_read_with_spaces_in_values_and_equal_signs_in_comments() {
+fn values_with_spaces_and_equal_signs_are_parsed() {
     let job = Job::parse(SHOW_JOB);
     assert_eq!(job.state(), "PENDING");
     assert_eq!(job.reason(), "launch failed requeued held");

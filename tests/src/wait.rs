@@ -1,21 +1,21 @@
-//! Waiting for conditions of other processes, which tell nobody when they change: poll, with a deadline.
+//! Polls, with a timeout, for conditions in other processes that send no notification.
 
 use std::time::{Duration, Instant};
 
 use crate::error::LabError;
 
-/// Pause between two looks at a condition.
+/// The default polling interval.
 const POLL: Duration = Duration::from_millis(20);
 
-/// What one look at a condition found.
+/// The result of one poll.
 pub enum Seen<T> {
-    /// It holds, with what was found.
+    /// The condition holds, with the value that was found.
     Yes(T),
-    /// Not yet, with what was seen instead (shown when the deadline passes).
+    /// The condition does not hold yet. The observed state is shown on timeout.
     NotYet(String),
 }
 
-/// Looks at a condition until it holds or `deadline` has passed. An error of `look` ends the wait at once.
+/// Polls until the condition holds or `deadline` has passed. An error from `look` ends the wait immediately.
 pub fn until<T>(
     what: &str,
     deadline: Duration,
@@ -24,7 +24,7 @@ pub fn until<T>(
     until_every(POLL, what, deadline, look)
 }
 
-/// Like [`until`], with this pause between two checks: for checks that would take processor time from what they wait for.
+/// Like [`until`] with a custom interval, for checks that would take CPU time from the work they wait for.
 pub fn until_every<T>(
     pause: Duration,
     what: &str,
@@ -43,7 +43,7 @@ pub fn until_every<T>(
     }
 }
 
-/// Waits for a plain yes or no.
+/// Polls until `holds` returns true.
 pub fn until_true(what: &str, deadline: Duration, mut holds: impl FnMut() -> bool) -> Result<(), LabError> {
     until(what, deadline, || Ok(if holds() { Seen::Yes(()) } else { Seen::NotYet(String::new()) }))
 }

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_wait_ends_with_the_condition_an_error_or_the_deadline_and_tells_what_was_seen() {
+fn wait_ends_on_success_error_or_timeout() {
     let mut looks = 0;
     let third = until("third look", Duration::from_secs(60), || {
         looks += 1;

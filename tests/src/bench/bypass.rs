@@ -40,12 +40,12 @@ const LIST: &str = "/run/lab/shared/shuffled";
 /// A copy of the dataset on a tmpfs.
 const IN_MEMORY: &str = "/dev/shm/samples";
 
-/// What one run used, by name: seconds of processor time, and the growth of the hosts' and the client's counters.
+/// One run's usage by name: CPU seconds, and the increase of the hosts' and the client's counters.
 type Sample = BTreeMap<String, f64>;
 
-/// Seconds of the application and the client daemon.
+/// CPU seconds of the application and the client daemon.
 const NODE_CPU: &str = "node_cpu";
-/// The same with those of the storage hosts.
+/// CPU seconds of the application, the client daemon and the storage hosts.
 const ALL_CPU: &str = "all_cpu";
 /// Requests to the dataset mount.
 const FUSE_REQUESTS: &str = "fuse_requests";
@@ -57,7 +57,7 @@ struct Bench<'a> {
     files: u32,
 }
 
-/// Runs all comparisons, with a dataset of so many files.
+/// Runs all comparisons on a dataset of `files` files.
 pub fn measure(ours: &Ours, files: u32) -> Result<Vec<Measured>, LabError> {
     let bench = Bench { ours, files };
     bench.stage()?;
@@ -243,7 +243,7 @@ impl Bench<'_> {
         ])
     }
 
-    /// Reads the dataset below `dir` so many times, and checks it against the copy in memory.
+    /// Reads the dataset below `dir` `passes` times, and checks it against the copy in memory.
     fn read(&self, dir: &str, passes: u32, preload: bool) -> Result<Sample, LabError> {
         let read = |dir: &str, preload| self.workload(&["read", dir, LIST, &passes.to_string()], preload);
         let (text, used) = self.sample(read(dir, preload)?)?;

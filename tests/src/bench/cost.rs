@@ -1,4 +1,4 @@
-//! What the daemons of a place use for a metric, until they are [quiet](super::quiet) again.
+//! Resources that the daemons use for one metric, counted until they are [quiet](super::quiet) again.
 
 use super::place::{Counter, Place};
 use super::quiet;
@@ -6,16 +6,17 @@ use super::report::Measured;
 use super::usage::{Usage, machine_ticks};
 use crate::error::LabError;
 
-/// What costs are told for.
+/// The unit of work by which costs are divided.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Each {
-    /// Operations: processor time for a thousand, all else for one.
+    /// Operations: CPU time is per 1,000 operations, and other costs are per operation.
     Operation,
-    /// Bytes read or written: what is written to disks for one, all else for a GiB.
+    /// Bytes read or written: disk writes are per byte, and other costs are per GiB.
     Byte,
 }
 
-/// Does some work, which says how many operations or bytes that was, and adds what the daemons used for it.
+/// Runs `work`, which returns its result and its count of operations or bytes. Returns that result and the daemons'
+/// costs.
 pub fn with<T>(
     place: &dyn Place,
     metric: &str,
@@ -30,13 +31,13 @@ pub fn with<T>(
     if place.programs().is_empty() {
         return Ok((done, found));
     }
-    // Near a hundred, processor time is the limit: that of the program and of the kernel for it too.
+    // A value near 100% means that the run is CPU-bound. It includes the time of the application and the kernel.
     let busy = (ended.0 - begun.0) / (ended.1 - begun.1).max(1.0);
     found.push(Measured::cost(format!("{metric}_machine_busy"), "%", busy * 100.0));
     let rest = place.rest();
     let waited = quiet::wait(place, &rest)?.as_secs_f64();
     let spent = Usage::of(place)?.since(&before);
-    // Never less than nothing: what is used at rest is not the same every second.
+    // Clamp at zero, because idle usage varies from second to second.
     let mut cost = |name: &str, unit, used: f64, at_rest: f64, per: f64| {
         let value = (used - at_rest * waited).max(0.0) / amount * per;
         found.push(Measured::cost(format!("{metric}_{name}"), unit, value));
@@ -58,7 +59,8 @@ pub fn with<T>(
     Ok((done, found))
 }
 
-/// How much a counter has grown, for each of `amount` or of what it is divided by; none where that has not grown.
+/// The increase of a counter, divided by the increase of its own divisor or else by `amount`. Returns `None` if the
+/// denominator is not positive.
 fn grown(now: &Counter, then: &Counter, amount: f64) -> Option<f64> {
     let each = match (now.of, then.of) {
         (Some(now), Some(then)) => now - then,

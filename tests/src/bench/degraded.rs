@@ -1,6 +1,7 @@
-//! How fast things are while hosts are down, and how fast redundancy comes back.
+//! Throughput while hosts are down, and rebuild speed.
 //!
-//! Forebay's alone: whole and degraded are measured one after the other, so that their ratio tells what the loss costs.
+//! Runs on Forebay only. The healthy and the degraded cluster are measured back to back, so their ratio shows the cost
+//! of the failure.
 
 use std::time::{Duration, Instant};
 
@@ -12,15 +13,15 @@ use super::report::Measured;
 use crate::error::LabError;
 use crate::wait::{self, Seen};
 
-/// Hosts killed one after the other, as many as there is parity.
+/// The hosts to kill in sequence, one per parity chunk.
 const KILLED: [&str; 2] = ["s6", "s5"];
-/// Hosts of the cluster that restores what one has lost: two more than stripes are wide.
+/// Number of hosts in the rebuild benchmark: two more than the stripe width.
 const HOSTS: u32 = 8;
-/// The one of them that is lost.
+/// The host that the rebuild benchmark kills.
 const LOST: &str = "s8";
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// The work with none, one and two hosts down, and what of the rate is left.
+/// Runs the workload with 0, 1 and 2 hosts down. Returns the degraded results and their ratios to the healthy ones.
 pub fn measure(ours: &mut Ours) -> Result<Vec<Measured>, LabError> {
     let whole = work(ours)?;
     let mut measured = Vec::new();
@@ -49,7 +50,7 @@ fn work(ours: &Ours) -> Result<Vec<Measured>, LabError> {
     Ok(all)
 }
 
-/// Waits until every shard is led.
+/// Waits until every shard has a leader.
 fn wait_led(ours: &Ours) -> Result<(), LabError> {
     wait::until("every shard is led", DEADLINE, || {
         let status = ours.at.cluster.ask(&["status"])?;
@@ -59,7 +60,7 @@ fn wait_led(ours: &Ours) -> Result<(), LabError> {
     })
 }
 
-/// How fast what a lost host had is written anew, and what is left of the rate of random reads meanwhile.
+/// Measures the rebuild rate after the loss of a host, and random read throughput during the rebuild.
 pub fn rebuild() -> Result<Vec<Measured>, LabError> {
     let mut ours = Ours::start_on(1, HOSTS)?;
     fio::write_much(&ours)?;

@@ -1,4 +1,4 @@
-//! One very large directory: made by one node, then listed and looked through by another, with the most memory that each has needed.
+//! One very large directory: one node creates it, and another lists it and stats each file. Also reports peak memory.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,22 +13,23 @@ use super::report::Measured;
 use super::usage::{Usage, running};
 use crate::error::{Context, LabError};
 
-/// Who makes the files, and who looks at them.
+/// Indexes of the client that creates the files and of the client that reads them.
 const MAKER: usize = 0;
 const LOOKER: usize = 1;
-/// Clients that it needs.
+/// Number of clients that this benchmark needs.
 pub const CLIENTS: usize = 2;
-/// Metadata shards: as many as a directory has parts at most. The maker has room for so many names of each (docs/performance.md).
+/// Number of metadata shards: the maximum number of partitions of a directory. The creating client's delegation cache
+/// holds a limited number of entries per shard (docs/performance.md).
 pub const SHARDS: u16 = 16;
-/// Names that are read before any of them is looked at, as by `find`.
+/// Number of entries to read before the first `stat` of any of them, as `find` does.
 const READ_AT_ONCE: usize = 100_000;
-/// After so many files it is said how long they took.
+/// Progress is printed each time this many more files have been created.
 const TOLD_AFTER: u32 = 1_000_000;
 
-/// Something that is done with a directory of so many files.
+/// One phase of the benchmark. The second argument is the number of files.
 pub type Step = fn(&dyn Place, u32) -> Result<Vec<Measured>, LabError>;
 
-/// All of it, in this order. A step fails where a name is missing, is there twice, or is not that of an empty file.
+/// The phases in order. A phase fails if an entry is missing, is listed twice, or is not an empty file.
 pub const STEPS: [Step; 3] = [
     |place, files| step(place, "directory_creation", MAKER, files, make),
     |place, files| {
@@ -60,7 +61,7 @@ fn step(
     Ok(found)
 }
 
-/// Makes empty files whose names are their numbers, and syncs them.
+/// Creates empty files named by number, and syncs the directory.
 fn make(folder: &Path, files: u32) -> io::Result<()> {
     fs::create_dir(folder)?;
     let (dir, start) = (File::open(folder)?, Instant::now());
@@ -86,7 +87,7 @@ fn look_through(folder: &Path, files: u32) -> io::Result<()> {
     })
 }
 
-/// Lists a directory that should have what [`make`] makes, and looks at each file.
+/// Checks that a directory lists each file from [`make`] exactly once, and calls `look` on each.
 fn each_once(folder: &Path, files: u32, look: impl Fn(usize) -> io::Result<()>) -> io::Result<()> {
     let (mut seen, mut entries) = (vec![false; files as usize], fs::read_dir(folder)?.peekable());
     while entries.peek().is_some() {

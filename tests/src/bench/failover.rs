@@ -1,6 +1,7 @@
-//! How long operations stand still when the host that leads their shard is killed.
+//! How long operations stall when the host that leads their shard is killed.
 //!
-//! Files are made and synced, since making one in a directory of its own asks nobody; what is looked at is believed.
+//! Each new file is synced, because a create in a delegated directory needs no RPC. The `stat` is served from the
+//! cache.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -18,20 +19,20 @@ use crate::mounted::Mounted;
 use crate::node::User;
 use crate::wait::{self, Seen};
 
-/// Leaders killed, one after the other.
+/// Number of leaders to kill in sequence.
 const ROUNDS: usize = 5;
-/// Operations before and after a leader's death.
+/// Number of operations that must complete before and after each kill.
 const SETTLED: u32 = 50;
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// What two loops saw.
+/// The maximum latency in each of the two loops.
 #[derive(Default)]
 struct Longest {
     create: Duration,
     stat: Duration,
 }
 
-/// The longest that a create and a stat took around the death of their leader: the median of the rounds, and the worst.
+/// Measures the maximum create and stat latency during a failover. Returns the median round and the worst round.
 pub fn measure(at: &mut Mounted) -> Result<Vec<Measured>, LabError> {
     at.client(0).shell(&User::root(), &format!("mkdir -p {MOUNT}/failover"))?;
     let folder = at.path(0, "failover")?;
@@ -58,7 +59,7 @@ pub fn measure(at: &mut Mounted) -> Result<Vec<Measured>, LabError> {
     ])
 }
 
-/// The host that leads a shard, once every host is up and has been for long enough to lead what it should.
+/// Waits until a shard's preferred replica is its leader, and returns the name of that host.
 fn leader(at: &Mounted, shard: usize) -> Result<String, LabError> {
     wait::until("the shard is led by the host that should", DEADLINE, || {
         let status = at.cluster.ask(&["status"])?;
@@ -73,7 +74,7 @@ fn leader(at: &Mounted, shard: usize) -> Result<String, LabError> {
     })
 }
 
-/// Kills the leader while two threads create files and look at one, each as fast as it can.
+/// Kills the leader while one thread creates files and another stats one file, both in tight loops.
 fn around(at: &mut Mounted, folder: &Path, round: usize, leader: &str) -> Result<Longest, LabError> {
     let failed = |error: std::io::Error| LabError::Lab(format!("failed at an operation while a leader died: {error}"));
     let first = folder.join(format!("{round}.first"));
@@ -106,7 +107,7 @@ fn around(at: &mut Mounted, folder: &Path, round: usize, leader: &str) -> Result
     })
 }
 
-/// Operations done.
+/// A count of completed operations.
 #[derive(Default)]
 struct Counter(std::sync::atomic::AtomicU32);
 
@@ -116,7 +117,7 @@ impl Counter {
     }
 }
 
-/// Carries an operation out again and again; the longest it took.
+/// Repeats an operation until `stop` is set. Returns its maximum latency.
 fn longest(
     stop: &AtomicBool,
     done: &Counter,

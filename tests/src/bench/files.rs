@@ -1,7 +1,8 @@
-//! Many names: two threads create files, look at, read and remove them.
+//! Metadata benchmarks: two threads create, stat, read and remove files.
 //!
-//! *Easy*: empty files, each thread in a folder of its own. *Hard*: 3901 bytes each, both threads in one folder. And a tree: unpacked, and looked through with nothing cached.
-//! Each metric comes with what the daemons used for it, what they put off included ([`quiet`]).
+//! *Easy* uses empty files and one directory per thread. *Hard* uses 3901-byte files in one shared directory. The tree
+//! benchmark unpacks an archive and walks it with cold caches. Each metric includes the daemons' costs, with deferred
+//! work ([`quiet`]).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Write};
@@ -17,20 +18,20 @@ use crate::error::{Context, LabError};
 use crate::paths;
 
 const THREADS: u32 = 2;
-/// Longest that anything with so many entries of a tree may take, and with fewer.
+/// A number of entries, and the timeout for an operation on a tree of up to that size.
 const TREE_DEADLINE: (u32, Duration) = (20_000, Duration::from_secs(600));
-/// Files of a folder of the tree.
+/// Files per directory in the tree benchmark.
 const TREE_FOLDER: u32 = 50;
-/// Files of a folder of those that memory is measured with.
+/// Files per directory in the memory benchmark.
 const MEMORY_FOLDER: u32 = 1000;
 const HARD_BYTES: usize = 3901;
-/// Of a rate of operations.
+/// The unit of an operation rate.
 pub const OPS: &str = "ops/s";
 
 /// One operation on one file.
 type Step = fn(&Path) -> std::io::Result<()>;
 
-/// Names and attributes, each thread with so many files.
+/// Runs the easy and hard benchmarks with `files` files per thread.
 pub fn metadata(place: &dyn Place, files: u32) -> Result<Vec<Measured>, LabError> {
     let mut found = Vec::new();
     let easy = Folders::make(place, "easy", false, files)?;
@@ -55,12 +56,12 @@ pub fn metadata(place: &dyn Place, files: u32) -> Result<Vec<Measured>, LabError
     Ok(found)
 }
 
-/// Longest that anything with so many files may take.
+/// The timeout for an operation on `files` files.
 fn deadline_of(files: u32) -> Duration {
     TREE_DEADLINE.1 * files.div_ceil(TREE_DEADLINE.0).max(1)
 }
 
-/// A tree of so many small files: unpacked, and looked through and removed with nothing cached.
+/// Unpacks a tree of `entries` small files, then walks and removes it with cold caches.
 pub fn tree(place: &dyn Place, entries: u32) -> Result<Vec<Measured>, LabError> {
     let archive = format!("{}/tree.tar", paths::DISK);
     let pack = format!(
@@ -92,7 +93,7 @@ pub fn tree(place: &dyn Place, entries: u32) -> Result<Vec<Measured>, LabError> 
     Ok(found)
 }
 
-/// The rate of so many operations, and what the daemons of the place used for them until they were quiet again.
+/// Runs `work`. Returns its operation rate and the resources that the daemons used until they were quiet again.
 pub fn with_cost(
     place: &dyn Place,
     metric: &str,
@@ -106,23 +107,25 @@ pub fn with_cost(
     Ok(found)
 }
 
-/// As mdtest does it: nothing is cut off, which kernels take for a change of what they have just been told.
+/// Creates a file without `O_TRUNC`, like mdtest. The kernel treats truncation as a change to the attributes it just
+/// received.
 fn create(path: &Path) -> std::io::Result<File> {
     OpenOptions::new().write(true).create(true).truncate(false).open(path)
 }
 
-/// As mdtest does it: without the time of creation, which the standard library asks for too and kernels keep apart.
+/// Calls plain `stat`, like mdtest. The standard library also requests the birth time, which the kernel caches
+/// separately.
 fn stat(path: &Path) -> std::io::Result<()> {
     rustix::fs::stat(path).map(drop).map_err(Into::into)
 }
 
-/// What servers and client keep in memory for so many more inodes, as much as it would be for a million. What grows with the
-/// first few and not with more is in it too, so the number of inodes is told with it.
+/// Measures how much server and client memory grows for `inodes` new inodes, scaled to 1 million. The result includes
+/// one-time growth caused by the first inodes, so the inode count is reported with it.
 pub fn memory(place: &dyn Place, inodes: u32) -> Result<Vec<Measured>, LabError> {
     if place.servers().is_empty() {
         return Ok(Vec::new());
     }
-    // A client that has seen nothing yet.
+    // Start with an empty client cache.
     place.forget()?;
     let rest = place.rest();
     quiet::wait(place, &rest)?;
@@ -152,7 +155,7 @@ pub fn memory(place: &dyn Place, inodes: u32) -> Result<Vec<Measured>, LabError>
     ])
 }
 
-/// Runs something in both threads at once.
+/// Runs `work` in both threads concurrently.
 fn both(work: impl Fn(u32) -> std::io::Result<()> + Sync) -> std::io::Result<()> {
     let ended: Vec<std::io::Result<()>> = std::thread::scope(|scope| {
         let work = &work;
@@ -162,8 +165,8 @@ fn both(work: impl Fn(u32) -> std::io::Result<()> + Sync) -> std::io::Result<()>
     ended.into_iter().collect()
 }
 
-/// Reads a file that should have so many bytes. As mdtest does it: nobody asks how many there are first, which the standard
-/// library does, with the time of creation.
+/// Reads a file and checks that it has `size` bytes. Like mdtest, it does not stat the file first; the standard library
+/// would, and would request the birth time too.
 pub fn read(path: &Path, size: usize) -> std::io::Result<Vec<u8>> {
     let (mut file, mut found, mut got) = (File::open(path)?, vec![0; size + 1], 0);
     loop {
@@ -181,11 +184,11 @@ pub fn read(path: &Path, size: usize) -> std::io::Result<Vec<u8>> {
     }
 }
 
-/// The folders that threads work in, one each or one for all.
+/// The threads' working directories: one per thread, or one shared.
 struct Folders {
     name: &'static str,
     shared: bool,
-    /// Files of each thread.
+    /// Files per thread.
     files: u32,
 }
 
@@ -205,13 +208,13 @@ impl Folders {
         Path::new(self.name).join(last)
     }
 
-    /// Files a second, all threads together, each file once.
+    /// Runs `step` once on each file. The rate is in files/s over all threads.
     fn measure(&self, place: &dyn Place, metric: &str, step: Step) -> Result<Vec<Measured>, LabError> {
         with_cost(place, metric, THREADS * self.files, || self.time(&place.outside(0)?, step))
     }
 
     fn time(&self, outside: &Path, step: Step) -> Result<Duration, LabError> {
-        // Relative paths: the way into the lab is not what is measured.
+        // Use relative paths, so that path resolution into the lab is not measured.
         std::env::set_current_dir(outside).context(|| format!("enter {}", outside.display()))?;
         let start = Instant::now();
         let work = |thread: u32| {

@@ -12,7 +12,7 @@ fn both_threads_run_and_either_may_fail() {
 }
 
 #[test]
-fn a_file_that_is_read_has_as_many_bytes_as_it_should() {
+fn read_checks_the_file_size() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("f");
     fs::write(&file, [7; 100]).unwrap();

@@ -1,4 +1,4 @@
-//! Streams, random access and synchronous writes, by fio.
+//! Sequential, random and synchronous I/O benchmarks, run with fio.
 
 use std::time::Duration;
 
@@ -13,19 +13,19 @@ use crate::error::{Context, LabError};
 const DEADLINE: Duration = Duration::from_secs(120);
 /// Size of the file that is streamed and accessed at random.
 const SIZE: &str = "--size=256M";
-/// The file that everything is done to, in the folder of the place.
+/// The name of the test file in the benchmark directory.
 const FILE: &str = "bench.fio";
 const IOPS: &str = "iops";
 const RUNTIME: [&str; 2] = ["--time_based", "--runtime=5"];
 const FOUR_BY_EIGHT: [&str; 4] = ["--ioengine=libaio", "--numjobs=4", "--iodepth=8", "--direct=1"];
 
-/// Removes the file. Who writes over one that was written here and there pays for giving up all its pieces.
+/// Removes the test file. Overwriting a fragmented file would add the cost of freeing its extents to the next metric.
 pub fn remove(place: &dyn Place) -> Result<(), LabError> {
     place.shell(&format!("rm -f {}/{FILE}", place.folder()))?;
     quiet::wait(place, &place.rest()).map(drop)
 }
 
-/// One large file, written, read with nothing cached, and read again.
+/// Writes one large file, reads it with cold caches, and reads it again with warm caches.
 pub fn sequential(place: &dyn Place) -> Result<Vec<Measured>, LabError> {
     let mut found = streamed(place, "seq_write_1m", "write", &["--rw=write", "--bs=1M", SIZE, "--end_fsync=1"])?;
     place.forget()?;
@@ -34,11 +34,12 @@ pub fn sequential(place: &dyn Place) -> Result<Vec<Measured>, LabError> {
     Ok(found)
 }
 
-/// What drives allow, in the figures.
+/// The report label of the drives' ceiling.
 pub const DRIVES: &str = "drives_limit";
 
-/// How fast six drives take a file whose bytes are kept with half as much parity, as Forebay's do: chunks of 256 KiB with a block of their
-/// own, flushed after every fourth, in files whose space is set aside. No filesystem with as much redundancy can write faster on this machine.
+/// Measures the write ceiling of six drives with 4+2 erasure coding. The I/O pattern is Forebay's: 256 KiB chunks plus
+/// one block each, written to preallocated files and flushed after every fourth chunk. No filesystem with the same
+/// redundancy can write faster on this machine.
 pub fn drives(place: &dyn Place) -> Result<Vec<Measured>, LabError> {
     let files = ["--filename_format=drive.$jobnum", "--numjobs=6", "--size=128M", "--fallocate=posix"];
     let how = ["--rw=write", "--bs=260k", "--direct=1", "--fdatasync=4"];
@@ -49,7 +50,7 @@ pub fn drives(place: &dyn Place) -> Result<Vec<Measured>, LabError> {
     Ok(vec![Measured::rate("seq_write_1m", "MiB/s", data), Measured::rate("small_write", "ops/s", files)])
 }
 
-/// The rate of a stream one `way`, and what it costs.
+/// Measures sequential throughput and its costs. `way` is `read` or `write`.
 fn streamed(place: &dyn Place, metric: &str, way: &str, options: &[&str]) -> Result<Vec<Measured>, LabError> {
     let work =
         || run(place, options).map(|said| (mib_per_s(&said, way), said[way]["io_bytes"].as_f64().unwrap_or(0.0)));
@@ -57,7 +58,7 @@ fn streamed(place: &dyn Place, metric: &str, way: &str, options: &[&str]) -> Res
     Ok([vec![Measured::rate(metric, "MiB/s", rate)], costs].concat())
 }
 
-/// Blocks of 4 KiB anywhere in a file, past the caches of the kernel.
+/// Random 4 KiB reads and writes with `O_DIRECT`.
 pub fn random(place: &dyn Place) -> Result<Vec<Measured>, LabError> {
     run(place, &["--rw=write", "--bs=1M", SIZE, "--end_fsync=1"])?;
     let one = [&["--rw=randread", "--bs=4k", SIZE, "--direct=1"][..], &RUNTIME].concat();
@@ -71,7 +72,7 @@ pub fn random(place: &dyn Place) -> Result<Vec<Measured>, LabError> {
     Ok(found)
 }
 
-/// The rate of operations one `way`, what they cost, and what fio said.
+/// Returns fio's report, and the IOPS with their costs. `way` is `read` or `write`.
 fn operated(place: &dyn Place, metric: &str, way: &str, options: &[&str]) -> Result<(Value, Vec<Measured>), LabError> {
     let count = |said: Value| {
         let operations = said[way]["total_ios"].as_f64().unwrap_or(0.0);
@@ -82,37 +83,37 @@ fn operated(place: &dyn Place, metric: &str, way: &str, options: &[&str]) -> Res
     Ok((said, [vec![rate], costs].concat()))
 }
 
-/// Size of a file that is far larger than what is cached.
+/// Size of the large test file, which far exceeds the caches.
 const MUCH: &str = "--size=1G";
 
-/// Writes far more than is cached.
+/// Writes the large file sequentially.
 pub fn write_much(place: &dyn Place) -> Result<(), LabError> {
     run(place, &["--rw=write", "--bs=1M", MUCH, "--end_fsync=1"]).map(drop)
 }
 
-/// Writes each block of 4 KiB of it anew, in a random order.
+/// Overwrites each 4 KiB block of the large file in random order.
 pub fn write_all_at_random(place: &dyn Place) -> Result<(), LabError> {
     let how = ["--rw=randwrite", "--bs=4k", MUCH, "--ioengine=libaio", "--iodepth=8", "--direct=1", "--end_fsync=1"];
     run(place, &how).map(drop)
 }
 
-/// Reads it from front to end for four seconds; MiB a second.
+/// Reads the large file sequentially for 4 s. Returns MiB/s.
 pub fn stream_briefly(place: &dyn Place) -> Result<f64, LabError> {
     Ok(mib_per_s(&run(place, &["--rw=read", "--bs=1M", MUCH, "--runtime=4"])?, "read"))
 }
 
-/// Reads all of it from front to end; MiB a second.
+/// Reads the whole large file sequentially. Returns MiB/s.
 pub fn stream_much(place: &dyn Place) -> Result<f64, LabError> {
     Ok(mib_per_s(&run(place, &["--rw=read", "--bs=1M", MUCH])?, "read"))
 }
 
-/// Blocks of 4 KiB anywhere in what [`write_much`] wrote; how many a second.
+/// Reads random 4 KiB blocks of the file that [`write_much`] wrote. Returns IOPS.
 pub fn random_reads(place: &dyn Place) -> Result<f64, LabError> {
     let read = run(place, &[&["--rw=randread", "--bs=4k", MUCH][..], &FOUR_BY_EIGHT, &RUNTIME].concat())?;
     Ok(iops(&read, "read"))
 }
 
-/// Blocks of 4 KiB, each durable before the next.
+/// Random 4 KiB writes with an `fsync` after each.
 pub fn synchronous(place: &dyn Place) -> Result<Vec<Measured>, LabError> {
     let options = [&["--rw=randwrite", "--bs=4k", "--size=16M", "--fsync=1"][..], &RUNTIME].concat();
     Ok(operated(place, "fsync_4k", "write", &options)?.1)
@@ -126,12 +127,12 @@ fn iops(value: &Value, way: &str) -> f64 {
     value[way]["iops"].as_f64().unwrap_or(0.0)
 }
 
-/// Runs fio in the place, on its one file; the result is its one group of jobs.
+/// Runs fio on the test file. Returns the report of its only job group.
 fn run(place: &dyn Place, options: &[&str]) -> Result<Value, LabError> {
     run_in(place, &["--filename", FILE, "--fallocate=none"], options)
 }
 
-/// [`run`] on other files.
+/// Like [`run`], on other files.
 fn run_in(place: &dyn Place, files: &[&str], options: &[&str]) -> Result<Value, LabError> {
     let engine =
         if options.iter().any(|option| option.starts_with("--ioengine")) { None } else { Some("--ioengine=psync") };

@@ -1,7 +1,8 @@
-//! What FUSE allows: a filesystem in memory that answers every request at once, behind the same session as a Forebay mount.
+//! The FUSE ceiling: an in-memory filesystem that replies immediately, behind the same FUSE session code as a Forebay
+//! mount.
 //!
-//! No filesystem with a daemon can be faster on this machine, whatever its servers do; where a target is beyond this, that
-//! is the limit. Nor can one whose bytes come from another host be faster than this with bytes that come over a TCP connection.
+//! No FUSE filesystem can be faster on this machine, whatever its servers do, so this caps any higher target. A variant
+//! that reads its data over a TCP connection is the ceiling for filesystems whose data comes from another host.
 
 use std::time::Duration;
 
@@ -14,11 +15,11 @@ use crate::process::Daemon;
 use crate::wait;
 
 const PROGRAM: &str = "forebay-memory-fs";
-/// As the kernel shortens it in `/proc/<pid>/comm`.
+/// The program name as the kernel truncates it in `/proc/<pid>/comm`.
 const COMM: &str = "forebay-memory-";
 const SOON: Duration = Duration::from_secs(30);
 
-/// A filesystem in memory, mounted on a node.
+/// The in-memory filesystem, mounted on a node.
 pub struct Fuse {
     label: &'static str,
     mount: String,
@@ -28,12 +29,12 @@ pub struct Fuse {
 }
 
 impl Fuse {
-    /// The name of this place in the figures.
+    /// The report label of the FUSE ceiling.
     pub const LABEL: &'static str = "fuse_limit";
-    /// The same, where bytes that are read come over a TCP connection.
+    /// The report label of the variant that reads its data over a TCP connection.
     pub const FAR: &'static str = "wire_limit";
 
-    /// Starts it on a node, as one of these.
+    /// Starts the variant named by `label` on a node.
     pub fn start(node: &Node, label: &'static str) -> Result<Self, LabError> {
         let mount = format!("/mnt/{label}");
         let (how, at) = ((label == Self::FAR).then_some("--far"), mount.clone());
@@ -44,13 +45,14 @@ impl Fuse {
         Ok(fuse)
     }
 
-    /// Whether a group is measured here: what there is of others has to do with servers.
+    /// Whether a benchmark group applies to this variant. The remaining groups depend on servers.
     pub fn has(&self, group: &str) -> bool {
         let names = ["rand", "md", "tree"];
         ["seq", "small"].contains(&group) || self.label == Self::LABEL && names.contains(&group)
     }
 
-    /// Whether a metric has a limit here: no bytes come from elsewhere but those that are read for the first time.
+    /// Whether this variant is a ceiling for a metric. The TCP variant bounds only cold reads, since only they fetch
+    /// remote data.
     pub fn limits(&self, metric: &str) -> bool {
         self.label == Self::LABEL || metric.ends_with("_cold")
     }
@@ -81,7 +83,7 @@ impl Place for Fuse {
         &self.folder
     }
 
-    /// Its daemon does that by itself.
+    /// Waits for the mount, which the daemon makes itself.
     fn mount(&self, client: usize) -> Result<(), LabError> {
         let node = &self.clients[client];
         wait::until("the filesystem in memory is mounted", SOON, || {

@@ -1,10 +1,15 @@
-//! The benchmark: the same work on a Forebay mount, on this machine's own disk and on other filesystems, in one run.
+//! The benchmark: runs the same workloads on Forebay, on the local disk and on other filesystems.
 //!
-//! [`fio`] measures streams and random access, [`files`] creates, looks at, reads and removes files, [`small`] writes and reads a data set of small ones, [`mounts`] does it from
-//! several clients. Each metric ends when the daemons are [`quiet`], and comes with its [`cost`]. Each [`place`] gets the same work, one after the other: [`peers`] are started when Forebay has ended, so
-//! that none takes the other's memory or processor. What counts are ratios ([`report`]): all places share one machine with
-//! whatever else runs on it. What any filesystem with a daemon can do here at most is measured beside them ([`fuse`]), any replicated log ([`quorum`]), and any drives ([`fio::drives`]). [`failover`], [`degraded`] and [`packing`] have no pair: a local disk has no host to lose, and no
-//! map that is put together. Nor has one very large [`directory`], which is about memory. [`bypass`] compares Forebay's own paths.
+//! Each filesystem under test (a [`place`]) is measured in turn. The baseline filesystems ([`peers`]) start after
+//! Forebay has stopped, so they do not compete for memory or CPU. A metric ends when the daemons are [`quiet`], and
+//! includes its [`cost`]. The machine may have other load, so the [`report`] focuses on ratios.
+//!
+//! * Workloads: [`fio`] (sequential and random I/O), [`files`] (create, stat, read, remove), [`small`] (a dataset of
+//!   small files) and [`mounts`] (several clients).
+//! * Ceilings for this machine: [`fuse`] (any FUSE daemon), [`quorum`] (any replicated log) and [`fio::drives`].
+//! * Forebay only: [`failover`], [`degraded`] and [`packing`], because a local disk has no host to lose and no extent
+//!   map to defragment; [`directory`], which measures memory for one very large directory; and [`bypass`], which
+//!   compares Forebay's own I/O paths.
 
 pub mod bypass;
 pub mod cost;
@@ -41,16 +46,16 @@ use self::usage::Usage;
 use crate::cluster::ClusterSettings;
 use crate::error::{Context, LabError};
 
-/// Runs the benchmark and prints what it found. A place that failed does not keep others from being measured; all
-/// failures are told at the end.
+/// Runs the benchmark and prints the results. If one filesystem fails, the others are still measured, and all failures
+/// are reported at the end.
 pub fn run(options: &Options) -> Result<(), LabError> {
     let mut failures = Vec::new();
     let mut failed = |label: &str, error: LabError| {
         eprintln!("\n{label} failed: {error}");
-        // With all its detail it has just been shown.
+        // The full error was just printed, so keep only its first line.
         failures.push(format!("{label}: {}", error.to_string().lines().next().unwrap_or_default()));
     };
-    // Before any lab starts: what its nodes see of this machine's programs may not change under them.
+    // Install before any lab starts: nodes see this machine's programs, which must not change while they run.
     let mut peers = options.peers.clone();
     peers.retain(|peer| peer.install().map_err(|error| failed(peer.label(), error)).is_ok());
     let mut report = Report::default();
@@ -68,12 +73,12 @@ pub fn run(options: &Options) -> Result<(), LabError> {
     if failures.is_empty() { Ok(()) } else { Err(LabError::Bench(failures.join("\n"))) }
 }
 
-/// How many clients what is wanted needs.
+/// The number of clients that the selected groups need.
 fn clients(options: &Options) -> usize {
     if options.wants(SCALE) { mounts::MOST } else { 2 }
 }
 
-/// Forebay and the local disk, group by group.
+/// Measures Forebay and the local disk, group by group.
 fn ours_and_local(options: &Options, report: &mut Report) -> Result<(), LabError> {
     let clients = clients(options);
     let mut ours = Ours::start(clients, ClusterSettings::default().shards)?;
@@ -128,12 +133,12 @@ fn ours_and_local(options: &Options, report: &mut Report) -> Result<(), LabError
     Ok(())
 }
 
-/// Groups that are measured of others than Forebay too.
+/// The selected groups that also run on other filesystems.
 fn common(options: &Options) -> Vec<&'static str> {
     GROUPS.into_iter().filter(|group| !ALONE.contains(group) && options.wants(group)).collect()
 }
 
-/// Forebay on one storage host: what its redundancy takes of a machine that all its hosts share.
+/// Measures Forebay on one storage host, to show what redundancy costs when all hosts share one machine.
 fn without_redundancy(options: &Options, report: &mut Report) -> Result<(), LabError> {
     let wanted = common(options);
     if wanted.is_empty() {
@@ -146,7 +151,8 @@ fn without_redundancy(options: &Options, report: &mut Report) -> Result<(), LabE
     ours.end()
 }
 
-/// One peer, alone on the machine. After a group that failed it is in no state to be measured any more.
+/// Measures one baseline filesystem, alone on the machine. Stops at the first failed group, which leaves it unfit to
+/// measure.
 fn peer_alone(peer: Peer, options: &Options, report: &mut Report) -> Result<(), LabError> {
     let wanted = common(options);
     if wanted.is_empty() {
@@ -183,7 +189,7 @@ fn measure(group: &str, place: &dyn Place, options: &Options) -> Result<Vec<Meas
     Ok(measured)
 }
 
-/// Adds figures to the report, and shows what is not a cost for whoever waits.
+/// Adds results to the report, and prints all but the costs as progress output.
 fn add(report: &mut Report, label: &'static str, measured: Vec<Measured>) {
     for one in measured.iter().filter(|one| one.kind != Kind::Cost) {
         eprintln!("{label:<8} {:<34} {:>12.1} {}", one.metric, one.value, one.unit);

@@ -1,4 +1,4 @@
-//! Several mounts of one filesystem, each creating files at the same time.
+//! Concurrent file creation on several mounts of one filesystem.
 
 use std::fs::File;
 use std::time::{Duration, Instant};
@@ -11,16 +11,16 @@ use super::place::{Place, outside};
 use super::report::Measured;
 use crate::error::{Context, LabError};
 
-/// Mounts of the scaling report.
+/// Mount counts in the scaling report.
 const SCALE: [usize; 3] = [1, 2, 4];
-/// Metadata shards of the scaling report, beside those that a cluster has otherwise ([`ClusterSettings`]).
+/// Shard counts in the scaling report, in addition to the default of [`ClusterSettings`].
 ///
 /// [`ClusterSettings`]: crate::cluster::ClusterSettings
 const FEWER_SHARDS: [u16; 3] = [1, 2, 4];
-/// Mounts that the groups of this module need at most.
+/// The maximum number of mounts that this module needs.
 pub const MOST: usize = 4;
 
-/// Two mounts, each creating so many files in one folder.
+/// Two mounts each create `files` files in one shared directory.
 pub fn shared(place: &dyn Place, files: u32) -> Result<Vec<Measured>, LabError> {
     let metric = "md_shared_creation";
     let folder = format!("{}/{metric}", place.folder());
@@ -28,12 +28,12 @@ pub fn shared(place: &dyn Place, files: u32) -> Result<Vec<Measured>, LabError> 
     creation(place, metric, 2, files, &|_| Ok(folder.clone()))
 }
 
-/// One mount and more, each creating so many files in a folder of its own.
+/// 1, 2 and 4 mounts each create `files` files in a private directory.
 pub fn scale(place: &dyn Place, files: u32) -> Result<Vec<Measured>, LabError> {
     scaled(place, "scale", files)
 }
 
-/// The same with all of Forebay's metadata in fewer shards, each in a cluster of its own.
+/// Runs the scaling benchmark with fewer metadata shards, on a new cluster for each shard count.
 pub fn scale_fewer_shards(files: u32) -> Result<Vec<Measured>, LabError> {
     let mut found = Vec::new();
     for shards in FEWER_SHARDS {
@@ -54,7 +54,8 @@ fn scaled(place: &dyn Place, name: &str, files: u32) -> Result<Vec<Measured>, La
     Ok(found)
 }
 
-/// So many mounts create files, each in the folder that `folder` makes for it; all but the first are there only meanwhile.
+/// Measures file creation on `mounts` mounts, each in the directory that `folder` returns for it. All clients but the
+/// first are mounted only for this call.
 fn creation(
     place: &dyn Place,
     metric: &str,
@@ -75,7 +76,7 @@ fn creation(
     Ok(found)
 }
 
-/// Creates so many files in each folder, in all at once, by one thread each.
+/// Creates `files` files in each directory concurrently, with one thread per directory.
 fn create(folders: &[File], files: u32) -> Result<Duration, LabError> {
     let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
     let work = |client: usize, folder: &File| {

@@ -1,47 +1,47 @@
-//! What is asked of the benchmark.
+//! The benchmark's command-line options.
 
 use std::path::PathBuf;
 
 use super::peers::Peer;
 
-/// Groups of figures, in the order they are measured.
+/// The benchmark groups, in the order in which they run.
 pub const GROUPS: [&str; 14] = [
     "seq", "rand", "sync", "small", "md", "tree", "memory", "shared", SCALE, PACKING, FAILOVER, DEGRADED, DIRECTORY,
     BYPASS,
 ];
-/// Creation with more mounts and shards: measured only when asked for by name.
+/// File creation with several mount and shard counts. Runs only when selected by name.
 pub const SCALE: &str = "scale";
-/// A file that was written at random, before and after it is put together.
+/// Reads of a randomly written file, before and after defragmentation.
 pub const PACKING: &str = "packing";
-/// The death of leaders.
+/// Latency when a shard leader is killed.
 pub const FAILOVER: &str = "failover";
-/// Work while hosts are down, and while what one had is restored.
+/// Throughput while hosts are down and during a rebuild.
 pub const DEGRADED: &str = "degraded";
-/// One very large directory: measured only when asked for by name.
+/// One very large directory. Runs only when selected by name.
 pub const DIRECTORY: &str = "directory";
-/// The kernel-bypass paths against the plain mount: measured only when asked for by name.
+/// The kernel-bypass paths against the plain mount. Runs only when selected by name.
 pub const BYPASS: &str = "bypass";
-/// Groups that are Forebay's alone.
+/// Groups that run on Forebay only.
 pub const ALONE: [&str; 5] = [PACKING, FAILOVER, DEGRADED, DIRECTORY, BYPASS];
 
 const ENTRIES: u32 = 200_000;
 const FILES: u32 = 5000;
 
-/// What was asked for.
+/// The parsed options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// File for one JSON line a figure.
+    /// Output file with one JSON line per result.
     pub json: Option<PathBuf>,
-    /// Only these groups; all but [`SCALE`], [`DIRECTORY`] and [`BYPASS`] where none is named.
+    /// The groups to run. If empty, all but [`SCALE`], [`DIRECTORY`] and [`BYPASS`] run.
     pub only: Vec<String>,
-    /// Other filesystems to measure beside Forebay.
+    /// Baseline filesystems to measure as well.
     pub peers: Vec<Peer>,
     /// Whether to measure Forebay on one storage host too, without redundancy.
     pub one_host: bool,
-    /// Files that each thread creates, looks at, reads and removes. The default is so many that what a client may keep back is a
-    /// small part of them.
+    /// Files that each thread creates, stats, reads and removes. The default is large enough that a client can buffer
+    /// only a small fraction of them.
     pub files: u32,
-    /// Files of the tree that is unpacked and looked through and of the very large directory, and inodes that memory is measured with.
+    /// Number of files in the tree, large-directory and memory benchmarks.
     pub entries: u32,
 }
 
@@ -52,7 +52,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Reads command-line arguments; the error says what is wrong with them.
+    /// Parses command-line arguments. The error is a message for the user.
     pub fn parse(mut args: impl Iterator<Item = String>) -> Result<Self, String> {
         let mut options = Options::default();
         while let Some(arg) = args.next() {
@@ -75,7 +75,7 @@ impl Options {
         self.files.div_ceil(2)
     }
 
-    /// Whether a group is to be measured.
+    /// Whether a group is selected.
     pub fn wants(&self, group: &str) -> bool {
         if self.only.is_empty() {
             ![SCALE, DIRECTORY, BYPASS].contains(&group)

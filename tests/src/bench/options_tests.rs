@@ -24,7 +24,7 @@ fn peers_are_a_list_without_repetition() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn invalid_arguments_are_reported() {
     let refused = |line: &str| parse(line).expect_err("refused");
     assert_eq!(refused("--peers gluster,nfs"), "there is no peer \"nfs\"; there are: gluster, mfs, ceph");
     assert!(refused("--only md,fio").starts_with("there is no group fio; there are: seq, "));

@@ -1,4 +1,4 @@
-//! Forebay as a place to measure.
+//! Forebay as a filesystem under test.
 
 use std::os::unix::fs::MetadataExt;
 
@@ -13,9 +13,9 @@ use crate::lab::Lab;
 use crate::mounted::Mounted;
 use crate::node::{Node, own_program};
 
-/// Low bits of an inode's number that name its shard.
+/// Number of low bits of an inode number that identify its shard.
 const SHARD_BITS: u32 = 10;
-/// Names that are tried for a folder in one of a few shards.
+/// Maximum number of names to try when placing a directory on a given shard.
 const ATTEMPTS: u32 = 1000;
 
 /// The shard of an inode.
@@ -34,25 +34,25 @@ pub struct Ours {
 }
 
 impl Ours {
-    /// The name of this place in the figures.
+    /// Forebay's report label.
     pub const LABEL: &'static str = "forebay";
-    /// That of one storage host without redundancy.
+    /// The report label of a single storage host without redundancy.
     pub const ONE_HOST: &'static str = "one_host";
 
-    /// Starts a cluster with so many metadata shards, and so many clients.
+    /// Starts a cluster with the given numbers of clients and metadata shards.
     pub fn start(clients: usize, shards: u16) -> Result<Self, LabError> {
         Self::start_as(clients, ClusterSettings { shards, ..ClusterSettings::default() })
     }
 
-    /// Starts a cluster of so many hosts, and so many clients.
+    /// Starts a cluster with the given numbers of clients and storage hosts.
     pub fn start_on(clients: usize, hosts: u32) -> Result<Self, LabError> {
         Self::start_as(clients, ClusterSettings { hosts, ..ClusterSettings::default() })
     }
 
-    /// Starts a cluster of one storage host, which has all there is once, and so many clients.
+    /// Starts a cluster of one storage host, which keeps a single copy of everything, with `clients` clients.
     pub fn start_without_redundancy(clients: usize) -> Result<Self, LabError> {
         let usual = ClusterSettings::default();
-        // As much room as in the four data drives of the usual code.
+        // The same capacity as the four data drives of the default 4+2 code.
         let settings = ClusterSettings { hosts: 1, code: "1+0".to_owned(), drive_mib: 4 * usual.drive_mib, ..usual };
         Ok(Ours { label: Self::ONE_HOST, ..Self::start_as(clients, settings)? })
     }
@@ -75,7 +75,7 @@ impl Ours {
         Ok(ours)
     }
 
-    /// Ends everything.
+    /// Shuts down the cluster and its lab.
     pub fn end(self) -> Result<(), LabError> {
         self.at.lab.end()
     }
@@ -146,7 +146,7 @@ impl Place for Ours {
         Ok(None)
     }
 
-    /// Directories of the root are spread over the shards by their numbers: names are tried until one is where it should be.
+    /// Top-level directories are spread over the shards, so this tries names until one lands on the client's shard.
     fn apart(&self, name: &str, client: usize) -> Result<String, LabError> {
         for attempt in 0..ATTEMPTS {
             let folder = format!("{MOUNT}/{name}.{client}.{attempt}");

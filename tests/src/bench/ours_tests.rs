@@ -1,6 +1,6 @@
 use super::*;
 
 #[test]
-fn an_inode_names_its_shard() {
+fn inode_number_encodes_its_shard() {
     assert_eq!(shard_of((77 << SHARD_BITS) | 5), 5);
 }

@@ -1,6 +1,6 @@
-//! How fast a file is read that was written at random, before and after it has been put together.
+//! Sequential read speed of a randomly written file, before and after defragmentation (packing).
 //!
-//! Forebay's alone: the same file as it was written from front to end is what it is compared with.
+//! Runs on Forebay only. The baseline is the same file when it was written sequentially.
 
 use std::time::{Duration, Instant};
 
@@ -12,21 +12,22 @@ use crate::error::LabError;
 use crate::wait::{self, Seen};
 
 const DEADLINE: Duration = Duration::from_secs(300);
-/// A file that is left alone begins to be packed after this at the latest, and packing that does nothing for so long is over.
+/// Defragmentation of an idle file starts within this time, and counts as finished after this long without progress.
 const BEGINS: Duration = Duration::from_secs(15);
 
-/// Streams through one file: new, with each of its blocks written again in a random order, and put together.
+/// Reads one file sequentially three times: when new, after random overwrites of every block, and after
+/// defragmentation.
 pub fn measure(ours: &Ours) -> Result<Vec<Measured>, LabError> {
     fio::write_much(ours)?;
     let new = stream(ours)?;
     let before = packed_bytes(ours)?;
     fio::write_all_at_random(ours)?;
-    // Over before packing begins.
+    // This read finishes before defragmentation starts.
     ours.forget()?;
     let scattered = fio::stream_briefly(ours)?;
     let begun = Instant::now();
     let mut last = (before, begun);
-    // What has been changed meanwhile is packed anew.
+    // Data that changed in the meantime is defragmented again, so wait until progress stops.
     let packed = wait::until("the file is put together", DEADLINE, || {
         let now = packed_bytes(ours)?;
         if now > last.0 {
@@ -52,7 +53,7 @@ pub fn measure(ours: &Ours) -> Result<Vec<Measured>, LabError> {
     ])
 }
 
-/// MiB a second, with nothing cached.
+/// Reads the file with cold caches. Returns MiB/s.
 fn stream(ours: &Ours) -> Result<f64, LabError> {
     ours.forget()?;
     fio::stream_much(ours)

@@ -1,7 +1,7 @@
-//! What is measured: a folder that clients work in, on a filesystem of any kind.
+//! The filesystem under test, seen as a directory in which clients work.
 //!
-//! Every group of figures runs on any [`Place`]: Forebay, a peer, or this machine's own disk. The first client has it mounted
-//! all the time, the others only while a figure needs them.
+//! Each benchmark group runs on any [`Place`]: Forebay, a baseline or the local disk. The first client is always
+//! mounted, and the others only while a metric needs them.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -13,51 +13,52 @@ use crate::error::{Context, LabError};
 use crate::node::{Node, User};
 use crate::paths;
 
-/// A folder on a filesystem that is measured.
+/// A filesystem under test, with its benchmark directory.
 pub trait Place {
-    /// Its name in the figures.
+    /// Its label in the report.
     fn label(&self) -> &'static str;
 
-    /// Nodes that can have it mounted, each a client of its own.
+    /// The nodes that can mount it. Each is a separate client.
     fn clients(&self) -> &[Node];
 
-    /// Nodes that serve it: every process there is counted as the servers'.
+    /// The server nodes. Every process on them counts as server usage.
     fn servers(&self) -> &[Node];
 
-    /// Programs of which a client's daemon may be one; processes on a client that run none of them are not counted.
+    /// Program names of the client daemon. Other processes on a client node are not counted.
     fn programs(&self) -> &'static [&'static str];
 
-    /// The folder, as a client with the mount sees it.
+    /// The path of the benchmark directory on a mounted client.
     fn folder(&self) -> &str;
 
-    /// What the servers count of themselves that costs, so far.
+    /// The current values of the servers' cost counters.
     fn counters(&self) -> Result<Vec<Counter>, LabError> {
         Ok(Vec::new())
     }
 
-    /// What its daemons use when nobody wants anything of them.
+    /// The daemons' resource usage when idle.
     fn rest(&self) -> Rest;
 
-    /// What clients have not sent to the servers yet, in words; none where that is nothing, or is not known.
+    /// Describes the work that clients have not yet sent to the servers. Returns `None` if there is none, or if it is
+    /// unknown.
     fn left_to_do(&self) -> Result<Option<String>, LabError> {
         Ok(None)
     }
 
-    /// Makes a folder that a client works in alone, away from those of others: where a place divides its names among
-    /// servers, among as many as there are clients. As a client with the mount sees it.
+    /// Creates a private directory for one client and returns its path on a mounted client. If the filesystem shards
+    /// its namespace, each client's directory goes to a different shard, as far as there are enough.
     fn apart(&self, name: &str, client: usize) -> Result<String, LabError> {
         let folder = format!("{}/{name}/{client}", self.folder());
         self.shell(&format!("mkdir -p {folder}"))?;
         Ok(folder)
     }
 
-    /// Mounts it on a client.
+    /// Mounts the filesystem on a client.
     fn mount(&self, client: usize) -> Result<(), LabError>;
 
-    /// Unmounts it on a client, which writes back everything; its daemon has ended when this returns.
+    /// Unmounts a client, which flushes all its data. The client daemon has exited when this returns.
     fn unmount(&self, client: usize) -> Result<(), LabError>;
 
-    /// Forgets what the first client, and the kernel on behalf of the servers, has cached of it.
+    /// Drops the first client's caches and the servers' page cache.
     fn forget(&self) -> Result<(), LabError> {
         leave()?;
         self.unmount(0)?;
@@ -65,7 +66,7 @@ pub trait Place {
         self.mount(0)
     }
 
-    /// The folder, as this machine reaches it through a client that has the mount.
+    /// The path by which this machine reaches the benchmark directory through a mounted client.
     fn outside(&self, client: usize) -> Result<PathBuf, LabError> {
         outside(&self.clients()[client], self.folder())
     }
@@ -76,35 +77,35 @@ pub trait Place {
     }
 }
 
-/// Something that servers count.
+/// A cumulative server counter.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Counter {
-    /// End of the metric's name.
+    /// Suffix of the metric's name.
     pub name: &'static str,
-    /// Units of the metric: for an operation, for a GiB.
+    /// The metric's unit per operation, and its unit per GiB.
     pub units: (&'static str, &'static str),
-    /// How many so far.
+    /// The current value.
     pub count: f64,
-    /// What they are divided by, so far; operations where there is none.
+    /// The current value of the divisor. If `None`, the count is divided by the number of operations or GiB.
     pub of: Option<f64>,
 }
 
-/// A path on a node, as this machine reaches it.
+/// Converts a path on a node to the path by which this machine reaches it.
 pub fn outside(node: &Node, path: &str) -> Result<PathBuf, LabError> {
     Ok(node.root()?.join(path.trim_start_matches('/')))
 }
 
-/// This machine's own disk, which is always mounted; as many clients as wanted are threads beside each other.
+/// The local disk. It is always mounted, and its clients are just concurrent threads.
 pub struct Local {
     clients: Vec<Node>,
     folder: String,
 }
 
 impl Local {
-    /// The name of this place in the figures.
+    /// The report label of the local disk.
     pub const LABEL: &'static str = "local";
 
-    /// A folder on the disk of a node, for so many clients.
+    /// Creates the benchmark directory on a node's disk, for `clients` clients.
     pub fn of(node: &Node, clients: usize) -> Result<Self, LabError> {
         let local = Local { clients: vec![node.clone(); clients], folder: format!("{}/bench", paths::DISK) };
         local.shell(&format!("mkdir -p {}", local.folder))?;
@@ -151,14 +152,14 @@ impl Place for Local {
     }
 }
 
-/// Leaves the folder that is measured, which cannot be unmounted otherwise.
+/// Changes the working directory to `/`, so that the filesystem under test can be unmounted.
 pub fn leave() -> Result<(), LabError> {
     std::env::set_current_dir("/").context(|| "leave the folder".to_owned())
 }
 
-/// Writes back and drops what the kernel caches of the files below a folder.
+/// Flushes the files under a directory and drops their page cache.
 ///
-/// File by file and only here: dropping all of this machine's caches would be everybody's loss.
+/// Works file by file, because dropping all of the machine's caches would slow down everything else on it.
 fn drop_pages(folder: &Path) -> Result<(), LabError> {
     let failed = |path: &Path| {
         let path = path.display().to_string();
@@ -168,7 +169,7 @@ fn drop_pages(folder: &Path) -> Result<(), LabError> {
     syncfs(&dir).context(failed(folder))?;
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
-        // A server may remove what was listed a moment ago.
+        // A server may delete an entry after it was listed.
         for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
             let (path, kind) = (entry.path(), entry.file_type().context(failed(&folder))?);
             if kind.is_dir() {

@@ -1,7 +1,7 @@
-//! What daemons put off: after each metric they are waited for, and what they did meanwhile counts as the metric's.
+//! Waits for the daemons' deferred work after each metric, so that it counts towards that metric's cost.
 //!
-//! A place is *quiet* when its clients have sent everything and its daemons use little more of the processor than they did
-//! before anybody asked anything of them. What they use at rest is not the metric's, however long quiet is waited for.
+//! A filesystem is *quiet* when its clients have sent everything and its daemons' CPU usage is close to their idle
+//! level. Idle usage during the wait is not charged to the metric.
 
 use std::time::{Duration, Instant};
 
@@ -10,28 +10,28 @@ use super::usage::Usage;
 use crate::error::LabError;
 use crate::wait::{self, Seen};
 
-/// How long daemons are looked at to say how much they use.
+/// Length of one sampling window.
 const WINDOW: Duration = Duration::from_secs(1);
-/// Windows of a look at daemons at rest: of them the quietest counts, as something may still be on its way from their start.
+/// Number of windows sampled for idle usage. The quietest one is used, because startup work may still be running.
 const WINDOWS: u32 = 5;
-/// Longest wait.
+/// Timeout for becoming quiet.
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Quiet is this many times what is used at rest, and so much of a processor more.
+/// The quiet threshold: a multiple of the idle CPU usage, plus a fraction of one CPU.
 const QUIET: (f64, f64) = (1.5, 0.1);
 
-/// What daemons do in a second when nobody wants anything of them.
+/// The daemons' resource usage per second, usually measured while idle.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Rest {
-    /// Processor time of the servers.
+    /// CPU time of the servers.
     pub server_cpu: f64,
-    /// Processor time of the clients.
+    /// CPU time of the clients.
     pub client_cpu: f64,
     /// Bytes written to disk.
     pub written: f64,
 }
 
 impl Rest {
-    /// Looks at a place that nobody uses.
+    /// Measures idle usage. The filesystem must not be in use.
     pub fn of(place: &dyn Place) -> Result<Self, LabError> {
         let mut least = Watch::begin(place)?.see(place)?;
         for _ in 1..WINDOWS {
@@ -47,13 +47,13 @@ impl Rest {
         self.server_cpu + self.client_cpu
     }
 
-    /// Whether what is seen is about this.
+    /// Whether the CPU usage in `seen` is close to this idle level.
     fn is_near(&self, seen: &Rest) -> bool {
         seen.cpu() <= self.cpu() * QUIET.0 + QUIET.1
     }
 }
 
-/// Daemons, looked at from some moment on.
+/// A sampling window: its start time and the daemons' usage at that time.
 struct Watch {
     since: Instant,
     before: Usage,
@@ -64,7 +64,7 @@ impl Watch {
         Ok(Watch { since: Instant::now(), before: Usage::of(place)? })
     }
 
-    /// What was used in a second, once a window has passed.
+    /// Returns the usage per second, or `None` if the window has not ended yet.
     fn look(&self, place: &dyn Place) -> Result<Option<Rest>, LabError> {
         let seconds = self.since.elapsed();
         if seconds < WINDOW {
@@ -87,13 +87,13 @@ impl Watch {
     }
 }
 
-/// Waits until a place is quiet; for how long. One that does not get quiet is told of and measured all the same.
+/// Waits until a filesystem is quiet and returns the time waited. On timeout, prints a warning and still succeeds.
 pub fn wait(place: &dyn Place, rest: &Rest) -> Result<Duration, LabError> {
     let since = Instant::now();
     let mut watch = Watch::begin(place)?;
     let settled = wait::until("the daemons are quiet", DEADLINE, || {
         if let Some(left) = place.left_to_do()? {
-            // What it does about that is no rest.
+            // Sending the remaining work is not idle time, so restart the window.
             watch = Watch::begin(place)?;
             return Ok(Seen::NotYet(left));
         }

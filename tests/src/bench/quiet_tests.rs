@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn quiet_is_a_little_more_than_rest() {
+fn quiet_threshold_is_slightly_above_idle() {
     let rest = Rest { server_cpu: 0.2, client_cpu: 0.0, written: 0.0 };
     let seen = |server_cpu, client_cpu| Rest { server_cpu, client_cpu, written: 1e9 };
     assert!(rest.is_near(&seen(0.1, 0.0)));

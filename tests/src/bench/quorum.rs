@@ -1,7 +1,8 @@
-//! What a replicated log allows: five replicas that do nothing but keep one.
+//! The replicated-log ceiling: five replicas that do nothing but append to a log.
 //!
-//! An entry of 4 KiB goes to four followers, and the next when a majority of the five has it on disk. Replicas are threads, their disks files of one disk that were
-//! written before, so that a flush has nothing else to write; messages are datagrams. No filesystem that keeps its names so can make a write durable sooner on this machine.
+//! The leader sends a 4 KiB entry to four followers, and sends the next once a majority of the five has it on disk.
+//! Replicas are threads and messages are datagrams. The logs are prewritten files on one disk, so a flush writes only
+//! the entry. No filesystem that replicates its metadata this way can make a write durable faster on this machine.
 
 use std::fs::File;
 use std::net::{SocketAddr, UdpSocket};
@@ -12,16 +13,16 @@ use std::time::{Duration, Instant};
 use super::report::Measured;
 use crate::error::{Context, LabError};
 
-/// The name of this place in the figures.
+/// The report label of this ceiling.
 pub const LABEL: &str = "quorum_limit";
 
 const FOLLOWERS: usize = 4;
 const MAJORITY: usize = 3;
 const ENTRY_BYTES: usize = 4096;
-/// Entries of a replica's file, which is written from its beginning again when it ends.
+/// Entries per log file. The log wraps around at the end.
 const ENTRIES: u64 = 1024;
 const RUNTIME: Duration = Duration::from_secs(4);
-/// Longest wait for a message: a follower that hears nothing any more ends.
+/// Receive timeout. A follower exits if it receives nothing for this long.
 const SILENCE: Duration = Duration::from_secs(10);
 
 /// A replica's log.
@@ -41,7 +42,7 @@ impl Log {
     }
 }
 
-/// How many entries a second become durable, one after the other, with files in a folder.
+/// Measures how many entries per second become durable, one at a time, with the log files in `folder`.
 pub fn measure(folder: &Path) -> Result<Vec<Measured>, LabError> {
     std::fs::create_dir_all(folder).context(|| format!("make {}", folder.display()))?;
     let rate = lead(folder).context(|| format!("keep a log in {}", folder.display()))?;
@@ -82,12 +83,12 @@ fn lead(folder: &Path) -> std::io::Result<f64> {
             let mut have = 1;
             while have < MAJORITY {
                 leader.recv(&mut answer)?;
-                // Those that were not waited for answer later.
+                // Ignore late acknowledgements of earlier entries.
                 have += usize::from(number(&answer) == count);
             }
         }
         let rate = count as f64 / since.elapsed().as_secs_f64();
-        // An empty message ends a follower.
+        // An empty message stops a follower.
         addresses.iter().try_for_each(|address| leader.send_to(&[], address).map(drop))?;
         for thread in threads {
             thread.join().expect("a follower does not panic")?;

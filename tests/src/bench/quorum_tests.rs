@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_log_counts_what_it_keeps_and_leaves_nothing() {
+fn measure_reports_a_rate_and_removes_its_files() {
     let dir = tempfile::tempdir().unwrap();
     let folder = dir.path().join("log");
     let found = measure(&folder).unwrap();
@@ -10,7 +10,7 @@ fn a_log_counts_what_it_keeps_and_leaves_nothing() {
 }
 
 #[test]
-fn a_folder_that_cannot_be_written_is_named() {
+fn error_names_the_unwritable_directory() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     std::fs::write(&file, "").unwrap();

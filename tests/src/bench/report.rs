@@ -1,7 +1,7 @@
-//! Figures of places side by side, and their ratios.
+//! The benchmark report: each filesystem's results in adjacent columns, with ratios.
 //!
-//! A ratio above 1 always means that Forebay is better, whether more of the metric is better or less. Places share one
-//! machine with whatever else runs on it, so it is the ratios that count.
+//! A ratio above 1 always means that Forebay is better, whether the metric is higher-is-better or lower-is-better. The
+//! machine may have other load, so ratios matter more than absolute values.
 
 use std::fmt::Write;
 
@@ -17,50 +17,50 @@ const RATIO: &str = "ratio";
 const RATIO_BEST_PEER: &str = "ratio_best_peer";
 const RATIO_LIMIT: &str = "ratio_limit";
 
-/// What nobody can be better than here.
+/// Labels of the ceilings, which no filesystem can beat on this machine.
 const LIMITS: [&str; 4] = [Fuse::LABEL, Fuse::FAR, fio::DRIVES, quorum::LABEL];
-/// Other places that are no other filesystem a site could have instead.
+/// The other labels that are not baselines, meaning not filesystems that a site could use instead.
 const NO_PEERS: [&str; 3] = [Ours::LABEL, Ours::ONE_HOST, Local::LABEL];
 
-/// A ratio of a row, where it has one.
+/// Computes one ratio of a row, if the row has the values for it.
 type Ratio = fn(&Row) -> Option<f64>;
 
-/// What kind of metric.
+/// The kind of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// So much in a second: more is better.
+    /// A rate: higher is better.
     Rate,
-    /// A time: less is better.
+    /// A time: lower is better.
     Time,
-    /// What it took of a resource: less is better.
+    /// Resource usage: lower is better.
     Cost,
 }
 
-/// One metric of one place.
+/// One result for one filesystem.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Measured {
-    /// What was measured.
+    /// The metric's name.
     pub metric: String,
-    /// In what.
+    /// The unit of `value`.
     pub unit: &'static str,
-    /// Of what kind.
+    /// Whether it is a rate, a time or a cost.
     pub kind: Kind,
-    /// How much.
+    /// The measured value.
     pub value: f64,
 }
 
 impl Measured {
-    /// A rate.
+    /// Creates a rate result.
     pub fn rate(metric: impl Into<String>, unit: &'static str, value: f64) -> Self {
         Measured { metric: metric.into(), unit, kind: Kind::Rate, value }
     }
 
-    /// A time.
+    /// Creates a time result.
     pub fn time(metric: impl Into<String>, unit: &'static str, value: f64) -> Self {
         Measured { metric: metric.into(), unit, kind: Kind::Time, value }
     }
 
-    /// A cost.
+    /// Creates a cost result.
     pub fn cost(metric: impl Into<String>, unit: &'static str, value: f64) -> Self {
         Measured { metric: metric.into(), unit, kind: Kind::Cost, value }
     }
@@ -69,18 +69,18 @@ impl Measured {
 /// A line of the JSON output.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Figure {
-    /// What was measured.
+    /// The metric's name.
     pub metric: String,
-    /// In what.
+    /// The unit of `value`.
     pub unit: &'static str,
-    /// On what: `forebay`, `local`, a peer; or `ratio` (Forebay to local), `ratio_best_peer`, or `ratio_limit`
-    /// (to the least of what FUSE, a TCP connection, drives and a replicated log allow).
+    /// The filesystem (`forebay`, `local` or a baseline), or one of the ratios: `ratio` (Forebay to local),
+    /// `ratio_best_peer`, or `ratio_limit` (to the lowest of the FUSE, TCP, drive and replicated-log ceilings).
     pub label: &'static str,
-    /// How much.
+    /// The measured value or the ratio.
     pub value: f64,
 }
 
-/// All that was measured, a row for each metric.
+/// All results, one row per metric.
 #[derive(Debug, Default)]
 pub struct Report {
     rows: Vec<Row>,
@@ -96,7 +96,7 @@ struct Row {
 }
 
 impl Report {
-    /// Adds what was measured on a place.
+    /// Adds the results of one filesystem.
     pub fn add(&mut self, label: &'static str, measured: Vec<Measured>) {
         if !self.labels.contains(&label) {
             self.labels.push(label);
@@ -109,7 +109,7 @@ impl Report {
         }
     }
 
-    /// Every figure, those of a metric together, with its ratios.
+    /// Returns all results and their ratios, grouped by metric.
     pub fn figures(&self) -> Vec<Figure> {
         let figures = |row: &Row| {
             let figure = |unit, label, value| Figure { metric: row.metric.clone(), unit, label, value };
@@ -123,14 +123,14 @@ impl Report {
         self.rows.iter().flat_map(figures).collect()
     }
 
-    /// Tables for people: what was measured, then what it cost.
+    /// Formats two human-readable tables: performance, then costs.
     pub fn tables(&self) -> String {
         let (costs, speeds): (Vec<&Row>, Vec<&Row>) = self.rows.iter().partition(|row| row.kind == Kind::Cost);
         let tables = [("metric", speeds), ("cost", costs)].map(|(title, rows)| self.table(title, &rows));
         tables.into_iter().flatten().collect::<Vec<_>>().join("\n")
     }
 
-    /// One table, if there is anything in it; without columns that would be empty.
+    /// Formats one table, omitting empty columns. Returns `None` if there are no rows.
     fn table(&self, title: &str, rows: &[&Row]) -> Option<String> {
         let labels: Vec<&str> =
             self.labels.iter().copied().filter(|label| rows.iter().any(|row| row.value(label).is_some())).collect();
@@ -159,7 +159,7 @@ fn put(text: &mut String, width: usize, word: &str) {
     write!(text, " {word:>width$}").expect("writing to a string");
 }
 
-/// A number, with more digits the smaller it is.
+/// Formats a number, with more decimals if it is small.
 fn shown(value: f64) -> String {
     if value.abs() >= 10.0 { format!("{value:.1}") } else { format!("{value:.3}") }
 }
@@ -175,7 +175,7 @@ impl Row {
 
     fn ratio_limit(&self) -> Option<f64> {
         let ours = self.value(Ours::LABEL)?;
-        // Of several the least counts.
+        // The lowest ceiling applies, which gives the highest ratio.
         let limits = LIMITS.iter().filter_map(|limit| self.value(limit));
         limits.filter_map(|limit| times_better(self.kind, ours, limit)).reduce(f64::max)
     }
@@ -183,12 +183,12 @@ impl Row {
     fn ratio_best_peer(&self) -> Option<f64> {
         let ours = self.value(Ours::LABEL)?;
         let peers = self.values.iter().filter(|(label, _)| !NO_PEERS.contains(label) && !LIMITS.contains(label));
-        // Against the best of them, Forebay does worst.
+        // The best baseline gives the lowest ratio.
         peers.filter_map(|&(_, value)| times_better(self.kind, ours, value)).reduce(f64::min)
     }
 }
 
-/// How many times better a value is than another; none when there is no such number.
+/// How many times better `ours` is than `theirs`. Returns `None` unless both are positive.
 fn times_better(kind: Kind, ours: f64, theirs: f64) -> Option<f64> {
     let (better, worse) = if kind == Kind::Rate { (ours, theirs) } else { (theirs, ours) };
     (better > 0.0 && worse > 0.0).then(|| better / worse)

@@ -22,7 +22,7 @@ fn value(report: &Report, metric: &str, label: &str) -> Option<f64> {
 }
 
 #[test]
-fn a_ratio_above_one_means_better_whatever_is_better() {
+fn ratio_above_one_means_better_for_every_kind() {
     let report = report();
     assert_eq!(value(&report, "creation", "ratio"), Some(0.5));
     assert_eq!(value(&report, "creation", "ratio_best_peer"), Some(2.0));
@@ -31,7 +31,7 @@ fn a_ratio_above_one_means_better_whatever_is_better() {
 }
 
 #[test]
-fn forebay_without_redundancy_is_no_peer() {
+fn single_host_is_not_a_baseline() {
     let mut report = report();
     report.add(Ours::ONE_HOST, vec![Measured::rate("creation", "ops/s", 900.0)]);
     assert_eq!(value(&report, "creation", "one_host"), Some(900.0));
@@ -39,7 +39,7 @@ fn forebay_without_redundancy_is_no_peer() {
 }
 
 #[test]
-fn of_several_limits_the_least_counts_and_none_is_a_peer() {
+fn lowest_ceiling_applies_and_is_not_a_baseline() {
     let mut report = report();
     report.add(Fuse::LABEL, vec![Measured::rate("creation", "ops/s", 1000.0)]);
     report.add(fio::DRIVES, vec![Measured::rate("creation", "ops/s", 400.0)]);
@@ -48,7 +48,7 @@ fn of_several_limits_the_least_counts_and_none_is_a_peer() {
 }
 
 #[test]
-fn what_was_not_measured_has_no_ratio() {
+fn missing_values_have_no_ratio() {
     let report = report();
     assert_eq!(value(&report, "p99", "ratio"), None);
     assert_eq!(times_better(Kind::Rate, 1.0, 0.0), None);

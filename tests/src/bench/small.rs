@@ -1,6 +1,8 @@
-//! A data set of small files, as one of pictures is: written by eight threads, read in another order with nothing cached, and again.
+//! A dataset of small files, like an image set. Eight threads write it, then read it in a different order, cold and
+//! warm.
 //!
-//! Files have 50 to 150 KiB that cannot be compressed, in fifty folders. What is written counts when it has left the client.
+//! Files hold 50 to 150 KiB of incompressible data and are spread over 50 directories. The write time runs until the
+//! client has sent all data.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -18,14 +20,14 @@ use crate::wait::{self, Seen};
 
 const THREADS: u32 = 8;
 const FOLDERS: u32 = 50;
-/// Bytes of a file, on average.
+/// Mean file size in bytes.
 pub const MEAN_BYTES: u32 = 100 << 10;
-/// Longest wait for a client to send what it has put off.
+/// Timeout for a client to send its buffered work.
 const SENT_WITHIN: Duration = Duration::from_secs(60);
-/// Files are read in the order of their numbers times this, a prime.
+/// A prime that permutes the read order: file `n * STRIDE % files` is read in position `n`.
 const STRIDE: u64 = 7_919;
 
-/// Writes and reads so many files.
+/// Writes and reads `files` files.
 pub fn measure(place: &dyn Place, files: u32) -> Result<Vec<Measured>, LabError> {
     let root = place.outside(0)?.join("small");
     for folder in 0..FOLDERS {
@@ -61,7 +63,7 @@ fn path(root: &Path, number: u32) -> PathBuf {
     root.join((number % FOLDERS).to_string()).join(number.to_string())
 }
 
-/// Does something with each file, in as many threads as there are.
+/// Runs `step` once on each file, spread over all threads.
 fn each(root: &Path, files: u32, step: impl Fn(u32, &Path) -> std::io::Result<()> + Sync) -> Result<(), LabError> {
     let next = AtomicU32::new(0);
     let work = || {
@@ -80,7 +82,7 @@ fn each(root: &Path, files: u32, step: impl Fn(u32, &Path) -> std::io::Result<()
     ended.into_iter().collect::<std::io::Result<()>>().context(|| format!("work in {}", root.display()))
 }
 
-/// Bytes of a file, none of which are in another (Marsaglia's xorshift, 2003).
+/// Generates a file's contents, distinct from those of every other file (Marsaglia's xorshift, 2003).
 fn content(number: u32) -> Vec<u8> {
     let mut state = u64::from(number).wrapping_mul(0x9e37_79b9_7f4a_7c15) + 1;
     let mut next = || {

@@ -10,7 +10,7 @@ fn files_are_small_and_differ() {
 }
 
 #[test]
-fn every_file_is_worked_on_once_and_a_failure_is_told() {
+fn each_file_is_visited_once_and_wrong_data_fails() {
     let dir = tempfile::tempdir().unwrap();
     let seen = std::sync::Mutex::new(BTreeSet::new());
     each(dir.path(), 1000, |number, _| {

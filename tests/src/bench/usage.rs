@@ -1,4 +1,4 @@
-//! What the daemons of a place use: processor time, memory and bytes written to disk, from `/proc`.
+//! The daemons' CPU time, memory and disk writes, read from `/proc`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,32 +7,32 @@ use super::place::Place;
 use crate::error::{Context, LabError};
 use crate::node::Node;
 
-/// Clock ticks a second in `/proc/<pid>/stat`; Linux shows all architectures the same.
+/// Clock ticks per second in `/proc/<pid>/stat`. Linux reports the same value on all architectures.
 const TICKS: f64 = 100.0;
 
-/// What one process has used since it started, and its memory now.
+/// One process's cumulative usage and current memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Process {
-    /// Processor time, the kernel's on its behalf included.
+    /// User and system CPU time.
     pub cpu_seconds: f64,
     /// Resident memory.
     pub rss_bytes: f64,
-    /// The most that it has been.
+    /// Peak resident memory.
     pub peak_bytes: f64,
     /// Bytes it caused to be written to disk.
     pub written_bytes: f64,
 }
 
-/// The daemons of a place at one moment.
+/// A snapshot of the usage of a filesystem's daemons.
 #[derive(Clone, Debug, Default)]
 pub struct Usage {
-    /// Of the servers, by process id.
+    /// The server processes, by PID.
     pub servers: BTreeMap<u32, Process>,
-    /// Of the clients that are mounted, by process id.
+    /// The daemons of the mounted clients, by PID.
     pub clients: BTreeMap<u32, Process>,
 }
 
-/// Ticks of all processors of the machine since it started: those in which they had something to do, and all.
+/// Returns the busy ticks and the total ticks of all CPUs since boot.
 pub fn machine_ticks() -> Result<(f64, f64), LabError> {
     let stat = fs::read_to_string("/proc/stat").context(|| "read /proc/stat".to_owned())?;
     // user, nice, system, idle, iowait, irq, softirq, steal
@@ -41,19 +41,19 @@ pub fn machine_ticks() -> Result<(f64, f64), LabError> {
     Ok((all - ticks.iter().skip(3).take(2).sum::<f64>(), all))
 }
 
-/// What was used between two moments.
+/// The usage between two snapshots.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Spent {
-    /// Processor time of the servers.
+    /// CPU time of the servers.
     pub server_cpu_seconds: f64,
-    /// Processor time of the clients.
+    /// CPU time of the clients.
     pub client_cpu_seconds: f64,
-    /// Bytes that all of them caused to be written to disk.
+    /// Bytes that servers and clients caused to be written to disk.
     pub written_bytes: f64,
 }
 
 impl Usage {
-    /// Looks at the daemons of a place.
+    /// Takes a snapshot of a filesystem's daemons.
     pub fn of(place: &dyn Place) -> Result<Self, LabError> {
         let mut usage = Usage::default();
         for node in place.servers() {
@@ -71,7 +71,7 @@ impl Usage {
         (sum(&self.servers), sum(&self.clients))
     }
 
-    /// What was used since an earlier look; a process that has come since counts from its start.
+    /// The usage since an earlier snapshot. A process that started after that snapshot counts in full.
     pub fn since(&self, before: &Usage) -> Spent {
         let spent = |what: fn(&Process) -> f64, now: &BTreeMap<u32, Process>, then: &BTreeMap<u32, Process>| {
             now.iter().map(|(pid, process)| what(process) - then.get(pid).map_or(0.0, what)).sum::<f64>()
@@ -92,7 +92,7 @@ pub fn running(node: &Node, programs: &[&str]) -> Result<Vec<u32>, LabError> {
     Ok(pids)
 }
 
-/// All processes of a node but its first, which is the lab's.
+/// All processes of a node except its init process, which belongs to the lab.
 fn processes(node: &Node) -> Result<Vec<u32>, LabError> {
     let root = node.root()?;
     let first = root.parent().and_then(|dir| dir.file_name()?.to_str()?.parse::<u32>().ok());
@@ -104,12 +104,12 @@ fn processes(node: &Node) -> Result<Vec<u32>, LabError> {
     Ok(pids.filter(|pid| Some(*pid) != first).filter(inside).collect())
 }
 
-/// The name of the program that a process runs: some daemons overwrite their command lines.
+/// A process's program name, from `comm`, because some daemons overwrite their command line.
 fn program(pid: u32) -> String {
     fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim_end().to_owned()
 }
 
-/// What a process uses; nothing when it has just ended.
+/// Reads a process's usage. Returns zeros if it has just exited.
 fn look(pid: u32) -> Process {
     let read = |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
     let status = read("status");
@@ -121,7 +121,7 @@ fn look(pid: u32) -> Process {
     }
 }
 
-/// Processor time in a line of `/proc/<pid>/stat`.
+/// Parses the CPU time from the contents of `/proc/<pid>/stat`.
 fn cpu_seconds(stat: &str) -> Option<f64> {
     // The name of a program may hold spaces and parentheses.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
@@ -129,7 +129,7 @@ fn cpu_seconds(stat: &str) -> Option<f64> {
     Some((ticks(11)? + ticks(12)?) / TICKS)
 }
 
-/// The number after `name:` in a file of such lines.
+/// Parses the number on the line that starts with `name:`.
 fn field(text: &str, name: &str) -> Option<f64> {
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
     value.split_whitespace().next()?.parse().ok()

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn processor_time_is_found_behind_a_name_with_spaces_and_parentheses() {
+fn cpu_time_is_parsed_after_an_unusual_program_name() {
     let stat = "17 (a (b) c) S 1 17 17 0 -1 4194560 1 2 3 4 250 50 7 8 20 0 1 0 100 200 300";
     assert_eq!(cpu_seconds(stat), Some(3.0));
     assert_eq!(cpu_seconds(""), None);
@@ -17,7 +17,7 @@ fn a_field_is_found_by_its_whole_name() {
 }
 
 #[test]
-fn a_process_that_has_come_since_counts_from_its_start() {
+fn new_process_counts_in_full() {
     let process = |cpu_seconds, written_bytes| Process { cpu_seconds, written_bytes, rss_bytes: 1.0, peak_bytes: 1.0 };
     let before = Usage {
         servers: BTreeMap::from([(1, process(5.0, 100.0)), (2, process(9.0, 0.0))]),

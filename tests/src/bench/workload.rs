@@ -1,5 +1,5 @@
-//! The applications of the bypass benchmark. They run on a node as `forebay-bench --workload ...`, so that a library can
-//! be preloaded into them, and print their own processor time and a checksum of what they read or wrote.
+//! The applications of the bypass benchmark. They run on a node as `forebay-bench --workload ...`, so that a library
+//! can be preloaded into them, and print their own CPU time and a checksum of what they read or wrote.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -22,7 +22,7 @@ const READ_BYTES: usize = 256 << 10;
 /// What a workload prints.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Outcome {
-    /// Processor time of the timed part, the kernel's on its behalf included.
+    /// User and system CPU time of the timed part.
     pub cpu_seconds: f64,
     /// CRC-32C of all data, in order.
     pub crc: u64,

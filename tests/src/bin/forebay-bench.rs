@@ -1,4 +1,4 @@
-//! `forebay-bench`: what `tests/bench` runs.
+//! `forebay-bench`: the program behind `tests/bench`.
 
 use std::process::ExitCode;
 

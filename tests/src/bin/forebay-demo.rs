@@ -1,4 +1,4 @@
-//! `forebay-demo`: what `tests/demo` runs.
+//! `forebay-demo`: the program behind `tests/demo`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

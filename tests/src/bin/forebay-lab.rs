@@ -1,4 +1,4 @@
-//! `forebay-lab`: the processes a lab is made of, and the way into a lab from another terminal.
+//! `forebay-lab`: runs a lab's internal processes, and lets a user start, enter and stop a lab from a terminal.
 
 use std::os::unix::process::CommandExt;
 use std::os::unix::process::ExitStatusExt;

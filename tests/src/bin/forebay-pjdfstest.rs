@@ -1,4 +1,5 @@
-//! `forebay-pjdfstest`: what `tests/pjdfstest` runs, and what its test scripts ask to carry out system calls.
+//! `forebay-pjdfstest`: the program behind `tests/pjdfstest`, and the wrapper through which its scripts make system
+//! calls.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! `forebay-posix`: the conformance cases on mounted filesystems.
+//! `forebay-posix`: runs the POSIX conformance cases on mounted filesystems.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

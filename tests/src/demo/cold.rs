@@ -1,4 +1,4 @@
-//! The demo's cold tier: a folder that every storage host sees, or a real S3 server over one.
+//! The demo's cold tier: a directory shared by all storage hosts, or a real S3 server backed by one.
 
 use std::fs;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use crate::paths;
 use crate::process::Daemon;
 use crate::site::cold_folder;
 
-/// The node that carries the S3 server.
+/// The node that runs the S3 server.
 pub const NODE: &str = "cold";
 const BUCKET: &str = "cold";
 const PORT: u16 = 9000;
@@ -20,11 +20,11 @@ const ACCESS_KEY: &str = "demo-access";
 const UP: Duration = Duration::from_secs(30);
 const PUT: Duration = Duration::from_secs(90);
 
-/// A cold tier with nothing in it but a folder for results.
+/// A cold tier that starts with only an empty `results` directory.
 pub struct ColdTier {
-    /// Its root as directives name it.
+    /// The root URL, as used in directives.
     pub url: String,
-    /// Where its objects lie on this machine.
+    /// The directory that holds its objects, as a path outside the lab.
     pub objects: PathBuf,
     /// `directory` or `s3`.
     pub kind: &'static str,
@@ -33,7 +33,7 @@ pub struct ColdTier {
 }
 
 impl ColdTier {
-    /// Starts it. An S3 server runs on the lab's node [`NODE`].
+    /// Creates the cold tier. With `s3`, starts an S3 server on the lab's node [`NODE`].
     pub fn start(lab: &Lab, s3: bool) -> Result<Self, LabError> {
         let (url, objects, kind) = if s3 {
             (format!("s3://{BUCKET}"), cold_folder(&lab.cold(), BUCKET)?, "s3")
@@ -46,7 +46,7 @@ impl ColdTier {
         Ok(ColdTier { url, objects, kind, server, secret })
     }
 
-    /// Attaches it to the cluster's filesystem.
+    /// Attaches the tier to the cluster's filesystem.
     pub fn attach(&self, cluster: &Cluster) -> Result<String, LabError> {
         let host = &cluster.hosts()[0];
         let attach = cluster.forebay(host)?.args(["fs", "tier", "attach", cluster.filesystem(), "cold", &self.url]);
@@ -66,12 +66,12 @@ impl ColdTier {
             .run()
     }
 
-    /// The S3 server, where there is one.
+    /// The S3 server, if there is one.
     pub fn server(&mut self) -> Option<&mut Daemon> {
         self.server.as_mut()
     }
 
-    /// A folder of its objects to lay things into, as this machine sees it; for an S3 server one that [`Self::publish`] puts.
+    /// Creates a directory for input files and returns its path outside the lab. With S3, [`Self::publish`] uploads it.
     pub fn folder(&self, lab: &Lab, name: &str) -> Result<PathBuf, LabError> {
         let parent = if self.server.is_some() { lab.shared() } else { self.objects.clone() };
         let path = parent.join(name);
@@ -79,7 +79,7 @@ impl ColdTier {
         Ok(path)
     }
 
-    /// Makes what was laid into [`Self::folder`] objects of the tier; the result says what the tier then lists.
+    /// Uploads the files in [`Self::folder`] if the tier is S3. Returns a description of what the tier then lists.
     pub fn publish(&self, name: &str) -> Result<String, LabError> {
         let Some(server) = &self.server else { return Ok("in place".to_owned()) };
         let (node, from) = (server.node(), format!("{}/{name}", paths::SHARED));
@@ -92,7 +92,7 @@ fn endpoint(node: &Node) -> String {
     format!("http://{}:{PORT}", node.address())
 }
 
-/// A secret of this lab's own.
+/// Generates a random secret key for this lab.
 fn draw_secret() -> Result<String, LabError> {
     let mut bytes = [0; 20];
     let mut source = fs::File::open("/dev/urandom").context(|| "open /dev/urandom".to_owned())?;

@@ -1,4 +1,4 @@
-//! Datasets made from a seed, laid into the cold tier, with a list of their checksums kept elsewhere.
+//! Generates datasets from a seed and writes them to the cold tier, with a separate checksum list.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
@@ -7,13 +7,13 @@ use std::process::Command;
 
 use crate::error::{Context, LabError};
 
-/// Files a folder of a dataset holds.
+/// Files per directory of a dataset.
 const FOLDER_FILES: u32 = 100;
 
-/// What a dataset is made of.
+/// The parameters of a dataset.
 #[derive(Clone, Copy, Debug)]
 pub struct Recipe {
-    /// Decides every byte.
+    /// The seed, which determines all contents.
     pub seed: u64,
     /// Number of small files, of 1 B to 16 KiB each.
     pub small_files: u32,
@@ -21,17 +21,17 @@ pub struct Recipe {
     pub large_mib: u64,
 }
 
-/// What was laid down.
+/// The size of a generated dataset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Made {
     /// Number of files.
     pub files: u64,
-    /// Their bytes.
+    /// Total size in bytes.
     pub bytes: u64,
 }
 
 impl Recipe {
-    /// Lays the dataset below `dir`, and its checksums, as `sha256sum` writes and reads them, into the file `sums`.
+    /// Writes the dataset under `dir`, and its checksums to `sums` in `sha256sum` format.
     pub fn lay(&self, dir: &Path, sums: &Path) -> Result<Made, LabError> {
         let write = || -> std::io::Result<Made> {
             let mut numbers = Numbers(self.seed);
@@ -68,7 +68,7 @@ pub fn list_checksums(dir: &Path, sums: &Path) -> Result<(), LabError> {
     fs::write(sums, output.stdout).context(|| format!("write {}", sums.display()))
 }
 
-/// A stream of numbers that a seed decides.
+/// A seeded pseudorandom number generator.
 pub struct Numbers(pub u64);
 
 impl Numbers {
@@ -81,7 +81,7 @@ impl Numbers {
         z ^ (z >> 31)
     }
 
-    /// Writes a new file of `size` such bytes.
+    /// Creates a file of `size` pseudorandom bytes.
     pub fn fill(&mut self, path: &Path, size: u64) -> std::io::Result<()> {
         let mut out = BufWriter::with_capacity(1 << 20, File::create_new(path)?);
         let mut left = size;

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_seed_decides_every_byte_and_the_list_names_every_file() {
+fn dataset_is_deterministic_and_fully_checksummed() {
     let recipe = Recipe { seed: 7, small_files: 120, large_mib: 1 };
     let lay = || {
         let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Ctrl-C: takes the lab down in order, says what is left, and ends the program.
+//! Ctrl-C handling: shuts the lab down cleanly, reports any leftovers, and exits.
 
 use std::process::exit;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ const EXIT_INTERRUPTED: i32 = 130;
 const GONE: Duration = Duration::from_secs(60);
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-/// Watches for SIGINT, SIGTERM and SIGHUP from now on, for the lab that `stopper` ends.
+/// Starts a thread that waits for SIGINT, SIGTERM or SIGHUP and then stops the lab with `stopper`.
 pub fn watch(stopper: Stopper, footprint: Footprint) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let entered = runtime.enter();
@@ -41,13 +41,14 @@ pub fn watch(stopper: Stopper, footprint: Footprint) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Says it, if anybody can be told: the signal may have come because the terminal has gone.
+/// Prints a line and ignores write errors, because the signal may mean that the terminal has closed.
 fn say(text: &str) {
     use std::io::Write;
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
-/// Does not return when a signal has come: its thread ends the program, and what fails meanwhile fails because of it.
+/// Blocks forever if a signal has arrived. The signal thread will exit the program, and errors until then are side
+/// effects of the shutdown.
 pub fn yield_to_signal() {
     while INTERRUPTED.load(Ordering::SeqCst) {
         std::thread::park();

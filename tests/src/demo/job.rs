@@ -14,14 +14,14 @@ use crate::node::User;
 use crate::site::Site;
 use crate::wait;
 
-/// Pause between two checks of the job. Each starts several programs, on the processors that the cluster needs.
+/// Pause between two checks of the job. Each check starts several programs, which take CPU time from the cluster.
 pub(super) const POLL: Duration = Duration::from_millis(400);
 const WAITS: Duration = Duration::from_secs(300);
 const RUNS: Duration = Duration::from_secs(300);
 const DELIVERED: Duration = Duration::from_secs(180);
 const RELEASED: Duration = Duration::from_secs(60);
 
-/// What the demo's jobs run in.
+/// The environment in which the demo's jobs run.
 pub struct Stage<'a> {
     /// The lab.
     pub lab: &'a Lab,
@@ -34,7 +34,7 @@ pub struct Stage<'a> {
 }
 
 impl Stage<'_> {
-    /// Submits a batch script as alice; the result is the job's id.
+    /// Submits a batch script as alice and returns the job ID.
     pub fn submit(&self, script: &str) -> Result<u32, LabError> {
         self.site.slurm.wait_idle(RUNS)?;
         let id = self.site.slurm.submit(&User::alice(), script, &[])?;
@@ -45,7 +45,7 @@ impl Stage<'_> {
     /// Waits until the job is no longer pending, and checks that no node is allocated meanwhile.
     pub fn watch_pending(&self, id: u32, record: &mut JobRecord) -> Result<(), LabError> {
         wait::until_every(POLL, &format!("job {id} has its data and starts"), WAITS, || {
-            // The nodes first: a job that is still pending afterwards had none when they were looked at.
+            // Check the nodes first: a job that is still pending afterwards held no node at that time.
             let taken = self.taken_nodes()?;
             let job = self.site.slurm.job(id)?;
             if job.state() != "PENDING" {
@@ -74,7 +74,7 @@ impl Stage<'_> {
         Ok(())
     }
 
-    /// Waits for the job's end and reads what its tasks counted.
+    /// Waits for the job to end and reads its tasks' counts.
     pub fn await_end(&self, id: u32, record: &mut JobRecord) -> Result<(), LabError> {
         let job = wait::until_every(POLL, &format!("job {id} has ended"), RUNS, || {
             let job = self.site.slurm.job(id)?;
@@ -122,7 +122,7 @@ impl Stage<'_> {
         Ok(())
     }
 
-    /// Waits until the job's scratch and view are gone from the filesystem and its references with them.
+    /// Waits until the job's scratch directory, view and references are gone from the filesystem.
     fn await_release(&self, id: u32) -> Result<(), LabError> {
         let node = self.lab.node(&self.site.slurm.nodes()[0]);
         let view = format!("{}/job/{id}", crate::cluster::MOUNT);
@@ -154,7 +154,7 @@ fn status_line(status: &Value) -> String {
     format!("forebay job status: {phase}, {} of {} files, {hot} of {all} hot", files("ready_files"), files("files"))
 }
 
-/// Bytes of the inputs that are hot, and all.
+/// Returns the inputs' bytes in the hot tier, and their total bytes.
 fn ready_bytes(status: &Value) -> (u64, u64) {
     let inputs = status["inputs"].as_array().cloned().unwrap_or_default();
     let sum = |key: &str| inputs.iter().filter_map(|input| input[key].as_u64()).sum();

@@ -1,7 +1,7 @@
-//! The demo: a two-node training job on a real Slurm. It reads a staged dataset, writes a checkpoint with the bypass library, and
-//! has its results delivered while two storage hosts are down.
+//! The demo: a two-node training job on a real Slurm. It reads a staged dataset, writes a checkpoint with the bypass
+//! library, and has its results delivered while two storage hosts are down.
 //!
-//! This file has the order of the steps. The parts are [`dataset`], [`cold`], [`scripts`] (what the user writes), [`job`],
+//! This file sequences the steps. The parts are [`dataset`], [`cold`], [`scripts`] (the user's files), [`job`],
 //! [`verify`], [`record`] (`--json`), [`screen`] and [`interrupt`]. Every reported figure is measured.
 
 pub mod cold;
@@ -42,14 +42,14 @@ const DEFAULT_SLURM: &str = "24.11";
 const RUNNING: Duration = Duration::from_secs(120);
 const DETECTED: Duration = Duration::from_secs(60);
 
-/// What the demo was asked for.
+/// The demo's command-line options.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// The Slurm release to run, as in `26.05`, instead of the default.
     pub slurm: Option<String>,
     /// The cold tier is an S3 server.
     pub s3: bool,
-    /// Where to write what happened.
+    /// Output file for the measured results.
     pub json: Option<PathBuf>,
     /// Leave everything running.
     pub keep: bool,
@@ -189,7 +189,7 @@ fn kill_two_hosts(stage: &Stage<'_>, cluster: &mut Cluster, id: u32) -> Result<u
     for host in victims {
         killed += u64::from(cluster.daemon(host).kill()?.signal() == Some(Signal::SIGKILL as i32));
     }
-    // The job goes on at once, before the cluster has noticed.
+    // Let the job continue immediately, before the cluster detects the failures.
     let marker = shared.join(scripts::KILLED);
     std::fs::write(&marker, "").context(|| format!("write {}", marker.display()))?;
     cluster.wait_down(&victims, DETECTED)?;
@@ -197,7 +197,7 @@ fn kill_two_hosts(stage: &Stage<'_>, cluster: &mut Cluster, id: u32) -> Result<u
     Ok(killed)
 }
 
-/// Two of these names, chosen at random, in order.
+/// Picks two different names at random, and returns them in their original order.
 fn draw_two(names: &[String]) -> [String; 2] {
     // The keys of a new hasher are random (std::collections::hash_map::RandomState).
     let number = RandomState::new().hash_one(0_u8) as usize;

@@ -1,7 +1,7 @@
 //! `tests/demo --rdma`: a file's chunks travel over verbs, on the software device of a QEMU guest.
 //!
 //! `tests/guest/cluster` runs the cluster in the guest, compares the bytes, and saves the daemons' counters. This
-//! module boots the guest and judges the counters. The guest is emulated, so its times say nothing about RDMA.
+//! module boots the guest and checks the counters. The guest is emulated, so its timings say nothing about RDMA.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -20,19 +20,19 @@ use crate::paths;
 const FILE_BYTES: u64 = 32 << 20;
 /// How long the guest may run.
 const GUEST_SECONDS: &str = "1500";
-/// What the guest runs.
+/// The build outputs that the guest needs.
 const NEEDED: [&str; 4] = ["forebayd", "forebay", "forebay-client", "libforebay_verbs.so"];
 
-/// What `--json` reports of writing the file and reading it back.
+/// The `--json` report on writing the file and reading it back.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Record {
     /// Size of the file.
     pub file_bytes: u64,
-    /// Whether every byte that was read back was compared and right.
+    /// Whether the data read back matched the source.
     pub verified: bool,
     /// Chunk payload bytes that the mounts moved over RDMA, parity included.
     pub rdma_bytes: u64,
-    /// The same over TCP.
+    /// Chunk payload bytes that the mounts moved over TCP.
     pub tcp_chunk_bytes: u64,
     /// Chunk payload bytes that the hosts counted over RDMA.
     pub host_rdma_bytes: u64,
@@ -49,7 +49,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// What is not as it should be.
+    /// Returns a message for each failed check.
     pub fn faults(&self) -> Vec<String> {
         if let Some(error) = &self.error {
             return vec![error.clone()];
@@ -76,8 +76,8 @@ pub struct GuestRun {
 }
 
 impl GuestRun {
-    /// Moves a file of `file_bytes` through a cluster in the guest; with `faults`, also while things break. Fails if a
-    /// byte is wrong or a step fails. `checkout` is the root of the source tree.
+    /// Moves a file of `file_bytes` through a cluster in the guest; with `faults`, also under injected faults. Fails if
+    /// the data is wrong or a step fails. `checkout` is the root of the source tree.
     pub fn play(checkout: &Path, file_bytes: u64, faults: bool, screen: &Screen) -> Result<Self, LabError> {
         NEEDED.iter().try_for_each(|name| paths::built(name).map(drop))?;
         let share = tempfile::tempdir().context(|| "make a directory for the guest".to_owned())?;
@@ -104,13 +104,13 @@ impl GuestRun {
         Ok(Self { share, file_bytes })
     }
 
-    /// A file that the guest has left.
+    /// Reads a file that the guest wrote.
     pub fn text(&self, name: &str) -> Result<String, LabError> {
         let path: PathBuf = self.share.path().join(name);
         std::fs::read_to_string(&path).context(|| format!("read {}", path.display()))
     }
 
-    /// The value at a JSON pointer in a file that the guest has left.
+    /// The value at a JSON pointer in a file that the guest wrote.
     pub fn value(&self, name: &str, pointer: &str) -> Result<Value, LabError> {
         let all: Value = serde_json::from_str(&self.text(name)?).context(|| format!("parse the guest's {name}"))?;
         all.pointer(pointer).cloned().ok_or_else(|| LabError::Bench(format!("{name} has no {pointer}: {all}")))
@@ -130,7 +130,7 @@ impl GuestRun {
         self.count(&format!("{point}.hosts.json"), &format!("/total/{counter}"))
     }
 
-    /// The figures of writing the file and reading it back, each through a mount of its own.
+    /// The counters for writing the file through one mount and reading it back through another.
     pub fn record(&self) -> Result<Record, LabError> {
         let mounts = |counter| Ok::<_, LabError>(self.client("written", counter)? + self.client("read", counter)?);
         let hosts = |counter| Ok::<_, LabError>(self.hosts("read", counter)? - self.hosts("start", counter)?);
@@ -150,7 +150,7 @@ impl GuestRun {
     }
 }
 
-/// Runs the demo from the root of the source tree. The result is what was not as it should be.
+/// Runs the demo from the root of the source tree. Returns the checks that failed.
 pub fn run(json: Option<&Path>) -> Result<Vec<String>, LabError> {
     let screen = Screen::new();
     let checkout = std::env::current_dir().context(|| "find the current directory".to_owned())?;

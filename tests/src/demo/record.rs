@@ -1,4 +1,4 @@
-//! What happened, measured: the demo's `--json`.
+//! The demo's measured results, written by `--json`.
 
 use std::path::Path;
 
@@ -12,73 +12,73 @@ use crate::footprint::Leftovers;
 pub struct Record {
     /// The version that the running Slurm controller reported, as in `24.11.5`.
     pub slurm_version: String,
-    /// What Slurm said of the jobs: `COMPLETED`, or the first state that is another.
+    /// The jobs' Slurm state: `COMPLETED`, or the first state that differs from it.
     pub job_state: String,
     /// Files of the first job's dataset, as its nodes counted them.
     pub in_files: u64,
-    /// Their bytes.
+    /// Total size of those files.
     pub in_bytes: u64,
     /// Bytes that the nodes' clients served through the dataset mount, from the job's report.
     pub dataset_mount_bytes: u64,
     /// Bytes that went through shared-memory channels instead of FUSE, from the job's report.
     pub bypass_bytes: u64,
-    /// Files that did not read back as they should on a node, in all jobs.
+    /// Files that a node read back with wrong contents, over all jobs.
     pub checksum_errors: u64,
     /// Storage hosts that died by SIGKILL while a job ran.
     pub hosts_killed: u64,
-    /// Objects of results found in the cold tier, in all jobs.
+    /// Result objects found in the cold tier, over all jobs.
     pub out_objects: u64,
-    /// Of those, objects whose checksum is what the job recorded, and which the manifest names with their size.
+    /// Result objects that match the job's checksums and the manifest.
     pub out_verified: u64,
-    /// Nodes that Slurm drained, or took for failed or down.
+    /// Nodes that Slurm drained or marked as failed or down.
     pub nodes_drained: u64,
-    /// Processes, mounts, namespaces and files still there after the teardown; absent with `--keep`.
+    /// Number of processes, mounts, namespaces and files that remain after teardown; absent with `--keep`.
     pub leftovers: Option<u64>,
-    /// What they are.
+    /// The leftovers themselves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub left: Option<Leftovers>,
-    /// From the beginning to after the teardown.
+    /// Total run time, including teardown.
     pub seconds: f64,
-    /// What kind of cold tier it was: `directory` or `s3`.
+    /// The kind of cold tier: `directory` or `s3`.
     pub cold_tier: &'static str,
-    /// Each job.
+    /// The results of each job.
     pub jobs: Vec<JobRecord>,
     /// What went wrong, if anything.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
-/// One job.
+/// The results of one job.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct JobRecord {
-    /// Slurm's id.
+    /// The Slurm job ID.
     pub job: u32,
-    /// Slurm's last word.
+    /// The job's final Slurm state.
     pub state: String,
-    /// How often it was looked at while it was pending, each time with every compute node idle.
+    /// Number of polls that found the job pending, each with every compute node idle.
     pub pending_samples: u64,
-    /// Comments of Slurm's queue and lines of `forebay job status` seen meanwhile.
+    /// The distinct `squeue` comments and `forebay job status` lines seen while it was pending.
     pub pending_comments: Vec<String>,
-    /// What each node counted.
+    /// Each node's counts.
     pub checks: Vec<NodeCheck>,
-    /// Objects of its results in the cold tier.
+    /// Number of its result objects in the cold tier.
     pub out_objects: u64,
-    /// Of those, verified.
+    /// Number of those objects that were verified.
     pub out_verified: u64,
     /// The stager's report.
     pub report: serde_json::Value,
 }
 
-/// What one node of a job counted.
+/// The counts that one node of a job reported.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, serde::Deserialize)]
 pub struct NodeCheck {
     /// The node.
     pub node: String,
     /// Files of the dataset.
     pub files: u64,
-    /// Their bytes.
+    /// Total size of those files.
     pub bytes: u64,
-    /// Files of the dataset and of the other node that were not as they should be.
+    /// Files that failed verification, in the dataset or written by the other node.
     pub checksum_errors: u64,
 }
 
@@ -100,9 +100,9 @@ impl Record {
         self.jobs.push(job);
     }
 
-    /// Every figure that is wrong.
+    /// Returns a message for each failed check.
     pub fn faults(&self) -> Vec<String> {
-        // After a step has failed, the figures of the later steps are missing and say nothing more.
+        // After a step fails, the results of later steps are missing, so checking them adds nothing.
         if let Some(error) = &self.error {
             return vec![error.clone()];
         }
@@ -125,14 +125,14 @@ impl Record {
         faults
     }
 
-    /// Writes it to `path`.
+    /// Writes the record to `path` as JSON.
     pub fn write(&self, path: &Path) -> Result<(), LabError> {
         let text = serde_json::to_string_pretty(self).expect("plain data is always JSON") + "\n";
         std::fs::write(path, text).context(|| format!("write {}", path.display()))
     }
 }
 
-/// The lines `CHECK {…}` of a job's output.
+/// Parses the `CHECK {…}` lines of a job's output.
 pub fn checks(output: &str) -> Vec<NodeCheck> {
     output.lines().filter_map(|line| serde_json::from_str(line.strip_prefix("CHECK ")?).ok()).collect()
 }

@@ -21,7 +21,7 @@ fn figures_of_jobs_add_up() {
 }
 
 #[test]
-fn every_figure_that_is_wrong_is_a_fault() {
+fn each_wrong_figure_is_reported() {
     let spoil: [fn(&mut Record); 10] = [
         |r| r.dataset_mount_bytes = 0,
         |r| r.bypass_bytes = 0,

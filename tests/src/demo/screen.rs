@@ -1,14 +1,14 @@
-//! What a person sees: numbered steps, notes below them, and a bar where there is a terminal.
+//! The demo's console output: numbered steps, notes below them, and a progress bar on a terminal.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, IsTerminal, Write};
 use std::time::Instant;
 
 const BAR_CHARS: usize = 30;
-/// To the beginning of the line, and erase it (ECMA-48, EL).
+/// Returns to the start of the line and erases it (ECMA-48, EL).
 const CLEAR: &str = "\r\x1b[K";
 
-/// Where the demo prints.
+/// The demo's output stream.
 pub struct Screen {
     out: RefCell<Box<dyn Write>>,
     terminal: bool,
@@ -18,18 +18,18 @@ pub struct Screen {
 }
 
 impl Screen {
-    /// Standard output.
+    /// Prints to standard output.
     pub fn new() -> Self {
         Self::on(io::stdout())
     }
 
-    /// Something else, which may be a terminal.
+    /// Prints to `out`, which may be a terminal.
     pub fn on(out: impl Write + IsTerminal + 'static) -> Self {
         let (terminal, out) = (out.is_terminal(), RefCell::new(Box::new(out) as Box<dyn Write>));
         Screen { out, terminal, start: Instant::now(), bar_shown: Cell::new(false), step: Cell::new(0) }
     }
 
-    /// Seconds since the beginning.
+    /// Seconds since the demo started.
     pub fn seconds(&self) -> f64 {
         self.start.elapsed().as_secs_f64()
     }
@@ -40,17 +40,17 @@ impl Screen {
         self.print(&format!("\n[{:5.1} s] {}. {title}", self.seconds(), self.step.get()));
     }
 
-    /// Number of the step under way.
+    /// The number of the current step.
     pub fn current_step(&self) -> u32 {
         self.step.get()
     }
 
-    /// A line of what is seen.
+    /// Prints indented text below the current step.
     pub fn note(&self, text: &str) {
         text.trim_end().lines().for_each(|line| self.print(&format!("           {line}")));
     }
 
-    /// How far something is: a bar that moves on a terminal, nothing on a pipe.
+    /// Draws or updates the progress bar on a terminal. Prints nothing to a pipe.
     pub fn progress(&self, done: u64, of: u64, text: &str) {
         if self.terminal {
             self.write(&format!("{CLEAR}           {} {text}", bar(done, of)));
@@ -65,7 +65,7 @@ impl Screen {
 
     fn write(&self, text: &str) {
         let mut out = self.out.borrow_mut();
-        // Where nothing can be written nobody is looking, which is not the demo's fault.
+        // A write error means that the reader has gone, which must not fail the demo.
         let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
     }
 }
@@ -82,7 +82,7 @@ fn bar(done: u64, of: u64) -> String {
     format!("[{}{}] {:3.0} %", "#".repeat(full), ".".repeat(BAR_CHARS - full), part * 100.0)
 }
 
-/// Bytes as people read them.
+/// Formats a byte count with a binary unit.
 pub fn size(bytes: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB"];
     let place = (0..units.len() - 1).find(|&place| bytes >> (10 * place) < 1024).unwrap_or(units.len() - 1);

@@ -7,7 +7,7 @@ use nix::pty::openpty;
 
 use super::*;
 
-/// A step with a bar that moves, a note and another bar.
+/// Prints a step, a moving progress bar, a note and another bar.
 fn play(out: impl Into<OwnedFd>) {
     let screen = Screen::on(File::from(out.into()));
     screen.step("A job");
@@ -18,24 +18,24 @@ fn play(out: impl Into<OwnedFd>) {
     screen.note("the end");
 }
 
-/// Everything that was written to the other end, which is closed.
+/// Reads everything that was written to the other end, which must be closed.
 fn all(mut end: File) -> String {
     let mut bytes = Vec::new();
     match end.read_to_end(&mut bytes) {
-        // How a terminal ends whose other side has gone.
+        // A pseudoterminal returns `EIO` once its other side is closed.
         Err(error) if error.raw_os_error() == Some(Errno::EIO as i32) => {}
         read => drop(read.unwrap()),
     }
     String::from_utf8(bytes).unwrap()
 }
 
-/// What a person sees: the line discipline's `\r\n`, and what stands on each line after it was erased and written again.
+/// The lines as a terminal shows them: split at the line discipline's `\r\n`, with only the text after the last erase.
 fn seen(bytes: &str) -> Vec<&str> {
     bytes.split("\r\n").map(|line| line.rsplit(CLEAR).next().unwrap_or_default()).collect()
 }
 
 #[test]
-fn a_terminal_is_shown_a_bar_that_moves_and_leaves_nothing_behind() {
+fn terminal_shows_a_progress_bar_and_erases_it() {
     let pty = openpty(None, None).unwrap();
     play(pty.slave);
     let bytes = all(File::from(pty.master));
@@ -62,7 +62,7 @@ fn a_pipe_is_given_plain_lines() {
 }
 
 #[test]
-fn a_screen_that_nobody_reads_any_more_is_no_fault() {
+fn closed_output_is_ignored() {
     let (reader, writer) = io::pipe().unwrap();
     drop(reader);
     play(writer);

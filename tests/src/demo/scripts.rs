@@ -1,16 +1,17 @@
-//! What the demo's user writes: the batch script, and the program that runs on each node (`train.py`).
+//! The files that the demo's user writes: the batch script, and the program that runs on each node (`train.py`).
 
 use crate::paths::SHARED;
 
 /// Name of the program in the user's home.
 pub const PROGRAM: &str = "train.py";
-/// The program.
+/// The program's source.
 pub const TASK: &str = include_str!("train.py");
 /// Name of the dataset's folder in the cold tier.
 pub const DATASET: &str = "dataset";
-/// In the shared folder, followed by `.NODE`: the program on that node is in its first epoch and waits for [`KILLED`].
+/// Marker file in the shared directory, with the suffix `.NODE`: that node's task is in its first epoch and waits for
+/// [`KILLED`].
 pub const RUNNING: &str = "training";
-/// In the shared folder: the demo has killed the storage hosts.
+/// Marker file in the shared directory: the demo has killed the storage hosts.
 pub const KILLED: &str = "hosts-killed";
 
 /// The batch script. `cold` is the URL of the cold tier's root.

@@ -1,4 +1,4 @@
-//! Results in the cold tier, compared with what the job recorded and with the manifest that came with them.
+//! Verifies the results in the cold tier against the job's checksums and the export manifest.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,16 +26,16 @@ struct ManifestFile {
     blake3: String,
 }
 
-/// What was found.
+/// The outcome of verifying a job's results.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Verdict {
-    /// Objects of results, beside manifest and marker.
+    /// Number of result objects, excluding the manifest and the marker.
     pub objects: u64,
-    /// Of those, objects that are what the job recorded and what the manifest says.
+    /// Number of objects that match both the job's checksums and the manifest.
     pub verified: u64,
-    /// Files that the job recorded and that have not arrived.
+    /// Number of files that the job recorded but that were not delivered.
     pub missing: u64,
-    /// Whether the marker is there.
+    /// Whether the marker exists.
     pub marked: bool,
 }
 
@@ -64,7 +64,7 @@ pub fn results(dir: &Path, recorded: &Path) -> Result<Verdict, LabError> {
     Ok(verdict)
 }
 
-/// Not the export's own objects, and no file that an S3 server keeps for itself.
+/// Whether a path is a result: not the manifest, the marker, or one of the S3 server's own dot files.
 fn is_result(path: &str) -> bool {
     path != MANIFEST && path != MARKER && !path.split('/').any(|part| part.starts_with('.'))
 }

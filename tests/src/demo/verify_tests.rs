@@ -1,6 +1,6 @@
 use super::*;
 
-/// A folder of results as an export leaves them, and the job's list.
+/// Creates a results directory as an export would, and the job's checksum list.
 fn exported() -> (tempfile::TempDir, std::path::PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("out");
@@ -29,7 +29,7 @@ fn results_as_recorded_are_verified() {
 }
 
 #[test]
-fn changed_missing_unlisted_and_unmarked_results_are_seen() {
+fn bad_results_and_missing_marker_are_detected() {
     let (dir, sums) = exported();
     let out = dir.path().join("out");
     fs::write(out.join("a.txt"), "alphA").unwrap();

@@ -1,8 +1,8 @@
-//! pjdfstest, another project's POSIX tests, from a checkout of it: on the machine's own disk, which says what passes
-//! there, and on Forebay mounts, where the same has to.
+//! Runs a checkout of pjdfstest, a third-party POSIX test suite. Every check that passes on the local disk must also
+//! pass on Forebay mounts.
 //!
-//! Job: [`suite`] runs its test scripts side by side, each in a folder of its own; [`tap`] reads what they say; [`turns`] stands
-//! in for the program that carries out what they ask, and has two mounts do it in turn.
+//! [`suite`] runs the test scripts concurrently, each in its own directory, and [`tap`] parses their output. [`turns`]
+//! wraps the program that makes the system calls, to alternate the calls between two mounts.
 
 pub mod suite;
 pub mod tap;
@@ -16,7 +16,8 @@ use self::suite::Suite;
 use crate::cluster::MOUNT;
 use crate::{ClusterSettings, Mounted, paths};
 
-/// Runs the scripts that have `only` in their names everywhere and prints what passes; whether mounts pass what the disk does.
+/// Runs the scripts whose names contain `only` on the disk and on the mounts, and prints the results. Returns whether
+/// the mounts pass every check that the disk passes.
 pub fn run(checkout: &Path, only: &str) -> Result<bool> {
     let at = Mounted::start(1, &ClusterSettings::default())?;
     let node = at.client(0);
@@ -25,7 +26,7 @@ pub fn run(checkout: &Path, only: &str) -> Result<bool> {
     let local = suite.play(node, &[paths::DISK], 0)?;
     println!("local filesystem: {}", local.count());
     let mut is_as_good = local.passed() > 0;
-    // Who has done what another looks at makes a difference, so both take the first turn.
+    // It matters which mount makes a change and which observes it, so each mount goes first once.
     let both = [MOUNT, &second];
     for (label, mounts, first) in [
         ("one mount", &both[..1], 0),

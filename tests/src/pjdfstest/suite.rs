@@ -1,4 +1,4 @@
-//! The test scripts, run side by side on a node.
+//! Runs the test scripts concurrently on a node.
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};
@@ -14,14 +14,14 @@ use super::tap::Results;
 use super::turns;
 use crate::{Node, paths};
 
-/// Scripts at a time: most of their time they wait for clocks to go on.
+/// Number of concurrent scripts. They spend most of their time waiting for the clock to advance.
 const AT_ONCE: usize = 4;
-/// The longest take a minute.
+/// Timeout for one script. The slowest take about a minute.
 const SCRIPT: Duration = Duration::from_secs(900);
-/// What the scripts want to know of the system. They leave out what not every filesystem has to keep; here all are asked for as much as
-/// the disk is.
+/// The system description that the scripts read. They skip optional behaviour depending on the filesystem type, so
+/// every filesystem is declared as ext4 and gets the same checks as the local disk.
 const SYSTEM: &str = "os=Linux\nGREP=grep\nfs=EXT4\n";
-/// Folder of the copy below the shared one.
+/// Name of the copy in the shared directory.
 const NAME: &str = "pjdfstest";
 
 /// A copy of the test scripts that all nodes see.
@@ -30,7 +30,7 @@ pub struct Suite {
 }
 
 impl Suite {
-    /// Copies the scripts of a checkout into a lab's shared folder; those are run that have `only` in their names.
+    /// Copies the scripts of a checkout to a lab's shared directory, and selects those whose names contain `only`.
     pub fn copy(checkout: &Path, shared: &Path, only: &str) -> Result<Self> {
         let program = checkout.join(turns::PROGRAM);
         let remedy = "run `autoreconf -ifs && ./configure && make pjdfstest` there";
@@ -48,8 +48,8 @@ impl Suite {
         Ok(Suite { scripts })
     }
 
-    /// Runs all scripts on a node, in folders of one filesystem that is mounted at each of these places. `first`: whose turn it is
-    /// first.
+    /// Runs the selected scripts on a node. `mounts` are mount points of one filesystem, and `first` is the index of
+    /// the mount that gets the first call.
     pub fn play(&self, node: &Node, mounts: &[&str], first: usize) -> Result<Results> {
         let (next, results) = (AtomicUsize::new(0), Mutex::new(Results::default()));
         let work = || -> Result<()> {
@@ -67,7 +67,7 @@ impl Suite {
     }
 }
 
-/// Copies a folder and notes its test scripts, by their paths below the first.
+/// Copies a directory recursively, and adds the paths of its test scripts, relative to the top directory, to `scripts`.
 fn copy_below(from: &Path, to: &Path, below: &str, scripts: &mut Vec<String>) -> Result<()> {
     fs::create_dir(to).with_context(|| format!("make {}", to.display()))?;
     for entry in fs::read_dir(from).with_context(|| format!("list {}", from.display()))? {
@@ -86,13 +86,13 @@ fn copy_below(from: &Path, to: &Path, below: &str, scripts: &mut Vec<String>) ->
     Ok(())
 }
 
-/// Runs a script in a new folder; what it said.
+/// Runs a script in a new directory and returns its output.
 fn play(node: &Node, (mounts, first): (&[&str], usize), script: &str) -> Result<String> {
     let name = format!("pjdfstest-{}", script.replace('/', "-"));
     let folder = PathBuf::from(mounts[0]).join(&name);
     let outside = node.root()?.join(folder.strip_prefix("/")?);
     fs::create_dir(&outside)?;
-    // Other users work there too.
+    // The scripts also run as other users.
     fs::set_permissions(&outside, Permissions::from_mode(0o755))?;
     let suite = Path::new(paths::SHARED).join(NAME);
     let command = node.command("/bin/sh").arg(suite.join("tests").join(script)).current_dir(&folder);

@@ -1,14 +1,14 @@
-//! What a test script says: lines of the Test Anything Protocol.
+//! Parses the output of test scripts, which is in the Test Anything Protocol (TAP).
 
 use std::collections::BTreeMap;
 
-/// What came of checks, by script and number.
+/// The result of each check, by script and number.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub struct Results(BTreeMap<(String, u32), Result<(), String>>);
 
 impl Results {
-    /// Adds all that a script has said. A check that it announced and did not come to has failed, and so has one more where it
-    /// announced nothing.
+    /// Adds the output of a script. A planned check that did not run counts as failed. A script that printed no plan is
+    /// assumed to have one check.
     pub fn add(&mut self, script: &str, said: &str) {
         let mut announced = None;
         for line in said.lines() {
@@ -17,7 +17,7 @@ impl Results {
             }
             let (rest, is_good) = match (line.strip_prefix("ok "), line.strip_prefix("not ok ")) {
                 (Some(rest), _) => (rest, true),
-                // Known to fail where it is right to.
+                // `# TODO` marks an expected failure.
                 (_, Some(rest)) => (rest, rest.contains("# TODO")),
                 _ => continue,
             };
@@ -36,12 +36,12 @@ impl Results {
         self.0.values().filter(|result| result.is_ok()).count()
     }
 
-    /// For people.
+    /// A human-readable summary.
     pub fn count(&self) -> String {
         format!("{} of {} pass", self.passed(), self.0.len())
     }
 
-    /// What has passed elsewhere and not here, a line each.
+    /// Returns one line for each check that passed in `elsewhere` but not here.
     pub fn lacks(&self, elsewhere: &Self) -> Vec<String> {
         let there = elsewhere.0.iter().filter(|(_, result)| result.is_ok());
         let lacks = there.filter_map(|(check, _)| match self.0.get(check) {

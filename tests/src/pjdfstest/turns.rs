@@ -1,7 +1,7 @@
-//! The program that test scripts ask to carry out system calls: the real one, on each mount in turn.
+//! A wrapper for the program through which test scripts make system calls. It runs the real one on each mount in turn.
 //!
-//! The scripts start it for a call or a few, in a folder of the first mount. When it is the second mount's turn, it is started in the
-//! same folder there, and paths that begin with the first mount begin with the second.
+//! Scripts start it for one or a few calls, in a directory of the first mount. On the second mount's turn, the wrapper
+//! rewrites the working directory and the path arguments from the first mount to the second.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -10,18 +10,18 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-/// What the scripts call the program.
+/// The name by which the scripts call the program.
 pub const PROGRAM: &str = "pjdfstest";
-/// The real one, beside it.
+/// The name of the real program, in the same directory.
 pub const REAL: &str = "pjdfstest-real";
-/// The program of this workspace that stands in for it.
+/// The wrapper's name in this workspace.
 pub const OURS: &str = "forebay-pjdfstest";
 /// Environment variable with all mounts, separated by colons.
 pub const MOUNTS: &str = "FOREBAY_MOUNTS";
-/// Environment variable with a script's own file that counts turns.
+/// Environment variable with the path of a per-script file that counts the calls.
 pub const TURN: &str = "FOREBAY_TURN";
 
-/// Becomes the real program, on the mount whose turn it is; returns only where it cannot.
+/// Execs the real program on the mount whose turn it is. Returns only on failure.
 pub fn take(args: impl Iterator<Item = OsString>) -> Result<()> {
     let mounts = std::env::var(MOUNTS).context(MOUNTS)?;
     let mounts: Vec<&str> = mounts.split(':').collect();
@@ -38,7 +38,7 @@ pub fn take(args: impl Iterator<Item = OsString>) -> Result<()> {
     Err(command.exec().into())
 }
 
-/// A path below the first mount, as another has it; anything else is left as it is.
+/// Rewrites a path under the mount `first` to the mount `here`. Returns any other argument unchanged.
 fn moved(path: OsString, first: &str, here: &str) -> OsString {
     match path.to_str().and_then(|path| path.strip_prefix(first)) {
         Some(below) if below.is_empty() || below.starts_with('/') => format!("{here}{below}").into(),

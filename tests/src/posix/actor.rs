@@ -1,6 +1,6 @@
-//! A process that does as it is told, as one user, and says what came of it.
+//! An actor: a process that runs script steps as one user and reports their results.
 //!
-//! A line in is the words of a step; a line out is `ok` and the answer's words, or `error` and the error's name.
+//! Each input line is one step. Each output line is `ok` followed by the result, or `error` followed by the errno name.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, Write};
@@ -15,10 +15,10 @@ use super::{CREW, calls};
 /// An actor's open files, by their names in scripts.
 pub(super) type Open = BTreeMap<String, OwnedFd>;
 
-/// What a step came to.
+/// The result of a step.
 pub(super) type Outcome = Result<Vec<String>, Errno>;
 
-/// Plays the user `name` on standard input and output until its end.
+/// Switches to the user `name` and runs steps from standard input until it closes.
 pub fn play(name: &str) -> anyhow::Result<()> {
     let who = CREW.iter().find(|who| who.name == name);
     let who = who.ok_or_else(|| anyhow::anyhow!("no actor is called {name}"))?;

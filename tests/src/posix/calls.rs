@@ -1,4 +1,4 @@
-//! The verbs of scripts: one system call each, or nearly so.
+//! Implements the verbs of scripts. Most are a single system call.
 
 use std::ffi::CString;
 use std::os::fd::AsFd;
@@ -42,7 +42,7 @@ fn io(error: &std::io::Error) -> Errno {
     Errno::from_raw_os_error(error.raw_os_error().unwrap_or(5))
 }
 
-/// Does what `verb` says.
+/// Runs `verb` with its arguments.
 pub(super) fn call(open: &mut Open, verb: &str, arguments: &[&str]) -> Outcome {
     match (verb, arguments) {
         ("cd", [p]) => done(rustix::process::chdir(path(p)?)),
@@ -123,7 +123,7 @@ fn change(verb: &str, arguments: &[&str]) -> Outcome {
     })
 }
 
-/// `now`, `omit`, or seconds and nanoseconds with a dot between.
+/// Parses `now`, `omit`, or `seconds.nanoseconds`.
 fn time(text: &str) -> Result<Timespec, Errno> {
     match text {
         "now" => Ok(Timespec { tv_sec: 0, tv_nsec: fs::UTIME_NOW }),
@@ -224,7 +224,7 @@ fn attribute(verb: &str, arguments: &[&str]) -> Outcome {
             let mut list = vec![0; VALUE_MAX];
             let len = fs::llistxattr(path(p)?, &mut list)?;
             let names = list[..len].split(|b| *b == 0).filter(|name| !name.is_empty());
-            // Security modules of this machine have names of their own everywhere.
+            // The machine's security modules add their own attributes to every file.
             let mut names: Vec<String> =
                 names.map(word).filter(|name| name != "security.selinux" && name != "security.evm").collect();
             names.sort();
@@ -252,10 +252,11 @@ fn acl_name(kind: &str) -> Result<&'static str, Errno> {
     }
 }
 
-/// Tags of list entries, by their letters: owner, user, group, named group, mask, others.
+/// ACL entry tags by letter: owner, owning group, mask, others. The tag of a named user or group is twice that of the
+/// owner or owning group.
 const TAGS: [(&str, u16); 4] = [("u", 1), ("g", 4), ("m", 16), ("o", 32)];
 
-/// A list like `u::rwx,u:alice:rw-,g::r--,m::rw-,o::---` as the kernel takes it.
+/// Encodes an ACL such as `u::rwx,u:alice:rw-,g::r--,m::rw-,o::---` in the kernel's xattr format.
 fn acl(text: &str) -> Result<Vec<u8>, Errno> {
     let mut out = vec![2, 0, 0, 0];
     for entry in text.split(',') {

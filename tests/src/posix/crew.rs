@@ -1,4 +1,4 @@
-//! All actors: one for each user on each mount.
+//! The set of actor processes: one per user and mount.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -17,13 +17,13 @@ struct Actor {
 
 /// Actors of all users on some mounts of one filesystem.
 pub struct Crew {
-    /// In the order of [`CREW`], for one mount after the other.
+    /// Grouped by mount, and in the order of [`CREW`] within each mount.
     actors: Vec<Actor>,
     roots: Vec<PathBuf>,
 }
 
 impl Crew {
-    /// Starts actors from this program, for folders that are the same one on different mounts.
+    /// Starts the actors by re-executing this program. `roots` are the same directory on different mounts.
     pub fn start(roots: &[PathBuf]) -> Result<Self> {
         let program = std::env::current_exe()?;
         let mut actors = Vec::new();
@@ -40,12 +40,12 @@ impl Crew {
         Ok(Self { actors, roots: roots.to_vec() })
     }
 
-    /// How many mounts there are.
+    /// The number of mounts.
     pub fn mounts(&self) -> usize {
         self.roots.len()
     }
 
-    /// Sends every actor to a folder below its mount, with nothing open.
+    /// Closes every actor's files and changes its working directory to `below` on its mount.
     pub fn gather(&mut self, below: &Path) -> Result<()> {
         for mount in 0..self.roots.len() {
             let folder = self.roots[mount].join(below);
@@ -61,7 +61,7 @@ impl Crew {
         Ok(())
     }
 
-    /// Lets one of them do a step; the answer's line.
+    /// Runs a step as the user `who` on one mount. Returns the reply line.
     pub fn tell(&mut self, mount: usize, who: &str, words: &[String]) -> Result<String> {
         let place = CREW.iter().position(|known| known.name == who).with_context(|| format!("nobody is {who}"))?;
         let actor = &mut self.actors[mount * CREW.len() + place];
@@ -83,7 +83,7 @@ impl Drop for Crew {
             actor.input = None;
         }
         for actor in &mut self.actors {
-            // An actor ends with its input.
+            // An actor exits when its input closes.
             let _ = actor.child.wait();
         }
     }

@@ -1,11 +1,10 @@
-//! POSIX conformance: short scripts, each a rule, run on a mounted filesystem by processes of several users.
+//! POSIX conformance tests: short scripts, one per rule, that processes of several users run on a mounted filesystem.
 //!
-//! Job: [`cases`] has the rules, a file a verb; [`script`] reads them; [`actor`] is a process that does one thing at
-//! a time as one user; [`crew`] is all actors on one or more mounts of the same filesystem; [`run`] plays cases with a
-//! crew and says what differed. With several mounts the steps of a case go to them in turn, so that every rule is one
-//! of what one node sees of another's doing as well.
+//! [`cases`] holds the scripts and [`script`] parses them. An [`actor`] is a process that runs one step at a time as
+//! one user, and the [`crew`] is the set of actors on all mounts. [`run`] runs the cases and reports failures. With
+//! several mounts, the steps of a case alternate between them, so each case also tests cache coherence between nodes.
 //!
-//! The same cases run on a filesystem of the kernel's, as a check of the cases themselves.
+//! The same cases run on a local filesystem, to validate the cases themselves.
 
 pub mod actor;
 mod calls;
@@ -19,15 +18,15 @@ pub mod script;
 pub struct Who {
     /// Its name in scripts.
     pub name: &'static str,
-    /// User and group.
+    /// The user ID, which is also the primary group ID.
     pub id: u32,
     /// Supplementary groups.
     pub groups: &'static [u32],
 }
 
-/// A group of alice's only.
+/// A group that contains only alice.
 const STAFF: u32 = 65_511;
-/// A group of alice's and bob's.
+/// A group that contains alice and bob.
 const BOTH: u32 = 65_512;
 
 /// The users of the cases.
@@ -40,13 +39,13 @@ pub const CREW: [Who; 3] = [
 /// Names for ids in scripts.
 const IDS: [(&str, u32); 5] = [("root", 0), ("alice", 65_501), ("bob", 65_502), ("staff", STAFF), ("both", BOTH)];
 
-/// The id of a name, or of a number.
+/// Resolves a user or group name, or parses a numeric ID.
 pub fn id_of(name: &str) -> Option<u32> {
     let named = IDS.iter().find(|(known, _)| *known == name).map(|(_, id)| *id);
     named.or_else(|| name.parse().ok())
 }
 
-/// The name of an id, or its number.
+/// The name of an ID, or its number if it has no name.
 pub fn name_of(id: u32) -> String {
     let named = IDS.iter().find(|(_, known)| *known == id).map(|(name, _)| (*name).to_owned());
     named.unwrap_or_else(|| id.to_string())

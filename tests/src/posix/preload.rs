@@ -1,4 +1,5 @@
-//! Runs tests with the bypass library preloaded into every program of the client nodes, and builds C programs against it.
+//! Runs tests with the bypass library preloaded into every program on the client nodes, and builds C programs against
+//! it.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Playing cases.
+//! Runs the conformance cases.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,27 +11,28 @@ use super::cases::{self, Case};
 use super::crew::Crew;
 use super::script::{self, Step};
 
-/// A tick of the kernel's coarse clock takes 10 ms at most; a machine that is busy shows it later.
+/// Timeout for a tick of the kernel's coarse clock. A tick takes at most 10 ms, but shows up later on a busy machine.
 const TICK_MOST: Duration = Duration::from_secs(10);
 
-/// Longest wait for what other mounts are told without anybody waiting for it.
+/// Timeout for a change that reaches other mounts asynchronously.
 const TOLD_MOST: Duration = Duration::from_secs(10);
 
-/// The first version of the kernel that can be made to forget where a folder was; see [`cases::NOT_ON_TWO`].
+/// The first kernel version on which the mount can invalidate a moved directory's old location; see
+/// [`cases::NOT_ON_TWO`].
 const FORGETS_PLACES: (u32, u32) = (6, 18);
 
-/// What differed from a rule.
+/// A failed step of a case.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
     /// The case.
     pub case: &'static str,
-    /// The step, as it is written.
+    /// The step's source line.
     pub step: String,
-    /// What was seen.
+    /// The actual result.
     pub seen: String,
 }
 
-/// Verbs whose first argument is an open file, and those that open one: an open file is one mount's, the first.
+/// Verbs that open a file or take an open file. They always run on the first mount, which holds all open files.
 const OF_OPEN_FILES: [&str; 18] = [
     "open",
     "tmpfile",
@@ -53,7 +54,7 @@ const OF_OPEN_FILES: [&str; 18] = [
     "fsetxattr",
 ];
 
-/// Plays every case whose name has `filter` in it, each in a new folder below the mounts, and reports failures.
+/// Runs every case whose name contains `filter`, each in a new directory. Returns the number of cases and the failures.
 pub fn run(roots: &[PathBuf], all: &[Case], filter: &str) -> Result<(usize, Vec<Failure>)> {
     let mut crew = Crew::start(roots)?;
     let base = PathBuf::from(format!("posix-{}", std::process::id()));
@@ -90,7 +91,7 @@ fn open_to_all(folder: &Path) -> std::io::Result<()> {
     std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o777))
 }
 
-/// Plays one case up to its first failure.
+/// Runs one case up to its first failure.
 fn play(crew: &mut Crew, case: &Case) -> Result<Option<Failure>> {
     let mut marks: BTreeMap<String, String> = BTreeMap::new();
     for (turn, step) in script::parse(case.script).into_iter().enumerate() {
@@ -108,7 +109,7 @@ fn play(crew: &mut Crew, case: &Case) -> Result<Option<Failure>> {
                 let Some(mark) = marks.get(&step.words[1]) else { bail!("{}: {} has no mark", case.name, step.line) };
                 let start = Instant::now();
                 let mut seen = compare(crew, mount, &step, mark)?;
-                // Other mounts are told soon.
+                // This change reaches other mounts asynchronously, so poll for it.
                 while verb == "told" && crew.mounts() > 1 && !seen.starts_with("ok") && start.elapsed() < TOLD_MOST {
                     std::thread::sleep(Duration::from_millis(20));
                     seen = compare(crew, mount, &step, mark)?;
@@ -129,7 +130,7 @@ fn play(crew: &mut Crew, case: &Case) -> Result<Option<Failure>> {
     Ok(None)
 }
 
-/// Whether an answer is what is wanted.
+/// Whether a reply matches the expected result.
 fn fits(seen: &str, wanted: &[String]) -> bool {
     let (how, words) = seen.split_once(' ').unwrap_or((seen, ""));
     let words: Vec<&str> = words.split(' ').collect();
@@ -158,13 +159,13 @@ fn compare(crew: &mut Crew, mount: usize, step: &Step, mark: &str) -> Result<Str
     Ok("ok ".to_owned())
 }
 
-/// A time as it is told, for comparing.
+/// Parses a timestamp of a reply into a comparable value.
 fn time(text: Option<&str>) -> Option<(i64, u32)> {
     let (secs, nanos) = text?.split_once('.')?;
     Some((secs.parse().ok()?, nanos.parse().ok()?))
 }
 
-/// Waits until the clock that filesystems of the kernel take times from has gone on.
+/// Waits for the next tick of the coarse clock, which local filesystems use for timestamps.
 fn tick() -> Result<()> {
     let from = clock_gettime(ClockId::CLOCK_REALTIME_COARSE)?;
     let start = Instant::now();

@@ -1,22 +1,22 @@
-//! Scripts: `who verb arguments… [-> wanted…]`, one step a line.
+//! The script format: one step per line, as `user verb arguments… [-> expected…]`.
 //!
-//! What is wanted is nothing (it succeeds), the name of an error, or words that are among those of the answer. A word
-//! may have `\xNN` for any byte, `{a*255}` for repetitions, and `''` for nothing.
+//! The expected result is empty (success), an errno name, or words that must appear in the reply. In a word, `\xNN` is
+//! any byte, `{a*255}` is a repetition, and `''` is the empty string.
 
-/// A step.
+/// One parsed line of a script.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
     /// The line, for messages.
     pub line: String,
-    /// Who does it.
+    /// The user that runs the step.
     pub who: String,
-    /// What, and with what.
+    /// The verb and its arguments.
     pub words: Vec<String>,
-    /// What the answer has to have.
+    /// Words that the reply must contain.
     pub wanted: Vec<String>,
 }
 
-/// Reads a script. Panics where a line is not a step, which is a mistake in the script.
+/// Parses a script. Panics on a malformed line, which is a bug in the script.
 pub fn parse(script: &str) -> Vec<Step> {
     let lines = script.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.map(step).collect()
@@ -30,7 +30,7 @@ fn step(line: &str) -> Step {
     Step { line: line.to_owned(), who: done.remove(0), words: done, wanted: words(wanted) }
 }
 
-/// Writes repetitions out.
+/// Expands the repetitions in a word.
 fn expand(word: &str) -> String {
     let Some((before, rest)) = word.split_once('{') else { return word.to_owned() };
     let repeated = rest.split_once('}').and_then(|(inner, after)| {
@@ -43,7 +43,7 @@ fn expand(word: &str) -> String {
     }
 }
 
-/// The bytes of a word.
+/// Decodes a word into bytes.
 pub fn bytes(word: &str) -> Vec<u8> {
     if word == "''" {
         return Vec::new();
@@ -66,7 +66,7 @@ pub fn bytes(word: &str) -> Vec<u8> {
     out
 }
 
-/// A word for bytes: the inverse of [`bytes`].
+/// Encodes bytes as a word: the inverse of [`bytes`].
 pub fn word(bytes: &[u8]) -> String {
     if bytes.is_empty() {
         return "''".to_owned();

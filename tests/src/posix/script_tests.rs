@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_line_is_who_what_and_what_is_wanted() {
+fn line_is_parsed_into_user_verb_and_expectation() {
     let steps = parse("# told\n\n  alice mkdir d/{ab*3}c 0755 -> EACCES\nroot stat d\n");
     assert_eq!(steps.len(), 2);
     assert_eq!((steps[0].who.as_str(), steps[0].words.join(" ")), ("alice", "mkdir d/abababc 0755".to_owned()));

@@ -1,6 +1,6 @@
-//! Which crate may know which: imports point up one list, and the job side touches no core.
+//! Crate layering: a crate depends only on those before it in one list, and the job-side crates depend on no core.
 //!
-//! Development dependencies are free: tests may stand on anything.
+//! Development dependencies are unrestricted.
 
 use toml::Table;
 
@@ -35,7 +35,7 @@ const LIST: [&str; 26] = [
     "cli",
     "sim",
 ];
-/// Crates beside `fs/`, with all they may depend on.
+/// The crates outside `fs/`, each with its allowed dependencies.
 const JOB_SIDE: [(&str, &[&str]); 7] = [
     ("directive", &["types"]),
     ("hook", &["types", "wire", "directive", "site-config"]),
@@ -45,9 +45,9 @@ const JOB_SIDE: [(&str, &[&str]); 7] = [
     ("spank-plugin", &["types", "wire", "site-config", "directive", "hook"]),
     ("stager", &["types", "wire", "env", "net", "storage", "client", "site-config", "directive", "hook"]),
 ];
-/// What the command line may use of the job side: site files, directives, and the stager's own client.
+/// The job-side crates that the CLI may use, for site files, directives and the stager's client.
 const CLI_EXTRA: [&str; 3] = ["directive", "site-config", "stager"];
-/// Crates whose arrows are free.
+/// Crates whose dependencies are unrestricted.
 const FREE: [&str; 5] = ["tests", "golden", "memory-fs", "s3-server", "testbed"];
 
 /// Checks every manifest.
@@ -95,7 +95,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
     Some(LIST[..place].iter().chain(extra).copied().collect())
 }
 
-/// Crates of this workspace among the dependencies and build dependencies, also those of one platform.
+/// The workspace crates among a manifest's normal, build and platform-specific dependencies.
 fn dependencies(table: &Table) -> Vec<String> {
     let platforms = table.get("target").and_then(|target| target.as_table()).into_iter().flat_map(|t| t.values());
     let tables = platforms.filter_map(|platform| platform.as_table()).chain([table]);

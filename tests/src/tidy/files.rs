@@ -1,10 +1,10 @@
-//! Top-level names, file lengths, and where tests stand.
+//! Rules for top-level entries, file length and the location of tests.
 
 use std::collections::BTreeSet;
 
 use super::tree::{File, Finding, Tree};
 
-/// Everything that may stand visibly at the top.
+/// The allowed top-level entries, apart from dot files and `tests`.
 const TOP: [&str; 13] = [
     "Cargo.toml",
     "Cargo.lock",
@@ -21,12 +21,12 @@ const TOP: [&str; 13] = [
     "site-config",
 ];
 const TESTS: &str = "tests";
-/// Lines a file may have at most.
+/// The maximum number of lines in a file.
 const HARD_LINES: usize = 700;
-/// Lines a file should stay under.
+/// The recommended maximum number of lines in a file.
 const SOFT_LINES: usize = 500;
 
-/// Checks names at the top, lengths, and that tests stand in files of their own.
+/// Checks top-level entries, file lengths, and that tests are in separate files.
 pub fn check(tree: &Tree) -> Vec<Finding> {
     let mut found = top(tree);
     for file in tree.rust() {
@@ -42,7 +42,7 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
     found
 }
 
-/// Files over the length they should have, longest first: a list to look at, not an error.
+/// Files over the recommended length, longest first. These findings are advisory.
 pub fn long(tree: &Tree) -> Vec<Finding> {
     let mut long: Vec<(usize, &File)> = tree.rust().map(|file| (file.text.lines().count(), file)).collect();
     long.retain(|(lines, _)| *lines > SOFT_LINES);
@@ -60,7 +60,7 @@ fn top(tree: &Tree) -> Vec<Finding> {
         .collect()
 }
 
-/// `foo_tests.rs` stands beside `foo.rs`, or is the test of its whole folder.
+/// Checks that `foo_tests.rs` has a module `foo` or a `mod.rs` in the same directory.
 fn sibling(tree: &Tree, file: &File) -> Option<Finding> {
     let stem = file.path.strip_suffix("_tests.rs")?;
     let folder = file.path.rsplit_once('/').map_or("", |(folder, _)| folder);

@@ -1,10 +1,10 @@
-//! Licences of all dependencies, and crates that may not be among them, from `cargo metadata`.
+//! Checks the dependencies in `cargo metadata` for allowed licences and banned crates.
 
 use serde_json::Value;
 
 use super::tree::Finding;
 
-/// Licences that fit Apache-2.0.
+/// Licences compatible with Apache-2.0.
 const ALLOWED: [&str; 14] = [
     "Apache-2.0",
     "Apache-2.0 WITH LLVM-exception",
@@ -73,7 +73,7 @@ fn allows(expression: &str) -> bool {
     }
 }
 
-/// Splits at `separator` where no parenthesis is open.
+/// Splits at each `separator` that is outside parentheses.
 fn split_outside<'a>(text: &'a str, separator: &str) -> Vec<&'a str> {
     let (mut parts, mut start) = (Vec::new(), 0);
     for (at, _) in text.match_indices(separator) {

@@ -3,7 +3,7 @@ use serde_json::json;
 use super::*;
 
 #[test]
-fn expressions_are_met_by_one_side_of_or_and_both_of_and() {
+fn spdx_or_needs_one_side_and_and_needs_both() {
     for good in
         ["MIT", "MIT OR Apache-2.0", "GPL-3.0 OR MIT", "MIT/GPL-2.0", "(MIT OR Apache-2.0) AND Unicode-3.0", "(MIT)"]
     {

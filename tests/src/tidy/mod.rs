@@ -1,7 +1,7 @@
-//! Rules about the source tree that no compiler checks, each with the place, the line and the remedy.
+//! Source tree rules that the compiler does not check. Each finding gives the file, the line and the fix.
 //!
-//! A rule is a function from the [`Tree`] to [`Finding`]s; it reads no file itself, so its tests plant violations in a tree made up
-//! in memory.
+//! A rule is a function from the [`Tree`] to [`Finding`]s. It reads no files itself, so its tests can plant violations
+//! in an in-memory tree.
 
 mod arrows;
 mod files;

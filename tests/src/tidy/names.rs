@@ -1,10 +1,10 @@
-//! Words that say nothing may not name a file, folder, crate, module or type.
+//! Bans vague words in the names of files, directories, crates, modules and types.
 
 use super::tree::{File, Finding, Tree};
 
-/// Banned words, each with what it hides.
+/// The banned words.
 const BANNED: [&str; 8] = ["util", "utils", "common", "manager", "helper", "helpers", "v2", "misc"];
-/// What declares a name.
+/// Keywords that declare a name.
 const DECLARES: [&str; 5] = ["mod", "struct", "enum", "trait", "type"];
 
 /// Checks paths, crate names and declarations.
@@ -45,7 +45,7 @@ fn banned(name: &str) -> Option<&'static str> {
     BANNED.into_iter().find(|word| words.iter().any(|w| w == word))
 }
 
-/// `FooBar_baz-qux.rs` is foo, bar, baz, qux, rs.
+/// Splits a name into lower-case words: `FooBar_baz-qux.rs` gives foo, bar, baz, qux, rs.
 fn words(name: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut previous = ' ';

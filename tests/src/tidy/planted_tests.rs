@@ -1,6 +1,6 @@
 use super::*;
 
-/// Text that a rule looks for, put together so that the rule does not find it here.
+/// Text that a rule searches for, split so that the rule does not match this file.
 const IGNORE: &str = concat!("#[ig", "nore]");
 const UNSAFE: &str = concat!("un", "safe");
 
@@ -13,7 +13,7 @@ fn at(found: &[Finding]) -> Vec<(&str, usize)> {
 }
 
 #[test]
-fn a_core_that_knows_a_door_and_a_hook_that_knows_a_core_are_found() {
+fn layering_violations_are_found() {
     let meta = manifest("meta", "forebay-types.workspace = true\nforebay-net.workspace = true\n");
     let prolog = manifest("prolog", "forebay-hook.workspace = true\nforebay-client.workspace = true\n");
     let server = manifest("server", "forebay-client.workspace = true\n");
@@ -30,7 +30,7 @@ fn a_core_that_knows_a_door_and_a_hook_that_knows_a_core_are_found() {
 }
 
 #[test]
-fn arrows_of_one_platform_count_and_those_of_tests_do_not() {
+fn platform_dependencies_count_and_dev_dependencies_do_not() {
     let text = "[package]\nname = \"forebay-drive\"\n[target.'cfg(unix)'.dependencies]\nforebay-storage = \"1\"\n\
                 [dev-dependencies]\nforebay-server = \"1\"\n";
     assert_eq!(at(&arrows(&Tree::of(&[("fs/drive/Cargo.toml", text)]))), [("fs/drive/Cargo.toml", 4)]);
@@ -43,13 +43,13 @@ fn a_crate_without_a_layer_is_found() {
 }
 
 #[test]
-fn a_strange_name_at_the_top_is_found_and_dot_files_are_not() {
+fn unknown_top_level_entry_is_found_except_dot_files() {
     let tree = Tree::of(&[("notes/x.md", ""), (".ci/run", ""), ("fs/a/src/lib.rs", ""), ("README.md", "")]);
     assert_eq!(at(&files(&tree)), [("notes", 1)]);
 }
 
 #[test]
-fn a_long_file_is_found_and_a_longish_one_listed() {
+fn hard_and_soft_length_limits_are_checked() {
     let (long, longish) = ("x\n".repeat(701), "x\n".repeat(501));
     let tree = Tree::of(&[("fs/a/src/a.rs", &long), ("fs/a/src/b.rs", &longish)]);
     assert_eq!(at(&files(&tree)), [("fs/a/src/a.rs", 700)]);
@@ -57,7 +57,7 @@ fn a_long_file_is_found_and_a_longish_one_listed() {
 }
 
 #[test]
-fn tests_inside_orphaned_tests_ignored_tests_and_unfinished_code_are_found() {
+fn misplaced_or_ignored_tests_and_unfinished_code_are_found() {
     let inside = "fn f() {}\n#[cfg(test)]\nmod tests {\n}\n";
     let ignored = format!("#[test]\n{IGNORE}\nfn f() {{}}\n");
     let unfinished = concat!("fn f() {\n    to", "do!()\n}\n");
@@ -81,7 +81,7 @@ fn tests_inside_orphaned_tests_ignored_tests_and_unfinished_code_are_found() {
 }
 
 #[test]
-fn empty_words_in_names_are_found_wherever_they_name_something() {
+fn vague_words_in_names_are_found() {
     let tree = Tree::of(&[
         ("fs/a/src/utils.rs", ""),
         (
@@ -103,7 +103,7 @@ fn empty_words_in_names_are_found_wherever_they_name_something() {
 }
 
 #[test]
-fn clocks_threads_and_randomness_in_pure_crates_are_found_but_not_in_their_tests_benchmarks_or_comments() {
+fn impure_code_is_found_only_in_production_sources() {
     let clock = "// std::time::Instant::now() is banned\nlet now = Instant::now();\noperand::x();\nrand::random();\n";
     let tree = Tree::of(&[
         ("fs/meta/src/lib.rs", clock),
@@ -116,7 +116,7 @@ fn clocks_threads_and_randomness_in_pure_crates_are_found_but_not_in_their_tests
 }
 
 #[test]
-fn raw_code_outside_its_crates_is_found() {
+fn unsafe_code_outside_allowed_crates_is_found() {
     let raw = format!("#![forbid({UNSAFE}_code)]\nlet x = {UNSAFE} {{ *p }};\n");
     let tree = Tree::of(&[("fs/client/src/a.rs", &raw), ("fs/storage/src/a.rs", &raw), ("fs/net/src/tcp.rs", &raw)]);
     assert_eq!(at(&purity(&tree)), [("fs/client/src/a.rs", 2), ("fs/net/src/tcp.rs", 2)]);

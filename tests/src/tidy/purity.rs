@@ -1,5 +1,5 @@
-//! Crates that decide and do nothing else: no clock, randomness, thread, async or I/O, so that a seed replays them; and `unsafe`
-//! only where hardware or C asks for it.
+//! Checks that pure crates use no clock, randomness, threads, async or I/O, so that a seed replays them exactly. Also
+//! restricts `unsafe` to code that needs it for hardware or C interfaces.
 
 use super::tree::{File, Finding, Tree};
 
@@ -18,7 +18,7 @@ const PURE: [&str; 12] = [
     "stager/directive/",
     "fs/sim/",
 ];
-/// What pure code may not name, with the remedy.
+/// Paths that pure code may not use, each with the fix.
 const IMPURE: [(&str, &str); 9] = [
     ("Instant::now", "take the time as an argument"),
     ("SystemTime::now", "take the time as an argument"),
@@ -112,7 +112,7 @@ fn code_of(line: &str) -> &str {
     line.split("//").next().unwrap_or_default()
 }
 
-/// Whether `name` stands in `code` as a word of its own (`operand::x` does not name `rand::`).
+/// Whether `name` occurs in `code` at the start of a word (`operand::x` does not match `rand::`).
 fn names(code: &str, name: &str) -> bool {
     code.match_indices(name).any(|(at, _)| !code[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_' || c == '"'))
 }

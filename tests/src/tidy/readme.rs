@@ -5,7 +5,8 @@ use super::tree::{File, Finding, Tree};
 
 const README: &str = "README.md";
 
-/// Checks the first word of each line in `sh` blocks: scripts exist and are executable, and a crate builds each program.
+/// Checks the first word of each line in `sh` blocks: scripts exist and are executable, and a crate builds each
+/// program.
 pub fn check(tree: &Tree) -> Vec<Finding> {
     if tree.get(README).is_none() {
         return vec![Finding::new(README, 1, "is missing: write what this is and the two commands to try it")];

@@ -1,4 +1,4 @@
-//! The files of the workspace, and what rules say about them.
+//! The workspace's files, and the findings that rules report about them.
 
 use std::fmt;
 use std::path::Path;
@@ -23,7 +23,7 @@ impl File {
         (1..).zip(self.text.lines())
     }
 
-    /// Whether this is a test file by its name or place.
+    /// Whether this is a test file, judging by its name or location.
     pub fn is_test(&self) -> bool {
         self.path.ends_with("_tests.rs") || self.path.contains("/tests/") || self.path.starts_with("tests/")
     }
@@ -42,7 +42,7 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// Reads the workspace at `root`: what git tracks, and what it does not ignore.
+    /// Reads the workspace at `root`: tracked files, and untracked files that git does not ignore.
     pub fn read(root: &Path) -> Result<Self, LabError> {
         let listed = Command::new("git")
             .args(["ls-files", "--cached", "--others", "--exclude-standard", "-z"])
@@ -59,7 +59,7 @@ impl Tree {
         Ok(Tree { files })
     }
 
-    /// A made-up tree, for the rules' own tests.
+    /// Builds an in-memory tree, for testing the rules.
     pub fn of(files: &[(&str, &str)]) -> Self {
         let file =
             |&(path, text): &(&str, &str)| File { path: path.to_owned(), text: text.to_owned(), executable: false };
@@ -76,7 +76,8 @@ impl Tree {
         self.files.iter().find(|file| file.path == path)
     }
 
-    /// The manifests of crates, with the folder each lies in and its contents; one that does not parse is left to cargo.
+    /// Each crate's directory, manifest file and parsed manifest. Skips manifests that do not parse, which cargo
+    /// reports.
     pub fn manifests(&self) -> Vec<(&str, &File, toml::Table)> {
         let manifest = |file: &'_ File| file.path.strip_suffix("/Cargo.toml").is_some();
         let files = self.files.iter().filter(|file| manifest(file));
@@ -84,7 +85,8 @@ impl Tree {
     }
 }
 
-/// Returns `None` for a file that is gone from the working tree. A binary file gets empty text, so that links to it resolve.
+/// Returns `None` for a file that is gone from the working tree. A binary file gets empty text, so that links to it
+/// resolve.
 fn read_file(root: &Path, name: &str) -> Option<File> {
     use std::os::unix::fs::PermissionsExt;
     let path = root.join(name);
@@ -93,7 +95,7 @@ fn read_file(root: &Path, name: &str) -> Option<File> {
     Some(File { path: name.to_owned(), text, executable: mode & 0o111 != 0 })
 }
 
-/// A place that breaks a rule.
+/// A violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// File, below the workspace's root.
@@ -105,7 +107,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// At a line of a file.
+    /// Creates a finding at a line of a file.
     pub fn new(file: &str, line: usize, message: impl Into<String>) -> Self {
         Finding { file: file.to_owned(), line, message: message.into() }
     }

@@ -1,5 +1,5 @@
-//! CephFS: a monitor, a manager and a metadata server on the first server, an OSD on each; metadata in three copies, file data
-//! erasure-coded 4+2.
+//! CephFS: a monitor, a manager and an MDS on the first server, and an OSD on every server. Metadata has three
+//! replicas, and file data is erasure-coded 4+2.
 
 use std::fs;
 
@@ -15,15 +15,15 @@ pub const PACKAGES: [&str; 7] = ["ceph-common", "ceph-mon", "ceph-mgr", "ceph-md
 /// The client's daemon.
 pub const CLIENT: [&str; 1] = ["ceph-fuse"];
 
-/// Folder of what every node has to know; all nodes see it.
+/// Directory for the configuration and keyrings, shared by all nodes.
 const SHARED: &str = "/run/lab/shared/ceph";
 const SETTINGS: &str = "/run/lab/shared/ceph/ceph.conf";
 const DATA_POOL: &str = "cephfs_ec";
-/// Size of the file that is an OSD's drive.
+/// Size of an OSD's backing file.
 const DRIVE_BYTES: u64 = 8 << 30;
 const MEMORY_BYTES: u64 = 1 << 30;
 
-/// Starts everything, in the order in which it depends on each other.
+/// Starts all daemons in dependency order.
 pub fn serve(stage: &Stage) -> Result<(), LabError> {
     let first = stage.first();
     write_settings(stage)?;
@@ -117,14 +117,14 @@ fn start_monitor(node: &Node) -> Result<(), LabError> {
     })
 }
 
-/// Makes the folder and the key of a daemon of the first server.
+/// Creates the data directory and keyring of a daemon on the first server.
 fn new_daemon(node: &Node, name: &str, data: &str, rights: &[&str]) -> Result<(), LabError> {
     node.shell(&User::root(), &format!("mkdir -p {data}"))?;
     ceph(node, &["auth", "get-or-create", name]).args(rights).args(["-o", &format!("{data}/keyring")]).run()?;
     Ok(())
 }
 
-/// Makes an OSD of a server's disk, and starts it.
+/// Creates an OSD on a server's disk and starts it.
 fn start_drive(first: &Node, node: &Node, number: &str) -> Result<(), LabError> {
     let (data, uuid) = (format!("{}/osd.{number}", paths::DISK), new_uuid()?);
     let key = node.command("ceph-authtool").arg("--gen-print-key").run()?;
@@ -175,20 +175,20 @@ fn new_uuid() -> Result<String, LabError> {
     Ok(fs::read_to_string(file).context(|| format!("read {file}"))?.trim().to_owned())
 }
 
-/// Mounts it.
+/// Mounts CephFS on a node.
 pub fn mount(node: &Node) -> Result<(), LabError> {
     node.command("ceph-fuse").args(["-c", SETTINGS, "-n", "client.admin", MOUNT]).deadline(STEP).run()?;
     Ok(())
 }
 
-/// Lets file data go to the erasure-coded pool, and waits until all of it can be used.
+/// Directs file data to the erasure-coded pool, and waits until all placement groups are clean.
 pub fn set_layout(stage: &Stage) -> Result<(), LabError> {
     let set = ["-n", "ceph.dir.layout.pool", "-v", DATA_POOL, MOUNT];
     stage.clients[0].command("setfattr").args(set).run()?;
     wait_said(stage.first(), "all placement groups are clean", &["pg", "stat"], all_clean)
 }
 
-/// Whether `ceph pg stat` knows no placement group that is anything but active and clean.
+/// Whether the output of `ceph pg stat` shows every placement group as `active+clean`.
 fn all_clean(said: &str) -> bool {
     let groups = said.split(';').next().unwrap_or_default();
     groups.split_once(" pgs: ").is_some_and(|(all, states)| states.trim() == format!("{} active+clean", all.trim()))

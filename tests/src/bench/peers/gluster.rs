@@ -1,4 +1,4 @@
-//! GlusterFS: one volume, dispersed 4+2 over a brick of each server.
+//! GlusterFS: one dispersed 4+2 volume with one brick per server.
 
 use super::{MOUNT, STEP, Stage};
 use crate::error::LabError;
@@ -31,7 +31,7 @@ pub fn serve(stage: &Stage) -> Result<(), LabError> {
     stage.servers.iter().try_for_each(|node| joined(node, stage.servers.len() - 1))?;
     let create = ["volume", "create", VOLUME, "disperse", "6", "redundancy", "2"];
     let bricks = stage.servers.iter().map(|node| format!("{}:{}/brick", node.name(), paths::DISK));
-    // Forced: GlusterFS does not like bricks on the filesystem of `/`.
+    // `force` is needed because GlusterFS rejects bricks on the root filesystem.
     gluster(stage.first(), &create).args(bricks).arg("force").run()?;
     gluster(stage.first(), &["volume", "start", VOLUME]).run()?;
     wait::until("all bricks are online", STEP, || {
@@ -41,7 +41,7 @@ pub fn serve(stage: &Stage) -> Result<(), LabError> {
 }
 
 fn start(node: &Node) -> Result<Daemon, LabError> {
-    // Logs have a fixed place, which is this machine's outside the lab.
+    // The log path is fixed and would be this machine's own, outside the lab, so bind a lab directory over it.
     let script = format!(
         "logs={log}/{name}-glusterfs && mkdir -p {disk}/glusterd $logs/bricks /var/log/glusterfs
         mount --bind $logs /var/log/glusterfs && cat > {SETTINGS}",
@@ -70,7 +70,7 @@ fn start(node: &Node) -> Result<Daemon, LabError> {
     })
 }
 
-/// Waits until a server knows so many others and is connected to them.
+/// Waits until a server is connected to `others` peers.
 fn joined(node: &Node, others: usize) -> Result<(), LabError> {
     wait::until(&format!("{} has joined the others", node.name()), STEP, || {
         let said = gluster(node, &["peer", "status"]).output()?.stdout;
@@ -83,7 +83,7 @@ fn gluster(node: &Node, args: &[&str]) -> NodeCommand {
     node.command("gluster").arg("--mode=script").args(args).deadline(STEP)
 }
 
-/// Bricks that `gluster volume status` calls online. A name that is too long for its column puts the rest on the next line.
+/// Counts the online bricks in the output of `gluster volume status`. A row wraps if the brick's name is too long.
 fn online_bricks(status: &str) -> usize {
     let online = |brick: &&str| brick.split_whitespace().skip(1).take(4).any(|word| word == "Y");
     status.split("Brick ").skip(1).filter(online).count()

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn bricks_are_online_by_their_y() {
+fn online_bricks_are_counted() {
     let status = "\
 Status of volume: bench
 Gluster process                             TCP Port  RDMA Port  Online  Pid

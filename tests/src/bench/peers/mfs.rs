@@ -1,4 +1,4 @@
-//! MooseFS: a master, a chunk server on each server, every chunk in three copies.
+//! MooseFS: one master, a chunk server on every server, and three copies of each chunk.
 
 use super::{MOUNT, STEP, Stage};
 use crate::error::LabError;
@@ -17,7 +17,7 @@ const MASTER: &str = "s1";
 const PORT: &str = "9421";
 const COPIES: &str = "3";
 
-/// Starts the master beside the first chunk server, and all chunk servers.
+/// Starts the master on the first server, and then all chunk servers.
 pub fn serve(stage: &Stage) -> Result<(), LabError> {
     let master = start_master(stage.first())?;
     master.wait_ready(STEP, || chunk_servers(stage).is_ok())?;
@@ -70,13 +70,13 @@ fn start_chunk_server(node: &Node) -> Result<Daemon, LabError> {
     })
 }
 
-/// Mounts it.
+/// Mounts MooseFS on a node.
 pub fn mount(node: &Node) -> Result<(), LabError> {
     node.command("mfsmount").args([MOUNT, "-H", MASTER, "-P", PORT]).deadline(STEP).run()?;
     Ok(())
 }
 
-/// Sets the number of copies, and lets removed files go at once: kept for a day, they would be work for the figures after them.
+/// Sets the number of copies and disables the trash. Keeping deleted files for a day would add work to later metrics.
 pub fn set_copies(node: &Node) -> Result<(), LabError> {
     node.shell(&User::root(), &format!("mfssetgoal -r {COPIES} {MOUNT} && mfssettrashtime -r 0 {MOUNT}"))?;
     Ok(())

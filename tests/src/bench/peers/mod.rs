@@ -1,7 +1,8 @@
-//! Other filesystems to measure beside Forebay, from Debian's packages: six servers and some clients in a lab of their own.
+//! Baseline filesystems ("peers") from Debian packages, each with six servers and some clients in its own lab.
 //!
-//! A peer stands where Forebay would: each server on a node of its own with its data on that node's disk, each client on another, and
-//! redundancy that bears the loss of two servers. Whatever it makes is inside its lab, and gone with it, however that ends.
+//! A baseline is deployed like Forebay: one node per server with data on that node's disk, separate client nodes, and
+//! redundancy that survives the loss of two servers. All its state is inside the lab and is removed however the lab
+//! ends.
 
 mod ceph;
 mod gluster;
@@ -21,17 +22,17 @@ use crate::lab::Lab;
 use crate::node::{Node, User};
 use crate::wait::{self, Seen};
 
-/// Where a peer is mounted on its clients.
+/// The mount point on the clients.
 const MOUNT: &str = "/mnt/peer";
 const FOLDER: &str = "/mnt/peer/bench";
 const SERVERS: u32 = 6;
-/// How long a peer may take for one step of its start.
+/// Timeout for each startup step.
 const STEP: Duration = Duration::from_secs(120);
 const UNMOUNTED: Duration = Duration::from_secs(60);
 /// Lines of each log that are shown after a failure.
 const TAIL: usize = 4;
 
-/// A filesystem that can be measured beside Forebay.
+/// A baseline filesystem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Peer {
     /// GlusterFS, one volume dispersed 4+2.
@@ -43,10 +44,10 @@ pub enum Peer {
 }
 
 impl Peer {
-    /// All of them.
+    /// All baselines.
     pub const ALL: [Peer; 3] = [Peer::Gluster, Peer::Mfs, Peer::Ceph];
 
-    /// Its name on the command line and in the figures.
+    /// The name used on the command line and in the report.
     pub fn label(self) -> &'static str {
         match self {
             Peer::Gluster => "gluster",
@@ -55,12 +56,12 @@ impl Peer {
         }
     }
 
-    /// The peer of that name.
+    /// Looks up a baseline by its label.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|peer| peer.label() == name)
     }
 
-    /// Installs its packages where they are missing.
+    /// Installs any of its packages that are missing.
     pub fn install(self) -> Result<(), LabError> {
         packages::install(match self {
             Peer::Gluster => &gluster::PACKAGES,
@@ -78,7 +79,7 @@ impl Peer {
     }
 }
 
-/// Nodes for a peer.
+/// The lab and the nodes on which a baseline runs.
 struct Stage {
     lab: Lab,
     servers: Vec<Node>,
@@ -95,18 +96,18 @@ impl Stage {
         Ok(Stage { lab, servers, clients })
     }
 
-    /// The server that others ask first.
+    /// The server that the other nodes contact first.
     fn first(&self) -> &Node {
         &self.servers[0]
     }
 
-    /// Adds the ends of the logs to an error.
+    /// Adds the tail of each log to an error.
     fn explain(&self, error: LabError) -> LabError {
         LabError::Peer { error: Box::new(error), logs: tails(&self.lab.logs()) }
     }
 }
 
-/// A peer that runs, mounted on its first client.
+/// A running baseline, mounted on its first client.
 pub struct Running {
     peer: Peer,
     stage: Stage,
@@ -114,7 +115,7 @@ pub struct Running {
 }
 
 impl Running {
-    /// Starts a peer with so many clients.
+    /// Starts a baseline with `clients` clients.
     pub fn start(peer: Peer, clients: usize) -> Result<Self, LabError> {
         let mut running = Running { peer, stage: Stage::start(clients)?, rest: Rest::default() };
         running.serve().map_err(|error| running.explain(error))?;
@@ -137,16 +138,17 @@ impl Running {
         self.shell(&format!("mkdir -p {FOLDER}")).map(drop)
     }
 
-    /// Adds to an error what the daemons logged last.
+    /// Adds the tail of each daemon's log to an error.
     pub fn explain(&self, error: LabError) -> LabError {
         self.stage.explain(error)
     }
 
-    /// Ends everything. Servers may have several files for each that was ever made, as MooseFS frees them slowly. Those are removed here, on all
-    /// disks at once: that takes as long as they are many, and is not what the end of a lab waits for.
+    /// Shuts down the baseline and its lab. Servers may hold several files for every file ever created, because MooseFS
+    /// frees them slowly. Deleting them takes time proportional to their number, so it is done here, on all disks
+    /// concurrently, and does not count against the lab's shutdown timeout.
     pub fn end(self) -> Result<(), LabError> {
         let Stage { lab, servers, .. } = self.stage;
-        // Clients first: none is to wait for a server that has gone.
+        // Stop the clients first, so that none waits for a dead server.
         lab.names().iter().rev().try_for_each(|name| lab.power_fail(name))?;
         let disks: Vec<_> = servers.iter().map(Node::disk).collect();
         std::thread::scope(|scope| {
@@ -203,7 +205,7 @@ impl Place for Running {
     }
 }
 
-/// The last lines of every log in a folder and below.
+/// The last lines of every log under a directory.
 fn tails(folder: &Path) -> String {
     let (mut folders, mut logs) = (vec![folder.to_owned()], Vec::new());
     while let Some(folder) = folders.pop() {

@@ -7,7 +7,7 @@ fn a_peer_is_found_by_its_label() {
 }
 
 #[test]
-fn of_each_log_the_last_lines_are_shown() {
+fn tails_returns_the_last_lines_of_each_log() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     fs::write(folder.path().join("b.log"), "1\n2\n3\n4\n\n5\n").expect("write");
     fs::write(folder.path().join("a.log"), "only\n").expect("write");

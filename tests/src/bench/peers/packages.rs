@@ -1,4 +1,4 @@
-//! Debian packages of the peers: installed where they are missing, without a service of theirs being started or enabled.
+//! Installs the baselines' missing Debian packages without starting or enabling their services.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -7,8 +7,9 @@ use crate::error::{Context, LabError};
 
 /// Installs the packages named by its arguments.
 ///
-/// Package scripts ask `policy-rc.d` before they start a service. The one that refuses is there for them only: in mounts of
-/// their own, or, on a machine that has none, until the end. What the packages enabled for the next boot is disabled again.
+/// Package scripts consult `policy-rc.d` before they start a service. This script provides a temporary one that
+/// refuses: by a bind mount in its private mount namespace, or, if the machine has none, as a file that it removes on
+/// exit. It then disables any units that the packages enabled for the next boot.
 const INSTALL: &str = r#"
 set -eu
 export DEBIAN_FRONTEND=noninteractive
@@ -39,10 +40,10 @@ for package in $(names | comm -13 "$scratch/before" -); do
     done
 done
 "#;
-/// Characters of what was said that are shown after a failure.
+/// Number of trailing characters of output to show after a failure.
 const TAIL: usize = 800;
 
-/// Installs what is missing of these packages, and asks the network for nothing when nothing is.
+/// Installs those of `packages` that are missing. Does not use the network if all are installed.
 pub fn install(packages: &[&'static str]) -> Result<(), LabError> {
     let missing: Vec<&str> = packages.iter().copied().filter(|package| !is_installed(package)).collect();
     if missing.is_empty() {
@@ -53,7 +54,7 @@ pub fn install(packages: &[&'static str]) -> Result<(), LabError> {
         .args(["--mount", "/bin/bash", "-c", INSTALL, "install"])
         .args(&missing)
         .stdin(Stdio::null())
-        // A Ctrl-C is not for package scripts: they end in order.
+        // Keep Ctrl-C away from the package scripts, so that they finish cleanly.
         .process_group(0)
         .output()
         .context(|| format!("install {}", missing.join(" ")))?;

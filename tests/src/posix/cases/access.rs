@@ -1,4 +1,4 @@
-//! Who may read, write and search.
+//! Read, write and search permissions.
 
 use super::{Case, case};
 

@@ -1,4 +1,4 @@
-//! What stat says.
+//! Attributes returned by `stat`.
 
 use super::{Case, case};
 

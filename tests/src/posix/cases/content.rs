@@ -1,4 +1,4 @@
-//! Sizes, holes, appending, sharing bytes.
+//! File sizes, holes, appends and `copy_file_range`.
 
 use super::{Case, case};
 
@@ -173,7 +173,7 @@ pub(super) const CASES: &[Case] = &[
     ),
 ];
 
-/// What not every filesystem can: the largest `off_t`, and holes of any size and place.
+/// Cases that not every filesystem passes, such as the largest `off_t` and holes of any size and offset.
 pub(super) const LARGEST: &[Case] = &[
     case(
         "a file is as long as off_t goes",

@@ -1,4 +1,4 @@
-//! Making files, folders, links, pipes, devices; what they inherit.
+//! Creating files, directories, links, FIFOs and devices, and the attributes that they inherit.
 
 use super::{Case, case};
 

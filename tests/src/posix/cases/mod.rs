@@ -1,4 +1,4 @@
-//! The rules, a file a verb.
+//! The conformance cases, one file per topic.
 
 mod access;
 mod attributes;
@@ -12,10 +12,10 @@ mod renaming;
 mod times;
 mod xattrs;
 
-/// A rule and a script that shows it.
+/// A POSIX rule and a script that tests it.
 #[derive(Clone, Copy, Debug)]
 pub struct Case {
-    /// The rule.
+    /// A short statement of the rule.
     pub name: &'static str,
     /// Its script; see [`super::script`].
     pub script: &'static str,
@@ -25,7 +25,7 @@ const fn case(name: &'static str, script: &'static str) -> Case {
     Case { name, script }
 }
 
-/// Every case.
+/// The cases that every filesystem must pass.
 pub fn all() -> Vec<Case> {
     [
         access::CASES,
@@ -43,12 +43,13 @@ pub fn all() -> Vec<Case> {
     .concat()
 }
 
-/// Not kept every time when two mounts play in turn, with kernels before Linux 6.18: the kernel of one has a folder where it was
-/// before the other moved it, and a rename between two folders that meets it there ends with `ESTALE`. Making such a kernel
-/// forget the folder would be to wait in it for a lock that another operation may hold for ever.
+/// Cases that can fail when two mounts alternate on kernels before Linux 6.18. One mount's kernel still caches a
+/// directory under its old parent after the other mount has moved it, and a cross-directory rename that finds it there
+/// fails with `ESTALE`. Invalidating the directory on such a kernel means waiting for a kernel lock that another
+/// operation may hold forever.
 pub const NOT_ON_TWO: [&str; 1] = ["a moved folder must be writable to its mover"];
 
-/// What Forebay keeps beyond that, and filesystems of the kernel need not.
+/// Additional cases that Forebay must pass but local filesystems need not.
 pub fn ours() -> Vec<Case> {
     content::LARGEST.to_vec()
 }

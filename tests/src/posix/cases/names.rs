@@ -1,4 +1,4 @@
-//! Names and paths: any bytes, and their limits.
+//! Names and paths: arbitrary bytes and length limits.
 
 use super::{Case, case};
 

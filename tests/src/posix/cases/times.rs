@@ -1,4 +1,4 @@
-//! Times: what sets them, who may, how far they go.
+//! Timestamps: the operations that update them, permission to set them, and their range.
 
 use super::{Case, case};
 
