@@ -1,4 +1,4 @@
-//! A cluster's life: every process dies and comes back, and what is refused names the thing and the remedy.
+//! Cluster lifecycle: data survives a restart of every process, and each rejection names its cause and the fix.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use forebay_tests::{Cluster, ClusterSettings, Lab, Mounted, User, wait};
 const SOON: Duration = Duration::from_secs(90);
 
 #[test]
-fn every_process_dies_and_all_data_is_there_afterwards() {
+fn data_survives_the_death_of_every_process() {
     let mut at = Mounted::start(2, &ClusterSettings::default()).unwrap();
     let make = "mkdir -p tree; for i in $(seq 120); do mkdir -p tree/$((i % 9)); head -c $((i * 1009)) /dev/urandom >tree/$((i % 9))/f$i; done
         ln -s f9 tree/0/link; ln tree/1/f1 tree/hard; setfattr -n user.k -v v tree/1/f1; chmod 600 tree/1/f1; head -c 30000000 /dev/urandom >tree/big
@@ -20,13 +20,13 @@ fn every_process_dies_and_all_data_is_there_afterwards() {
     let names = at.cluster.names();
     let all: Vec<&str> = names.iter().map(String::as_str).collect();
     at.cluster.kill(&all).unwrap();
-    // A client that is mounted goes on when the hosts are back, without being touched.
+    // A mounted client resumes by itself when the hosts are back.
     at.cluster.restart(&all).unwrap();
     at.cluster.wait_down(&[], SOON).unwrap();
     assert_eq!(at.run(0, picture).unwrap(), before);
     at.run(0, "echo after >tree/after; sync tree/after").unwrap();
     assert_eq!(at.run(1, "cat tree/after; rm tree/after").unwrap(), "after\n");
-    // Now the clients die as well, and nobody shuts anything down in order.
+    // Kill the clients as well, with no clean shutdown anywhere.
     at.cluster.kill(&all).unwrap();
     for client in &at.clients {
         client.shell(&User::root(), "pkill -9 -x forebay-client; umount -l /mnt/forebay").unwrap();
@@ -39,7 +39,7 @@ fn every_process_dies_and_all_data_is_there_afterwards() {
     assert_eq!(at.run(0, picture).unwrap(), before);
 }
 
-/// A peer of the next version: shows its own greeting, reads the other's, closes.
+/// A peer with the next protocol version. It reads the other side's greeting, sends its own and closes.
 const NEWER: &str = "
 import socket, struct, sys
 s = socket.create_server(('0.0.0.0', 7999)); print('up', flush=True)
@@ -47,7 +47,7 @@ while True:
     c, _ = s.accept(); theirs = c.recv(42, socket.MSG_WAITALL)
     c.sendall(theirs[:8] + struct.pack('<H', struct.unpack('<H', theirs[8:10])[0] + 1) + bytes(32)); c.close()
 ";
-/// A client of an older version; prints what the host answers.
+/// A client with an older protocol version. It prints the host's reply.
 const OLDER: &str = "
 import socket, struct, sys
 c = socket.create_connection((sys.argv[1], 7000), 20); c.sendall(b'forebay\\n' + struct.pack('<H', 0) + bytes(32))
@@ -60,7 +60,7 @@ print(got[:8] == b'forebay\\n', len(got))
 ";
 
 #[test]
-fn what_is_refused_is_named_with_its_remedy() {
+fn errors_name_their_cause_and_fix() {
     let mut at = Mounted::start(1, &ClusterSettings { drive_mib: 1024, ..ClusterSettings::default() }).unwrap();
     at.lab.expect_logged(&["connection refused"]);
     let c1 = at.client(0).clone();
@@ -75,7 +75,7 @@ fn what_is_refused_is_named_with_its_remedy() {
         }
         output.status.code()
     };
-    // Another key.
+    // Wrong keys.
     own_program(&c1, "forebay").unwrap().args(["cluster", "keygen", "/tmp/other.key"]).run().unwrap();
     let other = |key: &str| {
         let hosts = at.cluster.addresses().join(",");
@@ -114,7 +114,7 @@ fn what_is_refused_is_named_with_its_remedy() {
     ] {
         assert_eq!(refused(mount(fs, point, options), words), Some(code), "{fs} on {point} with {options}");
     }
-    // The command line names what there is.
+    // CLI errors list the valid names.
     let ask = |args: &[&str]| at.cluster.forebay(&c1).unwrap().args(args);
     assert_eq!(refused(ask(&["fs", "recall", "nope", "/x"]), &["nope", "demo"]), Some(2));
     assert_eq!(refused(ask(&["fs", "tier", "list", "nope"]), &["nope", "demo"]), Some(2));
@@ -161,7 +161,7 @@ fn what_is_refused_is_named_with_its_remedy() {
     at.run(0, "echo still >works; cat works").unwrap();
 }
 
-/// A second daemon on a host's directory, and one on its drive.
+/// Checks that a second daemon cannot use a host's directory or its drive.
 fn twice_on_one_directory(at: &Mounted) {
     let host = &at.cluster.hosts()[5];
     let second = |dir: &str, drive: &str| {
@@ -183,7 +183,7 @@ fn twice_on_one_directory(at: &Mounted) {
     assert!(said.contains("/run/lab/disk/drive0"), "{said}");
 }
 
-/// A storage host that has another key is let into no cluster, and one without a key does not start.
+/// Checks that a storage host with a different key cannot join a cluster, and that one without a key does not start.
 fn a_host_without_the_key_is_refused(at: &Mounted) {
     let host = &at.cluster.hosts()[4];
     let forebayd = |key: &str| {
@@ -207,7 +207,7 @@ fn a_host_without_the_key_is_refused(at: &Mounted) {
 }
 
 #[test]
-fn a_cluster_is_formed_once_of_hosts_that_are_free() {
+fn cluster_create_needs_enough_unused_hosts() {
     let lab = Lab::builder().storage_hosts(6).start().unwrap();
     let cluster = Cluster::unformed(&lab, &ClusterSettings { drive_mib: 1024, ..ClusterSettings::default() }).unwrap();
     let create = |code: &str, hosts: &[String]| {
@@ -230,7 +230,7 @@ fn a_cluster_is_formed_once_of_hosts_that_are_free() {
     let status = cluster.ask(&["status"]).unwrap();
     assert_eq!(status["geometry"], "4+2");
     assert_eq!(status["hosts"].as_array().map(Vec::len), Some(6));
-    // Five hosts have each shard, and every host has as many as any other, give or take one.
+    // Each shard has five replicas, and the hosts' replica counts differ by at most one.
     let shards = status["shards"].as_array().unwrap();
     let replicas = |shard: &serde_json::Value| shard["replicas"].as_array().map(Vec::len);
     assert!(shards.len() == 8 && shards.iter().all(|shard| replicas(shard) == Some(5)), "{shards:?}");

@@ -1,4 +1,5 @@
-//! Between a cold tier and the hot one, without Slurm: import, read-through, recall, evict, and what goes wrong.
+//! Data movement between the cold and hot tiers, without Slurm: import, read-through, recall, evict, and their
+//! failures.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use serde_json::Value;
 const SOON: Duration = Duration::from_secs(90);
 const RECIPE: Recipe = Recipe { seed: 5, small_files: 150, large_mib: 24 };
 
-/// A filesystem with an attached folder as its cold tier, and a dataset in that, imported at `/data`.
+/// Starts a filesystem with a directory as its cold tier, and imports a dataset from there to `/data`.
 fn with_dataset() -> Mounted {
     let at = Mounted::start(2, &ClusterSettings::default()).unwrap();
     RECIPE.lay(&at.cold_folder("set").unwrap(), &at.lab.shared().join("sums")).unwrap();
@@ -21,7 +22,7 @@ fn with_dataset() -> Mounted {
     at
 }
 
-/// Bytes on all drives.
+/// Live bytes on all drives.
 fn live(at: &Mounted) -> u64 {
     let status = at.cluster.ask(&["status"]).unwrap();
     status["drives"].as_array().unwrap().iter().filter_map(|drive| drive["live_bytes"].as_u64()).sum()
@@ -30,7 +31,7 @@ fn live(at: &Mounted) -> u64 {
 const CHECK: &str = "cd /mnt/forebay/data && sha256sum -c --quiet /run/lab/shared/sums";
 
 #[test]
-fn an_import_is_names_only_and_reads_bring_the_bytes() {
+fn import_creates_metadata_and_reads_fetch_data() {
     let at = with_dataset();
     let sizes = at.run(0, "cd ../data; find . -type f -printf '%P %s\\n' | sort").unwrap();
     let there = std::process::Command::new("find")
@@ -44,7 +45,7 @@ fn an_import_is_names_only_and_reads_bring_the_bytes() {
     assert!(live(&at) < 1 << 20, "an import moves no bytes");
     at.run(0, CHECK).unwrap();
     at.run(1, CHECK).unwrap();
-    // A second import of the same changes nothing and brings nothing twice.
+    // Importing the same source again changes nothing and creates no duplicates.
     at.cluster.ask(&["fs", "import", "demo", "file:///run/lab/cold/set/", "/data"]).unwrap();
     assert_eq!(at.run(1, "cd ../data; find . -type f -printf '%P %s\\n' | sort").unwrap(), sizes);
     let said = at
@@ -68,7 +69,7 @@ fn an_import_is_names_only_and_reads_bring_the_bytes() {
 }
 
 #[test]
-fn recall_and_evict_move_bytes_by_range_and_lose_none() {
+fn recall_and_evict_preserve_data() {
     let at = with_dataset();
     let half = RECIPE.large_mib << 19;
     let part = at.cluster.ask(&["fs", "recall", "demo", "/data/large.bin", "--range", &format!("0-{half}")]).unwrap();
@@ -83,12 +84,12 @@ fn recall_and_evict_move_bytes_by_range_and_lose_none() {
             > RECIPE.large_mib << 20
     })
     .unwrap();
-    // With the tier gone, hot bytes are read all the same.
+    // Hot data stays readable while the cold tier is gone.
     let (cold, away) = (at.lab.cold().join("set"), at.lab.cold().join("away"));
     std::fs::rename(&cold, &away).unwrap();
     at.run(0, CHECK).unwrap();
     std::fs::rename(&away, &cold).unwrap();
-    // What was changed here goes to the tier before its hot copy is freed.
+    // Data written in the filesystem is copied to the cold tier before its hot copy is freed.
     at.cluster
         .as_alice(at.client(0), "head -c 3000000 /dev/urandom >own; sync own; sha256sum own >/run/lab/shared/own")
         .unwrap();
@@ -105,7 +106,7 @@ fn recall_and_evict_move_bytes_by_range_and_lose_none() {
 }
 
 #[test]
-fn a_source_that_changed_or_vanished_is_an_error_that_names_it_and_no_wrong_byte_is_served() {
+fn changed_or_missing_source_is_an_error() {
     let at = with_dataset();
     at.lab.expect_logged(&["request failed op=\"Read\" * error=*sample-00007.bin has changed since it was imported"]);
     let cold = at.lab.cold().join("set");
@@ -127,7 +128,7 @@ fn a_source_that_changed_or_vanished_is_an_error_that_names_it_and_no_wrong_byte
 }
 
 #[test]
-fn an_object_store_that_stops_answering_delays_a_recall_and_damages_nothing() {
+fn object_store_outage_only_delays_a_recall() {
     let lab = Lab::builder().storage_hosts(6).node("cold").node("c1").start().unwrap();
     let settings = ClusterSettings { log: "info,forebay_server=debug".to_owned(), ..ClusterSettings::default() };
     let cluster = Cluster::start(&lab, &settings).unwrap();
@@ -147,7 +148,7 @@ fn an_object_store_that_stops_answering_delays_a_recall_and_damages_nothing() {
         .args(["--json", "fs", "recall", "demo", "/data"])
         .spawn(&c1.log_path("recall"))
         .unwrap();
-    // Hot or in flight, nothing of it is wrong; it goes on as soon as the store is back.
+    // The outage corrupts neither hot nor in-flight data, and the recall resumes as soon as the store is back.
     wait::until_true("a storage host has found the store away", SOON, || lab_says(&lab, "will be tried again"))
         .unwrap();
     cold.server().unwrap().restart().unwrap();
@@ -171,7 +172,7 @@ fn an_object_store_that_stops_answering_delays_a_recall_and_damages_nothing() {
     assert_eq!(done["files"], u64::from(RECIPE.small_files) + 1);
 }
 
-/// Whether a storage host has logged this.
+/// Whether any storage host has logged `text`.
 fn lab_says(lab: &Lab, text: &str) -> bool {
     let logs = std::fs::read_dir(lab.logs()).unwrap().flatten().map(|entry| entry.path());
     let mut hosts = logs.filter(|path| path.to_string_lossy().contains("forebayd"));

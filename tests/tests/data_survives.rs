@@ -1,4 +1,4 @@
-//! Bytes outlive dead hosts, damaged drives and full ones.
+//! Data survives dead hosts, corrupted drives and full drives.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -11,10 +11,10 @@ use forebay_tests::{ClusterSettings, Daemon, Mounted, Node, User, wait};
 use nix::sys::signal::Signal;
 
 const SOON: Duration = Duration::from_secs(90);
-/// Hosts without a metadata shard.
+/// The two hosts on which these tests inject faults.
 const DATA_HOSTS: [&str; 2] = ["s5", "s6"];
 
-/// Runs `script` as alice in her folder of the mount, in the background.
+/// Runs `script` in the background as alice, in her directory on the mount.
 fn in_background(at: &Mounted, place: usize, name: &str, script: &str) -> Daemon {
     at.run(place, "true").unwrap();
     let script = format!("cd /mnt/forebay/alice && {{ {script}\n}}");
@@ -32,10 +32,10 @@ fn assert_ends_well(daemon: &Daemon) {
 }
 
 #[test]
-fn two_data_hosts_die_while_files_are_written_and_while_they_are_read() {
+fn two_hosts_die_during_writes_and_reads() {
     let mut at = Mounted::start(2, &ClusterSettings::default()).unwrap();
     let shared = at.lab.shared();
-    // Files grow while the hosts die; each is flushed, so none may be lost or wrong afterwards.
+    // Write files while the hosts die. Each file is synced, so none may be lost or corrupt afterwards.
     let write = "i=0
         until [ -e /run/lab/shared/killed ] && [ -e /run/lab/shared/more ]; do
             i=$((i + 1)); [ -e /run/lab/shared/killed ] && touch /run/lab/shared/more
@@ -52,7 +52,7 @@ fn two_data_hosts_die_while_files_are_written_and_while_they_are_read() {
     at.run(1, check).unwrap();
     at.cluster.restart(&DATA_HOSTS).unwrap();
     at.cluster.wait_down(&[], SOON).unwrap();
-    // With nothing cached every byte comes from drives: first from all hosts, then from four of six.
+    // With empty caches all data comes from the drives: first from all six hosts, then from four.
     at.remount(1).unwrap();
     let read = "n=0
         while read -r line; do
@@ -74,7 +74,7 @@ fn two_data_hosts_die_while_files_are_written_and_while_they_are_read() {
     at.check_sound().unwrap();
 }
 
-/// Reads a file with nothing of it cached: records with equal steps between them, which are read ahead, here and there, and all of it.
+/// Reads a file with a cold page cache in three patterns: strided (which is prefetched), random and sequential.
 const READ_EACH_WAY: &str = r#"python3 - <<'END'
 import hashlib, os, random
 fd = os.open("big", os.O_RDONLY)
@@ -87,14 +87,14 @@ print(digest(range(0, size, 1 << 20)), digest(random.Random(7).choices(range(siz
 END"#;
 
 #[test]
-fn what_is_read_and_read_ahead_is_there_while_two_hosts_stand_still() {
+fn reads_and_prefetch_work_while_two_hosts_hang() {
     let mut at = Mounted::start(2, &ClusterSettings::default()).unwrap();
-    // The host that leads the cluster group says so when it goes on.
+    // The leader of the cluster group logs this warning when it resumes.
     at.lab.expect_logged(&["this host heard nobody for a while"]);
     at.run(0, "head -c 48000000 /dev/urandom >big; sync big").unwrap();
     let before = at.run(0, READ_EACH_WAY).unwrap();
     for host in DATA_HOSTS {
-        // They take connections and requests, and never answer.
+        // A stopped daemon's socket still accepts connections and requests, but it never replies.
         at.cluster.daemon(host).signal(Signal::SIGSTOP).unwrap();
     }
     let meanwhile = at.run(1, READ_EACH_WAY);
@@ -106,7 +106,7 @@ fn what_is_read_and_read_ahead_is_there_while_two_hosts_stand_still() {
     at.check_sound().unwrap();
 }
 
-/// Writes files of all sizes, makes them durable and keeps them open, so that no close has made them durable as well.
+/// Writes and syncs files of several sizes, and keeps them open so that `close` cannot be what made them durable.
 const SYNC_AND_HOLD: &str = r#"python3 - <<'END'
 import hashlib, os, time
 sums, held = [], []
@@ -132,7 +132,7 @@ while True:
 END"#;
 
 #[test]
-fn what_was_synced_is_there_when_its_client_is_killed_with_the_files_open() {
+fn synced_data_survives_a_client_kill_with_open_files() {
     let at = Mounted::start(2, &ClusterSettings::default()).unwrap();
     let holder = in_background(&at, 0, "holder", SYNC_AND_HOLD);
     holder.wait_ready(SOON, || at.lab.shared().join("synced").exists()).unwrap();
@@ -141,7 +141,7 @@ fn what_was_synced_is_there_when_its_client_is_killed_with_the_files_open() {
     at.check_sound().unwrap();
 }
 
-/// Makes, moves and removes names, and makes that durable through their folder alone.
+/// Creates, renames and removes entries, and syncs only their directory.
 const SYNC_FOLDER: &str = r#"exec python3 - <<'END'
 import os, time
 os.makedirs("names/deep")
@@ -155,9 +155,10 @@ open("/run/lab/shared/synced", "w").close()
 while True: time.sleep(1)
 END"#;
 
-/// Nothing is with the storage hosts by itself that soon.
+/// The client is killed too soon for background write-back to have sent anything, so only the `fsync` can explain a
+/// pass.
 #[test]
-fn names_are_there_when_their_client_is_killed_just_after_the_folder_was_synced() {
+fn synced_directory_survives_a_client_kill() {
     let at = Mounted::start(2, &ClusterSettings::default()).unwrap();
     let holder = in_background(&at, 0, "holder", SYNC_FOLDER);
     holder.wait_ready(SOON, || at.lab.shared().join("synced").exists()).unwrap();
@@ -167,11 +168,12 @@ fn names_are_there_when_their_client_is_killed_just_after_the_folder_was_synced(
     assert_eq!(at.run(1, look).unwrap(), "100\n100\n4\n");
 }
 
-/// Flips one bit of each drive block that holds a piece of `contents`; the result is how many.
+/// Flips one bit in each of up to `at_most` 64 KiB regions of a drive that hold part of `contents`. Returns the number
+/// flipped.
 fn flip_bits(drive: &Path, contents: &[u8], at_most: usize) -> usize {
     const PIECE: usize = 64 << 10;
     let word = |at: &[u8]| u64::from_le_bytes(at[..8].try_into().unwrap());
-    // A word from the middle of every block of the file: a drive holds it wherever the layout has put it.
+    // Search for one word from the middle of each 4 KiB block of the file, which works for any on-disk layout.
     let wanted: HashSet<u64> = contents.chunks_exact(4096).map(|block| word(&block[2000..])).collect();
     let file = File::options().read(true).write(true).open(drive).unwrap();
     let (size, mut flipped) = (file.metadata().unwrap().len(), 0);
@@ -192,7 +194,7 @@ fn flip_bits(drive: &Path, contents: &[u8], at_most: usize) -> usize {
 }
 
 #[test]
-fn a_flipped_bit_is_detected_served_from_parity_and_reported() {
+fn flipped_bit_is_reported_and_served_from_parity() {
     let mut at = Mounted::start(2, &ClusterSettings { drive_mib: 1024, ..ClusterSettings::default() }).unwrap();
     let mut contents = Vec::new();
     let mut numbers = Numbers(11);
@@ -208,7 +210,7 @@ fn a_flipped_bit_is_detected_served_from_parity_and_reported() {
     );
     assert_eq!(at.corrupt_chunks().unwrap(), 0);
     at.lab.expect_logged(&["chunk is damaged; it is restored from the others of its stripe", "a chunk is damaged"]);
-    // Compared as bytes, not with assert_eq: 8 MiB of numbers help nobody.
+    // Avoid `assert_eq!`, which would print 8 MiB of numbers on failure.
     assert!(std::fs::read(at.path(1, "precious").unwrap()).unwrap() == contents, "wrong bytes were served");
     at.wait_status("the damage is reported", |status| {
         let drives = status["drives"].as_array().cloned().unwrap_or_default();
@@ -217,7 +219,7 @@ fn a_flipped_bit_is_detected_served_from_parity_and_reported() {
     .unwrap();
     let said = at.cluster.forebay(at.client(0)).unwrap().arg("status").run().unwrap();
     assert!(said.contains("CORRUPT"), "{said}");
-    // What nobody has read a scrub finds; the next one finds nothing.
+    // A scrub finds the corruption that no read hit. The next scrub finds nothing.
     let scrub = |at: &Mounted| at.cluster.forebay(at.client(0)).unwrap().arg("scrub").deadline(SOON).output().unwrap();
     let first = scrub(&at);
     assert!(first.status.code() <= Some(1), "{}", first.stdout + &first.stderr);
@@ -235,7 +237,7 @@ fn a_flipped_bit_is_detected_served_from_parity_and_reported() {
 }
 
 #[test]
-fn a_truncated_drive_is_named_with_its_remedy_and_loses_no_byte() {
+fn truncated_drive_is_reported_and_loses_no_data() {
     let mut at = Mounted::start(1, &ClusterSettings { drive_mib: 1024, ..ClusterSettings::default() }).unwrap();
     at.run(0, "head -c 20000000 /dev/urandom >big; mkdir d; for i in $(seq 50); do echo $i >d/$i; done; sync").unwrap();
     at.run(0, "find . -type f | xargs sha256sum >/run/lab/shared/sums").unwrap();
@@ -245,7 +247,7 @@ fn a_truncated_drive_is_named_with_its_remedy_and_loses_no_byte() {
     File::options().write(true).open(&drive).unwrap().set_len(300 << 20).unwrap();
     let daemon = at.cluster.daemon("s6");
     daemon.restart().unwrap();
-    // It may refuse to start or serve without that drive; either way it says what is wrong and what to do.
+    // The daemon may refuse to start or run without that drive. Either way it must log the problem and the fix.
     daemon
         .wait_ready(SOON, || daemon.log_text().contains("drive0") && daemon.log_text().contains("truncated"))
         .or_else(|error| if error.to_string().contains("truncated") { Ok(()) } else { Err(error) })
@@ -257,7 +259,7 @@ fn a_truncated_drive_is_named_with_its_remedy_and_loses_no_byte() {
 }
 
 #[test]
-fn a_full_filesystem_says_so_and_takes_writes_again_after_a_delete() {
+fn full_filesystem_returns_enospc_until_a_delete() {
     let at = Mounted::start(1, &ClusterSettings { drive_mib: 96, ..ClusterSettings::default() }).unwrap();
     at.run(0, "echo precious >precious; sync precious; head -c 3000000 /dev/urandom >kept; sync kept; sha256sum precious kept >/run/lab/shared/sums").unwrap();
     at.lab.expect_logged(&["write-back failed, will be tried again"]);
@@ -267,7 +269,7 @@ fn a_full_filesystem_says_so_and_takes_writes_again_after_a_delete() {
     let said = at.run(0, fill).unwrap();
     assert!(said.contains("No space left on device"), "{said}");
     at.run(0, "sha256sum -c --quiet /run/lab/shared/sums; ls >/dev/null; rm fill*").unwrap();
-    // Space comes back when the drives have erased what was deleted.
+    // Space is freed once the drives have erased the deleted data.
     wait::until("there is room again", SOON, || {
         let again =
             at.run(0, "head -c 20000000 /dev/zero | dd of=again bs=1M conv=fsync iflag=fullblock 2>&1 || rm -f again")?;

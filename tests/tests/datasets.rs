@@ -154,7 +154,7 @@ fn cached_maps_survive_recall_eviction_and_removal() {
     at.cluster.ask(&["fs", "evict", "demo", &dataset_path("set")]).unwrap();
     alice(&at, &format!("cd {SET}; sha256sum -c --quiet <(grep -E 'medium|large|sample-0000' /run/lab/shared/sums)"));
 
-    // The large file's map is long, so a read past the page cache has to ask its shard.
+    // The large file's extent map is long, so a direct read needs an RPC to its shard.
     let outlive = format!(
         "exec 3<{SET}/large.bin; rm -r /mnt/forebay{}; dd if=/proc/self/fd/3 iflag=direct bs=4k count=1 of=/dev/null",
         dataset_path("set")

@@ -1,4 +1,4 @@
-//! `forebay dev`: the filesystem alone, in one process.
+//! `forebay dev`: a complete filesystem in one process.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 const SOON: Duration = Duration::from_secs(90);
 
 #[test]
-fn one_process_serves_a_filesystem_that_is_there_again_the_next_time() {
+fn dev_filesystem_persists_across_restarts() {
     let lab = Lab::builder().node("a").start().unwrap();
     let a = lab.node("a");
     let as_root = |script: &str| a.shell(&User::root(), script);
@@ -23,7 +23,7 @@ fn one_process_serves_a_filesystem_that_is_there_again_the_next_time() {
     dev.wait_ready(SOON, || mounted(1)).unwrap();
     let write = "cd /mnt/dev; mkdir d; echo hello >d/f; head -c 5000000 /dev/urandom >big; sha256sum big d/f >/run/lab/disk/sums";
     as_root(write).unwrap();
-    // Nothing was synced: ending in order writes it back.
+    // Nothing was synced, so the clean shutdown must flush it.
     assert!(dev.stop(SOON).unwrap().success(), "{}", dev.log_text());
     as_root("! mountpoint -q /mnt/dev").unwrap();
     dev.restart().unwrap();
@@ -37,7 +37,7 @@ fn one_process_serves_a_filesystem_that_is_there_again_the_next_time() {
     as_root("! mountpoint -q /mnt/dev").unwrap();
 }
 
-/// How often the process has said this.
+/// The number of times the process has logged `text`.
 fn dev_says(node: &Node, text: &str) -> usize {
     std::fs::read_to_string(node.log_path("forebayd-dev")).unwrap_or_default().matches(text).count()
 }

@@ -1,4 +1,4 @@
-//! Metadata outlives the hosts that lead it.
+//! Metadata survives the loss of shard leaders.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use forebay_tests::{ClusterSettings, Daemon, Mounted, Node, User, wait};
 
 const SOON: Duration = Duration::from_secs(120);
 
-/// The host that leads most shards, and another one.
+/// The two hosts that lead the most shards.
 fn leaders(at: &Mounted) -> [String; 2] {
     let led = at.wait_status("every shard is led", |status| {
         status["shards"].as_array().is_some_and(|all| all.iter().all(|shard| shard["leader"].is_u64()))
@@ -24,20 +24,20 @@ fn leaders(at: &Mounted) -> [String; 2] {
 }
 
 #[test]
-fn the_hosts_that_lead_are_killed_and_no_operation_fails_or_happens_twice() {
+fn operations_apply_exactly_once_across_failovers() {
     let mut at = Mounted::start(2, &ClusterSettings::default()).unwrap();
     let workers = Churn::start(&at).unwrap();
     for round in 0..3 {
         workers.wait_progress().unwrap();
         let two = leaders(&at);
-        // One, then one more: the second while the first one's shards have just found a new leader.
+        // Kill one host. In later rounds, kill a second one while the first one's shards are still failing over.
         let down: Vec<&str> = two.iter().map(String::as_str).collect();
         at.cluster.kill(&down[..1]).unwrap();
         if round > 0 {
             at.cluster.kill(&down[1..]).unwrap();
         }
         workers.wait_progress().unwrap();
-        // With hosts dead and names coming and going, there is nothing to be found.
+        // `fsck` must find nothing, even with hosts down and the workload running.
         assert_clean(&at);
         at.cluster.restart(&down).unwrap();
         at.cluster.wait_down(&[], SOON).unwrap();
@@ -48,7 +48,7 @@ fn the_hosts_that_lead_are_killed_and_no_operation_fails_or_happens_twice() {
     at.check_sound().unwrap();
 }
 
-/// `forebay fsck` ends with 0 and has looked at something.
+/// Asserts that `forebay fsck` succeeds and checked at least one item.
 fn assert_clean(at: &Mounted) {
     let fsck = at.cluster.forebay(at.client(0)).unwrap().args(["fsck", at.cluster.filesystem()]);
     let said = fsck.deadline(SOON).run().unwrap();
@@ -56,7 +56,7 @@ fn assert_clean(at: &Mounted) {
 }
 
 #[test]
-fn a_file_deleted_while_it_is_open_outlives_the_leader_of_its_shard() {
+fn unlinked_open_file_survives_failover() {
     let mut at = Mounted::start(2, &ClusterSettings::default()).unwrap();
     at.run(0, "head -c 300000 /dev/urandom >held && sha256sum <held >/run/lab/shared/sum").unwrap();
     let hold = "exec 3<held; rm held; touch /run/lab/shared/held
@@ -71,7 +71,7 @@ fn a_file_deleted_while_it_is_open_outlives_the_leader_of_its_shard() {
     let holder = Daemon::start(at.client(0), "holder", recipe).unwrap();
     let shared = at.lab.shared();
     holder.wait_ready(SOON, || shared.join("held").exists()).unwrap();
-    // Whoever leads the file's shard is among the first three.
+    // Restart the first three hosts in turn, assuming that one of them leads the file's shard.
     for host in ["s1", "s2", "s3"] {
         at.cluster.kill(&[host]).unwrap();
         at.run(1, "mkdir probe && rmdir probe").unwrap();

@@ -1,4 +1,4 @@
-//! Hosts come and go under load: added, drained, removed, away for long, slow.
+//! Hosts under load: added, drained, removed, down for a long time, and slow.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -21,7 +21,7 @@ fn ids(value: &Value) -> Vec<u64> {
     ids
 }
 
-/// Whether every shard is led and its members are those that it should have.
+/// Whether every shard has a leader and exactly its intended replicas as members.
 fn settled(status: &Value) -> bool {
     let all = status["shards"].as_array().map(Vec::as_slice).unwrap_or_default();
     let at_rest = |shard: &Value| {
@@ -37,7 +37,7 @@ fn host<'a>(status: &'a Value, name: &str) -> &'a Value {
     hosts.iter().find(|host| host["name"] == name).unwrap_or(&Value::Null)
 }
 
-/// What `forebay cluster host …` says, and how it ends.
+/// Runs `forebay cluster host …`. Returns its exit code and output.
 fn manage(at: &Mounted, args: &[&str]) -> (Option<i32>, String) {
     let forebay = at.cluster.forebay(&at.cluster.hosts()[0]).unwrap().args(["cluster", "host"]).args(args);
     let output = forebay.output().unwrap();
@@ -57,7 +57,7 @@ fn refused(at: &Mounted, args: &[&str]) -> String {
 }
 
 #[test]
-fn long_a_host_added_under_load_carries_the_cluster_when_others_die() {
+fn long_added_host_serves_when_others_die() {
     let mut at = Mounted::start(2, &mirror(4, 1, 4)).unwrap();
     let big = "head -c 6000000 /dev/urandom >big; sync big; sha256sum <big >/run/lab/shared/sum";
     at.run(0, big).unwrap();
@@ -68,7 +68,7 @@ fn long_a_host_added_under_load_carries_the_cluster_when_others_die() {
     let joined =
         |status: &Value| settled(status) && host(status, "s4")["replicas"] == 3 && host(status, "s4")["up"] == true;
     at.wait_status("the new host has its share of replicas", joined).unwrap();
-    // Asked again nothing happens.
+    // Adding the host again is a no-op.
     done(&at, &["add", &s4]);
     at.run(1, "head -c 6000000 /dev/urandom >more; sync more").unwrap();
     at.wait_status("the new host has new data", |status| host(status, "s4")["chunks"].as_u64() > Some(0)).unwrap();
@@ -76,8 +76,8 @@ fn long_a_host_added_under_load_carries_the_cluster_when_others_die() {
     done(&at, &["drain", "s1"]);
     at.wait_status("s1 is drained", |status| settled(status) && host(status, "s1")["drained"] == true).unwrap();
     work.wait_progress().unwrap();
-    // Of the three hosts that have each shard, the new one and one other are left, in turn: nothing is acknowledged
-    // that it has not made durable.
+    // Kill each of the other two replicas of every shard in turn. The new host is then part of every quorum, so it must
+    // persist every acknowledged operation.
     for dead in ["s2", "s3"] {
         at.cluster.kill(&[dead]).unwrap();
         at.cluster.wait_down(&[dead], SOON).unwrap();
@@ -96,7 +96,7 @@ fn long_a_host_added_under_load_carries_the_cluster_when_others_die() {
 }
 
 #[test]
-fn a_host_is_drained_and_removed_while_files_are_used() {
+fn host_is_drained_and_removed_under_load() {
     let mut at = Mounted::start(2, &mirror(4, 0, 4)).unwrap();
     at.run(0, "head -c 9000000 /dev/urandom >big; sync big; sha256sum <big >/run/lab/shared/sum").unwrap();
     let with_chunks = at.wait_status("chunks are counted", |status| host(status, "s2")["chunks"].as_u64() > Some(0));
@@ -110,8 +110,8 @@ fn a_host_is_drained_and_removed_while_files_are_used() {
     at.cluster.daemon("s2").wait_log("has moved to another host and is erased", SOON).unwrap();
     work.wait_progress().unwrap();
     at.wait_status("redundancy is whole", |status| status["redundancy"]["whole"] == true).unwrap();
-    // Nothing that is needed is on it any more: it goes, without force, and what it had is read by a client that has
-    // nothing cached.
+    // The host holds nothing needed any more, so it can be removed without force. A client with empty caches can still
+    // read the data that it held.
     done(&at, &["remove", "s2"]);
     let again = at.cluster.mount_again(at.client(1)).unwrap();
     let read = format!("sha256sum <{again}/alice/big | diff - /run/lab/shared/sum; umount {again}");
@@ -121,7 +121,7 @@ fn a_host_is_drained_and_removed_while_files_are_used() {
     let status = at.cluster.ask(&["status"]).unwrap();
     assert!(host(&status, "s2").is_null() && status["hosts"].as_array().map(Vec::len) == Some(3), "{status}");
     at.cluster.daemon("s2").wait_log("it has been removed", SOON).unwrap();
-    // It cannot come back as it is, but with an empty directory it can.
+    // The removed host cannot rejoin with its old state, but it can with an empty directory.
     let s2 = at.cluster.address_of("s2");
     assert!(refused(&at, &["add", &s2]).contains("already belongs to cluster"));
     at.cluster.daemon("s2").kill().unwrap();
@@ -136,7 +136,7 @@ fn a_host_is_drained_and_removed_while_files_are_used() {
     at.check_sound().unwrap();
 }
 
-/// Makes and removes folders with so many threads until it is told to stop.
+/// Creates and removes directories in 12 threads until the stop file appears.
 const FLOOD: &str = r#"
 import os, threading
 os.chdir("/mnt/forebay/alice")
@@ -151,11 +151,11 @@ print("all well")
 "#;
 
 #[test]
-fn long_a_host_that_was_away_for_longer_than_the_log_is_kept_catches_up_under_load() {
+fn long_host_catches_up_from_a_snapshot_under_load() {
     let mut at = Mounted::start(1, &mirror(3, 0, 1)).unwrap();
     let work = Churn::start(&at).unwrap();
     work.wait_progress().unwrap();
-    // While another leader is elected the status may not name the shard.
+    // During an election the status may omit the shard.
     let applied = |at: &Mounted| {
         wait::until("the shard says how far it is", SOON, || {
             Ok(match at.cluster.ask(&["status"])?["shards"][0]["applied"].as_u64() {
@@ -170,7 +170,7 @@ fn long_a_host_that_was_away_for_longer_than_the_log_is_kept_catches_up_under_lo
     let flood =
         |node: &forebay_tests::Node| Ok(node.command("/usr/bin/python3").args(["-c", FLOOD]).user(&User::alice()));
     let flood = forebay_tests::Daemon::start(at.client(0), "flood", flood).unwrap();
-    // The log keeps 8,192 entries and is cut when there are 1,024 more.
+    // The log keeps 8,192 entries and is truncated once it has 1,024 more.
     wait::until("the log was cut where s3 is", SOON * 2, || {
         assert!(flood.runs()?, "{}", flood.log_text());
         let now = applied(&at);
@@ -187,7 +187,7 @@ fn long_a_host_that_was_away_for_longer_than_the_log_is_kept_catches_up_under_lo
     ended.unwrap();
     assert!(flood.log_text().ends_with("all well\n"), "{}", flood.log_text());
     at.cluster.wait_down(&[], SOON).unwrap();
-    // Now it is needed: for every majority, with each of the others in turn.
+    // Kill each of the other hosts in turn, so that every quorum needs the host that caught up.
     for dead in ["s1", "s2"] {
         at.cluster.kill(&[dead]).unwrap();
         work.wait_progress().unwrap();
@@ -200,7 +200,7 @@ fn long_a_host_that_was_away_for_longer_than_the_log_is_kept_catches_up_under_lo
 }
 
 #[test]
-fn long_a_slow_host_gives_its_leads_away_and_gets_them_back_once() {
+fn long_slow_host_loses_and_regains_leadership() {
     let mut at = Mounted::start(1, &mirror(4, 0, 8)).unwrap();
     let work = Churn::start(&at).unwrap();
     at.wait_status("every host leads its share", |status| {
@@ -210,7 +210,7 @@ fn long_a_slow_host_gives_its_leads_away_and_gets_them_back_once() {
     let sick = at.cluster.daemon("s4").pid();
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        // Stopped for three quarters of the time: it answers, but late. Never for as long as an election takes.
+        // Stop the host 3/4 of the time, so that it replies late. Each pause is shorter than the election timeout.
         scope.spawn(|| {
             let pid = nix::unistd::Pid::from_raw(sick.cast_signed());
             while !stop.load(Ordering::Relaxed) {
@@ -241,7 +241,7 @@ fn long_a_slow_host_gives_its_leads_away_and_gets_them_back_once() {
 }
 
 #[test]
-fn an_administrator_s_request_whose_leader_dies_is_done_once() {
+fn admin_request_applies_once_across_failover() {
     let mut at = Mounted::start(1, &ClusterSettings { drive_mib: 600, ..ClusterSettings::default() }).unwrap();
     for round in 0..4 {
         let status = at.wait_status("shard 0 is led", |status| status["shards"][0]["leader"].is_u64()).unwrap();
@@ -259,7 +259,7 @@ fn an_administrator_s_request_whose_leader_dies_is_done_once() {
             let output = create.join().unwrap();
             assert_eq!(output.status.code(), Some(0), "{name}: {}", output.stderr);
         });
-        // What is made is there, whichever host is asked and however soon.
+        // The new filesystem is visible immediately, whichever host is queried.
         let list = own_program(&asker, "forebay").unwrap();
         let list = list.args(["--hosts", &hosts, "--key", forebay_tests::cluster::KEY, "fs", "list"]);
         let output = list.deadline(SOON).output().unwrap();

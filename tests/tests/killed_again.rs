@@ -1,5 +1,5 @@
-//! Programs that check what they have written, while storage hosts, or the client under them, are killed again and again, and
-//! drives are damaged by hand.
+//! Self-verifying workloads that run while storage hosts or their client are killed repeatedly and drives are
+//! corrupted.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,10 +13,11 @@ use forebay_tests::node::NodeChild;
 use forebay_tests::{ClusterSettings, LabError, Mounted, User, wait};
 
 const SOON: Duration = Duration::from_secs(120);
-/// Times that hosts, or the client, are killed.
+/// Number of rounds in which hosts or the client are killed.
 const ROUNDS: usize = 4;
 
-/// fio writes blocks in a random order, syncs some, and reads all back; again and again, until it is told to end. Says how often.
+/// Runs fio in a loop until the stop file appears, and records the pass count. Each pass writes blocks in random order,
+/// syncs periodically and verifies them all.
 const FIO: &str = "cd /mnt/forebay; n=0
 until [ -e /run/lab/shared/enough ]; do
     fio --name=verify --filename=verify.fio --rw=randwrite --bs=4k --size=16M --fsync=64 --verify=crc32c --verify_fatal=1 \
@@ -24,14 +25,14 @@ until [ -e /run/lab/shared/enough ]; do
     n=$((n + 1)); echo $n >/run/lab/shared/turns.new; mv /run/lab/shared/turns.new /run/lab/shared/turns
 done";
 
-/// The same, read only.
+/// Verifies the same file without writing.
 const FIO_AGAIN: &str = "cd /mnt/forebay; fio --name=verify --filename=verify.fio --rw=randwrite --bs=4k --size=16M \
     --verify=crc32c --verify_fatal=1 --verify_only --ioengine=psync --fallocate=none";
 
-/// Blocks of the file that [`LEDGER`] writes.
+/// Number of blocks in the file that [`LEDGER`] writes.
 const BLOCKS: u64 = 512;
 
-/// Writes blocks that say where they are and when they were written, and into a ledger which of them are durable.
+/// Writes blocks stamped with their position and a sequence number, and records the synced ones in a ledger.
 const LEDGER: &str = "
 import os, random, struct, sys
 turn = int(sys.argv[1])
@@ -55,7 +56,7 @@ fn turns(at: &Mounted) -> usize {
     told.trim().parse().unwrap_or(0)
 }
 
-/// Waits until fio has been through so many times; fails where it has ended.
+/// Waits until fio has completed `wanted` passes. Fails if fio has exited.
 fn wait_turns(at: &Mounted, fio: &NodeChild, wanted: usize) {
     wait::until("fio has read what it has written", SOON, || {
         if let Some(status) = fio.ended()? {
@@ -68,12 +69,13 @@ fn wait_turns(at: &Mounted, fio: &NodeChild, wanted: usize) {
     .unwrap();
 }
 
-/// Blocks in which a bit is flipped, of a drive that is damaged that way.
+/// Number of bits that [`flip`] flips on a drive.
 const FLIPPED: usize = 24;
-/// Bytes at the start of a drive that say which one it is: without them it is another drive.
+/// Size of the drive's header, which is left intact: it identifies the drive, which would otherwise count as a
+/// different one.
 const HEAD: u64 = 1 << 20;
 
-/// Where a drive has blocks that were written to, behind its head.
+/// The offsets of a drive's non-zero blocks after its header.
 fn written(drive: &Path) -> Vec<u64> {
     let file = File::open(drive).unwrap();
     let (size, mut piece, mut blocks) = (file.metadata().unwrap().len(), vec![0; 1 << 20], Vec::new());
@@ -85,7 +87,7 @@ fn written(drive: &Path) -> Vec<u64> {
     blocks
 }
 
-/// Flips a bit in some blocks, whatever they are.
+/// Flips one bit each in randomly chosen non-zero blocks, whatever they hold.
 fn flip(drive: &Path, numbers: &mut Numbers) {
     let (blocks, file) = (written(drive), File::options().read(true).write(true).open(drive).unwrap());
     for _ in 0..FLIPPED {
@@ -97,7 +99,7 @@ fn flip(drive: &Path, numbers: &mut Numbers) {
     file.sync_all().unwrap();
 }
 
-/// Cuts off the later half of what was written, and has zeros there, as a copy that was broken off would.
+/// Zeroes the later half of the written blocks, as an interrupted copy would.
 fn cut(drive: &Path) {
     let blocks = written(drive);
     let file = File::options().write(true).open(drive).unwrap();
@@ -107,7 +109,7 @@ fn cut(drive: &Path) {
     file.sync_all().unwrap();
 }
 
-/// Has hosts look for what is damaged until there is nothing left.
+/// Runs scrubs until one finds no corruption.
 fn restore(at: &Mounted) {
     wait::until("all damage is restored", SOON * 2, || {
         let scrub = at.cluster.forebay(at.client(0))?.arg("scrub").deadline(SOON).output()?;
@@ -117,7 +119,7 @@ fn restore(at: &Mounted) {
 }
 
 #[test]
-fn long_fio_finds_what_it_wrote_while_hosts_are_killed_and_drives_damaged_again_and_again() {
+fn long_fio_verifies_despite_host_kills_and_corruption() {
     let mut at = Mounted::start(1, &ClusterSettings::default()).unwrap();
     at.lab.expect_logged(&[
         "chunk is damaged; it is restored from the others of its stripe",
@@ -140,7 +142,7 @@ fn long_fio_finds_what_it_wrote_while_hosts_are_killed_and_drives_damaged_again_
         let killed: Vec<&str> = killed.iter().map(String::as_str).collect();
         eprintln!("round {round}: {killed:?} are killed");
         at.cluster.kill(&killed).unwrap();
-        // The time that is under way and a whole one without them.
+        // Wait for the current pass and one full pass without these hosts.
         wait_turns(&at, &fio, turns(&at) + 2);
         for (n, host) in killed.iter().enumerate() {
             let drive = at.cluster.drive(host);
@@ -149,7 +151,7 @@ fn long_fio_finds_what_it_wrote_while_hosts_are_killed_and_drives_damaged_again_
         at.cluster.restart(&killed).unwrap();
         at.cluster.wait_down(&[], SOON).unwrap();
         wait_turns(&at, &fio, turns(&at) + 1);
-        // The next ones are others, and more at a time than two is more than the code promises.
+        // Repair first: the next round damages other hosts, and the code tolerates only two failures at a time.
         restore(&at);
     }
     std::fs::write(at.lab.shared().join("enough"), "").unwrap();
@@ -159,7 +161,7 @@ fn long_fio_finds_what_it_wrote_while_hosts_are_killed_and_drives_damaged_again_
     at.check_sound().unwrap();
 }
 
-/// What the ledger says of each block: the last turn that was durable.
+/// The last durable sequence number of each block, according to the ledger.
 fn ledger(at: &Mounted) -> BTreeMap<u64, u64> {
     let told = std::fs::read_to_string(at.lab.shared().join("ledger")).unwrap_or_default();
     // The last line may have been cut short.
@@ -173,7 +175,7 @@ fn ledger(at: &Mounted) -> BTreeMap<u64, u64> {
         .collect()
 }
 
-/// Every block is as it was written, whole, in the turn that the ledger says or later; the last turn seen.
+/// Checks that no block is torn or older than the ledger says. Returns the highest sequence number found.
 fn check_ledger(at: &Mounted) -> u64 {
     let found = std::fs::read(at.path(0, "ledger.bin").unwrap()).unwrap();
     let durable = ledger(at);
@@ -197,7 +199,7 @@ fn check_ledger(at: &Mounted) -> u64 {
 }
 
 #[test]
-fn long_what_was_synced_is_there_whenever_the_client_is_killed() {
+fn long_synced_data_survives_repeated_client_kills() {
     let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
     let node = at.client(0).clone();
     let mut turn = 0;
@@ -205,7 +207,7 @@ fn long_what_was_synced_is_there_whenever_the_client_is_killed() {
         let before = ledger(&at).values().copied().max().unwrap_or(0);
         let log = node.log_path("ledger");
         let writer = node.command("python3").args(["-c", LEDGER, &turn.to_string()]).spawn(&log).unwrap();
-        // In the middle of something, a different one each time.
+        // Kill the client mid-workload, at a different point in each round.
         let wanted = before + 200 + round as u64 * 37;
         wait::until("enough is durable", SOON, || {
             let now = ledger(&at).values().copied().max().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! The lab itself, on real namespaces: what a node sees, what is left after every way a lab can end.
+//! Tests of the lab itself, on real namespaces: node isolation, and cleanup after every way in which a lab can end.
 
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ fn assert_gone(print: &Footprint) {
 }
 
 #[test]
-fn nodes_have_their_own_names_mounts_processes_and_addresses_and_leave_nothing() {
+fn nodes_are_isolated_and_leave_nothing() {
     let lab = Lab::builder().node("a").node("b").start().expect("the lab starts");
     let print = lab.footprint();
     let (a, b) = (lab.node("a"), lab.node("b"));
@@ -62,7 +62,7 @@ fn users_exist_only_inside_and_see_the_build_outputs() {
 }
 
 #[test]
-fn a_power_failure_ends_a_node_and_spares_its_disk_and_the_others() {
+fn power_failure_spares_the_disk_and_other_nodes() {
     let lab = Lab::builder().node("a").node("b").start().expect("the lab starts");
     let (a, b) = (lab.node("a"), lab.node("b"));
     let daemon = a.command("sleep").arg("600").spawn(&a.log_path("sleep")).unwrap();
@@ -77,7 +77,7 @@ fn a_power_failure_ends_a_node_and_spares_its_disk_and_the_others() {
 }
 
 #[test]
-fn a_command_that_fails_or_hangs_is_reported_with_what_it_said() {
+fn failed_or_hung_command_reports_its_output() {
     let lab = Lab::builder().node("a").start().expect("the lab starts");
     let a = lab.node("a");
     let error = a.shell(&User::root(), "echo out; echo err >&2; exit 3").unwrap_err().to_string();
@@ -91,7 +91,7 @@ fn a_command_that_fails_or_hangs_is_reported_with_what_it_said() {
 }
 
 #[test]
-fn a_daemon_is_killed_and_started_again_with_one_log_and_its_early_end_is_reported() {
+fn daemon_restarts_and_early_exit_is_reported() {
     let lab = Lab::builder().node("a").start().expect("the lab starts");
     let script = "echo 'begun by' $$; touch /run/begun; exec sleep 600";
     let recipe = move |node: &Node| Ok(node.command("/bin/bash").args(["-c", script]));
@@ -113,16 +113,16 @@ fn a_daemon_is_killed_and_started_again_with_one_log_and_its_early_end_is_report
     assert_eq!(logs::unexpected(&lab.logs(), &["early"], &["drive lost"]).unwrap(), []);
 }
 
-/// Linux gives the number of a namespace that is gone to the next one.
+/// Linux reuses the numbers of destroyed namespaces.
 #[test]
-fn the_namespaces_of_another_lab_are_not_taken_for_what_an_ended_one_left() {
+fn reused_namespace_numbers_are_not_leftovers() {
     let lab = Lab::builder().node("a").start().expect("the lab starts");
     let ended = Footprint { lab_id: "0-0.0".to_owned(), namespaces: lab.footprint().namespaces };
     assert_eq!(ended.leftovers(), Leftovers::default());
     lab.end().expect("the lab ends");
 }
 
-/// A lab owned by another process, with a plain Slurm in it.
+/// Starts a lab with a plain Slurm, owned by another process.
 fn held() -> (Child, Footprint) {
     let mut owner = Command::new(paths::built(lab::PROGRAM).expect("built with the tests"))
         .args(["hold", "1", "1"])
@@ -136,7 +136,7 @@ fn held() -> (Child, Footprint) {
 }
 
 #[test]
-fn a_lab_taken_down_from_outside_ends_its_owner_too() {
+fn forebay_lab_down_also_ends_the_owner() {
     let (mut owner, print) = held();
     let program = paths::built(lab::PROGRAM).unwrap();
     assert!(Command::new(program).args(["down", &print.lab_id]).status().unwrap().success());
@@ -168,7 +168,7 @@ fn nothing_is_left_after_sigkill_of_the_owner() {
 }
 
 #[test]
-fn the_next_lab_sweeps_up_after_a_killed_keeper() {
+fn next_lab_cleans_up_after_a_killed_keeper() {
     let (mut owner, print) = held();
     let state = PathBuf::from(format!("/var/tmp/forebay-lab-{}", print.lab_id));
     let record: serde_json::Value = serde_json::from_slice(&std::fs::read(state.join("lab.json")).unwrap()).unwrap();
@@ -182,7 +182,7 @@ fn the_next_lab_sweeps_up_after_a_killed_keeper() {
 }
 
 #[test]
-fn a_detached_lab_outlives_its_owner_until_it_is_taken_down() {
+fn detached_lab_outlives_its_owner() {
     let program = paths::built(lab::PROGRAM).unwrap();
     let lab = |args: &[&str]| Command::new(&program).args(args).output().unwrap();
     let up = String::from_utf8(lab(&["up", "1", "0"]).stdout).unwrap();

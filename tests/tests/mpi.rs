@@ -1,21 +1,21 @@
-//! A program of four ranks on two nodes, under Open MPI: MPI-IO by both of its implementations, and HDF5 above it.
+//! An Open MPI program with four ranks on two nodes: both MPI-IO implementations, and HDF5 on top of them.
 
 use std::time::Duration;
 
 use forebay_tests::cluster::MOUNT;
 use forebay_tests::{ClusterSettings, Mounted, User, wait};
 
-/// Patience with Open MPI's daemon and with a program.
+/// Timeout for Open MPI's daemon and for the program.
 const SOON: Duration = Duration::from_secs(120);
 
-/// Open MPI calls this to have its daemon started on another node, which is what the test does.
+/// Open MPI's remote launch agent. It saves the daemon's command line, which the test then runs on the other node.
 const AGENT: &str = "#!/bin/sh
 shift
 echo \"$*\" >/run/lab/shared/orted.new
 mv /run/lab/shared/orted.new /run/lab/shared/orted
 ";
 
-/// Each rank reads what the next one has written.
+/// The MPI program. Each rank reads what the next rank wrote.
 const PROGRAM: &str = r#"
 import sys, h5py, numpy as np
 from mpi4py import MPI

@@ -1,5 +1,5 @@
-//! Nothing on a node waits for ever: with every storage host dead, signals end who waits, the deadline ends who is not
-//! sent one, and the mount can be taken down.
+//! Nothing on a node hangs forever. With every storage host dead, a signal interrupts a blocked process, the timeout
+//! fails any other, and the filesystem can be unmounted.
 
 use std::time::{Duration, Instant};
 
@@ -8,16 +8,16 @@ use forebay_tests::node::{NodeChild, own_program};
 use forebay_tests::{Cluster, ClusterSettings, LabError, Mounted, Node, User, wait};
 use nix::sys::signal::Signal;
 
-/// Patience with what a signal ends, and with commands that do not wait for a host.
+/// Timeout for a signalled process to exit, and for commands that do not wait for a host.
 const FEW_SECONDS: Duration = Duration::from_secs(8);
 const SOON: Duration = Duration::from_secs(90);
-/// Deadline of the second client's mount.
+/// The request timeout (`timeo`) of the second client's mount.
 const TIMEO: Duration = Duration::from_secs(4);
-/// For how long a client believes what it was told, at most: `limits::LEASE_MS` of the servers.
+/// The longest time for which a client caches under a lease: the servers' `limits::LEASE_MS`.
 const LEASE: Duration = Duration::from_secs(10);
 
-/// Uses the mount in one way, again and again. The folder is of its own: who waits for another's lock on a folder waits
-/// inside the kernel, for as long as the other does.
+/// Repeats one kind of operation on the mount. Each process gets its own directory, because a process that waits for
+/// another's directory lock blocks inside the kernel for as long as the holder does.
 const USE: &str = "
 import os, sys
 how, path = sys.argv[1], sys.argv[2]
@@ -37,8 +37,8 @@ while True:
 ";
 const WAYS: [&str; 5] = ["stat", "read", "write", "make", "list"];
 
-/// What clients of a dead cluster may say: that the deadline, [`TIMEO`], is over, of whichever request it was, and nothing
-/// else.
+/// The only log lines allowed from clients of a dead cluster: a request hit [`TIMEO`], or pending operations will be
+/// retried.
 const PROVOKED: [&str; 2] =
     ["request failed op=* error=timed out after 4000 ms: ", "what was done here cannot be sent, will be tried again"];
 
@@ -53,7 +53,7 @@ fn users(node: &Node, name: &str) -> Vec<(String, NodeChild)> {
     WAYS.iter().map(start).collect()
 }
 
-/// Waits until a process waits for the mount: for an answer, or for pages that are being read.
+/// Waits until a process is blocked on the mount, for a FUSE reply or for a page read.
 fn wait_inside(what: &str, child: &NodeChild) {
     let place = || std::fs::read_to_string(format!("/proc/{}/wchan", child.pid())).unwrap_or_default();
     let mut since = Instant::now();
@@ -62,28 +62,29 @@ fn wait_inside(what: &str, child: &NodeChild) {
         if !["request_wait_answer", "folio_wait", "fuse"].iter().any(|inside| place.contains(inside)) {
             since = Instant::now();
         }
-        // Who goes on as before waits too, but never for so long.
+        // A process that makes progress also waits here, but never for this long.
         let stays = since.elapsed() > Duration::from_secs(2);
         Ok(if stays { wait::Seen::Yes(()) } else { wait::Seen::NotYet(place) })
     })
     .unwrap();
 }
 
-/// How far a program has come that makes system calls: how often it has left the processor.
+/// A progress indicator for a process that makes system calls: its context switch counts.
 fn switches(child: &NodeChild) -> String {
     let status = std::fs::read_to_string(format!("/proc/{}/status", child.pid())).unwrap_or_default();
     status.lines().filter(|line| line.contains("ctxt_switches")).collect()
 }
 
-/// How far one has come that only changes memory: its page faults and its time in user mode, fields 10 to 14 of `proc_pid_stat(5)`. Where the
-/// kernel holds it back for too many dirty pages (`balance_dirty_pages`) it is woken five times a second, and gets no further.
+/// A progress indicator for a process that only writes to memory: its page faults and user time, fields 10 to 14 of
+/// `proc_pid_stat(5)`. Context switches do not work here: a process throttled in `balance_dirty_pages` wakes five times
+/// per second without making progress.
 fn faults_and_user_time(child: &NodeChild) -> String {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.pid())).unwrap();
     let from_third_field = stat.rsplit_once(") ").unwrap().1;
     from_third_field.split(' ').collect::<Vec<_>>()[7..=11].join(" ")
 }
 
-/// Waits until none of these processes gets any further, by what `steps` says of each.
+/// Waits until all these processes have stalled, according to the progress indicator `steps`.
 fn wait_standing(children: &[NodeChild], steps: fn(&NodeChild) -> String) {
     let steps = || children.iter().map(steps).collect::<Vec<_>>();
     let (mut last, mut since) = (steps(), Instant::now());
@@ -116,7 +117,7 @@ fn remount(at: &Mounted, place: usize, options: &str) {
     at.cluster.mount_command(at.client(place), options).run().unwrap();
 }
 
-/// What a script that must fail says, and that it fails in time.
+/// Asserts that a script fails in time. Returns its output.
 fn fails_in_time(node: &Node, script: &str) -> String {
     fails_within(node, script, TIMEO * 4)
 }
@@ -166,7 +167,7 @@ os.fsync(f.fileno())"
 
     kill_all(&mut at.cluster);
 
-    // Signals, where the deadline is far away.
+    // Signals interrupt operations on the mount with the long timeout.
     for (signal, users) in [(Signal::SIGKILL, &killed), (Signal::SIGINT, &interrupted)] {
         for (way, child) in users {
             wait_inside(way, child);
@@ -174,7 +175,7 @@ os.fsync(f.fileno())"
             child.wait(FEW_SECONDS).unwrap_or_else(|error| panic!("{signal} does not end who does {way}: {error}"));
         }
     }
-    // The deadline, where nobody sends a signal.
+    // Without a signal, the timeout ends them.
     for script in [
         format!("stat {MOUNT}/x/never-seen"),
         format!("ls {MOUNT}/x"),
@@ -191,7 +192,7 @@ os.fsync(f.fileno())"
     let said = std::fs::read_to_string(&log).unwrap();
     assert!(said.contains("Errno 110") || said.contains("Errno 5"), "{said}");
 
-    // Taking the mount down.
+    // Unmounting works.
     in_time("umount", || hasty.command("umount").arg(MOUNT).deadline(SOON).run());
     assert!(!is_mounted(&hasty));
     let stuck = patient.command("stat").arg(format!("{MOUNT}/x/never-seen")).spawn(&patient.log_path("stuck")).unwrap();
@@ -202,14 +203,14 @@ os.fsync(f.fileno())"
     assert!(!is_mounted(&patient));
     assert!(!stuck.wait(FEW_SECONDS).unwrap().success());
 
-    // What was written and synced is there when the hosts are.
+    // Synced data is intact once the hosts are back.
     restart_all(&mut at.cluster);
     at.clients.iter().try_for_each(|client| at.cluster.mount(client)).unwrap();
     patient
         .shell(&User::root(), &format!("cmp -n 3000000 {MOUNT}/x/f {MOUNT}/x/f && test -d {MOUNT}/killed-stat"))
         .unwrap();
 
-    // Lazily, with somebody stuck inside.
+    // A lazy unmount works while a process is blocked on the mount.
     kill_all(&mut at.cluster);
     let stuck = patient.command("stat").arg(format!("{MOUNT}/x/never-seen")).spawn(&patient.log_path("stuck")).unwrap();
     wait_inside("stat", &stuck);
@@ -219,9 +220,9 @@ os.fsync(f.fileno())"
     stuck.wait(FEW_SECONDS).unwrap();
 }
 
-/// The kernel lets one of them at a time change the folder, and has the others wait where no signal reaches them.
+/// The kernel lets only one process at a time change a directory, and the others wait uninterruptibly.
 #[test]
-fn all_who_wait_in_one_folder_end_soon_after_they_are_killed() {
+fn killed_waiters_in_one_directory_exit_promptly() {
     let mut at = Mounted::start(1, &ClusterSettings::default()).unwrap();
     at.lab.expect_logged(&PROVOKED);
     remount(&at, 0, ",timeo=600");
@@ -243,9 +244,10 @@ fn all_who_wait_in_one_folder_end_soon_after_they_are_killed() {
     println!("all ended {:?} after they were killed", killed.elapsed());
 }
 
-/// The kernel writes the pages of a mapping back before its program is gone, and says of none of them whose they are.
+/// The kernel writes back a mapping's dirty pages before the process can exit, and those writes do not identify the
+/// process.
 #[test]
-fn who_has_changed_much_of_a_mapped_file_ends_soon_after_being_killed() {
+fn killed_process_with_a_dirty_mapping_exits_promptly() {
     const CHANGE: &str = "
 import mmap, os, sys
 size = 512 << 20
@@ -276,20 +278,20 @@ while True:
 }
 
 #[test]
-fn hosts_that_are_silent_are_no_better_than_dead_ones() {
+fn hung_hosts_time_out_like_dead_ones() {
     let mut at = Mounted::start(1, &ClusterSettings::default()).unwrap();
     at.lab.expect_logged(&PROVOKED);
-    // The host that leads the cluster group says so when it goes on.
+    // The leader of the cluster group logs this warning when it resumes.
     at.lab.expect_logged(&["this host heard nobody for a while"]);
     remount(&at, 0, &format!(",timeo={}", TIMEO.as_secs()));
     let node = at.client(0).clone();
     node.shell(&User::root(), &format!("head -c 3000000 /dev/urandom >{MOUNT}/f; sync {MOUNT}/f")).unwrap();
-    // They take connections and requests, and never answer.
+    // A stopped daemon's socket still accepts connections and requests, but it never replies.
     for host in at.cluster.names() {
         at.cluster.daemon(&host).signal(Signal::SIGSTOP).unwrap();
     }
     fails_in_time(&node, &format!("stat {MOUNT}/never-seen"));
-    // What has been seen is believed until the lease runs out.
+    // Cached attributes stay valid until the lease expires.
     fails_within(&node, &format!("while stat {MOUNT}/f; do sleep 0.1; done; false"), LEASE + TIMEO * 4);
     for script in [format!("dd if={MOUNT}/f of=/dev/null bs=1M iflag=direct"), format!("mkdir {MOUNT}/d")] {
         fails_in_time(&node, &script);
@@ -300,13 +302,13 @@ fn hosts_that_are_silent_are_no_better_than_dead_ones() {
     }
 }
 
-/// The kernel had the directory locked for the rename, which waited for it to forget the name of the file that was replaced: until the
-/// lease was over, and so for longer than this mount's deadline.
+/// The kernel holds the directory lock during a rename. If the rename waited for the kernel to invalidate the replaced
+/// entry, it would block until the lease expired, which is longer than this mount's timeout.
 #[test]
-fn a_rename_over_a_new_file_of_another_shard_does_not_wait_for_itself() {
+fn cross_shard_rename_over_a_new_file_does_not_deadlock() {
     let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
     remount(&at, 0, &format!(",timeo={}", TIMEO.as_secs()));
-    // Directories at the top are spread over shards, and the last of many names are believed for longest.
+    // Top-level directories are spread over the shards, and the last of many new entries get the longest entry timeout.
     let script = format!(
         "set -e; cd {MOUNT}; for i in $(seq 8); do
             mkdir a$i b$i; echo new >a$i/f; (cd b$i; touch $(seq 400) f); mv a$i/f b$i/f; grep -q new b$i/f
@@ -316,7 +318,7 @@ fn a_rename_over_a_new_file_of_another_shard_does_not_wait_for_itself() {
 }
 
 #[test]
-fn a_mount_whose_client_is_killed_says_so_and_can_be_made_again() {
+fn killed_client_gives_enotconn_and_can_be_remounted() {
     let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
     let node = at.client(0).clone();
     node.shell(&User::root(), &format!("echo kept >{MOUNT}/f; sync {MOUNT}/f; pkill -9 -x forebay-client")).unwrap();
@@ -332,10 +334,10 @@ fn a_mount_whose_client_is_killed_says_so_and_can_be_made_again() {
     assert_eq!(node.shell(&User::root(), &format!("cat {MOUNT}/f")).unwrap(), "kept\n");
 }
 
-/// A thread that waited in the kernel for a page kept the killed daemon's descriptors open, and with them the request that had the page. Here
-/// another process keeps them.
+/// A daemon thread that waits in the kernel for a page can keep the killed daemon's descriptors open, and with them the
+/// request that holds that page. This test keeps the FUSE descriptor open from another process instead.
 #[test]
-fn a_killed_client_whose_descriptors_stay_open_holds_nobody() {
+fn killed_client_with_open_descriptors_blocks_no_process() {
     let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
     let program = r#"
 import ctypes, os, sys

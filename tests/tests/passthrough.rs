@@ -1,4 +1,4 @@
-//! Sealed datasets, and the copies of them that a node's kernel reads by itself.
+//! Immutable (`--sealed`) datasets, and their local copies that the kernel reads by FUSE passthrough.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ const RECIPE: Recipe = Recipe { seed: 6, small_files: 40, large_mib: 24 };
 const OLD_KERNEL: &str = "this kernel has no FUSE passthrough";
 const FILES: u64 = RECIPE.small_files as u64 + 1;
 
-/// The same dataset twice, hot: at `/sealed` and at `/open`. The second client is not mounted.
+/// Imports and recalls the same dataset twice, at `/sealed` and `/open`. Leaves the second client unmounted.
 fn with_datasets() -> Mounted {
     let at = Mounted::start(2, &ClusterSettings::default()).unwrap();
     RECIPE.lay(&at.cold_folder("set").unwrap(), &at.lab.shared().join("sums")).unwrap();
@@ -39,7 +39,8 @@ fn log(at: &Mounted) -> String {
     std::fs::read_to_string(at.client(1).log_path("forebay-client")).unwrap()
 }
 
-/// Mounts the second client with copies in a directory and reads the sealed dataset; whether the kernel can have any.
+/// Mounts the second client with its passthrough cache in `dir`, and reads the immutable dataset. Returns whether the
+/// kernel supports passthrough.
 fn mount_and_read(at: &Mounted, dir: &str) -> bool {
     at.cluster.mount_command(at.client(1), &format!(",cache={dir},passthrough=128MiB")).run().unwrap();
     check(at, "sealed");
@@ -49,7 +50,8 @@ fn mount_and_read(at: &Mounted, dir: &str) -> bool {
     can
 }
 
-/// Opens a file, stops the client daemon, and reads in every way, past the page cache too. A read that asks the daemon ends by the alarm.
+/// Opens a file, stops the client daemon, and reads by `pread`, `mmap` and `O_DIRECT`. A read that needs the daemon
+/// blocks until the alarm kills the script.
 const WITHOUT_THE_DAEMON: &str = r#"
 import hashlib, mmap, os, signal, sys
 path, daemon = "/mnt/forebay/sealed/large.bin", int(sys.argv[1])
@@ -64,7 +66,7 @@ assert len(sums) == 1 and sums.pop() in open("/run/lab/shared/sums").read()
 "#;
 
 #[test]
-fn the_kernel_reads_sealed_files_by_itself_the_second_time_and_nobody_can_change_them() {
+fn sealed_files_are_immutable_and_use_passthrough() {
     let at = with_datasets();
     let root =
         |place: usize, script: &str| at.client(place).shell(&User::root(), &format!("cd /mnt/forebay; {script}"));
@@ -84,13 +86,14 @@ fn the_kernel_reads_sealed_files_by_itself_the_second_time_and_nobody_can_change
     let now = status(&at);
     assert_eq!([&now["passthrough"]["files"], &now["passthrough"]["opens"]], [FILES, FILES]);
     root(1, &format!("python3 -c '{WITHOUT_THE_DAEMON}' {}", now["pid"])).unwrap();
-    // A copy is a file like any other, and another file by the same name is another.
+    // A copy of an immutable file is writable, and a file renamed over the original is not served from the old cache
+    // entry.
     root(0, "cp sealed/large.bin new; echo other >new; mv new sealed/large.bin").unwrap();
     assert_eq!(root(1, "cat sealed/large.bin").unwrap().trim(), "other");
 }
 
 #[test]
-fn a_directory_that_is_full_costs_no_read_and_one_that_is_missing_is_named() {
+fn full_cache_dir_is_harmless_and_missing_one_is_reported() {
     let at = with_datasets();
     at.lab.expect_logged(&["no copy for passthrough*No space left on device"]);
     let dir = format!("{}/small", paths::DISK);

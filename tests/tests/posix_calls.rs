@@ -1,13 +1,13 @@
-//! What programs ask of a mount beyond files and names: private mappings, handles, free space.
+//! Less common system calls on a mount: private mappings, file handles and free space.
 
 use std::time::Duration;
 
 use forebay_tests::posix::preload;
 use forebay_tests::{ClusterSettings, Mounted, User, wait};
 
-/// Space of what was removed is free when nobody can be reading it any more, half a minute later.
+/// Timeout for freeing a removed file's space, which happens after 30 s, when no client can still be reading it.
 const ERASED: Duration = Duration::from_secs(90);
-/// What drives have is told with heartbeats, two a second.
+/// Timeout for drive usage to be reported. Heartbeats carry it twice per second.
 const TOLD: Duration = Duration::from_secs(20);
 
 fn start() -> Mounted {
@@ -36,7 +36,7 @@ fn private_mappings_show_the_file_and_never_change_it() {
     assert_eq!(at.run(1, "tr -d a <f; stat -c ' %s' f").unwrap(), "bothers 3145728\n");
 }
 
-/// Keeps handles in a file, as an NFS server's clients do, and opens what they stand for.
+/// Saves file handles in a file and opens them later, as NFS clients do.
 const HANDLES: &str = r#"
 import ctypes, os, pickle, sys
 libc = ctypes.CDLL(None, use_errno=True)
@@ -77,11 +77,11 @@ fn handles_outlive_the_mount_and_are_stale_when_the_file_is_gone() {
     run(0, &["take"]);
     at.remount(0).unwrap();
     assert_eq!(run(0, &["use", "f gone"]), "h/deep/gone\n");
-    // On a node that has never seen them too.
+    // The handles also work on a node that has never seen these files.
     assert_eq!(run(1, &["use", "f gone"]), "h/deep/gone\n");
     at.client(1).shell(&User::root(), "cd /mnt/forebay/h/deep; rm gone; mkdir new; cat f").unwrap();
     assert_eq!(run(1, &["use", "f new"]), "Stale file handle\n");
-    // The kernel of this one still knows it.
+    // This node's kernel still has the removed inode cached.
     assert_eq!(run(0, &["use", "f new"]), "Stale file handle\n");
     at.remount(0).unwrap();
     assert_eq!(run(0, &["use", "f new"]), "Stale file handle\n");
@@ -115,7 +115,7 @@ fn df_follows_what_is_written_and_removed() {
         let said = at.run(place, "df -B1 --output=size,used,avail . | tail -1").unwrap();
         said.split_whitespace().map(|number| number.parse().unwrap()).collect()
     };
-    // Hosts tell twice a second how large their drives are, and a cluster that has just started may not have heard of any.
+    // Hosts report their drive sizes twice per second, so a new cluster may not know any yet.
     let before = wait::until("df knows the drives", TOLD, || {
         let (one, other) = (df(0), df(1));
         Ok(if one[0] > 0 && one == other {

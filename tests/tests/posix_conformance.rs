@@ -1,5 +1,5 @@
-//! The conformance cases: on one mount, on two mounts in turn, and on a filesystem of the kernel's, which says whether
-//! the cases themselves are right. And those of another project, pjdfstest, on a mount and on that filesystem.
+//! Runs the conformance cases on one mount, on two alternating mounts, and on a local filesystem, which validates the
+//! cases themselves. Also runs the third-party pjdfstest on a mount and on the local filesystem.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn every_rule_holds_on_one_mount_on_two_in_turn_and_on_a_local_filesystem() {
     println!("two mounts: {}", play(&at, &[MOUNT, &second]));
 }
 
-/// What pjdfstest is told of the system: all that Linux has, and two users beside root.
+/// The pjdfstest configuration: all features that Linux has, and two users besides root.
 const SYSTEM: &str = "[features]
 posix_fallocate = {}
 rename_ctime = {}
@@ -40,7 +40,7 @@ allow_remount = false
 entries = [[\"nobody\", \"nogroup\"], [\"daemon\", \"daemon\"]]
 ";
 
-/// Tests by what they came to: passed, and neither that nor skipped.
+/// Runs pjdfstest. Returns the tests that passed, and the output lines of those that neither passed nor were skipped.
 fn pjdfstest(at: &Mounted, folder: &str, other: &str) -> (BTreeSet<String>, Vec<String>) {
     at.client(0).shell(&User::root(), &format!("mkdir -m 755 {folder}")).unwrap();
     let program = own_program(at.client(0), "pjdfstest/bin/pjdfstest").expect("tests/run installs pjdfstest");
@@ -66,7 +66,7 @@ fn pjdfstest_passes_on_a_mount_what_it_passes_on_a_local_filesystem() {
     let (local, _) = pjdfstest(&at, &disk, paths::SHARED);
     let (here, others) = pjdfstest(&at, &mount, paths::SHARED);
     assert!(others.is_empty(), "{others:#?}");
-    // A FUSE filesystem cannot say how many links a file may have, and without that the test is left out.
+    // A FUSE filesystem cannot report its maximum link count, so pjdfstest skips that test.
     let lacks: Vec<&String> = local.difference(&here).filter(|name| *name != "link::link_count_max").collect();
     assert!(lacks.is_empty(), "{lacks:?}");
 }

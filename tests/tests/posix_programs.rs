@@ -1,4 +1,4 @@
-//! Programs that people use, on a mount.
+//! Real applications on a mount.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ fn repositories_and_archives_come_through_whole() {
         find out ! -type d -printf '%P %m %s %T@ %l\\n' | sort >/tmp/got; (cd /tmp/src; find . ! -type d -printf '%P %m %s %T@ %l\\n' | sort) >/tmp/want
         diff <(cut -d. -f1 /tmp/got) <(cut -d. -f1 /tmp/want); sha256sum a.tar | cut -d' ' -f1";
     let sum = at.run(0, archive).unwrap();
-    // Archivers take a file without blocks for one large hole, and these may not have been written back yet.
+    // Archivers treat a file with zero blocks as one large hole, and these files may not have been written back yet.
     let sparse = "mkdir new; for i in $(seq 20); do head -c $((i * 5000)) /dev/urandom >new/$i; done
         stat -c 'blocks %b' new/*; tar -Scf new.tar new; tar -df new.tar";
     let blocks = at.run(0, sparse).unwrap();
@@ -97,7 +97,7 @@ fn databases_and_scripts_behave_as_on_a_local_filesystem() {
         let said = at.run(0, &script).unwrap();
         assert!(said.starts_with(mode) && said.ends_with("2572\nok\n"), "{mode}: {said}");
     }
-    // Two writers at once: SQLite's locks keep them apart.
+    // Two concurrent writers, serialized by SQLite's locks.
     let both = "for w in 1 2; do (for i in $(seq 15); do sqlite3 -cmd '.timeout 20000' delete.db \"insert into t(v) values('w$w-$i')\"; done) & done; wait
         sqlite3 delete.db \"select count(*) from t where v like 'w%'; pragma integrity_check\"";
     assert_eq!(at.run(0, both).unwrap(), "30\nok\n");
@@ -208,7 +208,7 @@ fn two_processes_share_a_write_ahead_log() {
     assert_eq!(at.run(0, script).unwrap(), "wal\n50|2\nok\n");
 }
 
-/// Its rollback journal is what SQLite has for nodes that share a database; the log's index is shared memory.
+/// Uses SQLite's rollback journal. WAL mode cannot work across nodes, because its index is in shared memory.
 #[test]
 fn two_nodes_share_a_database() {
     let at = start(2);
@@ -229,11 +229,11 @@ fn two_nodes_share_a_database() {
     }
 }
 
-/// Files of the tree of sources; `FOREBAY_SOURCE_FILES=80000` makes it as large as the kernel's, 1.2 GB.
+/// Number of files in the source tree. `FOREBAY_SOURCE_FILES=80000` makes it as large as the kernel's, 1.2 GB.
 const SOURCE_FILES: u32 = 2500;
-/// For every so many files of it, each step may take so long.
+/// A number of files, and the time that each step may take per that many files.
 const SOURCE_PACE: (u32, Duration) = (5000, Duration::from_secs(300));
-/// Packs a tree like that of the kernel's sources: most files are small, some are not, a few are links.
+/// Creates an archive like the kernel's sources: mostly small files, some large ones and a few symlinks.
 const SOURCE: &str = r#"
 import io, random, sys, tarfile
 count, draw = int(sys.argv[1]), random.Random(7)
@@ -270,7 +270,7 @@ fn long_a_tree_of_sources_goes_in_and_out_with_its_checksums() {
     run(0, "tar -xf /tmp/source.tar");
     assert_eq!(run(0, &format!("cd source; {sums}")), want, "where it was unpacked");
     assert_eq!(run(1, &format!("cd source; {sums}")), want, "on the other node");
-    // Out again: what is packed there is what was unpacked here.
+    // Round trip: an archive made on the other node must match the original.
     run(1, "tar -cf /tmp/out.tar source");
     assert_eq!(
         run(1, &format!("tar -C /tmp -xf /tmp/out.tar; cd /tmp/source; {sums}")),
@@ -280,10 +280,10 @@ fn long_a_tree_of_sources_goes_in_and_out_with_its_checksums() {
     assert_eq!(run(1, "rm -r source; ls -A | wc -l"), "0\n");
 }
 
-/// Files of one directory, enough for it to be split; with `FOREBAY_DIRECTORY_FILES=1000000` a mount has more than it keeps leases of.
-/// That takes longer than nextest waits: run it with `cargo test`.
+/// Number of files in the directory, enough to split it. With `FOREBAY_DIRECTORY_FILES=1000000` there are more files
+/// than a mount keeps leases for. That exceeds nextest's timeout, so run it with `cargo test`.
 const DIRECTORY_FILES: u32 = 70_000;
-/// For every so many files of it, each step may take so long.
+/// A number of files, and the time that each step may take per that many files.
 const DIRECTORY_PACE: (u32, Duration) = (100_000, Duration::from_secs(300));
 
 #[test]

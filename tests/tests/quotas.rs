@@ -1,4 +1,4 @@
-//! Quotas as administrators set them and users meet them, on two nodes.
+//! Setting and enforcing quotas, on two nodes.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// `forebay fs quota args…` on the first client, as its administrator.
+/// Runs `forebay fs quota args…` as root on the first client.
 fn quota(at: &Mounted, args: &[&str]) -> (Option<i32>, String) {
     let command = at.cluster.forebay(at.client(0)).unwrap().args(["fs", "quota"]).args(args).deadline(SOON);
     let output = command.output().unwrap();
@@ -20,7 +20,7 @@ fn done(at: &Mounted, args: &[&str]) -> String {
     said
 }
 
-/// The row of an owner.
+/// An owner's row in `forebay fs quota list`.
 fn row(at: &Mounted, owner: &str) -> Value {
     let said = done(at, &["list", at.cluster.filesystem(), "--all", "--json"]);
     let rows: Value = serde_json::from_str(&said).unwrap();
@@ -28,17 +28,17 @@ fn row(at: &Mounted, owner: &str) -> Value {
     rows.into_iter().find(|row| row["owner"] == owner).unwrap_or_else(|| panic!("{owner} is not listed: {said}"))
 }
 
-/// What a script of alice's prints on a client; how it ends does not count.
+/// Runs a script as alice on a client and returns its output, ignoring its exit status.
 fn try_it(at: &Mounted, place: usize, script: &str) -> String {
     at.run(place, &format!("({script}) 2>&1 || true")).unwrap()
 }
 
 #[test]
-fn users_and_directories_are_limited_on_every_node_and_mv_copies_between_quotas() {
+fn user_directory_and_job_quotas_apply_on_every_node() {
     let at = Mounted::start(2, &ClusterSettings { drive_mib: 512, ..ClusterSettings::default() }).unwrap();
     let fs = at.cluster.filesystem().to_owned();
     let fs = fs.as_str();
-    // A user, by a name that only this node knows.
+    // A user quota, set by a name that only this node can resolve.
     assert!(
         done(&at, &["set", fs, "--user", "alice", "--hard-limit", "12MiB", "--hard-files", "300"]).contains("alice")
     );
@@ -49,7 +49,7 @@ fn users_and_directories_are_limited_on_every_node_and_mv_copies_between_quotas(
     let alice = row(&at, "user alice");
     assert_eq!(alice["used_bytes"], 11 << 20, "{alice}");
     assert_eq!((&alice["limits"]["hard_bytes"], &alice["in_force"]), (&Value::from(12 << 20), &Value::from(true)));
-    // Files, made by a node in a directory of its own: so near the limit its log takes none.
+    // The file limit in a delegated directory. This close to the limit, the client does not log creates locally.
     let many = "mkdir many; for n in $(seq 6000); do : >many/f$n || break; done; ls many | wc -l";
     let said = try_it(&at, 0, many);
     assert!(said.contains("Disk quota exceeded"), "{said}");
@@ -60,7 +60,8 @@ fn users_and_directories_are_limited_on_every_node_and_mv_copies_between_quotas(
     at.run(1, ": >one-more; rm one-more").unwrap();
     done(&at, &["unset", fs, "--user", "alice"]);
 
-    // A directory with something in it, as df and quota list see it; mv copies what it cannot rename.
+    // A quota on a non-empty directory, as `df` and `quota list` show it. `mv` copies, because it cannot rename between
+    // quotas.
     at.client(0)
         .shell(&User::root(), "mkdir -p /mnt/forebay/projects/team/deep; chmod 777 /mnt/forebay/projects/team")
         .unwrap();
@@ -79,7 +80,7 @@ fn users_and_directories_are_limited_on_every_node_and_mv_copies_between_quotas(
     let team = row(&at, "/projects/team");
     assert_eq!(team["used_bytes"], 350_000, "{team}");
     assert_eq!((&team["used_files"], &team["complete"]), (&Value::from(5 + 6), &Value::from(true)), "{team}");
-    // What df says is what is left of the quota, below it too.
+    // `df` reports the remaining quota, also in subdirectories.
     let df = at.run(1, "df --output=size,avail -B1 /mnt/forebay/projects/team/tree | tail -1").unwrap();
     let df: Vec<u64> = df.split_whitespace().map(|number| number.parse().unwrap()).collect();
     let left = (4 << 20) - team["used_bytes"].as_u64().unwrap();
@@ -91,7 +92,7 @@ fn users_and_directories_are_limited_on_every_node_and_mv_copies_between_quotas(
         done(&at, &["list", fs]).contains("no limits yet")
     })
     .unwrap();
-    // A job, which has a directory where the stager has made one.
+    // A job quota, which applies to the directory that the stager would create for the job.
     at.client(0).shell(&User::root(), "mkdir -p /mnt/forebay/job/77/out; chmod 777 /mnt/forebay/job/77/out").unwrap();
     assert!(done(&at, &["set", fs, "--job", "77", "--hard-limit", "1MiB", "--hard-files", "9"]).contains("/job/77 is"));
     let many = "cd /mnt/forebay/job/77/out; for n in $(seq 12); do : >f$n; done; sync -f .; ls | wc -l";

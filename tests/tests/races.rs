@@ -1,4 +1,4 @@
-//! What the ranks of a job do to the same names at the same time, two on each of two nodes: none of them hears of the others but as on a
+//! Four ranks of a job, two on each of two nodes, race on the same files. Each must see only what it could see on a
 //! local filesystem.
 
 use forebay_tests::{ClusterSettings, LabError, Mounted, User};
@@ -6,7 +6,7 @@ use forebay_tests::{ClusterSettings, LabError, Mounted, User};
 /// The node of each rank.
 const RANKS: [usize; 4] = [0, 0, 1, 1];
 
-/// What all programs begin with. `together` waits for all ranks, by files outside the mount.
+/// The start of every program. `together` is a barrier for all ranks, built on files outside the mount.
 const PRELUDE: &str = r#"
 import os, random, sys, time
 rank, met = int(sys.argv[1]), 0
@@ -21,20 +21,20 @@ def write(path):
     with open(path, "w") as file: file.write("abc")
 "#;
 
-/// Runs a Python program as each rank; all must end well.
+/// Runs a Python program as each rank. All ranks must succeed.
 fn race(program: &str) -> Mounted {
     race_after("true", program)
 }
 
-/// [`race`], after a script of the superuser in the same folder.
+/// Like [`race`], but first runs a script as root in the same directory.
 fn race_after(script: &str, program: &str) -> Mounted {
     let at = Mounted::start(2, &ClusterSettings::default()).expect("a cluster, mounted on two nodes");
-    // The first command makes the user's folder, which is the superuser's alone until that is done.
+    // Create alice's directory before the ranks start, because only root can use it until that first command finishes.
     let folder = at.run(0, "pwd").unwrap();
     at.client(0).shell(&User::root(), &format!("cd {} && {script}", folder.trim())).unwrap();
     let run = |rank: usize| match at.run(RANKS[rank], &format!("python3 -c '{PRELUDE}{program}' {rank}")) {
         Ok(_) => None,
-        // Without the program, which would hide it.
+        // Omit the program text, which would bury the error.
         Err(LabError::CommandFailed { status, output, .. }) => Some(format!("rank {rank}, {status}: {output}")),
         Err(error) => Some(format!("rank {rank}: {error}")),
     };
@@ -47,7 +47,7 @@ fn race_after(script: &str, program: &str) -> Mounted {
 }
 
 #[test]
-fn who_hears_that_a_directory_exists_finds_it() {
+fn directory_is_visible_after_eexist() {
     race(
         r#"
 for n in range(20):
@@ -61,7 +61,7 @@ for n in range(20):
 }
 
 #[test]
-fn a_lock_file_that_others_remove_is_opened_or_made() {
+fn o_creat_succeeds_while_others_unlink() {
     race(
         r#"
 together()
@@ -74,7 +74,7 @@ for _ in range(300):
 }
 
 #[test]
-fn a_file_that_is_replaced_without_pause_is_never_stale() {
+fn constantly_replaced_file_is_never_stale() {
     race(
         r#"
 if rank == 0: write("latest")
@@ -90,7 +90,7 @@ for _ in range(300 if rank % 2 else 1500):
 }
 
 #[test]
-fn long_a_symlink_that_is_replaced_without_pause_is_never_stale() {
+fn long_constantly_replaced_symlink_is_never_stale() {
     race(
         r#"
 if rank == 0: os.symlink("checkpoint", "latest")
@@ -105,8 +105,9 @@ for _ in range(300 if rank % 2 else 1500):
     );
 }
 
-/// Rank 0 calls `change(file, n)` with n = 1, 2, ...; the others call `check(file, n)` without pause, with an n whose change has ended.
-/// Files are in dispute and nobody has a lease where there is one of them, and leases come and go where there are many.
+/// Rank 0 calls `change(file, n)` for n = 1, 2, ... The other ranks call `check(file, n)` in a loop, with an n whose
+/// change has completed. The first file gets many changes, so it is contended and not leased. The other 100 get few, so
+/// leases are granted and revoked.
 fn follow_changes(functions: &str) {
     race(&format!(
         r#"{functions}
@@ -128,9 +129,9 @@ for k, changes in enumerate([600] + [4] * 100):
     ));
 }
 
-/// Pages around a request under way stayed until it was answered.
+/// Cached pages around an in-flight request must not stay stale until its reply.
 #[test]
-fn a_read_beside_a_write_of_its_node_sees_what_another_node_has_written() {
+fn read_during_local_write_sees_remote_write() {
     follow_changes(
         r#"
 def change(file, n): os.pwrite(file, b"%8d" % n, 0)
@@ -141,9 +142,9 @@ def check(file, n):
     );
 }
 
-/// What was written without a lease stayed in the kernel, which only a new time of the file made it forget.
+/// A page written without a lease must not stay in the page cache until the file's mtime changes.
 #[test]
-fn long_who_has_written_a_page_in_dispute_sees_in_a_mapping_what_another_node_writes_over_it() {
+fn long_mapping_sees_remote_overwrite_of_contended_page() {
     race(
         r#"
 import mmap
@@ -160,9 +161,9 @@ for n in range(1, 100):
     );
 }
 
-/// Of two answers with a file's size the kernel kept the first.
+/// Given two concurrent replies with a file's size, the kernel keeps the first, which may be the stale one.
 #[test]
-fn long_all_readers_of_a_node_get_to_the_end_of_what_another_node_has_written() {
+fn long_all_readers_see_remote_file_growth() {
     follow_changes(
         r#"
 def change(file, n): os.pwrite(file, b"%8d" % n, 8 * n)
@@ -171,9 +172,10 @@ def check(file, n): assert os.pread(file, 8, 8 * n) == b"%8d" % n and os.lseek(f
     );
 }
 
-/// Pages of a file in dispute were read without a lease, and forgotten a moment later.
+/// Pages of a contended file are read without a lease. Invalidating them only a short time later would expose stale
+/// data.
 #[test]
-fn mappings_and_sendfile_see_what_another_node_has_written() {
+fn mmap_and_sendfile_see_remote_writes() {
     follow_changes(
         r#"
 pages, pipe = {}, os.pipe()
@@ -186,9 +188,9 @@ def check(file, n):
     );
 }
 
-/// `fstat` told a size that the kernel had dropped, and who touched what was new got SIGBUS.
+/// If `fstat` returns a size that the kernel itself has discarded, touching the new pages raises SIGBUS.
 #[test]
-fn long_a_file_can_be_mapped_as_far_as_fstat_says() {
+fn long_file_is_mappable_up_to_its_fstat_size() {
     follow_changes(
         r#"
 def change(file, n): os.pwrite(file, b"%8d" % n, 4096 * n)
@@ -198,9 +200,9 @@ def check(file, n):
     );
 }
 
-/// Pages around a write under way stayed until it was answered.
+/// Mapped pages around an in-flight write must not stay stale until its reply.
 #[test]
-fn long_a_mapping_beside_a_write_of_its_node_sees_what_another_node_has_written() {
+fn long_mapping_during_local_write_sees_remote_write() {
     follow_changes(
         r#"
 pages = {}
@@ -213,9 +215,10 @@ def check(file, n):
     );
 }
 
-/// The kernel dropped the smaller size, and filled up with zeros to the one that it had. So it did where a READ had spent its tries under one lease.
+/// If the kernel discards the smaller size, it pads reads with zeros up to its old size. The same can happen when a
+/// READ uses up its retries under one lease.
 #[test]
-fn long_all_readers_of_a_node_find_the_end_where_another_node_has_cut_a_file_off() {
+fn long_all_readers_see_remote_truncation() {
     follow_changes(
         r#"
 def change(file, n):
@@ -229,7 +232,7 @@ def check(file, n):
     );
 }
 
-/// The kernel sent an append that crossed the end of a page in two parts.
+/// Through the page cache, the kernel would split an append that crosses a page boundary into two requests.
 #[test]
 fn appended_lines_stay_whole() {
     race(
@@ -246,19 +249,20 @@ assert len(found) == 800 and [line for line in found if line.startswith(b"%d " %
     );
 }
 
-/// It saw zeros, and lines of its own node where the other's were.
+/// A reader at the end of a log must not see zeros, or its own node's lines in place of the other node's.
 #[test]
-fn who_follows_a_log_reads_what_is_in_it() {
+fn tailing_a_log_reads_correct_data() {
     follow_a_log("rb");
 }
 
-/// Who may write too reads from the kernel's pages, as everybody does before Linux 6.6. The last one stayed as it was beside an append.
+/// A read-write descriptor reads through the page cache, as all do before Linux 6.6. The last page must not stay stale
+/// during an append.
 #[test]
-fn long_who_follows_a_log_through_pages_reads_what_is_in_it() {
+fn long_tailing_a_log_through_page_cache_reads_correct_data() {
     follow_a_log("r+b");
 }
 
-/// One rank of each node appends lines, and the other reads them by a file that it has opened in this mode.
+/// On each node, one rank appends lines and the other reads them through a descriptor opened with `mode`.
 fn follow_a_log(mode: &str) {
     race(&format!(
         r#"
@@ -279,9 +283,10 @@ else:
     ));
 }
 
-/// A page was dropped and read again between the kernel's changing it and its sending the write.
+/// A page can be dropped and read again after the kernel has modified it but before it sends the write. The writer must
+/// still read its own data.
 #[test]
-fn long_who_shares_a_page_reads_what_he_has_written() {
+fn long_writers_sharing_a_page_read_their_own_writes() {
     race(
         r#"
 file = os.open(f"of-node-{rank // 2}", os.O_CREAT | os.O_RDWR)
@@ -294,9 +299,9 @@ for n in range(20000):
     );
 }
 
-/// Such a page was forgotten only after the write had been answered.
+/// A page that was read again during a write must be invalidated before the write returns, not after.
 #[test]
-fn long_a_mapping_has_what_its_node_has_written_though_pages_are_dropped_without_pause() {
+fn long_mapping_sees_local_writes_while_pages_are_dropped() {
     race(
         r#"
 import mmap
@@ -320,9 +325,9 @@ while (n := done[rank // 2]) < 30000:
     );
 }
 
-/// In directories of different shards that belong to somebody else and are sticky, as a site's own are.
+/// Uses sticky directories that another user owns, like a site's shared ones, on different shards.
 #[test]
-fn long_what_is_replaced_from_other_directories_is_there_all_the_while() {
+fn long_cross_directory_replacement_is_atomic() {
     race_after(
         "mkdir -m 1777 d0 d1 d2 d3",
         r#"
@@ -338,9 +343,10 @@ for _ in range(150 if rank % 2 else 1000):
     );
 }
 
-/// Nodes went on believing names that others had exchanged just before or after them, and found one file in two places.
+/// A node that keeps entries cached which others exchanged just before or after its own exchange would find one file in
+/// two places.
 #[test]
-fn what_is_exchanged_between_directories_is_never_lost_or_doubled() {
+fn rename_exchange_never_loses_or_duplicates_files() {
     let at = race(
         r#"
 import ctypes, errno
@@ -364,7 +370,7 @@ assert done > 12
 }
 
 #[test]
-fn long_both_nodes_see_one_tree_after_all_have_moved_and_removed_at_random() {
+fn long_nodes_agree_after_random_renames_and_removals() {
     let at = race(
         r#"
 import errno
@@ -385,9 +391,9 @@ for n in range(1000):
     assert_eq!(first, second);
 }
 
-/// Each rank asks by name, so that what its node believes shows: a listing would come from the shard.
+/// Each rank looks up each path, which exercises its node's cache. A listing would come from the shard.
 #[test]
-fn long_all_ranks_find_the_same_by_every_name_after_all_have_changed_things_at_random() {
+fn long_lookups_agree_after_random_changes() {
     race(
         r#"
 import ctypes, errno, json, stat

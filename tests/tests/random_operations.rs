@@ -1,4 +1,4 @@
-//! Random operations on a mount, and on two mounts in turn, each compared with a model in memory.
+//! Random operations on one mount and on two alternating mounts, compared with an in-memory model.
 //!
 //! `FOREBAY_SEED=N` replays a failure.
 
@@ -20,9 +20,9 @@ struct Run<'a> {
     model: BTreeMap<String, Vec<u8>>,
     /// Open files, by the mount they were opened on and their name.
     open: BTreeMap<(usize, String), File>,
-    /// The folder, on each mount.
+    /// The test directory on each mount.
     dirs: &'a [PathBuf],
-    /// The mount whose turn it is.
+    /// The mount that runs the current step.
     turn: usize,
     log: Vec<String>,
 }
@@ -153,7 +153,7 @@ impl Run<'_> {
         }
     }
 
-    /// Compares everything as another node, or a later mount, sees it.
+    /// Compares all files with the model, as another node or a later mount sees them.
     fn compare(&self, dir: &Path, whose: &str) {
         let mut names: Vec<String> =
             fs::read_dir(dir).expect("list").map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
@@ -199,7 +199,7 @@ fn seed() -> u64 {
     seed
 }
 
-/// Plays, each step on one of so many mounts, and compares what all of two nodes see.
+/// Runs each step on one of `mounts` mounts, and periodically compares both nodes' views with the model.
 fn play(mounts: usize) {
     let seed = seed();
     let at = Mounted::start(2, &ClusterSettings { drive_mib: 1024, ..ClusterSettings::default() }).unwrap();
@@ -224,19 +224,20 @@ fn play(mounts: usize) {
 }
 
 #[test]
-fn random_operations_agree_with_a_model_on_both_nodes_and_after_a_remount() {
+fn random_operations_on_one_node_match_the_model() {
     play(1);
 }
 
 #[test]
-fn random_operations_of_two_nodes_in_turn_agree_with_a_model() {
+fn random_operations_on_two_nodes_match_the_model() {
     play(2);
 }
 
-/// Fewer: in turn, every step takes the file from the other node.
+/// Fewer steps than the other tests, because each change of node revokes the other node's lease on the file.
 const MAPPED_STEPS: u32 = 250;
-/// One file on two mounts, in turn written, read, truncated and synced, by calls and through mappings that stay while others
-/// change the file; each read is compared with what was written last. Told the seed, the number of steps and both paths.
+/// Writes, reads, truncates and syncs one file on two mounts, by system calls and through mappings that persist while
+/// the file changes. Each read is compared with the latest write. The arguments are the seed, the number of steps and
+/// both paths.
 const MAPPED: &str = r#"
 import mmap, os, random, sys
 seed, steps, paths = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3:]
@@ -294,7 +295,7 @@ print("agreed")
 "#;
 
 #[test]
-fn a_file_mapped_and_truncated_on_two_nodes_in_turn_agrees_with_a_model() {
+fn mmap_and_truncate_on_two_nodes_match_the_model() {
     let seed = seed();
     let at = Mounted::start(2, &ClusterSettings { drive_mib: 1024, ..ClusterSettings::default() }).unwrap();
     at.run(0, "touch mapped && chmod 666 mapped").unwrap();

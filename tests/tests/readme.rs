@@ -1,4 +1,4 @@
-//! The installed programs know every subcommand that the manual names.
+//! Every subcommand that the manual names exists in the built programs.
 
 use std::collections::BTreeSet;
 use std::process::Command;

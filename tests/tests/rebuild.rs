@@ -1,5 +1,5 @@
-//! Redundancy comes back with real processes: hosts are killed, what they had is written anew elsewhere, others are killed,
-//! and every byte is what was written.
+//! Rebuild with real processes: hosts are killed, their data is rebuilt elsewhere, more hosts are killed, and all data
+//! is intact.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use forebay_tests::churn::Churn;
 use forebay_tests::{ClusterSettings, Mounted, User, wait};
 use serde_json::Value;
 
-/// How long restoring the little that there is may take, on a machine that does much else.
+/// Timeout for rebuilding the test's small amount of data on a busy machine.
 const SOON: Duration = Duration::from_secs(240);
 
 fn whole(status: &Value) -> bool {
@@ -22,7 +22,7 @@ fn wait_whole(at: &Mounted, what: &str) -> Value {
     .unwrap()
 }
 
-/// Reads every file of the test as a client that has nothing cached.
+/// Verifies every test file through a client with empty caches.
 fn verify(at: &Mounted) {
     let again = at.cluster.mount_again(at.client(1)).unwrap();
     let check = format!("cd {again}/alice && sha256sum --quiet -c /run/lab/shared/sums; cd /; umount {again}");
@@ -30,7 +30,7 @@ fn verify(at: &Mounted) {
 }
 
 #[test]
-fn long_hosts_are_killed_and_others_when_it_is_whole_again() {
+fn long_data_survives_more_host_losses_after_rebuild() {
     let settings = ClusterSettings { hosts: 8, shards: 8, drive_mib: 1024, ..ClusterSettings::default() };
     let mut at = Mounted::start(2, &settings).unwrap();
     let set = at.cluster.ask(&["cluster", "set", "--rebuild-delay", "2s", "--rebuild-rate", "64MiB"]).unwrap();
@@ -54,13 +54,13 @@ fn long_hosts_are_killed_and_others_when_it_is_whole_again() {
     at.cluster.wait_down(&["s1", "s2", "s7", "s8"], SOON).unwrap();
     work.wait_progress().unwrap();
     verify(&at);
-    // Four hosts are too few for 4+2: that is said, and those that come back make it whole.
+    // Four hosts are too few for 4+2. The status must report that, and returning hosts must restore full redundancy.
     at.wait_status("it is said that there is no spare", |status| {
         let waiting = status["redundancy"]["waiting"].as_array().cloned().unwrap_or_default();
         waiting.iter().any(|waiting| waiting["spare"] == false)
     })
     .unwrap();
-    // A cluster group that has just got another leader knows little for a moment.
+    // Just after a leader change, the cluster group's status is briefly incomplete.
     wait::until("people are told so", SOON, || {
         let text = at.cluster.forebay(&at.cluster.hosts()[2])?.arg("status").run()?;
         let said = text.contains("DEGRADED") && text.contains("Add a host");

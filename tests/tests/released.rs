@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use forebay_tests::{Lab, paths};
 
-/// Far longer than the check takes; each of its waits has a shorter deadline of its own.
+/// Far longer than the check takes; each of its waits has its own shorter timeout.
 const DEADLINE: Duration = Duration::from_secs(330);
 
 fn check(release: &str) {
     paths::require("zstd", "zstd").unwrap();
     let lab = Lab::builder().node("a").start().unwrap();
     let node = lab.node("a");
-    // The checkout may lie in a folder that the node does not see.
+    // Copy the files in, because the node may not see the checkout's directory.
     for file in ["check.py", "cluster.py", &format!("{release}.tar.zst")] {
         let bytes = std::fs::read(paths::workspace().join("tests/released").join(file)).unwrap();
         node.command("cp").args(["/dev/stdin", file]).current_dir(paths::DISK).input(bytes).run().unwrap();

@@ -24,7 +24,7 @@ fn slurm_runs_a_plain_job() {
 }
 
 #[test]
-fn a_job_outlives_a_killed_controller_and_jobs_are_remembered() {
+fn job_survives_a_controller_restart() {
     let (lab, mut slurm) = start(&SlurmSettings::default());
     let script = "#!/bin/bash\nuntil test -e /run/lab/shared/go; do sleep 0.1; done\n";
     let id = slurm.submit(&User::alice(), script, &["-o", "/dev/null"]).unwrap();
@@ -38,7 +38,7 @@ fn a_job_outlives_a_killed_controller_and_jobs_are_remembered() {
 }
 
 #[test]
-fn the_caller_s_fragment_hooks_and_job_submit_script_are_in_force() {
+fn custom_config_hooks_and_job_submit_are_applied() {
     let settings = SlurmSettings {
         fragment: "JobSubmitPlugins=lua\nProlog=/etc/slurm/prolog.sh\n".to_owned(),
         job_submit_lua: Some(

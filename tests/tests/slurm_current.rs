@@ -1,4 +1,4 @@
-//! The stager against what a real Slurm lists, holds and forgets. `FOREBAY_LAB_SLURM` selects the release.
+//! The stager against a real Slurm's job list, holds and job purging. `FOREBAY_LAB_SLURM` selects the release.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -33,7 +33,8 @@ fn start(slurm_conf: &str) -> Stage {
 }
 
 impl Stage {
-    /// Submits a job that writes a result and then runs `body`. The result goes to `good/` or `bad/`, by its ending.
+    /// Submits a job that writes a result and then runs `body`. The result goes to `good/` or `bad/`, depending on how
+    /// the job ends.
     fn submit(&self, args: &[&str], directives: &str, body: &str) -> u32 {
         let url = &self.cold.url;
         let script = format!(
@@ -96,7 +97,7 @@ fn endings_are_seen(at: &Stage) {
 }
 
 fn an_admin_hold_stays(at: &Stage) {
-    // A dependency and a start time are reasons to wait too, and must not make the stager's hold look like an admin's.
+    // A dependency and a start time are also pending reasons, and must not make the stager's hold look like an admin's.
     let args = ["--dependency=afterany:6", "--begin=now+1"];
     let id = at.submit(&args, &format!("#FOREBAY in {}/late/ as=late\n", at.cold.url), "");
     at.site.wait_phase(id, &["WAIT_USER"], SOON).unwrap();
@@ -106,7 +107,7 @@ fn an_admin_hold_stays(at: &Stage) {
     at.site.job(&User::alice(), &["retry", &id.to_string()]).unwrap().run().unwrap();
     let explained = |job: &forebay_tests::slurm::Job| job.field("AdminComment").contains("an administrator holds");
     at.site.slurm.wait_job(id, "says who holds it", SOON, explained).unwrap();
-    // A whole other job later, the stager has had every chance to release this one.
+    // By the time another job has completed, the stager has had every chance to release this one.
     assert_eq!(at.delivered(at.submit(&[], "", "")), ["good"]);
     let job = at.site.slurm.job(id).unwrap();
     assert_eq!((job.state(), job.reason()), ("PENDING", "JobHeldAdmin"));
@@ -137,7 +138,8 @@ fn long_a_time_limit_is_known_after_slurm_has_forgotten_the_job() {
     assert_endings_outlive_min_job_age(true);
 }
 
-/// Jobs start, end and are purged while the stager is stopped. Those that Slurm ends catch the signal and exit with 0.
+/// Jobs start, end and are purged while the stager is stopped. Jobs that Slurm terminates catch the signal and exit
+/// with 0.
 fn assert_endings_outlive_min_job_age(by_time_limit: bool) {
     let mut at = start("MinJobAge=2\n");
     at.on_controller(&User::root(), "scontrol update partition=main state=down");
@@ -171,7 +173,7 @@ fn assert_endings_outlive_min_job_age(by_time_limit: bool) {
 fn long_a_poll_of_50_000_queued_jobs_fits_in_300_mib() {
     let at = start("MaxJobCount=60000\nMaxArraySize=1001\nSlurmctldDebug=error\nMessageTimeout=100\n");
     at.site.stagerd.kill().unwrap();
-    // Changing tasks of an array gives each a job record of its own, far sooner than 50,000 calls of sbatch.
+    // Updating an array's tasks gives each its own job record, far faster than 50,000 calls of sbatch.
     let fill = "for _ in $(seq 50); do
         id=$(sbatch --parsable --hold --array=0-999 --job-name=train-resnet50-sweep --wrap true)
         scontrol update \"jobid=${id}_[0-998]\" comment=queued

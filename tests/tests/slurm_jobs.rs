@@ -1,4 +1,4 @@
-//! Jobs with directives on a real Slurm: what users and nodes go through when things go well, and when they do not.
+//! Jobs with directives on a real Slurm: the effect on users and nodes, on success and on failure.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ const SOON: Duration = Duration::from_secs(120);
 struct Stage {
     site: Site,
     cold: ColdTier,
-    // After the site: their end ends everything.
+    // Declared after the site, because dropping these shuts everything down.
     cluster: Cluster,
     lab: Lab,
 }
@@ -61,7 +61,7 @@ impl Stage {
         self.site.slurm.wait_job(id, &format!("has {text} in its comment"), SOON, has).unwrap()
     }
 
-    /// What `forebay job args…` says to alice, with its exit code.
+    /// Runs `forebay job args…` as alice. Returns its exit code and output.
     fn job(&self, args: &[&str]) -> (Option<i32>, String) {
         let output = self.site.job(&User::alice(), args).unwrap().output().unwrap();
         (output.status.code(), output.stdout + &output.stderr)
@@ -79,15 +79,15 @@ impl Stage {
 const IN: &str = "#FOREBAY in COLD/set/ as=set\n";
 const SCRATCH: &str = "#FOREBAY scratch capacity=1GiB\n";
 const OUT: &str = "#FOREBAY out work:results/ COLD/results/%j/\n";
-/// Checks the dataset on every node and leaves one result of each.
+/// Verifies the dataset on every node and writes one result per node.
 const WORK: &str =
     "srun bash -c 'cd $FOREBAY_IN_SET && sha256sum -c --quiet /run/lab/shared/sums && mkdir -p $FOREBAY_WORK/results &&
     { hostname; id -un; } >$FOREBAY_WORK/results/$SLURMD_NODENAME' || exit 1\n";
-/// Records what is to arrive.
+/// Records the checksums of the results that must be delivered.
 const RECORD: &str = "cd $FOREBAY_WORK/results && sha256sum * >/run/lab/shared/recorded-$SLURM_JOB_ID || exit 1\n";
 
 #[test]
-fn a_job_finds_its_data_on_all_nodes_and_its_results_arrive() {
+fn job_stages_in_on_all_nodes_and_stages_out() {
     let at = start(false, SMALL);
     let spoil = "chmod u+w $FOREBAY_IN_SET/large.bin; echo >>$FOREBAY_IN_SET/large.bin\n";
     let id = at.submit(&format!("{IN}{SCRATCH}{OUT}"), &format!("{spoil}{WORK}{RECORD}env | grep ^FOREBAY_ | sort\n"));
@@ -104,7 +104,7 @@ fn a_job_finds_its_data_on_all_nodes_and_its_results_arrive() {
     assert_eq!(std::fs::read_to_string(&results).unwrap(), "n1\nalice\n");
     let owner = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(&results).unwrap());
     assert_eq!(owner, User::alice().uid, "results belong to the user");
-    // bob sees neither the job's files nor what the stager knows about it.
+    // bob can see neither the job's files nor its staging status.
     let id = at.submit(&format!("{IN}{SCRATCH}"), "until [ -e /run/lab/shared/go ]; do sleep 0.1; done\n");
     at.site.slurm.wait_job(id, "runs", SOON, |job| job.state() == "RUNNING").unwrap();
     let look =
@@ -115,14 +115,14 @@ fn a_job_finds_its_data_on_all_nodes_and_its_results_arrive() {
     std::fs::write(at.lab.shared().join("go"), "").unwrap();
     at.ends(id, "COMPLETED");
     at.site.assert_none_drained().unwrap();
-    // A job without directives has nothing to do with any of this.
+    // Forebay does not touch a job without directives.
     let id = at.submit("", "env | grep -c ^FOREBAY_ && exit 1; exit 0\n");
     at.ends(id, "COMPLETED");
     assert_eq!(at.site.phase(id), "", "a plain job has no record");
 }
 
 #[test]
-fn every_task_of_an_array_finds_its_data_and_delivers_however_few_there_are() {
+fn every_array_task_stages_in_and_out() {
     let at = start(false, SMALL);
     let out = "#FOREBAY out work:results/ COLD/results/%A/%a/\n";
     let body = "cd $FOREBAY_IN_SET && sha256sum -c --quiet /run/lab/shared/sums || exit 1
@@ -147,9 +147,9 @@ fn every_task_of_an_array_finds_its_data_and_delivers_however_few_there_are() {
 }
 
 #[test]
-fn mistakes_of_users_are_told_in_the_queue_or_at_submit_and_touch_no_node() {
+fn user_errors_are_reported_before_nodes_are_allocated() {
     let at = start(false, SMALL);
-    // Syntax: refused at submit, with line and column.
+    // A syntax error is rejected at submission, with line and column.
     let bad = at.script("#FOREBAY in COLD/set/ as=set redy=10%\n", "true\n");
     let refused = at.site.slurm.command(&User::alice(), "sbatch").input(bad.clone()).output().unwrap();
     assert!(
@@ -161,7 +161,7 @@ fn mistakes_of_users_are_told_in_the_queue_or_at_submit_and_touch_no_node() {
     let (code, said) = at.job(&["check", "bad.sh"]);
     assert_eq!(code, Some(2), "{said}");
     assert!(said.contains("redy") && said.contains("E-DIR"), "{said}");
-    // A source that is not there: pends with text, and runs when it has been put there.
+    // With a missing source the job stays pending with a message, and runs once the source exists.
     let missing = at.script("#FOREBAY in COLD/absent/ as=set\n", WORK);
     at.lab
         .node("ctl")
@@ -198,7 +198,7 @@ fn mistakes_of_users_are_told_in_the_queue_or_at_submit_and_touch_no_node() {
     at.site.slurm.command(&User::alice(), "scancel").arg(id.to_string()).run().unwrap();
     at.ends(id, "CANCELLED");
     at.site.wait_phase(id, &["CLOSED"], SOON).unwrap();
-    // No tier has it.
+    // A source that is in no attached tier.
     let id = at.submit("#FOREBAY in s3://nowhere/set/ as=set\n", "true\n");
     at.waits_with(id, "E-IN-TIER");
     at.site.assert_none_drained().unwrap();
@@ -207,16 +207,16 @@ fn mistakes_of_users_are_told_in_the_queue_or_at_submit_and_touch_no_node() {
 }
 
 #[test]
-fn a_pending_job_shows_its_reason_and_progress_and_takes_no_node() {
+fn pending_job_shows_progress_and_holds_no_node() {
     let mut at = start(true, Recipe { large_mib: 256, ..SMALL });
     let id = at.submit(&format!("{IN}{SCRATCH}"), WORK);
     let queue = |format: &str| {
         let asked = ["-h", "-j", &id.to_string(), "-O", format].map(str::to_owned);
         at.site.slurm.command(&User::alice(), "squeue").args(asked).run().unwrap()
     };
-    // As soon as progress is shown the store hangs, so that there is time to look.
+    // Stop the store as soon as progress is shown, so that the job stays pending during the checks.
     let shown = wait::until("squeue shows progress", SOON, || {
-        // As Slurm 22.05 spells it; later versions say AdminComment.
+        // This is Slurm 22.05's spelling; later versions call it AdminComment.
         let comment = queue("admin_comment:200");
         Ok(if comment.contains("% ") { wait::Seen::Yes(comment) } else { wait::Seen::NotYet(comment) })
     });
@@ -238,7 +238,7 @@ fn a_pending_job_shows_its_reason_and_progress_and_takes_no_node() {
 }
 
 #[test]
-fn long_a_requeued_job_finds_its_scratch_which_has_its_capacity_and_delivers_once() {
+fn long_requeued_job_keeps_its_scratch_and_delivers_once() {
     let at = start(false, SMALL);
     let body = format!(
         "if [ \"${{FOREBAY_RESUMED:-0}}\" = 0 ]; then
@@ -265,7 +265,7 @@ fn long_a_requeued_job_finds_its_scratch_which_has_its_capacity_and_delivers_onc
 }
 
 #[test]
-fn long_a_job_that_slurm_has_forgotten_to_have_run_runs_again() {
+fn long_job_reruns_after_controller_state_rollback() {
     let mut at = start(false, SMALL);
     let directives = format!("#FOREBAY in COLD/late/ as=set\n{SCRATCH}{OUT}");
     let id = at.submit(&directives, &format!("echo runs >>/run/lab/shared/runs\n{WORK}{RECORD}"));
@@ -285,7 +285,7 @@ fn long_a_job_that_slurm_has_forgotten_to_have_run_runs_again() {
 }
 
 #[test]
-fn a_job_with_the_id_of_an_older_one_leaves_that_one_s_scratch_alone() {
+fn reused_job_id_keeps_the_old_scratch() {
     let mut at = start(false, SMALL);
     let old = at.submit(&format!("{IN}{SCRATCH}"), "echo mine >$FOREBAY_WORK/kept; exit 1\n");
     at.ends(old, "FAILED");
@@ -301,9 +301,9 @@ fn a_job_with_the_id_of_an_older_one_leaves_that_one_s_scratch_alone() {
 }
 
 #[test]
-fn a_job_cancelled_while_its_data_comes_is_forgotten_and_one_released_early_fails_with_text() {
+fn cancel_early_release_and_outage_during_stage_in() {
     let mut at = start(true, Recipe { large_mib: 64, ..SMALL });
-    // The store hangs, so that staging does not end by itself.
+    // Stop the store, so that staging cannot finish.
     let store = at.cold.server().unwrap();
     store.signal(Signal::SIGSTOP).unwrap();
     let id = at.submit(&format!("{IN}{SCRATCH}"), WORK);
@@ -312,7 +312,7 @@ fn a_job_cancelled_while_its_data_comes_is_forgotten_and_one_released_early_fail
     at.site.slurm.command(&User::alice(), "scancel").arg(id.to_string()).run().unwrap();
     at.ends(id, "CANCELLED");
     at.site.wait_phase(id, &["CANCELLING", "CLOSED"], SOON).unwrap();
-    // alice may release the hold herself; then the job gets nodes and has to fail on them, with text.
+    // alice may release the hold herself. The job then gets nodes and must fail there with a message.
     let id = at.submit(&format!("{IN}{SCRATCH}"), WORK);
     at.site.slurm.command(&User::alice(), "scontrol").args(["release", &id.to_string()]).run().unwrap();
     let job = at.site.slurm.wait_job_end(id, SOON).unwrap();
@@ -321,7 +321,7 @@ fn a_job_cancelled_while_its_data_comes_is_forgotten_and_one_released_early_fail
     assert!(said.contains("forebay: E-"), "{said}");
     at.site.assert_none_drained().unwrap();
     at.cold.server().unwrap().signal(Signal::SIGCONT).unwrap();
-    // A store that is away delays a job, and nobody has to do anything when it is back.
+    // A store outage delays a job, which resumes by itself when the store is back.
     at.cold.server().unwrap().kill().unwrap();
     let id = at.submit(&format!("{IN}{SCRATCH}{OUT}"), &format!("{WORK}{RECORD}"));
     at.site.wait_phase(id, &["WAIT_INFRA"], SOON).unwrap();
@@ -332,7 +332,7 @@ fn a_job_cancelled_while_its_data_comes_is_forgotten_and_one_released_early_fail
 }
 
 #[test]
-fn the_stager_may_die_in_every_phase() {
+fn stager_recovers_from_a_crash_in_every_phase() {
     let mut at = start(false, Recipe { small_files: 300, large_mib: 64, ..SMALL });
     let id = at.submit(&format!("{IN}{SCRATCH}{OUT}"), &format!("{WORK}{RECORD}"));
     let (mut killed, start) = (Vec::new(), Instant::now());
@@ -358,7 +358,7 @@ fn the_stager_may_die_in_every_phase() {
 }
 
 #[test]
-fn a_node_without_its_client_fails_jobs_with_text_and_stays_in_service() {
+fn dead_client_fails_jobs_without_draining_the_node() {
     let at = start(false, SMALL);
     let n1 = at.lab.node("n1");
     n1.shell(&User::root(), "pkill -9 -x forebay-client; umount -l /mnt/forebay").unwrap();
@@ -368,13 +368,13 @@ fn a_node_without_its_client_fails_jobs_with_text_and_stays_in_service() {
     assert_ne!(job.state(), "COMPLETED", "{}\n{}", job.text, at.output(id));
     assert!(at.output(id).contains("forebay: E-"), "{}\n{}", at.output(id), job.text);
     at.site.assert_none_drained().unwrap();
-    // Jobs that do not ask for Forebay do not notice.
+    // Jobs that do not use Forebay are unaffected.
     let plain = at.submit("", "srun hostname\n");
     at.ends(plain, "COMPLETED");
     at.cluster.mount(&n1).unwrap();
     let id = at.submit(&format!("{IN}{SCRATCH}"), WORK);
     at.ends(id, "COMPLETED");
-    // The client dies while a job runs: Epilog finds it dead, and the node is not drained for it.
+    // The client dies during a job. Epilog finds it dead, but the node is not drained.
     let id = at.submit(&format!("{IN}{SCRATCH}"), "touch /run/lab/shared/runs; sleep 600\n");
     wait::until_true("it runs", SOON, || at.lab.shared().join("runs").exists()).unwrap();
     n1.shell(&User::root(), "pkill -9 -x forebay-client; umount -l /mnt/forebay").unwrap();

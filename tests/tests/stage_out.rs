@@ -1,4 +1,4 @@
-//! A job's results are delivered or kept, whatever its `out` lines name, and a tier that is needed stays attached.
+//! A job's results are delivered or kept, whatever its `out` lines name, and a tier that is in use cannot be detached.
 //!
 //! All checks share one site with a real Slurm, an S3 tier and a directory tier.
 
@@ -20,7 +20,7 @@ const MARKER: &str = "_FOREBAY_SUCCESS";
 struct Stage {
     site: Site,
     s3: ColdTier,
-    // After the site: their end ends everything.
+    // Declared after the site, because dropping these shuts everything down.
     cluster: Cluster,
     lab: Lab,
 }
@@ -166,7 +166,7 @@ fn what_cannot_be_copied_keeps_the_scratch(at: &Stage) {
     let wait = "echo x >kept; touch /run/lab/shared/made; until [ -e /run/lab/shared/planted ]; do sleep 0.1; done";
     let job = at.submit(&outs.each_ref().map(String::as_str), &format!("{body}\n{wait}"));
     wait::until_true("the job has made its files", SOON, || at.lab.shared().join("made").exists()).unwrap();
-    // Files of bob whose mode lets alice read them, and which she still cannot open.
+    // Files owned by bob whose mode lets alice read them, but which she still cannot open.
     let plant = format!(
         "cd /mnt/forebay/job/{job}/work; install -d -o bob -m 700 bobs; install -d -o bob -m 744 listed/d
         for file in bobs/x listed/d/x denied/x; do echo secret | install -o bob -m 644 /dev/stdin $file; done
@@ -255,7 +255,7 @@ fn jobs_share_a_destination(at: &Stage) {
     assert_eq!(files(&at.dir("replaced")), [MARKER, MANIFEST, "m.json"]);
     assert_eq!(read(at.dir("replaced/m.json")), format!("{second}\n"));
     assert_eq!(read_json(at.dir("replaced").join(MARKER))["label"], format!("lab/{second} attempt 0"));
-    // With conflict=fail, nothing is added to the results of a job that has a file of the same name.
+    // With conflict=fail, one name collision means that nothing is added to the earlier job's results.
     let before = files(&at.dir("v.attempt-0"));
     let third = at.submit(&["work: DIR/v.attempt-0/"], "echo third | tee result >more");
     at.assert_kept(third, "PARKED", &["E-OUT-EXISTS"], "work/result");

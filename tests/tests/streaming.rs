@@ -1,4 +1,4 @@
-//! What a large sequential write through a mount costs the storage hosts, by their own counters.
+//! The cost of a large sequential write to the storage hosts, measured by their own counters.
 
 use forebay_tests::{ClusterSettings, Mounted};
 

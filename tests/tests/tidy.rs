@@ -1,4 +1,4 @@
-//! The source tree keeps the rules of the house; each failure names the file, the line and the remedy.
+//! The source tree follows the repository rules. Each failure names the file, the line and the fix.
 
 use std::process::Command;
 
@@ -15,24 +15,24 @@ fn assert_none(found: &[Finding]) {
 }
 
 #[test]
-fn imports_point_up_the_list() {
+fn crate_dependencies_follow_the_layering() {
     assert_none(&tidy::arrows(&tree()));
 }
 
 #[test]
-fn files_stand_where_they_belong_and_stay_short() {
+fn file_locations_and_lengths_follow_the_rules() {
     let tree = tree();
     tidy::long_files(&tree).iter().for_each(|finding| eprintln!("getting long: {finding}"));
     assert_none(&tidy::files(&tree));
 }
 
 #[test]
-fn names_say_something() {
+fn names_avoid_vague_words() {
     assert_none(&tidy::names(&tree()));
 }
 
 #[test]
-fn cores_are_pure_and_raw_code_stays_in_its_crates() {
+fn cores_are_pure_and_unsafe_code_is_confined() {
     assert_none(&tidy::purity(&tree()));
 }
 

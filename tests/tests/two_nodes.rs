@@ -1,4 +1,4 @@
-//! Two nodes use one filesystem: what one has done the other sees, in its programs, through its kernel.
+//! Cache coherence between two nodes: applications on one see the other's changes, through the kernel's caches.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -8,14 +8,14 @@ use forebay_tests::{ClusterSettings, Mounted, User, wait};
 use serde_json::Value;
 
 const SOON: Duration = Duration::from_secs(30);
-/// What a lease can hold others up for, and a little.
+/// The longest that a lease can block other clients, plus a margin.
 const LEASE: Duration = Duration::from_secs(13);
 
 fn start() -> Mounted {
     Mounted::start(2, &ClusterSettings::default()).expect("a cluster, mounted on two nodes")
 }
 
-/// A program that does what it is told on its input, a line at a time, and says how it went.
+/// A script that runs one command per input line and prints each result.
 const HAND: &str = r#"
 import errno, fcntl, mmap, os, signal, struct, sys
 fds, maps = {}, {}
@@ -65,7 +65,7 @@ for line in sys.stdin:
     print(said if said is not None else "ok", flush=True)
 "#;
 
-/// A hand on each node, by two pipes in the folder that they share with us.
+/// A handle to the [`HAND`] script on one node, connected by two FIFOs in the shared directory.
 struct Hand {
     orders: std::fs::File,
     answers: std::io::BufReader<std::fs::File>,
@@ -85,7 +85,7 @@ impl Hand {
         let node = at.client(place);
         let child =
             node.command("/bin/bash").args(["-c", &script]).spawn(&node.log_path(&format!("hand-{number}"))).unwrap();
-        // Each end waits for the other to be opened: in the order the shell opens them.
+        // Opening a FIFO blocks until its other end is opened, so open them in the same order as the shell.
         let orders = std::fs::OpenOptions::new().write(true).open(&paths[0]).unwrap();
         let answers = std::io::BufReader::new(std::fs::File::open(&paths[1]).unwrap());
         Self { orders, answers, _child: child }
@@ -114,7 +114,7 @@ impl Hand {
 }
 
 #[test]
-fn bytes_written_mapped_appended_and_cut_off_on_one_node_are_so_on_the_other() {
+fn data_changes_are_visible_on_the_other_node() {
     let at = start();
     let (mut one, mut other) = (Hand::on(&at, 0), Hand::on(&at, 1));
     one.does("open f f O_CREAT|O_RDWR");
@@ -123,7 +123,7 @@ fn bytes_written_mapped_appended_and_cut_off_on_one_node_are_so_on_the_other() {
     assert_eq!(other.asks("pread f 0 100"), "aaaaaaaa", "neither closed nor synced");
     other.does("pwrite f 4 bbbb");
     assert_eq!(one.asks("pread f 0 100"), "aaaabbbb");
-    // Pages that a program has mapped.
+    // Mapped pages.
     one.does("map f 8");
     other.does("map f 8");
     assert_eq!(one.asks("peek f 0 8"), "aaaabbbb");
@@ -134,7 +134,7 @@ fn bytes_written_mapped_appended_and_cut_off_on_one_node_are_so_on_the_other() {
     other.does("msync f");
     assert_eq!(one.asks("peek f 0 8"), "ccaabbdd");
     assert_eq!(one.asks("pread f 0 100"), "ccaabbdd");
-    // The end of the file is where it is, not where this node last saw it.
+    // Appends go to the real end of the file, not to this node's cached size.
     one.does("open a f O_WRONLY|O_APPEND");
     other.does("open a f O_WRONLY|O_APPEND");
     for round in 0..10 {
@@ -147,7 +147,7 @@ fn bytes_written_mapped_appended_and_cut_off_on_one_node_are_so_on_the_other() {
     other.does("ftruncate f 4");
     assert_eq!(one.asks("size f"), "4");
     assert_eq!(one.asks("pread f 0 100"), "ccaa");
-    // A name: who makes it first has it, whoever has looked for it before.
+    // The first exclusive create wins, even if the other node has cached a negative lookup.
     assert_eq!(one.asks("open x new O_RDONLY"), "ENOENT");
     other.does("open x new O_CREAT|O_EXCL|O_RDWR");
     assert_eq!(one.asks("open x new O_CREAT|O_EXCL|O_RDWR"), "EEXIST");
@@ -155,7 +155,7 @@ fn bytes_written_mapped_appended_and_cut_off_on_one_node_are_so_on_the_other() {
 }
 
 #[test]
-fn what_a_kernel_keeps_of_a_directory_of_its_node_s_own_ends_before_others_change_it() {
+fn remote_changes_invalidate_a_delegated_directory() {
     let at = start();
     let (mut one, mut other) = (Hand::on(&at, 0), Hand::on(&at, 1));
     for round in 0..4 {
@@ -164,7 +164,7 @@ fn what_a_kernel_keeps_of_a_directory_of_its_node_s_own_ends_before_others_chang
         one.does(&format!("open f {dir}/a O_CREAT|O_RDWR"));
         one.does("write f x");
         one.does("close f");
-        // Names that are there, names that are not, and attributes: its kernel knows them, and asks nobody.
+        // The kernel caches positive entries, negative entries and attributes, and serves them without requests.
         for _ in 0..2 {
             assert_eq!(one.asks(&format!("size {dir}/a")), "1");
             assert_eq!(one.asks(&format!("size {dir}/b")), "ENOENT");
@@ -182,7 +182,7 @@ fn what_a_kernel_keeps_of_a_directory_of_its_node_s_own_ends_before_others_chang
         assert_eq!(one.asks(&format!("list {dir}")), "b:3");
         other.does(&format!("unlink {dir}/b"));
         assert_eq!(one.asks(&format!("size {dir}/b")), "ENOENT");
-        // While its own programs are at it all the time.
+        // The same while this node's applications keep changing the directory.
         one.tell(&format!("churn {dir} 4000"));
         for n in 0..5 {
             other.does(&format!("open f {dir}/other{n} O_CREAT|O_EXCL|O_RDWR"));
@@ -196,9 +196,10 @@ fn what_a_kernel_keeps_of_a_directory_of_its_node_s_own_ends_before_others_chang
     }
 }
 
-/// The kernel believed it for as long as it would have believed the old one, for seconds after another node had changed it.
+/// After a rename, the kernel gives the new entry the old entry's timeout. It must not stay cached for seconds after
+/// another node changes it.
 #[test]
-fn a_name_that_a_kernel_has_by_a_rename_ends_before_others_change_it() {
+fn renamed_entry_expires_before_remote_changes() {
     let at = start();
     let (mut one, mut other) = (Hand::on(&at, 0), Hand::on(&at, 1));
     other.does("mkdir theirs");
@@ -206,7 +207,7 @@ fn a_name_that_a_kernel_has_by_a_rename_ends_before_others_change_it() {
     at.client(0).shell(&User::root(), fill).unwrap();
     for (old, into) in [(400, "own/small"), (399, "theirs")] {
         one.does(&format!("rename own/large/{old} {into}/new"));
-        // It was told that there is no such name, which it believes for a second: nobody says when that is over.
+        // The kernel's negative entry for the new name lasts 1 s, and there is no event to wait for when it expires.
         std::thread::sleep(Duration::from_millis(1200));
         other.does(&format!("rename {into}/new {into}/newer"));
         assert_eq!(one.asks(&format!("size {into}/new")), "ENOENT", "{into}");
@@ -214,7 +215,7 @@ fn a_name_that_a_kernel_has_by_a_rename_ends_before_others_change_it() {
 }
 
 #[test]
-fn exactly_one_of_many_makers_on_two_nodes_gets_each_name() {
+fn concurrent_mkdir_has_exactly_one_winner() {
     let at = start();
     at.run(0, "mkdir race").unwrap();
     let make = "cd race; for i in $(seq 200); do mkdir d$i 2>/dev/null && echo d$i; done; true";
@@ -240,7 +241,7 @@ fn exactly_one_of_many_makers_on_two_nodes_gets_each_name() {
 }
 
 #[test]
-fn a_file_that_another_program_replaces_is_there_all_the_while() {
+fn file_stays_openable_while_being_replaced() {
     let at = start();
     for place in 0..2 {
         let (mut writer, mut reader) = (Hand::on(&at, 0), Hand::on(&at, place));
@@ -257,10 +258,10 @@ fn a_file_that_another_program_replaces_is_there_all_the_while() {
     }
 }
 
-/// A file stays for who has it open, and goes at once where it is only taken for open still by its shard: for a minute, so that it can be
-/// opened again without asking.
+/// An unlinked file survives while an application has it open. A deferred close, which keeps the file open at its shard
+/// for up to a minute so that reopening needs no RPC, must not delay the deletion.
 #[test]
-fn a_file_that_the_other_node_has_read_and_closed_goes_when_it_is_removed() {
+fn deferred_close_does_not_delay_deletion() {
     let at = start();
     let mut reader = Hand::on(&at, 1);
     at.run(0, "head -c 100k /dev/urandom >held; cp held read; sync").unwrap();
@@ -281,10 +282,10 @@ fn a_file_that_the_other_node_has_read_and_closed_goes_when_it_is_removed() {
     until_one_less(before - 1);
 }
 
-/// With a read cache on a node's own drive: what is read again comes from there, also when the kernel has let go of it, and
-/// what another node writes is seen all the same.
+/// With a read cache on the node's local drive, repeated reads hit it even after the page cache is dropped, and another
+/// node's writes are still visible.
 #[test]
-fn what_a_node_keeps_of_what_it_read_is_used_and_never_old() {
+fn read_cache_is_used_and_never_stale() {
     const MIB: u64 = 1 << 20;
     let at = start();
     at.run(0, "mkdir set; head -c 20M /dev/urandom >set/big; seq 900000 >set/text; for n in $(seq 40); do head -c ${n}k /dev/urandom >set/$n; done; sync")
@@ -292,7 +293,7 @@ fn what_a_node_keeps_of_what_it_read_is_used_and_never_old() {
     at.cluster.unmount(at.client(1)).unwrap();
     let refused = at.cluster.mount_command(at.client(1), ",cache=/none,cache_size=64MiB").output().unwrap();
     assert!(!refused.status.success() && refused.stderr.contains("a read cache in /none"), "{refused:?}");
-    // What the client has read around other bytes, and has in memory still, would not come from there.
+    // Disable read-around, because its in-memory cache would serve reads that should hit the read cache.
     let options = format!(",cache={},cache_size=128MiB,read_around=0", forebay_tests::paths::DISK);
     at.cluster.mount_command(at.client(1), &options).run().unwrap();
     let cache = |field: &str| {
@@ -303,9 +304,9 @@ fn what_a_node_keeps_of_what_it_read_is_used_and_never_old() {
     let sums = "find set -type f | sort | xargs sha256sum";
     let expected = at.run(0, sums).unwrap();
     assert_eq!(at.run(1, sums).unwrap(), expected);
-    // The kernel forgets the pages it has.
+    // Drops the files from the page cache.
     let forget = "for f in set/*; do dd if=$f iflag=nocache count=0 status=none; done";
-    // What comes faster than it can be written to the node's drive is not kept, until it is read again.
+    // Data that arrives faster than the local drive can write it is not cached until it is read again.
     wait::until("what is read again comes from the node's drive", SOON, || {
         let before = (cache("hit_bytes")?, cache("miss_bytes")?);
         at.run(1, forget)?;
@@ -320,10 +321,10 @@ fn what_a_node_keeps_of_what_it_read_is_used_and_never_old() {
     assert_eq!(at.run(1, sums).unwrap(), at.run(0, sums).unwrap());
 }
 
-/// A client daemon that stands still keeps others waiting for the time of its lease. What it had taken in and not made
-/// durable does not overwrite what others have written since, and whoever wrote it is told.
+/// A stalled client daemon blocks others until its lease expires. Its unsynced data must not overwrite their later
+/// writes, and the application that wrote it gets an error.
 #[test]
-fn a_client_that_stands_still_is_passed_by_and_what_it_held_back_does_not_follow() {
+fn stalled_client_loses_its_lease_and_dirty_data() {
     let at = start();
     let (mut still, mut other) = (Hand::on(&at, 0), Hand::on(&at, 1));
     still.does("open f f O_CREAT|O_RDWR");
@@ -331,7 +332,7 @@ fn a_client_that_stands_still_is_passed_by_and_what_it_held_back_does_not_follow
     still.does("fsync f");
     other.does("open f f O_RDWR");
     assert_eq!(other.asks("pread f 0 100"), "kept");
-    // While both want the file what is written goes through.
+    // Writes go straight through while the file is contended, so wait until they are buffered again.
     wait::until("what is written is held back", SOON, || {
         still.does("pwrite f 0 late");
         let said = own_program(at.client(0), "forebay")?.args(["--json", "local", "status"]).run()?;
@@ -358,14 +359,14 @@ fn a_client_that_stands_still_is_passed_by_and_what_it_held_back_does_not_follow
     })
     .unwrap();
     assert_eq!(other.asks("pread f 0 100"), "else");
-    // And it is a client like any other again.
+    // The client then works normally again.
     still.does("pwrite f 0 more");
     assert_eq!(other.asks("pread f 0 100"), "more");
 }
 
-/// The same of a directory: what was done there and not made durable is lost, in order, and whoever syncs is told.
+/// The same for a delegated directory: the unsynced tail of its operations is lost, and the next `fsync` reports that.
 #[test]
-fn a_client_that_stands_still_loses_what_it_did_in_a_directory_of_its_own() {
+fn stalled_client_loses_unsynced_directory_operations() {
     let at = start();
     let (mut still, mut other) = (Hand::on(&at, 0), Hand::on(&at, 1));
     let shell = |place, script: &str| at.client(place).shell(&User::root(), &format!("cd /mnt/forebay; {script}"));
@@ -393,14 +394,14 @@ fn a_client_that_stands_still_loses_what_it_did_in_a_directory_of_its_own() {
     assert_eq!(shell(1, "ls d").unwrap(), "kept\nother\n");
     assert_eq!(other.asks("open again d/kept O_RDONLY"), "ok");
     assert_eq!(other.asks("pread again 0 100"), "kept");
-    // And it is a client like any other again.
+    // The client then works normally again.
     still.does("open late d/late O_CREAT|O_EXCL|O_RDWR");
     still.does("pwrite late 0 now");
     assert_eq!(other.asks("open late d/late O_RDWR"), "ok");
     assert_eq!(other.asks("pread late 0 100"), "now");
 }
 
-/// Waits until a program is in the kernel waiting for a lock.
+/// Waits until a process is blocked in the kernel on a file lock.
 fn until_it_waits(at: &Mounted, place: usize, pid: &str) {
     wait::until("it waits for a lock", SOON, || {
         let call = at.client(place).shell(&User::root(), &format!("cat /proc/{pid}/syscall"))?;
@@ -412,7 +413,7 @@ fn until_it_waits(at: &Mounted, place: usize, pid: &str) {
 }
 
 #[test]
-fn locks_of_one_node_hold_on_the_other() {
+fn locks_are_enforced_across_nodes() {
     let at = start();
     let (mut one, mut other) = (Hand::on(&at, 0), Hand::on(&at, 1));
     one.does("open f f O_CREAT|O_RDWR");
@@ -427,7 +428,7 @@ fn locks_of_one_node_hold_on_the_other() {
         assert_eq!(one.asks(&format!("lock {here} f LOCK_EX|LOCK_NB")), "EAGAIN", "{here}, {there}");
         one.does(&format!("lock {here} f LOCK_UN"));
         other.does(&format!("lock {there} f LOCK_EX"));
-        // It goes with the descriptor too.
+        // Closing the descriptor also releases the lock.
         one.tell(&format!("lock {here} f LOCK_EX"));
         other.does("close f");
         assert_eq!(one.answer(), "ok", "{here}, {there}");
@@ -439,7 +440,7 @@ fn locks_of_one_node_hold_on_the_other() {
 }
 
 #[test]
-fn a_wait_for_a_lock_of_the_other_node_is_interrupted_and_ends_with_its_holder() {
+fn lock_wait_ends_on_signal_or_holder_exit() {
     let at = start();
     let (mut one, mut other, mut third) = (Hand::on(&at, 0), Hand::on(&at, 1), Hand::on(&at, 1));
     [&mut one, &mut other, &mut third].into_iter().for_each(|hand| hand.does("open f f O_CREAT|O_RDWR"));
@@ -450,7 +451,7 @@ fn a_wait_for_a_lock_of_the_other_node_is_interrupted_and_ends_with_its_holder()
         until_it_waits(&at, 1, &waiter);
         at.client(1).shell(&User::root(), &format!("kill -USR1 {waiter}")).unwrap();
         assert_eq!(other.answer(), "EINTR");
-        // Whoever was interrupted is in nobody's way.
+        // An interrupted waiter blocks no other process.
         one.does(&format!("lock {kind} f LOCK_UN"));
         third.does(&format!("lock {kind} f LOCK_EX"));
         third.does(&format!("lock {kind} f LOCK_UN"));
@@ -464,9 +465,10 @@ fn a_wait_for_a_lock_of_the_other_node_is_interrupted_and_ends_with_its_holder()
     assert_eq!(third.answer(), "ok");
 }
 
-/// A client daemon that stands still loses the locks that others want. Whoever had them cannot go on as if it had.
+/// A stalled client daemon loses the locks that others request. The former holder gets errors, so it cannot continue as
+/// if it held them.
 #[test]
-fn a_lock_that_was_lost_is_no_lock_and_its_holder_is_told() {
+fn lost_lock_gives_its_holder_eio() {
     let at = start();
     let (mut still, mut other) = (Hand::on(&at, 0), Hand::on(&at, 1));
     still.does("open f f O_CREAT|O_RDWR");
@@ -486,7 +488,7 @@ fn a_lock_that_was_lost_is_no_lock_and_its_holder_is_told() {
     assert_eq!(still.asks("lock posix f LOCK_EX|LOCK_NB"), "EIO");
     assert_eq!(other.asks("pread f 0 100"), "else");
     other.does("lock posix f LOCK_UN");
-    // Until it closes the file and begins anew.
+    // The errors last until it closes and reopens the file.
     still.does("close f");
     still.does("open f f O_RDWR");
     still.does("lock posix f LOCK_EX");
