@@ -122,7 +122,7 @@ pub enum NodeReply {
     /// The request failed.
     Failed(Fault),
     /// Reply to [`NodeRequest::Status`].
-    Status(NodeStatus),
+    Status(Box<NodeStatus>),
     /// The daemon unmounts.
     Unmounting,
     /// The call was malformed or had another protocol version.

@@ -90,7 +90,7 @@ impl Service {
         match request {
             NodeRequest::Attach(asked) => self.attach(asked).await,
             NodeRequest::Detach(asked) => self.detach(asked).await,
-            NodeRequest::Status => NodeReply::Status(self.status()),
+            NodeRequest::Status => NodeReply::Status(Box::new(self.status())),
             NodeRequest::Unmount { force } => self.unmount(force).await,
         }
     }

@@ -69,7 +69,8 @@ impl Transport {
         let mut failures = lock(&self.failures);
         match failure {
             Some(Failure { reason, unreachable }) => {
-                if failures.insert(host.to_owned(), reason.clone()).is_none() && !unreachable {
+                let is_new = failures.insert(host.to_owned(), reason.clone()).is_none();
+                if is_new && !unreachable {
                     tracing::info!(host, reason, "chunks travel over TCP instead of RDMA");
                 }
             }
