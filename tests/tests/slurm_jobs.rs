@@ -89,17 +89,24 @@ const RECORD: &str = "cd $FOREBAY_WORK/results && sha256sum * >/run/lab/shared/r
 #[test]
 fn job_stages_in_on_all_nodes_and_stages_out() {
     let at = start(false, SMALL);
-    let spoil = "chmod u+w $FOREBAY_IN_SET/large.bin; echo >>$FOREBAY_IN_SET/large.bin\n";
+    let tool = at.cold.folder(&at.lab, "set").unwrap().join("tool.sh");
+    std::fs::write(tool, "#!/bin/sh\necho the tool runs on $SLURMD_NODENAME\n").unwrap();
+    let spoil = "chmod u+w $FOREBAY_IN_SET/large.bin; echo >>$FOREBAY_IN_SET/large.bin
+        old=$FOREBAY_WORK/../in/set; chmod -R u+w $old/; echo >$old/extra
+        chmod +x $FOREBAY_IN_SET/tool.sh && srun $FOREBAY_IN_SET/tool.sh || exit 1\n";
     let id = at.submit(&format!("{IN}{SCRATCH}{OUT}"), &format!("{spoil}{WORK}{RECORD}env | grep ^FOREBAY_ | sort\n"));
     at.ends(id, "COMPLETED");
     at.assert_delivered(id, 2);
     let seen = at.output(id);
-    for line in
-        [format!("FOREBAY_WORK=/mnt/forebay/job/{id}/work"), format!("FOREBAY_IN_SET=/mnt/forebay/job/{id}/in/set")]
-    {
+    for line in [
+        format!("FOREBAY_WORK=/mnt/forebay/job/{id}/work"),
+        format!("FOREBAY_IN_SET=/mnt/forebay-datasets/job/{id}/in/set"),
+    ] {
         assert!(seen.contains(&line), "{seen}");
     }
-    assert!(seen.contains("large.bin: Operation not permitted"), "a dataset is sealed: {seen}");
+    assert!(seen.contains("large.bin: Permission denied"), "a dataset is frozen: {seen}");
+    assert!(seen.contains("extra: Permission denied"), "also on the main mount: {seen}");
+    assert!(seen.contains("the tool runs on n1") && seen.contains("the tool runs on n2"), "{seen}");
     let results = at.cold.objects.join(format!("results/{id}/n1"));
     assert_eq!(std::fs::read_to_string(&results).unwrap(), "n1\nalice\n");
     let owner = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(&results).unwrap());
