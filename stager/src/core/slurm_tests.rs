@@ -138,3 +138,17 @@ fn path_totals_span_attempts_and_restarts() {
     assert_eq!(serde_json::to_value(&report).unwrap()["paths"], expected);
     assert!(report.text.contains("3.0K by FUSE") && report.text.contains("not used: not\\nloaded"), "{}", report.text);
 }
+
+#[test]
+fn a_comment_that_slurm_refuses_is_retried_after_a_pause() {
+    let mut world = ready_world(SCRIPT);
+    world.start(7);
+    let comment = |world: &World| world.pending.iter().position(|(id, _)| id.slot == Slot::Comment);
+    let (id, _) = world.pending.remove(comment(&world).expect("the comment changes when the job starts"));
+    world.input(Input::Failed(id, user_problem("E-SLURM-REFUSED", "Access denied".into(), "ask the operator")));
+    world.list();
+    assert_eq!(comment(&world), None);
+    world.now += world.policy.backoff_ms.1;
+    world.settle();
+    assert!(world.comment(7).contains("running"), "{}", world.comment(7));
+}

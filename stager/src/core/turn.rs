@@ -154,13 +154,11 @@ impl Turn<'_> {
         match slot {
             Slot::Export(index) => self.output_refused(index, problem),
             slot if slot.stages_in() && self.record.before_ready() => self.input_refused(slot, problem),
-            // The user cannot fix the rest. Essential effects are retried after the maximum backoff; failures of
-            // comments, status files and the like are ignored.
-            Slot::Control(ControlFile::Attach) => {
-                let at_ms = self.now + self.policy.backoff_ms.1;
-                self.record.retries.push(Retry { slot, tries: 1, since_ms: self.now, at_ms, problem });
-            }
-            Slot::Remove
+            // The user cannot fix the rest. Effects that would be requested again at once are retried after the maximum
+            // backoff; failures of status files and the like are ignored.
+            Slot::Control(ControlFile::Attach)
+            | Slot::Comment
+            | Slot::Remove
             | Slot::Aside
             | Slot::DropHold(_)
             | Slot::Nodes
