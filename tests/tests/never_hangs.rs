@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use forebay_tests::cluster::{KEY, MOUNT};
+use forebay_tests::mounted::staged::DATASET_MOUNT;
 use forebay_tests::node::{NodeChild, own_program};
 use forebay_tests::{Cluster, ClusterSettings, LabError, Mounted, Node, User, wait};
 use nix::sys::signal::Signal;
@@ -139,7 +140,11 @@ fn in_time(what: &str, run: impl FnOnce() -> Result<String, LabError>) {
 }
 
 fn is_mounted(node: &Node) -> bool {
-    node.shell(&User::root(), "cat /proc/mounts").unwrap().contains(MOUNT)
+    has_mount(node, MOUNT)
+}
+
+fn has_mount(node: &Node, mountpoint: &str) -> bool {
+    node.shell(&User::root(), "cat /proc/mounts").unwrap().contains(&format!(" {mountpoint} "))
 }
 
 #[test]
@@ -149,7 +154,12 @@ fn every_wait_ends_with_every_host_dead() {
     remount(&at, 0, ",timeo=600");
     remount(&at, 1, &format!(",timeo={}", TIMEO.as_secs()));
     let (patient, hasty) = (at.client(0).clone(), at.client(1).clone());
-    hasty.shell(&User::root(), &format!("mkdir {MOUNT}/x; head -c 3000000 /dev/urandom >{MOUNT}/x/f; sync")).unwrap();
+    hasty
+        .shell(
+            &User::root(),
+            &format!("mkdir {MOUNT}/x; head -c 3000000 /dev/urandom | tee /run/lab/shared/f >{MOUNT}/x/f; sync"),
+        )
+        .unwrap();
     let killed = users(&patient, "killed");
     let interrupted = users(&patient, "interrupted");
     let open = format!(
@@ -201,13 +211,14 @@ os.fsync(f.fileno())"
         own_program(&patient, "forebay")?.args(["local", "umount", "--force"]).deadline(SOON).run()
     });
     assert!(!is_mounted(&patient));
+    assert!(!has_mount(&patient, DATASET_MOUNT));
     assert!(!stuck.wait(FEW_SECONDS).unwrap().success());
 
     // Synced data is intact once the hosts are back.
     restart_all(&mut at.cluster);
     at.clients.iter().try_for_each(|client| at.cluster.mount(client)).unwrap();
     patient
-        .shell(&User::root(), &format!("cmp -n 3000000 {MOUNT}/x/f {MOUNT}/x/f && test -d {MOUNT}/killed-stat"))
+        .shell(&User::root(), &format!("cmp -n 3000000 /run/lab/shared/f {MOUNT}/x/f && test -d {MOUNT}/killed-stat"))
         .unwrap();
 
     // A lazy unmount works while a process is blocked on the mount.
@@ -218,6 +229,7 @@ os.fsync(f.fileno())"
     assert!(!is_mounted(&patient));
     stuck.signal(Signal::SIGKILL).unwrap();
     stuck.wait(FEW_SECONDS).unwrap();
+    wait::until_true("the dataset mount follows", SOON, || !has_mount(&patient, DATASET_MOUNT)).unwrap();
 }
 
 /// The kernel lets only one process at a time change a directory, and the others wait uninterruptibly.
@@ -340,14 +352,17 @@ fn killed_client_gives_enotconn_and_can_be_remounted() {
 fn killed_client_with_open_descriptors_blocks_no_process() {
     let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
     let program = r#"
-import ctypes, os, sys
+import ctypes, errno, os, sys
 PIDFD_GETFD, daemon = 438, int(sys.argv[1])
 device = min(int(fd) for fd in os.listdir(f"/proc/{daemon}/fd") if os.path.realpath(f"/proc/{daemon}/fd/{fd}") == "/dev/fuse")
 assert ctypes.CDLL(None).syscall(PIDFD_GETFD, os.pidfd_open(daemon), device, 0) >= 0
 os.kill(daemon, 9)
 while True:
     try: os.statvfs(sys.argv[2])
-    except ConnectionAbortedError: pass
+    except OSError as error:
+        # A request in flight is aborted. It gets EIO if the kernel hands it to a killed thread, which can no longer
+        # fault in an unused page of its buffer.
+        if error.errno not in (errno.ECONNABORTED, errno.EIO): raise
 "#;
     let said = fails_in_time(at.client(0), &format!("python3 -c '{program}' $(pgrep -x forebay-client) {MOUNT}"));
     assert!(said.contains("Transport endpoint is not connected"), "{said}");
