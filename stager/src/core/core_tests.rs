@@ -66,7 +66,7 @@ fn store_outage_is_waited_out() {
 }
 
 #[test]
-fn long_store_outage_gives_up() {
+fn lasting_store_outage_gives_up() {
     let mut world = World::new();
     world.store_down = true;
     world.submit(7, SCRIPT);

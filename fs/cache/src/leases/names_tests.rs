@@ -18,7 +18,7 @@ fn learn(names: &mut Names, dir: InodeId, numbers: impl IntoIterator<Item = usiz
 }
 
 #[test]
-fn long_listing_does_not_evict_used_entries() {
+fn large_listing_does_not_evict_used_entries() {
     let mut names = Names::with_room_for(40, 80);
     learn(&mut names, InodeId(2), 0..40, Learned::Used);
     learn(&mut names, DIR, 0..1000, Learned::Ahead);

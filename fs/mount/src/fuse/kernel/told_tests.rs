@@ -25,7 +25,7 @@ fn directory_waits_for_its_entries_and_its_own_dentry() {
 }
 
 #[test]
-fn long_lived_dentries_are_found_by_directory_and_inode() {
+fn dentries_with_long_timeouts_are_found_by_directory_and_inode() {
     let (mut told, now) = (Told::default(), Instant::now());
     let (a, b, gone) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"), Bytes::from_static(b"gone"));
     assert!(told.tell(DIR, &a, Some(OTHER), now, seconds(1)));
