@@ -22,6 +22,8 @@
 //! * A restarted replica does not vote for [`ELECTION_TICKS`], until every leader lease that it confirmed earlier has
 //!   expired. [`Group::confirm`] relies on this.
 //!
+//! [`Leadership`] decides from those confirmations whether a leader may serve a read.
+//!
 //! The caller supplies randomness as a closure and time as ticks. The crate has no clock, threads or network, does not
 //! interpret entries, and does not transfer snapshots.
 #![forbid(unsafe_code)]
@@ -30,12 +32,14 @@ mod codec;
 mod group;
 mod log;
 mod members;
+mod read_lease;
 
 use forebay_types::LogPosition;
 
 pub use group::{Committed, CommittedData, ELECTION_TICKS, Group, Outcome, Refused, Standing};
 pub use log::ConsensusError;
 pub use members::{decode_members, encode_members, next_change};
+pub use read_lease::{CONFIRM_TIMEOUT_NS, Leadership, MIN_TICK_NS, READ_LEASE_NS, ReadPermit};
 
 /// The position at which a new group's log starts. It is above 0, so that an empty replica always receives a snapshot.
 pub const FIRST: LogPosition = LogPosition { index: 5, term: 5 };

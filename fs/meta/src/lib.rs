@@ -50,6 +50,7 @@
 
 mod access;
 mod acl;
+mod admission;
 mod beliefs;
 mod dir;
 mod entry;
@@ -87,6 +88,7 @@ mod tree;
 mod tx;
 mod txn;
 
+pub use admission::HOST_SESSION;
 pub use beliefs::{Beliefs, Told};
 pub use entry::{Applied, ENTRY_VERSION, Effect, Entry, Input};
 pub use errand::{Errand, Progress};

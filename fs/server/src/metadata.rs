@@ -45,8 +45,6 @@ pub(crate) use replica::Served;
 
 /// Interval between Raft ticks, for all groups.
 pub(crate) const TICK: Duration = Duration::from_millis(50);
-/// Minimum interval between ticks. A tick that comes sooner is dropped.
-pub(crate) const TICK_LEAST: Duration = Duration::from_millis(45);
 /// Capacity of the driver's queue. Senders wait while it is full.
 const QUEUE: usize = 4096;
 /// How long a new leader keeps all orphans, so that clients can register their open files. Longer than a client's

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_meta::touch::{directory_of, written};
-use forebay_meta::{Asked, Asker, Claim, Input, ShardError, Told, Unsaid, may_carry_out, read_now};
+use forebay_meta::{Asked, Asker, Claim, HOST_SESSION, Input, ShardError, Told, Unsaid, may_carry_out, read_now};
 use forebay_types::{Cred, Errno, FsId, InodeId, SessionId};
 use forebay_wire::meta::{
     Behind, LocksHeld, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, Mutation, OpenInode, PeerStep, ReadOp,
@@ -17,9 +17,6 @@ use tokio::sync::watch;
 use super::leases::Desk;
 use super::{Metadata, Served, read_lock};
 use claims::Claimant;
-
-/// The session of the hosts' own mutations. It holds no leases.
-const OWN: SessionId = SessionId(0);
 
 /// The session, registration number and credentials of a read request.
 pub(super) struct Reader<'a> {
@@ -54,24 +51,6 @@ impl Metadata {
         };
         // After the deadline the client has stopped waiting. If it retries a mutation, it gets the stored reply.
         tokio::time::timeout(deadline, answer).await.unwrap_or_else(|_| MetaReply::Error(MetaError::Busy).into())
-    }
-
-    /// Checks that a session's request may proceed: the session is registered, and the leader is not still waiting for
-    /// other sessions to reclaim their leases.
-    pub(super) fn admit(
-        &self,
-        served: &Served,
-        desk: &mut Desk,
-        session: SessionId,
-        number: u64,
-    ) -> Result<(), MetaError> {
-        if session != OWN && !desk.beliefs.table.hears(session, number) {
-            return Err(MetaError::NotIntroduced { shard: served.id });
-        }
-        if desk.beliefs.table.awaits(self.clock.nanos()) {
-            return Err(MetaError::Busy);
-        }
-        Ok(())
     }
 
     /// Registers a session with this leader. `has` lists the exclusive leases and locks that it reclaims, and is `None`
@@ -174,7 +153,7 @@ impl Metadata {
         let mut opens = served.opens();
         served.leases.with(|desk| {
             let shard = read_lock(&served.shard);
-            if let Err(error) = self.admit(served, desk, by.session, by.number) {
+            if let Err(error) = desk.beliefs.table.admit(served.id, by.session, by.number, self.clock.nanos()) {
                 return Some((MetaReply::Error(error).into(), Ok(Vec::new())));
             }
             let now = self.clock.nanos();
@@ -215,7 +194,7 @@ impl Metadata {
         // Keep the claims even if the caller times out: the mutation in flight still changes those inodes.
         let reply = self.submit_holding(served.id, term, Input::Mutate(mutation), (claims, below)).await;
         let answer = |desk: &mut Desk| {
-            if id.session == OWN {
+            if id.session == HOST_SESSION {
                 return reply.into();
             }
             let (shard, now) = (read_lock(&served.shard), self.clock.nanos());

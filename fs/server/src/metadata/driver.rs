@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use forebay_consensus::{Outcome, next_change};
+use forebay_consensus::{MIN_TICK_NS, Outcome, next_change};
 use forebay_env::{Batch, Durability, Kv};
 use forebay_meta::{Effect, Input, ReceiptKey, SPLIT_WINDOW, ShardConfig, Staging};
 use forebay_types::{HostId, ShardId};
@@ -18,7 +18,7 @@ use super::outbox::Outbox;
 use super::pulse::Pulse;
 use super::replica::{Replica, Todo, Waiter, answer};
 use super::transport::Transport;
-use super::{Crowded, TICK_LEAST, Table, TookOver, read_lock, transfer};
+use super::{Crowded, Table, TookOver, read_lock, transfer};
 use crate::clock::Clock;
 use crate::peers::SharedMap;
 use crate::placement::MapPlacement;
@@ -248,7 +248,7 @@ impl Driver {
     fn tick(&mut self) {
         let now = self.clock.nanos();
         // Do not catch up on late ticks: if election timers ran fast, leader leases would be unsafe.
-        if now.saturating_sub(self.last_tick_ns) < TICK_LEAST.as_nanos() as u64 {
+        if now.saturating_sub(self.last_tick_ns) < MIN_TICK_NS {
             return;
         }
         self.last_tick_ns = now;

@@ -112,7 +112,7 @@ impl Metadata {
         let reply = loop {
             let (outcome, over, term) = served.leases.with(|desk| {
                 let term = desk.beliefs.table.term();
-                if let Err(error) = self.admit(&served, desk, session, number) {
+                if let Err(error) = desk.beliefs.table.admit(served.id, session, number, self.clock.nanos()) {
                     return (LockOutcome::only(LockReply::Error(error)), None, term);
                 }
                 let now_ns = self.clock.nanos();

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_consensus::{Committed, CommittedData, FIRST, Group, Outcome, encode_members};
+use forebay_consensus::{Committed, CommittedData, FIRST, Group, Leadership, Outcome, encode_members};
 use forebay_env::{Batch, Kv};
 use forebay_meta::{Applied, Effect, Entry, Input, OpenTable, Shard, ShardConfig, ShardError, Staging};
 use forebay_types::{HostId, LogPosition, OpId, ShardId};
@@ -15,7 +15,7 @@ use forebay_wire::raft::Members;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::lead::{Lead, LeadState};
+use super::lead::Lead;
 use super::leases::LeaseDesk;
 use super::wants::Wants;
 use super::{AnyShard, read_lock};
@@ -220,7 +220,7 @@ impl Replica {
     pub fn hand_over(&mut self, to: HostId) {
         self.led_ticks = 0;
         self.confirmed_ns = None;
-        self.served.lead.set(LeadState { confirmed_ns: None, ..self.served.lead.get() });
+        self.served.lead.set(Leadership { confirmed_ns: None, ..self.served.lead.get() });
         self.group.hand_over(to);
     }
 
@@ -396,7 +396,7 @@ impl Replica {
         }
         let ready = self.leading.and_then(|(term, taken_over)| taken_over.then_some(term));
         let turned = self.served.lead.get().ready != ready;
-        self.served.lead.set(LeadState { leader: standing.leader, ready, confirmed_ns: self.confirmed_ns });
+        self.served.lead.set(Leadership { leader: standing.leader, ready, confirmed_ns: self.confirmed_ns });
         if turned {
             self.served.leases.turned();
         }

@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use forebay_meta::{Input, OpenTable, Shard};
+use forebay_meta::{HOST_SESSION, Input, OpenTable, Shard};
 use forebay_types::{Cred, Epoch, HostId, OpId, ShardId, Timestamp};
 use forebay_wire::cluster::ReplicaStatus;
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation};
@@ -14,7 +14,6 @@ use super::shards::Shards;
 use super::world::{FS, MS, World};
 use crate::check::news::News;
 use crate::disk::Store;
-use crate::host::OWN;
 use crate::net::Node;
 
 pub(super) type AnyShard = Shard<Store>;
@@ -114,7 +113,7 @@ impl World {
     /// attempt may also have taken effect.
     pub async fn carry_out(self: &Rc<Self>, shard: ShardId, op: MutateOp) -> MetaReply {
         let own = |sequence| {
-            let (id, op) = (OpId { session: OWN, sequence }, op.clone());
+            let (id, op) = (OpId { session: HOST_SESSION, sequence }, op.clone());
             Input::Mutate(Box::new(Mutation { fs: FS, id, acknowledged_below: 0, cred: Cred::ROOT, op }))
         };
         if let Metadata::OneCopy(_) = &self.metadata {

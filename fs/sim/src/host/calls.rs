@@ -1,15 +1,15 @@
 //! The metadata service: when a call may be answered, and which leases its reply grants. Models `server`'s
 //! `metadata/calls.rs`. There each call is a task; here all calls are polled after every event.
 
+use forebay_consensus::{CONFIRM_TIMEOUT_NS, ReadPermit};
 use forebay_meta::touch::{directory_of, moved, written};
-use forebay_meta::{Asked, Asker, Claim, Input, LocksIntroduced, Told, Unsaid, may_carry_out, read_now};
+use forebay_meta::{Asked, Asker, Claim, HOST_SESSION, Input, LocksIntroduced, Told, Unsaid, may_carry_out, read_now};
 use forebay_types::{Cred, Errno, FileKind, FsId, InodeId, LeaseMode, SessionId, ShardId};
 use forebay_wire::meta::{
     Behind, Grant, LocksHeld, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, OpenInode, ReadOp,
 };
 
-use super::lead::{CONFIRM_WAIT_NS, Permit};
-use super::{Host, OWN, Replica, Work, not_served};
+use super::{Host, Replica, Work, not_served};
 use crate::event::{Step, Timer};
 use crate::faults::InjectedBug;
 use crate::net::{Body, Node};
@@ -70,12 +70,12 @@ pub(super) enum What {
 enum Stage {
     Begin,
     /// A session is registering.
-    Join(Permit),
+    Join(ReadPermit),
     /// A read is being evaluated.
-    Look(Permit),
+    Look(ReadPermit),
     /// The reply awaits confirmation of this host's leadership.
     Confirm {
-        permit: Permit,
+        permit: ReadPermit,
         asked_ns: u64,
         until_ns: u64,
         answer: MetaAnswer,
@@ -273,7 +273,7 @@ impl Host {
                 if lead.allows(permit, asked_ns) || unasked {
                     return done(answer);
                 }
-                if now >= until_ns || !lead.is_of(permit) {
+                if now >= until_ns || !lead.is_same_term(permit) {
                     return done(not_served(call.shard, lead.leader));
                 }
                 stay(call, Stage::Confirm { permit, asked_ns, until_ns, answer })
@@ -291,7 +291,7 @@ impl Host {
         }
     }
 
-    fn join(&mut self, id: u64, call: &mut Call, permit: Permit) -> Look {
+    fn join(&mut self, id: u64, call: &mut Call, permit: ReadPermit) -> Look {
         let What::Introduce { session, leases, .. } = call.what else { return Look::Wait };
         match self.replicas[&call.shard].shard.has_joined(session).expect("the store works") {
             Some(joined) if joined || !leases => call.replied = Some(MetaReply::Done),
@@ -301,7 +301,7 @@ impl Host {
         to(call, Stage::Join(permit))
     }
 
-    fn introduce(&mut self, call: &mut Call, permit: Permit, now: u64, step: &mut Step<'_>) -> Look {
+    fn introduce(&mut self, call: &mut Call, permit: ReadPermit, now: u64, step: &mut Step<'_>) -> Look {
         let What::Introduce { fs, session, inodes, exclusive, locks, leases } = &call.what else { return Look::Wait };
         let Some(replica) = self.replicas.get_mut(&call.shard) else { return Look::Wait };
         let inodes = if step.bug == Some(InjectedBug::ForgottenOpens) { &[][..] } else { inodes.as_slice() };
@@ -330,21 +330,18 @@ impl Host {
         self.confirm(call, permit, now, answer, step)
     }
 
-    fn confirm(&self, call: &mut Call, permit: Permit, now: u64, answer: MetaAnswer, step: &mut Step<'_>) -> Look {
-        self.after(step, CONFIRM_WAIT_NS, Timer::Look);
-        to(call, Stage::Confirm { permit, asked_ns: now, until_ns: now + CONFIRM_WAIT_NS, answer })
+    fn confirm(&self, call: &mut Call, permit: ReadPermit, now: u64, answer: MetaAnswer, step: &mut Step<'_>) -> Look {
+        self.after(step, CONFIRM_TIMEOUT_NS, Timer::Look);
+        to(call, Stage::Confirm { permit, asked_ns: now, until_ns: now + CONFIRM_TIMEOUT_NS, answer })
     }
 
     /// Admits a call if its session is registered and the leader knows all other sessions' leases.
     fn admit(&mut self, call: &Call, session: SessionId, now: u64) -> Result<(), MetaError> {
         let table = &mut self.replicas.get_mut(&call.shard).ok_or(MetaError::Busy)?.beliefs.table;
-        if session != OWN && !table.hears(session, call.number) {
-            return Err(MetaError::NotIntroduced { shard: call.shard });
-        }
-        if table.awaits(now) { Err(MetaError::Busy) } else { Ok(()) }
+        table.admit(call.shard, session, call.number, now)
     }
 
-    fn look_up(&mut self, call: &mut Call, permit: Permit, now: u64, step: &mut Step<'_>) -> Look {
+    fn look_up(&mut self, call: &mut Call, permit: ReadPermit, now: u64, step: &mut Step<'_>) -> Look {
         let What::Read { fs, session, cred, op } = &call.what else { return Look::Wait };
         if let Err(error) = self.admit(call, *session, now) {
             let answer = MetaReply::Error(error).into();
@@ -381,7 +378,7 @@ impl Host {
         let (fs, shard) = (*fs, call.shard);
         let (named, session) = match input {
             Input::Mutate(mutation) => {
-                self.sessions.extend((mutation.id.session != OWN).then_some(mutation.id.session));
+                self.sessions.extend((mutation.id.session != HOST_SESSION).then_some(mutation.id.session));
                 if let Err(error) = self.admit(call, mutation.id.session, now) {
                     return refused(error);
                 }
@@ -392,8 +389,10 @@ impl Host {
             _ => (Vec::new(), None),
         };
         let Some(replica) = self.replicas.get_mut(&shard) else { return Look::Wait };
-        if matches!(input, Input::Peer(_) | Input::Split { .. }) && replica.beliefs.table.awaits(now) {
-            return refused(MetaError::Busy);
+        if matches!(input, Input::Peer(_) | Input::Split { .. })
+            && let Err(error) = replica.beliefs.table.admit_internal(now)
+        {
+            return refused(error);
         }
         // A former leader stops waiting, so that the client tries the new one.
         if replica.lead.ready != Some(replica.beliefs.table.term()) {
@@ -483,7 +482,7 @@ impl Host {
         }
         let Input::Mutate(mutation) = input else { return done(reply) };
         let session = mutation.id.session;
-        if session == OWN {
+        if session == HOST_SESSION {
             return done(reply);
         }
         let answer = Asked::of(mutation).answer(&replica.shard, &mut replica.beliefs, now, reply);

@@ -1,11 +1,11 @@
 //! The lock service: the real lock table and the calls that wait on this host. Models `server`'s `metadata/locks.rs`.
 
+use forebay_consensus::{CONFIRM_TIMEOUT_NS, ReadPermit};
 use forebay_meta::{Input, LockCaller, LockOutcome, WaitId};
 use forebay_types::{SessionId, ShardId};
 use forebay_wire::lock::{LockCall, LockRefusal, LockReply, LockRequest};
 use forebay_wire::meta::MetaError;
 
-use super::lead::{CONFIRM_WAIT_NS, Permit};
 use super::{Host, Replica, Work};
 use crate::event::{Step, Timer};
 use crate::faults::InjectedBug;
@@ -16,7 +16,7 @@ pub(super) struct LockWait {
     from: Node,
     id: u64,
     request: LockRequest,
-    permit: Permit,
+    permit: ReadPermit,
     until_ns: u64,
     stage: Stage,
 }
@@ -95,7 +95,7 @@ impl Host {
             return None;
         };
         let lead = replica.lead;
-        let confirm = |reply| Stage::Confirm(reply, now, now + CONFIRM_WAIT_NS);
+        let confirm = |reply| Stage::Confirm(reply, now, now + CONFIRM_TIMEOUT_NS);
         match &wait.stage {
             Stage::Look => {
                 let outcome = call(replica, &wait.request, now, step.bug);
@@ -107,7 +107,7 @@ impl Host {
                 self.put_into_log(wait.request.shard, outcome.first.into_iter().chain(outcome.then));
                 self.tell_lock(&outcome.gone_on);
                 if matches!(wait.stage, Stage::Confirm(..)) {
-                    self.after(step, CONFIRM_WAIT_NS, Timer::Look);
+                    self.after(step, CONFIRM_TIMEOUT_NS, Timer::Look);
                 }
                 Some(true)
             }
@@ -120,7 +120,7 @@ impl Host {
             }
             Stage::Record(_) => {
                 wait.stage = confirm(LockReply::Error(MetaError::Busy));
-                self.after(step, CONFIRM_WAIT_NS, Timer::Look);
+                self.after(step, CONFIRM_TIMEOUT_NS, Timer::Look);
                 Some(true)
             }
             Stage::Listen(true) if lead.ready.is_some() && now < wait.until_ns => {
@@ -130,7 +130,7 @@ impl Host {
             Stage::Listen(false) if lead.ready.is_some() && now < wait.until_ns => Some(false),
             Stage::Listen(_) => {
                 wait.stage = confirm(LockReply::Waits);
-                self.after(step, CONFIRM_WAIT_NS, Timer::Look);
+                self.after(step, CONFIRM_TIMEOUT_NS, Timer::Look);
                 Some(true)
             }
             Stage::Confirm(reply, asked_ns, until_ns) => {
@@ -139,7 +139,7 @@ impl Host {
                     step.send(self.node(), from, Body::LockAnswer { id, reply });
                     return None;
                 }
-                if now >= *until_ns || !lead.is_of(wait.permit) {
+                if now >= *until_ns || !lead.is_same_term(wait.permit) {
                     self.refuse_lock(wait.from, wait.id, &wait.request, step);
                     return None;
                 }
@@ -185,11 +185,10 @@ impl Host {
 fn call(replica: &mut Replica, request: &LockRequest, now: u64, bug: Option<InjectedBug>) -> LockOutcome {
     let LockRequest { shard, fs, session, number, op, answered_below, call } = request;
     let table = &mut replica.beliefs.table;
-    if !table.hears(*session, *number) {
-        return LockOutcome::only(LockReply::Error(MetaError::NotIntroduced { shard: *shard }));
-    }
-    if table.awaits(now) && bug != Some(InjectedBug::EarlyLocks) {
-        return LockOutcome::only(LockReply::Error(MetaError::Busy));
+    match table.admit(*shard, *session, *number, now) {
+        Ok(()) => {}
+        Err(MetaError::Busy) if bug == Some(InjectedBug::EarlyLocks) => {}
+        Err(error) => return LockOutcome::only(LockReply::Error(error)),
     }
     if !table.wants_leases(*session) {
         return LockOutcome::only(LockReply::Refused(LockRefusal::TooMany));

@@ -5,7 +5,6 @@
 
 mod aftermath;
 mod calls;
-mod lead;
 mod locks;
 mod members;
 mod outbox;
@@ -17,9 +16,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use forebay_cluster::Pulse;
-use forebay_consensus::{FIRST, Group, Outcome, encode_members};
+use forebay_consensus::{FIRST, Group, MIN_TICK_NS, Outcome, encode_members};
 use forebay_env::{Batch, Durability, Kv};
-use forebay_meta::{Input, OpenTable, Placement, ReceiptKey, Shard, Staging};
+use forebay_meta::{HOST_SESSION, Input, OpenTable, Placement, ReceiptKey, Shard, Staging};
 use forebay_types::{Cred, FsId, Geometry, HostId, LifetimeClass, OpId, PgId, SessionId, ShardId};
 use forebay_wire::cluster::UnwantedReplica;
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation};
@@ -39,12 +38,9 @@ use replica::Waiter;
 
 /// The filesystem of the simulation.
 pub(crate) const FS: FsId = FsId(1);
-/// The session of hosts' own mutations.
-pub(crate) const OWN: SessionId = SessionId(0);
-/// The tick interval of all groups, and the minimum gap between two ticks that count.
+/// The tick interval of all groups.
 pub(crate) const TICK_NS: u64 = 50_000_000;
 const SECOND_NS: u64 = 1_000_000_000;
-const TICK_LEAST_NS: u64 = 45_000_000;
 const CONFIRM_TICKS: u32 = 2;
 const BALANCE_TICKS: u32 = 20;
 const LEAD_TICKS: u32 = 100;
@@ -234,7 +230,7 @@ impl Host {
         // Ids must be unique: a second mutation with the same id would get the first one's reply and not run.
         let sequence = (self.clock.wall(step.now).as_nanos() as u64).max(self.last_own + 1);
         self.last_own = sequence;
-        let id = OpId { session: OWN, sequence };
+        let id = OpId { session: HOST_SESSION, sequence };
         let acknowledged_below = sequence.saturating_sub(OWN_ANSWERS_KEPT_NS);
         Input::Mutate(Box::new(Mutation { fs, id, acknowledged_below, cred: Cred::ROOT, op }))
     }
@@ -392,7 +388,7 @@ impl Host {
     fn tick(&mut self, step: &mut Step<'_>) {
         let now = self.now(step);
         // Missed ticks are not made up, because time that seems to pass too fast would break the leader lease.
-        if now.saturating_sub(self.last_tick_ns) < TICK_LEAST_NS {
+        if now.saturating_sub(self.last_tick_ns) < MIN_TICK_NS {
             return;
         }
         self.last_tick_ns = now;

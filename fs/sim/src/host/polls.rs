@@ -1,10 +1,10 @@
 //! The lease service: renewals, revocations and releases. Models `server`'s `metadata/leases.rs`.
 
+use forebay_consensus::{CONFIRM_TIMEOUT_NS, ReadPermit};
 use forebay_types::SessionId;
 use forebay_wire::lease::{Known, LeaseReply, LeaseRequest, Standing};
 
 use super::Host;
-use super::lead::{CONFIRM_WAIT_NS, Permit};
 use crate::event::{Step, Timer};
 use crate::net::{Body, Node};
 
@@ -17,7 +17,7 @@ pub(super) struct Poll {
     arrived_ns: u64,
     until_ns: u64,
     /// Set once only leadership confirmations are missing: the read permits, the request time and the deadline.
-    ending: Option<(Vec<Option<Permit>>, u64, u64)>,
+    ending: Option<(Vec<Option<ReadPermit>>, u64, u64)>,
 }
 
 impl Poll {
@@ -91,8 +91,8 @@ impl Host {
                     let replica = self.replicas.get(&known.shard).filter(|_| *good)?;
                     replica.lead.begin(poll.arrived_ns).ok()
                 };
-                poll.ending = Some((poll.shards.iter().map(permit).collect(), now, now + CONFIRM_WAIT_NS));
-                self.after(step, CONFIRM_WAIT_NS, Timer::Look);
+                poll.ending = Some((poll.shards.iter().map(permit).collect(), now, now + CONFIRM_TIMEOUT_NS));
+                self.after(step, CONFIRM_TIMEOUT_NS, Timer::Look);
             }
             match self.standings(&poll, now) {
                 Some(standings) => {
@@ -127,7 +127,7 @@ impl Host {
             let allowed = replica.lead.allows(*permit, *asked);
             match standing {
                 Some((told, revokes)) if allowed => standings.push(Standing::Good { told, revokes }),
-                Some(_) if replica.lead.is_of(*permit) && now < *until => return None,
+                Some(_) if replica.lead.is_same_term(*permit) && now < *until => return None,
                 _ => standings.push(Standing::Unknown),
             }
         }

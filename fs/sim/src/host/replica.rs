@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use forebay_consensus::{Committed, CommittedData, FIRST, Group, Outcome, decode_members, encode_members};
+use forebay_consensus::{Committed, CommittedData, FIRST, Group, Leadership, Outcome, decode_members, encode_members};
 use forebay_env::Batch;
 use forebay_meta::{
     Beliefs, Effect, Entry, Input, LeaseTable, LockBook, OpenTable, Placement, Shard, ShardConfig, Staging,
@@ -12,7 +12,6 @@ use forebay_types::{Epoch, HostId, LogPosition, OpId, ShardId, Timestamp};
 use forebay_wire::meta::{MetaError, MetaReply, TxnId};
 use forebay_wire::raft::Members;
 
-use super::lead::LeadState;
 use crate::disk::Store;
 use crate::event::Step;
 use crate::faults::InjectedBug;
@@ -48,7 +47,7 @@ pub(crate) struct Replica {
     pub opens: OpenTable,
     pub beliefs: Beliefs,
     pub book: LockBook,
-    pub lead: LeadState,
+    pub lead: Leadership,
     pub fetching: bool,
     pub led_ticks: u32,
     /// Answers for calls of this host.
@@ -90,7 +89,7 @@ impl Replica {
             opens: OpenTable::after_failover(),
             beliefs: Beliefs::default(),
             book: LockBook::default(),
-            lead: LeadState::default(),
+            lead: Leadership::default(),
             fetching: false,
             led_ticks: 0,
             answers: Vec::new(),
@@ -327,7 +326,7 @@ impl Replica {
             self.beliefs = Beliefs::new(table);
         }
         let ready = self.leading.and_then(|(term, taken_over)| taken_over.then_some(term));
-        self.lead = LeadState { leader: standing.leader, ready, confirmed_ns: self.confirmed_ns };
+        self.lead = Leadership { leader: standing.leader, ready, confirmed_ns: self.confirmed_ns };
     }
 
     /// Cuts the log where it has grown long.

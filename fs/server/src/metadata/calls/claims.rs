@@ -24,9 +24,8 @@ impl Metadata {
             let waits = served.leases.with(|desk| {
                 let now = self.clock.nanos();
                 match by {
-                    Claimant::Session(session, number) => self.admit(served, desk, session, number)?,
-                    Claimant::Shard if desk.beliefs.table.awaits(now) => return Err(MetaError::Busy),
-                    Claimant::Shard => {}
+                    Claimant::Session(session, number) => desk.beliefs.table.admit(served.id, session, number, now)?,
+                    Claimant::Shard => desk.beliefs.table.admit_internal(now)?,
                 }
                 let (term, lead) = (desk.beliefs.table.term(), served.lead.get());
                 // A deposed leader must stop waiting and redirect the client.
