@@ -35,7 +35,7 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
             eprintln!("{now}");
         }
     };
-    let checked = fs.fsck(arguments.repair, progress).await;
+    let checked = fs.checker().run(arguments.repair, progress).await;
     let paths = match &checked {
         Ok(summary) => paths(&fs, summary).await,
         Err(_) => Vec::new(),
@@ -53,7 +53,7 @@ fn is_clean(summary: &Summary) -> bool {
 async fn paths(fs: &Filesystem, summary: &Summary) -> Vec<Option<String>> {
     let mut paths = Vec::new();
     for (finding, _) in summary.findings.iter().take(PATHS_MAX) {
-        paths.push(fs.path_of_finding(finding).await);
+        paths.push(fs.checker().path_of_finding(finding).await);
     }
     paths
 }

@@ -146,9 +146,9 @@ async fn set(fs: &Filesystem, whose: &Whose, quota: Quota, output: &Output) -> a
     }
     let owner = whose.find(fs).await?;
     let counted = match owner {
-        Owner::Directory(dir) => fs.set_directory_quota(dir, quota).await?,
+        Owner::Directory(dir) => fs.quota().set_directory(dir, quota).await?,
         _ => {
-            fs.change_quota(QuotaChange::Set { owner, quota }).await?;
+            fs.quota().update(QuotaChange::Set { owner, quota }).await?;
             0
         }
     };
@@ -165,12 +165,12 @@ async fn set(fs: &Filesystem, whose: &Whose, quota: Quota, output: &Output) -> a
 async fn unset(fs: &Filesystem, whose: &Whose, output: &Output) -> anyhow::Result<()> {
     let owner = whose.find(fs).await?;
     let name = name(fs, owner).await?;
-    if !fs.quotas().await?.iter().any(|state| state.owner == owner && state.quota.is_some()) {
+    if !fs.quota().list().await?.iter().any(|state| state.owner == owner && state.quota.is_some()) {
         return Err(UsageError::NoQuota { owner: name, fs: fs.name().into() }.into());
     }
     match owner {
-        Owner::Directory(dir) => drop(fs.unset_directory_quota(dir).await?),
-        _ => fs.change_quota(QuotaChange::Unset { owner }).await?,
+        Owner::Directory(dir) => drop(fs.quota().unset_directory(dir).await?),
+        _ => fs.quota().update(QuotaChange::Unset { owner }).await?,
     }
     wait(fs, owner, |limited| !limited, "the change has not reached every shard yet").await?;
     output.print(&json!({ "owner": name }), || format!("removed the quota of {name}"));
@@ -181,7 +181,7 @@ async fn unset(fs: &Filesystem, whose: &Whose, output: &Output) -> anyhow::Resul
 async fn wait(fs: &Filesystem, owner: Owner, done: fn(bool) -> bool, late: &'static str) -> anyhow::Result<()> {
     let look = async {
         loop {
-            let usage = fs.owner_usage(&[owner]).await?;
+            let usage = fs.quota().usage(&[owner]).await?;
             if usage.first().is_some_and(|(_, limited)| done(*limited)) {
                 return Ok::<_, ClientError>(());
             }
@@ -214,15 +214,15 @@ async fn name(fs: &Filesystem, owner: Owner) -> anyhow::Result<String> {
 }
 
 async fn list(fs: &Filesystem, all: bool, output: &Output) -> anyhow::Result<()> {
-    let quotas = fs.quotas().await?;
+    let quotas = fs.quota().list().await?;
     let owners: Vec<Owner> = quotas.iter().map(|state| state.owner).collect();
-    let usage = fs.owner_usage(&owners).await?;
+    let usage = fs.quota().usage(&owners).await?;
     let mut rows = Vec::new();
     for (state, (used, limited)) in quotas.iter().zip(usage) {
         rows.push(Row { name: name(fs, state.owner).await?, used, state: Some((*state, limited)) });
     }
     if all {
-        for (owner, used) in fs.owners().await? {
+        for (owner, used) in fs.quota().owners().await? {
             if !owners.contains(&owner) {
                 rows.push(Row { name: name(fs, owner).await?, used, state: None });
             }

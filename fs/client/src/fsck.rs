@@ -20,17 +20,31 @@ const LOST_AND_FOUND: &str = "lost+found";
 /// Maximum number of directory entries searched for an inode's name.
 const SEARCHED_MAX: usize = 1 << 17;
 
+/// The calls that check a filesystem and scan its metadata. Obtained from [`Filesystem::checker`].
+#[derive(Clone, Copy)]
+pub struct Checker<'a> {
+    fs: &'a Filesystem,
+}
+
 impl Filesystem {
+    /// Returns a handle that checks and repairs the metadata.
+    #[must_use]
+    pub fn checker(&self) -> Checker<'_> {
+        Checker { fs: self }
+    }
+}
+
+impl Checker<'_> {
     /// Checks the filesystem while it is in use, and repairs it if `repair` is set. `progress` receives human-readable
     /// status messages.
     ///
     /// Fails if a shard cannot be reached within the operation's deadline. Repairs made until then remain.
-    pub async fn fsck(&self, repair: bool, mut progress: impl FnMut(&str)) -> Result<Summary, ClientError> {
-        let map = self.shards.cluster.current_map().await?;
+    pub async fn run(self, repair: bool, mut progress: impl FnMut(&str)) -> Result<Summary, ClientError> {
+        let map = self.fs.shards.cluster.current_map().await?;
         let shards: Vec<ShardId> = map.shards.iter().map(|shard| shard.id).collect();
         let size = self.rough_size(&shards).await;
         let seed = u64::from_be_bytes(crate::task::random_id()?.0[..8].try_into().unwrap_or_default());
-        let mut check = Examination::new(self.shards.fs, shards, size, repair, seed);
+        let mut check = Examination::new(self.fs.shards.fs, shards, size, repair, seed);
         let mut said = String::new();
         loop {
             let mut asked = FuturesUnordered::new();
@@ -57,26 +71,26 @@ impl Filesystem {
 
     /// Estimates the number of inodes or stripes, whichever is larger. Ignores read errors, which may come from the
     /// very damage being checked.
-    async fn rough_size(&self, shards: &[ShardId]) -> u64 {
+    async fn rough_size(self, shards: &[ShardId]) -> u64 {
         let mut inodes: u64 = 0;
         for shard in shards {
-            if let Ok(MetaReply::Statfs(part)) = self.shards.read(*shard, &Cred::ROOT, ReadOp::Statfs).await {
+            if let Ok(MetaReply::Statfs(part)) = self.fs.shards.read(*shard, &Cred::ROOT, ReadOp::Statfs).await {
                 inodes = inodes.saturating_add(part.used_inodes);
             }
         }
-        let bytes = self.space().await.map_or(0, |space| space.total_bytes.saturating_sub(space.free_bytes));
+        let bytes = self.fs.space().await.map_or(0, |space| space.total_bytes.saturating_sub(space.free_bytes));
         inodes.max(bytes >> 20)
     }
 
     /// Executes one request of the check.
-    async fn put(&self, ask: Ask) -> Result<(Ask, Answer), ClientError> {
+    async fn put(self, ask: Ask) -> Result<(Ask, Answer), ClientError> {
         let answer = match &ask {
             Ask::Pause => {
                 tokio::time::sleep(PAUSE).await;
                 Answer::Done
             }
             Ask::LostAndFound => {
-                match self.make_dir(&Cred::ROOT, self.root(), LOST_AND_FOUND.as_bytes(), 0o700).await {
+                match self.fs.make_dir(&Cred::ROOT, self.fs.root(), LOST_AND_FOUND.as_bytes(), 0o700).await {
                     Ok(attr) => Answer::Directory(attr.ino),
                     Err(ClientError::Posix(errno)) => {
                         tracing::warn!(%errno, "there is no /{LOST_AND_FOUND}, and it cannot be made");
@@ -86,7 +100,7 @@ impl Filesystem {
                 }
             }
             Ask::Read(shard, question) => {
-                match self.shards.read(*shard, &Cred::ROOT, ReadOp::Fsck(question.clone())).await {
+                match self.fs.shards.read(*shard, &Cred::ROOT, ReadOp::Fsck(question.clone())).await {
                     Ok(MetaReply::Fsck(reply)) => Answer::Reply(reply),
                     Ok(_) => return Err(ClientError::UnexpectedReply { what: "a check" }),
                     Err(ClientError::Posix(Errno::Stale)) => Answer::Stale,
@@ -95,7 +109,7 @@ impl Filesystem {
             }
             Ask::Repair(shard, repair) => {
                 tracing::info!(%shard, ?repair, "repair");
-                match self.shards.mutate(*shard, &Cred::ROOT, MutateOp::Repair(repair.clone())).await {
+                match self.fs.shards.mutate(*shard, &Cred::ROOT, MutateOp::Repair(repair.clone())).await {
                     Ok(_) => {}
                     // The next round reports what is left.
                     Err(ClientError::Posix(errno)) => tracing::warn!(%shard, ?repair, %errno, "not repaired"),
@@ -108,9 +122,9 @@ impl Filesystem {
     }
 
     /// The path that a finding refers to, or `None` if it has none or it cannot be determined.
-    pub async fn path_of_finding(&self, finding: &Finding) -> Option<String> {
+    pub async fn path_of_finding(self, finding: &Finding) -> Option<String> {
         let ino = finding.inode()?;
-        let mut path = self.path_of_any(ino).await?;
+        let mut path = self.path_of_inode(ino).await?;
         if let Some(name) = finding.name() {
             path = format!("{}/{}", path.trim_end_matches('/'), name.escape_ascii());
         }
@@ -119,14 +133,15 @@ impl Filesystem {
 
     /// Calls `found` once for each file and cold tier that holds bytes of the file. Reads the shards' extent tables, so
     /// it also finds files that are renamed meanwhile, or unlinked and still open.
-    pub async fn cold_files(&self, mut found: impl FnMut(ColdFile)) -> Result<(), ClientError> {
-        let map = self.shards.cluster.current_map().await?;
+    pub async fn cold_files(self, mut found: impl FnMut(ColdFile)) -> Result<(), ClientError> {
+        let map = self.fs.shards.cluster.current_map().await?;
         for shard in &map.shards {
             // The entries of the latest inode, which the next page may add to.
             let mut latest: Vec<ColdFile> = Vec::new();
             let mut position = Some((InodeId(0), 0));
             while let Some(from) = position {
-                let reply = self.shards.read(shard.id, &Cred::ROOT, ReadOp::Fsck(FsckRead::ColdFiles { from })).await?;
+                let reply =
+                    self.fs.shards.read(shard.id, &Cred::ROOT, ReadOp::Fsck(FsckRead::ColdFiles { from })).await?;
                 let unexpected = || ClientError::UnexpectedReply { what: "cold files" };
                 let MetaReply::Fsck(reply) = reply else { return Err(unexpected()) };
                 let FsckReply::ColdFiles { files, next } = *reply else { return Err(unexpected()) };
@@ -147,25 +162,25 @@ impl Filesystem {
     }
 
     /// The path of an inode. `None` for a file that is unlinked, or has left the directory it was created in.
-    pub async fn path_of_any(&self, ino: InodeId) -> Option<String> {
-        if ino == self.root() {
+    pub async fn path_of_inode(self, ino: InodeId) -> Option<String> {
+        if ino == self.fs.root() {
             return Some("/".into());
         }
         let dir = self.home_of(ino).await?;
-        let name = self.name_in(dir, ino, SEARCHED_MAX).await.ok()?;
-        let above = self.path_of(dir).await.ok()?;
+        let name = self.fs.name_in(dir, ino, SEARCHED_MAX).await.ok()?;
+        let above = self.fs.path_of(dir).await.ok()?;
         Some(format!("{}/{}", above.trim_end_matches('/'), name.escape_ascii()))
     }
 
     /// The parent of a directory. For a file, the directory it was created in.
-    async fn home_of(&self, ino: InodeId) -> Option<InodeId> {
+    async fn home_of(self, ino: InodeId) -> Option<InodeId> {
         let question =
             FsckRead::Look { watch: 0, inodes: vec![ino], moving: Vec::new(), txns: Vec::new(), holds: Vec::new() };
-        let reply = self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::Fsck(question)).await.ok()?;
+        let reply = self.fs.shards.read(ino.shard(), &Cred::ROOT, ReadOp::Fsck(question)).await.ok()?;
         let MetaReply::Fsck(reply) = reply else { return None };
         let FsckReply::Seen(seen) = *reply else { return None };
         let parent = seen.inodes.first()?.parent;
-        let attr = self.getattr(parent).await.ok()?;
+        let attr = self.fs.getattr(parent).await.ok()?;
         (attr.kind == FileKind::Directory && parent != ino).then_some(parent)
     }
 }

@@ -5,6 +5,9 @@
 //! back, reconstructing unavailable chunks. [`Mender`] rebuilds missing chunks. The crate knows nothing of FUSE or the
 //! drive format.
 //!
+//! Calls that applications do not make are on borrowed handles: [`Filesystem::quota`], [`Filesystem::checker`] and
+//! [`Filesystem::mover`].
+//!
 //! Metadata is cached only under leases, and [`Beholder`] is notified when one ends. A read therefore sees every write
 //! that completed before it on any node. A file is written back under an exclusive lease, and written through when
 //! several nodes write it. In delegated directories the client runs operations locally and sends its log to the shards
@@ -22,8 +25,8 @@ mod around;
 mod attributes;
 mod cluster;
 mod delegation;
+mod deprecated;
 mod error;
-mod exchange_all;
 mod file;
 mod filesystem;
 mod freed;
@@ -34,6 +37,7 @@ mod list_ahead;
 mod locks;
 mod log;
 mod mend;
+mod mover;
 mod namespace;
 mod open_ahead;
 mod opens;
@@ -43,7 +47,6 @@ mod pool;
 mod quota;
 mod read;
 mod read_cache;
-mod repack;
 mod route;
 mod session;
 mod shape;
@@ -57,14 +60,15 @@ mod write;
 
 pub use cluster::{ClientOptions, Cluster};
 pub use error::ClientError;
-pub use exchange_all::SmallFile;
 pub use file::wall_clock;
 pub use filesystem::Filesystem;
 pub use frozen::{FrozenPage, FrozenReader};
-pub use fsck::Summary;
+pub use fsck::{Checker, Summary};
 pub use leases::Beholder;
 pub use mend::{Mend, Mended, Mender};
+pub use mover::{MoverOps, SmallFile};
 pub use namespace::NewEntry;
+pub use quota::Quotas;
 pub use shape::Allocation;
 pub use task::TaskRun;
 pub use write::Written;

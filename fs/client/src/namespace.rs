@@ -4,9 +4,7 @@
 use bytes::Bytes;
 use forebay_cache::{Closed, ENTRIES_AHEAD, Learned};
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, NewMode};
-use forebay_wire::meta::{
-    DirEntry, MetaAnswer, MetaError, MetaReply, MutateOp, NewContent, NewNode, ReadOp, RenameHow,
-};
+use forebay_wire::meta::{DirEntry, MetaAnswer, MetaError, MetaReply, MutateOp, NewNode, ReadOp, RenameHow};
 
 use crate::ClientError;
 use crate::filesystem::Filesystem;
@@ -114,7 +112,7 @@ impl Filesystem {
         self.entry(reply).await
     }
 
-    async fn entry(&self, reply: MetaReply) -> Result<NewEntry, ClientError> {
+    pub(crate) async fn entry(&self, reply: MetaReply) -> Result<NewEntry, ClientError> {
         let MetaReply::Entry { ino, attr, created, .. } = reply else {
             return Err(ClientError::UnexpectedReply { what: "a name" });
         };
@@ -313,34 +311,6 @@ impl Filesystem {
     fn opened(&self, ino: InodeId) {
         let file = self.files.get(ino);
         file.lock().opens += 1;
-    }
-
-    /// Creates a file with the given owner, times and content, as the superuser. An existing file is returned
-    /// unchanged.
-    pub async fn import(
-        &self,
-        parent: InodeId,
-        name: &[u8],
-        mode: u16,
-        content: NewContent,
-    ) -> Result<NewEntry, ClientError> {
-        self.placed((parent, name), |parent| self.import_in(parent, name, mode, content.clone())).await
-    }
-
-    async fn import_in(
-        &self,
-        parent: InodeId,
-        name: &[u8],
-        mode: u16,
-        content: NewContent,
-    ) -> Result<NewEntry, ClientError> {
-        let _change = self.shards.leases.change(parent, name);
-        let name = Bytes::copy_from_slice(name);
-        let content = Some(Box::new(content));
-        let (node, mode) = (NewNode::File, mode.into());
-        let op = MutateOp::Create { parent, name, node, mode, exclusive: false, open: false, content };
-        let reply = self.shards.mutate(parent.shard(), &Cred::ROOT, op).await?;
-        self.entry(reply).await
     }
 
     /// Creates a directory.

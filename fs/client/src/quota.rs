@@ -12,14 +12,28 @@ const ASSIGNED_AT_ONCE: usize = 64;
 /// Directory entries per request.
 const NAMES_AT_ONCE: u32 = 1024;
 
+/// A filesystem's quota calls. Obtained from [`Filesystem::quota`].
+#[derive(Clone, Copy)]
+pub struct Quotas<'a> {
+    fs: &'a Filesystem,
+}
+
 impl Filesystem {
+    /// Returns a handle that sets quotas and reads usage.
+    #[must_use]
+    pub fn quota(&self) -> Quotas<'_> {
+        Quotas { fs: self }
+    }
+}
+
+impl Quotas<'_> {
     /// All quotas, in the order of their owners.
-    pub async fn quotas(&self) -> Result<Vec<QuotaState>, ClientError> {
+    pub async fn list(self) -> Result<Vec<QuotaState>, ClientError> {
         let mut all: Vec<QuotaState> = Vec::new();
         loop {
             let after = all.last().map(|state| state.owner);
             let op = ReadOp::Quotas { after, limit: limits::OWNERS_PER_MESSAGE as u32 };
-            match self.shards.read(ShardId(0), &Cred::ROOT, op).await? {
+            match self.fs.shards.read(ShardId(0), &Cred::ROOT, op).await? {
                 MetaReply::Quotas(page) if page.is_empty() => return Ok(all),
                 MetaReply::Quotas(page) => all.extend(page),
                 _ => return Err(ClientError::UnexpectedReply { what: "Quotas" }),
@@ -28,20 +42,20 @@ impl Filesystem {
     }
 
     /// One shard's usage for each owner, in order. Takes at most [`limits::OWNERS_PER_MESSAGE`] owners.
-    pub async fn owner_usage_in(&self, shard: ShardId, owners: &[Owner]) -> Result<Vec<OwnerUsage>, ClientError> {
+    pub async fn usage_in_shard(self, shard: ShardId, owners: &[Owner]) -> Result<Vec<OwnerUsage>, ClientError> {
         let op = ReadOp::OwnerUsage { owners: owners.to_vec() };
-        match self.shards.read(shard, &Cred::ROOT, op).await? {
+        match self.fs.shards.read(shard, &Cred::ROOT, op).await? {
             MetaReply::OwnerUsage(usage) if usage.len() == owners.len() => Ok(usage),
             _ => Err(ClientError::UnexpectedReply { what: "OwnerUsage" }),
         }
     }
 
     /// Each owner's usage over all shards, in order, and whether every shard enforces a limit for it.
-    pub async fn owner_usage(&self, owners: &[Owner]) -> Result<Vec<(Space, bool)>, ClientError> {
-        let map = self.shards.cluster.map().await?;
+    pub async fn usage(self, owners: &[Owner]) -> Result<Vec<(Space, bool)>, ClientError> {
+        let map = self.fs.shards.cluster.map().await?;
         let mut all = vec![(Space::default(), true); owners.len()];
         for (owners, all) in owners.chunks(limits::OWNERS_PER_MESSAGE).zip(all.chunks_mut(limits::OWNERS_PER_MESSAGE)) {
-            let asked = map.shards.iter().map(|shard| self.owner_usage_in(shard.id, owners));
+            let asked = map.shards.iter().map(|shard| self.usage_in_shard(shard.id, owners));
             for shard in futures::future::try_join_all(asked).await? {
                 for ((space, limited), usage) in all.iter_mut().zip(shard) {
                     *space = space.plus(usage.used);
@@ -53,16 +67,16 @@ impl Filesystem {
     }
 
     /// Restricts `all` to a directory's quota: its hard limits, or the soft ones where no hard limit is set.
-    pub(crate) async fn within_quota(&self, dir: InodeId, all: Statfs) -> Result<Statfs, ClientError> {
+    pub(crate) async fn within_quota(self, dir: InodeId, all: Statfs) -> Result<Statfs, ClientError> {
         let owner = Owner::Directory(dir);
         let before = dir.0.checked_sub(1).map(|before| Owner::Directory(InodeId(before)));
         let op = ReadOp::Quotas { after: before, limit: 1 };
-        let MetaReply::Quotas(found) = self.shards.read(ShardId(0), &Cred::ROOT, op).await? else {
+        let MetaReply::Quotas(found) = self.fs.shards.read(ShardId(0), &Cred::ROOT, op).await? else {
             return Err(ClientError::UnexpectedReply { what: "Quotas" });
         };
         let quota = found.first().filter(|state| state.owner == owner).and_then(|state| state.quota);
         let Some(quota) = quota else { return Ok(all) };
-        let used = self.owner_usage(&[owner]).await?.first().map_or(Space::default(), |(used, _)| *used);
+        let used = self.usage(&[owner]).await?.first().map_or(Space::default(), |(used, _)| *used);
         let mut left = all;
         if let Some(bytes) = quota.hard.bytes.or(quota.soft.bytes) {
             left.total_bytes = all.total_bytes.min(bytes);
@@ -74,14 +88,14 @@ impl Filesystem {
     }
 
     /// All owners with any usage, sorted, with that usage.
-    pub async fn owners(&self) -> Result<Vec<(Owner, Space)>, ClientError> {
-        let map = self.shards.cluster.map().await?;
+    pub async fn owners(self) -> Result<Vec<(Owner, Space)>, ClientError> {
+        let map = self.fs.shards.cluster.map().await?;
         let mut all = std::collections::BTreeMap::new();
         for shard in &map.shards {
             let mut after = None;
             loop {
                 let op = ReadOp::Owners { after, limit: limits::OWNERS_PER_MESSAGE as u32 };
-                let MetaReply::Owners(page) = self.shards.read(shard.id, &Cred::ROOT, op).await? else {
+                let MetaReply::Owners(page) = self.fs.shards.read(shard.id, &Cred::ROOT, op).await? else {
                     return Err(ClientError::UnexpectedReply { what: "Owners" });
                 };
                 let Some((last, _)) = page.last() else { break };
@@ -96,13 +110,13 @@ impl Filesystem {
     }
 
     /// Changes a quota definition.
-    pub async fn change_quota(&self, change: QuotaChange) -> Result<(), ClientError> {
-        self.share_quota(ShardId(0), change).await
+    pub async fn update(self, change: QuotaChange) -> Result<(), ClientError> {
+        self.update_shard(ShardId(0), change).await
     }
 
     /// Sends a shard a quota change, such as its budget for an owner. [`Errno::Again`] if a newer decision exists.
-    pub async fn share_quota(&self, shard: ShardId, change: QuotaChange) -> Result<(), ClientError> {
-        match self.shards.mutate(shard, &Cred::ROOT, MutateOp::Quota(change)).await? {
+    pub async fn update_shard(self, shard: ShardId, change: QuotaChange) -> Result<(), ClientError> {
+        match self.fs.shards.mutate(shard, &Cred::ROOT, MutateOp::Quota(change)).await? {
             MetaReply::Done => Ok(()),
             _ => Err(ClientError::UnexpectedReply { what: "Quota" }),
         }
@@ -110,29 +124,29 @@ impl Filesystem {
 
     /// Sets a directory quota and charges the tree to it, except subtrees with their own quotas. Returns the number of
     /// inodes assigned. Safe to repeat after an interruption.
-    pub async fn set_directory_quota(&self, dir: InodeId, quota: Quota) -> Result<u64, ClientError> {
+    pub async fn set_directory(self, dir: InodeId, quota: Quota) -> Result<u64, ClientError> {
         let (owner, above) = (Owner::Directory(dir), self.quota_above(dir).await?);
-        self.change_quota(QuotaChange::Set { owner, quota }).await?;
+        self.update(QuotaChange::Set { owner, quota }).await?;
         let told = self.assign_tree(dir, above, Some(dir)).await?;
-        self.change_quota(QuotaChange::Whole { owner }).await?;
+        self.update(QuotaChange::Whole { owner }).await?;
         Ok(told)
     }
 
     /// Removes a directory quota, and charges the tree to the nearest ancestor that has one.
-    pub async fn unset_directory_quota(&self, dir: InodeId) -> Result<u64, ClientError> {
+    pub async fn unset_directory(self, dir: InodeId) -> Result<u64, ClientError> {
         let above = self.quota_above(dir).await?;
         let told = self.assign_tree(dir, Some(dir), above).await?;
-        self.change_quota(QuotaChange::Unset { owner: Owner::Directory(dir) }).await?;
+        self.update(QuotaChange::Unset { owner: Owner::Directory(dir) }).await?;
         Ok(told)
     }
 
     /// The nearest ancestor with a quota. A directory without its own quota is charged to it.
-    async fn quota_above(&self, dir: InodeId) -> Result<Option<InodeId>, ClientError> {
-        let quotas = self.quotas().await?;
+    async fn quota_above(self, dir: InodeId) -> Result<Option<InodeId>, ClientError> {
+        let quotas = self.list().await?;
         let is_limited = |ino| quotas.iter().any(|state| state.owner == Owner::Directory(ino));
         let mut at = dir;
-        while at != self.root() {
-            at = self.parent_of(at).await?;
+        while at != self.fs.root() {
+            at = self.fs.parent_of(at).await?;
             if is_limited(at) {
                 return Ok(Some(at));
             }
@@ -142,7 +156,7 @@ impl Filesystem {
 
     /// Charges a tree to another quota. Each directory goes before its contents, so that files created meanwhile get
     /// the right quota from the start.
-    async fn assign_tree(&self, root: InodeId, from: Option<InodeId>, to: Option<InodeId>) -> Result<u64, ClientError> {
+    async fn assign_tree(self, root: InodeId, from: Option<InodeId>, to: Option<InodeId>) -> Result<u64, ClientError> {
         let mut told = 0;
         let mut todo = vec![root];
         while let Some(dir) = todo.pop() {
@@ -152,7 +166,7 @@ impl Filesystem {
             told += 1;
             let mut after = 0;
             loop {
-                let page = match self.readdir(&Cred::ROOT, dir, after, NAMES_AT_ONCE, false).await {
+                let page = match self.fs.readdir(&Cred::ROOT, dir, after, NAMES_AT_ONCE, false).await {
                     // The directory was removed since.
                     Err(ClientError::Posix(Errno::NoEntry)) => break,
                     page => page?,
@@ -178,8 +192,8 @@ impl Filesystem {
     }
 
     /// Charges an inode to another quota. Returns false if it is gone or is charged to a third quota.
-    async fn assign(&self, ino: InodeId, from: Option<InodeId>, to: Option<InodeId>) -> Result<bool, ClientError> {
-        match self.share_quota(ino.shard(), QuotaChange::Assign { ino, from, to }).await {
+    async fn assign(self, ino: InodeId, from: Option<InodeId>, to: Option<InodeId>) -> Result<bool, ClientError> {
+        match self.update_shard(ino.shard(), QuotaChange::Assign { ino, from, to }).await {
             Ok(()) => Ok(true),
             Err(ClientError::Posix(Errno::Exists | Errno::NoEntry)) => Ok(false),
             Err(error) => Err(error),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use forebay_cache::WriteBuffer;
 use forebay_erasure::compress;
-use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FrameRef, InodeId, Location, StripeRef};
+use forebay_types::{ByteRange, Cred, Errno, Extent, FrameRef, InodeId, Location, StripeRef};
 use forebay_wire::meta::{MetaReply, ReadOp};
 use forebay_wire::tier::TaskSpec;
 use futures::StreamExt;
@@ -210,7 +210,7 @@ impl Filesystem {
         Ok(found)
     }
 
-    async fn fetch(&self, part: &Extent, attempts: &mut Attempts) -> Result<Vec<Bytes>, ReadError> {
+    pub(crate) async fn fetch(&self, part: &Extent, attempts: &mut Attempts) -> Result<Vec<Bytes>, ReadError> {
         match &part.location {
             Location::Hole => Ok(zeros(0, part.range.len).into_iter().collect()),
             Location::Inline(bytes) => Ok(vec![bytes.clone()]),
@@ -230,16 +230,6 @@ impl Filesystem {
         compress::decompress(frame, &window, joined(stored)).map_err(|error| {
             tracing::error!(%error, stripe = %at.stripe, "what is stored is not what was compressed");
             ReadError::Failed(Errno::Io.into())
-        })
-    }
-
-    /// Reads one extent, whatever the file's map is by now. [`Errno::Again`] if its data was freed because nothing
-    /// references it any more. An extent in a cold tier is an error.
-    pub async fn read_extent(&self, extent: &Extent) -> Result<Bytes, ClientError> {
-        let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
-        self.fetch(extent, &mut attempts).await.map(joined).map_err(|error| match error {
-            ReadError::Gone => Errno::Again.into(),
-            ReadError::Failed(error) => error,
         })
     }
 
@@ -304,23 +294,6 @@ impl Filesystem {
         }
     }
 
-    /// Every extent of a range, and the attributes seen with the first of them.
-    pub async fn extents_of(&self, ino: InodeId, range: ByteRange) -> Result<(Attr, Vec<Extent>), ClientError> {
-        let mut at = range.offset;
-        let mut first = None;
-        let mut all = Vec::new();
-        loop {
-            let known = self.ask_extents(ino, ByteRange::between(at, range.end())).await?;
-            all.extend(known.extents.iter().cloned());
-            let attr = *first.get_or_insert(known.attr);
-            let next = known.range.end();
-            if next >= range.end().min(known.attr.size) || next <= at {
-                return Ok((attr, all));
-            }
-            at = next;
-        }
-    }
-
     /// Recalls `fetched`, which includes the cold range that a reader is waiting for.
     async fn recall_for_read(&self, file: &Arc<File>, cold: ByteRange, fetched: ByteRange) -> Result<(), ClientError> {
         let _one_at_a_time = file.recall_lock.lock().await;
@@ -344,7 +317,7 @@ fn zeros(from: u64, to: u64) -> Option<Bytes> {
 }
 
 /// Concatenates the pieces, copying only if there are several.
-fn joined(mut pieces: Vec<Bytes>) -> Bytes {
+pub(crate) fn joined(mut pieces: Vec<Bytes>) -> Bytes {
     match pieces.len() {
         1 => pieces.remove(0),
         _ => pieces.concat().into(),

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use forebay_net::{Handler, PeerInfo};
-use forebay_types::{LifetimeClass, ObjectRef, ShardId, TierId};
+use forebay_types::{Attr, LifetimeClass, ObjectRef, ShardId, TierId};
 use forebay_wire::frame::Service;
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaRequest};
 use forebay_wire::tier::{Progress, TaskState, TierReply, TierRequest};

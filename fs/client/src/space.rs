@@ -33,7 +33,7 @@ impl Filesystem {
         };
         let all = self.latest_space().await?;
         match dir {
-            Some(dir) => self.within_quota(dir, all).await,
+            Some(dir) => self.quota().within_quota(dir, all).await,
             None => Ok(all),
         }
     }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_cache::{Packed, pack};
 use forebay_direct::BufferPool;
-use forebay_types::{Attr, Cred, Errno, Extent, InodeId, LeaseMode, LifetimeClass, ShardId, limits};
+use forebay_types::{Cred, Errno, InodeId, LeaseMode, LifetimeClass, ShardId, limits};
 use forebay_wire::meta::{MutateOp, ReadOp};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -429,36 +429,7 @@ impl Filesystem {
         if let Some(known) = file.lock().known.any() {
             return Ok(known.class);
         }
-        self.lifetime_class(file.ino).await
-    }
-
-    /// Replaces the extents `expect` with others that hold the same data, and returns the new attributes.
-    /// [`Errno::Again`] if the map no longer matches `expect`. `xattr` is the name and value of an extended attribute
-    /// to set with the exchange, unless the file has no space for another one.
-    pub async fn exchange(
-        &self,
-        ino: InodeId,
-        expect: Vec<Extent>,
-        replace: Written,
-        xattr: Option<(Bytes, Bytes)>,
-    ) -> Result<Attr, ClientError> {
-        let Written { extents, receipts, stripes } = replace;
-        let op = MutateOp::Exchange { ino, expect, replace: extents, receipts, xattr };
-        let reply = match self.shards.mutate(ino.shard(), &Cred::ROOT, op).await {
-            // Slots moved to other drives during the write. The caller must start over, as if the file had changed.
-            Err(ClientError::NotDurable { .. }) => {
-                let attempts = Attempts::new(self.shards.cluster.options().timeout);
-                attempts.refresh(&self.shards.cluster).await;
-                return Err(Errno::Again.into());
-            }
-            reply => reply?,
-        };
-        stripes.into_iter().for_each(Unnamed::named);
-        let attr = namespace::expect_attr(reply)?;
-        if let Some(file) = self.files.find(ino) {
-            file.lock().known.clear();
-        }
-        Ok(attr)
+        self.mover().lifetime_class(file.ino).await
     }
 }
 

@@ -149,12 +149,12 @@ impl Packer {
     }
 
     async fn windows(&self, fs: &Filesystem, ino: InodeId) -> Result<Ended, ClientError> {
-        let class = fs.lifetime_class(ino).await?;
+        let class = fs.mover().lifetime_class(ino).await?;
         let stripe_bytes = u64::from(self.member.map.get().geometry.data) * limits::CHUNK_MAX_BYTES as u64;
         let mut at = 0;
         let mut version = None;
         loop {
-            let (attr, extents) = fs.extents_of(ino, ByteRange::new(at, WINDOW_BYTES)).await?;
+            let (attr, extents) = fs.mover().extents_of(ino, ByteRange::new(at, WINDOW_BYTES)).await?;
             if version.is_some_and(|version| version != attr.version) {
                 return Ok(Ended::Changed);
             }
@@ -203,7 +203,7 @@ impl Packer {
         // This sleep is the rate limit, so there is no event to wait for.
         tokio::time::sleep(Duration::from_millis(wait_ms)).await;
         let begun = Instant::now();
-        let attr = fs.repack(ino, class, part).await?;
+        let attr = fs.mover().repack(ino, class, part).await?;
         // Reading a part takes one request per extent, so record the latency per extent.
         let took_us = begun.elapsed().as_micros() as u64 / extents.max(1);
         self.pace.lock().unwrap_or_else(PoisonError::into_inner).took(took_us);

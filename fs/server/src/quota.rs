@@ -92,7 +92,7 @@ impl Sharing {
         let shards: Vec<ShardId> = self.fs.cluster().map().await?.shards.iter().map(|shard| shard.id).collect();
         let ask = |shard: ShardId| {
             let (fs, owners) = (&self.fs, &owners);
-            async move { (shard, tokio::time::timeout(TIMEOUT, fs.owner_usage_in(shard, owners)).await) }
+            async move { (shard, tokio::time::timeout(TIMEOUT, fs.quota().usage_in_shard(shard, owners)).await) }
         };
         let answers = futures::future::join_all(shards.iter().map(|shard| ask(*shard))).await;
         let mut before: BTreeMap<Owner, BTreeMap<ShardId, Space>> = BTreeMap::new();
@@ -138,21 +138,21 @@ async fn share_one(
     let over = state.quota.map(|quota| quota.over(used, &state.over, now)).unwrap_or_default();
     if state.quota.is_some() && over != state.over {
         tracing::info!(%owner, ?used, ?over, "soft limit");
-        ignore_absent(fs.change_quota(QuotaChange::Over { owner, over }).await)?;
+        ignore_absent(fs.quota().update(QuotaChange::Over { owner, over }).await)?;
     }
     if state.quota.is_some() && state.is_whole && used.inodes == 0 && matches!(owner, Owner::Directory(_)) {
         // An existing directory would count as one inode, so it has been removed.
         tracing::info!(%owner, "it was removed, and its quota goes too");
-        return ignore_absent(fs.change_quota(QuotaChange::Unset { owner }).await);
+        return ignore_absent(fs.quota().update(QuotaChange::Unset { owner }).await);
     }
     let limits = state.quota.map(|quota| quota.in_force(&over, now));
     let decisions = decide(limits, usage, before);
     if decisions.is_empty() && limits.is_none() {
-        return ignore_absent(fs.change_quota(QuotaChange::Forget { owner }).await);
+        return ignore_absent(fs.quota().update(QuotaChange::Forget { owner }).await);
     }
     let told = decisions.into_iter().filter(|decision| answered.contains(&decision.shard));
     let tell = |Decision { shard, after, budget }: Decision| async move {
-        let told = fs.share_quota(shard, QuotaChange::Share { owner, after, budget });
+        let told = fs.quota().update_shard(shard, QuotaChange::Share { owner, after, budget });
         match tokio::time::timeout(TIMEOUT, told).await {
             // Another leader has decided meanwhile, or the request timed out. The next round retries.
             Ok(Err(ClientError::Posix(Errno::Again))) | Err(_) => Ok(()),

@@ -151,12 +151,12 @@ impl Calls {
     /// Sets a hard quota of `bytes` on a scratch directory, unless it already has one. The quota is removed with the
     /// directory.
     async fn limit(&self, dir: InodeId, bytes: u64) -> Result<(), ClientError> {
-        let usage = self.fs.owner_usage_in(dir.shard(), &[Owner::Directory(dir)]).await?;
+        let usage = self.fs.quota().usage_in_shard(dir.shard(), &[Owner::Directory(dir)]).await?;
         if usage.iter().any(|usage| usage.budget.is_some()) {
             return Ok(());
         }
         let hard = Limits { bytes: Some(bytes), inodes: None };
-        self.fs.set_directory_quota(dir, Quota { hard, ..Quota::default() }).await.map(drop)
+        self.fs.quota().set_directory(dir, Quota { hard, ..Quota::default() }).await.map(drop)
     }
 
     /// Replaces a control file atomically: writes a temporary file and renames it over the old one.

@@ -24,7 +24,7 @@ impl Testbed {
             assert_eq!((report.damaged, report.absent), (0, 0), "host {n}: {report:?}");
         }
         let checker = self.mount("checker").await;
-        let summary = checker.fsck(false, |_| {}).await.unwrap_or_else(|error| panic!("fsck: {error}"));
+        let summary = checker.checker().run(false, |_| {}).await.unwrap_or_else(|error| panic!("fsck: {error}"));
         assert_eq!(summary.findings, []);
         assert!(summary.complete, "a shard was left out");
         checker.unmount().await.unwrap_or_else(|error| panic!("the checker's session: {error}"));

@@ -133,7 +133,7 @@ impl Detach<'_> {
     /// Returns a file's path or inode number, or `None` if it has been removed.
     async fn describe(&self, ino: InodeId) -> anyhow::Result<Option<String>> {
         // Resolve the path first: reading the directory makes a client flush a removal that it has buffered.
-        let path = self.fs.path_of_any(ino).await;
+        let path = self.fs.checker().path_of_inode(ino).await;
         match self.fs.getattr(ino).await {
             Ok(attr) if attr.nlink > 0 => Ok(Some(path.unwrap_or_else(|| format!("inode {}", ino.0)))),
             Ok(_) | Err(ClientError::Posix(Errno::NoEntry | Errno::Stale)) => Ok(None),

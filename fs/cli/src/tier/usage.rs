@@ -23,15 +23,16 @@ pub struct Usage {
 /// Scans the filesystem and returns the usage of every tier that holds file data.
 pub async fn scan(fs: &Filesystem) -> Result<BTreeMap<TierId, Usage>, ClientError> {
     let mut tiers = BTreeMap::<TierId, Usage>::new();
-    fs.cold_files(|file| {
-        let usage = tiers.entry(file.tier).or_default();
-        usage.files += 1;
-        usage.bytes += file.bytes;
-        if usage.examples.len() < EXAMPLES {
-            usage.examples.push((file.ino, file.key));
-        }
-    })
-    .await?;
+    fs.checker()
+        .cold_files(|file| {
+            let usage = tiers.entry(file.tier).or_default();
+            usage.files += 1;
+            usage.bytes += file.bytes;
+            if usage.examples.len() < EXAMPLES {
+                usage.examples.push((file.ino, file.key));
+            }
+        })
+        .await?;
     Ok(tiers)
 }
 

@@ -1,7 +1,6 @@
 //! Stores packed file data: small amounts inline, the rest in stripes on the drives.
 
-use bytes::Bytes;
-use forebay_cache::{Laid, Packed, Run, WriteBuffer, join, lay_out, lay_out_pieces, pack};
+use forebay_cache::{Laid, Packed, Run, join, lay_out, lay_out_pieces};
 use forebay_direct::BufferPool;
 use forebay_erasure::LayoutError;
 use forebay_types::{ByteRange, Codec, Errno, Extent, Geometry, InodeId, LifetimeClass, Location, StripeId, limits};
@@ -21,14 +20,14 @@ const FULL_STRIPES: u32 = 3;
 /// File data that is durable but not yet referenced by the extent map. Dropping it abandons its stripes.
 #[derive(Default)]
 pub struct Written {
-    pub(super) extents: Vec<Extent>,
+    pub(crate) extents: Vec<Extent>,
     /// Receipts that prove the stripes durable.
-    pub(super) receipts: Vec<Receipt>,
-    pub(super) stripes: Vec<Unnamed>,
+    pub(crate) receipts: Vec<Receipt>,
+    pub(crate) stripes: Vec<Unnamed>,
 }
 
 impl Written {
-    pub(super) fn extend(&mut self, more: Self) {
+    pub(crate) fn extend(&mut self, more: Self) {
         self.extents.extend(more.extents);
         self.receipts.extend(more.receipts);
         self.stripes.extend(more.stripes);
@@ -75,7 +74,7 @@ struct Retries {
 
 impl Filesystem {
     /// Writes packed parts of a file concurrently, inline or to stripes.
-    pub(super) async fn write_parts(
+    pub(crate) async fn write_parts(
         &self,
         ino: InodeId,
         class: LifetimeClass,
@@ -196,24 +195,6 @@ impl Filesystem {
         retries.attempts.pause(&error).await.map_err(|_| error)?;
         retries.attempts.refresh(&self.shards.cluster).await;
         Ok(())
-    }
-
-    /// Writes file data without committing it: a small amount inline, more into stripes of `class`. Pass the result to
-    /// [`Self::exchange`].
-    pub async fn write_stripes(
-        &self,
-        ino: InodeId,
-        class: LifetimeClass,
-        file_offset: u64,
-        data: Bytes,
-    ) -> Result<Written, ClientError> {
-        let mut buffer = WriteBuffer::default();
-        buffer.write(file_offset, data);
-        let map = self.shards.cluster.map().await?;
-        let full = usize::from(map.geometry.data) * limits::CHUNK_MAX_BYTES;
-        let mut ready = Written::default();
-        self.write_parts(ino, class, pack(&buffer, full)).await?.into_iter().for_each(|part| ready.extend(part));
-        Ok(ready)
     }
 }
 

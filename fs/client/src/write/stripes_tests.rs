@@ -1,3 +1,5 @@
+use bytes::Bytes;
+
 use super::*;
 
 fn run(at: u64, pieces: &[usize]) -> Run {

@@ -76,7 +76,7 @@ impl Service {
         let size = json.len() as u64;
         let extents = vec![Extent { range: ByteRange::new(0, size), location: Location::Inline(json) }];
         let content = NewContent { uid: 0, gid: 0, mtime: wall_clock(), size, extents, sealed: false };
-        self.fs.import(attempt, format!("{}.{PATHS}", asked.node).as_bytes(), 0o644, content).await.map(drop)
+        self.fs.mover().import(attempt, format!("{}.{PATHS}", asked.node).as_bytes(), 0o644, content).await.map(drop)
     }
 
     fn end_attachment(&self, job: u32) {

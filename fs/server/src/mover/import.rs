@@ -144,7 +144,7 @@ impl Import<'_> {
         let mode = self.owner.mode;
         let made = self
             .work
-            .on_fs(relative, |fs| async move { fs.import(parent, file.as_bytes(), mode, content).await })
+            .on_fs(relative, |fs| async move { fs.mover().import(parent, file.as_bytes(), mode, content).await })
             .await;
         let made = match made {
             Err(TierError::Filesystem { errno: Errno::NoEntry | Errno::Stale, .. }) => {

@@ -141,7 +141,7 @@ async fn fetch(
         let reason = format!("{} bytes came instead of {}", data.len(), part.range.len);
         return Err(TierError::Unavailable { url: tier.url(&part.object.key), reason });
     }
-    let written = fs.write_stripes(subject.ino, LifetimeClass::Dataset, part.range.offset, data).await;
+    let written = fs.mover().write_stripes(subject.ino, LifetimeClass::Dataset, part.range.offset, data).await;
     let written = match written {
         Ok(written) => written,
         Err(error) => return Err(subject.work.explain(fs, subject.path, error).await),

@@ -49,7 +49,7 @@ impl<'a> Subject<'a> {
     /// Returns the file's attributes and its extents in `range`, both from the same instant.
     pub async fn look(&self, range: ByteRange) -> Result<(Attr, Vec<Extent>), TierError> {
         let ino = self.ino;
-        self.work.on_fs(self.path, |fs| async move { fs.extents_of(ino, range).await }).await
+        self.work.on_fs(self.path, |fs| async move { fs.mover().extents_of(ino, range).await }).await
     }
 
     /// Reads the data of one extent.
@@ -59,7 +59,7 @@ impl<'a> Subject<'a> {
                 let tier = self.work.tier(object.tier).await?;
                 tier.get_range(&object.key, &object.etag, ByteRange::new(object.offset, piece.range.len)).await
             }
-            _ => self.work.on_fs(self.path, |fs| async move { fs.read_extent(&piece).await }).await,
+            _ => self.work.on_fs(self.path, |fs| async move { fs.mover().read_extent(&piece).await }).await,
         }
     }
 
@@ -77,7 +77,7 @@ impl<'a> Subject<'a> {
         left: Option<&Origin>,
     ) -> Result<Option<Attr>, TierError> {
         let xattr = left.map(|left| (Bytes::from_static(origin::XATTR.as_bytes()), left.encode().into()));
-        match fs.exchange(self.ino, expect, replace, xattr).await {
+        match fs.mover().exchange(self.ino, expect, replace, xattr).await {
             Ok(attr) => Ok(Some(attr)),
             Err(error) if is_again(&error) => Ok(None),
             Err(error) => Err(self.work.explain(fs, self.path, error).await),

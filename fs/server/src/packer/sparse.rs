@@ -101,7 +101,7 @@ impl Packer {
     }
 
     async fn move_out(&self, fs: &Filesystem, ino: InodeId, extents: &[Extent]) -> Result<(), ClientError> {
-        let class = fs.lifetime_class(ino).await?;
+        let class = fs.mover().lifetime_class(ino).await?;
         let stripe_bytes = u64::from(self.member.map.get().geometry.data) * limits::CHUNK_MAX_BYTES as u64;
         for part in neighbours(extents, stripe_bytes) {
             let bytes = part.range.len;

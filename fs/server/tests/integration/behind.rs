@@ -117,7 +117,7 @@ async fn files_closed_together_share_stripes() {
     wait_clean(&one).await;
     let mut stripes = BTreeSet::new();
     for ino in files {
-        let (_, extents) = one.extents_of(ino, ByteRange::new(0, BYTES as u64)).await.unwrap();
+        let (_, extents) = one.mover().extents_of(ino, ByteRange::new(0, BYTES as u64)).await.unwrap();
         stripes.extend(extents.iter().filter_map(|extent| extent.location.stripe()).map(|at| at.stripe));
     }
     assert!(stripes.len() < FILES as usize / 2, "{FILES} files are in {} stripes", stripes.len());
@@ -219,9 +219,9 @@ async fn only_in_flight_data_exceeds_a_quota_and_none_is_lost() {
     // The client gets the delegation before the quota exists.
     make(&fs, &ROOT, dir, "first", pattern(BYTES, 0)).await.unwrap();
     let quota = Quota { hard: Limits { bytes: Some(3 << 20), inodes: None }, ..Quota::default() };
-    fs.change_quota(QuotaChange::Set { owner, quota }).await.unwrap();
+    fs.quota().update(QuotaChange::Set { owner, quota }).await.unwrap();
     let until = Instant::now() + TIMEOUT;
-    while !fs.owner_usage(&[owner]).await.unwrap()[0].1 {
+    while !fs.quota().usage(&[owner]).await.unwrap()[0].1 {
         assert!(Instant::now() < until, "no shard limits it");
         tokio::time::sleep(PAUSE).await;
     }
@@ -239,7 +239,7 @@ async fn only_in_flight_data_exceeds_a_quota_and_none_is_lost() {
     for (n, name) in (0..).zip(&made) {
         assert!(read(&other, dir, name).await == pattern(BYTES, n), "{name}");
     }
-    let used = fs.owner_usage(&[owner]).await.unwrap()[0].0.bytes;
+    let used = fs.quota().usage(&[owner]).await.unwrap()[0].0.bytes;
     assert!(used >= (made.len() * BYTES) as u64, "{used} for {}", made.len());
     // From now on the quota is enforced strictly.
     for n in 0..5 {

@@ -50,7 +50,7 @@ async fn write(fs: &Filesystem, name: &str, content: &[u8]) -> InodeId {
 
 /// Returns how many of a file's bytes are in compressed frames.
 async fn compressed_bytes(fs: &Filesystem, ino: InodeId) -> u64 {
-    let (_, extents) = fs.extents_of(ino, ByteRange::new(0, u64::MAX)).await.unwrap();
+    let (_, extents) = fs.mover().extents_of(ino, ByteRange::new(0, u64::MAX)).await.unwrap();
     let compressed = extents.iter().filter(|extent| matches!(extent.location, Location::Compressed(_)));
     compressed.map(|extent| extent.range.len).sum()
 }
@@ -83,7 +83,7 @@ async fn compressed_data_reads_back_and_savings_are_reported() {
         let saved = after.saved_bytes - before.saved_bytes;
         assert_eq!(after.bytes - before.bytes, content.len() as u64);
         assert!(saved > content.len() as u64 / 2 && saved < content.len() as u64, "{saved}");
-        let owned = fs.owner_usage(&[Owner::User(0)]).await.unwrap()[0].0;
+        let owned = fs.quota().usage(&[Owner::User(0)]).await.unwrap()[0].0;
         assert_eq!((owned.saved_bytes, owned.bytes), (after.saved_bytes, after.bytes));
         // Overwrite the middle of some frames with uncompressed data, then truncate.
         for at in [70_000, MIB - 10, 3 * MIB + 77_777] {

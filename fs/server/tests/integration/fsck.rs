@@ -69,7 +69,7 @@ async fn churn(fs: Filesystem, me: usize, dirs: Vec<InodeId>, stop: Arc<AtomicBo
 }
 
 async fn assert_clean(fs: &Filesystem) {
-    let summary = fs.fsck(false, |_| {}).await.unwrap();
+    let summary = fs.checker().run(false, |_| {}).await.unwrap();
     assert_eq!(summary.findings, []);
     assert!(summary.complete);
 }
@@ -92,7 +92,7 @@ async fn no_findings_during_namespace_churn() {
         workers.push(tokio::spawn(churn(mount, me, dirs.clone(), stop.clone())));
     }
     for round in 0..6 {
-        let summary = fs.fsck(round == 5, |_| {}).await.unwrap();
+        let summary = fs.checker().run(round == 5, |_| {}).await.unwrap();
         assert_eq!(summary.findings, [], "round {round}");
         assert!(summary.complete && summary.shards == 4 && summary.inodes >= 9, "{summary:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -224,7 +224,7 @@ async fn planted_damage_is_found_and_repaired_on_all_replicas() {
         world.restart(n).await;
     }
     let fs = world.mount("after").await;
-    let found = fs.fsck(false, |_| {}).await.unwrap().findings;
+    let found = fs.checker().run(false, |_| {}).await.unwrap().findings;
     assert!(found.iter().all(|(_, repaired)| !repaired), "{found:?}");
     let has = |wanted: fn(&Finding) -> bool| found.iter().any(|(finding, _)| wanted(finding));
     assert!(has(|f| matches!(f, Finding::Unreachable { .. })), "{found:?}");
@@ -233,10 +233,10 @@ async fn planted_damage_is_found_and_repaired_on_all_replicas() {
     assert!(has(|f| matches!(f, Finding::CookieMismatch { dir: InodeId::ROOT, .. })), "{found:?}");
     let mut paths = Vec::new();
     for (finding, _) in &found {
-        paths.extend(fs.path_of_finding(finding).await);
+        paths.extend(fs.checker().path_of_finding(finding).await);
     }
     assert!(paths.contains(&format!("/d{place}/gone-too")), "{paths:?}");
-    let repaired = fs.fsck(true, |_| {}).await.unwrap();
+    let repaired = fs.checker().run(true, |_| {}).await.unwrap();
     assert!(repaired.findings.iter().all(|(_, repaired)| *repaired), "{repaired:?}");
     assert_clean(&fs).await;
     assert!(read(&fs, &format!("/lost+found/{}", lost.0)).await == large);

@@ -419,12 +419,12 @@ async fn cold_file_scan_spans_pages_and_includes_orphans() {
     for name in ["a", "b"] {
         let extents = (0..700).map(cold).collect();
         let content = NewContent { uid: 0, gid: 0, mtime, size: 1400, sealed: false, extents };
-        world.fs.import(world.fs.root(), name.as_bytes(), 0o644, content).await.unwrap();
+        world.fs.mover().import(world.fs.root(), name.as_bytes(), 0o644, content).await.unwrap();
     }
     world.run(world.evict(ino)).await.unwrap();
     world.fs.unlink(&ROOT, world.fs.root(), b"open").await.unwrap();
     let mut found = Vec::new();
-    world.fs.cold_files(|file| found.push((file.tier, file.bytes))).await.unwrap();
+    world.fs.checker().cold_files(|file| found.push((file.tier, file.bytes))).await.unwrap();
     found.sort_unstable();
     assert_eq!(found, [(world.tier, 1), (world.tier, 700), (world.tier, 700)]);
 }

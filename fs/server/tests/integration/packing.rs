@@ -57,7 +57,7 @@ impl Scattered {
 
     async fn extents(&self, fs: &Filesystem) -> Result<Vec<Extent>, ClientError> {
         let whole = ByteRange::new(0, self.content.len() as u64);
-        Ok(fs.extents_of(self.ino, whole).await?.1)
+        Ok(fs.mover().extents_of(self.ino, whole).await?.1)
     }
 
     /// Waits until the file has at most `most` extents.
@@ -128,7 +128,7 @@ async fn random_writes_are_defragmented_and_old_stripes_erased() {
         assert!(Instant::now() < until, "{chunks} chunks are on the drives");
         tokio::time::sleep(PAUSE).await;
     }
-    let found = other.fsck(false, |_| {}).await.unwrap().findings;
+    let found = other.checker().run(false, |_| {}).await.unwrap().findings;
     assert!(found.is_empty(), "{found:?}");
     file.check(&other).await;
 }
@@ -205,7 +205,7 @@ async fn defragmentation_continues_after_its_host_dies() {
     file.check(&fs).await;
     world.restart(first).await;
     world.wait_whole(SOON).await;
-    let found = fs.fsck(false, |_| {}).await.unwrap().findings;
+    let found = fs.checker().run(false, |_| {}).await.unwrap().findings;
     assert!(found.is_empty(), "{found:?}");
     file.check(&fs).await;
 }
@@ -230,7 +230,7 @@ async fn writes_during_defragmentation_are_kept() {
     fs.release(file.ino).await.unwrap();
     file.wait_packed(&fs, 8).await;
     file.check(&fs).await;
-    let found = fs.fsck(false, |_| {}).await.unwrap().findings;
+    let found = fs.checker().run(false, |_| {}).await.unwrap().findings;
     assert!(found.is_empty(), "{found:?}");
 }
 
@@ -273,9 +273,9 @@ async fn sparse_shared_stripes_are_compacted() {
             let mut where_they_are = Vec::new();
             for n in &kept {
                 let ino = fs.lookup(&ROOT, dir, format!("f{n}").as_bytes()).await.unwrap().ino;
-                where_they_are.push(fs.extents_of(ino, ByteRange::new(0, KEPT_BYTES as u64)).await.unwrap().1);
+                where_they_are.push(fs.mover().extents_of(ino, ByteRange::new(0, KEPT_BYTES as u64)).await.unwrap().1);
             }
-            let found = fs.fsck(false, |_| {}).await.unwrap().findings;
+            let found = fs.checker().run(false, |_| {}).await.unwrap().findings;
             panic!(
                 "{} bytes are on the drives, {most} are enough; fsck: {found:?}, files: {where_they_are:#?}",
                 on_drives().await
@@ -291,6 +291,6 @@ async fn sparse_shared_stripes_are_compacted() {
         assert!(other.read_all(ino, 1 << 20).await.unwrap() == content(n), "f{n}");
         other.release(ino).await.unwrap();
     }
-    let found = other.fsck(false, |_| {}).await.unwrap().findings;
+    let found = other.checker().run(false, |_| {}).await.unwrap().findings;
     assert!(found.is_empty(), "{found:?}");
 }

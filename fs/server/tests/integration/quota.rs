@@ -24,7 +24,7 @@ fn hard(bytes: Option<u64>, inodes: Option<u64>) -> Quota {
 async fn until(what: &str, fs: &Filesystem, owner: Owner, done: impl Fn(Space, bool) -> bool) {
     let until = Instant::now() + HEARD_WITHIN;
     loop {
-        let (used, limited) = fs.owner_usage(&[owner]).await.unwrap()[0];
+        let (used, limited) = fs.quota().usage(&[owner]).await.unwrap()[0];
         if done(used, limited) {
             return;
         }
@@ -36,14 +36,14 @@ async fn until(what: &str, fs: &Filesystem, owner: Owner, done: impl Fn(Space, b
 /// Waits until no quota is defined.
 async fn definitions_go(fs: &Filesystem) {
     let gone = Instant::now() + HEARD_WITHIN;
-    while !fs.quotas().await.unwrap().is_empty() {
+    while !fs.quota().list().await.unwrap().is_empty() {
         assert!(Instant::now() < gone, "the definition stays");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 async fn limit(fs: &Filesystem, owner: Owner, quota: Quota) {
-    fs.change_quota(QuotaChange::Set { owner, quota }).await.unwrap();
+    fs.quota().update(QuotaChange::Set { owner, quota }).await.unwrap();
     until("limited", fs, owner, |_, limited| limited).await;
 }
 
@@ -92,7 +92,7 @@ async fn user_gets_exactly_the_quota_across_shards() {
         assert!(kept <= 24, "more than the limit");
     }
     assert_eq!(kept, 24, "less than the limit");
-    let (used, _) = fs.owner_usage(&[owner]).await.unwrap()[0];
+    let (used, _) = fs.quota().usage(&[owner]).await.unwrap()[0];
     assert_eq!(used.bytes, most);
     // Other users are not affected, nor are empty files.
     write(&fs, &ROOT, dirs[0], "root's", 1 << 20).await.unwrap();
@@ -128,7 +128,7 @@ async fn unlink_frees_quota_even_if_the_last_close_is_late() {
     fs.unlink(&ROOT, dir, b"large").await.unwrap();
     let closed = async {
         let refused = Instant::now() + HEARD_WITHIN;
-        while fs.owner_usage_in(dir.shard(), &[Owner::User(1000)]).await.unwrap()[0].wanted.bytes <= 4 << 20 {
+        while fs.quota().usage_in_shard(dir.shard(), &[Owner::User(1000)]).await.unwrap()[0].wanted.bytes <= 4 << 20 {
             assert!(Instant::now() < refused, "there was room for more");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -190,7 +190,7 @@ async fn delegation_overshoots_a_quota_by_at_most_its_log() {
     assert!(is_quota(&refused), "{refused:?}");
     assert!(made >= most, "{made}");
     fs.sync_names().await.unwrap();
-    assert_eq!(fs.owner_usage(&[owner]).await.unwrap()[0].0.inodes, made);
+    assert_eq!(fs.quota().usage(&[owner]).await.unwrap()[0].0.inodes, made);
     // Further creates keep failing, on this client and on another.
     let other = testbed.mount_delegating("other").await;
     for n in 0..20 {
@@ -223,11 +223,11 @@ async fn directory_quota_covers_its_tree_and_renames_into_it() {
         }
         at = directory(&fs, at, &format!("sub{depth}")).await;
     }
-    let told = fs.set_directory_quota(team, hard(Some(100_000), None)).await.unwrap();
+    let told = fs.quota().set_directory(team, hard(Some(100_000), None)).await.unwrap();
     assert_eq!(told, 1 + 4 + 20);
     let owner = Owner::Directory(team);
     until("limited", &fs, owner, |_, limited| limited).await;
-    assert_eq!(fs.owner_usage(&[owner]).await.unwrap()[0].0, Space::new(20_000, 25));
+    assert_eq!(fs.quota().usage(&[owner]).await.unwrap()[0].0, Space::new(20_000, 25));
     assert!(is_quota(&write(&fs, &alice(), at, "large", 80_001).await));
     write(&fs, &alice(), at, "just", 50_000).await.unwrap();
     // The file whose write was refused still exists, without the refused data.
@@ -237,7 +237,7 @@ async fn directory_quota_covers_its_tree_and_renames_into_it() {
     assert!(matches!(moved, Err(ClientError::Posix(Errno::Quota | Errno::CrossDevice))), "{moved:?}");
     let moved = fs.rename(&ROOT, (fs.root(), b"outside"), (team, b"outside"), RenameHow::Replace).await;
     assert!(matches!(moved, Err(ClientError::Posix(Errno::CrossDevice))), "{moved:?}");
-    assert_eq!(fs.unset_directory_quota(team).await.unwrap(), 27);
+    assert_eq!(fs.quota().unset_directory(team).await.unwrap(), 27);
     until("not limited", &fs, owner, |used, limited| !limited && used == Space::default()).await;
     write(&fs, &alice(), at, "large2", 200_000).await.unwrap();
     definitions_go(&fs).await;
@@ -250,15 +250,15 @@ async fn a_quota_below_another_limits_its_own_tree() {
     let testbed = Testbed::start(Plan::THREE).await;
     let fs = testbed.mount("client").await;
     let jobs = directory(&fs, fs.root(), "job").await;
-    fs.set_directory_quota(jobs, hard(Some(1 << 20), None)).await.unwrap();
+    fs.quota().set_directory(jobs, hard(Some(1 << 20), None)).await.unwrap();
     let work = directory(&fs, directory(&fs, jobs, "7").await, "work").await;
-    fs.set_directory_quota(work, hard(Some(100_000), None)).await.unwrap();
+    fs.quota().set_directory(work, hard(Some(100_000), None)).await.unwrap();
     let owner = Owner::Directory(work);
     until("limited", &fs, owner, |_, limited| limited).await;
     write(&fs, &alice(), work, "small", 50_000).await.unwrap();
     assert!(is_quota(&write(&fs, &alice(), work, "large", 80_000).await));
     until("counted", &fs, owner, |used, _| used.bytes >= 50_000).await;
-    fs.unset_directory_quota(work).await.unwrap();
+    fs.quota().unset_directory(work).await.unwrap();
     let above = |used: Space, _| used.bytes >= 50_000;
     until("counted above", &fs, Owner::Directory(jobs), above).await;
     fs.unmount().await.unwrap();
@@ -269,7 +269,7 @@ async fn removing_a_directory_removes_its_quota() {
     let testbed = Testbed::start(Plan::THREE).await;
     let fs = testbed.mount("client").await;
     let dir = directory(&fs, fs.root(), "job").await;
-    fs.set_directory_quota(dir, hard(Some(1 << 20), None)).await.unwrap();
+    fs.quota().set_directory(dir, hard(Some(1 << 20), None)).await.unwrap();
     until("limited", &fs, Owner::Directory(dir), |_, limited| limited).await;
     fs.rmdir(&ROOT, fs.root(), b"job").await.unwrap();
     definitions_go(&fs).await;
@@ -319,7 +319,7 @@ async fn a_soft_limit_holds_when_its_grace_is_over() {
         assert!(Instant::now() < over, "the grace never ends");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert!(fs.quotas().await.unwrap()[0].over.inodes.is_some());
+    assert!(fs.quota().list().await.unwrap()[0].over.inodes.is_some());
     for n in 0..=n - 5 {
         fs.unlink(&ROOT, dir, format!("f{n}").as_bytes()).await.ok();
     }

@@ -75,7 +75,7 @@ impl World {
 
     async fn look(&self, n: u32) -> (Attr, Vec<Extent>) {
         let ino = self.fs.lookup(&ROOT, self.dir, name(n).as_bytes()).await.unwrap().ino;
-        self.fs.extents_of(ino, ByteRange::new(0, BYTES as u64)).await.unwrap()
+        self.fs.mover().extents_of(ino, ByteRange::new(0, BYTES as u64)).await.unwrap()
     }
 
     async fn overwrite(&self, n: u32) {
@@ -137,7 +137,7 @@ async fn recalled_small_file_costs_one_request_and_evicts_cleanly() {
     // A busy machine can add hedged reads to a pass, but cannot save a request.
     let few_requests = async || world.read_scattered(FILES).await * 10 <= u64::from(FILES) * 12;
     until("a pass takes at most 1.2 requests per file", TIMEOUT, few_requests).await;
-    assert_eq!(world.fs.owner_usage(&[Owner::User(OWNER)]).await.unwrap()[0].0.bytes, total);
+    assert_eq!(world.fs.quota().usage(&[Owner::User(OWNER)]).await.unwrap()[0].0.bytes, total);
     assert_eq!(world.run(world.recall(world.dir)).await.unwrap().moved_bytes, 0);
     world.run(world.import()).await.expect("each file is still known as its object's");
 
@@ -149,7 +149,7 @@ async fn recalled_small_file_costs_one_request_and_evicts_cleanly() {
     world.read_scattered(8).await;
     world.bed.assert_sound().await;
     assert_eq!(world.run(evict(world.dir)).await.unwrap().moved_bytes, 0);
-    assert_eq!(world.fs.owner_usage(&[Owner::User(OWNER)]).await.unwrap()[0].0.bytes, 0);
+    assert_eq!(world.fs.quota().usage(&[Owner::User(OWNER)]).await.unwrap()[0].0.bytes, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -220,12 +220,12 @@ async fn exchange_all_is_atomic_and_may_span_stripes() {
         files.push(SmallFile { ino: attr.ino, expect, data: content(n), xattr: None });
     }
     world.overwrite(FILES - 1).await;
-    let refused = world.fs.exchange_all(LifetimeClass::Dataset, &files).await;
+    let refused = world.fs.mover().exchange_all(LifetimeClass::Dataset, &files).await;
     assert!(matches!(refused, Err(ClientError::Posix(Errno::Again))), "{refused:?}");
     assert_eq!(world.look(0).await.0.cold_bytes, BYTES as u64);
 
     files.pop();
-    world.fs.exchange_all(LifetimeClass::Dataset, &files).await.unwrap();
+    world.fs.mover().exchange_all(LifetimeClass::Dataset, &files).await.unwrap();
     assert_eq!(world.placement(0..FILES - 1).await.0.len(), 2);
     world.bed.assert_sound().await;
     world.bed.kill(0);

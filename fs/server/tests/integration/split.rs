@@ -58,7 +58,7 @@ async fn split(fs: &Filesystem, dir: InodeId) {
 }
 
 async fn assert_clean(fs: &Filesystem) {
-    let summary = fs.fsck(false, |_| {}).await.unwrap();
+    let summary = fs.checker().run(false, |_| {}).await.unwrap();
     assert_eq!(summary.findings, []);
     assert!(summary.complete);
 }

@@ -39,7 +39,7 @@ pub(super) async fn recall<'a>(work: &Work, files: Vec<Wanted<'a>>) -> Vec<Wante
             if fetched.is_some() { &mut batch } else { &mut left }.push(file);
             small.extend(fetched);
         }
-        match work.on_fs("", |fs| async move { fs.exchange_all(LifetimeClass::Dataset, &small).await }).await {
+        match work.on_fs("", |fs| async move { fs.mover().exchange_all(LifetimeClass::Dataset, &small).await }).await {
             Ok(()) => {
                 for file in batch.drain(..) {
                     file.counted.add(file.range.len, file.range.len);

@@ -2,19 +2,19 @@
 
 use bytes::BytesMut;
 use forebay_cache::repack::Part;
-use forebay_types::{Attr, ByteRange, Errno, InodeId, LifetimeClass};
+use forebay_types::{Attr, Errno, InodeId, LifetimeClass};
 use futures::{StreamExt, TryStreamExt};
 
+use super::MoverOps;
 use crate::ClientError;
-use crate::filesystem::Filesystem;
 
 /// Number of extents read concurrently. Kept low, because this is background work.
 const READS_AT_ONCE: usize = 4;
 
-impl Filesystem {
+impl MoverOps<'_> {
     /// Defragments one part of a file, invisibly to readers, and returns the new attributes. [`Errno::Again`] if the
     /// extent map no longer matches the part.
-    pub async fn repack(&self, ino: InodeId, class: LifetimeClass, part: Part) -> Result<Attr, ClientError> {
+    pub async fn repack(self, ino: InodeId, class: LifetimeClass, part: Part) -> Result<Attr, ClientError> {
         let mut read = futures::stream::iter(part.expect.clone())
             .map(|extent| async move {
                 let bytes = self.read_extent(&extent).await?;
@@ -28,10 +28,5 @@ impl Filesystem {
         }
         let written = self.write_stripes(ino, class, part.range.offset, data.freeze()).await?;
         self.exchange(ino, part.expect, written, None).await
-    }
-
-    /// The lifetime class of a file's stripes.
-    pub async fn lifetime_class(&self, ino: InodeId) -> Result<LifetimeClass, ClientError> {
-        Ok(self.ask_extents(ino, ByteRange::new(0, 1)).await?.class)
     }
 }

@@ -6,15 +6,15 @@ use forebay_types::{Cred, Errno, Extent, InodeId, LifetimeClass, ShardId, limits
 use forebay_wire::chunk::Receipt;
 use forebay_wire::meta::{FileExchange, MutateOp};
 
+use super::MoverOps;
 use crate::ClientError;
 use crate::cluster::Attempts;
-use crate::filesystem::Filesystem;
 use crate::pool::Unnamed;
 
 /// After this many stripes found their drives full, the filesystem counts as full.
 const FULL_STRIPES: u32 = 3;
 
-/// One file of [`Filesystem::exchange_all`].
+/// One file of [`MoverOps::exchange_all`].
 #[derive(Clone, Debug)]
 pub struct SmallFile {
     /// The file.
@@ -23,7 +23,7 @@ pub struct SmallFile {
     pub expect: Vec<Extent>,
     /// The file's bytes from offset 0: at least one, and at most [`limits::CHUNK_MAX_BYTES`].
     pub data: Bytes,
-    /// Name and value of an extended attribute to set with the exchange, as in [`Filesystem::exchange`].
+    /// Name and value of an extended attribute to set with the exchange, as in [`MoverOps::exchange`].
     pub xattr: Option<(Bytes, Bytes)>,
 }
 
@@ -36,11 +36,11 @@ struct SharedStripes {
     stripes: Vec<Unnamed>,
 }
 
-impl Filesystem {
+impl MoverOps<'_> {
     /// [`Self::write_stripes`] and [`Self::exchange`] for up to [`limits::FILES_PER_COMMIT`] different files of one
     /// shard, which then share stripes. Either all files are exchanged or none; [`Errno::Again`] means that one of them
     /// no longer has the expected extents.
-    pub async fn exchange_all(&self, class: LifetimeClass, files: &[SmallFile]) -> Result<(), ClientError> {
+    pub async fn exchange_all(self, class: LifetimeClass, files: &[SmallFile]) -> Result<(), ClientError> {
         let Some(shard) = files.first().map(|file| file.ino.shard()) else { return Ok(()) };
         let is_valid =
             |file: &SmallFile| file.ino.shard() == shard && (1..=limits::CHUNK_MAX_BYTES).contains(&file.data.len());
@@ -55,17 +55,17 @@ impl Filesystem {
             xattr: file.xattr.clone(),
         });
         let op = MutateOp::ExchangeAll { files: exchanges.collect(), receipts };
-        match self.shards.mutate(shard, &Cred::ROOT, op).await {
+        match self.fs.shards.mutate(shard, &Cred::ROOT, op).await {
             // Slots moved to other drives during the write, so the caller has to write again with a newer map.
             Err(ClientError::NotDurable { .. }) => {
-                let attempts = Attempts::new(self.shards.cluster.options().timeout);
-                attempts.refresh(&self.shards.cluster).await;
+                let attempts = Attempts::new(self.fs.shards.cluster.options().timeout);
+                attempts.refresh(&self.fs.shards.cluster).await;
                 return Err(Errno::Again.into());
             }
             reply => reply?,
         };
         stripes.into_iter().for_each(Unnamed::named);
-        for cached in files.iter().filter_map(|file| self.files.find(file.ino)) {
+        for cached in files.iter().filter_map(|file| self.fs.files.find(file.ino)) {
             cached.lock().known.clear();
         }
         Ok(())
@@ -74,22 +74,22 @@ impl Filesystem {
     /// Writes whole files into as many stripes as they need; stripes are narrower while hosts are down. A stripe that
     /// too few drives accept is replaced by another until the deadline.
     async fn write_shared_stripes(
-        &self,
+        self,
         shard: ShardId,
         class: LifetimeClass,
         files: &[SmallFile],
     ) -> Result<SharedStripes, ClientError> {
-        let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
-        let codec = self.shards.cluster.map().await?.compression(self.id()).codec();
+        let mut attempts = Attempts::new(self.fs.shards.cluster.options().timeout);
+        let codec = self.fs.shards.cluster.map().await?.compression(self.fs.id()).codec();
         let (mut written, mut full) = (SharedStripes::default(), 0);
         while written.extents.len() < files.len() {
-            let (id, geometry, stripe) = self.pool.take(&self.shards, shard, class).await?;
+            let (id, geometry, stripe) = self.fs.pool.take(&self.fs.shards, shard, class).await?;
             let runs = runs_within(&files[written.extents.len()..], usize::from(geometry.data));
             let laid = lay_out(id, geometry, &runs, codec).map_err(|error| {
                 tracing::error!(%error, "a stripe cannot be laid out");
                 ClientError::Posix(Errno::Io)
             })?;
-            match self.stripes.write(id, laid.layout, laid.data).await {
+            match self.fs.stripes.write(id, laid.layout, laid.data).await {
                 Ok(receipts) => {
                     written.extents.extend(laid.extents);
                     written.receipts.extend(receipts);
@@ -102,7 +102,7 @@ impl Filesystem {
                         return Err(error);
                     }
                     attempts.pause(&error).await.map_err(|_| error)?;
-                    attempts.refresh(&self.shards.cluster).await;
+                    attempts.refresh(&self.fs.shards.cluster).await;
                 }
             }
         }
