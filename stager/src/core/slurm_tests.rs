@@ -145,7 +145,7 @@ fn a_comment_that_slurm_refuses_is_retried_after_a_pause() {
     world.start(7);
     let comment = |world: &World| world.pending.iter().position(|(id, _)| id.slot == Slot::Comment);
     let (id, _) = world.pending.remove(comment(&world).expect("the comment changes when the job starts"));
-    world.input(Input::Failed(id, user_problem("E-SLURM-REFUSED", "Access denied".into(), "ask the operator")));
+    world.input(Input::Failed(id, user_problem("E-SLURM-REFUSED", "Access denied", "ask the operator")));
     world.list();
     assert_eq!(comment(&world), None);
     world.now += world.policy.backoff_ms.1;
