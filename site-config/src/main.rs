@@ -37,7 +37,7 @@ enum Task {
     /// bind lines for apptainer.conf. enroot: a file for /etc/enroot/mounts.d.
     Gen {
         /// What to generate.
-        what: What,
+        what: Artifact,
         #[command(flatten)]
         source: Source,
         /// systemd only: write each unit as a file into this directory instead.
@@ -63,7 +63,7 @@ impl Source {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum What {
+enum Artifact {
     #[value(name = "slurm.conf")]
     SlurmConf,
     #[value(name = "plugstack")]
@@ -124,21 +124,21 @@ fn check(path: &Path, json: bool) -> anyhow::Result<()> {
     print(&text)
 }
 
-fn produce(what: What, path: &Path, dir: Option<&Path>, json: bool) -> anyhow::Result<()> {
+fn produce(what: Artifact, path: &Path, dir: Option<&Path>, json: bool) -> anyhow::Result<()> {
     let config = SiteConfig::load(path)?;
-    if dir.is_some() && what != What::Systemd {
+    if dir.is_some() && what != Artifact::Systemd {
         bail!("--dir is for systemd's units; write the others with > FILE");
     }
     let files: Vec<(String, String)> = match what {
-        What::SlurmConf => {
+        Artifact::SlurmConf => {
             let version = slurm_version(&config);
             vec![("slurm.conf".to_owned(), generate::slurm_conf(&config, version))]
         }
-        What::Plugstack => vec![("plugstack.conf".to_owned(), generate::plugstack(&config))],
-        What::JobSubmit => vec![("job_submit.lua".to_owned(), generate::job_submit())],
-        What::Apptainer => vec![("apptainer.conf".to_owned(), generate::apptainer(&config))],
-        What::Enroot => vec![("50-forebay.fstab".to_owned(), generate::enroot(&config))],
-        What::Systemd => {
+        Artifact::Plugstack => vec![("plugstack.conf".to_owned(), generate::plugstack(&config))],
+        Artifact::JobSubmit => vec![("job_submit.lua".to_owned(), generate::job_submit())],
+        Artifact::Apptainer => vec![("apptainer.conf".to_owned(), generate::apptainer(&config))],
+        Artifact::Enroot => vec![("50-forebay.fstab".to_owned(), generate::enroot(&config))],
+        Artifact::Systemd => {
             let site = std::path::absolute(path).context("the path of site.toml")?;
             let units = generate::systemd(&config, &site.to_string_lossy());
             let titled = |unit: generate::Unit| {

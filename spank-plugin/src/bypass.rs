@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use crate::host::Host;
-use crate::options::{Chosen, PluginArgs};
+use crate::options::{PluginArgs, UserOptions};
 
 /// The user's opt-out variable: `0` disables the library, even if the job or the site enables it.
 pub const SWITCH: &str = "FOREBAY_BYPASS";
@@ -14,7 +14,7 @@ const PRELOAD: &str = "LD_PRELOAD";
 const WARNED: &str = "FOREBAY_WARNED_OF_BYPASS";
 
 /// Appends the library to the task's `LD_PRELOAD` if `--forebay-bypass` or the site asks for it.
-pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &Chosen) {
+pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &UserOptions) {
     if !chosen.bypass && !args.bypass {
         return;
     }
@@ -57,7 +57,7 @@ fn warn(host: &mut dyn Host, cause: &str) {
     }
     if host.local_task().unwrap_or(0) == 0 {
         let node = host.machine();
-        host.tell_user(&format!(
+        host.print_to_user(&format!(
             "forebay: the bypass library is not loaded on node {node}: {cause}. The job runs, with its I/O through the kernel. \
              Tell your site, or set {SWITCH}=0."
         ));

@@ -2,7 +2,7 @@ use super::*;
 use crate::host::Context;
 use crate::task::tests::Fake;
 
-const ASKED: Chosen = Chosen { spec: None, strict: false, bypass: true };
+const ASKED: UserOptions = UserOptions { spec: None, strict: false, bypass: true };
 
 fn args(words: &[&str]) -> PluginArgs {
     PluginArgs::parse(&words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>())
@@ -25,7 +25,11 @@ fn option_or_site_enables_library_unless_switched_off() {
         ("bypass=off", true, "0", false),
     ] {
         let mut host = task(&[(SWITCH, switch)]);
-        prepare(&mut host, &args(&[site, &format!("bypass_library={library}")]), &Chosen { bypass: option, ..ASKED });
+        prepare(
+            &mut host,
+            &args(&[site, &format!("bypass_library={library}")]),
+            &UserOptions { bypass: option, ..ASKED },
+        );
         assert_eq!(host.getenv(PRELOAD).as_deref(), loaded.then_some(library), "{site} {option} {switch}");
         assert!(host.told.is_empty(), "{:?}", host.told);
     }

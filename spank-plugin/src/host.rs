@@ -36,7 +36,7 @@ pub trait Host {
     /// Removes the variables that start with `prefix`, except `keep`, from the program's own environment.
     fn forget_own_env(&mut self, prefix: &str, keep: &str);
     /// Prints a line where the user sees it.
-    fn tell_user(&mut self, line: &str);
+    fn print_to_user(&mut self, line: &str);
     /// Writes an error to the program's log; commands print it.
     fn log_error(&mut self, line: &str);
 }

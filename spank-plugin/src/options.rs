@@ -14,7 +14,7 @@ pub const BYPASS: i32 = 3;
 
 /// Options the user gave.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Chosen {
+pub struct UserOptions {
     /// Text of `--forebay=`, the last one given.
     pub spec: Option<String>,
     /// Whether `--forebay-strict` was given.
@@ -24,11 +24,11 @@ pub struct Chosen {
 }
 
 /// Slurm hands options to a callback that has no handle, so they must be kept here until the next hook.
-static CHOSEN: Mutex<Chosen> = Mutex::new(Chosen { spec: None, strict: false, bypass: false });
+static USER_OPTIONS: Mutex<UserOptions> = Mutex::new(UserOptions { spec: None, strict: false, bypass: false });
 
 /// Stores one option. Returns false if the option is unknown or its value is missing.
 pub fn keep(number: i32, value: Option<&str>) -> bool {
-    let mut chosen = CHOSEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut chosen = USER_OPTIONS.lock().unwrap_or_else(PoisonError::into_inner);
     match (number, value) {
         (SPEC, Some(spec)) => chosen.spec = Some(spec.to_owned()),
         (STRICT, _) => chosen.strict = true,
@@ -39,8 +39,8 @@ pub fn keep(number: i32, value: Option<&str>) -> bool {
 }
 
 /// Returns the options stored so far.
-pub fn kept() -> Chosen {
-    CHOSEN.lock().unwrap_or_else(PoisonError::into_inner).clone()
+pub fn kept() -> UserOptions {
+    USER_OPTIONS.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
 /// Arguments of the plugin's line in `plugstack.conf`.

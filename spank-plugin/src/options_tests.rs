@@ -3,9 +3,9 @@ use std::path::Path;
 
 #[test]
 fn last_option_value_wins() {
-    assert_eq!(kept(), Chosen::default());
+    assert_eq!(kept(), UserOptions::default());
     assert!(keep(SPEC, Some("scratch")) && keep(SPEC, Some("in s3://org/set/ as=set")) && keep(STRICT, None));
-    assert_eq!(kept(), Chosen { spec: Some("in s3://org/set/ as=set".to_owned()), strict: true, bypass: false });
+    assert_eq!(kept(), UserOptions { spec: Some("in s3://org/set/ as=set".to_owned()), strict: true, bypass: false });
     assert!(keep(BYPASS, None) && kept().bypass);
     assert!(!keep(SPEC, None) && !keep(4, None));
 }

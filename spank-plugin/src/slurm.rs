@@ -142,7 +142,7 @@ impl Host for Slurm {
         }
     }
 
-    fn tell_user(&mut self, line: &str) {
+    fn print_to_user(&mut self, line: &str) {
         let line = c_string(line);
         // SAFETY: the format takes one string, which is NUL-terminated and outlives the call.
         unsafe { sys::slurm_spank_log(c"%s".as_ptr(), line.as_ptr()) };

@@ -1,8 +1,8 @@
 use super::*;
 use crate::task::tests::Fake;
 
-fn chosen(spec: &str) -> Chosen {
-    Chosen { spec: Some(spec.to_owned()), ..Chosen::default() }
+fn chosen(spec: &str) -> UserOptions {
+    UserOptions { spec: Some(spec.to_owned()), ..UserOptions::default() }
 }
 
 #[test]
@@ -13,7 +13,7 @@ fn valid_directives_pass_and_old_variables_are_cleared() {
     assert_eq!(host.forgotten, [format!("{OUR_ENV} except FOREBAY_BYPASS")]);
     // A step keeps the variables of the job it runs in.
     let mut host = Fake::new(Context::Local);
-    assert_eq!(check(&mut host, &Chosen::default()), Ok(()));
+    assert_eq!(check(&mut host, &UserOptions::default()), Ok(()));
     assert!(host.forgotten.is_empty());
 }
 

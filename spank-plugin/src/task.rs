@@ -11,7 +11,7 @@ use forebay_wire::node::{Attach, Fault, JobState, NodeReply, NodeRequest};
 
 use crate::dispatch::Refused;
 use crate::host::Host;
-use crate::options::{Chosen, PluginArgs};
+use crate::options::{PluginArgs, UserOptions};
 use crate::submit::OUR_ENV;
 
 /// Set in jobs that have directives.
@@ -23,7 +23,7 @@ const ATTACH_BUDGET: Duration = Duration::from_secs(5);
 ///
 /// A fault that the daemon reported fails the task. If Prolog left no reply from the daemon and the job uses Forebay,
 /// this asks the daemon itself, and fails the task if there is no view. A Forebay outage does not affect other jobs.
-pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &Chosen) -> Result<(), Refused> {
+pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &UserOptions) -> Result<(), Refused> {
     let wanted = chosen.strict || chosen.spec.is_some() || has_directives(host);
     let outcome = match state(host, args) {
         Ok(None) if wanted => attach(host, args),
@@ -39,7 +39,7 @@ pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &Chosen) -> Resul
     outcome.map_err(|text| {
         // All tasks on a node fail for the same reason, so only the first reports it.
         if host.local_task().unwrap_or(0) == 0 {
-            host.tell_user(&text);
+            host.print_to_user(&text);
         }
         Refused
     })
@@ -52,7 +52,7 @@ type Outcome = Result<BTreeMap<String, String>, String>;
 fn judge(host: &dyn Host, state: JobState, wanted: bool) -> Outcome {
     match state.fault {
         Some(fault) => Err(faulty(&fault)),
-        None if wanted && state.view.is_empty() => Err(no_view(host, "its state names no view")),
+        None if wanted && state.view.is_empty() => Err(no_view(host, "its state file has no view")),
         _ => Ok(state.env),
     }
 }
@@ -61,7 +61,7 @@ fn judge(host: &dyn Host, state: JobState, wanted: bool) -> Outcome {
 /// of the previous one.
 fn attach(host: &mut dyn Host, args: &PluginArgs) -> Outcome {
     let (Some(job), Some((uid, gid))) = (host.job_id(), host.owner()) else {
-        return Err(no_view(host, "Slurm does not tell whose job it is"));
+        return Err(no_view(host, "Slurm did not report the job's owner"));
     };
     let (restart, node) = (host.restart().unwrap_or(0), host.machine());
     let listed = host.getenv("SLURM_JOB_NODELIST").and_then(|list| hostlist::expand(&list).ok());
@@ -79,12 +79,12 @@ fn attach(host: &mut dyn Host, args: &PluginArgs) -> Outcome {
             Ok(env)
         }
         Ok(NodeReply::Failed(fault)) => Err(faulty(&fault)),
-        Ok(_) => Err(no_view(host, "the node's Forebay client knows no view of it")),
+        Ok(_) => Err(no_view(host, "the node's Forebay client has no view for the job")),
         Err(error) => Err(faulty(&call_fault(&error, &node))),
     }
 }
 
-fn set(host: &mut dyn Host, env: BTreeMap<String, String>, chosen: &Chosen) -> Result<(), String> {
+fn set(host: &mut dyn Host, env: BTreeMap<String, String>, chosen: &UserOptions) -> Result<(), String> {
     let ours = env.iter().filter(|(name, _)| name.starts_with(OUR_ENV)).map(|(n, v)| (n.as_str(), v.as_str()));
     ours.chain(chosen.spec.is_some().then_some((DIRECTIVES, "1")))
         .try_for_each(|(name, value)| host.setenv(name, value).map_err(|code| not_set(name, code)))
@@ -98,7 +98,7 @@ fn has_directives(host: &dyn Host) -> bool {
 /// for a fault that Prolog raised itself because it got no reply. A later attempt than Slurm reports is accepted: Slurm
 /// 22.05 always reports 0 here, while Prolog sees the real number.
 fn state(host: &dyn Host, args: &PluginArgs) -> Result<Option<JobState>, String> {
-    let job = host.job_id().ok_or("Slurm does not tell the job's id")?;
+    let job = host.job_id().ok_or("Slurm did not report the job's id")?;
     let restart = host.restart().unwrap_or(0);
     let state = StateDir::new(&args.job_dir).read(job).map_err(|error| error.to_string())?;
     let answered = |state: &JobState| !state.fault.as_ref().is_some_and(is_own);
@@ -110,14 +110,14 @@ fn faulty(fault: &Fault) -> String {
 }
 
 fn not_set(name: &str, code: i32) -> String {
-    format!("forebay: E-JOB-ENV: Slurm does not take variable {name} (error {code}). Tell your site.")
+    format!("forebay: E-JOB-ENV: Slurm rejected variable {name} (error {code}). Tell your site.")
 }
 
 fn no_view(host: &dyn Host, reason: &str) -> String {
     let (job, node) = (host.job_id().unwrap_or(0), host.machine());
     format!(
         "forebay: E-JOB-NOVIEW: job {job} asks for its data through Forebay, but node {node} does not have it: {reason}. \
-         It is ended, as it would run without its data. Submit it again, with --exclude={node} if it happens there \
+         The job was stopped so that it does not run without data. Submit it again, with --exclude={node} if it happens there \
          only, and tell your site."
     )
 }

@@ -79,7 +79,7 @@ impl Host for Fake {
     fn forget_own_env(&mut self, prefix: &str, keep: &str) {
         self.forgotten.push(format!("{prefix} except {keep}"));
     }
-    fn tell_user(&mut self, line: &str) {
+    fn print_to_user(&mut self, line: &str) {
         self.told.push(line.to_owned());
     }
     fn log_error(&mut self, line: &str) {
@@ -87,11 +87,11 @@ impl Host for Fake {
     }
 }
 
-const NOTHING: Chosen = Chosen { spec: None, strict: false, bypass: false };
-const STRICT: Chosen = Chosen { spec: None, strict: true, bypass: false };
+const NOTHING: UserOptions = UserOptions { spec: None, strict: false, bypass: false };
+const STRICT: UserOptions = UserOptions { spec: None, strict: true, bypass: false };
 
-fn spec() -> Chosen {
-    Chosen { spec: Some("scratch".to_owned()), ..NOTHING }
+fn spec() -> UserOptions {
+    UserOptions { spec: Some("scratch".to_owned()), ..NOTHING }
 }
 
 fn view() -> JobState {
@@ -119,7 +119,7 @@ fn args(dir: &Path) -> PluginArgs {
 }
 
 /// Prepares a task with the given state, if any, and no daemon.
-fn prepared(host: &mut Fake, state: Option<&JobState>, chosen: &Chosen) -> Result<(), Refused> {
+fn prepared(host: &mut Fake, state: Option<&JobState>, chosen: &UserOptions) -> Result<(), Refused> {
     prepare(host, &args(left(state).path()), chosen)
 }
 

@@ -17,12 +17,12 @@ use forebay_wire::stager::{
 use serde::Serialize;
 
 use crate::core::{printable, short_size};
-use crate::reached::{Reached, reached};
+use crate::reached::{WaitOutcome, reached};
 
 /// Maximum size of a reply, in bytes.
 const REPLY_MAX_BYTES: u64 = 256 << 20;
 /// Timeout for a reply, on top of the time for which the request itself waits.
-const PATIENCE: Duration = Duration::from_secs(330);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(330);
 
 /// Why a call got no usable reply.
 #[derive(Debug, thiserror::Error)]
@@ -88,7 +88,7 @@ impl StagerClient {
             StagerRequest::Wait { timeout_ms, .. } => Duration::from_millis(*timeout_ms),
             _ => Duration::ZERO,
         };
-        let line = self.exchange(request, PATIENCE.saturating_add(own_wait)).map_err(|error| {
+        let line = self.exchange(request, REPLY_TIMEOUT.saturating_add(own_wait)).map_err(|error| {
             let reason = match error.kind() {
                 ErrorKind::WouldBlock => "no answer in time".to_owned(),
                 _ => error.to_string(),
@@ -185,9 +185,9 @@ pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
 #[must_use]
 pub fn wait_code(job: &JobStatus, until: WaitFor) -> u8 {
     match reached(job, until) {
-        Some(Reached::Yes) => 0,
+        Some(WaitOutcome::Yes) => 0,
         None => 7,
-        Some(Reached::Never) => match job.phase {
+        Some(WaitOutcome::Never) => match job.phase {
             JobPhase::Parked | JobPhase::Done | JobPhase::Closed if until == WaitFor::Out => 6,
             _ => 5,
         },

@@ -32,7 +32,7 @@ pub struct Caller {
 
 /// A request from the server to the loop.
 #[derive(Debug)]
-pub enum Question {
+pub enum LoopRequest {
     /// The status of one job, or of all the caller's jobs.
     Status(Option<u32>),
     /// A job's report.
@@ -45,7 +45,7 @@ pub enum Question {
 
 /// The loop's reply to a request.
 #[derive(Debug)]
-pub enum Told {
+pub enum LoopReply {
     /// The status of the requested jobs.
     Jobs(Vec<JobStatus>),
     /// A job's report.
@@ -58,7 +58,7 @@ enum Event {
     Input(Input),
     List(Result<Listing, SlurmError>),
     Endings(Vec<SlurmJob>),
-    Asked(Caller, Question, oneshot::Sender<Told>),
+    Asked(Caller, LoopRequest, oneshot::Sender<LoopReply>),
 }
 
 /// The server's handle for sending requests to the loop.
@@ -70,7 +70,7 @@ pub struct Handle {
 
 impl Handle {
     /// Sends a request to the loop and returns the reply, or `None` if the loop has ended.
-    pub async fn ask(&self, caller: Caller, question: Question) -> Option<Told> {
+    pub async fn ask(&self, caller: Caller, question: LoopRequest) -> Option<LoopReply> {
         let (reply, told) = oneshot::channel();
         self.events.send(Event::Asked(caller, question, reply)).await.ok()?;
         told.await.ok()
@@ -220,7 +220,7 @@ impl Daemon {
         match list {
             Ok(listing) => {
                 if std::mem::take(&mut self.slurm_down) {
-                    tracing::info!("Slurm answers again");
+                    tracing::info!("Slurm is responding again");
                 }
                 let jobs = self.complete(listing);
                 self.step(Input::Snapshot(jobs))?;
@@ -229,7 +229,7 @@ impl Daemon {
             }
             Err(error) => {
                 if !std::mem::replace(&mut self.slurm_down, true) {
-                    tracing::warn!(%error, "Slurm's job list cannot be had; staging goes on, nothing is released");
+                    tracing::warn!(%error, "cannot get Slurm's job list; staging continues, but nothing is released");
                 }
                 Ok(())
             }
@@ -316,36 +316,41 @@ impl Daemon {
         });
     }
 
-    fn answer(&mut self, caller: Caller, question: &Question) -> Result<Told, JournalError> {
+    fn answer(&mut self, caller: Caller, question: &LoopRequest) -> Result<LoopReply, JournalError> {
         let now = self.clock.now();
         let allowed = |uid: u32| caller.uid == 0 || caller.uid == uid;
         let job = match question {
-            Question::Status(None) => {
+            LoopRequest::Status(None) => {
                 let own = self.core.records().filter(|record| allowed(record.seen.uid));
-                return Ok(Told::Jobs(own.map(|record| self.core.status(record, now)).collect()));
+                return Ok(LoopReply::Jobs(own.map(|record| self.core.status(record, now)).collect()));
             }
-            Question::Status(Some(job)) | Question::Report(job) | Question::Retry(job) | Question::Cancel(job) => *job,
+            LoopRequest::Status(Some(job))
+            | LoopRequest::Report(job)
+            | LoopRequest::Retry(job)
+            | LoopRequest::Cancel(job) => *job,
         };
         // Reply as if another user's job did not exist.
         let Some(record) = self.core.find(job).filter(|record| allowed(record.seen.uid)) else {
             let text = format!(
-                "job {job} is not known to the stager: it has no #FOREBAY lines, is another user's, or is long over"
+                "job {job} is not known to the stager: it has no #FOREBAY lines, belongs to another user, or ended long ago"
             );
-            return Ok(Told::Refused(Refusal { exit_code: 2, code: "E-JOB-UNKNOWN".into(), text }));
+            return Ok(LoopReply::Refused(Refusal { exit_code: 2, code: "E-JOB-UNKNOWN".into(), text }));
         };
         let key = record.key.clone();
         let allowed = match question {
-            Question::Report(_) => return Ok(Told::Report(Box::new(self.core.report(record, now)))),
-            Question::Status(_) => return Ok(Told::Jobs(vec![self.core.status(record, now)])),
-            Question::Retry(_) => self.core.may_retry(record).map(|()| Input::Retry(key)),
-            Question::Cancel(_) => self.core.may_cancel(record).map(|()| Input::Cancel(key)),
+            LoopRequest::Report(_) => return Ok(LoopReply::Report(Box::new(self.core.report(record, now)))),
+            LoopRequest::Status(_) => return Ok(LoopReply::Jobs(vec![self.core.status(record, now)])),
+            LoopRequest::Retry(_) => self.core.may_retry(record).map(|()| Input::Retry(key)),
+            LoopRequest::Cancel(_) => self.core.may_cancel(record).map(|()| Input::Cancel(key)),
         };
         match allowed {
-            Err(refusal) => Ok(Told::Refused(refusal)),
+            Err(refusal) => Ok(LoopReply::Refused(refusal)),
             Ok(input) => {
                 self.step(input)?;
                 let now = self.clock.now();
-                Ok(Told::Jobs(self.core.find(job).map(|record| self.core.status(record, now)).into_iter().collect()))
+                Ok(LoopReply::Jobs(
+                    self.core.find(job).map(|record| self.core.status(record, now)).into_iter().collect(),
+                ))
             }
         }
     }

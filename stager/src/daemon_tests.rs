@@ -64,13 +64,13 @@ impl Slurm for OneJob {
 }
 
 #[derive(Default)]
-struct Remembers {
+struct RecordingFs {
     control: Mutex<BTreeMap<String, String>>,
     tasks: Mutex<BTreeMap<TaskId, TaskSpec>>,
 }
 
 #[async_trait]
-impl StagingFs for Remembers {
+impl StagingFs for RecordingFs {
     fn fs_id(&self) -> FsId {
         FsId(1)
     }
@@ -149,7 +149,7 @@ async fn job_is_staged_and_observable_on_the_socket() {
         ..SlurmJob::default()
     };
     let slurm = Arc::new(OneJob { job: Mutex::new(job), ..OneJob::default() });
-    let fs = Arc::new(Remembers::default());
+    let fs = Arc::new(RecordingFs::default());
     let settings = Settings { policy: crate::core::Policy::default(), poll: Duration::from_millis(20) };
     let journal = Journal::new(Arc::new(MemoryKv::new()));
     let (daemon, handle) = Daemon::new(settings, journal, slurm.clone(), fs.clone()).unwrap();

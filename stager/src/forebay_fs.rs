@@ -80,7 +80,7 @@ impl ForebayFs {
         if let Err(ClientError::SessionEnded) = result {
             let mut opened = self.opened.lock().await;
             if let Some(ended) = opened.take_if(|calls| calls.fs.session() == session) {
-                tracing::warn!(%session, "the stager's session has ended, another is opened");
+                tracing::warn!(%session, "the stager's session has ended; opening a new one");
                 ended.fs.abandon().await;
             }
         }
@@ -94,7 +94,7 @@ async fn end_predecessors(fs: &Filesystem, client: &str) -> Result<(), ClientErr
     let others = status.sessions.iter().filter(|(session, of, ..)| of == client && *session != fs.session());
     for (session, ..) in others {
         fs.fence(*session).await?;
-        tracing::info!(%session, "the session of a stager that died is ended");
+        tracing::info!(%session, "ending the session of a previous stager");
     }
     Ok(())
 }
@@ -131,7 +131,7 @@ impl StagingFs for ForebayFs {
         let request = TierRequest::Probe { tier: at.tier, prefix: at.prefix.clone(), as_user: Some(user), write };
         match self.cluster.probe(&request).await.map_err(failed(at.prefix.clone()))? {
             TierReply::Probed { files, bytes, file, pin } => Ok(Found { files, bytes, file, pin: pin.to_string() }),
-            _ => Err(FsError::Unreachable { reason: "a probe was answered with something else".into() }),
+            _ => Err(FsError::Unreachable { reason: "unexpected reply to a probe".into() }),
         }
     }
 

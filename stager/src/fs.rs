@@ -119,14 +119,14 @@ pub trait StagingFs: Send + Sync {
 
 /// The direction of staging in which an error occurred. It selects `E-IN-` or `E-OUT-` error codes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Doing {
+pub enum StagingDirection {
     /// Stage-in.
     In,
     /// Stage-out.
     Out,
 }
 
-impl Doing {
+impl StagingDirection {
     fn code(self, rest: &str) -> String {
         format!("E-{}-{rest}", if self == Self::In { "IN" } else { "OUT" })
     }
@@ -134,7 +134,7 @@ impl Doing {
 
 /// Maps a filesystem error to the error code, fault class and remedy that the job's user sees.
 #[must_use]
-pub fn problem_of(error: &FsError, doing: Doing) -> Problem {
+pub fn problem_of(error: &FsError, doing: StagingDirection) -> Problem {
     let make = |class, code: String, remedy: &str| Problem {
         code,
         class,
@@ -144,17 +144,17 @@ pub fn problem_of(error: &FsError, doing: Doing) -> Problem {
         column: 0,
     };
     let user = |rest: &str, remedy: &str| make(FaultClass::User, doing.code(rest), remedy);
-    let infra = |rest: &str| make(FaultClass::Infra, format!("E-INFRA-{rest}"), "wait: it is tried again");
+    let infra = |rest: &str| make(FaultClass::Infra, format!("E-INFRA-{rest}"), "wait: it is retried automatically");
     match error {
         FsError::Unreachable { .. } => infra("FS"),
         FsError::Namespace { errno, .. } => of_errno(*errno, &user, &infra),
         FsError::Tier(tier) if tier.is_transient() => infra("STORE"),
         FsError::Tier(tier) => match tier {
-            TierError::Missing { .. } => user("404", "make it, or correct the directive"),
+            TierError::Missing { .. } => user("404", "create it, or correct the directive"),
             TierError::Forbidden { .. } => user("403", "get access to it"),
-            TierError::Changed { .. } => user("CHANGED", "leave the source alone while it is staged"),
+            TierError::Changed { .. } => user("CHANGED", "do not modify the source while it is staged"),
             TierError::Exists { .. } => user("EXISTS", "remove it, or use conflict=overwrite or conflict=version"),
-            TierError::BadName { .. } if doing == Doing::Out => user("NAME", "rename or remove it"),
+            TierError::BadName { .. } if doing == StagingDirection::Out => user("NAME", "rename or remove it"),
             TierError::BadName { .. } => user("NAME", "rename it, or leave it out with exclude="),
             TierError::NoOutput { .. } => user("NOPATH", "move the results to that path"),
             TierError::NotCopyable { .. } => user("COPY", "replace, rename or remove it in the scratch"),
@@ -173,7 +173,7 @@ pub fn problem_of(error: &FsError, doing: Doing) -> Problem {
 fn of_errno(errno: Errno, user: &dyn Fn(&str, &str) -> Problem, infra: &dyn Fn(&str) -> Problem) -> Problem {
     match errno {
         Errno::Access | Errno::NotPermitted => user("403", "get access to it"),
-        Errno::Quota => user("QUOTA", "free space of yours, or ask for more"),
+        Errno::Quota => user("QUOTA", "delete some of your data, or ask for a larger quota"),
         Errno::NameTooLong | Errno::Loop | Errno::NotDirectory | Errno::TooBig => user("NAME", "correct the path"),
         Errno::NoSpace => infra("SPACE"),
         _ => infra("FS"),

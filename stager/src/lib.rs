@@ -19,4 +19,4 @@ pub mod reached;
 pub mod server;
 pub mod settings;
 pub mod slurm;
-pub mod standstill;
+pub mod stall_detector;

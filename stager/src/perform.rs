@@ -13,16 +13,16 @@ use forebay_wire::tier::{self, Delivery, Progress, TaskSpec, TaskState, TierErro
 use tokio::sync::{Semaphore, watch};
 
 use crate::core::{Action, Answer, JobRef, MANIFEST, Probed, Work, export_prefix, user_problem};
-use crate::fs::{Doing, FsError, Located, StagingFs, problem_of};
+use crate::fs::{FsError, Located, StagingDirection, StagingFs, problem_of};
 use crate::slurm::{Slurm, SlurmError};
-use crate::standstill::Standstill;
+use crate::stall_detector::StallDetector;
 
 /// Maximum number of concurrent Slurm commands.
-const SLURM_AT_ONCE: usize = 8;
+const CONCURRENT_SLURM_CALLS: usize = 8;
 /// Maximum number of concurrent filesystem calls. Tasks that are only being polled do not count.
-const FS_AT_ONCE: usize = 64;
+const CONCURRENT_FS_CALLS: usize = 64;
 /// Maximum number of concurrent probes.
-const PROBES_AT_ONCE: usize = 64;
+const CONCURRENT_PROBES: usize = 64;
 /// Timeout of one filesystem call.
 const FS_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum time for which a host holds a task poll open, in milliseconds.
@@ -41,7 +41,7 @@ pub struct Performer {
 pub type Stop = watch::Receiver<bool>;
 
 fn infra(code: &str, text: String) -> Problem {
-    let remedy = "wait: it is tried again".into();
+    let remedy = "wait: it is retried automatically".into();
     Problem { code: code.into(), class: FaultClass::Infra, text, remedy, line: 0, column: 0 }
 }
 
@@ -83,9 +83,9 @@ impl Performer {
         Self {
             slurm,
             fs,
-            slurm_slots: Semaphore::new(SLURM_AT_ONCE),
-            fs_slots: Semaphore::new(FS_AT_ONCE),
-            probe_slots: Semaphore::new(PROBES_AT_ONCE),
+            slurm_slots: Semaphore::new(CONCURRENT_SLURM_CALLS),
+            fs_slots: Semaphore::new(CONCURRENT_FS_CALLS),
+            probe_slots: Semaphore::new(CONCURRENT_PROBES),
         }
     }
 
@@ -138,7 +138,11 @@ impl Performer {
     }
 
     /// Runs one filesystem call, with a deadline and within the concurrency limit.
-    async fn call<T>(&self, doing: Doing, call: impl Future<Output = Result<T, FsError>> + Send) -> Result<T, Problem> {
+    async fn call<T>(
+        &self,
+        doing: StagingDirection,
+        call: impl Future<Output = Result<T, FsError>> + Send,
+    ) -> Result<T, Problem> {
         let _slot = self.fs_slots.acquire().await;
         self.call_free(doing, call).await
     }
@@ -146,7 +150,7 @@ impl Performer {
     /// Runs one filesystem call with a deadline, without taking a concurrency slot.
     async fn call_free<T>(
         &self,
-        doing: Doing,
+        doing: StagingDirection,
         call: impl Future<Output = Result<T, FsError>> + Send,
     ) -> Result<T, Problem> {
         match tokio::time::timeout(FS_TIMEOUT, call).await {
@@ -159,37 +163,41 @@ impl Performer {
         let fs = &self.fs;
         match action {
             Action::Dataset { dataset, uid, gid, job } => {
-                let inode = self.call(Doing::In, fs.ensure_dataset(dataset, uid, gid)).await?;
-                self.call(Doing::In, fs.set_hold(dataset, job)).await?;
+                let inode = self.call(StagingDirection::In, fs.ensure_dataset(dataset, uid, gid)).await?;
+                self.call(StagingDirection::In, fs.set_hold(dataset, job)).await?;
                 Ok(Answer::Dataset(inode))
             }
-            Action::CreateView(view) => self.call(Doing::In, fs.create_view(&view)).await.map(|()| Answer::Done),
-            Action::MoveView { job, to } => self.call(Doing::Out, fs.move_view(job, &to)).await.map(|()| Answer::Done),
+            Action::CreateView(view) => {
+                self.call(StagingDirection::In, fs.create_view(&view)).await.map(|()| Answer::Done)
+            }
+            Action::MoveView { job, to } => {
+                self.call(StagingDirection::Out, fs.move_view(job, &to)).await.map(|()| Answer::Done)
+            }
             Action::Control { job, file, json } => {
                 let written = fs.write_control(job, file.name(), json.as_bytes());
-                self.call(Doing::In, written).await.map(|()| Answer::Done)
+                self.call(StagingDirection::In, written).await.map(|()| Answer::Done)
             }
             Action::ReadNodes { job, restart } => {
-                let marks = self.call(Doing::Out, fs.nodes(job, restart)).await?;
+                let marks = self.call(StagingDirection::Out, fs.nodes(job, restart)).await?;
                 // Read the reports after the marks, because a node writes its report before its mark. A failure to read
                 // counters must never delay the results.
-                let paths = self.call(Doing::Out, fs.paths(job)).await.unwrap_or_else(|problem| {
+                let paths = self.call(StagingDirection::Out, fs.paths(job)).await.unwrap_or_else(|problem| {
                     tracing::warn!(job, "cannot read the nodes' path reports: {}", problem.text);
                     BTreeMap::new()
                 });
                 Ok(Answer::Nodes(marks, paths))
             }
             Action::DropHold { dataset, job } => {
-                self.call(Doing::In, fs.drop_hold(dataset, job)).await.map(|()| Answer::Done)
+                self.call(StagingDirection::In, fs.drop_hold(dataset, job)).await.map(|()| Answer::Done)
             }
             _ => Ok(Answer::Done),
         }
     }
 
     /// Finds a URI's tier.
-    async fn locate(&self, uri: &str, doing: Doing) -> Result<Located, Problem> {
+    async fn locate(&self, uri: &str, doing: StagingDirection) -> Result<Located, Problem> {
         self.call(doing, self.fs.locate(uri)).await?.ok_or_else(|| {
-            let code = if doing == Doing::Out { "E-OUT-TIER" } else { "E-IN-TIER" };
+            let code = if doing == StagingDirection::Out { "E-OUT-TIER" } else { "E-IN-TIER" };
             let text = format!("{uri} is not below any tier attached to the filesystem");
             user_problem(code, text, "use one that `forebay fs tier list` shows")
         })
@@ -197,7 +205,7 @@ impl Performer {
 
     /// Fails if the job has left files in `$FOREBAY_OUT`.
     async fn check_drop_box(&self, view: &str, shown: &str) -> Result<(), Problem> {
-        if !self.call(Doing::Out, self.fs.holds_files(view, Output::DROP_BOX)).await? {
+        if !self.call(StagingDirection::Out, self.fs.holds_files(view, Output::DROP_BOX)).await? {
             return Ok(());
         }
         let text = format!("no 'out out:' line names the files in $FOREBAY_OUT ({shown})");
@@ -206,7 +214,7 @@ impl Performer {
 
     /// Finds a URI's tier and probes it.
     pub async fn probe(&self, uri: &str, user: TierUser, write: bool) -> Result<Probed, Problem> {
-        let doing = if write { Doing::Out } else { Doing::In };
+        let doing = if write { StagingDirection::Out } else { StagingDirection::In };
         let at = self.locate(uri, doing).await?;
         // No deadline: listing millions of objects takes minutes, and the filesystem call fails by itself if it stalls.
         let _slot = self.probe_slots.acquire().await;
@@ -238,8 +246,10 @@ impl Performer {
             }
             Work::Recall { root } => TaskSpec::Recall { fs, root, range: None },
             Work::Export { path, view_path, uri, conflict, attempt, marker, label, id, job } => {
-                let Some(view) = self.call(Doing::Out, self.fs.resolve(view, "")).await? else { return Ok(None) };
-                let Located { tier, prefix } = self.locate(&uri, Doing::Out).await?;
+                let Some(view) = self.call(StagingDirection::Out, self.fs.resolve(view, "")).await? else {
+                    return Ok(None);
+                };
+                let Located { tier, prefix } = self.locate(&uri, StagingDirection::Out).await?;
                 TaskSpec::Deliver(Box::new(Delivery {
                     fs,
                     view,
@@ -262,7 +272,7 @@ impl Performer {
             }
             Work::CheckDropBox { shown } => return self.check_drop_box(view, &shown).await.map(|()| None),
             Work::RemoveView => {
-                let parent = self.call(Doing::Out, self.fs.jobs_directory()).await?;
+                let parent = self.call(StagingDirection::Out, self.fs.jobs_directory()).await?;
                 TaskSpec::Remove { fs, parent, name: view.into() }
             }
         }))
@@ -279,7 +289,11 @@ impl Performer {
         report: impl Fn(Progress) + Send,
     ) -> Result<Answer, Problem> {
         let removing = work == Work::RemoveView;
-        let doing = if matches!(work, Work::Import { .. } | Work::Recall { .. }) { Doing::In } else { Doing::Out };
+        let doing = if matches!(work, Work::Import { .. } | Work::Recall { .. }) {
+            StagingDirection::In
+        } else {
+            StagingDirection::Out
+        };
         let Some(spec) = self.spec(view, owner, work).await? else { return Ok(Answer::NothingThere) };
         let watched = self.watch_task(task, spec, doing, report);
         let stopped = async {
@@ -312,14 +326,14 @@ impl Performer {
         &self,
         task: TaskId,
         spec: TaskSpec,
-        doing: Doing,
+        doing: StagingDirection,
         report: impl Fn(Progress) + Send,
     ) -> Result<Progress, FsError> {
         let late =
             || FsError::Unreachable { reason: format!("no answer within {} s ({doing:?})", FS_TIMEOUT.as_secs()) };
         let mut started = false;
         let mut version = 0;
-        let mut standstill = Standstill::default();
+        let mut stall_detector = StallDetector::default();
         loop {
             if !started {
                 let start = self.fs.start_task(task, spec.clone());
@@ -336,7 +350,7 @@ impl Performer {
             };
             version = progress.version;
             if let TaskState::Retrying(error) = &progress.state
-                && standstill.is_reached(Instant::now(), &progress)
+                && stall_detector.is_reached(Instant::now(), &progress)
             {
                 let stop = self.fs.cancel_task(task);
                 tokio::time::timeout(FS_TIMEOUT, stop).await.map_err(|_| late())??;

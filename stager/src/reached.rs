@@ -4,7 +4,7 @@ use forebay_wire::stager::{JobPhase, JobStatus, WaitFor};
 
 /// How waiting for a job ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reached {
+pub enum WaitOutcome {
     /// The job has reached the awaited state.
     Yes,
     /// The job will not reach it unless the user or the operator intervenes.
@@ -13,21 +13,21 @@ pub enum Reached {
 
 /// Whether a job has reached `until`; `None` while it still may.
 #[must_use]
-pub fn reached(status: &JobStatus, until: WaitFor) -> Option<Reached> {
+pub fn reached(status: &JobStatus, until: WaitFor) -> Option<WaitOutcome> {
     use JobPhase::{
         Admitted, Bound, Cancelling, Closed, Done, Flushing, New, Outgoing, Parked, Ready, Resolving, Running, Sealed,
         Staging, WaitInfra, WaitUser,
     };
     match (status.phase, until) {
-        (WaitUser | Cancelling, _) => Some(Reached::Never),
+        (WaitUser | Cancelling, _) => Some(WaitOutcome::Never),
         (New | Resolving | Admitted | Staging | WaitInfra, _) => None,
-        (Closed, _) if status.slurm_state == "PENDING" || status.slurm_state == "CANCELLED" => Some(Reached::Never),
-        (_, WaitFor::Ready) => Some(Reached::Yes),
+        (Closed, _) if status.slurm_state == "PENDING" || status.slurm_state == "CANCELLED" => Some(WaitOutcome::Never),
+        (_, WaitFor::Ready) => Some(WaitOutcome::Yes),
         (Ready | Bound | Running | Flushing | Sealed | Outgoing, WaitFor::Out) => None,
-        (Parked, WaitFor::Out) => Some(Reached::Never),
+        (Parked, WaitFor::Out) => Some(WaitOutcome::Never),
         (Done | Closed, WaitFor::Out) => {
             let failed = status.outputs.iter().any(|output| output.problem.is_some() && !output.committed);
-            Some(if failed { Reached::Never } else { Reached::Yes })
+            Some(if failed { WaitOutcome::Never } else { WaitOutcome::Yes })
         }
     }
 }

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::check;
-use crate::daemon::{Caller, Handle, Question, Told};
+use crate::daemon::{Caller, Handle, LoopReply, LoopRequest};
 use crate::perform::Performer;
 use crate::reached::reached;
 
@@ -105,7 +105,7 @@ impl Server {
 }
 
 async fn turn_away(mut stream: UnixStream) -> std::io::Result<()> {
-    send(&mut stream, &refused(8, "E-BUSY", "the stager has as many callers as it may; try again")).await
+    send(&mut stream, &refused(8, "E-BUSY", "the stager has too many connections; try again")).await
 }
 
 async fn send(stream: &mut UnixStream, reply: &StagerReply) -> std::io::Result<()> {
@@ -181,21 +181,21 @@ async fn serve(handle: &Handle, performer: &Performer, (uid, gid): (u32, u32), r
             };
         }
         StagerRequest::Wait { job, until, timeout_ms } => return wait(handle, caller, job, until, timeout_ms).await,
-        StagerRequest::Status { job } => return said(handle.ask(caller, Question::Status(job)).await, false),
-        StagerRequest::Report { job } => Question::Report(job),
-        StagerRequest::Retry { job } => Question::Retry(job),
-        StagerRequest::Cancel { job } => Question::Cancel(job),
+        StagerRequest::Status { job } => return said(handle.ask(caller, LoopRequest::Status(job)).await, false),
+        StagerRequest::Report { job } => LoopRequest::Report(job),
+        StagerRequest::Retry { job } => LoopRequest::Retry(job),
+        StagerRequest::Cancel { job } => LoopRequest::Cancel(job),
     };
     said(handle.ask(caller, question).await, true)
 }
 
-fn said(told: Option<Told>, one: bool) -> StagerReply {
+fn said(told: Option<LoopReply>, one: bool) -> StagerReply {
     match told {
         None => refused(8, "E-STOPPING", "the stager is stopping; try again"),
-        Some(Told::Refused(refusal)) => StagerReply::Refused(refusal),
-        Some(Told::Report(report)) => StagerReply::Report(*report),
-        Some(Told::Jobs(mut jobs)) if one && jobs.len() == 1 => StagerReply::Job(jobs.remove(0)),
-        Some(Told::Jobs(jobs)) => StagerReply::Jobs(jobs),
+        Some(LoopReply::Refused(refusal)) => StagerReply::Refused(refusal),
+        Some(LoopReply::Report(report)) => StagerReply::Report(*report),
+        Some(LoopReply::Jobs(mut jobs)) if one && jobs.len() == 1 => StagerReply::Job(jobs.remove(0)),
+        Some(LoopReply::Jobs(jobs)) => StagerReply::Jobs(jobs),
     }
 }
 
@@ -204,7 +204,7 @@ async fn wait(handle: &Handle, caller: Caller, job: u32, until: WaitFor, timeout
     let mut changes = handle.changes();
     loop {
         changes.mark_unchanged();
-        let reply = said(handle.ask(caller, Question::Status(Some(job))).await, true);
+        let reply = said(handle.ask(caller, LoopRequest::Status(Some(job))).await, true);
         let done = |status: &JobStatus| reached(status, until).is_some();
         match &reply {
             StagerReply::Job(status) if !done(status) => {}

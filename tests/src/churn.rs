@@ -77,7 +77,7 @@ impl Churn {
     /// Waits until every worker has made progress. Panics with a worker's output if it has exited.
     pub fn wait_progress(&self) -> Result<(), LabError> {
         let before = self.done();
-        wait::until("every worker gets further", SOON, || {
+        wait::until("every worker makes progress", SOON, || {
             for worker in &self.workers {
                 assert!(worker.runs()?, "a worker has ended: {}", worker.log_text());
             }

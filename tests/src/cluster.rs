@@ -27,7 +27,7 @@ pub const PORT: u16 = 7000;
 pub const DIR: &str = "/run/lab/disk/forebay";
 
 const UP: Duration = Duration::from_secs(60);
-const ASK: Duration = Duration::from_secs(60);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The configuration of a test cluster.
 #[derive(Clone, Debug)]
@@ -105,8 +105,8 @@ impl Cluster {
             .args(["--key", KEY, "cluster", "create", "--name", "lab", "--ec", &settings.code, "--shards"])
             .arg(settings.shards.to_string());
         let addresses = self.addresses();
-        create.args(&addresses[..addresses.len() - settings.spare]).deadline(ASK).run()?;
-        self.forebay(&self.hosts[0])?.args(["fs", "create", &settings.filesystem]).deadline(ASK).run()?;
+        create.args(&addresses[..addresses.len() - settings.spare]).deadline(QUERY_TIMEOUT).run()?;
+        self.forebay(&self.hosts[0])?.args(["fs", "create", &settings.filesystem]).deadline(QUERY_TIMEOUT).run()?;
         Ok(())
     }
 
@@ -167,13 +167,15 @@ impl Cluster {
 
     /// A `forebay` command for an equipped node, with the cluster's addresses and key already set.
     pub fn forebay(&self, node: &Node) -> Result<NodeCommand, LabError> {
-        Ok(own_program(node, "forebay")?.args(["--hosts", &self.addresses().join(","), "--key", KEY]).deadline(ASK))
+        Ok(own_program(node, "forebay")?
+            .args(["--hosts", &self.addresses().join(","), "--key", KEY])
+            .deadline(QUERY_TIMEOUT))
     }
 
     /// Runs `forebay --json args…` on the first host and parses its output.
     pub fn ask(&self, args: &[&str]) -> Result<Value, LabError> {
         let said = self.forebay(&self.hosts[0])?.arg("--json").args(args).run()?;
-        serde_json::from_str(&said).context(|| format!("parse what `forebay {}` answered: {said}", args.join(" ")))
+        serde_json::from_str(&said).context(|| format!("parse the output of `forebay {}`: {said}", args.join(" ")))
     }
 
     /// `mount -t forebay` on a node, with more options in the form `,key=value`.
@@ -182,7 +184,7 @@ impl Cluster {
         let log = format!("{}/{}-forebay-client.log", crate::paths::LOG, node.name());
         let script =
             format!("mkdir -p {MOUNT} && exec mount -t forebay {source} {MOUNT} -o key={KEY},log={log}{options}");
-        node.command("/bin/bash").args(["-euc", &script]).deadline(ASK)
+        node.command("/bin/bash").args(["-euc", &script]).deadline(QUERY_TIMEOUT)
     }
 
     /// Equips a node and mounts the filesystem on it.
@@ -199,13 +201,13 @@ impl Cluster {
         let log = format!("{}/{}-forebay-client-again.log", crate::paths::LOG, node.name());
         let options = format!("key={KEY},log={log},node_socket=none,name={}-again", node.name());
         let script = format!("mkdir -p {second} && exec mount -t forebay {source} {second} -o {options}");
-        node.command("/bin/bash").args(["-euc", &script]).deadline(ASK).run()?;
+        node.command("/bin/bash").args(["-euc", &script]).deadline(QUERY_TIMEOUT).run()?;
         Ok(second)
     }
 
     /// Unmounts the filesystem, which flushes all its data.
     pub fn unmount(&self, node: &Node) -> Result<(), LabError> {
-        node.command("umount").arg(MOUNT).deadline(ASK).run()?;
+        node.command("umount").arg(MOUNT).deadline(QUERY_TIMEOUT).run()?;
         Ok(())
     }
 

@@ -35,7 +35,7 @@ pub enum LabError {
         source: std::io::Error,
     },
     /// A wait timed out.
-    #[error("{what}: not so after {:.1} s{}", waited.as_secs_f64(), detail(.last_seen))]
+    #[error("{what}: timed out after {:.1} s{}", waited.as_secs_f64(), detail(.last_seen))]
     Deadline {
         /// The awaited condition.
         what: String,
@@ -57,7 +57,7 @@ pub enum LabError {
         output: String,
     },
     /// Daemons logged ERROR or WARN lines that the test did not expect.
-    #[error("complaints in the daemons' logs that the test does not expect:\n{0}")]
+    #[error("unexpected warnings or errors in the daemons' logs:\n{0}")]
     Complaints(String),
     /// The lab did not come up, or died.
     #[error("the lab {0}")]

@@ -36,7 +36,7 @@ pub fn hub(state: &Path) -> Result<(), LabError> {
     let mut needed = vec![state.to_owned(), crate::paths::build_dir()];
     needed.extend(slurm_tree(state));
     drop_foreign_mounts(&needed);
-    tell_ready()?;
+    signal_ready()?;
     reap(true)
 }
 
@@ -87,7 +87,7 @@ pub fn node(state: &Path, name: &str) -> Result<(), LabError> {
     mount(Some(&run), "/run", NO_DATA, MsFlags::MS_MOVE, NO_DATA).context(|| "move /run into place".to_owned())?;
     // Mount this last, because it hides the lab's state directory.
     tmpfs(Path::new(spec::STATE_PARENT), "1777")?;
-    tell_ready()?;
+    signal_ready()?;
     reap(false)
 }
 
@@ -222,9 +222,9 @@ fn mount_fields(line: &str) -> Option<(PathBuf, String, String)> {
     Some((PathBuf::from(point), back.next()?.to_owned(), back.next()?.to_owned()))
 }
 
-fn tell_ready() -> Result<(), LabError> {
+fn signal_ready() -> Result<(), LabError> {
     let mut stdout = std::io::stdout();
-    stdout.write_all(b"r").and_then(|()| stdout.flush()).context(|| "tell that the node is ready".to_owned())
+    stdout.write_all(b"r").and_then(|()| stdout.flush()).context(|| "signal that the node is ready".to_owned())
 }
 
 /// Reaps orphans. With `lifeline`, returns when standard input closes.

@@ -36,7 +36,7 @@ pub fn run(id: &str) -> Result<(), LabError> {
     let signals = block_signals()?;
     let mut hub = start_hub(&state)?;
     println!("{}", hub.id());
-    std::io::stdout().flush().context(|| "tell the owner".to_owned())?;
+    std::io::stdout().flush().context(|| "notify the owner".to_owned())?;
     let result = wait_for_end(&signals);
     let ended = end_hub(&mut hub);
     remove(&state)?;

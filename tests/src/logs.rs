@@ -83,7 +83,7 @@ impl Expected {
 
 fn in_text(text: &str, expected: &[&str]) -> Vec<(usize, String)> {
     let lines = text.lines().zip(1..).map(|(line, number)| (number, plain(line)));
-    lines.filter(|(_, line)| asks_attention(line) && !expected.iter().any(|text| holds(line, text))).collect()
+    lines.filter(|(_, line)| needs_attention(line) && !expected.iter().any(|text| holds(line, text))).collect()
 }
 
 /// Whether a line contains a pattern, in which `*` is a wildcard.
@@ -95,7 +95,7 @@ fn holds(line: &str, text: &str) -> bool {
     rest.is_some()
 }
 
-fn asks_attention(line: &str) -> bool {
+fn needs_attention(line: &str) -> bool {
     // `tracing` writes the level as the second word, after the time; without a time it is the first.
     let level = line.split_whitespace().take(2).any(|word| word == "ERROR" || word == "WARN");
     level

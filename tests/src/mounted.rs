@@ -86,7 +86,7 @@ impl Mounted {
     pub fn check_sound(&self) -> Result<(), LabError> {
         let whole =
             |status: &Value| status["redundancy"]["whole"] == true && status["redundancy"]["metadata_whole"] == true;
-        self.wait_status_within(RESTORED, "redundancy is whole", whole)?;
+        self.wait_status_within(RESTORED, "full redundancy is restored", whole)?;
         for check in [&["scrub"][..], &["fsck", self.cluster.filesystem()]] {
             self.cluster.forebay(&self.cluster.hosts()[0])?.args(check).deadline(RESTORED).run()?;
         }

@@ -23,7 +23,7 @@ pub const SITE_FILE: &str = "/etc/forebay/site.toml";
 /// Folder of Prolog and Epilog, on every node.
 const LIBEXEC: &str = "/etc/slurm/forebay";
 const UP: Duration = Duration::from_secs(60);
-const ASK: Duration = Duration::from_secs(30);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A test's additions to the site configuration.
 #[derive(Clone, Debug, Default)]
@@ -95,13 +95,13 @@ impl Site {
     /// `forebay job args…` on the controller, as `user`.
     pub fn job(&self, user: &User, args: &[&str]) -> Result<NodeCommand, LabError> {
         let forebay = own_program(&self.controller, "forebay")?.args(["--site", SITE_FILE, "job"]);
-        Ok(forebay.args(args).user(user).deadline(ASK))
+        Ok(forebay.args(args).user(user).deadline(QUERY_TIMEOUT))
     }
 
     /// Runs `forebay job args… --json` as root and parses its output.
     pub fn job_json(&self, args: &[&str]) -> Result<Value, LabError> {
         let said = self.job(&User::root(), args)?.arg("--json").run()?;
-        serde_json::from_str(&said).context(|| format!("parse what `forebay job {}` answered: {said}", args.join(" ")))
+        serde_json::from_str(&said).context(|| format!("parse the output of `forebay job {}`: {said}", args.join(" ")))
     }
 
     /// The stager's view of one job.

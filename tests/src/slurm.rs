@@ -16,7 +16,7 @@ use crate::slurm_config::slurm_conf;
 use crate::{paths, wait};
 
 const UP: Duration = Duration::from_secs(90);
-const ASK: Duration = Duration::from_secs(30);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Programs of Slurm the lab runs, with their Debian packages.
 const PROGRAMS: [(&str, &str); 4] =
     [("munged", "munge"), ("slurmctld", "slurmctld"), ("slurmd", "slurmd"), ("sbatch", "slurm-client")];
@@ -68,7 +68,7 @@ impl Slurm {
 
     /// A command of Slurm (or anything else), to be run on the controller as `user`.
     pub fn command(&self, user: &User, program: &str) -> NodeCommand {
-        self.controller.command(program).user(user).deadline(ASK)
+        self.controller.command(program).user(user).deadline(QUERY_TIMEOUT)
     }
 
     /// Submits `script` with `sbatch args…` from the user's home directory. Returns the job ID.
@@ -207,7 +207,7 @@ impl Slurm {
 
     fn await_munged(&self, node: &Node) -> Result<(), LabError> {
         let daemon = &self.daemons[&format!("{}/munged", node.name())];
-        daemon.wait_ready(ASK, || {
+        daemon.wait_ready(QUERY_TIMEOUT, || {
             let probe = node.command("munge").args(["-n", "-o", "/dev/null"]).output();
             probe.is_ok_and(|output| output.status.success())
         })

@@ -229,7 +229,7 @@ print(os.lseek(fd, 0, os.SEEK_CUR), os.fstat(fd).st_size)
 #[test]
 fn long_a_handle_that_lost_its_lock_cannot_write_through_a_channel() {
     let at = Mounted::start(2, &settings()).unwrap();
-    at.lab.expect_logged(&["a program's lock is lost", "request failed*this client was unreachable"]);
+    at.lab.expect_logged(&["an application lost a file lock", "request failed*this client was unreachable"]);
     at.run(0, "true").unwrap();
     let holder = format!("python3 -c \"{LOSES_ITS_LOCK}\" {}", at.local_status(0).unwrap()["pid"]);
     let take = "import fcntl; fcntl.lockf(open('locked', 'r+'), fcntl.LOCK_EX); open('/run/lab/shared/taken', 'w')";

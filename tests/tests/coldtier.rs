@@ -78,7 +78,7 @@ fn recall_and_evict_preserve_data() {
     let all = at.cluster.ask(&["fs", "recall", "demo", "/data"]).unwrap();
     assert_eq!(all["files"], u64::from(RECIPE.small_files) + 1);
     let again = at.cluster.ask(&["fs", "recall", "demo", "/data"]).unwrap();
-    assert_eq!(again["moved_bytes"], 0, "what is hot is not moved again");
+    assert_eq!(again["moved_bytes"], 0, "hot data is not recalled again");
     at.wait_status("the dataset is hot", |status| {
         status["drives"].as_array().unwrap().iter().filter_map(|d| d["live_bytes"].as_u64()).sum::<u64>()
             > RECIPE.large_mib << 20
@@ -149,7 +149,7 @@ fn object_store_outage_only_delays_a_recall() {
         .spawn(&c1.log_path("recall"))
         .unwrap();
     // The outage corrupts neither hot nor in-flight data, and the recall resumes as soon as the store is back.
-    wait::until_true("a storage host has found the store away", SOON, || lab_says(&lab, "will be tried again"))
+    wait::until_true("a storage host finds the object store down", SOON, || any_host_logged(&lab, "will retry"))
         .unwrap();
     cold.server().unwrap().restart().unwrap();
     cold.server().unwrap().wait_log("listening at", SOON).unwrap();
@@ -173,7 +173,7 @@ fn object_store_outage_only_delays_a_recall() {
 }
 
 /// Whether any storage host has logged `text`.
-fn lab_says(lab: &Lab, text: &str) -> bool {
+fn any_host_logged(lab: &Lab, text: &str) -> bool {
     let logs = std::fs::read_dir(lab.logs()).unwrap().flatten().map(|entry| entry.path());
     let mut hosts = logs.filter(|path| path.to_string_lossy().contains("forebayd"));
     hosts.any(|path| String::from_utf8_lossy(&std::fs::read(path).unwrap()).contains(text))

@@ -90,7 +90,7 @@ END"#;
 fn reads_and_prefetch_work_while_two_hosts_hang() {
     let mut at = Mounted::start(2, &ClusterSettings::default()).unwrap();
     // The leader of the cluster group logs this warning when it resumes.
-    at.lab.expect_logged(&["this host heard nobody for a while"]);
+    at.lab.expect_logged(&["this host stalled"]);
     at.run(0, "head -c 48000000 /dev/urandom >big; sync big").unwrap();
     let before = at.run(0, READ_EACH_WAY).unwrap();
     for host in DATA_HOSTS {
@@ -209,7 +209,7 @@ fn flipped_bit_is_reported_and_served_from_parity() {
         "no drive of {DATA_HOSTS:?} holds a block of the file in plain: the test has to look elsewhere"
     );
     assert_eq!(at.corrupt_chunks().unwrap(), 0);
-    at.lab.expect_logged(&["chunk is damaged; it is restored from the others of its stripe", "a chunk is damaged"]);
+    at.lab.expect_logged(&["chunk is damaged; it will be rebuilt from the rest of its stripe", "a chunk is damaged"]);
     // Avoid `assert_eq!`, which would print 8 MiB of numbers on failure.
     assert!(std::fs::read(at.path(1, "precious").unwrap()).unwrap() == contents, "wrong bytes were served");
     at.wait_status("the damage is reported", |status| {
@@ -231,7 +231,7 @@ fn flipped_bit_is_reported_and_served_from_parity() {
     at.cluster.wait_down(&["s1", "s2"], SOON).unwrap();
     at.cluster.unmount(at.client(1)).unwrap();
     at.cluster.mount(at.client(1)).unwrap();
-    assert!(std::fs::read(at.path(1, "precious").unwrap()).unwrap() == contents, "what was restored is something else");
+    assert!(std::fs::read(at.path(1, "precious").unwrap()).unwrap() == contents, "the rebuilt data differs");
     at.cluster.restart(&["s1", "s2"]).unwrap();
     at.check_sound().unwrap();
 }
@@ -270,7 +270,7 @@ fn full_filesystem_returns_enospc_until_a_delete() {
     assert!(said.contains("No space left on device"), "{said}");
     at.run(0, "sha256sum -c --quiet /run/lab/shared/sums; ls >/dev/null; rm fill*").unwrap();
     // Space is freed once the drives have erased the deleted data.
-    wait::until("there is room again", SOON, || {
+    wait::until("space is free again", SOON, || {
         let again =
             at.run(0, "head -c 20000000 /dev/zero | dd of=again bs=1M conv=fsync iflag=fullblock 2>&1 || rm -f again")?;
         Ok(if again.contains("No space") { wait::Seen::NotYet(again) } else { wait::Seen::Yes(()) })

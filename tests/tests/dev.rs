@@ -19,7 +19,7 @@ fn dev_filesystem_persists_across_restarts() {
         Ok(forebay.args(["--dir", "/run/lab/disk/dev", "--mount", "/mnt/dev"]))
     };
     let mut dev = Daemon::start(&a, "forebayd-dev", recipe).unwrap();
-    let mounted = |times: usize| dev_says(&a, "is mounted") >= times;
+    let mounted = |times: usize| times_logged(&a, "is mounted") >= times;
     dev.wait_ready(SOON, || mounted(1)).unwrap();
     let write = "cd /mnt/dev; mkdir d; echo hello >d/f; head -c 5000000 /dev/urandom >big; sha256sum big d/f >/run/lab/disk/sums";
     as_root(write).unwrap();
@@ -38,6 +38,6 @@ fn dev_filesystem_persists_across_restarts() {
 }
 
 /// The number of times the process has logged `text`.
-fn dev_says(node: &Node, text: &str) -> usize {
+fn times_logged(node: &Node, text: &str) -> usize {
     std::fs::read_to_string(node.log_path("forebayd-dev")).unwrap_or_default().matches(text).count()
 }

@@ -109,7 +109,7 @@ fn host_is_drained_and_removed_under_load() {
     at.wait_status("s2 is drained", |status| settled(status) && host(status, "s2")["drained"] == true).unwrap();
     at.cluster.daemon("s2").wait_log("has moved to another host and is erased", SOON).unwrap();
     work.wait_progress().unwrap();
-    at.wait_status("redundancy is whole", |status| status["redundancy"]["whole"] == true).unwrap();
+    at.wait_status("full redundancy is restored", |status| status["redundancy"]["whole"] == true).unwrap();
     // The host holds nothing needed any more, so it can be removed without force. A client with empty caches can still
     // read the data that it held.
     done(&at, &["remove", "s2"]);
@@ -157,7 +157,7 @@ fn long_host_catches_up_from_a_snapshot_under_load() {
     work.wait_progress().unwrap();
     // During an election the status may omit the shard.
     let applied = |at: &Mounted| {
-        wait::until("the shard says how far it is", SOON, || {
+        wait::until("the shard reports its progress", SOON, || {
             Ok(match at.cluster.ask(&["status"])?["shards"][0]["applied"].as_u64() {
                 Some(applied) => wait::Seen::Yes(applied),
                 None => wait::Seen::NotYet("nothing".to_owned()),
@@ -178,7 +178,7 @@ fn long_host_catches_up_from_a_snapshot_under_load() {
     })
     .unwrap();
     at.cluster.restart(&["s3"]).unwrap();
-    at.cluster.daemon("s3").wait_log("state received from the leader", SOON).unwrap();
+    at.cluster.daemon("s3").wait_log("snapshot received from the leader", SOON).unwrap();
     work.wait_progress().unwrap();
     std::fs::write(at.lab.shared().join("enough"), "").unwrap();
     let ended = wait::until("the flood ends", SOON, || {

@@ -122,10 +122,10 @@ fn restore(at: &Mounted) {
 fn long_fio_verifies_despite_host_kills_and_corruption() {
     let mut at = Mounted::start(1, &ClusterSettings::default()).unwrap();
     at.lab.expect_logged(&[
-        "chunk is damaged; it is restored from the others of its stripe",
+        "chunk is damaged; it will be rebuilt from the rest of its stripe",
         "a chunk is damaged",
-        "chunks are not on their drive; they are restored",
-        "the drive has lost what was durable",
+        "chunks are missing from their drive; they will be rebuilt",
+        "the drive has lost durable data",
     ]);
     let log = at.client(0).log_path("fio");
     let fio = at.client(0).command("/bin/bash").args(["-euc", FIO]).spawn(&log).unwrap();
@@ -191,7 +191,7 @@ fn check_ledger(at: &Mounted) -> u64 {
         }
         let turn = word(8);
         let same = block.chunks_exact(16).all(|pair| pair == &block[..16]);
-        assert!(same && word(0) == place, "block {place} is not as anybody wrote it");
+        assert!(same && word(0) == place, "block {place} matches no write");
         assert!(turn >= wanted, "block {place} is of turn {turn}, that of turn {wanted} was durable");
         last = last.max(turn);
     }

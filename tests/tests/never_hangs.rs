@@ -41,7 +41,7 @@ const WAYS: [&str; 5] = ["stat", "read", "write", "make", "list"];
 /// The only log lines allowed from clients of a dead cluster: a request hit [`TIMEO`], or pending operations will be
 /// retried.
 const PROVOKED: [&str; 2] =
-    ["request failed op=* error=timed out after 4000 ms: ", "what was done here cannot be sent, will be tried again"];
+    ["request failed op=* error=timed out after 4000 ms: ", "cannot send the operation log; will retry"];
 
 fn users(node: &Node, name: &str) -> Vec<(String, NodeChild)> {
     let start = |way: &&str| {
@@ -86,10 +86,10 @@ fn faults_and_user_time(child: &NodeChild) -> String {
 }
 
 /// Waits until all these processes have stalled, according to the progress indicator `steps`.
-fn wait_standing(children: &[NodeChild], steps: fn(&NodeChild) -> String) {
+fn wait_stalled(children: &[NodeChild], steps: fn(&NodeChild) -> String) {
     let steps = || children.iter().map(steps).collect::<Vec<_>>();
     let (mut last, mut since) = (steps(), Instant::now());
-    wait::until("nobody gets any further", SOON, || {
+    wait::until("all processes are blocked", SOON, || {
         let now = steps();
         if now != last {
             (last, since) = (now, Instant::now());
@@ -182,7 +182,9 @@ os.fsync(f.fileno())"
         for (way, child) in users {
             wait_inside(way, child);
             child.signal(signal).unwrap();
-            child.wait(FEW_SECONDS).unwrap_or_else(|error| panic!("{signal} does not end who does {way}: {error}"));
+            child
+                .wait(FEW_SECONDS)
+                .unwrap_or_else(|error| panic!("{signal} does not end the process in {way}: {error}"));
         }
     }
     // Without a signal, the timeout ends them.
@@ -246,7 +248,7 @@ fn killed_waiters_in_one_directory_exit_promptly() {
     };
     let children: Vec<NodeChild> = (0..12).map(start).collect();
     kill_all(&mut at.cluster);
-    wait_standing(&children, switches);
+    wait_stalled(&children, switches);
     children.iter().for_each(|child| child.signal(Signal::SIGKILL).unwrap());
     let killed = Instant::now();
     for (number, child) in children.iter().enumerate() {
@@ -282,7 +284,7 @@ while True:
     wait::until_true("the file is mapped", SOON, is_mapped).unwrap();
     kill_all(&mut at.cluster);
     std::fs::write(at.lab.shared().join("change"), "").unwrap();
-    wait_standing(std::slice::from_ref(&child), faults_and_user_time);
+    wait_stalled(std::slice::from_ref(&child), faults_and_user_time);
     child.signal(Signal::SIGKILL).unwrap();
     let killed = Instant::now();
     child.wait(FEW_SECONDS).unwrap();
@@ -294,7 +296,7 @@ fn hung_hosts_time_out_like_dead_ones() {
     let mut at = Mounted::start(1, &ClusterSettings::default()).unwrap();
     at.lab.expect_logged(&PROVOKED);
     // The leader of the cluster group logs this warning when it resumes.
-    at.lab.expect_logged(&["this host heard nobody for a while"]);
+    at.lab.expect_logged(&["this host stalled"]);
     remount(&at, 0, &format!(",timeo={}", TIMEO.as_secs()));
     let node = at.client(0).clone();
     node.shell(&User::root(), &format!("head -c 3000000 /dev/urandom >{MOUNT}/f; sync {MOUNT}/f")).unwrap();

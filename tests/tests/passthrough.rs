@@ -102,7 +102,7 @@ fn full_cache_dir_is_harmless_and_missing_one_is_reported() {
     if !mount_and_read(&at, &dir) {
         return;
     }
-    wait::until_true("a copy has found no room", SOON, || log(&at).contains("No space left on device")).unwrap();
+    wait::until_true("a copy runs out of space", SOON, || log(&at).contains("No space left on device")).unwrap();
     check(&at, "sealed");
     at.cluster.unmount(at.client(1)).unwrap();
     let used = format!("df --output=used {dir} | tail -1");

@@ -8,7 +8,7 @@ use forebay_tests::{ClusterSettings, Mounted, User, wait};
 /// Timeout for freeing a removed file's space, which happens after 30 s, when no client can still be reading it.
 const ERASED: Duration = Duration::from_secs(90);
 /// Timeout for drive usage to be reported. Heartbeats carry it twice per second.
-const TOLD: Duration = Duration::from_secs(20);
+const USAGE_REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn start() -> Mounted {
     preload::start(2, &ClusterSettings::default()).expect("a cluster, mounted on two nodes")
@@ -95,7 +95,7 @@ fn who_is_in_a_folder_that_another_node_removes_is_told_that_there_is_none() {
         for i in $(seq 600); do [ ! -e /run/lab/shared/removed ] || break; sleep 0.05; done; stat -c '%h links' .; touch new 2>&1 || true";
     let said = std::thread::scope(|scope| {
         let inside = scope.spawn(|| at.run(0, inside));
-        wait::until("somebody is in the folder", TOLD, || {
+        wait::until("a process is in the directory", USAGE_REPORT_TIMEOUT, || {
             let there = at.lab.shared().join("inside").exists();
             Ok(if there { wait::Seen::Yes(()) } else { wait::Seen::NotYet("nobody".to_owned()) })
         })
@@ -116,7 +116,7 @@ fn df_follows_what_is_written_and_removed() {
         said.split_whitespace().map(|number| number.parse().unwrap()).collect()
     };
     // Hosts report their drive sizes twice per second, so a new cluster may not know any yet.
-    let before = wait::until("df knows the drives", TOLD, || {
+    let before = wait::until("df knows the drives", USAGE_REPORT_TIMEOUT, || {
         let (one, other) = (df(0), df(1));
         Ok(if one[0] > 0 && one == other {
             wait::Seen::Yes(one)
@@ -142,7 +142,7 @@ fn df_follows_what_is_written_and_removed() {
         .unwrap();
     };
     // Chunks have headers and checksums.
-    wait_used("df says what was written", TOLD, WRITTEN..WRITTEN + WRITTEN / 8);
+    wait_used("df says what was written", USAGE_REPORT_TIMEOUT, WRITTEN..WRITTEN + WRITTEN / 8);
     at.run(1, "rm f").unwrap();
     wait_used("df says what was removed", ERASED, -WRITTEN / 8..WRITTEN / 8);
 }

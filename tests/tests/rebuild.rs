@@ -14,7 +14,7 @@ fn whole(status: &Value) -> bool {
     status["redundancy"]["whole"] == true && status["redundancy"]["metadata_whole"] == true
 }
 
-fn wait_whole(at: &Mounted, what: &str) -> Value {
+fn wait_redundant(at: &Mounted, what: &str) -> Value {
     wait::until(what, SOON, || {
         let status = at.cluster.ask(&["status"])?;
         Ok(if whole(&status) { wait::Seen::Yes(status) } else { wait::Seen::NotYet(status["redundancy"].to_string()) })
@@ -48,27 +48,27 @@ fn long_data_survives_more_host_losses_after_rebuild() {
         slots > 0 || whole(status)
     })
     .unwrap();
-    let status = wait_whole(&at, "what two hosts had is elsewhere");
+    let status = wait_redundant(&at, "the chunks of two hosts are rebuilt");
     assert_eq!(status["redundancy"]["lacking_stripes"], 0);
     at.cluster.kill(&["s1", "s2"]).unwrap();
     at.cluster.wait_down(&["s1", "s2", "s7", "s8"], SOON).unwrap();
     work.wait_progress().unwrap();
     verify(&at);
     // Four hosts are too few for 4+2. The status must report that, and returning hosts must restore full redundancy.
-    at.wait_status("it is said that there is no spare", |status| {
+    at.wait_status("status reports no spare host", |status| {
         let waiting = status["redundancy"]["waiting"].as_array().cloned().unwrap_or_default();
         waiting.iter().any(|waiting| waiting["spare"] == false)
     })
     .unwrap();
     // Just after a leader change, the cluster group's status is briefly incomplete.
-    wait::until("people are told so", SOON, || {
+    wait::until("the status text reports it", SOON, || {
         let text = at.cluster.forebay(&at.cluster.hosts()[2])?.arg("status").run()?;
         let said = text.contains("DEGRADED") && text.contains("Add a host");
         Ok(if said { wait::Seen::Yes(()) } else { wait::Seen::NotYet(text) })
     })
     .unwrap();
     at.cluster.restart(&["s1", "s2", "s7", "s8"]).unwrap();
-    wait_whole(&at, "all are back");
+    wait_redundant(&at, "all are back");
     at.cluster.kill(&["s3", "s4"]).unwrap();
     at.cluster.wait_down(&["s3", "s4"], SOON).unwrap();
     work.wait_progress().unwrap();

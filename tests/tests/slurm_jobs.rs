@@ -232,7 +232,7 @@ fn pending_job_shows_progress_and_holds_no_node() {
     assert!(shown.starts_with("forebay: ") && shown.contains("/256M"), "percent and bytes of 256 MiB: {shown}");
     assert_eq!(queue("Reason:40,State:20").split_whitespace().collect::<Vec<_>>(), ["JobHeldUser", "PENDING"]);
     let idle = at.site.slurm.command(&User::root(), "sinfo").args(["-h", "-o", "%T"]).run().unwrap();
-    assert_eq!(idle.trim(), "idle", "a node was taken while the data was on its way");
+    assert_eq!(idle.trim(), "idle", "a node was allocated during stage-in");
     let (code, said) = at.job(&["status", &id.to_string()]);
     assert!(code == Some(0) && said.contains("STAGING") && said.contains(" hot, "), "{said}");
     let (code, said) = at.job(&["wait", &id.to_string(), "--timeout", "1"]);

@@ -307,7 +307,7 @@ fn read_cache_is_used_and_never_stale() {
     // Drops the files from the page cache.
     let forget = "for f in set/*; do dd if=$f iflag=nocache count=0 status=none; done";
     // Data that arrives faster than the local drive can write it is not cached until it is read again.
-    wait::until("what is read again comes from the node's drive", SOON, || {
+    wait::until("repeated reads come from the read cache", SOON, || {
         let before = (cache("hit_bytes")?, cache("miss_bytes")?);
         at.run(1, forget)?;
         assert_eq!(at.run(1, sums)?, expected);
@@ -333,7 +333,7 @@ fn stalled_client_loses_its_lease_and_dirty_data() {
     other.does("open f f O_RDWR");
     assert_eq!(other.asks("pread f 0 100"), "kept");
     // Writes go straight through while the file is contended, so wait until they are buffered again.
-    wait::until("what is written is held back", SOON, || {
+    wait::until("written data is buffered", SOON, || {
         still.does("pwrite f 0 late");
         let said = own_program(at.client(0), "forebay")?.args(["--json", "local", "status"]).run()?;
         let held = serde_json::from_str::<Value>(&said).ok().and_then(|status| status["dirty_bytes"].as_u64());
@@ -342,7 +342,7 @@ fn stalled_client_loses_its_lease_and_dirty_data() {
     .unwrap();
     still.does("pwrite f 0 late");
     at.lab.expect_logged(&[
-        "a lease was lost with bytes that were not written back",
+        "lost a lease with unflushed data",
         "write-back failed*this client was unreachable until its lease expired",
         "request failed op=\"Fsync\"*this client was unreachable until its lease expired",
     ]);
@@ -375,8 +375,8 @@ fn stalled_client_loses_unsynced_directory_operations() {
     still.does("pwrite kept 0 kept");
     still.does("fsync kept");
     at.lab.expect_logged(&[
-        "a delegation was lost with operations that were not sent",
-        "a lease was lost with bytes that were not written back",
+        "lost a delegation with unsent operations",
+        "lost a lease with unflushed data",
         "request failed op=*this client was unreachable until its lease expired",
     ]);
     still.does("open late d/late O_CREAT|O_RDWR");
@@ -476,9 +476,9 @@ fn lost_lock_gives_its_holder_eio() {
     still.does("lock posix f LOCK_EX");
     other.does("open f f O_RDWR");
     at.lab.expect_logged(&[
-        "a program's lock is lost*others took it while this client could not be reached",
+        "an application lost a file lock*another client took it while this one was unreachable",
         "request failed op=\"Write\"*this client was unreachable until its lease expired",
-        "a lease was lost with bytes that were not written back",
+        "lost a lease with unflushed data",
     ]);
     at.client(0).shell(&User::root(), "pkill -STOP -x forebay-client").unwrap();
     other.does("lock posix f LOCK_EX");

@@ -168,7 +168,7 @@ impl WriteBuffer {
     }
 
     /// Restores data whose write-back failed. Data that was written since then takes precedence.
-    pub fn give_back(&mut self, mut older: Self) {
+    pub fn restore_unflushed(&mut self, mut older: Self) {
         for (at, piece) in &self.pieces {
             older.remove(ByteRange::new(*at, piece.len() as u64));
         }

@@ -61,7 +61,7 @@ proptest! {
                     let taken = std::mem::take(&mut buffer);
                     buffer.write(3, Bytes::from_static(b"newer"));
                     b"newer".iter().enumerate().for_each(|(i, byte)| model[3 + i] = Some(*byte));
-                    buffer.give_back(taken);
+                    buffer.restore_unflushed(taken);
                 }
             }
             check(&buffer, &model);

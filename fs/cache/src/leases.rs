@@ -9,21 +9,21 @@
 //! arrives. If two changes of an entry overlap, neither result is cached. Nor is the result cached unless the directory
 //! was leased throughout, because the reply may be late and another client may have changed the entry since.
 
-mod moments;
+mod eviction;
 mod names;
-mod room;
+mod short_ttl;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use forebay_types::{Attr, FileKind, InodeId, LeaseMode, ShardId};
-use forebay_wire::meta::{Behind, Grant, MetaAnswer, RenameHow};
+use forebay_wire::meta::{Grant, LeaseReclaim, MetaAnswer, RenameHow};
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use moments::Moment;
-pub use names::Learned;
+pub use eviction::EvictionCandidate;
+pub use names::EntrySource;
 use names::Names;
-pub use room::Old;
+use short_ttl::TtlEntry;
 
 /// Nanoseconds of a monotonic clock.
 type Nanos = u64;
@@ -47,12 +47,12 @@ pub struct Ticket {
 /// The leader that executes it lists those directories in its reply. They are unknown if an earlier attempt went to
 /// another leader, or if no reply arrived.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Attempted {
+pub struct AttemptTracker {
     number: Option<u64>,
     moved: bool,
 }
 
-impl Attempted {
+impl AttemptTracker {
     /// Records an attempt sent under the registration with this number.
     pub fn sent(&mut self, number: u64) {
         self.moved |= self.number.is_some_and(|before| before != number);
@@ -68,19 +68,19 @@ impl Attempted {
 
 /// This client's registration with a shard's leader.
 #[derive(Default, Debug)]
-struct Standing {
+struct ShardRegistration {
     /// The registration number, or 0 while not registered.
     number: u64,
     /// The number of the last revocation received.
     seen: u64,
-    good_until: Nanos,
+    valid_until: Nanos,
     /// The leases have expired and the expiry was reported.
     lapsed: bool,
     /// Tickets of the RPCs in flight.
     tickets: BTreeMap<u64, ()>,
     /// For each released inode: the newest ticket at the time of release, and the revocation that caused it. Kept only
     /// while that ticket or an older one is in flight.
-    given_up: FxHashMap<InodeId, (u64, u64)>,
+    released: FxHashMap<InodeId, (u64, u64)>,
     /// For each inode whose attributes were received but could not be cached: the newest ticket at the time, and the
     /// version. Kept only while that ticket or an older one is in flight. The version may come from this client's own
     /// change, for which the leader does not revoke its earlier grants.
@@ -88,7 +88,7 @@ struct Standing {
 }
 
 #[derive(Debug)]
-struct Belief {
+struct CachedLease {
     mode: LeaseMode,
     attr: Attr,
     /// The ticket of the last RPC that granted the lease.
@@ -101,11 +101,11 @@ const ANY: u64 = u64::MAX;
 /// Leases with their cached attributes and directory entries, and the registration with each shard.
 #[derive(Default, Debug)]
 pub struct LeaseCache {
-    shards: FxHashMap<ShardId, Standing>,
-    beliefs: FxHashMap<InodeId, Belief>,
+    shards: FxHashMap<ShardId, ShardRegistration>,
+    cached_leases: FxHashMap<InodeId, CachedLease>,
     /// Directories cached under a short TTL instead of a lease.
-    moments: FxHashMap<InodeId, Moment>,
-    flux: FxHashMap<(InodeId, Bytes), Flux>,
+    short_ttl: FxHashMap<InodeId, TtlEntry>,
+    pending_changes: FxHashMap<(InodeId, Bytes), PendingChanges>,
     /// Released exclusive leases (write-back or delegation) whose changes have not all reached the shard yet.
     written_back: FxHashMap<InodeId, WriteBack>,
     /// Cached entries, only of leased directories.
@@ -123,7 +123,7 @@ struct WriteBack {
 }
 
 #[derive(Default, Debug)]
-struct Flux {
+struct PendingChanges {
     changes: u32,
     /// The result must not be cached: changes overlapped, or the directory was not leased throughout.
     met: bool,
@@ -133,25 +133,25 @@ impl LeaseCache {
     /// The number of the registration with a shard's leader, or 0 if there is none.
     #[must_use]
     pub fn number(&self, shard: ShardId) -> u64 {
-        self.shards.get(&shard).map_or(0, |standing| standing.number)
+        self.shards.get(&shard).map_or(0, |registration| registration.number)
     }
 
     /// For each registered shard: its id, the registration number and the last revocation received.
-    pub fn standings(&self) -> impl Iterator<Item = (ShardId, u64, u64)> {
+    pub fn registrations(&self) -> impl Iterator<Item = (ShardId, u64, u64)> {
         self.shards.iter().filter(|(_, s)| s.number != 0).map(|(shard, s)| (*shard, s.number, s.seen))
     }
 
     /// The earliest expiry among the leases that are valid at `now`.
     #[must_use]
     pub fn next_end(&self, now: Nanos) -> Option<Nanos> {
-        self.shards.values().map(|standing| standing.good_until).filter(|until| *until > now).min()
+        self.shards.values().map(|registration| registration.valid_until).filter(|until| *until > now).min()
     }
 
     /// Returns the shards whose leases have expired by `now`. Each expiry is reported once.
     pub fn lapse(&mut self, now: Nanos) -> Vec<ShardId> {
-        let late = self.shards.iter_mut().filter(|(_, s)| s.number != 0 && !s.lapsed && s.good_until <= now);
-        late.map(|(shard, standing)| {
-            standing.lapsed = true;
+        let late = self.shards.iter_mut().filter(|(_, s)| s.number != 0 && !s.lapsed && s.valid_until <= now);
+        late.map(|(shard, registration)| {
+            registration.lapsed = true;
             *shard
         })
         .collect()
@@ -159,8 +159,8 @@ impl LeaseCache {
 
     /// Whether the leases from a shard are valid at `now`.
     #[must_use]
-    pub fn is_good(&self, shard: ShardId, now: Nanos) -> bool {
-        self.shards.get(&shard).is_some_and(|standing| now < standing.good_until)
+    pub fn is_valid(&self, shard: ShardId, now: Nanos) -> bool {
+        self.shards.get(&shard).is_some_and(|registration| now < registration.valid_until)
     }
 
     /// Takes a ticket for an RPC that is about to be sent.
@@ -173,54 +173,54 @@ impl LeaseCache {
 
     /// Returns a ticket after the grants in its reply were processed, or when they never will be.
     pub fn end(&mut self, ticket: Ticket) {
-        let Some(standing) = self.shards.get_mut(&ticket.shard) else { return };
-        standing.tickets.remove(&ticket.number);
-        let oldest = standing.tickets.keys().next().copied();
-        standing.given_up.retain(|_, (last, _)| oldest.is_some_and(|oldest| oldest <= *last));
-        standing.told.retain(|_, (last, _)| oldest.is_some_and(|oldest| oldest <= *last));
+        let Some(registration) = self.shards.get_mut(&ticket.shard) else { return };
+        registration.tickets.remove(&ticket.number);
+        let oldest = registration.tickets.keys().next().copied();
+        registration.released.retain(|_, (last, _)| oldest.is_some_and(|oldest| oldest <= *last));
+        registration.told.retain(|_, (last, _)| oldest.is_some_and(|oldest| oldest <= *last));
     }
 
     /// Starts a registration and returns the previous lease expiry. Until the reply arrives, nothing of the shard is
     /// cached or served from the cache, because the leader may have forgotten its earlier grants by then.
-    pub fn begin_introduction(&mut self, shard: ShardId) -> Nanos {
-        self.end_moments(shard);
-        let standing = self.shards.entry(shard).or_default();
-        standing.number = 0;
-        std::mem::take(&mut standing.good_until)
+    pub fn begin_registration(&mut self, shard: ShardId) -> Nanos {
+        self.expire_ttls(shard);
+        let registration = self.shards.entry(shard).or_default();
+        registration.number = 0;
+        std::mem::take(&mut registration.valid_until)
     }
 
     /// Drops the registration, so that unwanted requests still in flight are rejected once the caller registers again.
     /// Until then no grants are accepted, but existing leases keep their expiry. Returns false if a new registration is
     /// already needed.
-    pub fn start_over(&mut self, shard: ShardId) -> bool {
-        let number = self.shards.get_mut(&shard).map(|standing| std::mem::take(&mut standing.number));
+    pub fn reset_registration(&mut self, shard: ShardId) -> bool {
+        let number = self.shards.get_mut(&shard).map(|registration| std::mem::take(&mut registration.number));
         number.is_some_and(|number| number != 0)
     }
 
-    /// Completes a registration. The shard's leases are valid until `good_until`. Of the earlier leases, only the
+    /// Completes a registration. The shard's leases are valid until `valid_until`. Of the earlier leases, only the
     /// exclusive ones in `kept` remain.
-    pub fn introduced(&mut self, shard: ShardId, number: u64, kept: &[InodeId], good_until: Nanos) {
-        self.give_up_shard(shard, kept);
-        self.end_moments(shard);
+    pub fn registered(&mut self, shard: ShardId, number: u64, kept: &[InodeId], valid_until: Nanos) {
+        self.release_shard(shard, kept);
+        self.expire_ttls(shard);
         for ino in kept {
-            if let Some(belief) = self.beliefs.get_mut(ino) {
+            if let Some(belief) = self.cached_leases.get_mut(ino) {
                 belief.attr.version = UNKNOWN;
             }
         }
-        let standing = self.shards.entry(shard).or_default();
-        standing.number = number;
-        standing.seen = 0;
-        standing.good_until = good_until;
-        standing.lapsed = false;
+        let registration = self.shards.entry(shard).or_default();
+        registration.number = number;
+        registration.seen = 0;
+        registration.valid_until = valid_until;
+        registration.lapsed = false;
     }
 
     /// Extends a shard's leases after a successful poll. `seen` is the last revocation that the leader reported.
-    pub fn renewed(&mut self, shard: ShardId, number: u64, seen: u64, good_until: Nanos) {
-        let standing = self.shards.entry(shard).or_default();
-        if standing.number == number {
-            standing.seen = seen.max(standing.seen);
-            standing.good_until = good_until.max(standing.good_until);
-            standing.lapsed = false;
+    pub fn renewed(&mut self, shard: ShardId, number: u64, seen: u64, valid_until: Nanos) {
+        let registration = self.shards.entry(shard).or_default();
+        if registration.number == number {
+            registration.seen = seen.max(registration.seen);
+            registration.valid_until = valid_until.max(registration.valid_until);
+            registration.lapsed = false;
         }
     }
 
@@ -229,17 +229,17 @@ impl LeaseCache {
     /// Newer attributes from a rejected grant still update a lease acquired since, because the leader does not notify
     /// this client again of its own changes.
     fn learn(&mut self, ticket: Ticket, number: u64, &Grant { ref attr, mode, after, .. }: &Grant) -> bool {
-        let Some(standing) = self.shards.get(&ticket.shard) else { return false };
+        let Some(registration) = self.shards.get(&ticket.shard) else { return false };
         let is_before = |(last, revocation): &(u64, u64)| ticket.number <= *last && after < *revocation;
-        let given_up = standing.given_up.get(&attr.ino).is_some_and(is_before);
+        let released = registration.released.get(&attr.ino).is_some_and(is_before);
         let is_old =
-            standing.told.get(&attr.ino).is_some_and(|(last, told)| ticket.number <= *last && attr.version < *told);
-        let granted = standing.number == number && !given_up && !is_old;
-        let known = self.beliefs.get(&attr.ino).map_or(UNKNOWN, |belief| belief.attr.version);
+            registration.told.get(&attr.ino).is_some_and(|(last, told)| ticket.number <= *last && attr.version < *told);
+        let granted = registration.number == number && !released && !is_old;
+        let known = self.cached_leases.get(&attr.ino).map_or(UNKNOWN, |belief| belief.attr.version);
         if !granted && known == UNKNOWN {
-            self.note_told(attr);
+            self.note_reported(attr);
         }
-        match self.beliefs.get_mut(&attr.ino) {
+        match self.cached_leases.get_mut(&attr.ino) {
             Some(belief) => {
                 let known = belief.attr.version;
                 if attr.version >= known && (granted || known != UNKNOWN) {
@@ -251,8 +251,8 @@ impl LeaseCache {
                 }
             }
             None if granted => {
-                self.moments.remove(&attr.ino);
-                self.beliefs.insert(attr.ino, Belief { mode, attr: *attr, granted_by: ticket.number });
+                self.short_ttl.remove(&attr.ino);
+                self.cached_leases.insert(attr.ino, CachedLease { mode, attr: *attr, granted_by: ticket.number });
             }
             None => {}
         }
@@ -266,21 +266,21 @@ impl LeaseCache {
     /// complete then, and a caller that saw it must not see the older state afterwards. So attributes under an existing
     /// shared lease take precedence, and no lease with older attributes is accepted later.
     pub fn in_order(&mut self, told: &Attr, now: Nanos) -> Attr {
-        match self.believed(told.ino, now).filter(|belief| belief.attr.version != UNKNOWN) {
-            Some(Belief { mode: LeaseMode::Shared, attr, .. }) if attr.version < told.version => return *attr,
+        match self.valid_lease(told.ino, now).filter(|belief| belief.attr.version != UNKNOWN) {
+            Some(CachedLease { mode: LeaseMode::Shared, attr, .. }) if attr.version < told.version => return *attr,
             Some(_) => {}
-            None => self.note_told(told),
+            None => self.note_reported(told),
         }
         *told
     }
 
     /// Caches a directory entry that was read at the given directory version.
-    pub fn learn_name(&mut self, dir: InodeId, version: u64, name: &Bytes, target: Target, learned: Learned) {
-        if self.flux.contains_key(&(dir, name.clone())) {
+    pub fn learn_name(&mut self, dir: InodeId, version: u64, name: &Bytes, target: Target, learned: EntrySource) {
+        if self.pending_changes.contains_key(&(dir, name.clone())) {
             return;
         }
-        let Some(belief) = self.beliefs.get(&dir) else {
-            return self.learn_name_for_a_moment(dir, version, name, target);
+        let Some(belief) = self.cached_leases.get(&dir) else {
+            return self.learn_name_with_ttl(dir, version, name, target);
         };
         if belief.attr.version == version {
             self.names.insert(dir, name, target, learned);
@@ -289,26 +289,26 @@ impl LeaseCache {
 
     /// Marks an entry as being changed by this client.
     pub fn begin_change(&mut self, dir: InodeId, name: &Bytes) {
-        let believed = self.beliefs.contains_key(&dir);
+        let valid_lease = self.cached_leases.contains_key(&dir);
         self.names.remove(dir, name);
-        let flux = self.flux.entry((dir, name.clone())).or_default();
-        flux.met |= flux.changes > 0 || !believed;
-        flux.changes += 1;
+        let pending_changes = self.pending_changes.entry((dir, name.clone())).or_default();
+        pending_changes.met |= pending_changes.changes > 0 || !valid_lease;
+        pending_changes.changes += 1;
     }
 
     /// Ends a change. `now` is the entry's new target, or `None` if unknown. It is cached only if the directory is
     /// leased.
     pub fn end_change(&mut self, dir: InodeId, name: &Bytes, now: Option<Target>) {
         let key = (dir, name.clone());
-        let Some(flux) = self.flux.get_mut(&key) else { return };
-        flux.changes -= 1;
-        if flux.changes > 0 {
+        let Some(pending_changes) = self.pending_changes.get_mut(&key) else { return };
+        pending_changes.changes -= 1;
+        if pending_changes.changes > 0 {
             return;
         }
-        let met = flux.met;
-        self.flux.remove(&key);
-        if let Some(target) = now.filter(|_| !met && self.beliefs.contains_key(&dir)) {
-            self.names.insert(dir, name, target, Learned::Used);
+        let met = pending_changes.met;
+        self.pending_changes.remove(&key);
+        if let Some(target) = now.filter(|_| !met && self.cached_leases.contains_key(&dir)) {
+            self.names.insert(dir, name, target, EntrySource::Used);
         }
     }
 
@@ -326,7 +326,9 @@ impl LeaseCache {
         (how, moved, known): (RenameHow, Target, Option<Target>),
         answer: &MetaAnswer,
     ) -> [Option<Target>; 2] {
-        let alone = |(dir, name): (InodeId, &Bytes)| self.flux.get(&(dir, name.clone())).is_some_and(|flux| !flux.met);
+        let alone = |(dir, name): (InodeId, &Bytes)| {
+            self.pending_changes.get(&(dir, name.clone())).is_some_and(|pending_changes| !pending_changes.met)
+        };
         let is_renewed = |dir: InodeId| answer.grants.iter().any(|grant| grant.attr.ino == dir);
         if from == to || moved.is_none() || !is_renewed(from.0) || !alone(from) || !alone(to) {
             return [None, None];
@@ -341,23 +343,23 @@ impl LeaseCache {
     /// An inode's cached attributes, if they are valid.
     #[must_use]
     pub fn attr(&self, ino: InodeId, now: Nanos) -> Option<&Attr> {
-        match self.believed(ino, now) {
+        match self.valid_lease(ino, now) {
             Some(belief) => Some(&belief.attr).filter(|attr| attr.version != UNKNOWN),
-            None => self.moment(ino, now).map(|(attr, _)| attr),
+            None => self.ttl_entry(ino, now).map(|(attr, _)| attr),
         }
     }
 
     /// The mode of the valid lease on an inode, if any.
     #[must_use]
     pub fn mode(&self, ino: InodeId, now: Nanos) -> Option<LeaseMode> {
-        self.believed(ino, now).map(|belief| belief.mode)
+        self.valid_lease(ino, now).map(|belief| belief.mode)
     }
 
     /// Reduces a processed reply's grants to the exclusive ones that were accepted. The client may have registered
     /// again since it sent the request.
     pub fn retain_learned(&self, answer: &mut MetaAnswer) {
         let is_exclusive =
-            |ino: &InodeId| self.beliefs.get(ino).is_some_and(|belief| belief.mode == LeaseMode::Exclusive);
+            |ino: &InodeId| self.cached_leases.get(ino).is_some_and(|belief| belief.mode == LeaseMode::Exclusive);
         answer.grants.retain(|grant| is_exclusive(&grant.attr.ino));
     }
 
@@ -373,76 +375,79 @@ impl LeaseCache {
     /// A cached directory entry, if it is valid.
     #[must_use]
     pub fn name(&self, dir: InodeId, name: &[u8], now: Nanos) -> Option<Target> {
-        match self.believed(dir, now) {
+        match self.valid_lease(dir, now) {
             Some(_) => self.names.get(dir, name),
-            None => self.moment(dir, now)?.1.get(name).copied(),
+            None => self.ttl_entry(dir, now)?.1.get(name).copied(),
         }
     }
 
-    fn believed(&self, ino: InodeId, now: Nanos) -> Option<&Belief> {
-        self.is_good(ino.shard(), now).then(|| self.beliefs.get(&ino)).flatten()
+    fn valid_lease(&self, ino: InodeId, now: Nanos) -> Option<&CachedLease> {
+        self.is_valid(ino.shard(), now).then(|| self.cached_leases.get(&ino)).flatten()
     }
 
     /// Nanoseconds from `now` until a shard's leases expire.
     #[must_use]
-    pub fn good_for(&self, shard: ShardId, now: Nanos) -> Nanos {
-        self.shards.get(&shard).map_or(0, |standing| standing.good_until.saturating_sub(now))
+    pub fn valid_for(&self, shard: ShardId, now: Nanos) -> Nanos {
+        self.shards.get(&shard).map_or(0, |registration| registration.valid_until.saturating_sub(now))
     }
 
     /// Releases a lease, or downgrades it to `keep`, and returns the previous mode. Grants on the inode in replies to
     /// RPCs already in flight will be rejected.
-    pub fn give_up(&mut self, ino: InodeId, keep: Option<LeaseMode>) -> Option<LeaseMode> {
-        self.give_up_for(ino, keep, ANY)
+    pub fn release_lease(&mut self, ino: InodeId, keep: Option<LeaseMode>) -> Option<LeaseMode> {
+        self.release_for(ino, keep, ANY)
     }
 
-    fn give_up_for(&mut self, ino: InodeId, keep: Option<LeaseMode>, revocation: u64) -> Option<LeaseMode> {
-        let before = self.beliefs.get(&ino).map(|belief| belief.mode);
+    fn release_for(&mut self, ino: InodeId, keep: Option<LeaseMode>, revocation: u64) -> Option<LeaseMode> {
+        let before = self.cached_leases.get(&ino).map(|belief| belief.mode);
         self.void_grants(ino, revocation);
-        match (keep, self.beliefs.get_mut(&ino)) {
+        match (keep, self.cached_leases.get_mut(&ino)) {
             (Some(keep), Some(belief)) => belief.mode = belief.mode.min(keep),
             _ => {
-                self.beliefs.remove(&ino);
+                self.cached_leases.remove(&ino);
                 self.names.remove_directory(ino);
-                self.flux.iter_mut().filter(|((dir, _), _)| *dir == ino).for_each(|(_, flux)| flux.met = true);
+                self.pending_changes
+                    .iter_mut()
+                    .filter(|((dir, _), _)| *dir == ino)
+                    .for_each(|(_, pending_changes)| pending_changes.met = true);
             }
         }
         before
     }
 
-    /// [`Self::give_up`] for a caller that then flushes the inode's buffered changes and calls
+    /// [`Self::release_lease`] for a caller that then flushes the inode's buffered changes and calls
     /// [`Self::end_write_back`].
     ///
     /// Returns whether there may be such changes, even if another task is already flushing them. The release must then
     /// not be reported until they are flushed. `is_here` says whether the delegation cache [covers the
-    /// inode](crate::Mirrors::answers_for), because a revocation can arrive before its grant. `revocation` is the
+    /// inode](crate::DelegationCache::may_have_unsent), because a revocation can arrive before its grant. `revocation` is the
     /// number of the revocation being served; later grants are accepted.
     pub fn begin_write_back(&mut self, ino: InodeId, keep: Option<LeaseMode>, is_here: bool, revocation: u64) -> bool {
-        let belief = self.beliefs.get(&ino).filter(|belief| belief.mode == LeaseMode::Exclusive);
+        let belief = self.cached_leases.get(&ino).filter(|belief| belief.mode == LeaseMode::Exclusive);
         if belief.is_some() || is_here {
             let version = belief.map_or(UNKNOWN, |belief| belief.attr.version);
             self.written_back.entry(ino).or_insert(WriteBack { awaited_by: 0, version });
         }
-        self.give_up_for(ino, keep, revocation);
-        let under_way = self.written_back.get_mut(&ino);
-        under_way.map(|under_way| under_way.awaited_by += 1).is_some()
+        self.release_for(ino, keep, revocation);
+        let in_flight = self.written_back.get_mut(&ino);
+        in_flight.map(|in_flight| in_flight.awaited_by += 1).is_some()
     }
 
     /// Ends one flush for which [`Self::begin_write_back`] returned true.
     pub fn end_write_back(&mut self, ino: InodeId) {
-        let Some(under_way) = self.written_back.get_mut(&ino) else { return };
-        under_way.awaited_by -= 1;
-        if under_way.awaited_by == 0 {
+        let Some(in_flight) = self.written_back.get_mut(&ino) else { return };
+        in_flight.awaited_by -= 1;
+        if in_flight.awaited_by == 0 {
             self.written_back.remove(&ino);
         }
     }
 
     /// Invalidates an inode that this client changed without receiving the new attributes. An exclusive lease, for
     /// write-back or delegation, is kept until it is revoked.
-    pub fn outdate(&mut self, ino: InodeId) {
-        match self.beliefs.get_mut(&ino) {
+    pub fn invalidate(&mut self, ino: InodeId) {
+        match self.cached_leases.get_mut(&ino) {
             Some(belief) if belief.mode == LeaseMode::Exclusive => belief.attr.version = UNKNOWN,
             _ => {
-                self.give_up(ino, None);
+                self.release_lease(ino, None);
                 return;
             }
         }
@@ -451,84 +456,84 @@ impl LeaseCache {
     }
 
     /// Rejects grants with attributes older than `attr` in replies to RPCs already in flight.
-    fn note_told(&mut self, attr: &Attr) {
-        let standing = self.shards.entry(attr.ino.shard()).or_default();
-        if let Some((last, ())) = standing.tickets.last_key_value() {
-            let told = standing.told.entry(attr.ino).or_default();
+    fn note_reported(&mut self, attr: &Attr) {
+        let registration = self.shards.entry(attr.ino.shard()).or_default();
+        if let Some((last, ())) = registration.tickets.last_key_value() {
+            let told = registration.told.entry(attr.ino).or_default();
             *told = (*last, told.1.max(attr.version));
         }
     }
 
     /// Rejects grants on an inode in replies to RPCs already in flight, except those issued after `revocation`.
     fn void_grants(&mut self, ino: InodeId, revocation: u64) {
-        let standing = self.shards.entry(ino.shard()).or_default();
-        if let Some((last, ())) = standing.tickets.last_key_value() {
-            let given_up = standing.given_up.entry(ino).or_default();
-            *given_up = (*last, revocation.max(given_up.1));
+        let registration = self.shards.entry(ino.shard()).or_default();
+        if let Some((last, ())) = registration.tickets.last_key_value() {
+            let released = registration.released.entry(ino).or_default();
+            *released = (*last, revocation.max(released.1));
         }
     }
 
     /// Invalidates all directories under shared leases, after this client changed directories that it cannot identify.
     /// Delegated ones stay, because nothing can change them before they are released.
-    pub fn outdate_directories(&mut self) {
-        let shared = |belief: &Belief| belief.mode == LeaseMode::Shared && belief.attr.kind == FileKind::Directory;
-        let all: Vec<InodeId> = self.beliefs.iter().filter(|(_, b)| shared(b)).map(|(ino, _)| *ino).collect();
+    pub fn invalidate_directories(&mut self) {
+        let shared = |belief: &CachedLease| belief.mode == LeaseMode::Shared && belief.attr.kind == FileKind::Directory;
+        let all: Vec<InodeId> = self.cached_leases.iter().filter(|(_, b)| shared(b)).map(|(ino, _)| *ino).collect();
         for ino in all {
-            self.give_up(ino, None);
+            self.release_lease(ino, None);
         }
     }
 
     /// Releases all leases of a shard except the exclusive ones in `but`, whose attributes must be fetched again.
-    pub fn give_up_shard(&mut self, shard: ShardId, but: &[InodeId]) {
+    pub fn release_shard(&mut self, shard: ShardId, but: &[InodeId]) {
         // There may be hundreds of thousands.
         let but: FxHashSet<InodeId> = but.iter().copied().collect();
         let gone: Vec<InodeId> = self.of_shard(shard).filter(|ino| !but.contains(ino)).collect();
         for ino in gone {
-            self.give_up(ino, None);
+            self.release_lease(ino, None);
         }
     }
 
     /// A shard's leased inodes, including expired ones.
     pub fn of_shard(&self, shard: ShardId) -> impl Iterator<Item = InodeId> {
-        self.beliefs.keys().copied().filter(move |ino| ino.shard() == shard)
+        self.cached_leases.keys().copied().filter(move |ino| ino.shard() == shard)
     }
 
     /// A shard's inodes with an exclusive lease, including expired ones and released ones that are still being
     /// [flushed](Self::begin_write_back). Each comes with its attribute version, or 0 if that is unknown.
     #[must_use]
     pub fn exclusive(&self, shard: ShardId) -> Vec<(InodeId, u64)> {
-        let exclusive = self.beliefs.iter().filter(|(_, belief)| belief.mode == LeaseMode::Exclusive);
+        let exclusive = self.cached_leases.iter().filter(|(_, belief)| belief.mode == LeaseMode::Exclusive);
         let exclusive = exclusive.map(|(ino, belief)| (*ino, belief.attr.version));
-        let given_up = self.written_back.iter().map(|(ino, under_way)| (*ino, under_way.version));
-        given_up.chain(exclusive).filter(|(ino, _)| ino.shard() == shard).collect()
+        let released = self.written_back.iter().map(|(ino, in_flight)| (*ino, in_flight.version));
+        released.chain(exclusive).filter(|(ino, _)| ino.shard() == shard).collect()
     }
 
     /// A shard's inodes with a shared lease, including expired ones.
     #[must_use]
     pub fn shared(&self, shard: ShardId) -> Vec<InodeId> {
-        self.of_shard(shard).filter(|ino| self.beliefs[ino].mode == LeaseMode::Shared).collect()
+        self.of_shard(shard).filter(|ino| self.cached_leases[ino].mode == LeaseMode::Shared).collect()
     }
 
     /// Number of leased inodes.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.beliefs.len()
+        self.cached_leases.len()
     }
 
     /// Whether there are no leases.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.beliefs.is_empty()
+        self.cached_leases.is_empty()
     }
 }
 
 /// The exclusive leases to reclaim when registering with a shard's leader, including revoked ones that are not
-/// [released](crate::Mirrors::giving) yet. `good` says whether the leases were valid until now.
+/// [released](crate::DelegationCache::releasing) yet. `good` says whether the leases were valid until now.
 #[must_use]
-pub fn claims(cache: &LeaseCache, shard: ShardId, giving: &[InodeId], good: bool) -> Vec<Behind> {
-    let mut all: BTreeMap<InodeId, u64> = giving.iter().map(|ino| (*ino, UNKNOWN)).collect();
+pub fn claims(cache: &LeaseCache, shard: ShardId, releasing: &[InodeId], good: bool) -> Vec<LeaseReclaim> {
+    let mut all: BTreeMap<InodeId, u64> = releasing.iter().map(|ino| (*ino, UNKNOWN)).collect();
     all.extend(cache.exclusive(shard));
-    all.into_iter().map(|(ino, version)| Behind { ino, version, good }).collect()
+    all.into_iter().map(|(ino, version)| LeaseReclaim { ino, version, good }).collect()
 }
 
 #[cfg(test)]

@@ -36,13 +36,13 @@ fn attr(n: u64, version: u64) -> Attr {
 
 fn good() -> LeaseCache {
     let mut cache = LeaseCache::default();
-    cache.introduced(SHARD, 7, &[], 100);
+    cache.registered(SHARD, 7, &[], 100);
     cache
 }
 
 impl LeaseCache {
     fn learn_as(&mut self, ticket: Ticket, number: u64, attr: &Attr, mode: LeaseMode) -> bool {
-        self.take_in(ticket, number, &Grant { attr: *attr, mode, for_us: None, after: 0 })
+        self.accept_grant(ticket, number, &Grant { attr: *attr, mode, for_us: None, after: 0 })
     }
 }
 
@@ -58,7 +58,7 @@ fn grant_is_cached_until_the_lease_expires() {
     learn(&mut cache, 1, 3);
     let ino = attr(1, 3).ino;
     assert_eq!(cache.attr(ino, 99).map(|attr| attr.version), Some(3));
-    assert_eq!(cache.good_for(ino.shard(), 90), 10);
+    assert_eq!(cache.valid_for(ino.shard(), 90), 10);
     assert_eq!(cache.attr(ino, 100), None);
     assert_eq!(cache.lapse(99), []);
     assert_eq!(cache.lapse(100), [SHARD]);
@@ -66,7 +66,7 @@ fn grant_is_cached_until_the_lease_expires() {
     cache.renewed(SHARD, 7, 0, 150);
     assert_eq!(cache.attr(ino, 149).map(|attr| attr.version), Some(3));
     cache.renewed(SHARD, 6, 0, 900);
-    assert_eq!(cache.attr(ino, 200), None, "that was another introduction");
+    assert_eq!(cache.attr(ino, 200), None, "the grant belongs to another registration");
 }
 
 /// A revocation overtakes the reply to this client's own change. A grant with the attributes from before that change
@@ -76,7 +76,7 @@ fn grant_older_than_an_uncached_own_change_is_rejected() {
     let mut cache = good();
     let ino = attr(1, 3).ino;
     let change = cache.begin(SHARD, 0);
-    cache.give_up(ino, None);
+    cache.release_lease(ino, None);
     let read = cache.begin(SHARD, 0);
     assert!(!cache.learn_as(change, 7, &attr(1, 4), LeaseMode::Shared));
     cache.end(change);
@@ -92,7 +92,7 @@ fn grant_overtaken_by_a_revocation_is_rejected() {
     let mut cache = good();
     let ino = attr(1, 3).ino;
     let (before, other) = (cache.begin(SHARD, 0), cache.begin(SHARD, 0));
-    cache.give_up(ino, None);
+    cache.release_lease(ino, None);
     let after = cache.begin(SHARD, 0);
     assert!(!cache.learn_as(before, 7, &attr(1, 3), LeaseMode::Shared));
     cache.end(before);
@@ -100,7 +100,7 @@ fn grant_overtaken_by_a_revocation_is_rejected() {
     cache.end(other);
     assert!(cache.learn_as(after, 7, &attr(1, 4), LeaseMode::Shared));
     cache.end(after);
-    assert!(cache.shards[&SHARD].given_up.is_empty(), "nothing is kept of it");
+    assert!(cache.shards[&SHARD].released.is_empty(), "nothing is kept of it");
 }
 
 /// Two clients request the same delegation, so this client's shared lease is revoked before its grant arrives. If it
@@ -111,17 +111,17 @@ fn grant_issued_after_a_revocation_is_accepted() {
     let (ino, ticket) = (attr(1, 3).ino, cache.begin(SHARD, 0));
     assert!(!cache.begin_write_back(ino, None, false, 5));
     let grant = |after| Grant { attr: attr(1, 3), mode: LeaseMode::Exclusive, for_us: None, after };
-    assert!(!cache.take_in(ticket, 7, &grant(4)) && cache.take_in(ticket, 7, &grant(5)));
+    assert!(!cache.accept_grant(ticket, 7, &grant(4)) && cache.accept_grant(ticket, 7, &grant(5)));
     // A release for any other reason still voids the grant.
-    cache.give_up(ino, None);
-    assert!(!cache.take_in(ticket, 7, &grant(5)));
+    cache.release_lease(ino, None);
+    assert!(!cache.accept_grant(ticket, 7, &grant(5)));
 }
 
 #[test]
 fn grant_from_another_registration_is_rejected() {
     let mut cache = good();
     let ticket = cache.begin(SHARD, 0);
-    cache.introduced(SHARD, 8, &[], 200);
+    cache.registered(SHARD, 8, &[], 200);
     assert!(!cache.learn_as(ticket, 7, &attr(1, 3), LeaseMode::Shared));
 }
 
@@ -131,14 +131,14 @@ fn cache_is_disabled_during_registration() {
     let mut cache = good();
     learn(&mut cache, 1, 3);
     let ticket = cache.begin(SHARD, 0);
-    assert_eq!(cache.begin_introduction(SHARD), 100);
+    assert_eq!(cache.begin_registration(SHARD), 100);
     assert_eq!(cache.attr(attr(1, 3).ino, 50), None);
     assert!(!cache.learn_as(ticket, 7, &attr(2, 3), LeaseMode::Shared));
     cache.renewed(SHARD, 7, 0, 500);
     assert_eq!(cache.attr(attr(1, 3).ino, 50), None, "an answer to an older poll renews nothing");
-    assert_eq!(cache.begin_introduction(SHARD), 0, "the one before has not been answered");
-    cache.introduced(SHARD, 8, &[], 200);
-    assert!(cache.is_good(SHARD, 150));
+    assert_eq!(cache.begin_registration(SHARD), 0, "the one before has not been answered");
+    cache.registered(SHARD, 8, &[], 200);
+    assert!(cache.is_valid(SHARD, 150));
 }
 
 #[test]
@@ -153,14 +153,14 @@ fn older_attributes_do_not_replace_newer_ones() {
 fn entries_are_cached_only_at_their_directory_version() {
     let mut cache = good();
     let (dir, name) = (attr(1, 0).ino, Bytes::from_static(b"n"));
-    cache.learn_name(dir, 5, &name, None, Learned::Used);
-    assert_eq!(cache.name(dir, b"n", 0), None, "the directory is not believed");
+    cache.learn_name(dir, 5, &name, None, EntrySource::Used);
+    assert_eq!(cache.name(dir, b"n", 0), None, "the directory is not cached");
     learn(&mut cache, 1, 5);
-    cache.learn_name(dir, 4, &name, None, Learned::Used);
-    assert_eq!(cache.name(dir, b"n", 0), None, "what was told is older than the directory");
-    cache.learn_name(dir, 5, &name, None, Learned::Used);
+    cache.learn_name(dir, 4, &name, None, EntrySource::Used);
+    assert_eq!(cache.name(dir, b"n", 0), None, "the entry is older than the directory");
+    cache.learn_name(dir, 5, &name, None, EntrySource::Used);
     assert_eq!(cache.name(dir, b"n", 0), Some(None));
-    cache.give_up(dir, None);
+    cache.release_lease(dir, None);
     learn(&mut cache, 1, 6);
     assert_eq!(cache.name(dir, b"n", 0), None);
 }
@@ -171,10 +171,10 @@ fn entry_in_flux_is_cached_only_after_a_single_change() {
     let (dir, name) = (attr(1, 0).ino, Bytes::from_static(b"n"));
     let made = Some((attr(2, 0).ino, FileKind::Regular));
     learn(&mut cache, 1, 5);
-    cache.learn_name(dir, 5, &name, None, Learned::Used);
+    cache.learn_name(dir, 5, &name, None, EntrySource::Used);
     cache.begin_change(dir, &name);
     assert_eq!(cache.name(dir, b"n", 0), None);
-    cache.learn_name(dir, 5, &name, None, Learned::Used);
+    cache.learn_name(dir, 5, &name, None, EntrySource::Used);
     assert_eq!(cache.name(dir, b"n", 0), None);
     cache.end_change(dir, &name, Some(made));
     assert_eq!(cache.name(dir, b"n", 0), Some(made));
@@ -184,7 +184,7 @@ fn entry_in_flux_is_cached_only_after_a_single_change() {
     cache.end_change(dir, &name, Some(None));
     cache.end_change(dir, &name, Some(made));
     assert_eq!(cache.name(dir, b"n", 0), None);
-    assert!(cache.flux.is_empty());
+    assert!(cache.pending_changes.is_empty());
 }
 
 #[test]
@@ -199,11 +199,11 @@ fn registration_keeps_only_reclaimed_exclusive_leases() {
     let mut exclusive = cache.exclusive(SHARD);
     exclusive.sort_unstable();
     assert_eq!(exclusive, [(attr(2, 0).ino, 1), (attr(3, 0).ino, 1)]);
-    cache.introduced(SHARD, 8, &[attr(3, 0).ino], 200);
+    cache.registered(SHARD, 8, &[attr(3, 0).ino], 200);
     assert_eq!(cache.len(), 1);
     assert_eq!(cache.attr(attr(3, 0).ino, 150), None, "others may have linked it meanwhile");
     assert_eq!(cache.mode(attr(3, 0).ino, 150), Some(LeaseMode::Exclusive));
-    cache.give_up(attr(3, 0).ino, Some(LeaseMode::Shared));
+    cache.release_lease(attr(3, 0).ino, Some(LeaseMode::Shared));
     assert_eq!(cache.mode(attr(3, 0).ino, 150), Some(LeaseMode::Shared));
 }
 
@@ -220,11 +220,11 @@ fn flush_delays_every_release_and_is_reclaimed() {
     assert!(cache.begin_write_back(ino, None, false, ANY), "the first is not over");
     assert_eq!(cache.mode(ino, 50), None);
     cache.end_write_back(ino);
-    assert_eq!(cache.exclusive(SHARD), [(ino, 5)], "a leader must not let others at it");
+    assert_eq!(cache.exclusive(SHARD), [(ino, 5)], "a leader must not grant it to other clients");
     cache.end_write_back(ino);
     assert_eq!(cache.exclusive(SHARD), []);
     learn(&mut cache, 1, 6);
-    assert!(!cache.begin_write_back(ino, None, false, ANY), "nothing is written behind what is shared");
+    assert!(!cache.begin_write_back(ino, None, false, ANY), "a shared lease has no write-back");
     assert_eq!(cache.exclusive(SHARD), []);
 }
 
@@ -235,7 +235,7 @@ fn overtaken_grant_still_updates_attributes() {
     let slow = cache.begin(SHARD, 0);
     learn(&mut cache, 1, 3);
     let ino = attr(1, 3).ino;
-    cache.give_up(ino, None);
+    cache.release_lease(ino, None);
     learn(&mut cache, 1, 4);
     assert!(!cache.learn_as(slow, 7, &attr(1, 5), LeaseMode::Exclusive));
     assert_eq!(cache.attr(ino, 50).map(|attr| attr.version), Some(5));
@@ -252,7 +252,7 @@ fn change_is_not_cached_unless_leased_throughout() {
     cache.end_change(dir, &name, Some(Some((attr(2, 1).ino, FileKind::Regular))));
     assert_eq!(cache.name(dir, b"n", 50), None);
     cache.begin_change(dir, &name);
-    cache.give_up(dir, None);
+    cache.release_lease(dir, None);
     learn(&mut cache, 1, 4);
     cache.end_change(dir, &name, Some(None));
     assert_eq!(cache.name(dir, b"n", 50), None);
@@ -263,12 +263,12 @@ fn change_is_not_cached_unless_leased_throughout() {
 fn full_dentry_cache_still_accepts_entries() {
     const NAMES: usize = 600_000;
     let name = |n: usize| Bytes::from(n.to_string());
-    for learned in [Learned::Used, Learned::Ahead] {
+    for learned in [EntrySource::Used, EntrySource::Ahead] {
         let (mut cache, dir) = (good(), attr(1, 5).ino);
         learn(&mut cache, 1, 5);
         (0..NAMES).for_each(|n| cache.learn_name(dir, 5, &name(n), None, learned));
         assert!((NAMES - 100_000..NAMES).all(|n| cache.name(dir, &name(n), 0) == Some(None)));
-        assert_eq!(cache.name(dir, &name(0), 0), None, "there is no room for all");
+        assert_eq!(cache.name(dir, &name(0), 0), None, "the oldest entry was evicted");
     }
 }
 
@@ -277,15 +277,15 @@ fn entries_are_dropped_with_the_directory_lease() {
     let (mut cache, dir) = (good(), attr(1, 5).ino);
     learn(&mut cache, 1, 5);
     let [used, listed, changed] = ["used", "listed", "changed"].map(Bytes::from);
-    cache.learn_name(dir, 5, &used, None, Learned::Used);
-    cache.learn_name(dir, 5, &listed, None, Learned::Ahead);
+    cache.learn_name(dir, 5, &used, None, EntrySource::Used);
+    cache.learn_name(dir, 5, &listed, None, EntrySource::Ahead);
     cache.begin_change(dir, &changed);
     cache.end_change(dir, &changed, Some(None));
-    let believed = |cache: &LeaseCache| [&used, &listed, &changed].map(|name| cache.name(dir, name, 0));
-    assert_eq!(believed(&cache), [Some(None); 3]);
-    cache.give_up(dir, None);
+    let valid_lease = |cache: &LeaseCache| [&used, &listed, &changed].map(|name| cache.name(dir, name, 0));
+    assert_eq!(valid_lease(&cache), [Some(None); 3]);
+    cache.release_lease(dir, None);
     learn(&mut cache, 1, 6);
-    assert_eq!(believed(&cache), [None; 3]);
+    assert_eq!(valid_lease(&cache), [None; 3]);
 }
 
 #[test]
@@ -297,13 +297,13 @@ fn invalidation_drops_attributes_but_keeps_exclusive_lease() {
     cache.end(ticket);
     let slow = cache.begin(SHARD, 0);
     for n in [1, 2] {
-        cache.outdate(attr(n, 0).ino);
+        cache.invalidate(attr(n, 0).ino);
         assert_eq!(cache.attr(attr(n, 0).ino, 50), None);
     }
     assert_eq!(cache.mode(attr(1, 0).ino, 50), None);
-    assert_eq!(cache.mode(attr(2, 0).ino, 50), Some(LeaseMode::Exclusive), "it has not been asked for");
+    assert_eq!(cache.mode(attr(2, 0).ino, 50), Some(LeaseMode::Exclusive), "the lease was not revoked");
     cache.learn_as(slow, 7, &attr(2, 3), LeaseMode::Exclusive);
-    assert_eq!(cache.attr(attr(2, 0).ino, 50), None, "a call that began before may tell of what was before");
+    assert_eq!(cache.attr(attr(2, 0).ino, 50), None, "an earlier RPC may return stale attributes");
 }
 
 #[test]
@@ -314,15 +314,15 @@ fn directory_invalidation_spares_delegations_and_files() {
     assert!(cache.learn_as(ticket, 7, &attr(2, 3), LeaseMode::Exclusive));
     assert!(cache.learn_as(ticket, 7, &Attr { kind: FileKind::Regular, ..attr(3, 3) }, LeaseMode::Shared));
     cache.end(ticket);
-    cache.outdate_directories();
-    let believed = [1, 2, 3].map(|n| cache.attr(attr(n, 0).ino, 50).is_some());
-    assert_eq!(believed, [false, true, true]);
+    cache.invalidate_directories();
+    let valid_lease = [1, 2, 3].map(|n| cache.attr(attr(n, 0).ino, 50).is_some());
+    assert_eq!(valid_lease, [false, true, true]);
 }
 
 #[test]
 fn unanswered_or_rerouted_operation_is_uncertain() {
     let attempted = |numbers: &[u64]| {
-        let mut attempted = Attempted::default();
+        let mut attempted = AttemptTracker::default();
         numbers.iter().for_each(|number| attempted.sent(*number));
         [attempted.is_uncertain(true), attempted.is_uncertain(false)]
     };
@@ -345,12 +345,12 @@ fn delegation_is_installed_only_at_the_cached_version() {
     assert!(cache.learn_as(ticket, 7, &attr(1, 1), LeaseMode::Exclusive));
     assert!(!cache.may_take_over(ino, &answer(1), 50));
     assert!(cache.may_take_over(ino, &answer(2), 50));
-    assert!(!cache.may_take_over(ino, &answer(2), 100), "leases have run out");
+    assert!(!cache.may_take_over(ino, &answer(2), 100), "leases have expired");
     let nothing = MetaAnswer::from(MetaReply::Done);
     assert!(!cache.may_take_over(ino, &nothing, 50));
-    cache.outdate(ino);
+    cache.invalidate(ino);
     assert!(!cache.may_take_over(ino, &answer(2), 50));
-    cache.give_up(ino, None);
+    cache.release_lease(ino, None);
     assert!(!cache.may_take_over(ino, &answer(2), 50));
 }
 
@@ -360,14 +360,14 @@ fn start_over_keeps_leases_but_rejects_new_grants() {
     let mut cache = good();
     learn(&mut cache, 1, 3);
     let (ino, ticket) = (attr(1, 3).ino, cache.begin(SHARD, 0));
-    assert!(cache.start_over(SHARD) && !cache.start_over(SHARD), "once");
-    assert!(!cache.start_over(ShardId(5)), "nothing was ever asked of that one");
-    assert_eq!((cache.number(SHARD), cache.standings().count()), (0, 0));
+    assert!(cache.reset_registration(SHARD) && !cache.reset_registration(SHARD), "once");
+    assert!(!cache.reset_registration(ShardId(5)), "that shard was never called");
+    assert_eq!((cache.number(SHARD), cache.registrations().count()), (0, 0));
     assert!(!cache.learn_as(ticket, 7, &attr(2, 1), LeaseMode::Shared));
     cache.renewed(SHARD, 7, 0, 200);
     assert_eq!(cache.attr(ino, 99).map(|attr| attr.version), Some(3));
     assert_eq!(cache.attr(ino, 100), None);
-    assert_eq!(cache.begin_introduction(SHARD), 100);
+    assert_eq!(cache.begin_registration(SHARD), 100);
 }
 
 /// A rename between two links to one file leaves both. If the second link is created during the rename, the client must
@@ -399,14 +399,14 @@ fn rename_result_needs_a_real_change_and_no_overlap() {
     assert_eq!(after(&begun(), RenameHow::Replace, Some(None), &MetaReply::Done.into()), [None, None]);
     let mut cache = begun();
     cache.begin_change(dir, &a);
-    assert_eq!(after(&cache, RenameHow::Replace, Some(None), &happened), [None, None], "another change is under way");
+    assert_eq!(after(&cache, RenameHow::Replace, Some(None), &happened), [None, None], "another change is in flight");
     let mut cache = begun();
-    cache.outdate(dir);
+    cache.invalidate(dir);
     assert_eq!(after(&cache, RenameHow::Replace, Some(None), &happened), [None, None], "others have changed it");
     assert_eq!(cache.renamed((dir, &a), (dir, &a), (RenameHow::Replace, file, Some(file)), &happened), [None, None]);
     let (mut cache, other) = (begun(), attr(9, 1));
     let ticket = cache.begin(SHARD, 0);
-    assert!(cache.take_in(ticket, 7, &Grant { attr: other, mode: LeaseMode::Shared, for_us: None, after: 0 }));
+    assert!(cache.accept_grant(ticket, 7, &Grant { attr: other, mode: LeaseMode::Shared, for_us: None, after: 0 }));
     cache.begin_change(other.ino, &b);
     let exchanged = cache.renamed((dir, &a), (other.ino, &b), (RenameHow::Exchange, file, Some(file)), &happened);
     assert_eq!(exchanged, [None, Some(file)], "nothing says that others have not changed the other directory");
@@ -415,7 +415,7 @@ fn rename_result_needs_a_real_change_and_no_overlap() {
 fn for_a_moment(cache: &mut LeaseCache, now: Nanos, version: u64, for_us: u32) -> bool {
     let ticket = cache.begin(SHARD, now);
     let grant = Grant { attr: attr(1, version), mode: LeaseMode::Shared, for_us: Some(for_us), after: 0 };
-    let learned = cache.take_in(ticket, 7, &grant);
+    let learned = cache.accept_grant(ticket, 7, &grant);
     cache.end(ticket);
     learned
 }
@@ -423,17 +423,17 @@ fn for_a_moment(cache: &mut LeaseCache, now: Nanos, version: u64, for_us: u32) -
 #[test]
 fn ttl_starts_when_the_request_is_sent() {
     let mut cache = LeaseCache::default();
-    cache.introduced(SHARD, 7, &[], 1_000_000_000);
+    cache.registered(SHARD, 7, &[], 1_000_000_000);
     let (dir, name, child) = (attr(1, 3).ino, Bytes::from_static(b"a"), Some((attr(2, 1).ino, FileKind::Directory)));
     assert!(for_a_moment(&mut cache, 1000, 3, 10));
-    cache.learn_name(dir, 2, &name, None, Learned::Used);
+    cache.learn_name(dir, 2, &name, None, EntrySource::Used);
     assert_eq!(cache.name(dir, b"a", 2000), None, "that was another version");
-    cache.learn_name(dir, 3, &name, child, Learned::Used);
+    cache.learn_name(dir, 3, &name, child, EntrySource::Used);
     assert_eq!((cache.attr(dir, 9999), cache.name(dir, b"a", 9999)), (Some(&attr(1, 3)), Some(child)));
     assert_eq!((cache.attr(dir, 10_000), cache.name(dir, b"a", 10_000)), (None, None));
     // The kernel may not cache it, even if it asks just after the TTL has expired.
     assert_eq!(
-        (cache.lasts(dir, 2000), cache.lasts(dir, 10_000), cache.lasts(attr(2, 1).ino, 0)),
+        (cache.remaining_ttl(dir, 2000), cache.remaining_ttl(dir, 10_000), cache.remaining_ttl(attr(2, 1).ino, 0)),
         (0, 0, 1_000_000_000)
     );
     // Entries survive a new TTL at the same version.
@@ -443,20 +443,20 @@ fn ttl_starts_when_the_request_is_sent() {
     assert_eq!((cache.attr(dir, 20_003), cache.name(dir, b"a", 20_003)), (Some(&attr(1, 4)), None));
     assert!(!for_a_moment(&mut cache, 20_001, 3, 10), "the answers came the other way round");
     // A new leader does not know of the TTL.
-    cache.begin_introduction(SHARD);
+    cache.begin_registration(SHARD);
     assert!(!for_a_moment(&mut cache, 20_004, 4, 10));
-    cache.introduced(SHARD, 8, &[], 1_000_000_000);
+    cache.registered(SHARD, 8, &[], 1_000_000_000);
     assert_eq!(cache.attr(dir, 20_005), None);
 }
 
 #[test]
 fn lease_takes_precedence_over_ttl() {
     let mut cache = LeaseCache::default();
-    cache.introduced(SHARD, 7, &[], 1_000_000_000);
+    cache.registered(SHARD, 7, &[], 1_000_000_000);
     assert!(for_a_moment(&mut cache, 0, 3, 10));
     learn(&mut cache, 1, 4);
     let dir = attr(1, 4).ino;
-    assert_eq!((cache.attr(dir, 50_000), cache.lasts(dir, 50_000)), (Some(&attr(1, 4)), 999_950_000));
+    assert_eq!((cache.attr(dir, 50_000), cache.remaining_ttl(dir, 50_000)), (Some(&attr(1, 4)), 999_950_000));
     assert!(!for_a_moment(&mut cache, 60_000, 4, 10));
 }
 
@@ -479,12 +479,12 @@ fn attributes_never_go_backwards_before_a_revocation() {
 fn oldest_grants_are_evicted_first() {
     let mut cache = good();
     [5, 3, 9, 1, 5].into_iter().for_each(|n| learn(&mut cache, n, 1));
-    let numbers = |all: &[Old]| all.iter().map(|old| old.ino.counter()).collect::<Vec<_>>();
+    let numbers = |all: &[EvictionCandidate]| all.iter().map(|old| old.ino.counter()).collect::<Vec<_>>();
     assert_eq!(numbers(&cache.oldest(9, 0)), [3, 9, 1, 5]);
-    assert_eq!(cache.oldest(9, 100), [], "nobody is there to ask for them");
+    assert_eq!(cache.oldest(9, 100), [], "no leader can revoke them");
     let oldest = cache.oldest(3, 0);
     assert_eq!(numbers(&oldest), [3, 9, 1]);
-    cache.give_up(oldest[0].ino, None);
+    cache.release_lease(oldest[0].ino, None);
     learn(&mut cache, 9, 2);
     assert_eq!(oldest.iter().map(|old| cache.is_old(old)).collect::<Vec<_>>(), [false, false, true]);
 }

@@ -4,7 +4,7 @@
 //!
 //! * [`WriteBuffer`] holds written data until it is durable. A byte is in exactly one place until it is taken out. A
 //!   later write wins over an earlier one, including one restored after a failed write-back.
-//! * [`pack`] divides dirty data into stripes, and [`lay_out`] assembles a stripe.
+//! * [`pack`] divides dirty data into stripes, and [`build_stripe`] assembles a stripe.
 //! * [`repack`] plans the defragmentation of small extents.
 //!
 //! Metadata:
@@ -12,53 +12,53 @@
 //! * [`LeaseCache`] caches attributes and directory entries while their leases are valid.
 //! * [`Opens`] counts open files and tracks which opens the shards know of.
 //! * [`HeldLocks`] records the locks that this node's applications hold.
-//! * [`Mirrors`] holds the delegated directories and the log of local operations in them.
-//! * [`Parts`] maps names to the partitions of split directories, and [`LastFound`] keeps lookup hints.
-//! * [`OpenAhead`], [`ListAhead`] and [`StatAhead`] choose the opens, listings and attributes to prefetch.
+//! * [`DelegationCache`] holds the delegated directories and the log of local operations in them.
+//! * [`PartitionMap`] maps names to the partitions of split directories, and [`LookupHints`] keeps lookup hints.
+//! * [`OpenPrefetcher`], [`ListPrefetcher`] and [`StatPrefetcher`] choose the opens, listings and attributes to prefetch.
 //!
 //! Reads:
 //!
-//! * [`Paces`] decides when to hedge a slow read.
-//! * [`ReadAround`] widens small reads and caches the result, and [`Strides`] prefetches for strided reads.
-//! * [`ReadCacheIndex`] indexes the node's read cache, and [`Copies`] its whole-file copies for FUSE passthrough.
+//! * [`HedgePolicy`] decides when to hedge a slow read.
+//! * [`ReadAround`] widens small reads and caches the result, and [`StrideDetector`] prefetches for strided reads.
+//! * [`ReadCacheIndex`] indexes the node's read cache, and [`PassthroughCache`] its whole-file copies for FUSE passthrough.
 #![forbid(unsafe_code)]
 
-mod around;
 mod buffer;
-mod copies;
-mod last_found;
-mod latecomers;
-mod latest;
-mod lay_out;
+mod build_stripe;
+mod delegation_cache;
+mod hedge;
 mod leases;
-mod list_ahead;
+mod list_prefetch;
 mod locks;
-mod mirrors;
-mod open_ahead;
+mod lookup_hints;
+mod open_prefetch;
 mod opens;
-mod pace;
 mod pack;
 mod parts;
+mod passthrough;
+mod read_around;
 mod read_cache;
+mod recent_map;
 pub mod repack;
-mod stat_ahead;
+mod stat_prefetch;
+mod stragglers;
 mod strides;
 
-pub use around::{ReadAround, join, part, slices};
 pub use buffer::WriteBuffer;
-pub use copies::{Copies, ToCopy};
-pub use last_found::LastFound;
-pub use latecomers::Latecomers;
-pub use lay_out::{Laid, StripePieces, lay_out, lay_out_pieces};
-pub use leases::{Attempted, Learned, LeaseCache, Old, Target, Ticket, claims};
-pub use list_ahead::{Beginning, ENTRIES_AHEAD, ListAhead, Listed};
+pub use build_stripe::{BuiltStripe, StripePieces, build_stripe, build_stripe_pieces};
+pub use delegation_cache::{Batch, BatchOutcome, DelegationCache, FreezeGuard, LocalResult, ServerFallback};
+pub use hedge::{HedgeDelay, HedgePolicy};
+pub use leases::{AttemptTracker, EntrySource, EvictionCandidate, LeaseCache, Target, Ticket, claims};
+pub use list_prefetch::{ListPrefetcher, ListingHead, ListingState, MAX_PREFETCH_ENTRIES};
 pub use locks::{HeldLocks, LockNumbers};
-pub use mirrors::{Batch, Detour, Here, Mirrors, Seal, Sent};
-pub use open_ahead::{Next, OpenAhead};
-pub use opens::{Closed, Opens};
-pub use pace::{Paces, Patience};
+pub use lookup_hints::LookupHints;
+pub use open_prefetch::{OpenPrefetchRequest, OpenPrefetcher};
+pub use opens::{CloseOutcome, Opens};
 pub use pack::{Packed, Run, pack};
-pub use parts::{Parts, together};
-pub use read_cache::{CHECKED_BYTES, Found, LEAST_BYTES, Place, ReadCacheIndex};
-pub use stat_ahead::{Missed, StatAhead};
-pub use strides::Strides;
+pub use parts::{PartitionMap, merge_attrs};
+pub use passthrough::{CopyJob, PassthroughCache};
+pub use read_around::{ReadAround, join, part, slices};
+pub use read_cache::{CHECKED_BYTES, CacheHit, LEAST_BYTES, Place, ReadCacheIndex};
+pub use stat_prefetch::{MissAction, StatPrefetcher};
+pub use stragglers::Stragglers;
+pub use strides::StrideDetector;

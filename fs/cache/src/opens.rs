@@ -9,8 +9,8 @@
 //! writer change it whatever its mode has become. Deferred closes are sent in batches: when the lease is revoked (as on
 //! unlink by another client), when there are too many, or after a timeout.
 //!
-//! Prefetched opens ([`crate::OpenAhead`]) start out as deferred closes. Call [`Opens::begin_ahead`], send the request,
-//! then call [`Opens::end_ahead`].
+//! Prefetched opens ([`crate::OpenPrefetcher`]) start out as deferred closes. Call [`Opens::begin_prefetch`], send the request,
+//! then call [`Opens::end_prefetch`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,9 +18,9 @@ use forebay_types::{InodeId, ShardId};
 use forebay_wire::meta::OpenInode;
 
 /// How long a close is deferred, in nanoseconds. This bounds how long a file stays if this client misses its removal.
-const REST_NS: u64 = 60_000_000_000;
+const DEFERRED_CLOSE_NS: u64 = 60_000_000_000;
 /// Maximum number of deferred closes. A shard keeps each one in memory.
-const MOST_RESTING: usize = 1 << 14;
+const MAX_DEFERRED_CLOSES: usize = 1 << 14;
 
 #[derive(Clone, Copy, Default, Debug)]
 struct Opened {
@@ -31,16 +31,16 @@ struct Opened {
     /// Whether the shard may treat the file as open because of a prefetch, even if no open was reported.
     ahead: bool,
     /// When the close was deferred. If set, no application has the file open.
-    rests_since: Option<u64>,
+    deferred_since: Option<u64>,
 }
 
 /// The result of closing an inode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Closed {
+pub enum CloseOutcome {
     /// Other handles are still open.
     StaysOpen,
     /// The close is deferred.
-    Rests,
+    Deferred,
     /// That was the last handle. Send `Close` to the shard if `told` is set.
     Ends {
         /// Whether the shard may treat the inode as open.
@@ -53,7 +53,7 @@ pub enum Closed {
 pub struct Opens {
     inodes: BTreeMap<InodeId, Opened>,
     /// Deferred closes, oldest first.
-    resting: BTreeSet<(u64, InodeId)>,
+    deferred: BTreeSet<(u64, InodeId)>,
     /// The number of prefetch RPCs in flight. `closed` lists the inodes closed while there were any.
     ahead: u32,
     closed: BTreeSet<InodeId>,
@@ -63,8 +63,8 @@ impl Opens {
     /// Counts an open, which may still be in progress. Returns whether the shard already knows of it in this mode.
     pub fn open(&mut self, ino: InodeId, write: bool) -> bool {
         let opened = self.inodes.entry(ino).or_default();
-        if let Some(since) = opened.rests_since.take() {
-            self.resting.remove(&(since, ino));
+        if let Some(since) = opened.deferred_since.take() {
+            self.deferred.remove(&(since, ino));
         }
         opened.count += 1;
         opened.write |= write;
@@ -72,22 +72,22 @@ impl Opens {
     }
 
     /// Counts a close. `rest_from` is the current time if the close may be deferred.
-    pub fn close(&mut self, ino: InodeId, rest_from: Option<u64>) -> Closed {
-        let Some(opened) = self.inodes.get_mut(&ino) else { return Closed::Ends { told: false } };
+    pub fn close(&mut self, ino: InodeId, rest_from: Option<u64>) -> CloseOutcome {
+        let Some(opened) = self.inodes.get_mut(&ino) else { return CloseOutcome::Ends { told: false } };
         opened.count = opened.count.saturating_sub(1);
         if opened.count > 0 {
-            return Closed::StaysOpen;
+            return CloseOutcome::StaysOpen;
         }
         match rest_from {
             Some(now) if opened.told && !opened.write => {
-                opened.rests_since = Some(now);
-                self.resting.insert((now, ino));
-                Closed::Rests
+                opened.deferred_since = Some(now);
+                self.deferred.insert((now, ino));
+                CloseOutcome::Deferred
             }
             _ => {
                 let told = opened.told || opened.ahead;
                 self.forget(ino);
-                Closed::Ends { told }
+                CloseOutcome::Ends { told }
             }
         }
     }
@@ -100,13 +100,13 @@ impl Opens {
     }
 
     /// Starts a prefetch RPC. Only one per shard may be in flight.
-    pub fn begin_ahead(&mut self) {
+    pub fn begin_prefetch(&mut self) {
         self.ahead += 1;
     }
 
     /// Ends a prefetch RPC. `opened` lists the files that the shard opened, each with whether its close may be
     /// deferred. Returns those to close on the shard: files that may not be deferred, or were closed during the RPC.
-    pub fn end_ahead(&mut self, opened: impl IntoIterator<Item = (InodeId, bool)>, now: u64) -> Vec<InodeId> {
+    pub fn end_prefetch(&mut self, opened: impl IntoIterator<Item = (InodeId, bool)>, now: u64) -> Vec<InodeId> {
         let mut refused = Vec::new();
         for (ino, may_rest) in opened {
             if let Some(opened) = self.inodes.get_mut(&ino) {
@@ -117,8 +117,8 @@ impl Opens {
                 refused.push(ino);
                 continue;
             }
-            self.inodes.insert(ino, Opened { told: true, rests_since: Some(now), ..Opened::default() });
-            self.resting.insert((now, ino));
+            self.inodes.insert(ino, Opened { told: true, deferred_since: Some(now), ..Opened::default() });
+            self.deferred.insert((now, ino));
         }
         self.ahead -= 1;
         if self.ahead == 0 {
@@ -135,8 +135,8 @@ impl Opens {
 
     /// Whether an inode's close is deferred.
     #[must_use]
-    pub fn rests(&self, ino: InodeId) -> bool {
-        self.inodes.get(&ino).is_some_and(|opened| opened.rests_since.is_some())
+    pub fn is_close_deferred(&self, ino: InodeId) -> bool {
+        self.inodes.get(&ino).is_some_and(|opened| opened.deferred_since.is_some())
     }
 
     /// All inodes that applications have open.
@@ -152,34 +152,34 @@ impl Opens {
     }
 
     /// Ends a deferred close. Returns true if there was one; the caller must then send the close.
-    pub fn end_rest(&mut self, ino: InodeId) -> bool {
-        let since = self.inodes.get(&ino).and_then(|opened| opened.rests_since);
+    pub fn end_deferred_close(&mut self, ino: InodeId) -> bool {
+        let since = self.inodes.get(&ino).and_then(|opened| opened.deferred_since);
         let Some(since) = since else { return false };
         self.forget(ino);
-        self.resting.remove(&(since, ino))
+        self.deferred.remove(&(since, ino))
     }
 
     /// Whether there are too many deferred closes.
     #[must_use]
-    pub fn is_crowded(&self) -> bool {
-        self.resting.len() > MOST_RESTING
+    pub fn is_over_limit(&self) -> bool {
+        self.deferred.len() > MAX_DEFERRED_CLOSES
     }
 
     /// Ends the deferred closes that are too old or over the limit, and returns them for the caller to send.
-    pub fn end_long_rests(&mut self, now: u64) -> Vec<InodeId> {
-        let surplus = self.resting.len().saturating_sub(MOST_RESTING / 8 * 7);
-        let crowding = if self.is_crowded() { surplus } else { 0 };
-        let late = self.resting.iter().take_while(|(since, _)| since + REST_NS <= now).count();
-        let ended: Vec<InodeId> = self.resting.iter().take(late.max(crowding)).map(|(_, ino)| *ino).collect();
+    pub fn flush_expired_closes(&mut self, now: u64) -> Vec<InodeId> {
+        let surplus = self.deferred.len().saturating_sub(MAX_DEFERRED_CLOSES / 8 * 7);
+        let crowding = if self.is_over_limit() { surplus } else { 0 };
+        let late = self.deferred.iter().take_while(|(since, _)| since + DEFERRED_CLOSE_NS <= now).count();
+        let ended: Vec<InodeId> = self.deferred.iter().take(late.max(crowding)).map(|(_, ino)| *ino).collect();
         for ino in &ended {
-            self.end_rest(*ino);
+            self.end_deferred_close(*ino);
         }
         ended
     }
 
     /// For a registration, returns a shard's open inodes, and its deferred closes, which end here and are not reported
     /// as open. The caller must still send those closes, because the same leader may know the files from before.
-    pub fn introduce(&mut self, shard: ShardId) -> (Vec<OpenInode>, Vec<InodeId>) {
+    pub fn register(&mut self, shard: ShardId) -> (Vec<OpenInode>, Vec<InodeId>) {
         let here = self.inodes.iter_mut().filter(|(ino, _)| ino.shard() == shard);
         let (mut open, mut ended) = (Vec::new(), Vec::new());
         for (&ino, opened) in here {
@@ -191,7 +191,7 @@ impl Opens {
             }
         }
         for ino in &ended {
-            self.end_rest(*ino);
+            self.end_deferred_close(*ino);
         }
         (open, ended)
     }

@@ -13,28 +13,32 @@ fn inode_stays_open_until_the_last_close() {
     let mut opens = Opens::default();
     assert!(!opens.open(ino(1), false));
     opens.open(ino(1), true);
-    assert_eq!(opens.close(ino(1), None), Closed::StaysOpen);
-    assert_eq!(opens.introduce(ShardId(0)), (vec![OpenInode { ino: ino(1), write: true }], vec![]));
-    assert_eq!(opens.introduce(ShardId(1)), (vec![], vec![]), "that is another shard");
-    assert_eq!(opens.close(ino(1), None), Closed::Ends { told: true }, "the leader heard of it");
-    assert_eq!(opens.introduce(ShardId(0)), (vec![], vec![]));
-    assert_eq!(opens.close(ino(1), None), Closed::Ends { told: false }, "it was not open");
+    assert_eq!(opens.close(ino(1), None), CloseOutcome::StaysOpen);
+    assert_eq!(opens.register(ShardId(0)), (vec![OpenInode { ino: ino(1), write: true }], vec![]));
+    assert_eq!(opens.register(ShardId(1)), (vec![], vec![]), "that is another shard");
+    assert_eq!(opens.close(ino(1), None), CloseOutcome::Ends { told: true }, "the leader heard of it");
+    assert_eq!(opens.register(ShardId(0)), (vec![], vec![]));
+    assert_eq!(opens.close(ino(1), None), CloseOutcome::Ends { told: false }, "it was not open");
 }
 
 #[test]
 fn read_only_close_is_deferred_and_reopen_needs_no_rpc() {
     let mut opens = Opens::default();
     opens.open(ino(1), false);
-    assert_eq!(opens.close(ino(1), Some(5)), Closed::Ends { told: false }, "its shard knows nothing of it");
+    assert_eq!(opens.close(ino(1), Some(5)), CloseOutcome::Ends { told: false }, "its shard knows nothing of it");
     opens.open(ino(1), false);
     opens.tell(ino(1));
-    assert_eq!(opens.close(ino(1), Some(5)), Closed::Rests);
-    assert!(opens.rests(ino(1)) && !opens.is_open(ino(1)) && opens.all().next().is_none());
-    assert!(opens.open(ino(1), false), "its shard takes it for open");
-    assert!(!opens.rests(ino(1)) && opens.is_open(ino(1)));
+    assert_eq!(opens.close(ino(1), Some(5)), CloseOutcome::Deferred);
+    assert!(opens.is_close_deferred(ino(1)) && !opens.is_open(ino(1)) && opens.all().next().is_none());
+    assert!(opens.open(ino(1), false), "its shard treats it as open");
+    assert!(!opens.is_close_deferred(ino(1)) && opens.is_open(ino(1)));
     assert!(!opens.open(ino(1), true), "but not for writing");
     opens.close(ino(1), Some(6));
-    assert_eq!(opens.close(ino(1), Some(6)), Closed::Ends { told: true }, "what was written does not rest");
+    assert_eq!(
+        opens.close(ino(1), Some(6)),
+        CloseOutcome::Ends { told: true },
+        "a written file's close is not deferred"
+    );
 }
 
 #[test]
@@ -45,27 +49,27 @@ fn deferred_close_ends_on_request_or_timeout() {
         opens.tell(ino(n));
         opens.close(ino(n), Some(n));
     }
-    assert!(opens.end_rest(ino(2)) && !opens.end_rest(ino(2)));
-    assert_eq!(opens.end_long_rests(REST_NS), []);
-    assert_eq!(opens.end_long_rests(REST_NS + 1), [ino(1)]);
-    assert_eq!(opens.introduce(ShardId(0)), (vec![], vec![ino(3)]), "a new leader is not told of it");
-    assert!(opens.inodes.is_empty() && opens.resting.is_empty());
+    assert!(opens.end_deferred_close(ino(2)) && !opens.end_deferred_close(ino(2)));
+    assert_eq!(opens.flush_expired_closes(DEFERRED_CLOSE_NS), []);
+    assert_eq!(opens.flush_expired_closes(DEFERRED_CLOSE_NS + 1), [ino(1)]);
+    assert_eq!(opens.register(ShardId(0)), (vec![], vec![ino(3)]), "it is not reported to a new leader");
+    assert!(opens.inodes.is_empty() && opens.deferred.is_empty());
 }
 
 #[test]
 fn oldest_deferred_closes_are_evicted_first() {
     let mut opens = Opens::default();
-    for n in 0..=MOST_RESTING as u64 {
-        assert!(!opens.is_crowded());
+    for n in 0..=MAX_DEFERRED_CLOSES as u64 {
+        assert!(!opens.is_over_limit());
         opens.open(ino(n), false);
         opens.tell(ino(n));
         opens.close(ino(n), Some(n));
     }
-    assert!(opens.is_crowded());
-    let ended = opens.end_long_rests(0);
-    assert_eq!(ended.len(), MOST_RESTING / 8 + 1);
+    assert!(opens.is_over_limit());
+    let ended = opens.flush_expired_closes(0);
+    assert_eq!(ended.len(), MAX_DEFERRED_CLOSES / 8 + 1);
     assert_eq!(ended, (0..ended.len() as u64).map(ino).collect::<Vec<_>>());
-    assert_eq!(opens.end_long_rests(0), []);
+    assert_eq!(opens.flush_expired_closes(0), []);
 }
 
 #[test]
@@ -74,13 +78,13 @@ fn prefetched_opens_are_deferred_unless_closed_meanwhile() {
     opens.open(ino(1), false);
     opens.tell(ino(1));
     opens.open(ino(2), false);
-    opens.begin_ahead();
+    opens.begin_prefetch();
     opens.close(ino(1), None);
-    let refused = opens.end_ahead([(ino(1), true), (ino(2), true), (ino(3), false), (ino(4), true)], 5);
+    let refused = opens.end_prefetch([(ino(1), true), (ino(2), true), (ino(3), false), (ino(4), true)], 5);
     assert_eq!(refused, [ino(1), ino(3)]);
-    assert!(opens.rests(ino(4)) && !opens.rests(ino(2)) && opens.closed.is_empty());
-    assert!(opens.open(ino(4), false), "its shard takes it for open");
-    assert_eq!(opens.close(ino(2), None), Closed::Ends { told: true }, "its shard has opened it too");
+    assert!(opens.is_close_deferred(ino(4)) && !opens.is_close_deferred(ino(2)) && opens.closed.is_empty());
+    assert!(opens.open(ino(4), false), "its shard treats it as open");
+    assert_eq!(opens.close(ino(2), None), CloseOutcome::Ends { told: true }, "its shard has opened it too");
 }
 
 /// A step of the model test. The shard must know every reported open, and eventually see every close.
@@ -93,18 +97,18 @@ enum Step {
     AskAhead(u64),
     /// The prefetch's reply arrives.
     HearAhead,
-    Introduce,
+    Register,
 }
 
 fn step() -> impl Strategy<Value = Step> {
     let file = 0_u64..3;
     prop_oneof![
         (file.clone(), any::<bool>()).prop_map(|(file, write)| Step::Open(file, write)),
-        (file.clone(), any::<bool>()).prop_map(|(file, rests)| Step::Close(file, rests)),
+        (file.clone(), any::<bool>()).prop_map(|(file, is_close_deferred)| Step::Close(file, is_close_deferred)),
         file.clone().prop_map(Step::EndRest),
         file.prop_map(Step::AskAhead),
         Just(Step::HearAhead),
-        Just(Step::Introduce),
+        Just(Step::Register),
     ]
 }
 
@@ -126,27 +130,27 @@ proptest! {
                         *shard.entry(ino(file)).or_default() |= write;
                     }
                 }
-                Step::Close(file, rests) => {
+                Step::Close(file, is_close_deferred) => {
                     let count = counts.entry(file).or_default();
                     if *count == 0 {
                         continue;
                     }
                     *count -= 1;
-                    match opens.close(ino(file), rests.then_some(0)) {
-                        Closed::StaysOpen => prop_assert!(*count > 0),
-                        Closed::Rests => prop_assert!(*count == 0 && !shard[&ino(file)], "what was written rests"),
-                        Closed::Ends { told } => prop_assert_eq!(shard.remove(&ino(file)).is_some(), told),
+                    match opens.close(ino(file), is_close_deferred.then_some(0)) {
+                        CloseOutcome::StaysOpen => prop_assert!(*count > 0),
+                        CloseOutcome::Deferred => prop_assert!(*count == 0 && !shard[&ino(file)], "a written file's close was deferred"),
+                        CloseOutcome::Ends { told } => prop_assert_eq!(shard.remove(&ino(file)).is_some(), told),
                     }
                 }
                 Step::EndRest(file) => {
-                    if opens.end_rest(ino(file)) {
+                    if opens.end_deferred_close(ino(file)) {
                         prop_assert!(counts.get(&file).is_none_or(|count| *count == 0));
                         shard.remove(&ino(file));
                     }
                 }
                 Step::AskAhead(file) => {
                     if unheard.is_none() {
-                        opens.begin_ahead();
+                        opens.begin_prefetch();
                         let is_new = !shard.contains_key(&ino(file));
                         shard.entry(ino(file)).or_default();
                         unheard = Some((is_new.then_some(ino(file)), introductions));
@@ -154,13 +158,13 @@ proptest! {
                 }
                 Step::HearAhead => {
                     if let Some((opened, known)) = unheard.take() {
-                        let refused = opens.end_ahead(opened.map(|ino| (ino, known == introductions)), 0);
+                        let refused = opens.end_prefetch(opened.map(|ino| (ino, known == introductions)), 0);
                         shard.retain(|ino, _| !refused.contains(ino));
                     }
                 }
-                Step::Introduce => {
+                Step::Register => {
                     introductions += 1;
-                    let (open, ended) = opens.introduce(ShardId(0));
+                    let (open, ended) = opens.register(ShardId(0));
                     ended.iter().for_each(|ino| assert!(shard.remove(ino).is_some()));
                     let known: Vec<InodeId> = open.iter().map(|open| open.ino).collect();
                     // A new leader learns only of the reported files.
@@ -171,7 +175,7 @@ proptest! {
             let is_heard = |ino: &InodeId| unheard.is_none_or(|(opened, _)| opened != Some(*ino));
             let open: Vec<InodeId> = counts.iter().filter(|(_, count)| **count > 0).map(|(file, _)| ino(*file)).collect();
             prop_assert_eq!(opens.all().collect::<Vec<_>>(), open);
-            prop_assert!(shard.keys().filter(|ino| is_heard(ino)).all(|ino| opens.is_open(*ino) || opens.rests(*ino)), "it would stay for ever");
+            prop_assert!(shard.keys().filter(|ino| is_heard(ino)).all(|ino| opens.is_open(*ino) || opens.is_close_deferred(*ino)), "it would stay for ever");
         }
     }
 }

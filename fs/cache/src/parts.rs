@@ -12,7 +12,7 @@ use rustc_hash::FxHashMap;
 
 /// The known layouts of split directories.
 #[derive(Default, Debug)]
-pub struct Parts {
+pub struct PartitionMap {
     layouts: FxHashMap<InodeId, Arc<Layout>>,
     /// The directory that each partition but the first belongs to.
     homes: FxHashMap<InodeId, InodeId>,
@@ -23,7 +23,7 @@ fn is_plain(name: &[u8]) -> bool {
     name != b"." && name != b".."
 }
 
-impl Parts {
+impl PartitionMap {
     /// A directory's layout, if it is known to be split.
     #[must_use]
     pub fn layout(&self, dir: InodeId) -> Option<Arc<Layout>> {
@@ -78,7 +78,7 @@ impl Parts {
 
 /// Merges the attributes of a directory's partitions. The merged version grows with each partition's.
 #[must_use]
-pub fn together(first: Attr, others: impl Iterator<Item = Attr>) -> Attr {
+pub fn merge_attrs(first: Attr, others: impl Iterator<Item = Attr>) -> Attr {
     others.fold(first, |all, part| Attr {
         size: all.size + part.size,
         nlink: all.nlink.saturating_add(part.nlink.saturating_sub(2)),

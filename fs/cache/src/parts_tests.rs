@@ -8,14 +8,14 @@ fn layout(until: Option<&'static str>) -> Layout {
     Layout { parts, until: until.map(Bytes::from), moved_below: 100 }
 }
 
-fn name_in_part(parts: &Parts, part: u64) -> String {
+fn name_in_part(parts: &PartitionMap, part: u64) -> String {
     let name = |n: &u32| format!("n{n}");
     (0..1000).map(|n| name(&n)).find(|name| parts.place(InodeId(7), name.as_bytes()) == InodeId(part)).unwrap()
 }
 
 #[test]
 fn late_reply_does_not_restore_an_older_layout() {
-    let mut parts = Parts::default();
+    let mut parts = PartitionMap::default();
     assert_eq!((parts.place(InodeId(7), b"x"), parts.is_being_split(InodeId(7))), (InodeId(7), false));
     parts.learn(InodeId(7), layout(None));
     let name = name_in_part(&parts, 21);
@@ -27,7 +27,7 @@ fn late_reply_does_not_restore_an_older_layout() {
 
 #[test]
 fn unmoved_entries_stay_in_the_first_partition() {
-    let mut parts = Parts::default();
+    let mut parts = PartitionMap::default();
     parts.learn(InodeId(7), layout(Some("m")));
     assert_eq!(parts.place(InodeId(7), b"z"), InodeId(7));
     assert_eq!((parts.place(InodeId(7), b"."), parts.place(InodeId(7), b"..")), (InodeId(7), InodeId(7)));
@@ -63,7 +63,7 @@ fn partition_attributes_are_merged() {
         sealed: false,
         parts: 3,
     };
-    let whole = together(attr(4), [attr(5), attr(1)].into_iter());
+    let whole = merge_attrs(attr(4), [attr(5), attr(1)].into_iter());
     assert_eq!((whole.ino, whole.size, whole.nlink, whole.version), (InodeId(4), 100, 12, 10));
     assert_eq!((whole.mtime, whole.ctime, whole.btime), (at(5), at(99), at(3)));
 }

@@ -4,7 +4,7 @@
 //! up a file, just as without the cache.
 //!
 //! The file is divided into *segments*, which are filled sequentially and evicted whole. A segment is evictable once
-//! misses since its last use add up to [`PATIENCE`] times the cache size, or if it has not been used since a job began
+//! misses since its last use add up to [`EVICTION_AGE_FACTOR`] times the cache size, or if it has not been used since a job began
 //! ([`ReadCacheIndex::begin_job`]). A repeatedly read dataset that exceeds the cache thus keeps a share of it, whereas
 //! LRU would evict each part just before its next use. It also avoids writes that would only replace equally useful
 //! data.
@@ -33,7 +33,7 @@ const SEGMENTS: u64 = 256;
 /// A segment is evictable after misses of this many times the cache size. A dataset that is read in a new order each
 /// time misses up to twice its size between two uses of a part. So a dataset of up to half this many times the cache
 /// size keeps its full share.
-pub(crate) const PATIENCE: u64 = 4;
+pub(crate) const EVICTION_AGE_FACTOR: u64 = 4;
 /// Maximum number of pieces indexed, at about 100 bytes of memory each.
 const PIECES_MAX: usize = 4 << 20;
 
@@ -49,7 +49,7 @@ pub struct Place {
 
 /// A cache hit within one piece.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Found {
+pub struct CacheHit {
     /// The location of the piece.
     pub place: Place,
     /// Length of the piece in bytes.
@@ -119,7 +119,7 @@ impl ReadCacheIndex {
     }
 
     /// The locations of a stripe range, in order. Counts a miss and returns `None` unless all of it is cached.
-    pub fn find(&mut self, stripe: StripeId, range: Range<u32>) -> Option<Vec<Found>> {
+    pub fn find(&mut self, stripe: StripeId, range: Range<u32>) -> Option<Vec<CacheHit>> {
         let found = self.stripes.get(&stripe).and_then(|pieces| covering(pieces, &range));
         match &found {
             Some(found) => {
@@ -158,7 +158,7 @@ impl ReadCacheIndex {
             return None;
         }
         if self.segments[self.current].filled + room > self.segment_bytes || self.pieces >= PIECES_MAX {
-            self.turn_to_next()?;
+            self.advance_segment()?;
         }
         let segment = &mut self.segments[self.current];
         let at = self.current as u64 * self.segment_bytes + segment.filled;
@@ -167,14 +167,14 @@ impl ReadCacheIndex {
     }
 
     /// Evicts the least recently used segment, if it is evictable, and makes it the current one.
-    fn turn_to_next(&mut self) -> Option<()> {
+    fn advance_segment(&mut self) -> Option<()> {
         if self.missed < self.none_old_before {
             return None;
         }
         let others = (0..self.segments.len()).filter(|index| *index != self.current);
         let next = others.min_by_key(|index| self.segments[*index].last_use)?;
         if let Some(last_use) = self.segments[next].last_use {
-            let old_at = last_use + PATIENCE * self.capacity();
+            let old_at = last_use + EVICTION_AGE_FACTOR * self.capacity();
             if self.missed < old_at && last_use >= self.job_began {
                 self.none_old_before = old_at;
                 return None;
@@ -213,7 +213,7 @@ impl ReadCacheIndex {
     }
 
     /// Drops a stripe from the index, as after corruption. Its space is reclaimed when its segments are evicted.
-    pub fn forget_stripe(&mut self, stripe: StripeId) {
+    pub fn invalidate_stripe(&mut self, stripe: StripeId) {
         for piece in self.stripes.remove(&stripe).unwrap_or_default() {
             self.pieces -= 1;
             self.used -= piece.range.len() as u64;
@@ -255,7 +255,7 @@ impl ReadCacheIndex {
 }
 
 /// The parts of pieces that make up a range, if all of it is there.
-fn covering(pieces: &[Piece], range: &Range<u32>) -> Option<Vec<Found>> {
+fn covering(pieces: &[Piece], range: &Range<u32>) -> Option<Vec<CacheHit>> {
     let mut found = Vec::new();
     let mut at = range.start;
     for piece in &pieces[pieces.partition_point(|piece| piece.range.end <= at)..] {
@@ -264,7 +264,7 @@ fn covering(pieces: &[Piece], range: &Range<u32>) -> Option<Vec<Found>> {
         }
         let (start, end) = (piece.range.start, piece.range.end.min(range.end));
         let (place, len, crcs) = (piece.place, piece.range.len() as u32, piece.crcs.clone());
-        found.push(Found { place, len, wanted: at - start..end - start, crcs });
+        found.push(CacheHit { place, len, wanted: at - start..end - start, crcs });
         at = end;
     }
     (at >= range.end).then_some(found)

@@ -64,7 +64,7 @@ proptest! {
         for (number, start, len, also) in reads {
             match also {
                 0 => shell.index.begin_job(),
-                1 => shell.index.forget_stripe(stripe(number)),
+                1 => shell.index.invalidate_stripe(stripe(number)),
                 _ => {}
             }
             shell.read(stripe(number), start..start + len);
@@ -116,6 +116,6 @@ fn hit_needs_the_whole_range_in_any_pieces() {
     assert!(shell.read(stripe(1), 100..400));
     assert!(!shell.read(stripe(1), 99..101));
     assert_eq!(shell.index.usage().used_bytes, 301);
-    shell.index.forget_stripe(stripe(1));
+    shell.index.invalidate_stripe(stripe(1));
     assert!(!shell.read(stripe(1), 100..400));
 }

@@ -101,11 +101,11 @@ proptest! {
         // Nothing worth defragmenting is left.
         for pair in map.windows(2).filter(|pair| pair.iter().all(|extent| hot(&extent))) {
             let [a, b] = pair else { unreachable!() };
-            let together = a.range.end() == b.range.offset && !b.range.offset.is_multiple_of(STRIPE);
+            let merge_attrs = a.range.end() == b.range.offset && !b.range.offset.is_multiple_of(STRIPE);
             let within = a.range.offset / STRIPE == (b.range.end() - 1) / STRIPE;
             let region = ByteRange::new(a.range.offset / STRIPE * STRIPE, STRIPE);
             let whole = map.iter().filter(|other| other.range.intersect(region).is_some()).count() == 2;
-            prop_assert!(!(together && within && whole) || a.range.len + b.range.len >= 2 * SMALL_BYTES);
+            prop_assert!(!(merge_attrs && within && whole) || a.range.len + b.range.len >= 2 * SMALL_BYTES);
         }
     }
 }

@@ -9,18 +9,18 @@
 
 use forebay_types::ByteRange;
 
-use crate::latest::Latest;
+use crate::recent_map::RecentMap;
 
 /// Maximum number of handles tracked.
-const MOST_STREAMS: usize = 1024;
+const MAX_STREAMS: usize = 1024;
 /// Prefetching starts once a step has occurred this many times.
-const SURE_AFTER: u32 = 3;
+const MIN_REPEATS: u32 = 3;
 /// Maximum number of records prefetched.
-const MOST_AHEAD: u64 = 8;
+const MAX_PREFETCHED: u64 = 8;
 /// Maximum bytes prefetched, and maximum record size.
-const MOST_BYTES: u64 = 4 << 20;
+const MAX_BYTES: u64 = 4 << 20;
 /// Shorter steps touch enough of each stripe to trigger [read-around](crate::ReadAround) instead.
-const LEAST_STEP: u64 = 1 << 20;
+const MIN_STEP: u64 = 1 << 20;
 
 /// The access pattern of one handle.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,17 +36,17 @@ struct Stream {
 
 /// The stride detector, with one stream per handle.
 #[derive(Debug)]
-pub struct Strides {
-    streams: Latest<u64, Stream>,
+pub struct StrideDetector {
+    streams: RecentMap<u64, Stream>,
 }
 
-impl Default for Strides {
+impl Default for StrideDetector {
     fn default() -> Self {
-        Self { streams: Latest::new(MOST_STREAMS) }
+        Self { streams: RecentMap::new(MAX_STREAMS) }
     }
 }
 
-impl Strides {
+impl StrideDetector {
     /// Records a read through `handle` and returns the ranges to prefetch.
     pub fn reads(&mut self, handle: u64, wanted: ByteRange) -> Vec<ByteRange> {
         let new = Stream { record: wanted, step: 0, times: 0, ahead: wanted.offset };
@@ -65,8 +65,8 @@ impl Strides {
         let ahead = if times == 1 { wanted.offset } else { stream.ahead.max(wanted.offset) };
         stream = Stream { record: wanted, step, times, ahead };
         let mut next = Vec::new();
-        if times >= SURE_AFTER && step >= LEAST_STEP && record.len <= MOST_BYTES {
-            let most = u64::from(times - SURE_AFTER + 1).min(MOST_AHEAD).min(MOST_BYTES / record.len.max(1));
+        if times >= MIN_REPEATS && step >= MIN_STEP && record.len <= MAX_BYTES {
+            let most = u64::from(times - MIN_REPEATS + 1).min(MAX_PREFETCHED).min(MAX_BYTES / record.len.max(1));
             let records = (1..=most).map_while(|n| wanted.offset.checked_add(n.checked_mul(step)?));
             next = records.filter(|at| *at > ahead).map(|at| ByteRange::new(at, record.len)).collect();
             stream.ahead = next.last().map_or(ahead, |last| last.offset);

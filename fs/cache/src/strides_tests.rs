@@ -6,7 +6,7 @@ const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
 /// Reads records of `len` bytes, each in `pieces` requests. Returns the offsets in MiB prefetched at each record.
-fn run(strides: &mut Strides, offsets: impl IntoIterator<Item = u64>, len: u64, pieces: u64) -> Vec<Vec<u64>> {
+fn run(strides: &mut StrideDetector, offsets: impl IntoIterator<Item = u64>, len: u64, pieces: u64) -> Vec<Vec<u64>> {
     let record = |at: u64| {
         let piece = len / pieces;
         let asked = (0..pieces).flat_map(|n| strides.reads(1, ByteRange::new(at + n * piece, piece)));
@@ -20,7 +20,7 @@ fn run(strides: &mut Strides, offsets: impl IntoIterator<Item = u64>, len: u64, 
 #[test]
 fn three_equal_steps_prefetch_each_record_once() {
     for pieces in [1, 4] {
-        let asked = run(&mut Strides::default(), (0..8).map(|n| n * 10 * MIB), 64 * KIB, pieces);
+        let asked = run(&mut StrideDetector::default(), (0..8).map(|n| n * 10 * MIB), 64 * KIB, pieces);
         assert_eq!(
             asked,
             [vec![], vec![], vec![], vec![40], vec![50, 60], vec![70, 80], vec![90, 100], vec![110, 120]]
@@ -30,14 +30,14 @@ fn three_equal_steps_prefetch_each_record_once() {
 
 #[test]
 fn prefetch_stays_within_the_byte_limit() {
-    let asked = run(&mut Strides::default(), (0..40).map(|n| n * 10 * MIB), 2 * MIB, 2);
+    let asked = run(&mut StrideDetector::default(), (0..40).map(|n| n * 10 * MIB), 2 * MIB, 2);
     let ahead = |n: usize| asked[..=n].iter().flatten().filter(|at| **at > n as u64 * 10).count();
     assert_eq!((0..40).map(ahead).max(), Some(2));
 }
 
 #[test]
 fn sequential_random_and_backward_reads_do_not_prefetch() {
-    let none = |offsets: Vec<u64>| run(&mut Strides::default(), offsets, 64 * KIB, 1).concat().is_empty();
+    let none = |offsets: Vec<u64>| run(&mut StrideDetector::default(), offsets, 64 * KIB, 1).concat().is_empty();
     assert!(none((0..100).map(|n| n * 64 * KIB).collect()));
     assert!(none([7, 3, 90, 14, 60, 61, 5, 80].map(|n| n * MIB).to_vec()));
     assert!(none((0..20).rev().map(|n| n * 2 * MIB).collect()));
@@ -46,7 +46,7 @@ fn sequential_random_and_backward_reads_do_not_prefetch() {
 
 #[test]
 fn handles_are_tracked_independently() {
-    let mut strides = Strides::default();
+    let mut strides = StrideDetector::default();
     let mut asked = 0;
     for n in 0..8 {
         for handle in 0..4 {
@@ -59,10 +59,10 @@ fn handles_are_tracked_independently() {
 proptest! {
     #[test]
     fn extreme_offsets_do_not_overflow(reads in proptest::collection::vec((0_u64..4, any::<u64>(), 1_u64..MIB), 1..60)) {
-        let mut strides = Strides::default();
+        let mut strides = StrideDetector::default();
         for (handle, offset, len) in reads {
             let offset = offset.min(u64::MAX - len);
-            prop_assert!(strides.reads(handle, ByteRange::new(offset, len)).len() as u64 <= MOST_AHEAD);
+            prop_assert!(strides.reads(handle, ByteRange::new(offset, len)).len() as u64 <= MAX_PREFETCHED);
         }
     }
 }

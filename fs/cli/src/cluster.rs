@@ -122,7 +122,7 @@ pub async fn create(
             other => bail!("unexpected reply to Identify from {address}: {other:?}"),
         }
     }
-    let map = match half_made(cluster, &name, &members, &identities).await? {
+    let map = match interrupted_create(cluster, &name, &members, &identities).await? {
         Some(map) => map,
         None => {
             let mut uuid = [0; 16];
@@ -147,7 +147,7 @@ pub async fn create(
 }
 
 /// Returns the map left by an earlier, interrupted `create` with the same name and hosts.
-async fn half_made(
+async fn interrupted_create(
     cluster: &Cluster,
     name: &str,
     members: &[String],

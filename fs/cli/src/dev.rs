@@ -8,7 +8,7 @@ use forebay_client::{ClientOptions, Cluster};
 use forebay_mount::daemon::MountRequest;
 use forebay_mount::{MountOptions, MountSource};
 use forebay_net::{ClusterKey, Role};
-use forebay_server::{DriveSpec, Host, HostConfig, MOST_LEASES};
+use forebay_server::{DEFAULT_MAX_LEASES, DriveSpec, Host, HostConfig};
 use forebay_types::{Geometry, limits};
 
 use crate::output::Output;
@@ -75,7 +75,7 @@ async fn start(dir: &Path, key: &ClusterKey, drive_mib: u64, port: u16) -> anyho
             listen: listen.parse().with_context(|| listen.clone())?,
             key: key.clone(),
             drives: vec![drive],
-            most_leases: MOST_LEASES,
+            most_leases: DEFAULT_MAX_LEASES,
             split_above: limits::NAMES_PER_DIRECTORY_PART,
         };
         hosts.push(Host::start(config).await?);

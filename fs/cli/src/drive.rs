@@ -28,7 +28,7 @@ pub enum Command {
     /// empty.
     Drain {
         /// The drive, as in drive-7.
-        drive: Wanted,
+        drive: DriveArg,
         /// Stop draining it.
         #[arg(long)]
         cancel: bool,
@@ -36,7 +36,7 @@ pub enum Command {
     /// Remove a drained drive from the cluster. Fails while data is left on it.
     Remove {
         /// The drive, as in drive-7.
-        drive: Wanted,
+        drive: DriveArg,
         /// Abandon its chunks if all data can be read without them. They are rebuilt once another host can take them.
         #[arg(long)]
         force: bool,
@@ -45,9 +45,9 @@ pub enum Command {
 
 /// A drive argument, such as `drive-7`.
 #[derive(Clone, Copy, Debug)]
-pub struct Wanted(DriveId);
+pub struct DriveArg(DriveId);
 
-impl FromStr for Wanted {
+impl FromStr for DriveArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -76,7 +76,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
                 format!("added: {}. New data is written there once the host has opened them", names.join(", "))
             });
         }
-        Command::Drain { drive: Wanted(drive), cancel } => {
+        Command::Drain { drive: DriveArg(drive), cancel } => {
             change(&cluster, AdminRequest::DrainDrive { drive, drain: !cancel }).await?;
             output.print(&json!({ "drive": drive.0, "draining": !cancel }), || match cancel {
                 true => format!("{drive} is back in service"),
@@ -86,7 +86,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
                 ),
             });
         }
-        Command::Remove { drive: Wanted(drive), force } => {
+        Command::Remove { drive: DriveArg(drive), force } => {
             change(&cluster, AdminRequest::RemoveDrive { drive, force }).await?;
             output.print(&json!({ "drive": drive.0 }), || {
                 format!("removed {drive}; drop its --drive option before forebayd next starts")

@@ -18,7 +18,7 @@ use crate::output::{Output, bytes, table};
 /// How long to wait for a quota change to reach every shard.
 const IN_FORCE_WITHIN: Duration = Duration::from_secs(20);
 /// Polling interval during that wait.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -27,7 +27,7 @@ pub enum Command {
         /// The filesystem.
         fs: String,
         #[command(flatten)]
-        whose: Whose,
+        whose: OwnerArgs,
         /// Hard limit on bytes, such as 50TiB. Writes beyond it fail with EDQUOT.
         #[arg(long, value_name = "SIZE", value_parser = size)]
         hard_limit: Option<u64>,
@@ -49,7 +49,7 @@ pub enum Command {
         /// The filesystem.
         fs: String,
         #[command(flatten)]
-        whose: Whose,
+        whose: OwnerArgs,
     },
     /// List quotas and their usage.
     List {
@@ -64,7 +64,7 @@ pub enum Command {
 /// The owner of a quota.
 #[derive(Args)]
 #[group(required = true, multiple = false)]
-pub struct Whose {
+pub struct OwnerArgs {
     /// A directory tree, relative to the filesystem's root, such as /projects/team-a.
     #[arg(long)]
     path: Option<String>,
@@ -88,7 +88,7 @@ fn grace(text: &str) -> Result<u32, String> {
     u32::try_from(seconds).map_err(|_| format!("grace period '{text}' is too long"))
 }
 
-impl Whose {
+impl OwnerArgs {
     async fn find(&self, fs: &Filesystem) -> anyhow::Result<Owner> {
         if let Some(job) = self.job {
             return match fs.resolve(&Cred::ROOT, &format!("{JOBS}/{job}")).await {
@@ -140,7 +140,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
     done
 }
 
-async fn set(fs: &Filesystem, whose: &Whose, quota: Quota, output: &Output) -> anyhow::Result<()> {
+async fn set(fs: &Filesystem, whose: &OwnerArgs, quota: Quota, output: &Output) -> anyhow::Result<()> {
     if quota.hard == Limits::default() && quota.soft == Limits::default() {
         return Err(UsageError::NoLimit.into());
     }
@@ -162,7 +162,7 @@ async fn set(fs: &Filesystem, whose: &Whose, quota: Quota, output: &Output) -> a
     Ok(())
 }
 
-async fn unset(fs: &Filesystem, whose: &Whose, output: &Output) -> anyhow::Result<()> {
+async fn unset(fs: &Filesystem, whose: &OwnerArgs, output: &Output) -> anyhow::Result<()> {
     let owner = whose.find(fs).await?;
     let name = name(fs, owner).await?;
     if !fs.quota().list().await?.iter().any(|state| state.owner == owner && state.quota.is_some()) {
@@ -185,7 +185,7 @@ async fn wait(fs: &Filesystem, owner: Owner, done: fn(bool) -> bool, late: &'sta
             if usage.first().is_some_and(|(_, limited)| done(*limited)) {
                 return Ok::<_, ClientError>(());
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     tokio::time::timeout(IN_FORCE_WITHIN, look).await.context(late)??;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use forebay_cluster::{metadata_is_whole, missing_hosts, no_room, replica_count};
+use forebay_cluster::{metadata_is_fully_replicated, missing_hosts, no_room, replica_count};
 use forebay_types::{DriveId, PgId};
 use forebay_wire::cluster::{ClusterStatus, SlotProgress, WaitsFor};
 use forebay_wire::map::ClusterMap;
@@ -84,7 +84,7 @@ pub fn as_json(status: &ClusterStatus) -> Value {
             && lacking == 0
             && status.rebuild.waiting.is_empty()
             && status.rebuild.unheard.is_empty(),
-        "metadata_whole": metadata_is_whole(status),
+        "metadata_whole": metadata_is_fully_replicated(status),
         "metadata_hosts_missing": missing_hosts(&status.map),
         "done_bytes": done_bytes, "total_bytes": total_bytes, "eta_s": eta_s,
         "bytes_per_sec": status.rebuild.bytes_per_sec,

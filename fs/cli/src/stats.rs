@@ -23,7 +23,7 @@ const STORE_WRITTEN_BYTES: &str = "store_written_bytes";
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A host's counters, or the error from requesting them.
-struct Heard {
+struct HostReply {
     id: HostId,
     name: String,
     said: Result<HostStats, String>,
@@ -37,7 +37,7 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
         .iter()
         .map(|host| {
             let (cluster, id, name, address) = (cluster.clone(), host.id, host.name.clone(), host.address.clone());
-            tokio::spawn(async move { Heard { id, name, said: ask(&cluster, &address).await } })
+            tokio::spawn(async move { HostReply { id, name, said: ask(&cluster, &address).await } })
         })
         .collect();
     let mut heard = Vec::new();
@@ -65,7 +65,7 @@ fn counts(said: &HostStats) -> BTreeMap<&str, u64> {
 }
 
 /// The sum over all hosts that answered, by name.
-fn total(heard: &[Heard]) -> BTreeMap<&str, u64> {
+fn total(heard: &[HostReply]) -> BTreeMap<&str, u64> {
     let mut total = BTreeMap::new();
     for (name, value) in heard.iter().filter_map(|host| host.said.as_ref().ok()).flat_map(counts) {
         *total.entry(name).or_default() += value;
@@ -85,22 +85,22 @@ fn of_host(said: &HostStats) -> Option<f64> {
 }
 
 /// The metadata stores' write amplification over all hosts.
-fn of_all(heard: &[Heard]) -> Option<f64> {
+fn of_all(heard: &[HostReply]) -> Option<f64> {
     let total = total(heard);
     let sum = |name| total.get(name).copied().unwrap_or(0);
     amplification(sum(STORE_WRITTEN_BYTES), sum(stats::STORE_PUT_BYTES))
 }
 
 /// Bytes copied by segment cleaning and stripe compaction per byte written, over all hosts.
-fn copied_of_all(heard: &[Heard]) -> Option<f64> {
+fn copied_of_all(heard: &[HostReply]) -> Option<f64> {
     let total = total(heard);
     let sum = |name| total.get(name).copied().unwrap_or(0);
     let moved = sum(stats::MOVED_BYTES);
     amplification(sum(stats::DRIVE_CLEANED_BYTES) + moved, sum(stats::DRIVE_WRITTEN_BYTES).saturating_sub(moved))
 }
 
-fn as_json(heard: &[Heard]) -> Value {
-    let host = |Heard { id, name, said }: &Heard| {
+fn as_json(heard: &[HostReply]) -> Value {
+    let host = |HostReply { id, name, said }: &HostReply| {
         let mut entry = json!({ "id": id.0, "name": name });
         match said {
             Ok(said) => {
@@ -117,12 +117,12 @@ fn as_json(heard: &[Heard]) -> Value {
     })
 }
 
-fn as_text(heard: &[Heard], verbose: bool) -> String {
+fn as_text(heard: &[HostReply], verbose: bool) -> String {
     let ratio = |ratio: Option<f64>| ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));
     let heading =
         ["HOST", "UP", "FROM CLIENTS", "FROM HOSTS", "LOG FLUSHES", "PUT", "WRITTEN", "AMPLIFICATION", "MEMORY"];
     let mut rows = vec![heading.map(str::to_owned).to_vec()];
-    for Heard { name, said, .. } in heard {
+    for HostReply { name, said, .. } in heard {
         let Ok(said) = said else {
             rows.push(vec![name.clone(), "does not answer".into()]);
             continue;

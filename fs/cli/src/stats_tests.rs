@@ -1,6 +1,6 @@
 use super::*;
 
-fn host(id: u32, put: u64, written: u64) -> Heard {
+fn host(id: u32, put: u64, written: u64) -> HostReply {
     let counts = [
         (stats::UPTIME_MS, 90_000),
         (stats::STORE_PUT_BYTES, put),
@@ -13,11 +13,15 @@ fn host(id: u32, put: u64, written: u64) -> Heard {
         (stats::requests(forebay_wire::frame::Service::Meta)[0], 3),
     ];
     let counts = counts.map(|(name, value)| (name.to_owned(), value)).to_vec();
-    Heard { id: HostId(id), name: format!("storage{id}"), said: Ok(HostStats { name: format!("storage{id}"), counts }) }
+    HostReply {
+        id: HostId(id),
+        name: format!("storage{id}"),
+        said: Ok(HostStats { name: format!("storage{id}"), counts }),
+    }
 }
 
-fn heard() -> Vec<Heard> {
-    let silent = Heard { id: HostId(3), name: "storage3".into(), said: Err("no connection".into()) };
+fn heard() -> Vec<HostReply> {
+    let silent = HostReply { id: HostId(3), name: "storage3".into(), said: Err("no connection".into()) };
     vec![host(1, 100, 250), host(2, 300, 350), silent]
 }
 

@@ -21,13 +21,13 @@ use crate::filesystem::Filesystem;
 use crate::shard::Shards;
 
 /// How long access times are collected into a batch.
-const GATHERED_FOR: Duration = Duration::from_millis(100);
+const BATCH_WINDOW: Duration = Duration::from_millis(100);
 /// How long access times of delegated files are kept: as long as Linux keeps dirty data (`dirty_expire_centisecs`).
 const KEPT_FOR: Duration = Duration::from_secs(30);
 /// A batch of this size is sent at once. Readers still do not wait.
 const MANY: usize = 4 * limits::ACCESSES_PER_MESSAGE;
 /// Maximum number of times kept. Further ones are dropped, to bound memory use.
-const MOST: usize = 1 << 16;
+const MAX_PENDING: usize = 1 << 16;
 
 #[derive(Default)]
 struct State {
@@ -36,7 +36,7 @@ struct State {
     waiting: FxHashMap<InodeId, Timestamp>,
     /// The inodes in `waiting` that are directories or symlinks.
     looks: Vec<InodeId>,
-    on_their_way: FxHashMap<InodeId, Timestamp>,
+    in_flight: FxHashMap<InodeId, Timestamp>,
 }
 
 /// Access times that have not reached their shards yet.
@@ -52,7 +52,7 @@ pub(crate) struct Accesses {
     /// Signals that `State::waiting` holds a full batch.
     many: Notify,
     /// Serializes sending.
-    telling: tokio::sync::Mutex<()>,
+    send_lock: tokio::sync::Mutex<()>,
 }
 
 /// Records an access time, keeping the latest.
@@ -69,11 +69,11 @@ impl Accesses {
     /// Records a read of a delegated file.
     fn keep(&self, ino: InodeId, at: Timestamp) {
         let mut state = self.lock();
-        if state.kept.len() >= MOST {
+        if state.kept.len() >= MAX_PENDING {
             return;
         }
         note(&mut state.kept, ino, at);
-        let many = state.kept.len() >= MOST / 2;
+        let many = state.kept.len() >= MAX_PENDING / 2;
         drop(state);
         self.kept.notify_one();
         if many {
@@ -99,7 +99,7 @@ impl Accesses {
     /// Queues an access time for the file's shard.
     fn add(&self, ino: InodeId, at: Timestamp) {
         let mut state = self.lock();
-        if state.waiting.len() >= MOST {
+        if state.waiting.len() >= MAX_PENDING {
             return;
         }
         note(&mut state.waiting, ino, at);
@@ -112,10 +112,10 @@ impl Accesses {
     }
 
     /// [`Self::add`] for a directory or a symlink.
-    fn add_look(&self, ino: InodeId, at: Timestamp) {
+    fn add_listing_access(&self, ino: InodeId, at: Timestamp) {
         self.add(ino, at);
         let mut state = self.lock();
-        if state.looks.len() < MOST {
+        if state.looks.len() < MAX_PENDING {
             state.looks.push(ino);
         }
     }
@@ -123,14 +123,14 @@ impl Accesses {
     /// An inode's latest access time that its shard may not have yet.
     pub fn of(&self, ino: InodeId) -> Option<Timestamp> {
         let state = self.lock();
-        [&state.kept, &state.waiting, &state.on_their_way].into_iter().filter_map(|of| of.get(&ino)).max().copied()
+        [&state.kept, &state.waiting, &state.in_flight].into_iter().filter_map(|of| of.get(&ino)).max().copied()
     }
 
     fn take(&self) -> BTreeMap<ShardId, Vec<(InodeId, Timestamp)>> {
         let mut state = self.lock();
-        state.on_their_way = std::mem::take(&mut state.waiting);
+        state.in_flight = std::mem::take(&mut state.waiting);
         let mut by_shard = BTreeMap::<_, Vec<_>>::new();
-        for (ino, at) in &state.on_their_way {
+        for (ino, at) in &state.in_flight {
             by_shard.entry(ino.shard()).or_default().push((*ino, *at));
         }
         by_shard
@@ -156,8 +156,8 @@ impl Shards {
     /// Logs access times. Files that have left the mirror are skipped: they were removed, or their shard has the time.
     async fn log_accesses(&self, read: Vec<(InodeId, Timestamp)>) {
         for (ino, at) in read {
-            if let Err(error) = self.run_here(&MutateOp::Accessed { ino, at }).await {
-                return tracing::debug!(%error, "times of last access are lost");
+            if let Err(error) = self.run_local(&MutateOp::Accessed { ino, at }).await {
+                return tracing::debug!(%error, "dropped access times that could not be sent");
             }
         }
     }
@@ -178,19 +178,19 @@ impl Filesystem {
     }
 
     /// Records that an application listed a directory or read a symlink.
-    pub fn looked_into(&self, ino: InodeId) {
+    pub fn record_access(&self, ino: InodeId) {
         let (shards, at) = (&self.shards, wall_clock());
-        let counts = shards.leases.attr(ino).is_some_and(|attr| self.seen_here(attr).access_counts(at));
+        let counts = shards.leases.attr(ino).is_some_and(|attr| self.with_local_changes(attr).access_counts(at));
         if counts && shards.mutate_at_once(&Cred::ROOT, &MutateOp::Accessed { ino, at }).is_none() {
-            shards.accesses.add_look(ino, at);
+            shards.accesses.add_listing_access(ino, at);
         }
     }
 
     /// Queues the file's last read for its shard, if it is unreported and would change the atime.
-    pub async fn tell_access(&self, ino: InodeId) {
+    pub async fn report_access(&self, ino: InodeId) {
         let Some(file) = self.files.find(ino) else { return };
         let known = self.shards.leases.attr(ino);
-        let at = file.lock().access_to_tell(known.as_ref());
+        let at = file.lock().access_to_report(known.as_ref());
         let Some(at) = at else { return };
         if self.shards.leases.delegations.has_file(ino) {
             self.shards.accesses.keep(ino, at);
@@ -200,8 +200,8 @@ impl Filesystem {
     }
 
     /// Sends all queued access times. Times that cannot be sent are dropped.
-    pub(crate) async fn tell_accesses(&self) {
-        let _one_at_a_time = self.shards.accesses.telling.lock().await;
+    pub(crate) async fn send_accesses(&self) {
+        let _one_at_a_time = self.shards.accesses.send_lock.lock().await;
         let looks = std::mem::take(&mut self.shards.accesses.lock().looks);
         let leases = &self.shards.leases;
         for ino in
@@ -216,11 +216,11 @@ impl Filesystem {
         });
         let told = messages.map(|(shard, op)| async move {
             if let Err(error) = self.shards.mutate(shard, &Cred::ROOT, op).await {
-                tracing::debug!(%shard, %error, "times of last access are lost");
+                tracing::debug!(%shard, %error, "dropped access times that could not be sent");
             }
         });
         futures::future::join_all(told).await;
-        self.shards.accesses.lock().on_their_way.clear();
+        self.shards.accesses.lock().in_flight.clear();
     }
 
     /// Background task that logs the kept access times when they are old enough.
@@ -234,12 +234,12 @@ impl Filesystem {
     }
 
     /// Background task that sends queued access times.
-    pub(crate) async fn keep_telling_accesses(self) {
+    pub(crate) async fn run_access_sender(self) {
         loop {
             self.shards.accesses.some.notified().await;
             // No event signals the end of a burst of reads, so wait for a timeout.
-            let _ = tokio::time::timeout(GATHERED_FOR, self.shards.accesses.many.notified()).await;
-            self.tell_accesses().await;
+            let _ = tokio::time::timeout(BATCH_WINDOW, self.shards.accesses.many.notified()).await;
+            self.send_accesses().await;
         }
     }
 }

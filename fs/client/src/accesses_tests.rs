@@ -21,7 +21,7 @@ fn latest_access_time_is_visible_until_sent() {
     assert_eq!(accesses.of(other), Some(at(1)));
     accesses.add(other, at(3));
     assert_eq!(accesses.of(other), Some(at(3)));
-    accesses.lock().on_their_way.clear();
+    accesses.lock().in_flight.clear();
     assert_eq!((accesses.of(one), accesses.of(other)), (None, Some(at(3))));
 }
 
@@ -46,10 +46,10 @@ fn delegated_access_times_are_kept_until_release() {
 #[test]
 fn queued_access_times_are_bounded() {
     let accesses = Accesses::default();
-    for n in 0..MOST as u64 + 10 {
+    for n in 0..MAX_PENDING as u64 + 10 {
         accesses.add(InodeId::new(ShardId(0), n), at(1));
     }
-    assert_eq!(accesses.take()[&ShardId(0)].len(), MOST);
+    assert_eq!(accesses.take()[&ShardId(0)].len(), MAX_PENDING);
 }
 
 #[test]
@@ -59,8 +59,8 @@ fn kept_times_wake_the_logger_before_the_limit() {
         (from..to).for_each(|n| accesses.keep(InodeId::new(ShardId(0), n as u64), at(1)));
         accesses.many_kept.notified().now_or_never().is_some()
     };
-    assert!(!keep(0, MOST / 2 - 1));
-    assert!(keep(MOST / 2 - 1, MOST / 2));
-    keep(0, MOST + 10);
-    assert_eq!(accesses.lock().kept.len(), MOST);
+    assert!(!keep(0, MAX_PENDING / 2 - 1));
+    assert!(keep(MAX_PENDING / 2 - 1, MAX_PENDING / 2));
+    keep(0, MAX_PENDING + 10);
+    assert_eq!(accesses.lock().kept.len(), MAX_PENDING);
 }

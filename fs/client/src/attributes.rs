@@ -40,7 +40,7 @@ impl Filesystem {
         if let Some(file) = self.files.find(ino) {
             file.lock().known.clear();
         }
-        self.whole(self.seen_here(attr)).await
+        self.whole(self.with_local_changes(attr)).await
     }
 
     /// Changes attributes.

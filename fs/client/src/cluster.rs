@@ -81,13 +81,13 @@ struct Shared {
 
 /// The retry budget of an operation: a deadline, with growing pauses between attempts.
 #[derive(Clone, Copy)]
-pub(crate) struct Attempts {
+pub(crate) struct RetryBudget {
     until: Instant,
     timeout: Duration,
     pause: Duration,
 }
 
-impl Attempts {
+impl RetryBudget {
     pub fn new(timeout: Duration) -> Self {
         Self { until: Instant::now() + timeout, timeout, pause: RETRY_FIRST }
     }
@@ -206,15 +206,15 @@ impl Cluster {
         if let Some(map) = self.known_map() {
             return Ok(map);
         }
-        let mut attempts = Attempts::new(self.shared.options.timeout);
+        let mut attempts = RetryBudget::new(self.shared.options.timeout);
         loop {
             let late = || ClientError::TimedOut {
                 timeout_ms: self.shared.options.timeout.as_millis() as u64,
-                reason: format!("none of {} tells the cluster's map", self.shared.seeds.join(", ")),
+                reason: format!("none of {} returned the cluster map", self.shared.seeds.join(", ")),
             };
             match tokio::time::timeout_at(attempts.until, self.refresh()).await.unwrap_or_else(|_| Err(late())) {
                 Ok(map) => return Ok(map),
-                Err(error @ (ClientError::NoHost { .. } | ClientError::Net(_))) if is_passing(&error) => {
+                Err(error @ (ClientError::NoHost { .. } | ClientError::Net(_))) if is_transient_error(&error) => {
                     attempts.pause(&error).await?;
                 }
                 Err(error) => return Err(error),
@@ -241,7 +241,8 @@ impl Cluster {
     pub async fn refresh(&self) -> Result<Arc<ClusterMap>, ClientError> {
         let known = self.known_map();
         let newer_than = known.as_ref().map_or(Epoch(0), |map| map.epoch);
-        let mut reason = ClientError::NoHost { seeds: self.shared.seeds.join(", "), reason: "none is named".into() };
+        let mut reason =
+            ClientError::NoHost { seeds: self.shared.seeds.join(", "), reason: "no host address was given".into() };
         for address in self.addresses(known.as_deref()) {
             let peer = self.peer(&address);
             match call_cluster(&peer, &ClusterRequest::GetMap { newer_than }, self.call_timeout()).await {
@@ -318,7 +319,7 @@ impl Cluster {
 
     /// [`Self::ask`] with a deadline of its own.
     pub async fn ask_within(&self, request: &ClusterRequest, timeout: Duration) -> Result<ClusterReply, ClientError> {
-        let mut attempts = Attempts::new(timeout);
+        let mut attempts = RetryBudget::new(timeout);
         loop {
             let map = self.map().await?;
             let host = self.leader(&map, ShardId(0)).ok_or(ClientError::UnexpectedReply { what: "the map" })?;
@@ -345,7 +346,7 @@ impl Cluster {
     }
 }
 
-fn is_passing(error: &ClientError) -> bool {
+fn is_transient_error(error: &ClientError) -> bool {
     match error {
         ClientError::Net(error) => error.is_transient(),
         ClientError::NoHost { .. } => true,

@@ -1,4 +1,4 @@
-//! Thread-safe wrapper around the delegation cache ([`Mirrors`]), with the guards and notifications that tasks need to
+//! Thread-safe wrapper around the delegation cache ([`DelegationCache`]), with the guards and notifications that tasks need to
 //! wait for each other. [`crate::log`] sends the operation log.
 
 use std::collections::HashMap;
@@ -6,24 +6,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::{Batch, Detour, Here, Mirrors, Sent};
+use forebay_cache::{Batch, BatchOutcome, DelegationCache, LocalResult, ServerFallback};
 use forebay_types::{Attr, Cred, FsId, InodeId, LeaseMode, Owner, SessionId, ShardId};
 use forebay_wire::meta::{Delegated, MetaAnswer, MetaReply, MutateOp, OwnerUsage, ReadOp};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::ClientError;
-use crate::session::Numbered;
+use crate::session::SequenceGuard;
 
 #[derive(Default)]
 struct State {
-    core: Mirrors,
+    core: DelegationCache,
     /// The operation id of each batch, reused on every retry.
-    numbers: HashMap<u64, Arc<Numbered>>,
+    numbers: HashMap<u64, Arc<SequenceGuard>>,
     /// A shard's rejection of logged operations that has not been reported yet.
     refused: Option<ClientError>,
     /// The number of delegation requests in flight for each directory.
-    asked_for: HashMap<InodeId, usize>,
+    requested: HashMap<InodeId, usize>,
 }
 
 /// The delegation cache, shared between tasks.
@@ -39,37 +39,37 @@ pub(crate) struct Delegations {
     /// Serializes sending the log.
     pub sending: tokio::sync::Mutex<()>,
     /// Serializes acquiring other clients' files.
-    pub adopting: tokio::sync::Mutex<()>,
+    pub acquiring: tokio::sync::Mutex<()>,
     /// Signals that the log should be sent soon.
     pub due: Notify,
 }
 
 /// Guard that freezes a shard's mirror against changes.
-pub(crate) struct Seal {
+pub(crate) struct FreezeGuard {
     of: Arc<Delegations>,
-    seal: forebay_cache::Seal,
+    seal: forebay_cache::FreezeGuard,
 }
 
-impl Drop for Seal {
+impl Drop for FreezeGuard {
     fn drop(&mut self) {
-        self.of.lock().core.break_seal(self.seal);
+        self.of.lock().core.unfreeze(self.seal);
         self.of.news.send_replace(());
     }
 }
 
 /// Guard that marks a delegation request as in flight.
-pub(crate) struct AskedFor {
+pub(crate) struct DelegationRequest {
     of: Arc<Delegations>,
     dir: InodeId,
 }
 
-impl Drop for AskedFor {
+impl Drop for DelegationRequest {
     fn drop(&mut self) {
-        let asked_for = &mut self.of.lock().asked_for;
-        if let Some(count) = asked_for.get_mut(&self.dir) {
+        let requested = &mut self.of.lock().requested;
+        if let Some(count) = requested.get_mut(&self.dir) {
             *count -= 1;
             if *count == 0 {
-                asked_for.remove(&self.dir);
+                requested.remove(&self.dir);
             }
         }
         self.of.news.send_replace(());
@@ -77,21 +77,21 @@ impl Drop for AskedFor {
 }
 
 /// Guard that marks a mutation as in flight to its shard.
-pub(crate) struct UnderWay {
+pub(crate) struct InFlight {
     of: Arc<Delegations>,
     inodes: Vec<InodeId>,
     /// The shard has replied.
     pub answered: bool,
 }
 
-impl UnderWay {
+impl InFlight {
     /// The shard that the mutation goes to.
     pub fn shard(&self) -> Option<ShardId> {
         self.inodes.first().map(|ino| ino.shard())
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InFlight {
     fn drop(&mut self) {
         let now = self.of.now();
         self.of.lock().core.over(&self.inodes, self.answered, now);
@@ -109,7 +109,7 @@ impl Delegations {
             state,
             news,
             sending: tokio::sync::Mutex::default(),
-            adopting: tokio::sync::Mutex::default(),
+            acquiring: tokio::sync::Mutex::default(),
             due: Notify::new(),
         }
     }
@@ -123,7 +123,7 @@ impl Delegations {
     }
 
     /// Runs a closure on the mirrors under the lock.
-    pub fn look<T>(&self, look: impl FnOnce(&Mirrors) -> T) -> T {
+    pub fn look<T>(&self, look: impl FnOnce(&DelegationCache) -> T) -> T {
         look(&self.lock().core)
     }
 
@@ -152,13 +152,13 @@ impl Delegations {
         self.lock().core.is_open(ino)
     }
 
-    /// See [`Mirrors::read`].
-    pub fn read(&self, good: bool, held: bool, cred: &Cred, op: &ReadOp) -> Here {
+    /// See [`DelegationCache::read`].
+    pub fn read(&self, good: bool, held: bool, cred: &Cred, op: &ReadOp) -> LocalResult {
         self.lock().core.read(good, held, cred, op)
     }
 
-    /// See [`Mirrors::run`].
-    pub fn run(&self, good: bool, cred: &Cred, op: &MutateOp) -> Here {
+    /// See [`DelegationCache::run`].
+    pub fn run(&self, good: bool, cred: &Cred, op: &MutateOp) -> LocalResult {
         let now = self.now();
         let (here, before, after) = {
             let core = &mut self.lock().core;
@@ -179,15 +179,15 @@ impl Delegations {
     }
 
     /// Marks a delegation request as in flight.
-    pub fn ask_for(self: &Arc<Self>, dir: InodeId) -> AskedFor {
-        *self.lock().asked_for.entry(dir).or_default() += 1;
-        AskedFor { of: self.clone(), dir }
+    pub fn begin_request(self: &Arc<Self>, dir: InodeId) -> DelegationRequest {
+        *self.lock().requested.entry(dir).or_default() += 1;
+        DelegationRequest { of: self.clone(), dir }
     }
 
     /// Waits until no delegation request for a directory is in flight.
     pub async fn until_answered(&self, dir: InodeId) {
         let mut news = self.watch();
-        while self.lock().asked_for.contains_key(&dir) && news.changed().await.is_ok() {}
+        while self.lock().requested.contains_key(&dir) && news.changed().await.is_ok() {}
     }
 
     /// Records that a delegation was refused.
@@ -196,11 +196,11 @@ impl Delegations {
         self.lock().core.refused(dir, now);
     }
 
-    /// See [`Mirrors::add`].
+    /// See [`DelegationCache::add`].
     pub fn add(&self, of: (FsId, SessionId), dir: InodeId, shards: u16, delegated: &Delegated) {
         let now = self.now();
         if let Err(error) = self.lock().core.add(of, dir, shards, delegated, now) {
-            tracing::error!(%dir, %error, "a directory cannot be taken over");
+            tracing::error!(%dir, %error, "cannot install a directory delegation");
         }
     }
 
@@ -209,28 +209,28 @@ impl Delegations {
         self.lock().core.add_numbers(first, count);
     }
 
-    fn held(self: &Arc<Self>, seal: forebay_cache::Seal) -> Seal {
-        Seal { of: self.clone(), seal }
+    fn held(self: &Arc<Self>, seal: forebay_cache::FreezeGuard) -> FreezeGuard {
+        FreezeGuard { of: self.clone(), seal }
     }
 
-    /// See [`Mirrors::seal`].
-    pub fn seal(self: &Arc<Self>, ino: InodeId) -> Option<Seal> {
+    /// See [`DelegationCache::seal`].
+    pub fn seal(self: &Arc<Self>, ino: InodeId) -> Option<FreezeGuard> {
         let sealed = self.lock().core.seal(ino);
         sealed.map(|seal| self.held(seal))
     }
 
-    /// See [`Mirrors::begin_giving`].
-    pub fn begin_giving(self: &Arc<Self>, ino: InodeId) -> Option<Seal> {
+    /// See [`DelegationCache::begin_release`].
+    pub fn begin_release(self: &Arc<Self>, ino: InodeId) -> Option<FreezeGuard> {
         let now = self.now();
-        let sealed = self.lock().core.begin_giving(ino, now);
+        let sealed = self.lock().core.begin_release(ino, now);
         sealed.map(|seal| self.held(seal))
     }
 
-    /// See [`Mirrors::begin_detour`]. Returns the guards, and whether the log must be sent first.
-    pub fn begin_detour(self: &Arc<Self>, op: &MutateOp) -> (Vec<Seal>, UnderWay, bool) {
-        let Detour { seals, send_first } = self.lock().core.begin_detour(op);
-        let under_way = UnderWay { of: self.clone(), inodes: op.inodes(), answered: false };
-        (seals.into_iter().map(|seal| self.held(seal)).collect(), under_way, send_first)
+    /// See [`DelegationCache::begin_fallback`]. Returns the guards, and whether the log must be sent first.
+    pub fn begin_fallback(self: &Arc<Self>, op: &MutateOp) -> (Vec<FreezeGuard>, InFlight, bool) {
+        let ServerFallback { seals, send_first } = self.lock().core.begin_fallback(op);
+        let in_flight = InFlight { of: self.clone(), inodes: op.inodes(), answered: false };
+        (seals.into_iter().map(|seal| self.held(seal)).collect(), in_flight, send_first)
     }
 
     /// Whether an inode was removed locally and the removal has not reached its shard.
@@ -238,44 +238,44 @@ impl Delegations {
         self.lock().core.is_gone(ino)
     }
 
-    /// See [`Mirrors::end_detour`].
-    pub fn end_detour(&self, op: &MutateOp, answer: Option<&MetaAnswer>, directories: &[InodeId]) -> Vec<InodeId> {
-        let ended = self.lock().core.end_detour(op, answer, directories);
+    /// See [`DelegationCache::end_fallback`].
+    pub fn end_fallback(&self, op: &MutateOp, answer: Option<&MetaAnswer>, directories: &[InodeId]) -> Vec<InodeId> {
+        let ended = self.lock().core.end_fallback(op, answer, directories);
         ended.unwrap_or_else(|(dir, error)| {
-            tracing::error!(%dir, %error, "a change cannot be followed");
+            tracing::error!(%dir, %error, "cannot apply the shard's change to a delegated directory");
             directories.to_vec()
         })
     }
 
-    /// See [`Mirrors::may_grow`].
+    /// See [`DelegationCache::may_grow`].
     pub fn may_grow(&self, ino: InodeId) -> bool {
         self.lock().core.may_grow(ino)
     }
 
-    /// See [`Mirrors::ask_about`].
-    pub fn ask_about(&self, shard: ShardId) -> Vec<Owner> {
+    /// See [`DelegationCache::owners_to_query`].
+    pub fn owners_to_query(&self, shard: ShardId) -> Vec<Owner> {
         let now = self.now();
-        self.lock().core.ask_about(shard, now)
+        self.lock().core.owners_to_query(shard, now)
     }
 
-    /// See [`Mirrors::note_usage`].
+    /// See [`DelegationCache::note_usage`].
     pub fn note_usage(&self, shard: ShardId, owners: &[Owner], usage: &[OwnerUsage]) {
         self.lock().core.note_usage(shard, owners, usage);
     }
 
-    /// See [`Mirrors::unknown_limits`].
+    /// See [`DelegationCache::unknown_limits`].
     pub fn unknown_limits(&self) -> Vec<(ShardId, Vec<Owner>)> {
         let now = self.now();
         self.lock().core.unknown_limits(now)
     }
 
-    /// See [`Mirrors::note_limits`].
+    /// See [`DelegationCache::note_limits`].
     pub fn note_limits(&self, shard: ShardId, owners: &[Owner], usage: &[OwnerUsage]) {
         let now = self.now();
         self.lock().core.note_limits(shard, owners, usage, now);
     }
 
-    /// See [`Mirrors::let_go`].
+    /// See [`DelegationCache::let_go`].
     pub fn let_go(&self, ino: InodeId) -> bool {
         self.lock().core.let_go(ino)
     }
@@ -290,11 +290,11 @@ impl Delegations {
         self.lock().core.remove_directory(dir);
     }
 
-    /// See [`Mirrors::next_batches`]. Each batch comes with its operation id.
+    /// See [`DelegationCache::next_batches`]. Each batch comes with its operation id.
     pub fn next_batches(
         &self,
-        number: impl Fn() -> Result<Numbered, ClientError>,
-    ) -> Result<Vec<(ShardId, Batch, Arc<Numbered>)>, ClientError> {
+        number: impl Fn() -> Result<SequenceGuard, ClientError>,
+    ) -> Result<Vec<(ShardId, Batch, Arc<SequenceGuard>)>, ClientError> {
         let State { core, numbers, .. } = &mut *self.lock();
         let batches = core.next_batches();
         numbers.retain(|known, _| batches.iter().any(|(_, batch)| batch.number == *known));
@@ -313,14 +313,14 @@ impl Delegations {
         Ok(all)
     }
 
-    /// See [`Mirrors::answered`]. Unless the batch succeeded, also returns the inodes that were in the shard's mirror.
-    pub fn answered(&self, shard: ShardId, batch: u64, answer: &MetaAnswer) -> (Sent, Vec<InodeId>) {
+    /// See [`DelegationCache::answered`]. Unless the batch succeeded, also returns the inodes that were in the shard's mirror.
+    pub fn answered(&self, shard: ShardId, batch: u64, answer: &MetaAnswer) -> (BatchOutcome, Vec<InodeId>) {
         let (sent, all) = {
             let State { core, numbers, .. } = &mut *self.lock();
             let is_done = matches!(&answer.reply, MetaReply::Logged { failed, .. } if failed.is_empty());
             let all = if is_done { Vec::new() } else { core.all_of(shard) };
             let sent = core.answered(shard, batch, answer);
-            if sent != Sent::Odd {
+            if sent != BatchOutcome::Odd {
                 numbers.remove(&batch);
             }
             (sent, all)
@@ -335,53 +335,53 @@ impl Delegations {
         self.lock().core.leave(dir)
     }
 
-    /// See [`Mirrors::turn_lasts`].
-    pub fn turn_lasts(&self, dir: InodeId) -> Option<Instant> {
+    /// See [`DelegationCache::time_slice_end`].
+    pub fn time_slice_end(&self, dir: InodeId) -> Option<Instant> {
         let now = self.now();
-        let until = self.lock().core.turn_lasts(dir, now)?;
+        let until = self.lock().core.time_slice_end(dir, now)?;
         Some(self.base + Duration::from_nanos(until))
     }
 
-    /// See [`Mirrors::awaits_turn`].
-    pub fn awaits_turn(&self, op: &ReadOp) -> Option<InodeId> {
+    /// See [`DelegationCache::awaits_time_slice`].
+    pub fn awaits_time_slice(&self, op: &ReadOp) -> Option<InodeId> {
         let now = self.now();
-        self.lock().core.awaits_turn(op, now)
+        self.lock().core.awaits_time_slice(op, now)
     }
 
-    /// See [`Mirrors::owns`].
+    /// See [`DelegationCache::owns`].
     pub fn owns(&self, dir: InodeId, name: &[u8], target: Option<InodeId>) -> bool {
         self.lock().core.owns(dir, name, target)
     }
 
-    /// See [`Mirrors::note_lone`].
+    /// See [`DelegationCache::note_lone`].
     pub fn note_lone(&self, dir: InodeId, ino: InodeId) {
         self.lock().core.note_lone(dir, ino);
     }
 
-    /// See [`Mirrors::begin_adoption`].
-    pub fn begin_adoption(&self, op: &MutateOp, may: impl Fn(InodeId) -> bool) -> Option<Vec<InodeId>> {
+    /// See [`DelegationCache::begin_acquisition`].
+    pub fn begin_acquisition(&self, op: &MutateOp, may: impl Fn(InodeId) -> bool) -> Option<Vec<InodeId>> {
         let now = self.now();
-        self.lock().core.begin_adoption(op, self.mirror_limit_bytes, now, may)
+        self.lock().core.begin_acquisition(op, self.mirror_limit_bytes, now, may)
     }
 
-    /// See [`Mirrors::end_adoption`].
-    pub fn end_adoption(
+    /// See [`DelegationCache::end_acquisition`].
+    pub fn end_acquisition(
         &self,
         files: &[(InodeId, Bytes)],
         mode: impl Fn(InodeId) -> Option<LeaseMode>,
         may: impl Fn(InodeId) -> bool,
     ) -> bool {
         let now = self.now();
-        let adopted = self.lock().core.end_adoption(files, mode, may, now);
+        let adopted = self.lock().core.end_acquisition(files, mode, may, now);
         adopted.unwrap_or_else(|error| {
-            tracing::error!(%error, "a file cannot be taken over");
+            tracing::error!(%error, "cannot acquire a file in a delegated directory");
             false
         })
     }
 
-    /// See [`Mirrors::make_room`].
-    pub fn make_room(&self) -> Vec<InodeId> {
-        self.lock().core.make_room(self.mirror_limit_bytes)
+    /// See [`DelegationCache::evict`].
+    pub fn evict(&self) -> Vec<InodeId> {
+        self.lock().core.evict(self.mirror_limit_bytes)
     }
 
     /// Takes the error for lost operations that have not been reported yet.
@@ -403,18 +403,18 @@ impl Delegations {
             (core.all_of(shard), core.lose(shard))
         };
         if ops > 0 {
-            tracing::error!(%shard, ops, "a delegation was lost with operations that were not sent");
+            tracing::error!(%shard, ops, "lost a delegation with unsent operations");
         }
         self.news.send_replace(());
         all
     }
 
-    /// See [`Mirrors::lost_leases`].
+    /// See [`DelegationCache::lost_leases`].
     pub fn lost_leases(&self, claimed: &[InodeId], kept: &[InodeId]) -> Vec<InodeId> {
         self.lock().core.lost_leases(claimed, kept)
     }
 
-    /// See [`Mirrors::note_awaited`].
+    /// See [`DelegationCache::note_awaited`].
     pub fn note_awaited(&self) {
         let now = self.now();
         self.lock().core.note_awaited(now);

@@ -1,12 +1,21 @@
 //! Former names of exported methods. Each forwards to its replacement, so that programs that use it still compile.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use bytes::Bytes;
 use forebay_cache::repack::Part;
-use forebay_types::{Attr, ByteRange, Extent, InodeId, LifetimeClass, Owner, Quota, ShardId, Space};
+use forebay_types::{
+    Attr, ByteRange, Extent, FileKind, FileLock, InodeId, LifetimeClass, Owner, Quota, ShardId, Space,
+};
+use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::{Finding, NewContent, OwnerUsage, QuotaChange, QuotaState};
 use forebay_wire::tier::ColdFile;
 
-use crate::{ClientError, Filesystem, NewEntry, SmallFile, Summary, Written};
+use crate::{
+    ChunkRepairer, ClientError, Filesystem, InvalidationListener, NewEntry, RepairOutcome, RepairRequest, SmallFile,
+    Summary, Written,
+};
 
 impl Filesystem {
     /// Forwards to [`Quotas::list`](crate::Quotas::list).
@@ -145,5 +154,81 @@ impl Filesystem {
     #[deprecated(note = "use `mover().repack()`")]
     pub async fn repack(&self, ino: InodeId, class: LifetimeClass, part: Part) -> Result<Attr, ClientError> {
         self.mover().repack(ino, class, part).await
+    }
+}
+
+impl ChunkRepairer {
+    /// Former name of [`Self::repair`].
+    #[deprecated(note = "use `repair`")]
+    pub async fn mend(&self, map: &ClusterMap, request: &RepairRequest) -> RepairOutcome {
+        self.repair(map, request).await
+    }
+}
+
+impl Filesystem {
+    /// Former name of [`Self::set_invalidation_listener`].
+    #[deprecated(note = "use `set_invalidation_listener`")]
+    pub fn set_beholder(&self, listener: Arc<dyn InvalidationListener>) {
+        self.set_invalidation_listener(listener);
+    }
+
+    /// Former name of [`Self::attr_ttl`].
+    #[deprecated(note = "use `attr_ttl`")]
+    pub fn believes(&self, attr: &Attr) -> Duration {
+        self.attr_ttl(attr)
+    }
+
+    /// Former name of [`Self::entry_ttl`].
+    #[deprecated(note = "use `entry_ttl`")]
+    pub fn believes_name(&self, dir: InodeId, name: &[u8], target: Option<(InodeId, FileKind)>) -> Duration {
+        self.entry_ttl(dir, name, target)
+    }
+
+    /// Former name of [`Self::delegated_entry_ttl`].
+    #[deprecated(note = "use `delegated_entry_ttl`")]
+    pub fn owns_name(&self, dir: InodeId, name: &[u8], target: Option<InodeId>) -> Option<Duration> {
+        self.delegated_entry_ttl(dir, name, target)
+    }
+
+    /// Former name of [`Self::cached_attr`].
+    #[deprecated(note = "use `cached_attr`")]
+    pub fn believed(&self, ino: InodeId) -> Option<Attr> {
+        self.cached_attr(ino)
+    }
+
+    /// Former name of [`Self::has_unreported_changes`].
+    #[deprecated(note = "use `has_unreported_changes`")]
+    pub fn has_more_to_tell(&self, ino: InodeId) -> bool {
+        self.has_unreported_changes(ino)
+    }
+
+    /// Former name of [`Self::is_delegated_file`].
+    #[deprecated(note = "use `is_delegated_file`")]
+    pub fn is_mirrored(&self, ino: InodeId) -> bool {
+        self.is_delegated_file(ino)
+    }
+
+    /// Former name of [`Self::record_access`].
+    #[deprecated(note = "use `record_access`")]
+    pub fn looked_into(&self, ino: InodeId) {
+        self.record_access(ino);
+    }
+
+    /// Former name of [`Self::report_access`].
+    #[deprecated(note = "use `report_access`")]
+    pub async fn tell_access(&self, ino: InodeId) {
+        self.report_access(ino).await;
+    }
+
+    /// Former name of [`Self::read_around_usage`].
+    #[deprecated(note = "use `read_around_usage`")]
+    pub fn bytes_near(&self) -> u64 {
+        self.read_around_usage()
+    }
+
+    /// Former name of [`Self::conflicting_lock`].
+    #[deprecated(note = "use `conflicting_lock`")]
+    pub async fn lock_in_the_way(&self, ino: InodeId, lock: FileLock) -> Result<Option<FileLock>, ClientError> {
+        self.conflicting_lock(ino, lock).await
     }
 }

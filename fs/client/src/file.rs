@@ -10,8 +10,8 @@ use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
 use crate::ClientError;
-use crate::windows::Windows;
-use crate::write::{Followers, Prewritten};
+use crate::extent_cache::ExtentCache;
+use crate::write::{CloseQueue, Prewritten};
 
 /// The file table is split by inode into this many maps, each with its own lock.
 const TABLE_SHARDS: usize = 32;
@@ -38,11 +38,11 @@ pub(crate) struct FileState {
     /// When this node last read the file.
     pub read_at: Option<Timestamp>,
     /// The last read time that was reported to the shard.
-    pub read_told: Option<Timestamp>,
+    pub read_reported: Option<Timestamp>,
     /// A write-back error that has not been reported yet.
     pub error: Option<ClientError>,
     /// Cached extents.
-    pub known: Windows,
+    pub known: ExtentCache,
     /// Truncations sent to the shard. `cuts_over` counts those that `dirty` is known to reflect.
     pub cuts_begun: u64,
     pub cuts_over: u64,
@@ -154,11 +154,11 @@ impl FileState {
 
     /// Returns the read time if it should be reported to the shard, only once. `known` is the cached attributes, if
     /// any.
-    pub fn access_to_tell(&mut self, known: Option<&Attr>) -> Option<Timestamp> {
+    pub fn access_to_report(&mut self, known: Option<&Attr>) -> Option<Timestamp> {
         let counts = |at: &Timestamp| known.is_none_or(|attr| attr.access_counts(*at));
-        let tell = self.read_at.filter(|at| counts(at) && self.read_told < Some(*at));
+        let tell = self.read_at.filter(|at| counts(at) && self.read_reported < Some(*at));
         // Keep `read_at`, for attributes that are requested before the shard has the time.
-        self.read_told = self.read_told.max(tell);
+        self.read_reported = self.read_reported.max(tell);
         tell
     }
 
@@ -193,8 +193,8 @@ impl FileState {
     }
 
     /// Whether all local writes and reads have been reported to the shard.
-    pub fn is_told(&self) -> bool {
-        self.is_clean() && self.read_at <= self.read_told
+    pub fn is_reported(&self) -> bool {
+        self.is_clean() && self.read_at <= self.read_reported
     }
 
     /// Whether no data is dirty or being flushed.
@@ -211,7 +211,7 @@ pub(crate) struct Files {
     /// When a write-back after `close` last failed.
     failed_behind: Mutex<Option<Instant>>,
     /// Closed files that are queued for write-back.
-    pub followers: Followers,
+    pub close_queue: CloseQueue,
 }
 
 impl Files {
@@ -256,7 +256,7 @@ impl Files {
         if state.is_clean() {
             return;
         }
-        tracing::error!(%ino, bytes = state.dirty.bytes(), "a lease was lost with bytes that were not written back");
+        tracing::error!(%ino, bytes = state.dirty.bytes(), "lost a lease with unflushed data");
         self.sub_dirty(state.dirty.bytes());
         state.drop_dirty();
         state.error = Some(ClientError::LeaseLost { ino });

@@ -38,13 +38,13 @@ fn known() -> Attr {
 #[test]
 fn read_is_reported_once_and_only_if_atime_changes() {
     let mut state = FileState { read_at: at(5), ..FileState::default() };
-    assert_eq!(state.access_to_tell(None), at(5));
-    assert_eq!(state.access_to_tell(None), None, "once");
+    assert_eq!(state.access_to_report(None), at(5));
+    assert_eq!(state.access_to_report(None), None, "once");
     state.read_at = at(6);
     let mut known = known();
-    assert_eq!(state.access_to_tell(Some(&known)), None, "it was read since it was changed");
+    assert_eq!(state.access_to_report(Some(&known)), None, "it was read since it was changed");
     known.mtime = Timestamp { secs: 6, nanos: 0 };
-    assert_eq!(state.access_to_tell(Some(&known)), at(6));
+    assert_eq!(state.access_to_report(Some(&known)), at(6));
 }
 
 #[test]

@@ -9,17 +9,17 @@ use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest, ClusterS
 use forebay_wire::meta::MutateOp;
 use forebay_wire::node::ReadCacheStatus;
 
-use crate::around::Surroundings;
 use crate::file::Files;
 use crate::leases::Leases;
-use crate::list_ahead::Listings;
-use crate::open_ahead::Ahead;
+use crate::list_prefetch::ListPrefetchState;
+use crate::open_prefetch::Ahead;
 use crate::pool::StripePool;
+use crate::read_around::ReadAroundCache;
 use crate::read_cache::ReadCache;
 use crate::session::Session;
 use crate::shard::Shards;
-use crate::space::KnownSpace;
-use crate::stat_ahead::Stats;
+use crate::space::CachedSpace;
+use crate::stat_prefetch::StatPrefetchState;
 use crate::stripe::Stripes;
 use crate::{ClientError, Cluster};
 
@@ -32,11 +32,11 @@ pub struct Filesystem {
     pub(crate) pool: Arc<StripePool>,
     pub(crate) files: Arc<Files>,
     pub(crate) ahead: Arc<Ahead>,
-    pub(crate) listings: Arc<Listings>,
-    pub(crate) stats: Arc<Stats>,
-    pub(crate) surroundings: Arc<Surroundings>,
+    pub(crate) listings: Arc<ListPrefetchState>,
+    pub(crate) stats: Arc<StatPrefetchState>,
+    pub(crate) read_around: Arc<ReadAroundCache>,
     pub(crate) read_cache: Arc<OnceLock<ReadCache>>,
-    pub(crate) known_space: Arc<KnownSpace>,
+    pub(crate) cached_space: Arc<CachedSpace>,
     name: Arc<str>,
     background: Arc<Background>,
 }
@@ -82,20 +82,20 @@ impl Filesystem {
             ahead: Arc::default(),
             listings: Arc::default(),
             stats: Arc::default(),
-            surroundings: Arc::new(Surroundings::new(cluster.options().read_around_bytes)),
+            read_around: Arc::new(ReadAroundCache::new(cluster.options().read_around_bytes)),
             read_cache: Arc::default(),
-            known_space: Arc::default(),
+            cached_space: Arc::default(),
             name: name.into(),
             background,
         };
         this.background.lock().spawn(this.clone().write_back_old());
-        this.background.lock().spawn(this.clone().keep_leases());
-        this.background.lock().spawn(this.clone().keep_leases_few());
-        this.background.lock().spawn(this.clone().keep_log_short());
-        this.background.lock().spawn(this.clone().keep_telling_accesses());
+        this.background.lock().spawn(this.clone().run_lease_renewal());
+        this.background.lock().spawn(this.clone().run_lease_eviction());
+        this.background.lock().spawn(this.clone().run_log_sender());
+        this.background.lock().spawn(this.clone().run_access_sender());
         this.background.lock().spawn(this.clone().end_kept_accesses());
-        this.background.lock().spawn(this.clone().end_long_rests());
-        this.background.lock().spawn(this.clone().give_back_surroundings());
+        this.background.lock().spawn(this.clone().flush_expired_closes());
+        this.background.lock().spawn(this.clone().trim_read_around());
         Ok(this)
     }
 
@@ -202,22 +202,22 @@ impl Filesystem {
     /// Ends the session without flushing.
     pub async fn abandon(&self) {
         self.background.stop();
-        self.take_leave().await;
+        self.end_shard_sessions().await;
         self.shards.session.close(Duration::from_secs(5)).await;
     }
 
     /// Ends the session on the shards where it may hold leases. A shard that is not reached learns of it from its
     /// host's next heartbeat, and clients that need those leases would have to wait until then.
-    async fn take_leave(&self) {
-        const PATIENCE: Duration = Duration::from_millis(250);
+    async fn end_shard_sessions(&self) {
+        const TIMEOUT: Duration = Duration::from_millis(250);
         let shards = &self.shards;
-        let known: Vec<_> = shards.leases.lock().standings().map(|(shard, ..)| shard).collect();
+        let known: Vec<_> = shards.leases.lock().registrations().map(|(shard, ..)| shard).collect();
         let tell = |shard| async move {
             let (number, op) = (shards.session.number()?, MutateOp::EndSession { session: self.session() });
             shards.call(shard, shards.mutation(number.id, &Cred::ROOT, op)).await
         };
         if shards.cluster.options().leases {
-            let _ = tokio::time::timeout(PATIENCE, futures::future::join_all(known.into_iter().map(tell))).await;
+            let _ = tokio::time::timeout(TIMEOUT, futures::future::join_all(known.into_iter().map(tell))).await;
         }
     }
 }

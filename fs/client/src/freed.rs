@@ -10,16 +10,16 @@ use std::time::Duration;
 use forebay_wire::meta::{MutateOp, RenameHow};
 
 /// How long to wait for freed quota: two rounds of redistribution, plus one for a shard that reports late.
-const ROOM_WITHIN: Duration = Duration::from_millis(1500);
+const FREED_QUOTA_WAIT: Duration = Duration::from_millis(1500);
 
 /// The time until which quota errors are retried, in the client's monotonic nanoseconds.
 #[derive(Default)]
-pub(crate) struct Freed(AtomicU64);
+pub(crate) struct FreedSpace(AtomicU64);
 
-impl Freed {
+impl FreedSpace {
     /// Records that space was freed.
     pub fn note(&self, now: u64) {
-        self.0.fetch_max(now + ROOM_WITHIN.as_nanos() as u64, Ordering::Relaxed);
+        self.0.fetch_max(now + FREED_QUOTA_WAIT.as_nanos() as u64, Ordering::Relaxed);
     }
 
     /// Whether freed quota may become available soon.

@@ -6,10 +6,10 @@ use super::*;
 
 #[test]
 fn quota_is_awaited_briefly_after_freeing_space() {
-    let freed = Freed::default();
+    let freed = FreedSpace::default();
     assert!(!freed.is_awaited(0));
     freed.note(1_000);
-    let until = 1_000 + ROOM_WITHIN.as_nanos() as u64;
+    let until = 1_000 + FREED_QUOTA_WAIT.as_nanos() as u64;
     assert!(freed.is_awaited(1_000) && freed.is_awaited(until - 1) && !freed.is_awaited(until));
     // An out-of-order note does not shorten the wait.
     freed.note(5_000);

@@ -1,9 +1,9 @@
-//! Online metadata check: sends the queries and repairs that an [`Examination`] requests to the shards.
+//! Online metadata check: sends the queries and repairs that an [`FsckDriver`] requests to the shards.
 
 use std::time::Duration;
 
 pub use forebay_meta::fsck::Summary;
-use forebay_meta::fsck::{Answer, Ask, Examination};
+use forebay_meta::fsck::{Answer, FsckDriver, FsckRequest};
 use forebay_types::{Cred, Errno, FileKind, InodeId, ShardId};
 use forebay_wire::meta::{Finding, FsckRead, FsckReply, MetaReply, MutateOp, ReadOp};
 use forebay_wire::tier::ColdFile;
@@ -44,7 +44,7 @@ impl Checker<'_> {
         let shards: Vec<ShardId> = map.shards.iter().map(|shard| shard.id).collect();
         let size = self.rough_size(&shards).await;
         let seed = u64::from_be_bytes(crate::task::random_id()?.0[..8].try_into().unwrap_or_default());
-        let mut check = Examination::new(self.fs.shards.fs, shards, size, repair, seed);
+        let mut check = FsckDriver::new(self.fs.shards.fs, shards, size, repair, seed);
         let mut said = String::new();
         loop {
             let mut asked = FuturesUnordered::new();
@@ -83,23 +83,23 @@ impl Checker<'_> {
     }
 
     /// Executes one request of the check.
-    async fn put(self, ask: Ask) -> Result<(Ask, Answer), ClientError> {
+    async fn put(self, ask: FsckRequest) -> Result<(FsckRequest, Answer), ClientError> {
         let answer = match &ask {
-            Ask::Pause => {
+            FsckRequest::Pause => {
                 tokio::time::sleep(PAUSE).await;
                 Answer::Done
             }
-            Ask::LostAndFound => {
+            FsckRequest::LostAndFound => {
                 match self.fs.make_dir(&Cred::ROOT, self.fs.root(), LOST_AND_FOUND.as_bytes(), 0o700).await {
                     Ok(attr) => Answer::Directory(attr.ino),
                     Err(ClientError::Posix(errno)) => {
-                        tracing::warn!(%errno, "there is no /{LOST_AND_FOUND}, and it cannot be made");
+                        tracing::warn!(%errno, "/{LOST_AND_FOUND} is missing and cannot be created");
                         Answer::Done
                     }
                     Err(error) => return Err(error),
                 }
             }
-            Ask::Read(shard, question) => {
+            FsckRequest::Read(shard, question) => {
                 match self.fs.shards.read(*shard, &Cred::ROOT, ReadOp::Fsck(question.clone())).await {
                     Ok(MetaReply::Fsck(reply)) => Answer::Reply(reply),
                     Ok(_) => return Err(ClientError::UnexpectedReply { what: "a check" }),
@@ -107,7 +107,7 @@ impl Checker<'_> {
                     Err(error) => return Err(error),
                 }
             }
-            Ask::Repair(shard, repair) => {
+            FsckRequest::Repair(shard, repair) => {
                 tracing::info!(%shard, ?repair, "repair");
                 match self.fs.shards.mutate(*shard, &Cred::ROOT, MutateOp::Repair(repair.clone())).await {
                     Ok(_) => {}

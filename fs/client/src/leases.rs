@@ -2,12 +2,12 @@
 //!
 //! One task long-polls every host that leads a shard this session is registered with. The polls renew the leases and
 //! deliver revocations. A release goes in this order: stop serving from the cache, flush dirty data, invalidate the
-//! cache above the client ([`Beholder`]), then notify the leader.
+//! cache above the client ([`InvalidationListener`]), then notify the leader.
 
-mod giving;
-mod room;
+mod eviction;
+mod releasing;
 
-pub(crate) use room::Ahead;
+pub(crate) use eviction::AttrPrefetch;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,10 +15,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::{LastFound, Learned, LeaseCache, Target, Ticket};
+use forebay_cache::{EntrySource, LeaseCache, LookupHints, Target, Ticket};
 use forebay_net::call_lease;
 use forebay_types::{Attr, HostId, InodeId, LeaseMode, ShardId, limits};
-use forebay_wire::lease::{Known, LeaseReply, LeaseRequest, Standing};
+use forebay_wire::lease::{LeaseReply, LeaseRequest, LeaseStatus, Registration};
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, ReadOp};
 use futures::future::{BoxFuture, OptionFuture};
 use futures::{FutureExt, StreamExt};
@@ -29,10 +29,10 @@ use tokio::time::Instant;
 use crate::cluster::ClientOptions;
 use crate::delegation::Delegations;
 use crate::filesystem::Filesystem;
-use crate::parts::Parts;
+use crate::parts::PartitionMap;
 
 /// The client uses only this part of a lease's duration, to allow for clock drift.
-const GOOD: Duration = Duration::from_millis(limits::LEASE_MS / 10 * 9);
+const USABLE_LEASE: Duration = Duration::from_millis(limits::LEASE_MS / 10 * 9);
 /// Longest time that a host holds a poll. Several polls fit into one lease period.
 const POLL_WAIT: Duration = Duration::from_millis(2_500);
 /// Long polls leave a lease 4 to 6.5 s, which limits the kernel's dentry timeouts. While such dentries are being handed
@@ -46,7 +46,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(50);
 const AT_ONCE: usize = 256;
 
 /// A cache above this client that needs invalidation callbacks: the kernel, for a mount.
-pub trait Beholder: Send + Sync {
+pub trait InvalidationListener: Send + Sync {
     /// Invalidates an inode. The listener must treat it as stale from this call on. The future completes once it caches
     /// nothing of the inode: no attributes, directory entries or file data.
     fn forget(&self, ino: InodeId) -> BoxFuture<'_, ()>;
@@ -61,11 +61,11 @@ pub trait Beholder: Send + Sync {
 /// The client's lease cache and related state, shared between tasks.
 pub(crate) struct Leases {
     core: Mutex<LeaseCache>,
-    found: Mutex<LastFound>,
+    found: Mutex<LookupHints>,
     base: Instant,
-    beholder: OnceLock<Arc<dyn Beholder>>,
+    listener: OnceLock<Arc<dyn InvalidationListener>>,
     /// Serializes the registrations with each shard.
-    introductions: Mutex<HashMap<ShardId, Arc<tokio::sync::Mutex<()>>>>,
+    registrations: Mutex<HashMap<ShardId, Arc<tokio::sync::Mutex<()>>>>,
     /// The earliest time of each shard's next early renewal.
     renewals: Mutex<HashMap<ShardId, Instant>>,
     /// The last sequence number used for a registration, open or close.
@@ -81,7 +81,7 @@ pub(crate) struct Leases {
     /// The delegated directories and their local operations.
     pub delegations: Arc<Delegations>,
     /// The layouts of split directories.
-    pub parts: Parts,
+    pub parts: PartitionMap,
 }
 
 impl Default for Leases {
@@ -95,12 +95,12 @@ impl Leases {
     pub fn new(options: &ClientOptions) -> Self {
         Self {
             delegations: Arc::new(Delegations::new(options.delegate, options.mirror_limit_bytes)),
-            parts: Parts::default(),
+            parts: PartitionMap::default(),
             core: Mutex::default(),
             found: Mutex::default(),
             base: Instant::now(),
-            beholder: OnceLock::new(),
-            introductions: Mutex::default(),
+            listener: OnceLock::new(),
+            registrations: Mutex::default(),
             renewals: Mutex::default(),
             attempts: AtomicU64::new(0),
             changed: Notify::new(),
@@ -124,8 +124,8 @@ impl Leases {
     }
 
     /// The expiry of leases that a request sent now obtains or renews.
-    pub fn good_until(&self) -> u64 {
-        self.now() + GOOD.as_nanos() as u64
+    pub fn valid_until(&self) -> u64 {
+        self.now() + USABLE_LEASE.as_nanos() as u64
     }
 
     /// Whether an early renewal of a shard's leases is due. If so, the caller must do it.
@@ -138,15 +138,15 @@ impl Leases {
         is_due
     }
 
-    pub fn set_beholder(&self, beholder: Arc<dyn Beholder>) {
+    pub fn set_invalidation_listener(&self, listener: Arc<dyn InvalidationListener>) {
         // Set once, before the listener caches anything.
-        let _ = self.beholder.set(beholder);
+        let _ = self.listener.set(listener);
     }
 
     /// Takes the lock for registering this session with a shard's leader.
-    pub async fn introduction(&self, shard: ShardId) -> tokio::sync::OwnedMutexGuard<()> {
+    pub async fn registration(&self, shard: ShardId) -> tokio::sync::OwnedMutexGuard<()> {
         let lock = {
-            let mut locks = self.introductions.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut locks = self.registrations.lock().unwrap_or_else(PoisonError::into_inner);
             locks.entry(shard).or_default().clone()
         };
         lock.lock_owned().await
@@ -154,40 +154,40 @@ impl Leases {
 
     /// Completes a registration with the exclusive leases in `kept`. Returns false if shared leases remain, which must
     /// be released first.
-    pub fn introduced(&self, shard: ShardId, number: u64, kept: &[InodeId], good_until: u64) -> bool {
+    pub fn registered(&self, shard: ShardId, number: u64, kept: &[InodeId], valid_until: u64) -> bool {
         let mut core = self.lock();
         if !core.shared(shard).is_empty() {
             return false;
         }
-        core.introduced(shard, number, kept, good_until);
+        core.registered(shard, number, kept, valid_until);
         drop(core);
         self.changed.notify_one();
         true
     }
 
     /// Starts a registration with a shard's leader, and returns the previous lease expiry.
-    pub fn begin_introduction(&self, shard: ShardId) -> u64 {
-        self.lock().begin_introduction(shard)
+    pub fn begin_registration(&self, shard: ShardId) -> u64 {
+        self.lock().begin_registration(shard)
     }
 
     /// Releases and invalidates all shared leases of a shard.
-    pub async fn give_up_shared(&self, shard: ShardId) {
+    pub async fn release_shared(&self, shard: ShardId) {
         let shared = self.lock().shared(shard);
-        let give_up = |ino| async move {
-            self.lock().give_up(ino, None);
+        let release_lease = |ino| async move {
+            self.lock().release_lease(ino, None);
             self.forget(ino).await;
         };
-        futures::stream::iter(shared).for_each_concurrent(AT_ONCE, give_up).await;
+        futures::stream::iter(shared).for_each_concurrent(AT_ONCE, release_lease).await;
     }
 
     /// Caches the grants in a reply, and keeps the returned attributes [in order](LeaseCache::in_order).
     pub fn learn(&self, ticket: Ticket, number: u64, call: &MetaCall, answer: &mut MetaAnswer) {
         let mut core = self.lock();
         for grant in &answer.grants {
-            core.take_in(ticket, number, grant);
+            core.accept_grant(ticket, number, grant);
         }
         for ino in &answer.stale {
-            core.outdate(*ino);
+            core.invalidate(*ino);
         }
         if core.len() > self.most {
             self.crowded.notify_one();
@@ -200,14 +200,14 @@ impl Leases {
     }
 
     /// Whether a shard's leases are valid.
-    pub fn is_good(&self, shard: ShardId) -> bool {
-        self.lock().is_good(shard, self.now())
+    pub fn is_valid(&self, shard: ShardId) -> bool {
+        self.lock().is_valid(shard, self.now())
     }
 
     /// An inode's cached attributes, if they are valid.
     pub fn attr(&self, ino: InodeId) -> Option<Attr> {
         match self.delegations.attr(ino) {
-            Some(attr) => self.is_good(ino.shard()).then_some(attr),
+            Some(attr) => self.is_valid(ino.shard()).then_some(attr),
             None if self.delegations.is_gone(ino) => None,
             None => self.lock().attr(ino, self.now()).copied(),
         }
@@ -215,7 +215,7 @@ impl Leases {
 
     /// The mode of the valid lease on an inode, if any.
     pub fn mode(&self, ino: InodeId) -> Option<LeaseMode> {
-        if self.delegations.has_file(ino) && self.is_good(ino.shard()) {
+        if self.delegations.has_file(ino) && self.is_valid(ino.shard()) {
             return Some(LeaseMode::Exclusive);
         }
         self.lock().mode(ino, self.now())
@@ -229,16 +229,16 @@ impl Leases {
         self.lock().name(dir, name, self.now())
     }
 
-    pub fn last_found(&self) -> MutexGuard<'_, LastFound> {
+    pub fn lookup_hints(&self) -> MutexGuard<'_, LookupHints> {
         self.found.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The inode that a name probably refers to, followed by its other partitions if it is a split directory.
     pub fn expected(&self, dir: InodeId, name: &[u8]) -> Vec<InodeId> {
         let ino = match self.name(dir, name) {
-            Some(believed) => believed.map(|(ino, _)| ino),
+            Some(cached_attr) => cached_attr.map(|(ino, _)| ino),
             None if self.delegations.has_directory(dir) => self.delegations.look(|mirrors| mirrors.find(dir, name)),
-            None => self.last_found().of(dir, name),
+            None => self.lookup_hints().of(dir, name),
         };
         ino.map_or_else(Vec::new, |ino| [vec![ino], self.parts.others(ino)].concat())
     }
@@ -250,7 +250,7 @@ impl Leases {
         dir: InodeId,
         version: u64,
         names: impl Iterator<Item = (&'a Bytes, Target)>,
-        learned: Learned,
+        learned: EntrySource,
     ) {
         let mut core = self.lock();
         // Delegations are installed under the same lock.
@@ -262,12 +262,12 @@ impl Leases {
 
     /// Whether the cache above this client checks permissions itself.
     pub fn others_check(&self) -> bool {
-        self.beholder.get().is_some_and(|beholder| beholder.checks_permissions())
+        self.listener.get().is_some_and(|listener| listener.checks_permissions())
     }
 
-    /// Invalidates an inode in the cache above ([`Beholder::forget`]). That cache knows directories but not partitions.
+    /// Invalidates an inode in the cache above ([`InvalidationListener::forget`]). That cache knows directories but not partitions.
     pub fn forget(&self, ino: InodeId) -> impl Future<Output = ()> {
-        OptionFuture::from(self.beholder.get().map(|beholder| beholder.forget(self.parts.home(ino)))).map(drop)
+        OptionFuture::from(self.listener.get().map(|listener| listener.forget(self.parts.home(ino)))).map(drop)
     }
 
     /// Marks an entry as being changed by this client, until the guard receives the result or is dropped.
@@ -305,56 +305,56 @@ impl Drop for Change {
 }
 
 /// A finished poll: the host, the registrations polled, the new lease expiry, and the results unless it failed.
-type Polled = (HostId, Vec<Known>, u64, Option<Vec<Standing>>);
+type Polled = (HostId, Vec<Registration>, u64, Option<Vec<LeaseStatus>>);
 
 /// Polls in flight, by host.
 #[derive(Default)]
 struct Polls {
     tasks: JoinSet<Polled>,
-    under_way: BTreeMap<HostId, (Vec<(ShardId, u64)>, tokio::task::AbortHandle)>,
+    in_flight: BTreeMap<HostId, (Vec<(ShardId, u64)>, tokio::task::AbortHandle)>,
 }
 
 impl Filesystem {
     /// Sets the listener for invalidation callbacks. Only the first call has an effect.
-    pub fn set_beholder(&self, beholder: Arc<dyn Beholder>) {
-        self.shards.leases.set_beholder(beholder);
+    pub fn set_invalidation_listener(&self, listener: Arc<dyn InvalidationListener>) {
+        self.shards.leases.set_invalidation_listener(listener);
     }
 
     /// How long the caller may cache these attributes. Zero unless they match the client's cached version.
     #[must_use]
-    pub fn believes(&self, attr: &Attr) -> Duration {
+    pub fn attr_ttl(&self, attr: &Attr) -> Duration {
         let leases = &self.shards.leases;
-        if self.believed_whole(attr.ino).is_none_or(|believed| believed.version != attr.version) {
+        if self.cached_merged_attr(attr.ino).is_none_or(|cached_attr| cached_attr.version != attr.version) {
             return Duration::ZERO;
         }
         let all = leases.parts.others(attr.ino).into_iter().chain([attr.ino]);
         let (core, now) = (leases.lock(), leases.now());
-        let good_for = all.map(|ino| core.lasts(ino, now)).min().unwrap_or(0);
-        Duration::from_nanos(good_for)
+        let valid_for = all.map(|ino| core.remaining_ttl(ino, now)).min().unwrap_or(0);
+        Duration::from_nanos(valid_for)
     }
 
     /// How long the caller may cache that a name refers to `target`. Zero unless the client caches the same.
     #[must_use]
-    pub fn believes_name(&self, dir: InodeId, name: &[u8], target: Target) -> Duration {
+    pub fn entry_ttl(&self, dir: InodeId, name: &[u8], target: Target) -> Duration {
         let leases = &self.shards.leases;
         let dir = leases.parts.place(dir, name);
         let (core, now) = (leases.lock(), leases.now());
         let same = core.name(dir, name, now) == Some(target);
-        if same { Duration::from_nanos(core.lasts(dir, now)) } else { Duration::ZERO }
+        if same { Duration::from_nanos(core.remaining_ttl(dir, now)) } else { Duration::ZERO }
     }
 
     /// How long the caller may cache a delegated entry: one that only this client changes, and whose inode others
     /// cannot change without a revocation. `None` for any other entry, or if it does not refer to `target`.
     #[must_use]
-    pub fn owns_name(&self, dir: InodeId, name: &[u8], target: Option<InodeId>) -> Option<Duration> {
+    pub fn delegated_entry_ttl(&self, dir: InodeId, name: &[u8], target: Option<InodeId>) -> Option<Duration> {
         let leases = &self.shards.leases;
         // Changing a split directory requires releasing its partitions while the kernel holds on to its entries.
         if leases.parts.layout(dir).is_some() {
             return None;
         }
         let owned = leases.delegations.owns(dir, name, target);
-        let life = owned.then(|| Duration::from_nanos(leases.lock().good_for(dir.shard(), leases.now())))?;
-        if life + RENEW_AFTER < GOOD && leases.begin_renewal(dir.shard()) {
+        let life = owned.then(|| Duration::from_nanos(leases.lock().valid_for(dir.shard(), leases.now())))?;
+        if life + RENEW_AFTER < USABLE_LEASE && leases.begin_renewal(dir.shard()) {
             tokio::spawn(self.clone().renew(dir.shard()));
         }
         Some(life)
@@ -364,14 +364,14 @@ impl Filesystem {
     /// poll.
     async fn renew(self, shard: ShardId) -> Option<()> {
         let (leases, cluster) = (&self.shards.leases, &self.shards.cluster);
-        let (_, number, seen) = leases.lock().standings().into_iter().find(|(of, ..)| *of == shard)?;
+        let (_, number, seen) = leases.lock().registrations().into_iter().find(|(of, ..)| *of == shard)?;
         let peer = cluster.peer(&cluster.leader(&*cluster.known_map()?, shard)?.address);
-        let (shards, good_until) = (vec![Known { shard, number, seen }], leases.good_until());
+        let (shards, valid_until) = (vec![Registration { shard, number, seen }], leases.valid_until());
         let request = LeaseRequest::Poll { session: self.session(), shards, wait_ms: 0 };
-        if let LeaseReply::Standings(standings) = call_lease(&peer, &request, POLL_SLACK).await.ok()?
-            && matches!(&standings[..], [Standing::Good { revokes, .. }] if revokes.is_empty())
+        if let LeaseReply::Statuses(registrations) = call_lease(&peer, &request, POLL_SLACK).await.ok()?
+            && matches!(&registrations[..], [LeaseStatus::Valid { revokes, .. }] if revokes.is_empty())
         {
-            leases.lock().renewed(shard, number, seen, good_until);
+            leases.lock().renewed(shard, number, seen, valid_until);
         }
         Some(())
     }
@@ -391,24 +391,24 @@ impl Filesystem {
 
     /// Whether a file is in a delegated directory and held exclusively by this client.
     #[must_use]
-    pub fn is_mirrored(&self, ino: InodeId) -> bool {
+    pub fn is_delegated_file(&self, ino: InodeId) -> bool {
         self.shards.leases.delegations.has_file(ino)
     }
 
     /// Whether a file has unreported writes or reads that will change its attributes on the shard.
     #[must_use]
-    pub fn has_more_to_tell(&self, ino: InodeId) -> bool {
-        self.files.find(ino).is_some_and(|file| !file.lock().is_told())
+    pub fn has_unreported_changes(&self, ino: InodeId) -> bool {
+        self.files.find(ino).is_some_and(|file| !file.lock().is_reported())
     }
 
     /// An inode's cached attributes as its shard has them, if they are valid.
     #[must_use]
-    pub fn believed(&self, ino: InodeId) -> Option<Attr> {
-        self.believed_whole(ino)
+    pub fn cached_attr(&self, ino: InodeId) -> Option<Attr> {
+        self.cached_merged_attr(ino)
     }
 
     /// Background task that renews leases and handles revocations.
-    pub(crate) async fn keep_leases(self) {
+    pub(crate) async fn run_lease_renewal(self) {
         let mut polls = Polls::default();
         loop {
             self.start_polls(&mut polls).await;
@@ -418,8 +418,8 @@ impl Filesystem {
             tokio::select! {
                 polled = polls.tasks.join_next(), if !polls.tasks.is_empty() => {
                     if let Some(Ok(polled)) = polled {
-                        polls.under_way.remove(&polled.0);
-                        self.heard_of(polled).await;
+                        polls.in_flight.remove(&polled.0);
+                        self.handle_poll_result(polled).await;
                     }
                 }
                 () = leases.changed.notified() => {}
@@ -431,68 +431,68 @@ impl Filesystem {
     /// Starts or restarts a poll on each host whose registered shards are not covered by a poll in flight.
     async fn start_polls(&self, polls: &mut Polls) {
         let Ok(map) = self.shards.cluster.map().await else { return };
-        let mut wanted: BTreeMap<HostId, Vec<Known>> = BTreeMap::new();
-        for (shard, number, seen) in self.shards.leases.lock().standings() {
+        let mut wanted: BTreeMap<HostId, Vec<Registration>> = BTreeMap::new();
+        for (shard, number, seen) in self.shards.leases.lock().registrations() {
             if let Some(host) = self.shards.cluster.leader(&map, shard) {
-                wanted.entry(host.id).or_default().push(Known { shard, number, seen });
+                wanted.entry(host.id).or_default().push(Registration { shard, number, seen });
             }
         }
         for (host, mut known) in wanted {
             known.sort_unstable_by_key(|known| known.shard);
             let about: Vec<(ShardId, u64)> = known.iter().map(|known| (known.shard, known.number)).collect();
-            match polls.under_way.get(&host) {
+            match polls.in_flight.get(&host) {
                 Some((same, _)) if *same == about => continue,
                 Some((_, old)) => old.abort(),
                 None => {}
             }
             let Some(peer) = self.shards.cluster.host(&map, host) else { continue };
-            let (session, good_until) = (self.session(), self.shards.leases.good_until());
+            let (session, valid_until) = (self.session(), self.shards.leases.valid_until());
             let task = polls.tasks.spawn(async move {
                 let wait_ms = POLL_WAIT.as_millis() as u32;
                 let request = LeaseRequest::Poll { session, shards: known.clone(), wait_ms };
                 match call_lease(&peer, &request, POLL_WAIT + POLL_SLACK).await {
-                    Ok(LeaseReply::Standings(standings)) if standings.len() == known.len() => {
-                        (host, known, good_until, Some(standings))
+                    Ok(LeaseReply::Statuses(registrations)) if registrations.len() == known.len() => {
+                        (host, known, valid_until, Some(registrations))
                     }
                     failed => {
-                        tracing::debug!(%host, ?failed, "a poll for leases failed");
+                        tracing::debug!(%host, ?failed, "lease poll failed");
                         tokio::time::sleep(POLL_PAUSE).await;
-                        (host, known, good_until, None)
+                        (host, known, valid_until, None)
                     }
                 }
             });
-            polls.under_way.insert(host, (about, task));
+            polls.in_flight.insert(host, (about, task));
         }
     }
 
-    async fn heard_of(&self, (host, known, good_until, standings): Polled) {
-        let Some(standings) = standings else {
+    async fn handle_poll_result(&self, (host, known, valid_until, registrations): Polled) {
+        let Some(registrations) = registrations else {
             // Any request to these shards finds their current leaders.
             if let Ok(map) = self.shards.cluster.map().await {
                 known.iter().for_each(|known| self.shards.cluster.not_leader(&map, known.shard, host, None));
             }
-            known.iter().for_each(|known| self.introduce_again(known));
+            known.iter().for_each(|known| self.reregister(known));
             return;
         };
-        for (known, standing) in known.iter().zip(standings) {
+        for (known, standing) in known.iter().zip(registrations) {
             match standing {
-                Standing::Good { told, revokes } => {
-                    self.shards.leases.lock().renewed(known.shard, known.number, told, good_until);
+                LeaseStatus::Valid { told, revokes } => {
+                    self.shards.leases.lock().renewed(known.shard, known.number, told, valid_until);
                     if !revokes.is_empty() {
-                        tokio::spawn(self.clone().give_back(known.shard, known.number, revokes));
+                        tokio::spawn(self.clone().return_lease(known.shard, known.number, revokes));
                     }
                 }
-                Standing::Unknown => self.introduce_again(known),
+                LeaseStatus::Unknown => self.reregister(known),
             }
         }
     }
 
     /// Registers this session again with a shard's leader, which may be a new one, in the background.
-    fn introduce_again(&self, known: &Known) {
+    fn reregister(&self, known: &Registration) {
         let (this, known) = (self.clone(), *known);
         tokio::spawn(async move {
-            if let Err(error) = this.shards.introduce(known.shard, known.number).await {
-                tracing::debug!(shard = %known.shard, %error, "not introduced to the shard's leader");
+            if let Err(error) = this.shards.register(known.shard, known.number).await {
+                tracing::debug!(shard = %known.shard, %error, "cannot register with the shard leader");
             }
         });
     }

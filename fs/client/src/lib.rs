@@ -2,13 +2,13 @@
 //!
 //! [`Cluster`] holds the cluster map and the connections. [`Filesystem`] keeps a session alive, routes and retries
 //! metadata RPCs so that each mutation applies once, writes dirty data to drives as stripes with parity, and reads it
-//! back, reconstructing unavailable chunks. [`Mender`] rebuilds missing chunks. The crate knows nothing of FUSE or the
+//! back, reconstructing unavailable chunks. [`ChunkRepairer`] rebuilds missing chunks. The crate knows nothing of FUSE or the
 //! drive format.
 //!
 //! Calls that applications do not make are on borrowed handles: [`Filesystem::quota`], [`Filesystem::checker`] and
 //! [`Filesystem::mover`].
 //!
-//! Metadata is cached only under leases, and [`Beholder`] is notified when one ends. A read therefore sees every write
+//! Metadata is cached only under leases, and [`InvalidationListener`] is notified when one ends. A read therefore sees every write
 //! that completed before it on any node. A file is written back under an exclusive lease, and written through when
 //! several nodes write it. In delegated directories the client runs operations locally and sends its log to the shards
 //! later ([`ClientOptions::delegate`]).
@@ -21,41 +21,41 @@
 #![forbid(unsafe_code)]
 
 mod accesses;
-mod around;
 mod attributes;
 mod cluster;
 mod delegation;
 mod deprecated;
 mod error;
+mod extent_cache;
 mod file;
 mod filesystem;
 mod freed;
 mod frozen;
 mod fsck;
 mod leases;
-mod list_ahead;
+mod list_prefetch;
 mod locks;
 mod log;
-mod mend;
 mod mover;
 mod namespace;
-mod open_ahead;
+mod open_prefetch;
 mod opens;
 mod parts;
 mod path;
 mod pool;
 mod quota;
 mod read;
+mod read_around;
 mod read_cache;
+mod repair;
 mod route;
 mod session;
 mod shape;
 mod shard;
 mod space;
-mod stat_ahead;
+mod stat_prefetch;
 mod stripe;
 mod task;
-mod windows;
 mod write;
 
 pub use cluster::{ClientOptions, Cluster};
@@ -64,11 +64,24 @@ pub use file::wall_clock;
 pub use filesystem::Filesystem;
 pub use frozen::{FrozenPage, FrozenReader};
 pub use fsck::{Checker, Summary};
-pub use leases::Beholder;
-pub use mend::{Mend, Mended, Mender};
+pub use leases::InvalidationListener;
 pub use mover::{MoverOps, SmallFile};
 pub use namespace::NewEntry;
 pub use quota::Quotas;
+pub use repair::{ChunkRepairer, RepairOutcome, RepairRequest};
 pub use shape::Allocation;
 pub use task::TaskRun;
 pub use write::Written;
+
+/// Former name of [`InvalidationListener`].
+#[deprecated(note = "use `InvalidationListener`")]
+pub use leases::InvalidationListener as Beholder;
+/// Former name of [`ChunkRepairer`].
+#[deprecated(note = "use `ChunkRepairer`")]
+pub type Mender = ChunkRepairer;
+/// Former name of [`RepairRequest`].
+#[deprecated(note = "use `RepairRequest`")]
+pub type Mend = RepairRequest;
+/// Former name of [`RepairOutcome`].
+#[deprecated(note = "use `RepairOutcome`")]
+pub type Mended = RepairOutcome;

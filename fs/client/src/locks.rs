@@ -19,14 +19,14 @@ use forebay_wire::meta::{LocksHeld, MetaError};
 use tokio::sync::Notify;
 
 use crate::ClientError;
-use crate::cluster::{Attempts, SHARD_TIMEOUT};
+use crate::cluster::{RetryBudget, SHARD_TIMEOUT};
 use crate::filesystem::Filesystem;
 use crate::shard::Shards;
 
 /// How long a host holds an RPC that waits for a lock.
 const WAIT: Duration = Duration::from_millis(2_500);
 /// Pause before retrying a failed release.
-const INSIST_PAUSE: Duration = Duration::from_secs(1);
+const RELEASE_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A file and a lock owner.
 type Owned = (InodeId, u64);
@@ -45,13 +45,13 @@ pub(crate) struct Locks {
 }
 
 /// An RPC's sequence number. The shard keeps the reply until this is dropped.
-struct Numbered {
+struct SequenceGuard {
     locks: Arc<Locks>,
     shard: ShardId,
     op: u64,
 }
 
-impl Drop for Numbered {
+impl Drop for SequenceGuard {
     fn drop(&mut self) {
         if let Some(numbers) = self.locks.numbers().get_mut(&self.shard) {
             numbers.over(self.op);
@@ -60,13 +60,13 @@ impl Drop for Numbered {
 }
 
 /// Guard for one release in an owner's queue.
-struct Settling {
+struct ReleaseGuard {
     locks: Arc<Locks>,
     of: Owned,
     number: u64,
 }
 
-impl Settling {
+impl ReleaseGuard {
     /// Waits until the owner's earlier releases have finished.
     async fn turn(&self) {
         let is_first = |all: &VecDeque<u64>| all.front() == Some(&self.number);
@@ -74,7 +74,7 @@ impl Settling {
     }
 }
 
-impl Drop for Settling {
+impl Drop for ReleaseGuard {
     fn drop(&mut self) {
         let mut settling = self.locks.settling();
         if let Some(all) = settling.get_mut(&self.of) {
@@ -97,9 +97,9 @@ impl Locks {
         self.numbers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn number(self: &Arc<Self>, shard: ShardId) -> Numbered {
+    fn number(self: &Arc<Self>, shard: ShardId) -> SequenceGuard {
         let op = self.numbers().entry(shard).or_default().give();
-        Numbered { locks: self.clone(), shard, op }
+        SequenceGuard { locks: self.clone(), shard, op }
     }
 
     /// All calls to a shard below this number have been answered, or their replies are no longer needed.
@@ -111,11 +111,11 @@ impl Locks {
         self.settling.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn settle(self: &Arc<Self>, of: Owned) -> Settling {
+    fn settle(self: &Arc<Self>, of: Owned) -> ReleaseGuard {
         let mut settling = self.settling();
         let number = self.last_settling.fetch_add(1, Ordering::Relaxed);
         settling.entry(of).or_default().push_back(number);
-        Settling { locks: self.clone(), of, number }
+        ReleaseGuard { locks: self.clone(), of, number }
     }
 
     /// Waits until an owner has no release in flight.
@@ -139,18 +139,18 @@ impl Locks {
 }
 
 /// A pending lock request. It is withdrawn if dropped before it is granted or refused.
-struct Asking {
+struct PendingLock {
     shards: Shards,
     ino: InodeId,
     lock: FileLock,
     wait: u64,
     /// The last RPC that requested the lock.
-    asked: Option<Numbered>,
+    asked: Option<SequenceGuard>,
     /// Dropped once it is known which locks the owner holds.
     until_known: Option<Box<dyn Send>>,
 }
 
-impl Asking {
+impl PendingLock {
     /// The next RPC for this request, and its sequence number.
     fn call(&mut self) -> (LockCall, u64) {
         let locks = &self.shards.locks;
@@ -182,7 +182,7 @@ impl Asking {
     }
 }
 
-impl Drop for Asking {
+impl Drop for PendingLock {
     fn drop(&mut self) {
         let Some(asked) = self.asked.take() else { return };
         // Without a runtime the process is exiting, and its session ends with it.
@@ -210,7 +210,7 @@ impl Shards {
     pub fn lose_lock(&self, ino: InodeId, lock: &FileLock) {
         if self.locks.held().lose(ino, lock) {
             let FileLock { kind, first, last, pid, .. } = *lock;
-            tracing::warn!(%ino, ?kind, first, last, pid, "a program's lock is lost: others took it while this client could not be reached");
+            tracing::warn!(%ino, ?kind, first, last, pid, "an application lost a file lock: another client took it while this one was unreachable");
             self.files.lose_lock(ino);
         }
     }
@@ -223,7 +223,7 @@ impl Shards {
     /// Sends a lock RPC to a shard's leader, with retries. Returns the reply and the registration number it was sent
     /// under.
     async fn lock_call(&self, shard: ShardId, op: u64, call: &LockCall) -> Result<(LockReply, u64), ClientError> {
-        let mut attempts = Attempts::new(self.cluster.options().timeout);
+        let mut attempts = RetryBudget::new(self.cluster.options().timeout);
         let wait = if matches!(call, LockCall::Wait { .. }) { self.lock_wait() } else { Duration::ZERO };
         loop {
             let map = self.cluster.map().await?;
@@ -232,7 +232,7 @@ impl Shards {
             };
             let number = self.leases.lock().number(shard);
             if number == 0 {
-                self.be_introduced(shard, 0, &attempts).await?;
+                self.ensure_registered(shard, 0, &attempts).await?;
                 continue;
             }
             let (fs, session, answered_below) = (self.fs, self.session.id, self.locks.answered_below(shard));
@@ -240,7 +240,7 @@ impl Shards {
             let timeout = attempts.call_timeout().min(wait + SHARD_TIMEOUT);
             match call_lock(&self.cluster.peer(&host.address), &request, timeout).await {
                 Ok(LockReply::Error(error @ MetaError::NotIntroduced { .. })) => {
-                    self.be_introduced(shard, number, &attempts).await?;
+                    self.ensure_registered(shard, number, &attempts).await?;
                     attempts.pause(&error).await?;
                 }
                 Ok(LockReply::Error(error)) => self.refused(shard, (&map, host.id), error, &mut attempts).await?,
@@ -256,16 +256,16 @@ impl Shards {
     }
 
     /// Repeats [`Self::lock_call`] until it is answered or the session ends, which releases its locks.
-    async fn insist(&self, shard: ShardId, call: &LockCall) -> Result<LockReply, ClientError> {
+    async fn call_until_answered(&self, shard: ShardId, call: &LockCall) -> Result<LockReply, ClientError> {
         loop {
             self.session.check()?;
             let numbered = self.locks.number(shard);
             match self.lock_call(shard, numbered.op, call).await {
                 Ok((reply, _)) => return Ok(reply),
                 Err(ClientError::SessionEnded) => return Err(ClientError::SessionEnded),
-                Err(error) => tracing::info!(%shard, ?call, %error, "locks are not given back yet, trying again"),
+                Err(error) => tracing::info!(%shard, ?call, %error, "lock release failed; retrying"),
             }
-            tokio::time::sleep(INSIST_PAUSE).await;
+            tokio::time::sleep(RELEASE_RETRY_PAUSE).await;
         }
     }
 
@@ -275,7 +275,7 @@ impl Shards {
         &self,
         (ino, lock): (InodeId, FileLock),
         (wait, asked): (u64, u64),
-        settling: &Settling,
+        settling: &ReleaseGuard,
         until_known: Option<Box<dyn Send>>,
     ) {
         let span = lock.span();
@@ -284,7 +284,7 @@ impl Shards {
             settling.turn().await;
             let before = self.locks.held().within(ino, &span);
             let call = LockCall::Withdraw { ino, lock, wait, asked, before: before.clone() };
-            match self.insist(ino.shard(), &call).await {
+            match self.call_until_answered(ino.shard(), &call).await {
                 Ok(LockReply::Refused(_)) => before,
                 Ok(_) => {
                     // A leader may have reported some of these locks as lost meanwhile, and still have restored them
@@ -293,7 +293,7 @@ impl Shards {
                     if has == before {
                         return Vec::new();
                     }
-                    let _ = self.insist(ino.shard(), &LockCall::Unlock { ino, span }).await;
+                    let _ = self.call_until_answered(ino.shard(), &LockCall::Unlock { ino, span }).await;
                     has
                 }
                 // The session has ended, and its locks with it.
@@ -312,29 +312,29 @@ impl Shards {
                 drop(until_known);
                 withdrawal.await;
                 // The lock counts as lost, so nothing else would release it.
-                let _ = self.insist(ino.shard(), &LockCall::Unlock { ino, span }).await;
+                let _ = self.call_until_answered(ino.shard(), &LockCall::Unlock { ino, span }).await;
             }
         }
     }
 
     /// Runs a release to completion in the background, and waits for it up to the operation timeout.
-    async fn give_locks_back(&self, of: Owned, call: LockCall) -> Result<(), ClientError> {
+    async fn release_locks(&self, of: Owned, call: LockCall) -> Result<(), ClientError> {
         let (this, settling) = (self.clone(), self.locks.settle(of));
         let given = tokio::spawn(async move {
             settling.turn().await;
-            let given = this.insist(of.0.shard(), &call).await;
+            let given = this.call_until_answered(of.0.shard(), &call).await;
             drop(settling);
             given
         });
-        let attempts = Attempts::new(self.cluster.options().timeout);
+        let attempts = RetryBudget::new(self.cluster.options().timeout);
         let unfinished = |_| ClientError::UnexpectedReply { what: "an unlock" };
-        attempts.within("locks are not given back yet", async { given.await.map_err(unfinished)? }).await.map(drop)
+        attempts.within("lock release is still pending", async { given.await.map_err(unfinished)? }).await.map(drop)
     }
 }
 
 impl Filesystem {
     /// The lock that would conflict with `lock`, if any. The pid of a holder on another node is reported as 0.
-    pub async fn lock_in_the_way(&self, ino: InodeId, lock: FileLock) -> Result<Option<FileLock>, ClientError> {
+    pub async fn conflicting_lock(&self, ino: InodeId, lock: FileLock) -> Result<Option<FileLock>, ClientError> {
         match self.shards.lock_call(ino.shard(), 0, &LockCall::Test { ino, lock }).await?.0 {
             LockReply::InTheWay(other) => Ok(other.map(|other| {
                 let pid = if other.session == self.session() { other.pid } else { 0 };
@@ -366,8 +366,8 @@ impl Filesystem {
             shards.locks.until_settled((ino, lock.owner)).await;
             Ok(())
         };
-        let attempts = Attempts::new(shards.cluster.options().timeout);
-        attempts.within("locks of the same owner are not given back yet", settled).await?;
+        let attempts = RetryBudget::new(shards.cluster.options().timeout);
+        attempts.within("an earlier lock release of the same owner is pending", settled).await?;
         if self.has_lost_lock(ino, lock.handle) {
             return Err(Errno::Io.into());
         }
@@ -378,7 +378,7 @@ impl Filesystem {
         // A unique number identifies the wait.
         let name = if wait { shards.locks.number(ino.shard()).op } else { 0 };
         let until_known: Option<Box<dyn Send>> = Some(Box::new(until_known));
-        let mut asking = Asking { shards: shards.clone(), ino, lock, wait: name, asked: None, until_known };
+        let mut asking = PendingLock { shards: shards.clone(), ino, lock, wait: name, asked: None, until_known };
         loop {
             shards.session.check()?;
             let (call, op) = asking.call();
@@ -403,7 +403,7 @@ impl Filesystem {
         if !self.shards.locks.held().clear(ino, &span) {
             return Ok(());
         }
-        self.shards.give_locks_back((ino, span.owner), LockCall::Unlock { ino, span }).await
+        self.shards.release_locks((ino, span.owner), LockCall::Unlock { ino, span }).await
     }
 
     /// Releases all of an owner's locks of one kind on a file. See [`Self::unlock`].
@@ -412,7 +412,7 @@ impl Filesystem {
             return Ok(());
         }
         let span = LockSpan { session: self.session(), kind, owner, first: 0, last: u64::MAX };
-        self.shards.give_locks_back((ino, owner), LockCall::Unlock { ino, span }).await
+        self.shards.release_locks((ino, owner), LockCall::Unlock { ino, span }).await
     }
 
     /// On the last close of a handle, releases the locks taken through it and the `flock` lock of the given owner. See
@@ -421,7 +421,7 @@ impl Filesystem {
         if !self.shards.locks.held().close(ino, handle, flock) {
             return Ok(());
         }
-        self.shards.give_locks_back((ino, flock.unwrap_or(handle)), LockCall::Close { ino, handle, flock }).await
+        self.shards.release_locks((ino, flock.unwrap_or(handle)), LockCall::Close { ino, handle, flock }).await
     }
 
     /// Whether a lock held through a handle was lost to another session. Reads and writes through that handle should

@@ -1,28 +1,28 @@
 //! The I/O side of delegation: requesting delegations, sending the operation log, falling back to the shard, and
-//! releasing delegations. The policy is in [`forebay_cache::Mirrors`].
+//! releasing delegations. The policy is in [`forebay_cache::DelegationCache`].
 
 mod round;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_cache::{Batch, Here, Sent};
+use forebay_cache::{Batch, BatchOutcome, LocalResult};
 use forebay_types::{Cred, InodeId, Owner, ShardId, limits};
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, MutateOp, Mutation, OwnerUsage, ReadOp};
 use tokio::time::Instant;
 
 use crate::ClientError;
-use crate::cluster::Attempts;
-use crate::delegation::{Delegations, Seal, UnderWay};
+use crate::cluster::RetryBudget;
+use crate::delegation::{Delegations, FreezeGuard, InFlight};
 use crate::filesystem::Filesystem;
 use crate::opens::heard;
-use crate::session::Numbered;
+use crate::session::SequenceGuard;
 use crate::shard::{Fence, Shards};
 
 /// Pause before retrying a log that could not be sent.
 const SEND_PAUSE: Duration = Duration::from_secs(1);
 /// How often to try releasing a file at a point when it has no unsent operations, before freezing its mirror.
-const LET_GO_TRIES: u32 = 3;
+const RELEASE_TRIES: u32 = 3;
 /// Longest wait for a delegation that other clients must release first. The client can go on without it.
 const DELEGATION_WAIT: Duration = Duration::from_millis(500);
 /// Number of inode numbers reserved at once.
@@ -30,14 +30,14 @@ const NUMBERS_AT_ONCE: u32 = 4096;
 
 /// Guard for a mutation that runs on the shard. It freezes the affected mirrors, and blocks new delegations of the
 /// inodes that the mutation names.
-pub(crate) struct Detour {
+pub(crate) struct ServerFallback {
     shards: Shards,
-    under_way: UnderWay,
-    seals: Vec<Seal>,
+    in_flight: InFlight,
+    seals: Vec<FreezeGuard>,
     directories: Vec<InodeId>,
 }
 
-impl Detour {
+impl ServerFallback {
     /// Whether the mutation names an inode in a mirror.
     pub fn is_sealed(&self) -> bool {
         !self.seals.is_empty()
@@ -46,21 +46,21 @@ impl Detour {
     /// Ends the fallback with the shard's reply, if any. `op` is needed only if it names an inode in a mirror.
     /// Directories are updated from the reply where possible, and released otherwise.
     pub async fn end(mut self, op: Option<&MutateOp>, answer: Option<&MetaAnswer>) {
-        self.under_way.answered = answer.is_some();
-        if let Some(shard) = self.under_way.shard().filter(|_| answer.is_some()) {
-            self.shards.ask_who_may_grow(shard);
+        self.in_flight.answered = answer.is_some();
+        if let Some(shard) = self.in_flight.shard().filter(|_| answer.is_some()) {
+            self.shards.query_over_quota_owners(shard);
         }
         let Some(op) = op else { return };
         // Pop each directory only after its release, so that `drop` releases the rest if this future is cancelled.
-        self.directories = self.shards.leases.delegations.end_detour(op, answer, &self.directories);
+        self.directories = self.shards.leases.delegations.end_fallback(op, answer, &self.directories);
         while let Some(&dir) = self.directories.last() {
-            self.shards.give_up_directory(dir).await;
+            self.shards.release_directory(dir).await;
             self.directories.pop();
         }
     }
 }
 
-impl Drop for Detour {
+impl Drop for ServerFallback {
     /// The outcome is unknown, so releases the remaining directories in the background.
     fn drop(&mut self) {
         let (directories, seals) = (std::mem::take(&mut self.directories), std::mem::take(&mut self.seals));
@@ -70,7 +70,7 @@ impl Drop for Detour {
         let shards = self.shards.clone();
         tokio::spawn(async move {
             for dir in directories {
-                shards.give_up_directory(dir).await;
+                shards.release_directory(dir).await;
             }
             drop(seals);
         });
@@ -84,25 +84,25 @@ impl Shards {
 
     /// Tries to serve a read from the delegated directories. Otherwise the result says whether the log must be sent
     /// before the read goes to the shard.
-    pub(crate) fn read_here(&self, shard: ShardId, cred: &Cred, op: &ReadOp) -> Here {
+    pub(crate) fn read_local(&self, shard: ShardId, cred: &Cred, op: &ReadOp) -> LocalResult {
         let held = matches!(op, ReadOp::ReadDir { dir, .. } if self.opens.is_open(*dir));
-        self.delegations().read(self.leases.is_good(shard), held, cred, op)
+        self.delegations().read(self.leases.is_valid(shard), held, cred, op)
     }
 
-    /// Fast path of [`Self::mutate_here`] for the usual case without a wait. `None` if it may have to wait.
+    /// Fast path of [`Self::mutate_local`] for the usual case without a wait. `None` if it may have to wait.
     pub(crate) fn mutate_at_once(&self, cred: &Cred, op: &MutateOp) -> Option<MetaReply> {
         let first = op.inodes().first().copied()?;
         if self.accesses.are_kept_for(op) {
             return None;
         }
-        match self.delegations().run(self.leases.is_good(first.shard()), cred, op) {
-            Here::Answer(reply) => Some(reply),
+        match self.delegations().run(self.leases.is_valid(first.shard()), cred, op) {
+            LocalResult::Answer(reply) => Some(reply),
             _ => None,
         }
     }
 
     /// Runs a mutation locally if possible.
-    pub(crate) async fn mutate_here(&self, cred: &Cred, op: &MutateOp) -> Result<Option<MetaReply>, ClientError> {
+    pub(crate) async fn mutate_local(&self, cred: &Cred, op: &MutateOp) -> Result<Option<MetaReply>, ClientError> {
         let Some(first) = op.inodes().first().copied() else { return Ok(None) };
         if self.accesses.are_kept_for(op) {
             Box::pin(self.log_accesses_before(op)).await;
@@ -111,19 +111,19 @@ impl Shards {
         loop {
             // Subscribe before checking, so that no notification is missed.
             let mut news = self.delegations().watch();
-            match self.delegations().run(self.leases.is_good(first.shard()), cred, op) {
-                Here::Answer(reply) => return Ok(Some(reply)),
-                Here::Sealed => drop(news.changed().await),
-                Here::NeedsNumbers => Box::pin(self.reserve_numbers(first.shard())).await?,
-                Here::Full => Box::pin(self.shorten_log()).await?,
-                Here::Nothing | Here::AfterSending => match self.delegations().is_wanted(op) {
+            match self.delegations().run(self.leases.is_valid(first.shard()), cred, op) {
+                LocalResult::Answer(reply) => return Ok(Some(reply)),
+                LocalResult::Sealed => drop(news.changed().await),
+                LocalResult::NeedsNumbers => Box::pin(self.reserve_numbers(first.shard())).await?,
+                LocalResult::Full => Box::pin(self.shorten_log()).await?,
+                LocalResult::Nothing | LocalResult::AfterSending => match self.delegations().is_wanted(op) {
                     Some(dir) if !asked && !self.leases.parts.is_being_split(dir) => {
                         asked = true;
-                        Box::pin(self.ask_for_directory(dir, cred)).await;
+                        Box::pin(self.request_delegation(dir, cred)).await;
                     }
                     _ if !adopted => {
                         adopted = true;
-                        if !Box::pin(self.adopt_for(op)).await {
+                        if !Box::pin(self.acquire_for(op)).await {
                             return Ok(None);
                         }
                     }
@@ -134,45 +134,47 @@ impl Shards {
     }
 
     /// Runs a mutation locally, without falling back to the shard. Returns whether it succeeded.
-    pub(crate) async fn run_here(&self, op: &MutateOp) -> Result<bool, ClientError> {
+    pub(crate) async fn run_local(&self, op: &MutateOp) -> Result<bool, ClientError> {
         let Some(shard) = op.inodes().first().map(|ino| ino.shard()) else { return Ok(false) };
         loop {
             // Subscribe before checking, so that no notification is missed.
             let mut news = self.delegations().watch();
-            match self.delegations().run(self.leases.is_good(shard), &Cred::ROOT, op) {
-                Here::Answer(reply) => return Ok(!matches!(reply, MetaReply::Error(_))),
-                Here::Sealed => drop(news.changed().await),
-                Here::Full => self.shorten_log().await?,
-                Here::Nothing | Here::AfterSending | Here::NeedsNumbers => return Ok(false),
+            match self.delegations().run(self.leases.is_valid(shard), &Cred::ROOT, op) {
+                LocalResult::Answer(reply) => return Ok(!matches!(reply, MetaReply::Error(_))),
+                LocalResult::Sealed => drop(news.changed().await),
+                LocalResult::Full => self.shorten_log().await?,
+                LocalResult::Nothing | LocalResult::AfterSending | LocalResult::NeedsNumbers => return Ok(false),
             }
         }
     }
 
     /// Acquires files created by other clients, so that an unlink or rename can run locally. Returns whether it got
     /// any.
-    async fn adopt_for(&self, op: &MutateOp) -> bool {
+    async fn acquire_for(&self, op: &MutateOp) -> bool {
         let delegations = self.delegations();
         let is_idle = |ino: InodeId| !self.opens.is_open(ino) && self.files.find(ino).is_none();
-        let rests = |ino: InodeId| {
+        let is_close_deferred = |ino: InodeId| {
             let is_clean = || self.files.find(ino).is_none_or(|file| file.lock().is_clean());
-            self.opens.lock().rests(ino) && is_clean()
+            self.opens.lock().is_close_deferred(ino) && is_clean()
         };
         if let (MutateOp::Unlink { parent, .. }, Some(ino)) = (op, delegations.look(|m| m.victim_elsewhere(op))) {
             let is_alone = self.leases.attr(ino).is_some_and(|attr| attr.nlink == 1);
-            if !is_alone || !(is_idle(ino) || rests(ino)) {
+            if !is_alone || !(is_idle(ino) || is_close_deferred(ino)) {
                 return false;
             }
             // The shard cannot free a file that it still treats as open.
-            heard(self.end_rests_of(std::iter::once(ino))).await;
-            self.leases.lock().outdate(ino);
+            heard(self.flush_deferred_closes_of(std::iter::once(ino))).await;
+            self.leases.lock().invalidate(ino);
             delegations.note_lone(*parent, ino);
             return true;
         }
-        let _one_at_a_time = delegations.adopting.lock().await;
-        let Some(inodes) = delegations.begin_adoption(op, |ino| is_idle(ino) || rests(ino)) else { return false };
+        let _one_at_a_time = delegations.acquiring.lock().await;
+        let Some(inodes) = delegations.begin_acquisition(op, |ino| is_idle(ino) || is_close_deferred(ino)) else {
+            return false;
+        };
         let Some(shard) = inodes.first().map(|ino| ino.shard()) else { return false };
         // A file that its shard treats as open cannot be removed locally.
-        heard(self.end_rests_of(inodes.iter().copied())).await;
+        heard(self.flush_deferred_closes_of(inodes.iter().copied())).await;
         let call =
             MetaCall::Read { fs: self.fs, session: self.session.id, cred: Cred::ROOT, op: ReadOp::Adopt { inodes } };
         let asked = tokio::time::timeout(DELEGATION_WAIT, self.call(shard, call)).await;
@@ -183,40 +185,45 @@ impl Shards {
         // Hold the lease lock, so that a revocation either has already arrived or will find the files in the mirror.
         let core = self.leases.lock();
         let now = self.leases.now();
-        delegations.end_adoption(&files, |ino| core.mode(ino, now), |ino| is_idle(ino) && !rests(ino))
+        delegations.end_acquisition(&files, |ino| core.mode(ino, now), |ino| is_idle(ino) && !is_close_deferred(ino))
     }
 
     /// Prepares for a mutation on the shard: releases the affected files from the mirror and freezes the affected
     /// directories.
-    pub(crate) async fn detour(&self, op: &MutateOp) -> Result<Detour, ClientError> {
+    pub(crate) async fn fallback(&self, op: &MutateOp) -> Result<ServerFallback, ClientError> {
         let delegations = self.delegations();
-        let (seals, under_way, send_first) = delegations.begin_detour(op);
+        let (seals, in_flight, send_first) = delegations.begin_fallback(op);
         if send_first {
             self.send_log().await?;
         }
         if seals.is_empty() {
-            return Ok(Detour { shards: self.clone(), under_way, seals, directories: Vec::new() });
+            return Ok(ServerFallback { shards: self.clone(), in_flight, seals, directories: Vec::new() });
         }
-        for file in delegations.look(|mirrors| mirrors.files_in_the_way(op)) {
-            self.give_up_file(file).await;
+        for file in delegations.look(|mirrors| mirrors.conflicting_files(op)) {
+            self.release_file(file).await;
         }
         let directories = delegations.look(|mirrors| mirrors.directories_of(op));
-        Ok(Detour { shards: self.clone(), under_way, seals, directories })
+        Ok(ServerFallback { shards: self.clone(), in_flight, seals, directories })
     }
 
     /// Asks a shard whether owners over quota may grow again. Runs in the background, with a rate limit.
-    fn ask_who_may_grow(&self, shard: ShardId) {
-        self.ask_usage(shard, self.delegations().ask_about(shard), Delegations::note_usage);
+    fn query_over_quota_owners(&self, shard: ShardId) {
+        self.query_usage(shard, self.delegations().owners_to_query(shard), Delegations::note_usage);
     }
 
     /// Queries in the background whether the owners charged by local operations have quotas.
-    fn ask_who_has_limits(&self) {
+    fn query_owner_limits(&self) {
         for (shard, owners) in self.delegations().unknown_limits() {
-            self.ask_usage(shard, owners, Delegations::note_limits);
+            self.query_usage(shard, owners, Delegations::note_limits);
         }
     }
 
-    fn ask_usage(&self, shard: ShardId, owners: Vec<Owner>, note: fn(&Delegations, ShardId, &[Owner], &[OwnerUsage])) {
+    fn query_usage(
+        &self,
+        shard: ShardId,
+        owners: Vec<Owner>,
+        note: fn(&Delegations, ShardId, &[Owner], &[OwnerUsage]),
+    ) {
         if owners.is_empty() {
             return;
         }
@@ -229,15 +236,15 @@ impl Shards {
                     Ok(MetaAnswer { reply: MetaReply::OwnerUsage(usage), .. }) => {
                         note(this.delegations(), shard, owners, &usage);
                     }
-                    answer => return tracing::debug!(%shard, ?answer, "it is not known who may grow, and how far"),
+                    answer => return tracing::debug!(%shard, ?answer, "quota usage query failed"),
                 }
             }
         });
     }
 
     /// Requests the delegation of a directory for a caller that is about to work in it. The shard may refuse.
-    pub(crate) async fn ask_for_directory(&self, dir: InodeId, cred: &Cred) {
-        let _asked_for = self.delegations().ask_for(dir);
+    pub(crate) async fn request_delegation(&self, dir: InodeId, cred: &Cred) {
+        let _asked_for = self.delegations().begin_request(dir);
         let op = ReadOp::Delegate { dir, known: self.delegations().look(|mirrors| mirrors.known_names(dir)) };
         let call = MetaCall::Read { fs: self.fs, session: self.session.id, cred: cred.clone(), op };
         let asked = tokio::time::timeout(DELEGATION_WAIT, self.call(dir.shard(), call)).await;
@@ -273,13 +280,13 @@ impl Shards {
     /// Sends all operations logged before this call, on behalf of a waiting caller.
     pub(crate) async fn send_log(&self) -> Result<(), ClientError> {
         self.delegations().note_awaited();
-        self.send_log_for_nobody().await
+        self.send_log_in_background().await
     }
 
-    async fn send_log_for_nobody(&self) -> Result<(), ClientError> {
+    async fn send_log_in_background(&self) -> Result<(), ClientError> {
         let delegations = self.delegations();
-        let until = delegations.look(forebay_cache::Mirrors::logged);
-        let is_sent = || delegations.look(forebay_cache::Mirrors::sent) >= until;
+        let until = delegations.look(forebay_cache::DelegationCache::logged);
+        let is_sent = || delegations.look(forebay_cache::DelegationCache::sent) >= until;
         while !is_sent() {
             let _one_at_a_time = delegations.sending.lock().await;
             if !is_sent() {
@@ -298,7 +305,7 @@ impl Shards {
     /// Sends one round of batches. The caller must hold the `sending` lock.
     async fn send_round(&self) -> Result<(), ClientError> {
         let batches = self.delegations().next_batches(|| self.session.number())?;
-        let entrusted = self.entrust(&batches).await?;
+        let entrusted = self.submit_backup(&batches).await?;
         let sent = batches.into_iter().map(|(shard, batch, number)| self.send_batch(shard, batch, number));
         futures::future::try_join_all(sent).await?;
         if let Some(entrusted) = entrusted {
@@ -307,9 +314,9 @@ impl Shards {
         Ok(())
     }
 
-    async fn send_batch(&self, shard: ShardId, batch: Batch, number: Arc<Numbered>) -> Result<(), ClientError> {
+    async fn send_batch(&self, shard: ShardId, batch: Batch, number: Arc<SequenceGuard>) -> Result<(), ClientError> {
         let call = self.mutation(number.id, &Cred::ROOT, MutateOp::Logged { ops: batch.ops });
-        let attempts = Attempts::new(self.cluster.options().timeout);
+        let attempts = RetryBudget::new(self.cluster.options().timeout);
         let fence = Fence::Batch { shard, number: batch.number };
         let mut answer = match self.call_in(attempts, shard, call, Some(fence)).await {
             // The batch was lost while in flight, and that was already reported.
@@ -320,54 +327,54 @@ impl Shards {
         let (sent, all) = self.delegations().answered(shard, batch.number, &answer);
         match sent {
             // `ops: 0` means that the batch was lost while in flight, and that was already reported.
-            Sent::Done | Sent::Lost { ops: 0 } => Ok(()),
-            Sent::Lost { ops } => {
-                tracing::error!(%shard, ops, "a delegation was lost with operations that were not sent");
-                self.believe_no_more(all);
-                self.start_over(shard);
+            BatchOutcome::Done | BatchOutcome::Lost { ops: 0 } => Ok(()),
+            BatchOutcome::Lost { ops } => {
+                tracing::error!(%shard, ops, "lost a delegation with unsent operations");
+                self.invalidate_inodes(all);
+                self.reset_registration(shard);
                 Err(ClientError::DelegationLost { ops })
             }
-            Sent::Refused { failed, reason } => {
-                tracing::error!(%shard, failed, %reason, "what was done here was refused by its shard");
+            BatchOutcome::Refused { failed, reason } => {
+                tracing::error!(%shard, failed, %reason, "the shard rejected logged operations");
                 // The mirror has diverged from the shard.
-                self.believe_no_more(all);
+                self.invalidate_inodes(all);
                 let refused = ClientError::LogRefused { shard, failed, reason };
                 self.delegations().note_refused(refused.clone());
                 Err(refused)
             }
-            Sent::Odd => Err(ClientError::UnexpectedReply { what: "a log" }),
+            BatchOutcome::Odd => Err(ClientError::UnexpectedReply { what: "a log" }),
         }
     }
 
     /// Drops and invalidates a shard's delegated directories, because other clients may have accessed them.
     pub(crate) fn lose_delegations(&self, shard: ShardId) {
         let lost = self.delegations().lose(shard);
-        self.believe_no_more(lost);
-        self.start_over(shard);
+        self.invalidate_inodes(lost);
+        self.reset_registration(shard);
     }
 
     /// Registers again after a loss. A lost batch may still be in flight, and must not apply once the directories are
     /// delegated again.
-    fn start_over(&self, shard: ShardId) {
-        if !self.leases.lock().start_over(shard) {
+    fn reset_registration(&self, shard: ShardId) {
+        if !self.leases.lock().reset_registration(shard) {
             return;
         }
         let this = self.clone();
         tokio::spawn(async move {
-            if let Err(error) = this.introduce(shard, 0).await {
-                tracing::debug!(%shard, %error, "not introduced to the shard's leader");
+            if let Err(error) = this.register(shard, 0).await {
+                tracing::debug!(%shard, %error, "cannot register with the shard leader");
             }
         });
     }
 
-    fn believe_no_more(&self, lost: Vec<InodeId>) {
+    fn invalidate_inodes(&self, lost: Vec<InodeId>) {
         if lost.is_empty() {
             return;
         }
         {
             let mut core = self.leases.lock();
             for ino in &lost {
-                core.give_up(*ino, None);
+                core.release_lease(*ino, None);
             }
         }
         // Use a separate task: the sender may hold the kernel's lock on a directory that must be invalidated.
@@ -382,55 +389,55 @@ impl Shards {
     /// Releases a file from the mirror before its data is committed on the shard, if possible without blocking other
     /// files.
     pub(crate) async fn let_go(&self, ino: InodeId) -> Result<(), ClientError> {
-        for _ in 0..LET_GO_TRIES {
+        for _ in 0..RELEASE_TRIES {
             let (last, sent) = self.delegations().look(|mirrors| (mirrors.last_of(ino), mirrors.sent()));
             if last > sent {
                 self.send_log().await?;
             }
             let _turn = self.opens.turn(ino).await;
-            self.tell_open(ino).await;
+            self.report_open(ino).await;
             if self.delegations().let_go(ino) {
                 self.accesses.let_go(ino);
                 return Ok(());
             }
         }
         // The file keeps getting new operations, so freeze the mirror to release it.
-        self.give_back(ino).await
+        self.return_lease(ino).await
     }
 
     /// Releases a file from the mirror. The mirror must be frozen and its log sent.
-    async fn give_up_file(&self, ino: InodeId) {
+    async fn release_file(&self, ino: InodeId) {
         // Block opens and closes of the file, which could otherwise reach the shard out of order.
         let _turn = self.opens.turn(ino).await;
-        self.tell_open(ino).await;
+        self.report_open(ino).await;
         self.delegations().forget_file(ino);
         self.accesses.let_go(ino);
     }
 
     /// Reports a file to its shard if it was opened locally.
-    async fn tell_open(&self, ino: InodeId) {
+    async fn report_open(&self, ino: InodeId) {
         if self.delegations().is_open(ino) {
             self.opens.tell(ino);
             let op = ReadOp::Open { ino, read: false, write: false, turn: self.leases.next_attempt() };
             let call = MetaCall::Read { fs: self.fs, session: self.session.id, cred: Cred::ROOT, op };
             if let Err(error) = self.call(ino.shard(), call).await {
                 // A new leader learns of it from the registration.
-                tracing::warn!(%ino, %error, "the shard was not told that a file is open");
+                tracing::warn!(%ino, %error, "cannot report an open file to its shard");
             }
         }
     }
 
     /// Releases a delegated directory with all its files. The mirror must be frozen and its log sent.
-    async fn give_up_directory(&self, dir: InodeId) {
-        for ino in self.delegations().look(|mirrors| mirrors.goes_with(dir)) {
-            self.give_up_file(ino).await;
+    async fn release_directory(&self, dir: InodeId) {
+        for ino in self.delegations().look(|mirrors| mirrors.released_with(dir)) {
+            self.release_file(ino).await;
         }
         self.delegations().remove_directory(dir);
     }
 
     /// Sends an inode's local operations to its shard and releases it from the mirror.
-    pub(crate) async fn give_back(&self, ino: InodeId) -> Result<(), ClientError> {
-        let seal = self.delegations().begin_giving(ino);
+    pub(crate) async fn return_lease(&self, ino: InodeId) -> Result<(), ClientError> {
+        let seal = self.delegations().begin_release(ino);
         // The shard still has an inode that was removed locally, and must see the removal before it does anything with
         // it.
         if seal.is_some() || self.delegations().look(|mirrors| mirrors.is_gone(ino)) {
@@ -440,9 +447,9 @@ impl Shards {
             return Ok(());
         }
         if self.delegations().has_directory(ino) {
-            self.give_up_directory(ino).await;
+            self.release_directory(ino).await;
         } else {
-            self.give_up_file(ino).await;
+            self.release_file(ino).await;
         }
         Ok(())
     }
@@ -458,20 +465,20 @@ impl Filesystem {
     /// Memory used by the copies of delegated directories and the files created in them, in bytes.
     #[must_use]
     pub fn mirror_bytes(&self) -> usize {
-        self.shards.leases.delegations.look(forebay_cache::Mirrors::bytes)
+        self.shards.leases.delegations.look(forebay_cache::DelegationCache::bytes)
     }
 
     /// Number of local operations that no shard has acknowledged yet.
     #[must_use]
     pub fn operations_not_sent(&self) -> u64 {
-        self.shards.leases.delegations.look(forebay_cache::Mirrors::pending)
+        self.shards.leases.delegations.look(forebay_cache::DelegationCache::pending)
     }
 
     /// Background task that sends the log when it is old or long.
-    pub(crate) async fn keep_log_short(self) {
+    pub(crate) async fn run_log_sender(self) {
         let delegations = &self.shards.leases.delegations;
         loop {
-            self.shards.ask_who_has_limits();
+            self.shards.query_owner_limits();
             match delegations.when_due() {
                 None => delegations.due.notified().await,
                 Some(due) if Instant::now() < due => {
@@ -481,25 +488,25 @@ impl Filesystem {
                     }
                 }
                 Some(_) => {
-                    if let Err(error) = self.shards.send_log_for_nobody().await {
-                        tracing::warn!(%error, "what was done here cannot be sent, will be tried again");
+                    if let Err(error) = self.shards.send_log_in_background().await {
+                        tracing::warn!(%error, "cannot send the operation log; will retry");
                         tokio::time::sleep_until(Instant::now() + SEND_PAUSE).await;
                     }
-                    self.make_room_in_mirrors().await;
+                    self.shrink_delegation_cache().await;
                 }
             }
         }
     }
 
     /// Shrinks oversized mirrors by reducing files to their attributes, or by releasing files and directories.
-    async fn make_room_in_mirrors(&self) {
+    async fn shrink_delegation_cache(&self) {
         let delegations = &self.shards.leases.delegations;
-        for of_shard in delegations.make_room().chunk_by(|one, next| one.shard() == next.shard()) {
+        for of_shard in delegations.evict().chunk_by(|one, next| one.shard() == next.shard()) {
             // Freeze the mirror, or a busy application would force the log to be sent for each inode.
             let _still = of_shard.iter().find_map(|ino| delegations.seal(*ino));
             for ino in of_shard {
-                if let Err(error) = self.shards.give_back(*ino).await {
-                    return tracing::debug!(%error, "no room was made");
+                if let Err(error) = self.shards.return_lease(*ino).await {
+                    return tracing::debug!(%error, "cannot shrink the delegation cache");
                 }
             }
         }

@@ -14,10 +14,10 @@ use forebay_wire::meta::{MutateOp, NewContent, NewNode};
 pub use exchange_all::SmallFile;
 
 use crate::ClientError;
-use crate::cluster::Attempts;
+use crate::cluster::RetryBudget;
 use crate::filesystem::Filesystem;
 use crate::namespace::{self, NewEntry};
-use crate::pool::Unnamed;
+use crate::pool::UncommittedStripe;
 use crate::read::joined;
 use crate::stripe::ReadError;
 use crate::write::Written;
@@ -68,7 +68,7 @@ impl MoverOps<'_> {
     /// Reads one extent, whatever the file's map is by now. [`Errno::Again`] if its data was freed because nothing
     /// references it any more. An extent in a cold tier is an error.
     pub async fn read_extent(self, extent: &Extent) -> Result<Bytes, ClientError> {
-        let mut attempts = Attempts::new(self.fs.shards.cluster.options().timeout);
+        let mut attempts = RetryBudget::new(self.fs.shards.cluster.options().timeout);
         self.fs.fetch(extent, &mut attempts).await.map(joined).map_err(|error| match error {
             ReadError::Gone => Errno::Again.into(),
             ReadError::Failed(error) => error,
@@ -81,7 +81,7 @@ impl MoverOps<'_> {
         let mut first = None;
         let mut all = Vec::new();
         loop {
-            let known = self.fs.ask_extents(ino, ByteRange::between(at, range.end())).await?;
+            let known = self.fs.fetch_extents(ino, ByteRange::between(at, range.end())).await?;
             all.extend(known.extents.iter().cloned());
             let attr = *first.get_or_insert(known.attr);
             let next = known.range.end();
@@ -94,7 +94,7 @@ impl MoverOps<'_> {
 
     /// The lifetime class of a file's stripes.
     pub async fn lifetime_class(self, ino: InodeId) -> Result<LifetimeClass, ClientError> {
-        Ok(self.fs.ask_extents(ino, ByteRange::new(0, 1)).await?.class)
+        Ok(self.fs.fetch_extents(ino, ByteRange::new(0, 1)).await?.class)
     }
 
     /// Writes file data without committing it: a small amount inline, more into stripes of `class`. Pass the result to
@@ -130,13 +130,13 @@ impl MoverOps<'_> {
         let reply = match self.fs.shards.mutate(ino.shard(), &Cred::ROOT, op).await {
             // Slots moved to other drives during the write. The caller must start over, as if the file had changed.
             Err(ClientError::NotDurable { .. }) => {
-                let attempts = Attempts::new(self.fs.shards.cluster.options().timeout);
+                let attempts = RetryBudget::new(self.fs.shards.cluster.options().timeout);
                 attempts.refresh(&self.fs.shards.cluster).await;
                 return Err(Errno::Again.into());
             }
             reply => reply?,
         };
-        stripes.into_iter().for_each(Unnamed::named);
+        stripes.into_iter().for_each(UncommittedStripe::named);
         let attr = namespace::expect_attr(reply)?;
         if let Some(file) = self.fs.files.find(ino) {
             file.lock().known.clear();

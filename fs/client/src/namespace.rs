@@ -2,13 +2,13 @@
 //! another shard.
 
 use bytes::Bytes;
-use forebay_cache::{Closed, ENTRIES_AHEAD, Learned};
+use forebay_cache::{CloseOutcome, EntrySource, MAX_PREFETCH_ENTRIES};
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, NewMode};
 use forebay_wire::meta::{DirEntry, MetaAnswer, MetaError, MetaReply, MutateOp, NewNode, ReadOp, RenameHow};
 
 use crate::ClientError;
 use crate::filesystem::Filesystem;
-use crate::leases::{Ahead, Change};
+use crate::leases::{AttrPrefetch, Change};
 use crate::shard::reply;
 
 /// A directory entry that was found or created.
@@ -51,7 +51,7 @@ impl Filesystem {
 
     async fn lookup_in(&self, cred: &Cred, parent: InodeId, name: &[u8]) -> Result<Attr, ClientError> {
         let name = Bytes::copy_from_slice(name);
-        if self.may_search_unasked(cred) {
+        if self.may_skip_search_check(cred) {
             match self.shards.leases.name(parent, &name) {
                 Some(Some((ino, kind))) => {
                     self.note_found(parent, &name, (ino, kind));
@@ -66,7 +66,7 @@ impl Filesystem {
             }
         }
         for _ in 0..LOOKUPS {
-            let reply = self.ask_name(cred, parent, &name).await?;
+            let reply = self.lookup_on_shard(cred, parent, &name).await?;
             match self.entry(reply).await {
                 Err(ClientError::Posix(Errno::NoEntry)) => {}
                 found => return found.map(|entry| entry.attr),
@@ -76,7 +76,7 @@ impl Filesystem {
     }
 
     /// Looks up a name on the directory's shard and caches the result.
-    async fn ask_name(&self, cred: &Cred, parent: InodeId, name: &Bytes) -> Result<MetaReply, ClientError> {
+    async fn lookup_on_shard(&self, cred: &Cred, parent: InodeId, name: &Bytes) -> Result<MetaReply, ClientError> {
         let op = ReadOp::Lookup { parent, name: name.clone() };
         let MetaAnswer { reply, grants, .. } = self.shards.read_answer(parent.shard(), cred, op).await?;
         let dir = grants.iter().find(|grant| grant.attr.ino == parent).map(|grant| grant.attr.version);
@@ -86,9 +86,9 @@ impl Filesystem {
             _ => None,
         };
         if let (Some(version), Some(target), true) = (dir, target, is_plain(name)) {
-            self.shards.leases.learn_names(parent, version, std::iter::once((name, target)), Learned::Used);
+            self.shards.leases.learn_names(parent, version, std::iter::once((name, target)), EntrySource::Used);
         }
-        self.shards.leases.last_found().note(parent, name, target.flatten().map(|(ino, _)| ino));
+        self.shards.leases.lookup_hints().note(parent, name, target.flatten().map(|(ino, _)| ino));
         if let Some(Some(found)) = target {
             self.note_found(parent, name, found);
         }
@@ -99,7 +99,7 @@ impl Filesystem {
     }
 
     /// Whether cached entries can be served without checking the caller's search permission on the shard.
-    fn may_search_unasked(&self, cred: &Cred) -> bool {
+    fn may_skip_search_check(&self, cred: &Cred) -> bool {
         cred.uid == 0 || self.shards.leases.others_check()
     }
 
@@ -117,14 +117,14 @@ impl Filesystem {
             return Err(ClientError::UnexpectedReply { what: "a name" });
         };
         let attr = match attr {
-            Some(attr) => self.whole(self.seen_here(attr)).await?,
+            Some(attr) => self.whole(self.with_local_changes(attr)).await?,
             None => self.getattr(ino).await?,
         };
         Ok(NewEntry { attr, created })
     }
 
     /// Overlays this node's uncommitted writes and access times on `attr`.
-    pub(crate) fn seen_here(&self, mut attr: Attr) -> Attr {
+    pub(crate) fn with_local_changes(&self, mut attr: Attr) -> Attr {
         if attr.kind == FileKind::Regular
             && let Some(file) = self.files.find(attr.ino)
         {
@@ -133,9 +133,9 @@ impl Filesystem {
         self.with_access(attr)
     }
 
-    /// [`Self::seen_here`] of the cached attributes, under the file's lock. Otherwise a write-back that finished in
+    /// [`Self::with_local_changes`] of the cached attributes, under the file's lock. Otherwise a write-back that finished in
     /// between would be missing from both.
-    fn believed_here(&self, ino: InodeId) -> Option<Attr> {
+    fn cached_with_local_changes(&self, ino: InodeId) -> Option<Attr> {
         let file = self.files.find(ino);
         let state = file.as_ref().map(|file| file.lock());
         let mut attr = self.shards.leases.attr(ino)?;
@@ -155,16 +155,16 @@ impl Filesystem {
     /// An inode's cached attributes with local changes applied. `None` if not cached, or for a split directory.
     #[must_use]
     pub fn seen(&self, ino: InodeId) -> Option<Attr> {
-        self.believed_here(ino).filter(|attr| attr.parts == 0)
+        self.cached_with_local_changes(ino).filter(|attr| attr.parts == 0)
     }
 
     /// Attributes of an inode.
     pub async fn getattr(&self, ino: InodeId) -> Result<Attr, ClientError> {
-        if let Some(attr) = self.believed_here(ino) {
+        if let Some(attr) = self.cached_with_local_changes(ino) {
             return self.whole(attr).await;
         }
-        if let Some(attr) = self.stat_with_others(ino).await {
-            return self.whole(self.seen_here(attr)).await;
+        if let Some(attr) = self.stat_in_batch(ino).await {
+            return self.whole(self.with_local_changes(attr)).await;
         }
         // If the file is closed meanwhile, its state may be dropped before the reply arrives, and the reply may predate
         // its last flush.
@@ -173,7 +173,7 @@ impl Filesystem {
             (file, end)
         });
         let reply = self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::GetAttr { ino }).await?;
-        let mut attr = self.seen_here(expect_attr(reply)?);
+        let mut attr = self.with_local_changes(expect_attr(reply)?);
         if let Some((file, end)) = before {
             attr.size = attr.size.max(end);
             if let Some(at) = file.lock().read_at.filter(|at| *at >= attr.ctime && attr.access_counts(*at)) {
@@ -193,11 +193,12 @@ impl Filesystem {
         limit: u32,
         with_attrs: bool,
     ) -> Result<(Vec<DirEntry>, bool), ClientError> {
-        let with_attrs = with_attrs && self.has_room(if after == 0 { Ahead::Likely } else { Ahead::Listed(limit) });
+        let with_attrs = with_attrs
+            && self.has_lease_capacity(if after == 0 { AttrPrefetch::Likely } else { AttrPrefetch::Listed(limit) });
         if after == 0
             && with_attrs
-            && limit >= ENTRIES_AHEAD
-            && let Some(page) = self.listed_ahead(cred, dir).await
+            && limit >= MAX_PREFETCH_ENTRIES
+            && let Some(page) = self.prefetched_listing(cred, dir).await
         {
             return Ok(page);
         }
@@ -268,7 +269,7 @@ impl Filesystem {
     ) -> Result<NewEntry, ClientError> {
         let (name_bytes, node) = (Bytes::copy_from_slice(name), NewNode::File);
         let op = MutateOp::Create { parent, name: name_bytes, node, mode, exclusive, open: true, content: None };
-        let known = self.shards.opens.introductions(parent.shard());
+        let known = self.shards.opens.registrations(parent.shard());
         let entry = self.make_in(cred, parent, name, op).await?;
         if entry.created {
             self.made_open(entry.attr.ino, known).await?;
@@ -286,7 +287,7 @@ impl Filesystem {
         linkable: bool,
     ) -> Result<Attr, ClientError> {
         let op = MutateOp::Tmpfile { parent, mode, linkable };
-        let known = self.shards.opens.introductions(parent.shard());
+        let known = self.shards.opens.registrations(parent.shard());
         let reply = self.shards.mutate(parent.shard(), cred, op).await?;
         let entry = self.entry(reply).await?;
         self.made_open(entry.attr.ino, known).await?;
@@ -300,7 +301,7 @@ impl Filesystem {
             self.shards.opens.tell(ino);
         }
         self.opened(ino);
-        if self.shards.opens.introductions(ino.shard()) != known {
+        if self.shards.opens.registrations(ino.shard()) != known {
             // The session registered during the create, so the new leader may not know that this file is open.
             let op = ReadOp::Open { ino, read: false, write: false, turn: self.shards.leases.next_attempt() };
             expect_done(self.shards.read(ino.shard(), &Cred::ROOT, op).await?)?;
@@ -420,7 +421,7 @@ impl Filesystem {
         let opens = &self.shards.opens;
         let _turn = opens.turn(ino).await;
         let is_known = opens.lock().open(ino, write);
-        if is_known && self.may_search_unasked(cred) && self.may_rest(ino) {
+        if is_known && self.may_skip_search_check(cred) && self.may_defer_close(ino) {
             self.opened(ino);
             self.ahead.lock().used(ino);
             return Ok(());
@@ -430,7 +431,7 @@ impl Filesystem {
             Ok(reply) => reply,
             Err(error) => {
                 let closed = opens.lock().close(ino, None);
-                if let Closed::Ends { told } = closed {
+                if let CloseOutcome::Ends { told } = closed {
                     // The open may have been applied anyway, or been reported to a new leader.
                     let _ = self.shards.close(ino, told).await;
                 }
@@ -440,7 +441,7 @@ impl Filesystem {
         self.opened(ino);
         self.learn_extents(ino, 0, reply);
         // Opening a delegated file needs no RPC, so it triggers no prefetch.
-        let next = if read && !write && self.may_rest(ino) { self.ahead.lock().opened(ino, cred) } else { None };
+        let next = if read && !write && self.may_defer_close(ino) { self.ahead.lock().opened(ino, cred) } else { None };
         if let Some(next) = next {
             self.open_next(next);
         }
@@ -450,25 +451,25 @@ impl Filesystem {
     /// Ends one [`Self::open`]. Dirty data is flushed first, or queued for write-back after close. Flush errors are
     /// meant to be reported by [`Self::close`], which the caller has called before.
     pub async fn release(&self, ino: InodeId) -> Result<(), ClientError> {
-        let follows = self.may_follow(ino);
+        let follows = self.may_write_after_close(ino);
         let flushed = if follows { Ok(()) } else { self.flush(ino).await };
-        self.tell_access(ino).await;
+        self.report_access(ino).await;
         if let Some(file) = self.files.find(ino) {
             file.lock().closed();
             if follows {
-                self.let_follow(file);
+                self.queue_after_close(file);
             }
         }
         let _turn = self.shards.opens.turn(ino).await;
-        let rest_from = self.may_rest(ino).then(|| self.shards.leases.now());
+        let rest_from = self.may_defer_close(ino).then(|| self.shards.leases.now());
         let closed = self.shards.opens.lock().close(ino, rest_from);
         match closed {
-            Closed::StaysOpen => flushed,
-            Closed::Rests => {
-                self.note_rest();
+            CloseOutcome::StaysOpen => flushed,
+            CloseOutcome::Deferred => {
+                self.note_deferred_close();
                 flushed
             }
-            Closed::Ends { told } => {
+            CloseOutcome::Ends { told } => {
                 self.files.forget(ino);
                 flushed.and(self.shards.close(ino, told).await)
             }

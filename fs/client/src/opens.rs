@@ -17,14 +17,14 @@ use crate::shard::Shards;
 /// Number of locks that serialize `Open` and `Close` per inode.
 const LANES: usize = 64;
 /// Interval between scans for expired deferred closes.
-const REST_INTERVAL: Duration = Duration::from_secs(10);
+const DEFERRED_CLOSE_INTERVAL: Duration = Duration::from_secs(10);
 /// Longest wait for shards to acknowledge closes. After a timeout, they just free removed files a little later.
-const HEARD_WAIT: Duration = Duration::from_millis(500);
+const CLOSE_ACK_WAIT: Duration = Duration::from_millis(500);
 
 /// The open file table, shared between tasks.
 pub(crate) struct Opens {
     core: Mutex<forebay_cache::Opens>,
-    introductions: Mutex<BTreeMap<ShardId, u64>>,
+    registrations: Mutex<BTreeMap<ShardId, u64>>,
     lanes: Vec<tokio::sync::Mutex<()>>,
     /// Signals that there are too many deferred closes.
     crowded: Notify,
@@ -33,7 +33,7 @@ pub(crate) struct Opens {
 impl Default for Opens {
     fn default() -> Self {
         let lanes = (0..LANES).map(|_| tokio::sync::Mutex::default()).collect();
-        Self { core: Mutex::default(), introductions: Mutex::default(), lanes, crowded: Notify::new() }
+        Self { core: Mutex::default(), registrations: Mutex::default(), lanes, crowded: Notify::new() }
     }
 }
 
@@ -58,31 +58,31 @@ impl Opens {
     }
 
     /// The number of registrations that the session has started with a shard's leaders.
-    pub fn introductions(&self, shard: ShardId) -> u64 {
-        self.lock_introductions().get(&shard).copied().unwrap_or(0)
+    pub fn registrations(&self, shard: ShardId) -> u64 {
+        self.lock_registrations().get(&shard).copied().unwrap_or(0)
     }
 
     /// Counts the start of a registration.
-    pub fn begin_introduction(&self, shard: ShardId) {
-        *self.lock_introductions().entry(shard).or_default() += 1;
+    pub fn begin_registration(&self, shard: ShardId) {
+        *self.lock_registrations().entry(shard).or_default() += 1;
     }
 
-    fn lock_introductions(&self) -> MutexGuard<'_, BTreeMap<ShardId, u64>> {
-        self.introductions.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_registrations(&self) -> MutexGuard<'_, BTreeMap<ShardId, u64>> {
+        self.registrations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Waits briefly for the shards to acknowledge closes, if any. Sending continues after a timeout or cancellation.
 pub(crate) async fn heard(told: Option<JoinHandle<()>>) {
     if let Some(told) = told {
-        let _ = tokio::time::timeout(HEARD_WAIT, told).await;
+        let _ = tokio::time::timeout(CLOSE_ACK_WAIT, told).await;
     }
 }
 
 impl Shards {
     /// Sends the deferred closes that `end` selects. Returns the sending task, which need not be awaited, or `None` if
     /// there were none.
-    pub(crate) fn end_rests(
+    pub(crate) fn flush_deferred_closes(
         &self,
         end: impl FnOnce(&mut forebay_cache::Opens) -> Vec<InodeId>,
     ) -> Option<JoinHandle<()>> {
@@ -96,29 +96,29 @@ impl Shards {
             (ended, self.leases.next_attempt())
         };
         ended.iter().for_each(|ino| self.files.forget(*ino));
-        Some(tokio::spawn(self.clone().tell_closed(ended, turn)))
+        Some(tokio::spawn(self.clone().report_closed(ended, turn)))
     }
 
-    /// [`Self::end_rests`] for the given inodes.
-    pub(crate) fn end_rests_of(&self, inodes: impl Iterator<Item = InodeId>) -> Option<JoinHandle<()>> {
+    /// [`Self::flush_deferred_closes`] for the given inodes.
+    pub(crate) fn flush_deferred_closes_of(&self, inodes: impl Iterator<Item = InodeId>) -> Option<JoinHandle<()>> {
         let mut inodes = inodes.peekable();
         // Most replies name no such inodes.
         inodes.peek()?;
-        self.end_rests(|opens| inodes.filter(|ino| opens.end_rest(*ino)).collect())
+        self.flush_deferred_closes(|opens| inodes.filter(|ino| opens.end_deferred_close(*ino)).collect())
     }
 
     /// Before a mutation goes to its shard, sends the deferred close of the file that it unlinks or replaces, so that
     /// the shard can free it at once.
-    pub(crate) async fn end_rest_behind(&self, op: &MutateOp) {
+    pub(crate) async fn flush_close_before(&self, op: &MutateOp) {
         let (MutateOp::Unlink { parent, name } | MutateOp::Rename { new_parent: parent, new_name: name, .. }) = op
         else {
             return;
         };
         let Some(Some((ino, _))) = self.leases.name(*parent, name) else { return };
-        heard(self.end_rests_of(std::iter::once(ino))).await;
+        heard(self.flush_deferred_closes_of(std::iter::once(ino))).await;
     }
 
-    pub(crate) async fn tell_closed(self, inodes: Vec<InodeId>, turn: u64) {
+    pub(crate) async fn report_closed(self, inodes: Vec<InodeId>, turn: u64) {
         let mut by_shard = BTreeMap::<ShardId, Vec<InodeId>>::new();
         inodes.into_iter().for_each(|ino| by_shard.entry(ino.shard()).or_default().push(ino));
         for (shard, inodes) in by_shard {
@@ -126,7 +126,7 @@ impl Shards {
                 let op = ReadOp::CloseAll { inodes: inodes.to_vec(), turn };
                 let call = MetaCall::Read { fs: self.fs, session: self.session.id, cred: Cred::ROOT, op };
                 if let Err(error) = self.call(shard, call).await {
-                    tracing::debug!(%shard, %error, "the shard was not told that files are closed");
+                    tracing::debug!(%shard, %error, "cannot report closed files to their shard");
                 }
             }
         }
@@ -136,25 +136,25 @@ impl Shards {
 impl Filesystem {
     /// Whether a file's close may be deferred, so that read-only opens and closes need no RPC. The file must be cached
     /// and have a link, so that removing it revokes this client's lease.
-    pub(crate) fn may_rest(&self, ino: InodeId) -> bool {
+    pub(crate) fn may_defer_close(&self, ino: InodeId) -> bool {
         let leases = &self.shards.leases;
         let is_named = || leases.attr(ino).is_some_and(|attr| attr.kind == FileKind::Regular && attr.nlink > 0);
         !leases.delegations.has_file(ino) && is_named()
     }
 
     /// After a close was deferred, wakes the background task if there are too many.
-    pub(crate) fn note_rest(&self) {
-        if self.shards.opens.lock().is_crowded() {
+    pub(crate) fn note_deferred_close(&self) {
+        if self.shards.opens.lock().is_over_limit() {
             self.shards.opens.crowded.notify_one();
         }
     }
 
     /// Background task that sends deferred closes that are too old or over the limit.
-    pub(crate) async fn end_long_rests(self) {
+    pub(crate) async fn flush_expired_closes(self) {
         loop {
-            let _ = tokio::time::timeout(REST_INTERVAL, self.shards.opens.crowded.notified()).await;
+            let _ = tokio::time::timeout(DEFERRED_CLOSE_INTERVAL, self.shards.opens.crowded.notified()).await;
             let now = self.shards.leases.now();
-            self.shards.end_rests(|opens| opens.end_long_rests(now));
+            self.shards.flush_deferred_closes(|opens| opens.flush_expired_closes(now));
             let unheard = self.ahead.lock().unheard();
             if let Some(unheard) = unheard {
                 self.open_next(unheard);

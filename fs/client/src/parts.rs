@@ -1,24 +1,24 @@
 //! Split directories: routes each operation to the partition that holds its name, and merges attributes and listings.
-//! [`forebay_cache::Parts`] caches the layouts.
+//! [`forebay_cache::PartitionMap`] caches the layouts.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use forebay_cache::{Learned, together};
-use forebay_meta::listing::{Page, PartRead, Turn, Walk};
+use forebay_cache::{EntrySource, merge_attrs};
+use forebay_meta::listing::{NextReads, Page, PartRead, Walk};
 use forebay_types::{Attr, Cred, Errno, InodeId};
 use forebay_wire::meta::{DirEntry, Layout, MetaAnswer, MetaError, MetaReply, ReadOp};
 
 use crate::ClientError;
-use crate::cluster::Attempts;
+use crate::cluster::RetryBudget;
 use crate::filesystem::Filesystem;
 use crate::namespace::{expect_attr, is_plain};
 
 /// The layouts of split directories, shared between tasks.
 #[derive(Default)]
-pub(crate) struct Parts(Mutex<forebay_cache::Parts>);
+pub(crate) struct PartitionMap(Mutex<forebay_cache::PartitionMap>);
 
-impl Parts {
-    fn lock(&self) -> MutexGuard<'_, forebay_cache::Parts> {
+impl PartitionMap {
+    fn lock(&self) -> MutexGuard<'_, forebay_cache::PartitionMap> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -42,7 +42,7 @@ impl Parts {
         self.lock().home(ino)
     }
 
-    /// See [`forebay_cache::Parts::is_being_split`].
+    /// See [`forebay_cache::PartitionMap::is_being_split`].
     pub fn is_being_split(&self, dir: InodeId) -> bool {
         self.lock().is_being_split(dir)
     }
@@ -98,7 +98,7 @@ impl Filesystem {
         F: Future<Output = Result<T, ClientError>>,
     {
         let parts = &self.shards.leases.parts;
-        let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
+        let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
         loop {
             let places = names.map(|(dir, name)| parts.place(dir, name));
             match act(places).await {
@@ -125,7 +125,7 @@ impl Filesystem {
         let Some(layout) = layout else { return Ok(first) };
         let others = layout.parts.iter().skip(1).map(|part| self.attr_of_part(*part));
         let others = futures::future::try_join_all(others).await?;
-        Ok(together(first, others.into_iter().flatten()))
+        Ok(merge_attrs(first, others.into_iter().flatten()))
     }
 
     async fn attr_of_part(&self, ino: InodeId) -> Result<Option<Attr>, ClientError> {
@@ -141,7 +141,7 @@ impl Filesystem {
     }
 
     /// [`Self::whole`] from the cache. `None` unless all partitions are cached.
-    pub(crate) fn believed_whole(&self, ino: InodeId) -> Option<Attr> {
+    pub(crate) fn cached_merged_attr(&self, ino: InodeId) -> Option<Attr> {
         let leases = &self.shards.leases;
         let first = leases.attr(ino)?;
         if first.parts == 0 {
@@ -149,13 +149,13 @@ impl Filesystem {
         }
         let layout = leases.parts.layout(ino)?;
         let others: Option<Vec<Attr>> = layout.parts[1..].iter().map(|part| leases.attr(*part)).collect();
-        Some(together(first, others?.into_iter()))
+        Some(merge_attrs(first, others?.into_iter()))
     }
 
     /// Invalidates a directory's other partitions after this client changed the directory.
     pub(crate) fn parts_changed(&self, dir: InodeId) {
         let leases = &self.shards.leases;
-        leases.parts.others(dir).into_iter().for_each(|part| leases.lock().outdate(part));
+        leases.parts.others(dir).into_iter().for_each(|part| leases.lock().invalidate(part));
     }
 
     /// Entries of a directory that may be split; see [`Self::readdir`].
@@ -183,9 +183,9 @@ impl Filesystem {
         let mut walk = Walk::new(after, limit);
         while let Some(turn) = walk.ask(&layout) {
             let pages = match &turn {
-                Turn::End => Vec::new(),
-                Turn::Added(read) => vec![self.read_part(listing, &layout, *read).await?],
-                Turn::Moved(first, others) => {
+                NextReads::End => Vec::new(),
+                NextReads::Added(read) => vec![self.read_part(listing, &layout, *read).await?],
+                NextReads::Moved(first, others) => {
                     let mut pages = vec![self.read_part(listing, &layout, *first).await?];
                     let others = others.iter().map(|read| self.read_part(listing, &layout, *read));
                     pages.extend(futures::future::try_join_all(others).await?);
@@ -216,7 +216,7 @@ impl Filesystem {
     }
 
     /// The first entries of an unsplit directory, with attributes, and its version if the reply granted caching.
-    pub(crate) async fn read_beginning(
+    pub(crate) async fn read_listing_head(
         &self,
         cred: &Cred,
         dir: InodeId,
@@ -235,11 +235,11 @@ impl Filesystem {
                 if let Some(version) = version {
                     let named = entries.iter().filter(|entry| is_plain(&entry.name));
                     let names = named.map(|entry| (&entry.name, Some((entry.ino, entry.kind))));
-                    self.shards.leases.learn_names(place, version, names, Learned::Ahead);
+                    self.shards.leases.learn_names(place, version, names, EntrySource::Ahead);
                 }
                 for entry in &mut entries {
                     // The attributes of a split directory are fetched separately.
-                    entry.attr = entry.attr.filter(|attr| attr.parts == 0).map(|attr| self.seen_here(attr));
+                    entry.attr = entry.attr.filter(|attr| attr.parts == 0).map(|attr| self.with_local_changes(attr));
                 }
                 Ok(((entries, end), version))
             }

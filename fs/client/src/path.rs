@@ -4,7 +4,7 @@ use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::DirEntry;
 
 use crate::ClientError;
-use crate::cluster::Attempts;
+use crate::cluster::RetryBudget;
 use crate::filesystem::Filesystem;
 
 /// Maximum depth when walking up to the root. Anything deeper is treated as a cycle.
@@ -115,7 +115,7 @@ impl Filesystem {
         name: &[u8],
         limit: u32,
     ) -> Result<Option<bytes::Bytes>, ClientError> {
-        let mut attempts = Attempts::new(self.cluster().options().timeout);
+        let mut attempts = RetryBudget::new(self.cluster().options().timeout);
         loop {
             let found = match self.lookup(cred, dir, name).await {
                 Err(ClientError::Posix(Errno::NoEntry)) => return Ok(None),

@@ -9,7 +9,7 @@ use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::{MetaReply, MutateOp};
 
 use crate::ClientError;
-use crate::cluster::Attempts;
+use crate::cluster::RetryBudget;
 use crate::shard::Shards;
 use crate::stripe::WriteFailure;
 
@@ -21,14 +21,14 @@ const LOW_BATCHES: usize = 8;
 /// A stripe that was taken for writing and is not committed yet. If this is dropped before the stripe is
 /// [referenced](Self::named), the shard is notified that it is abandoned. A retry writes another stripe, and the drives
 /// may lack space for both.
-pub(crate) struct Unnamed {
+pub(crate) struct UncommittedStripe {
     shards: Shards,
     stripe: Option<StripeId>,
     /// Whether none of its chunks is still in flight.
     settled: bool,
 }
 
-impl Unnamed {
+impl UncommittedStripe {
     fn new(shards: &Shards, stripe: StripeId) -> Self {
         Self { shards: shards.clone(), stripe: Some(stripe), settled: false }
     }
@@ -45,7 +45,7 @@ impl Unnamed {
     }
 }
 
-impl Drop for Unnamed {
+impl Drop for UncommittedStripe {
     fn drop(&mut self) {
         // Without a runtime the session is ending, and the shard then reclaims the stripe by itself.
         let (Some(stripe), Ok(runtime)) = (self.stripe, tokio::runtime::Handle::try_current()) else { return };
@@ -96,9 +96,9 @@ impl StripePool {
         shards: &Shards,
         shard: ShardId,
         class: LifetimeClass,
-    ) -> Result<(StripeId, Geometry, Unnamed), ClientError> {
+    ) -> Result<(StripeId, Geometry, UncommittedStripe), ClientError> {
         let (stripe, geometry) = self.take_one(shards, shard, class).await?;
-        Ok((stripe, geometry, Unnamed::new(shards, stripe)))
+        Ok((stripe, geometry, UncommittedStripe::new(shards, stripe)))
     }
 
     /// One to [`CHUNKS_PER_BATCH`] stripes of one group that can be written.
@@ -107,13 +107,13 @@ impl StripePool {
         shards: &Shards,
         shard: ShardId,
         class: LifetimeClass,
-    ) -> Result<Vec<(StripeId, Geometry, Unnamed)>, ClientError> {
+    ) -> Result<Vec<(StripeId, Geometry, UncommittedStripe)>, ClientError> {
         let (map, ids) = (shards.cluster.map().await?, self.batch_ids(shard, class));
         let mut found = ids.take(&map);
         if found.is_none() {
             let turn = async { Ok(ids.allocating.lock().await) };
-            let attempts = Attempts::new(shards.cluster.options().timeout);
-            let _allocating = attempts.within("the shard allocates no stripes", turn).await?;
+            let attempts = RetryBudget::new(shards.cluster.options().timeout);
+            let _allocating = attempts.within("the shard allocated no stripes", turn).await?;
             found = ids.take(&map);
             if found.is_none() {
                 let mut fresh = allocate_batches(shards, shard, class).await?;
@@ -122,7 +122,10 @@ impl StripePool {
             }
         }
         let found = found.ok_or(ClientError::UnexpectedReply { what: "AllocateStripes" })?;
-        Ok(found.into_iter().map(|(stripe, geometry)| (stripe, geometry, Unnamed::new(shards, stripe))).collect())
+        Ok(found
+            .into_iter()
+            .map(|(stripe, geometry)| (stripe, geometry, UncommittedStripe::new(shards, stripe)))
+            .collect())
     }
 
     /// Allocates ids for later batches if few are left.
@@ -134,7 +137,7 @@ impl StripePool {
         let Ok(_allocating) = ids.allocating.try_lock() else { return };
         match allocate_batches(shards, shard, class).await {
             Ok(fresh) => ids.free().extend(fresh),
-            Err(error) => tracing::debug!(%shard, %error, "no stripes were allocated ahead"),
+            Err(error) => tracing::debug!(%shard, %error, "stripe preallocation failed"),
         }
     }
 

@@ -11,11 +11,11 @@ use forebay_wire::tier::TaskSpec;
 use futures::StreamExt;
 
 use crate::ClientError;
-use crate::cluster::Attempts;
+use crate::cluster::RetryBudget;
+use crate::extent_cache::KnownExtents;
 use crate::file::File;
 use crate::filesystem::Filesystem;
 use crate::stripe::ReadError;
-use crate::windows::KnownExtents;
 
 /// Extent requests start at a multiple of this. Even with 4 KiB extents, such a window takes few replies.
 const WINDOW_BYTES: u64 = 4 << 20;
@@ -62,7 +62,7 @@ fn ahead(begin: u64, read: ByteRange) -> ByteRange {
 }
 
 /// The range to recall for `cold` in a file of `size` bytes.
-fn around(cold: ByteRange, size: u64) -> ByteRange {
+fn widen_recall(cold: ByteRange, size: u64) -> ByteRange {
     ByteRange::between(cold.offset / RECALL_BYTES * RECALL_BYTES, cold.end().next_multiple_of(RECALL_BYTES).min(size))
 }
 
@@ -93,7 +93,7 @@ impl Filesystem {
                 Stored::Cold { range, size } => {
                     recalls += 1;
                     let fetched = if recalls <= WIDE_RECALLS {
-                        around(range, size)
+                        widen_recall(range, size)
                     } else {
                         // Pause before the recall, never between it and the next attempt, when the data could be
                         // evicted again.
@@ -113,9 +113,9 @@ impl Filesystem {
         }
     }
 
-    async fn pause_reading(&self, patience: &mut Option<Attempts>) -> Result<(), ClientError> {
-        let patience = patience.get_or_insert_with(|| Attempts::new(self.shards.cluster.options().timeout));
-        patience.pause("the file's bytes are being moved all the time").await
+    async fn pause_reading(&self, patience: &mut Option<RetryBudget>) -> Result<(), ClientError> {
+        let patience = patience.get_or_insert_with(|| RetryBudget::new(self.shards.cluster.options().timeout));
+        patience.pause("the file's data keeps being moved").await
     }
 
     async fn view(&self, file: &Arc<File>, range: ByteRange) -> Result<View, ClientError> {
@@ -167,9 +167,9 @@ impl Filesystem {
             parts.truncate(at);
             (wanted, next) = (ByteRange::between(offset, cold.offset), Some(cold.offset));
         }
-        let at_hand =
-            parts.first().filter(|only| only.range == wanted).and_then(|only| self.surroundings.at_hand(only));
-        let found = match at_hand {
+        let cached_data =
+            parts.first().filter(|only| only.range == wanted).and_then(|only| self.read_around.cached_data(only));
+        let found = match cached_data {
             Some(bytes) => vec![bytes],
             None => match self.fetch_all(parts, wanted).await {
                 Ok(found) => found,
@@ -194,7 +194,7 @@ impl Filesystem {
         let mut fetched = futures::stream::iter(parts)
             .map(|part| {
                 Box::pin(async move {
-                    let pieces = self.fetch(&part, &mut Attempts::new(timeout)).await;
+                    let pieces = self.fetch(&part, &mut RetryBudget::new(timeout)).await;
                     (part.range, pieces)
                 })
             })
@@ -210,7 +210,7 @@ impl Filesystem {
         Ok(found)
     }
 
-    pub(crate) async fn fetch(&self, part: &Extent, attempts: &mut Attempts) -> Result<Vec<Bytes>, ReadError> {
+    pub(crate) async fn fetch(&self, part: &Extent, attempts: &mut RetryBudget) -> Result<Vec<Bytes>, ReadError> {
         match &part.location {
             Location::Hole => Ok(zeros(0, part.range.len).into_iter().collect()),
             Location::Inline(bytes) => Ok(vec![bytes.clone()]),
@@ -223,12 +223,12 @@ impl Filesystem {
     }
 
     /// Reads `len` bytes of a compressed frame, fetching only the blocks that contain them.
-    async fn fetch_frame(&self, frame: &FrameRef, len: u32, attempts: &mut Attempts) -> Result<Bytes, ReadError> {
+    async fn fetch_frame(&self, frame: &FrameRef, len: u32, attempts: &mut RetryBudget) -> Result<Bytes, ReadError> {
         let window = frame.window(len);
         let at = StripeRef { offset: window.stored.start, ..frame.at };
         let stored = self.fetch_stored(at, window.stored.len() as u32, attempts).await?;
         compress::decompress(frame, &window, joined(stored)).map_err(|error| {
-            tracing::error!(%error, stripe = %at.stripe, "what is stored is not what was compressed");
+            tracing::error!(%error, stripe = %at.stripe, "stored data does not decompress");
             ReadError::Failed(Errno::Io.into())
         })
     }
@@ -246,13 +246,13 @@ impl Filesystem {
 
     /// The extents of a range or of its beginning, from the cache or from the shard.
     pub(crate) async fn extents(&self, file: &Arc<File>, range: ByteRange) -> Result<KnownExtents, ClientError> {
-        if let Some(known) = self.believed_extents(file, range) {
+        if let Some(known) = self.cached_extents(file, range) {
             return Ok(known);
         }
         let begin = window(range);
-        let mut known = self.ask_extents(file.ino, ahead(begin, range)).await?;
+        let mut known = self.fetch_extents(file.ino, ahead(begin, range)).await?;
         if !known.cover(range) {
-            known = self.ask_extents(file.ino, ahead(range.offset, range)).await?;
+            known = self.fetch_extents(file.ino, ahead(range.offset, range)).await?;
         }
         let mut state = file.lock();
         // Extents of a file that is being flushed are stale on arrival, so use them for this read only.
@@ -274,14 +274,14 @@ impl Filesystem {
     }
 
     /// The cached extents, if the file's attributes are cached and have the same version.
-    fn believed_extents(&self, file: &File, range: ByteRange) -> Option<KnownExtents> {
+    fn cached_extents(&self, file: &File, range: ByteRange) -> Option<KnownExtents> {
         let version = self.shards.leases.attr(file.ino)?.version;
         let state = file.lock();
         state.known.find(version, range).cloned()
     }
 
     /// Asks the file's shard for extents and attributes.
-    pub(crate) async fn ask_extents(&self, ino: InodeId, range: ByteRange) -> Result<KnownExtents, ClientError> {
+    pub(crate) async fn fetch_extents(&self, ino: InodeId, range: ByteRange) -> Result<KnownExtents, ClientError> {
         let op = ReadOp::Extents { ino, range, must: false };
         match self.shards.read(ino.shard(), &Cred::ROOT, op).await? {
             MetaReply::Extents { attr, extents, covered_to, class } => Ok(KnownExtents {

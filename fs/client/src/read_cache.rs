@@ -13,7 +13,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
-use forebay_cache::{CHECKED_BYTES, Found, ReadCacheIndex};
+use forebay_cache::{CHECKED_BYTES, CacheHit, ReadCacheIndex};
 use forebay_direct::AlignedBuffer;
 use forebay_erasure::crc::crc32c;
 use forebay_types::limits::BLOCK_BYTES;
@@ -95,11 +95,11 @@ impl Shared {
 
     fn give_up(&self, error: &io::Error) {
         if !self.failed.swap(true, Ordering::Relaxed) {
-            tracing::warn!(%error, "the read cache's file fails: everything is read from the storage hosts from now on");
+            tracing::warn!(%error, "read cache I/O failed; all reads now go to the storage hosts");
         }
     }
 
-    fn read(&self, stripe: StripeId, found: &[Found]) -> Option<Bytes> {
+    fn read(&self, stripe: StripeId, found: &[CacheHit]) -> Option<Bytes> {
         let mut parts = found.iter().map(|part| self.read_part(stripe, part));
         if found.len() == 1 {
             return parts.next().flatten();
@@ -111,7 +111,7 @@ impl Shared {
         Some(whole.freeze())
     }
 
-    fn read_part(&self, stripe: StripeId, part: &Found) -> Option<Bytes> {
+    fn read_part(&self, stripe: StripeId, part: &CacheHit) -> Option<Bytes> {
         let first = part.wanted.start / CHECKED_BYTES;
         let start = first * CHECKED_BYTES;
         let len = (part.wanted.end.next_multiple_of(CHECKED_BYTES).min(part.len) - start) as usize;
@@ -127,8 +127,8 @@ impl Shared {
             return None;
         }
         if !is_whole {
-            index.forget_stripe(stripe);
-            tracing::warn!(%stripe, "bytes in the read cache were damaged; they are read from the storage hosts");
+            index.invalidate_stripe(stripe);
+            tracing::warn!(%stripe, "corrupt data in the read cache; reading it from the storage hosts");
             return None;
         }
         let wanted = (part.wanted.start - start) as usize..(part.wanted.end - start) as usize;

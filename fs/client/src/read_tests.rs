@@ -10,8 +10,8 @@ use forebay_wire::meta::{MetaAnswer, MetaCall, MetaRequest};
 use forebay_wire::tier::{Progress, TaskState, TierReply, TierRequest};
 
 use super::*;
+use crate::extent_cache::tests::attr;
 use crate::shard::tests::{cluster_answer, cluster_of};
-use crate::windows::tests::attr;
 
 const CONTENT: &[u8] = b"what was cold";
 const FILE_BYTES: u64 = 4 * RECALL_BYTES;

@@ -26,7 +26,7 @@ struct Numbers {
 }
 
 /// A mutation's id. It counts as outstanding until this is dropped.
-pub(crate) struct Numbered {
+pub(crate) struct SequenceGuard {
     session: Arc<Session>,
     pub id: OpId,
 }
@@ -50,13 +50,13 @@ impl Session {
     }
 
     /// Allocates an id for a mutation.
-    pub fn number(self: &Arc<Self>) -> Result<Numbered, ClientError> {
+    pub fn number(self: &Arc<Self>) -> Result<SequenceGuard, ClientError> {
         self.check()?;
         let mut numbers = self.lock();
         numbers.last += 1;
         let sequence = numbers.last;
         numbers.unanswered.insert(sequence);
-        Ok(Numbered { session: self.clone(), id: OpId { session: self.id, sequence } })
+        Ok(SequenceGuard { session: self.clone(), id: OpId { session: self.id, sequence } })
     }
 
     /// Every mutation below this number has been answered.
@@ -75,7 +75,7 @@ impl Session {
         self.renewal.abort();
         let request = ClusterRequest::CloseSession { session: self.id };
         if let Err(error) = self.cluster.ask_within(&request, timeout).await {
-            tracing::info!(%error, "session not closed; it ends by itself");
+            tracing::info!(%error, "cannot close the session; it will expire");
         }
         self.mark_ended();
     }
@@ -85,7 +85,7 @@ impl Session {
     }
 }
 
-impl Drop for Numbered {
+impl Drop for SequenceGuard {
     fn drop(&mut self) {
         self.session.lock().unanswered.remove(&self.id.sequence);
     }
@@ -111,7 +111,7 @@ async fn renew(cluster: Cluster, session: SessionId, interval: Duration, ended: 
                 ended.store(true, Ordering::Relaxed);
                 return;
             }
-            Err(error) => tracing::info!(%error, %session, "session not renewed, trying again"),
+            Err(error) => tracing::info!(%error, %session, "session renewal failed; retrying"),
         }
     }
 }

@@ -96,7 +96,7 @@ impl Filesystem {
         let op = if is_apart {
             // The source's shard can share only stripes that it knows of.
             self.shards.let_go(from).await?;
-            let known = self.ask_extents(from, range).await?;
+            let known = self.fetch_extents(from, range).await?;
             let Some(told) = known.range.intersect(ByteRange::new(0, known.attr.size)) else { return Ok(0) };
             MutateOp::Share(SharedBytes::of(&known.extents, told, (to, to_offset), drop_privileges))
         } else {
@@ -126,7 +126,7 @@ impl Filesystem {
             let known = if at == offset {
                 self.extents(&file, ByteRange::new(at, 1)).await?
             } else {
-                self.ask_extents(ino, rest).await?
+                self.fetch_extents(ino, rest).await?
             };
             let size = known.attr.size;
             if offset >= size {

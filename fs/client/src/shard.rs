@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use forebay_cache::{Attempted, Here, Ticket};
+use forebay_cache::{AttemptTracker, LocalResult, Ticket};
 use forebay_net::call_meta;
 use forebay_types::{Cred, Epoch, Errno, FsId, InodeId, ShardId};
-use forebay_wire::meta::{Behind, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, ReadOp};
+use forebay_wire::meta::{LeaseReclaim, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, ReadOp};
 
 use crate::accesses::Accesses;
-use crate::cluster::{Attempts, SHARD_TIMEOUT};
+use crate::cluster::{RetryBudget, SHARD_TIMEOUT};
 use crate::file::{File, Files};
-use crate::freed::{self, Freed};
+use crate::freed::{self, FreedSpace};
 use crate::leases::Leases;
 use crate::locks::Locks;
 use crate::opens::Opens;
@@ -18,7 +18,7 @@ use crate::session::Session;
 use crate::{ClientError, Cluster};
 
 /// The reason given when an RPC times out waiting for the operation log.
-const UNSENT: &str = "what was done here before could not be sent";
+const UNSENT: &str = "earlier logged operations could not be sent";
 
 /// A filesystem's shards, for one session.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ pub(crate) struct Shards {
     pub leases: Arc<Leases>,
     pub files: Arc<Files>,
     pub locks: Arc<Locks>,
-    pub freed: Arc<Freed>,
+    pub freed: Arc<FreedSpace>,
     pub accesses: Arc<Accesses>,
 }
 
@@ -52,19 +52,19 @@ impl Fence<'_> {
         match *self {
             Self::File { file, lost } if file.times_lost() == lost => Ok(()),
             Self::File { file, .. } => Err(ClientError::LeaseLost { ino: file.ino }),
-            Self::Batch { shard, number } if leases.delegations.look(|m| m.is_on_its_way(shard, number)) => Ok(()),
+            Self::Batch { shard, number } if leases.delegations.look(|m| m.is_in_flight(shard, number)) => Ok(()),
             Self::Batch { .. } => Err(ClientError::DelegationLost { ops: 0 }),
         }
     }
 }
 
 /// Guard that returns a ticket when its RPC ends for any reason.
-struct Ticketed<'a> {
+struct TicketGuard<'a> {
     leases: &'a Leases,
     ticket: Ticket,
 }
 
-impl<'a> Ticketed<'a> {
+impl<'a> TicketGuard<'a> {
     fn take(leases: &'a Leases, shard: ShardId) -> (Self, u64) {
         let mut core = leases.lock();
         let (ticket, number) = (core.begin(shard, leases.now()), core.number(shard));
@@ -72,7 +72,7 @@ impl<'a> Ticketed<'a> {
     }
 }
 
-impl Drop for Ticketed<'_> {
+impl Drop for TicketGuard<'_> {
     fn drop(&mut self) {
         self.leases.lock().end(self.ticket);
     }
@@ -80,24 +80,24 @@ impl Drop for Ticketed<'_> {
 
 /// Guard for an operation that may change directories on several shards. Its reply normally lists them. If they cannot
 /// be known, dropping the guard invalidates all directories under shared leases.
-struct Beside<'a> {
+struct CrossShardGuard<'a> {
     leases: &'a Leases,
-    attempted: Attempted,
+    attempted: AttemptTracker,
     answered: bool,
 }
 
-impl<'a> Beside<'a> {
+impl<'a> CrossShardGuard<'a> {
     fn of(leases: &'a Leases, call: &MetaCall) -> Option<Self> {
         let MetaCall::Mutate(mutation) = call else { return None };
         let changes = matches!(mutation.op, MutateOp::Rename { .. } | MutateOp::Rmdir { .. });
-        changes.then(|| Self { leases, attempted: Attempted::default(), answered: false })
+        changes.then(|| Self { leases, attempted: AttemptTracker::default(), answered: false })
     }
 }
 
-impl Drop for Beside<'_> {
+impl Drop for CrossShardGuard<'_> {
     fn drop(&mut self) {
         if self.attempted.is_uncertain(self.answered) {
-            self.leases.lock().outdate_directories();
+            self.leases.lock().invalidate_directories();
         }
     }
 }
@@ -110,17 +110,17 @@ impl Shards {
 
     /// [`Self::read`] that also returns the grants, which are already cached. A POSIX error is returned as a reply.
     pub async fn read_answer(&self, shard: ShardId, cred: &Cred, op: ReadOp) -> Result<MetaAnswer, ClientError> {
-        let attempts = Attempts::new(self.cluster.options().timeout);
-        let mut here = self.read_here(shard, cred, &op);
-        if here == Here::Nothing
-            && let Some(dir) = self.leases.delegations.awaits_turn(&op)
+        let attempts = RetryBudget::new(self.cluster.options().timeout);
+        let mut here = self.read_local(shard, cred, &op);
+        if here == LocalResult::Nothing
+            && let Some(dir) = self.leases.delegations.awaits_time_slice(&op)
         {
-            Box::pin(self.ask_for_directory(dir, cred)).await;
-            here = self.read_here(shard, cred, &op);
+            Box::pin(self.request_delegation(dir, cred)).await;
+            here = self.read_local(shard, cred, &op);
         }
         match here {
-            Here::Answer(reply) => return Ok(reply.into()),
-            Here::AfterSending => attempts.within(UNSENT, Box::pin(self.send_log())).await?,
+            LocalResult::Answer(reply) => return Ok(reply.into()),
+            LocalResult::AfterSending => attempts.within(UNSENT, Box::pin(self.send_log())).await?,
             _ => {}
         }
         if let ReadOp::Open { ino, .. } = op {
@@ -167,7 +167,7 @@ impl Shards {
         mut op: MutateOp,
         fence: Option<Fence<'_>>,
     ) -> Result<MetaAnswer, ClientError> {
-        let mut attempts = Attempts::new(self.cluster.options().timeout);
+        let mut attempts = RetryBudget::new(self.cluster.options().timeout);
         let frees = freed::frees(&op);
         loop {
             // Retry quota errors, because space that this client freed is credited with a delay. A rejected commit is
@@ -183,7 +183,7 @@ impl Shards {
                 self.freed.note(self.leases.now());
             }
             match again {
-                Some(again) if errno == Some(Errno::Quota) && attempts.pause("the quota is used up").await.is_ok() => {
+                Some(again) if errno == Some(Errno::Quota) && attempts.pause("quota exceeded").await.is_ok() => {
                     op = again;
                 }
                 _ => return Ok(answer),
@@ -193,7 +193,7 @@ impl Shards {
 
     async fn mutate_once(
         &self,
-        attempts: Attempts,
+        attempts: RetryBudget,
         shard: ShardId,
         cred: &Cred,
         op: MutateOp,
@@ -208,37 +208,37 @@ impl Shards {
 
     async fn mutate_waiting(
         &self,
-        attempts: Attempts,
+        attempts: RetryBudget,
         shard: ShardId,
         cred: &Cred,
         op: MutateOp,
         fence: Option<Fence<'_>>,
     ) -> Result<MetaAnswer, ClientError> {
-        if let Some(done) = attempts.within(UNSENT, self.mutate_here(cred, &op)).await? {
+        if let Some(done) = attempts.within(UNSENT, self.mutate_local(cred, &op)).await? {
             return Ok(done.into());
         }
-        self.end_rest_behind(&op).await;
-        let detour = attempts.within(UNSENT, Box::pin(self.detour(&op))).await?;
+        self.flush_close_before(&op).await;
+        let fallback = attempts.within(UNSENT, Box::pin(self.fallback(&op))).await?;
         let number = self.session.number()?;
-        let kept = detour.is_sealed().then(|| op.clone());
+        let kept = fallback.is_sealed().then(|| op.clone());
         let answer = Box::pin(self.call_in(attempts, shard, self.mutation(number.id, cred, op), fence)).await;
-        Box::pin(detour.end(kept.as_ref(), answer.as_ref().ok())).await;
+        Box::pin(fallback.end(kept.as_ref(), answer.as_ref().ok())).await;
         answer
     }
 
     /// Calls a shard's leader, with a deadline of its own.
     pub(crate) async fn call(&self, shard: ShardId, call: MetaCall) -> Result<MetaAnswer, ClientError> {
-        self.call_in(Attempts::new(self.cluster.options().timeout), shard, call, None).await
+        self.call_in(RetryBudget::new(self.cluster.options().timeout), shard, call, None).await
     }
 
     pub(crate) async fn call_in(
         &self,
-        mut attempts: Attempts,
+        mut attempts: RetryBudget,
         shard: ShardId,
         call: MetaCall,
         fence: Option<Fence<'_>>,
     ) -> Result<MetaAnswer, ClientError> {
-        let mut beside = Beside::of(&self.leases, &call);
+        let mut beside = CrossShardGuard::of(&self.leases, &call);
         let mut request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };
         loop {
             let map = self.cluster.map().await?;
@@ -246,10 +246,10 @@ impl Shards {
             let Some(host) = self.cluster.leader(&map, shard) else {
                 return Err(ClientError::Posix(Errno::Stale));
             };
-            let (ticketed, number) = Ticketed::take(&self.leases, shard);
+            let (ticketed, number) = TicketGuard::take(&self.leases, shard);
             if number == 0 {
                 drop(ticketed);
-                self.be_introduced(shard, 0, &attempts).await?;
+                self.ensure_registered(shard, 0, &attempts).await?;
                 continue;
             }
             // A registration records its losses before it publishes its number, so this check sees them.
@@ -269,7 +269,7 @@ impl Shards {
                     // End the deferred closes of files that have lost their last link or are stale.
                     let nameless =
                         answer.grants.iter().filter(|grant| grant.attr.nlink == 0).map(|grant| grant.attr.ino);
-                    self.end_rests_of(nameless.chain(answer.stale.iter().copied()));
+                    self.flush_deferred_closes_of(nameless.chain(answer.stale.iter().copied()));
                     if let Some(beside) = &mut beside {
                         beside.answered = true;
                     }
@@ -289,7 +289,7 @@ impl Shards {
             drop(ticketed);
             match error {
                 MetaError::NotIntroduced { .. } => {
-                    self.be_introduced(shard, number, &attempts).await?;
+                    self.ensure_registered(shard, number, &attempts).await?;
                     // Enforce the deadline, in case the leader never accepts the registration.
                     attempts.pause(&error).await?;
                 }
@@ -304,7 +304,7 @@ impl Shards {
         shard: ShardId,
         (map, host): (&forebay_wire::map::ClusterMap, forebay_types::HostId),
         error: MetaError,
-        attempts: &mut Attempts,
+        attempts: &mut RetryBudget,
     ) -> Result<(), ClientError> {
         match error {
             MetaError::Posix(errno) => Err(errno.into()),
@@ -333,44 +333,52 @@ impl Shards {
         }
     }
 
-    /// [`Self::introduce`] that waits only until the caller's deadline. The registration continues in the background.
-    pub async fn be_introduced(&self, shard: ShardId, number: u64, attempts: &Attempts) -> Result<(), ClientError> {
+    /// [`Self::register`] that waits only until the caller's deadline. The registration continues in the background.
+    pub async fn ensure_registered(
+        &self,
+        shard: ShardId,
+        number: u64,
+        attempts: &RetryBudget,
+    ) -> Result<(), ClientError> {
         let this = self.clone();
-        let introduction = tokio::spawn(async move { this.introduce(shard, number).await });
-        let unfinished = |_| ClientError::UnexpectedReply { what: "an introduction" };
-        attempts.within("not introduced to the shard's leader", async { introduction.await.map_err(unfinished)? }).await
+        let registration = tokio::spawn(async move { this.register(shard, number).await });
+        let unfinished = |_| ClientError::UnexpectedReply { what: "a session registration" };
+        attempts
+            .within("cannot register with the shard leader", async { registration.await.map_err(unfinished)? })
+            .await
     }
 
     /// Registers the session with a shard's leader, which may be a new one. Drops everything cached from the shard,
     /// except the exclusive leases and locks that the leader confirms. `number` is the registration being replaced; if
     /// another task has already replaced it, this does nothing.
-    pub async fn introduce(&self, shard: ShardId, number: u64) -> Result<(), ClientError> {
-        let _one_at_a_time = self.leases.introduction(shard).await;
+    pub async fn register(&self, shard: ShardId, number: u64) -> Result<(), ClientError> {
+        let _one_at_a_time = self.leases.registration(shard).await;
         if self.leases.lock().number(shard) != number {
             return Ok(());
         }
-        let good = self.leases.begin_introduction(shard);
-        self.leases.give_up_shared(shard).await;
-        let mut attempts = Attempts::new(self.cluster.options().timeout);
+        let good = self.leases.begin_registration(shard);
+        self.leases.release_shared(shard).await;
+        let mut attempts = RetryBudget::new(self.cluster.options().timeout);
         loop {
             let map = self.cluster.map().await?;
             let Some(host) = self.cluster.leader(&map, shard) else {
                 return Err(ClientError::Posix(Errno::Stale));
             };
-            let being_made: Vec<InodeId> = self.leases.delegations.look(|mirrors| mirrors.being_made(shard).collect());
-            let (good_until, claims) = (self.leases.good_until(), self.claims(shard, good));
+            let being_created: Vec<InodeId> =
+                self.leases.delegations.look(|mirrors| mirrors.being_created(shard).collect());
+            let (valid_until, claims) = (self.leases.valid_until(), self.claims(shard, good));
             let locks = self.locks_held(shard, self.leases.now() < good);
             // Every file opened before this point is in the list below.
             let number = self.leases.next_attempt();
-            self.opens.begin_introduction(shard);
+            self.opens.begin_registration(shard);
             let mut inodes = Vec::new();
-            self.end_rests(|opens| {
-                let (open, ended) = opens.introduce(shard);
+            self.flush_deferred_closes(|opens| {
+                let (open, ended) = opens.register(shard);
                 inodes = open;
                 ended
             });
             let leases = self.cluster.options().leases;
-            let op = ReadOp::Introduce { inodes, exclusive: claims.clone(), locks, leases };
+            let op = ReadOp::Register { inodes, exclusive: claims.clone(), locks, leases };
             let call = MetaCall::Read { fs: self.fs, session: self.session.id, cred: Cred::ROOT, op };
             let request = MetaRequest { shard, epoch: map.epoch, number, call };
             let timeout = attempts.call_timeout().min(SHARD_TIMEOUT);
@@ -379,7 +387,7 @@ impl Shards {
                     let claimed: Vec<InodeId> = claims.iter().map(|claim| claim.ino).collect();
                     // Check both under one lock, because the batch's reply may arrive at any time.
                     let verdict = self.leases.delegations.look(|mirrors| {
-                        (!mirrors.has_overtaken(&being_made, &exclusive))
+                        (!mirrors.has_overtaken(&being_created, &exclusive))
                             .then(|| mirrors.must_be_lost(&claimed, &exclusive))
                     });
                     let Some(must_be_lost) = verdict else { continue };
@@ -392,10 +400,10 @@ impl Shards {
                         self.leases.forget(ino).await;
                     }
                     // Replies from an earlier leader may have added leases in between.
-                    while !self.leases.introduced(shard, number, &exclusive, good_until) {
-                        self.leases.give_up_shared(shard).await;
+                    while !self.leases.registered(shard, number, &exclusive, valid_until) {
+                        self.leases.release_shared(shard).await;
                     }
-                    tracing::debug!(%shard, host = host.name, number, "introduced to the shard's leader");
+                    tracing::debug!(%shard, host = host.name, number, "registered with the shard leader");
                     return Ok(());
                 }
                 Ok(MetaReply::Error(error)) => self.refused(shard, (&map, host.id), error, &mut attempts).await?,
@@ -410,11 +418,11 @@ impl Shards {
         }
     }
 
-    fn claims(&self, shard: ShardId, until: u64) -> Vec<Behind> {
+    fn claims(&self, shard: ShardId, until: u64) -> Vec<LeaseReclaim> {
         let good = self.leases.now() < until;
         let core = self.leases.lock();
-        let giving = self.leases.delegations.look(|mirrors| mirrors.giving(shard));
-        forebay_cache::claims(&core, shard, &giving, good)
+        let releasing = self.leases.delegations.look(|mirrors| mirrors.releasing(shard));
+        forebay_cache::claims(&core, shard, &releasing, good)
     }
 }
 

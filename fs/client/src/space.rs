@@ -9,16 +9,16 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::ClientError;
-use crate::cluster::Attempts;
+use crate::cluster::RetryBudget;
 use crate::filesystem::Filesystem;
 
 /// How long free space is cached. Many programs call `statfs` on every open (MPI-IO does, to detect the filesystem
 /// type), and it queries all shards and the cluster group. Hosts report drive usage no more often than this.
-const BELIEVED: Duration = Duration::from_secs(1);
+const SPACE_TTL: Duration = Duration::from_secs(1);
 
 /// The last `statfs` result and its time.
 #[derive(Default)]
-pub(crate) struct KnownSpace(Mutex<Option<(Instant, Statfs)>>);
+pub(crate) struct CachedSpace(Mutex<Option<(Instant, Statfs)>>);
 
 impl Filesystem {
     /// [`Self::statfs`] for an inode, restricted to the directory quota that it is charged to, if any.
@@ -41,9 +41,9 @@ impl Filesystem {
     /// [`Self::statfs`], from the cache if a recent result exists.
     async fn latest_space(&self) -> Result<Statfs, ClientError> {
         // Concurrent callers share one query.
-        let mut known = self.known_space.0.lock().await;
+        let mut known = self.cached_space.0.lock().await;
         if let Some((at, space)) = *known
-            && at.elapsed() < BELIEVED
+            && at.elapsed() < SPACE_TTL
         {
             return Ok(space);
         }
@@ -75,7 +75,7 @@ impl Filesystem {
     /// [`Self::statfs`] without inodes. A new leader of the cluster group receives drive reports one by one. This waits
     /// until half of the drives have reported, and extrapolates to the rest.
     pub(crate) async fn space(&self) -> Result<Statfs, ClientError> {
-        let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
+        let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
         loop {
             let ClusterStatus { map, drives, .. } = self.status().await?;
             let up = map.drives.iter().filter(|drive| map.drive_is_up(drive.id)).count() as u64;
@@ -85,7 +85,7 @@ impl Filesystem {
                 (known + 1, total + drive.capacity_bytes - spare, free + drive.free_bytes.saturating_sub(spare))
             });
             if known * 2 < up {
-                attempts.pause("the cluster group has not heard of most drives").await?;
+                attempts.pause("most drives have not reported to the cluster group").await?;
                 continue;
             }
             let (width, data) = (map.geometry.width() as u64, u64::from(map.geometry.data));

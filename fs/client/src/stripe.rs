@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use forebay_cache::{Latecomers, Paces};
+use forebay_cache::{HedgePolicy, Stragglers};
 use forebay_erasure::{Codec, Piece, ReedSolomonCodec, StripeLayout, crc};
 use forebay_net::{Peer, call_chunk};
 use forebay_types::{DriveId, Geometry, StripeId, StripeRef};
@@ -22,21 +22,21 @@ use tokio::sync::Semaphore;
 
 pub(crate) use put::WriteFailure;
 
-use crate::cluster::Attempts;
+use crate::cluster::RetryBudget;
 use crate::{ClientError, Cluster};
 
 /// A client may have one batch of stripes in flight per this many bytes of its dirty limit, and at least
-/// [`LEAST_BATCHES`].
+/// [`MIN_BATCHES`].
 const DIRTY_BYTES_PER_BATCH: u64 = 16 << 20;
-const LEAST_BATCHES: u64 = 8;
+const MIN_BATCHES: u64 = 8;
 
 /// Reads and writes stripes.
 #[derive(Clone)]
 pub(crate) struct Stripes {
     pub cluster: Cluster,
     codec: Arc<ReedSolomonCodec>,
-    paces: Arc<Mutex<Paces>>,
-    latecomers: Arc<Mutex<Latecomers>>,
+    hedge_policy: Arc<Mutex<HedgePolicy>>,
+    stragglers: Arc<Mutex<Stragglers>>,
     /// Limits the batches in flight of all files, so that many writers do not make the drives' replies time out.
     pub batch_slots: Arc<Semaphore>,
     uses_spare: bool,
@@ -51,7 +51,7 @@ pub(crate) enum ReadError {
 }
 
 /// The range to read from each chunk of a stripe.
-pub(crate) struct Wants {
+pub(crate) struct ChunkRange {
     pub stripe: StripeId,
     pub geometry: Geometry,
     /// The blocks, which are the same in each chunk.
@@ -73,10 +73,10 @@ impl From<String> for ChunkFailure {
 
 impl Stripes {
     pub fn new(cluster: Cluster) -> Self {
-        let (codec, paces, latecomers) = (Arc::new(ReedSolomonCodec::new()), Arc::default(), Arc::default());
-        let batches = (cluster.options().dirty_limit_bytes / DIRTY_BYTES_PER_BATCH).max(LEAST_BATCHES);
+        let (codec, hedge_policy, stragglers) = (Arc::new(ReedSolomonCodec::new()), Arc::default(), Arc::default());
+        let batches = (cluster.options().dirty_limit_bytes / DIRTY_BYTES_PER_BATCH).max(MIN_BATCHES);
         let batch_slots = Arc::new(Semaphore::new(batches as usize));
-        Self { cluster, codec, paces, latecomers, batch_slots, uses_spare: false }
+        Self { cluster, codec, hedge_policy, stragglers, batch_slots, uses_spare: false }
     }
 
     /// Lets writes use the spare space that is reserved for rebuilds.
@@ -84,13 +84,13 @@ impl Stripes {
         Self { uses_spare: true, ..self }
     }
 
-    fn latecomers(&self) -> std::sync::MutexGuard<'_, Latecomers> {
-        self.latecomers.lock().unwrap_or_else(PoisonError::into_inner)
+    fn stragglers(&self) -> std::sync::MutexGuard<'_, Stragglers> {
+        self.stragglers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads `len` bytes of a stripe from `at.offset` on, as one piece per chunk, in order. Retries until `attempts`
     /// run out.
-    pub async fn read(&self, at: StripeRef, len: u32, attempts: &mut Attempts) -> Result<Vec<Bytes>, ReadError> {
+    pub async fn read(&self, at: StripeRef, len: u32, attempts: &mut RetryBudget) -> Result<Vec<Bytes>, ReadError> {
         let layout = StripeLayout::new(at.geometry, at.chunk_bytes).map_err(|error| {
             tracing::error!(%error, stripe = %at.stripe, "bad extent");
             ReadError::Failed(ClientError::Posix(forebay_types::Errno::Io))
@@ -126,7 +126,7 @@ impl Stripes {
         piece: &Piece,
     ) -> Result<Bytes, ReadError> {
         let wanted = usize::from(piece.index);
-        let wants = &Wants { stripe, geometry: layout.geometry, blocks: piece.blocks.clone() };
+        let wants = &ChunkRange { stripe, geometry: layout.geometry, blocks: piece.blocks.clone() };
         let Some(group) = map.group(stripe.pg()) else {
             return Err(too_few(stripe, layout.geometry, 0, "its placement group is not in the map".into()));
         };
@@ -141,7 +141,7 @@ impl Stripes {
         let blocks = match holder {
             Some(drive) => {
                 let sent = self.get_slot(map, group, stripe, piece.index, piece.blocks.clone());
-                self.quickest((drive, piece.blocks.len() as u32), sent, otherwise).await?
+                self.read_hedged((drive, piece.blocks.len() as u32), sent, otherwise).await?
             }
             None => otherwise(String::from("its drive is down").into()).await?,
         };
@@ -149,7 +149,12 @@ impl Stripes {
     }
 
     /// Reconstructs the `wanted` chunks from the others.
-    pub fn reconstruct(&self, wants: &Wants, chunks: &mut [Option<Bytes>], wanted: &[usize]) -> Result<(), ReadError> {
+    pub fn reconstruct(
+        &self,
+        wants: &ChunkRange,
+        chunks: &mut [Option<Bytes>],
+        wanted: &[usize],
+    ) -> Result<(), ReadError> {
         self.codec.reconstruct(wants.geometry, chunks, wanted).map_err(|error| {
             tracing::error!(%error, stripe = %wants.stripe, "a chunk cannot be rebuilt");
             ReadError::Failed(ClientError::Posix(forebay_types::Errno::Io))
@@ -162,7 +167,7 @@ impl Stripes {
         &self,
         map: &ClusterMap,
         group: &PlacementGroup,
-        wants: &Wants,
+        wants: &ChunkRange,
         without: &[usize],
         chunks: &mut [Option<Bytes>],
         first: ChunkFailure,
@@ -237,10 +242,10 @@ impl Stripes {
         match self.receive(&peer, &get, false).await? {
             Ok(payload) => return Ok(payload),
             // The drive or the network corrupted the data. A checked read shows which, and triggers a repair if needed.
-            Err(error) => tracing::debug!(%stripe, index, %drive, %error, "a drive sent damaged bytes"),
+            Err(error) => tracing::debug!(%stripe, index, %drive, %error, "a drive sent corrupt data"),
         }
         self.receive(&peer, &get, true).await?.map_err(|error| {
-            tracing::warn!(%stripe, index, %drive, %error, "bytes were damaged on the way from a drive");
+            tracing::warn!(%stripe, index, %drive, %error, "data from a drive was corrupted in transit");
             error.to_string().into()
         })
     }
@@ -270,7 +275,7 @@ impl Stripes {
                 }
                 Err(ChunkFailure { not_found: matches!(error, ChunkError::NotFound { .. }), reason: error.to_string() })
             }
-            Ok(_) => Err(format!("{drive} answered a get with something else").into()),
+            Ok(_) => Err(format!("unexpected reply to a chunk read from {drive}").into()),
             Err(error) => Err(error.to_string().into()),
         }
     }

@@ -222,7 +222,7 @@ impl Bench {
 
     pub async fn read(&self, from: usize, to: usize) -> Result<Bytes, ReadError> {
         let at = StripeRef { offset: from as u32, ..self.at };
-        let mut attempts = Attempts::new(self.stripes.cluster.options().timeout);
+        let mut attempts = RetryBudget::new(self.stripes.cluster.options().timeout);
         Ok(self.stripes.read(at, (to - from) as u32, &mut attempts).await?.concat().into())
     }
 }
@@ -280,7 +280,7 @@ async fn too_many_faults_give_an_error_not_wrong_data() {
             match bench.read(first, first + BLOCK).await {
                 Err(ReadError::Failed(ClientError::TooFewChunks { have: 3, need: 4, .. })) => {}
                 Err(ReadError::Failed(error)) => panic!("{error} with {faults:?}"),
-                Err(ReadError::Gone) => panic!("damaged is not gone: {faults:?}"),
+                Err(ReadError::Gone) => panic!("corrupt chunks were reported as missing: {faults:?}"),
                 Ok(_) => panic!("bytes were made of damaged chunks: {faults:?}"),
             }
         }
@@ -301,7 +301,8 @@ async fn failed_stripe_is_settled_unless_a_chunk_is_in_flight() {
     for (other, settled) in [(Fault::Full, true), (Fault::Stalls, false)] {
         bench.break_drives(&[(0, Fault::Full), (5, other)]);
         let data = vec![7; layout.data_bytes() as usize].into();
-        let failure = bench.stripes.write(bench.at.stripe, layout, data).await.expect_err("too few have room");
+        let failure =
+            bench.stripes.write(bench.at.stripe, layout, data).await.expect_err("too few drives have free space");
         assert!(matches!(failure.error, ClientError::Posix(forebay_types::Errno::NoSpace)), "{failure:?}");
         assert_eq!(failure.settled, settled, "{other:?}");
     }

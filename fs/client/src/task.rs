@@ -8,14 +8,14 @@ use forebay_types::{TaskId, Uuid};
 use forebay_wire::map::{ClusterMap, HostState};
 use forebay_wire::tier::{Progress, TaskSpec, TaskState, TierError, TierReply, TierRequest};
 
-use crate::cluster::{Attempts, CALL_TIMEOUT};
+use crate::cluster::{CALL_TIMEOUT, RetryBudget};
 use crate::filesystem::Filesystem;
 use crate::{ClientError, Cluster};
 
 /// How long one poll waits for progress, in milliseconds.
 const POLL_MS: u32 = 1000;
 /// How long the listing of a source may stall.
-const LISTING_STANDSTILL: Duration = Duration::from_secs(60);
+const LISTING_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A task as its mover sees it.
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ impl Cluster {
     /// Sends a request to the mover responsible for `task`: the first host that is up and replies, in an order derived
     /// from the task id.
     pub async fn ask_mover(&self, task: TaskId, request: &TierRequest) -> Result<TierReply, ClientError> {
-        let mut attempts = Attempts::new(self.options().timeout);
+        let mut attempts = RetryBudget::new(self.options().timeout);
         loop {
             let map = self.map().await?;
             let mut reason = ClientError::UnexpectedReply { what: "a map without hosts" };
@@ -81,14 +81,14 @@ impl Cluster {
         let (mut found, mut since) = (0, Instant::now());
         loop {
             match self.ask_mover(host, request).await? {
-                TierReply::Progress(listing) if listing.files != found || since.elapsed() < LISTING_STANDSTILL => {
+                TierReply::Progress(listing) if listing.files != found || since.elapsed() < LISTING_STALL_TIMEOUT => {
                     if listing.files != found {
                         (found, since) = (listing.files, Instant::now());
                     }
                 }
                 TierReply::Progress(_) => {
-                    let timeout_ms = LISTING_STANDSTILL.as_millis() as u64;
-                    let reason = format!("after {found} objects the listing comes no further");
+                    let timeout_ms = LISTING_STALL_TIMEOUT.as_millis() as u64;
+                    let reason = format!("the listing stalled after {found} objects");
                     return Err(ClientError::TimedOut { timeout_ms, reason });
                 }
                 TierReply::Error(error) => return Err(error.into()),
@@ -142,7 +142,7 @@ impl Filesystem {
             Ok(result) => result,
             Err(_) => Err(ClientError::TimedOut {
                 timeout_ms: timeout.as_millis() as u64,
-                reason: "the cold tier has not delivered".into(),
+                reason: "the cold tier has not returned the data".into(),
             }),
         }
     }

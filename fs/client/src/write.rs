@@ -1,12 +1,12 @@
 //! The write path: data goes into the file's buffer, then to the drives, and is then committed to the metadata.
 
-mod abreast;
 mod behind;
+mod flush_batch;
 mod pages;
+mod run_bounded;
+mod shared_stripe;
 mod stream;
 mod stripes;
-mod taken;
-mod together;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,15 +21,15 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::time::Instant;
 
-pub(crate) use behind::Followers;
+pub(crate) use behind::CloseQueue;
+use flush_batch::FlushBatch;
 pub(crate) use stream::Prewritten;
 pub use stripes::Written;
-use taken::Taken;
 
-use crate::cluster::Attempts;
+use crate::cluster::RetryBudget;
 use crate::file::{File, FileState, Touch, wall_clock};
 use crate::filesystem::Filesystem;
-use crate::pool::Unnamed;
+use crate::pool::UncommittedStripe;
 use crate::shard::Fence;
 use crate::{ClientError, namespace};
 
@@ -58,8 +58,8 @@ impl Filesystem {
             if let Some(must) = wish {
                 self.want_exclusive(ino, must).await?;
             }
-            if let Some(dirty) = self.take_in_behind((&file, locks_lost), |_| Some(offset), &data)? {
-                return self.flush_where_much(&file, dirty).await;
+            if let Some(dirty) = self.buffer_under_lease((&file, locks_lost), |_| Some(offset), &data)? {
+                return self.flush_if_over_limit(&file, dirty).await;
             }
         }
         self.write_through((&file, locks_lost), offset, data).await
@@ -69,7 +69,7 @@ impl Filesystem {
     pub async fn append(&self, ino: InodeId, data: Bytes) -> Result<u64, ClientError> {
         let file = self.files.get(ino);
         let locks_lost = file.times_lock_lost();
-        let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
+        let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
         loop {
             let mut at = 0;
             let end = |state: &FileState| {
@@ -77,8 +77,8 @@ impl Filesystem {
                 at = state.local_size(self.shards.leases.attr(ino)?.size);
                 Some(at)
             };
-            if let Some(dirty) = self.take_in_behind((&file, locks_lost), end, &data)? {
-                self.flush_where_much(&file, dirty).await?;
+            if let Some(dirty) = self.buffer_under_lease((&file, locks_lost), end, &data)? {
+                self.flush_if_over_limit(&file, dirty).await?;
                 return Ok(at);
             }
             self.want_exclusive(ino, true).await?;
@@ -102,7 +102,7 @@ impl Filesystem {
     /// Buffers data under an exclusive lease, and returns the memory used by the file's unsent data. `None` if there is
     /// no such lease. A later revocation flushes the data. `locks_lost` is the file's count of lost locks when the
     /// write began.
-    fn take_in_behind(
+    fn buffer_under_lease(
         &self,
         (file, locks_lost): (&File, u64),
         offset: impl FnOnce(&FileState) -> Option<u64>,
@@ -119,11 +119,11 @@ impl Filesystem {
         }
         let Some(offset) = offset(&state) else { return Ok(None) };
         check_end(offset, data.len())?;
-        Ok(Some(self.take_in(&mut state, offset, data.clone())))
+        Ok(Some(self.buffer_data(&mut state, offset, data.clone())))
     }
 
     /// Buffers data, and returns the memory used by the file's unsent data.
-    fn take_in(&self, state: &mut FileState, offset: u64, data: Bytes) -> u64 {
+    fn buffer_data(&self, state: &mut FileState, offset: u64, data: Bytes) -> u64 {
         let before = state.dirty.bytes();
         state.dirty.write(offset, data);
         state.touch.at = Some(wall_clock());
@@ -145,12 +145,12 @@ impl Filesystem {
         {
             let mut state = file.lock();
             file.check_locks(locks_lost)?;
-            self.take_in(&mut state, offset, data);
+            self.buffer_data(&mut state, offset, data);
         }
         self.flush_locked(file).await
     }
 
-    async fn flush_where_much(&self, file: &Arc<File>, unsent: u64) -> Result<(), ClientError> {
+    async fn flush_if_over_limit(&self, file: &Arc<File>, unsent: u64) -> Result<(), ClientError> {
         if self.is_over_dirty_limit() {
             return self.flush_file(file).await;
         }
@@ -185,7 +185,7 @@ impl Filesystem {
     }
 
     /// Whether the writer of a file with `unsent` bytes has to wait.
-    fn is_too_much(&self, unsent: u64) -> bool {
+    fn must_throttle(&self, unsent: u64) -> bool {
         unsent >= self.file_dirty_limit_bytes() || self.is_over_dirty_limit()
     }
 
@@ -235,7 +235,7 @@ impl Filesystem {
         let flushed = futures::stream::iter(self.files.all()).map(|file| async move { self.flush(file.ino).await });
         let first = flushed.buffer_unordered(FILES_AT_ONCE).fold(Ok(()), async |first, result| first.and(result)).await;
         self.shards.log_all_accesses().await;
-        self.tell_accesses().await;
+        self.send_accesses().await;
         first.and(self.sync_names().await)
     }
 
@@ -333,16 +333,16 @@ impl Filesystem {
     pub(crate) async fn flush_below(&self, file: &Arc<File>, end: u64) -> Result<(), ClientError> {
         // Boxed to keep this future small, because most closed files have nothing to flush.
         match self.take_dirty(file, end) {
-            Some(taken) => Box::pin(self.flush_taken(file, taken)).await,
+            Some(flush_batch) => Box::pin(self.flush_taken(file, flush_batch)).await,
             None => Ok(()),
         }
     }
 
-    async fn flush_taken(&self, file: &File, mut taken: Taken<'_>) -> Result<(), ClientError> {
-        let mut prewritten = taken.prewritten.take();
-        let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
+    async fn flush_taken(&self, file: &File, mut flush_batch: FlushBatch<'_>) -> Result<(), ClientError> {
+        let mut prewritten = flush_batch.prewritten.take();
+        let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
         let result = loop {
-            match self.write_back(&taken, prewritten.take()).await {
+            match self.write_back(&flush_batch, prewritten.take()).await {
                 // Slots moved to other drives during the write.
                 Err(error @ ClientError::NotDurable { .. }) => {
                     if attempts.pause(&error).await.is_err() {
@@ -354,21 +354,25 @@ impl Filesystem {
             }
         };
         match &result {
-            Ok(()) => taken.done(),
+            Ok(()) => flush_batch.done(),
             // Drop the data. The writer gets the error now or on its next call, and retrying forever would not help.
             Err(ClientError::Posix(Errno::Quota)) => {
-                tracing::info!(ino = %file.ino, bytes = taken.buffer.bytes(), "not kept: the quota is used up");
-                taken.done();
+                tracing::info!(ino = %file.ino, bytes = flush_batch.buffer.bytes(), "dirty data discarded: quota exceeded");
+                flush_batch.done();
             }
             Err(_) => {}
         }
         result
     }
 
-    async fn write_back(&self, taken: &Taken<'_>, mut prewritten: Option<Prewritten>) -> Result<(), ClientError> {
-        let mut attempts = Attempts::new(self.shards.cluster.options().timeout);
+    async fn write_back(
+        &self,
+        flush_batch: &FlushBatch<'_>,
+        mut prewritten: Option<Prewritten>,
+    ) -> Result<(), ClientError> {
+        let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);
         loop {
-            match self.write_back_once(taken, prewritten.take()).await {
+            match self.write_back_once(flush_batch, prewritten.take()).await {
                 // Space that this client freed may be credited shortly.
                 Err(error @ ClientError::Posix(Errno::Quota))
                     if self.shards.freed.is_awaited(self.shards.leases.now()) =>
@@ -380,48 +384,53 @@ impl Filesystem {
         }
     }
 
-    async fn write_back_once(&self, taken: &Taken<'_>, prewritten: Option<Prewritten>) -> Result<(), ClientError> {
-        let file = taken.file;
+    async fn write_back_once(
+        &self,
+        flush_batch: &FlushBatch<'_>,
+        prewritten: Option<Prewritten>,
+    ) -> Result<(), ClientError> {
+        let file = flush_batch.file;
         let map = self.shards.cluster.map().await?;
         let full = usize::from(map.geometry.data) * limits::CHUNK_MAX_BYTES;
         let (reused, parts) = match prewritten {
             Some(prewritten) => {
-                let mut rest = (*taken.buffer).clone();
+                let mut rest = (*flush_batch.buffer).clone();
                 (prewritten.reuse(file, &mut rest), pack(&rest, full))
             }
-            None => (Vec::new(), pack(&taken.buffer, full)),
+            None => (Vec::new(), pack(&flush_batch.buffer, full)),
         };
         let has_stripes = parts.iter().any(|part| matches!(part, Packed::Stripe(_)));
         // Only stripes have a lifetime class, so inline data needs no RPC for it.
         let class = if has_stripes { self.class_of(file).await? } else { LifetimeClass::default() };
         // If the writer is waiting, stripes are committed directly on the shard, which must know the file first. So
         // release the file from the mirror while its data is in flight.
-        let for_shard = !taken.behind && (has_stripes || !reused.is_empty());
+        let for_shard = !flush_batch.behind && (has_stripes || !reused.is_empty());
         let let_go = async { if for_shard { self.shards.let_go(file.ino).await } else { Ok(()) } };
         let (written, let_go) = tokio::join!(self.write_parts(file.ino, class, parts), let_go);
         let_go?;
         let mut ready = Written::default();
         for part in reused.into_iter().chain(written?) {
             if ready.extents.len() + part.extents.len() > limits::EXTENTS_PER_MESSAGE / 4 {
-                self.commit(taken, std::mem::take(&mut ready)).await?;
+                self.commit(flush_batch, std::mem::take(&mut ready)).await?;
             }
             ready.extend(part);
         }
-        self.commit(taken, ready).await
+        self.commit(flush_batch, ready).await
     }
 
-    async fn commit(&self, taken: &Taken<'_>, ready: Written) -> Result<(), ClientError> {
+    async fn commit(&self, flush_batch: &FlushBatch<'_>, ready: Written) -> Result<(), ClientError> {
         if ready.extents.is_empty() {
             return Ok(());
         }
         let size_at_least = ready.extents.iter().map(|extent| extent.range.end()).max().unwrap_or(0);
         let Written { mut extents, receipts, stripes } = ready;
         extents.sort_by_key(|extent| extent.range.offset);
-        let (ino, behind, Touch { at, drop_privileges }) = (taken.file.ino, taken.behind, taken.touch);
-        let fence = Fence::File { file: taken.file, lost: taken.lost };
+        let (ino, behind, Touch { at, drop_privileges }) =
+            (flush_batch.file.ino, flush_batch.behind, flush_batch.touch);
+        let fence = Fence::File { file: flush_batch.file, lost: flush_batch.lost };
         let op = MutateOp::Commit { ino, extents, receipts, size_at_least, touch: at, drop_privileges, behind };
         let reply = self.shards.mutate_within(ino.shard(), &Cred::ROOT, op, Some(fence)).await?;
-        stripes.into_iter().for_each(Unnamed::named);
+        stripes.into_iter().for_each(UncommittedStripe::named);
         namespace::expect_attr(reply).map(drop)
     }
 

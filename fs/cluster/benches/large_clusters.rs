@@ -97,7 +97,7 @@ fn measure(hosts: usize) -> Result<(), Box<dyn std::error::Error>> {
     println!("  {:>10.1} KiB of map", forebay_wire::encode(&map).len() as f64 / 1024.0);
     println!("  {:>10.1} KiB a heartbeat", beats[0].len() as f64 / 1024.0);
     println!("  {:>10.1} us for a heartbeat", round.as_secs_f64() * 1e6 / hosts as f64);
-    println!("  {:>10.1} us for a look at who is silent", idle.as_secs_f64() * 1e6);
+    println!("  {:>10.1} us to check for silent hosts", idle.as_secs_f64() * 1e6);
     println!("  {:>10.1} ms when a host falls silent", falls.as_secs_f64() * 1e3);
     Ok(())
 }

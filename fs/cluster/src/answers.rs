@@ -18,12 +18,12 @@ pub(crate) const ANSWERS: Table<(Uuid, ClusterReply)> = Table::new("remembered a
 
 /// In-memory copy of the stored replies.
 #[derive(Debug, Default)]
-pub(crate) struct Answers {
+pub(crate) struct StoredReplies {
     replies: BTreeMap<[u8; 16], ClusterReply>,
     order: VecDeque<(u64, [u8; 16])>,
 }
 
-impl Answers {
+impl StoredReplies {
     /// Loads the replies from the store.
     pub fn load(kv: &dyn Kv) -> Result<Self, KvError> {
         let mut answers = Self::default();

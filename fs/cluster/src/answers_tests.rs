@@ -11,14 +11,14 @@ fn id(n: u64) -> Uuid {
     Uuid(u128::from(n).to_be_bytes())
 }
 
-fn load(kv: &MemoryKv) -> Answers {
-    Answers::load(kv).unwrap()
+fn load(kv: &MemoryKv) -> StoredReplies {
+    StoredReplies::load(kv).unwrap()
 }
 
 #[test]
 fn newest_replies_survive_restart_and_store_is_bounded() {
     let kv = MemoryKv::new();
-    let mut answers = Answers::default();
+    let mut answers = StoredReplies::default();
     for n in 0..3 * KEPT as u64 {
         let mut stores = Batch::default();
         answers.keep(id(n), &reply(n), &mut stores);

@@ -1,7 +1,7 @@
 //! Rebalances drives when some are much fuller than others, typically after hosts or drives were added.
 //!
 //! A placement group's slot moves from a fuller drive to an emptier one like a slot of a lost drive (see `rebuild`),
-//! except that the source serves reads until the move completes. [`even_out`] only makes moves that leave the source
+//! except that the source serves reads until the move completes. [`rebalance`] only makes moves that leave the source
 //! the fuller of the two. Each move therefore lowers the sum of used²/size over all drives, so balancing converges. No
 //! move makes a drive [full](is_full).
 
@@ -56,7 +56,7 @@ struct Candidate {
 /// Moves slots to drives that are emptier by at least `above_percent` of their size, and returns the number moved.
 /// `stats` must cover all drives and be reported under a map with the same slots. Does nothing while any slot is moving
 /// or is on an unavailable drive.
-pub(crate) fn even_out(map: &mut ClusterMap, stats: &BTreeMap<DriveId, &DriveStats>, above_percent: u8) -> usize {
+pub(crate) fn rebalance(map: &mut ClusterMap, stats: &BTreeMap<DriveId, &DriveStats>, above_percent: u8) -> usize {
     let settled = map
         .groups
         .iter()

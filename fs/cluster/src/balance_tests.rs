@@ -54,7 +54,7 @@ impl World {
 
     fn balance(&mut self, above_percent: u8) -> usize {
         let stats = self.stats();
-        even_out(&mut self.map, &stats.iter().map(|stats| (stats.drive, stats)).collect(), above_percent)
+        rebalance(&mut self.map, &stats.iter().map(|stats| (stats.drive, stats)).collect(), above_percent)
     }
 
     /// Completes all slot moves.
@@ -82,13 +82,13 @@ fn gap(fills: &[f64]) -> f64 {
 fn new_hosts_get_their_share_of_existing_data() {
     let mut world = World::formed(&vec![vec![GIB]; 6], Geometry { data: 4, parity: 2 });
     world.group_bytes = world.map.groups.iter().map(|group| (group.id, GIB / 40)).collect();
-    assert_eq!(world.balance(10), 0, "nothing is to be won");
+    assert_eq!(world.balance(10), 0, "no move improves the balance");
     world.join(GIB);
     world.join(GIB);
     assert!(gap(&world.fills()) > 50.0);
     let mut rounds = 0;
     while world.balance(10) > 0 {
-        assert_eq!(world.balance(10), 0, "not while others are on their way");
+        assert_eq!(world.balance(10), 0, "no new moves while others are in progress");
         world.arrive();
         rounds += 1;
     }
@@ -106,7 +106,7 @@ fn drive_without_free_space_receives_no_slots() {
     world.join(GIB);
     let mut stats = world.stats();
     stats.last_mut().unwrap().free_bytes = 0;
-    assert_eq!(even_out(&mut world.map, &stats.iter().map(|stats| (stats.drive, stats)).collect(), 10), 0);
+    assert_eq!(rebalance(&mut world.map, &stats.iter().map(|stats| (stats.drive, stats)).collect(), 10), 0);
     assert!(world.balance(10) > 0);
 }
 
@@ -117,7 +117,7 @@ fn nothing_moves_while_a_drive_is_down_or_unreported() {
     world.join(GIB);
     let stats = world.stats();
     let all_but_one = stats.iter().skip(1).map(|stats| (stats.drive, stats)).collect();
-    assert_eq!(even_out(&mut world.map, &all_but_one, 10), 0);
+    assert_eq!(rebalance(&mut world.map, &all_but_one, 10), 0);
     world.map.hosts[0].state = HostState::Down;
     assert_eq!(world.balance(10), 0);
     world.map.hosts[0].state = HostState::Up;

@@ -11,7 +11,7 @@ use forebay_wire::cluster::{
 use forebay_wire::map::{ClusterMap, DriveHealth, DriveState, FsEntry, HostEntry, HostState, Settings};
 use forebay_wire::stored::Extensions;
 
-use crate::answers::{ANSWERS, Answers};
+use crate::answers::{ANSWERS, StoredReplies};
 use crate::balance;
 use crate::drives::is_full;
 use crate::form::check_name;
@@ -31,7 +31,7 @@ pub const HOST_TIMEOUT_MS: u64 = 3_000;
 const BALANCE_EVERY_MS: u64 = 5_000;
 
 /// Upper limit of the spare setting. Rebuilding one of several hosts never needs more than half of a drive.
-const MOST_SPARE_PERCENT: u8 = 50;
+const MAX_SPARE_PERCENT: u8 = 50;
 
 pub(crate) const MAP: Table<ClusterMap> = Table::new("cluster map", b"c/map");
 
@@ -57,7 +57,7 @@ pub struct Cluster {
     pub(crate) slow: Detector,
     health: Health,
     pub(crate) rebuilds: Rebuilds,
-    answers: Answers,
+    answers: StoredReplies,
     pub(crate) tiers: Tiers,
     /// Optional extensions of the stored map that a later version has written; they are written back unchanged.
     map_extensions: Extensions,
@@ -96,7 +96,7 @@ impl Cluster {
             slow: Detector::new(&map),
             health: Health::new(now_ms, &map),
             rebuilds: Rebuilds::default(),
-            answers: Answers::load(kv)?,
+            answers: StoredReplies::load(kv)?,
             map,
             sessions: Sessions::load(now_ms, kv)?,
             heard_ms,
@@ -126,9 +126,9 @@ impl Cluster {
 
     /// Records that this host stalled for `for_ms`. It could receive nothing meanwhile, so that time counts against no
     /// host's or session's timeout.
-    pub fn stood_still(&mut self, for_ms: u64) {
+    pub fn record_stall(&mut self, for_ms: u64) {
         self.heard_ms.values_mut().for_each(|at| *at += for_ms);
-        self.sessions.stood_still(for_ms);
+        self.sessions.record_stall(for_ms);
     }
 
     /// Runs periodic work and returns the writes to commit.
@@ -158,7 +158,7 @@ impl Cluster {
         let avoided: BTreeSet<DriveId> = full.map(|stats| stats.drive).chain(unwell).collect();
         changed |= self.rebuilds.tick(now_ms, &mut self.map, &|drive| avoided.contains(&drive));
         // If the map has just changed, the hosts' drive stats no longer match it.
-        changed |= !changed && self.even_out(now_ms);
+        changed |= !changed && self.rebalance(now_ms);
         if changed {
             placement::regroup(&mut self.map);
         }
@@ -172,7 +172,7 @@ impl Cluster {
 
     /// Runs a balancing pass if one is due and all live hosts have reported drive usage under the current map. Returns
     /// whether any slot moved.
-    fn even_out(&mut self, now_ms: u64) -> bool {
+    fn rebalance(&mut self, now_ms: u64) -> bool {
         let above_percent = self.map.settings.balance_above_percent;
         let mut up = self.map.hosts.iter().filter(|host| host.state == HostState::Up);
         if above_percent == 0
@@ -183,7 +183,7 @@ impl Cluster {
         }
         self.balance_at_ms = now_ms + BALANCE_EVERY_MS;
         let stats = self.drives.values().flatten().map(|stats| (stats.drive, stats)).collect();
-        balance::even_out(&mut self.map, &stats, above_percent) > 0
+        balance::rebalance(&mut self.map, &stats, above_percent) > 0
     }
 
     /// Handles a request. `is_host` says whether the caller authenticated as a storage host.
@@ -242,9 +242,9 @@ impl Cluster {
             | ClusterRequest::Form { .. }
             | ClusterRequest::Join { .. }
             | ClusterRequest::HostStats
-            | ClusterRequest::Scrub { .. } => {
-                Err(ClusterError::Invalid { reason: "a host answers this itself".into() })
-            }
+            | ClusterRequest::Scrub { .. } => Err(ClusterError::Invalid {
+                reason: "this request is served by each host, not the cluster group".into(),
+            }),
         }
     }
 
@@ -268,24 +268,22 @@ impl Cluster {
 
     fn configure(&mut self, settings: Settings, stores: &mut Batch) -> Result<ClusterReply, ClusterError> {
         if settings.rebuild_bytes_per_sec == 0 {
-            return Err(ClusterError::Invalid {
-                reason: "a rebuild rate of nothing would never end: give more".into(),
-            });
+            return Err(ClusterError::Invalid { reason: "the rebuild rate must be greater than 0".into() });
         }
         if settings.scrub_bytes_per_sec == 0 {
             return Err(ClusterError::Invalid {
-                reason: "a scrub of no bytes a second would never end: give more, or --scrub-every never".into(),
+                reason: "the scrub rate must be greater than 0; to disable scrubs, use --scrub-every never".into(),
             });
         }
         if settings.pack_bytes_per_sec == 0 {
             return Err(ClusterError::Invalid {
-                reason: "packing no bytes a second would never end: give more".into(),
+                reason: "the defragmentation (pack) rate must be greater than 0".into(),
             });
         }
-        if settings.spare_percent > MOST_SPARE_PERCENT {
+        if settings.spare_percent > MAX_SPARE_PERCENT {
             return Err(ClusterError::Invalid {
                 reason: format!(
-                    "{} % of each drive would be kept for what lost hosts had: give {MOST_SPARE_PERCENT} % at most",
+                    "cannot reserve {}% of each drive for rebuilds: the maximum is {MAX_SPARE_PERCENT}%",
                     settings.spare_percent
                 ),
             });
@@ -293,7 +291,7 @@ impl Cluster {
         if settings.balance_above_percent > 100 {
             return Err(ClusterError::Invalid {
                 reason: format!(
-                    "no drive is {} % emptier than another: give 1 to 100, or never",
+                    "invalid balance threshold {}%: use 1 to 100, or never",
                     settings.balance_above_percent
                 ),
             });
@@ -344,7 +342,7 @@ impl Cluster {
         self.map.filesystem(name).map(|fs| fs.id).ok_or_else(|| ClusterError::NoFilesystem {
             name: name.into(),
             have: match self.map.filesystems.as_slice() {
-                [] => "none, make one with 'forebay fs create'".into(),
+                [] => "none; create one with 'forebay fs create'".into(),
                 all => all.iter().map(|fs| fs.name.as_str()).collect::<Vec<_>>().join(", "),
             },
         })

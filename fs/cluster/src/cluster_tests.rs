@@ -120,7 +120,7 @@ fn acknowledged_changes_survive_a_crash() {
     assert_eq!(world.ask(1, ClusterRequest::TierCredentials { tier: id }), ClusterReply::Credentials(credentials));
     assert!(matches!(world.ask(1_000_000, ClusterRequest::RenewSession { session }), ClusterReply::Session { .. }));
     let ClusterReply::Session { session: second, .. } = world.ask(1_000_000, open) else { panic!() };
-    assert!(second > session, "a session id is never given twice");
+    assert!(second > session, "session ids are never reused");
 }
 
 /// A suspended virtual machine receives nothing, and must not expire sessions because of that.
@@ -132,7 +132,7 @@ fn leader_stall_does_not_count_against_timeouts() {
     let ClusterReply::Session { session, .. } = world.ask(0, open) else { panic!() };
     let up = world.cluster.map().hosts.clone();
     let now_ms = 10 * SESSION_TIMEOUT_MS;
-    world.cluster.stood_still(now_ms);
+    world.cluster.record_stall(now_ms);
     world.cluster.tick(now_ms);
     assert_eq!(world.cluster.map().hosts, up);
     let renewed = world.ask(now_ms, ClusterRequest::RenewSession { session });
@@ -159,7 +159,7 @@ fn unreachable_host_is_down_despite_heartbeats() {
     assert_eq!(pass(&mut world, 1000, &[2, 3, 4, 5]), [6]);
     let epoch = world.cluster.map().epoch;
     assert_eq!(pass(&mut world, 1500, &[2, 3, 4, 5]), [6]);
-    assert_eq!(world.cluster.map().epoch, epoch, "it does not come and go");
+    assert_eq!(world.cluster.map().epoch, epoch, "the state does not flap");
     pass(&mut world, 2000, &[5]);
     assert!(pass(&mut world, 2500, &[]).is_empty());
 }

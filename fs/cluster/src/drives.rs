@@ -35,7 +35,7 @@ impl Cluster {
                 None => new.push((uuid, capacity_bytes)),
                 Some(known) if known.host == id => {}
                 Some(known) => {
-                    let reason = format!("drive {uuid} of host {host} is {} of this cluster already", known.id);
+                    let reason = format!("drive {uuid} of host {host} is already in this cluster as {}", known.id);
                     return Err(ClusterError::Invalid { reason });
                 }
             }
@@ -68,7 +68,7 @@ impl Cluster {
         let others = self.map.drives.iter().filter(|drive| drive.id != id && self.map.drive_takes_new(drive.id));
         let hosts: BTreeSet<HostId> = others.map(|drive| drive.host).collect();
         if drain && geometry_for(self.map.geometry, hosts.len()).is_none() {
-            let reason = format!("without it {} hosts would be left to write to, which is too few", hosts.len());
+            let reason = format!("only {} hosts would be left for writes, which is too few", hosts.len());
             return Err(ClusterError::InUse { name: id.to_string(), reason });
         }
         let drive = self.map.drives.iter_mut().find(|drive| drive.id == id && drive.draining != drain);
@@ -175,7 +175,7 @@ impl Cluster {
             let loses = |index: u8| group.holders(index).any(|drive| drives.contains(&drive));
             let slots = (0..group.drives.len() as u8).filter(|index| loses(*index)).count();
             if slots > 1 {
-                return Some(format!("{} loses {slots} chunks of each stripe with it", group.id));
+                return Some(format!("{} would lose {slots} chunks of each stripe", group.id));
             }
             for (index, &drive) in group.drives.iter().enumerate() {
                 if loses(index as u8) {

@@ -68,7 +68,7 @@ impl World {
                 return;
             }
         }
-        panic!("the map does not come to rest");
+        panic!("the map does not converge");
     }
 
     /// Sends a heartbeat from every host, reporting working drives and the progress of moving slots.
@@ -132,14 +132,18 @@ fn added_drive_is_used_once_reported_working() {
     world.add("s1", 101).unwrap();
     let added = world.cluster.map.drive(DriveId(7)).unwrap().clone();
     assert_eq!((added.host, added.state, added.uuid), (HostId(1), DriveState::Failed, Uuid([101; 16])));
-    assert!(!world.writes_to(7), "nobody has opened it yet");
+    assert!(!world.writes_to(7), "its host has not opened it yet");
     let epoch = world.cluster.map.epoch;
     world.add("s1", 101).unwrap();
-    assert_eq!((world.cluster.map.drives.len(), world.cluster.map.epoch), (7, epoch), "asked twice, added once");
+    assert_eq!(
+        (world.cluster.map.drives.len(), world.cluster.map.epoch),
+        (7, epoch),
+        "a repeated request adds the drive once"
+    );
     world.pass();
     assert!(world.writes_to(7) && world.writes_to(1));
     let reason = world.add("s2", 101).unwrap_err();
-    assert!(reason.contains("drive-7 of this cluster already"), "{reason}");
+    assert!(reason.contains("already in this cluster as drive-7"), "{reason}");
     assert!(world.add("s9", 102).unwrap_err().contains("s9"));
 }
 
@@ -155,7 +159,7 @@ fn drained_drive_loses_its_slots_and_can_be_removed() {
     assert!(!world.writes_to(1) && world.writes_to(7));
     world.restored = false;
     world.pass();
-    assert_eq!(world.slots_of(1), 0, "its slots are the other drive's of its host");
+    assert_eq!(world.slots_of(1), 0, "its slots move to the host's other drive");
     let reason = world.ask(remove(false)).unwrap_err();
     assert!(reason.contains("1 chunks are on it") && reason.contains("wait until"), "{reason}");
     // Once its chunks are rebuilt elsewhere, the copies left on the drive do not matter.

@@ -5,7 +5,7 @@ use forebay_wire::cluster::{ClusterError, Formation, FormingHost};
 use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, DriveState, HostEntry, HostState, Settings, ShardEntry};
 
 use crate::placement;
-use crate::replicas::{self, Standing};
+use crate::replicas::{self, MembershipState};
 
 /// Validates `formation` and returns the new cluster's first map.
 pub fn form(formation: &Formation) -> Result<ClusterMap, ClusterError> {
@@ -48,7 +48,7 @@ pub fn form(formation: &Formation) -> Result<ClusterMap, ClusterError> {
         settings: Settings::default(),
     };
     placement::regroup(&mut map);
-    while let Some(change) = replicas::next_move(&map, &|_| Standing::Settled) {
+    while let Some(change) = replicas::next_move(&map, &|_| MembershipState::Settled) {
         change.apply(&mut map);
     }
     Ok(map)
@@ -71,11 +71,11 @@ fn replicas_of(n: u16, hosts: &[HostId], count: usize) -> Vec<HostId> {
 }
 
 /// Error message for a cluster with enough hosts for the code's stripes, but too few for equally safe metadata.
-fn too_few_for_names(hosts: usize, code: Geometry) -> String {
+fn too_few_for_metadata(hosts: usize, code: Geometry) -> String {
     let (needed, lost) = (replica_count(code), code.parity);
     let parity = hosts.saturating_sub(1) / 2;
     let narrower = match parity {
-        0 => "1+0, with which any loss is final".to_owned(),
+        0 => "1+0, which has no redundancy".to_owned(),
         _ => format!("{}+{parity}", hosts - parity),
     };
     format!(
@@ -98,7 +98,7 @@ fn check(formation: &Formation) -> Result<(), ClusterError> {
         ));
     }
     if hosts < replica_count(formation.geometry) {
-        return invalid(too_few_for_names(hosts, formation.geometry));
+        return invalid(too_few_for_metadata(hosts, formation.geometry));
     }
     if formation.shards == 0 || formation.shards > limits::MAX_SHARDS {
         return invalid(format!("{} metadata shards: choose from 1 to {}", formation.shards, limits::MAX_SHARDS));
@@ -128,7 +128,7 @@ pub(crate) fn check_name(what: &str, name: &str) -> Result<(), ClusterError> {
     }
     Err(ClusterError::Invalid {
         reason: format!(
-            "'{name}' cannot be the name of a {what}: use 1 to 63 letters, digits, '-', '_' and '.', \
+            "'{name}' is not a valid {what} name: use 1 to 63 letters, digits, '-', '_' and '.', \
              a letter or digit first"
         ),
     })

@@ -12,7 +12,7 @@ use forebay_types::{DeviceTimes, DriveId};
 use forebay_wire::chunk::DriveStats;
 use forebay_wire::map::{ClusterMap, DriveHealth};
 
-use crate::slow::{Opinion, seen, sorted};
+use crate::slow::{Verdict, seen, sorted};
 
 /// Window over which latencies are averaged, in milliseconds.
 const WINDOW_MS: u64 = 5_000;
@@ -29,17 +29,17 @@ const DAMAGE_MS: u64 = 3_600_000;
 
 /// Measurements and verdicts for one drive.
 #[derive(Debug, Default)]
-struct Known {
+struct DriveRecord {
     /// Timestamped samples of the cumulative I/O counters, oldest first.
     times: VecDeque<(u64, DeviceTimes)>,
-    opinions: [Opinion; MEASURES],
+    opinions: [Verdict; MEASURES],
     measured_ms: [u64; MEASURES],
     damaging: bool,
     /// Start of the current corruption window, and the corrupt-chunk counter at that time.
     counted_from: Option<(u64, u64)>,
 }
 
-impl Known {
+impl DriveRecord {
     fn note(&mut self, now_ms: u64, stats: &DriveStats) {
         // A host restart resets the counters. Some may already have passed their old values, so check them all.
         let counts = |times: &DeviceTimes| [times.writes, times.write_us, times.reads, times.read_us];
@@ -85,17 +85,17 @@ impl Known {
 /// Tracks the health of all drives.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
-    drives: BTreeMap<DriveId, Known>,
+    drives: BTreeMap<DriveId, DriveRecord>,
 }
 
 impl Health {
     /// Starts from the health recorded in the map.
     pub fn new(now_ms: u64, map: &ClusterMap) -> Self {
-        let known = |health| Known {
-            opinions: [Opinion::known(health == DriveHealth::Slow); MEASURES],
+        let known = |health| DriveRecord {
+            opinions: [Verdict::known(health == DriveHealth::Slow); MEASURES],
             measured_ms: [now_ms; MEASURES],
             damaging: health == DriveHealth::Damaging,
-            ..Known::default()
+            ..DriveRecord::default()
         };
         Self { drives: map.drives.iter().map(|drive| (drive.id, known(drive.health))).collect() }
     }
@@ -122,12 +122,12 @@ impl Health {
                 if mean.is_some() {
                     known.measured_ms[measure] = now_ms;
                 } else if known.measured_ms[measure] + TRY_AGAIN_MS <= now_ms {
-                    *opinion = Opinion::default();
+                    *opinion = Verdict::default();
                 }
             }
         }
         for entry in map.drives.iter_mut().filter(|entry| means.contains_key(&entry.id)) {
-            let health = self.drives.get(&entry.id).map_or(entry.health, Known::health);
+            let health = self.drives.get(&entry.id).map_or(entry.health, DriveRecord::health);
             changed |= entry.health != health;
             entry.health = health;
         }

@@ -10,7 +10,7 @@ use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, DriveState, HostEnt
 use crate::Cluster;
 use crate::form::{check_name, replica_count};
 use crate::placement::{geometry_for, regroup};
-use crate::replicas::{Standing, missing_hosts, next_move};
+use crate::replicas::{MembershipState, missing_hosts, next_move};
 
 /// Maximum number of Raft groups that change membership at once.
 pub(crate) const MOVES_AT_ONCE: usize = 2;
@@ -72,10 +72,10 @@ impl Cluster {
             return Err(ClusterError::Exists { what: "host".into(), name });
         }
         if let Some(other) = self.map.hosts.iter().find(|host| host.address == address) {
-            return invalid(format!("{address} is host {} of this cluster already", other.name));
+            return invalid(format!("{address} is already in this cluster as host {}", other.name));
         }
         if let Some((uuid, _)) = drives.iter().find(|(uuid, _)| self.map.drives.iter().any(|d| d.uuid == *uuid)) {
-            return invalid(format!("drive {uuid} of host {name} is in this cluster already"));
+            return invalid(format!("drive {uuid} of host {name} is already in this cluster"));
         }
         let id = self.ids.next_host();
         self.map.hosts.push(HostEntry { id, name, address, state: HostState::Down, draining: false, slow: false });
@@ -107,7 +107,7 @@ impl Cluster {
         if drain && geometry_for(self.map.geometry, up).is_none() {
             return Err(ClusterError::InUse {
                 name: name.into(),
-                reason: format!("without it {up} hosts would be left to write to, which is too few to write safely"),
+                reason: format!("only {up} hosts would be left for writes, which is too few to write safely"),
             });
         }
         let host = self.map.hosts.iter_mut().find(|host| host.id == id && host.draining != drain);
@@ -153,7 +153,7 @@ impl Cluster {
         if wanted > 0 {
             let next = match (host.draining, missing_hosts(&self.map)) {
                 (false, _) => drain.to_owned(),
-                (true, 0) => "they are still to be moved: wait".to_owned(),
+                (true, 0) => "wait until they have been moved".to_owned(),
                 (true, missing) => format!(
                     "no other host can take them, because metadata needs {} live hosts with {}: add {missing}",
                     replica_count(self.map.geometry),
@@ -165,7 +165,7 @@ impl Cluster {
         let leaders = self.leaders();
         for shard in &self.map.shards {
             if self.gone(&leaders, id, shard.id).is_none() {
-                return Some(format!("hosts of {} still count it as a member: wait", shard.id));
+                return Some(format!("it is still a member of the Raft group of {}: wait", shard.id));
             }
         }
         let left = self.replicas.get(&id).map_or(0, Vec::len);
@@ -195,19 +195,19 @@ impl Cluster {
     pub(crate) fn move_replicas(&mut self, now_ms: u64) -> bool {
         let leaders = self.leaders();
         let standing = |shard: ShardId| {
-            let Some((_, said)) = leaders.get(&shard) else { return Standing::Moving { members: Vec::new() } };
+            let Some((_, said)) = leaders.get(&shard) else { return MembershipState::Moving { members: Vec::new() } };
             let wanted: BTreeSet<HostId> = self.map.shards[usize::from(shard.0)].replicas.iter().copied().collect();
             match said.learners.is_empty() && wanted == said.voters.iter().copied().collect() {
-                true => Standing::Settled,
-                false => Standing::Moving { members: said.voters.clone() },
+                true => MembershipState::Settled,
+                false => MembershipState::Moving { members: said.voters.clone() },
             }
         };
-        let all: Vec<Standing> = self.map.shards.iter().map(|shard| standing(shard.id)).collect();
-        let moving = all.iter().filter(|standing| **standing != Standing::Settled).count();
+        let all: Vec<MembershipState> = self.map.shards.iter().map(|shard| standing(shard.id)).collect();
+        let moving = all.iter().filter(|standing| **standing != MembershipState::Settled).count();
         let seen = self.rebuilds.without_lost_hosts(now_ms, &self.map);
         let next = next_move(&seen, &|shard| match &all[usize::from(shard.0)] {
-            Standing::Settled if moving >= MOVES_AT_ONCE => {
-                Standing::Moving { members: self.map.shards[usize::from(shard.0)].replicas.clone() }
+            MembershipState::Settled if moving >= MOVES_AT_ONCE => {
+                MembershipState::Moving { members: self.map.shards[usize::from(shard.0)].replicas.clone() }
             }
             standing => standing.clone(),
         });

@@ -249,7 +249,7 @@ impl World {
                 return;
             }
         }
-        panic!("never comes to rest: {:?} {:?}", self.cluster.map.shards, self.groups);
+        panic!("does not converge: {:?} {:?}", self.cluster.map.shards, self.groups);
     }
 
     fn replicas_on(&self, n: u32) -> usize {
@@ -275,7 +275,7 @@ fn a_host_that_joins_gets_its_share_of_everything() {
     assert!(matches!(added, ClusterReply::Host { host: HostId(7), .. }), "{added:?}");
     world.dead.insert(HostId(7));
     world.settle();
-    assert_eq!(world.replicas_on(7), 0, "it has not been heard of yet");
+    assert_eq!(world.replicas_on(7), 0, "it has sent no heartbeat yet");
     let wide = |world: &World| {
         let on = world.cluster.groups_on(&world.cluster.drives_of(HostId(7))).filter(|group| group.writable).count();
         (on, world.cluster.map.groups.iter().filter(|group| group.writable).count())
@@ -296,12 +296,15 @@ fn a_host_that_joins_gets_its_share_of_everything() {
 fn drained_host_loses_its_replicas_and_slots() {
     let mut world = World::new(7, 8, CODE);
     assert!(matches!(world.drain(2, true), ClusterReply::Done { .. }));
-    assert!(world.refused(2, true).contains("still to be moved"));
+    assert!(world.refused(2, true).contains("until they have been moved"));
     world.settle();
     assert_eq!(world.replicas_on(2), 0);
     assert!(world.on[&HostId(2)].is_empty(), "erased");
     let map = &world.cluster.map;
-    assert!(world.cluster.groups_on(&world.cluster.drives_of(HostId(2))).next().is_none(), "its slots are others' now");
+    assert!(
+        world.cluster.groups_on(&world.cluster.drives_of(HostId(2))).next().is_none(),
+        "its slots have been reassigned"
+    );
     assert!(map.groups.iter().any(|group| group.writable && group.geometry == CODE));
     // A drain can be cancelled.
     world.drain(2, false);
@@ -322,7 +325,7 @@ fn replica_is_kept_until_live_members_know_of_removal() {
     }
     assert!(!world.groups[0].voters.contains(&leaves));
     assert_eq!(world.on[&leaves].len(), 1);
-    assert!(world.refused(leaves.0, true).contains("still count it"));
+    assert!(world.refused(leaves.0, true).contains("still a member"));
     // The cluster does not wait for a member that is down.
     world.dead.insert(behind);
     for _ in 0..10 {

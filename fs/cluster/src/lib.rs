@@ -6,11 +6,11 @@
 //!
 //! * [`placement`] lays out placement groups.
 //! * `rebuild` reassigns the slots of lost drives, and `balance` moves slots from fuller drives to emptier ones.
-//! * `need` orders rebuild work by urgency, and [`Pace`] limits its rate.
+//! * `urgency` orders rebuild work by urgency, and [`Throttle`] limits its rate.
 //! * `replicas` places metadata replicas.
-//! * [`Pulse`] collects a host's recent latencies. `slow` finds hosts that should not lead shards, and `health` finds
+//! * [`LatencyStats`] collects a host's recent latencies. `slow` finds hosts that should not lead shards, and `health` finds
 //!   drives that new stripes should avoid.
-//! * `room` checks whether one host's data could be rebuilt on the others.
+//! * `spare_capacity` checks whether one host's data could be rebuilt on the others.
 //!
 //! Invariants:
 //!
@@ -30,24 +30,24 @@ mod drives;
 mod form;
 mod health;
 mod hosts;
-mod need;
-mod pace;
+mod latency;
 pub mod placement;
-mod pulse;
 mod rebuild;
 mod records;
 mod replicas;
-mod room;
 mod sessions;
 mod slow;
+mod spare_capacity;
+mod throttle;
 mod tiers;
+mod urgency;
 
 pub use cluster::{Cluster, HOST_TIMEOUT_MS, Outcome};
 pub use form::{form, replica_count};
-pub use need::{Need, Work, by_need, in_order, spare};
-pub use pace::Pace;
-pub use pulse::Pulse;
+pub use latency::LatencyStats;
 pub use records::Table;
-pub use replicas::{metadata_is_whole, missing_hosts};
-pub use room::{NoRoom, no_room};
+pub use replicas::{metadata_is_fully_replicated, missing_hosts};
 pub use sessions::SESSION_TIMEOUT_MS;
+pub use spare_capacity::{RebuildShortfall, no_room};
+pub use throttle::Throttle;
+pub use urgency::{GroupUrgency, Work, groups_by_urgency, spare, work_by_urgency};

@@ -107,7 +107,7 @@ fn new_host_triggers_a_new_even_layout() {
         let like = map.drives[0].clone();
         map.drives.push(forebay_wire::map::DriveEntry { id: DriveId(drive), host: HostId(7), ..like });
     }
-    assert!(!regroup(&mut map), "it has not been heard of");
+    assert!(!regroup(&mut map), "it has not reported yet");
     map.hosts[6].state = HostState::Up;
     assert!(regroup(&mut map));
     check(&map);

@@ -34,7 +34,7 @@ fn check(before: &ClusterMap, after: &ClusterMap, lost: &BTreeSet<DriveId>) {
             }
             assert!(lost.contains(was), "{was} was not lost and lost slot {index} of {}", old.id);
             assert!(after.drive_takes_new(*is) && !lost.contains(is), "{is} cannot take a slot");
-            let slot = new.moving(index).expect("what it was before is remembered");
+            let slot = new.moving(index).expect("the previous holder is recorded");
             assert_eq!(slot.since, before.epoch.next());
             // No holder is dropped: any drive that may have had chunks of the slot may still have them.
             let holders: BTreeSet<DriveId> = new.holders(index).collect();
@@ -144,7 +144,7 @@ fn move_ends_when_all_shards_confirm_the_latest_drive() {
     // A new shard leader starts over, but completed slots stay complete.
     say(&mut rebuilds, &map, &slot, 0..4, false);
     assert_eq!(rebuilds.status(2000, &map).slots.iter().filter(|slot| slot.whole).count(), 3);
-    assert_eq!(rebuilds.restored_bytes, 200, "what is said twice counts once");
+    assert_eq!(rebuilds.restored_bytes, 200, "a repeated report counts once");
     // The new drive is lost too, so the reports about it no longer count.
     let second = map.group(pg).unwrap().drives[usize::from(slot.index)];
     map.hosts.iter_mut().find(|host| host.id.0 == second.0).unwrap().draining = true;
@@ -213,7 +213,7 @@ fn stalled_move_is_redirected_or_reverted() {
         assert!(!rebuilds.tick(round * STALLED_AFTER_MS / 2, &mut map, &|drive| full.contains(&drive)));
     }
     let mut now_ms = 10 * STALLED_AFTER_MS;
-    assert!(!rebuilds.tick(now_ms, &mut map, &|_| false), "there is room, it must be something else");
+    assert!(!rebuilds.tick(now_ms, &mut map, &|_| false), "there is free space, so the cause is different");
     assert!(rebuilds.tick(now_ms, &mut map, &|drive| full.contains(&drive)));
     map.epoch = map.epoch.next();
     let second = now(&map);

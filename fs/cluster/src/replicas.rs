@@ -18,7 +18,7 @@ use crate::form::replica_count;
 
 /// Whether a shard's Raft group matches the map.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Standing {
+pub(crate) enum MembershipState {
     /// The group's members match the map.
     Settled,
     /// The group is changing membership, or its leader has not reported.
@@ -46,7 +46,7 @@ impl Move {
 
 /// Whether every shard has all its replicas on live hosts, and all of them are voters of its Raft group.
 #[must_use]
-pub fn metadata_is_whole(status: &ClusterStatus) -> bool {
+pub fn metadata_is_fully_replicated(status: &ClusterStatus) -> bool {
     let map = &status.map;
     let count = replica_count(map.geometry);
     map.shards.iter().all(|shard| {
@@ -109,20 +109,20 @@ fn takes(map: &ClusterMap, host: HostId) -> bool {
 }
 
 /// Returns the next change of the map, or `None` if no move is needed or currently possible.
-pub(crate) fn next_move(map: &ClusterMap, standing: &dyn Fn(ShardId) -> Standing) -> Option<Move> {
+pub(crate) fn next_move(map: &ClusterMap, standing: &dyn Fn(ShardId) -> MembershipState) -> Option<Move> {
     let loads = Loads::of(map);
-    let mended = map.shards.iter().find_map(|shard| mend(map, &loads, shard, &standing(shard.id)));
-    mended.or_else(|| balance(map, &loads, standing)).or_else(|| balance_leads(map, &loads))
+    let mended = map.shards.iter().find_map(|shard| repair_move(map, &loads, shard, &standing(shard.id)));
+    mended.or_else(|| balance(map, &loads, standing)).or_else(|| balance_leaders(map, &loads))
 }
 
 /// Returns a move for a shard that has too few replicas, or has one on a host that should have none.
-fn mend(map: &ClusterMap, loads: &Loads, shard: &ShardEntry, standing: &Standing) -> Option<Move> {
+fn repair_move(map: &ClusterMap, loads: &Loads, shard: &ShardEntry, standing: &MembershipState) -> Option<Move> {
     let stays = |host: &HostId| {
         let entry = map.host(*host);
         match standing {
-            Standing::Settled => entry.is_some_and(|entry| !entry.draining),
+            MembershipState::Settled => entry.is_some_and(|entry| !entry.draining),
             // Leave a change in progress alone, unless a new host failed or began draining before it became a voter.
-            Standing::Moving { members } => {
+            MembershipState::Moving { members } => {
                 members.is_empty()
                     || members.contains(host)
                     || entry.is_some_and(|entry| entry.state == HostState::Up && !entry.draining)
@@ -131,7 +131,7 @@ fn mend(map: &ClusterMap, loads: &Loads, shard: &ShardEntry, standing: &Standing
     };
     let mut replicas: Vec<HostId> = shard.replicas.iter().copied().filter(stays).collect();
     let missing = replica_count(map.geometry).saturating_sub(replicas.len());
-    if missing == 0 || *standing != Standing::Settled && replicas.len() == shard.replicas.len() {
+    if missing == 0 || *standing != MembershipState::Settled && replicas.len() == shard.replicas.len() {
         return None;
     }
     let mut free: Vec<HostId> = loads.replicas.keys().copied().collect();
@@ -145,7 +145,7 @@ fn mend(map: &ClusterMap, loads: &Loads, shard: &ShardEntry, standing: &Standing
 }
 
 /// Moves one replica from the host with the most replicas to the host with the fewest.
-fn balance(map: &ClusterMap, loads: &Loads, standing: &dyn Fn(ShardId) -> Standing) -> Option<Move> {
+fn balance(map: &ClusterMap, loads: &Loads, standing: &dyn Fn(ShardId) -> MembershipState) -> Option<Move> {
     let (least, few) = loads
         .replicas
         .iter()
@@ -157,7 +157,7 @@ fn balance(map: &ClusterMap, loads: &Loads, standing: &dyn Fn(ShardId) -> Standi
     crowded.sort_by_key(|(host, count)| (std::cmp::Reverse(*count), *host));
     for (most, _) in crowded {
         let there = map.shards.iter().filter(|s| s.replicas.contains(&most) && !s.replicas.contains(&least));
-        let movable = there.filter(|shard| standing(shard.id) == Standing::Settled);
+        let movable = there.filter(|shard| standing(shard.id) == MembershipState::Settled);
         // Callers look for the leader in list order, so replacing a late entry is least disruptive.
         let place = |shard: &ShardEntry| shard.replicas.iter().position(|host| *host == most);
         if let Some(shard) = movable.min_by_key(|shard| (std::cmp::Reverse(place(shard)), shard.id)) {
@@ -169,7 +169,7 @@ fn balance(map: &ClusterMap, loads: &Loads, standing: &dyn Fn(ShardId) -> Standi
 }
 
 /// Changes one shard's preferred leader to even out leadership. No state is transferred.
-fn balance_leads(map: &ClusterMap, loads: &Loads) -> Option<Move> {
+fn balance_leaders(map: &ClusterMap, loads: &Loads) -> Option<Move> {
     let few = |host: HostId| loads.leads.get(&host).copied();
     let better = |shard: &ShardEntry| {
         let now = few(*shard.replicas.first()?)?;

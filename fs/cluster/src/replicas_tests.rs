@@ -23,8 +23,8 @@ fn formed(hosts: u32, shards: u16, parity: u8) -> ClusterMap {
     .unwrap()
 }
 
-fn settled(_: ShardId) -> Standing {
-    Standing::Settled
+fn settled(_: ShardId) -> MembershipState {
+    MembershipState::Settled
 }
 
 /// Applies moves until none is left. Each must change one shard, and only one of its hosts unless the replica count
@@ -56,7 +56,7 @@ fn check_even(map: &ClusterMap) -> Result<(), TestCaseError> {
     let loads = Loads::of(map);
     let count = replica_count(map.geometry);
     for shard in &map.shards {
-        prop_assert_eq!(shard.replicas.len(), count, "never fewer, whoever is drained");
+        prop_assert_eq!(shard.replicas.len(), count, "draining never reduces the replica count");
         // Draining hosts keep the replicas that no other host can take.
         let kept = shard.replicas.iter().filter(|host| map.host(**host).unwrap().draining).count();
         prop_assert_eq!(kept, count.saturating_sub(loads.replicas.len()), "{:?}", shard);
@@ -141,9 +141,10 @@ fn down_hosts_get_no_replicas_and_groups_never_shrink() {
 fn changing_groups_are_left_alone() {
     let mut map = formed(4, 2, 1);
     map.hosts[0].draining = true;
-    let moving = |shard: ShardId| Standing::Moving { members: map.shards[usize::from(shard.0)].replicas.clone() };
+    let moving =
+        |shard: ShardId| MembershipState::Moving { members: map.shards[usize::from(shard.0)].replicas.clone() };
     assert_eq!(next_move(&map, &moving), None);
-    let unknown = |_: ShardId| Standing::Moving { members: Vec::new() };
+    let unknown = |_: ShardId| MembershipState::Moving { members: Vec::new() };
     assert_eq!(next_move(&map, &unknown), None);
 }
 
@@ -156,10 +157,10 @@ fn host_that_fails_before_catching_up_is_replaced() {
     map.shards[0].replicas[0] = outside[0];
     map.hosts.iter_mut().find(|host| host.id == outside[0]).unwrap().state = HostState::Down;
     let members = replicas.clone();
-    let next = next_move(&map, &|_| Standing::Moving { members: members.clone() }).unwrap();
+    let next = next_move(&map, &|_| MembershipState::Moving { members: members.clone() }).unwrap();
     assert!(!next.replicas.contains(&outside[0]) && next.replicas.len() == 3, "{next:?}");
     // A failed voter is not replaced; it may come back.
     map.shards[0].replicas = replicas.clone();
     map.hosts.iter_mut().find(|host| host.id == replicas[1]).unwrap().state = HostState::Down;
-    assert_eq!(next_move(&map, &|_| Standing::Moving { members: members.clone() }), None);
+    assert_eq!(next_move(&map, &|_| MembershipState::Moving { members: members.clone() }), None);
 }

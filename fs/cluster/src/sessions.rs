@@ -81,7 +81,7 @@ impl Sessions {
     }
 
     /// Extends every session by `for_ms`, during which this host was stalled and could accept no renewals.
-    pub fn stood_still(&mut self, for_ms: u64) {
+    pub fn record_stall(&mut self, for_ms: u64) {
         self.live.values_mut().for_each(|session| session.renewed_ms += for_ms);
     }
 

@@ -3,7 +3,7 @@
 //! Two metrics are judged separately: the flush latency of a host's metadata store, which it reports itself, and its
 //! reply latency, which other hosts report. A host becomes slow when either has been [`FACTOR`] times the others'
 //! median, and above an absolute floor, for [`SLOW_AFTER_MS`] continuously. It recovers when both have been near the
-//! median for [`WELL_AFTER_MS`]. Between the thresholds, or without measurements, the verdict stays, so leadership does
+//! median for [`HEALTHY_AFTER_MS`]. Between the thresholds, or without measurements, the verdict stays, so leadership does
 //! not flap. At most half of the live hosts are marked slow, because some hosts have to lead.
 //!
 //! A host that most others cannot reach is *cut off*, even if the cluster group receives its heartbeats.
@@ -17,7 +17,7 @@ use forebay_wire::map::{ClusterMap, HostState};
 /// A latency of at least this multiple of the median is slow.
 const FACTOR: u64 = 5;
 /// A latency of at most this multiple of the median is healthy.
-const WELL_FACTOR: u64 = 2;
+const HEALTHY_FACTOR: u64 = 2;
 /// Minimum latency of a slow host for each metric, in microseconds. Less than half of this is always healthy.
 const FLOORS_US: [u64; MEASURES] = [50_000, 30_000];
 /// Number of metrics: flush latency and reply latency.
@@ -25,24 +25,24 @@ const MEASURES: usize = 2;
 /// Milliseconds of continuously high latency after which a host is marked slow.
 pub(crate) const SLOW_AFTER_MS: u64 = 5_000;
 /// Milliseconds of continuously normal latency after which a slow host recovers.
-pub(crate) const WELL_AFTER_MS: u64 = 30_000;
+pub(crate) const HEALTHY_AFTER_MS: u64 = 30_000;
 
 /// The latencies in a host's last heartbeat.
 #[derive(Debug, Default)]
-struct Said {
+struct ReportedLatencies {
     flush_us: u32,
     answers_us: Vec<(HostId, u32)>,
 }
 
 /// The verdict on one metric of a host or drive, with hysteresis.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Opinion {
+pub(crate) struct Verdict {
     pub slow: bool,
     /// Since when the measurements have contradicted the verdict.
     otherwise_since_ms: Option<u64>,
 }
 
-impl Opinion {
+impl Verdict {
     /// Starts with a given verdict, such as the one recorded in the map.
     pub fn known(slow: bool) -> Self {
         Self { slow, otherwise_since_ms: None }
@@ -55,7 +55,7 @@ impl Opinion {
             return;
         };
         let since = *self.otherwise_since_ms.get_or_insert(now_ms);
-        let enough = if slow { SLOW_AFTER_MS } else { WELL_AFTER_MS };
+        let enough = if slow { SLOW_AFTER_MS } else { HEALTHY_AFTER_MS };
         if now_ms.saturating_sub(since) >= enough {
             *self = Self::known(slow);
         }
@@ -65,20 +65,20 @@ impl Opinion {
 /// Tracks the reported latencies and the verdicts of all hosts.
 #[derive(Debug, Default)]
 pub(crate) struct Detector {
-    said: BTreeMap<HostId, Said>,
-    opinions: BTreeMap<HostId, [Opinion; MEASURES]>,
+    said: BTreeMap<HostId, ReportedLatencies>,
+    opinions: BTreeMap<HostId, [Verdict; MEASURES]>,
 }
 
 impl Detector {
     /// Starts from the verdicts recorded in the map.
     pub fn new(map: &ClusterMap) -> Self {
-        let opinions = map.hosts.iter().map(|host| (host.id, [Opinion::known(host.slow); MEASURES])).collect();
+        let opinions = map.hosts.iter().map(|host| (host.id, [Verdict::known(host.slow); MEASURES])).collect();
         Self { said: BTreeMap::new(), opinions }
     }
 
     /// Records the latencies from a host's heartbeat.
     pub fn note(&mut self, host: HostId, flush_us: u32, answers_us: Vec<(HostId, u32)>) {
-        self.said.insert(host, Said { flush_us, answers_us });
+        self.said.insert(host, ReportedLatencies { flush_us, answers_us });
     }
 
     /// Drops the state of a removed host.
@@ -164,7 +164,7 @@ pub(crate) fn seen(mine: u64, all: &[u64], floor: u64) -> Option<bool> {
     let usual = *all.get(if middle < at { middle } else { middle + 1 })?;
     if mine >= floor && mine >= usual.saturating_mul(FACTOR) {
         Some(true)
-    } else if mine < floor / 2 || mine <= usual.saturating_mul(WELL_FACTOR) {
+    } else if mine < floor / 2 || mine <= usual.saturating_mul(HEALTHY_FACTOR) {
         Some(false)
     } else {
         None

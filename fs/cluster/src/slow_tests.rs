@@ -57,7 +57,7 @@ fn slow_host_is_marked_once_and_cleared_once() {
     for slow in [(400_000, 1_000), (4_000, 90_000), (0, 90_000)] {
         let mut world = World::new(4);
         let sick = [USUAL, USUAL, slow, USUAL];
-        assert_eq!((0..9).filter(|_| world.pass(&sick)).count(), 0, "a hiccup is no illness");
+        assert_eq!((0..9).filter(|_| world.pass(&sick)).count(), 0, "a brief latency spike does not mark a host slow");
         assert_eq!((0..100).filter(|_| world.pass(&sick)).count(), 1);
         assert_eq!(world.slow(), [3]);
         assert_eq!((0..55).filter(|_| world.pass(&[USUAL; 4])).count(), 0);
@@ -134,7 +134,7 @@ proptest! {
             let after = world.slow();
             for host in 1..=4 {
                 if before.contains(&host) != after.contains(&host) {
-                    let wait = if after.contains(&host) { SLOW_AFTER_MS } else { WELL_AFTER_MS };
+                    let wait = if after.contains(&host) { SLOW_AFTER_MS } else { HEALTHY_AFTER_MS };
                     prop_assert!(last.get(&host).is_none_or(|at| world.now_ms - at >= wait));
                     last.insert(host, world.now_ms);
                 }

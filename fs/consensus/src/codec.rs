@@ -67,7 +67,7 @@ pub(crate) fn change_of(entry: &Entry) -> MembersChange {
 }
 
 fn encode_change(members: MembersChange) -> Vec<u8> {
-    change(members).write_to_bytes().expect("a change of two fields has an encoding")
+    change(members).write_to_bytes().expect("a membership change can always be encoded")
 }
 
 pub(crate) fn entry_out(entry: Entry) -> RaftEntry {

@@ -21,9 +21,9 @@ const TURN_TICKS: u32 = 3;
 /// them.
 const TURN_LAST: u32 = 4;
 /// Range of the random jitter added to an election timeout, in ticks.
-const TURN_DICE: u32 = 2;
+const JITTER_TICKS: u32 = 2;
 /// Maximum election timeout.
-const ELECTION_TICKS_MOST: u32 = ELECTION_TICKS + 1 + TURN_LAST * TURN_TICKS + TURN_DICE;
+const MAX_ELECTION_TICKS: u32 = ELECTION_TICKS + 1 + TURN_LAST * TURN_TICKS + JITTER_TICKS;
 /// Ticks between the leader's heartbeats. Leadership confirmations ([`Group::confirm`]) also act as heartbeats.
 const HEARTBEAT_TICKS: usize = 4;
 /// Maximum bytes of entries per message.
@@ -79,7 +79,7 @@ pub struct Outcome {
 
 /// The Raft status of a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Standing {
+pub struct RaftStatus {
     /// The current term.
     pub term: u64,
     /// The leader, if known.
@@ -171,7 +171,7 @@ impl<K: Kv> Group<K> {
             id: codec::id(me),
             election_tick: ELECTION_TICKS as usize,
             min_election_tick: ELECTION_TICKS as usize,
-            max_election_tick: ELECTION_TICKS_MOST as usize,
+            max_election_tick: MAX_ELECTION_TICKS as usize,
             heartbeat_tick: HEARTBEAT_TICKS,
             applied: applied.index,
             max_size_per_msg: MESSAGE_BYTES,
@@ -212,10 +212,10 @@ impl<K: Kv> Group<K> {
 
     /// Returns the replica's Raft status.
     #[must_use]
-    pub fn standing(&self) -> Standing {
+    pub fn raft_status(&self) -> RaftStatus {
         let raft = &self.raw.raft;
         let leads = raft.state == StateRole::Leader;
-        Standing {
+        RaftStatus {
             term: raft.term,
             leader: (raft.leader_id != 0).then(|| codec::host(raft.leader_id)),
             leads,
@@ -273,16 +273,16 @@ impl<K: Kv> Group<K> {
         }
     }
 
-    /// Advances time by one tick. `dice(n)` must return a random number below `n`.
-    pub fn tick(&mut self, dice: &mut dyn FnMut(u32) -> u32) {
-        self.draw(dice);
+    /// Advances time by one tick. `rng(n)` must return a random number below `n`.
+    pub fn tick(&mut self, rng: &mut dyn FnMut(u32) -> u32) {
+        self.draw(rng);
         self.quiet = self.quiet.saturating_sub(1);
         self.ticks = self.ticks.wrapping_add(1);
         if self.raw.store().is_whole() {
             self.raw.tick();
         }
-        self.give_up_handing_over();
-        self.draw(dice);
+        self.abort_transfer();
+        self.draw(rng);
         let unled = self.raw.raft.leader_id == 0 && self.raw.raft.term == FIRST.term;
         if self.first_leader && unled && self.ticks.is_multiple_of(FIRST_ELECTION_TICKS) {
             // Fails only if this replica is not a voter.
@@ -296,7 +296,7 @@ impl<K: Kv> Group<K> {
 
     /// Sets the election timeout. The `raft` crate randomizes it with its own generator, so this overrides it wherever
     /// the crate may have done so.
-    fn draw(&mut self, dice: &mut dyn FnMut(u32) -> u32) {
+    fn draw(&mut self, rng: &mut dyn FnMut(u32) -> u32) {
         let raft = &self.raw.raft;
         let now = (raft.term, raft.state, raft.leader_id);
         if now != self.drawn_for {
@@ -305,7 +305,7 @@ impl<K: Kv> Group<K> {
                 self.last_leader = raft.leader_id;
             }
             // One extra tick: the followers that heard the leader last would still refuse to vote.
-            self.timeout = ELECTION_TICKS + 1 + self.turn().min(TURN_LAST) * TURN_TICKS + dice(TURN_DICE);
+            self.timeout = ELECTION_TICKS + 1 + self.turn().min(TURN_LAST) * TURN_TICKS + rng(JITTER_TICKS);
         }
         self.raw.raft.set_randomized_election_timeout(self.timeout as usize);
     }
@@ -331,7 +331,7 @@ impl<K: Kv> Group<K> {
     }
 
     /// Records that a follower is still fetching a snapshot, which restarts its timeout.
-    pub fn fetch_goes_on(&mut self, from: HostId) {
+    pub fn record_fetch_progress(&mut self, from: HostId) {
         for (id, age) in &mut self.fetching {
             if *id == codec::id(from) {
                 *age = 0;
@@ -372,7 +372,7 @@ impl<K: Kv> Group<K> {
     /// Abandons a leadership transfer that has timed out. The target could still take over, so the current term is
     /// unusable and this replica campaigns for a new one. Voters need not wait for the leader lease to expire, because
     /// it was this replica's own.
-    fn give_up_handing_over(&mut self) {
+    fn abort_transfer(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.state != StateRole::Leader || self.handed_over != Some(raft.term) {
             return;
@@ -417,12 +417,12 @@ impl<K: Kv> Group<K> {
     /// Whether [`Self::collect`] has work to do.
     #[must_use]
     pub fn has_ready(&self) -> bool {
-        self.raw.has_ready() || self.hands_out()
+        self.raw.has_ready() || self.should_apply_now()
     }
 
     /// Whether the committed entries should be applied now. A follower waits for more: applying a batch is cheaper than
     /// applying entries one by one between messages that the leader is waiting for.
-    fn hands_out(&self) -> bool {
+    fn should_apply_now(&self) -> bool {
         let leads = self.raw.raft.state == StateRole::Leader;
         !self.gathered.is_empty() && (leads || self.due || self.gathered_bytes >= GATHERED_BYTES)
     }
@@ -430,7 +430,7 @@ impl<K: Kv> Group<K> {
     /// Adds pending writes to `batch`, and adds the messages that may be sent before those writes to `out`. Returns
     /// whether the batch must be flushed. Call [`Self::persisted`] once it is written.
     pub fn collect(&mut self, batch: &mut Batch, out: &mut Outcome) -> bool {
-        assert!(self.collected.is_none(), "what was collected before has not been written yet");
+        assert!(self.collected.is_none(), "the previously collected batch has not been persisted");
         let mut ready = self.raw.ready();
         self.send(ready.take_messages(), out);
         let log = self.raw.mut_store();
@@ -464,7 +464,7 @@ impl<K: Kv> Group<K> {
         let mut light = self.raw.advance_append(ready);
         self.send(light.take_messages(), out);
         self.gather(light.take_committed_entries());
-        if self.hands_out() {
+        if self.should_apply_now() {
             self.commit(out);
         }
     }

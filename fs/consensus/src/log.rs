@@ -50,7 +50,7 @@ pub enum ConsensusError {
         reason: String,
     },
     /// The `raft` crate returned a fatal error.
-    #[error("consensus on {shard} cannot go on: {reason}")]
+    #[error("Raft group of {shard} failed: {reason}")]
     Raft {
         /// The group's shard.
         shard: ShardId,

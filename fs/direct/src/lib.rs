@@ -9,7 +9,7 @@
 #[allow(unsafe_code, reason = "the pool maps its own memory")]
 mod arena;
 mod buffer;
-#[allow(unsafe_code, reason = "the allocator is told how to work by its own function")]
+#[allow(unsafe_code, reason = "mallopt configures the allocator")]
 mod heap;
 mod pool;
 mod sizing;

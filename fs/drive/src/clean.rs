@@ -60,7 +60,7 @@ impl DriveCore {
         let layout = self.space.layout;
         let worth =
             if self.parked.is_empty() { u64::from(layout.segment_bytes / 8) } else { u64::from(RECORD_MAX_BYTES) };
-        let room = self.space.room_to_move();
+        let room = self.space.guaranteed_free_bytes();
         let can_go = |segment: &Segment| {
             let (can_move, needed) = (segment.unapplied == 0 && !segment.immovable, segment.needed_bytes());
             segment.state == State::Sealed && can_move && needed > 0 && needed <= room

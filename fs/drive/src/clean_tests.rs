@@ -15,9 +15,9 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 const SEGMENTS: u64 = 2048;
 static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
 
-struct Dice(u64);
+struct TestRng(u64);
 
-impl Dice {
+impl TestRng {
     fn below(&mut self, sides: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -27,13 +27,13 @@ impl Dice {
 }
 
 /// A drive whose device completes all I/O at once and stores nothing.
-struct Hollow {
+struct NullDrive {
     core: DriveCore,
     last: u64,
     refused: u64,
 }
 
-impl Hollow {
+impl NullDrive {
     fn new(segments: u64) -> Self {
         let (layout, drive) = (Layout::new((segments + 1) * SEGMENT_BYTES, SEGMENT_BYTES).unwrap(), Uuid([1; 16]));
         let (mut scan, mut heads) = (Scan::new(layout, drive, false), Recovered::first_headers(layout, drive));
@@ -92,15 +92,15 @@ struct Load {
 impl Load {
     /// Returns the bytes copied per byte written, in the steady state.
     fn copied(self) -> f64 {
-        let (mut drive, mut dice) = (Hollow::new(SEGMENTS), Dice(0x1234_5678_9abc_def1));
+        let (mut drive, mut rng) = (NullDrive::new(SEGMENTS), TestRng(0x1234_5678_9abc_def1));
         let record = (BLOCK + CHUNK_BYTES) as u64;
         let room = (drive.core.stats().capacity_bytes / record) as usize * self.full / 100;
         let (mut whole, mut live, mut sequence) = (VecDeque::<Vec<ChunkKey>>::new(), 0, 0);
-        let begin = |dice: &mut Dice| {
+        let begin = |rng: &mut TestRng| {
             let (least, most) = self.sizes;
-            (ShardId(dice.below(64) as u16), least + dice.below(most - least + 1), Vec::new())
+            (ShardId(rng.below(64) as u16), least + rng.below(most - least + 1), Vec::new())
         };
-        let mut begun: Vec<(ShardId, usize, Vec<ChunkKey>)> = (0..self.at_once).map(|_| begin(&mut dice)).collect();
+        let mut begun: Vec<(ShardId, usize, Vec<ChunkKey>)> = (0..self.at_once).map(|_| begin(&mut rng)).collect();
         let mut before = (0, 0);
         for n in 0..room * 6 {
             if n == room * 3 {
@@ -109,13 +109,13 @@ impl Load {
             }
             while live >= room {
                 let young = whole.len() / 10;
-                let from = if young > 0 && dice.below(10) < self.young { whole.len() - young } else { 0 };
-                let at = from + dice.below(whole.len() - from);
+                let from = if young > 0 && rng.below(10) < self.young { whole.len() - young } else { 0 };
+                let at = from + rng.below(whole.len() - from);
                 let gone = whole.remove(at).unwrap();
                 live -= gone.len();
                 drive.delete(gone);
             }
-            let which = dice.below(begun.len());
+            let which = rng.below(begun.len());
             let (shard, size, chunks) = &mut begun[which];
             sequence += 1;
             let key = (StripeId::new(PgId(1), *shard, self.class, sequence), 0);
@@ -123,7 +123,7 @@ impl Load {
             chunks.push(key);
             live += 1;
             if chunks.len() >= *size {
-                let (_, _, chunks) = std::mem::replace(&mut begun[which], begin(&mut dice));
+                let (_, _, chunks) = std::mem::replace(&mut begun[which], begin(&mut rng));
                 whole.push_back(chunks);
             }
         }
@@ -166,18 +166,18 @@ fn random_deletion_costs_the_analytic_bound() {
 
 #[test]
 fn full_large_drive_accepts_deletes() {
-    let (mut drive, mut dice, mut held, mut last) = (Hollow::new(256), Dice(7), Vec::new(), 0);
+    let (mut drive, mut rng, mut held, mut last) = (NullDrive::new(256), TestRng(7), Vec::new(), 0);
     for round in 0..2_000 {
         while drive.refused == 0 {
             last += 1;
-            let class = LifetimeClass::ALL[dice.below(3)];
-            let key = (StripeId::new(PgId(1), ShardId(dice.below(64) as u16), class, last), 0);
+            let class = LifetimeClass::ALL[rng.below(3)];
+            let key = (StripeId::new(PgId(1), ShardId(rng.below(64) as u16), class, last), 0);
             drive.put(key);
             held.push(key);
         }
         held.pop();
         drive.refused = 0;
-        let gone = (0..3).map(|_| held.swap_remove(dice.below(held.len()))).collect();
+        let gone = (0..3).map(|_| held.swap_remove(rng.below(held.len()))).collect();
         drive.delete(gone);
         assert_eq!(drive.refused, 0, "nothing can be deleted in round {round}: {:?}", drive.core.stats());
     }

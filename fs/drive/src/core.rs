@@ -15,7 +15,7 @@ use crate::record::{
     fingerprint,
 };
 use crate::row::Tail;
-use crate::segment_scan::Found;
+use crate::segment_scan::ScannedRecord;
 use crate::space::{Origin, Place, Privilege, Space, State};
 
 /// Identifies a caller's request; returned in [`Effect::Done`] or [`Effect::Read`].
@@ -412,11 +412,11 @@ impl DriveCore {
             self.write_segment_header(segment, generation, SegmentUse::Used(stream), effects);
             self.pending.push_back((generation, Pending::Opened));
         }
-        let (sequence, durable) = (self.next(), self.durable_to_tell());
+        let (sequence, durable) = (self.next(), self.reportable_durable());
         let generation = self.space.get(segment).generation;
         let record = Record { segment, offset, generation, sequence, durable, kind };
         let head = record.encode();
-        self.space.get(segment).note(&Found::new(record), Tail::of(offset, &head));
+        self.space.get(segment).note(&ScannedRecord::new(record), Tail::of(offset, &head));
         effects.push(Effect::Write { number: sequence, segment, offset, head, payload });
         sequence
     }
@@ -429,12 +429,12 @@ impl DriveCore {
         effects: &mut Vec<Effect>,
     ) {
         let head =
-            SegmentHeader { segment, used, generation, durable: self.durable_to_tell(), drive: self.drive }.encode();
+            SegmentHeader { segment, used, generation, durable: self.reportable_durable(), drive: self.drive }.encode();
         debug_assert_eq!(head.len(), SEGMENT_HEAD_BYTES);
         effects.push(Effect::Write { number: generation, segment, offset: 0, head, payload: Bytes::new() });
     }
 
-    fn durable_to_tell(&self) -> u64 {
+    fn reportable_durable(&self) -> u64 {
         let (covered, before) = self.covered;
         if self.durable >= covered { self.durable } else { before }
     }

@@ -168,7 +168,7 @@ impl DriveCore {
     /// Releases a segment once its free header is durable. Its old contents are never read again.
     fn freed(&mut self, segment: u32, effects: &mut Vec<Effect>) {
         let old = std::mem::replace(self.space.get(segment), Segment::FREE);
-        assert_eq!(old.state, State::Freeing, "segment {segment} was declared free by nobody");
+        assert_eq!(old.state, State::Freeing, "segment {segment} was freed without being declared free");
         self.space.freeing -= 1;
         self.space.free.push_back(segment);
         for key in old.keys {
@@ -200,7 +200,7 @@ impl DriveCore {
             *bytes += entry.record_bytes();
         }
         for (key, dead) in &self.index.dead {
-            assert!(!dead.copies.is_empty(), "{key:?} is remembered as dead and has no record");
+            assert!(!dead.copies.is_empty(), "{key:?} is marked dead but has no record");
             if let Some((segment, _)) = dead.tombstone {
                 tombstones[segment as usize] += 1;
             }

@@ -25,7 +25,7 @@ const SEGMENTS_WANTED: u64 = 64;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LayoutError {
     /// The device is too small.
-    #[error("{size_bytes} bytes are too few for a drive: it needs at least {least_bytes}")]
+    #[error("a drive of {size_bytes} bytes is too small: it needs at least {least_bytes}")]
     TooSmall {
         /// Size of the device in bytes.
         size_bytes: u64,
@@ -33,7 +33,7 @@ pub enum LayoutError {
         least_bytes: u64,
     },
     /// The segment size is not a power of two from 1 MiB to 1 GiB.
-    #[error("segments of {segment_bytes} bytes: the size is a power of two from 1 MiB to 1 GiB")]
+    #[error("invalid segment size of {segment_bytes} bytes: use a power of two from 1 MiB to 1 GiB")]
     Segment {
         /// The segment size in bytes.
         segment_bytes: u64,

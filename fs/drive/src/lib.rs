@@ -69,4 +69,4 @@ pub use row::IndexRow;
 pub use scan::Scan;
 pub use segment_scan::{Need, SegmentScan};
 pub use superblock::{SUPERBLOCK_VERSION, Superblock, SuperblockError};
-pub use wanted::Wanted;
+pub use wanted::BlockSelection;

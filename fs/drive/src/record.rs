@@ -24,7 +24,7 @@ const BLOCKS_MAX: usize = limits::CHUNK_MAX_BYTES / BLOCK;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FormatError {
     /// Another kind of block, or never written.
-    #[error("there is no such block here")]
+    #[error("no block of the expected type at this offset")]
     Magic,
     /// The checksum does not match.
     #[error("the block is damaged")]

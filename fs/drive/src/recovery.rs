@@ -10,7 +10,7 @@ use crate::index::{ChunkKey, Index};
 use crate::layout::Layout;
 use crate::record::{BLOCK, Record, RecordKind, SegmentHeader, SegmentUse, Stream};
 use crate::row::{Entries, Tail, is_full};
-use crate::segment_scan::{Found, Item, ScannedSegment, What};
+use crate::segment_scan::{Item, RecordSummary, ScannedRecord, ScannedSegment};
 use crate::space::{Segment, Space, State};
 
 /// Each start assigns sequence numbers from its start count times this value. Records that recovery cannot see, because
@@ -130,7 +130,7 @@ impl Recovered {
             let record = Record { segment, offset, generation, sequence, durable: self.durable, kind };
             let head = record.encode();
             core.space.get(segment).unapplied += 1;
-            core.space.get(segment).note(&Found::new(record), Tail::of(offset, &head));
+            core.space.get(segment).note(&ScannedRecord::new(record), Tail::of(offset, &head));
             core.pending.push_back((number, Pending::Mark(segment)));
             effects.push(Effect::Write { number, segment, offset, head, payload: Bytes::new() });
         }
@@ -241,14 +241,14 @@ fn fill(scanned: &mut [ScannedSegment], index: &mut Index, space: &mut Space) {
 }
 
 fn collect(
-    found: Found,
+    found: ScannedRecord,
     segment: u32,
     index: &mut Index,
     tombstones: &mut HashMap<ChunkKey, (u32, u64)>,
     keys: &mut Vec<ChunkKey>,
 ) {
     match found.what {
-        What::Chunk(key, entry) => {
+        RecordSummary::Chunk(key, entry) => {
             keys.push(key);
             let newest = index.live.entry(key).or_insert(entry);
             if newest.sequence != entry.sequence {
@@ -256,7 +256,7 @@ fn collect(
                 index.dead.entry(key).or_default().copies.push(older.segment);
             }
         }
-        What::Tombstones(entries) => {
+        RecordSummary::Tombstones(entries) => {
             for entry in entries {
                 // Equal bounds are the cleaner's copies of one tombstone; either keeps the key dead.
                 let known = tombstones.entry(entry.key).or_insert((segment, entry.bound));
@@ -265,7 +265,7 @@ fn collect(
                 }
             }
         }
-        What::Mark => {}
+        RecordSummary::Mark => {}
     }
 }
 

@@ -19,7 +19,7 @@ use crate::index::Entry;
 use crate::layout::{Layout, RECORD_MAX_BYTES};
 use crate::record::{BLOCK, Reader, SEGMENT_HEAD_BYTES, Stream, Tombstone, Writer};
 use crate::recovery::Recovered;
-use crate::segment_scan::{Found, Item, ScannedSegment, What};
+use crate::segment_scan::{Item, RecordSummary, ScannedRecord, ScannedSegment};
 use crate::space::{Segment, State};
 
 /// A row with another version is ignored, and its segment is scanned.
@@ -72,19 +72,19 @@ pub(crate) struct Entries(Vec<u8>);
 
 impl Entries {
     /// Adds a record's entries, and returns whether the row is still within its size limit.
-    pub(crate) fn add(&mut self, found: &Found) -> bool {
+    pub(crate) fn add(&mut self, found: &ScannedRecord) -> bool {
         let mut w = Writer::after(std::mem::take(&mut self.0));
         match &found.what {
-            What::Chunk((stripe, index), entry) => {
+            RecordSummary::Chunk((stripe, index), entry) => {
                 let blocks = (entry.payload_bytes as usize / BLOCK) as u8;
                 w.u8(CHUNK).bytes(&stripe.to_bytes()).u8(*index).u8(blocks);
                 w.u8(entry.geometry.data).u8(entry.geometry.parity).u32(entry.offset);
                 w.u64(entry.epoch.0).u64(entry.fingerprint).u64(entry.sequence);
             }
-            What::Tombstones(entries) => entries.iter().for_each(|entry| {
+            RecordSummary::Tombstones(entries) => entries.iter().for_each(|entry| {
                 w.u8(TOMBSTONE).bytes(&entry.key.0.to_bytes()).u8(entry.key.1).u64(entry.bound);
             }),
-            What::Mark => {}
+            RecordSummary::Mark => {}
         }
         self.0 = w.into_bytes();
         self.0.len() <= MAX_BYTES
@@ -139,8 +139,11 @@ impl Row {
             }
         }
         if !tombstones.is_empty() {
-            let what = What::Tombstones(tombstones);
-            items.push(Item::Record { found: Found { offset: 0, bytes: 0, sequence: last, what }, intact: true });
+            let what = RecordSummary::Tombstones(tombstones);
+            items.push(Item::Record {
+                found: ScannedRecord { offset: 0, bytes: 0, sequence: last, what },
+                intact: true,
+            });
         }
         Some(Self { tail, last, durable, end, items })
     }
@@ -161,13 +164,13 @@ fn chunk(r: &mut Reader<'_>, segment: u32, end: u32) -> Option<Item> {
     let bytes = BLOCK as u32 + payload_bytes;
     let fits = offset >= SEGMENT_HEAD_BYTES as u32 && offset.checked_add(bytes).is_some_and(|after| after <= end);
     let entry = Entry { segment, offset, payload_bytes, geometry, epoch, fingerprint, sequence, corrupt: false };
-    let found = Found { offset, bytes, sequence, what: What::Chunk(key, entry) };
+    let found = ScannedRecord { offset, bytes, sequence, what: RecordSummary::Chunk(key, entry) };
     fits.then_some(Item::Record { found, intact: true })
 }
 
 impl Segment {
     /// Notes a record that was written to the segment or found in it.
-    pub(crate) fn note(&mut self, found: &Found, tail: Tail) {
+    pub(crate) fn note(&mut self, found: &ScannedRecord, tail: Tail) {
         if tail.offset >= self.tail.offset {
             (self.tail, self.last) = (tail, found.sequence);
         }
@@ -235,7 +238,7 @@ impl Recovered {
             let Item::Record { found, .. } = item else { return None };
             last = last.max(found.sequence);
             // A chunk that is not known to be durable must be verified again at the next start.
-            let is_doubtful = matches!(found.what, What::Chunk(..)) && found.sequence > self.durable;
+            let is_doubtful = matches!(found.what, RecordSummary::Chunk(..)) && found.sequence > self.durable;
             if is_doubtful || !entries.add(found) {
                 return None;
             }

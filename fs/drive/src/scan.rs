@@ -11,7 +11,7 @@ use forebay_types::Uuid;
 use crate::layout::Layout;
 use crate::record::{BLOCK, Record, RecordKind, SegmentHeader};
 use crate::recovery::Recovered;
-use crate::segment_scan::{Found, Item, Need, ScannedSegment, SegmentScan, What};
+use crate::segment_scan::{Item, Need, RecordSummary, ScannedRecord, ScannedSegment, SegmentScan};
 
 #[derive(Debug)]
 enum Phase {
@@ -59,7 +59,7 @@ impl Scan {
     }
 
     fn absorb(&mut self, part: SegmentScan) {
-        assert!(matches!(part.need(), Need::Nothing), "the scan of segment {} is not over", part.segment);
+        assert!(matches!(part.need(), Need::Nothing), "the scan of segment {} has not finished", part.segment);
         self.highest = self.highest.max(part.highest);
         self.durable = self.durable.max(part.durable);
         self.lost_segments.extend(part.is_lost.then_some(part.segment));
@@ -94,7 +94,7 @@ impl Scan {
             }
             &mut Phase::Verify { segment, item } => {
                 if let Item::Record { found, intact } = &mut self.segments[segment].items[item] {
-                    *intact = bytes.is_some_and(|bytes| payload_is_whole(found, bytes));
+                    *intact = bytes.is_some_and(|bytes| payload_is_intact(found, bytes));
                 }
                 self.verify_from(segment, item + 1);
             }
@@ -116,7 +116,7 @@ impl Scan {
     /// Returns the drive's contents. Call it once [`Scan::need`] returns [`Need::Nothing`].
     #[must_use]
     pub fn finish(self) -> Recovered {
-        assert!(matches!(self.phase, Phase::Finished), "the scan is not over");
+        assert!(matches!(self.phase, Phase::Finished), "the scan has not finished");
         let Self { layout, drive, segments, lost_segments, uneven, highest, durable, .. } = self;
         Recovered::new(layout, drive, segments, (lost_segments, uneven), highest, durable)
     }
@@ -126,7 +126,9 @@ impl Scan {
         let mut first = item;
         for (s, scanned) in self.segments.iter().enumerate().skip(segment) {
             let doubtful = |item: &Item| match item {
-                Item::Record { found, .. } => found.sequence > self.durable && matches!(found.what, What::Chunk(..)),
+                Item::Record { found, .. } => {
+                    found.sequence > self.durable && matches!(found.what, RecordSummary::Chunk(..))
+                }
                 Item::Gap { .. } => false,
             };
             if let Some(i) = (first..scanned.items.len()).find(|&i| doubtful(&scanned.items[i])) {
@@ -139,7 +141,7 @@ impl Scan {
     }
 }
 
-fn payload_is_whole(found: &Found, bytes: &[u8]) -> bool {
+fn payload_is_intact(found: &ScannedRecord, bytes: &[u8]) -> bool {
     if bytes.len() != found.bytes as usize {
         return false;
     }

@@ -45,28 +45,28 @@ pub enum Need {
 #[derive(Clone, Debug)]
 pub(crate) enum Item {
     /// A record with a valid header. `intact` is false if its payload failed verification.
-    Record { found: Found, intact: bool },
+    Record { found: ScannedRecord, intact: bool },
     /// Invalid bytes that are followed by a later record.
     Gap { offset: u32, bytes: u32 },
 }
 
 /// A record without its CRC table, which would take too much memory for millions of records.
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
+pub(crate) struct ScannedRecord {
     pub(crate) offset: u32,
     pub(crate) bytes: u32,
     pub(crate) sequence: u64,
-    pub(crate) what: What,
+    pub(crate) what: RecordSummary,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum What {
+pub(crate) enum RecordSummary {
     Chunk(ChunkKey, Entry),
     Tombstones(Vec<Tombstone>),
     Mark,
 }
 
-impl Found {
+impl ScannedRecord {
     pub(crate) fn new(record: Record) -> Self {
         let (segment, offset, bytes, sequence) = (record.segment, record.offset, record.bytes(), record.sequence);
         let what = match record.kind {
@@ -74,10 +74,10 @@ impl Found {
                 let (payload_bytes, fingerprint) = (bytes - BLOCK as u32, fingerprint(&crcs));
                 let corrupt = false;
                 let entry = Entry { segment, offset, payload_bytes, geometry, epoch, fingerprint, sequence, corrupt };
-                What::Chunk(key, entry)
+                RecordSummary::Chunk(key, entry)
             }
-            RecordKind::Tombstones(entries) => What::Tombstones(entries),
-            RecordKind::Mark { .. } => What::Mark,
+            RecordKind::Tombstones(entries) => RecordSummary::Tombstones(entries),
+            RecordKind::Mark { .. } => RecordSummary::Mark,
         };
         Self { offset, bytes, sequence, what }
     }
@@ -121,7 +121,7 @@ enum Phase {
 
 /// A failed read of `bytes` bytes that is being repeated block by block.
 #[derive(Debug)]
-struct Again {
+struct BlockwiseRetry {
     offset: u32,
     bytes: u32,
     got: Vec<u8>,
@@ -137,7 +137,7 @@ pub struct SegmentScan {
     phase: Phase,
     indexed: bool,
     /// The failed multi-block read that is being repeated, if any.
-    again: Option<Again>,
+    again: Option<BlockwiseRetry>,
     row: Option<Row>,
     pub(crate) found: Option<ScannedSegment>,
     /// Both copies of the header are unreadable.
@@ -174,7 +174,7 @@ impl SegmentScan {
     #[must_use]
     pub fn need(&self) -> Need {
         match &self.again {
-            Some(Again { offset, got, .. }) => {
+            Some(BlockwiseRetry { offset, got, .. }) => {
                 Need::Read { segment: self.segment, offset: offset + got.len() as u32, bytes: BLOCK as u32 }
             }
             None => self.next(),
@@ -217,7 +217,7 @@ impl SegmentScan {
         }
         match self.next() {
             Need::Read { offset, bytes: wanted, .. } if bytes.is_none() && wanted > BLOCK as u32 => {
-                self.again = Some(Again { offset, bytes: wanted, got: Vec::new() });
+                self.again = Some(BlockwiseRetry { offset, bytes: wanted, got: Vec::new() });
             }
             _ => self.take_in(bytes),
         }
@@ -326,7 +326,7 @@ impl SegmentScan {
         if let Some(scanned) = &mut self.found {
             scanned.end = next;
             scanned.tail = Tail::of(record.offset, block);
-            scanned.items.push(Item::Record { found: Found::new(record), intact: true });
+            scanned.items.push(Item::Record { found: ScannedRecord::new(record), intact: true });
         }
         self.go_to(next, last);
     }

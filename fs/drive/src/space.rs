@@ -14,7 +14,7 @@ use crate::row::{Entries, Tail};
 pub(crate) const RESERVE_PUT: usize = 3;
 /// With fewer free segments, puts wait even if an open segment has space. Otherwise they would keep consuming what the
 /// cleaner frees until it has no space to work with.
-const LEAST_FOR_PUTS: usize = 2;
+const MIN_FOR_PUTS: usize = 2;
 /// The last free segment is opened only if no open segment has space.
 const RESERVE_OTHERS: usize = 1;
 
@@ -161,7 +161,7 @@ impl Space {
         &mut self.segments[segment as usize]
     }
 
-    fn has_room(&self, segment: u32, bytes: u32) -> bool {
+    fn has_space(&self, segment: u32, bytes: u32) -> bool {
         self.layout.segment_bytes - self.segments[segment as usize].end >= bytes
     }
 
@@ -186,7 +186,7 @@ impl Space {
     }
 
     /// Bytes that are certain to fit into open and free segments, whatever the record sizes.
-    pub(crate) fn room_to_move(&self) -> u64 {
+    pub(crate) fn guaranteed_free_bytes(&self) -> u64 {
         let open = self.open.iter().flatten().map(|s| self.layout.segment_bytes - self.segments[*s as usize].end);
         let open: u64 = open.map(|room| u64::from(room.saturating_sub(RECORD_MAX_BYTES))).sum();
         open + self.free.len() as u64 * self.layout.record_bytes().saturating_sub(u64::from(RECORD_MAX_BYTES))
@@ -195,13 +195,13 @@ impl Space {
     /// Allocates `bytes` for a record, or returns `None` if there is no space at this privilege.
     pub(crate) fn place(&mut self, stream: Stream, origin: Origin, bytes: u32, privilege: Privilege) -> Option<Place> {
         let is_put = privilege == Privilege::Put;
-        if is_put && self.free.len() < LEAST_FOR_PUTS {
+        if is_put && self.free.len() < MIN_FOR_PUTS {
             return None;
         }
         let lane = self.lane(stream, origin);
-        let own = self.open[lane].filter(|&s| self.has_room(s, bytes));
+        let own = self.open[lane].filter(|&s| self.has_space(s, bytes));
         // Mixing streams costs a later copy; refusing would cost the caller the drive.
-        let other = || self.open.iter().flatten().copied().find(|&s| self.has_room(s, bytes));
+        let other = || self.open.iter().flatten().copied().find(|&s| self.has_space(s, bytes));
         let reserve = if is_put { RESERVE_PUT } else { RESERVE_OTHERS };
         let known = own.or_else(|| if self.free.len() > reserve { None } else { other() });
         let (segment, opened) = match known {
@@ -231,7 +231,7 @@ impl Space {
 
     /// Allocates one block for a mark in any open segment.
     pub(crate) fn place_mark(&mut self) -> Option<Place> {
-        let segment = self.open.iter().flatten().copied().find(|&s| self.has_room(s, BLOCK as u32))?;
+        let segment = self.open.iter().flatten().copied().find(|&s| self.has_space(s, BLOCK as u32))?;
         let target = self.get(segment);
         let offset = target.end;
         target.end += BLOCK as u32;

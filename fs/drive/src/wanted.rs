@@ -9,14 +9,14 @@ use crate::record::{BLOCK, Record, RecordKind};
 
 /// The blocks of a chunk that a read requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Wanted {
+pub struct BlockSelection {
     /// Block indexes.
     pub blocks: Range<u32>,
     /// Whether to verify their checksums.
     pub checked: bool,
 }
 
-impl Wanted {
+impl BlockSelection {
     /// Selects all blocks of a chunk, with verification.
     #[must_use]
     pub fn all_of(chunk_bytes: u32) -> Self {

@@ -7,8 +7,8 @@ fn key() -> ChunkKey {
     (StripeId::new(PgId(3), ShardId(5), LifetimeClass::Dataset, 1), 2)
 }
 
-fn wanted(blocks: Range<u32>, checked: bool) -> Wanted {
-    Wanted { blocks, checked }
+fn wanted(blocks: Range<u32>, checked: bool) -> BlockSelection {
+    BlockSelection { blocks, checked }
 }
 
 /// The header block of a chunk of four blocks, and those blocks.
@@ -27,7 +27,7 @@ fn written() -> (Vec<u8>, Vec<u8>) {
 #[test]
 fn only_what_a_chunk_has_is_read_of_it() {
     let chunk = 4 * BLOCK as u32;
-    assert_eq!(Wanted::all_of(chunk), wanted(0..4, true));
+    assert_eq!(BlockSelection::all_of(chunk), wanted(0..4, true));
     assert!(wanted(0..4, false).are_in(chunk) && wanted(3..4, true).are_in(chunk));
     assert!(!wanted(3..5, true).are_in(chunk) && !wanted(2..2, true).are_in(chunk));
 }
@@ -35,7 +35,7 @@ fn only_what_a_chunk_has_is_read_of_it() {
 #[test]
 fn verification_finds_bad_blocks_and_wrong_headers() {
     let (header, mut payload) = written();
-    let verify = |wanted: Wanted, payload: &[u8]| wanted.verify(key(), 13, &header, payload);
+    let verify = |wanted: BlockSelection, payload: &[u8]| wanted.verify(key(), 13, &header, payload);
     assert_eq!(verify(wanted(1..3, true), &payload[BLOCK..3 * BLOCK]), Ok(crc::block_crcs(&payload[BLOCK..3 * BLOCK])));
     payload[2 * BLOCK] ^= 1;
     assert_eq!(verify(wanted(1..3, true), &payload[BLOCK..3 * BLOCK]), Err(2));

@@ -42,13 +42,13 @@ pub(crate) fn put(key: ChunkKey, version: u8, blocks: usize) -> ChunkPut {
 }
 
 /// A key's content after an operation, or `None` if it is deleted.
-type Made = Option<Bytes>;
+type KeyState = Option<Bytes>;
 
 /// A powered-off drive and its expected contents.
 #[derive(Clone)]
 pub(crate) struct Image {
     medium: Vec<u8>,
-    acked: BTreeMap<ChunkKey, Made>,
+    acked: BTreeMap<ChunkKey, KeyState>,
     starts: u32,
 }
 
@@ -69,9 +69,9 @@ pub(crate) struct World {
     flush: Option<usize>,
     reads: Vec<Effect>,
     next_op: OpNumber,
-    open_ops: BTreeMap<OpNumber, Vec<(ChunkKey, Made)>>,
+    open_ops: BTreeMap<OpNumber, Vec<(ChunkKey, KeyState)>>,
     /// The last acknowledged state of each key.
-    acked: BTreeMap<ChunkKey, Made>,
+    acked: BTreeMap<ChunkKey, KeyState>,
     pub(crate) refused: Vec<(OpNumber, Refusal)>,
     pub(crate) report: RecoveryReport,
     starts: u32,
@@ -126,7 +126,7 @@ fn at(segment: u32, offset: u32) -> usize {
 }
 
 /// Returns an xorshift generator of numbers below its argument.
-fn dice(seed: u64) -> impl FnMut(u64) -> u64 {
+fn rng(seed: u64) -> impl FnMut(u64) -> u64 {
     let mut state = seed | 1;
     move |below| {
         state ^= state << 13;
@@ -155,7 +155,7 @@ impl World {
         Self::on(image.medium, Vec::new(), image.acked, image.starts + 1)
     }
 
-    fn on(medium: Vec<u8>, mut rows: Vec<IndexRow>, acked: BTreeMap<ChunkKey, Made>, starts: u32) -> Self {
+    fn on(medium: Vec<u8>, mut rows: Vec<IndexRow>, acked: BTreeMap<ChunkKey, KeyState>, starts: u32) -> Self {
         let mut effects = Vec::new();
         let recovered = recover(&medium, Some(&latest(&rows))).0;
         rows.extend(recovered.rows());
@@ -216,7 +216,7 @@ impl World {
         }
     }
 
-    fn begin(&mut self, made: Vec<(ChunkKey, Made)>) -> OpNumber {
+    fn begin(&mut self, made: Vec<(ChunkKey, KeyState)>) -> OpNumber {
         self.next_op += 1;
         self.open_ops.insert(self.next_op, made);
         self.next_op
@@ -343,8 +343,8 @@ impl World {
 
     /// Simulates a power failure and a restart. Any prefix of each unflushed write may reach the medium.
     pub(crate) fn crash(mut self, seed: u64) -> Self {
-        self.lose_rows(dice(!seed));
-        let mut random = dice(seed);
+        self.lose_rows(rng(!seed));
+        let mut random = rng(seed);
         self.lose_power(|bytes| match random(4) {
             0 => 0,
             1 => random(bytes as u64 / 512 + 1) as usize * 512,
@@ -375,7 +375,7 @@ impl World {
             self.medium[write.at..][..keep].copy_from_slice(&write.bytes[..keep]);
         }
         same_with_rows(&self.medium, &latest(&self.rows));
-        let mut allowed: BTreeMap<ChunkKey, Vec<Made>> = BTreeMap::new();
+        let mut allowed: BTreeMap<ChunkKey, Vec<KeyState>> = BTreeMap::new();
         for (key, made) in self.open_ops.into_values().flatten() {
             allowed.entry(key).or_default().push(made);
         }
@@ -393,7 +393,7 @@ impl World {
 
     /// Asserts that each key has its last acknowledged content, or that of an operation in flight.
     pub(crate) fn check(&mut self) {
-        let unsure: Vec<(ChunkKey, Made)> = self.open_ops.values().flatten().cloned().collect();
+        let unsure: Vec<(ChunkKey, KeyState)> = self.open_ops.values().flatten().cloned().collect();
         for (key, sure) in self.acked.clone() {
             let now = self.get(key).map(|read| read.expect("an undamaged chunk is read whole"));
             assert!(now == sure || unsure.contains(&(key, now)), "{key:?} is not what was acknowledged");

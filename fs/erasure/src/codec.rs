@@ -14,13 +14,13 @@ use reed_solomon_erasure::galois_8::ReedSolomon;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CodecError {
     /// The geometry is outside what Forebay supports.
-    #[error("erasure code {geometry} is not supported: K goes from 1 to 32 and M from 0 to 8")]
+    #[error("erasure code {geometry} is not supported: K must be 1 to 32 and M 0 to 8")]
     Geometry {
         /// The requested geometry.
         geometry: Geometry,
     },
     /// The number of chunks does not match the geometry.
-    #[error("{given} chunks were given where {geometry} needs {wanted}")]
+    #[error("got {given} chunks, but {geometry} needs {wanted}")]
     Count {
         /// The geometry.
         geometry: Geometry,
@@ -30,7 +30,7 @@ pub enum CodecError {
         wanted: usize,
     },
     /// Chunks of one stripe differ in length.
-    #[error("chunk {index} has {given_bytes} bytes where the stripe's chunks have {wanted_bytes}")]
+    #[error("chunk {index} has {given_bytes} bytes, but the stripe's chunks have {wanted_bytes}")]
     Length {
         /// The chunk that differs.
         index: usize,
@@ -54,7 +54,7 @@ pub enum CodecError {
         present: usize,
     },
     /// A requested chunk index is out of range.
-    #[error("chunk {index} was wanted of a {geometry} stripe, which has chunks 0 to {}", geometry.width() - 1)]
+    #[error("chunk {index} is out of range for a {geometry} stripe, which has chunks 0 to {}", geometry.width() - 1)]
     Index {
         /// The geometry.
         geometry: Geometry,

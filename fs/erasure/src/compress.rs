@@ -12,7 +12,7 @@ const ZSTD_LEVEL: i32 = 1;
 
 /// A block failed to decompress.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a block compressed with {codec:?} does not become {expected} bytes: {reason}")]
+#[error("a block compressed with {codec:?} does not decompress to {expected} bytes: {reason}")]
 pub struct CompressionError {
     codec: Codec,
     expected: usize,
@@ -119,7 +119,7 @@ fn unpack(codec: Codec, packed: &[u8], room: &mut [u8]) -> Result<(), Compressio
     let fail = |reason| CompressionError { codec, expected, reason };
     match found {
         Ok(len) if len == expected => Ok(()),
-        Ok(len) => Err(fail(format!("it became {len}"))),
+        Ok(len) => Err(fail(format!("got {len} bytes"))),
         Err(reason) => Err(fail(reason)),
     }
 }

@@ -17,7 +17,7 @@ pub fn block_crcs(bytes: &[u8]) -> Vec<u32> {
 
 /// A block does not match its CRC.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("block {block} does not have the checksum it was written with")]
+#[error("checksum mismatch in block {block}")]
 pub struct Mismatch {
     /// Index of the first bad block, relative to the data passed in.
     pub block: u32,

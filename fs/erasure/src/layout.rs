@@ -11,7 +11,7 @@ use forebay_types::{Geometry, limits};
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LayoutError {
     /// The data is empty, or too large for a stripe of this geometry.
-    #[error("{data_bytes} bytes do not fit a {geometry} stripe, which has 1 to {most_bytes}")]
+    #[error("{data_bytes} bytes do not fit a {geometry} stripe, which holds 1 to {most_bytes}")]
     Size {
         /// The geometry.
         geometry: Geometry,

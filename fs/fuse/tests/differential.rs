@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use forebay_fuse::Settings;
 use forebay_fuse::abi::codes::init;
-use forebay_memory_fs::{Door, Memory, unmount};
+use forebay_memory_fs::{FuseAdapter, Memory, unmount};
 use nix::fcntl::{AtFlags, FallocateFlags, RenameFlags, fallocate, renameat2};
 use nix::sys::stat::{FchmodatFlags, Mode, SFlag, UtimensatFlags, fchmodat, mknod, utimensat};
 use nix::sys::time::TimeSpec;
@@ -263,7 +263,7 @@ impl Mounts {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn programs_see_the_same() {
-    assert!(nix::unistd::geteuid().is_root(), "mounting takes root");
+    assert!(nix::unistd::geteuid().is_root(), "mounting requires root");
     let dir = tempfile::tempdir().unwrap();
     let root = |name: &str| {
         let path = dir.path().join(name);
@@ -271,10 +271,10 @@ async fn programs_see_the_same() {
         path
     };
     let mounts = Mounts { ours: root("ours"), theirs: root("theirs") };
-    let ours = Door::new(Duration::ZERO);
+    let ours = FuseAdapter::new(Duration::ZERO);
     let settings =
         Settings { flags: Settings::default().flags & !(init::POSIX_LOCKS | init::FLOCK_LOCKS), ..Settings::default() };
-    let session = Door::mount(ours, &mounts.ours, settings);
+    let session = FuseAdapter::mount(ours, &mounts.ours, settings);
     let theirs = Theirs::mount(Arc::new(Memory::default()), &mounts.theirs);
     let (succeeded, mounts) = tokio::task::spawn_blocking(move || {
         nix::sys::stat::umask(Mode::from_bits_truncate(0o022));
@@ -294,7 +294,7 @@ async fn programs_see_the_same() {
 #[tokio::test(flavor = "multi_thread")]
 async fn modes_survive() {
     let dir = tempfile::tempdir().unwrap();
-    let session = Door::mount(Door::new(Duration::ZERO), dir.path(), Settings::default());
+    let session = FuseAdapter::mount(FuseAdapter::new(Duration::ZERO), dir.path(), Settings::default());
     let root = dir.path().to_owned();
     tokio::task::spawn_blocking(move || {
         let file = root.join("file");

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use forebay_fuse::abi::{Dialect, NodeId, decode};
 use forebay_fuse::transport::{Classic, Lane, Port, Received, Transport};
 use forebay_fuse::{Errno, Session, Settings};
-use forebay_memory_fs::{Door, HANGS, NEVER_CLOSED, unmount};
+use forebay_memory_fs::{FuseAdapter, HANGS, NEVER_CLOSED, unmount};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -43,7 +43,7 @@ impl Stage {
     fn new(timeout_s: u64, readers: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let settings = Settings { timeout: Duration::from_secs(timeout_s), readers, ..Settings::default() };
-        let session = Door::mount(Door::new(Duration::ZERO), dir.path(), settings);
+        let session = FuseAdapter::mount(FuseAdapter::new(Duration::ZERO), dir.path(), settings);
         let _mount = Mount(dir.path().to_owned());
         Self { dir, session, _mount }
     }
@@ -230,7 +230,7 @@ async fn notifications_reach_the_kernel() {
     notifier.inval_inode(NodeId(ino), 0, 0).await.unwrap();
     notifier.inval_entry(NodeId::ROOT, "file".into()).await.unwrap();
     notifier.delete(NodeId::ROOT, NodeId(ino), "file".into()).await.unwrap();
-    notifier.inval_inode(NodeId(987_654), 0, 0).await.expect("what the kernel does not know it cannot believe");
+    notifier.inval_inode(NodeId(987_654), 0, 0).await.expect("invalidating an uncached inode succeeds");
     stage.end().await;
 }
 
@@ -245,7 +245,7 @@ async fn large_requests_go_through_whole() {
     })
     .await
     .unwrap();
-    assert_eq!(stage.session.agreed.write_bytes, 1 << 20);
+    assert_eq!(stage.session.negotiated.write_bytes, 1 << 20);
     stage.end().await;
 }
 
@@ -292,7 +292,7 @@ async fn all_requests_of_this_kernel_decode() {
     let (dir, seen) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(Vec::new())));
     let settings = Settings { readers: 1, ..Settings::default() };
     let recorded = seen.clone();
-    let session = Door::mount_by(Door::new(Duration::ZERO), dir.path(), settings, |device| Recording {
+    let session = FuseAdapter::mount_by(FuseAdapter::new(Duration::ZERO), dir.path(), settings, |device| Recording {
         inner: Classic::new(device),
         seen,
     });

@@ -116,7 +116,7 @@ pub(crate) fn inherit(parent: &Inode, cred: &Cred, new: NewMode, kind: FileKind)
 }
 
 /// Rejects a change to the data of an immutable (sealed) file.
-pub(crate) fn need_unsealed(inode: &Inode) -> Result<(), Errno> {
+pub(crate) fn need_mutable(inode: &Inode) -> Result<(), Errno> {
     if inode.attr.sealed { Err(Errno::NotPermitted) } else { Ok(()) }
 }
 

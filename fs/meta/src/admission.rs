@@ -18,7 +18,7 @@ impl LeaseTable {
     /// A request with the right number completes its session's registration, even if the result is
     /// [`MetaError::Busy`].
     pub fn admit(&mut self, shard: ShardId, session: SessionId, number: u64, now_ns: u64) -> Result<(), MetaError> {
-        if session != HOST_SESSION && !self.hears(session, number) {
+        if session != HOST_SESSION && !self.confirm_registration(session, number) {
             return Err(MetaError::NotIntroduced { shard });
         }
         self.admit_internal(now_ns)

@@ -17,7 +17,7 @@ use crate::tx::Tx;
 pub(crate) const FIRST_COOKIE: u64 = 3;
 
 /// The parameters of a new inode.
-pub(crate) struct Birth {
+pub(crate) struct NewInode {
     pub ino: InodeId,
     pub kind: FileKind,
     pub parent: InodeId,
@@ -34,7 +34,7 @@ pub(crate) fn need_inode(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Inode, F
 }
 
 /// Loads a directory of this shard that has not been removed.
-pub(crate) fn need_living_dir(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Inode, Fault> {
+pub(crate) fn need_live_dir(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Inode, Fault> {
     let dir = need_inode(tx, fs, ino)?;
     if !dir.is_dir() {
         return Err(Errno::NotDirectory.into());
@@ -47,7 +47,7 @@ pub(crate) fn need_living_dir(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Ino
 
 /// Loads a directory of this shard that the caller may search and that is not being removed.
 pub(crate) fn need_dir(tx: &Tx<'_>, fs: FsId, ino: InodeId, cred: &Cred) -> Result<Inode, Fault> {
-    let dir = need_living_dir(tx, fs, ino)?;
+    let dir = need_live_dir(tx, fs, ino)?;
     access::need(&dir, cred, SEARCH)?;
     if dir.dying.is_some() {
         return Err(MetaError::Busy.into());
@@ -58,7 +58,7 @@ pub(crate) fn need_dir(tx: &Tx<'_>, fs: FsId, ino: InodeId, cred: &Cred) -> Resu
 /// Looks up a name. Fails with `Busy` if a transaction has locked it, and with `Split` if it belongs to another
 /// partition.
 pub(crate) fn find(tx: &Tx<'_>, fs: FsId, dir: &Inode, name: &[u8]) -> Result<Option<Dentry>, Fault> {
-    split::need_here(dir, name)?;
+    split::need_this_partition(dir, name)?;
     let of = dir.attr.ino;
     if !tx.is_copy && holder(tx, fs, of, name)?.is_some() {
         return Err(MetaError::Busy.into());
@@ -99,7 +99,7 @@ pub(crate) fn insert(tx: &mut Tx<'_>, fs: FsId, dir: &mut Inode, name: &Bytes, i
     dir.attr.ctime = tx.now;
     put_name(tx, fs, dir.attr.ino, name, &Dentry { ino, kind, cookie });
     tx.put_inode(fs, dir);
-    if split::is_crowded(tx, dir) {
+    if split::needs_split(tx, dir) {
         tx.effects.push(Effect::Crowded { fs, dir: dir.attr.ino });
     }
 }
@@ -163,12 +163,12 @@ pub(crate) fn need_empty(tx: &Tx<'_>, fs: FsId, dir: InodeId) -> Result<(), Faul
 }
 
 /// Fails if another subdirectory would exceed the directory's link limit.
-pub(crate) fn need_room_for_dir(parent: &Inode) -> Result<(), Errno> {
+pub(crate) fn need_subdir_capacity(parent: &Inode) -> Result<(), Errno> {
     if parent.attr.nlink >= limits::DIRECTORY_LINK_MAX { Err(Errno::TooManyLinks) } else { Ok(()) }
 }
 
 /// Builds a new inode without writing it.
-pub(crate) fn born(tx: &Tx<'_>, birth: Birth) -> Inode {
+pub(crate) fn born(tx: &Tx<'_>, birth: NewInode) -> Inode {
     let Inherited { gid, mode, acl, default_acl } = birth.inherited;
     let (mode, frozen) = crate::frozen::split_mode(mode);
     let dir = birth.kind == FileKind::Directory;
@@ -240,7 +240,7 @@ pub(crate) fn next_ino_in(tx: &mut Tx<'_>, shard: forebay_types::ShardId) -> Res
 
 /// Writes a new inode and counts it in the usage. A partition is not counted, since a split directory appears as one
 /// inode.
-pub(crate) fn give_birth(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode) -> Result<(), Fault> {
+pub(crate) fn insert_inode(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode) -> Result<(), Fault> {
     if !inode.is_part() {
         tx.add_usage(fs, 0, 1, 0)?;
     }

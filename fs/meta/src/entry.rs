@@ -20,7 +20,7 @@ pub enum Input {
     Mutate(Box<Mutation>),
     /// A step of a transaction that another shard (or this one) drives.
     Peer(PeerStep),
-    /// The result of an [`Errand`](crate::Errand) that started with steps this shard requested ([`Effect::Send`]).
+    /// The result of an [`TxnDriver`](crate::TxnDriver) that started with steps this shard requested ([`Effect::Send`]).
     Answer {
         /// The transaction.
         txn: TxnId,
@@ -163,7 +163,7 @@ pub struct Applied {
     pub by_anyone: Vec<(FsId, InodeId)>,
     /// Directories on any shard that the operation's steps may have changed. Set by the entry that produces the final
     /// reply.
-    pub beside: Vec<InodeId>,
+    pub remote_dirs: Vec<InodeId>,
     /// The originator: the session whose operation the entry is or belongs to.
     pub author: Option<SessionId>,
     /// The mutation that the entry applied, or whose transaction it advanced.
@@ -173,7 +173,7 @@ pub struct Applied {
 /// Work that the shell must do after an entry is applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Start an [`Errand`](crate::Errand) that sends these steps to their shards, possibly including this one, and
+    /// Start an [`TxnDriver`](crate::TxnDriver) that sends these steps to their shards, possibly including this one, and
     /// submit its result. `outbox` lists the round until then.
     Send(crate::Round),
     /// A mutation's transaction has finished: send the reply to every request that waits for it.

@@ -74,7 +74,7 @@ pub(crate) fn inodes(reader: &Reader<'_>, wanted: &[InodeId]) -> Result<MetaRepl
     }
     let (tx, fs) = (&reader.tx, reader.fs);
     wanted.iter().try_for_each(|ino| tx.local(*ino))?;
-    tx.expect_inodes(fs, wanted)?;
+    tx.prefetch_inodes(fs, wanted)?;
     let (mut found, mut inline_bytes) = (Vec::with_capacity(wanted.len()), 0);
     for &ino in wanted {
         let Some(inode) = tx.inode(fs, ino)?.filter(is_immutable) else { continue };

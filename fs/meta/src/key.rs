@@ -1,6 +1,6 @@
 //! The key layout of the metadata store.
 //!
-//! All replicas on a host share one store. Every key starts with the state prefix ([`Slot`]: `m` or `n`), the shard (2
+//! All replicas on a host share one store. Every key starts with the state prefix ([`StatePrefix`]: `m` or `n`), the shard (2
 //! bytes) and a table letter. All numbers are big-endian, so byte order is numeric order.
 //!
 //! A replica's state is under one of the two prefixes, and a snapshot from another replica is written under the other.
@@ -47,12 +47,12 @@ use forebay_wire::meta::{Loan, TxnId};
 /// One of the two key prefixes under which a replica's state can be stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub(crate) enum Slot {
+pub(crate) enum StatePrefix {
     M = b'm',
     N = b'n',
 }
 
-impl Slot {
+impl StatePrefix {
     /// The prefix of a state that was not installed from a snapshot.
     pub const FIRST: Self = Self::M;
 
@@ -78,7 +78,7 @@ pub(crate) const LOANS: u8 = b'b';
 
 /// Builds the keys of one shard.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Keys(pub Slot, pub ShardId);
+pub(crate) struct Keys(pub StatePrefix, pub ShardId);
 
 /// A half-open key range.
 pub(crate) type Range = (Key, Key);
@@ -286,7 +286,7 @@ pub(crate) fn number(key: &[u8], at: usize) -> u64 {
 }
 
 /// Whether one log entry typically reads this row many times: an inode record or the counters.
-pub(crate) fn is_asked_often(key: &[u8]) -> bool {
+pub(crate) fn is_hot_row(key: &[u8]) -> bool {
     is_inode(key) || key.get(3) == Some(&b'C')
 }
 

@@ -8,7 +8,7 @@ fn hex(bytes: &[u8]) -> String {
 
 #[test]
 fn key_encoding_is_stable() {
-    let keys = Keys(Slot::M, ShardId(0x0102));
+    let keys = Keys(StatePrefix::M, ShardId(0x0102));
     let (fs, ino) = (FsId(3), InodeId(0x0405));
     let stripe = StripeId::new(PgId(6), ShardId(0x0102), LifetimeClass::Job, 7);
     let at = Timestamp { secs: 8, nanos: 9 };
@@ -44,7 +44,7 @@ fn key_encoding_is_stable() {
         (keys.session(SessionId(10)), "6d01025a000000000000000a"),
         (keys.loan(&loan), "6d010262 00000006010200000000000000000007 000c 000000000000000d"),
         (keys.cluster(b"a"), "6d01026361"),
-        (Keys(Slot::N, ShardId(0x0102)).applied(), "6e010241"),
+        (Keys(StatePrefix::N, ShardId(0x0102)).applied(), "6e010241"),
         (slot_in_use(ShardId(0x0102)), "6c0102"),
     ];
     for (key, want) in golden {
@@ -54,7 +54,7 @@ fn key_encoding_is_stable() {
 
 #[test]
 fn owner_is_decoded_from_its_key() {
-    let keys = Keys(Slot::M, ShardId(1));
+    let keys = Keys(StatePrefix::M, ShardId(1));
     for owner in [Owner::User(0), Owner::Group(u32::MAX), Owner::Directory(InodeId(u64::MAX))] {
         assert_eq!(owner_of(&keys.owner(FsId(9), owner)), Some(owner));
         assert_eq!(fs_of(&keys.owner(FsId(9), owner)), FsId(9));

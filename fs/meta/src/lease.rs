@@ -18,23 +18,23 @@
 //! A session whose lease is being revoked may see the change before it releases the lease, because its kernel may be
 //! unable to invalidate its cache until it has that reply. The change is not complete at that point.
 //!
-//! Contended directories are not leased, but may be cached for a [short TTL](moments).
+//! Contended directories are not leased, but may be cached for a [short TTL](short_ttl).
 //!
 //! Invariants: an exclusive lease excludes all other sessions' leases on the inode. No session sees a change while
 //! another session's lease still covers the old state. Every wait ends when the leases it waits for expire.
 
-mod giving;
-mod moments;
-mod turns;
+mod revocation;
+mod short_ttl;
+mod time_slices;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use forebay_types::{FsId, InodeId, LeaseMode, SessionId, limits};
 use forebay_wire::lease::Revoke;
 
-pub use giving::Barrier;
-use giving::Giving;
-use turns::Turns;
+pub use revocation::Barrier;
+use revocation::PendingRevocation;
+use time_slices::HandoverCredit;
 
 /// An inode of a filesystem.
 pub type Inode = (FsId, InodeId);
@@ -44,11 +44,11 @@ type Nanos = u64;
 
 const LEASE_NS: Nanos = limits::LEASE_MS * 1_000_000;
 /// An inode is contended if it is revoked twice within this time.
-const DISPUTE_NS: Nanos = 5_000_000_000;
+const CONTENTION_NS: Nanos = 5_000_000_000;
 /// How long a contended inode is not leased at first. The time doubles with each further contention, up to five times.
 const COOL_DOWN_NS: Nanos = 1_000_000_000;
 /// The default limit on leases per shard.
-pub const MOST_LEASES: usize = 1 << 20;
+pub const DEFAULT_MAX_LEASES: usize = 1 << 20;
 
 /// The result of requesting an exclusive lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -123,20 +123,20 @@ struct Leases {
     claims: u32,
     /// When a lease on the inode was last revoked.
     revoked_at: Option<Nanos>,
-    disputes: u32,
+    contention_count: u32,
     cool_until: Nanos,
-    turns: Turns,
+    time_slices: HandoverCredit,
     /// When the inode last changed; determines the short TTL while it is contended.
     changed_at: Nanos,
     /// When the last outstanding short TTL expires.
-    moment_until: Nanos,
+    ttl_until: Nanos,
 }
 
 #[derive(Debug)]
 struct Holder {
     mode: LeaseMode,
     /// The pending revocation, if any.
-    giving: Option<Giving>,
+    revocation: Option<PendingRevocation>,
 }
 
 impl Leases {
@@ -144,7 +144,7 @@ impl Leases {
         self.holders.is_empty()
             && self.claims == 0
             && now >= self.cool_until
-            && self.revoked_at.is_none_or(|at| now >= at + DISPUTE_NS)
+            && self.revoked_at.is_none_or(|at| now >= at + CONTENTION_NS)
     }
 }
 
@@ -165,7 +165,7 @@ impl LeaseTable {
 
     /// Sets the limit on the number of leases.
     #[must_use]
-    pub fn of_at_most(self, most: usize) -> Self {
+    pub fn with_limit(self, most: usize) -> Self {
         Self { most: Some(most), ..self }
     }
 
@@ -176,7 +176,7 @@ impl LeaseTable {
     }
 
     fn is_full(&self) -> bool {
-        self.held >= self.most.unwrap_or(MOST_LEASES)
+        self.held >= self.most.unwrap_or(DEFAULT_MAX_LEASES)
     }
 
     /// Whether some session may hold leases that this leader does not know of. Nothing may be read or changed while
@@ -217,7 +217,7 @@ impl LeaseTable {
     /// the request is stale because the session has since registered with a later `attempt`.
     ///
     /// After a failover this request may have been delayed, and the session may have acquired other leases since it was
-    /// sent. The leader therefore keeps waiting for the session until it [uses](Self::hears) its new number.
+    /// sent. The leader therefore keeps waiting for the session until it [uses](Self::confirm_registration) its new number.
     pub fn introduce(
         &mut self,
         session: SessionId,
@@ -239,8 +239,8 @@ impl LeaseTable {
             leases => claim.unchanged && leases.is_none_or(|leases| leases.claims == 0) || early && claim.good,
         });
         let kept: Vec<Inode> = kept.map(|claim| claim.inode).collect();
-        let asked: Vec<(Inode, Giving)> =
-            kept.iter().filter_map(|inode| Some((*inode, self.giving(*inode, session)?))).collect();
+        let asked: Vec<(Inode, PendingRevocation)> =
+            kept.iter().filter_map(|inode| Some((*inode, self.revocation(*inode, session)?))).collect();
         self.drop_member(session);
         self.introductions += 1;
         let member = Member {
@@ -254,12 +254,12 @@ impl LeaseTable {
         };
         self.members.insert(session, member);
         kept.iter().for_each(|inode| self.hold(session, *inode, LeaseMode::Exclusive));
-        asked.into_iter().for_each(|(inode, giving)| self.ask_again(inode, session, giving));
+        asked.into_iter().for_each(|(inode, revocation)| self.requeue_revocation(inode, session, revocation));
         Some((self.introductions, kept))
     }
 
     /// [`Self::introduce`] for a session that wants no leases; it is granted none from now on.
-    pub fn introduce_without(&mut self, session: SessionId, attempt: u64, now: Nanos) -> Option<u64> {
+    pub fn register_without_leases(&mut self, session: SessionId, attempt: u64, now: Nanos) -> Option<u64> {
         let (number, _) = self.introduce(session, attempt, &[], now)?;
         if let Some(member) = self.members.get_mut(&session) {
             member.believes = false;
@@ -275,7 +275,7 @@ impl LeaseTable {
 
     /// [`Self::knows`] for an incoming request. A match proves that the session received the reply to its registration
     /// and that the registration was not stale, so the leader stops waiting for it.
-    pub fn hears(&mut self, session: SessionId, number: u64) -> bool {
+    pub fn confirm_registration(&mut self, session: SessionId, number: u64) -> bool {
         let knows = self.knows(session, number);
         if knows {
             self.awaited.remove(&session);
@@ -292,7 +292,7 @@ impl LeaseTable {
     /// Renews a session's leases and drops its queued revocations up to number `seen`. Returns false if the session
     /// must register again.
     pub fn renew(&mut self, session: SessionId, number: u64, seen: u64, now: Nanos) -> bool {
-        if !self.hears(session, number) {
+        if !self.confirm_registration(session, number) {
             return false;
         }
         let Some(member) = self.members.get_mut(&session) else { return false };
@@ -327,32 +327,32 @@ impl LeaseTable {
     /// Whether the inode's stored state may be returned to `session` now: no other session holds it exclusively or
     /// still caches an older state. Another session's exclusive lease is revoked down to a shared one.
     pub fn may_read(&mut self, inode: Inode, session: SessionId, now: Nanos) -> bool {
-        if let Some(writer) = self.writer_beside(inode, session) {
+        if let Some(writer) = self.other_writer(inode, session) {
             self.revoke(inode, writer, Some(LeaseMode::Shared), now);
         }
-        self.is_true(inode, session, now)
+        self.is_current(inode, session, now)
     }
 
     /// [`Self::may_read`] without revoking anything.
     #[must_use]
-    pub fn is_true(&self, inode: Inode, session: SessionId, now: Nanos) -> bool {
-        if self.is_outlived(inode, now) {
+    pub fn is_current(&self, inode: Inode, session: SessionId, now: Nanos) -> bool {
+        if self.has_stale_ttl(inode, now) {
             return false;
         }
         let Some(leases) = self.inodes.get(&inode) else { return true };
         let mut others = leases.holders.iter().filter(|(holder, _)| **holder != session);
-        others.all(|(_, holder)| holder.mode == LeaseMode::Shared && holder.giving.is_none())
+        others.all(|(_, holder)| holder.mode == LeaseMode::Shared && holder.revocation.is_none())
     }
 
-    /// Whether the inode's stored state is complete enough to return to `session`: like `is_true`, but the session
+    /// Whether the inode's stored state is complete enough to return to `session`: like `is_current`, but the session
     /// itself must not hold an exclusive lease either, since its own state would be newer.
     #[must_use]
-    pub fn is_all(&self, inode: Inode, session: SessionId, now: Nanos) -> bool {
-        self.is_true(inode, session, now) && !self.writes_behind(inode, session)
+    pub fn is_complete(&self, inode: Inode, session: SessionId, now: Nanos) -> bool {
+        self.is_current(inode, session, now) && !self.writes_behind(inode, session)
     }
 
     /// The holder of an exclusive lease other than `session`, if any.
-    fn writer_beside(&self, inode: Inode, session: SessionId) -> Option<SessionId> {
+    fn other_writer(&self, inode: Inode, session: SessionId) -> Option<SessionId> {
         let mut holders = self.inodes.get(&inode)?.holders.iter();
         holders
             .find(|(holder, state)| **holder != session && state.mode == LeaseMode::Exclusive)
@@ -361,12 +361,12 @@ impl LeaseTable {
 
     /// Whether the session's own lease on the inode is being revoked.
     #[must_use]
-    pub fn is_giving(&self, inode: Inode, session: SessionId) -> bool {
-        self.giving(inode, session).is_some()
+    pub fn is_being_revoked(&self, inode: Inode, session: SessionId) -> bool {
+        self.revocation(inode, session).is_some()
     }
 
-    fn giving(&self, inode: Inode, session: SessionId) -> Option<Giving> {
-        self.inodes.get(&inode)?.holders.get(&session)?.giving
+    fn revocation(&self, inode: Inode, session: SessionId) -> Option<PendingRevocation> {
+        self.inodes.get(&inode)?.holders.get(&session)?.revocation
     }
 
     /// Whether a session is registered and takes leases and locks.
@@ -383,24 +383,24 @@ impl LeaseTable {
     /// Grants a shared lease to go with a reply. Returns the mode that the session now holds, or `None` if it may not
     /// cache the inode. Call only after [`Self::may_read`].
     pub fn share(&mut self, inode: Inode, session: SessionId, now: Nanos) -> Option<LeaseMode> {
-        self.share_as(inode, session, Wish::Gladly, now)
+        self.share_as(inode, session, LeasePriority::UnlessContended, now)
     }
 
     /// [`Self::share`], even if the file is contended.
-    pub fn share_in_dispute(&mut self, inode: Inode, session: SessionId, now: Nanos) -> Option<LeaseMode> {
-        self.share_as(inode, session, Wish::Must, now)
+    pub fn share_contended(&mut self, inode: Inode, session: SessionId, now: Nanos) -> Option<LeaseMode> {
+        self.share_as(inode, session, LeasePriority::Required, now)
     }
 
-    fn share_as(&mut self, inode: Inode, session: SessionId, wish: Wish, now: Nanos) -> Option<LeaseMode> {
+    fn share_as(&mut self, inode: Inode, session: SessionId, wish: LeasePriority, now: Nanos) -> Option<LeaseMode> {
         if !self.may_hold(session, now) {
             return None;
         }
         if let Some(leases) = self.inodes.get(&inode) {
             if let Some(holder) = leases.holders.get(&session) {
-                return holder.giving.is_none().then_some(holder.mode);
+                return holder.revocation.is_none().then_some(holder.mode);
             }
-            let cool = now < leases.cool_until && wish != Wish::Must;
-            if cool || leases.holders.values().any(|holder| holder.giving.is_some()) {
+            let cool = now < leases.cool_until && wish != LeasePriority::Required;
+            if cool || leases.holders.values().any(|holder| holder.revocation.is_some()) {
                 return None;
             }
         }
@@ -422,13 +422,13 @@ impl LeaseTable {
     #[must_use]
     pub fn has(&self, inode: Inode, session: SessionId) -> Option<LeaseMode> {
         let holder = self.inodes.get(&inode)?.holders.get(&session)?;
-        holder.giving.is_none().then_some(holder.mode)
+        holder.revocation.is_none().then_some(holder.mode)
     }
 
     /// Requests an exclusive lease. `wish` says whether other leases may be revoked for it, and whether it is granted
     /// on a contended file.
-    pub fn exclusive(&mut self, inode: Inode, session: SessionId, wish: Wish, now: Nanos) -> Exclusive {
-        if self.is_full() { Exclusive::Refused } else { self.exclusive_beyond(inode, session, wish, now) }
+    pub fn exclusive(&mut self, inode: Inode, session: SessionId, wish: LeasePriority, now: Nanos) -> Exclusive {
+        if self.is_full() { Exclusive::Refused } else { self.exclusive_over_limit(inode, session, wish, now) }
     }
 
     /// Grants the exclusive lease on an inode that the session created under a delegation. The session may have further
@@ -439,7 +439,7 @@ impl LeaseTable {
     /// accessed the inode since.
     pub fn made(&mut self, inode: Inode, session: SessionId, now: Nanos) -> bool {
         let is_full = self.is_full();
-        let has = self.exclusive_beyond(inode, session, Wish::IfFree, now) == Exclusive::Granted;
+        let has = self.exclusive_over_limit(inode, session, LeasePriority::IfFree, now) == Exclusive::Granted;
         if has && is_full {
             self.revoke(inode, session, None, now);
         }
@@ -447,18 +447,20 @@ impl LeaseTable {
     }
 
     /// [`Self::exclusive`], ignoring the limit on leases.
-    fn exclusive_beyond(&mut self, inode: Inode, session: SessionId, wish: Wish, now: Nanos) -> Exclusive {
+    fn exclusive_over_limit(&mut self, inode: Inode, session: SessionId, wish: LeasePriority, now: Nanos) -> Exclusive {
         if !self.may_hold(session, now) {
             return Exclusive::Refused;
         }
         let leases = self.inodes.entry(inode).or_default();
-        let cool = now < leases.cool_until && wish != Wish::Must;
+        let cool = now < leases.cool_until && wish != LeasePriority::Required;
         match leases.holders.get(&session) {
             // The release waits for the session's own requests, so waiting here would deadlock.
-            Some(Holder { giving: Some(giving), .. }) if giving.is_held_up && wish == Wish::InTurn => {
+            Some(Holder { revocation: Some(revocation), .. })
+                if revocation.is_blocked && wish == LeasePriority::TimeSliced =>
+            {
                 return Exclusive::Refused;
             }
-            Some(Holder { giving: Some(_), .. }) => return Exclusive::Wait,
+            Some(Holder { revocation: Some(_), .. }) => return Exclusive::Wait,
             Some(Holder { mode: LeaseMode::Exclusive, .. }) => return Exclusive::Granted,
             _ => {}
         }
@@ -470,14 +472,14 @@ impl LeaseTable {
             self.hold(session, inode, LeaseMode::Exclusive);
             return Exclusive::Granted;
         }
-        if wish == Wish::IfFree {
+        if wish == LeasePriority::IfFree {
             return Exclusive::Refused;
         }
         if let Some(leases) = self.inodes.get_mut(&inode)
-            && leases.holders.iter().any(|(holder, state)| *holder != session && state.giving.is_none())
+            && leases.holders.iter().any(|(holder, state)| *holder != session && state.revocation.is_none())
         {
-            if wish == Wish::InTurn {
-                leases.turns.wants(session);
+            if wish == LeasePriority::TimeSliced {
+                leases.time_slices.wants(session);
             }
             leases.note_revocation(now);
         }
@@ -488,7 +490,7 @@ impl LeaseTable {
     /// Admits a mutation that names the inode, if no other session holds it exclusively; otherwise revokes that lease
     /// and returns false. After success, no new exclusive lease is granted until [`Self::unclaim`].
     pub fn claim(&mut self, inode: Inode, session: SessionId, now: Nanos) -> bool {
-        self.claim_from(inode, self.writer_beside(inode, session), None, now)
+        self.claim_from(inode, self.other_writer(inode, session), None, now)
     }
 
     /// [`Self::claim`] on a directory for a transaction step. The directory must not be delegated to any session,
@@ -507,7 +509,7 @@ impl LeaseTable {
                 true
             }
             Some(writer) => {
-                if leases.holders.get(&writer).is_some_and(|holder| holder.giving.is_none()) {
+                if leases.holders.get(&writer).is_some_and(|holder| holder.revocation.is_none()) {
                     leases.note_revocation(now);
                 }
                 self.revoke(inode, writer, keep, now);
@@ -533,7 +535,7 @@ impl LeaseTable {
 
     /// The number of the session's last revocation.
     #[must_use]
-    pub fn last_asked(&self, session: SessionId) -> u64 {
+    pub fn last_revocation(&self, session: SessionId) -> u64 {
         self.members.get(&session).map_or(0, |member| member.told)
     }
 
@@ -587,7 +589,7 @@ impl LeaseTable {
         let Some(member) = self.members.get_mut(&session) else { return };
         member.inodes.insert(inode);
         let holders = &mut self.inodes.entry(inode).or_default().holders;
-        if holders.insert(session, Holder { mode, giving: None }).is_none() {
+        if holders.insert(session, Holder { mode, revocation: None }).is_none() {
             self.held += 1;
         }
     }
@@ -620,15 +622,15 @@ impl LeaseTable {
 
 /// The priority of a lease request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Wish {
+pub enum LeasePriority {
     /// Only if no other lease has to be revoked.
     IfFree,
     /// Unless the file is contended.
-    Gladly,
-    /// Like `Gladly`, for a directory that a few sessions may [hold in time slices](turns).
-    InTurn,
+    UnlessContended,
+    /// Like `UnlessContended`, for a directory that a few sessions may [hold in time slices](time_slices).
+    TimeSliced,
     /// Even if the file is contended, because the operation cannot work without the lease.
-    Must,
+    Required,
 }
 
 #[cfg(test)]

@@ -50,11 +50,11 @@ fn stale_release_does_not_drop_a_newer_lease() {
 fn session_without_leases_is_granted_none() {
     let (mut table, _, _) = two();
     let (i, own) = (inode(1), SessionId(3));
-    let number = table.introduce_without(own, attempt(), 0).unwrap();
+    let number = table.register_without_leases(own, attempt(), 0).unwrap();
     assert!(table.knows(own, number) && !table.wants_leases(own) && table.wants_leases(A));
     assert!(table.may_read(i, own, 0));
     assert_eq!((table.share(i, own, 0), table.share(i, A, 0)), (None, Some(LeaseMode::Shared)));
-    assert_eq!(table.exclusive(inode(2), own, Wish::Must, 0), Exclusive::Refused);
+    assert_eq!(table.exclusive(inode(2), own, LeasePriority::Required, 0), Exclusive::Refused);
     assert!(!table.made(inode(3), own, 0));
     // Its changes still revoke other sessions' leases.
     assert!(table.changed(vec![i], Some(own), 0).is_some());
@@ -72,7 +72,7 @@ fn change_is_revealed_only_after_leases_are_released() {
     assert!(!table.settled(&barrier, 0));
     // A third session may not read the change either.
     assert!(!table.may_read(i, SessionId(3), 0));
-    let (told, revokes) = table.revokes(B, b).expect("B is known");
+    let (told, revokes) = table.revokes(B, b).expect("B is registered");
     assert_eq!((told, revokes.len(), revokes[0].keep), (1, 1, None));
     table.give(B, i, None, last(&table, B));
     assert!(table.settled(&barrier, 0));
@@ -87,11 +87,11 @@ fn change_is_revealed_only_after_leases_are_released() {
 fn held_up_release_does_not_deadlock_its_own_session() {
     let (mut table, _, _) = two();
     let dir = inode(1);
-    assert_eq!(table.exclusive(dir, A, Wish::IfFree, 0), Exclusive::Granted);
+    assert_eq!(table.exclusive(dir, A, LeasePriority::IfFree, 0), Exclusive::Granted);
     assert!(!table.claim(dir, B, 0) && !table.claim_undelegated(dir, 0));
     table.give(A, dir, Some(LeaseMode::Shared), 1);
     assert!(table.claim(dir, B, 0) && table.claim_undelegated(dir, 0));
-    assert_eq!(table.exclusive(dir, A, Wish::InTurn, 0), Exclusive::Refused);
+    assert_eq!(table.exclusive(dir, A, LeasePriority::TimeSliced, 0), Exclusive::Refused);
     let change = table.changed(vec![dir], Some(B), 0).expect("A believes");
     assert!(!table.settled(&change, 0) && !table.may_read(dir, B, 0));
     table.give(A, dir, None, 1);
@@ -102,7 +102,7 @@ fn held_up_release_does_not_deadlock_its_own_session() {
 fn read_downgrades_an_exclusive_lease_to_shared() {
     let (mut table, a, _) = two();
     let i = inode(1);
-    assert_eq!(table.exclusive(i, A, Wish::IfFree, 0), Exclusive::Granted);
+    assert_eq!(table.exclusive(i, A, LeasePriority::IfFree, 0), Exclusive::Granted);
     assert!(!table.may_read(i, B, 0));
     assert_eq!(table.revokes(A, a).unwrap().1[0].keep, Some(LeaseMode::Shared));
     table.give(A, i, Some(LeaseMode::Shared), 1);
@@ -115,29 +115,33 @@ fn read_downgrades_an_exclusive_lease_to_shared() {
 fn mutation_waits_for_another_sessions_exclusive_lease() {
     let (mut table, _, _) = two();
     let i = inode(1);
-    assert_eq!(table.exclusive(i, A, Wish::Gladly, 0), Exclusive::Granted);
+    assert_eq!(table.exclusive(i, A, LeasePriority::UnlessContended, 0), Exclusive::Granted);
     assert!(!table.claim(i, B, 0));
     assert!(table.claim(i, A, 0), "its own go ahead");
     table.unclaim(i);
     table.give(A, i, None, last(&table, A));
     assert!(table.claim(i, B, 0));
-    assert_eq!(table.exclusive(i, A, Wish::Must, 0), Exclusive::Wait, "not while the mutation is under way");
+    assert_eq!(
+        table.exclusive(i, A, LeasePriority::Required, 0),
+        Exclusive::Wait,
+        "not while the mutation is in flight"
+    );
     table.unclaim(i);
-    assert_eq!(table.exclusive(i, A, Wish::Must, 0), Exclusive::Granted);
+    assert_eq!(table.exclusive(i, A, LeasePriority::Required, 0), Exclusive::Granted);
 }
 
 #[test]
 fn silent_session_blocks_others_only_until_expiry() {
     let (mut table, a, _) = two();
     let i = inode(1);
-    assert_eq!(table.exclusive(i, A, Wish::IfFree, 0), Exclusive::Granted);
+    assert_eq!(table.exclusive(i, A, LeasePriority::IfFree, 0), Exclusive::Granted);
     assert!(table.renew(A, a, 0, 2 * SECOND));
     let end = 2 * SECOND + limits::LEASE_MS * 1_000_000;
     assert!(!table.may_read(i, B, end - 1));
     assert!(table.expire(end - 1).is_empty());
     assert_eq!(table.expire(end), [A]);
     assert!(table.may_read(i, B, end));
-    assert!(!table.knows(A, a), "it has to introduce itself");
+    assert!(!table.knows(A, a), "it must register first");
     assert!(!table.renew(A, a, 0, end));
     assert_eq!(table.revokes(A, a), None);
 }
@@ -149,7 +153,7 @@ fn new_leader_waits_for_possible_lease_holders() {
     let (a, _) = table.introduce(A, attempt(), &[good(1)], SECOND).unwrap();
     let (b, _) = table.introduce(B, attempt(), &[], SECOND).unwrap();
     assert!(table.renew(A, a, 0, SECOND) && table.awaits(SECOND));
-    assert!(table.hears(B, b) && !table.awaits(SECOND));
+    assert!(table.confirm_registration(B, b) && !table.awaits(SECOND));
     assert_eq!(table.has(inode(1), A), Some(LeaseMode::Exclusive));
     // The reply may have been lost, so the session keeps what it holds.
     assert_eq!(table.introduce(A, attempt(), &[good(1), good(3)], SECOND).unwrap().1, [inode(1)]);
@@ -174,8 +178,8 @@ fn expired_lease_is_reclaimed_if_the_file_is_unchanged() {
     assert_eq!(table.introduce(A, attempt(), &[late(true)], 0), None);
     let (b, kept) = table.introduce(B, attempt(), &[good(1)], 0).unwrap();
     assert_eq!(kept, [inode(1)]);
-    assert_eq!(table.introduce(A, attempt(), &[late(true)], 0), None, "what B has said may be old");
-    assert!(table.hears(B, b));
+    assert_eq!(table.introduce(A, attempt(), &[late(true)], 0), None, "B's message may be stale");
+    assert!(table.confirm_registration(B, b));
     assert_eq!(table.introduce(A, attempt(), &[late(true)], 0).unwrap().1, []);
 }
 
@@ -190,41 +194,41 @@ fn contended_inode_is_not_leased_for_a_while() {
         table.give(B, i, None, last(&table, B));
     }
     assert_eq!(table.share(i, B, SECOND / 2), None);
-    assert_eq!(table.exclusive(i, A, Wish::Gladly, SECOND / 2), Exclusive::Refused);
-    assert_eq!(table.exclusive(i, A, Wish::Must, SECOND / 2), Exclusive::Granted);
+    assert_eq!(table.exclusive(i, A, LeasePriority::UnlessContended, SECOND / 2), Exclusive::Refused);
+    assert_eq!(table.exclusive(i, A, LeasePriority::Required, SECOND / 2), Exclusive::Granted);
     table.give(A, i, None, 0);
     assert_eq!(table.share(i, B, 2 * SECOND), Some(LeaseMode::Shared));
     table.give(B, i, None, 0);
     table.expire(60 * SECOND);
-    assert!(table.inodes.is_empty(), "what was in dispute long ago is forgotten");
+    assert!(table.inodes.is_empty(), "old contention is forgotten");
 }
 
 #[test]
 fn contended_directory_ttl_is_a_fraction_of_its_idle_time() {
     let (mut table, _, _) = two();
     let i = inode(1);
-    assert_eq!(table.moment(i, B, 0), None, "it can be leased");
+    assert_eq!(table.short_ttl(i, B, 0), None, "it can be leased");
     for now in [0, SECOND / 10] {
         table.share(i, B, now).unwrap();
         table.changed(vec![i], Some(A), now);
-        assert_eq!((table.share(i, A, now), table.moment(i, A, now)), (None, None), "it is being given back");
+        assert_eq!((table.share(i, A, now), table.short_ttl(i, A, now)), (None, None), "it is being revoked");
         table.give(B, i, None, last(&table, B));
     }
     let changed = SECOND / 10;
-    assert_eq!(table.moment(i, B, changed + SECOND / 100), None, "it changes all the time");
+    assert_eq!(table.short_ttl(i, B, changed + SECOND / 100), None, "it changes all the time");
     let now = changed + SECOND / 2;
-    assert_eq!((table.share(i, B, now), table.moment(i, B, now)), (None, Some(SECOND / 32)));
+    assert_eq!((table.share(i, B, now), table.short_ttl(i, B, now)), (None, Some(SECOND / 32)));
     let end = now + SECOND / 32;
     // The originator waits for the TTL to expire too, since it may hold one itself.
-    let barrier = table.changed(vec![i], Some(B), now + 1).expect("somebody believes");
+    let barrier = table.changed(vec![i], Some(B), now + 1).expect("a session still caches it");
     assert!(!table.settled(&barrier, end - 1) && !table.may_read(i, A, end - 1) && !table.may_read(i, B, end - 1));
-    assert_eq!((table.next_end(now), table.moment(i, A, end - 1)), (Some(end), None));
+    assert_eq!((table.next_end(now), table.short_ttl(i, A, end - 1)), (Some(end), None));
     assert!(table.settled(&barrier, end) && table.may_read(i, A, end));
     assert_eq!((table.next_end(end), table.changed(vec![i], Some(B), end)), (None, None));
     // TTLs end with the cool-down; after that, leases are granted again.
     let cool = changed + SECOND;
-    assert_eq!(table.moment(i, B, cool - SECOND / 500), Some(SECOND / 500));
-    assert_eq!((table.moment(i, B, cool), table.share(i, B, cool)), (None, Some(LeaseMode::Shared)));
+    assert_eq!(table.short_ttl(i, B, cool - SECOND / 500), Some(SECOND / 500));
+    assert_eq!((table.short_ttl(i, B, cool), table.share(i, B, cool)), (None, Some(LeaseMode::Shared)));
 }
 
 #[test]
@@ -236,10 +240,10 @@ fn busy_time_slices_do_not_make_a_directory_contended() {
     let mut takes = |table: &mut LeaseTable, session, other, names| {
         now += SECOND / 10;
         table.note_work(i, names);
-        match table.exclusive(i, session, Wish::InTurn, now) {
+        match table.exclusive(i, session, LeasePriority::TimeSliced, now) {
             Exclusive::Wait => {
                 table.give(other, i, None, last(table, other));
-                table.exclusive(i, session, Wish::InTurn, now) == Exclusive::Granted
+                table.exclusive(i, session, LeasePriority::TimeSliced, now) == Exclusive::Granted
             }
             had => had == Exclusive::Granted,
         }
@@ -261,13 +265,13 @@ fn too_many_time_slicing_sessions_make_a_directory_contended() {
     for session in &sessions {
         table.introduce(*session, attempt(), &[], 0).unwrap();
     }
-    assert_eq!(table.exclusive(i, sessions[0], Wish::Gladly, 0), Exclusive::Granted);
+    assert_eq!(table.exclusive(i, sessions[0], LeasePriority::UnlessContended, 0), Exclusive::Granted);
     let had = sessions.windows(2).take_while(|pair| {
         table.note_work(i, 1000);
-        if table.exclusive(i, pair[1], Wish::InTurn, 1) == Exclusive::Wait {
+        if table.exclusive(i, pair[1], LeasePriority::TimeSliced, 1) == Exclusive::Wait {
             table.give(pair[0], i, None, last(&table, pair[0]));
         }
-        table.exclusive(i, pair[1], Wish::InTurn, 1) == Exclusive::Granted
+        table.exclusive(i, pair[1], LeasePriority::TimeSliced, 1) == Exclusive::Granted
     });
     assert_eq!(had.count(), 5);
 }
@@ -307,7 +311,7 @@ struct Client {
     good_until: Nanos,
     believes: BTreeMap<Inode, (LeaseMode, u64)>,
     /// Values cached under a short TTL, with its expiry.
-    moments: BTreeMap<Inode, (Nanos, u64)>,
+    short_ttl: BTreeMap<Inode, (Nanos, u64)>,
     /// Buffered writes: the amount to add to the stored value.
     dirty: BTreeMap<Inode, u64>,
 }
@@ -338,7 +342,7 @@ impl World {
         let client = self.clients.entry(session).or_default();
         if client.number == 0 || !self.table.knows(session, client.number) {
             client.believes.retain(|_, (mode, _)| *mode == LeaseMode::Exclusive);
-            client.moments.clear();
+            client.short_ttl.clear();
             let stored = &self.stored;
             let claim = |(inode, (_, value)): (&Inode, &(LeaseMode, u64))| Claim {
                 inode: *inode,
@@ -350,7 +354,7 @@ impl World {
                 return false;
             };
             client.number = number;
-            assert!(self.table.hears(session, number));
+            assert!(self.table.confirm_registration(session, number));
             client.believes.retain(|inode, _| self.table.has(*inode, session) == Some(LeaseMode::Exclusive));
             client.dirty.retain(|inode, _| client.believes.contains_key(inode));
             client.seen = 0;
@@ -388,7 +392,7 @@ impl World {
 
     fn write_back(&mut self, session: SessionId, inode: Inode) {
         if let Some(by) = self.clients.get_mut(&session).unwrap().dirty.remove(&inode) {
-            assert!(self.change(session, inode, by), "who writes behind is not held up");
+            assert!(self.change(session, inode, by), "the exclusive holder is not blocked");
         }
     }
 
@@ -440,20 +444,20 @@ impl World {
                     let own = self.clients[&session].dirty.get(&inode).copied().unwrap_or(0);
                     // A session whose lease is being revoked may see the new value early; the change is not complete
                     // yet.
-                    if !self.table.is_giving(inode, session) {
+                    if !self.table.is_being_revoked(inode, session) {
                         self.tell(inode, value);
                     }
                     if let Some(mode) = self.table.share(inode, session, self.now) {
                         self.clients.get_mut(&session).unwrap().believes.insert(inode, (mode, value));
-                    } else if let Some(moment) = self.table.moment(inode, session, self.now) {
-                        let until = self.now + moment / 10 * 9;
-                        self.clients.get_mut(&session).unwrap().moments.insert(inode, (until, value));
+                    } else if let Some(short_ttl) = self.table.short_ttl(inode, session, self.now) {
+                        let until = self.now + short_ttl / 10 * 9;
+                        self.clients.get_mut(&session).unwrap().short_ttl.insert(inode, (until, value));
                     }
                     assert!(
                         own == 0
                             || self.table.has(inode, session) == Some(LeaseMode::Exclusive)
                             || !self.valid(session)
-                            || self.table.is_giving(inode, session)
+                            || self.table.is_being_revoked(inode, session)
                     );
                 }
             }
@@ -463,7 +467,7 @@ impl World {
                 self.change(session, inode, 1);
             }
             Step::Exclusive(s, i, must) => {
-                let wish = if must { Wish::Must } else { Wish::Gladly };
+                let wish = if must { LeasePriority::Required } else { LeasePriority::UnlessContended };
                 let (session, inode) = (SessionId(s), inode(i));
                 if self.table.exclusive(inode, session, wish, self.now) == Exclusive::Granted {
                     let value = self.stored.get(&inode).copied().unwrap_or(0);
@@ -508,19 +512,19 @@ impl World {
             if !self.valid(*session) {
                 continue;
             }
-            for (inode, (_, value)) in client.moments.iter().filter(|(_, (until, _))| self.now < *until) {
+            for (inode, (_, value)) in client.short_ttl.iter().filter(|(_, (until, _))| self.now < *until) {
                 let told = self.told.get(inode).copied().unwrap_or(0);
-                assert!(*value >= told, "{session} believes {value} of {inode:?} for a moment, {told} has been told");
+                assert!(*value >= told, "{session} caches {value} of {inode:?} under a TTL, {told} was returned");
             }
             for (inode, (mode, value)) in &client.believes {
                 let told = self.told.get(inode).copied().unwrap_or(0);
-                assert!(*value >= told, "{session} believes {value} of {inode:?}, {told} has been told");
+                assert!(*value >= told, "{session} caches {value} of {inode:?}, {told} was returned");
                 if *mode == LeaseMode::Exclusive {
                     let others = self.clients.iter().filter(|(other, _)| *other != session && self.valid(**other));
                     for (other, client) in others {
                         assert!(
                             !client.believes.contains_key(inode),
-                            "{session} writes behind {inode:?}, {other} believes"
+                            "{session} holds {inode:?} exclusively, {other} caches it"
                         );
                     }
                 }
@@ -566,7 +570,8 @@ proptest! {
 fn stale_downgrade_does_not_affect_a_newer_lease() {
     let (mut table, _, _) = two();
     let i = inode(1);
-    let exclusive = |table: &mut LeaseTable| assert_eq!(table.exclusive(i, A, Wish::Must, 0), Exclusive::Granted);
+    let exclusive =
+        |table: &mut LeaseTable| assert_eq!(table.exclusive(i, A, LeasePriority::Required, 0), Exclusive::Granted);
     exclusive(&mut table);
     assert!(!table.may_read(i, B, 0));
     let first = last(&table, A);
@@ -590,14 +595,14 @@ fn stale_downgrade_does_not_affect_a_newer_lease() {
 fn registration_keeps_a_lease_that_is_being_revoked() {
     let (mut table, _, _) = two();
     let i = inode(1);
-    assert_eq!(table.exclusive(i, A, Wish::Must, 0), Exclusive::Granted);
+    assert_eq!(table.exclusive(i, A, LeasePriority::Required, 0), Exclusive::Granted);
     let barrier = table.changed(vec![i], Some(B), 0).expect("A believes");
     let (number, kept) = table.introduce(A, attempt(), &[good(1)], 0).unwrap();
     assert_eq!(kept, [i]);
-    assert!(!table.may_read(i, B, 0), "A may still believe it");
+    assert!(!table.may_read(i, B, 0), "A may still cache it");
     assert!(!table.settled(&barrier, 0));
     let (told, revokes) = table.revokes(A, number).unwrap();
-    assert_eq!((told, revokes.len()), (1, 1), "asked for again");
+    assert_eq!((told, revokes.len()), (1, 1), "revoked again");
     table.give(A, i, None, told);
     assert!(table.may_read(i, B, 0));
     assert!(table.settled(&barrier, 0));
@@ -622,11 +627,11 @@ fn delayed_registration_does_not_end_the_wait_for_a_session() {
     let mut table = LeaseTable::new(1, [A, B], 0);
     table.introduce(A, attempt(), &[good(1)], 0).expect("it is the first");
     let (b, kept) = table.introduce(B, attempt(), &[good(1)], 0).unwrap();
-    assert_eq!(kept, [inode(1)], "what is old takes nothing away");
-    assert!(table.hears(B, b) && table.awaits(0), "A does not know of its number");
+    assert_eq!(kept, [inode(1)], "a stale message releases nothing");
+    assert!(table.confirm_registration(B, b) && table.awaits(0), "A does not know of its number");
     let (a, kept) = table.introduce(A, attempt(), &[good(2)], 0).unwrap();
     assert_eq!(kept, [inode(2)]);
-    assert!(table.hears(A, a) && !table.awaits(0));
+    assert!(table.confirm_registration(A, a) && !table.awaits(0));
     assert_eq!((table.has(inode(1), A), table.has(inode(1), B)), (None, Some(LeaseMode::Exclusive)));
 }
 
@@ -635,15 +640,15 @@ fn delayed_registration_does_not_end_the_wait_for_a_session() {
 #[test]
 fn creator_is_leased_then_revoked_when_the_table_is_full() {
     let (table, a, _) = two();
-    let mut table = table.of_at_most(1);
+    let mut table = table.with_limit(1);
     assert!(table.made(inode(1), A, 0));
     assert_eq!(table.revokes(A, a), Some((0, vec![])));
-    assert_eq!(table.exclusive(inode(2), A, Wish::IfFree, 0), Exclusive::Refused, "there are too many");
+    assert_eq!(table.exclusive(inode(2), A, LeasePriority::IfFree, 0), Exclusive::Refused, "there are too many");
     assert!(table.made(inode(2), A, 0) && table.writes_behind(inode(2), A));
     let (told, revokes) = table.revokes(A, a).unwrap();
     assert_eq!(revokes.iter().map(|revoke| (revoke.ino, revoke.keep)).collect::<Vec<_>>(), [(inode(2).1, None)]);
-    assert!(!table.may_read(inode(2), B, 0), "A has not told yet what it did there");
-    assert!(!table.made(inode(2), A, 0), "an answer that comes again gives nothing back");
+    assert!(!table.may_read(inode(2), B, 0), "A has not flushed its changes yet");
+    assert!(!table.made(inode(2), A, 0), "a duplicate reply releases nothing");
     table.give(A, inode(2), None, told);
     assert!(table.may_read(inode(2), B, 0) && table.share(inode(2), B, 0).is_none());
     assert!(!table.is_empty());
@@ -654,18 +659,22 @@ fn creator_is_leased_then_revoked_when_the_table_is_full() {
 fn offered_lease_stays_until_revoked_and_released() {
     let (mut table, a, _) = two();
     for round in 1..=3 {
-        assert_eq!(table.exclusive(inode(1), A, Wish::Gladly, 0), Exclusive::Granted, "there is no dispute");
+        assert_eq!(
+            table.exclusive(inode(1), A, LeasePriority::UnlessContended, 0),
+            Exclusive::Granted,
+            "it is not contended"
+        );
         // The network may deliver an offer twice.
         (0..2).for_each(|_| table.offered(A, inode(1), 0));
-        assert!(table.writes_behind(inode(1), A) && !table.is_true(inode(1), B, 0));
+        assert!(table.writes_behind(inode(1), A) && !table.is_current(inode(1), B, 0));
         assert_eq!(last(&table, A), round);
         table.give(A, inode(1), None, round);
         assert!(table.is_empty());
     }
     table.offered(A, inode(2), 0);
     let asked = *table.revokes(A, a).unwrap().1.last().unwrap();
-    assert_eq!((asked.ino, asked.keep), (inode(2).1, None), "it may believe what it has no lease of here");
-    assert_eq!(table.exclusive(inode(2), A, Wish::Gladly, 0), Exclusive::Granted);
+    assert_eq!((asked.ino, asked.keep), (inode(2).1, None), "it may cache inodes without a lease from this leader");
+    assert_eq!(table.exclusive(inode(2), A, LeasePriority::UnlessContended, 0), Exclusive::Granted);
     table.give(A, inode(2), None, asked.number);
     assert!(table.writes_behind(inode(2), A), "that was granted since");
 }

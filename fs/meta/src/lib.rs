@@ -29,9 +29,9 @@
 //! ([`Shard::lacking`], [`Input::Mended`]).
 //!
 //! A replica that is too far behind installs a snapshot: the sender uses [`Shard::export`] and the receiver
-//! [`Staging`]. [`fsck`] checks a shard, and all shards together, while they are in use.
+//! [`RaftSnapshotReceiver`]. [`fsck`] checks a shard, and all shards together, while they are in use.
 //!
-//! A client that holds directory delegations runs the same operations on its own copy of the rows ([`Mirror`]), and
+//! A client that holds directory delegations runs the same operations on its own copy of the rows ([`DelegatedTree`]), and
 //! sends the resulting operation log to the shard as one mutation (`MutateOp::Logged`).
 //!
 //! Invariants:
@@ -51,20 +51,20 @@
 mod access;
 mod acl;
 mod admission;
-mod beliefs;
+mod delegated_tree;
 mod dir;
 mod entry;
-mod errand;
 mod error;
 mod extents;
 mod frozen;
 pub mod fsck;
+mod grants;
 mod key;
+mod leader_leases;
 mod lease;
 pub mod listing;
 mod loans;
 mod lock;
-mod mirror;
 mod name;
 mod open;
 mod ops;
@@ -77,38 +77,38 @@ mod record;
 mod session;
 mod shard;
 mod slots;
+mod snapshot_receiver;
 mod sparse;
 mod split;
-mod staging;
 mod store;
 mod stripes;
-mod telling;
 pub mod touch;
 mod tree;
 mod tx;
 mod txn;
+mod txn_driver;
 
 pub use admission::HOST_SESSION;
-pub use beliefs::{Beliefs, Told};
+pub use delegated_tree::{DelegatedTree, LocalRun};
 pub use entry::{Applied, ENTRY_VERSION, Effect, Entry, Input};
-pub use errand::{Errand, Progress};
 pub use error::ShardError;
-pub use lease::{Barrier, Claim, Exclusive, LeaseTable, MOST_LEASES, Wish};
-pub use lock::{LockBook, LockCaller, LockOutcome, LocksExpired, LocksIntroduced, WaitId};
-pub use mirror::{Mirror, Run};
+pub use grants::{MutationContext, PendingFlushes, Requester, can_propose, try_read};
+pub use leader_leases::{HeldReply, LeaderLeases};
+pub use lease::{Barrier, Claim, DEFAULT_MAX_LEASES, Exclusive, LeasePriority, LeaseTable};
+pub use lock::{LockCaller, LockOutcome, LocksExpired, LocksReclaimed, SessionLocks, WaitId};
 pub use open::OpenTable;
 pub use placement::Placement;
 pub use quota::share::{Decision, decide};
-pub use ragged::{LEAST_EXTENTS, Ragged, RaggedPage, SMALL_BYTES};
+pub use ragged::{FragmentedFile, FragmentedPage, MIN_EXTENTS, SMALL_BYTES};
 pub use receipt::ReceiptKey;
 pub use shard::{Export, Shard, ShardConfig};
 pub use slots::{SlotDrives, StripeFacts};
+pub use snapshot_receiver::{RaftSnapshotReceiver, erase, forget};
 pub use sparse::{ExtentPlace, ExtentsOf, SparseStripes};
 pub use split::{SPLIT_WINDOW, parts_of};
-pub use staging::{Staging, erase, forget};
 pub use stripes::ERASE_GRACE_SECS;
-pub use telling::{Asked, Asker, Unsaid, may_carry_out, read_now};
 pub use txn::Round;
+pub use txn_driver::{Progress, TxnDriver};
 
 #[cfg(test)]
 mod tests;

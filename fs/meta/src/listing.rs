@@ -3,13 +3,13 @@
 //! A listing first returns the entries whose cookies the directory itself assigned, merged by cookie from whichever
 //! partition holds them now. It then returns each partition's additions, one partition at a time. An entry that moves
 //! during the listing appears exactly once: it keeps its cookie, it reaches its partition before the directory drops
-//! it, and the directory is read first ([`Turn::Moved`]).
+//! it, and the directory is read first ([`NextReads::Moved`]).
 
 use forebay_wire::meta::split::{FIRST_PART_COOKIE, cookie_in_whole, place_in_part};
 use forebay_wire::meta::{DirEntry, Layout};
 
 /// The minimum number of entries requested per partition when several are read concurrently.
-const LEAST_PER_PART: u32 = 32;
+const MIN_PER_PART: u32 = 32;
 
 /// A read request to one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,7 +29,7 @@ pub type Page = (Vec<DirEntry>, bool);
 
 /// The next reads of a listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Turn {
+pub enum NextReads {
     /// Read the directory itself, then the other partitions concurrently, and [`merge`] the pages.
     Moved(PartRead, Vec<PartRead>),
     /// Read this partition and pass the page to [`added`].
@@ -60,12 +60,12 @@ impl Walk {
     }
 
     /// The next reads, whose replies go to [`Self::answered`]. Returns `None` when [`Self::page`] is ready.
-    pub fn ask(&mut self, layout: &Layout) -> Option<Turn> {
+    pub fn ask(&mut self, layout: &Layout) -> Option<NextReads> {
         if self.over.is_some() {
             return None;
         }
-        let next = if self.room() > 0 { turn(layout, self.after, self.room()) } else { Turn::End };
-        if next == Turn::End {
+        let next = if self.room() > 0 { turn(layout, self.after, self.room()) } else { NextReads::End };
+        if next == NextReads::End {
             self.over = Some(self.room() > 0);
             return None;
         }
@@ -73,11 +73,11 @@ impl Walk {
     }
 
     /// Takes the replies to `asked`, in request order.
-    pub fn answered(&mut self, asked: &Turn, mut pages: Vec<Page>) {
+    pub fn answered(&mut self, asked: &NextReads, mut pages: Vec<Page>) {
         let (entries, goes_on) = match asked {
-            Turn::End => return,
-            Turn::Moved(..) => merge(pages, self.room()),
-            Turn::Added(read) => match pages.pop() {
+            NextReads::End => return,
+            NextReads::Moved(..) => merge(pages, self.room()),
+            NextReads::Added(read) => match pages.pop() {
                 Some(page) => added(read.part, page),
                 None => return,
             },
@@ -103,25 +103,25 @@ fn end_of(part: usize) -> u64 {
 
 /// The reads that fetch the entries after a directory-wide cookie.
 #[must_use]
-pub fn turn(layout: &Layout, after: u64, limit: u32) -> Turn {
+pub fn turn(layout: &Layout, after: u64, limit: u32) -> NextReads {
     let parts = layout.parts.len();
     let (part, after) = place_in_part(after);
     if part >= parts {
-        return Turn::End;
+        return NextReads::End;
     }
     if part > 0 {
-        return Turn::Added(PartRead { part, after: after.max(FIRST_PART_COOKIE - 1), below: u64::MAX, limit });
+        return NextReads::Added(PartRead { part, after: after.max(FIRST_PART_COOKIE - 1), below: u64::MAX, limit });
     }
     let first = PartRead { part, after, below: FIRST_PART_COOKIE, limit };
     if after >= layout.moved_below {
-        return Turn::Moved(first, Vec::new());
+        return NextReads::Moved(first, Vec::new());
     }
-    let limit = (2 * limit / parts as u32).max(LEAST_PER_PART).min(limit);
+    let limit = (2 * limit / parts as u32).max(MIN_PER_PART).min(limit);
     let below = layout.moved_below;
-    Turn::Moved(first, (1..parts).map(|part| PartRead { part, after, below, limit }).collect())
+    NextReads::Moved(first, (1..parts).map(|part| PartRead { part, after, below, limit }).collect())
 }
 
-/// Merges the pages of a [`Turn::Moved`] into at most `limit` entries. Also returns the cookie to continue from, or
+/// Merges the pages of a [`NextReads::Moved`] into at most `limit` entries. Also returns the cookie to continue from, or
 /// `None` if this page ends here and the next one continues after its last entry.
 #[must_use]
 pub fn merge(pages: Vec<Page>, limit: u32) -> (Vec<DirEntry>, Option<u64>) {
@@ -137,7 +137,7 @@ pub fn merge(pages: Vec<Page>, limit: u32) -> (Vec<DirEntry>, Option<u64>) {
     (all, whole.then(|| end_of(0)))
 }
 
-/// Converts the page of a [`Turn::Added`] to directory-wide cookies. The result is as for [`merge`].
+/// Converts the page of a [`NextReads::Added`] to directory-wide cookies. The result is as for [`merge`].
 #[must_use]
 pub fn added(part: usize, (mut entries, end): Page) -> (Vec<DirEntry>, Option<u64>) {
     entries.iter_mut().for_each(|entry| entry.cookie = cookie_in_whole(part, entry.cookie));

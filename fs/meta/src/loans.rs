@@ -72,7 +72,7 @@ pub(crate) fn give_back(tx: &mut Tx<'_>, stripes: &[StripeId]) -> Result<(), Fau
 }
 
 /// On the lender: drops returned loans. A stripe without other references becomes garbage at the end of the entry.
-pub(crate) fn take_back(tx: &mut Tx<'_>, loans: &[Loan]) -> Result<(), Fault> {
+pub(crate) fn drop_returned(tx: &mut Tx<'_>, loans: &[Loan]) -> Result<(), Fault> {
     for loan in loans {
         let key = tx.keys.loan(loan);
         if tx.get_raw(&key)?.is_none() {

@@ -1,6 +1,6 @@
 //! File locks and their wait queues: `fcntl` locks (per process and per open file) and `flock`.
 //!
-//! [`LockTable`] decides which locks are granted. [`LockBook`] adds exactly-once calls and ties locks to sessions. Both
+//! [`LockTable`] decides which locks are granted. [`SessionLocks`] adds exactly-once calls and ties locks to sessions. Both
 //! live only in the shard leader's memory. Every method that can unblock waiters returns those that were granted their
 //! locks.
 //!
@@ -16,8 +16,8 @@
 //! A wait that would deadlock among this shard's `fcntl` locks is refused ([`LockRefusal::Deadlock`]). An owner that
 //! waits to convert its `flock` releases the old one first.
 
-mod book;
-mod displacements;
+mod lost_marks;
+mod session_locks;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -25,7 +25,7 @@ use forebay_types::limits::{LOCKS_PER_SESSION, LOCKS_PER_SHARD};
 use forebay_types::{FileLock, LockKind, LockSet, LockSpan, SessionId};
 use forebay_wire::lock::LockRefusal;
 
-pub use self::book::{LockBook, LockCaller, LockOutcome, LocksExpired, LocksIntroduced};
+pub use self::session_locks::{LockCaller, LockOutcome, LocksExpired, LocksReclaimed, SessionLocks};
 use crate::lease::Inode;
 
 /// Identifies a waiter: its session, and the session's id for the wait.
@@ -36,7 +36,7 @@ type Process = (SessionId, u32);
 
 /// The result of a blocking request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Asked {
+pub(crate) enum LockAttempt {
     /// The lock is held. Lists the waiters that were unblocked, as a downgrade can do.
     Held(Vec<WaitId>),
     /// The request is queued. Lists the waiters that were unblocked.
@@ -69,7 +69,7 @@ pub(crate) struct LockTable {
 
 impl LockTable {
     /// The held locks that conflict with `lock`.
-    pub fn in_the_way(&self, inode: Inode, lock: FileLock) -> impl Iterator<Item = &FileLock> {
+    pub fn conflicting(&self, inode: Inode, lock: FileLock) -> impl Iterator<Item = &FileLock> {
         let held = self.files.get(&inode).into_iter().flat_map(|file| file.held.iter());
         held.filter(move |held| held.conflicts(&lock))
     }
@@ -81,23 +81,29 @@ impl LockTable {
 
     /// Takes a lock without waiting, replacing what its owner holds in the range. Returns the unblocked waiters.
     pub fn try_lock(&mut self, inode: Inode, lock: FileLock) -> Result<Vec<WaitId>, LockRefusal> {
-        if self.in_the_way(inode, lock).next().is_some() {
+        if self.conflicting(inode, lock).next().is_some() {
             return Err(LockRefusal::Conflict);
         }
         self.room(lock.session)?;
         self.change(inode, |file| file.held.hold(lock));
-        Ok(self.let_go_on(inode))
+        Ok(self.grant_unblocked(inode))
     }
 
     /// Takes a lock, or queues the request under `id`, which must be unused.
-    pub fn lock(&mut self, inode: Inode, id: WaitId, lock: FileLock, overtakes: bool) -> Result<Asked, LockRefusal> {
+    pub fn lock(
+        &mut self,
+        inode: Inode,
+        id: WaitId,
+        lock: FileLock,
+        overtakes: bool,
+    ) -> Result<LockAttempt, LockRefusal> {
         self.room(lock.session)?;
         let waiter = Waiter { id, lock, overtakes };
         if !self.must_wait(inode, &waiter, usize::MAX) {
             self.change(inode, |file| file.held.hold(lock));
-            return Ok(Asked::Held(self.let_go_on(inode)));
+            return Ok(LockAttempt::Held(self.grant_unblocked(inode)));
         }
-        if lock.kind == LockKind::Posix && self.would_wait_for_itself(inode, &lock) {
+        if lock.kind == LockKind::Posix && self.would_deadlock(inode, &lock) {
             return Err(LockRefusal::Deadlock);
         }
         self.change(inode, |file| {
@@ -107,14 +113,14 @@ impl LockTable {
             }
             file.waiting.push_back(waiter);
         });
-        let mut gone_on = self.let_go_on(inode);
+        let mut gone_on = self.grant_unblocked(inode);
         // Releasing the old `flock` may have unblocked the waiters ahead, and in turn this request.
         match gone_on.iter().position(|gone| *gone == id) {
             Some(place) => {
                 gone_on.remove(place);
-                Ok(Asked::Held(gone_on))
+                Ok(LockAttempt::Held(gone_on))
             }
-            None => Ok(Asked::Waits(gone_on)),
+            None => Ok(LockAttempt::Waits(gone_on)),
         }
     }
 
@@ -125,7 +131,7 @@ impl LockTable {
             Some(waiter) if !waiter.overtakes => waiter.overtakes = true,
             _ => return Vec::new(),
         }
-        self.let_go_on(inode)
+        self.grant_unblocked(inode)
     }
 
     /// Cancels a wait. Returns the unblocked waiters.
@@ -142,11 +148,11 @@ impl LockTable {
     /// since, it gets none back. Returns whether the locks were restored, and the unblocked waiters.
     pub fn restore(&mut self, inode: Inode, span: &LockSpan, before: &[FileLock]) -> (bool, Vec<WaitId>) {
         self.change(inode, |file| file.held.clear(span));
-        let whole = before.iter().all(|lock| self.in_the_way(inode, *lock).next().is_none());
+        let whole = before.iter().all(|lock| self.conflicting(inode, *lock).next().is_none());
         if whole {
             self.change(inode, |file| before.iter().for_each(|lock| file.held.hold(*lock)));
         }
-        (whole, self.let_go_on(inode))
+        (whole, self.grant_unblocked(inode))
     }
 
     /// Releases all locks taken through an open file. Returns the unblocked waiters.
@@ -155,7 +161,7 @@ impl LockTable {
     }
 
     /// Removes the locks on a file that match `which`. Returns them and the unblocked waiters.
-    pub fn take_away(&mut self, inode: Inode, which: impl Fn(&FileLock) -> bool) -> (Vec<FileLock>, Vec<WaitId>) {
+    pub fn remove_matching(&mut self, inode: Inode, which: impl Fn(&FileLock) -> bool) -> (Vec<FileLock>, Vec<WaitId>) {
         let mut taken = Vec::new();
         let gone_on = self.remove(inode, |file| {
             taken.extend(file.held.iter().copied().filter(&which));
@@ -173,13 +179,13 @@ impl LockTable {
         });
         let mut refused = Vec::new();
         for lock in locks {
-            if self.in_the_way(inode, *lock).next().is_some() {
+            if self.conflicting(inode, *lock).next().is_some() {
                 refused.push(*lock);
             } else {
                 self.change(inode, |file| file.held.hold(*lock));
             }
         }
-        (refused, self.let_go_on(inode))
+        (refused, self.grant_unblocked(inode))
     }
 
     /// Files on which a session holds locks or waits.
@@ -213,7 +219,7 @@ impl LockTable {
             return Vec::new();
         }
         self.change(inode, change);
-        self.let_go_on(inode)
+        self.grant_unblocked(inode)
     }
 
     fn change(&mut self, inode: Inode, change: impl FnOnce(&mut File)) {
@@ -235,7 +241,7 @@ impl LockTable {
     }
 
     /// Grants their locks to all waiters that are no longer blocked.
-    fn let_go_on(&mut self, inode: Inode) -> Vec<WaitId> {
+    fn grant_unblocked(&mut self, inode: Inode) -> Vec<WaitId> {
         let mut gone_on = Vec::new();
         let mut place = 0;
         while let Some(waiter) = self.files.get(&inode).and_then(|file| file.waiting.get(place)).cloned() {
@@ -258,16 +264,16 @@ impl LockTable {
     fn must_wait(&self, inode: Inode, Waiter { lock, overtakes, .. }: &Waiter, before: usize) -> bool {
         let Some(file) = self.files.get(&inode) else { return false };
         let holds = *overtakes || self.processes.contains_key(&(lock.session, lock.pid));
-        let waits_its_turn = lock.pid != 0 && !holds;
+        let is_queued_behind = lock.pid != 0 && !holds;
         file.held.iter().any(|held| held.conflicts(lock))
-            || (waits_its_turn && file.waiting.iter().take(before).any(|waiter| waiter.lock.conflicts(lock)))
+            || (is_queued_behind && file.waiting.iter().take(before).any(|waiter| waiter.lock.conflicts(lock)))
     }
 
     /// Whether waiting would deadlock: the holders of conflicting locks wait, directly or indirectly, for the lock's
     /// owner. Queue order is ignored, because a waiter blocked only by it holds no lock and cannot be part of a cycle.
-    fn would_wait_for_itself(&self, inode: Inode, lock: &FileLock) -> bool {
+    fn would_deadlock(&self, inode: Inode, lock: &FileLock) -> bool {
         let holders = |inode: Inode, lock: &FileLock| -> Vec<(SessionId, u64)> {
-            self.in_the_way(inode, *lock).map(|held| (held.session, held.owner)).collect()
+            self.conflicting(inode, *lock).map(|held| (held.session, held.owner)).collect()
         };
         let mut seen = HashSet::new();
         let mut next = holders(inode, lock);
@@ -296,7 +302,7 @@ impl LockTable {
                 *by_process.entry((held.session, held.pid)).or_default() += 1;
                 *by_session.entry(held.session).or_default() += 1;
             }
-            assert!(file.len() > 0, "{inode:?} has no locks and is remembered");
+            assert!(file.len() > 0, "{inode:?} has no locks but is still in the table");
             for (place, one) in file.held.iter().enumerate() {
                 assert!(one.first <= one.last, "{inode:?}: {one:?} is empty");
                 for other in file.held.iter().skip(place + 1) {
@@ -307,11 +313,14 @@ impl LockTable {
             }
             for (place, waiter) in file.waiting.iter().enumerate() {
                 let mut before = file.held.iter().chain(file.waiting.iter().take(place).map(|waiter| &waiter.lock));
-                assert!(before.any(|other| other.conflicts(&waiter.lock)), "{inode:?}: {waiter:?} waits for nothing");
+                assert!(
+                    before.any(|other| other.conflicts(&waiter.lock)),
+                    "{inode:?}: {waiter:?} is queued but not blocked"
+                );
             }
         }
-        assert_eq!((count, &by_process), (self.count, &self.processes), "locks are counted wrongly");
-        assert_eq!(by_session, self.sessions, "locks are counted wrongly");
+        assert_eq!((count, &by_process), (self.count, &self.processes), "wrong lock count");
+        assert_eq!(by_session, self.sessions, "wrong lock count");
     }
 }
 

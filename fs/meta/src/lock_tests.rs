@@ -31,7 +31,7 @@ fn new_name(table: &LockTable) -> WaitId {
     (NODE, names.max().unwrap_or(0) + 1)
 }
 
-fn ask(table: &mut LockTable, inode: Inode, lock: FileLock) -> (WaitId, Result<Asked, LockRefusal>) {
+fn ask(table: &mut LockTable, inode: Inode, lock: FileLock) -> (WaitId, Result<LockAttempt, LockRefusal>) {
     let id = new_name(table);
     let asked = table.lock(inode, id, lock, false);
     table.check_invariants();
@@ -40,22 +40,22 @@ fn ask(table: &mut LockTable, inode: Inode, lock: FileLock) -> (WaitId, Result<A
 
 fn wait(table: &mut LockTable, inode: Inode, lock: FileLock) -> WaitId {
     match ask(table, inode, lock) {
-        (id, Ok(Asked::Waits(_))) => id,
+        (id, Ok(LockAttempt::Waits(_))) => id,
         other => panic!("{lock:?} does not wait: {other:?}"),
     }
 }
 
 fn held(table: &mut LockTable, inode: Inode, lock: FileLock) {
     let (_, asked) = ask(table, inode, lock);
-    assert!(matches!(asked, Ok(Asked::Held(_))), "{lock:?}: {asked:?}");
+    assert!(matches!(asked, Ok(LockAttempt::Held(_))), "{lock:?}: {asked:?}");
 }
 
 fn span(kind: LockKind, owner: u64, (first, last): (u64, u64)) -> LockSpan {
     LockSpan { session: NODE, kind, owner, first, last }
 }
 
-fn in_the_way(table: &LockTable, inode: Inode, lock: &FileLock) -> Option<FileLock> {
-    table.in_the_way(inode, *lock).next().copied()
+fn conflicting(table: &LockTable, inode: Inode, lock: &FileLock) -> Option<FileLock> {
+    table.conflicting(inode, *lock).next().copied()
 }
 
 fn unlock(table: &mut LockTable, owner: u64) -> Vec<WaitId> {
@@ -74,7 +74,7 @@ fn shared_locks_coexist_and_exclusive_locks_conflict() {
     unlock(&mut table, 1);
     // The only holder of a shared lock can upgrade it, and downgrade it again.
     table.try_lock(FILE, exclusive(2)).unwrap();
-    assert_eq!(in_the_way(&table, FILE, &shared(1)), Some(exclusive(2)));
+    assert_eq!(conflicting(&table, FILE, &shared(1)), Some(exclusive(2)));
     table.try_lock(FILE, shared(2)).unwrap();
     table.try_lock(FILE, shared(1)).unwrap();
 }
@@ -88,11 +88,11 @@ fn ranges_are_split_and_joined() {
     table.unlock(FILE, &span(LockKind::Posix, 1, (5, 5)));
     table.check_invariants();
     assert_eq!(table.count, 2);
-    assert!(in_the_way(&table, FILE, &lock(2, (5, 5), LockMode::Exclusive)).is_none());
-    assert!(in_the_way(&table, FILE, &lock(2, (4, 5), LockMode::Exclusive)).is_some());
+    assert!(conflicting(&table, FILE, &lock(2, (5, 5), LockMode::Exclusive)).is_none());
+    assert!(conflicting(&table, FILE, &lock(2, (4, 5), LockMode::Exclusive)).is_some());
     held(&mut table, FILE, lock(1, (3, 12), LockMode::Shared));
-    assert!(in_the_way(&table, FILE, &lock(2, (3, 12), LockMode::Shared)).is_none());
-    assert!(in_the_way(&table, FILE, &lock(2, (2, 3), LockMode::Shared)).is_some());
+    assert!(conflicting(&table, FILE, &lock(2, (3, 12), LockMode::Shared)).is_none());
+    assert!(conflicting(&table, FILE, &lock(2, (2, 3), LockMode::Shared)).is_some());
     unlock(&mut table, 1);
     assert!(table.is_empty());
 }
@@ -235,8 +235,8 @@ proptest! {
                 Step::Lock(file, lock) => {
                     names += 1;
                     match table.lock(inode(file), (NODE, names), lock, names % 5 == 0) {
-                        Ok(Asked::Held(gone_on)) => gone_on,
-                        Ok(Asked::Waits(gone_on)) => {
+                        Ok(LockAttempt::Held(gone_on)) => gone_on,
+                        Ok(LockAttempt::Waits(gone_on)) => {
                             waiting.push((file, (NODE, names)));
                             gone_on
                         }
@@ -258,7 +258,7 @@ proptest! {
             table.check_invariants();
             for id in gone_on {
                 let place = waiting.iter().position(|(_, waiter)| *waiter == id);
-                waiting.remove(place.expect("only who waits goes on, once"));
+                waiting.remove(place.expect("only waiters are granted, once each"));
             }
         }
         // In each round all owners release everything. Waiters then get their locks and release them in the next round.
@@ -275,7 +275,7 @@ proptest! {
             if table.is_empty() {
                 break;
             }
-            prop_assert!(round < 60, "{waiting:?} wait for nobody");
+            prop_assert!(round < 60, "{waiting:?} are queued but not blocked");
         }
         prop_assert!(waiting.is_empty());
     }

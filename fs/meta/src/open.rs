@@ -2,7 +2,7 @@
 //!
 //! A new leader does not know what is open, so every inode counts as open until all sessions have had time to report
 //! ([`OpenTable::complete`]). A session reports its open files when it registers
-//! ([`ReadOp::Introduce`](forebay_wire::meta::ReadOp::Introduce)), and all its other requests are refused until then.
+//! ([`ReadOp::Register`](forebay_wire::meta::ReadOp::Register)), and all its other requests are refused until then.
 //!
 //! Clients give each open and close a sequence number (`turn`), so that requests that arrive out of order have no
 //! effect.
@@ -36,7 +36,7 @@ struct Opened {
 
 /// The files that one prefetch request opened for a session.
 #[derive(Default, Debug)]
-struct Ahead {
+struct PrefetchBatch {
     turn: u64,
     inodes: Vec<Inode>,
 }
@@ -52,7 +52,7 @@ pub struct OpenTable {
     ended: BTreeMap<(Inode, SessionId), u64>,
     ends: VecDeque<(Inode, SessionId)>,
     /// Each session's last batch of prefetched opens, whose reply it may not have received.
-    ahead: BTreeMap<SessionId, Ahead>,
+    ahead: BTreeMap<SessionId, PrefetchBatch>,
     /// Inodes that in-flight entries may delete, with the number of such entries.
     closing: BTreeMap<Inode, u32>,
     /// Sessions that have reported their open files; `None` on a shard's first leader, which needs no reports.
@@ -98,7 +98,7 @@ impl OpenTable {
     }
 
     /// Refuses a session that has not registered.
-    pub(crate) fn need_introduced(&self, shard: ShardId, session: SessionId) -> Result<(), MetaError> {
+    pub(crate) fn need_registered(&self, shard: ShardId, session: SessionId) -> Result<(), MetaError> {
         match &self.introduced {
             Some(introduced) if session != OWN && !introduced.contains(&session) => {
                 Err(MetaError::NotIntroduced { shard })
@@ -198,7 +198,7 @@ impl OpenTable {
         if turn <= last.turn {
             return false;
         }
-        let last = std::mem::replace(last, Ahead { turn, inodes: Vec::new() });
+        let last = std::mem::replace(last, PrefetchBatch { turn, inodes: Vec::new() });
         if last.turn != heard {
             let is_ahead = |(fs, ino): &Inode| self.how(*fs, session, *ino).is_some_and(|opened| opened.ahead);
             let unasked: Vec<Inode> = last.inodes.into_iter().filter(is_ahead).collect();

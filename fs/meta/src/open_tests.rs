@@ -31,10 +31,10 @@ fn new_leader_treats_all_as_open_until_sessions_register() {
     let mut opens = OpenTable::after_failover();
     assert!(opens.is_open(FS, FILE));
     let refused = MetaError::NotIntroduced { shard: ShardId(4) };
-    assert_eq!(opens.need_introduced(ShardId(4), ONE), Err(refused));
-    assert_eq!(opens.need_introduced(ShardId(4), OWN), Ok(()), "hosts have nothing open");
+    assert_eq!(opens.need_registered(ShardId(4), ONE), Err(refused));
+    assert_eq!(opens.need_registered(ShardId(4), OWN), Ok(()), "hosts have nothing open");
     opens.introduce(FS, ONE, 1, &[OpenInode { ino: FILE, write: true }]);
-    assert_eq!(opens.need_introduced(ShardId(4), ONE), Ok(()));
+    assert_eq!(opens.need_registered(ShardId(4), ONE), Ok(()));
     assert!(opens.holds_for_write(FS, ONE, FILE));
     opens.close(FS, ONE, FILE, 2);
     assert!(opens.is_open(FS, FILE) && opens.take_closed().is_empty(), "another session may have it open");
@@ -65,7 +65,7 @@ fn latest_report_of_open_files_wins() {
     opens.introduce(FS, ONE, 9, &[open(other)]);
     assert!(!opens.holds(FS, ONE, FILE) && opens.holds(FS, TWO, FILE), "of others it says nothing");
     assert!(opens.holds(FS, ONE, other), "it was opened in between");
-    assert!(opens.holds(FS, ONE, made), "nobody knows whether that was before");
+    assert!(opens.holds(FS, ONE, made), "their order is unknown");
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn inode_that_an_in_flight_entry_may_delete_cannot_be_opened() {
     opens.begin(&unlink);
     opens.begin(&reap);
     opens.settle(&unlink);
-    assert!(opens.is_closing(FS, FILE), "the other entry is still on its way");
+    assert!(opens.is_closing(FS, FILE), "the other entry is still in flight");
     opens.settle(&reap);
     assert!(!opens.is_closing(FS, FILE));
     opens.settle(&reap);
@@ -110,7 +110,7 @@ fn late_open_does_not_undo_a_newer_close() {
     assert!(!opens.is_open(FS, FILE));
     opens.open(FS, TWO, FILE, false, 1);
     opens.open(FS, ONE, FILE, false, 4);
-    assert!(opens.holds(FS, TWO, FILE) && opens.holds(FS, ONE, FILE), "turns are each session's own");
+    assert!(opens.holds(FS, TWO, FILE) && opens.holds(FS, ONE, FILE), "sequence numbers are per session");
     for other in 0..=ENDS_REMEMBERED as u64 {
         opens.close(FS, ONE, InodeId(100 + other), 5);
     }
@@ -138,14 +138,14 @@ fn unacknowledged_prefetched_opens_are_closed() {
     for ino in [FILE, second] {
         assert!(opens.open_ahead((FS, ino), ONE));
     }
-    assert!(!opens.begin_ahead(ONE, 5, 0), "that is a copy of the same question");
+    assert!(!opens.begin_ahead(ONE, 5, 0), "that is a duplicate request");
     assert!(!opens.begin_ahead(ONE, 4, 0), "that is late");
     opens.open(FS, ONE, second, false, 3);
     assert!(opens.begin_ahead(ONE, 6, 0));
-    assert!(!opens.is_open(FS, FILE), "nobody knows that it is open");
-    assert!(opens.is_open(FS, second), "a program has asked for it");
+    assert!(!opens.is_open(FS, FILE), "the client does not know that it is open");
+    assert!(opens.is_open(FS, second), "an application has opened it");
     assert!(opens.open_ahead((FS, third), ONE));
-    assert!(opens.begin_ahead(ONE, 7, 6) && opens.is_open(FS, third), "it has heard");
+    assert!(opens.begin_ahead(ONE, 7, 6) && opens.is_open(FS, third), "the client received the reply");
     opens.close(FS, ONE, third, 9);
     assert!(opens.begin_ahead(ONE, 8, 7) && !opens.open_ahead((FS, third), ONE), "it was closed since");
     opens.end_session(ONE);

@@ -231,6 +231,6 @@ pub(crate) fn need_same(quota_dir: Option<forebay_types::InodeId>, into: &Inode)
 }
 
 /// Whether a change concerns quota definitions, which only shard 0 stores.
-pub(crate) fn is_of_definitions(change: &QuotaChange) -> bool {
+pub(crate) fn changes_definitions(change: &QuotaChange) -> bool {
     !matches!(change, QuotaChange::Share { .. } | QuotaChange::Assign { .. })
 }

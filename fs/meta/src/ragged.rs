@@ -1,7 +1,7 @@
 //! Tracks fragmented (*ragged*) files. Small scattered writes leave many small extents, each of which costs readers a
 //! request and the shard a row.
 //!
-//! A file is fragmented if it has at least [`LEAST_EXTENTS`] extents that average less than [`SMALL_BYTES`]. The shard
+//! A file is fragmented if it has at least [`MIN_EXTENTS`] extents that average less than [`SMALL_BYTES`]. The shard
 //! lists such files for the defragmenter, which rewrites neighbouring extents together into stripes and swaps them into
 //! the map ([`forebay_wire::meta::MutateOp::Exchange`]). A file with holes between its extents may stay fragmented.
 //! [`Input::Packed`](crate::Input::Packed) records the attempt, and the file is reported again only when its extent
@@ -17,19 +17,19 @@ use forebay_wire::meta::MetaReply;
 use crate::Shard;
 use crate::error::{Fault, ShardError};
 use crate::key;
-use crate::record::{Inode, RaggedRecord, decode};
+use crate::record::{FragmentedRecord, Inode, decode};
 use crate::shard::has_extents;
 use crate::tx::Tx;
 
 /// Files with fewer extents are left as they are.
-pub const LEAST_EXTENTS: u64 = 64;
+pub const MIN_EXTENTS: u64 = 64;
 /// Extents are small if they average fewer bytes than this. It is 1/8 of a two-chunk stripe, and about what a drive
 /// reads in the time of one request's latency.
 pub const SMALL_BYTES: u64 = 64 << 10;
 
 /// A fragmented file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Ragged {
+pub struct FragmentedFile {
     /// The filesystem.
     pub fs: FsId,
     /// The file.
@@ -43,24 +43,24 @@ pub struct Ragged {
 }
 
 /// A page of fragmented files, and the position to continue from; `None` at the end.
-pub type RaggedPage = (Vec<Ragged>, Option<(FsId, InodeId)>);
+pub type FragmentedPage = (Vec<FragmentedFile>, Option<(FsId, InodeId)>);
 
 /// Whether this inode is a fragmented file.
-pub(crate) fn is_ragged(inode: &Inode) -> bool {
+pub(crate) fn is_fragmented(inode: &Inode) -> bool {
     has_extents(inode.attr.kind)
-        && inode.extents >= LEAST_EXTENTS
+        && inode.extents >= MIN_EXTENTS
         && inode.attr.allocated_bytes.saturating_sub(inode.attr.cold_bytes) / inode.extents < SMALL_BYTES
 }
 
 /// Updates the list and the inode's flag before the inode is written.
 pub(crate) fn note(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode) {
-    let ragged = is_ragged(inode);
+    let ragged = is_fragmented(inode);
     if ragged == inode.ragged {
         return;
     }
     inode.ragged = ragged;
     let key = tx.keys.ragged(fs, inode.attr.ino);
-    if ragged { tx.put(key, &RaggedRecord::default()) } else { tx.delete(key) }
+    if ragged { tx.put(key, &FragmentedRecord::default()) } else { tx.delete(key) }
 }
 
 /// Records that the file has been defragmented as far as possible, if it still has this version.
@@ -69,14 +69,14 @@ pub(crate) fn packed(tx: &mut Tx<'_>, fs: FsId, ino: InodeId, version: u64) -> R
         && inode.ragged
         && inode.attr.version == version
     {
-        tx.put(tx.keys.ragged(fs, ino), &RaggedRecord { packed: inode.extents });
+        tx.put(tx.keys.ragged(fs, ino), &FragmentedRecord { packed: inode.extents });
     }
     Ok(MetaReply::Done)
 }
 
 impl<K: Kv> Shard<K> {
     /// Scans up to `limit` listed files after `after`, and returns those worth defragmenting.
-    pub fn ragged(&self, after: Option<(FsId, InodeId)>, limit: usize) -> Result<RaggedPage, ShardError> {
+    pub fn ragged(&self, after: Option<(FsId, InodeId)>, limit: usize) -> Result<FragmentedPage, ShardError> {
         let (mut start, end) = self.keys().all(b'J');
         if let Some((fs, ino)) = after {
             start = key::after(&self.keys().ragged(fs, ino));
@@ -87,12 +87,12 @@ impl<K: Kv> Shard<K> {
         let mut found = Vec::new();
         for (key, value) in &rows {
             let (fs, ino) = (key::fs_of(key), key::ino_of(key));
-            let RaggedRecord { packed } = decode("ragged file", value)?;
+            let FragmentedRecord { packed } = decode("ragged file", value)?;
             let Some(bytes) = self.kv().get(&self.keys().inode(fs, ino))? else { continue };
             let inode: Inode = decode("inode", &bytes)?;
             if inode.extents / 2 >= packed {
                 let (version, changed) = (inode.attr.version, inode.attr.ctime);
-                found.push(Ragged { fs, ino, version, extents: inode.extents, changed });
+                found.push(FragmentedFile { fs, ino, version, extents: inode.extents, changed });
             }
         }
         Ok((found, next))

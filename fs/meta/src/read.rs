@@ -5,7 +5,7 @@ use forebay_env::{Key, Kv, Pair};
 use forebay_types::{
     ByteRange, Cred, Errno, Extent, FileKind, FsId, InodeId, Location, Owner, SessionId, Statfs, Timestamp, limits,
 };
-use forebay_wire::meta::{Delegated, DirEntry, MetaError, MetaReply, NamesKnown, OpenedFile, ReadOp};
+use forebay_wire::meta::{CachedEntries, Delegated, DirEntry, MetaError, MetaReply, OpenedFile, ReadOp};
 
 use crate::access::{self, READ, SEARCH, WRITE};
 use crate::acl;
@@ -43,7 +43,7 @@ impl<K: Kv> Shard<K> {
     /// Serves a read. Only `Open`, `Close` and `CloseAll` change `opens`; the files that `OpenNext` returns are not
     /// opened yet.
     pub fn read(&self, fs: FsId, session: SessionId, cred: &Cred, op: &ReadOp, opens: &mut OpenTable) -> MetaReply {
-        if let Err(error) = opens.need_introduced(self.id(), session) {
+        if let Err(error) = opens.need_registered(self.id(), session) {
             return MetaReply::Error(error);
         }
         let reader = Reader { tx: self.view(Timestamp::default()), fs, session, cred };
@@ -113,9 +113,9 @@ impl Reader<'_> {
             }
             // The server handles these requests itself, from a snapshot where needed: see `fsck`.
             ReadOp::Fsck(_) => Err(Errno::NotSupported.into()),
-            ReadOp::Introduce { .. } => Ok(MetaReply::Done),
+            ReadOp::Register { .. } => Ok(MetaReply::Done),
             ReadOp::OpenNext { dir, after, limit, .. } => self.next_files((*dir, after), *limit, opens),
-            ReadOp::Adopt { inodes } => self.adoptable(inodes),
+            ReadOp::Adopt { inodes } => self.acquirable(inodes),
             // The attributes are returned in the lease grants.
             ReadOp::GetAttrs { .. } => Ok(MetaReply::Done),
             ReadOp::Above { txn, ino, child } => tree::above(&self.tx, self.fs, *txn, *ino, *child),
@@ -141,7 +141,7 @@ impl Reader<'_> {
 
     /// Returns the directory and its entries for a delegation. Omits the `known` entries if there have only been
     /// additions since.
-    fn delegate(&self, ino: InodeId, known: Option<&NamesKnown>) -> Result<MetaReply, Fault> {
+    fn delegate(&self, ino: InodeId, known: Option<&CachedEntries>) -> Result<MetaReply, Fault> {
         let dir = self.delegable(ino)?;
         let (first, end) = self.tx.keys.of_inode(b'K', self.fs, ino);
         let (mut since, mut page) = (0, Vec::new());
@@ -174,9 +174,9 @@ impl Reader<'_> {
 
     /// Returns the records of those files that have exactly one link, since a client's copy assumes it knows a file's
     /// only name.
-    fn adoptable(&self, inodes: &[InodeId]) -> Result<MetaReply, Fault> {
+    fn acquirable(&self, inodes: &[InodeId]) -> Result<MetaReply, Fault> {
         let (mut found, inodes) = (Vec::new(), &inodes[..inodes.len().min(limits::INODES_PER_ADOPTION)]);
-        self.tx.expect_inodes(self.fs, inodes)?;
+        self.tx.prefetch_inodes(self.fs, inodes)?;
         for &ino in inodes {
             self.tx.local(ino)?;
             let inode = self.tx.inode(self.fs, ino)?.filter(|inode| !inode.is_dir() && inode.attr.nlink == 1);
@@ -270,7 +270,7 @@ impl Reader<'_> {
         let records = records.collect::<Result<Vec<CookieRecord>, _>>()?;
         if attrs {
             let here = records.iter().map(|record| record.ino).filter(|ino| ino.shard() == self.tx.me);
-            self.tx.expect_inodes(self.fs, &here.collect::<Vec<_>>())?;
+            self.tx.prefetch_inodes(self.fs, &here.collect::<Vec<_>>())?;
         }
         for ((key, _), record) in page.iter().zip(records) {
             entries.push(self.dir_entry(record.name, record.ino, record.kind, key::number(key, 16), attrs)?);
@@ -345,7 +345,7 @@ impl Reader<'_> {
         let want = if read { READ } else { 0 } | if write { WRITE } else { 0 };
         access::need(&inode, self.cred, want)?;
         if write {
-            access::need_unsealed(&inode)?;
+            access::need_mutable(&inode)?;
         }
         // An open with neither flag also counts as open for writing: the caller may write a file it just created,
         // whatever its mode.
@@ -374,7 +374,7 @@ impl Reader<'_> {
         let records = page.iter().map(|(_, value)| decode("directory entry", value));
         let mut records = records.collect::<Result<Vec<CookieRecord>, _>>()?;
         records.retain(|record| record.kind == FileKind::Regular && record.ino.shard() == self.tx.me);
-        self.tx.expect_inodes(self.fs, &records.iter().map(|record| record.ino).collect::<Vec<_>>())?;
+        self.tx.prefetch_inodes(self.fs, &records.iter().map(|record| record.ino).collect::<Vec<_>>())?;
         let (mut files, mut inline) = (Vec::with_capacity(records.len()), 0);
         for CookieRecord { name, ino, .. } in records {
             let is_free = |inode: &Inode| {

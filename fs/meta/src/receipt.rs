@@ -17,11 +17,11 @@ impl ReceiptKey {
 
     /// Creates a signed receipt for a durable chunk of `chunk_bytes` bytes.
     #[must_use]
-    pub fn seal_receipt(&self, drive: DriveId, stripe: StripeId, index: u8, chunk_bytes: u32) -> Receipt {
+    pub fn sign_receipt(&self, drive: DriveId, stripe: StripeId, index: u8, chunk_bytes: u32) -> Receipt {
         Receipt { drive, stripe, index, chunk_bytes, seal: self.seal(drive, stripe, index, chunk_bytes) }
     }
 
-    /// Verifies a receipt signed by [`Self::seal_receipt`].
+    /// Verifies a receipt signed by [`Self::sign_receipt`].
     #[must_use]
     pub fn check_receipt(&self, receipt: &Receipt) -> bool {
         let want = self.seal(receipt.drive, receipt.stripe, receipt.index, receipt.chunk_bytes);

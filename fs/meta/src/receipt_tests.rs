@@ -6,7 +6,7 @@ use super::*;
 fn altered_receipt_fails_verification() {
     let key = ReceiptKey::derive(b"cluster key");
     let stripe = StripeId::new(PgId(7), ShardId(3), LifetimeClass::Job, 9);
-    let good = key.seal_receipt(DriveId(1), stripe, 2, 4096);
+    let good = key.sign_receipt(DriveId(1), stripe, 2, 4096);
     assert!(key.check_receipt(&good));
     assert!(!ReceiptKey::derive(b"another key").check_receipt(&good));
     for bad in [

@@ -54,7 +54,7 @@ impl Record for ExtentRecord {}
 impl Record for Loan {}
 impl Record for MetaReply {}
 impl Record for QuotaState {}
-impl Record for RaggedRecord {}
+impl Record for FragmentedRecord {}
 impl Record for ReplyRecord {}
 impl Record for SessionRecord {}
 impl Record for SlotRecord {}
@@ -161,7 +161,7 @@ pub(crate) struct ExtentRecord {
 
 /// A file that is listed as [fragmented](crate::ragged).
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
-pub(crate) struct RaggedRecord {
+pub(crate) struct FragmentedRecord {
     /// Its extent count after the last defragmentation; 0 if none has been tried.
     pub packed: u64,
 }

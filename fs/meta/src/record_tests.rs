@@ -37,11 +37,11 @@ fn an_unknown_required_extension_is_refused() {
 
 #[test]
 fn a_row_type_that_cannot_keep_extensions_refuses_them() {
-    let row = with_extension(&RaggedRecord::default(), Tag::optional(9));
-    assert!(matches!(decode::<RaggedRecord>("ragged file", &row), Err(ShardError::Corrupt { .. })));
+    let row = with_extension(&FragmentedRecord::default(), Tag::optional(9));
+    assert!(matches!(decode::<FragmentedRecord>("ragged file", &row), Err(ShardError::Corrupt { .. })));
 }
 
-/// [`RaggedRecord`] as it would be after gaining a field.
+/// [`FragmentedRecord`] as it would be after gaining a field.
 #[derive(PartialEq, Eq, Serialize, Deserialize, Debug)]
 struct Grown {
     packed: u64,
@@ -53,7 +53,7 @@ impl Record for Grown {
 
     fn decode_other(version: u8, rest: &[u8]) -> Result<Self, FormatError> {
         match version {
-            14 => stored::decode_body(rest).map(|(RaggedRecord { packed }, _)| Self { packed, attempts: 0 }),
+            14 => stored::decode_body(rest).map(|(FragmentedRecord { packed }, _)| Self { packed, attempts: 0 }),
             _ => Err(FormatError::Version(version)),
         }
     }
@@ -61,10 +61,10 @@ impl Record for Grown {
 
 #[test]
 fn old_row_is_rewritten_in_the_current_version() {
-    let read: Grown = decode("row", &encode(&RaggedRecord { packed: 7 })).unwrap();
+    let read: Grown = decode("row", &encode(&FragmentedRecord { packed: 7 })).unwrap();
     assert_eq!(read, Grown { packed: 7, attempts: 0 });
     assert_eq!(encode(&read), [15, 7, 0]);
-    assert_eq!(decode::<RaggedRecord>("row", &encode(&read)), Err(ShardError::Version { what: "row", found: 15 }));
+    assert_eq!(decode::<FragmentedRecord>("row", &encode(&read)), Err(ShardError::Version { what: "row", found: 15 }));
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn golden_bytes() {
     check::<CookieRecord>(&mut golden, "cookie");
     check::<ExtentRecord>(&mut golden, "extent");
     check::<Bytes>(&mut golden, "extended attribute");
-    check::<RaggedRecord>(&mut golden, "ragged file");
+    check::<FragmentedRecord>(&mut golden, "ragged file");
     check::<Counters>(&mut golden, "counters");
     check::<StripeRecord>(&mut golden, "stripe");
     check::<Loan>(&mut golden, "loan");

@@ -78,15 +78,15 @@ pub(crate) fn once(
             tx.rollback(before);
             match (&error, &mutation.op) {
                 (MetaError::Posix(Errno::Quota), MutateOp::Commit { extents, .. }) => {
-                    stripes::give_up_named(tx, id.session, extents)?;
+                    stripes::discard_uncommitted(tx, id.session, extents)?;
                 }
                 (_, MutateOp::CommitAll { files, .. }) => {
-                    files.iter().try_for_each(|file| stripes::give_up_named(tx, id.session, &file.extents))?;
+                    files.iter().try_for_each(|file| stripes::discard_uncommitted(tx, id.session, &file.extents))?;
                 }
                 // A retry rereads the extent map and writes new stripes, so these can be discarded.
-                (_, MutateOp::Exchange { replace, .. }) => stripes::give_up_named(tx, id.session, replace)?,
+                (_, MutateOp::Exchange { replace, .. }) => stripes::discard_uncommitted(tx, id.session, replace)?,
                 (_, MutateOp::ExchangeAll { files, .. }) => {
-                    files.iter().try_for_each(|file| stripes::give_up_named(tx, id.session, &file.replace))?;
+                    files.iter().try_for_each(|file| stripes::discard_uncommitted(tx, id.session, &file.replace))?;
                 }
                 _ => {}
             }

@@ -7,7 +7,7 @@ use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation, PeerAction, P
 use crate::entry::{Applied, Entry, Input};
 use crate::error::{Fault, ShardError};
 use crate::fsck::Watch;
-use crate::key::{self, Keys, Slot};
+use crate::key::{self, Keys, StatePrefix};
 use crate::open::OpenTable;
 use crate::placement::Placement;
 use crate::quota::{self, Enforce};
@@ -78,7 +78,7 @@ impl<K: Kv> Shard<K> {
     /// The initial writes for a new replica whose group starts at `at` with these members.
     #[must_use]
     pub fn first_batch(shard: ShardId, at: LogPosition, members: Vec<u8>) -> Batch {
-        let keys = Keys(Slot::FIRST, shard);
+        let keys = Keys(StatePrefix::FIRST, shard);
         let mut batch = Batch::default();
         batch.put(keys.applied(), encode_position(at));
         batch.put(keys.members(), members);
@@ -102,7 +102,7 @@ impl<K: Kv> Shard<K> {
     /// Prefixes the keys of the cluster group's state as in the store, for the first batch of a new cluster.
     #[must_use]
     pub fn first_cluster_state(batch: Batch) -> Batch {
-        let keys = Keys(Slot::FIRST, ShardId(0));
+        let keys = Keys(StatePrefix::FIRST, ShardId(0));
         Batch { writes: batch.writes.into_iter().map(|(key, value)| (keys.cluster(&key), value)).collect() }
     }
 
@@ -118,7 +118,7 @@ impl<K: Kv> Shard<K> {
         mut input: Input,
     ) -> Result<Entry, MetaError> {
         if let Input::Mutate(mutation) = &input {
-            opens.need_introduced(self.config.shard, mutation.id.session)?;
+            opens.need_registered(self.config.shard, mutation.id.session)?;
         }
         let mut entry = Entry {
             now,
@@ -230,7 +230,7 @@ impl<K: Kv> Shard<K> {
     /// the next flushed batch at the latest; until then the log must keep the entry for replay.
     pub fn apply(&mut self, at: LogPosition, entry: &Entry) -> Result<Applied, ShardError> {
         self.expect_next(at)?;
-        let (mut tx, applied) = self.try_out(entry)?;
+        let (mut tx, applied) = self.dry_run(entry)?;
         let named = std::mem::take(&mut tx.named);
         tx.put_raw(tx.keys.applied(), encode_position(at));
         let batch = tx.into_batch();
@@ -241,7 +241,7 @@ impl<K: Kv> Shard<K> {
     }
 
     /// Computes the writes and the result of an entry as if it were the next one, without storing anything.
-    fn try_out(&self, entry: &Entry) -> Result<(Tx<'_>, Applied), ShardError> {
+    fn dry_run(&self, entry: &Entry) -> Result<(Tx<'_>, Applied), ShardError> {
         let mut tx = self.view(entry.now);
         tx.closed = entry.closed.iter().copied().collect();
         tx.held = entry.held;
@@ -252,8 +252,8 @@ impl<K: Kv> Shard<K> {
             Input::Peer(_) => tx.files_of(&changed)?,
             _ => Vec::new(),
         };
-        let beside = std::mem::take(&mut tx.beside);
-        Ok((tx, Applied { reply, effects, changed, by_anyone, beside, author, operation }))
+        let remote_dirs = std::mem::take(&mut tx.remote_dirs);
+        Ok((tx, Applied { reply, effects, changed, by_anyone, remote_dirs, author, operation }))
     }
 
     /// Predicts the result of an in-flight entry that only records that a transaction has finished. All the
@@ -261,11 +261,11 @@ impl<K: Kv> Shard<K> {
     /// [`Effect::Reply`](crate::Effect::Reply) may be sent early. The other effects must wait. Call this after an
     /// [`Input::Answer`] is proposed and after one is applied.
     #[must_use]
-    pub fn foresee(&self, entry: &Entry) -> Option<Applied> {
+    pub fn early_reply(&self, entry: &Entry) -> Option<Applied> {
         let Input::Answer { txn, step, .. } = entry.input else { return None };
         // Ignore store errors here; they surface when the entry is applied.
-        let is_done = txn::is_done_here(&self.view(entry.now), txn, step).ok()?;
-        is_done.then(|| self.try_out(entry).ok()).flatten().map(|(_, applied)| applied)
+        let is_done = txn::is_done_locally(&self.view(entry.now), txn, step).ok()?;
+        is_done.then(|| self.dry_run(entry).ok()).flatten().map(|(_, applied)| applied)
     }
 
     /// Applies a log entry that carries no input, storing the group's new members if it has any.
@@ -304,7 +304,7 @@ impl<K: Kv> Shard<K> {
         step: u32,
         replies: &[MetaReply],
         now: Timestamp,
-    ) -> Result<Option<txn::Ahead>, ShardError> {
+    ) -> Result<Option<txn::PredictedRound>, ShardError> {
         match txn::round_after(&mut self.view(now), txn, step, replies) {
             Ok(next) => Ok(next),
             Err(Fault::Broken(error)) => Err(error),
@@ -370,7 +370,7 @@ impl<K: Kv> Shard<K> {
     }
 
     /// Whether a mutation was applied and its session has not yet acknowledged the reply.
-    pub fn has_answered(&self, id: OpId) -> Result<bool, ShardError> {
+    pub fn has_stored_reply(&self, id: OpId) -> Result<bool, ShardError> {
         Ok(self.kv.get(&self.keys.reply(id))?.is_some())
     }
 
@@ -436,17 +436,17 @@ impl<K: Kv> Shard<K> {
 
     pub(crate) fn view(&self, now: Timestamp) -> Tx<'_> {
         let mut tx = Tx::new(&self.kv, self.keys, self.config.shard_count, now);
-        (tx.crowded_above, tx.split_window) = (self.config.split_above, self.config.split_window);
+        (tx.split_threshold, tx.split_window) = (self.config.split_above, self.config.split_window);
         tx
     }
 }
 
 /// The key prefix that a shard's state is stored under.
-pub(crate) fn slot(kv: &dyn Kv, shard: ShardId) -> Result<Slot, ShardError> {
+pub(crate) fn slot(kv: &dyn Kv, shard: ShardId) -> Result<StatePrefix, ShardError> {
     match kv.get(&key::slot_in_use(shard))?.as_deref() {
-        None => Ok(Slot::FIRST),
-        Some(b"m") => Ok(Slot::M),
-        Some(b"n") => Ok(Slot::N),
+        None => Ok(StatePrefix::FIRST),
+        Some(b"m") => Ok(StatePrefix::M),
+        Some(b"n") => Ok(StatePrefix::N),
         Some(other) => {
             Err(ShardError::Corrupt { what: "slot of a shard", reason: format!("there is no slot {other:?}") })
         }
@@ -517,7 +517,7 @@ fn run(tx: &mut Tx<'_>, entry: &Entry) -> Result<Option<MetaReply>, ShardError> 
         Input::Slot { pg, index, drive, since } => {
             slots::give(tx, *pg, *index, SlotRecord { drive: *drive, since: *since }).map(|()| Some(MetaReply::Done))
         }
-        Input::Mended { chunks } => slots::mended(tx, chunks).map(|()| Some(MetaReply::Done)),
+        Input::Mended { chunks } => slots::mark_repaired(tx, chunks).map(|()| Some(MetaReply::Done)),
         Input::Lost { chunks } => slots::lost(tx, chunks).map(|()| Some(MetaReply::Done)),
         Input::Packed { fs, ino, version } => ragged::packed(tx, *fs, *ino, *version).map(Some),
         Input::Join { session } => session::join(tx, *session).map(Some),

@@ -60,7 +60,7 @@ pub(crate) fn give(tx: &mut Tx<'_>, pg: PgId, index: u8, slot: SlotRecord) -> Re
 }
 
 /// Marks chunks as present, unless their slots have been reassigned to other drives again.
-pub(crate) fn mended(tx: &mut Tx<'_>, chunks: &[(StripeId, u8, DriveId)]) -> Result<(), Fault> {
+pub(crate) fn mark_repaired(tx: &mut Tx<'_>, chunks: &[(StripeId, u8, DriveId)]) -> Result<(), Fault> {
     for &(stripe, index, drive) in chunks {
         let key = tx.keys.stripe(stripe);
         let Some(mut record) = tx.get::<StripeRecord>("stripe", &key)? else { continue };
@@ -153,7 +153,11 @@ impl<K: Kv> Shard<K> {
     }
 
     /// Of the chunks that a drive has lost, those that this shard still counts as present.
-    pub fn counted_on(&self, drive: DriveId, chunks: &[(StripeId, u8)]) -> Result<Vec<(StripeId, u8)>, ShardError> {
+    pub fn counted_present(
+        &self,
+        drive: DriveId,
+        chunks: &[(StripeId, u8)],
+    ) -> Result<Vec<(StripeId, u8)>, ShardError> {
         let mut found = Vec::new();
         for &(stripe, index) in chunks {
             let slot = self.kv().get(&self.keys().slot(stripe.pg(), index))?;
@@ -208,7 +212,7 @@ impl<K: Kv> Shard<K> {
     }
 
     /// The number of degraded stripes.
-    pub fn lacking_count(&self) -> Result<u64, ShardError> {
+    pub fn degraded_count(&self) -> Result<u64, ShardError> {
         let (start, end) = self.keys().all(b'L');
         let mut count = 0;
         self.kv().visit(&start, &end, &mut |_, _| {
@@ -222,7 +226,7 @@ impl<K: Kv> Shard<K> {
 impl<K: Kv> Export<K> {
     /// Removes from `stripes` those that an extent or a loan references, since a corrupt shard may have lost their
     /// records. Reads all of the shard's extents.
-    pub fn without_named(&self, mut stripes: BTreeSet<StripeId>) -> Result<BTreeSet<StripeId>, ShardError> {
+    pub fn retain_unreferenced(&self, mut stripes: BTreeSet<StripeId>) -> Result<BTreeSet<StripeId>, ShardError> {
         let mut unreadable = None;
         self.visit_table(b'E', &mut |_, value| match decode("extent", value) {
             Ok(ExtentRecord { location, .. }) => {

@@ -2,8 +2,8 @@
 //! overwritten.
 //!
 //! A stripe's chunks stay as long as any extent references it, and there is no index from stripes to extents.
-//! Compaction therefore scans the shard's live stripes ([`Shard::look_for_sparse`]), and if enough are sparse, scans
-//! all files' extents once ([`Shard::naming`]). Data in sparse stripes is rewritten and swapped into the map as for
+//! Compaction therefore scans the shard's live stripes ([`Shard::scan_for_sparse`]), and if enough are sparse, scans
+//! all files' extents once ([`Shard::extents_referencing`]). Data in sparse stripes is rewritten and swapped into the map as for
 //! defragmentation. Both scans are paged and store nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ use crate::record::{ExtentRecord, StripeRecord, StripeState, decode};
 
 /// A stripe is sparse if its capacity is more than this many times its live bytes. Compressed data counts at its
 /// uncompressed size, so such stripes become sparse later than others.
-const ROOM_PER_LIVE: u64 = 2;
+const SPARSE_RATIO: u64 = 2;
 
 /// The progress and result of scanning a shard's live stripes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -46,7 +46,7 @@ pub struct ExtentsOf {
 
 impl<K: Kv> Shard<K> {
     /// Scans the next `limit` stripes, and returns whether there may be more.
-    pub fn look_for_sparse(&self, stripes: &mut SparseStripes, limit: usize) -> Result<bool, ShardError> {
+    pub fn scan_for_sparse(&self, stripes: &mut SparseStripes, limit: usize) -> Result<bool, ShardError> {
         let (mut start, end) = self.keys().all(b'S');
         if let Some(after) = stripes.after {
             start = key::after(&self.keys().stripe(after));
@@ -63,7 +63,7 @@ impl<K: Kv> Shard<K> {
             stripes.room_bytes += room;
             // Compacting a lent stripe frees nothing while the borrower references it.
             let is_lent = record.loans > 0 && stripe.shard() == self.id();
-            if !is_lent && record.live_bytes * ROOM_PER_LIVE < room {
+            if !is_lent && record.live_bytes * SPARSE_RATIO < room {
                 stripes.found.insert(stripe, (room, record.live_bytes));
             }
         }
@@ -72,7 +72,7 @@ impl<K: Kv> Shard<K> {
 
     /// Scans the next `limit` extents of all files. Returns those that reference one of `stripes`, and the position to
     /// continue from (`None` at the end).
-    pub fn naming(
+    pub fn extents_referencing(
         &self,
         stripes: &BTreeSet<StripeId>,
         after: Option<ExtentPlace>,

@@ -25,7 +25,7 @@ use forebay_wire::meta::{Layout, MetaError, MetaReply, MovedName, PartFacts, Txn
 use serde::{Deserialize, Serialize};
 
 use crate::access::Inherited;
-use crate::dir::{self, Birth};
+use crate::dir::{self, NewInode};
 use crate::error::Fault;
 use crate::key::Range;
 use crate::record::{Dentry, Inode, decode};
@@ -37,8 +37,8 @@ pub const SPLIT_WINDOW: usize = 2048;
 /// Cookies reserved for entries created while the directory is being split.
 const COOKIES_KEPT: u64 = 1 << 36;
 /// The minimum and maximum number of partitions.
-const PARTS_LEAST: u16 = 4;
-const PARTS_MOST: u16 = 16;
+const MIN_PARTS: u16 = 4;
+const MAX_PARTS: u16 = 16;
 
 /// Where a directory's entries are stored.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -104,7 +104,7 @@ impl Split {
     }
 
     /// Whether a name belongs to a partition other than the first.
-    pub fn goes_elsewhere(&self, name: &[u8]) -> bool {
+    pub fn belongs_to_other_part(&self, name: &[u8]) -> bool {
         part_of(name, self.parts.len()) != 0
     }
 }
@@ -153,17 +153,17 @@ impl Inode {
 /// The number of partitions per split directory in a cluster of `shard_count` shards.
 #[must_use]
 pub fn parts_of(shard_count: u16) -> u16 {
-    shard_count.checked_next_power_of_two().unwrap_or(PARTS_MOST).clamp(PARTS_LEAST, PARTS_MOST)
+    shard_count.checked_next_power_of_two().unwrap_or(MAX_PARTS).clamp(MIN_PARTS, MAX_PARTS)
 }
 
 /// Refuses a name that belongs to another partition of the directory, or is being moved there.
-pub(crate) fn need_here(dir: &Inode, name: &[u8]) -> Result<(), MetaError> {
+pub(crate) fn need_this_partition(dir: &Inode, name: &[u8]) -> Result<(), MetaError> {
     let elsewhere = MetaError::Split { dir: dir.home() };
     match &dir.names {
         Names::Whole => Ok(()),
         Names::Part(part) if part_of(name, part.of.into()) == usize::from(part.index) => Ok(()),
         Names::Part(_) => Err(elsewhere),
-        Names::Split(split) if !split.is_announced() || !split.goes_elsewhere(name) => Ok(()),
+        Names::Split(split) if !split.is_announced() || !split.belongs_to_other_part(name) => Ok(()),
         Names::Split(split) => match &split.until {
             Some(until) if name >= until => match &split.moving_to {
                 Some(end) if end.is_after(name) => Err(MetaError::Busy),
@@ -175,20 +175,20 @@ pub(crate) fn need_here(dir: &Inode, name: &[u8]) -> Result<(), MetaError> {
 }
 
 /// Whether an entry stored here belongs to another partition, so that lookups would miss it.
-pub(crate) fn is_astray(names: &Names, name: &[u8]) -> bool {
+pub(crate) fn is_misplaced(names: &Names, name: &[u8]) -> bool {
     match names {
         Names::Whole => false,
         Names::Part(part) => part_of(name, part.of.into()) != usize::from(part.index),
         Names::Split(split) => {
             let moved = split.until.as_ref().is_none_or(|until| name < until);
-            split.is_announced() && moved && split.goes_elsewhere(name)
+            split.is_announced() && moved && split.belongs_to_other_part(name)
         }
     }
 }
 
 /// Whether a directory should be split.
-pub(crate) fn is_crowded(tx: &Tx<'_>, dir: &Inode) -> bool {
-    dir.attr.size > tx.crowded_above
+pub(crate) fn needs_split(tx: &Tx<'_>, dir: &Inode) -> bool {
+    dir.attr.size > tx.split_threshold
         && tx.shard_count > 1
         && dir.next_cookie < FIRST_PART_COOKIE - COOKIES_KEPT
         && match &dir.names {
@@ -207,7 +207,7 @@ pub(crate) fn begin(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, parts: u16) -> Resu
     }
     let known = match &inode.names {
         // It has shrunk since, perhaps in the same batch of a client's log that took it over the threshold.
-        Names::Whole if inode.attr.size <= tx.crowded_above => return Ok(MetaReply::Done),
+        Names::Whole if inode.attr.size <= tx.split_threshold => return Ok(MetaReply::Done),
         Names::Whole if (2..=PARTS_MAX).contains(&parts) && tx.shard_count > 1 => Vec::new(),
         Names::Split(split) if split.until.is_some() && split.txn.is_none() => split.parts.clone(),
         _ => return Ok(MetaReply::Done),
@@ -222,9 +222,9 @@ pub(crate) fn begin(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, parts: u16) -> Resu
         }
     }
     let numbers = if known.is_empty() { numbers(tx, dir, parts)? } else { known };
-    let (plan, first) = txn::split::SplitUp::new(&inode, numbers);
+    let (plan, first) = txn::split::SplitTxn::new(&inode, numbers);
     tx.put_inode(fs, &mut inode);
-    txn::launch_alone(tx, fs, id, Plan::Split(Box::new(plan)), first)?;
+    txn::launch_background(tx, fs, id, Plan::Split(Box::new(plan)), first)?;
     Ok(MetaReply::Done)
 }
 
@@ -255,13 +255,13 @@ pub(crate) fn make_part(
     let (acl, default_acl) = (facts.acl.clone(), facts.default_acl.clone());
     let inherited = Inherited { gid: facts.gid, mode: facts.mode, acl, default_acl };
     let (uid, class, quota_dir) = (facts.uid, facts.class, facts.quota_dir);
-    let mut inode = dir::born(tx, Birth { ino, kind, parent: dir, uid, class, quota_dir, inherited });
+    let mut inode = dir::born(tx, NewInode { ino, kind, parent: dir, uid, class, quota_dir, inherited });
     inode.names = Names::Part(Part { dir, index, of, version: facts.version });
     inode.next_cookie = FIRST_PART_COOKIE;
     // Leave its times at zero until its first entry changes, so that the other partitions determine the directory's
     // times.
     (inode.attr.mtime, inode.attr.ctime) = (Timestamp::default(), Timestamp::default());
-    dir::give_birth(tx, fs, &mut inode)
+    dir::insert_inode(tx, fs, &mut inode)
 }
 
 /// Updates a partition's copy of its directory's attributes.
@@ -297,7 +297,7 @@ pub(crate) fn take_names(tx: &mut Tx<'_>, fs: FsId, dir: InodeId) -> Result<(), 
     let name_in = |key: &[u8]| Bytes::copy_from_slice(key.get(PREFIX..).unwrap_or_default());
     let mut end = page.get(tx.split_window).map_or(Bound::End, |(key, _)| Bound::Before(name_in(key)));
     let held = tx.scan(&rows(tx, b'N', fs, dir, &from, &end), usize::MAX / 2)?;
-    let held = held.iter().map(|(key, _)| name_in(key)).find(|name| split.goes_elsewhere(name));
+    let held = held.iter().map(|(key, _)| name_in(key)).find(|name| split.belongs_to_other_part(name));
     if let Some(held) = held {
         if held == from {
             return Err(MetaError::Busy.into());

@@ -176,7 +176,7 @@ fn discard(tx: &mut Tx<'_>, stripe: StripeId, mut record: StripeRecord, grace_se
 }
 
 /// Discards the uncommitted stripes of a commit that was refused permanently.
-pub(crate) fn give_up_named(tx: &mut Tx<'_>, session: SessionId, extents: &[Extent]) -> Result<(), Fault> {
+pub(crate) fn discard_uncommitted(tx: &mut Tx<'_>, session: SessionId, extents: &[Extent]) -> Result<(), Fault> {
     let named = extents.iter().filter_map(|extent| Some(extent.location.stripe()?.stripe));
     give_up(tx, session, named, ERASE_GRACE_SECS)
 }

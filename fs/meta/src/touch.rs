@@ -7,7 +7,7 @@ use forebay_wire::meta::{MutateOp, PeerAction, ReadOp};
 
 /// The inode that a read names and whose state its reply reveals.
 #[must_use]
-pub fn told_of(op: &ReadOp) -> Option<InodeId> {
+pub fn revealed_inode(op: &ReadOp) -> Option<InodeId> {
     op.inode().filter(|_| !matches!(op, ReadOp::Close { .. }))
 }
 
@@ -52,7 +52,7 @@ pub fn made_by_client(op: &MutateOp) -> BTreeSet<InodeId> {
 
 /// The number of entries that a client's operation log changes, per directory.
 #[must_use]
-pub fn worked_in(op: &MutateOp) -> BTreeMap<InodeId, u32> {
+pub fn changes_per_directory(op: &MutateOp) -> BTreeMap<InodeId, u32> {
     let mut names = BTreeMap::new();
     let MutateOp::Logged { ops } = op else { return names };
     for logged in ops {

@@ -1,7 +1,7 @@
 //! Cycle prevention: no directory becomes its own ancestor, even when shards move directories concurrently.
 //!
 //! A transaction *marks* a directory as moving, on the shard that holds its entry, from before it reads the tree until
-//! the directory records its new parent. It then walks from the destination to the root ([`crate::errand`]), and waits
+//! the directory records its new parent. It then walks from the destination to the root ([`crate::txn_driver`]), and waits
 //! or aborts if it meets another transaction's mark. Among moves that would form a cycle, the last to mark finds each
 //! of the others marked or finished. It therefore either waits, or reaches its own directory and is refused. Moves that
 //! are not above each other's destinations do not interact.
@@ -45,14 +45,14 @@ fn up(dir: &Inode) -> Option<InodeId> {
 }
 
 /// Loads a directory if it is on this shard and not split, so that all marks on its children are here.
-fn whole_here(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Option<Inode>, Fault> {
+fn local_unsplit_dir(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Option<Inode>, Fault> {
     let found = if ino.shard() == tx.me { tx.inode(fs, ino)? } else { None };
     Ok(found.filter(|dir| dir.split().is_none()))
 }
 
 /// Answers [`forebay_wire::meta::ReadOp::Movable`].
 pub(crate) fn movable(tx: &Tx<'_>, fs: FsId, of: &DirMove, cred: &Cred) -> Result<MetaReply, Fault> {
-    let moved = dir::need_living_dir(tx, fs, of.ino)?;
+    let moved = dir::need_live_dir(tx, fs, of.ino)?;
     access::need(&moved, cred, WRITE)?;
     if moved.parent == of.from { Ok(MetaReply::Done) } else { Err(Errno::Again.into()) }
 }
@@ -70,13 +70,13 @@ pub(crate) fn above(
         Some(other) if waits_for(txn, other) => Err(Fault::from(MetaError::Busy)),
         Some(_) => Err(Errno::Again.into()),
     };
-    let mut at = dir::need_living_dir(tx, fs, ino)?;
+    let mut at = dir::need_live_dir(tx, fs, ino)?;
     child.map_or(Ok(()), |child| need_unmarked(ino, child))?;
     let parts = at.split().map_or_else(Vec::new, |split| split.parts[1..].to_vec());
     let mut path = Vec::new();
     while let Some(parent) = up(&at).filter(|_| path.len() < LEVELS) {
         path.push(parent);
-        let Some(dir) = whole_here(tx, fs, parent)? else { break };
+        let Some(dir) = local_unsplit_dir(tx, fs, parent)? else { break };
         need_unmarked(parent, at.attr.ino)?;
         at = dir;
     }
@@ -84,10 +84,10 @@ pub(crate) fn above(
 }
 
 /// A directory of this shard and its ancestors, as far up as this shard knows that none of them is moving.
-fn at_rest(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Vec<InodeId>, Fault> {
+fn stable_ancestors(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Vec<InodeId>, Fault> {
     let (mut at, mut path) = (dir::need_inode(tx, fs, ino)?, vec![ino]);
     while let Some(parent) = up(&at).filter(|_| path.len() < LEVELS)
-        && let Some(dir) = whole_here(tx, fs, parent)?
+        && let Some(dir) = local_unsplit_dir(tx, fs, parent)?
         && mover(tx, fs, parent, at.attr.ino)?.is_none()
     {
         path.push(parent);
@@ -99,8 +99,14 @@ fn at_rest(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Vec<InodeId>, Fault> {
 /// Whether this shard alone can tell that `moved` may move from `from` to `into`, all three being on this shard. That
 /// is so if it stores both paths up to a common ancestor and nothing on them is moving. Fails if the move would create
 /// a cycle.
-pub(crate) fn moves_here(tx: &Tx<'_>, fs: FsId, moved: InodeId, from: InodeId, into: InodeId) -> Result<bool, Fault> {
-    let (old, new) = (at_rest(tx, fs, moved)?, at_rest(tx, fs, into)?);
+pub(crate) fn can_move_locally(
+    tx: &Tx<'_>,
+    fs: FsId,
+    moved: InodeId,
+    from: InodeId,
+    into: InodeId,
+) -> Result<bool, Fault> {
+    let (old, new) = (stable_ancestors(tx, fs, moved)?, stable_ancestors(tx, fs, into)?);
     if new.contains(&moved) {
         return Err(Errno::Invalid.into());
     }

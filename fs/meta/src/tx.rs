@@ -64,7 +64,7 @@ type Written = Option<Row>;
 pub(crate) type Writes = BTreeMap<Key, Written>;
 
 /// All stored rows of a prefetched range.
-struct Known {
+struct PrefetchedRange {
     range: Range,
     rows: BTreeMap<Key, Vec<u8>>,
 }
@@ -76,7 +76,7 @@ pub(crate) struct Tx<'a> {
     pub me: ShardId,
     pub shard_count: u16,
     /// A directory with more entries needs to be split.
-    pub crowded_above: u64,
+    pub split_threshold: u64,
     /// How many entries move at a time during a split.
     pub split_window: usize,
     pub now: Timestamp,
@@ -97,7 +97,7 @@ pub(crate) struct Tx<'a> {
     /// The mutation that this entry applies, or whose transaction it advances.
     pub operation: Option<OpId>,
     /// Directories that the operation's steps may have changed. Set if the operation ends with this entry.
-    pub beside: Vec<InodeId>,
+    pub remote_dirs: Vec<InodeId>,
     /// Stripes whose live bytes changed.
     pub touched: BTreeSet<StripeId>,
     pub effects: Vec<Effect>,
@@ -111,7 +111,7 @@ pub(crate) struct Tx<'a> {
     /// Cache of decoded stored inodes, filled on first access.
     inodes: RefCell<HashMap<Key, Option<Arc<Inode>>>>,
     /// Ranges that were prefetched completely.
-    known: Vec<Known>,
+    known: Vec<PrefetchedRange>,
     /// The undo log: for each write, the buffered value that it replaced, newest last.
     undo: Vec<(Key, Option<Written>)>,
 }
@@ -130,7 +130,7 @@ impl<'a> Tx<'a> {
             keys,
             me: keys.1,
             shard_count,
-            crowded_above: u64::MAX,
+            split_threshold: u64::MAX,
             split_window: SPLIT_WINDOW,
             now,
             closed: BTreeSet::new(),
@@ -141,7 +141,7 @@ impl<'a> Tx<'a> {
             let_go: Vec::new(),
             author: None,
             operation: None,
-            beside: Vec::new(),
+            remote_dirs: Vec::new(),
             touched: BTreeSet::new(),
             effects: Vec::new(),
             wanted: None,
@@ -255,7 +255,7 @@ impl<'a> Tx<'a> {
         if let Some(known) = self.known(key, key) {
             return Ok(known.rows.get(key).cloned());
         }
-        if !key::is_asked_often(key) {
+        if !key::is_hot_row(key) {
             return self.kv.get(key);
         }
         if let Some(known) = self.stored.borrow().get(key) {
@@ -289,7 +289,7 @@ impl<'a> Tx<'a> {
     }
 
     /// A prefetched range that covers all keys from `from` to `to`.
-    fn known(&self, from: &[u8], to: &[u8]) -> Option<&Known> {
+    fn known(&self, from: &[u8], to: &[u8]) -> Option<&PrefetchedRange> {
         self.known.iter().find(|known| known.range.0.as_slice() <= from && to < known.range.1.as_slice())
     }
 
@@ -311,13 +311,13 @@ impl<'a> Tx<'a> {
         let rows = self.kv.scan(&range.0, &range.1, most + 1)?;
         let all = rows.len() <= most;
         if all {
-            self.known.push(Known { range, rows: rows.into_iter().collect() });
+            self.known.push(PrefetchedRange { range, rows: rows.into_iter().collect() });
         }
         Ok(all)
     }
 
     /// Prefetches inodes with one scan if their numbers are close together, as for inodes created in sequence.
-    pub fn expect_inodes(&self, fs: FsId, inodes: &[InodeId]) -> Result<(), Fault> {
+    pub fn prefetch_inodes(&self, fs: FsId, inodes: &[InodeId]) -> Result<(), Fault> {
         let (Some(first), Some(last)) = (inodes.iter().min(), inodes.iter().max()) else { return Ok(()) };
         if self.is_copy || (last.0 - first.0) >> limits::SHARD_BITS > (inodes.len() * NEIGHBOURS) as u64 {
             return Ok(());

@@ -4,7 +4,7 @@ use forebay_env::{Durability, Kv, MemoryKv};
 use proptest::prelude::*;
 
 use super::*;
-use crate::key::Slot;
+use crate::key::StatePrefix;
 
 fn key(n: u8) -> Key {
     [b'k', n][..].into()
@@ -26,7 +26,7 @@ proptest! {
             want.insert(key(n), vec![n]);
         }
         kv.write(batch, Durability::Buffered).unwrap();
-        let mut tx = Tx::new(&kv, Keys(Slot::M, ShardId(0)), 1, Timestamp::default());
+        let mut tx = Tx::new(&kv, Keys(StatePrefix::M, ShardId(0)), 1, Timestamp::default());
         if let Some((from, to, most)) = known {
             tx.expect((key(from), key(to)), most).unwrap();
         }
@@ -53,7 +53,7 @@ proptest! {
 #[test]
 fn prefetched_empty_range_still_sees_buffered_writes() {
     let kv = MemoryKv::new();
-    let keys = Keys(Slot::FIRST, ShardId(0));
+    let keys = Keys(StatePrefix::FIRST, ShardId(0));
     let (fs, dir) = (FsId(1), InodeId::new(ShardId(0), 7));
     let mut batch = Batch::default();
     batch.put(keys.dentry(fs, dir, b"there"), vec![1]);

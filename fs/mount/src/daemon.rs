@@ -23,17 +23,17 @@ use tokio::time::{Instant, timeout};
 use crate::datasets::DatasetMount;
 use crate::fuse::FuseSession;
 use crate::mounts::{self, MountEntry};
-use crate::node::{DataPaths, Goodbye, Listener, Service};
+use crate::node::{DataPaths, Listener, Service, StopRequest};
 use crate::{Datasets, MountError, MountOptions, MountSource, cache_file, guard};
 
 /// How long to wait for an unreachable cluster before the mount fails.
 const CLUSTER_WAIT: Duration = Duration::from_secs(15);
 /// Interval between connection attempts.
-const TRY_AGAIN: Duration = Duration::from_millis(300);
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// How long shutdown waits for requests in flight, beyond their own deadline.
 const GRACE: Duration = Duration::from_secs(5);
 /// How long an unmount is retried on `EBUSY`, to allow for processes that are just exiting.
-const LETTING_GO: Duration = Duration::from_secs(1);
+const UNMOUNT_RETRY_TIME: Duration = Duration::from_secs(1);
 
 /// Default size of the read-around cache: 1/32 of the node's memory, within these limits.
 const READ_AROUND_PART: u64 = 32;
@@ -104,7 +104,7 @@ fn cluster_error(source: ClientError) -> MountError {
     let remedy = match &source {
         ClientError::NoHost { .. } => "; is forebayd running there, and are the addresses right?",
         ClientError::Net(NetError::Auth { .. }) => " (mount option key=FILE names it)",
-        ClientError::Cluster(ClusterError::NoFilesystem { .. }) => "; 'forebay fs create' makes one",
+        ClientError::Cluster(ClusterError::NoFilesystem { .. }) => "; create one with 'forebay fs create'",
         _ => "",
     };
     MountError::Cluster { source, remedy }
@@ -113,7 +113,7 @@ fn cluster_error(source: ClientError) -> MountError {
 /// Returns a cluster handle once one of its hosts has replied.
 async fn reach(request: &MountRequest, key: ClusterKey, name: &str) -> Result<Cluster, MountError> {
     let MountOptions { timeout: operation, sync, read_around, .. } = request.options;
-    let read_around_bytes = read_around.unwrap_or_else(usual_read_around);
+    let read_around_bytes = read_around.unwrap_or_else(default_read_around);
     let dirty_limit_bytes = Sizing::of_this_machine().dirty_limit_bytes;
     let options = ClientOptions {
         timeout: operation,
@@ -139,10 +139,10 @@ async fn reach(request: &MountRequest, key: ClusterKey, name: &str) -> Result<Cl
             ClientError::Net(error) => error.is_transient(),
             _ => false,
         };
-        if !passing || Instant::now() + TRY_AGAIN >= until {
+        if !passing || Instant::now() + RETRY_INTERVAL >= until {
             return Err(cluster_error(error));
         }
-        tokio::time::sleep(TRY_AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -152,7 +152,7 @@ pub(crate) fn node_memory_bytes() -> u64 {
     of(SysconfVar::_PHYS_PAGES) * of(SysconfVar::PAGE_SIZE)
 }
 
-fn usual_read_around() -> u64 {
+fn default_read_around() -> u64 {
     (node_memory_bytes() / READ_AROUND_PART).clamp(READ_AROUND_BYTES.0, READ_AROUND_BYTES.1)
 }
 
@@ -197,17 +197,17 @@ async fn serve(
     if let Err(error) = guard::start(&session.entry) {
         tracing::warn!(%error, "no guard (can fusectl be mounted?): a killed daemon may have to be ended by 'umount -f'");
     }
-    let (goodbye, mut goodbyes) = mpsc::channel(1);
+    let (stop_request, mut stop_requests) = mpsc::channel(1);
     let node = listener.map(|listener| {
         let (traffic, channels) = (session.traffic.clone(), session.channels.clone());
         let paths = DataPaths { cluster: cluster.clone(), traffic, channels, datasets: datasets.clone() };
-        let service = Service::new(fs.clone(), session.passthrough.clone(), paths, mountpoint, goodbye.clone());
+        let service = Service::new(fs.clone(), session.passthrough.clone(), paths, mountpoint, stop_request.clone());
         tokio::spawn(listener.serve(Arc::new(service)))
     });
     tracing::info!(source = request.source.text, mountpoint = %mountpoint.display(), "mounted");
     ready();
     let mut mount = Mount { fs, session, datasets: datasets.ok(), timeout: request.options.timeout };
-    let end = mount.until_end(&mut stop, &mut goodbyes).await;
+    let end = mount.until_end(&mut stop, &mut stop_requests).await;
     let result = mount.finish(end).await;
     if let Some(node) = node {
         node.abort();
@@ -257,27 +257,27 @@ struct Mount {
 }
 
 impl Mount {
-    async fn until_end(&mut self, stop: &mut [Signal; 2], goodbyes: &mut mpsc::Receiver<Goodbye>) -> End {
+    async fn until_end(&mut self, stop: &mut [Signal; 2], stop_requests: &mut mpsc::Receiver<StopRequest>) -> End {
         let [terminate, interrupt] = stop;
         loop {
             tokio::select! {
                 ended = &mut self.session.ended => {
                     if let Ok(Err(error)) = ended {
-                        tracing::error!(%error, "the kernel's side of the mount failed");
+                        tracing::error!(%error, "the FUSE connection failed");
                     }
                     return End::Unmounted;
                 }
                 _ = terminate.recv() => return End::Asked,
                 _ = interrupt.recv() => return End::Asked,
-                Some(goodbye) = goodbyes.recv() => {
-                    if goodbye.force {
+                Some(stop_request) = stop_requests.recv() => {
+                    if stop_request.force {
                         // This fails only if the caller has gone away.
-                        let _ = goodbye.answer.send(Ok(()));
+                        let _ = stop_request.answer.send(Ok(()));
                         return End::Forced;
                     }
                     let left = self.leave().await;
                     let ends = left.is_ok();
-                    let _ = goodbye.answer.send(left);
+                    let _ = stop_request.answer.send(left);
                     if ends {
                         return End::Unmounted;
                     }
@@ -293,8 +293,7 @@ impl Mount {
             Ok(flushed) => flushed.map_err(|error| error.to_string()),
             Err(_) => Err(format!("{} bytes are left after {} s", self.fs.dirty_bytes(), self.timeout.as_secs())),
         };
-        flushed
-            .map_err(|reason| infra("E-FLUSH", format!("not everything can be flushed: {reason}; --force loses it")))?;
+        flushed.map_err(|reason| infra("E-FLUSH", format!("cannot flush all data: {reason}; --force discards it")))?;
         let busy = |entry: &MountEntry, holders: Vec<String>| {
             let by = if holders.is_empty() { String::new() } else { format!(" by {}", holders.join(", ")) };
             infra("E-MOUNT-BUSY", format!("{} is in use{by}; end them, or use --force", entry.mountpoint.display()))
@@ -324,11 +323,11 @@ impl Mount {
     /// Unmounts, retrying briefly on `EBUSY`. A process that has just exited may not have released its last file yet,
     /// and nothing reports when it has.
     async fn unmount_soon(&self) -> io::Result<()> {
-        let until = Instant::now() + LETTING_GO;
+        let until = Instant::now() + UNMOUNT_RETRY_TIME;
         loop {
             match self.unmount(false).await {
                 Err(error) if error.raw_os_error() == Some(EBUSY) && Instant::now() < until => {
-                    tokio::time::sleep(LETTING_GO / 20).await;
+                    tokio::time::sleep(UNMOUNT_RETRY_TIME / 20).await;
                 }
                 done => return done,
             }
@@ -344,7 +343,7 @@ impl Mount {
             End::Unmounted => {}
             End::Asked => {
                 if let Err(error) = self.unmount_soon().await {
-                    tracing::warn!(%error, "still in use: taken out of the tree, and gone for those who use it");
+                    tracing::warn!(%error, "mount is still in use: detached it, so its open files will fail");
                     self.log_unmount(true).await;
                 }
             }
@@ -356,7 +355,7 @@ impl Mount {
             }
         }
         if !self.session.in_flight.drain(self.timeout + GRACE).await {
-            tracing::warn!("requests were still under way at the end");
+            tracing::warn!("requests were still in flight at shutdown");
         }
         let dirty = self.fs.dirty_bytes();
         let flushed = match timeout(self.timeout + GRACE, self.fs.unmount()).await {

@@ -124,7 +124,7 @@ pub enum MountError {
         text: String,
     },
     /// The background daemon did not report in time.
-    #[error("forebay-client (pid {pid}) is not ready after {seconds} s and was killed; look into {}", log.display())]
+    #[error("forebay-client (pid {pid}) is not ready after {seconds} s and was killed; see {}", log.display())]
     Silent {
         /// Its process id.
         pid: u32,

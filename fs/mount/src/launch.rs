@@ -52,7 +52,7 @@ pub fn start(request: &MountRequest, arguments: &[String]) -> Result<(), MountEr
     match report {
         Some(text) if text == READY => Ok(()),
         Some(text) if text.trim().is_empty() => {
-            let text = format!("forebay-client ended without a word; look into {}", log.display());
+            let text = format!("forebay-client exited without a report; see {}", log.display());
             Err(MountError::Daemon { text })
         }
         Some(text) => Err(MountError::Daemon { text: text.trim().into() }),
@@ -81,12 +81,12 @@ fn wait_report(child: &mut Child, patience: Duration) -> io::Result<Option<Strin
 /// Moves the daemon out of the caller's session and cgroups, so that the mount survives the end of a login or a job.
 pub fn detach_from_caller() {
     if let Err(error) = setsid() {
-        tracing::info!(%error, "no session of its own");
+        tracing::info!(%error, "setsid failed");
     }
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     for root in groups.lines().filter_map(cgroup_root) {
         if let Err(error) = std::fs::write(root.join("cgroup.procs"), std::process::id().to_string()) {
-            tracing::debug!(root = %root.display(), %error, "stays in the caller's control group");
+            tracing::debug!(root = %root.display(), %error, "cannot leave the caller's cgroup");
         }
     }
 }
@@ -118,7 +118,7 @@ fn report(text: &str) {
     let written = io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush());
     let closed = File::options().write(true).open("/dev/null").and_then(|null| Ok(dup2_stdout(null)?));
     if let Err(error) = written.and(closed) {
-        tracing::warn!(%error, "the caller could not be told");
+        tracing::warn!(%error, "cannot report the result to the caller");
     }
 }
 

@@ -1,6 +1,6 @@
 //! FUSE passthrough: whole copies of immutable files, on a local drive or in memory, that the kernel reads directly.
 //!
-//! [`Copies`] decides which files to copy, and this module makes the copies. They are unnamed files that only the
+//! [`PassthroughCache`] decides which files to copy, and this module makes the copies. They are unnamed files that only the
 //! kernel holds, so no other process can open them and their space is freed however the mount ends. Reads never wait
 //! for a copy: a file without one is read normally.
 
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use forebay_cache::{Copies, ToCopy};
+use forebay_cache::{CopyJob, PassthroughCache};
 use forebay_client::{ClientError, Filesystem};
 use forebay_fuse::transport::{Backing, Backings};
 use forebay_types::{Cred, Errno, InodeId};
@@ -32,7 +32,7 @@ pub struct Passthrough {
     fs: Filesystem,
     dir: PathBuf,
     backings: Backings,
-    copies: Mutex<Copies<Backing>>,
+    copies: Mutex<PassthroughCache<Backing>>,
     wanted: Notify,
 }
 
@@ -48,7 +48,7 @@ enum Failure {
 impl Passthrough {
     /// Creates a cache of up to `bytes` in `dir`. Nothing is copied before [`Self::start`].
     pub(crate) fn new(fs: Filesystem, (dir, bytes): (PathBuf, u64), backings: Backings) -> Arc<Self> {
-        Arc::new(Self { fs, dir, backings, copies: Mutex::new(Copies::new(bytes)), wanted: Notify::new() })
+        Arc::new(Self { fs, dir, backings, copies: Mutex::new(PassthroughCache::new(bytes)), wanted: Notify::new() })
     }
 
     /// Starts the copiers. Call once the kernel has agreed to passthrough. Fails if the directory cannot hold backing
@@ -62,7 +62,7 @@ impl Passthrough {
         Ok(())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Copies<Backing>> {
+    fn lock(&self) -> MutexGuard<'_, PassthroughCache<Backing>> {
         self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -78,18 +78,18 @@ impl Passthrough {
 
     /// Records that the kernel read `len` bytes of a file, which may queue it for copying.
     pub(crate) fn read(&self, ino: InodeId, len: u64) {
-        let Some(attr) = self.fs.believed(ino).filter(|attr| attr.sealed) else { return };
+        let Some(attr) = self.fs.cached_attr(ino).filter(|attr| attr.sealed) else { return };
         if self.lock().read(ino, attr.size, len) {
             self.wanted.notify_one();
         }
     }
 
-    /// See [`Copies::begin_job`].
+    /// See [`PassthroughCache::begin_job`].
     pub(crate) fn begin_job(&self) {
         self.lock().begin_job();
     }
 
-    /// See [`Copies::usage`].
+    /// See [`PassthroughCache::usage`].
     pub(crate) fn usage(&self) -> PassthroughStatus {
         self.lock().usage()
     }
@@ -111,7 +111,7 @@ impl Passthrough {
                 Err(Failure::Writing(error)) => {
                     self.lock().end(ino, None);
                     let dir = self.dir.display();
-                    tracing::warn!(%dir, %error, "no copy for passthrough: make room there, or mount with a smaller passthrough=");
+                    tracing::warn!(%dir, %error, "no copy for passthrough: free some space there, or mount with a smaller passthrough=");
                     // Nothing signals when space is free again, so retry later.
                     tokio::time::sleep(PAUSE).await;
                 }
@@ -119,7 +119,7 @@ impl Passthrough {
         }
     }
 
-    async fn copy(&self, ToCopy { ino, size, evicted }: ToCopy<Backing>) -> Result<Backing, Failure> {
+    async fn copy(&self, CopyJob { ino, size, evicted }: CopyJob<Backing>) -> Result<Backing, Failure> {
         let dir = self.dir.clone();
         let make = move || {
             drop(evicted);

@@ -73,7 +73,7 @@ pub async fn call_raft(peer: &Peer, request: &RaftRequest, deadline: Duration) -
 
 /// Sends a one-way message to the Raft replicas at `peer`. Returns false if it cannot be queued now. It may be lost.
 #[must_use]
-pub fn tell_raft(peer: &Peer, request: &RaftRequest) -> bool {
+pub fn send_raft(peer: &Peer, request: &RaftRequest) -> bool {
     peer.tell(Service::Raft, forebay_wire::encode(request))
 }
 

@@ -1,6 +1,6 @@
 //! An outgoing connection, with a bounded number of requests in flight.
 //!
-//! Requests go through its send queue ([`Outlet`]), and a task routes each reply to its caller. A request counts as
+//! Requests go through its send queue ([`SendQueue`]), and a task routes each reply to its caller. A request counts as
 //! *sent* from just before it is written. If the connection fails or the caller gives up before then, the request was
 //! not executed; afterwards, the outcome is unknown.
 
@@ -21,9 +21,9 @@ use crate::error::NetError;
 use crate::frame_io::{Frame, FrameReader, ReadError, check};
 use crate::handshake::{self, Endpoint, Role};
 use crate::key::ClusterKey;
-use crate::outlet::{Leaving, Outlet};
 use crate::peer::Peer;
 use crate::rdma::{ChunkTraffic, RdmaMode, RdmaRequired, Transport};
+use crate::send_queue::{OutgoingFrame, SendQueue};
 use crate::socket;
 
 /// Maximum number of requests in flight on a connection.
@@ -101,8 +101,8 @@ pub struct Connection {
     shared: Arc<Shared>,
     them: Endpoint,
     next_id: AtomicU64,
-    outlet: Arc<Outlet<Queued>>,
-    room: Semaphore,
+    send_queue: Arc<SendQueue<Queued>>,
+    permits: Semaphore,
     tasks: [AbortHandle; 2],
 }
 
@@ -134,7 +134,7 @@ struct Queued {
     shared: Arc<Shared>,
 }
 
-impl Leaving for Queued {
+impl OutgoingFrame for Queued {
     fn frame(&self) -> &Frame {
         &self.frame
     }
@@ -150,13 +150,13 @@ impl Leaving for Queued {
 impl Connection {
     fn start(stream: TcpStream, address: &str, them: Endpoint) -> Self {
         let (read, write) = stream.into_split();
-        let outlet = Arc::new(Outlet::new(write));
+        let send_queue = Arc::new(SendQueue::new(write));
         let ended = watch::Sender::new(false);
         let shared = Arc::new(Shared { address: address.to_owned(), waiting: Mutex::default(), ended });
-        let reader = tokio::spawn(read_answers(FrameReader::new(read), shared.clone()));
-        let writer = tokio::spawn(write_requests(outlet.clone(), shared.clone()));
+        let reader = tokio::spawn(read_replies(FrameReader::new(read), shared.clone()));
+        let writer = tokio::spawn(write_requests(send_queue.clone(), shared.clone()));
         let tasks = [reader.abort_handle(), writer.abort_handle()];
-        Self { shared, them, next_id: AtomicU64::new(1), outlet, room: Semaphore::new(IN_FLIGHT), tasks }
+        Self { shared, them, next_id: AtomicU64::new(1), send_queue, permits: Semaphore::new(IN_FLIGHT), tasks }
     }
 
     /// The peer's identity.
@@ -181,8 +181,8 @@ impl Connection {
     /// connection fails.
     pub fn tell(&self, service: Service, body: Vec<u8>) -> bool {
         let frame = Frame::new(service, Kind::Notice, 0, Duration::ZERO, body, Bytes::new());
-        let room = self.is_open() && self.outlet.backlog() < IN_FLIGHT;
-        frame.is_ok_and(|frame| room && self.outlet.put(Queued { id: None, frame, shared: self.shared.clone() }))
+        let permits = self.is_open() && self.send_queue.backlog() < IN_FLIGHT;
+        frame.is_ok_and(|frame| permits && self.send_queue.put(Queued { id: None, frame, shared: self.shared.clone() }))
     }
 
     /// Sends a request and waits at most `deadline` for the reply. Dropping the future does not cancel a request that
@@ -213,8 +213,10 @@ impl Connection {
         let refuse = |e: FrameError| NetError::Frame { peer: self.shared.address.clone(), error: Arc::new(e) };
         check(&body, &payload).map_err(refuse)?;
         let until = Instant::now() + deadline;
-        let late = || self.shared.not_sent(format!("no turn on the connection within {} ms", deadline.as_millis()));
-        let _turn = match timeout_at(until, self.room.acquire()).await {
+        let late = || {
+            self.shared.not_sent(format!("no free request slot on the connection within {} ms", deadline.as_millis()))
+        };
+        let _turn = match timeout_at(until, self.permits.acquire()).await {
             Ok(turn) => turn.expect("never closed"),
             Err(_) => return Err(late()),
         };
@@ -222,7 +224,7 @@ impl Connection {
         let left = until.saturating_duration_since(Instant::now());
         let frame = Frame::new(service, kind, id, left, body, payload).map_err(refuse)?;
         let mut waiter = self.shared.register(id)?;
-        if !self.outlet.put(Queued { id: Some(id), frame, shared: self.shared.clone() }) {
+        if !self.send_queue.put(Queued { id: Some(id), frame, shared: self.shared.clone() }) {
             return waiter.leave("the connection is closed");
         }
         match timeout_at(until, &mut waiter.answer).await {
@@ -308,14 +310,14 @@ impl Shared {
     }
 }
 
-async fn write_requests(outlet: Arc<Outlet<Queued>>, shared: Arc<Shared>) {
-    let error = outlet.run().await;
+async fn write_requests(send_queue: Arc<SendQueue<Queued>>, shared: Arc<Shared>) {
+    let error = send_queue.run().await;
     shared.close(&format!("connection lost: {error}"));
 }
 
-async fn read_answers(mut from: FrameReader<OwnedReadHalf>, shared: Arc<Shared>) {
+async fn read_replies(mut from: FrameReader<OwnedReadHalf>, shared: Arc<Shared>) {
     let reason = loop {
-        match read_answer(&mut from).await {
+        match read_reply(&mut from).await {
             Ok(Some((id, answer))) => {
                 // A missing entry means that the caller stopped waiting, which is not the peer's fault.
                 if let Some(caller) = shared.lock().callers.remove(&id) {
@@ -329,7 +331,7 @@ async fn read_answers(mut from: FrameReader<OwnedReadHalf>, shared: Arc<Shared>)
     shared.close(&reason);
 }
 
-async fn read_answer(from: &mut FrameReader<OwnedReadHalf>) -> Result<Option<(u64, Answer)>, ReadError> {
+async fn read_reply(from: &mut FrameReader<OwnedReadHalf>) -> Result<Option<(u64, Answer)>, ReadError> {
     let Some(pending) = from.header().await? else { return Ok(None) };
     if pending.header.kind != Kind::Reply {
         return Err(FrameError::Field { field: "kind", value: pending.header.kind as u64 }.into());

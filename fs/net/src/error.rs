@@ -8,7 +8,7 @@ use forebay_wire::frame::FrameError;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NetError {
     /// The request never left this process, so it was not executed and is safe to retry.
-    #[error("{peer} was sent nothing: {reason}")]
+    #[error("request to {peer} was not sent: {reason}")]
     NotSent {
         /// Address of the peer.
         peer: String,
@@ -16,7 +16,7 @@ pub enum NetError {
         reason: String,
     },
     /// The request was sent but got no reply, so it may or may not have been executed.
-    #[error("{peer} did not answer, and may or may not have done as asked: {reason}")]
+    #[error("{peer} did not answer, so the request may or may not have run: {reason}")]
     Unknown {
         /// Address of the peer.
         peer: String,

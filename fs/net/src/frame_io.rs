@@ -88,7 +88,7 @@ pub(crate) async fn write_frames<'a, W: AsyncWrite + Unpin>(
     }
     let mut left = &mut slices[..used];
     while !left.is_empty() {
-        let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer takes no more bytes");
+        let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer stopped accepting data");
         match timeout(STALL, io.write_vectored(left)).await.map_err(stalled)?? {
             0 => return Err(io::ErrorKind::WriteZero.into()),
             n => IoSlice::advance_slices(&mut left, n),

@@ -28,14 +28,14 @@ pub enum KeyError {
         source: io::Error,
     },
     /// Saving would overwrite an existing key.
-    #[error("cluster key {path} exists already: remove it first if the cluster it belongs to is no more")]
+    #[error("cluster key {path} exists already: remove it first if its cluster no longer exists")]
     Exists {
         /// The file.
         path: PathBuf,
     },
     /// Other users can read or change the file.
     #[error(
-        "cluster key {path} has mode {mode:04o}, so others can get at it: chmod 600 {path}, and if it has been \
+        "cluster key {path} has mode {mode:04o}, so others can access it: chmod 600 {path}, and if it has been \
              so for long, make a new one"
     )]
     Mode {

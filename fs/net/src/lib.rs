@@ -21,13 +21,13 @@ mod error;
 mod frame_io;
 pub mod handshake;
 mod key;
-mod outlet;
 mod peer;
 mod rdma;
+mod send_queue;
 mod server;
 mod socket;
 
-pub use call::{call_chunk, call_cluster, call_lease, call_lock, call_meta, call_raft, call_tier, tell_raft};
+pub use call::{call_chunk, call_cluster, call_lease, call_lock, call_meta, call_raft, call_tier, send_raft};
 pub use connection::{Answer, Connection, Connector};
 pub use error::{AuthFailure, NetError};
 pub use handshake::{Endpoint, Role};

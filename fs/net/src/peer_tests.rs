@@ -44,7 +44,7 @@ async fn callers_share_one_connection_attempt() {
         stream
     };
     let (first, second, _stream) = tokio::join!(peer.connection(0), peer.connection(0), accept);
-    assert!(Arc::ptr_eq(&first.unwrap(), &second.unwrap()), "the attempt outlived who began it");
+    assert!(Arc::ptr_eq(&first.unwrap(), &second.unwrap()), "the attempt outlived its caller");
 }
 
 #[test]

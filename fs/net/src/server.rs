@@ -189,17 +189,17 @@ async fn stopped(stopping: &mut watch::Receiver<bool>) {
 }
 
 /// A connection's permits: one for its lifetime, and one until it has authenticated.
-struct Turns {
+struct ConnectionPermits {
     connection: OwnedSemaphorePermit,
     handshake: OwnedSemaphorePermit,
 }
 
-async fn accept_one(listener: &TcpListener, shared: &Shared) -> (TcpStream, SocketAddr, Turns) {
+async fn accept_one(listener: &TcpListener, shared: &Shared) -> (TcpStream, SocketAddr, ConnectionPermits) {
     let connection = shared.connections.clone().acquire_owned().await.expect("never closed");
     let handshake = shared.handshakes.clone().acquire_owned().await.expect("never closed");
     loop {
         match listener.accept().await {
-            Ok((stream, addr)) => return (stream, addr, Turns { connection, handshake }),
+            Ok((stream, addr)) => return (stream, addr, ConnectionPermits { connection, handshake }),
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -212,7 +212,7 @@ async fn accept_one(listener: &TcpListener, shared: &Shared) -> (TcpStream, Sock
 async fn admit(
     mut stream: TcpStream,
     addr: SocketAddr,
-    turns: Turns,
+    turns: ConnectionPermits,
     shared: Arc<Shared>,
     stopping: watch::Receiver<bool>,
 ) {
@@ -220,7 +220,7 @@ async fn admit(
         socket::configure(&stream)?;
         handshake::accept(&mut stream, &shared.key, &shared.us).await
     };
-    let late = Err(io::Error::new(io::ErrorKind::TimedOut, "it took too long").into());
+    let late = Err(io::Error::new(io::ErrorKind::TimedOut, "handshake timed out").into());
     match timeout(shared.limits.handshake_deadline, proved).await.unwrap_or(late) {
         Ok(them) => {
             drop(turns.handshake);
@@ -242,16 +242,16 @@ async fn admit(
 /// A queued reply. It holds its request's permits until it has been written.
 struct Outgoing {
     frame: Frame,
-    _room: Room,
+    _permits: RequestPermits,
 }
 
-struct Room {
+struct RequestPermits {
     _request: OwnedSemaphorePermit,
     _bytes: OwnedSemaphorePermit,
 }
 
 /// State shared by the tasks of one connection.
-struct Line {
+struct ConnectionState {
     peer: Arc<PeerInfo>,
     shared: Arc<Shared>,
     answers: mpsc::Sender<Outgoing>,
@@ -269,10 +269,10 @@ async fn serve(stream: TcpStream, peer: Arc<PeerInfo>, shared: Arc<Shared>, mut 
     let (answers, outgoing) = mpsc::channel(shared.limits.requests_per_connection);
     let broken = Arc::new(Notify::new());
     let mut writer = JoinSet::new();
-    writer.spawn(write_answers(outgoing, write, broken.clone()));
+    writer.spawn(write_replies(outgoing, write, broken.clone()));
     let mut handlers = JoinSet::new();
     let mut from = FrameReader::new(read);
-    let line = Line { peer, shared, answers, broken, reached, open: watch::Sender::new(()) };
+    let line = ConnectionState { peer, shared, answers, broken, reached, open: watch::Sender::new(()) };
     let intact = tokio::select! {
         () = stopped(&mut stopping) => true,
         () = line.broken.notified() => false,
@@ -299,7 +299,7 @@ fn tell(peer: &PeerInfo, error: &ReadError) {
 /// Spawns a task for each request, and handles one-way messages inline, in order. Returns when the peer closes.
 async fn read_requests(
     from: &mut FrameReader<OwnedReadHalf>,
-    line: &Line,
+    line: &ConnectionState,
     handlers: &mut JoinSet<()>,
 ) -> Result<(), ReadError> {
     let limits = line.shared.limits;
@@ -315,8 +315,10 @@ async fn read_requests(
             return Err(FrameError::Field { field: "kind", value: header.kind as u64 }.into());
         }
         let size = header.body_bytes.saturating_add(header.payload_bytes).min(bytes_limit);
-        let room =
-            Room { _request: request, _bytes: bytes.clone().acquire_many_owned(size).await.expect("never closed") };
+        let permits = RequestPermits {
+            _request: request,
+            _bytes: bytes.clone().acquire_many_owned(size).await.expect("never closed"),
+        };
         let (body, payload) = from.parts(&pending).await?;
         if header.kind == Kind::Notice {
             let deadline = Duration::from_millis(header.deadline_ms.into());
@@ -325,23 +327,28 @@ async fn read_requests(
             continue;
         }
         if header.kind == Kind::RdmaOffer {
-            offer_link(line, header, room, handlers).await?;
+            offer_link(line, header, permits, handlers).await?;
             continue;
         }
-        let asked = Asked {
+        let asked = IncomingRequest {
             header,
             body,
             payload,
-            room,
+            permits,
             answers: line.answers.clone(),
-            finish: Finish { broken: line.broken.clone(), answered: false },
+            finish: ReplyGuard { broken: line.broken.clone(), answered: false },
         };
         handlers.spawn(answer(line.shared.clone(), line.peer.clone(), asked));
     }
 }
 
 /// Replies with an RDMA offer, and starts the task that serves the link.
-async fn offer_link(line: &Line, header: Header, room: Room, handlers: &mut JoinSet<()>) -> Result<(), FrameError> {
+async fn offer_link(
+    line: &ConnectionState,
+    header: Header,
+    permits: RequestPermits,
+    handlers: &mut JoinSet<()>,
+) -> Result<(), FrameError> {
     let (offer, ticket) = line.shared.rdma.offer(line.reached);
     if let Some(ticket) = ticket {
         handlers.spawn(ticket.serve(line.shared.handler.clone(), line.peer.clone(), line.open.subscribe()));
@@ -349,22 +356,22 @@ async fn offer_link(line: &Line, header: Header, room: Room, handlers: &mut Join
     let body = forebay_wire::encode(&offer);
     let frame = Frame::new(header.service, Kind::Reply, header.request_id, Duration::ZERO, body, Bytes::new())?;
     // Refused only if the writer has ended, which ends the connection.
-    let _ = line.answers.send(Outgoing { frame, _room: room }).await;
+    let _ = line.answers.send(Outgoing { frame, _permits: permits }).await;
     Ok(())
 }
 
 /// A request that has been read, with the state that its task needs.
-struct Asked {
+struct IncomingRequest {
     header: Header,
     body: Bytes,
     payload: Bytes,
-    room: Room,
+    permits: RequestPermits,
     answers: mpsc::Sender<Outgoing>,
-    finish: Finish,
+    finish: ReplyGuard,
 }
 
-async fn answer(shared: Arc<Shared>, peer: Arc<PeerInfo>, asked: Asked) {
-    let Asked { header, body, payload, room, answers, mut finish } = asked;
+async fn answer(shared: Arc<Shared>, peer: Arc<PeerInfo>, asked: IncomingRequest) {
+    let IncomingRequest { header, body, payload, permits, answers, mut finish } = asked;
     let deadline = Duration::from_millis(header.deadline_ms.into());
     let (body, payload) = shared.handler.handle(&peer, header.service, body, payload, deadline).await;
     if header.service == Service::Chunk {
@@ -374,19 +381,19 @@ async fn answer(shared: Arc<Shared>, peer: Arc<PeerInfo>, asked: Asked) {
         Ok(frame) => {
             finish.answered = true;
             // This fails only if the writer has ended, and then the reply cannot be delivered anyway.
-            let _ = answers.send(Outgoing { frame, _room: room }).await;
+            let _ = answers.send(Outgoing { frame, _permits: permits }).await;
         }
-        Err(error) => tracing::error!(service = ?header.service, %error, "an answer is over the limit"),
+        Err(error) => tracing::error!(service = ?header.service, %error, "a reply exceeds the size limit"),
     }
 }
 
 /// Closes the connection if a request ends without a reply, so that its caller does not keep waiting.
-struct Finish {
+struct ReplyGuard {
     broken: Arc<Notify>,
     answered: bool,
 }
 
-impl Drop for Finish {
+impl Drop for ReplyGuard {
     fn drop(&mut self) {
         if !self.answered {
             self.broken.notify_one();
@@ -394,7 +401,7 @@ impl Drop for Finish {
     }
 }
 
-async fn write_answers(mut outgoing: mpsc::Receiver<Outgoing>, mut write: OwnedWriteHalf, broken: Arc<Notify>) {
+async fn write_replies(mut outgoing: mpsc::Receiver<Outgoing>, mut write: OwnedWriteHalf, broken: Arc<Notify>) {
     let mut batch = Vec::with_capacity(FRAMES_PER_WRITE);
     while outgoing.recv_many(&mut batch, FRAMES_PER_WRITE).await > 0 {
         if let Err(error) = write_frames(&mut write, batch.iter().map(|answer: &Outgoing| &answer.frame)).await {

@@ -116,7 +116,7 @@ impl FileTier {
         let meta = file.metadata().map_err(explain)?;
         unchanged(etag_of(&meta))?;
         if range.end() > meta.len() {
-            let reason = format!("{} has {} bytes, asked for up to {}", self.url(key), meta.len(), range.end());
+            let reason = format!("{} has {} bytes, but the read ends at {}", self.url(key), meta.len(), range.end());
             return Err(TierError::Invalid { reason });
         }
         let mut data = vec![0; range.len as usize];

@@ -21,19 +21,19 @@ use crate::metadata::Metadata;
 const TICK: std::time::Duration = std::time::Duration::from_millis(500);
 /// A gap between checks of this many milliseconds means that this host stalled: it was suspended, starved of CPU or
 /// blocked on its log. Messages that others sent meanwhile are still queued.
-const STOOD_STILL_MS: u64 = 5_000;
+const STALL_MS: u64 = 5_000;
 /// The shard whose Raft group is the cluster group.
 const SHARD: ShardId = ShardId(0);
 
 /// The state machine, and the leadership term in which it was loaded.
-struct Led {
+struct LeaderCore {
     term: u64,
     core: Cluster,
 }
 
 /// Serves cluster requests while this host leads shard 0.
 pub(crate) struct ClusterGroup {
-    led: tokio::sync::Mutex<Option<Led>>,
+    led: tokio::sync::Mutex<Option<LeaderCore>>,
     metadata: Arc<Metadata>,
     clock: Arc<Clock>,
 }
@@ -49,7 +49,7 @@ impl ClusterGroup {
         if let Err(error) = self.lead(&mut led).await {
             return ClusterReply::Error(error);
         }
-        let Some(Led { core, .. }) = led.as_mut() else { return ClusterReply::Error(self.not_here()) };
+        let Some(LeaderCore { core, .. }) = led.as_mut() else { return ClusterReply::Error(self.not_here()) };
         let outcome = core.handle(self.clock.millis(), request, is_host);
         match self.keep(&mut led, outcome.stores).await {
             Ok(()) => outcome.reply,
@@ -69,7 +69,7 @@ impl ClusterGroup {
     }
 
     /// Ensures that the state machine is loaded and belongs to the current term.
-    async fn lead(&self, led: &mut Option<Led>) -> Result<(), ClusterError> {
+    async fn lead(&self, led: &mut Option<LeaderCore>) -> Result<(), ClusterError> {
         let Some(term) = self.metadata.leads(SHARD) else {
             *led = None;
             return Err(self.not_here());
@@ -84,12 +84,12 @@ impl ClusterGroup {
         let core = load.ok_or_else(|| self.not_here())?.map_err(|error| storage(error.reason))?;
         let core = core.ok_or_else(|| storage("shard 0 has no cluster map".into()))?;
         tracing::info!(term, epoch = %core.map().epoch, "leading the cluster group");
-        *led = Some(Led { term, core });
+        *led = Some(LeaderCore { term, core });
         Ok(())
     }
 
     /// Commits the state machine's writes to the log, and checks that this host is still the leader.
-    async fn keep(&self, led: &mut Option<Led>, stores: Batch) -> Result<(), ClusterError> {
+    async fn keep(&self, led: &mut Option<LeaderCore>, stores: Batch) -> Result<(), ClusterError> {
         let kept = if stores.is_empty() {
             // Confirm leadership even without writes: a deposed leader's view of sessions and hosts may be stale.
             self.metadata.read_led(SHARD, |_| ()).await.is_some()
@@ -119,13 +119,13 @@ impl ClusterGroup {
             if self.lead(&mut led).await.is_err() {
                 continue;
             }
-            let Some(Led { core, .. }) = led.as_mut() else { continue };
-            if since_ms >= STOOD_STILL_MS {
+            let Some(LeaderCore { core, .. }) = led.as_mut() else { continue };
+            if since_ms >= STALL_MS {
                 tracing::warn!(
                     since_ms,
-                    "this host heard nobody for a while (suspended, or no processor): that time counts against no host and no session"
+                    "this host stalled (suspended or starved of CPU): the stall does not count toward host or session timeouts"
                 );
-                core.stood_still(since_ms);
+                core.record_stall(since_ms);
             }
             let stores = core.tick(now_ms);
             if !stores.is_empty() {

@@ -13,9 +13,9 @@ fn damage_is_reported_once_until_rewritten() {
     let damage = Damage::default();
     assert!(damage.found(DRIVE, chunk(0, 1)));
     assert!(!damage.found(DRIVE, chunk(0, 1)), "reported once");
-    assert_eq!(damage.untold()[&(ShardId(0), DRIVE)], [chunk(0, 1)]);
-    damage.told(DRIVE, &[chunk(0, 1)]);
-    assert!(damage.untold().is_empty() && !damage.found(DRIVE, chunk(0, 1)));
+    assert_eq!(damage.unreported()[&(ShardId(0), DRIVE)], [chunk(0, 1)]);
+    damage.mark_reported(DRIVE, &[chunk(0, 1)]);
+    assert!(damage.unreported().is_empty() && !damage.found(DRIVE, chunk(0, 1)));
     damage.mended(DRIVE, chunk(0, 1));
     assert!(damage.found(DRIVE, chunk(0, 1)), "damaged again");
 }
@@ -28,12 +28,12 @@ fn reports_are_per_shard_and_skip_repaired_chunks() {
     damage.found(DriveId(4), chunk(1, 2));
     damage.suspect(DRIVE, chunk(1, 3));
     damage.mended(DRIVE, chunk(1, 3));
-    let untold = damage.untold();
-    assert_eq!(untold.len(), 3);
-    assert_eq!(untold[&(ShardId(1), DRIVE)], [chunk(1, 2)]);
-    for sequence in 0..2 * MOST as u64 {
+    let unreported = damage.unreported();
+    assert_eq!(unreported.len(), 3);
+    assert_eq!(unreported[&(ShardId(1), DRIVE)], [chunk(1, 2)]);
+    for sequence in 0..2 * MAX_TRACKED as u64 {
         damage.suspect(DRIVE, chunk(2, sequence));
     }
-    assert_eq!(damage.known().untold.len(), MOST);
-    assert_eq!(damage.untold()[&(ShardId(2), DRIVE)].len(), limits::STRIPES_PER_QUESTION);
+    assert_eq!(damage.known().unreported.len(), MAX_TRACKED);
+    assert_eq!(damage.unreported()[&(ShardId(2), DRIVE)].len(), limits::STRIPES_PER_QUESTION);
 }

@@ -32,7 +32,7 @@ const LIST_MAX: u32 = 4096;
 
 /// Timeout for a drive's statistics, 1/10 of the heartbeat interval. If a hung drive delayed the heartbeat, the host
 /// and all its other drives would be marked down.
-const FIGURES_PATIENCE: Duration = Duration::from_millis(50);
+const STATS_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// A working drive, or the reason why it is unusable.
 enum State {
@@ -44,20 +44,20 @@ enum State {
 struct Slot {
     state: State,
     gate: Gate,
-    latest: Latest,
+    latest: LastStats,
 }
 
 /// The statistics that a drive reported last.
 #[derive(Default)]
-struct Latest(Mutex<Option<DriveStats>>);
+struct LastStats(Mutex<Option<DriveStats>>);
 
-impl Latest {
+impl LastStats {
     /// Returns fresh statistics, or the previous ones after a timeout. Without previous ones it waits: the drive has
     /// just been opened, and replies within its device's I/O deadline.
     async fn or(&self, now: impl Future<Output = DriveStats>) -> DriveStats {
         let known = self.lock().clone();
         let said = match known {
-            Some(known) => tokio::time::timeout(FIGURES_PATIENCE, now).await.unwrap_or(known),
+            Some(known) => tokio::time::timeout(STATS_TIMEOUT, now).await.unwrap_or(known),
             None => now.await,
         };
         *self.lock() = Some(said.clone());
@@ -170,13 +170,13 @@ impl Drives {
                 self.has_lost.fetch_or(has_lost, Ordering::SeqCst);
                 State::Working(working)
             }
-            Err(Unusable::Open(error @ OpenError::InUse { .. })) => return Err(error),
+            Err(UnusableDrive::Open(error @ OpenError::InUse { .. })) => return Err(error),
             Err(error) => {
                 tracing::error!(drive = %id, %error, "drive cannot be used; its chunks are served from parity");
                 State::Broken { capacity_bytes: entry.capacity_bytes, reason: error.to_string() }
             }
         };
-        let slot = Arc::new(Slot { state, gate: Gate::default(), latest: Latest::default() });
+        let slot = Arc::new(Slot { state, gate: Gate::default(), latest: LastStats::default() });
         self.slots.write().unwrap_or_else(PoisonError::into_inner).insert(id, slot);
         Ok(())
     }
@@ -184,10 +184,10 @@ impl Drives {
     /// Records a drive as broken because the map lists it but this host does not have it.
     pub fn miss(&self, entry: &DriveEntry) {
         let (id, uuid) = (entry.id, entry.uuid);
-        tracing::error!(drive = %id, %uuid, "drive of this host is not known here");
-        let reason = format!("no --drive of this forebayd is drive {uuid}");
+        tracing::error!(drive = %id, %uuid, "a drive assigned to this host is not configured on it");
+        let reason = format!("no --drive option of this forebayd matches drive {uuid}");
         let state = State::Broken { capacity_bytes: entry.capacity_bytes, reason };
-        let slot = Arc::new(Slot { state, gate: Gate::default(), latest: Latest::default() });
+        let slot = Arc::new(Slot { state, gate: Gate::default(), latest: LastStats::default() });
         self.slots.write().unwrap_or_else(PoisonError::into_inner).insert(id, slot);
     }
 
@@ -204,12 +204,12 @@ impl Drives {
             gone.into_iter().filter_map(|drive| Some((drive, slots.remove(&drive)?))).collect()
         };
         for (drive, slot) in closed {
-            tracing::info!(%drive, "drive is of the cluster no more");
+            tracing::info!(%drive, "drive was removed from the cluster");
             close(drive, &slot).await;
             if let State::Working(working) = &slot.state
                 && let Err(error) = drive::forget_rows(&*self.index, &working.superblock())
             {
-                tracing::warn!(%drive, %error, "what this host knew of the drive's chunks takes room in its store still");
+                tracing::warn!(%drive, %error, "cannot delete the drive's chunk index from the host store");
             }
         }
     }
@@ -298,7 +298,7 @@ impl Drives {
         }
         self.working(drive)?.put(chunk).await.map_err(|error| chunk_error(drive, error))?;
         self.damage.mended(drive, key);
-        Ok(self.receipt_key.seal_receipt(drive, stripe, index, bytes as u32))
+        Ok(self.receipt_key.sign_receipt(drive, stripe, index, bytes as u32))
     }
 
     async fn get(&self, get: GetChunk, checked: bool) -> Result<(Vec<u32>, Bytes), ChunkError> {
@@ -336,7 +336,7 @@ impl Drives {
     fn note_damage(&self, drive: DriveId, key: ChunkKey, error: &DriveError) {
         match error {
             DriveError::Corrupt { .. } | DriveError::Failed { .. } if self.damage.found(drive, key) => {
-                tracing::error!(%drive, %error, "chunk is damaged; it is restored from the others of its stripe");
+                tracing::error!(%drive, %error, "chunk is damaged; it will be rebuilt from the rest of its stripe");
             }
             // Clients also request chunks of deleted stripes, so the shard decides whether this is a loss.
             DriveError::NotFound { .. } if self.should_have(drive, key) => self.damage.suspect(drive, key),
@@ -392,21 +392,21 @@ fn got(read: Result<(Vec<u32>, Bytes), ChunkError>) -> (ChunkReply, Bytes) {
 
 /// Why a drive cannot be used.
 #[derive(Debug, thiserror::Error)]
-enum Unusable {
+enum UnusableDrive {
     #[error(transparent)]
     Open(#[from] OpenError),
     #[error(
-        "{} holds drive {found} and not {wanted}: start forebayd with the path that this one has now (--drive)",
+        "{} holds drive {found} and not {wanted}: start forebayd with the drive's current path (--drive)",
         path.display()
     )]
     Another { path: PathBuf, found: Uuid, wanted: Uuid },
 }
 
 /// Opens a drive. Also returns whether it has lost durable data.
-fn open(entry: &DriveEntry, path: &Path, cluster: Uuid, index: Arc<dyn Kv>) -> Result<(Drive, bool), Unusable> {
+fn open(entry: &DriveEntry, path: &Path, cluster: Uuid, index: Arc<dyn Kv>) -> Result<(Drive, bool), UnusableDrive> {
     let found = drive::inspect(path)?;
     if found.drive != entry.uuid {
-        return Err(Unusable::Another { path: path.to_owned(), found: found.drive, wanted: entry.uuid });
+        return Err(UnusableDrive::Another { path: path.to_owned(), found: found.drive, wanted: entry.uuid });
     }
     if found.cluster == Uuid::NIL {
         drive::adopt(path, cluster, entry.id)?;
@@ -416,7 +416,7 @@ fn open(entry: &DriveEntry, path: &Path, cluster: Uuid, index: Arc<dyn Kv>) -> R
     let has_lost = !report.corrupt.is_empty() || !report.lost_segments.is_empty();
     if has_lost {
         let (regions, segments) = (report.corrupt.len(), report.lost_segments.len());
-        tracing::error!(drive = %entry.id, regions, segments, "the drive has lost what was durable; it is looked for and restored");
+        tracing::error!(drive = %entry.id, regions, segments, "the drive has lost durable data; the missing chunks will be found and rebuilt");
     }
     tracing::info!(drive = %entry.id, ?report, "drive opened");
     Ok((working, has_lost))
@@ -426,7 +426,7 @@ async fn close(drive: DriveId, slot: &Slot) {
     if let State::Working(working) = &slot.state
         && let Err(error) = working.shutdown().await
     {
-        tracing::warn!(%drive, %error, "drive not closed cleanly; it is scanned at the next start");
+        tracing::warn!(%drive, %error, "drive not closed cleanly; it will be scanned at the next start");
     }
 }
 

@@ -2,11 +2,11 @@ use super::*;
 
 #[tokio::test]
 async fn hung_drive_reports_its_previous_stats() {
-    let (latest, drive) = (Latest::default(), DriveId(3));
+    let (latest, drive) = (LastStats::default(), DriveId(3));
     let said = DriveStats { chunks: 7, ..DriveStats::empty(drive, 1000) };
     // The first report is awaited without a timeout, however busy the host is.
     let late = async {
-        tokio::time::sleep(2 * FIGURES_PATIENCE).await;
+        tokio::time::sleep(2 * STATS_TIMEOUT).await;
         said.clone()
     };
     assert_eq!(latest.or(late).await, said);

@@ -27,7 +27,7 @@ pub(crate) fn drives(kv: &dyn Kv, specs: &[DriveSpec]) -> Result<Vec<KnownDrive>
         let there = drive::inspect(&spec.path).ok();
         if let Some(drive) = known.iter_mut().find(|drive| there.is_some_and(|there| there.drive == drive.uuid)) {
             if !is_at(&drive.path, drive.uuid) {
-                tracing::info!(was = %drive.path.display(), is = %spec.path.display(), "a drive has another path now");
+                tracing::info!(was = %drive.path.display(), is = %spec.path.display(), "a drive's path has changed");
                 drive.path.clone_from(&spec.path);
             }
             continue;
@@ -49,13 +49,13 @@ pub(crate) fn drives(kv: &dyn Kv, specs: &[DriveSpec]) -> Result<Vec<KnownDrive>
             // The problem is reported later, for the drive that belongs at this path.
             _ if expected.is_some() => {}
             (Some(_), Some(_)) => {
-                tracing::warn!(path = %spec.path.display(), "not used: what is there is not a drive of this host");
+                tracing::warn!(path = %spec.path.display(), "path not used: it does not hold a drive of this host");
             }
             (None, None) => known.push(make(spec)?),
             // The drive that was here has been removed from the cluster.
             (None, Some(n)) => match make(spec) {
                 Ok(new) => known[n] = new,
-                Err(error) => tracing::warn!(%error, "no new drive in the place of one that was removed"),
+                Err(error) => tracing::warn!(%error, "cannot create a drive to replace the removed one"),
             },
         }
     }

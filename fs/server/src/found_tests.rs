@@ -164,7 +164,7 @@ fn foreign_drive_is_reported_and_left_untouched() {
     other.join(&[&theirs[0]]);
     std::fs::rename(other.path("a"), host.path("a")).unwrap();
     let refused = host.start(&["a"]).unwrap_err().to_string();
-    assert!(refused.contains("which this host has never had"), "{refused}");
+    assert!(refused.contains("which does not belong to this host"), "{refused}");
     assert!(is_at(&host.path("a"), theirs[0].uuid));
     // At the path of one of its own drives, the host starts without that drive.
     let made = host.start(&["b"]).unwrap();

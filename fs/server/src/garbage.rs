@@ -14,24 +14,24 @@ use crate::host::Member;
 /// Interval between checks of the shards' garbage lists.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum stripes per shard and round.
-const AT_ONCE: usize = 8192;
+const STRIPES_PER_ROUND: usize = 8192;
 /// Maximum chunks per delete request.
 const CHUNKS_PER_REQUEST: usize = 1024;
 /// Timeout of a delete request.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// For each partly erased stripe, the chunk indexes already erased and the drives they were on.
-type Erased = BTreeMap<StripeId, BTreeSet<(u8, DriveId)>>;
+type ErasedChunks = BTreeMap<StripeId, BTreeSet<(u8, DriveId)>>;
 
 impl Member {
     /// Background task that erases garbage stripes.
     pub(crate) async fn collect_garbage(self: Arc<Self>) {
         let mut timer = tokio::time::interval(INTERVAL);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut partly = Erased::new();
+        let mut partly = ErasedChunks::new();
         loop {
             timer.tick().await;
-            for (shard, stripes) in self.metadata.garbage(AT_ONCE) {
+            for (shard, stripes) in self.metadata.garbage(STRIPES_PER_ROUND) {
                 let done = self.erase(&stripes, &mut partly).await;
                 if !done.is_empty() {
                     self.metadata.erased(shard, done).await;
@@ -41,7 +41,7 @@ impl Member {
     }
 
     /// Erases the chunks on reachable drives. Returns the stripes that are now completely erased.
-    async fn erase(&self, stripes: &[StripeId], partly: &mut Erased) -> Vec<StripeId> {
+    async fn erase(&self, stripes: &[StripeId], partly: &mut ErasedChunks) -> Vec<StripeId> {
         let map = self.map.get();
         let mut by_drive: BTreeMap<DriveId, Vec<(StripeId, u8)>> = BTreeMap::new();
         for stripe in stripes {
@@ -89,11 +89,11 @@ impl Member {
         match call_chunk(&self.client.peer(&host.address), &request, Bytes::new(), TIMEOUT).await {
             Ok((ChunkReply::Deleted, _)) => true,
             Ok((other, _)) => {
-                tracing::warn!(%drive, ?other, "chunks not erased, will be tried again");
+                tracing::warn!(%drive, ?other, "cannot erase chunks, will retry");
                 false
             }
             Err(error) => {
-                tracing::debug!(%drive, %error, "chunks not erased, will be tried again");
+                tracing::debug!(%drive, %error, "cannot erase chunks, will retry");
                 false
             }
         }

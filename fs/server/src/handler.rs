@@ -139,7 +139,7 @@ impl Inner {
     async fn raft(&self, peer: &PeerInfo, body: &[u8]) -> Vec<u8> {
         let refused = |reason: String| RaftReply::Refused { reason };
         let reply = match (forebay_wire::decode::<RaftRequest>(body), self.member()) {
-            (Ok(_), _) if peer.role != Role::Host => refused("only storage hosts may ask for this".into()),
+            (Ok(_), _) if peer.role != Role::Host => refused("only storage hosts may send this request".into()),
             (Ok(request), Some(member)) => member.metadata.raft(&peer.name, request).await,
             (Ok(_), None) => refused(format!("host {} is in no cluster yet", self.config.name)),
             (Err(error), _) => refused(error.to_string()),

@@ -49,10 +49,10 @@ impl Member {
             rebuilds,
             lacking,
         };
-        let (epoch, ended, unwanted) = match self.ask_group(ClusterRequest::Heartbeat(beat)).await? {
+        let (epoch, ended, unwanted) = match self.call_group(ClusterRequest::Heartbeat(beat)).await? {
             ClusterReply::Heartbeat { epoch, ended, unwanted } => (epoch, ended, unwanted),
             ClusterReply::Error(error) => return Err(error.to_string()),
-            other => return Err(format!("a heartbeat was answered by {other:?}")),
+            other => return Err(format!("unexpected reply to a heartbeat: {other:?}")),
         };
         for replica in unwanted {
             self.metadata.unwanted(replica).await;
@@ -62,7 +62,7 @@ impl Member {
         }
         if epoch > map.epoch {
             let request = ClusterRequest::GetMap { newer_than: map.epoch };
-            if let ClusterReply::Map(Some(newer)) = self.ask_group(request).await? {
+            if let ClusterReply::Map(Some(newer)) = self.call_group(request).await? {
                 self.kv.write(identity::map_batch(&newer), Durability::Flushed).map_err(|error| error.to_string())?;
                 self.map.learn(&newer);
                 self.client.learn(*newer);
@@ -72,7 +72,7 @@ impl Member {
     }
 
     /// Sends a request to the cluster group, or handles it locally if this host is the leader.
-    async fn ask_group(&self, request: ClusterRequest) -> Result<ClusterReply, String> {
+    async fn call_group(&self, request: ClusterRequest) -> Result<ClusterReply, String> {
         if self.metadata.leads(ShardId(0)).is_some() {
             return Ok(self.group.handle(request, true).await);
         }

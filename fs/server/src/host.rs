@@ -50,7 +50,7 @@ pub struct HostConfig {
     /// The host's drives. Missing files are created. Drives are identified by superblock, so their paths may change
     /// between starts.
     pub drives: Vec<DriveSpec>,
-    /// Maximum number of leases that a shard leader grants, which bounds its memory. Normally [`MOST_LEASES`].
+    /// Maximum number of leases that a shard leader grants, which bounds its memory. Normally [`DEFAULT_MAX_LEASES`].
     pub most_leases: usize,
     /// A directory with more entries than this is split across metadata shards.
     pub split_above: u64,
@@ -99,7 +99,7 @@ pub enum HostError {
     #[error(transparent)]
     Rdma(#[from] RdmaRequired),
     /// The operating system's random number generator failed.
-    #[error("the operating system gives no random numbers: {0}")]
+    #[error("cannot get random numbers from the operating system: {0}")]
     Random(getrandom::Error),
 }
 
@@ -185,7 +185,7 @@ impl Host {
     /// Stops the host: waits for in-flight requests, then closes the drives.
     pub async fn stop(self) {
         if !self.server.shutdown(STOP_GRACE).await {
-            tracing::warn!("requests under way did not end in time and were broken off");
+            tracing::warn!("aborted in-flight requests that did not finish in time");
         }
         self.inner.tasks.lock().unwrap_or_else(std::sync::PoisonError::into_inner).abort_all();
         if let Some(member) = self.inner.member.get() {
@@ -302,7 +302,7 @@ impl Inner {
         tasks.spawn(member.clone().beat());
         tasks.spawn(member.clone().collect_garbage());
         tasks.spawn(member.clone().reconcile());
-        tasks.spawn(member.clone().tell_damage());
+        tasks.spawn(member.clone().report_damage());
         tasks.spawn(Scrubber::new(member.clone()).run());
         tasks.spawn(Packer::new(member.clone(), self.counters.clone(), &self.config.name).run());
         tasks.spawn(member.clone().share_quotas());
@@ -361,8 +361,8 @@ async fn follow_drives(member: Arc<Member>, known: Vec<KnownDrive>) {
             tokio::task::spawn_blocking(move || open_drives(&opening.drives, &known, &map_now, opening.id)).await;
         match opened {
             Ok(Ok(())) => done = map.epoch,
-            Ok(Err(error)) => tracing::error!(%error, "drive not opened, will be tried again"),
-            Err(error) => tracing::error!(%error, "opening drives was broken off"),
+            Ok(Err(error)) => tracing::error!(%error, "cannot open drive, will retry"),
+            Err(error) => tracing::error!(%error, "opening drives was aborted"),
         }
     }
 }
@@ -372,7 +372,7 @@ async fn follow_drives(member: Arc<Member>, known: Vec<KnownDrive>) {
 async fn make_roots(group: Arc<ClusterGroup>, metadata: Arc<Metadata>) {
     for fs in group.filesystems().await {
         if let Err(error) = metadata.make_root(fs).await {
-            tracing::warn!(%fs, %error, "root directory not made, the next leader will");
+            tracing::warn!(%fs, %error, "cannot create the root directory; the next leader will retry");
         }
     }
 }

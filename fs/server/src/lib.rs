@@ -34,6 +34,6 @@ mod reconcile;
 mod scrub;
 mod store;
 
-pub use forebay_meta::MOST_LEASES;
+pub use forebay_meta::DEFAULT_MAX_LEASES;
 pub use host::{Host, HostConfig, HostError};
 pub use identity::DriveSpec;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::Parser;
 use forebay_net::{ClusterKey, RdmaMode};
-use forebay_server::{DriveSpec, Host, HostConfig, MOST_LEASES};
+use forebay_server::{DEFAULT_MAX_LEASES, DriveSpec, Host, HostConfig};
 use forebay_types::limits;
 use tracing_subscriber::EnvFilter;
 
@@ -44,7 +44,7 @@ fn names_or_never(text: &str) -> Result<u64, String> {
     match text {
         "never" => Ok(u64::MAX),
         text => match text.parse() {
-            Ok(0) | Err(_) => Err("give a number of names above 0, or never".into()),
+            Ok(0) | Err(_) => Err("expected a number of entries above 0, or never".into()),
             Ok(names) => Ok(names),
         },
     }
@@ -65,7 +65,7 @@ fn main() -> anyhow::Result<()> {
         listen: arguments.listen,
         key: ClusterKey::load(&arguments.key)?,
         drives: arguments.drives,
-        most_leases: MOST_LEASES,
+        most_leases: DEFAULT_MAX_LEASES,
         split_above: arguments.split_above,
     };
     // Use half of the cores, because metadata and each drive have their own threads. Idle workers are woken to look for

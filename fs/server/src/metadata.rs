@@ -4,9 +4,9 @@
 //! served from applied state, by the shard leader only ([`lead`]). Neither is answered while another session may still
 //! cache conflicting state ([`leases`]). [`calls`] orders these steps, and [`locks`] keeps applications' file locks.
 
+mod backup_rounds;
 mod calls;
 mod driver;
-mod entrusted;
 mod fsck;
 mod lead;
 mod leases;
@@ -40,8 +40,8 @@ use crate::clock::Clock;
 use crate::peers::SharedMap;
 use crate::placement::MapPlacement;
 use driver::{Driver, Work};
-use pulse::Pulse;
-pub(crate) use replica::Served;
+use pulse::LatencyStats;
+pub(crate) use replica::ReplicaHandle;
 
 /// Interval between Raft ticks, for all groups.
 pub(crate) const TICK: Duration = Duration::from_millis(50);
@@ -49,7 +49,7 @@ pub(crate) const TICK: Duration = Duration::from_millis(50);
 const QUEUE: usize = 4096;
 /// How long a new leader keeps all orphans, so that clients can register their open files. Longer than a client's
 /// session renewal interval.
-const INTRODUCTIONS: Duration = Duration::from_secs(45);
+const REGISTRATION_GRACE: Duration = Duration::from_secs(45);
 /// Interval between sweeps for orphans that nothing else removes.
 const SWEEP: Duration = Duration::from_secs(600);
 /// How long replies to the host's own mutations are kept. Their sequence numbers are wall-clock nanoseconds, so this is
@@ -58,29 +58,29 @@ const OWN_ANSWERS_KEPT_NS: u64 = 60_000_000_000;
 
 pub(crate) type AnyShard = Shard<Arc<dyn Kv>>;
 /// Called when this host becomes the leader of a shard.
-pub(crate) type TookOver = Box<dyn Fn(ShardId) + Send>;
+pub(crate) type OnLeadership = Box<dyn Fn(ShardId) + Send>;
 /// Called, repeatedly, for a directory that has too many entries for one shard.
 pub(crate) type Crowded = Box<dyn Fn(ShardId, FsId, InodeId) + Send>;
 
 /// The host's replicas by shard. Grows as shards move to this host.
 #[derive(Clone, Default)]
-pub(crate) struct Table(Arc<RwLock<BTreeMap<ShardId, Arc<Served>>>>);
+pub(crate) struct Table(Arc<RwLock<BTreeMap<ShardId, Arc<ReplicaHandle>>>>);
 
 impl Table {
-    fn get(&self, shard: ShardId) -> Option<Arc<Served>> {
+    fn get(&self, shard: ShardId) -> Option<Arc<ReplicaHandle>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).get(&shard).cloned()
     }
 
-    fn all(&self) -> Vec<Arc<Served>> {
+    fn all(&self) -> Vec<Arc<ReplicaHandle>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
     /// Returns the replicas that are leaders.
-    fn led(&self) -> Vec<Arc<Served>> {
+    fn led(&self) -> Vec<Arc<ReplicaHandle>> {
         self.all().into_iter().filter(|served| served.lead.get().ready.is_some()).collect()
     }
 
-    fn add(&self, served: Arc<Served>) {
+    fn add(&self, served: Arc<ReplicaHandle>) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).insert(served.id, served);
     }
 
@@ -102,10 +102,10 @@ pub(crate) struct Metadata {
     map: SharedMap,
     transfers: transfer::Transfers,
     checks: fsck::Checks,
-    entrusted: entrusted::Entrusted,
+    backup_rounds: backup_rounds::BackupRounds,
     /// Directories that are about to be split.
     splitting: Mutex<BTreeSet<(FsId, InodeId)>>,
-    pulse: Arc<Pulse>,
+    pulse: Arc<LatencyStats>,
     /// The sequence number of the host's last own mutation.
     last_own: AtomicU64,
     driver: Mutex<Option<JoinHandle<()>>>,
@@ -119,7 +119,7 @@ pub(crate) struct Setup {
     pub map: SharedMap,
     pub client: forebay_client::Cluster,
     pub receipt_key: ReceiptKey,
-    pub took_over: TookOver,
+    pub took_over: OnLeadership,
     /// Maximum number of leases per shard.
     pub most_leases: usize,
     pub crowded: Crowded,
@@ -170,7 +170,7 @@ impl Metadata {
             replicas.insert(shard.id, replica);
         }
         let (queue, inbox) = mpsc::channel(QUEUE);
-        let pulse = Arc::new(Pulse::new());
+        let pulse = Arc::new(LatencyStats::new());
         let runtime = tokio::runtime::Handle::current();
         let driver = Driver {
             me: setup.me,
@@ -206,7 +206,7 @@ impl Metadata {
         let thread = std::thread::Builder::new()
             .name("metadata".into())
             .spawn(move || driver.run(inbox))
-            .map_err(|e| ShardError::Store(KvError { reason: format!("no thread: {e}") }))?;
+            .map_err(|e| ShardError::Store(KvError { reason: format!("cannot start a thread: {e}") }))?;
         Ok(Arc::new(Self {
             table,
             sessions: Mutex::default(),
@@ -215,7 +215,7 @@ impl Metadata {
             map: setup.map,
             transfers: transfer::Transfers::default(),
             checks: fsck::Checks::default(),
-            entrusted: entrusted::Entrusted::new(setup.client),
+            backup_rounds: backup_rounds::BackupRounds::new(setup.client),
             splitting: Mutex::default(),
             pulse,
             last_own: AtomicU64::new(0),
@@ -318,7 +318,7 @@ impl Metadata {
     /// Proposes an input to a shard that this host leads, and waits for the reply.
     pub async fn submit(&self, shard: ShardId, input: Input) -> MetaReply {
         let (reply, answer) = oneshot::channel();
-        let stopped = || MetaReply::Error(MetaError::Storage { reason: "the shard is not served any more".into() });
+        let stopped = || MetaReply::Error(MetaError::Storage { reason: "the shard is no longer served".into() });
         if self
             .queue
             .send(Work::Input { shard, term: None, input: Box::new(input), waiter: Some(reply) })
@@ -340,7 +340,7 @@ impl Metadata {
         held: T,
     ) -> MetaReply {
         let (reply, answer) = oneshot::channel();
-        let stopped = || MetaReply::Error(MetaError::Storage { reason: "the shard is not served any more".into() });
+        let stopped = || MetaReply::Error(MetaError::Storage { reason: "the shard is no longer served".into() });
         if self
             .queue
             .send(Work::Input { shard, term: Some(term), input: Box::new(input), waiter: Some(reply) })
@@ -362,12 +362,12 @@ impl Metadata {
         match request {
             RaftRequest::Messages(messages) => match self.queue.send(Work::Messages(messages)).await {
                 Ok(()) => RaftReply::Taken,
-                Err(_) => RaftReply::Refused { reason: "this host serves no metadata any more".into() },
+                Err(_) => RaftReply::Refused { reason: "this host no longer serves metadata".into() },
             },
             RaftRequest::OpenState { shard } => match self.table.get(shard) {
                 Some(served) => {
                     let export = read_lock(&served.shard).export();
-                    tracing::info!(%shard, to = from, "sending the shard's state");
+                    tracing::info!(%shard, to = from, "sending a shard snapshot");
                     self.transfers.open(shard, export)
                 }
                 None => RaftReply::Refused { reason: format!("there is no replica of {shard} here") },
@@ -419,7 +419,7 @@ impl Metadata {
         }
         let since = Instant::now();
         loop {
-            tokio::time::sleep_until(since + INTRODUCTIONS).await;
+            tokio::time::sleep_until(since + REGISTRATION_GRACE).await;
             if served.lead.get().ready != Some(term) {
                 return;
             }
@@ -430,7 +430,7 @@ impl Metadata {
     }
 
     /// Removes the orphans that no session has open.
-    async fn sweep(&self, served: &Served) {
+    async fn sweep(&self, served: &ReplicaHandle) {
         let mut after = None;
         loop {
             let page = read_lock(&served.shard).orphans(after, 256);

@@ -1,7 +1,7 @@
 //! Defragmentation: each shard leader rewrites the files that consist of too many small extents.
 //!
 //! A file that was written in small pieces is cheap for its last writer to read, but later costs every reader one
-//! request per piece. The shard lists such files ([`forebay_meta::Ragged`]). Once a file has been unchanged for
+//! request per piece. The shard lists such files ([`forebay_meta::FragmentedFile`]). Once a file has been unchanged for
 //! [`QUIET_SECS`], the leader walks its extent map one window at a time. It reads the parts worth rewriting
 //! ([`forebay_cache::repack`]), writes them as stripes, and swaps them in if the map is unchanged. The swap revokes any
 //! exclusive lease, so a file in use is skipped until its extent map is the greater cost ([`URGENT_EXTENTS`]).
@@ -9,7 +9,7 @@
 //! The same task compacts mostly dead stripes, so that they can be erased ([`sparse`]).
 //!
 //! Only the completion of a file is persisted ([`Input::Packed`]), so a new leader starts from the shard's list. The
-//! rate is limited by a cluster setting, and reduced while drives are slow ([`Pace`]).
+//! rate is limited by a cluster setting, and reduced while drives are slow ([`Throttle`]).
 
 mod sparse;
 
@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 
 use forebay_cache::repack::{Part, plan};
 use forebay_client::{ClientError, Filesystem};
-use forebay_cluster::Pace;
-use forebay_meta::{Input, Ragged};
+use forebay_cluster::Throttle;
+use forebay_meta::{FragmentedFile, Input};
 use forebay_types::{ByteRange, Errno, FsId, InodeId, LifetimeClass, ShardId, limits};
 use futures::StreamExt;
 
@@ -40,10 +40,10 @@ const PAGE: usize = 64;
 const WINDOW_BYTES: u64 = 64 << 20;
 /// Parts of a file in flight, so that one is read while another is written. More would take CPU from foreground
 /// requests.
-const PARTS_AT_ONCE: usize = 2;
+const CONCURRENT_PARTS: usize = 2;
 
 /// How a pass over a file ended.
-enum Ended {
+enum PassOutcome {
     /// The pass finished, and left the file at this version.
     Packed(u64),
     /// The file was modified or deleted. A later pass retries if it is still listed.
@@ -56,13 +56,13 @@ pub(crate) struct Packer {
     counters: Arc<Counters>,
     /// The task's own sessions, which take no leases. They are closed whenever the task is idle.
     stores: Stores,
-    pace: Mutex<Pace>,
+    pace: Mutex<Throttle>,
 }
 
 impl Packer {
     /// Creates the task for the host `host_name`.
     pub fn new(member: Arc<Member>, counters: Arc<Counters>, host_name: &str) -> Self {
-        let pace = Mutex::new(Pace::new(member.map.get().settings.pack_bytes_per_sec));
+        let pace = Mutex::new(Throttle::new(member.map.get().settings.pack_bytes_per_sec));
         let stores = Stores::new(member.client.clone(), format!("packer@{host_name}"));
         Self { member, counters, stores, pace }
     }
@@ -71,7 +71,7 @@ impl Packer {
     pub async fn run(self) {
         let mut timer = tokio::time::interval(INTERVAL);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut looks: BTreeMap<ShardId, sparse::Look> = BTreeMap::new();
+        let mut looks: BTreeMap<ShardId, sparse::SparseScan> = BTreeMap::new();
         loop {
             timer.tick().await;
             let mut any = false;
@@ -79,7 +79,7 @@ impl Packer {
             looks.retain(|shard, _| led.contains(shard));
             for shard in led {
                 any |= self.pack_shard(shard).await;
-                any |= self.thin_out(shard, looks.entry(shard).or_default()).await;
+                any |= self.compact_sparse(shard, looks.entry(shard).or_default()).await;
             }
             if !any {
                 self.stores.close().await;
@@ -94,15 +94,16 @@ impl Packer {
             let page = match self.member.metadata.read_led(shard, |shard| shard.ragged(after, PAGE)).await {
                 Some(Ok(page)) => page,
                 Some(Err(error)) => {
-                    tracing::error!(%shard, %error, "the list of ragged files cannot be read");
+                    tracing::error!(%shard, %error, "cannot read the list of fragmented files");
                     return any;
                 }
                 None => return any,
             };
             let (files, next) = page;
             let now = self.member.metadata.now().secs;
-            let due =
-                |file: &&Ragged| now.saturating_sub(file.changed.secs) >= QUIET_SECS || file.extents >= URGENT_EXTENTS;
+            let due = |file: &&FragmentedFile| {
+                now.saturating_sub(file.changed.secs) >= QUIET_SECS || file.extents >= URGENT_EXTENTS
+            };
             for file in files.iter().filter(due) {
                 any = true;
                 self.pack_file(shard, file).await;
@@ -114,22 +115,22 @@ impl Packer {
         }
     }
 
-    async fn pack_file(&self, shard: ShardId, file: &Ragged) {
-        let Ragged { fs, ino, extents, .. } = *file;
+    async fn pack_file(&self, shard: ShardId, file: &FragmentedFile) {
+        let FragmentedFile { fs, ino, extents, .. } = *file;
         match self.pass(fs, ino).await {
-            Ok(Ended::Packed(version)) => {
+            Ok(PassOutcome::Packed(version)) => {
                 // If leadership was lost or the file has changed, it stays listed and is processed again.
                 let _ = self.member.metadata.submit(shard, Input::Packed { fs, ino, version }).await;
                 tracing::debug!(%fs, %ino, extents, "packed");
             }
-            Ok(Ended::Changed) => {}
-            Err(error) => tracing::debug!(%fs, %ino, %error, "not packed, will be tried again"),
+            Ok(PassOutcome::Changed) => {}
+            Err(error) => tracing::debug!(%fs, %ino, %error, "cannot defragment the file, will retry"),
         }
     }
 
     async fn filesystem(&self, id: FsId) -> Result<Filesystem, ClientError> {
         self.stores.filesystem(id).await.map(Filesystem::using_spare).map_err(|error| {
-            tracing::debug!(fs = %id, %error, "the filesystem cannot be packed now");
+            tracing::debug!(fs = %id, %error, "cannot defragment the filesystem now");
             ClientError::Posix(Errno::Io)
         })
     }
@@ -143,12 +144,12 @@ impl Packer {
     }
 
     /// Makes one pass over a file.
-    async fn pass(&self, id: FsId, ino: InodeId) -> Result<Ended, ClientError> {
+    async fn pass(&self, id: FsId, ino: InodeId) -> Result<PassOutcome, ClientError> {
         let fs = self.filesystem(id).await?;
         self.still_open(id, &fs, self.windows(&fs, ino).await).await
     }
 
-    async fn windows(&self, fs: &Filesystem, ino: InodeId) -> Result<Ended, ClientError> {
+    async fn windows(&self, fs: &Filesystem, ino: InodeId) -> Result<PassOutcome, ClientError> {
         let class = fs.mover().lifetime_class(ino).await?;
         let stripe_bytes = u64::from(self.member.map.get().geometry.data) * limits::CHUNK_MAX_BYTES as u64;
         let mut at = 0;
@@ -156,23 +157,25 @@ impl Packer {
         loop {
             let (attr, extents) = fs.mover().extents_of(ino, ByteRange::new(at, WINDOW_BYTES)).await?;
             if version.is_some_and(|version| version != attr.version) {
-                return Ok(Ended::Changed);
+                return Ok(PassOutcome::Changed);
             }
             let mut now = attr.version;
             let mut parts = futures::stream::iter(plan(&extents, stripe_bytes))
                 .map(|part| self.pack(fs, ino, class, part))
-                .buffer_unordered(PARTS_AT_ONCE);
+                .buffer_unordered(CONCURRENT_PARTS);
             while let Some(ended) = parts.next().await {
                 match ended {
                     // Each exchange raises the version, but the replies may arrive in any order.
                     Ok(changed) => now = changed.max(now),
-                    Err(ClientError::Posix(Errno::Again | Errno::NoEntry | Errno::Stale)) => return Ok(Ended::Changed),
+                    Err(ClientError::Posix(Errno::Again | Errno::NoEntry | Errno::Stale)) => {
+                        return Ok(PassOutcome::Changed);
+                    }
                     Err(error) => return Err(error),
                 }
             }
             at += WINDOW_BYTES;
             if at >= attr.size {
-                return Ok(Ended::Packed(now));
+                return Ok(PassOutcome::Packed(now));
             }
             version = Some(now);
         }
@@ -181,13 +184,13 @@ impl Packer {
     /// Defragments one part. Returns the file's new version.
     async fn pack(&self, fs: &Filesystem, ino: InodeId, class: LifetimeClass, part: Part) -> Result<u64, ClientError> {
         let (bytes, extents) = (part.range.len, part.expect.len() as u64);
-        let version = self.write_anew(fs, ino, class, part).await?;
+        let version = self.rewrite_part(fs, ino, class, part).await?;
         self.counters.packed(extents, bytes);
         Ok(version)
     }
 
     /// Rewrites one part into its own stripe, within the rate limit. Returns the file's new version.
-    async fn write_anew(
+    async fn rewrite_part(
         &self,
         fs: &Filesystem,
         ino: InodeId,

@@ -24,13 +24,13 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 type Usage = BTreeMap<ShardId, OwnerUsage>;
 
 /// The session and the collected usage for one filesystem's quotas.
-struct Sharing {
+struct QuotaDistributor {
     fs: Filesystem,
     /// The usage that each shard reported last.
     usage: BTreeMap<Owner, Usage>,
 }
 
-impl Drop for Sharing {
+impl Drop for QuotaDistributor {
     fn drop(&mut self) {
         let fs = self.fs.clone();
         tokio::spawn(async move { fs.abandon().await });
@@ -42,7 +42,7 @@ impl Member {
     pub(crate) async fn share_quotas(self: Arc<Self>) {
         let mut timer = tokio::time::interval(INTERVAL);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut sharing: BTreeMap<FsId, Sharing> = BTreeMap::new();
+        let mut sharing: BTreeMap<FsId, QuotaDistributor> = BTreeMap::new();
         loop {
             timer.tick().await;
             let mut quotas: BTreeMap<FsId, Vec<QuotaState>> = BTreeMap::new();
@@ -54,7 +54,7 @@ impl Member {
             sharing.retain(|fs, _| quotas.contains_key(fs));
             for (fs, states) in quotas {
                 if let Err(error) = self.share_quotas_of(&mut sharing, fs, &states).await {
-                    tracing::debug!(%fs, %error, "quotas are shared out in the next round");
+                    tracing::debug!(%fs, %error, "quota distribution postponed to the next round");
                     // Its session may have ended.
                     sharing.remove(&fs);
                 }
@@ -64,7 +64,7 @@ impl Member {
 
     async fn share_quotas_of(
         &self,
-        sharing: &mut BTreeMap<FsId, Sharing>,
+        sharing: &mut BTreeMap<FsId, QuotaDistributor>,
         id: FsId,
         states: &[QuotaState],
     ) -> Result<(), ClientError> {
@@ -74,7 +74,7 @@ impl Member {
                 let map = self.client.map().await?;
                 let Some(entry) = map.filesystems.iter().find(|fs| fs.id == id) else { return Ok(()) };
                 let fs = Filesystem::mount(&self.client, &entry.name, "quotas").await?;
-                new.insert(Sharing { fs, usage: BTreeMap::new() })
+                new.insert(QuotaDistributor { fs, usage: BTreeMap::new() })
             }
         };
         let known = |owner: &Owner| states.iter().any(|state| state.owner == *owner);
@@ -86,7 +86,7 @@ impl Member {
     }
 }
 
-impl Sharing {
+impl QuotaDistributor {
     async fn round(&mut self, states: &[QuotaState], now: Timestamp) -> Result<(), ClientError> {
         let owners: Vec<Owner> = states.iter().map(|state| state.owner).collect();
         let shards: Vec<ShardId> = self.fs.cluster().map().await?.shards.iter().map(|shard| shard.id).collect();
@@ -142,7 +142,7 @@ async fn share_one(
     }
     if state.quota.is_some() && state.is_whole && used.inodes == 0 && matches!(owner, Owner::Directory(_)) {
         // An existing directory would count as one inode, so it has been removed.
-        tracing::info!(%owner, "it was removed, and its quota goes too");
+        tracing::info!(%owner, "removing the quota of a deleted directory");
         return ignore_absent(fs.quota().update(QuotaChange::Unset { owner }).await);
     }
     let limits = state.quota.map(|quota| quota.in_force(&over, now));

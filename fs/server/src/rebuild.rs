@@ -2,14 +2,14 @@
 //!
 //! When the map moves a slot to another drive, the leader first logs the move. From then on the shard accepts receipts
 //! for that slot only from the new drive. The leader then walks the group's stripes, compares them with the new drive's
-//! listing, and rebuilds the missing chunks ([`Mender`]). After a pass that leaves nothing missing, the next heartbeat
+//! listing, and rebuilds the missing chunks ([`ChunkRepairer`]). After a pass that leaves nothing missing, the next heartbeat
 //! reports the slot complete for this shard. Progress is not persisted: a new leader repeats the pass and finds the
 //! finished chunks on the drives.
 //!
 //! Stripes that were committed with chunks missing are on the shard's degraded list, and are rebuilt the same way. The
-//! stripes that have lost the most go first ([`in_order`]).
+//! stripes that have lost the most go first ([`work_by_urgency`]).
 //!
-//! The rate is limited by a cluster setting, and reduced while drives are slow ([`Pace`]).
+//! The rate is limited by a cluster setting, and reduced while drives are slow ([`Throttle`]).
 
 mod pass;
 
@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use forebay_client::{Mend, Mender};
-use forebay_cluster::{Pace, Work, by_need, in_order, spare};
+use forebay_client::{ChunkRepairer, RepairRequest};
+use forebay_cluster::{Throttle, Work, groups_by_urgency, spare, work_by_urgency};
 use forebay_meta::{Input, ReceiptKey, ShardError, StripeFacts};
 use forebay_types::{DriveId, Epoch, PgId, ShardId, StripeId};
 use forebay_wire::cluster::{REBUILDS_PER_HEARTBEAT, SlotProgress};
@@ -32,13 +32,13 @@ use crate::metadata::AnyShard;
 /// Interval between checks of the map and the shards.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before a failed rebuild is retried.
-const AGAIN: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Stripes rebuilt concurrently.
-const AT_ONCE: usize = 6;
+const CONCURRENT_STRIPES: usize = 6;
 /// Stripes per page of the degraded list.
 const PAGE: usize = 256;
 /// Maximum rebuilt chunks recorded per log entry.
-const MENDED_AT_ONCE: usize = 1024;
+const REPAIRS_PER_ENTRY: usize = 1024;
 
 type SlotKey = (ShardId, PgId, u8, Epoch);
 
@@ -80,7 +80,7 @@ impl Rebuilds {
     }
 
     /// Whether the shard had no degraded stripes at the last count.
-    fn lacks_nothing(&self, shard: ShardId) -> bool {
+    fn has_no_degraded(&self, shard: ShardId) -> bool {
         self.lacking.lock().unwrap_or_else(PoisonError::into_inner).get(&shard) == Some(&0)
     }
 
@@ -97,17 +97,17 @@ impl Rebuilds {
 /// The host's background task for rebuilds.
 pub(crate) struct Rebuilder {
     member: Arc<Member>,
-    mender: Mender,
+    mender: ChunkRepairer,
     receipt_key: ReceiptKey,
-    pace: Mutex<Pace>,
+    pace: Mutex<Throttle>,
     /// The earliest retry time after a failure, by shard and group. The group is `None` for the shard's degraded list.
     not_before: Mutex<BTreeMap<(ShardId, Option<PgId>), Instant>>,
 }
 
 impl Rebuilder {
     pub fn new(member: Arc<Member>, receipt_key: ReceiptKey) -> Self {
-        let mender = Mender::new(&member.client);
-        let pace = Pace::new(member.map.get().settings.rebuild_bytes_per_sec);
+        let mender = ChunkRepairer::new(&member.client);
+        let pace = Throttle::new(member.map.get().settings.rebuild_bytes_per_sec);
         Self { member, mender, receipt_key, pace: Mutex::new(pace), not_before: Mutex::default() }
     }
 
@@ -128,17 +128,17 @@ impl Rebuilder {
         self.member.rebuilds.keep(&map);
         let mut told = Vec::new();
         for shard in self.member.metadata.led() {
-            self.count_lacking(shard);
+            self.count_degraded(shard);
             if self.tell(shard, &map).await {
                 told.push(shard);
             }
         }
-        for work in in_order(&map) {
+        for work in work_by_urgency(&map) {
             let need = match work {
                 Work::Group(need) => need,
                 Work::Lacking { spare } => {
                     for shard in self.member.metadata.led() {
-                        self.mend_lacking(shard, &map, spare).await;
+                        self.repair_degraded(shard, &map, spare).await;
                     }
                     continue;
                 }
@@ -149,12 +149,12 @@ impl Rebuilder {
                     continue;
                 }
                 match self.restore(*shard, &map, need).await {
-                    pass::Ended::Whole => {}
-                    pass::Ended::Failed => self.wait(key),
-                    pass::Ended::Interrupted => return,
+                    pass::PassOutcome::Whole => {}
+                    pass::PassOutcome::Failed => self.wait(key),
+                    pass::PassOutcome::Interrupted => return,
                 }
-                self.count_lacking(*shard);
-                self.mend_lacking(*shard, &map, need.spare).await;
+                self.count_degraded(*shard);
+                self.repair_degraded(*shard, &map, need.spare).await;
             }
         }
     }
@@ -182,8 +182,8 @@ impl Rebuilder {
     }
 
     /// Rebuilds the stripes on the degraded list that can survive at most `can_lose` more lost chunks.
-    async fn mend_lacking(&self, shard: ShardId, map: &Arc<ClusterMap>, can_lose: i32) {
-        if self.waits((shard, None)) || self.member.rebuilds.lacks_nothing(shard) {
+    async fn repair_degraded(&self, shard: ShardId, map: &Arc<ClusterMap>, can_lose: i32) {
+        if self.waits((shard, None)) || self.member.rebuilds.has_no_degraded(shard) {
             return;
         }
         let mut after = None;
@@ -198,72 +198,73 @@ impl Rebuilder {
                 let can =
                     |index: &u8| group.drives.get(usize::from(*index)).is_some_and(|drive| map.drive_is_up(*drive));
                 let missing: Vec<u8> = facts.missing_chunks().filter(can).collect();
-                (!missing.is_empty()).then(|| mend_of(facts, missing))
+                (!missing.is_empty()).then(|| repair_of(facts, missing))
             });
-            let results = self.mend_all(shard, map, mends.collect()).await;
+            let results = self.repair_all(shard, map, mends.collect()).await;
             failed |= results.iter().any(|result| result.failure.is_some());
             let chunks = results.into_iter().flat_map(|result| result.done).collect();
-            self.tell_mended(shard, chunks).await;
+            self.record_repaired(shard, chunks).await;
         }
         if failed {
             self.wait((shard, None));
         }
-        self.count_lacking(shard);
+        self.count_degraded(shard);
     }
 
     /// Whether the map has changed since `map`, and a group can now survive fewer than `can_lose` more lost chunks.
     fn has_lost_more(&self, map: &ClusterMap, can_lose: i32) -> bool {
         let now = self.member.map.get();
-        now.epoch != map.epoch && by_need(&now).first().is_some_and(|most| most.spare < can_lose)
+        now.epoch != map.epoch && groups_by_urgency(&now).first().is_some_and(|most| most.spare < can_lose)
     }
 
     /// Rebuilds the chunks of several stripes concurrently.
-    async fn mend_all(&self, shard: ShardId, map: &Arc<ClusterMap>, mends: Vec<Mend>) -> Vec<Restored> {
-        let all = futures::stream::iter(mends).map(|mend| self.mend_one(shard, map, mend));
-        all.buffer_unordered(AT_ONCE).collect().await
+    async fn repair_all(&self, shard: ShardId, map: &Arc<ClusterMap>, mends: Vec<RepairRequest>) -> Vec<RepairOutcome> {
+        let all = futures::stream::iter(mends).map(|repair| self.repair_one(shard, map, repair));
+        all.buffer_unordered(CONCURRENT_STRIPES).collect().await
     }
 
-    async fn mend_one(&self, shard: ShardId, map: &ClusterMap, mend: Mend) -> Restored {
-        let bytes = u64::from(mend.chunk_bytes) * mend.missing.len() as u64;
+    async fn repair_one(&self, shard: ShardId, map: &ClusterMap, repair: RepairRequest) -> RepairOutcome {
+        let bytes = u64::from(repair.chunk_bytes) * repair.missing.len() as u64;
         let wait_ms = self.pace().take(self.now_ms(), bytes);
         // This sleep is the rate limit, so there is no event to wait for.
         tokio::time::sleep(Duration::from_millis(wait_ms)).await;
         // A stripe that is live now cannot be erased until its grace period ends, which is far longer than a rebuild
         // takes.
-        let live = self.member.metadata.read_applied(shard, |shard| shard.live_stripe(mend.stripe));
+        let live = self.member.metadata.read_applied(shard, |shard| shard.live_stripe(repair.stripe));
         if !matches!(live, Some(Ok(Some(_)))) {
-            return Restored::default();
+            return RepairOutcome::default();
         }
-        let mended = self.mender.mend(map, &mend).await;
+        let mended = self.mender.repair(map, &repair).await;
         if !mended.receipts.is_empty() {
             self.pace().took(mended.took.as_micros() as u64);
         }
         let good = mended.receipts.iter().filter(|receipt| {
-            receipt.stripe == mend.stripe
-                && receipt.chunk_bytes == mend.chunk_bytes
+            receipt.stripe == repair.stripe
+                && receipt.chunk_bytes == repair.chunk_bytes
                 && self.receipt_key.check_receipt(receipt)
         });
         let done: Vec<_> = good.map(|receipt| (receipt.stripe, receipt.index, receipt.drive)).collect();
         let unproven = done.len() < mended.receipts.len();
-        let failure = mended.failure.or_else(|| unproven.then(|| "a drive's receipt is none of this cluster's".into()));
+        let failure =
+            mended.failure.or_else(|| unproven.then(|| "a drive's receipt was not signed by this cluster".into()));
         if let Some(reason) = &failure {
-            tracing::debug!(%shard, stripe = %mend.stripe, reason, "chunks not restored, will be tried again");
+            tracing::debug!(%shard, stripe = %repair.stripe, reason, "cannot rebuild chunks, will retry");
         }
         let is_done = |index: &u8| done.iter().any(|(_, done, _)| done == index);
-        let left = mend.missing.iter().copied().filter(|index| !is_done(index)).collect();
-        Restored { done, chunk_bytes: mend.chunk_bytes, left, failure }
+        let left = repair.missing.iter().copied().filter(|index| !is_done(index)).collect();
+        RepairOutcome { done, chunk_bytes: repair.chunk_bytes, left, failure }
     }
 
     /// Records in the shard's log that these chunks are now present.
-    async fn tell_mended(&self, shard: ShardId, chunks: Vec<(StripeId, u8, DriveId)>) {
-        for chunks in chunks.chunks(MENDED_AT_ONCE) {
+    async fn record_repaired(&self, shard: ShardId, chunks: Vec<(StripeId, u8, DriveId)>) {
+        for chunks in chunks.chunks(REPAIRS_PER_ENTRY) {
             // If this fails, the next leader sees them listed as missing and finds them on the drives.
             let _ = self.member.metadata.submit(shard, Input::Mended { chunks: chunks.to_vec() }).await;
         }
     }
 
-    fn count_lacking(&self, shard: ShardId) {
-        if let Some(Ok(count)) = self.member.metadata.read_applied(shard, |shard| shard.lacking_count()) {
+    fn count_degraded(&self, shard: ShardId) {
+        if let Some(Ok(count)) = self.member.metadata.read_applied(shard, |shard| shard.degraded_count()) {
             self.member.rebuilds.lacking.lock().unwrap_or_else(PoisonError::into_inner).insert(shard, count);
         }
     }
@@ -280,7 +281,7 @@ impl Rebuilder {
         }
     }
 
-    fn pace(&self) -> std::sync::MutexGuard<'_, Pace> {
+    fn pace(&self) -> std::sync::MutexGuard<'_, Throttle> {
         self.pace.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -297,13 +298,13 @@ impl Rebuilder {
         let mut waiting = self.not_before.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         waiting.retain(|_, until| *until > now);
-        waiting.insert(key, now + AGAIN);
+        waiting.insert(key, now + RETRY_DELAY);
     }
 }
 
 /// The result of rebuilding one stripe's chunks.
 #[derive(Default)]
-struct Restored {
+struct RepairOutcome {
     done: Vec<(StripeId, u8, DriveId)>,
     chunk_bytes: u32,
     /// The chunks that could not be rebuilt. `failure` gives the reason.
@@ -311,7 +312,7 @@ struct Restored {
     failure: Option<String>,
 }
 
-fn mend_of(facts: &StripeFacts, missing: Vec<u8>) -> Mend {
+fn repair_of(facts: &StripeFacts, missing: Vec<u8>) -> RepairRequest {
     let StripeFacts { stripe, geometry, chunk_bytes, .. } = *facts;
-    Mend { stripe, geometry, chunk_bytes, missing }
+    RepairRequest { stripe, geometry, chunk_bytes, missing }
 }

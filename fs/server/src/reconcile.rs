@@ -19,15 +19,15 @@ use crate::host::Member;
 /// Interval between checks of the map.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which the shards are queried about all stripes.
-const ASK_AGAIN: Duration = Duration::from_secs(3600);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Maximum chunks per erase.
-const AT_ONCE: usize = 1024;
+const ERASE_BATCH: usize = 1024;
 /// Timeout of a query to a shard leader, which may have to scan all extents.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The chunks in one page of a listing that can be erased.
 #[derive(Default)]
-struct Useless {
+struct ErasableChunks {
     /// Chunks of slots that the drive does not hold.
     stale: Vec<ChunkKey>,
     /// Chunks of deleted stripes.
@@ -44,7 +44,7 @@ impl Member {
         loop {
             timer.tick().await;
             let known = self.map.get();
-            let ask = asked.is_none_or(|at| at.elapsed() >= ASK_AGAIN);
+            let ask = asked.is_none_or(|at| at.elapsed() >= RECHECK_INTERVAL);
             if !ask && done.as_ref().is_some_and(|done| same_slots(done, &known)) {
                 continue;
             }
@@ -74,21 +74,21 @@ impl Member {
                 }
             };
             let Some(&last) = chunks.last() else { break };
-            let (useless, answered) = self.useless(map, drive, &chunks, ask).await;
+            let (erasable, answered) = self.erasable(map, drive, &chunks, ask).await;
             complete &= answered;
-            for stale in useless.stale.chunks(AT_ONCE) {
+            for stale in erasable.stale.chunks(ERASE_BATCH) {
                 match self.drives.erase_stale(drive, stale.to_vec(), map.epoch).await {
                     Ok(true) => erased += stale.len(),
                     Ok(false) => complete = false,
                     Err(error) => {
-                        tracing::warn!(%drive, %error, "chunks that are of no use are not erased, will be tried again");
+                        tracing::warn!(%drive, %error, "cannot erase unneeded chunks, will retry");
                         return false;
                     }
                 }
             }
-            for gone in useless.gone.chunks(AT_ONCE) {
+            for gone in erasable.gone.chunks(ERASE_BATCH) {
                 if let Err(error) = self.drives.erase_gone(drive, gone.to_vec()).await {
-                    tracing::warn!(%drive, %error, "chunks of erased stripes are not erased, will be tried again");
+                    tracing::warn!(%drive, %error, "cannot erase chunks of deleted stripes, will retry");
                     return false;
                 }
                 erased += gone.len();
@@ -99,19 +99,25 @@ impl Member {
             after = Some(last);
         }
         if erased > 0 {
-            tracing::info!(%drive, chunks = erased, "erased what the drive has no use for any more");
+            tracing::info!(%drive, chunks = erased, "erased unneeded chunks from the drive");
         }
         complete
     }
 
     /// Returns the chunks that can be erased, and whether every queried shard replied.
-    async fn useless(&self, map: &ClusterMap, drive: DriveId, chunks: &[ChunkKey], ask: bool) -> (Useless, bool) {
-        let mut useless = Useless::default();
+    async fn erasable(
+        &self,
+        map: &ClusterMap,
+        drive: DriveId,
+        chunks: &[ChunkKey],
+        ask: bool,
+    ) -> (ErasableChunks, bool) {
+        let mut erasable = ErasableChunks::default();
         let mut of_shard: BTreeMap<ShardId, Vec<ChunkKey>> = BTreeMap::new();
         for &(stripe, index) in chunks {
             match map.group(stripe.pg()) {
                 Some(group) if !group.holders(index).any(|holder| holder == drive) => {
-                    useless.stale.push((stripe, index))
+                    erasable.stale.push((stripe, index))
                 }
                 Some(_) if ask => of_shard.entry(stripe.shard()).or_default().push((stripe, index)),
                 // A group missing from the map is not this cluster's, so leave its chunks to the administrator.
@@ -121,21 +127,21 @@ impl Member {
         let mut answered = true;
         for (shard, chunks) in of_shard {
             for chunks in chunks.chunks(limits::STRIPES_PER_QUESTION) {
-                match self.ask_gone(shard, chunks.iter().map(|(stripe, _)| *stripe).collect()).await {
-                    Some(gone) => useless.gone.extend(chunks.iter().filter(|(stripe, _)| gone.contains(stripe))),
+                match self.query_deleted(shard, chunks.iter().map(|(stripe, _)| *stripe).collect()).await {
+                    Some(gone) => erasable.gone.extend(chunks.iter().filter(|(stripe, _)| gone.contains(stripe))),
                     None => answered = false,
                 }
             }
         }
-        (useless, answered)
+        (erasable, answered)
     }
 
     /// Returns those of a shard's `stripes` that have been deleted, or `None` if the query failed.
-    async fn ask_gone(&self, shard: ShardId, stripes: Vec<StripeId>) -> Option<BTreeSet<StripeId>> {
-        match self.ask_about_stripes(shard, StripeCall::Gone { stripes }).await? {
+    async fn query_deleted(&self, shard: ShardId, stripes: Vec<StripeId>) -> Option<BTreeSet<StripeId>> {
+        match self.query_stripes(shard, StripeCall::Gone { stripes }).await? {
             MetaReply::Gone(gone) => Some(gone.into_iter().collect()),
             other => {
-                tracing::debug!(%shard, ?other, "stripes cannot be asked about");
+                tracing::debug!(%shard, ?other, "cannot query the shard about stripes");
                 None
             }
         }
@@ -143,7 +149,7 @@ impl Member {
 
     /// Sends a stripe request to a shard's leader. Returns `None` if the host is unreachable or not the leader. This
     /// always uses the current map to find the leader, because the caller's older map may list that host as down.
-    pub(crate) async fn ask_about_stripes(&self, shard: ShardId, call: StripeCall) -> Option<MetaReply> {
+    pub(crate) async fn query_stripes(&self, shard: ShardId, call: StripeCall) -> Option<MetaReply> {
         let map = &*self.map.get();
         let host = self.client.leader(map, shard)?;
         let request = MetaRequest { shard, epoch: map.epoch, number: 0, call: MetaCall::Stripes(call) };
@@ -155,7 +161,7 @@ impl Member {
                 reply => return Some(reply),
             },
             Err(error) => {
-                tracing::debug!(%shard, %error, "stripes cannot be asked about");
+                tracing::debug!(%shard, %error, "cannot query the shard about stripes");
                 self.client.not_leader(map, shard, host.id, None);
             }
         }

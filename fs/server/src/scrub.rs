@@ -2,14 +2,14 @@
 //!
 //! The shards list the live stripes of each placement group, page by page; other chunks do not matter. A corrupt or
 //! missing chunk is reported to its shard at once and rebuilt ([`crate::damage`]). The rate is limited by a cluster
-//! setting, and reduced while drives are busy ([`Pace`]). The time of the last scrub is persisted in the host's store.
+//! setting, and reduced while drives are busy ([`Throttle`]). The time of the last scrub is persisted in the host's store.
 //! An interrupted scrub starts over.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use forebay_cluster::{Pace, Table};
+use forebay_cluster::{Table, Throttle};
 use forebay_drive::ChunkKey;
 use forebay_env::{Batch, Durability, Kv, KvError};
 use forebay_types::{DriveId, PgId, ShardId, StripeId};
@@ -22,11 +22,11 @@ use crate::host::Member;
 
 pub(crate) const LAST_REPORT: Table<ScrubReport> = Table::new("report of the last scrub", b"h/scrub");
 /// Delay in milliseconds before the very first scrub, and before repeating a scrub that skipped something.
-const AGAIN_MS: u64 = 3_600_000;
+const RETRY_DELAY_MS: u64 = 3_600_000;
 /// How long to retry a shard that does not reply. Longer than an election takes.
 const LEADERLESS: Duration = Duration::from_secs(10);
 /// Interval between those retries.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between checks whether a scrub is due.
 const INTERVAL: Duration = Duration::from_secs(60);
 
@@ -62,7 +62,7 @@ impl Scrubs {
 /// The host's background task for scrubs.
 pub(crate) struct Scrubber {
     member: Arc<Member>,
-    pace: Pace,
+    pace: Throttle,
     report: ScrubReport,
     since: Instant,
     /// Shards that timed out in this scrub. They are skipped, to avoid waiting again for every placement group.
@@ -71,7 +71,7 @@ pub(crate) struct Scrubber {
 
 impl Scrubber {
     pub fn new(member: Arc<Member>) -> Self {
-        let pace = Pace::new(member.map.get().settings.scrub_bytes_per_sec);
+        let pace = Throttle::new(member.map.get().settings.scrub_bytes_per_sec);
         Self { member, pace, report: ScrubReport::default(), since: Instant::now(), silent: BTreeSet::new() }
     }
 
@@ -101,9 +101,9 @@ impl Scrubber {
             (self.member.clock.wall().secs.saturating_mul(1000).saturating_sub(ended_ms)).max(0) as u64
         };
         match &status.last {
-            None => self.member.clock.millis() >= AGAIN_MS.min(every_ms),
+            None => self.member.clock.millis() >= RETRY_DELAY_MS.min(every_ms),
             Some(last) if last.left_out.is_empty() => since_last_ms(last) >= every_ms,
-            Some(last) => since_last_ms(last) >= AGAIN_MS.min(every_ms),
+            Some(last) => since_last_ms(last) >= RETRY_DELAY_MS.min(every_ms),
         }
     }
 
@@ -123,7 +123,7 @@ impl Scrubber {
         let mut batch = Batch::default();
         LAST_REPORT.put(&mut batch, b"", &report);
         if let Err(error) = self.member.kv.write(batch, Durability::Flushed) {
-            tracing::warn!(%error, "when the scrub was is not kept: it begins anew when the host starts");
+            tracing::warn!(%error, "cannot save the scrub time: the scrub will run again when the host restarts");
         }
         let mut status = self.member.scrubs.status();
         status.ended += 1;
@@ -136,7 +136,7 @@ impl Scrubber {
         self.member.scrubs.status().current = Some(self.report.clone());
     }
 
-    fn leave_out(&mut self, reason: String) {
+    fn note_skipped(&mut self, reason: String) {
         if self.report.left_out.len() < REASONS_MAX && !self.report.left_out.contains(&reason) {
             self.report.left_out.push(reason);
         }
@@ -157,7 +157,7 @@ impl Scrubber {
                     continue;
                 }
                 if let Err(reason) = self.group(drive, (pg, index), shard).await {
-                    self.leave_out(reason);
+                    self.note_skipped(reason);
                 }
             }
         }
@@ -169,7 +169,7 @@ impl Scrubber {
         loop {
             let Some((stripes, next)) = self.live(shard, pg, after).await else {
                 self.silent.insert(shard);
-                return Err(format!("{shard} does not say what is in use"));
+                return Err(format!("{shard} did not report which stripes are in use"));
             };
             self.page(drive, index, shard, &stripes).await?;
             after = match next {
@@ -189,11 +189,11 @@ impl Scrubber {
     ) -> Option<(Vec<LiveStripe>, Option<StripeId>)> {
         let until = Instant::now() + LEADERLESS;
         loop {
-            match self.member.ask_about_stripes(shard, StripeCall::Live { pg, after }).await {
+            match self.member.query_stripes(shard, StripeCall::Live { pg, after }).await {
                 Some(MetaReply::Live { stripes, next }) => return Some((stripes, next)),
                 _ if Instant::now() >= until => return None,
                 // Poll, because there is no notification when the shard has a leader again.
-                _ => tokio::time::sleep(ASK_AGAIN).await,
+                _ => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     }
@@ -201,9 +201,9 @@ impl Scrubber {
     async fn page(&mut self, drive: DriveId, index: u8, shard: ShardId, stripes: &[LiveStripe]) -> Result<(), String> {
         let (Some(first), Some(last)) = (stripes.first(), stripes.last()) else { return Ok(()) };
         let held = self.held(drive, index, (first.stripe, last.stripe)).await.map_err(|error| error.to_string())?;
-        let counted_on = |live: &&LiveStripe| live.missing >> index & 1 == 0;
+        let counted_present = |live: &&LiveStripe| live.missing >> index & 1 == 0;
         let (mut absent, mut damaged) = (Vec::new(), Vec::new());
-        for live in stripes.iter().filter(counted_on) {
+        for live in stripes.iter().filter(counted_present) {
             let key = (live.stripe, index);
             self.report.chunks += 1;
             if !held.contains(&live.stripe) {
@@ -230,14 +230,14 @@ impl Scrubber {
         if lost.is_empty() {
             return Ok(());
         }
-        let Some(lost) = self.member.tell_lost(shard, drive, lost).await else {
-            return Err(format!("{shard} could not be told of {} chunks that {drive} has lost", absent.len()));
+        let Some(lost) = self.member.report_lost(shard, drive, lost).await else {
+            return Err(format!("cannot report to {shard} the {} chunks that {drive} has lost", absent.len()));
         };
         self.report.absent += lost.iter().filter(|key| absent.contains(key)).count() as u64;
         // Count all of these, because a read may already have reported some to the shard.
         self.report.damaged += damaged.len() as u64;
         if !absent.is_empty() {
-            tracing::error!(%drive, %shard, chunks = absent.len(), "chunks are not on their drive; they are restored");
+            tracing::error!(%drive, %shard, chunks = absent.len(), "chunks are missing from their drive; they will be rebuilt");
         }
         Ok(())
     }

@@ -35,7 +35,7 @@ pub(crate) fn open(dir: &Path) -> Result<RocksKv, HostError> {
     let found = check_format(&path, kv.get(FORMAT_KEY)?)?;
     if found < FORMAT {
         kv.write(upgrade(&kv)?, Durability::Flushed)?;
-        tracing::info!(store = %path.display(), format = FORMAT, "the metadata store has the current format now");
+        tracing::info!(store = %path.display(), format = FORMAT, "upgraded the metadata store to the current format");
     }
     Ok(kv)
 }
@@ -68,7 +68,7 @@ fn make_private(dir: &Path, store: &Path) -> Result<(), HostError> {
         .map_err(failed(format!("cannot make {}", store.display())))?;
     restrict(store).map_err(failed(format!("cannot make {} private; run forebayd as its owner", store.display())))?;
     if let Err(error) = is_shared(dir).and_then(|shared| if shared { Ok(()) } else { restrict(dir) }) {
-        tracing::warn!(dir = %dir.display(), %error, "the host's directory stays open to others; its store is private");
+        tracing::warn!(dir = %dir.display(), %error, "the host's directory remains accessible to other users; its store is private");
     }
     Ok(())
 }

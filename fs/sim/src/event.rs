@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use forebay_meta::Placement;
 use forebay_types::{HostId, InodeId, SessionId, ShardId};
-use forebay_wire::lease::{Known, Revoke};
+use forebay_wire::lease::{Registration, Revoke};
 
 use crate::check::Watch;
-use crate::client::Who;
+use crate::client::Requester;
 use crate::faults::{Faults, InjectedBug};
 use crate::history::History;
 use crate::net::{Body, Node, Packet};
@@ -27,7 +27,7 @@ pub(crate) enum Timer {
     Look,
     Call(u64),
     Program(usize, u64),
-    Ask(Who, u64),
+    Ask(Requester, u64),
     /// A program retries an operation on a split directory.
     PlaceAgain(usize, u64),
     /// A program's lock wait is interrupted.
@@ -35,12 +35,12 @@ pub(crate) enum Timer {
     /// A failed lock release is retried.
     Insist(u64),
     /// A revoked delegation's time slice has ended.
-    Turn(Known, Revoke),
+    Turn(Registration, Revoke),
     /// The operation log is due.
     Log,
     /// A file's dirty data is due.
     WriteOld(InodeId),
-    Introduce(ShardId, u64),
+    Register(ShardId, u64),
     Poll(HostId, u64),
     Give(u64),
     Renew,

@@ -3,7 +3,7 @@
 //! A run with every fault at its worst makes no progress, and some bugs show only while most things work. Each seed
 //! therefore draws its own profile ("swarm testing", Groce et al., 2012).
 
-use forebay_meta::MOST_LEASES;
+use forebay_meta::DEFAULT_MAX_LEASES;
 
 use crate::rng::Rng;
 
@@ -134,7 +134,7 @@ pub(crate) struct Faults {
 /// The features that a run includes. Each level adds to the one before, so that a regression seed can replay with the
 /// features that it was found with.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Reach {
+pub(crate) enum FeatureLevel {
     /// Namespace operations only.
     Names,
     /// Delegation and locks.
@@ -171,7 +171,7 @@ impl Faults {
             (self.client_pause_mean, self.pause_ns, self.active_ns) = (6_000 * MS, 20_000 * MS, 60_000 * MS);
         }
         if bug == Some(InjectedBug::LateWriteBack) {
-            (self.writing, self.most_leases) = (300, MOST_LEASES);
+            (self.writing, self.most_leases) = (300, DEFAULT_MAX_LEASES);
         }
         if bug == Some(InjectedBug::EarlyMoves) {
             (self.shards, self.split_above, self.split_window, self.sweeping) = (3, 6, 1, 60);
@@ -236,18 +236,18 @@ impl Faults {
             sweeping: 0,
             looking: false,
             writing: 0,
-            most_leases: MOST_LEASES,
+            most_leases: DEFAULT_MAX_LEASES,
             most_believed: usize::MAX,
             lodges: false,
         }
     }
 
     /// Enables the features up to `reach`.
-    pub fn with(self, reach: Reach, seed: u64) -> Self {
-        let all = if reach >= Reach::Delegation { self.with_delegation(seed) } else { self };
-        let all = if reach >= Reach::Splits { all.with_splits(seed) } else { all };
-        let all = if reach >= Reach::Writes { all.with_writes(seed) } else { all };
-        if reach >= Reach::Offers { all.with_offers(seed) } else { all }
+    pub fn with(self, reach: FeatureLevel, seed: u64) -> Self {
+        let all = if reach >= FeatureLevel::Delegation { self.with_delegation(seed) } else { self };
+        let all = if reach >= FeatureLevel::Splits { all.with_splits(seed) } else { all };
+        let all = if reach >= FeatureLevel::Writes { all.with_writes(seed) } else { all };
+        if reach >= FeatureLevel::Offers { all.with_offers(seed) } else { all }
     }
 
     /// A profile whose only fault is that a daemon is killed and restarted every few seconds.

@@ -78,12 +78,12 @@ pub(crate) enum Op {
     /// Takes a lock, either without waiting or with a timeout.
     Lock {
         ino: InodeId,
-        wish: Wish,
+        wish: WantedLock,
         patience_ns: Option<u64>,
     },
     Unlock {
         ino: InodeId,
-        wish: Wish,
+        wish: WantedLock,
     },
     /// Releases all of a program's locks on a file, as closing it does.
     CloseLocks {
@@ -93,7 +93,7 @@ pub(crate) enum Op {
 
 /// A requested lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Wish {
+pub(crate) struct WantedLock {
     pub kind: LockKind,
     pub first: u64,
     pub last: u64,

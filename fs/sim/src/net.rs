@@ -138,7 +138,7 @@ impl Net {
     }
 
     /// Breaks the links between a node and others.
-    pub fn maroon(&mut self, node: Node, others: &[Node]) {
+    pub fn isolate(&mut self, node: Node, others: &[Node]) {
         self.heal();
         for other in others.iter().filter(|other| **other != node) {
             self.blocked.extend([(node, *other), (*other, node)]);

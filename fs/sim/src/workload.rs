@@ -7,7 +7,7 @@ use forebay_types::{Errno, FileKind, InodeId, LockKind, LockMode, ShardId};
 use forebay_wire::meta::RenameHow;
 
 use crate::faults::Faults;
-use crate::history::{Found, Op, Place, Wish};
+use crate::history::{Found, Op, Place, WantedLock};
 use crate::rng::Rng;
 
 /// Number of directories and files that a client remembers.
@@ -159,7 +159,7 @@ impl Workload {
             LockKind::Posix => *rng.pick(&[(0, 9), (0, 4), (5, 9), (3, 6), (0, u64::MAX)]),
             LockKind::Flock => (0, u64::MAX),
         };
-        let wish = Wish { kind, first, last, mode: *rng.pick(&[LockMode::Exclusive, LockMode::Shared]) };
+        let wish = WantedLock { kind, first, last, mode: *rng.pick(&[LockMode::Exclusive, LockMode::Shared]) };
         match rng.below(8) {
             0..=2 => Op::Unlock { ino, wish },
             3 => Op::CloseLocks { ino },

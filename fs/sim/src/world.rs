@@ -12,7 +12,7 @@ use crate::clock::Clock;
 use crate::digest::Digest;
 use crate::disk::Disk;
 use crate::event::{Emit, Event, Fault, Scheduled, Step, Timer};
-use crate::faults::{Faults, InjectedBug, Reach};
+use crate::faults::{Faults, FeatureLevel, InjectedBug};
 use crate::history::{History, Op};
 use crate::host::{FS, Host, Map, NoDrives, Replica};
 use crate::net::{Body, Net, Node, Packet};
@@ -22,11 +22,11 @@ use crate::workload::Workload;
 
 const MS: u64 = 1_000_000;
 /// Time limit for reaching quiescence, and the interval between checks.
-const REST_NS: u64 = 240_000 * MS;
-const LOOK_NS: u64 = 500 * MS;
+const QUIESCE_LIMIT_NS: u64 = 240_000 * MS;
+const CHECK_INTERVAL_NS: u64 = 500 * MS;
 /// Maximum events in a run and at one instant. Beyond them the run counts as livelocked.
-const MOST_EVENTS: u64 = 20_000_000;
-const MOST_AT_ONCE: u64 = 100_000;
+const MAX_EVENTS: u64 = 20_000_000;
+const MAX_PER_INSTANT: u64 = 100_000;
 
 /// One run of the metadata simulation.
 pub(crate) struct World {
@@ -55,7 +55,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, bug: Option<InjectedBug>, reach: Reach) -> Self {
+    pub fn new(seed: u64, bug: Option<InjectedBug>, reach: FeatureLevel) -> Self {
         Self::with_profile(seed, bug, |drawn| drawn.with(reach, seed).fit_for(bug))
     }
 
@@ -86,8 +86,8 @@ impl World {
             client.most_believed = faults.most_believed;
             clients.push(client);
         }
-        if let Some(lodger) = clients.last_mut().filter(|_| faults.lodges) {
-            lodger.wants_leases = false;
+        if let Some(colocated_client) = clients.last_mut().filter(|_| faults.lodges) {
+            colocated_client.wants_leases = false;
         }
         let inspector = Inspector::new(FS, faults.shards, seed);
         let mut world = Self {
@@ -230,16 +230,16 @@ impl World {
                 continue;
             }
             self.events += 1;
-            if self.at_once > MOST_AT_ONCE || self.events > MOST_EVENTS {
+            if self.at_once > MAX_PER_INSTANT || self.events > MAX_EVENTS {
                 let what = match &event {
                     Event::Arrives(packet) => format!("{packet:?} arrives"),
-                    Event::Lost { host, to, shard } => format!("{host} hears that {to} is not reached about {shard}"),
+                    Event::Lost { host, to, shard } => format!("{host} finds {to} unreachable for {shard}"),
                     Event::Wakes { node, timer, .. } => format!("{node:?} wakes for {timer:?}"),
                     Event::Fault(fault) => format!("{fault:?}"),
-                    Event::Inspects => "a check goes on".into(),
+                    Event::Inspects => "fsck is still running".into(),
                 };
                 self.stuck = true;
-                let detail = format!("{} things have happened, and at {at} without end: {what}", self.events);
+                let detail = format!("livelock after {} events, at {at}: {what}", self.events);
                 return self.watch.violated(Rule::ComesToRest, detail);
             }
             self.happen(event);
@@ -279,7 +279,7 @@ impl World {
             let mut all = hosts.values_mut();
             let (leader, replica) = all.find_map(|host| Some((host.id, host.certain(shard, now)?)))?;
             // A filesystem is not used before its first leader has created the root.
-            let has_root = replica.shard.attr(FS, InodeId::ROOT).expect("the store works").is_some();
+            let has_root = replica.shard.attr(FS, InodeId::ROOT).expect("store failed").is_some();
             if shard == InodeId::ROOT.shard() && !has_root {
                 return None;
             }
@@ -352,8 +352,8 @@ impl World {
                 });
                 let down = self.rng.between(self.faults.down_ns / 4, self.faults.down_ns);
                 self.schedule(down, Event::Fault(Fault::Restart(host)));
-                if let Some(lodger) = self.lodger() {
-                    self.with_client(lodger, Client::start);
+                if let Some(colocated_client) = self.colocated_client() {
+                    self.with_client(colocated_client, Client::start);
                 }
             }
             Fault::Crash => {}
@@ -395,7 +395,7 @@ impl World {
                 let client = Node::Client(self.rng.below(self.faults.clients.into()) as u32);
                 let until = self.now + self.rng.around(self.faults.maroon_ns);
                 let others: Vec<Node> = self.hosts.keys().map(|host| Node::Host(*host)).collect();
-                self.net.maroon(Node::Host(host), &others);
+                self.net.isolate(Node::Host(host), &others);
                 self.paused.insert(Node::Host(host), until);
                 self.paused.insert(client, until);
                 self.schedule(until + 2_000 * MS - self.now, Event::Fault(Fault::Heal));
@@ -405,7 +405,7 @@ impl World {
     }
 
     /// The client that dies with hosts.
-    fn lodger(&self) -> Option<u32> {
+    fn colocated_client(&self) -> Option<u32> {
         self.faults.lodges.then(|| self.faults.clients - 1)
     }
 
@@ -435,17 +435,17 @@ impl World {
         self.clients.iter_mut().for_each(|client| client.quiet = true);
     }
 
-    /// Advances time until `unrest` returns `None`, and otherwise reports its reason as a violation.
-    fn rest(&mut self, unrest: impl Fn(&Self) -> Option<String>) {
-        let end = self.now + REST_NS;
-        while let Some(reason) = unrest(self) {
+    /// Advances time until `why_not_quiescent` returns `None`, and otherwise reports its reason as a violation.
+    fn rest(&mut self, why_not_quiescent: impl Fn(&Self) -> Option<String>) {
+        let end = self.now + QUIESCE_LIMIT_NS;
+        while let Some(reason) = why_not_quiescent(self) {
             if self.now >= end {
                 return self.watch.violated(Rule::ComesToRest, reason);
             }
             if !self.watch.violations.is_empty() {
                 return;
             }
-            self.until(self.now + LOOK_NS);
+            self.until(self.now + CHECK_INTERVAL_NS);
         }
     }
 
@@ -454,7 +454,7 @@ impl World {
     }
 
     /// Has every client read all directories and inodes once more.
-    fn look_at_everything(&mut self) {
+    fn read_everything(&mut self) {
         let directories: BTreeSet<_> = self.watch.names.keys().map(|(dir, _)| *dir).collect();
         let listings = directories.iter().map(|dir| Op::ReadDir { dir: *dir });
         let inodes = self.watch.attrs.keys().rev().filter(|ino| self.watch.home(**ino) == **ino);
@@ -470,7 +470,7 @@ impl World {
         self.until(self.faults.active_ns);
         self.calm();
         self.rest(Self::busy);
-        self.look_at_everything();
+        self.read_everything();
         self.rest(Self::busy);
         self.rest(|world| {
             let is_open = |ino| world.clients.iter().any(|client| client.has_open(ino));
@@ -478,7 +478,7 @@ impl World {
         });
         let sessions: Vec<SessionId> = self.clients.iter().map(|client| client.session).collect();
         self.registry.ended.extend(sessions);
-        self.rest(|world| check::replicas::unrest(&world.hosts, world.faults.shards));
+        self.rest(|world| check::replicas::why_not_quiescent(&world.hosts, world.faults.shards));
         if self.watch.violations.is_empty() {
             check::replicas::at_rest(&mut self.watch, &mut self.hosts, self.faults.shards);
         }
@@ -496,7 +496,7 @@ impl World {
             believed: self.history.records.iter().filter(|record| record.believed).count(),
             events: self.events,
             virtual_ms: self.now / MS,
-            longest_ms: self.history.longest_ns(self.now, |client| Some(client) != self.lodger()) / MS,
+            longest_ms: self.history.longest_ns(self.now, |client| Some(client) != self.colocated_client()) / MS,
             profile: format!("{:?}", self.faults),
             violations: self.watch.violations,
         }
@@ -532,10 +532,10 @@ pub struct Outcome {
 #[must_use]
 pub fn run(seed: u64, bug: Option<InjectedBug>) -> Outcome {
     let reach = match bug {
-        None => Reach::Offers,
-        Some(InjectedBug::LateWriteBack) => Reach::Writes,
-        Some(InjectedBug::EarlyMoves) => Reach::Splits,
-        Some(_) => Reach::Delegation,
+        None => FeatureLevel::Offers,
+        Some(InjectedBug::LateWriteBack) => FeatureLevel::Writes,
+        Some(InjectedBug::EarlyMoves) => FeatureLevel::Splits,
+        Some(_) => FeatureLevel::Delegation,
     };
     World::new(seed, bug, reach).run()
 }
@@ -549,23 +549,23 @@ pub fn run_killed(seed: u64) -> Outcome {
 /// [`run`] without lease offers, so that older regression seeds replay unchanged.
 #[must_use]
 pub fn run_unoffered(seed: u64) -> Outcome {
-    World::new(seed, None, Reach::Writes).run()
+    World::new(seed, None, FeatureLevel::Writes).run()
 }
 
 /// [`run`] without file writes, so that older regression seeds replay unchanged.
 #[must_use]
 pub fn run_unwritten(seed: u64) -> Outcome {
-    World::new(seed, None, Reach::Splits).run()
+    World::new(seed, None, FeatureLevel::Splits).run()
 }
 
 /// [`run`] without directory splits, so that older regression seeds replay unchanged.
 #[must_use]
 pub fn run_unsplit(seed: u64) -> Outcome {
-    World::new(seed, None, Reach::Delegation).run()
+    World::new(seed, None, FeatureLevel::Delegation).run()
 }
 
 /// [`run`] with only undelegated namespace operations, so that older regression seeds replay unchanged.
 #[must_use]
 pub fn run_names(seed: u64) -> Outcome {
-    World::new(seed, None, Reach::Names).run()
+    World::new(seed, None, FeatureLevel::Names).run()
 }

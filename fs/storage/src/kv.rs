@@ -35,7 +35,7 @@ const INDEX_BLOCK_BYTES: usize = 4 << 10;
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Another process has it open.
-    #[error("{path} is in use by another process: stop it first (one daemon a directory)", path = path.display())]
+    #[error("{path} is in use by another process: stop it first (one daemon per directory)", path = path.display())]
     InUse {
         /// The directory.
         path: PathBuf,

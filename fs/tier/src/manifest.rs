@@ -178,7 +178,7 @@ impl Marker {
 }
 
 fn text(value: &impl Serialize) -> Vec<u8> {
-    let mut text = serde_json::to_vec_pretty(value).expect("strings and numbers can always be written");
+    let mut text = serde_json::to_vec_pretty(value).expect("strings and numbers always serialize");
     text.push(b'\n');
     text
 }

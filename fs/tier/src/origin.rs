@@ -36,7 +36,7 @@ impl Origin {
     /// Encodes the record as JSON.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("strings and numbers can always be written")
+        serde_json::to_vec(self).expect("strings and numbers always serialize")
     }
 
     /// Returns the origin of a file whose extents are all cold and map one whole object at the same offsets.

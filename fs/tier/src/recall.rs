@@ -77,17 +77,17 @@ fn cut(run: &Part, part_bytes: u64) -> impl Iterator<Item = Part> {
 /// The ranges that a recall still has to fetch. A range that was recalled once is finished, even if it is evicted
 /// again. Otherwise the recall of a file that is concurrently written and evicted might never end.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Left {
+pub struct RemainingRanges {
     /// Sorted and disjoint.
     ranges: Vec<ByteRange>,
-    in_vain: u32,
+    idle_passes: u32,
 }
 
-impl Left {
+impl RemainingRanges {
     /// Starts with all of `range` left to do.
     #[must_use]
     pub fn all_of(range: ByteRange) -> Self {
-        Self { ranges: vec![range], in_vain: 0 }
+        Self { ranges: vec![range], idle_passes: 0 }
     }
 
     /// Clips the sorted `extents` to the remaining ranges.
@@ -103,7 +103,7 @@ impl Left {
 
     /// Records a pass over `tried` parts. `overtaken` are the ranges whose extents had changed; only they remain to do.
     pub fn tried(&mut self, tried: usize, mut overtaken: Vec<ByteRange>) {
-        self.in_vain = if overtaken.len() < tried { 0 } else { self.in_vain + 1 };
+        self.idle_passes = if overtaken.len() < tried { 0 } else { self.idle_passes + 1 };
         overtaken.sort_unstable_by_key(|range| range.offset);
         self.ranges = overtaken;
     }
@@ -116,8 +116,8 @@ impl Left {
 
     /// The number of consecutive passes that completed no part.
     #[must_use]
-    pub fn in_vain(&self) -> u32 {
-        self.in_vain
+    pub fn idle_passes(&self) -> u32 {
+        self.idle_passes
     }
 }
 

@@ -49,16 +49,16 @@ fn only_adjacent_ranges_of_one_object_merge() {
 #[test]
 fn range_evicted_after_its_recall_is_not_refetched() {
     let cold = extents(&[(2, 12, 0)]);
-    let mut left = Left::all_of(ByteRange::new(0, 12));
+    let mut left = RemainingRanges::all_of(ByteRange::new(0, 12));
     assert_eq!(left.among(&cold), cold);
     left.tried(3, vec![ByteRange::new(8, 4), ByteRange::new(0, 4)]);
     let ranges: Vec<ByteRange> = plan(&left.among(&cold), 100).iter().map(Part::object_range).collect();
     assert_eq!(ranges, [ByteRange::new(0, 4), ByteRange::new(8, 4)]);
-    assert_eq!((left.in_vain(), left.is_nothing()), (0, false));
+    assert_eq!((left.idle_passes(), left.is_nothing()), (0, false));
     left.tried(2, ranges);
-    assert_eq!(left.in_vain(), 1);
+    assert_eq!(left.idle_passes(), 1);
     left.tried(2, Vec::new());
-    assert_eq!((left.in_vain(), left.is_nothing()), (0, true));
+    assert_eq!((left.idle_passes(), left.is_nothing()), (0, true));
 }
 
 proptest! {
@@ -71,7 +71,7 @@ proptest! {
         let (parts, after) = (plan(&extents(&before), 16), extents(&after));
         let is_overtaken = |(at, _): &(usize, &Part)| overtakes >> (at % 64) & 1 == 1;
         let overtaken: Vec<ByteRange> = parts.iter().enumerate().filter(is_overtaken).map(|(_, part)| part.range).collect();
-        let mut left = Left::all_of(ByteRange::between(0, u64::MAX));
+        let mut left = RemainingRanges::all_of(ByteRange::between(0, u64::MAX));
         left.tried(parts.len(), overtaken.iter().rev().copied().collect());
         let expected = overtaken.iter().flat_map(|range| after.iter().filter_map(|extent| extent.clip(*range)));
         prop_assert_eq!(left.among(&after), expected.collect::<Vec<_>>());

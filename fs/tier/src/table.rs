@@ -67,7 +67,7 @@ impl<T: Clone> TaskTable<T> {
         let before = self.slots.get(&id);
         if let Some(slot) = before {
             if slot.spec != *spec {
-                let reason = format!("task {id} does something else already: choose another name");
+                let reason = format!("task {id} already exists with a different specification: choose another name");
                 return Err(TierError::Invalid { reason });
             }
             if slot.state != SlotState::Undone {

@@ -164,7 +164,7 @@ pub enum ChunkError {
         drive: DriveId,
     },
     /// The host does not have the drive.
-    #[error("{drive} is not in this host")]
+    #[error("{drive} is not on this host")]
     NoDrive {
         /// The drive.
         drive: DriveId,
@@ -184,7 +184,7 @@ pub enum ChunkError {
         reason: String,
     },
     /// The chunk's slot was reassigned to another drive; the writer's map is stale.
-    #[error("{stripe} chunk {index} is not for {drive} any more")]
+    #[error("{stripe} chunk {index} is no longer assigned to {drive}")]
     NotItsSlot {
         /// The drive.
         drive: DriveId,

@@ -404,7 +404,7 @@ pub enum WaitsFor {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, thiserror::Error)]
 pub enum ClusterError {
     /// The host is not in a cluster yet.
-    #[error("host {name} is in no cluster yet: run 'forebay cluster create' first")]
+    #[error("host {name} is not in a cluster yet: run 'forebay cluster create' first")]
     NotFormed {
         /// The host.
         name: String,
@@ -418,7 +418,7 @@ pub enum ClusterError {
         cluster: Uuid,
     },
     /// Another host leads the cluster group, or none does at present.
-    #[error("the cluster group is led by another host")]
+    #[error("this host is not the leader of the cluster group")]
     NotHere {
         /// The leader, if known.
         leader: Option<HostId>,
@@ -432,7 +432,7 @@ pub enum ClusterError {
         have: String,
     },
     /// A host or a drive is still needed.
-    #[error("{name} cannot be taken out of use: {reason}")]
+    #[error("{name} cannot be taken out of service: {reason}")]
     InUse {
         /// The host or drive.
         name: String,
@@ -440,7 +440,7 @@ pub enum ClusterError {
         reason: String,
     },
     /// The calling host has been removed from the cluster.
-    #[error("{host} is in this cluster no more: it has been removed")]
+    #[error("{host} has been removed from this cluster")]
     Removed {
         /// The host.
         host: HostId,
@@ -474,7 +474,7 @@ pub enum ClusterError {
         reason: String,
     },
     /// Only hosts may send this request.
-    #[error("only storage hosts may ask for this")]
+    #[error("only storage hosts may send this request")]
     HostsOnly,
     /// The map could not be stored.
     #[error("the cluster map could not be stored: {reason}")]

@@ -19,7 +19,7 @@ pub enum LeaseRequest {
         /// The session.
         session: SessionId,
         /// Shards led by this host.
-        shards: Vec<Known>,
+        shards: Vec<Registration>,
         /// Longest wait for a revocation, in milliseconds.
         wait_ms: u32,
     },
@@ -32,12 +32,12 @@ pub enum LeaseRequest {
         /// The session's registration number.
         number: u64,
         /// The leases, each with the mode that the session keeps.
-        leases: Vec<Given>,
+        leases: Vec<ReleasedLease>,
     },
     /// Leave a backup of the operation log batches that the session is about to send to several shards concurrently.
     /// The host submits them too unless the session cancels soon, so that all shards get their batches even if the
     /// client dies.
-    Entrust {
+    BackupSubmit {
         /// Id of the first batch.
         round: OpId,
         /// All batches, exactly as the session sends them.
@@ -66,7 +66,7 @@ pub enum LeaseRequest {
 
 /// A session's registration with a shard leader.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct Known {
+pub struct Registration {
     /// The shard.
     pub shard: ShardId,
     /// The registration number.
@@ -77,7 +77,7 @@ pub struct Known {
 
 /// A released or downgraded lease.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct Given {
+pub struct ReleasedLease {
     /// The filesystem.
     pub fs: FsId,
     /// The inode.
@@ -107,7 +107,7 @@ pub struct Revoke {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum LeaseReply {
     /// The session's lease status on each polled shard, in request order.
-    Standings(Vec<Standing>),
+    Statuses(Vec<LeaseStatus>),
     /// The request was accepted.
     Done,
     /// The host is in no cluster, or the request cannot be decoded.
@@ -119,9 +119,9 @@ pub enum LeaseReply {
 
 /// A session's lease status on one shard.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub enum Standing {
+pub enum LeaseStatus {
     /// The session's leases are valid, except for the revoked ones.
-    Good {
+    Valid {
         /// Number of the last revocation, which the session sends back with its next poll.
         told: u64,
         /// The leases to release, oldest revocation first.

@@ -26,7 +26,7 @@ pub use mutate::{
 };
 pub use peer::{DirMove, Loan, Look, NewName, PeerAction, PeerStep, TxnId};
 pub use quota::{Allowance, Budget, OwnerUsage, QuotaChange, QuotaState};
-pub use read::{Behind, LocksHeld, NamesKnown, OpenInode, ReadOp};
+pub use read::{CachedEntries, LeaseReclaim, LocksHeld, OpenInode, ReadOp};
 pub use reply::{Delegated, DirEntry, LiveStripe, MetaError, MetaReply, OpenedFile};
 pub use split::{Layout, MovedName, PartFacts};
 

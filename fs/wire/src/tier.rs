@@ -279,7 +279,7 @@ pub enum TierError {
         url: String,
     },
     /// The store or the file's mode forbids it.
-    #[error("{url} may not be accessed: {reason}")]
+    #[error("access to {url} was denied: {reason}")]
     Forbidden {
         /// Its URL.
         url: String,
@@ -311,7 +311,7 @@ pub enum TierError {
         reason: String,
     },
     /// A written object failed verification.
-    #[error("{url} does not verify: {reason}")]
+    #[error("{url} failed verification: {reason}")]
     Verify {
         /// Its URL.
         url: String,
@@ -319,7 +319,7 @@ pub enum TierError {
         reason: String,
     },
     /// A key cannot be a file name, for example `..` or a name that is too long.
-    #[error("{url} cannot be a file here: {reason}")]
+    #[error("{url} cannot be imported as a file: {reason}")]
     BadName {
         /// Its URL.
         url: String,
@@ -349,7 +349,7 @@ pub enum TierError {
         tier: TierId,
     },
     /// This host has no running or remembered task with that id.
-    #[error("no such task here")]
+    #[error("no such task on this host")]
     NoTask,
     /// The host has reached its task limit.
     #[error("the host is at its limit of {limit} tasks")]

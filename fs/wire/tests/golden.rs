@@ -14,15 +14,15 @@ use forebay_wire::cluster::{
     AdminRequest, ClusterReply, ClusterRequest, FormingHost, Heartbeat, RebuildStatus, ReplicaStatus, SlotProgress,
     UnwantedReplica, Waiting, WaitsFor,
 };
-use forebay_wire::lease::{Given, Known, LeaseReply, LeaseRequest, Revoke, Standing};
+use forebay_wire::lease::{LeaseReply, LeaseRequest, LeaseStatus, Registration, ReleasedLease, Revoke};
 use forebay_wire::lock::{LockCall, LockRefusal, LockReply, LockRequest};
 use forebay_wire::map::{PlacementGroup, Settings, SlotMove};
 use forebay_wire::meta::{
-    Allowance, Behind, Budget, CounterOf, DirMove, FileBytes, FileExchange, Finding, FsckHold, FsckPage, FsckRead,
-    FsckReply, FsckSeen, Grant, Held, InodeFacts, Layout, LiveStripe, Loan, LoansSeen, LocksHeld, Look, MetaAnswer,
-    MetaCall, MetaError, MetaReply, MetaRequest, MovedName, MutateOp, Mutation, NameFacts, NamesKnown, NewName,
-    OpenInode, OpenedFile, Part, PartFacts, PeerAction, PeerStep, QuotaChange, QuotaState, ReadOp, Repair, SharedBytes,
-    SplitFacts, SplitOf, StripeCall, TxnId,
+    Allowance, Budget, CachedEntries, CounterOf, DirMove, FileBytes, FileExchange, Finding, FsckHold, FsckPage,
+    FsckRead, FsckReply, FsckSeen, Grant, Held, InodeFacts, Layout, LeaseReclaim, LiveStripe, Loan, LoansSeen,
+    LocksHeld, Look, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, MovedName, MutateOp, Mutation, NameFacts,
+    NewName, OpenInode, OpenedFile, Part, PartFacts, PeerAction, PeerStep, QuotaChange, QuotaState, ReadOp, Repair,
+    SharedBytes, SplitFacts, SplitOf, StripeCall, TxnId,
 };
 use forebay_wire::raft::{MembersChange, RaftBody, RaftData, RaftEntry, RaftMessage, RaftReply, RaftRequest};
 use forebay_wire::scrub::{ScrubReport, ScrubStatus};
@@ -41,7 +41,7 @@ fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, value:
     }
     let golden = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     let golden = golden.trim();
-    assert_eq!(hex, golden, "{name} is encoded otherwise than in version {}", forebay_wire::VERSION);
+    assert_eq!(hex, golden, "{name} is encoded differently from version {}", forebay_wire::VERSION);
     let bytes: Vec<u8> =
         (0..golden.len()).step_by(2).map(|i| u8::from_str_radix(&golden[i..i + 2], 16).unwrap()).collect();
     assert_eq!(&forebay_wire::decode::<T>(&bytes).unwrap(), value, "{name}");
@@ -140,9 +140,9 @@ fn meta_messages() {
         action: PeerAction::AddLink { ino, quota_dir: None },
     };
     check("meta-peer", &MetaRequest { shard: ShardId(2), epoch: Epoch(1), number: 3, call: MetaCall::Peer(step) });
-    let introduce = ReadOp::Introduce {
+    let introduce = ReadOp::Register {
         inodes: vec![OpenInode { ino, write: true }],
-        exclusive: vec![Behind { ino, version: 9, good: true }],
+        exclusive: vec![LeaseReclaim { ino, version: 9, good: true }],
         locks: LocksHeld { good: true, locks: vec![(ino, lock())] },
         leases: true,
     };
@@ -210,7 +210,7 @@ fn meta_messages() {
     check("meta-close-all", &ReadOp::CloseAll { inodes: vec![InodeId::ROOT, ino], turn: 300 });
     let after = "n".as_bytes().into();
     check("meta-open-next", &ReadOp::OpenNext { dir: InodeId::ROOT, after, limit: 128, turn: 300, heard: 299 });
-    let known = NamesKnown { era: 1 << 32, names: 2, next_cookie: 9 };
+    let known = CachedEntries { era: 1 << 32, names: 2, next_cookie: 9 };
     check("meta-delegate", &ReadOp::Delegate { dir: InodeId::ROOT, known: Some(known) });
     check("meta-get-attrs", &ReadOp::GetAttrs { inodes: vec![InodeId::ROOT, ino] });
     let at = |secs| Timestamp { secs, nanos: 7 };
@@ -317,7 +317,10 @@ fn backup_submit_messages() {
         op: MutateOp::Logged { ops: Vec::new() },
     };
     let part = MetaRequest { shard: ShardId(7), epoch: Epoch(12), number: 3, call: MetaCall::Mutate(Box::new(log)) };
-    check("lease-entrust", &[LeaseRequest::Entrust { round, parts: vec![part] }, LeaseRequest::Withdraw { round }]);
+    check(
+        "lease-entrust",
+        &[LeaseRequest::BackupSubmit { round, parts: vec![part] }, LeaseRequest::Withdraw { round }],
+    );
 }
 
 fn loan() -> Loan {
@@ -516,14 +519,17 @@ fn raft() {
 #[test]
 fn lease_messages() {
     let (fs, ino, keep) = (FsId(1), InodeId::new(ShardId(7), 9), Some(LeaseMode::Shared));
-    let shards = vec![Known { shard: ShardId(7), number: 1 << 32, seen: 4 }];
+    let shards = vec![Registration { shard: ShardId(7), number: 1 << 32, seen: 4 }];
     check("lease-poll", &LeaseRequest::Poll { session: SessionId(5), shards, wait_ms: 2500 });
-    let leases = vec![Given { fs, ino, keep, number: 5 }];
+    let leases = vec![ReleasedLease { fs, ino, keep, number: 5 }];
     check("lease-give", &LeaseRequest::Give { session: SessionId(5), shard: ShardId(7), number: 1 << 32, leases });
     let (session, shard, inodes) = (SessionId(5), ShardId(7), vec![ino]);
     check("lease-offer", &LeaseRequest::Offer { session, shard, number: 1 << 32, fs, inodes });
     let revokes = vec![Revoke { fs, ino, mode: LeaseMode::Shared, keep: None, number: 5 }];
-    check("lease-standings", &LeaseReply::Standings(vec![Standing::Good { told: 5, revokes }, Standing::Unknown]));
+    check(
+        "lease-standings",
+        &LeaseReply::Statuses(vec![LeaseStatus::Valid { told: 5, revokes }, LeaseStatus::Unknown]),
+    );
 }
 
 #[test]

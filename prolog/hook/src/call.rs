@@ -63,7 +63,7 @@ pub enum CallError {
         source: io::Error,
     },
     /// The budget ran out.
-    #[error("the Forebay client at {} did not answer within {budget_ms} ms; look into its log", socket.display())]
+    #[error("the Forebay client at {} did not answer within {budget_ms} ms; check its log", socket.display())]
     Late {
         /// The socket.
         socket: PathBuf,
@@ -79,7 +79,7 @@ pub enum CallError {
         uid: u32,
     },
     /// The connection broke.
-    #[error("connection to the Forebay client at {} broke: {source}; look into its log", socket.display())]
+    #[error("connection to the Forebay client at {} broke: {source}; check its log", socket.display())]
     Broken {
         /// The socket.
         socket: PathBuf,
@@ -87,7 +87,7 @@ pub enum CallError {
         source: io::Error,
     },
     /// The response is not a valid reply.
-    #[error("the Forebay client at {} answered {reason}; install client and hooks of one version", socket.display())]
+    #[error("the Forebay client at {} answered {reason}; install the same version of client and hooks", socket.display())]
     Garbled {
         /// The socket.
         socket: PathBuf,
@@ -106,9 +106,9 @@ pub fn call(socket: &Path, request: NodeRequest, deadline: Deadline) -> Result<N
     send(&mut stream, &line, socket, deadline)?;
     let reply = receive(&mut stream, socket, deadline)?;
     match serde_json::from_slice(&reply) {
-        Ok(NodeReply::Error { text }) => Err(garbled(format!("that the question is wrong ({text})"))),
+        Ok(NodeReply::Error { text }) => Err(garbled(format!("that the request is invalid ({text})"))),
         Ok(reply) => Ok(reply),
-        Err(e) => Err(garbled(format!("what is no reply ({e})"))),
+        Err(e) => Err(garbled(format!("with a malformed reply ({e})"))),
     }
 }
 

@@ -21,7 +21,7 @@ const MAX_BUDGET: Duration = Duration::from_secs(3600);
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     /// An unknown flag, or one without its value.
-    #[error("{flag}: {reason}; known are --site FILE, --socket PATH, --job-dir DIR, --budget-ms N")]
+    #[error("{flag}: {reason}; valid options are --site FILE, --socket PATH, --job-dir DIR, --budget-ms N")]
     Flag {
         /// The flag.
         flag: String,
@@ -71,7 +71,7 @@ impl Settings {
         let budget = text(section, key).and_then(|words| {
             let parsed = parse_duration(&words);
             if parsed.is_none() {
-                let reason = format!("[{section}] {key} = {words:?} is no duration as \"15s\" of at most 1h");
+                let reason = format!("[{section}] {key} = {words:?} is not a duration of at most 1h, such as \"15s\"");
                 problems.push(SettingsError::Site { path: site_path.clone(), reason });
             }
             parsed

@@ -35,7 +35,7 @@ pub enum StateError {
         uid: u32,
     },
     /// The file is too large or is not a valid job state.
-    #[error("{} is not a valid job state file ({reason}); the Prolog and the SPANK plugin must be of one version", path.display())]
+    #[error("{} is not a valid job state file ({reason}); the Prolog and the SPANK plugin must be the same version", path.display())]
     Garbled {
         /// The file.
         path: PathBuf,

@@ -74,7 +74,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let ended = daemon
         .run(async {
             if let Err(error) = terminated().await {
-                tracing::error!("signals cannot be received: {error:#}");
+                tracing::error!("cannot install signal handlers: {error:#}");
             }
         })
         .await;

@@ -5,7 +5,7 @@ use forebay_directive::{Conflict, Output};
 use crate::core::comment;
 use crate::core::effect::{Action, ControlFile, JobRef, Probed, Slot, Work};
 use crate::core::ids::{Millis, TaskKind, task_id};
-use crate::core::live::Live;
+use crate::core::live::VolatileState;
 use crate::core::policy::Policy;
 use crate::core::record::Record;
 use crate::core::{attach, status};
@@ -14,7 +14,13 @@ use crate::core::{attach, status};
 pub const MANIFEST: &str = "_forebay_manifest.json";
 
 /// Returns the action for a slot, or `None` if the record has no work for that slot.
-pub(crate) fn action_of(record: &Record, slot: Slot, live: &Live, policy: &Policy, now: Millis) -> Option<Action> {
+pub(crate) fn action_of(
+    record: &Record,
+    slot: Slot,
+    live: &VolatileState,
+    policy: &Policy,
+    now: Millis,
+) -> Option<Action> {
     let job = record.key.job;
     let (uid, gid) = (record.seen.uid, record.seen.gid);
     let reference = JobRef::of(&record.seen);

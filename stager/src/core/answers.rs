@@ -5,8 +5,8 @@ use forebay_wire::tier::Progress;
 
 use crate::core::effect::{Answer, ControlFile, Effect, EffectId, Failure, Slot};
 use crate::core::ids::Millis;
+use crate::core::reconciler::Reconciler;
 use crate::core::record::{OutputState, Release};
-use crate::core::turn::Turn;
 use crate::core::{Core, attach};
 
 impl Core {
@@ -27,7 +27,7 @@ impl Core {
         self.live.in_flight.remove(&known);
         self.live.transfers.remove(&known);
         let progress = self.live.progress.remove(&known);
-        self.touch(now, &id.key, effects, |turn| turn.answered(&id, answer, progress));
+        self.touch(now, &id.key, effects, |reconciler| reconciler.answered(&id, answer, progress));
     }
 
     pub(super) fn take_progress(&mut self, now: Millis, id: &EffectId, progress: Progress, effects: &mut Vec<Effect>) {
@@ -43,7 +43,7 @@ impl Core {
     }
 }
 
-impl Turn<'_> {
+impl Reconciler<'_> {
     fn answered(&mut self, id: &EffectId, answer: Result<Answer, Failure>, progress: Option<Progress>) {
         // A Slurm hold that took effect must be released later, even if its generation is obsolete.
         if id.slot == Slot::Hold && answer.is_ok() {
@@ -147,7 +147,7 @@ impl Turn<'_> {
     }
 
     /// Remembers the `attach.json` being written, so that the record can store it when the write completes.
-    pub(super) fn note_attach_asked(&mut self) {
+    pub(super) fn note_attach_requested(&mut self) {
         let document = attach::document(self.record, self.policy);
         self.live.attach_asked.insert(self.record.key.clone(), document);
     }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::effect::{ControlFile, Slot};
 use crate::core::policy::Policy;
+use crate::core::reconciler::Reconciler;
 use crate::core::record::{Record, Stage};
-use crate::core::turn::Turn;
 
 /// Content of `/job/<job>/.forebay/attach.json`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -77,7 +77,7 @@ pub fn document(record: &Record, policy: &Policy) -> String {
     serde_json::to_string(&document).unwrap_or_default()
 }
 
-impl Turn<'_> {
+impl Reconciler<'_> {
     /// Whether the `attach.json` that nodes see is up to date.
     pub(super) fn attach_is_written(&self) -> bool {
         self.record.attach == document(self.record, self.policy)
@@ -96,7 +96,7 @@ impl Turn<'_> {
             let running = self.live.runs(&self.record.key, slot);
             self.want(slot);
             if !running && self.live.runs(&self.record.key, slot) {
-                self.note_attach_asked();
+                self.note_attach_requested();
             }
         }
         let current = (self.record.phase(), self.record.attempt);

@@ -5,12 +5,12 @@ use forebay_wire::tier::TaskState;
 
 use crate::core::effect::Slot;
 use crate::core::ids::Millis;
-use crate::core::live::{Live, QUEUE_PLACE_MAX};
+use crate::core::live::{QUEUE_PLACE_MAX, VolatileState};
 use crate::core::plan::MARK;
 use crate::core::policy::Policy;
+use crate::core::reconciler::Reconciler;
 use crate::core::record::{OutputState, Record, Stage};
 use crate::core::status::totals;
-use crate::core::turn::Turn;
 
 /// Maximum length of Forebay's part of the comment, in characters.
 pub const MAX_CHARS: usize = 200;
@@ -35,7 +35,7 @@ pub fn clock(at: Millis, policy: &Policy) -> String {
 }
 
 /// Returns the job's recall rate in bytes per second, or `None` if it cannot be measured yet.
-pub(crate) fn rate(record: &Record, live: &Live, now: Millis) -> Option<u64> {
+pub(crate) fn rate(record: &Record, live: &VolatileState, now: Millis) -> Option<u64> {
     let (since, from) = live.rate_from.get(&record.key)?;
     let elapsed = now.saturating_sub(*since);
     let moved = totals(record, live).moved_bytes.saturating_sub(*from);
@@ -43,7 +43,7 @@ pub(crate) fn rate(record: &Record, live: &Live, now: Millis) -> Option<u64> {
 }
 
 /// Estimates the seconds until the inputs are staged, or returns `None` if there is no rate yet.
-pub(crate) fn eta_s(record: &Record, live: &Live, now: Millis) -> Option<u64> {
+pub(crate) fn eta_s(record: &Record, live: &VolatileState, now: Millis) -> Option<u64> {
     if record.stage != Stage::Staging {
         return None;
     }
@@ -52,7 +52,7 @@ pub(crate) fn eta_s(record: &Record, live: &Live, now: Millis) -> Option<u64> {
     Some(totals.bytes.saturating_sub(totals.ready_bytes).div_ceil(rate.max(1)))
 }
 
-fn staging(record: &Record, live: &Live, policy: &Policy, now: Millis) -> String {
+fn staging(record: &Record, live: &VolatileState, policy: &Policy, now: Millis) -> String {
     let totals = totals(record, live);
     for (slot, _) in live.running(&record.key) {
         let progress = live.progress.get(&(record.key.clone(), slot));
@@ -84,7 +84,7 @@ fn seconds(record: &Record, from: JobPhase, to: JobPhase) -> u64 {
 }
 
 /// Returns the compact summary that remains as the comment after the job has ended.
-fn last_word(record: &Record, live: &Live) -> String {
+fn last_word(record: &Record, live: &VolatileState) -> String {
     let bytes_in = totals(record, live).bytes;
     let out: u64 = record.outputs.iter().filter_map(|output| output.committed).map(|(_, bytes)| bytes).sum();
     let stage_in = record
@@ -100,7 +100,7 @@ fn last_word(record: &Record, live: &Live) -> String {
 }
 
 /// Returns the comment that the job should have now.
-pub(crate) fn of(record: &Record, live: &Live, policy: &Policy, now: Millis) -> String {
+pub(crate) fn of(record: &Record, live: &VolatileState, policy: &Policy, now: Millis) -> String {
     let job = record.key.job;
     let text = match record.phase() {
         JobPhase::New => "waiting for data".to_owned(),
@@ -173,7 +173,7 @@ pub fn merge(existing: &str, ours: &str) -> String {
     std::iter::once(ours).chain(others).collect::<Vec<_>>().join(SEPARATOR)
 }
 
-impl Turn<'_> {
+impl Reconciler<'_> {
     /// Updates the comment if it is out of date: immediately for a phase change, rate-limited for progress.
     pub(super) fn comment(&mut self) {
         if !self.record.comments || self.record.missing_since_ms.is_some() || self.is_being_released() {

@@ -1,6 +1,6 @@
 use forebay_wire::stager::JobPhase;
 
-use super::world::{SCRIPT, Then, World};
+use super::world::{AfterEffect, SCRIPT, World};
 use super::*;
 
 fn ready_world(script: &str) -> World {
@@ -384,7 +384,7 @@ fn transfers_take_turns_between_users() {
     for _ in 0..500 {
         let recall = |(_, action): &(EffectId, Action)| matches!(action, Action::Run { work: Work::Recall { .. }, .. });
         let Some(at) = world.pending.iter().position(|effect| !recall(effect)) else { break };
-        world.perform(at, Then::Answered);
+        world.perform(at, AfterEffect::Answered);
     }
     order.extend(world.pending.iter().map(|(id, _)| id.key.job));
     assert_eq!(order.len(), 2, "at most max_transfers: {order:?}");
@@ -435,7 +435,7 @@ fn released_world() -> World {
     while world.released.is_empty() {
         world.list();
         while world.released.is_empty() && !world.pending.is_empty() {
-            world.perform(0, Then::Answered);
+            world.perform(0, AfterEffect::Answered);
         }
     }
     world
@@ -527,7 +527,7 @@ fn lost_comment_is_resent_once() {
         world.jobs.get_mut(&7).unwrap().admin_comment = "forebay: something else".into();
         world.list();
         while !world.pending.is_empty() {
-            world.perform(0, Then::Answered);
+            world.perform(0, AfterEffect::Answered);
         }
     }
     assert_eq!(world.comments.len(), told + 2);

@@ -10,9 +10,9 @@
 
 use crate::core::comment::{self, shows};
 use crate::core::effect::Slot;
+use crate::core::reconciler::Reconciler;
 use crate::core::record::{Record, Release, Stage};
 use crate::core::slurm_job::{SlurmJob, SlurmState};
-use crate::core::turn::Turn;
 
 impl Record {
     /// Detects a lost start: the job had nodes and is pending again, but Slurm has not counted a new attempt.
@@ -21,7 +21,7 @@ impl Record {
         let was_started = self.seen.state != SlurmState::Pending;
         if same_attempt && was_started && job.state == SlurmState::Pending && self.next_attempt.is_none() {
             self.next_attempt = Some(self.attempt);
-            self.tell_again(job.held);
+            self.repeat_release(job.held);
         }
     }
 
@@ -32,13 +32,13 @@ impl Record {
         match self.release {
             Release::Unseen | Release::Doubted if !is_held => self.release = Release::Seen,
             Release::Unseen => self.release = Release::Doubted,
-            Release::Doubted => self.tell_again(true),
+            Release::Doubted => self.repeat_release(true),
             Release::Never | Release::Seen => {}
         }
     }
 
     /// Arranges to repeat the release and the comment. The job may have run, so its nodes get a new marks directory.
-    fn tell_again(&mut self, held: bool) {
+    fn repeat_release(&mut self, held: bool) {
         self.held |= held;
         self.release = Release::Never;
         self.again += 1;
@@ -46,7 +46,7 @@ impl Record {
     }
 }
 
-impl Turn<'_> {
+impl Reconciler<'_> {
     /// Whether the job's release is pending or unconfirmed. The comment must not say `data ready` until a job list has
     /// shown the job released.
     pub(super) fn is_being_released(&self) -> bool {
@@ -77,7 +77,7 @@ impl Turn<'_> {
         self.record.comment.0.clear();
         let is_held = self.record.seen.state == SlurmState::Pending && self.record.seen.held;
         if self.record.stage == Stage::Ready && is_ready && is_held && self.record.release == Release::Seen {
-            self.record.tell_again(true);
+            self.record.repeat_release(true);
         }
     }
 }

@@ -14,7 +14,7 @@ pub(crate) const QUEUE_PLACE_MAX: usize = 100;
 
 /// Effects in flight, queued transfers, task progress and deadlines.
 #[derive(Default, Debug)]
-pub(crate) struct Live {
+pub(crate) struct VolatileState {
     /// Effects in flight, with the generation in which each was requested.
     pub in_flight: BTreeMap<(JobKey, Slot), u64>,
     /// Queued transfers, with the time since which each has waited and its user's uid.
@@ -46,7 +46,7 @@ pub(crate) struct Live {
     pub fetching: BTreeSet<(u32, Slot)>,
 }
 
-impl Live {
+impl VolatileState {
     /// Sets or clears the time at which a job's record must next be driven.
     pub fn set_wake(&mut self, key: &JobKey, at: Option<Millis>) {
         if let Some(old) = self.wakes.remove(key) {

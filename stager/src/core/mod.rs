@@ -18,21 +18,21 @@ mod comment;
 mod effect;
 mod forgotten;
 mod ids;
+mod job_list;
 mod live;
 mod paths;
 mod plan;
 mod policy;
+mod reconciler;
 mod record;
 mod release;
 mod requests;
 mod reused;
 mod run;
 mod slurm_job;
-mod snapshot;
 mod stage_in;
 mod stage_out;
 mod status;
-mod turn;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,8 +55,8 @@ pub use slurm_job::{Ending, SlurmJob, SlurmState};
 pub use stage_out::selects;
 pub use status::printable;
 
-use live::Live;
-use turn::Turn;
+use live::VolatileState;
+use reconciler::Reconciler;
 
 /// An event that drives the state machine.
 #[derive(Clone, PartialEq, Debug)]
@@ -82,14 +82,14 @@ pub struct Core {
     policy: Policy,
     records: BTreeMap<JobKey, Record>,
     by_job: BTreeMap<u32, JobKey>,
-    live: Live,
+    live: VolatileState,
 }
 
 impl Core {
     /// Creates a core with no jobs.
     #[must_use]
     pub fn new(policy: Policy) -> Self {
-        Self { policy, records: BTreeMap::new(), by_job: BTreeMap::new(), live: Live::default() }
+        Self { policy, records: BTreeMap::new(), by_job: BTreeMap::new(), live: VolatileState::default() }
     }
 
     /// Creates a core that resumes from journaled records. The caller must then send [`Input::Tick`].
@@ -112,7 +112,7 @@ impl Core {
     pub fn step(&mut self, now: Millis, input: Input, effects: &mut Vec<Effect>) {
         let mut out = Vec::new();
         match input {
-            Input::Snapshot(jobs) => self.take_snapshot(now, jobs, &mut out),
+            Input::Snapshot(jobs) => self.take_job_list(now, jobs, &mut out),
             Input::Done(id, answer) => self.take_answer(now, id, Ok(answer), &mut out),
             Input::Failed(id, failure) => self.take_answer(now, id, Err(failure), &mut out),
             Input::Progress(id, progress) => self.take_progress(now, &id, progress, &mut out),
@@ -139,19 +139,26 @@ impl Core {
     }
 
     /// Applies `change` to a record, requests the effects that follow, and journals the record if it changed.
-    fn touch(&mut self, now: Millis, key: &JobKey, effects: &mut Vec<Effect>, change: impl FnOnce(&mut Turn<'_>)) {
+    fn touch(
+        &mut self,
+        now: Millis,
+        key: &JobKey,
+        effects: &mut Vec<Effect>,
+        change: impl FnOnce(&mut Reconciler<'_>),
+    ) {
         self.note_id_use(key);
         let Some(record) = self.records.get_mut(key) else { return };
         let before = record.clone();
         let first = effects.len();
-        let mut turn = Turn { now, policy: &self.policy, record, live: &mut self.live, effects, wake: None };
-        change(&mut turn);
-        turn.drive();
-        if turn.record.stage != Stage::Staging {
-            turn.live.rate_from.remove(key);
+        let mut reconciler =
+            Reconciler { now, policy: &self.policy, record, live: &mut self.live, effects, wake: None };
+        change(&mut reconciler);
+        reconciler.drive();
+        if reconciler.record.stage != Stage::Staging {
+            reconciler.live.rate_from.remove(key);
         }
-        let made_room = before.has_the_id_s_view() && !turn.record.has_the_id_s_view();
-        let changed = (*turn.record != before).then(|| Effect::Journal(Box::new(turn.record.clone())));
+        let made_room = before.owns_job_id_view() && !reconciler.record.owns_job_id_view();
+        let changed = (*reconciler.record != before).then(|| Effect::Journal(Box::new(reconciler.record.clone())));
         effects.extend(changed);
         if effects[first..].iter().any(|effect| matches!(effect, Effect::Forget(_))) {
             self.records.remove(key);
@@ -161,7 +168,7 @@ impl Core {
             }
         }
         if made_room {
-            self.tell_newest(now, key, effects);
+            self.wake_newest(now, key, effects);
         }
     }
 
@@ -171,8 +178,9 @@ impl Core {
             let Some((key, slot)) = self.live.next_transfer() else { return };
             let queued = self.live.queue.remove(&(key.clone(), slot));
             let Some(record) = self.records.get_mut(&key) else { continue };
-            let mut turn = Turn { now, policy: &self.policy, record, live: &mut self.live, effects, wake: None };
-            turn.perform(slot);
+            let mut reconciler =
+                Reconciler { now, policy: &self.policy, record, live: &mut self.live, effects, wake: None };
+            reconciler.perform(slot);
             if let (true, Some((_, uid))) = (self.live.runs(&key, slot), queued) {
                 self.live.transfers.insert((key, slot), uid);
             }
@@ -212,15 +220,15 @@ impl Core {
     pub fn check_invariants(&self) {
         assert!(
             self.live.transfers.len() <= self.policy.max_transfers,
-            "{} transfers under way, at most {} may be",
+            "{} transfers in flight, but the limit is {}",
             self.live.transfers.len(),
             self.policy.max_transfers
         );
         for id in self.live.transfers.keys() {
-            assert!(self.live.in_flight.contains_key(id), "{id:?} counts as a transfer but is not under way");
+            assert!(self.live.in_flight.contains_key(id), "{id:?} counts as a transfer but is not in flight");
         }
         let mut views = BTreeSet::new();
-        for record in self.records.values().filter(|record| record.has_the_id_s_view()) {
+        for record in self.records.values().filter(|record| record.owns_job_id_view()) {
             assert!(views.insert(record.key.job), "two jobs {} use one view", record.key.job);
         }
         for (key, record) in &self.records {
@@ -242,7 +250,11 @@ impl Record {
             self.key,
             self.stage
         );
-        assert!(self.outputs.iter().all(|output| settled(output.state)), "{} is removed with outputs to go", self.key);
+        assert!(
+            self.outputs.iter().all(|output| settled(output.state)),
+            "{} is removed with outputs pending",
+            self.key
+        );
     }
 }
 

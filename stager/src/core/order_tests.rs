@@ -4,13 +4,13 @@
 use forebay_wire::stager::JobPhase;
 use proptest::prelude::*;
 
-use super::world::{SCRIPT, Then, World};
+use super::world::{AfterEffect, SCRIPT, World};
 use super::*;
 
 #[derive(Clone, Debug)]
 enum Event {
     List,
-    Perform { pick: usize, then: Then },
+    Perform { pick: usize, then: AfterEffect },
     Restart,
     Pass(Millis),
     Start(u32),
@@ -32,8 +32,8 @@ fn job() -> impl Strategy<Value = u32> {
     prop::sample::select(JOBS.to_vec())
 }
 
-fn then() -> impl Strategy<Value = Then> {
-    prop_oneof![6 => Just(Then::Answered), 1 => Just(Then::AnsweredTwice), 1 => Just(Then::Again), 1 => Just(Then::Lost)]
+fn then() -> impl Strategy<Value = AfterEffect> {
+    prop_oneof![6 => Just(AfterEffect::Answered), 1 => Just(AfterEffect::AnsweredTwice), 1 => Just(AfterEffect::Again), 1 => Just(AfterEffect::Lost)]
 }
 
 fn event() -> impl Strategy<Value = Event> {
@@ -197,7 +197,7 @@ fn up_to(slot: Slot) -> World {
     world.submit(7, SCRIPT);
     world.list();
     while !asks(&world, slot) {
-        world.perform(0, Then::Answered);
+        world.perform(0, AfterEffect::Answered);
     }
     world
 }
@@ -206,7 +206,7 @@ fn asks(world: &World, slot: Slot) -> bool {
     world.pending.iter().any(|(id, _)| id.slot == slot)
 }
 
-fn perform(world: &mut World, slot: Slot, then: Then) {
+fn perform(world: &mut World, slot: Slot, then: AfterEffect) {
     let at = world.pending.iter().position(|(id, _)| id.slot == slot).expect("it is asked for");
     world.perform(at, then);
 }
@@ -214,12 +214,12 @@ fn perform(world: &mut World, slot: Slot, then: Then) {
 #[test]
 fn dataset_hold_is_not_dropped_while_being_set() {
     let mut world = up_to(Slot::Dataset(0));
-    perform(&mut world, Slot::Dataset(0), Then::Again);
+    perform(&mut world, Slot::Dataset(0), AfterEffect::Again);
     world.end(7, SlurmState::Cancelled);
     assert_eq!((world.phase(7), world.holds.len()), (JobPhase::Cancelling, 1));
     assert!(!asks(&world, Slot::DropHold(0)), "a hold that is set after its drop would stay for ever");
-    perform(&mut world, Slot::Dataset(0), Then::Answered);
-    perform(&mut world, Slot::DropHold(0), Then::Answered);
+    perform(&mut world, Slot::Dataset(0), AfterEffect::Answered);
+    perform(&mut world, Slot::DropHold(0), AfterEffect::Answered);
     assert!(world.holds.is_empty());
     world.settle();
     assert_eq!((world.phase(7), world.holds.len()), (JobPhase::Closed, 0));
@@ -228,7 +228,7 @@ fn dataset_hold_is_not_dropped_while_being_set() {
 #[test]
 fn hold_with_lost_reply_is_dropped_on_cancel() {
     let mut world = up_to(Slot::Dataset(0));
-    perform(&mut world, Slot::Dataset(0), Then::Lost);
+    perform(&mut world, Slot::Dataset(0), AfterEffect::Lost);
     world.end(7, SlurmState::Cancelled);
     world.settle();
     assert_eq!((world.phase(7), world.holds.len()), (JobPhase::Closed, 0));
@@ -239,10 +239,10 @@ fn view_removal_waits_for_release_in_flight() {
     let mut world = up_to(Slot::Release);
     world.end(7, SlurmState::Cancelled);
     while let Some(at) = world.pending.iter().position(|(id, _)| id.slot != Slot::Release) {
-        world.perform(at, Then::Answered);
+        world.perform(at, AfterEffect::Answered);
     }
     assert!(world.views.contains("7") && world.holds.is_empty());
-    perform(&mut world, Slot::Release, Then::Answered);
+    perform(&mut world, Slot::Release, AfterEffect::Answered);
     world.settle();
     assert_eq!((world.phase(7), world.views.len()), (JobPhase::Closed, 0));
 }
@@ -253,12 +253,12 @@ fn restaging_waits_for_release_in_flight() {
     world.end(7, SlurmState::Cancelled);
     world.requeue(7);
     while let Some(at) = world.pending.iter().position(|(id, _)| id.slot != Slot::Release) {
-        world.perform(at, Then::Answered);
+        world.perform(at, AfterEffect::Answered);
     }
     let round = |world: &World| world.core.find(7).unwrap().round;
     assert_eq!(round(&world), 0, "the release that is under way would set free what is held to be staged");
     assert!(!asks(&world, Slot::Hold) && !asks(&world, Slot::Probe(0)));
-    perform(&mut world, Slot::Release, Then::Answered);
+    perform(&mut world, Slot::Release, AfterEffect::Answered);
     world.list();
     assert_eq!(round(&world), 1);
     assert!(asks(&world, Slot::Hold), "what the release has set free is held again");

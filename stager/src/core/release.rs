@@ -1,10 +1,10 @@
 //! The last stages: dropping holds, removing the view and deleting the record. No other module removes a job's data.
 
 use crate::core::effect::{Effect, Slot};
+use crate::core::reconciler::Reconciler;
 use crate::core::record::Stage;
-use crate::core::turn::Turn;
 
-impl Turn<'_> {
+impl Reconciler<'_> {
     /// Drops the job's hold on an input's dataset, once no effect in flight can set the hold again.
     pub(super) fn want_drop(&mut self, index: u32) {
         let Some(input) = self.record.inputs.get(index as usize) else { return };
@@ -21,7 +21,7 @@ impl Turn<'_> {
         if self.record.inputs.iter().any(|input| input.dataset.is_some() && !input.dropped) {
             return;
         }
-        if !self.has_made_room() {
+        if !self.view_can_stay() {
             return;
         }
         let remove_at = self.record.remove_at_ms.unwrap_or(self.now);

@@ -6,8 +6,8 @@ use crate::core::Core;
 use crate::core::effect::Effect;
 use crate::core::ids::{JobKey, Millis};
 use crate::core::plan::user_problem;
+use crate::core::reconciler::Reconciler;
 use crate::core::record::{OutputState, Record, Stage};
-use crate::core::turn::Turn;
 
 fn refusal(exit_code: u8, code: &str, text: String) -> Refusal {
     Refusal { exit_code, code: code.into(), text }
@@ -19,7 +19,7 @@ impl Core {
         let job = record.key.job;
         if record.stage == Stage::New {
             let text = format!(
-                "job {job}: its directives cannot be changed any more; scancel {job}, correct them, submit again"
+                "job {job}: its directives can no longer be changed; scancel {job}, correct them, submit again"
             );
             return Err(refusal(2, "E-RETRY-SCRIPT", text));
         }
@@ -34,7 +34,7 @@ impl Core {
         if stuck_in || stuck_out || lost {
             return Ok(());
         }
-        Err(refusal(2, "E-RETRY-NOTHING", format!("job {job} has nothing to try again (it is {:?})", record.stage)))
+        Err(refusal(2, "E-RETRY-NOTHING", format!("job {job} has nothing to retry (it is {:?})", record.stage)))
     }
 
     /// Checks that the job has a stage-in or stage-out to cancel.
@@ -50,18 +50,18 @@ impl Core {
 
     pub(super) fn retry(&mut self, now: Millis, key: &JobKey, effects: &mut Vec<Effect>) {
         if self.records.get(key).is_some_and(|record| self.may_retry(record).is_ok()) {
-            self.touch(now, key, effects, |turn| turn.try_again());
+            self.touch(now, key, effects, |reconciler| reconciler.try_again());
         }
     }
 
     pub(super) fn cancel(&mut self, now: Millis, key: &JobKey, effects: &mut Vec<Effect>) {
         if self.records.get(key).is_some_and(|record| self.may_cancel(record).is_ok()) {
-            self.touch(now, key, effects, |turn| turn.withdraw());
+            self.touch(now, key, effects, |reconciler| reconciler.withdraw());
         }
     }
 }
 
-impl Turn<'_> {
+impl Reconciler<'_> {
     fn try_again(&mut self) {
         self.abandon();
         self.record.round += 1;
@@ -93,7 +93,7 @@ impl Turn<'_> {
     fn withdraw(&mut self) {
         self.abandon();
         let job = self.record.key.job;
-        let remedy = format!("forebay job retry {job} goes on, scancel {job} ends the job");
+        let remedy = format!("forebay job retry {job} resumes, scancel {job} ends the job");
         if self.record.before_ready() {
             self.record.withdrawn = true;
             self.record.blocked.get_or_insert(user_problem("E-STAGE-CANCELLED", "staging was cancelled", remedy));

@@ -8,12 +8,12 @@
 use crate::core::Core;
 use crate::core::effect::{Effect, Slot};
 use crate::core::ids::{JobKey, Millis};
+use crate::core::reconciler::Reconciler;
 use crate::core::record::Record;
-use crate::core::turn::Turn;
 
 impl Record {
     /// Whether any part of this job's view may exist at `/job/<id>`.
-    pub(super) fn has_the_id_s_view(&self) -> bool {
+    pub(super) fn owns_job_id_view(&self) -> bool {
         self.view_begun && !self.aside
     }
 
@@ -37,7 +37,7 @@ impl Core {
         let is_newest = self.by_job.get(&key.job) == Some(key);
         let mut others =
             self.records.range(first..).take_while(|(other, _)| same_id(other)).filter(|(other, _)| *other != key);
-        let waits = is_newest && others.any(|(_, record)| record.has_the_id_s_view());
+        let waits = is_newest && others.any(|(_, record)| record.owns_job_id_view());
         for (set, holds) in [(&mut self.live.replaced, !is_newest), (&mut self.live.waits_for_id, waits)] {
             if holds {
                 set.insert(key.clone())
@@ -48,7 +48,7 @@ impl Core {
     }
 
     /// Resumes the newest job with an id after an older job's view has been moved or removed.
-    pub(super) fn tell_newest(&mut self, now: Millis, older: &JobKey, effects: &mut Vec<Effect>) {
+    pub(super) fn wake_newest(&mut self, now: Millis, older: &JobKey, effects: &mut Vec<Effect>) {
         let newest = self.by_job.get(&older.job).filter(|key| *key != older && self.live.waits_for_id.contains(*key));
         if let Some(key) = newest.cloned() {
             self.touch(now, &key, effects, |_| {});
@@ -56,7 +56,7 @@ impl Core {
     }
 }
 
-impl Turn<'_> {
+impl Reconciler<'_> {
     /// Whether Slurm has reused this job's id for a newer job.
     pub(super) fn is_replaced(&self) -> bool {
         self.live.replaced.contains(&self.record.key)
@@ -64,8 +64,8 @@ impl Turn<'_> {
 
     /// Returns true if the view can stay where it is. If a newer job needs its path, returns false and starts to free
     /// it: first drops the dataset holds, which are named after the job id, then moves the view.
-    pub(super) fn has_made_room(&mut self) -> bool {
-        if !self.is_replaced() || !self.record.has_the_id_s_view() {
+    pub(super) fn view_can_stay(&mut self) -> bool {
+        if !self.is_replaced() || !self.record.owns_job_id_view() {
             return true;
         }
         for index in 0..self.record.inputs.len() as u32 {

@@ -6,9 +6,9 @@ use forebay_directive::When;
 use forebay_wire::node::PathReport;
 
 use crate::core::effect::{NodeMark, Slot};
+use crate::core::reconciler::Reconciler;
 use crate::core::record::{NodeRecord, OutputRecord, OutputState, Record, Stage};
 use crate::core::slurm_job::{Ending, SlurmJob, SlurmState};
-use crate::core::turn::Turn;
 
 impl Record {
     /// Updates the record from the job's entry in Slurm's list.
@@ -57,7 +57,7 @@ impl Record {
     }
 }
 
-impl Turn<'_> {
+impl Reconciler<'_> {
     /// Advances the record to match the job's state in Slurm.
     pub(super) fn follow_slurm(&mut self) {
         if self.record.missing_since_ms.is_some() {

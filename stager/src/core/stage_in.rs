@@ -6,13 +6,13 @@ use forebay_wire::stager::Problem;
 use crate::core::effect::Slot;
 use crate::core::ids::dataset_id;
 use crate::core::plan::user_problem;
+use crate::core::reconciler::Reconciler;
 use crate::core::record::Stage;
-use crate::core::turn::Turn;
 
-impl Turn<'_> {
+impl Reconciler<'_> {
     /// Whether staging is paused, because it waits for the user or for old holds to be dropped. Also enforces the
     /// stage-in timeout.
-    fn rests(&mut self) -> bool {
+    fn is_paused(&mut self) -> bool {
         if self.record.withdrawn {
             for index in 0..self.record.inputs.len() as u32 {
                 self.want_drop(index);
@@ -32,8 +32,8 @@ impl Turn<'_> {
             self.wake_at(late_at);
             return false;
         }
-        let text = format!("data was not there after {} s", self.record.wait_ms / 1000);
-        let remedy = format!("forebay job retry {} waits as long again", self.record.key.job);
+        let text = format!("data was not staged within {} s", self.record.wait_ms / 1000);
+        let remedy = format!("forebay job retry {} restarts the wait", self.record.key.job);
         self.input_refused(Slot::View, user_problem("E-STAGE-LATE", text, remedy));
         self.record.blocked.is_some()
     }
@@ -75,7 +75,7 @@ impl Turn<'_> {
     }
 
     pub(super) fn resolving(&mut self) {
-        if self.rests() {
+        if self.is_paused() {
             return;
         }
         for index in 0..self.record.inputs.len() {
@@ -103,7 +103,7 @@ impl Turn<'_> {
     }
 
     pub(super) fn admitted(&mut self) {
-        if self.rests() {
+        if self.is_paused() {
             return;
         }
         for index in 0..self.record.inputs.len() {
@@ -123,7 +123,7 @@ impl Turn<'_> {
     }
 
     pub(super) fn staging(&mut self) {
-        if self.rests() {
+        if self.is_paused() {
             return;
         }
         for index in 0..self.record.inputs.len() {

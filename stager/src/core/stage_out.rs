@@ -9,9 +9,9 @@ use forebay_wire::stager::Problem;
 
 use crate::core::effect::Slot;
 use crate::core::plan::user_problem;
+use crate::core::reconciler::Reconciler;
 use crate::core::record::{OutputRecord, OutputState, Stage};
 use crate::core::slurm_job::Ending;
-use crate::core::turn::Turn;
 
 /// Error code for an output whose path does not exist.
 const NO_PATH: &str = "E-OUT-NOPATH";
@@ -53,7 +53,7 @@ impl OutputRecord {
     }
 }
 
-impl Turn<'_> {
+impl Reconciler<'_> {
     /// Selects outputs by how the attempt ended.
     pub(super) fn sealed(&mut self) {
         let ending = self.record.ending.unwrap_or(Ending::Unknown);
@@ -67,7 +67,7 @@ impl Turn<'_> {
     }
 
     pub(super) fn outgoing(&mut self) {
-        if !self.has_made_room() {
+        if !self.view_can_stay() {
             return;
         }
         self.plan_drop_box_check();

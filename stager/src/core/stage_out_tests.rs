@@ -2,7 +2,7 @@ use forebay_wire::stager::{JobPhase, JobStatus, WaitFor};
 
 use super::*;
 use crate::client::wait_code;
-use crate::core::world::{SCRIPT, Then, World};
+use crate::core::world::{AfterEffect, SCRIPT, World};
 use crate::core::{Action, Input, Record, SlurmState, Work, export_prefix};
 
 const JOB: u32 = 7;
@@ -39,7 +39,7 @@ fn settle_with_full_drop_box(world: &mut World) -> usize {
             world.pending.remove(0);
             world.input(Input::Failed(id, user_problem("E-OUT-UNCLAIMED", "files", "move them")));
         } else {
-            world.perform(0, Then::Answered);
+            world.perform(0, AfterEffect::Answered);
         }
     }
     checks

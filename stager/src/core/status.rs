@@ -5,7 +5,7 @@ use forebay_wire::stager::{InputStatus, JobPhase, JobReport, JobStatus, OutputSt
 use crate::core::comment::{self, short_size};
 use crate::core::effect::Slot;
 use crate::core::ids::Millis;
-use crate::core::live::Live;
+use crate::core::live::VolatileState;
 use crate::core::paths;
 use crate::core::plan::user_problem;
 use crate::core::policy::Policy;
@@ -20,7 +20,7 @@ pub(crate) struct Totals {
     pub moved_bytes: u64,
 }
 
-pub(crate) fn totals(record: &Record, live: &Live) -> Totals {
+pub(crate) fn totals(record: &Record, live: &VolatileState) -> Totals {
     let mut sum = Totals::default();
     for (index, input) in record.inputs.iter().enumerate() {
         let status = input_status(record, live, index);
@@ -33,7 +33,7 @@ pub(crate) fn totals(record: &Record, live: &Live) -> Totals {
     sum
 }
 
-fn input_status(record: &Record, live: &Live, index: usize) -> InputStatus {
+fn input_status(record: &Record, live: &VolatileState, index: usize) -> InputStatus {
     let input = &record.inputs[index];
     let probed = input.probed.as_ref().map_or((0, 0), |probed| (probed.files, probed.bytes));
     let (files, bytes) = input.imported.unwrap_or(probed);
@@ -46,7 +46,7 @@ fn input_status(record: &Record, live: &Live, index: usize) -> InputStatus {
     InputStatus { name: input.name.clone(), uri: input.uri.clone(), files, bytes, ready_files, ready_bytes }
 }
 
-fn output_status(record: &Record, live: &Live, index: usize) -> OutputStatus {
+fn output_status(record: &Record, live: &VolatileState, index: usize) -> OutputStatus {
     let output = &record.outputs[index];
     let progress = live.progress.get(&(record.key.clone(), Slot::Export(index as u32)));
     let found = progress.map_or((0, 0), |p| (p.files, p.bytes));
@@ -80,7 +80,7 @@ pub fn printable(text: &str) -> String {
 }
 
 /// Returns the job's status, as `forebay job status` shows it.
-pub(crate) fn job_status(record: &Record, live: &Live, policy: &Policy, now: Millis) -> JobStatus {
+pub(crate) fn job_status(record: &Record, live: &VolatileState, policy: &Policy, now: Millis) -> JobStatus {
     let waiting = || record.retries.iter().find(|retry| retry.slot.stages_in()).map(|retry| retry.problem.clone());
     let outputs: Vec<_> = (0..record.outputs.len()).map(|index| output_status(record, live, index)).collect();
     let lost = || outputs.iter().find_map(|output| output.problem.clone()).filter(|_| record.stage >= Stage::Outgoing);
@@ -109,7 +109,7 @@ fn between(record: &Record, from: &[JobPhase], to: &[JobPhase], now: Millis) -> 
 }
 
 /// Returns the job's report, as `forebay job report` shows it.
-pub(crate) fn report(record: &Record, live: &Live, policy: &Policy, now: Millis) -> JobReport {
+pub(crate) fn report(record: &Record, live: &VolatileState, policy: &Policy, now: Millis) -> JobReport {
     use JobPhase::{Bound, Cancelling, Closed, Done, Flushing, Outgoing, Parked, Ready, Running, Sealed};
     let status = job_status(record, live, policy, now);
     let first: Vec<JobPhase> = record.history.first().map(|(_, phase)| *phase).into_iter().collect();

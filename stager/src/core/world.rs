@@ -12,7 +12,7 @@ use super::*;
 /// What happens after an effect is performed. An effect may repeat, but only until the core has received its reply.
 /// Otherwise the removal of one attempt's view could delete the next attempt's.
 #[derive(Clone, Copy, Debug)]
-pub enum Then {
+pub enum AfterEffect {
     /// The reply is delivered.
     Answered,
     /// The reply is delivered twice.
@@ -161,19 +161,19 @@ impl World {
     }
 
     /// Performs one effect.
-    pub fn perform(&mut self, index: usize, then: Then) {
+    pub fn perform(&mut self, index: usize, then: AfterEffect) {
         let (id, action) = self.pending[index].clone();
         let answer = match self.act(&id, action) {
             Ok(answer) => Input::Done(id, answer),
             Err(problem) => Input::Failed(id, problem),
         };
-        if matches!(then, Then::Again) {
+        if matches!(then, AfterEffect::Again) {
             return;
         }
         self.pending.remove(index);
         match then {
-            Then::Lost => self.restart(),
-            Then::AnsweredTwice => {
+            AfterEffect::Lost => self.restart(),
+            AfterEffect::AnsweredTwice => {
                 self.input(answer.clone());
                 self.input(answer);
             }
@@ -186,7 +186,7 @@ impl World {
         for _ in 0..500 {
             self.list();
             while !self.pending.is_empty() {
-                self.perform(0, Then::Answered);
+                self.perform(0, AfterEffect::Answered);
             }
             self.now += 1_000;
             self.input(Input::Tick);

@@ -180,7 +180,7 @@ impl SlurmCommands {
         let Ok(output) = self.run(&self.scontrol, &["show", "config"], TEXT_MAX_BYTES).await else { return };
         self.config_read.store(output.ok, Ordering::Relaxed);
         let Some(recording) = Recording::parse(&String::from_utf8_lossy(&output.stdout)) else { return };
-        if let Err(error) = files.give_to(recording.slurm_uid) {
+        if let Err(error) = files.chown_to(recording.slurm_uid) {
             tracing::warn!(%error, ?files, "cannot give the directory of job endings to SlurmUser");
         }
         if !recording.configured {
@@ -201,7 +201,7 @@ impl SlurmCommands {
             Ok(output) => output.stderr,
             Err(error) => error.to_string(),
         };
-        tracing::debug!(reason, "sacct has no answer");
+        tracing::debug!(reason, "sacct failed");
         String::new()
     }
 

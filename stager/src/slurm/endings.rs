@@ -27,7 +27,7 @@ impl EndingFiles {
     }
 
     /// Gives the directory to `SlurmUser`, the account that runs the hook.
-    pub fn give_to(&self, uid: u32) -> io::Result<()> {
+    pub fn chown_to(&self, uid: u32) -> io::Result<()> {
         chown(&self.dir, Some(uid), None)
     }
 

@@ -4,7 +4,7 @@
 //! session's behaviour in tests, and gives benchmarks an upper bound for any filesystem behind FUSE.
 #![forbid(unsafe_code)]
 
-mod door;
+mod adapter;
 mod wire;
 
 use std::collections::{BTreeMap, HashMap};
@@ -13,7 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nix::errno::Errno;
 
-pub use door::{Door, HANGS, NEVER_CLOSED};
+pub use adapter::{FuseAdapter, HANGS, NEVER_CLOSED};
 
 /// The result of a filesystem call.
 pub type Answer<T> = Result<T, Errno>;

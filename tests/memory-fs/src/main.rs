@@ -11,10 +11,10 @@ use std::time::Duration;
 use anyhow::Context;
 use forebay_fuse::Settings;
 use forebay_fuse::abi::codes::init;
-use forebay_memory_fs::Door;
+use forebay_memory_fs::FuseAdapter;
 
 /// How long the kernel may cache entries and attributes, as it would under a lease.
-const LIFE: Duration = Duration::from_secs(10);
+const CACHE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 1)]
 async fn main() -> anyhow::Result<()> {
@@ -22,12 +22,12 @@ async fn main() -> anyhow::Result<()> {
     let far = args.next_if(|arg| arg == "--far").is_some();
     let mountpoint: PathBuf = args.next().context("usage: forebay-memory-fs [--far] MOUNTPOINT")?.into();
     std::fs::create_dir_all(&mountpoint).with_context(|| format!("make {}", mountpoint.display()))?;
-    let filesystem = if far { Door::far(LIFE) } else { Door::new(LIFE) };
+    let filesystem = if far { FuseAdapter::far(CACHE_TIMEOUT) } else { FuseAdapter::new(CACHE_TIMEOUT) };
     let settings = Settings::default();
     let flags = settings.flags | init::DONT_MASK | init::DO_READDIRPLUS | init::READDIRPLUS_AUTO;
     let settings = Settings { flags, ..settings };
     loop {
-        let session = Door::mount(filesystem.clone(), &mountpoint, settings);
+        let session = FuseAdapter::mount(filesystem.clone(), &mountpoint, settings);
         session.ended.await??;
     }
 }

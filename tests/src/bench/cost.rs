@@ -8,7 +8,7 @@ use crate::error::LabError;
 
 /// The unit of work by which costs are divided.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Each {
+pub enum WorkUnit {
     /// Operations: CPU time is per 1,000 operations, and other costs are per operation.
     Operation,
     /// Bytes read or written: disk writes are per byte, and other costs are per GiB.
@@ -20,7 +20,7 @@ pub enum Each {
 pub fn with<T>(
     place: &dyn Place,
     metric: &str,
-    each: Each,
+    each: WorkUnit,
     work: impl FnOnce() -> Result<(T, f64), LabError>,
 ) -> Result<(T, Vec<Measured>), LabError> {
     let (counted, before) = (place.counters()?, Usage::of(place)?);
@@ -43,16 +43,16 @@ pub fn with<T>(
         found.push(Measured::cost(format!("{metric}_{name}"), unit, value));
     };
     let (time, per, written) = match each {
-        Each::Operation => ("s/1000 ops", 1000.0, "B/op"),
-        Each::Byte => ("s/GiB", f64::from(1 << 30), "B/B"),
+        WorkUnit::Operation => ("s/1000 ops", 1000.0, "B/op"),
+        WorkUnit::Byte => ("s/GiB", f64::from(1 << 30), "B/B"),
     };
     cost("server_cpu", time, spent.server_cpu_seconds, rest.server_cpu, per);
     cost("client_cpu", time, spent.client_cpu_seconds, rest.client_cpu, per);
     cost("disk_write", written, spent.written_bytes, rest.written, 1.0);
     found.extend(place.counters()?.iter().zip(&counted).filter_map(|(now, then)| {
         let (unit, amount) = match each {
-            Each::Operation => (now.units.0, amount),
-            Each::Byte => (now.units.1, amount / per),
+            WorkUnit::Operation => (now.units.0, amount),
+            WorkUnit::Byte => (now.units.1, amount / per),
         };
         Some(Measured::cost(format!("{metric}_{}", now.name), unit, grown(now, then, amount)?))
     }));

@@ -52,7 +52,7 @@ fn work(ours: &Ours) -> Result<Vec<Measured>, LabError> {
 
 /// Waits until every shard has a leader.
 fn wait_led(ours: &Ours) -> Result<(), LabError> {
-    wait::until("every shard is led", DEADLINE, || {
+    wait::until("every shard has a leader", DEADLINE, || {
         let status = ours.at.cluster.ask(&["status"])?;
         let shards = status["shards"].as_array().cloned().unwrap_or_default();
         let led = !shards.is_empty() && shards.iter().all(|shard| shard["leader"].is_u64());
@@ -68,7 +68,7 @@ pub fn rebuild() -> Result<Vec<Measured>, LabError> {
     ours.at.cluster.ask(&["cluster", "set", "--rebuild-delay", "1s"])?;
     ours.at.cluster.kill(&[LOST])?;
     let total = |status: &Value| status["redundancy"]["total_bytes"].as_u64().filter(|bytes| *bytes > 0);
-    let given = wait::until("what is lost is known", DEADLINE, || {
+    let given = wait::until("the loss is detected", DEADLINE, || {
         let status = ours.at.cluster.ask(&["status"])?;
         Ok(total(&status).map_or_else(|| Seen::NotYet(status["redundancy"].to_string()), Seen::Yes))
     })?;
@@ -76,7 +76,7 @@ pub fn rebuild() -> Result<Vec<Measured>, LabError> {
     let (mut bytes, mut during) = (given, None);
     let took = std::thread::scope(|scope| {
         let reading = scope.spawn(|| fio::random_reads(&ours));
-        let whole = wait::until("redundancy is whole", DEADLINE, || {
+        let whole = wait::until("full redundancy is restored", DEADLINE, || {
             let status = ours.at.cluster.ask(&["status"])?;
             bytes = bytes.max(total(&status).unwrap_or(0));
             let whole = status["redundancy"]["whole"] == true;

@@ -22,9 +22,9 @@ pub const CLIENTS: usize = 2;
 /// holds a limited number of entries per shard (docs/performance.md).
 pub const SHARDS: u16 = 16;
 /// Number of entries to read before the first `stat` of any of them, as `find` does.
-const READ_AT_ONCE: usize = 100_000;
+const READDIR_BATCH: usize = 100_000;
 /// Progress is printed each time this many more files have been created.
-const TOLD_AFTER: u32 = 1_000_000;
+const PROGRESS_EVERY: u32 = 1_000_000;
 
 /// One phase of the benchmark. The second argument is the number of files.
 pub type Step = fn(&dyn Place, u32) -> Result<Vec<Measured>, LabError>;
@@ -36,7 +36,7 @@ pub const STEPS: [Step; 3] = [
         place.mount(LOOKER)?;
         step(place, "directory_listing", LOOKER, files, list)
     },
-    |place, files| step(place, "directory_stat", LOOKER, files, look_through),
+    |place, files| step(place, "directory_stat", LOOKER, files, stat_all),
 ];
 
 fn step(
@@ -68,7 +68,7 @@ fn make(folder: &Path, files: u32) -> io::Result<()> {
     let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
     for number in 0..files {
         drop(openat(&dir, number.to_string(), flags, Mode::from_raw_mode(0o644))?);
-        if (number + 1) % TOLD_AFTER == 0 {
+        if (number + 1) % PROGRESS_EVERY == 0 {
             eprintln!("{} files in {} s", number + 1, start.elapsed().as_secs());
         }
     }
@@ -79,11 +79,11 @@ fn list(folder: &Path, files: u32) -> io::Result<()> {
     each_once(folder, files, |_| Ok(()))
 }
 
-fn look_through(folder: &Path, files: u32) -> io::Result<()> {
+fn stat_all(folder: &Path, files: u32) -> io::Result<()> {
     let dir = File::open(folder)?;
     each_once(folder, files, |number| match statat(&dir, number.to_string(), AtFlags::SYMLINK_NOFOLLOW)? {
         stat if stat.st_size == 0 && stat.st_nlink == 1 => Ok(()),
-        stat => Err(io::Error::other(format!("{number} has {} bytes and {} names", stat.st_size, stat.st_nlink))),
+        stat => Err(io::Error::other(format!("{number} has {} bytes and {} links", stat.st_size, stat.st_nlink))),
     })
 }
 
@@ -92,10 +92,11 @@ fn each_once(folder: &Path, files: u32, look: impl Fn(usize) -> io::Result<()>) 
     let (mut seen, mut entries) = (vec![false; files as usize], fs::read_dir(folder)?.peekable());
     while entries.peek().is_some() {
         let mut numbers = Vec::new();
-        for entry in entries.by_ref().take(READ_AT_ONCE) {
+        for entry in entries.by_ref().take(READDIR_BATCH) {
             let name = entry?.file_name();
             let number = name.to_str().and_then(|name| name.parse().ok()).filter(|number| *number < seen.len());
-            let number: usize = number.ok_or_else(|| io::Error::other(format!("nobody made {}", name.display())))?;
+            let number: usize =
+                number.ok_or_else(|| io::Error::other(format!("unexpected file {}", name.display())))?;
             if std::mem::replace(&mut seen[number], true) {
                 return Err(io::Error::other(format!("{number} is listed twice")));
             }

@@ -27,7 +27,7 @@ const DEADLINE: Duration = Duration::from_secs(120);
 
 /// The maximum latency in each of the two loops.
 #[derive(Default)]
-struct Longest {
+struct MaxLatencies {
     create: Duration,
     stat: Duration,
 }
@@ -36,7 +36,7 @@ struct Longest {
 pub fn measure(at: &mut Mounted) -> Result<Vec<Measured>, LabError> {
     at.client(0).shell(&User::root(), &format!("mkdir -p {MOUNT}/failover"))?;
     let folder = at.path(0, "failover")?;
-    let ino = fs::metadata(&folder).context(|| format!("look at {}", folder.display()))?.ino();
+    let ino = fs::metadata(&folder).context(|| format!("stat {}", folder.display()))?.ino();
     let shard = shard_of(ino);
     let (mut creates, mut stats) = (Vec::new(), Vec::new());
     for round in 0..ROUNDS {
@@ -61,7 +61,7 @@ pub fn measure(at: &mut Mounted) -> Result<Vec<Measured>, LabError> {
 
 /// Waits until a shard's preferred replica is its leader, and returns the name of that host.
 fn leader(at: &Mounted, shard: usize) -> Result<String, LabError> {
-    wait::until("the shard is led by the host that should", DEADLINE, || {
+    wait::until("the shard is led by its preferred host", DEADLINE, || {
         let status = at.cluster.ask(&["status"])?;
         let entry = &status["shards"][shard];
         let hosts = status["hosts"].as_array().cloned().unwrap_or_default();
@@ -75,7 +75,7 @@ fn leader(at: &Mounted, shard: usize) -> Result<String, LabError> {
 }
 
 /// Kills the leader while one thread creates files and another stats one file, both in tight loops.
-fn around(at: &mut Mounted, folder: &Path, round: usize, leader: &str) -> Result<Longest, LabError> {
+fn around(at: &mut Mounted, folder: &Path, round: usize, leader: &str) -> Result<MaxLatencies, LabError> {
     let failed = |error: std::io::Error| LabError::Lab(format!("failed at an operation while a leader died: {error}"));
     let first = folder.join(format!("{round}.first"));
     File::create(&first).map_err(failed)?;
@@ -97,13 +97,13 @@ fn around(at: &mut Mounted, folder: &Path, round: usize, leader: &str) -> Result
                 })
             })
         };
-        let ran = both("operations go on")
+        let ran = both("operations continue")
             .and_then(|()| at.cluster.kill(&[leader]))
-            .and_then(|()| both("operations go on after the leader's death"));
+            .and_then(|()| both("operations continue after the leader's death"));
         stop.store(true, Ordering::Relaxed);
         let create = create.join().expect("an operation does not panic").map_err(failed)?;
         let stat = stat.join().expect("an operation does not panic").map_err(failed)?;
-        ran.map(|()| Longest { create, stat })
+        ran.map(|()| MaxLatencies { create, stat })
     })
 }
 

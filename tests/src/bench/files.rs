@@ -9,7 +9,7 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::cost::{self, Each};
+use super::cost::{self, WorkUnit};
 use super::place::{Place, leave};
 use super::quiet;
 use super::report::Measured;
@@ -101,7 +101,7 @@ pub fn with_cost(
     work: impl FnOnce() -> Result<Duration, LabError>,
 ) -> Result<Vec<Measured>, LabError> {
     let operations = f64::from(operations);
-    let (took, costs) = cost::with(place, metric, Each::Operation, || Ok((work()?, operations)))?;
+    let (took, costs) = cost::with(place, metric, WorkUnit::Operation, || Ok((work()?, operations)))?;
     let mut found = vec![Measured::rate(metric, OPS, operations / took.as_secs_f64())];
     found.extend(costs);
     Ok(found)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::cost::{self, Each};
+use super::cost::{self, WorkUnit};
 use super::place::Place;
 use super::report::Measured;
 use super::{quiet, small};
@@ -54,7 +54,7 @@ pub fn drives(place: &dyn Place) -> Result<Vec<Measured>, LabError> {
 fn streamed(place: &dyn Place, metric: &str, way: &str, options: &[&str]) -> Result<Vec<Measured>, LabError> {
     let work =
         || run(place, options).map(|said| (mib_per_s(&said, way), said[way]["io_bytes"].as_f64().unwrap_or(0.0)));
-    let (rate, costs) = cost::with(place, metric, Each::Byte, work)?;
+    let (rate, costs) = cost::with(place, metric, WorkUnit::Byte, work)?;
     Ok([vec![Measured::rate(metric, "MiB/s", rate)], costs].concat())
 }
 
@@ -78,7 +78,7 @@ fn operated(place: &dyn Place, metric: &str, way: &str, options: &[&str]) -> Res
         let operations = said[way]["total_ios"].as_f64().unwrap_or(0.0);
         (said, operations)
     };
-    let (said, costs) = cost::with(place, metric, Each::Operation, || run(place, options).map(count))?;
+    let (said, costs) = cost::with(place, metric, WorkUnit::Operation, || run(place, options).map(count))?;
     let rate = Measured::rate(metric, IOPS, iops(&said, way));
     Ok((said, [vec![rate], costs].concat()))
 }
@@ -142,7 +142,7 @@ fn run_in(place: &dyn Place, files: &[&str], options: &[&str]) -> Result<Value, 
     let said = command.current_dir(place.folder()).deadline(DEADLINE).run()?;
     // Warnings come before the JSON.
     let json = said.find('{').map_or("", |begin| &said[begin..]);
-    let report: Value = serde_json::from_str(json).context(|| format!("parse what `{line}` said: {said}"))?;
+    let report: Value = serde_json::from_str(json).context(|| format!("parse the output of `{line}`: {said}"))?;
     match report["jobs"][0]["error"].as_i64() {
         Some(0) => Ok(report["jobs"][0].clone()),
         error => Err(LabError::Lab(format!("failed at `{line}`, error {error:?}"))),

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::place::{Place, leave};
-use super::quiet::Rest;
+use super::quiet::IdleUsage;
 use super::usage::running;
 use crate::error::LabError;
 use crate::node::{Node, own_program};
@@ -75,8 +75,8 @@ impl Place for Fuse {
         &[COMM]
     }
 
-    fn rest(&self) -> Rest {
-        Rest::default()
+    fn rest(&self) -> IdleUsage {
+        IdleUsage::default()
     }
 
     fn folder(&self) -> &str {

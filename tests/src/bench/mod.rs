@@ -75,7 +75,7 @@ pub fn run(options: &Options) -> Result<(), LabError> {
 
 /// The number of clients that the selected groups need.
 fn clients(options: &Options) -> usize {
-    if options.wants(SCALE) { mounts::MOST } else { 2 }
+    if options.wants(SCALE) { mounts::MAX_MOUNTS } else { 2 }
 }
 
 /// Measures Forebay and the local disk, group by group.

@@ -18,7 +18,7 @@ const SCALE: [usize; 3] = [1, 2, 4];
 /// [`ClusterSettings`]: crate::cluster::ClusterSettings
 const FEWER_SHARDS: [u16; 3] = [1, 2, 4];
 /// The maximum number of mounts that this module needs.
-pub const MOST: usize = 4;
+pub const MAX_MOUNTS: usize = 4;
 
 /// Two mounts each create `files` files in one shared directory.
 pub fn shared(place: &dyn Place, files: u32) -> Result<Vec<Measured>, LabError> {
@@ -37,7 +37,7 @@ pub fn scale(place: &dyn Place, files: u32) -> Result<Vec<Measured>, LabError> {
 pub fn scale_fewer_shards(files: u32) -> Result<Vec<Measured>, LabError> {
     let mut found = Vec::new();
     for shards in FEWER_SHARDS {
-        let ours = Ours::start(MOST, shards)?;
+        let ours = Ours::start(MAX_MOUNTS, shards)?;
         found.extend(scaled(&ours, &format!("scale_{shards}_shards"), files)?);
         ours.end()?;
     }

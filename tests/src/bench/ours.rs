@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use serde_json::Value;
 
 use super::place::{Counter, Place, outside};
-use super::quiet::Rest;
+use super::quiet::IdleUsage;
 use super::usage::running;
 use crate::cluster::{Cluster, ClusterSettings, MOUNT};
 use crate::error::{Context, LabError};
@@ -30,7 +30,7 @@ pub struct Ours {
     label: &'static str,
     folder: String,
     shards: usize,
-    rest: Rest,
+    rest: IdleUsage,
 }
 
 impl Ours {
@@ -68,10 +68,10 @@ impl Ours {
         let clients = names.iter().map(|name| lab.node(name)).collect();
         let (folder, shards) = (format!("{MOUNT}/bench"), usize::from(shards));
         let (at, label) = (Mounted { cluster, clients, lab }, Self::LABEL);
-        let mut ours = Ours { at, label, folder, shards, rest: Rest::default() };
+        let mut ours = Ours { at, label, folder, shards, rest: IdleUsage::default() };
         ours.mount(0)?;
         ours.shell(&format!("mkdir -p {}", ours.folder))?;
-        ours.rest = Rest::of(&ours)?;
+        ours.rest = IdleUsage::of(&ours)?;
         Ok(ours)
     }
 
@@ -127,7 +127,7 @@ impl Place for Ours {
         ])
     }
 
-    fn rest(&self) -> Rest {
+    fn rest(&self) -> IdleUsage {
         self.rest
     }
 
@@ -137,7 +137,7 @@ impl Place for Ours {
                 continue;
             }
             let said = own_program(node, "forebay")?.args(["--json", "local", "status"]).run()?;
-            let status: Value = serde_json::from_str(&said).context(|| format!("parse what a client said: {said}"))?;
+            let status: Value = serde_json::from_str(&said).context(|| format!("parse a client's output: {said}"))?;
             let left = ["dirty_bytes", "operations_not_sent"].map(|field| status[field].as_u64());
             if left != [Some(0), Some(0)] {
                 return Ok(Some(format!("{}: bytes and operations not sent: {left:?}", node.name())));
@@ -152,7 +152,7 @@ impl Place for Ours {
             let folder = format!("{MOUNT}/{name}.{client}.{attempt}");
             self.shell(&format!("mkdir {folder}"))?;
             let seen = outside(self.at.client(0), &folder)?;
-            let ino = std::fs::metadata(&seen).context(|| format!("look at {}", seen.display()))?.ino();
+            let ino = std::fs::metadata(&seen).context(|| format!("stat {}", seen.display()))?.ino();
             if shard_of(ino) % self.shards == client % self.shards {
                 return Ok(folder);
             }

@@ -28,7 +28,7 @@ pub fn measure(ours: &Ours) -> Result<Vec<Measured>, LabError> {
     let begun = Instant::now();
     let mut last = (before, begun);
     // Data that changed in the meantime is defragmented again, so wait until progress stops.
-    let packed = wait::until("the file is put together", DEADLINE, || {
+    let packed = wait::until("the file is defragmented", DEADLINE, || {
         let now = packed_bytes(ours)?;
         if now > last.0 {
             last = (now, Instant::now());

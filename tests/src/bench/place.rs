@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Advice, fadvise, syncfs};
 
-use super::quiet::Rest;
+use super::quiet::IdleUsage;
 use crate::error::{Context, LabError};
 use crate::node::{Node, User};
 use crate::paths;
@@ -36,7 +36,7 @@ pub trait Place {
     }
 
     /// The daemons' resource usage when idle.
-    fn rest(&self) -> Rest;
+    fn rest(&self) -> IdleUsage;
 
     /// Describes the work that clients have not yet sent to the servers. Returns `None` if there is none, or if it is
     /// unknown.
@@ -130,8 +130,8 @@ impl Place for Local {
         &[]
     }
 
-    fn rest(&self) -> Rest {
-        Rest::default()
+    fn rest(&self) -> IdleUsage {
+        IdleUsage::default()
     }
 
     fn folder(&self) -> &str {
@@ -163,7 +163,7 @@ pub fn leave() -> Result<(), LabError> {
 fn drop_pages(folder: &Path) -> Result<(), LabError> {
     let failed = |path: &Path| {
         let path = path.display().to_string();
-        move || format!("forget the pages of {path}")
+        move || format!("drop the cached pages of {path}")
     };
     let dir = File::open(folder).context(failed(folder))?;
     syncfs(&dir).context(failed(folder))?;

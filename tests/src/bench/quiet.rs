@@ -21,7 +21,7 @@ const QUIET: (f64, f64) = (1.5, 0.1);
 
 /// The daemons' resource usage per second, usually measured while idle.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Rest {
+pub struct IdleUsage {
     /// CPU time of the servers.
     pub server_cpu: f64,
     /// CPU time of the clients.
@@ -30,7 +30,7 @@ pub struct Rest {
     pub written: f64,
 }
 
-impl Rest {
+impl IdleUsage {
     /// Measures idle usage. The filesystem must not be in use.
     pub fn of(place: &dyn Place) -> Result<Self, LabError> {
         let mut least = Watch::begin(place)?.see(place)?;
@@ -48,7 +48,7 @@ impl Rest {
     }
 
     /// Whether the CPU usage in `seen` is close to this idle level.
-    fn is_near(&self, seen: &Rest) -> bool {
+    fn is_near(&self, seen: &IdleUsage) -> bool {
         seen.cpu() <= self.cpu() * QUIET.0 + QUIET.1
     }
 }
@@ -65,20 +65,20 @@ impl Watch {
     }
 
     /// Returns the usage per second, or `None` if the window has not ended yet.
-    fn look(&self, place: &dyn Place) -> Result<Option<Rest>, LabError> {
+    fn look(&self, place: &dyn Place) -> Result<Option<IdleUsage>, LabError> {
         let seconds = self.since.elapsed();
         if seconds < WINDOW {
             return Ok(None);
         }
         let (spent, seconds) = (Usage::of(place)?.since(&self.before), seconds.as_secs_f64());
-        Ok(Some(Rest {
+        Ok(Some(IdleUsage {
             server_cpu: spent.server_cpu_seconds / seconds,
             client_cpu: spent.client_cpu_seconds / seconds,
             written: spent.written_bytes / seconds,
         }))
     }
 
-    fn see(&self, place: &dyn Place) -> Result<Rest, LabError> {
+    fn see(&self, place: &dyn Place) -> Result<IdleUsage, LabError> {
         let passed = || match self.look(place)? {
             Some(seen) => Ok(Seen::Yes(seen)),
             None => Ok(Seen::NotYet(String::new())),
@@ -88,7 +88,7 @@ impl Watch {
 }
 
 /// Waits until a filesystem is quiet and returns the time waited. On timeout, prints a warning and still succeeds.
-pub fn wait(place: &dyn Place, rest: &Rest) -> Result<Duration, LabError> {
+pub fn wait(place: &dyn Place, rest: &IdleUsage) -> Result<Duration, LabError> {
     let since = Instant::now();
     let mut watch = Watch::begin(place)?;
     let settled = wait::until("the daemons are quiet", DEADLINE, || {
@@ -101,13 +101,13 @@ pub fn wait(place: &dyn Place, rest: &Rest) -> Result<Duration, LabError> {
             Some(seen) if rest.is_near(&seen) => Seen::Yes(()),
             Some(seen) => {
                 watch = Watch::begin(place)?;
-                Seen::NotYet(format!("{:.2} s of processor time a second, {:.2} at rest", seen.cpu(), rest.cpu()))
+                Seen::NotYet(format!("{:.2} CPU seconds per second, {:.2} when idle", seen.cpu(), rest.cpu()))
             }
-            None => Seen::NotYet("a look has just begun".to_owned()),
+            None => Seen::NotYet("a sample has just started".to_owned()),
         })
     });
     match settled {
-        Err(late @ LabError::Deadline { .. }) => eprintln!("{:<8} goes on working: {late}", place.label()),
+        Err(late @ LabError::Deadline { .. }) => eprintln!("{:<8} is still busy: {late}", place.label()),
         other => other?,
     }
     Ok(since.elapsed())

@@ -102,7 +102,7 @@ fn check(number: u32, path: &Path) -> std::io::Result<()> {
     if read(path, written.len())? == written {
         Ok(())
     } else {
-        Err(std::io::Error::other(format!("{} has other bytes than were written", path.display())))
+        Err(std::io::Error::other(format!("{} differs from the data written", path.display())))
     }
 }
 

@@ -25,5 +25,5 @@ fn each_file_is_visited_once_and_wrong_data_fails() {
     check(7, &file).unwrap();
     written[0] ^= 1;
     fs::write(&file, &written).unwrap();
-    assert!(check(7, &file).unwrap_err().to_string().contains("has other bytes than were written"));
+    assert!(check(7, &file).unwrap_err().to_string().contains("differs from the data written"));
 }

@@ -43,7 +43,7 @@ pub fn machine_ticks() -> Result<(f64, f64), LabError> {
 
 /// The usage between two snapshots.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Spent {
+pub struct UsageDelta {
     /// CPU time of the servers.
     pub server_cpu_seconds: f64,
     /// CPU time of the clients.
@@ -72,11 +72,11 @@ impl Usage {
     }
 
     /// The usage since an earlier snapshot. A process that started after that snapshot counts in full.
-    pub fn since(&self, before: &Usage) -> Spent {
+    pub fn since(&self, before: &Usage) -> UsageDelta {
         let spent = |what: fn(&Process) -> f64, now: &BTreeMap<u32, Process>, then: &BTreeMap<u32, Process>| {
             now.iter().map(|(pid, process)| what(process) - then.get(pid).map_or(0.0, what)).sum::<f64>()
         };
-        Spent {
+        UsageDelta {
             server_cpu_seconds: spent(|process| process.cpu_seconds, &self.servers, &before.servers),
             client_cpu_seconds: spent(|process| process.cpu_seconds, &self.clients, &before.clients),
             written_bytes: spent(|process| process.written_bytes, &self.servers, &before.servers)

@@ -28,5 +28,5 @@ fn new_process_counts_in_full() {
         clients: BTreeMap::from([(3, process(4.0, 5.0))]),
     };
     let spent = after.since(&before);
-    assert_eq!(spent, Spent { server_cpu_seconds: 2.5, client_cpu_seconds: 3.0, written_bytes: 80.0 });
+    assert_eq!(spent, UsageDelta { server_cpu_seconds: 2.5, client_cpu_seconds: 3.0, written_bytes: 80.0 });
 }

@@ -8,7 +8,7 @@ use forebay_tests::posix::{actor, cases, run};
 const USAGE: &str = "\
 usage: forebay-posix [--local | --only WORD] FOLDER [FOLDER...]
   Runs the cases whose names have WORD in them below FOLDER, as root. Several FOLDERs are the same one on different
-  mounts: the steps of each case go to them in turn. With --local only what any filesystem of the kernel's keeps.";
+  mounts: the steps of each case go to them in turn. With --local only the cases that any local filesystem passes.";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();

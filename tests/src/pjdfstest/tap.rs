@@ -26,7 +26,7 @@ impl Results {
             self.0.insert((script.to_owned(), number), result);
         }
         for number in 1..=announced.unwrap_or(1) {
-            let missing = || Err(format!("{number} was not come to"));
+            let missing = || Err(format!("{number} was not reached"));
             self.0.entry((script.to_owned(), number)).or_insert_with(missing);
         }
     }

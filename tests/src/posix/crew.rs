@@ -63,7 +63,7 @@ impl Crew {
 
     /// Runs a step as the user `who` on one mount. Returns the reply line.
     pub fn tell(&mut self, mount: usize, who: &str, words: &[String]) -> Result<String> {
-        let place = CREW.iter().position(|known| known.name == who).with_context(|| format!("nobody is {who}"))?;
+        let place = CREW.iter().position(|known| known.name == who).with_context(|| format!("unknown user {who}"))?;
         let actor = &mut self.actors[mount * CREW.len() + place];
         let input = actor.input.as_mut().context("an actor has its input until the end")?;
         writeln!(input, "{}", words.join(" "))?;

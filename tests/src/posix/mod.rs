@@ -15,7 +15,7 @@ pub mod run;
 pub mod script;
 
 /// A user of the cases: name, user id, group id, supplementary groups.
-pub struct Who {
+pub struct TestUser {
     /// Its name in scripts.
     pub name: &'static str,
     /// The user ID, which is also the primary group ID.
@@ -30,10 +30,10 @@ const STAFF: u32 = 65_511;
 const BOTH: u32 = 65_512;
 
 /// The users of the cases.
-pub const CREW: [Who; 3] = [
-    Who { name: "root", id: 0, groups: &[] },
-    Who { name: "alice", id: 65_501, groups: &[STAFF, BOTH] },
-    Who { name: "bob", id: 65_502, groups: &[BOTH] },
+pub const CREW: [TestUser; 3] = [
+    TestUser { name: "root", id: 0, groups: &[] },
+    TestUser { name: "alice", id: 65_501, groups: &[STAFF, BOTH] },
+    TestUser { name: "bob", id: 65_502, groups: &[BOTH] },
 ];
 
 /// Names for ids in scripts.

@@ -12,10 +12,10 @@ use super::crew::Crew;
 use super::script::{self, Step};
 
 /// Timeout for a tick of the kernel's coarse clock. A tick takes at most 10 ms, but shows up later on a busy machine.
-const TICK_MOST: Duration = Duration::from_secs(10);
+const TICK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for a change that reaches other mounts asynchronously.
-const TOLD_MOST: Duration = Duration::from_secs(10);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The first kernel version on which the mount can invalidate a moved directory's old location; see
 /// [`cases::NOT_ON_TWO`].
@@ -82,7 +82,7 @@ fn kernel() -> Result<(u32, u32)> {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse);
     match (numbers.next(), numbers.next()) {
         (Some(Ok(major)), Some(Ok(minor))) => Ok((major, minor)),
-        _ => bail!("the kernel calls itself {release:?}"),
+        _ => bail!("cannot parse kernel release {release:?}"),
     }
 }
 
@@ -110,7 +110,11 @@ fn play(crew: &mut Crew, case: &Case) -> Result<Option<Failure>> {
                 let start = Instant::now();
                 let mut seen = compare(crew, mount, &step, mark)?;
                 // This change reaches other mounts asynchronously, so poll for it.
-                while verb == "told" && crew.mounts() > 1 && !seen.starts_with("ok") && start.elapsed() < TOLD_MOST {
+                while verb == "told"
+                    && crew.mounts() > 1
+                    && !seen.starts_with("ok")
+                    && start.elapsed() < PROPAGATION_TIMEOUT
+                {
                     std::thread::sleep(Duration::from_millis(20));
                     seen = compare(crew, mount, &step, mark)?;
                 }
@@ -170,7 +174,11 @@ fn tick() -> Result<()> {
     let from = clock_gettime(ClockId::CLOCK_REALTIME_COARSE)?;
     let start = Instant::now();
     while clock_gettime(ClockId::CLOCK_REALTIME_COARSE)? == from {
-        ensure!(start.elapsed() < TICK_MOST, "the kernel's coarse clock has stood at {from} for {:?}", start.elapsed());
+        ensure!(
+            start.elapsed() < TICK_TIMEOUT,
+            "the kernel's coarse clock has been stuck at {from} for {:?}",
+            start.elapsed()
+        );
         std::thread::sleep(Duration::from_millis(1));
     }
     Ok(())

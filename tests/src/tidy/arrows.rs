@@ -73,8 +73,8 @@ fn check_crate(file: &File, table: &Table) -> Vec<Finding> {
         let line = file.lines().find(|(_, line)| line.starts_with(&format!("forebay-{dependency}")));
         let list = if allowed.is_empty() { "no crate of the workspace".to_owned() } else { allowed.join(", ") };
         let message = format!(
-            "{name} does not know {dependency} (it may know: {list}): move the shared part into a crate both may know, or turn the \
-             dependency round with a trait"
+            "{name} may not depend on {dependency} (allowed: {list}): move the shared part into a crate both may use, or invert \
+             the dependency with a trait"
         );
         Finding::new(&file.path, line.map_or(1, |(number, _)| number), message)
     })

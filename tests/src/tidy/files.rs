@@ -55,7 +55,11 @@ fn top(tree: &Tree) -> Vec<Finding> {
     let extra = names.into_iter().filter(|name| !name.starts_with('.') && *name != TESTS && !TOP.contains(name));
     extra
         .map(|name| {
-            Finding::new(name, 1, "does not belong at the top level: put it in the room it serves (fs/, tests/, …)")
+            Finding::new(
+                name,
+                1,
+                "does not belong at the top level: put it in the directory it serves (fs/, tests/, …)",
+            )
         })
         .collect()
 }
@@ -86,7 +90,7 @@ fn lines_of(file: &File) -> Vec<Finding> {
         }
         test_next = code == concat!("#[cfg", "(test)]");
         if code.starts_with(concat!("#[ig", "nore")) {
-            found.push(Finding::new(&file.path, number, "an ignored test proves nothing: mend it or delete it"));
+            found.push(Finding::new(&file.path, number, "an ignored test proves nothing: fix it or delete it"));
         }
         if code.contains(concat!("to", "do!(")) || code.contains(concat!("unimpl", "emented!(")) {
             found.push(Finding::new(

@@ -49,7 +49,7 @@ fn package(package: &Value) -> Option<Finding> {
     match package["license"].as_str().or(clarified.map(|(_, _, licence)| *licence)) {
         Some(licence) if allows(licence) => None,
         Some(licence) => problem(format!("licence {licence} is not among those allowed: leave it out")),
-        None => problem("says no licence: leave it out".to_owned()),
+        None => problem("declares no licence: leave it out".to_owned()),
     }
 }
 

@@ -27,8 +27,8 @@ const IMPURE: [(&str, &str); 9] = [
     ("tokio::", "return an effect and let the shell run it"),
     ("rand::", "take a forebay_env::Rng"),
     ("getrandom::", "take a forebay_env::Rng"),
-    ("std::fs::", "go through a door of forebay_env"),
-    ("std::net::Tcp", "go through a door of forebay_env"),
+    ("std::fs::", "use an I/O trait of forebay_env"),
+    ("std::net::Tcp", "use an I/O trait of forebay_env"),
 ];
 /// Dependencies a pure crate may not have.
 const IMPURE_CRATES: [&str; 8] =
@@ -65,7 +65,8 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
             IMPURE_CRATES.iter().filter(|name| is_pure(&format!("{folder}/")) && dependencies.contains_key(**name))
         {
             let line = file.lines().find(|(_, line)| line.starts_with(name)).map_or(1, |(number, _)| number);
-            let message = format!("a pure crate does not depend on {name}: put that part behind a door of forebay_env");
+            let message =
+                format!("a pure crate does not depend on {name}: put that part behind an I/O trait of forebay_env");
             found.push(Finding::new(&file.path, line, message));
         }
     }

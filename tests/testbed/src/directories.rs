@@ -29,7 +29,7 @@ pub async fn directory_of(fs: &Filesystem, shard: ShardId) -> InodeId {
             return dir;
         }
     }
-    panic!("no directory is of {shard}");
+    panic!("no directory is on {shard}");
 }
 
 /// Makes a file with content, as a program would: open, write, close.
@@ -81,7 +81,7 @@ pub async fn leader(fs: &Filesystem, shard: ShardId) -> (usize, u64) {
         if let Some(leader) = led.max_by_key(|(_, term)| *term) {
             return leader;
         }
-        assert!(Instant::now() < end, "nobody says to lead {shard}");
+        assert!(Instant::now() < end, "no host reports leading {shard}");
         tokio::time::sleep(PAUSE).await;
     }
 }

@@ -24,7 +24,7 @@ const KEEP_SIZE: u32 = nix::libc::FALLOC_FL_KEEP_SIZE.cast_unsigned();
 
 /// How a file is corrupted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Spoil {
+pub enum Corruption {
     /// One bit is flipped.
     Flip,
     /// Only the first half of the first write is kept.
@@ -37,8 +37,8 @@ struct State {
     medium: Medium,
     on: bool,
     /// Files with this prefix are corrupted.
-    spoil: Option<(Vec<u8>, Spoil)>,
-    /// The file that is being truncated by [`Spoil::Cut`].
+    spoil: Option<(Vec<u8>, Corruption)>,
+    /// The file that is being truncated by [`Corruption::Cut`].
     cut: Option<u64>,
     /// Syncs of files with this name are blocked.
     held: Option<Vec<u8>>,
@@ -47,17 +47,17 @@ struct State {
 }
 
 impl State {
-    fn spoils(&self, begin: &[u8]) -> Option<Spoil> {
+    fn spoils(&self, begin: &[u8]) -> Option<Corruption> {
         self.spoil.as_ref().filter(|(begins, _)| begin.starts_with(begins)).map(|(_, how)| *how)
     }
 
     fn write(&mut self, ino: u64, offset: u64, data: &[u8]) -> Result<(), Errno> {
         match self.spoils(data).filter(|_| offset == 0) {
-            Some(Spoil::Cut) => {
+            Some(Corruption::Cut) => {
                 self.cut = Some(ino);
                 self.medium.write(ino, offset, &data[..data.len() / 2])
             }
-            Some(Spoil::Flip) => {
+            Some(Corruption::Flip) => {
                 let mut data = data.to_vec();
                 data.last_mut().into_iter().for_each(|byte| *byte ^= 8);
                 self.medium.write(ino, offset, &data)
@@ -69,7 +69,7 @@ impl State {
 
     fn link(&mut self, ino: u64, dir: u64, name: &[u8]) -> Result<Stat, Errno> {
         let content = self.medium.read(ino, 0, u32::MAX)?;
-        if self.spoils(content) != Some(Spoil::Replace) {
+        if self.spoils(content) != Some(Corruption::Replace) {
             return self.medium.link(ino, dir, name);
         }
         let zeros = vec![0; content.len()];
@@ -127,7 +127,7 @@ impl Disk {
     }
 
     /// Corrupts files written from now on whose contents start with `begins`.
-    pub fn spoil(&self, begins: &[u8], how: Spoil) {
+    pub fn spoil(&self, begins: &[u8], how: Corruption) {
         self.drive.lock().spoil = Some((begins.to_vec(), how));
     }
 
@@ -211,7 +211,7 @@ fn attr(stat: &Stat) -> Attr {
 
 fn entry(stat: Stat) -> Entry {
     let life = Duration::ZERO;
-    Entry { node: NodeId(stat.ino), generation: 0, name_life: life, attr_life: life, attr: attr(&stat) }
+    Entry { node: NodeId(stat.ino), generation: 0, entry_timeout: life, attr_timeout: life, attr: attr(&stat) }
 }
 
 impl Filesystem for Drive {

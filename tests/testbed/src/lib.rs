@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use forebay_client::{ClientOptions, Cluster, Filesystem};
-use forebay_cluster::metadata_is_whole;
+use forebay_cluster::metadata_is_fully_replicated;
 use forebay_net::{ClusterKey, Role, call_cluster};
-use forebay_server::{DriveSpec, Host, HostConfig, MOST_LEASES};
+use forebay_server::{DEFAULT_MAX_LEASES, DriveSpec, Host, HostConfig};
 use forebay_types::{Compression, Epoch, Geometry, TierId, Uuid, limits};
 use forebay_wire::cluster::{
     AdminRequest, AttachTier, ClusterReply, ClusterRequest, ClusterStatus, Formation, FormingHost, TierCredentials,
@@ -27,7 +27,7 @@ use forebay_wire::cluster::{
 use forebay_wire::map::Settings;
 use tokio::time::Instant;
 
-pub use disk::{Disk, Spoil};
+pub use disk::{Corruption, Disk};
 use wires::Wires;
 
 /// How long an operation may take: far more than any does.
@@ -61,7 +61,7 @@ impl Plan {
         geometry: Geometry { data: 2, parity: 1 },
         shards: 4,
         drive_bytes: 256 << 20,
-        most_leases: MOST_LEASES,
+        most_leases: DEFAULT_MAX_LEASES,
         split_above: limits::NAMES_PER_DIRECTORY_PART,
     };
     /// Six hosts with 4+2, as in the demo.
@@ -119,7 +119,7 @@ impl Testbed {
                 None => listens.to_string(),
             };
             let reply = bed.call(&address, ClusterRequest::Identify).await;
-            let ClusterReply::Identity(identity) = reply else { panic!("h{n} does not say who it is: {reply:?}") };
+            let ClusterReply::Identity(identity) = reply else { panic!("h{n} did not identify itself: {reply:?}") };
             forming.push(FormingHost { name: identity.name, address: address.clone(), drives: identity.drives });
             bed.hosts.push(Some(host));
             bed.listens.push(listens.to_string());
@@ -128,7 +128,7 @@ impl Testbed {
         bed.form(forming).await;
         let request = AdminRequest::CreateFs { name: FILESYSTEM.into(), compression: Compression::default() };
         let reply = bed.cluster("maker").administer(request).await.expect("the cluster group answers");
-        assert!(matches!(reply, ClusterReply::Filesystem { .. }), "no filesystem is made: {reply:?}");
+        assert!(matches!(reply, ClusterReply::Filesystem { .. }), "cannot create the filesystem: {reply:?}");
         bed
     }
 
@@ -293,9 +293,9 @@ impl Testbed {
     }
 
     /// Waits until every stripe has all of its chunks, and every shard its replicas, on hosts that are up.
-    pub async fn wait_whole(&self, within: Duration) -> ClusterStatus {
-        self.wait_status("redundancy is whole", within, |status| {
-            let settled = metadata_is_whole(status);
+    pub async fn wait_redundant(&self, within: Duration) -> ClusterStatus {
+        self.wait_status("full redundancy is restored", within, |status| {
+            let settled = metadata_is_fully_replicated(status);
             let lacking = status.rebuild.lacking.iter().any(|(_, stripes)| *stripes > 0);
             let moving = status.map.groups.iter().any(|group| !group.moves.is_empty());
             settled && !lacking && !moving && status.rebuild.waiting.is_empty() && status.rebuild.unheard.is_empty()

@@ -35,7 +35,7 @@ proptest! {
         let left = all(&medium, ino);
         prop_assert!(since.contains(&left), "neither before nor after any write");
         medium.lose_power(&mut |_| 0);
-        prop_assert_eq!(all(&medium, ino), left, "what has outlived a power failure is durable");
+        prop_assert_eq!(all(&medium, ino), left, "data that survived a power failure is durable");
     }
 }
 

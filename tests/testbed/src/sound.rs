@@ -17,7 +17,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 impl Testbed {
     /// Waits for rebuilds to finish, then asserts that a scrub and `fsck` find nothing. All hosts must be running.
     pub async fn assert_sound(&self) {
-        let map = self.wait_whole(SOON).await.map;
+        let map = self.wait_redundant(SOON).await.map;
         let is_member = |n: &usize| map.hosts.iter().any(|host| host.address == self.addresses()[*n]);
         for n in (0..self.addresses().len()).filter(is_member) {
             let report = self.scrub(n).await;
@@ -26,16 +26,16 @@ impl Testbed {
         let checker = self.mount("checker").await;
         let summary = checker.checker().run(false, |_| {}).await.unwrap_or_else(|error| panic!("fsck: {error}"));
         assert_eq!(summary.findings, []);
-        assert!(summary.complete, "a shard was left out");
+        assert!(summary.complete, "a shard was skipped");
         checker.unmount().await.unwrap_or_else(|error| panic!("the checker's session: {error}"));
     }
 
     /// Scrubs a host and returns the report.
     pub async fn scrub(&self, n: usize) -> ScrubReport {
-        let before = self.ask_scrub(n, true).await;
+        let before = self.scrub_status(n, true).await;
         let until = Instant::now() + SOON;
         loop {
-            let now = self.ask_scrub(n, false).await;
+            let now = self.scrub_status(n, false).await;
             if now.ended > before.ended {
                 let last = now.last.expect("one has ended");
                 assert_eq!(last.left_out, Vec::<String>::new());
@@ -47,7 +47,7 @@ impl Testbed {
     }
 
     /// Returns a host's scrub status. With `begin`, starts a scrub if none is running.
-    pub async fn ask_scrub(&self, n: usize, begin: bool) -> ScrubStatus {
+    pub async fn scrub_status(&self, n: usize, begin: bool) -> ScrubStatus {
         let peer = self.cluster("scrubber").peer(&self.addresses()[n]);
         match call_cluster(&peer, &ClusterRequest::Scrub { begin }, TIMEOUT).await {
             Ok(ClusterReply::Scrub(status)) => *status,

@@ -1,6 +1,6 @@
 //! The dentry cache for leased directories. It is bounded and evicts the oldest entries; a miss costs an RPC.
 //!
-//! [Prefetched](Learned::Ahead) entries have a separate limit, so a listing of millions does not evict entries in use
+//! [Prefetched](EntrySource::Ahead) entries have a separate limit, so a listing of millions does not evict entries in use
 //! in other directories. Likewise, when `ls -l` lists more than fits and looks up the evicted entries, those lookups do
 //! not evict the entries it needs later.
 
@@ -11,9 +11,9 @@ use rustc_hash::FxHashMap;
 use super::Target;
 
 /// Limit on entries that applications used: the same as the client's limit on leased inodes.
-const MOST_USED: usize = 1 << 18;
+const MAX_USED: usize = 1 << 18;
 /// Limit on prefetched entries: several times the 100,000 that `find` reads before it examines any.
-const MOST_AHEAD: usize = 1 << 19;
+const MAX_PREFETCHED: usize = 1 << 19;
 /// Eviction scans all entries, so it frees 1/`PART` of the capacity at a time.
 const PART: usize = 4;
 /// A directory's table is shrunk when its capacity exceeds `SLACK * (entries + 1)`.
@@ -21,7 +21,7 @@ const SLACK: usize = 8;
 
 /// How an entry got into the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Learned {
+pub enum EntrySource {
     /// An application looked it up or changed it.
     Used,
     /// It was prefetched with others, as in a listing.
@@ -37,12 +37,12 @@ pub(super) struct Names {
 
 impl Default for Names {
     fn default() -> Self {
-        Self::with_room_for(MOST_USED, MOST_AHEAD)
+        Self::with_limits(MAX_USED, MAX_PREFETCHED)
     }
 }
 
 impl Names {
-    fn with_room_for(used: usize, ahead: usize) -> Self {
+    fn with_limits(used: usize, ahead: usize) -> Self {
         Self { used: Fifo { most: used, ..Fifo::default() }, ahead: Fifo { most: ahead, ..Fifo::default() } }
     }
 
@@ -51,10 +51,10 @@ impl Names {
     }
 
     /// Inserts an entry. It is not evicted until later entries of its kind fill 3/4 of their capacity.
-    pub fn insert(&mut self, dir: InodeId, name: &Bytes, target: Target, learned: Learned) {
+    pub fn insert(&mut self, dir: InodeId, name: &Bytes, target: Target, learned: EntrySource) {
         let (own, other) = match learned {
-            Learned::Used => (&mut self.used, &mut self.ahead),
-            Learned::Ahead => (&mut self.ahead, &mut self.used),
+            EntrySource::Used => (&mut self.used, &mut self.ahead),
+            EntrySource::Ahead => (&mut self.ahead, &mut self.used),
         };
         other.remove(dir, name);
         own.insert(dir, name, target);
@@ -90,14 +90,14 @@ impl Fifo {
 
     fn insert(&mut self, dir: InodeId, name: &Bytes, target: Target) {
         if self.len >= self.most {
-            self.make_room();
+            self.evict();
         }
         self.inserted += 1;
         let before = self.directories.entry(dir).or_default().insert(name.clone(), (target, self.inserted));
         self.len += usize::from(before.is_none());
     }
 
-    fn make_room(&mut self) {
+    fn evict(&mut self) {
         let last_to_go = self.inserted - (self.most - self.most / PART) as u64;
         self.directories.retain(|_, table| {
             table.retain(|_, (_, number)| *number > last_to_go);

@@ -106,7 +106,7 @@ impl Detach<'_> {
                     all_renewed &= renewed;
                 }
                 TierReply::Error(error) => return Err(ClientError::Tier(error)).context(format!("host {host}")),
-                _ => bail!("host {host} answered Fence with something else"),
+                _ => bail!("unexpected reply to Fence from host {host}"),
             }
         }
         Ok((all_running, all_renewed))

@@ -13,8 +13,8 @@ use forebay_wire::lease::{LeaseReply, LeaseRequest};
 use forebay_wire::meta::{MetaRequest, MutateOp};
 
 use crate::ClientError;
-use crate::cluster::Attempts;
-use crate::session::Numbered;
+use crate::cluster::RetryBudget;
+use crate::session::SequenceGuard;
 use crate::shard::Shards;
 
 /// Timeout for the host, which only has to store the round in memory.
@@ -23,12 +23,12 @@ const WAIT: Duration = Duration::from_millis(500);
 const TRIES: usize = 3;
 
 /// A round whose backup is stored on a host.
-pub(super) struct Entrusted {
+pub(super) struct RoundBackup {
     host: Peer,
     round: OpId,
 }
 
-impl Entrusted {
+impl RoundBackup {
     /// Cancels the backup after all batches were answered. If the cancel is lost, the host resends them, which is
     /// harmless.
     pub fn withdraw(self) {
@@ -39,32 +39,32 @@ impl Entrusted {
 impl Shards {
     /// Stores a backup of a round on a host, unless it has only one batch. If no host accepts it, the round goes
     /// without.
-    pub(super) async fn entrust(
+    pub(super) async fn submit_backup(
         &self,
-        batches: &[(ShardId, Batch, Arc<Numbered>)],
-    ) -> Result<Option<Entrusted>, ClientError> {
+        batches: &[(ShardId, Batch, Arc<SequenceGuard>)],
+    ) -> Result<Option<RoundBackup>, ClientError> {
         let [(_, _, first), _, ..] = batches else { return Ok(None) };
-        let (map, attempts) = (self.cluster.map().await?, Attempts::new(self.cluster.options().timeout));
+        let (map, attempts) = (self.cluster.map().await?, RetryBudget::new(self.cluster.options().timeout));
         let mut parts = Vec::with_capacity(batches.len());
         for &(shard, ref batch, ref name) in batches {
             if self.leases.lock().number(shard) == 0 {
-                self.be_introduced(shard, 0, &attempts).await?;
+                self.ensure_registered(shard, 0, &attempts).await?;
             }
             // Read the number before checking the batch: a lost batch must not go out under a later registration.
             let number = self.leases.lock().number(shard);
-            if self.delegations().look(|mirrors| mirrors.is_on_its_way(shard, batch.number)) {
+            if self.delegations().look(|mirrors| mirrors.is_in_flight(shard, batch.number)) {
                 let call = self.mutation(name.id, &Cred::ROOT, MutateOp::Logged { ops: batch.ops.clone() });
                 parts.push(MetaRequest { shard, epoch: map.epoch, number, call });
             }
         }
-        let request = LeaseRequest::Entrust { round: first.id, parts };
+        let request = LeaseRequest::BackupSubmit { round: first.id, parts };
         for (shard, ..) in batches.iter().take(TRIES) {
             let Some(host) = self.cluster.leader(&map, *shard).map(|host| self.cluster.peer(&host.address)) else {
                 continue;
             };
             match call_lease(&host, &request, WAIT).await {
-                Ok(LeaseReply::Done) => return Ok(Some(Entrusted { host, round: first.id })),
-                refused => tracing::debug!(%shard, ?refused, "its leader does not keep a round of the log"),
+                Ok(LeaseReply::Done) => return Ok(Some(RoundBackup { host, round: first.id })),
+                refused => tracing::debug!(%shard, ?refused, "the shard leader did not store the log backup"),
             }
         }
         Ok(None)

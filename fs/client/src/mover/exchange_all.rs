@@ -1,15 +1,15 @@
 //! Writes several small files into a shared stripe and exchanges their extents with one mutation.
 
 use bytes::Bytes;
-use forebay_cache::{Run, lay_out};
+use forebay_cache::{Run, build_stripe};
 use forebay_types::{Cred, Errno, Extent, InodeId, LifetimeClass, ShardId, limits};
 use forebay_wire::chunk::Receipt;
 use forebay_wire::meta::{FileExchange, MutateOp};
 
 use super::MoverOps;
 use crate::ClientError;
-use crate::cluster::Attempts;
-use crate::pool::Unnamed;
+use crate::cluster::RetryBudget;
+use crate::pool::UncommittedStripe;
 
 /// After this many stripes found their drives full, the filesystem counts as full.
 const FULL_STRIPES: u32 = 3;
@@ -33,7 +33,7 @@ struct SharedStripes {
     /// The new extents of each file written so far.
     extents: Vec<Vec<Extent>>,
     receipts: Vec<Receipt>,
-    stripes: Vec<Unnamed>,
+    stripes: Vec<UncommittedStripe>,
 }
 
 impl MoverOps<'_> {
@@ -58,13 +58,13 @@ impl MoverOps<'_> {
         match self.fs.shards.mutate(shard, &Cred::ROOT, op).await {
             // Slots moved to other drives during the write, so the caller has to write again with a newer map.
             Err(ClientError::NotDurable { .. }) => {
-                let attempts = Attempts::new(self.fs.shards.cluster.options().timeout);
+                let attempts = RetryBudget::new(self.fs.shards.cluster.options().timeout);
                 attempts.refresh(&self.fs.shards.cluster).await;
                 return Err(Errno::Again.into());
             }
             reply => reply?,
         };
-        stripes.into_iter().for_each(Unnamed::named);
+        stripes.into_iter().for_each(UncommittedStripe::named);
         for cached in files.iter().filter_map(|file| self.fs.files.find(file.ino)) {
             cached.lock().known.clear();
         }
@@ -79,19 +79,19 @@ impl MoverOps<'_> {
         class: LifetimeClass,
         files: &[SmallFile],
     ) -> Result<SharedStripes, ClientError> {
-        let mut attempts = Attempts::new(self.fs.shards.cluster.options().timeout);
+        let mut attempts = RetryBudget::new(self.fs.shards.cluster.options().timeout);
         let codec = self.fs.shards.cluster.map().await?.compression(self.fs.id()).codec();
         let (mut written, mut full) = (SharedStripes::default(), 0);
         while written.extents.len() < files.len() {
             let (id, geometry, stripe) = self.fs.pool.take(&self.fs.shards, shard, class).await?;
             let runs = runs_within(&files[written.extents.len()..], usize::from(geometry.data));
-            let laid = lay_out(id, geometry, &runs, codec).map_err(|error| {
-                tracing::error!(%error, "a stripe cannot be laid out");
+            let built = build_stripe(id, geometry, &runs, codec).map_err(|error| {
+                tracing::error!(%error, "cannot build a stripe");
                 ClientError::Posix(Errno::Io)
             })?;
-            match self.fs.stripes.write(id, laid.layout, laid.data).await {
+            match self.fs.stripes.write(id, built.layout, built.data).await {
                 Ok(receipts) => {
-                    written.extents.extend(laid.extents);
+                    written.extents.extend(built.extents);
                     written.receipts.extend(receipts);
                     written.stripes.push(stripe);
                 }

@@ -4,7 +4,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::{Paces, Patience};
+use forebay_cache::{HedgeDelay, HedgePolicy};
 use forebay_types::DriveId;
 use tokio::time::Instant;
 
@@ -12,7 +12,7 @@ use super::{ChunkFailure, ReadError, Stripes};
 
 /// Guard that records a read's latency when the drive replies or the reader stops waiting.
 struct Timing<'a> {
-    paces: &'a Mutex<Paces>,
+    hedge_policy: &'a Mutex<HedgePolicy>,
     drive: DriveId,
     blocks: u32,
     since: Instant,
@@ -21,39 +21,39 @@ struct Timing<'a> {
 impl Drop for Timing<'_> {
     fn drop(&mut self) {
         let nanos = self.since.elapsed().as_nanos() as u64;
-        self.paces.lock().unwrap_or_else(PoisonError::into_inner).took(self.drive, self.blocks, nanos);
+        self.hedge_policy.lock().unwrap_or_else(PoisonError::into_inner).took(self.drive, self.blocks, nanos);
     }
 }
 
 impl Stripes {
-    fn paces(&self) -> MutexGuard<'_, Paces> {
-        self.paces.lock().unwrap_or_else(PoisonError::into_inner)
+    fn hedge_policy(&self) -> MutexGuard<'_, HedgePolicy> {
+        self.hedge_policy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Awaits the read `sent`. If it fails or is much slower than other drives, reconstructs the data with `otherwise`,
     /// and returns whichever succeeds first.
-    pub(super) async fn quickest<R: Future<Output = Result<Bytes, ReadError>>>(
+    pub(super) async fn read_hedged<R: Future<Output = Result<Bytes, ReadError>>>(
         &self,
         (drive, blocks): (DriveId, u32),
         sent: impl Future<Output = Result<Bytes, ChunkFailure>>,
         otherwise: impl Fn(ChunkFailure) -> R,
     ) -> Result<Bytes, ReadError> {
-        let patience = self.paces().begin(drive, blocks);
-        if patience == Patience::Avoid
+        let patience = self.hedge_policy().begin(drive, blocks);
+        if patience == HedgeDelay::Avoid
             && let Ok(rebuilt) = otherwise(String::from("its drive has been slow").into()).await
         {
             return Ok(rebuilt);
         }
-        let timing = Timing { paces: &self.paces, drive, blocks, since: Instant::now() };
+        let timing = Timing { hedge_policy: &self.hedge_policy, drive, blocks, since: Instant::now() };
         tokio::pin!(sent);
         let waited = match patience {
-            Patience::For(nanos) => tokio::time::timeout(Duration::from_nanos(nanos), &mut sent).await.ok(),
-            Patience::Unknown | Patience::Avoid => Some(sent.as_mut().await),
+            HedgeDelay::For(nanos) => tokio::time::timeout(Duration::from_nanos(nanos), &mut sent).await.ok(),
+            HedgeDelay::Unknown | HedgeDelay::Avoid => Some(sent.as_mut().await),
         };
         let failure = match waited {
             Some(Ok(blocks)) => return Ok(blocks),
             Some(Err(failure)) => failure,
-            None if !self.paces().may_hedge(drive, blocks) => match sent.await {
+            None if !self.hedge_policy().may_hedge(drive, blocks) => match sent.await {
                 Ok(blocks) => return Ok(blocks),
                 Err(failure) => failure,
             },

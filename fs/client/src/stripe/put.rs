@@ -138,10 +138,10 @@ impl Stripes {
                 }
             }
             if until.is_none() && replies.iter().all(|stripe| stripe.receipts.len() >= geometry.write_quorum()) {
-                until = Some(Instant::now() + Duration::from_nanos(self.latecomers().patience(&missing)));
+                until = Some(Instant::now() + Duration::from_nanos(self.stragglers().timeout(&missing)));
             }
         }
-        self.latecomers().note(&group.drives, &missing);
+        self.stragglers().note(&group.drives, &missing);
         if !missing.is_empty() || replies.iter().any(|stripe| !stripe.failures.is_empty()) {
             // With a stale map, every stripe would miss the same chunk.
             self.cluster.suspect_map();
@@ -225,7 +225,7 @@ impl Stripes {
             Ok((ChunkReply::Put(receipt), _)) if sizes.len() == 1 => vec![Ok(receipt)],
             Ok((ChunkReply::PutBatch(results), _)) if results.len() == sizes.len() => results,
             Ok((ChunkReply::Error(error), _)) => return all_fail(error.into()),
-            Ok(_) => return all_fail(format!("{drive} answered a put with something else").into()),
+            Ok(_) => return all_fail(format!("unexpected reply to a chunk write from {drive}").into()),
             Err(error) => return all_fail(error.to_string().into()),
         };
         if results.iter().any(Result::is_ok) {

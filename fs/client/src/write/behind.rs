@@ -2,7 +2,7 @@
 //!
 //! Closing a small file in a delegated directory returns at once and queues the file. A few writer tasks each take as
 //! many queued files as fit into a stripe, so the faster files are closed, the more of them [share
-//! one](super::together). As on a local filesystem, the data is durable only after `fsync`. Other clients still see it,
+//! one](super::shared_stripe). As on a local filesystem, the data is durable only after `fsync`. Other clients still see it,
 //! because it is flushed before they get access to the file.
 //!
 //! An application that has moved on cannot be given an out-of-space error. So files are queued only while there is
@@ -24,14 +24,14 @@ use crate::file::File;
 use crate::filesystem::Filesystem;
 
 /// Less data is cheaper to store in the directory's operation log than in a stripe, however many files share that.
-pub(super) const LEAST_BYTES: u64 = 1 << 10;
+pub(super) const MIN_BYTES: u64 = 1 << 10;
 /// `close` waits for a file with more dirty data. An owner can thus exceed a quota by at most this much per queued
 /// file.
-const MOST_BYTES: u64 = 1 << 20;
-/// At most 1/`MOST_OF_DIRTY_LIMIT` of the dirty limit may be pending after `close`.
-const MOST_OF_DIRTY_LIMIT: u64 = 4;
+const MAX_BYTES: u64 = 1 << 20;
+/// At most 1/`DIRTY_LIMIT_DIVISOR` of the dirty limit may be pending after `close`.
+const DIRTY_LIMIT_DIVISOR: u64 = 4;
 /// Above half of that amount, `close` waits for it to drop, but no longer than this without progress.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of writer tasks, each with one stripe in flight.
 const WRITERS: usize = 8;
 /// Number of files that a writer flushes concurrently when they share no stripe.
@@ -39,12 +39,12 @@ const ALONE_AT_ONCE: usize = 16;
 /// A file with more dirty data justifies a stripe. Smaller files do once there are as many as one commit can hold.
 const ENOUGH_BYTES: u64 = limits::INLINE_MAX as u64;
 /// Small files wait no longer than this for others to share a stripe with.
-const GATHERED_FOR: Duration = Duration::from_millis(100);
+const BATCH_WINDOW: Duration = Duration::from_millis(100);
 /// How long `close` waits for its flush again after a write-back failed.
 const WAIT_AFTER_FAILURE: Duration = Duration::from_secs(30);
 
 /// A closed file, with its dirty byte count at the time.
-struct Closed {
+struct ClosedFile {
     file: Arc<File>,
     bytes: u64,
     since: Instant,
@@ -52,7 +52,7 @@ struct Closed {
 
 #[derive(Default)]
 struct Waiting {
-    files: VecDeque<Closed>,
+    files: VecDeque<ClosedFile>,
     /// The number of queued files that are large enough to justify a stripe.
     large: usize,
     /// Bytes of all queued files and of those being written.
@@ -67,7 +67,7 @@ impl Waiting {
         self.large > 0 || self.files.len() >= limits::FILES_PER_COMMIT
     }
 
-    fn pop(&mut self) -> Option<Closed> {
+    fn pop(&mut self) -> Option<ClosedFile> {
         let next = self.files.pop_front()?;
         self.large -= usize::from(next.bytes > ENOUGH_BYTES);
         Some(next)
@@ -76,14 +76,14 @@ impl Waiting {
 
 /// A batch of files, to be written into one stripe or concurrently.
 #[derive(Default)]
-struct Next {
+struct WriteGroup {
     files: Vec<Arc<File>>,
     bytes: u64,
 }
 
 /// What a writer does next.
 enum Task {
-    Write(Next),
+    Write(WriteGroup),
     /// Little is queued and more may come, so check again at this time.
     Gather(Instant),
     End,
@@ -91,13 +91,13 @@ enum Task {
 
 /// The queue of closed files that wait for write-back.
 #[derive(Default)]
-pub(crate) struct Followers {
+pub(crate) struct CloseQueue {
     waiting: Mutex<Waiting>,
     /// Signals that a batch has finished.
     news: watch::Sender<()>,
 }
 
-impl Followers {
+impl CloseQueue {
     fn lock(&self) -> MutexGuard<'_, Waiting> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -111,7 +111,7 @@ impl Followers {
     fn add(&self, file: Arc<File>) -> bool {
         let (bytes, since) = (file.lock().dirty.bytes(), Instant::now());
         let mut waiting = self.lock();
-        waiting.files.push_back(Closed { file, bytes, since });
+        waiting.files.push_back(ClosedFile { file, bytes, since });
         waiting.large += usize::from(bytes > ENOUGH_BYTES);
         waiting.bytes += bytes;
         let begins = waiting.writers == 0 || waiting.writers < WRITERS && waiting.has_enough();
@@ -121,11 +121,11 @@ impl Followers {
 
     /// A writer's next task after `last`. A batch has files of one shard, and fits into a stripe unless it is a single
     /// file.
-    fn next(&self, last: &Next, stripe_bytes: u64) -> Task {
+    fn next(&self, last: &WriteGroup, stripe_bytes: u64) -> Task {
         let mut waiting = self.lock();
         waiting.bytes -= last.bytes;
         self.news.send_replace(());
-        let due = waiting.files.front().map(|first| first.since + GATHERED_FOR);
+        let due = waiting.files.front().map(|first| first.since + BATCH_WINDOW);
         if let Some(due) = due.filter(|due| !waiting.has_enough() && !waiting.gathers && *due > Instant::now()) {
             waiting.gathers = true;
             return Task::Gather(due);
@@ -136,9 +136,9 @@ impl Followers {
             waiting.writers -= 1;
             return Task::End;
         };
-        let (shard, mut next) = (first.file.ino.shard(), Next { files: vec![first.file], bytes: first.bytes });
+        let (shard, mut next) = (first.file.ino.shard(), WriteGroup { files: vec![first.file], bytes: first.bytes });
         let mut others = Vec::new();
-        while next.bytes + LEAST_BYTES < stripe_bytes && next.files.len() < limits::FILES_PER_COMMIT {
+        while next.bytes + MIN_BYTES < stripe_bytes && next.files.len() < limits::FILES_PER_COMMIT {
             let Some(closed) = waiting.pop() else { break };
             let is_new = !next.files.iter().any(|one| Arc::ptr_eq(one, &closed.file));
             if closed.file.ino.shard() == shard && next.bytes + closed.bytes <= stripe_bytes && is_new {
@@ -165,33 +165,34 @@ impl Filesystem {
     /// Handles `close` of a written file. Calls [`Self::flush`] unless the file qualifies for write-back after close,
     /// which starts at [`Self::release`]. Reports an earlier write-back error, once.
     pub async fn close(&self, ino: InodeId) -> Result<(), ClientError> {
-        if !self.may_follow(ino) {
+        if !self.may_write_after_close(ino) {
             return self.flush(ino).await;
         }
         // Throttle an application that outruns the drives. Waiting for the queue costs less than flushing each file
         // alone.
-        let mut news = self.files.followers.news.subscribe();
-        while self.files.followers.bytes() > self.most_behind() / 2
-            && tokio::time::timeout(PATIENCE, news.changed()).await.is_ok()
+        let mut news = self.files.close_queue.news.subscribe();
+        while self.files.close_queue.bytes() > self.max_queued_bytes() / 2
+            && tokio::time::timeout(TIMEOUT, news.changed()).await.is_ok()
         {}
         let earlier = self.files.find(ino).and_then(|file| file.lock().error.take());
         earlier.map_or(Ok(()), Err)
     }
 
-    fn most_behind(&self) -> u64 {
-        (self.shards.cluster.options().dirty_limit_bytes / MOST_OF_DIRTY_LIMIT).min(limits::UNHEARD_BYTES)
+    fn max_queued_bytes(&self) -> u64 {
+        (self.shards.cluster.options().dirty_limit_bytes / DIRTY_LIMIT_DIVISOR).min(limits::UNHEARD_BYTES)
     }
 
     /// Whether a file's dirty data may be written back after `close`.
-    pub(crate) fn may_follow(&self, ino: InodeId) -> bool {
+    pub(crate) fn may_write_after_close(&self, ino: InodeId) -> bool {
         let Some(file) = self.files.find(ino) else { return false };
         let options = self.shards.cluster.options();
         let dirty = file.lock().dirty.bytes();
         // Smaller data goes into the operation log, which needs no wait.
         options.delegate
-            && (LEAST_BYTES..=MOST_BYTES).contains(&dirty)
-            && self.files.followers.bytes() + self.shards.leases.delegations.look(forebay_cache::Mirrors::unheard_bytes)
-                <= self.most_behind()
+            && (MIN_BYTES..=MAX_BYTES).contains(&dirty)
+            && self.files.close_queue.bytes()
+                + self.shards.leases.delegations.look(forebay_cache::DelegationCache::unacked_bytes)
+                <= self.max_queued_bytes()
             && self.files.dirty_bytes() <= options.dirty_limit_bytes
             && !self.files.has_failed_behind(WAIT_AFTER_FAILURE)
             && self.shards.leases.mode(ino) == Some(LeaseMode::Exclusive)
@@ -207,7 +208,7 @@ impl Filesystem {
     ) -> Option<tokio::sync::MutexGuard<'f, ()>> {
         // Committing an unprivileged write clears the set-id bits, which must not affect a mode that was set
         // afterwards.
-        let may = || self.may_follow(file.ino) && !(file.lock().touch.drop_privileges && set.mode.is_some());
+        let may = || self.may_write_after_close(file.ino) && !(file.lock().touch.drop_privileges && set.mode.is_some());
         if !may() {
             return None;
         }
@@ -216,38 +217,38 @@ impl Filesystem {
     }
 
     /// Queues a closed file for write-back.
-    pub(crate) fn let_follow(&self, file: Arc<File>) {
-        if self.files.followers.add(file) {
-            tokio::spawn(self.clone().write_followers());
+    pub(crate) fn queue_after_close(&self, file: Arc<File>) {
+        if self.files.close_queue.add(file) {
+            tokio::spawn(self.clone().drain_close_queue());
         }
     }
 
-    async fn write_followers(self) {
+    async fn drain_close_queue(self) {
         let this = &self;
-        let mut next = Next::default();
+        let mut next = WriteGroup::default();
         loop {
             let chunks = this.shards.cluster.known_map().map_or(1, |map| u64::from(map.geometry.data));
-            next = match this.files.followers.next(&next, chunks * limits::CHUNK_MAX_BYTES as u64) {
+            next = match this.files.close_queue.next(&next, chunks * limits::CHUNK_MAX_BYTES as u64) {
                 Task::Write(next) => next,
                 Task::Gather(until) => {
                     // No event signals that no more files will be closed, so wait on a timer. Another writer starts
                     // once enough are queued, and a caller that needs one of them sooner flushes it itself.
                     tokio::time::sleep_until(until).await;
-                    this.files.followers.gathered();
-                    next = Next::default();
+                    this.files.close_queue.gathered();
+                    next = WriteGroup::default();
                     continue;
                 }
                 Task::End => return,
             };
             if next.files.len() > 1
-                && let Err(error) = this.write_together(&next.files).await
+                && let Err(error) = this.write_into_shared_stripe(&next.files).await
             {
-                tracing::debug!(files = next.files.len(), %error, "they do not share a stripe");
+                tracing::debug!(files = next.files.len(), %error, "cannot write the files into a shared stripe");
             }
             // Flush the files that are still dirty one by one.
             let alone = |file: Arc<File>| async move {
                 if let Err(error) = this.flush_file(&file).await {
-                    this.not_written_behind(&file, error);
+                    this.handle_write_back_failure(&file, error);
                 }
                 this.files.forget(file.ino);
             };
@@ -257,13 +258,13 @@ impl Filesystem {
 
     /// Handles a failed write-back. The data stays dirty for the timer to retry, and the next close or sync reports the
     /// error.
-    fn not_written_behind(&self, file: &File, error: ClientError) {
+    fn handle_write_back_failure(&self, file: &File, error: ClientError) {
         let ino = file.ino;
         if matches!(error, ClientError::Posix(Errno::NoEntry)) {
             // The file was removed before the kernel reported its last close.
-            tracing::debug!(%ino, "a file that was closed is gone");
+            tracing::debug!(%ino, "a closed file was removed before its write-back");
         } else {
-            tracing::warn!(%ino, %error, "a file that was closed is not written back yet");
+            tracing::warn!(%ino, %error, "write-back of a closed file is still pending");
             self.files.note_failure_behind();
         }
         file.lock().error = Some(error);

@@ -30,15 +30,15 @@ impl Filesystem {
     ) -> Result<(), ClientError> {
         check_end(offset, data.len())?;
         let file = self.files.get(ino);
-        let dirty = self.take_in(&mut file.lock(), offset, data);
-        if self.is_too_much(dirty) {
+        let dirty = self.buffer_data(&mut file.lock(), offset, data);
+        if self.must_throttle(dirty) {
             return self.flush_until(file, let_go).await;
         }
         if self.shards.leases.mode(ino) != Some(LeaseMode::Exclusive) {
             self.flush_behind(file);
             return Ok(());
         }
-        self.flush_where_much(&file, dirty).await
+        self.flush_if_over_limit(&file, dirty).await
     }
 
     /// Flushes a file, waiting at most until `let_go` completes. A later failure is stored for the next caller.

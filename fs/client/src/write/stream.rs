@@ -14,7 +14,7 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::abreast::task_result;
+use super::run_bounded::task_result;
 use super::stripes::BATCHES_AT_ONCE;
 use super::{FLUSH_AT_BYTES, Written};
 use crate::ClientError;
@@ -102,20 +102,20 @@ impl Filesystem {
                 None => (u64::MAX, None),
             }
         };
-        let taken = self.take_dirty(file, end);
+        let flush_batch = self.take_dirty(file, end);
         {
             let mut state = file.lock();
             // Still there only if nothing was taken: its data was truncated away.
             state.take_prewritten();
             // The stream's own tail follows in order, so the timer need not flush it in partial batches.
-            if taken.is_some() && state.dirty.end().checked_sub(end) == Some(state.dirty.bytes()) {
+            if flush_batch.is_some() && state.dirty.end().checked_sub(end) == Some(state.dirty.bytes()) {
                 state.dirty_since = state.dirty_since.map(|_| Instant::now());
             }
         }
         let next = Prewritten { batches: Vec::new(), end, class };
         let flush = async {
-            match taken {
-                Some(taken) => self.flush_taken(file, taken).await,
+            match flush_batch {
+                Some(flush_batch) => self.flush_taken(file, flush_batch).await,
                 None => Ok(()),
             }
         };
@@ -165,13 +165,13 @@ impl Filesystem {
                 in_flight.spawn(self.clone().prewrite_batch(file.ino, class, data, stripe_bytes));
             }
             drop(started.take());
-            let has_room = left > 0 && in_flight.len() < BATCHES_AT_ONCE;
+            let has_lease_capacity = left > 0 && in_flight.len() < BATCHES_AT_ONCE;
             tokio::select! {
                 ended = in_flight.join_next() => match ended {
                     Some(ended) => done.batches.push(task_result(ended).await?),
                     None => return Ok(done),
                 },
-                () = file.dirtied.notified(), if has_room => {}
+                () = file.dirtied.notified(), if has_lease_capacity => {}
             }
         }
     }

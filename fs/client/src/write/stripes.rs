@@ -1,16 +1,16 @@
 //! Stores packed file data: small amounts inline, the rest in stripes on the drives.
 
-use forebay_cache::{Laid, Packed, Run, join, lay_out, lay_out_pieces};
+use forebay_cache::{BuiltStripe, Packed, Run, build_stripe, build_stripe_pieces, join};
 use forebay_direct::BufferPool;
 use forebay_erasure::LayoutError;
 use forebay_types::{ByteRange, Codec, Errno, Extent, Geometry, InodeId, LifetimeClass, Location, StripeId, limits};
 use forebay_wire::chunk::{CHUNKS_PER_BATCH, Receipt};
 
-use super::abreast::abreast;
+use super::run_bounded::run_bounded;
 use crate::ClientError;
-use crate::cluster::Attempts;
+use crate::cluster::RetryBudget;
 use crate::filesystem::Filesystem;
-use crate::pool::Unnamed;
+use crate::pool::UncommittedStripe;
 
 /// Batches of one file in flight at once: 32 stripes.
 pub(super) const BATCHES_AT_ONCE: usize = 8;
@@ -23,7 +23,7 @@ pub struct Written {
     pub(crate) extents: Vec<Extent>,
     /// Receipts that prove the stripes durable.
     pub(crate) receipts: Vec<Receipt>,
-    pub(crate) stripes: Vec<Unnamed>,
+    pub(crate) stripes: Vec<UncommittedStripe>,
 }
 
 impl Written {
@@ -67,7 +67,7 @@ fn jobs(parts: Vec<Packed>) -> Vec<Job> {
 /// The retry budget for the data of one stripe.
 #[derive(Clone, Copy)]
 struct Retries {
-    attempts: Attempts,
+    attempts: RetryBudget,
     /// Stripes that found full drives.
     full: u32,
 }
@@ -84,11 +84,11 @@ impl Filesystem {
             let this = self.clone();
             async move { this.write_job(ino, class, job).await }
         };
-        Ok(abreast(jobs(parts), BATCHES_AT_ONCE, write).await?.into_iter().flatten().collect())
+        Ok(run_bounded(jobs(parts), BATCHES_AT_ONCE, write).await?.into_iter().flatten().collect())
     }
 
     async fn write_job(&self, ino: InodeId, class: LifetimeClass, job: Job) -> Result<Vec<Written>, ClientError> {
-        let retries = Retries { attempts: Attempts::new(self.shards.cluster.options().timeout), full: 0 };
+        let retries = Retries { attempts: RetryBudget::new(self.shards.cluster.options().timeout), full: 0 };
         match job {
             Job::Single(Packed::Inline(runs)) => {
                 let extents = runs.into_iter().flat_map(inline_extents).collect();
@@ -114,13 +114,13 @@ impl Filesystem {
         for ((id, geometry, stripe), runs) in ids.into_iter().zip(&mut stripes) {
             let (now, later) = split(runs, usize::from(geometry.data) * limits::CHUNK_MAX_BYTES);
             let (data, extents) =
-                lay_out_pieces(id, geometry, std::slice::from_ref(&now), codec).map_err(bad_layout)?;
+                build_stripe_pieces(id, geometry, std::slice::from_ref(&now), codec).map_err(bad_layout)?;
             batch.push((id, data));
             sent.push((stripe, extents, now, later));
         }
         let send = async {
             let slot = async { Ok(self.stripes.batch_slots.acquire().await) };
-            let _slot = retries.attempts.within("the drives do not finish earlier writes", slot).await?;
+            let _slot = retries.attempts.within("earlier writes to the drives have not completed", slot).await?;
             Ok::<_, ClientError>(self.stripes.write_batch(batch).await)
         };
         let (results, ()) = tokio::join!(send, self.pool.allocate_ahead(&self.shards, ino.shard(), class));
@@ -169,7 +169,7 @@ impl Filesystem {
             let (id, geometry, stripe) = self.pool.take(&self.shards, ino.shard(), class).await?;
             let (now, later) = split(rest, usize::from(geometry.data) * limits::CHUNK_MAX_BYTES);
             let (data, extents) =
-                lay_out_pieces(id, geometry, std::slice::from_ref(&now), codec).map_err(bad_layout)?;
+                build_stripe_pieces(id, geometry, std::slice::from_ref(&now), codec).map_err(bad_layout)?;
             match self.stripes.write_pieces(id, data).await {
                 Ok(receipts) => {
                     done.extents.extend(extents.into_iter().flatten());
@@ -226,18 +226,18 @@ fn split(runs: Vec<Run>, bytes: usize) -> (Vec<Run>, Vec<Run>) {
     (now, later)
 }
 
-/// [`lay_out`] for data that is known to fit into the stripe.
-pub(super) fn laid_out(
+/// [`build_stripe`] for data that is known to fit into the stripe.
+pub(super) fn build_fitting_stripe(
     stripe: StripeId,
     geometry: Geometry,
     files: &[Vec<Run>],
     codec: Option<Codec>,
-) -> Result<Laid, ClientError> {
-    lay_out(stripe, geometry, files, codec).map_err(bad_layout)
+) -> Result<BuiltStripe, ClientError> {
+    build_stripe(stripe, geometry, files, codec).map_err(bad_layout)
 }
 
 fn bad_layout(error: LayoutError) -> ClientError {
-    tracing::error!(%error, "a stripe cannot be laid out");
+    tracing::error!(%error, "cannot build a stripe");
     ClientError::Posix(Errno::Io)
 }
 

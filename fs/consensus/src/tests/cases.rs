@@ -17,7 +17,7 @@ fn the_preferred_host_leads_at_once() {
     let mut world = World::new(5, 0, 1);
     world.ticks(6);
     assert_eq!(world.leader(), Some(HostId(1)));
-    assert_eq!(world.group(HostId(1)).standing().last, FIRST.index + 1, "its own empty entry");
+    assert_eq!(world.group(HostId(1)).raft_status().last, FIRST.index + 1, "its own empty entry");
 }
 
 #[test]
@@ -43,14 +43,14 @@ fn partitioned_leader_stops_confirming_and_steps_down() {
     world.cut_off = BTreeSet::from([HostId(1)]);
     world.until("the others elect", |world| world.leader().is_some_and(|leader| leader != HostId(1)));
     world.ticks(45);
-    assert!(!world.group(HostId(1)).standing().leads);
+    assert!(!world.group(HostId(1)).raft_status().leads);
     world.settle();
 }
 
 /// Sends `voter` a vote request from `candidate`, as in a leadership transfer, and returns whether the vote is granted.
 /// Asserts that no reply is sent before the vote is stored.
 fn ask_vote(world: &mut World, candidate: HostId, voter: HostId, term: u64) -> Option<bool> {
-    let last = world.group(candidate).standing().last;
+    let last = world.group(candidate).raft_status().last;
     let (commit, commit_term) = (last, FIRST.term + 1);
     let body = RaftBody::Vote { pre: false, index: last, log_term: commit_term, commit, commit_term, transfer: true };
     let replica = world.replicas.get_mut(&voter).unwrap();
@@ -60,7 +60,7 @@ fn ask_vote(world: &mut World, candidate: HostId, voter: HostId, term: u64) -> O
         let (mut batch, mut out) = (Batch::default(), Outcome::default());
         let flush = replica.group.collect(&mut batch, &mut out);
         let is_vote = |message: &RaftMessage| matches!(message.body, RaftBody::VoteReply { pre: false, .. });
-        assert!(!out.messages.iter().any(is_vote), "a vote is given before it is kept");
+        assert!(!out.messages.iter().any(is_vote), "a vote was sent before it was durable");
         let durability = if flush { Durability::Flushed } else { Durability::Buffered };
         replica.kv.write(batch, durability).unwrap();
         replica.group.persisted(&mut out);
@@ -76,7 +76,7 @@ fn ask_vote(world: &mut World, candidate: HostId, voter: HostId, term: u64) -> O
 fn vote_survives_a_crash() {
     let mut world = World::new(3, 0, 8);
     world.ticks(6);
-    let term = world.group(HostId(2)).standing().term + 1;
+    let term = world.group(HostId(2)).raft_status().term + 1;
     assert_eq!(ask_vote(&mut world, HostId(3), HostId(2), term), Some(true));
     assert_eq!(ask_vote(&mut world, HostId(1), HostId(2), term), Some(false), "one vote a term");
     // Lose all unflushed writes.
@@ -116,7 +116,7 @@ fn handed_over_to_the_dead(seed: u64) -> (World, u64) {
     let mut world = World::new(3, 0, seed);
     world.ticks(6);
     world.kill(HostId(3));
-    let term = world.group(HostId(1)).standing().term;
+    let term = world.group(HostId(1)).raft_status().term;
     world.hand_over(HostId(1), HostId(3));
     (world, term)
 }
@@ -127,7 +127,7 @@ fn leader_is_reelected_early_after_failed_transfer() {
     let (mut world, term) = handed_over_to_the_dead(15);
     world.ticks(ELECTION_TICKS / 2 + 2);
     assert_eq!(world.leader(), Some(HostId(1)));
-    assert!(world.group(HostId(1)).standing().term > term, "it leads in the term that it has given up");
+    assert!(world.group(HostId(1)).raft_status().term > term, "it leads in the term that it has given up");
     world.settle();
 }
 
@@ -135,7 +135,8 @@ fn leader_is_reelected_early_after_failed_transfer() {
 #[test]
 fn failed_leadership_transfer_starts_a_new_term() {
     let (mut world, term) = handed_over_to_the_dead(14);
-    let later = |world: &World| world.leader().is_some_and(|host| world.replicas[&host].group.standing().term > term);
+    let later =
+        |world: &World| world.leader().is_some_and(|host| world.replicas[&host].group.raft_status().term > term);
     world.until("a leader of a later term", later);
     world.settle();
 }
@@ -179,7 +180,7 @@ fn returns_after_long(removed: bool) -> World {
     world.ticks(6);
     world.cut_off = BTreeSet::from([HostId(4)]);
     world.ticks(100);
-    let term = world.group(HostId(1)).standing().term;
+    let term = world.group(HostId(1)).raft_status().term;
     if removed {
         world.group(HostId(1)).change_members(MembersChange::Remove(HostId(4))).unwrap();
         world.work(HostId(1));
@@ -191,8 +192,8 @@ fn returns_after_long(removed: bool) -> World {
     world.cut_off.clear();
     for _ in 0..200 {
         world.tick();
-        assert_eq!(world.leader(), Some(HostId(1)), "nobody is disturbed");
-        assert_eq!(world.group(HostId(1)).standing().term, term);
+        assert_eq!(world.leader(), Some(HostId(1)), "the group is not disrupted");
+        assert_eq!(world.group(HostId(1)).raft_status().term, term);
     }
     world
 }
@@ -206,7 +207,7 @@ fn returning_host_does_not_disrupt_the_leader() {
 #[test]
 fn removed_host_does_not_disrupt_and_is_erased() {
     let mut world = returns_after_long(true);
-    assert!(world.replicas[&HostId(4)].applied.is_empty(), "nobody told it");
+    assert!(world.replicas[&HostId(4)].applied.is_empty(), "it was not notified");
     // Host 4 still considers itself a voter, but must get no votes even while the group has no leader.
     world.kill(HostId(1));
     world.until("another leader", |world| world.leader().is_some());
@@ -245,16 +246,16 @@ fn up_to_date_replica_acknowledges_a_snapshot_request() {
     world.ticks(6);
     world.propose(HostId(1)).unwrap();
     world.ticks(2);
-    let standing = world.group(HostId(1)).standing();
-    let body = RaftBody::FetchState { index: standing.last, log_term: standing.term };
-    let (shard, term) = (ShardId(3), standing.term);
+    let raft_status = world.group(HostId(1)).raft_status();
+    let body = RaftBody::FetchState { index: raft_status.last, log_term: raft_status.term };
+    let (shard, term) = (ShardId(3), raft_status.term);
     let told = RaftMessage { shard, from: HostId(1), to: HostId(2), term, body };
     assert!(!world.group(HostId(2)).step(told), "nothing to fetch");
     let (mut batch, mut out) = (Batch::default(), Outcome::default());
     world.group(HostId(2)).collect(&mut batch, &mut out);
     world.group(HostId(2)).persisted(&mut out);
     let says = |message: &RaftMessage| match message.body {
-        RaftBody::AppendReply { index, reject, .. } => index == standing.last && !reject,
+        RaftBody::AppendReply { index, reject, .. } => index == raft_status.last && !reject,
         _ => false,
     };
     assert!(out.messages.iter().any(says), "{:?}", out.messages);
@@ -271,7 +272,7 @@ fn hosts_come_and_go_one_at_a_time() {
             continue;
         };
         let group = world.group(leader);
-        let members = group.standing().members;
+        let members = group.raft_status().members;
         if members == (Members { voters: wanted.clone(), learners: Vec::new() }) {
             break;
         }
@@ -284,7 +285,7 @@ fn hosts_come_and_go_one_at_a_time() {
         world.ticks(1);
     }
     let leader = world.leader().expect("a leader");
-    assert_eq!(BTreeSet::from_iter(world.group(leader).standing().members.voters), BTreeSet::from_iter(wanted));
+    assert_eq!(BTreeSet::from_iter(world.group(leader).raft_status().members.voters), BTreeSet::from_iter(wanted));
     world.settle();
 }
 
@@ -294,16 +295,16 @@ fn erased_replica_ignores_a_stale_heartbeat() {
     let (kv, shard, me) = (std::sync::Arc::new(forebay_env::MemoryKv::new()), ShardId(0), HostId(4));
     let open = |at, voters| {
         let members = Members { voters, learners: Vec::new() };
-        crate::Group::open(kv.clone(), shard, me, at, &members, false).expect("the store works")
+        crate::Group::open(kv.clone(), shard, me, at, &members, false).expect("store failed")
     };
     kv.write(crate::Group::<std::sync::Arc<forebay_env::MemoryKv>>::first_batch(shard), Durability::Flushed).unwrap();
     let mut batch = Batch::default();
-    assert!(open(FIRST, hosts(&[4, 7])).forget(&mut batch, 9, 1_111).expect("the store works"));
+    assert!(open(FIRST, hosts(&[4, 7])).forget(&mut batch, 9, 1_111).expect("store failed"));
     kv.write(batch, Durability::Flushed).unwrap();
     let mut group = open(forebay_types::LogPosition::default(), Vec::new());
     let body = RaftBody::Heartbeat { commit: 957, context: bytes::Bytes::new() };
     assert!(!group.step(RaftMessage { shard, from: HostId(7), to: me, term: 9, body }));
-    assert_eq!(group.standing().leader, None);
+    assert_eq!(group.raft_status().leader, None);
 }
 
 /// The `raft` crate keeps members in a set. Storing them in that order would make the replicas' states differ.
@@ -336,17 +337,17 @@ fn storm(seed: u64, count: u32, kept: u64) {
     for round in 0..300 {
         world.tick();
         if let Some(leader) = world.leader() {
-            for _ in 0..world.dice.roll(4) {
+            for _ in 0..world.rng.roll(4) {
                 world.propose(leader);
             }
-            if world.dice.roll(60) == 0 {
-                let to = HostId(1 + world.dice.roll(count));
+            if world.rng.roll(60) == 0 {
+                let to = HostId(1 + world.rng.roll(count));
                 world.hand_over(leader, to);
             }
         }
         if round % 50 == 0 {
-            let host = HostId(1 + world.dice.roll(count));
-            world.cut_off = if world.dice.roll(2) == 0 { BTreeSet::from([host]) } else { BTreeSet::new() };
+            let host = HostId(1 + world.rng.roll(count));
+            world.cut_off = if world.rng.roll(2) == 0 { BTreeSet::from([host]) } else { BTreeSet::new() };
         }
     }
     world.settle();
@@ -361,17 +362,17 @@ fn members_storm(seed: u64, erase: bool) {
         world.tick();
         let Some(leader) = world.leader() else { continue };
         world.propose(leader);
-        if world.dice.roll(10) == 0 {
+        if world.rng.roll(10) == 0 {
             world.note_strangers();
         }
-        if world.dice.roll(10) == 0 && erase {
+        if world.rng.roll(10) == 0 && erase {
             world.erase_stranger();
         }
         let Some(leader) = world.leader() else { continue };
-        if world.dice.roll(15) == 0 {
-            let host = HostId(1 + world.dice.roll(5));
-            let members = world.group(leader).standing().members;
-            let change = match world.dice.roll(3) {
+        if world.rng.roll(15) == 0 {
+            let host = HostId(1 + world.rng.roll(5));
+            let members = world.group(leader).raft_status().members;
+            let change = match world.rng.roll(3) {
                 0 if !members.voters.contains(&host) => MembersChange::AddLearner(host),
                 1 if members.learners.contains(&host) && world.group(leader).caught_up(host) => {
                     MembersChange::AddVoter(host)

@@ -13,9 +13,9 @@ use crate::{CommittedData, ELECTION_TICKS, FIRST, Group, Outcome, decode_members
 const SHARD: ShardId = ShardId(3);
 
 /// A small seeded random number generator that chooses the next event.
-pub struct Dice(pub u64);
+pub struct Rng(pub u64);
 
-impl Dice {
+impl Rng {
     pub fn roll(&mut self, sides: u32) -> u32 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         ((self.0 >> 33) % u64::from(sides.max(1))) as u32
@@ -36,7 +36,7 @@ pub struct Replica {
 
 pub struct World {
     pub replicas: BTreeMap<HostId, Replica>,
-    pub dice: Dice,
+    pub rng: Rng,
     pub now: u64,
     /// One in this many messages is lost, and as many are duplicated. 0 disables network faults.
     pub trouble: u32,
@@ -93,7 +93,7 @@ impl World {
         });
         Self {
             replicas: replicas.collect(),
-            dice: Dice(seed),
+            rng: Rng(seed),
             now: 0,
             trouble: 0,
             crashes: 0,
@@ -107,9 +107,9 @@ impl World {
     }
 
     pub fn leader(&self) -> Option<HostId> {
-        let leads = |replica: &Replica| replica.alive && replica.group.standing().ready;
+        let leads = |replica: &Replica| replica.alive && replica.group.raft_status().ready;
         let all = self.replicas.iter().filter(|(_, replica)| leads(replica));
-        all.max_by_key(|(_, replica)| replica.group.standing().term).map(|(host, _)| *host)
+        all.max_by_key(|(_, replica)| replica.group.raft_status().term).map(|(host, _)| *host)
     }
 
     pub fn group(&mut self, host: HostId) -> &mut Group<Arc<MemoryKv>> {
@@ -135,7 +135,7 @@ impl World {
     /// Kills a replica. A random number of its unflushed writes survive.
     pub fn kill(&mut self, host: HostId) {
         let replica = self.replicas.get_mut(&host).unwrap();
-        let keep = self.dice.roll(replica.kv.unflushed() as u32 + 1);
+        let keep = self.rng.roll(replica.kv.unflushed() as u32 + 1);
         replica.kv.crash(keep as usize);
         replica.alive = false;
     }
@@ -148,7 +148,7 @@ impl World {
     /// Records a removal notice for each host that is not a member in the leader's applied state.
     pub fn note_strangers(&mut self) {
         let Some(leader) = self.leader() else { return };
-        let term = self.group(leader).standing().term;
+        let term = self.group(leader).raft_status().term;
         let Replica { at, members, .. } = &self.replicas[&leader];
         let member = |host: &HostId| members.voters.contains(host) || members.learners.contains(host);
         let strangers = self.replicas.keys().copied().filter(|host| !member(host));
@@ -160,7 +160,7 @@ impl World {
         if self.strangers.is_empty() {
             return false;
         }
-        let at = self.dice.roll(self.strangers.len() as u32) as usize;
+        let at = self.rng.roll(self.strangers.len() as u32) as usize;
         let (host, term, applied) = self.strangers.swap_remove(at);
         let replica = &self.replicas[&host];
         let kv = replica.kv.clone();
@@ -188,27 +188,27 @@ impl World {
         self.now += 1;
         for host in self.replicas.keys().copied().collect::<Vec<_>>() {
             // Clocks may run slow, but never fast.
-            let late = self.trouble > 0 && self.dice.roll(10) == 0;
+            let late = self.trouble > 0 && self.rng.roll(10) == 0;
             if !self.replicas[&host].alive || late {
                 continue;
             }
-            let (now, dice) = (self.now, &mut self.dice);
+            let (now, rng) = (self.now, &mut self.rng);
             let group = &mut self.replicas.get_mut(&host).unwrap().group;
-            group.tick(&mut |sides| dice.roll(sides));
+            group.tick(&mut |sides| rng.roll(sides));
             if now.is_multiple_of(2) {
                 group.confirm(now);
             }
             self.work(host);
         }
-        let rounds = if self.trouble == 0 { usize::MAX } else { self.dice.roll(60) as usize };
+        let rounds = if self.trouble == 0 { usize::MAX } else { self.rng.roll(60) as usize };
         for _ in 0..rounds {
             if self.flying.is_empty() {
                 break;
             }
             self.deliver();
         }
-        if self.crashes > 0 && self.dice.roll(self.crashes) == 0 {
-            let host = HostId(1 + self.dice.roll(self.replicas.len() as u32));
+        if self.crashes > 0 && self.rng.roll(self.crashes) == 0 {
+            let host = HostId(1 + self.rng.roll(self.replicas.len() as u32));
             if self.replicas[&host].alive { self.kill(host) } else { self.restart(host) }
         }
         self.check();
@@ -232,19 +232,19 @@ impl World {
                 replica.alive,
                 replica.at,
                 replica.members,
-                replica.group.standing()
+                replica.group.raft_status()
             );
         }
         panic!("never: {what}");
     }
 
     fn deliver(&mut self) {
-        let at = if self.trouble == 0 { 0 } else { self.dice.roll(self.flying.len() as u32) as usize };
+        let at = if self.trouble == 0 { 0 } else { self.rng.roll(self.flying.len() as u32) as usize };
         let message = self.flying.remove(at);
         let (from, to) = (message.from, message.to);
         let apart = self.cut_off.contains(&from) != self.cut_off.contains(&to);
-        let lost = self.trouble > 0 && self.dice.roll(self.trouble) == 0;
-        if self.trouble > 0 && self.dice.roll(self.trouble) == 0 {
+        let lost = self.trouble > 0 && self.rng.roll(self.trouble) == 0;
+        if self.trouble > 0 && self.rng.roll(self.trouble) == 0 {
             self.flying.push(message.clone());
         }
         if apart || lost || !self.replicas.get(&to).is_some_and(|replica| replica.alive) {
@@ -262,8 +262,8 @@ impl World {
     /// Performs a pending snapshot fetch, which may fail at random.
     fn fetch(&mut self, host: HostId) {
         let Some(from) = self.replicas.get_mut(&host).unwrap().fetch.take() else { return };
-        if self.trouble > 0 && self.dice.roll(3) == 0 {
-            let (shard, term) = (SHARD, self.replicas[&host].group.standing().term);
+        if self.trouble > 0 && self.rng.roll(3) == 0 {
+            let (shard, term) = (SHARD, self.replicas[&host].group.raft_status().term);
             self.flying.push(RaftMessage { shard, from: host, to: from, term, body: RaftBody::StateFailed });
             return;
         }
@@ -303,7 +303,7 @@ impl World {
             for committed in std::mem::take(&mut out.committed) {
                 apply(replica, &mut self.history, committed.at, committed.data);
             }
-            let term = replica.group.standing().term;
+            let term = replica.group.raft_status().term;
             if let Some(moment) = out.confirmed.iter().max() {
                 replica.confirmed = Some((term, *moment));
             }
@@ -318,13 +318,13 @@ impl World {
     fn check(&self) {
         for (host, replica) in &self.replicas {
             let Some((term, moment)) = replica.confirmed.filter(|_| replica.alive) else { continue };
-            let standing = replica.group.standing();
-            let leads = standing.leads && standing.term == term;
+            let raft_status = replica.group.raft_status();
+            let leads = raft_status.leads && raft_status.term == term;
             if !leads || self.now >= moment + u64::from(ELECTION_TICKS) - 1 {
                 continue;
             }
             for (other, theirs) in &self.replicas {
-                let rival = theirs.group.standing();
+                let rival = theirs.group.raft_status();
                 assert!(
                     !(theirs.alive && rival.leads && rival.term > term),
                     "{other} leads in term {} while {host} is confirmed in {term}",
@@ -346,7 +346,7 @@ impl World {
         self.until("a leader", |world| world.leader().is_some());
         let leader = self.leader().unwrap();
         self.propose(leader);
-        self.until("everybody has everything", |world| {
+        self.until("all replicas have all entries", |world| {
             let Some(leader) = world.leader() else { return false };
             let (at, members) = (world.replicas[&leader].at, &world.replicas[&leader].members);
             let all = members.voters.iter().chain(&members.learners);

@@ -403,7 +403,7 @@ fn shaping(opcode: Opcode, r: &mut Reader) -> Result<Operation, Wrong> {
 
 fn ioctl(r: &mut Reader) -> Result<Operation, Wrong> {
     let (handle, flags, command, argument) = (handle(r)?, r.u32("flags")?, r.u32("command")?, r.u64("argument")?);
-    let (input_bytes, output_bytes) = (r.u32("size")?, r.u32("size of the answer")?);
+    let (input_bytes, output_bytes) = (r.u32("size")?, r.u32("reply size")?);
     let input = r.take(input_bytes as usize, "input")?;
     Ok(Operation::Ioctl(IoctlRequest { handle, flags, command, argument, input, output_bytes }))
 }

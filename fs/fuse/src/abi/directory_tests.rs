@@ -42,7 +42,7 @@ fn attributes_come_before_the_name() {
         btime: time,
     };
     let life = Duration::ZERO;
-    let entry = Entry { node: NodeId(7), generation: 0, name_life: life, attr_life: life, attr };
+    let entry = Entry { node: NodeId(7), generation: 0, entry_timeout: life, attr_timeout: life, attr };
     let mut listing = Listing::new(170);
     assert!(listing.add_plus(&entry, 1, b"name"));
     assert!(!listing.add_plus(&entry, 2, b""));

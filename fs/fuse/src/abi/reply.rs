@@ -45,14 +45,14 @@ pub struct Attr {
 /// A directory entry that was looked up or created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// The inode. `NodeId(0)` is a negative entry, cached for `name_life`.
+    /// The inode. `NodeId(0)` is a negative entry, cached for `entry_timeout`.
     pub node: NodeId,
     /// Distinguishes inodes that reuse a number.
     pub generation: u64,
     /// How long the kernel may cache the dentry (FUSE's entry timeout).
-    pub name_life: Duration,
+    pub entry_timeout: Duration,
     /// How long the kernel may cache the attributes (FUSE's attribute timeout).
-    pub attr_life: Duration,
+    pub attr_timeout: Duration,
     /// The attributes.
     pub attr: Attr,
 }
@@ -61,7 +61,13 @@ impl Entry {
     /// A negative entry that the kernel may cache for `life`.
     #[must_use]
     pub fn missing(life: Duration) -> Self {
-        Self { node: NodeId(0), generation: 0, name_life: life, attr_life: Duration::ZERO, attr: Attr::default() }
+        Self {
+            node: NodeId(0),
+            generation: 0,
+            entry_timeout: life,
+            attr_timeout: Duration::ZERO,
+            attr: Attr::default(),
+        }
     }
 }
 
@@ -289,8 +295,8 @@ fn put_attr(out: &mut Vec<u8>, attr: &Attr) {
 /// `fuse_entry_out`, 128 bytes.
 pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     out.u64(entry.node.0).u64(entry.generation);
-    out.u64(entry.name_life.as_secs()).u64(entry.attr_life.as_secs());
-    out.u32(entry.name_life.subsec_nanos()).u32(entry.attr_life.subsec_nanos());
+    out.u64(entry.entry_timeout.as_secs()).u64(entry.attr_timeout.as_secs());
+    out.u32(entry.entry_timeout.subsec_nanos()).u32(entry.attr_timeout.subsec_nanos());
     put_attr(out, &entry.attr);
 }
 

@@ -39,7 +39,7 @@ fn body(reply: Reply) -> Vec<u8> {
 #[test]
 fn replies_have_kernel_sizes() {
     let life = Duration::from_millis(1500);
-    let entry = Entry { node: NodeId(1025), generation: 2, name_life: life, attr_life: life, attr: attr() };
+    let entry = Entry { node: NodeId(1025), generation: 2, entry_timeout: life, attr_timeout: life, attr: attr() };
     let opened = Opened { handle: Handle(3), flags: 0, backing: 0 };
     let init = InitReply {
         minor: 41,
@@ -79,8 +79,8 @@ fn fields_are_at_kernel_offsets() {
     let entry = body(Reply::Entry(Entry {
         node: NodeId(1025),
         generation: 2,
-        name_life: life,
-        attr_life: Duration::from_secs(9),
+        entry_timeout: life,
+        attr_timeout: Duration::from_secs(9),
         attr: attr(),
     }));
     assert_eq!([0, 8, 16, 24].map(|at| u64_at(&entry, at)), [1025, 2, 1, 9]);

@@ -12,7 +12,7 @@ use super::caller;
 
 /// Polling interval for a call that has not returned, since nothing signals that it has blocked. This is the resolution
 /// of the runtime's timer.
-const LOOK_AGAIN: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A system call running on a thread that serves no requests. It continues if this is dropped.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl Blocking {
 
     async fn wait_briefly(&mut self) {
         if self.outcome.is_none() {
-            let ended = tokio::time::timeout(LOOK_AGAIN, &mut self.task).await.ok();
+            let ended = tokio::time::timeout(POLL_INTERVAL, &mut self.task).await.ok();
             (self.outcome, self.turn) = (ended.map(|ended| ended.unwrap_or(Err(Errno::ENODEV))), None);
         }
     }

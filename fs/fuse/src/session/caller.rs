@@ -23,7 +23,7 @@ pub(super) enum Urgency {
 }
 
 /// Termination signals, which a user or batch system sends to end a process, with or without a handler.
-const ASKS_TO_END: [i32; 4] = [nix::libc::SIGHUP, nix::libc::SIGINT, nix::libc::SIGQUIT, nix::libc::SIGTERM];
+const TERMINATION_SIGNALS: [i32; 4] = [nix::libc::SIGHUP, nix::libc::SIGINT, nix::libc::SIGQUIT, nix::libc::SIGTERM];
 /// Signals whose default action does not terminate the process.
 const HARMLESS: [i32; 8] = [
     nix::libc::SIGCHLD,
@@ -72,7 +72,7 @@ impl Signals {
     fn urgency(self) -> Urgency {
         let taken = self.pending & !self.blocked & !self.ignored;
         let deadly = taken & !self.caught & !set(&HARMLESS);
-        match (deadly, taken & set(&ASKS_TO_END)) {
+        match (deadly, taken & set(&TERMINATION_SIGNALS)) {
             (0, 0) => Urgency::Later,
             (0, _) => Urgency::Soon,
             _ => Urgency::Now,

@@ -24,7 +24,7 @@ fn deadly_signals_are_urgent() {
 
 #[test]
 fn handled_termination_signal_is_less_urgent() {
-    for asks in ASKS_TO_END {
+    for asks in TERMINATION_SIGNALS {
         assert_eq!(status(&[], &[asks], &[], &[], &[asks]), Urgency::Soon, "{asks}");
         assert_eq!(status(&[], &[asks], &[], &[], &[]), Urgency::Now, "{asks}");
     }

@@ -18,9 +18,9 @@ use crate::abi::{Dialect, NodeId, Operation, Reply, Request, decode};
 use crate::transport::{Lane, Received, Ticket};
 
 /// Maximum number of requests in flight. Further ones queue in the kernel.
-pub(super) const MOST_REQUESTS: u32 = 16_384;
+pub(super) const MAX_REQUESTS: u32 = 16_384;
 /// Maximum number of lock waits. Further ones fail with `ENOLCK`.
-const MOST_LOCK_WAITS: usize = 65_536;
+const MAX_LOCK_WAITS: usize = 65_536;
 
 /// Heap slot for a request's future, which is large. The next request reuses it if this one completed without waiting.
 type Place<W> = Option<Pin<Box<Option<W>>>>;
@@ -31,20 +31,20 @@ pub(super) struct Dispatcher<F> {
     requests: Arc<Requests>,
     runtime: Handle,
     dialect: Dialect,
-    room: Arc<Semaphore>,
-    lock_room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
+    lock_permits: Arc<Semaphore>,
 }
 
 impl<F: Filesystem> Dispatcher<F> {
     pub fn new(filesystem: Arc<F>, requests: Arc<Requests>, runtime: Handle, dialect: Dialect) -> Self {
-        let room = Arc::new(Semaphore::new(MOST_REQUESTS as usize));
-        let lock_room = Arc::new(Semaphore::new(MOST_LOCK_WAITS));
-        Self { filesystem, requests, runtime, dialect, room, lock_room }
+        let permits = Arc::new(Semaphore::new(MAX_REQUESTS as usize));
+        let lock_permits = Arc::new(Semaphore::new(MAX_LOCK_WAITS));
+        Self { filesystem, requests, runtime, dialect, permits, lock_permits }
     }
 
     /// The semaphore that limits requests in flight.
-    pub fn room(&self) -> Arc<Semaphore> {
-        self.room.clone()
+    pub fn permits(&self) -> Arc<Semaphore> {
+        self.permits.clone()
     }
 
     /// Serves a lane on the calling thread until it ends.
@@ -57,7 +57,7 @@ impl<F: Filesystem> Dispatcher<F> {
                 Received::End => return Ok(()),
             };
             if let Some((pending, operation)) = self.take(bytes, ticket) {
-                self.begin(pending.clone(), || self.carry_out(pending, operation), &mut place);
+                self.begin(pending.clone(), || self.execute(pending, operation), &mut place);
             }
         }
     }
@@ -67,7 +67,7 @@ impl<F: Filesystem> Dispatcher<F> {
         let request = match decode(bytes, self.dialect) {
             Ok(request) => request,
             Err(error) => {
-                tracing::error!(%error, "the kernel sends what cannot be read");
+                tracing::error!(%error, "cannot decode a request from the kernel");
                 refuse(ticket, Errno::EIO);
                 return None;
             }
@@ -88,13 +88,13 @@ impl<F: Filesystem> Dispatcher<F> {
     }
 
     /// Returns a future that runs the request and sends its reply.
-    fn carry_out(&self, pending: Arc<Pending>, operation: Operation) -> impl Future<Output = ()> + Send + use<F> {
+    fn execute(&self, pending: Arc<Pending>, operation: Operation) -> impl Future<Output = ()> + Send + use<F> {
         let (filesystem, context) = (self.filesystem.clone(), Context { pending });
         async move {
             let pending = &context.pending;
             let answer = {
                 let mut answer = pin!(perform(&*filesystem, &context, operation));
-                let mut broken = pin!(pending.until_broken());
+                let mut broken = pin!(pending.until_cancelled());
                 poll_fn(|task| match answer.as_mut().poll(task) {
                     Poll::Ready(answer) => Poll::Ready(Ok(answer)),
                     Poll::Pending => broken.as_mut().poll(task).map(Err),
@@ -139,7 +139,7 @@ impl<F: Filesystem> Dispatcher<F> {
             return pending.answer(Err(Errno::ENOLCK));
         };
         self.requests.add(&pending);
-        let over = Over { requests: self.requests.clone(), pending, _permit: permit };
+        let over = RequestGuard { requests: self.requests.clone(), pending, _permit: permit };
         self.runtime.spawn(async move {
             poll_fn(|task| poll_at(&mut at, task)).await;
             drop(over);
@@ -149,24 +149,24 @@ impl<F: Filesystem> Dispatcher<F> {
     /// Takes a permit for one more request. Returns `None` if too many are waiting for locks.
     fn permit(&self, pending: &Pending) -> Option<OwnedSemaphorePermit> {
         if pending.waits_for_lock {
-            return self.lock_room.clone().try_acquire_owned().ok();
+            return self.lock_permits.clone().try_acquire_owned().ok();
         }
-        match self.room.clone().try_acquire_owned() {
+        match self.permits.clone().try_acquire_owned() {
             Ok(permit) => Some(permit),
             // This wait is bounded, because every request in flight has a deadline.
-            Err(_) => self.runtime.block_on(self.room.clone().acquire_owned()).ok(),
+            Err(_) => self.runtime.block_on(self.permits.clone().acquire_owned()).ok(),
         }
     }
 }
 
 /// Removes a request from the table however its task ends, and replies `EIO` if it panicked.
-struct Over {
+struct RequestGuard {
     requests: Arc<Requests>,
     pending: Arc<Pending>,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Drop for Over {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         self.pending.answer(Err(Errno::EIO));
         self.requests.remove(&self.pending);
@@ -183,7 +183,7 @@ fn refuse(ticket: Ticket, errno: Errno) {
 
 fn reply(ticket: Ticket, answer: Result<Reply, Errno>) {
     if let Err(error) = ticket.answer(answer) {
-        tracing::debug!(%error, "the kernel does not take an answer");
+        tracing::debug!(%error, "cannot send a reply to the kernel");
     }
 }
 

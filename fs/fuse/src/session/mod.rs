@@ -32,12 +32,12 @@ use tokio::sync::{Semaphore, oneshot};
 use crate::Filesystem;
 use crate::abi::{DecodeError, Dialect, Operation, Reply, decode};
 use crate::transport::{Lane, Received, Transport};
-use dispatch::{Dispatcher, MOST_REQUESTS};
+use dispatch::{Dispatcher, MAX_REQUESTS};
 use requests::Requests;
 
 pub use blocking::Blocking;
 pub use caller::{is_ending, is_killed_program_stuck};
-pub use negotiate::{Agreed, Settings};
+pub use negotiate::{Negotiated, Settings};
 pub use notifier::Notifier;
 pub use pending::Context;
 pub use probe::{Probe, Probed};
@@ -75,7 +75,7 @@ pub enum SessionError {
 /// A mount being served.
 pub struct Session {
     /// The parameters negotiated with the kernel.
-    pub agreed: Agreed,
+    pub negotiated: Negotiated,
     /// Resolves when the mount ends, with an error unless the kernel ended it.
     pub ended: oneshot::Receiver<io::Result<()>>,
     /// Sends notifications to the kernel.
@@ -91,7 +91,7 @@ pub struct InFlight(Arc<Semaphore>);
 impl InFlight {
     /// Waits up to `timeout` for all requests except lock waits to finish. Returns whether they did.
     pub async fn drain(&self, timeout: Duration) -> bool {
-        matches!(tokio::time::timeout(timeout, self.0.acquire_many(MOST_REQUESTS)).await, Ok(Ok(_)))
+        matches!(tokio::time::timeout(timeout, self.0.acquire_many(MAX_REQUESTS)).await, Ok(Ok(_)))
     }
 }
 
@@ -106,16 +106,16 @@ impl Session {
         let failed = |what| move |source| SessionError::Io { what, source };
         let buffer_bytes = settings.request_bytes as usize + REQUEST_FIXED_BYTES;
         let mut first = transport.first(buffer_bytes).map_err(failed("the device cannot be read"))?;
-        let agreed = greet(&mut *first, &settings)?;
+        let negotiated = greet(&mut *first, &settings)?;
         let more = settings.readers.saturating_sub(1);
         let mut lanes = transport.more(more, buffer_bytes).map_err(failed("the device cannot be cloned"))?;
         lanes.push(first);
-        let notifier =
-            Notifier::start(&transport.notices(), agreed.kernel_minor).map_err(failed("no thread for notices"))?;
+        let notifier = Notifier::start(&transport.notices(), negotiated.kernel_minor)
+            .map_err(failed("cannot start a notification thread"))?;
         let requests = Requests::new(settings.timeout);
         let watcher = (requests.clone(), filesystem.clone());
-        let dispatcher = Arc::new(Dispatcher::new(filesystem, requests.clone(), runtime, agreed.dialect()));
-        let in_flight = InFlight(dispatcher.room());
+        let dispatcher = Arc::new(Dispatcher::new(filesystem, requests.clone(), runtime, negotiated.dialect()));
+        let in_flight = InFlight(dispatcher.permits());
         let (end, ended) = oneshot::channel();
         let over =
             Arc::new(End { requests, lanes: AtomicUsize::new(lanes.len()), end: std::sync::Mutex::new(Some(end)) });
@@ -124,28 +124,28 @@ impl Session {
             let (dispatcher, over) = (dispatcher.clone(), over.clone());
             thread("fuse-reader", move || over.lane(dispatcher.serve(&mut *lane)))?;
         }
-        Ok(Self { agreed, ended, notifier, in_flight })
+        Ok(Self { negotiated, ended, notifier, in_flight })
     }
 }
 
 fn thread(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), SessionError> {
     let started = std::thread::Builder::new().name(name.into()).spawn(run);
-    started.map(drop).map_err(|source| SessionError::Io { what: "no thread to serve with", source })
+    started.map(drop).map_err(|source| SessionError::Io { what: "cannot start a request thread", source })
 }
 
 /// Replies to the kernel's first request, INIT.
-fn greet(lane: &mut dyn Lane, settings: &Settings) -> Result<Agreed, SessionError> {
-    let failed = |source| SessionError::Io { what: "the kernel's greeting", source };
+fn greet(lane: &mut dyn Lane, settings: &Settings) -> Result<Negotiated, SessionError> {
+    let failed = |source| SessionError::Io { what: "the kernel's INIT request", source };
     let Received::Request(bytes, ticket) = lane.receive().map_err(failed)? else {
         return Err(SessionError::NoGreeting);
     };
     let request = decode(bytes, Dialect::default())?;
     let Operation::Init(kernel) = request.operation else { return Err(SessionError::NoGreeting) };
     match negotiate::agree(&kernel, settings) {
-        Some((agreed, reply)) => {
+        Some((negotiated, reply)) => {
             ticket.answer(Ok(Reply::Init(reply))).map_err(failed)?;
-            tracing::debug!(?agreed, offered = kernel.flags, "greeted");
-            Ok(agreed)
+            tracing::debug!(?negotiated, offered = kernel.flags, "greeted");
+            Ok(negotiated)
         }
         None => {
             // The session fails anyway, so the result of this reply does not matter.

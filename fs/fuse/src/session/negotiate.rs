@@ -51,7 +51,7 @@ impl Default for Settings {
 
 /// The parameters negotiated with the kernel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Agreed {
+pub struct Negotiated {
     /// The kernel's minor protocol version.
     pub kernel_minor: u32,
     /// Flags that were both requested and offered.
@@ -60,7 +60,7 @@ pub struct Agreed {
     pub write_bytes: u32,
 }
 
-impl Agreed {
+impl Negotiated {
     /// The negotiated options that change the layout of requests.
     pub(super) fn dialect(&self) -> Dialect {
         Dialect { setxattr_ext: self.flags & init::SETXATTR_EXT != 0 }
@@ -69,7 +69,7 @@ impl Agreed {
 
 /// Negotiates with the kernel's INIT. Returns `None` if the kernel is too old, or has a newer major version and would
 /// have to send INIT again.
-pub(super) fn agree(kernel: &InitRequest, settings: &Settings) -> Option<(Agreed, InitReply)> {
+pub(super) fn agree(kernel: &InitRequest, settings: &Settings) -> Option<(Negotiated, InitReply)> {
     if kernel.major != crate::abi::codes::MAJOR || kernel.minor < OLDEST_MINOR {
         return None;
     }
@@ -87,7 +87,7 @@ pub(super) fn agree(kernel: &InitRequest, settings: &Settings) -> Option<(Agreed
         max_write: write_bytes,
         max_pages: pages as u16,
     };
-    Some((Agreed { kernel_minor: kernel.minor, flags, write_bytes }, reply))
+    Some((Negotiated { kernel_minor: kernel.minor, flags, write_bytes }, reply))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use nix::errno::Errno;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::Blocking;
-use crate::abi::{NodeId, Notice};
+use crate::abi::{NodeId, Notification};
 use crate::transport::Port;
 
 /// Threads for notifications, not counting blocked ones.
@@ -73,7 +73,7 @@ impl Notifier {
         if self.kernel_minor < PRUNES_FROM_MINOR {
             return Ok(());
         }
-        self.send(Notice::Prune { node }).await
+        self.send(Notification::Prune { node }).await
     }
 
     /// Makes the kernel revalidate these dentries on their next use. Returns when each has been expired or has timed
@@ -93,8 +93,8 @@ impl Notifier {
 
     /// Sends a notification and waits until the kernel has applied it or found nothing cached. Returns `ENODEV` if the
     /// mount has ended.
-    pub async fn send(&self, notice: Notice) -> Result<(), Errno> {
-        self.begin(move |port| port.send(0, &notice.encode()).map_err(errno)).await.end().await
+    pub async fn send(&self, notification: Notification) -> Result<(), Errno> {
+        self.begin(move |port| port.send(0, &notification.encode()).map_err(errno)).await.end().await
     }
 
     async fn begin(&self, send: impl FnOnce(&dyn Port) -> Result<(), Errno> + Send + 'static) -> Blocking {
@@ -105,15 +105,15 @@ impl Notifier {
     /// Invalidates an inode's attributes, and its pages from `offset` on. A `length` of 0 means to the end of the file;
     /// a negative `offset` keeps the pages.
     pub async fn inval_inode(&self, node: NodeId, offset: i64, length: i64) -> Result<(), Errno> {
-        self.send(Notice::InvalInode { node, offset, length }).await
+        self.send(Notification::InvalInode { node, offset, length }).await
     }
 
     /// Starts [`Self::inval_inode`] on a non-empty range. The kernel goes page by page and waits for each locked one.
     pub async fn inval_pages(&self, node: NodeId, bytes: Range<u64>) -> Blocking {
         let offset = bytes.start.cast_signed();
-        let notice =
-            Notice::InvalInode { node, offset, length: i64::try_from(bytes.end).map_or(0, |end| end - offset) };
-        self.begin(move |port| port.send(0, &notice.encode()).map_err(errno)).await
+        let notification =
+            Notification::InvalInode { node, offset, length: i64::try_from(bytes.end).map_or(0, |end| end - offset) };
+        self.begin(move |port| port.send(0, &notification.encode()).map_err(errno)).await
     }
 
     /// Invalidates an inode's attributes only. This waits neither for pages nor behind notifications that do.
@@ -128,25 +128,25 @@ impl Notifier {
     /// from an unreadable address, which changes no page.
     pub async fn grow(&self, node: NodeId, size: u64) -> Result<(), Errno> {
         let Some(offset) = size.checked_sub(1) else { return Ok(()) };
-        let head = Notice::Store { node, offset, data: Bytes::from_static(&[0]) }.encode().head;
-        let mut notice = self.begin(move |port| port.send_faulting(&head).map_err(errno)).await;
+        let head = Notification::Store { node, offset, data: Bytes::from_static(&[0]) }.encode().head;
+        let mut notification = self.begin(move |port| port.send_faulting(&head).map_err(errno)).await;
         // If it blocks, it is waiting for the last page.
-        notice.unless_held().await.filter(|told| *told != Err(Errno::EFAULT)).unwrap_or(Ok(()))
+        notification.unless_held().await.filter(|told| *told != Err(Errno::EFAULT)).unwrap_or(Ok(()))
     }
 
     /// Invalidates a dentry.
     pub async fn inval_entry(&self, parent: NodeId, name: Bytes) -> Result<(), Errno> {
-        self.send(Notice::InvalEntry { parent, name, expire: false }).await
+        self.send(Notification::InvalEntry { parent, name, expire: false }).await
     }
 
     /// Reports that an entry was deleted.
     pub async fn delete(&self, parent: NodeId, child: NodeId, name: Bytes) -> Result<(), Errno> {
-        self.send(Notice::Delete { parent, child, name }).await
+        self.send(Notification::Delete { parent, child, name }).await
     }
 
     /// Stores data in the page cache.
     pub async fn store(&self, node: NodeId, offset: u64, data: Bytes) -> Result<(), Errno> {
-        self.send(Notice::Store { node, offset, data }).await
+        self.send(Notification::Store { node, offset, data }).await
     }
 }
 
@@ -168,7 +168,7 @@ fn expire(port: &dyn Port, expiring: &Receiver<Expiring>) {
         for (name, until) in names {
             if Instant::now() < until {
                 // An error means that the dentry is not cached or that the mount has ended.
-                let _ = port.send(0, &Notice::InvalEntry { parent, name, expire: true }.encode());
+                let _ = port.send(0, &Notification::InvalEntry { parent, name, expire: true }.encode());
             }
         }
         // The sender may have timed out.

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use crate::abi::{Caller, Header, NodeId, Opcode, Operation, Reply};
 use crate::transport::Ticket;
 
-type Parting = Pin<Box<dyn Future<Output = ()> + Send>>;
+type Cleanup = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A request in flight.
 pub(super) struct Pending {
@@ -26,14 +26,14 @@ pub(super) struct Pending {
     /// Guards that are dropped after the reply is sent.
     held: Mutex<Vec<Box<dyn Send>>>,
     /// Cleanup to await before replying with `EINTR`.
-    before_interruption: Mutex<Option<Parting>>,
+    before_interruption: Mutex<Option<Cleanup>>,
     parts: AtomicBool,
     /// Taken by whichever side sends the reply.
     ticket: Mutex<Option<Ticket>>,
     /// The errno it was cancelled with, or 0.
     broken: AtomicI32,
     /// When it was cancelled.
-    broken_at: OnceLock<Instant>,
+    cancelled_at: OnceLock<Instant>,
     wake: Notify,
 }
 
@@ -50,7 +50,7 @@ impl Pending {
             parts: AtomicBool::new(false),
             ticket: Mutex::new(Some(ticket)),
             broken: AtomicI32::new(0),
-            broken_at: OnceLock::new(),
+            cancelled_at: OnceLock::new(),
             wake: Notify::new(),
         })
     }
@@ -66,7 +66,7 @@ impl Pending {
         match ticket.answer(answer).map_err(|error| (error.raw_os_error(), error)) {
             // The mount ended or was aborted before the reply.
             Ok(()) | Err((Some(nix::libc::ENOENT | nix::libc::ENODEV | nix::libc::EPERM), _)) => {}
-            Err((_, error)) => tracing::error!(?opcode, unique, node = node.0, %error, "the kernel refuses an answer"),
+            Err((_, error)) => tracing::error!(?opcode, unique, node = node.0, %error, "the kernel rejected a reply"),
         }
         let held = std::mem::take(&mut *self.held.lock().unwrap_or_else(PoisonError::into_inner));
         drop(held);
@@ -78,10 +78,10 @@ impl Pending {
     }
 
     /// Cancels the request. Its handler stops and replies with `errno`.
-    pub fn break_off(&self, errno: Errno) {
+    pub fn cancel(&self, errno: Errno) {
         if self.broken.compare_exchange(0, errno as i32, Ordering::AcqRel, Ordering::Relaxed).is_ok() {
             // Only the first caller gets here.
-            let _ = self.broken_at.set(Instant::now());
+            let _ = self.cancelled_at.set(Instant::now());
             self.wake.notify_waiters();
         }
     }
@@ -89,7 +89,7 @@ impl Pending {
     /// The errno and time of the cancellation, if any.
     pub fn broken(&self) -> Option<(Errno, Instant)> {
         let errno = self.broken.load(Ordering::Acquire);
-        (errno != 0).then(|| (Errno::from_raw(errno), self.broken_at.get().copied().unwrap_or(self.since)))
+        (errno != 0).then(|| (Errno::from_raw(errno), self.cancelled_at.get().copied().unwrap_or(self.since)))
     }
 
     /// For `EINTR`, awaits the cleanup that must precede the reply. The handler's future has already been dropped.
@@ -107,7 +107,7 @@ impl Pending {
     }
 
     /// Waits until the request is cancelled, and returns the errno to reply with.
-    pub async fn until_broken(&self) -> Errno {
+    pub async fn until_cancelled(&self) -> Errno {
         loop {
             let woken = self.wake.notified();
             tokio::pin!(woken);
@@ -166,7 +166,7 @@ impl Context {
 
     /// Waits until the request is cancelled; the method's future is dropped soon after. Use it for work that dropping
     /// the future does not stop.
-    pub async fn broken_off(&self) {
-        self.pending.until_broken().await;
+    pub async fn cancelled(&self) {
+        self.pending.until_cancelled().await;
     }
 }

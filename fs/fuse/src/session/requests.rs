@@ -7,7 +7,7 @@
 //! When a request is cancelled:
 //!
 //! * A lock wait: on any signal.
-//! * Other requests: at once on a fatal signal. After [`ASKED`] on a termination signal that the caller handles, since
+//! * Other requests: at once on a fatal signal. After [`TERMINATION_GRACE`] on a termination signal that the caller handles, since
 //!   batch systems use those to have applications save their results. After [`GRACE`] on any other signal.
 //! * A sync: at once on a fatal signal, after [`GRACE`] on a handled termination signal, and never on other signals,
 //!   because databases use timers and abort if a sync fails.
@@ -34,13 +34,13 @@ use crate::abi::Opcode;
 pub(super) const GRACE: Duration = Duration::from_secs(5);
 /// Delay before cancelling after a handled termination signal. A failover is shorter, and a user pressing Ctrl-C can
 /// wait this long.
-pub(super) const ASKED: Duration = Duration::from_secs(2);
+pub(super) const TERMINATION_GRACE: Duration = Duration::from_secs(2);
 /// How long after a termination signal the caller is assumed to be closing its files.
 const CLOSING: Duration = Duration::from_secs(60);
 /// Interval between checks.
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Age at which a read's caller is checked for signals even without an INTERRUPT.
-const READ_LOOK: Duration = Duration::from_secs(1);
+const READ_CHECK_AGE: Duration = Duration::from_secs(1);
 /// Added to the timeout, so that the filesystem's own deadlines fire first.
 const MARGIN: Duration = Duration::from_secs(1);
 /// Maximum duration of a request that makes progress, in multiples of the timeout.
@@ -68,7 +68,7 @@ struct Table {
     /// Exiting callers whose FLUSH had to wait, and since when.
     ending: HashMap<u32, Instant>,
     /// Callers whose requests were cancelled by a termination signal, and since when.
-    asked_to_end: HashMap<u32, Instant>,
+    terminating: HashMap<u32, Instant>,
     asleep: bool,
     over: bool,
 }
@@ -97,7 +97,7 @@ impl Requests {
         }
         drop(table);
         if out_of_patience {
-            request.break_off(Errno::EINTR);
+            request.cancel(Errno::EINTR);
         } else if early.is_some() {
             self.signalled(request);
         }
@@ -145,7 +145,7 @@ impl Requests {
             }
             table.asleep = false;
             if !table.over {
-                table = self.busy.wait_timeout(table, LOOK).unwrap_or_else(PoisonError::into_inner).0;
+                table = self.busy.wait_timeout(table, CHECK_INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
             }
             if table.over {
                 return;
@@ -163,7 +163,7 @@ impl Requests {
 
     fn look(&self, request: &Pending, now: Instant, progress_at: Instant) {
         if let Some((errno, at)) = request.broken() {
-            let patience = if request.parts() { self.timeout + MARGIN } else { LOOK };
+            let patience = if request.parts() { self.timeout + MARGIN } else { CHECK_INTERVAL };
             if now.saturating_duration_since(at) >= patience && request.is_open() {
                 tracing::error!(opcode = ?request.header.opcode, unique = request.header.unique, "did not stop");
                 request.answer(Err(errno));
@@ -175,37 +175,39 @@ impl Requests {
             let syncs = makes_durable(request.header.opcode);
             match caller::urgency(request.pid()) {
                 Urgency::Now => return self.end_for_signal(request),
-                Urgency::Soon if waited >= if syncs { GRACE } else { ASKED } => return self.end_for_signal(request),
-                Urgency::Later if waited >= GRACE && !syncs => return request.break_off(Errno::EINTR),
+                Urgency::Soon if waited >= if syncs { GRACE } else { TERMINATION_GRACE } => {
+                    return self.end_for_signal(request);
+                }
+                Urgency::Later if waited >= GRACE && !syncs => return request.cancel(Errno::EINTR),
                 _ => {}
             }
         }
         // Read-ahead is a background request and gets no INTERRUPT, but the reader still waits for its pages.
         let age = now.saturating_duration_since(request.since);
-        if request.header.opcode == Opcode::Read && age >= READ_LOOK && request.pid() != 0 {
+        if request.header.opcode == Opcode::Read && age >= READ_CHECK_AGE && request.pid() != 0 {
             match caller::urgency(request.pid()) {
-                Urgency::Now => return request.break_off(Errno::EINTR),
-                Urgency::Soon if age >= ASKED => return request.break_off(Errno::EINTR),
+                Urgency::Now => return request.cancel(Errno::EINTR),
+                Urgency::Soon if age >= TERMINATION_GRACE => return request.cancel(Errno::EINTR),
                 _ => {}
             }
         }
-        if request.header.opcode == Opcode::Flush && self.is_out_of_patience(request.pid(), now) {
-            return request.break_off(Errno::EINTR);
+        if request.header.opcode == Opcode::Flush && self.is_past_grace(request.pid(), now) {
+            return request.cancel(Errno::EINTR);
         }
         if !request.waits_for_lock && now >= self.deadline(request, progress_at) {
             self.tell(request);
-            request.break_off(late(request.header.opcode));
+            request.cancel(late(request.header.opcode));
         }
     }
 
     /// Whether the caller has been exiting for longer than the grace period.
-    fn is_out_of_patience(&self, pid: u32, now: Instant) -> bool {
+    fn is_past_grace(&self, pid: u32, now: Instant) -> bool {
         if pid == 0 {
             return false;
         }
         let mut table = self.lock();
         let lately = |at: &Instant| now.saturating_duration_since(*at) < CLOSING;
-        let asked = table.asked_to_end.get(&pid).copied().filter(lately);
+        let asked = table.terminating.get(&pid).copied().filter(lately);
         if asked.is_none() && !caller::is_ending(pid) {
             return false;
         }
@@ -213,7 +215,7 @@ impl Requests {
             table.ending.clear();
         }
         // Count the time already waited after the termination signal.
-        let begin = asked.map_or(now, |at| at.min(now.checked_sub(ASKED).unwrap_or(now)));
+        let begin = asked.map_or(now, |at| at.min(now.checked_sub(TERMINATION_GRACE).unwrap_or(now)));
         let since = *table.ending.entry(pid).or_insert(begin);
         now.saturating_duration_since(since) >= GRACE
     }
@@ -225,7 +227,7 @@ impl Requests {
         match caller::urgency(request.pid()) {
             Urgency::Now => self.end_for_signal(request),
             Urgency::Soon if request.waits_for_lock => self.end_for_signal(request),
-            _ if request.waits_for_lock => request.break_off(Errno::EINTR),
+            _ if request.waits_for_lock => request.cancel(Errno::EINTR),
             _ => {}
         }
     }
@@ -233,13 +235,13 @@ impl Requests {
     /// Cancels a request after a termination signal, and records the caller, which will close its files next.
     fn end_for_signal(&self, request: &Pending) {
         let mut table = self.lock();
-        if table.asked_to_end.len() >= ENDING_MAX {
-            table.asked_to_end.clear();
+        if table.terminating.len() >= ENDING_MAX {
+            table.terminating.clear();
         }
         let since = request.interrupted.get().copied().unwrap_or_else(Instant::now);
-        table.asked_to_end.insert(request.pid(), since);
+        table.terminating.insert(request.pid(), since);
         drop(table);
-        request.break_off(Errno::EINTR);
+        request.cancel(Errno::EINTR);
     }
 
     fn deadline(&self, request: &Pending, progress_at: Instant) -> Instant {
@@ -255,7 +257,7 @@ impl Requests {
         if !self.told.swap(true, Ordering::Relaxed) {
             let (opcode, node, pid) = (request.header.opcode, request.header.node.0, request.pid());
             let seconds = self.timeout.as_secs();
-            tracing::warn!(?opcode, node, pid, seconds, "no answer within the mount's timeo: requests fail");
+            tracing::warn!(?opcode, node, pid, seconds, "requests are failing: no reply within the mount's timeo");
         }
     }
 

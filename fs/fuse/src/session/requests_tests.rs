@@ -147,7 +147,7 @@ fn fatal_signal_cancels_at_once() {
     stage.requests.interrupt(10);
     assert!(request.broken().is_none());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).unwrap();
-    until("it is broken off", || request.broken().is_some());
+    until("the request is cancelled", || request.broken().is_some());
     assert!(request.since.elapsed() < GRACE);
     child.kill().unwrap();
     child.wait().unwrap();
@@ -215,10 +215,10 @@ async fn eintr_reply_waits_for_cleanup() {
     let (known, is_known) = tokio::sync::oneshot::channel::<()>();
     Context { pending: request.clone() }.before_interruption(async move { drop(is_known.await) });
     stage.requests.interrupt(11);
-    assert_eq!(request.until_broken().await, Errno::EINTR);
+    assert_eq!(request.until_cancelled().await, Errno::EINTR);
     let parting = request.part(Errno::EINTR);
     tokio::pin!(parting);
-    assert!(tokio::time::timeout(3 * LOOK, &mut parting).await.is_err(), "it is not known yet");
+    assert!(tokio::time::timeout(3 * CHECK_INTERVAL, &mut parting).await.is_err(), "it is not known yet");
     assert!(stage.told.0.lock().unwrap().is_empty(), "the watch answered");
     drop(known);
     parting.await;
@@ -236,8 +236,8 @@ async fn eintr_reply_waits_for_cleanup() {
 async fn cancellation_before_waiting_is_not_lost() {
     let stage = Stage::new(60_000);
     let request = stage.lookup(10, 0);
-    request.break_off(Errno::EINTR);
-    request.break_off(Errno::EIO);
-    assert_eq!(request.until_broken().await, Errno::EINTR);
+    request.cancel(Errno::EINTR);
+    request.cancel(Errno::EIO);
+    assert_eq!(request.until_cancelled().await, Errno::EINTR);
     request.answer(Err(Errno::EINTR));
 }

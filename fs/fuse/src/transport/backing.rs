@@ -52,7 +52,7 @@ impl Drop for Backing {
     fn drop(&mut self) {
         // SAFETY: the kernel reads one u32 from `self.number`, which outlives the call.
         if let Err(error) = unsafe { ioctl::close(self.device.file().as_raw_fd(), &raw const self.number) } {
-            tracing::debug!(%error, "a backing file stays until the mount has ended");
+            tracing::debug!(%error, "cannot close a backing file; it stays open until unmount");
         }
     }
 }

@@ -95,9 +95,9 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         let Some(unique) = self.unique.take() else { return };
-        tracing::error!(unique, "a request was given up without an answer");
+        tracing::error!(unique, "a request was dropped without a reply");
         if let Err(error) = self.port.send(self.slot, &encode(unique, Err(Errno::EIO))) {
-            tracing::debug!(unique, %error, "nor could it be refused");
+            tracing::debug!(unique, %error, "cannot send an error reply for a dropped request");
         }
     }
 }

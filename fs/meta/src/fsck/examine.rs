@@ -19,7 +19,7 @@ use crate::error::ShardError;
 use crate::key;
 use crate::name::{self, NameKind};
 use crate::quota::BudgetRecord;
-use crate::record::{Counters, Dentry, Inode, RaggedRecord, Record, SlotRecord, TxnRecord, decode};
+use crate::record::{Counters, Dentry, FragmentedRecord, Inode, Record, SlotRecord, TxnRecord, decode};
 use crate::shard::Export;
 use crate::split::Names;
 
@@ -222,7 +222,7 @@ impl<'a> Check<'a> {
             b'G' => self.space.garbage(row),
             b'H' if self.scope.part.is_first() => self.readable::<SlotRecord>(row),
             b'I' if here => self.inode(row),
-            b'J' if here && self.read::<RaggedRecord>(row).is_some() => {
+            b'J' if here && self.read::<FragmentedRecord>(row).is_some() => {
                 self.space.ragged(row, &mut self.page.findings);
             }
             b'K' if here => {
@@ -363,7 +363,7 @@ impl<'a> Check<'a> {
             self.space.end_of_inodes(self.scope.part.is_first(), findings);
         }
         if ragged {
-            self.space.end_of_ragged(findings);
+            self.space.end_of_fragmented(findings);
         }
         if places {
             self.directories.end_of_places(findings);

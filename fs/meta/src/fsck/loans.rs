@@ -12,7 +12,7 @@ use forebay_wire::meta::{Finding, FsckRead, Loan, LoansSeen, PeerAction};
 
 use super::look::readable;
 use crate::error::ShardError;
-use crate::key::{Keys, Slot};
+use crate::key::{Keys, StatePrefix};
 use crate::record::decode;
 use crate::shard::Shard;
 
@@ -20,12 +20,12 @@ use crate::shard::Shard;
 pub(super) fn sound(me: ShardId, key: &[u8], value: &[u8]) -> Option<Loan> {
     let loan: Loan = decode("loan", value).ok()?;
     let [lender, borrower] = loan.shards();
-    ((lender == me) != (borrower == me) && Keys(Slot::FIRST, me).loan(&loan)[3..] == *key).then_some(loan)
+    ((lender == me) != (borrower == me) && Keys(StatePrefix::FIRST, me).loan(&loan)[3..] == *key).then_some(loan)
 }
 
 impl<K: Kv> Shard<K> {
     /// Serves [`FsckRead::Loans`].
-    pub fn look_at_loans(&self, loans: &[Loan]) -> Result<LoansSeen, ShardError> {
+    pub fn probe_loans(&self, loans: &[Loan]) -> Result<LoansSeen, ShardError> {
         let (tx, mut seen) = (self.view(Timestamp::default()), LoansSeen::default());
         let asked: BTreeSet<&Loan> = loans.iter().take(FsckRead::INODES_MAX).collect();
         for loan in &asked {

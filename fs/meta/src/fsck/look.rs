@@ -69,7 +69,7 @@ pub(super) fn readable<T: Record>(tx: &Tx<'_>, key: &[u8]) -> Result<Option<T>, 
         Ok(found) => Ok(found.and_then(|bytes| decode("row", &bytes).ok())),
         Err(crate::error::Fault::Broken(error)) => Err(error),
         Err(crate::error::Fault::Refused(error)) => {
-            Err(ShardError::Corrupt { what: "row", reason: format!("reading it was refused: {error}") })
+            Err(ShardError::Corrupt { what: "row", reason: format!("the read was refused: {error}") })
         }
     }
 }

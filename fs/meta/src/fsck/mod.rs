@@ -1,13 +1,13 @@
 //! Metadata check and repair (`fsck`).
 //!
 //! [`Export::examine`](crate::Export::examine) scans a snapshot of one shard and checks what that shard can verify
-//! alone. An [`Examination`] combines the reports of all shards, rechecks cross-shard mismatches while their inodes are
+//! alone. An [`FsckDriver`] combines the reports of all shards, rechecks cross-shard mismatches while their inodes are
 //! unchanged, and plans repairs. The `repair` module applies those as log entries.
 //!
 //! To bound memory, a check proceeds in slices of about [`PART_INODES`] inodes, and keeps 16 bytes per directory across
 //! slices.
 
-mod census;
+mod driver;
 mod examine;
 mod loans;
 mod look;
@@ -31,7 +31,7 @@ use crate::error::{Fault, ShardError};
 use crate::shard::Shard;
 use crate::split;
 
-pub use census::{Answer, Ask, Examination, Summary};
+pub use driver::{Answer, FsckDriver, FsckRequest, Summary};
 pub use examine::Scope;
 pub(crate) use look::Watch;
 
@@ -56,7 +56,7 @@ impl<K: Kv + Clone> Shard<K> {
         // filesystem.
         let filesystems: BTreeSet<FsId> = self.filesystems()?.into_iter().collect();
         if let (Some(fs), 1) = (filesystems.first(), filesystems.len()) {
-            let moving = match self.on_their_way(*fs, &all) {
+            let moving = match self.in_transit(*fs, &all) {
                 Ok(moving) => moving,
                 Err(Fault::Broken(error)) => return Err(error),
                 // The read hit a damaged row, which the scan has already reported.
@@ -69,7 +69,7 @@ impl<K: Kv + Clone> Shard<K> {
     }
 
     /// Entries that a split is moving to a partition, and that may already exist there.
-    fn on_their_way(&self, fs: FsId, all: &FsckPage) -> Result<BTreeSet<(InodeId, Bytes)>, Fault> {
+    fn in_transit(&self, fs: FsId, all: &FsckPage) -> Result<BTreeSet<(InodeId, Bytes)>, Fault> {
         let (tx, mut names) = (self.view(Timestamp::default()), BTreeSet::new());
         for facts in all.splits.iter().filter(|facts| matches!(facts.of, SplitOf::Directory { .. })) {
             let inode = tx.inode(fs, facts.ino)?;

@@ -92,7 +92,7 @@ impl Directories {
             return;
         };
         directory.by_place = directory.by_place.wrapping_add(hash(&record.name, cookie, record.ino, record.kind));
-        if split::is_astray(&directory.kept, &record.name) {
+        if split::is_misplaced(&directory.kept, &record.name) {
             let (name, ino) = (record.name.clone(), record.ino);
             findings.push(Finding::StrayName { fs, dir, name, ino });
         }

@@ -37,15 +37,15 @@ fn is_within(finding: &Finding) -> bool {
 }
 
 /// The information that planning needs besides the findings.
-pub(super) struct Known<'a> {
+pub(super) struct PlanContext<'a> {
     /// The version and entry count of each judged inode.
-    pub at_rest: &'a BTreeMap<InodeId, (u64, u32)>,
+    pub if_unchanged: &'a BTreeMap<InodeId, (u64, u32)>,
     pub lost_and_found: Option<InodeId>,
     pub splits: &'a Splits,
 }
 
 /// Returns the repairs for the findings, in the order in which they must run.
-pub(super) fn repairs(found: &BTreeSet<Finding>, known: &Known<'_>) -> Vec<(ShardId, Repair)> {
+pub(super) fn repairs(found: &BTreeSet<Finding>, known: &PlanContext<'_>) -> Vec<(ShardId, Repair)> {
     let within = has_damage_within(found);
     let mut all: Vec<(u32, ShardId, Repair)> = Vec::new();
     let mut stripes: BTreeMap<ShardId, BTreeSet<StripeId>> = BTreeMap::new();
@@ -80,9 +80,9 @@ pub(super) fn repairs(found: &BTreeSet<Finding>, known: &Known<'_>) -> Vec<(Shar
 }
 
 /// The repairs for one finding, each with its rank (lowest runs first) and its shard.
-fn of_finding(finding: &Finding, known: &Known<'_>) -> Vec<(u32, ShardId, Repair)> {
-    let Known { at_rest, lost_and_found, splits } = *known;
-    let version = |ino: &InodeId| at_rest.get(ino).map(|(version, _)| *version);
+fn of_finding(finding: &Finding, known: &PlanContext<'_>) -> Vec<(u32, ShardId, Repair)> {
+    let PlanContext { if_unchanged, lost_and_found, splits } = *known;
+    let version = |ino: &InodeId| if_unchanged.get(ino).map(|(version, _)| *version);
     let one = |rank, shard, repair| vec![(rank, shard, repair)];
     match finding {
         Finding::Unreadable { shard, key } => one(0, *shard, Repair::Row { key: key.clone() }),
@@ -106,7 +106,7 @@ fn of_finding(finding: &Finding, known: &Known<'_>) -> Vec<(u32, ShardId, Repair
             None => Vec::new(),
         },
         Finding::Orphan { ino, listed: true, .. } => one(5, ino.shard(), Repair::Orphan { ino: *ino, version: 0 }),
-        Finding::Orphan { ino, listed: false, .. } => match at_rest.get(ino) {
+        Finding::Orphan { ino, listed: false, .. } => match if_unchanged.get(ino) {
             Some((version, 0)) => one(5, ino.shard(), Repair::Orphan { ino: *ino, version: *version }),
             _ => Vec::new(),
         },

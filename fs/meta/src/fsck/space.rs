@@ -8,7 +8,7 @@ use forebay_wire::meta::{Finding, Loan, Part, Quantity};
 
 use super::examine::Row;
 use crate::extents;
-use crate::key::{self, Keys, Slot};
+use crate::key::{self, Keys, StatePrefix};
 use crate::quota;
 use crate::ragged;
 use crate::record::{ExtentRecord, Inode, StripeRecord, StripeState};
@@ -124,7 +124,7 @@ impl Space {
             (Quantity::Saved, inode.attr.saved_bytes, found.saved),
             // The flag is only a hint, so it may be unset for a file whose only extent is inline.
             (Quantity::Inline, inode.inline.into(), (inode.inline && found.inline).into()),
-            (Quantity::Ragged, inode.ragged.into(), ragged::is_ragged(inode).into()),
+            (Quantity::Ragged, inode.ragged.into(), ragged::is_fragmented(inode).into()),
         ] {
             if said != found {
                 findings.push(Finding::Count { fs, ino, what, said, found });
@@ -144,7 +144,7 @@ impl Space {
     }
 
     /// Called after the fragmented list. Reports files that are missing from it.
-    pub fn end_of_ragged(&mut self, findings: &mut Vec<Finding>) {
+    pub fn end_of_fragmented(&mut self, findings: &mut Vec<Finding>) {
         let unlisted = std::mem::take(&mut self.ragged).into_iter();
         let what = Quantity::Ragged;
         findings.extend(unlisted.map(|(fs, ino)| Finding::Count { fs, ino, what, said: 0, found: 1 }));
@@ -259,5 +259,5 @@ impl Space {
 
 /// The key of a stripe's row in the garbage list, starting at the table letter.
 fn garbage_key(at: Timestamp, stripe: StripeId) -> Key {
-    Keys(Slot::FIRST, ShardId(0)).garbage(at, stripe)[3..].into()
+    Keys(StatePrefix::FIRST, ShardId(0)).garbage(at, stripe)[3..].into()
 }

@@ -71,7 +71,7 @@ impl<'a> Evidence<'a> {
 
     /// Returns `Some` if the inode stayed unchanged, so that all its entries were counted. The inner value is `None` if
     /// the inode does not exist.
-    pub fn at_rest(&self, ino: InodeId) -> Option<Option<&InodeFacts>> {
+    pub fn if_unchanged(&self, ino: InodeId) -> Option<Option<&InodeFacts>> {
         let (before, after) = (self.before.get(&ino), self.after.get(&ino));
         let still = before == after && !self.moved.contains(&ino);
         (self.watched && self.batch.contains(&ino) && still).then_some(after)
@@ -139,15 +139,15 @@ impl<'a> Evidence<'a> {
 
     /// Returns the findings for a split directory and its partitions, if all of them stayed unchanged.
     pub fn split(&self, fs: FsId, group: &[InodeId]) -> Vec<Finding> {
-        let at_rest = group.iter().all(|ino| self.at_rest(*ino).is_some());
-        if at_rest { self.splits.judge(fs, group) } else { Vec::new() }
+        let if_unchanged = group.iter().all(|ino| self.if_unchanged(*ino).is_some());
+        if if_unchanged { self.splits.judge(fs, group) } else { Vec::new() }
     }
 
     /// Confirms a cycle if all its directories stayed unchanged and still form one.
     pub fn cycle(&self, fs: FsId, cycle: &[InodeId]) -> Option<Finding> {
         let mut next = cycle.iter().cycle().skip(1);
         for ino in cycle {
-            let inode = self.at_rest(*ino)??;
+            let inode = self.if_unchanged(*ino)??;
             // If its entry is elsewhere, only its parent pointer is wrong and there is no real cycle.
             let named_there =
                 self.names.get(ino).is_some_and(|names| names.iter().all(|n| self.home(n.dir) == inode.parent));

@@ -23,7 +23,7 @@ pub(super) struct New<'a> {
 /// it writable), or have write permission. The file must not be immutable.
 pub(super) fn need_writable(tx: &Tx<'_>, m: &Mutation, ino: InodeId) -> Result<Inode, Fault> {
     let inode = need_movable(tx, m, ino)?;
-    access::need_unsealed(&inode)?;
+    access::need_mutable(&inode)?;
     Ok(inode)
 }
 
@@ -41,13 +41,13 @@ pub(super) fn need_movable(tx: &Tx<'_>, m: &Mutation, ino: InodeId) -> Result<In
         access::need(&inode, &m.cred, WRITE)?;
     }
     if m.cred.uid != 0 {
-        access::need_unsealed(&inode)?;
+        access::need_mutable(&inode)?;
     }
     Ok(inode)
 }
 
 /// Only the superuser (Forebay's own movers) may reference cold objects, since that allows reading the whole tier.
-pub(super) fn need_nameable(m: &Mutation, extents: &[Extent]) -> Result<(), Errno> {
+pub(super) fn need_may_reference(m: &Mutation, extents: &[Extent]) -> Result<(), Errno> {
     let cold = extents.iter().any(|e| matches!(e.location, Location::Object(_)));
     if cold && m.cred.uid != 0 { Err(Errno::NotPermitted) } else { Ok(()) }
 }
@@ -73,7 +73,7 @@ pub(super) fn apply_all(
 pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, new: &New<'_>) -> Result<MetaReply, Fault> {
     let mut inode = need_writable(tx, m, ino)?;
     extents::check(new.extents)?;
-    need_nameable(m, new.extents)?;
+    need_may_reference(m, new.extents)?;
     if new.size_at_least > limits::FILE_SIZE_MAX {
         return Err(Errno::TooBig.into());
     }

@@ -6,7 +6,7 @@ use forebay_wire::meta::{MetaReply, Mutation, NewContent, NewNode};
 
 use super::commit;
 use crate::access::{self, WRITE};
-use crate::dir::{self, Birth};
+use crate::dir::{self, NewInode};
 use crate::entry::Effect;
 use crate::error::Fault;
 use crate::name::{self, NameKind};
@@ -69,7 +69,7 @@ pub(super) fn apply(
     let inherited = access::inherit(&parent, &m.cred, new.mode, kind);
     let ino = dir::next_ino(tx)?;
     let (class, quota_dir) = (parent.class, parent.quota_dir);
-    let birth = Birth { ino, kind, parent: parent.home(), uid: m.cred.uid, class, quota_dir, inherited };
+    let birth = NewInode { ino, kind, parent: parent.home(), uid: m.cred.uid, class, quota_dir, inherited };
     let mut inode = dir::born(tx, birth);
     match new.node {
         NewNode::Symlink(target) => {
@@ -80,7 +80,7 @@ pub(super) fn apply(
         NewNode::CharDevice(rdev) | NewNode::BlockDevice(rdev) => inode.attr.rdev = *rdev,
         NewNode::File | NewNode::Fifo | NewNode::Socket => {}
     }
-    dir::give_birth(tx, m.fs, &mut inode)?;
+    dir::insert_inode(tx, m.fs, &mut inode)?;
     if let Some(content) = content {
         fill(tx, m, &mut inode, content)?;
     }
@@ -98,7 +98,7 @@ fn fill(tx: &mut Tx<'_>, m: &Mutation, inode: &mut Inode, content: &NewContent) 
     inode.attr.atime = content.mtime;
     if inode.attr.kind == FileKind::Regular {
         extents::check(&content.extents)?;
-        commit::need_nameable(m, &content.extents)?;
+        commit::need_may_reference(m, &content.extents)?;
         let end = content.extents.last().map_or(0, |e| e.range.end());
         if end > content.size || content.size > limits::FILE_SIZE_MAX {
             return Err(Errno::Invalid.into());

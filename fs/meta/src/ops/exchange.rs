@@ -52,7 +52,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, swap: &Swap<'_>
     let mut inode = commit::need_movable(tx, m, ino)?;
     extents::check(expect)?;
     extents::check(replace)?;
-    commit::need_nameable(m, replace)?;
+    commit::need_may_reference(m, replace)?;
     let ranges = cover(expect);
     if ranges != cover(replace) {
         return Err(Errno::Invalid.into());

@@ -65,11 +65,11 @@ fn expect(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<(), Fault> 
     if let (Some(first), Some(last)) = (made().min(), made().max()) {
         tx.expect((tx.keys.inode(m.fs, first), key::after(&tx.keys.inode(m.fs, last))), 0)?;
     }
-    expect_removed(tx, m, ops)
+    prefetch_removed(tx, m, ops)
 }
 
 /// Prefetches the entries and inodes of a bulk removal with range reads, since applications remove files in some order.
-fn expect_removed(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<(), Fault> {
+fn prefetch_removed(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<(), Fault> {
     let mut removed: BTreeMap<InodeId, Vec<&[u8]>> = BTreeMap::new();
     for logged in ops {
         if let MutateOp::Unlink { parent, name } = &logged.op {
@@ -85,7 +85,7 @@ fn expect_removed(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<(),
                 inodes.extend(dir::find_held(tx, m.fs, dir, name)?.map(|found| found.ino));
             }
             inodes.retain(|ino| ino.shard() == tx.me);
-            tx.expect_inodes(m.fs, &inodes)?;
+            tx.prefetch_inodes(m.fs, &inodes)?;
         }
     }
     Ok(())

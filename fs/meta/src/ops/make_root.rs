@@ -4,7 +4,7 @@ use forebay_types::{Errno, FileKind, InodeId, LifetimeClass};
 use forebay_wire::meta::{MetaReply, Mutation};
 
 use crate::access::Inherited;
-use crate::dir::{self, Birth};
+use crate::dir::{self, NewInode};
 use crate::error::Fault;
 use crate::tx::Tx;
 
@@ -18,9 +18,9 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation) -> Result<MetaReply, Fault> {
     if created {
         let class = LifetimeClass::default();
         let inherited = Inherited { gid: 0, mode: 0o755, acl: None, default_acl: None };
-        let birth = Birth { ino, kind: FileKind::Directory, parent: ino, uid: 0, class, quota_dir: None, inherited };
+        let birth = NewInode { ino, kind: FileKind::Directory, parent: ino, uid: 0, class, quota_dir: None, inherited };
         let mut root = dir::born(tx, birth);
-        dir::give_birth(tx, m.fs, &mut root)?;
+        dir::insert_inode(tx, m.fs, &mut root)?;
     }
     dir::entry(tx, m.fs, ino, FileKind::Directory, created)
 }

@@ -5,7 +5,7 @@ use forebay_types::{FileKind, InodeId, NewMode};
 use forebay_wire::meta::{MetaReply, Mutation, PeerAction};
 
 use crate::access::{self, Inherited, WRITE};
-use crate::dir::{self, Birth};
+use crate::dir::{self, NewInode};
 use crate::error::Fault;
 use crate::name;
 use crate::session::Outcome;
@@ -26,7 +26,7 @@ pub(super) fn apply(
         return Err(forebay_types::Errno::Exists.into());
     }
     access::need(&dir, &m.cred, WRITE)?;
-    dir::need_room_for_dir(&dir)?;
+    dir::need_subdir_capacity(&dir)?;
     let kind = FileKind::Directory;
     let inherited = access::inherit(&dir, &m.cred, mode, kind);
     let (uid, class, quota_dir) = (m.cred.uid, dir.class, dir.quota_dir);
@@ -35,8 +35,8 @@ pub(super) fn apply(
     // A directory created under a delegation stays in its parent's shard, because a replay cannot span shards.
     if shard == tx.me || tx.given.is_some() {
         let ino = dir::next_ino(tx)?;
-        let mut inode = dir::born(tx, Birth { ino, kind, parent: home, uid, class, quota_dir, inherited });
-        dir::give_birth(tx, m.fs, &mut inode)?;
+        let mut inode = dir::born(tx, NewInode { ino, kind, parent: home, uid, class, quota_dir, inherited });
+        dir::insert_inode(tx, m.fs, &mut inode)?;
         dir::insert(tx, m.fs, &mut dir, name, ino, kind);
         return Ok(Outcome::Done(MetaReply::Entry { ino, kind, attr: Some(inode.attr), created: true }));
     }

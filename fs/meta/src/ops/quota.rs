@@ -14,7 +14,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, change: &QuotaChange) -> Resu
     if m.cred.uid != 0 {
         return Err(Errno::NotPermitted.into());
     }
-    if quota::is_of_definitions(change) {
+    if quota::changes_definitions(change) {
         tx.local(InodeId::ROOT)?;
     }
     let fs = m.fs;

@@ -25,7 +25,7 @@ pub(crate) struct Place<'a> {
 }
 
 /// The inode being renamed, and its destination.
-pub(crate) struct Arrival<'a> {
+pub(crate) struct RenameTarget<'a> {
     pub to: Place<'a>,
     pub ino: InodeId,
     pub kind: FileKind,
@@ -41,7 +41,7 @@ pub(crate) struct Found {
 
 /// Checks that a rename may create its entry in a directory of this shard. The target's owner and emptiness are left to
 /// the shard that holds the target.
-pub(crate) fn check_arrival(tx: &Tx<'_>, fs: FsId, cred: &Cred, new: &Arrival<'_>) -> Result<Found, Fault> {
+pub(crate) fn check_arrival(tx: &Tx<'_>, fs: FsId, cred: &Cred, new: &RenameTarget<'_>) -> Result<Found, Fault> {
     let dir = dir::need_dir(tx, fs, new.to.dir, cred)?;
     let target = dir::find(tx, fs, &dir, new.to.name)?;
     match new.how {
@@ -57,14 +57,14 @@ pub(crate) fn check_arrival(tx: &Tx<'_>, fs: FsId, cred: &Cred, new: &Arrival<'_
     let moves_dir = new.kind == FileKind::Directory;
     if new.how == RenameHow::Exchange {
         if moves_dir {
-            dir::need_room_for_dir(&dir)?;
+            dir::need_subdir_capacity(&dir)?;
         }
         return Ok(Found { target, owner });
     }
     match target.map(|t| t.kind == FileKind::Directory) {
         Some(true) if !moves_dir => return Err(Errno::IsDirectory.into()),
         Some(false) if moves_dir => return Err(Errno::NotDirectory.into()),
-        None if moves_dir => dir::need_room_for_dir(&dir)?,
+        None if moves_dir => dir::need_subdir_capacity(&dir)?,
         _ => {}
     }
     Ok(Found { target, owner })
@@ -92,7 +92,7 @@ pub(super) fn apply(
     }
     access::need(&dir, &m.cred, WRITE)?;
     let owner = access::sticky_owner(&dir, &m.cred);
-    let new = Arrival { to, ino: dentry.ino, kind: dentry.kind, how };
+    let new = RenameTarget { to, ino: dentry.ino, kind: dentry.kind, how };
     let mut replaced = expected.first().copied().filter(|ino| ino.shard().0 < tx.shard_count);
     if to.dir.shard() == tx.me {
         let into = dir::need_dir(tx, m.fs, to.dir, &m.cred)?;
@@ -104,9 +104,9 @@ pub(super) fn apply(
         }
         // A file in this shard can switch quota directories in the same entry. A remote inode or a directory tree
         // cannot.
-        let counts_anew =
+        let needs_recount =
             dentry.kind != FileKind::Directory && dentry.ino.shard() == tx.me && how != RenameHow::Exchange;
-        if !counts_anew {
+        if !needs_recount {
             quota::need_same(dir.quota_dir, &into)?;
         }
         let found = check_arrival(tx, m.fs, &m.cred, &new)?;
@@ -121,7 +121,8 @@ pub(super) fn apply(
             let target = target.ok_or(Errno::NoEntry)?;
             if here(dentry.ino)
                 && here(target.ino)
-                && (same_dir || moves_here(tx, m.fs, &dentry, from, to)? && moves_here(tx, m.fs, &target, to, from)?)
+                && (same_dir
+                    || can_move_locally(tx, m.fs, &dentry, from, to)? && can_move_locally(tx, m.fs, &target, to, from)?)
             {
                 let homes = (home, new_home);
                 return exchange_at_once(tx, m, (from, to), (&dentry, &target), (owner, found.owner), homes);
@@ -131,9 +132,9 @@ pub(super) fn apply(
                 Some(t) => here(t.ino) && !is_shared(tx, m.fs, t.ino)?,
                 None => true,
             };
-            if moved_known && target_known && (same_dir || moves_here(tx, m.fs, &dentry, from, to)?) {
+            if moved_known && target_known && (same_dir || can_move_locally(tx, m.fs, &dentry, from, to)?) {
                 at_once(tx, m, from, to, &dentry, &found, owner)?;
-                return tell_moved(tx, m, &dentry);
+                return notify_moved(tx, m, &dentry);
             }
         }
     }
@@ -152,7 +153,7 @@ pub(super) fn apply(
 }
 
 /// Finishes a rename whose entries have changed. If the inode is in another shard, updates its change time there.
-fn tell_moved(tx: &mut Tx<'_>, m: &Mutation, dentry: &Dentry) -> Result<Outcome, Fault> {
+fn notify_moved(tx: &mut Tx<'_>, m: &Mutation, dentry: &Dentry) -> Result<Outcome, Fault> {
     if dentry.ino.shard() == tx.me {
         return Ok(Outcome::Done(MetaReply::Done));
     }
@@ -252,6 +253,6 @@ fn is_shared(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<bool, Fault> {
 }
 
 /// Whether this shard alone can verify that the move creates no cycle. Always true for a non-directory.
-fn moves_here(tx: &Tx<'_>, fs: FsId, dentry: &Dentry, from: Place<'_>, to: Place<'_>) -> Result<bool, Fault> {
-    Ok(dentry.kind != FileKind::Directory || tree::moves_here(tx, fs, dentry.ino, from.dir, to.dir)?)
+fn can_move_locally(tx: &Tx<'_>, fs: FsId, dentry: &Dentry, from: Place<'_>, to: Place<'_>) -> Result<bool, Fault> {
+    Ok(dentry.kind != FileKind::Directory || tree::can_move_locally(tx, fs, dentry.ino, from.dir, to.dir)?)
 }

@@ -86,7 +86,7 @@ fn check(tx: &Tx<'_>, m: &Mutation, inode: &Inode, set: &SetAttr) -> Result<(), 
         if !tx.held {
             access::need(inode, cred, WRITE)?;
         }
-        access::need_unsealed(inode)?;
+        access::need_mutable(inode)?;
         if size > limits::FILE_SIZE_MAX {
             return Err(Errno::TooBig);
         }

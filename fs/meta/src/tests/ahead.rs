@@ -5,8 +5,8 @@ use forebay_types::{Cred, Errno, InodeId, SessionId, ShardId, Timestamp, limits}
 use forebay_wire::meta::{MetaReply, ReadOp};
 
 use super::world::{FS, World};
-use crate::lease::{Exclusive, Wish};
-use crate::{Asker, LeaseTable, Unsaid, read_now};
+use crate::lease::{Exclusive, LeasePriority};
+use crate::{LeaseTable, PendingFlushes, Requester, try_read};
 
 const TOP: InodeId = InodeId::ROOT;
 
@@ -58,22 +58,24 @@ fn prefetch_revokes_writers_together_and_waits_for_all() {
         host.opens.introduce(FS, session, 1, &[]);
     }
     for file in &files[1..] {
-        assert_eq!(table.exclusive((FS, *file), writer, Wish::Must, 0), Exclusive::Granted);
+        assert_eq!(table.exclusive((FS, *file), writer, LeasePriority::Required, 0), Exclusive::Granted);
     }
-    let by = Asker { fs: FS, session: reader, cred: &Cred::ROOT };
+    let by = Requester { fs: FS, session: reader, cred: &Cred::ROOT };
     let op = ReadOp::OpenNext { dir: TOP, after: "a".into(), limit: 100, turn: 1, heard: 0 };
-    let mut unsaid = Unsaid::default();
-    let mut look = |table: &mut LeaseTable, unsaid: &mut Unsaid| {
-        read_now(&host.shard, &mut host.opens, table, (0, Timestamp::default()), by, &op, unsaid).unwrap()
+    let mut pending_flushes = PendingFlushes::default();
+    let mut look = |table: &mut LeaseTable, pending_flushes: &mut PendingFlushes| {
+        try_read(&host.shard, &mut host.opens, table, (0, Timestamp::default()), by, &op, pending_flushes).unwrap()
     };
-    assert_eq!(look(&mut table, &mut unsaid), None);
-    assert_eq!(unsaid, Unsaid::of(&files[1..]));
+    assert_eq!(look(&mut table, &mut pending_flushes), None);
+    assert_eq!(pending_flushes, PendingFlushes::of(&files[1..]));
     let asked = table.revokes(writer, 1).unwrap().1;
     assert_eq!(asked.iter().map(|revoke| revoke.ino).collect::<Vec<_>>(), files[1..]);
     table.give(writer, (FS, files[1]), asked[0].keep, asked[0].number);
-    assert_eq!(look(&mut table, &mut unsaid), None);
-    assert_eq!(unsaid, Unsaid::of(&files[2..]));
+    assert_eq!(look(&mut table, &mut pending_flushes), None);
+    assert_eq!(pending_flushes, PendingFlushes::of(&files[2..]));
     table.give(writer, (FS, files[2]), asked[1].keep, asked[1].number);
-    let Some(MetaReply::Opened(opened)) = look(&mut table, &mut unsaid).map(|answer| answer.reply) else { panic!() };
+    let Some(MetaReply::Opened(opened)) = look(&mut table, &mut pending_flushes).map(|answer| answer.reply) else {
+        panic!()
+    };
     assert_eq!(opened.iter().map(|file| file.attr.ino).collect::<Vec<_>>(), files[1..]);
 }

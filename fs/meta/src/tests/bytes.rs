@@ -55,7 +55,7 @@ fn object_at(offset: u64) -> Location {
 }
 
 pub fn receipts(stripe: StripeId, chunks: u8) -> Vec<Receipt> {
-    (0..chunks).map(|n| receipt_key().seal_receipt(DriveId(u32::from(n)), stripe, n, CHUNK)).collect()
+    (0..chunks).map(|n| receipt_key().sign_receipt(DriveId(u32::from(n)), stripe, n, CHUNK)).collect()
 }
 
 pub fn allocate(world: &mut World, count: u32) -> Vec<StripeId> {
@@ -85,32 +85,32 @@ pub fn map(world: &mut World, ino: InodeId) -> Vec<Extent> {
 }
 
 fn random_location(world: &mut World, len: u64) -> (Location, Vec<Receipt>) {
-    match world.dice.roll(5) {
+    match world.rng.roll(5) {
         4 => {
             let stripe = allocate(world, 1)[0];
-            (frame_at(stripe, world.dice.roll(3000 - len) as u32), receipts(stripe, 3))
+            (frame_at(stripe, world.rng.roll(3000 - len) as u32), receipts(stripe, 3))
         }
         0 => (Location::Hole, Vec::new()),
         1 => {
-            let seed = world.dice.roll(200) as u8;
+            let seed = world.rng.roll(200) as u8;
             let bytes: Vec<u8> = (0..len).map(|n| seed.wrapping_add(n as u8)).collect();
             (Location::Inline(bytes.into()), Vec::new())
         }
-        2 => (object_at(world.dice.roll(5000)), Vec::new()),
+        2 => (object_at(world.rng.roll(5000)), Vec::new()),
         _ => {
             let stripe = allocate(world, 1)[0];
-            (stripe_at(stripe, world.dice.roll(2000) as u32), receipts(stripe, 3))
+            (stripe_at(stripe, world.rng.roll(2000) as u32), receipts(stripe, 3))
         }
     }
 }
 
 fn step(world: &mut World, ino: InodeId, model: &mut Vec<Byte>) {
-    let offset = world.dice.roll(FILE_MAX);
-    let len = 1 + world.dice.roll(400);
+    let offset = world.rng.roll(FILE_MAX);
+    let len = 1 + world.rng.roll(400);
     let root = Cred::ROOT;
-    match world.dice.roll(12) {
+    match world.rng.roll(12) {
         10 => {
-            let (zero, keep_size) = (world.dice.roll(3) != 0, world.dice.roll(2) == 0);
+            let (zero, keep_size) = (world.rng.roll(3) != 0, world.rng.roll(2) == 0);
             let range = ByteRange::new(offset, len);
             let op = MutateOp::Fallocate { ino, range, zero, keep_size, drop_privileges: false };
             world.ok(&root, ShardId(0), op);
@@ -148,7 +148,7 @@ fn copy(
     (to, target): (InodeId, Option<&mut Vec<Byte>>),
     range: ByteRange,
 ) {
-    let to_offset = world.dice.roll(FILE_MAX);
+    let to_offset = world.rng.roll(FILE_MAX);
     let op = MutateOp::CopyRange { from, range, to, to_offset, drop_privileges: false };
     let end = (range.end() as usize).min(source.len());
     let bytes = source.get(range.offset as usize..end).unwrap_or_default().to_vec();
@@ -189,7 +189,7 @@ fn exchange(world: &mut World, ino: InodeId, model: &mut [Byte], range: ByteRang
     }
     let stripe = allocate(world, 1)[0];
     let new = extent(range.offset, range.len, stripe_at(stripe, 0));
-    let wrong = world.dice.roll(4) == 0;
+    let wrong = world.rng.roll(4) == 0;
     if wrong {
         expect[0].location = object_at(1 << 19);
     }
@@ -227,7 +227,7 @@ proptest! {
         for n in 0..60 {
             step(&mut world, ino, &mut model);
             if n % 6 == 0 {
-                let range = ByteRange::new(world.dice.roll(FILE_MAX), 1 + world.dice.roll(1000));
+                let range = ByteRange::new(world.rng.roll(FILE_MAX), 1 + world.rng.roll(1000));
                 copy(&mut world, (ino, &mut model), (other, Some(&mut copied)), range);
             }
             world.check();
@@ -303,14 +303,14 @@ fn large_commit_places_every_extent() {
         let ino = world.create(&Cred::ROOT, InodeId::ROOT, "f", 0o644);
         let mut model = Vec::new();
         for _ in 0..8 {
-            let (mut extents, mut proofs, mut at) = (Vec::new(), Vec::new(), world.dice.roll(40));
+            let (mut extents, mut proofs, mut at) = (Vec::new(), Vec::new(), world.rng.roll(40));
             while at + 80 < FILE_MAX {
-                let len = 1 + world.dice.roll(80);
+                let len = 1 + world.rng.roll(80);
                 let (location, receipts) = random_location(&mut world, len);
                 let new = extent(at, len, location);
                 model.resize(model.len().max(new.range.end() as usize), Byte::Hole);
                 spread(&new, &mut model);
-                at = new.range.end() + world.dice.roll(40);
+                at = new.range.end() + world.rng.roll(40);
                 extents.push(new);
                 proofs.extend(receipts);
             }
@@ -337,9 +337,9 @@ fn abandon_frees_only_own_uncommitted_stripes() {
     world.ok(&Cred::ROOT, ShardId(0), give_up.clone());
     world.ok(&Cred::ROOT, ShardId(0), give_up);
     assert_eq!(world.hosts[0].shard.garbage(later, 9).unwrap(), [stripes[1]]);
-    assert_eq!(world.hosts[0].shard.garbage(world.now, 9).unwrap(), [], "chunks of it may be on their way");
+    assert_eq!(world.hosts[0].shard.garbage(world.now, 9).unwrap(), [], "its chunks may be in flight");
     world.ok(&Cred::ROOT, ShardId(0), MutateOp::GiveUpStripes { stripes: vec![stripes[2]], settled: true });
-    assert_eq!(world.hosts[0].shard.garbage(world.now, 9).unwrap(), [stripes[2]], "nobody has read it or writes it");
+    assert_eq!(world.hosts[0].shard.garbage(world.now, 9).unwrap(), [stripes[2]], "it has no readers or writers");
     let late = vec![extent(8192, 8192, stripe_at(stripes[1], 0))];
     let refused = world.errno(&Cred::ROOT, ShardId(0), commit(ino, late, receipts(stripes[1], 3)));
     assert_eq!(refused, Some(Errno::Stale), "its chunks are being erased");

@@ -12,10 +12,10 @@ use forebay_wire::meta::{
 use proptest::prelude::*;
 
 use super::bytes::{allocate, commit, extent, receipts, stripe_at};
-use super::world::{Dice, FS, World, entry, make};
-use crate::key::{Keys, Slot};
+use super::world::{FS, Rng, World, entry, make};
+use crate::key::{Keys, StatePrefix};
 use crate::store::Store;
-use crate::{Mirror, Run};
+use crate::{DelegatedTree, LocalRun};
 
 const SHARD: ShardId = ShardId(0);
 const CLIENT: SessionId = SessionId(7);
@@ -27,7 +27,7 @@ fn users() -> [Cred; 3] {
 /// A client with its copy of the delegated directories, its operation log and its reserved inode numbers.
 struct Client {
     world: World,
-    mirror: Mirror,
+    delegated_tree: DelegatedTree,
     log: Vec<LoggedOp>,
     numbers: VecDeque<InodeId>,
     dirs: Vec<InodeId>,
@@ -44,7 +44,7 @@ impl Client {
         }
         let mut client = Self {
             world,
-            mirror: Mirror::new(FS, CLIENT, SHARD, 1),
+            delegated_tree: DelegatedTree::new(FS, CLIENT, SHARD, 1),
             log: Vec::new(),
             numbers: VecDeque::new(),
             dirs: dirs.clone(),
@@ -54,9 +54,11 @@ impl Client {
     }
 
     fn delegate(&mut self, dir: InodeId) {
-        let known = self.mirror.known_names(dir);
+        let known = self.delegated_tree.known_names(dir);
         match self.world.read(&Cred::ROOT, SHARD, &ReadOp::Delegate { dir, known }) {
-            Ok(MetaReply::Delegated(delegated)) => assert_eq!(self.mirror.add_directory(&delegated).unwrap(), dir),
+            Ok(MetaReply::Delegated(delegated)) => {
+                assert_eq!(self.delegated_tree.add_directory(&delegated).unwrap(), dir)
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -65,15 +67,15 @@ impl Client {
     fn mutate(&mut self, cred: &Cred, op: MutateOp) -> MetaReply {
         loop {
             self.world.now.nanos += 1;
-            match self.mirror.run(self.world.now, self.numbers.front().copied(), cred, &op) {
-                Run::Done(reply, logged) => {
+            match self.delegated_tree.run(self.world.now, self.numbers.front().copied(), cred, &op) {
+                LocalRun::Done(reply, logged) => {
                     if let Some(logged) = logged {
                         self.numbers.pop_front_if(|number| logged.ino == Some(*number));
                         self.log.push(*logged);
                     }
                     return reply;
                 }
-                Run::NeedsNumber => {
+                LocalRun::NeedsNumber => {
                     let reserve = MutateOp::ReserveInodes { count: 5 };
                     let MetaReply::Inodes { first, count } = self.world.ok(&Cred::ROOT, SHARD, reserve) else {
                         panic!("no numbers")
@@ -81,7 +83,7 @@ impl Client {
                     let all = (0..u64::from(count)).map(|n| InodeId::new(SHARD, first.counter() + n));
                     self.numbers.extend(all);
                 }
-                Run::Elsewhere => return self.at_the_shard(cred, op),
+                LocalRun::Elsewhere => return self.at_the_shard(cred, op),
             }
         }
     }
@@ -91,14 +93,21 @@ impl Client {
         match &op {
             MutateOp::Mkdir { .. } | MutateOp::Rmdir { .. } => {}
             MutateOp::Unlink { parent, name } => {
-                let named = self.mirror.dentry(*parent, name).unwrap().map(|dentry| dentry.ino);
-                if let Some(ino) = named.filter(|ino| self.mirror.knows(*ino) && !self.mirror.has_directory(*ino)) {
+                let named = self.delegated_tree.dentry(*parent, name).unwrap().map(|dentry| dentry.ino);
+                if let Some(ino) =
+                    named.filter(|ino| self.delegated_tree.knows(*ino) && !self.delegated_tree.has_directory(*ino))
+                {
                     self.tell_open(ino);
-                    self.mirror.forget_file(ino);
+                    self.delegated_tree.forget_file(ino);
                 }
             }
             // Release all delegations, since directories that move are among those that would be revoked.
-            _ => self.mirror.directories().collect::<Vec<_>>().into_iter().for_each(|dir| self.forget_directory(dir)),
+            _ => self
+                .delegated_tree
+                .directories()
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|dir| self.forget_directory(dir)),
         }
         let reply = self.world.call(cred, SHARD, op.clone()).unwrap_or_else(MetaReply::Error);
         match op {
@@ -106,11 +115,11 @@ impl Client {
                 if matches!(reply, MetaReply::Error(_)) => {}
             MutateOp::Mkdir { parent, name, .. } => {
                 let dir = self.world.attr(parent);
-                self.mirror.name_made(&dir, &name, entry(&reply), FileKind::Directory).unwrap();
+                self.delegated_tree.name_made(&dir, &name, entry(&reply), FileKind::Directory).unwrap();
             }
             MutateOp::Unlink { parent, name } | MutateOp::Rmdir { parent, name, .. } => {
                 let dir = self.world.attr(parent);
-                self.mirror.name_removed(&dir, &name).unwrap();
+                self.delegated_tree.name_removed(&dir, &name).unwrap();
             }
             _ => self.dirs.clone().into_iter().for_each(|dir| self.delegate(dir)),
         }
@@ -118,37 +127,37 @@ impl Client {
     }
 
     fn tell_open(&mut self, ino: InodeId) {
-        if self.mirror.is_open(ino) {
+        if self.delegated_tree.is_open(ino) {
             let open = ReadOp::Open { ino, read: false, write: false, turn: 0 };
             self.world.read(&Cred::ROOT, SHARD, &open).unwrap();
         }
     }
 
     fn forget_directory(&mut self, dir: InodeId) {
-        for ino in self.mirror.files_of(dir).unwrap() {
+        for ino in self.delegated_tree.files_of(dir).unwrap() {
             self.tell_open(ino);
-            self.mirror.forget_file(ino);
+            self.delegated_tree.forget_file(ino);
         }
-        self.mirror.leave_directory(dir);
+        self.delegated_tree.leave_directory(dir);
     }
 
     /// Runs a few operations of another client in a directory that is currently not delegated.
-    fn is_visited(&mut self, dir: InodeId, dice: &mut Dice) {
-        for _ in 0..dice.roll(4) {
-            let op = match dice.roll(4) {
-                0 => MutateOp::Unlink { parent: dir, name: name(dice) },
+    fn is_visited(&mut self, dir: InodeId, rng: &mut Rng) {
+        for _ in 0..rng.roll(4) {
+            let op = match rng.roll(4) {
+                0 => MutateOp::Unlink { parent: dir, name: name(rng) },
                 1 => {
-                    let how = [RenameHow::Replace, RenameHow::Exchange][dice.roll(2) as usize];
+                    let how = [RenameHow::Replace, RenameHow::Exchange][rng.roll(2) as usize];
                     MutateOp::Rename {
                         parent: dir,
-                        name: name(dice),
+                        name: name(rng),
                         new_parent: dir,
-                        new_name: name(dice),
+                        new_name: name(rng),
                         how,
                         expected: Vec::new(),
                     }
                 }
-                _ => make(dir, ["f4", "f5", "f6", "f7"][dice.roll(4) as usize], NewNode::File, 0o644),
+                _ => make(dir, ["f4", "f5", "f6", "f7"][rng.roll(4) as usize], NewNode::File, 0o644),
             };
             // Ignore errors: some names are missing or already exist.
             let _ = self.world.call(&Cred::ROOT, SHARD, op);
@@ -158,10 +167,10 @@ impl Client {
 
     /// Acquires up to `most` files that other clients created, starting at `name`.
     fn adopt(&mut self, dir: InodeId, name: &[u8], most: usize) -> usize {
-        let inodes = self.mirror.strangers(dir, name, most, |_| true).unwrap();
+        let inodes = self.delegated_tree.acquirable_files(dir, name, most, |_| true).unwrap();
         match self.world.read(&Cred::ROOT, SHARD, &ReadOp::Adopt { inodes }) {
             Ok(MetaReply::Adopted(files)) => {
-                files.iter().for_each(|(ino, record)| self.mirror.adopt(*ino, record).unwrap());
+                files.iter().for_each(|(ino, record)| self.delegated_tree.adopt(*ino, record).unwrap());
                 files.len()
             }
             other => panic!("{other:?}"),
@@ -180,7 +189,7 @@ impl Client {
 
     /// Rows of an inode in some tables.
     fn rows(&self, kv: &dyn Store, tables: &[u8], ino: InodeId) -> Vec<Pair> {
-        let keys = Keys(Slot::FIRST, SHARD);
+        let keys = Keys(StatePrefix::FIRST, SHARD);
         let ranges = tables.iter().map(|table| keys.of_inode(*table, FS, ino));
         ranges.flat_map(|(start, end)| kv.scan(&start, &end, usize::MAX).unwrap()).collect()
     }
@@ -189,21 +198,21 @@ impl Client {
     fn check(&mut self) {
         self.flush();
         let shard = self.world.hosts[0].kv.clone();
-        for dir in self.mirror.directories().collect::<Vec<_>>() {
-            let here = self.rows(&self.mirror.rows, b"DIK", dir);
+        for dir in self.delegated_tree.directories().collect::<Vec<_>>() {
+            let here = self.rows(&self.delegated_tree.rows, b"DIK", dir);
             assert_eq!(here, self.rows(&*shard, b"DIK", dir), "{dir}");
-            for ino in self.mirror.files_of(dir).unwrap() {
-                let tables: &[u8] = if self.mirror.is_whole_file(ino) { b"EIX" } else { b"I" };
-                assert_eq!(self.rows(&self.mirror.rows, tables, ino), self.rows(&*shard, tables, ino), "{ino}");
+            for ino in self.delegated_tree.files_of(dir).unwrap() {
+                let tables: &[u8] = if self.delegated_tree.has_full_file(ino) { b"EIX" } else { b"I" };
+                assert_eq!(self.rows(&self.delegated_tree.rows, tables, ino), self.rows(&*shard, tables, ino), "{ino}");
             }
         }
         self.world.check();
     }
 }
 
-fn name(dice: &mut Dice) -> Bytes {
+fn name(rng: &mut Rng) -> Bytes {
     let names = ["f0", "f1", "f2", "f3", "old", "sub", "."];
-    Bytes::from_static(names[dice.roll(names.len() as u64) as usize].as_bytes())
+    Bytes::from_static(names[rng.roll(names.len() as u64) as usize].as_bytes())
 }
 
 /// Marks a commit as write-back, whose writer has moved on.
@@ -215,53 +224,57 @@ fn behind(mut op: MutateOp) -> MutateOp {
 }
 
 /// A random operation that an application could run in one of the directories.
-fn any_op(dice: &mut Dice, client: &mut Client) -> MutateOp {
+fn any_op(rng: &mut Rng, client: &mut Client) -> MutateOp {
     let dirs = client.dirs.clone();
-    let dir = dirs[dice.roll(2) as usize];
-    let found = client.mirror.dentry(dir, &name(dice)).unwrap().map(|d| d.ino);
-    let ino = found.filter(|_| dice.roll(8) != 0).unwrap_or(dir);
-    match dice.roll(16) {
+    let dir = dirs[rng.roll(2) as usize];
+    let found = client.delegated_tree.dentry(dir, &name(rng)).unwrap().map(|d| d.ino);
+    let ino = found.filter(|_| rng.roll(8) != 0).unwrap_or(dir);
+    match rng.roll(16) {
         0..=4 => {
-            let node = if dice.roll(4) == 0 { NewNode::Symlink("there".into()) } else { NewNode::File };
-            let (name, mode) = (name(dice), ([0o600, 0o666, 0o4755][dice.roll(3) as usize]).into());
-            let (exclusive, open) = (dice.roll(2) == 0, dice.roll(3) == 0 && node == NewNode::File);
+            let node = if rng.roll(4) == 0 { NewNode::Symlink("there".into()) } else { NewNode::File };
+            let (name, mode) = (name(rng), ([0o600, 0o666, 0o4755][rng.roll(3) as usize]).into());
+            let (exclusive, open) = (rng.roll(2) == 0, rng.roll(3) == 0 && node == NewNode::File);
             MutateOp::Create { parent: dir, name, node, mode, exclusive, open, content: None }
         }
-        5..=6 => MutateOp::Unlink { parent: dir, name: name(dice) },
+        5..=6 => MutateOp::Unlink { parent: dir, name: name(rng) },
         7..=8 => {
-            let how = [RenameHow::Replace, RenameHow::NoReplace, RenameHow::Exchange][dice.roll(3) as usize];
-            let (new_parent, new_name) = (dirs[dice.roll(2) as usize], name(dice));
-            MutateOp::Rename { parent: dir, name: name(dice), new_parent, new_name, how, expected: Vec::new() }
+            let how = [RenameHow::Replace, RenameHow::NoReplace, RenameHow::Exchange][rng.roll(3) as usize];
+            let (new_parent, new_name) = (dirs[rng.roll(2) as usize], name(rng));
+            MutateOp::Rename { parent: dir, name: name(rng), new_parent, new_name, how, expected: Vec::new() }
         }
         9..=10 => {
-            let some = |dice: &mut Dice, one_in: u64| (dice.roll(one_in) == 0).then_some(());
+            let some = |rng: &mut Rng, one_in: u64| (rng.roll(one_in) == 0).then_some(());
             let set = SetAttr {
-                mode: some(dice, 2).map(|()| dice.roll(0o10000) as u16),
-                uid: some(dice, 6).map(|()| 10 + dice.roll(2) as u32),
-                gid: some(dice, 4).map(|()| 10 * (1 + dice.roll(2) as u32)),
-                size: some(dice, 4).map(|()| dice.roll(40)),
-                atime: some(dice, 4).map(|()| SetTime::Now),
-                mtime: some(dice, 4).map(|()| SetTime::At(Timestamp { secs: dice.roll(9) as i64, nanos: 1 })),
+                mode: some(rng, 2).map(|()| rng.roll(0o10000) as u16),
+                uid: some(rng, 6).map(|()| 10 + rng.roll(2) as u32),
+                gid: some(rng, 4).map(|()| 10 * (1 + rng.roll(2) as u32)),
+                size: some(rng, 4).map(|()| rng.roll(40)),
+                atime: some(rng, 4).map(|()| SetTime::Now),
+                mtime: some(rng, 4).map(|()| SetTime::At(Timestamp { secs: rng.roll(9) as i64, nanos: 1 })),
                 ..SetAttr::default()
             };
             MutateOp::SetAttr { ino, set }
         }
         11..=12 => {
-            let (at, len) = (dice.roll(30), 1 + dice.roll(10));
-            let bytes = Bytes::from(vec![dice.roll(256) as u8; len as usize]);
+            let (at, len) = (rng.roll(30), 1 + rng.roll(10));
+            let bytes = Bytes::from(vec![rng.roll(256) as u8; len as usize]);
             let stripe = allocate(&mut client.world, 1)[0];
-            let in_stripe = vec![extent(at, len, stripe_at(stripe, dice.roll(2000) as u32))];
-            match dice.roll(4) {
+            let in_stripe = vec![extent(at, len, stripe_at(stripe, rng.roll(2000) as u32))];
+            match rng.roll(4) {
                 0 => behind(commit(ino, in_stripe, receipts(stripe, 3))),
                 1 => {
-                    let other =
-                        client.mirror.dentry(dir, &name(dice)).unwrap().map(|d| d.ino).filter(|other| *other != ino);
+                    let other = client
+                        .delegated_tree
+                        .dentry(dir, &name(rng))
+                        .unwrap()
+                        .map(|d| d.ino)
+                        .filter(|other| *other != ino);
                     let file = |ino| FileBytes {
                         ino,
                         extents: in_stripe.clone(),
                         size_at_least: at + len,
                         touch: Some(client.world.now),
-                        drop_privileges: dice.0.is_multiple_of(2),
+                        drop_privileges: rng.0.is_multiple_of(2),
                     };
                     let files = [ino].into_iter().chain(other).map(file).collect();
                     MutateOp::CommitAll { files, receipts: receipts(stripe, 3) }
@@ -270,11 +283,11 @@ fn any_op(dice: &mut Dice, client: &mut Client) -> MutateOp {
             }
         }
         13 => {
-            let when = [XattrWhen::Always, XattrWhen::Absent, XattrWhen::Present][dice.roll(3) as usize];
+            let when = [XattrWhen::Always, XattrWhen::Absent, XattrWhen::Present][rng.roll(3) as usize];
             MutateOp::SetXattr { ino, name: "user.x".into(), value: "v".into(), when }
         }
-        14 => MutateOp::Mkdir { parent: dir, name: name(dice), mode: 0o755.into() },
-        _ => MutateOp::Rmdir { parent: dir, name: name(dice), expected: Vec::new() },
+        14 => MutateOp::Mkdir { parent: dir, name: name(rng), mode: 0o755.into() },
+        _ => MutateOp::Rmdir { parent: dir, name: name(rng), expected: Vec::new() },
     }
 }
 
@@ -283,45 +296,45 @@ proptest! {
 
     #[test]
     fn replay_matches_client_copy(seed in any::<u64>()) {
-        let mut dice = Dice(seed);
+        let mut rng = Rng(seed);
         let mut client = Client::new(seed);
         let mut here = 0;
         for _ in 0..120 {
-            let op = any_op(&mut dice, &mut client);
-            let cred = &users()[dice.roll(3) as usize];
+            let op = any_op(&mut rng, &mut client);
+            let cred = &users()[rng.roll(3) as usize];
             let flushed = client.log.len();
             client.mutate(cred, op);
             here += usize::from(client.log.len() > flushed);
-            if dice.roll(12) == 0 {
-                let (dir, name) = (client.dirs[dice.roll(2) as usize], name(&mut dice));
-                if let Some(dentry) = client.mirror.dentry(dir, &name).unwrap() {
-                    client.mirror.read(&Cred::ROOT, &ReadOp::Close { ino: dentry.ino, turn: 0 });
+            if rng.roll(12) == 0 {
+                let (dir, name) = (client.dirs[rng.roll(2) as usize], name(&mut rng));
+                if let Some(dentry) = client.delegated_tree.dentry(dir, &name).unwrap() {
+                    client.delegated_tree.read(&Cred::ROOT, &ReadOp::Close { ino: dentry.ino, turn: 0 });
                 }
             }
-            match dice.roll(40) {
+            match rng.roll(40) {
                 0 => client.check(),
                 1 => {
                     client.flush();
-                    let dir = client.dirs[dice.roll(2) as usize];
+                    let dir = client.dirs[rng.roll(2) as usize];
                     client.forget_directory(dir);
-                    client.is_visited(dir, &mut dice);
+                    client.is_visited(dir, &mut rng);
                     client.delegate(dir);
                 }
                 2..=6 => client.flush(),
                 7..=10 => {
-                    let (dir, name) = (client.dirs[dice.roll(2) as usize], name(&mut dice));
-                    client.adopt(dir, &name, 1 + dice.roll(3) as usize);
+                    let (dir, name) = (client.dirs[rng.roll(2) as usize], name(&mut rng));
+                    client.adopt(dir, &name, 1 + rng.roll(3) as usize);
                 }
                 11 => {
                     client.flush();
-                    let found = client.mirror.dentry(client.dirs[dice.roll(2) as usize], &name(&mut dice)).unwrap();
-                    found.into_iter().for_each(|dentry| client.mirror.thin_out(dentry.ino));
+                    let found = client.delegated_tree.dentry(client.dirs[rng.roll(2) as usize], &name(&mut rng)).unwrap();
+                    found.into_iter().for_each(|dentry| client.delegated_tree.thin_out(dentry.ino));
                 }
                 _ => {}
             }
         }
         client.check();
-        prop_assert!(here > 0, "nothing was done here");
+        prop_assert!(here > 0, "nothing ran locally");
     }
 }
 
@@ -331,7 +344,7 @@ fn redelegation_sends_only_new_entries() {
     let mut client = Client::new(9);
     let dir = client.dirs[0];
     let told = |client: &mut Client| -> Vec<Bytes> {
-        let known = client.mirror.known_names(dir);
+        let known = client.delegated_tree.known_names(dir);
         match client.world.read(&Cred::ROOT, SHARD, &ReadOp::Delegate { dir, known }) {
             Ok(MetaReply::Delegated(delegated)) => delegated.names.into_iter().map(|entry| entry.name).collect(),
             other => panic!("{other:?}"),
@@ -341,9 +354,9 @@ fn redelegation_sends_only_new_entries() {
     assert_eq!(told(&mut client), old);
     client.forget_directory(dir);
     client.world.create(&Cred::ROOT, dir, "new", 0o644);
-    assert_eq!((told(&mut client), client.mirror.find(dir, b"old")), (new.clone(), None));
+    assert_eq!((told(&mut client), client.delegated_tree.find(dir, b"old")), (new.clone(), None));
     client.delegate(dir);
-    assert!(client.mirror.find(dir, b"old").is_some() && client.mirror.find(dir, b"new").is_some());
+    assert!(client.delegated_tree.find(dir, b"old").is_some() && client.delegated_tree.find(dir, b"new").is_some());
     client.check();
     client.forget_directory(dir);
     client.world.ok(&Cred::ROOT, SHARD, MutateOp::Unlink { parent: dir, name: "old".into() });
@@ -361,7 +374,7 @@ fn local_create_and_unlink_leave_nothing() {
     let made = client.mutate(&Cred::ROOT, make(dir, "x", NewNode::File, 0o600));
     let ino = entry(&made);
     client.mutate(&Cred::ROOT, MutateOp::Unlink { parent: dir, name: "x".into() });
-    assert!(!client.mirror.knows(ino));
+    assert!(!client.delegated_tree.knows(ino));
     assert_eq!(client.log.len(), 2);
     client.check();
     assert!(client.world.hosts[0].shard.attr(FS, ino).unwrap().is_none());
@@ -384,7 +397,7 @@ fn acquired_files_are_removed_and_renamed_locally() {
     client.delegate(dir);
     let unlink = |name: &str| MutateOp::Unlink { parent: dir, name: Bytes::copy_from_slice(name.as_bytes()) };
     let elsewhere = |client: &mut Client, op| {
-        assert_eq!(client.mirror.run(client.world.now, None, &Cred::ROOT, &op), Run::Elsewhere, "{op:?}");
+        assert_eq!(client.delegated_tree.run(client.world.now, None, &Cred::ROOT, &op), LocalRun::Elsewhere, "{op:?}");
     };
     elsewhere(&mut client, unlink("f03"));
     // Earlier names, directories and files with several links are not acquired.
@@ -392,7 +405,7 @@ fn acquired_files_are_removed_and_renamed_locally() {
     assert_eq!(client.adopt(dir, b"f03", 100), 12);
     elsewhere(&mut client, unlink("f02"));
     elsewhere(&mut client, unlink(hard));
-    assert!(!client.mirror.knows(sub));
+    assert!(!client.delegated_tree.knows(sub));
     for n in 3..18 {
         client.mutate(&Cred::ROOT, unlink(&format!("f{n:02}")));
     }
@@ -402,11 +415,11 @@ fn acquired_files_are_removed_and_renamed_locally() {
         &Cred::ROOT,
         MutateOp::Rename { parent: dir, name, new_parent: dir, new_name, how, expected: Vec::new() },
     );
-    assert_eq!(client.log.len(), 16, "all of it was done here");
+    assert_eq!(client.log.len(), 16, "everything ran locally");
     // Only its attributes are local, so reads, writes and truncation go to the shard.
-    let ino = client.mirror.find(dir, b"new").unwrap();
+    let ino = client.delegated_tree.find(dir, b"new").unwrap();
     assert_eq!(
-        client.mirror.read(&Cred::ROOT, &ReadOp::Extents { ino, range: ByteRange::new(0, 10), must: false }),
+        client.delegated_tree.read(&Cred::ROOT, &ReadOp::Extents { ino, range: ByteRange::new(0, 10), must: false }),
         None
     );
     elsewhere(&mut client, MutateOp::SetAttr { ino, set: SetAttr { size: Some(3), ..SetAttr::default() } });
@@ -454,9 +467,9 @@ fn unlink_of_open_file_falls_back_to_shard() {
         content: None,
     };
     let made = client.mutate(&Cred::ROOT, open);
-    assert!(client.mirror.is_open(entry(&made)));
+    assert!(client.delegated_tree.is_open(entry(&made)));
     let unlink = MutateOp::Unlink { parent: dir, name: "x".into() };
-    assert_eq!(client.mirror.run(client.world.now, None, &Cred::ROOT, &unlink), Run::Elsewhere);
+    assert_eq!(client.delegated_tree.run(client.world.now, None, &Cred::ROOT, &unlink), LocalRun::Elsewhere);
     client.at_the_shard(&Cred::ROOT, unlink);
     assert!(client.world.hosts[0].shard.is_orphan(FS, entry(&made)).unwrap(), "it is open still");
 }
@@ -468,9 +481,9 @@ fn acls_are_served_locally_but_other_xattrs_are_not() {
     let get = |name: &'static str| ReadOp::GetXattr { ino: dir, name: name.into() };
     for name in ["system.posix_acl_access", "system.posix_acl_default"] {
         let none = MetaReply::Error(MetaError::Posix(Errno::NoData));
-        assert_eq!(client.mirror.read(&Cred::ROOT, &get(name)), Some(none), "{name}");
+        assert_eq!(client.delegated_tree.read(&Cred::ROOT, &get(name)), Some(none), "{name}");
     }
-    assert_eq!(client.mirror.read(&Cred::ROOT, &get("user.x")), None);
+    assert_eq!(client.delegated_tree.read(&Cred::ROOT, &get("user.x")), None);
 }
 
 #[test]

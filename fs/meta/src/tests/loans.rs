@@ -177,9 +177,9 @@ fn leaked_reference_is_found_and_returned() {
 
 /// Runs a random step. Waits only for single-shard operations, so copies stay in flight.
 fn step(world: &mut World, files: [InodeId; 3]) {
-    let [ino, other] = [(); 2].map(|()| files[world.dice.roll(3) as usize]);
-    let [offset, other_offset] = [(); 2].map(|()| world.dice.roll(4 * PIECE));
-    match world.dice.roll(8) {
+    let [ino, other] = [(); 2].map(|()| files[world.rng.roll(3) as usize]);
+    let [offset, other_offset] = [(); 2].map(|()| world.rng.roll(4 * PIECE));
+    match world.rng.roll(8) {
         0 => drop(write(world, ino, offset)),
         1 => cut(world, ino, offset),
         2..=4 => {

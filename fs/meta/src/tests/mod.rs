@@ -1,7 +1,6 @@
 //! Tests of the whole metadata state machine, through its public interface.
 
 mod ahead;
-mod beside;
 mod bytes;
 mod commits;
 mod delegation;
@@ -15,6 +14,7 @@ mod namespace;
 mod permissions;
 mod quota;
 mod ragged;
+mod remote_dirs;
 mod sealed;
 mod sessions;
 mod shapes;

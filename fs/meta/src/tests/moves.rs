@@ -22,7 +22,7 @@ fn rename((parent, name): Place, (new_parent, new_name): Place, how: RenameHow) 
 /// Creates directories until one lands in `shard`. Returns its inode and its entry.
 fn mkdir_of(world: &mut World, parent: InodeId, shard: u16) -> (InodeId, Place) {
     loop {
-        let name = format!("d{}", world.dice.roll(1 << 30));
+        let name = format!("d{}", world.rng.roll(1 << 30));
         let dir = world.mkdir(&ROOT, parent, &name, 0o755);
         if dir.shard().0 == shard {
             return (dir, (parent, name.into()));
@@ -185,14 +185,14 @@ fn shuffle(shards: u16, seed: u64, split_above: u64) {
         taken.retain(|(dir, name)| {
             world.hosts[usize::from(dir.shard().0)].shard.find(FS, *dir, name).unwrap().is_some()
         });
-        let [from, other] = [(); 2].map(|()| taken[world.dice.roll(taken.len() as u64) as usize].clone());
-        let into = dirs[world.dice.roll(dirs.len() as u64) as usize];
-        let (to, how) = match world.dice.roll(4) {
+        let [from, other] = [(); 2].map(|()| taken[world.rng.roll(taken.len() as u64) as usize].clone());
+        let into = dirs[world.rng.roll(dirs.len() as u64) as usize];
+        let (to, how) = match world.rng.roll(4) {
             0 => (other, RenameHow::Exchange),
             _ => (place(&mut world, into, &from.1), RenameHow::NoReplace),
         };
         world.begin(from.0.shard(), rename(from, to, how));
-        (0..world.dice.roll(14)).for_each(|_| world.happen());
+        (0..world.rng.roll(14)).for_each(|_| world.happen());
     }
     (world.trouble, world.crashes) = (0, 0);
     world.settle();

@@ -112,11 +112,11 @@ impl Model {
 }
 
 fn one_of(world: &mut World, from: &[usize]) -> usize {
-    from[world.dice.roll(from.len() as u64) as usize]
+    from[world.rng.roll(from.len() as u64) as usize]
 }
 
 fn name(world: &mut World) -> String {
-    format!("n{}", world.dice.roll(4))
+    format!("n{}", world.rng.roll(4))
 }
 
 fn step(world: &mut World, model: &mut Model) {
@@ -127,7 +127,7 @@ fn step(world: &mut World, model: &mut Model) {
     let (shard, bytes) = (parent.shard(), Bytes::from(name.clone()));
     let there = model.get(dir, &name);
     let there_dir = there.map(|n| model.nodes[n].dir);
-    match world.dice.roll(14) {
+    match world.rng.roll(14) {
         0..=2 => {
             let op = MutateOp::Mkdir { parent, name: bytes, mode: 0o755.into() };
             made(world.call(&root, shard, op), there, |ino| model.add(dir, &name, true, ino));
@@ -175,7 +175,7 @@ fn step(world: &mut World, model: &mut Model) {
         _ => {
             let (to, new) = (one_of(world, &dirs), self::name(world));
             let (new_parent, new_name) = (model.nodes[to].ino, Bytes::from(new.clone()));
-            let how = [RenameHow::Replace, RenameHow::Replace, RenameHow::Exchange][world.dice.roll(3) as usize];
+            let how = [RenameHow::Replace, RenameHow::Replace, RenameHow::Exchange][world.rng.roll(3) as usize];
             let op = MutateOp::Rename { parent, name: bytes, new_parent, new_name, how, expected: Vec::new() };
             let got = world.errno(&root, shard, op);
             let want = match how {
@@ -296,12 +296,12 @@ fn concurrent_renames_lose_and_duplicate_nothing() {
         world.crashes = 15;
         let mut waiting = Vec::new();
         for _ in 0..150 {
-            let (a, b) = (dirs[world.dice.roll(5) as usize], dirs[world.dice.roll(5) as usize]);
-            let kind = if world.dice.roll(2) == 0 { "f" } else { "s" };
-            let name = Bytes::from(format!("{kind}{}", world.dice.roll(6)));
-            let (how, other) = match world.dice.roll(2) {
+            let (a, b) = (dirs[world.rng.roll(5) as usize], dirs[world.rng.roll(5) as usize]);
+            let kind = if world.rng.roll(2) == 0 { "f" } else { "s" };
+            let name = Bytes::from(format!("{kind}{}", world.rng.roll(6)));
+            let (how, other) = match world.rng.roll(2) {
                 0 => (RenameHow::NoReplace, name.clone()),
-                _ => (RenameHow::Exchange, Bytes::from(format!("{kind}{}", world.dice.roll(6)))),
+                _ => (RenameHow::Exchange, Bytes::from(format!("{kind}{}", world.rng.roll(6)))),
             };
             let op = MutateOp::Rename { parent: a, name, new_parent: b, new_name: other, how, expected: Vec::new() };
             let mutation = world.mutation(forebay_types::SessionId(9), &root, op);

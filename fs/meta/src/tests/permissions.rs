@@ -178,7 +178,7 @@ fn data_access_needs_mode_or_open_file() {
     assert!(world.read(&member, S0, &extents).is_ok());
     assert_eq!(world.attr(ino).mode, 0o4640);
     world.ok(&owner, S0, data());
-    assert_eq!(world.attr(ino).mode, 0o640, "who writes takes the set-user-id bit off");
+    assert_eq!(world.attr(ino).mode, 0o640, "a write clears the set-user-id bit");
     let shorter = MutateOp::SetAttr { ino, set: SetAttr { size: Some(0), ..SetAttr::default() } };
     assert_eq!(world.errno(&member, S0, shorter.clone()), Some(Errno::Access));
     // A file that was opened for writing stays writable after its mode changes.

@@ -15,10 +15,10 @@ use proptest::prelude::*;
 
 use super::bytes::{allocate, commit, receipts, stripe_at};
 use super::world::{FS, World, entry, make};
-use crate::key::{Keys, Slot};
+use crate::key::{Keys, StatePrefix};
 use crate::quota;
 use crate::record::{Inode, decode};
-use crate::{Mirror, Run};
+use crate::{DelegatedTree, LocalRun};
 
 const ALICE: u32 = 10;
 const BOB: u32 = 11;
@@ -31,7 +31,7 @@ fn user(uid: u32) -> Cred {
 fn counted(world: &World) -> BTreeMap<Owner, Space> {
     let mut all: BTreeMap<Owner, Space> = BTreeMap::new();
     for host in &world.hosts {
-        let (start, end) = Keys(Slot::FIRST, host.shard.id()).all(b'I');
+        let (start, end) = Keys(StatePrefix::FIRST, host.shard.id()).all(b'I');
         for (_, bytes) in host.kv.scan(&start, &end, usize::MAX).unwrap() {
             let inode: Inode = decode("inode", &bytes).unwrap();
             let space = Space::new(inode.attr.allocated_bytes - inode.attr.cold_bytes, 1);
@@ -315,42 +315,49 @@ fn replay_ignores_quota_and_reports_owners_over_it() {
     let mut world = World::new(1, 10);
     let dir = world.mkdir(&Cred::ROOT, InodeId::ROOT, "d", 0o777);
     let alice = user(ALICE);
-    let mut mirror = Mirror::new(FS, SessionId(7), ShardId(0), 1);
+    let mut delegated_tree = DelegatedTree::new(FS, SessionId(7), ShardId(0), 1);
     let Ok(MetaReply::Delegated(delegated)) = world.read(&alice, ShardId(0), &ReadOp::Delegate { dir, known: None })
     else {
         panic!("not delegated")
     };
     assert_eq!(delegated.over, []);
-    mirror.add_directory(&delegated).unwrap();
+    delegated_tree.add_directory(&delegated).unwrap();
     limit(&mut world, Owner::User(ALICE), None, Some(2));
     let reserve = MutateOp::ReserveInodes { count: 8 };
     let MetaReply::Inodes { first, .. } = world.ok(&Cred::ROOT, ShardId(0), reserve) else { panic!("no numbers") };
-    let run = |mirror: &mut Mirror, cred: &Cred, n: u64, now| {
+    let run = |delegated_tree: &mut DelegatedTree, cred: &Cred, n: u64, now| {
         let op = make(dir, &format!("f{n}-{}", cred.uid), NewNode::File, 0o644);
-        mirror.run(now, Some(InodeId::new(ShardId(0), first.counter() + n)), cred, &op)
+        delegated_tree.run(now, Some(InodeId::new(ShardId(0), first.counter() + n)), cred, &op)
     };
     let mut log: Vec<LoggedOp> = Vec::new();
     for n in 0..3 {
-        let Run::Done(_, Some(logged)) = run(&mut mirror, &alice, n, world.now) else { panic!("not done here") };
+        let LocalRun::Done(_, Some(logged)) = run(&mut delegated_tree, &alice, n, world.now) else {
+            panic!("not run locally")
+        };
         log.push(*logged);
     }
     let done = world.ok(&Cred::ROOT, ShardId(0), MutateOp::Logged { ops: log });
     let over = vec![Owner::User(ALICE)];
     assert_eq!(done, MetaReply::Logged { failed: Vec::new(), over: over.clone() });
     assert_eq!(used(&mut world, Owner::User(ALICE)).inodes, 3, "more than the limit by what was in the log");
-    mirror.note_over(over);
-    assert_eq!(run(&mut mirror, &alice, 3, world.now), Run::Elsewhere);
+    delegated_tree.note_over(over);
+    assert_eq!(run(&mut delegated_tree, &alice, 3, world.now), LocalRun::Elsewhere);
     assert_eq!(world.errno(&alice, ShardId(0), make(dir, "g", NewNode::File, 0o644)), Some(Errno::Quota));
-    assert!(matches!(run(&mut mirror, &user(BOB), 4, world.now), Run::Done(_, Some(_))), "others go on");
+    assert!(matches!(run(&mut delegated_tree, &user(BOB), 4, world.now), LocalRun::Done(_, Some(_))), "others go on");
     let usage = |budget| OwnerUsage { used: Space::new(0, 3), budget: Some((2, budget)), wanted: Space::default() };
     let up_to = |up_to| Some(Allowance { up_to, is_last: false });
     let (bytes, inodes) = (forebay_types::limits::UNHEARD_BYTES, 3 + forebay_types::limits::UNHEARD_OPS as u64);
     for (bytes, inodes) in [(bytes, 3), (bytes, inodes - 1), (bytes - 1, inodes)] {
-        mirror.note_usage(&[Owner::User(ALICE)], &[usage(Budget { bytes: up_to(bytes), inodes: up_to(inodes) })]);
-        assert_eq!(run(&mut mirror, &alice, 3, world.now), Run::Elsewhere, "a log could take more than that");
+        delegated_tree
+            .note_usage(&[Owner::User(ALICE)], &[usage(Budget { bytes: up_to(bytes), inodes: up_to(inodes) })]);
+        assert_eq!(
+            run(&mut delegated_tree, &alice, 3, world.now),
+            LocalRun::Elsewhere,
+            "a log could take more than that"
+        );
     }
-    mirror.note_usage(&[Owner::User(ALICE)], &[usage(Budget { bytes: up_to(bytes), inodes: up_to(inodes) })]);
-    assert!(matches!(run(&mut mirror, &alice, 5, world.now), Run::Done(_, Some(_))));
+    delegated_tree.note_usage(&[Owner::User(ALICE)], &[usage(Budget { bytes: up_to(bytes), inodes: up_to(inodes) })]);
+    assert!(matches!(run(&mut delegated_tree, &alice, 5, world.now), LocalRun::Done(_, Some(_))));
     // A new delegation reports the owner at once.
     match world.read(&alice, ShardId(0), &ReadOp::Delegate { dir, known: None }) {
         Ok(MetaReply::Delegated(delegated)) => assert_eq!(delegated.over, [Owner::User(ALICE)]),

@@ -5,16 +5,16 @@ use forebay_wire::meta::{MetaReply, MutateOp, ReadOp, SetAttr};
 
 use super::bytes::{allocate, commit, extent, receipts, stripe_at};
 use super::world::{FS, World};
-use crate::ragged::is_ragged;
+use crate::ragged::is_fragmented;
 use crate::record::Inode;
-use crate::{Input, LEAST_EXTENTS, Ragged, SMALL_BYTES};
+use crate::{FragmentedFile, Input, MIN_EXTENTS, SMALL_BYTES};
 
 const S0: ShardId = ShardId(0);
 const ROOT: Cred = Cred::ROOT;
 /// Enough extents to make a file fragmented.
-const MANY: u64 = LEAST_EXTENTS + 6;
+const MANY: u64 = MIN_EXTENTS + 6;
 
-fn listed(world: &World) -> Vec<Ragged> {
+fn listed(world: &World) -> Vec<FragmentedFile> {
     let (found, next) = world.hosts[0].shard.ragged(None, 10).unwrap();
     assert_eq!(next, None);
     found
@@ -40,11 +40,11 @@ fn exchange(world: &mut World, ino: InodeId, count: u64) -> MutateOp {
 #[test]
 fn fragmented_file_is_listed_until_defragmented() {
     let mut world = World::new(1, 1);
-    let ino = file(&mut world, LEAST_EXTENTS - 1, 10);
+    let ino = file(&mut world, MIN_EXTENTS - 1, 10);
     assert_eq!(listed(&world), []);
-    world.ok(&ROOT, S0, commit(ino, pieces(LEAST_EXTENTS - 1, MANY, 10), Vec::new()));
+    world.ok(&ROOT, S0, commit(ino, pieces(MIN_EXTENTS - 1, MANY, 10), Vec::new()));
     let attr = world.attr(ino);
-    let want = Ragged { fs: FS, ino, version: attr.version, extents: MANY, changed: attr.ctime };
+    let want = FragmentedFile { fs: FS, ino, version: attr.version, extents: MANY, changed: attr.ctime };
     assert_eq!(listed(&world), [want]);
     world.check();
     let op = exchange(&mut world, ino, MANY);
@@ -75,7 +75,7 @@ fn only_hot_bytes_count_for_fragmentation() {
         let mut ragged = None;
         rows.change(key, |inode: &mut Inode| {
             (inode.attr.allocated_bytes, inode.attr.cold_bytes) = (allocated_bytes, cold_bytes);
-            ragged = Some(is_ragged(inode));
+            ragged = Some(is_fragmented(inode));
         });
         ragged.unwrap()
     };

@@ -5,7 +5,7 @@ use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, NewNode};
 
 use super::bytes::allocate;
 use super::world::{World, entry, make};
-use crate::{Input, LeaseTable, may_carry_out};
+use crate::{Input, LeaseTable, can_propose};
 
 #[test]
 fn retried_mutation_returns_original_reply() {
@@ -29,7 +29,7 @@ fn applied_log_batch_is_answered_without_leases() {
         |world: &mut World| world.mutation(SessionId(3), &Cred::ROOT, MutateOp::Logged { ops: vec![logged("f")] });
     let (sent, other) = (log(&mut world), log(&mut world));
     let leases = LeaseTable::default();
-    let may = |world: &World, log| may_carry_out(&world.hosts[0].shard, &leases, log).unwrap();
+    let may = |world: &World, log| can_propose(&world.hosts[0].shard, &leases, log).unwrap();
     assert!(!may(&world, &sent), "the directory is not delegated");
     world.send(ShardId(0), &sent);
     assert!(may(&world, &sent) && !may(&world, &other));

@@ -31,7 +31,7 @@ impl Slots {
 }
 
 fn proof(stripe: StripeId, index: u8, drive: u32) -> Receipt {
-    receipt_key().seal_receipt(DriveId(drive), stripe, index, CHUNK)
+    receipt_key().sign_receipt(DriveId(drive), stripe, index, CHUNK)
 }
 
 fn world(seed: u64) -> World {
@@ -59,7 +59,7 @@ fn lacking(world: &World) -> BTreeMap<StripeId, BTreeSet<u8>> {
         }
         all.extend(page);
     }
-    assert_eq!(shard.lacking_count().unwrap(), all.len() as u64);
+    assert_eq!(shard.degraded_count().unwrap(), all.len() as u64);
     all.iter().map(|facts| (facts.stripe, facts.missing_chunks().collect())).collect()
 }
 
@@ -87,10 +87,10 @@ proptest! {
         // For each live stripe, its missing chunks and the file that references it.
         let mut model: BTreeMap<StripeId, (BTreeSet<u8>, InodeId)> = BTreeMap::new();
         for n in 0..steps {
-            match world.dice.roll(7) {
+            match world.rng.roll(7) {
                 0 => {
-                    let key = (PgId(world.dice.roll(3) as u32), world.dice.roll(4) as u8);
-                    let (drive, since) = (DriveId(world.dice.roll(5) as u32), Epoch(world.dice.roll(9)));
+                    let key = (PgId(world.rng.roll(3) as u32), world.rng.roll(4) as u8);
+                    let (drive, since) = (DriveId(world.rng.roll(5) as u32), Epoch(world.rng.roll(9)));
                     let input = Input::Slot { pg: key.0, index: key.1, drive, since };
                     prop_assert_eq!(world.submit(S0, input), Some(MetaReply::Done));
                     if slots.0.get(&key).is_none_or(|(_, known)| *known < since) {
@@ -99,8 +99,8 @@ proptest! {
                 }
                 1 => {
                     let all: Vec<StripeId> = model.keys().copied().collect();
-                    let Some(stripe) = all.get(world.dice.roll(all.len().max(1) as u64) as usize) else { continue };
-                    let (index, drive) = (world.dice.roll(4) as u8, world.dice.roll(5) as u32);
+                    let Some(stripe) = all.get(world.rng.roll(all.len().max(1) as u64) as usize) else { continue };
+                    let (index, drive) = (world.rng.roll(4) as u8, world.rng.roll(5) as u32);
                     let input = Input::Mended { chunks: vec![(*stripe, index, DriveId(drive))] };
                     prop_assert_eq!(world.submit(S0, input), Some(MetaReply::Done));
                     if slots.counts(&proof(*stripe, index, drive)) {
@@ -115,25 +115,25 @@ proptest! {
                 }
                 3 => {
                     let all: Vec<StripeId> = model.keys().copied().collect();
-                    let Some(stripe) = all.get(world.dice.roll(all.len().max(1) as u64) as usize) else { continue };
-                    let (index, drive) = (world.dice.roll(5) as u8, DriveId(world.dice.roll(5) as u32));
+                    let Some(stripe) = all.get(world.rng.roll(all.len().max(1) as u64) as usize) else { continue };
+                    let (index, drive) = (world.rng.roll(5) as u8, DriveId(world.rng.roll(5) as u32));
                     let its = slots.0.get(&(stripe.pg(), index)).is_none_or(|(given, _)| *given == drive);
                     let missing = &mut model.get_mut(stripe).unwrap().0;
                     let counts = its && index < WIDTH && !missing.contains(&index);
-                    let counted_on = world.hosts[0].shard.counted_on(drive, &[(*stripe, index)]).unwrap();
-                    prop_assert_eq!(!counted_on.is_empty(), counts);
+                    let counted_present = world.hosts[0].shard.counted_present(drive, &[(*stripe, index)]).unwrap();
+                    prop_assert_eq!(!counted_present.is_empty(), counts);
                     let input = Input::Lost { chunks: vec![(*stripe, index, drive)] };
                     prop_assert_eq!(world.submit(S0, input), Some(MetaReply::Done));
                     missing.extend(counts.then_some(index));
                 }
                 _ => {
                     let allocated = allocate(&mut world, 3);
-                    let stripe = allocated[world.dice.roll(3) as usize];
+                    let stripe = allocated[world.rng.roll(3) as usize];
                     let mut receipts = Vec::new();
                     for index in 0..WIDTH {
-                        if world.dice.roll(5) != 0 {
+                        if world.rng.roll(5) != 0 {
                             let given = slots.0.get(&(stripe.pg(), index)).map(|(drive, _)| drive.0);
-                            let drive = given.filter(|_| world.dice.roll(4) != 0).unwrap_or(world.dice.roll(5) as u32);
+                            let drive = given.filter(|_| world.rng.roll(4) != 0).unwrap_or(world.rng.roll(5) as u32);
                             receipts.push(proof(stripe, index, drive));
                         }
                     }
@@ -258,7 +258,7 @@ fn only_erased_unreferenced_stripes_are_gone() {
     let elsewhere = StripeId::new(PgId(0), ShardId(1), forebay_types::LifetimeClass::Job, 1);
     let asked = [kept, gone, waits, later, elsewhere];
     let shard = &world.hosts[0].shard;
-    assert!(shard.without_record(&asked).unwrap().is_empty(), "what is garbage is not erased yet");
+    assert!(shard.without_record(&asked).unwrap().is_empty(), "garbage is not erased yet");
     world.now = Timestamp { secs: world.now.secs + ERASE_GRACE_SECS + 1, ..world.now };
     let garbage = world.hosts[0].shard.garbage(world.now, 10).unwrap();
     world.submit(S0, Input::Erased { stripes: garbage });
@@ -266,5 +266,5 @@ fn only_erased_unreferenced_stripes_are_gone() {
     assert_eq!(shard.without_record(&asked).unwrap(), BTreeSet::from([gone]));
     // A record can be lost through damage, so its absence does not prove that the stripe is unreferenced.
     let named = BTreeSet::from([kept, gone]);
-    assert_eq!(shard.export().without_named(named).unwrap(), BTreeSet::from([gone]));
+    assert_eq!(shard.export().retain_unreferenced(named).unwrap(), BTreeSet::from([gone]));
 }

@@ -34,7 +34,7 @@ fn together(world: &mut World, names: &[&str]) -> (StripeId, Vec<(InodeId, Exten
 fn look(world: &World) -> SparseStripes {
     let mut all = SparseStripes::default();
     // Use pages of one row, to test resuming the scan.
-    while world.hosts[0].shard.look_for_sparse(&mut all, 1).unwrap() {}
+    while world.hosts[0].shard.scan_for_sparse(&mut all, 1).unwrap() {}
     all
 }
 
@@ -54,7 +54,7 @@ fn stripe_is_sparse_after_most_files_are_removed() {
     // Find the referencing extents, in pages of one extent each.
     let (wanted, mut after, mut named) = (BTreeSet::from([stripe]), None, Vec::new());
     loop {
-        let (found, next) = world.hosts[0].shard.naming(&wanted, after, 1).unwrap();
+        let (found, next) = world.hosts[0].shard.extents_referencing(&wanted, after, 1).unwrap();
         named.extend(found);
         match next {
             Some(next) => after = Some(next),
@@ -67,7 +67,7 @@ fn stripe_is_sparse_after_most_files_are_removed() {
         world.ok(&ROOT, S0, unlink(name));
     }
     let all = look(&world);
-    assert_eq!((all.found.len(), all.room_bytes), (0, 8192), "what is garbage is no stripe of anybody's");
+    assert_eq!((all.found.len(), all.room_bytes), (0, 8192), "garbage stripes are not listed");
     assert_ne!(stripe, other);
 }
 
@@ -87,7 +87,7 @@ fn commit_all_is_atomic() {
     let refused = world.errno(&ROOT, S0, MutateOp::CommitAll { files, receipts: receipts(stripe, 3) });
     assert_eq!(refused, Some(Errno::NoEntry));
     assert_eq!(world.attr(kept).size, 0);
-    let (named, _) = world.hosts[0].shard.naming(&BTreeSet::from([stripe]), None, 10).unwrap();
+    let (named, _) = world.hosts[0].shard.extents_referencing(&BTreeSet::from([stripe]), None, 10).unwrap();
     assert_eq!(named, []);
     world.check();
 }

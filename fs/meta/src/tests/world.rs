@@ -14,22 +14,22 @@ use forebay_wire::meta::{
 };
 
 use crate::access::Inherited;
-use crate::dir::{self, Birth};
-use crate::key::{Keys, Slot};
+use crate::dir::{self, NewInode};
+use crate::key::{Keys, StatePrefix};
 use crate::record::Inode;
 use crate::touch::directory_of;
 use crate::tx::Tx;
 use crate::{
-    Applied, Decision, Effect, Errand, Input, OpenTable, Placement, Progress, ReceiptKey, Shard, ShardConfig, decide,
+    Applied, Decision, Effect, Input, OpenTable, Placement, Progress, ReceiptKey, Shard, ShardConfig, TxnDriver, decide,
 };
 
 pub const FS: FsId = FsId(1);
 pub const CODE: Geometry = Geometry { data: 2, parity: 1 };
 
 /// A small seeded PRNG that chooses the next event.
-pub struct Dice(pub u64);
+pub struct Rng(pub u64);
 
-impl Dice {
+impl Rng {
     pub fn roll(&mut self, sides: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % sides
@@ -61,12 +61,12 @@ enum Flying {
     /// An input arrives at a shard.
     Input(ShardId, Input),
     /// A shard's transaction driver sends its next requests.
-    Errand(ShardId, Errand),
+    TxnDriver(ShardId, TxnDriver),
 }
 
 pub struct World {
     pub hosts: Vec<Host>,
-    pub dice: Dice,
+    pub rng: Rng,
     pub now: Timestamp,
     /// The erasure code of new stripes.
     pub code: Geometry,
@@ -136,7 +136,7 @@ impl World {
         };
         let mut world = Self {
             hosts: (0..shards).map(host).collect(),
-            dice: Dice(seed),
+            rng: Rng(seed),
             now: Timestamp { secs: 1_000_000, nanos: 0 },
             code: CODE,
             trouble: 0,
@@ -177,7 +177,7 @@ impl World {
         host.opens.settle(&entry);
         for effect in effects {
             match effect {
-                Effect::Send(round) => self.fly(Flying::Errand(to, Errand::new(round))),
+                Effect::Send(round) => self.fly(Flying::TxnDriver(to, TxnDriver::new(round))),
                 Effect::Reply { id, reply } => {
                     self.replies.insert(id, reply);
                 }
@@ -204,12 +204,12 @@ impl World {
     }
 
     fn is_trouble(&mut self) -> bool {
-        self.trouble != 0 && self.dice.roll(self.trouble) == 0
+        self.trouble != 0 && self.rng.roll(self.trouble) == 0
     }
 
     fn fly(&mut self, what: Flying) {
         // A transaction driver is never lost, because it retries until it gets a reply.
-        if matches!(what, Flying::Errand(..)) || !self.is_trouble() {
+        if matches!(what, Flying::TxnDriver(..)) || !self.is_trouble() {
             self.flying.push(what.clone());
         }
         if self.is_trouble() {
@@ -219,23 +219,27 @@ impl World {
 
     /// Runs a transaction driver: sends one of its pending requests, or all of them if `side_by_side`, and feeds it the
     /// replies. With `side_by_side` it advances by one commit's time, in which reads are free.
-    fn run_errand(&mut self, of: ShardId, mut errand: Errand, side_by_side: bool) {
-        let mut asks = errand.asks();
+    fn run_errand(&mut self, of: ShardId, mut txn_driver: TxnDriver, side_by_side: bool) {
+        let mut asks = txn_driver.asks();
         if !side_by_side && asks.len() > 1 {
-            asks = vec![asks.swap_remove(self.dice.roll(asks.len() as u64) as usize)];
+            asks = vec![asks.swap_remove(self.rng.roll(asks.len() as u64) as usize)];
         }
         let goes_on = side_by_side && matches!(asks[..], [(_, _, MetaCall::Read { .. })]);
         for (number, to, call) in asks {
-            let Some(reply) = self.ask(to, call) else { return self.resting.push(Flying::Errand(of, errand)) };
-            let come_to = errand.answered(&self.hosts[usize::from(of.0)].shard, self.now, (number, reply)).unwrap();
+            let Some(reply) = self.ask(to, call) else { return self.resting.push(Flying::TxnDriver(of, txn_driver)) };
+            let come_to = txn_driver.answered(&self.hosts[usize::from(of.0)].shard, self.now, (number, reply)).unwrap();
             // This input cannot be lost in transit: either the driver's host leads the shard, or the input is not
             // needed.
             if let Progress::Ends { input, next } = come_to {
                 self.flying.push(Flying::Input(of, *input));
-                return self.flying.extend(next.map(|next| Flying::Errand(of, *next)));
+                return self.flying.extend(next.map(|next| Flying::TxnDriver(of, *next)));
             }
         }
-        if goes_on { self.run_errand(of, errand, true) } else { self.flying.push(Flying::Errand(of, errand)) }
+        if goes_on {
+            self.run_errand(of, txn_driver, true)
+        } else {
+            self.flying.push(Flying::TxnDriver(of, txn_driver))
+        }
     }
 
     /// A shard's reply to another shard, or `None` if the request must be retried.
@@ -246,7 +250,7 @@ impl World {
                 let host = &mut self.hosts[usize::from(to.0)];
                 Some(host.shard.read(fs, session, &cred, &op, &mut host.opens))
             }
-            other => panic!("nobody asks another shard for {other:?}"),
+            other => panic!("unexpected cross-shard read {other:?}"),
         };
         reply.filter(|reply| *reply != MetaReply::Error(MetaError::Busy) && !self.is_trouble())
     }
@@ -261,22 +265,22 @@ impl World {
     fn crash(&mut self, n: u16) {
         let count = self.hosts.len() as u16;
         let host = &mut self.hosts[usize::from(n)];
-        let keep = self.dice.roll(host.kv.unflushed() as u64 + 1);
+        let keep = self.rng.roll(host.kv.unflushed() as u64 + 1);
         host.kv.crash(keep as usize);
         host.shard = open(&host.kv, n, count, self.split_above);
         let of = ShardId(n);
         let again = host.shard.outbox(100).unwrap();
         // The shard's transaction drivers die with its host.
-        let lives = |what: &Flying| !matches!(what, Flying::Errand(whose, _) if *whose == of);
+        let lives = |what: &Flying| !matches!(what, Flying::TxnDriver(whose, _) if *whose == of);
         self.flying.retain(lives);
         self.resting.retain(lives);
-        self.flying.extend(again.into_iter().map(|round| Flying::Errand(of, Errand::new(round))));
+        self.flying.extend(again.into_iter().map(|round| Flying::TxnDriver(of, TxnDriver::new(round))));
     }
 
     /// Runs one event: a message arrives, a host crashes, or all unanswered requests are resent.
     pub fn happen(&mut self) {
-        if self.crashes != 0 && self.dice.roll(self.crashes) == 0 {
-            let n = self.dice.roll(self.hosts.len() as u64) as u16;
+        if self.crashes != 0 && self.rng.roll(self.crashes) == 0 {
+            let n = self.rng.roll(self.hosts.len() as u64) as u16;
             self.crash(n);
         }
         if self.flying.is_empty() {
@@ -285,13 +289,13 @@ impl World {
         if self.flying.is_empty() {
             for host in &self.hosts {
                 let (at, again) = (host.shard.id(), host.shard.outbox(100).unwrap());
-                self.flying.extend(again.into_iter().map(|round| Flying::Errand(at, Errand::new(round))));
+                self.flying.extend(again.into_iter().map(|round| Flying::TxnDriver(at, TxnDriver::new(round))));
                 let orphans = host.shard.orphans(None, 100).unwrap();
                 self.flying.extend(orphans.into_iter().map(|(fs, ino)| Flying::Input(at, Input::Reap { fs, ino })));
             }
         }
         if !self.flying.is_empty() {
-            let n = self.dice.roll(self.flying.len() as u64) as usize;
+            let n = self.rng.roll(self.flying.len() as u64) as usize;
             let what = self.flying.swap_remove(n);
             self.let_happen(what, false);
         }
@@ -300,7 +304,7 @@ impl World {
     fn let_happen(&mut self, what: Flying, side_by_side: bool) {
         match what {
             Flying::Input(to, input) => drop(self.submit(to, input)),
-            Flying::Errand(of, errand) => self.run_errand(of, errand, side_by_side),
+            Flying::TxnDriver(of, txn_driver) => self.run_errand(of, txn_driver, side_by_side),
         }
     }
 
@@ -317,18 +321,22 @@ impl World {
                 self.let_happen(what, true);
             }
             commits += usize::from(self.applied.len() > before);
-            reply = self.replies.get(&id).cloned().or_else(|| self.flying.iter().find_map(|what| self.foreseen(what)));
+            reply = self
+                .replies
+                .get(&id)
+                .cloned()
+                .or_else(|| self.flying.iter().find_map(|what| self.predicted_reply(what)));
         }
         assert!(!matches!(reply, Some(MetaReply::Error(_))), "{reply:?}");
         commits
     }
 
     /// The early reply that a shard may send before this input is applied, if any.
-    fn foreseen(&self, what: &Flying) -> Option<MetaReply> {
+    fn predicted_reply(&self, what: &Flying) -> Option<MetaReply> {
         let Flying::Input(to, input) = what else { return None };
         let shard = &self.hosts[usize::from(to.0)].shard;
         let entry = shard.prepare(self.now, &Groups(self.code), &mut OpenTable::new(), input.clone()).ok()?;
-        let Applied { effects, changed, .. } = shard.foresee(&entry)?;
+        let Applied { effects, changed, .. } = shard.early_reply(&entry)?;
         assert_eq!(changed, []);
         effects.into_iter().find_map(|effect| if let Effect::Reply { reply, .. } = effect { Some(reply) } else { None })
     }
@@ -342,7 +350,7 @@ impl World {
             self.happen();
         }
         let waits: Vec<_> = self.hosts.iter().flat_map(|host| host.shard.outbox(10).unwrap()).collect();
-        panic!("the world does not come to rest: {waits:#?}");
+        panic!("the shards do not quiesce: {waits:#?}");
     }
 
     /// The client's hint for the inode at a name. With faults enabled it is often empty, or names other inodes.
@@ -353,11 +361,11 @@ impl World {
         let split = inode.as_ref().and_then(Inode::split);
         let right: Vec<InodeId> = split.map_or_else(|| found.into_iter().collect(), |split| split.parts.clone());
         self.expected_before.extend(&right);
-        if self.trouble == 0 || self.expected_before.is_empty() || self.dice.roll(2) == 0 {
+        if self.trouble == 0 || self.expected_before.is_empty() || self.rng.roll(2) == 0 {
             return right;
         }
-        let (kept, wrong) = (self.dice.roll(2) as usize, self.dice.roll(3));
-        let any = |_| self.expected_before[self.dice.roll(self.expected_before.len() as u64) as usize];
+        let (kept, wrong) = (self.rng.roll(2) as usize, self.rng.roll(3));
+        let any = |_| self.expected_before[self.rng.roll(self.expected_before.len() as u64) as usize];
         right.into_iter().take(kept).chain((0..wrong).map(any)).collect()
     }
 
@@ -398,7 +406,7 @@ impl World {
                     self.share();
                     self.happen();
                 }
-                Some(reply) if self.trouble == 0 || self.dice.roll(2) == 0 => return reply,
+                Some(reply) if self.trouble == 0 || self.rng.roll(2) == 0 => return reply,
                 _ => {}
             }
         }
@@ -520,7 +528,7 @@ impl World {
             };
             reached -= statfs.used_inodes;
         }
-        assert_eq!(reached, 0, "inodes that no name leads to");
+        assert_eq!(reached, 0, "unreachable inodes");
         assert_eq!(self.fsck(false).findings, [], "the check of all shards");
     }
 }
@@ -539,9 +547,9 @@ pub fn make(parent: InodeId, name: &str, node: NewNode, mode: u16) -> MutateOp {
 
 /// A standalone inode that is stored in no shard.
 pub(crate) fn inode(kind: FileKind, mode: u16, uid: u32, gid: u32) -> Inode {
-    let (kv, keys) = (MemoryKv::new(), Keys(Slot::FIRST, ShardId(0)));
+    let (kv, keys) = (MemoryKv::new(), Keys(StatePrefix::FIRST, ShardId(0)));
     let inherited = Inherited { gid, mode, acl: None, default_acl: None };
     let (ino, class) = (InodeId::ROOT, LifetimeClass::default());
-    let birth = Birth { ino, kind, parent: ino, uid, class, quota_dir: None, inherited };
+    let birth = NewInode { ino, kind, parent: ino, uid, class, quota_dir: None, inherited };
     dir::born(&Tx::new(&kv, keys, 1, Timestamp::default()), birth)
 }

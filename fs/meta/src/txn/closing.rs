@@ -7,7 +7,7 @@ use forebay_types::InodeId;
 use forebay_wire::meta::{MetaReply, PeerAction};
 use serde::{Deserialize, Serialize};
 
-use super::Ask;
+use super::ShardAction;
 use crate::split::parts_of;
 use crate::tx::Tx;
 
@@ -35,7 +35,7 @@ impl Closing {
     }
 
     /// Sets the directory that must actually be closed, replacing a wrong guess.
-    pub fn aim_at(&mut self, dir: Option<InodeId>) {
+    pub fn retarget(&mut self, dir: Option<InodeId>) {
         if self.wanted.first() != dir.as_ref() {
             (self.wanted, self.is_certain) = (dir.into_iter().collect(), false);
         }
@@ -51,7 +51,7 @@ impl Closing {
     }
 
     /// The steps that close what is not closed yet.
-    pub fn asks(&self) -> Vec<Ask> {
+    pub fn asks(&self) -> Vec<ShardAction> {
         self.open().map(|ino| (ino.shard(), PeerAction::KillDirectory { ino })).collect()
     }
 
@@ -78,7 +78,7 @@ impl Closing {
     }
 
     /// The final steps: remove the directory and its partitions if `goes`, and revive everything else that was closed.
-    pub fn end(&self, goes: bool) -> Vec<Ask> {
+    pub fn end(&self, goes: bool) -> Vec<ShardAction> {
         let end = |&ino: &InodeId| match goes && self.wanted.contains(&ino) {
             true => (ino.shard(), PeerAction::DropLink { ino, owner: None }),
             false => (ino.shard(), PeerAction::ReviveDirectory { ino }),

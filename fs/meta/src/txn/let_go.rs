@@ -9,7 +9,7 @@ use forebay_types::{FsId, InodeId, ShardId};
 use forebay_wire::meta::{MetaReply, PeerAction};
 use serde::{Deserialize, Serialize};
 
-use super::{Next, Plan, launch_alone, number};
+use super::{Next, Plan, launch_background, number};
 use crate::error::Fault;
 use crate::tx::Tx;
 
@@ -29,7 +29,7 @@ pub(crate) fn tell(tx: &mut Tx<'_>, fs: FsId) -> Result<(), Fault> {
 /// happened.
 pub(crate) fn launch(tx: &mut Tx<'_>, fs: FsId, to: ShardId, action: PeerAction) -> Result<(), Fault> {
     let id = number(tx)?;
-    launch_alone(tx, fs, id, Plan::LetGo(LetGo), (to, action))
+    launch_background(tx, fs, id, Plan::LetGo(LetGo), (to, action))
 }
 
 impl LetGo {

@@ -32,8 +32,8 @@ use crate::key;
 use crate::record::TxnRecord;
 use crate::session::{self, Outcome};
 use crate::tx::Tx;
-use round::Ask;
 pub use round::Round;
+use round::ShardAction;
 
 /// Most transactions that a shard drives at a time. Further ones fail with `Busy`.
 const ACTIVE_MAX: u32 = 4096;
@@ -46,7 +46,7 @@ pub(crate) enum Plan {
     Unlink(unlink::Unlink),
     Link(link::Link),
     Rename(Box<rename::Rename>),
-    Split(Box<split::SplitUp>),
+    Split(Box<split::SplitTxn>),
     Spread(Box<spread::Spread>),
     Moved(moved::Moved),
     LetGo(let_go::LetGo),
@@ -56,9 +56,9 @@ pub(crate) enum Plan {
 /// What a transaction does next.
 pub(crate) enum Next {
     /// Send these steps, at least one.
-    Ask(Vec<Ask>),
+    ShardAction(Vec<ShardAction>),
     /// Reply to the client now, and send one more step in the background.
-    Tell(MetaReply, Ask),
+    Tell(MetaReply, ShardAction),
     /// End the transaction with this reply to the client.
     Finish(MetaReply),
 }
@@ -97,14 +97,26 @@ pub(crate) fn unused(tx: &mut Tx<'_>) -> Result<TxnId, Fault> {
 }
 
 /// Records a transaction and sends its first steps.
-pub(crate) fn launch(tx: &mut Tx<'_>, m: &Mutation, txn: TxnId, plan: Plan, asks: Vec<Ask>) -> Result<Outcome, Fault> {
+pub(crate) fn launch(
+    tx: &mut Tx<'_>,
+    m: &Mutation,
+    txn: TxnId,
+    plan: Plan,
+    asks: Vec<ShardAction>,
+) -> Result<Outcome, Fault> {
     let round = Round { txn, first: 0, forget_below: 0, fs: m.fs, author: m.id.session, now: tx.now, asks };
     send(tx, TxnRecord { client: Some(m.id), plan, round })?;
     Ok(Outcome::Pending(txn.number))
 }
 
 /// [`launch`] for a background transaction, which no client waits for.
-pub(crate) fn launch_alone(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, plan: Plan, ask: Ask) -> Result<(), Fault> {
+pub(crate) fn launch_background(
+    tx: &mut Tx<'_>,
+    fs: FsId,
+    txn: TxnId,
+    plan: Plan,
+    ask: ShardAction,
+) -> Result<(), Fault> {
     let round = Round { txn, first: 0, forget_below: 0, fs, author: SessionId(0), now: tx.now, asks: vec![ask] };
     send(tx, TxnRecord { client: None, plan, round })
 }
@@ -145,7 +157,7 @@ pub(crate) fn advance(tx: &mut Tx<'_>, id: TxnId, step: u32, mut replies: &[Meta
     tx.operation = record.client;
     while let Some(of_round) = replies.split_off(..record.round.asks.len()) {
         match proceed(tx, &mut record, of_round) {
-            Ok(Next::Ask(asks)) => record.round.turn_to(asks),
+            Ok(Next::ShardAction(asks)) => record.round.turn_to(asks),
             Ok(Next::Tell(reply, ask)) => {
                 tell(tx, &mut record, &reply)?;
                 record.round.turn_to(vec![ask]);
@@ -158,7 +170,7 @@ pub(crate) fn advance(tx: &mut Tx<'_>, id: TxnId, step: u32, mut replies: &[Meta
                 tx.put_counters(&counters);
                 return Ok(());
             }
-            Err(Fault::Refused(error)) => panic!("{id:?} is refused what it holds: {error}; {record:?}"),
+            Err(Fault::Refused(error)) => panic!("{id:?} was refused a name that it has locked: {error}; {record:?}"),
             Err(broken) => return Err(broken),
         }
     }
@@ -168,7 +180,7 @@ pub(crate) fn advance(tx: &mut Tx<'_>, id: TxnId, step: u32, mut replies: &[Meta
 /// Stores and sends the client's reply, unless that was done earlier.
 fn tell(tx: &mut Tx<'_>, record: &mut TxnRecord, reply: &MetaReply) -> Result<(), Fault> {
     if let Some(client) = record.client.take() {
-        tx.beside = directories(record);
+        tx.remote_dirs = directories(record);
         session::keep(tx, client, reply)?;
         tx.effects.push(Effect::Reply { id: client, reply: reply.clone() });
     }
@@ -176,14 +188,14 @@ fn tell(tx: &mut Tx<'_>, record: &mut TxnRecord, reply: &MetaReply) -> Result<()
 }
 
 /// A round that is sent before the transaction's record contains it.
-pub(crate) struct Ahead {
+pub(crate) struct PredictedRound {
     pub round: Round,
     /// Whether this shard must also write a log entry. That entry and the round proceed concurrently.
     pub writes: bool,
 }
 
 /// Whether a transaction is waiting for this round and has made all local changes that its client must be able to see.
-pub(crate) fn is_done_here(tx: &Tx<'_>, id: TxnId, step: u32) -> Result<bool, Fault> {
+pub(crate) fn is_done_locally(tx: &Tx<'_>, id: TxnId, step: u32) -> Result<bool, Fault> {
     Ok(waiting(tx, id, step)?.is_some_and(|record| has_left(&record.plan)))
 }
 
@@ -202,7 +214,7 @@ pub(crate) fn round_after(
     id: TxnId,
     step: u32,
     mut replies: &[MetaReply],
-) -> Result<Option<Ahead>, Fault> {
+) -> Result<Option<PredictedRound>, Fault> {
     let Some(mut record) = waiting(tx, id, step)? else { return Ok(None) };
     if !matches!(record.plan, Plan::Rename(_) | Plan::Rmdir(_)) {
         // Other plans also depend on local state, which could be different for the next leader.
@@ -211,7 +223,7 @@ pub(crate) fn round_after(
     let known = inodes(tx, &record)?;
     while let Some(of_round) = replies.split_off(..record.round.asks.len()) {
         match proceed(tx, &mut record, of_round) {
-            Ok(Next::Ask(asks)) => record.round.turn_to(asks),
+            Ok(Next::ShardAction(asks)) => record.round.turn_to(asks),
             Ok(_) | Err(Fault::Refused(_)) => return Ok(None),
             Err(broken) => return Err(broken),
         }
@@ -220,7 +232,7 @@ pub(crate) fn round_after(
     let is_known = inodes(tx, &record)?.iter().all(|ino| known.contains(ino));
     // An early reply to the client requires the last round to be in the record.
     let writes = !tx.is_empty() || has_left(&record.plan);
-    Ok(is_known.then_some(Ahead { round: record.round, writes }))
+    Ok(is_known.then_some(PredictedRound { round: record.round, writes }))
 }
 
 /// The inodes whose entries, link counts or partitions a transaction may be about to change.

@@ -2,7 +2,7 @@
 //!
 //! Each step runs once, and its reply is stored until the source reports that the transaction has ended. A step that
 //! meets another transaction's lock either replies [`Errno::Again`], which makes the source abort with `Busy`, or is
-//! retried ([`is_patient`]).
+//! retried ([`retries_until_done`]).
 
 use bytes::Bytes;
 use forebay_types::{Attr, Errno, FileKind, FsId, InodeId, limits};
@@ -10,12 +10,12 @@ use forebay_wire::meta::{Look, MetaError, MetaReply, NewName, PeerAction, PeerSt
 
 use super::waits_for;
 use crate::access::{self, Inherited};
-use crate::dir::{self, Birth};
+use crate::dir::{self, NewInode};
 use crate::error::Fault;
 use crate::key;
 use crate::loans;
 use crate::name::{self, NameKind};
-use crate::ops::rename::{Arrival, Place, check_arrival};
+use crate::ops::rename::{Place, RenameTarget, check_arrival};
 use crate::quota::{self, Enforce};
 use crate::split;
 use crate::tree;
@@ -44,7 +44,7 @@ pub(crate) fn answer(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Faul
     let reply = match acted {
         Ok(reply) => reply,
         // Store no reply: the source retries the step until it succeeds.
-        Err(Fault::Refused(error)) if is_patient(tx, step, &error)? => return Err(MetaError::Busy.into()),
+        Err(Fault::Refused(error)) if retries_until_done(tx, step, &error)? => return Err(MetaError::Busy.into()),
         Err(Fault::Refused(error)) => {
             tx.rollback(before);
             // This reply is final, so store `Again`. A `Busy` reply means that the step did not run and must be resent.
@@ -57,7 +57,7 @@ pub(crate) fn answer(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Faul
 }
 
 /// Whether a refused step should be retried until it succeeds, instead of aborting its transaction.
-fn is_patient(tx: &Tx<'_>, step: &PeerStep, refusal: &MetaError) -> Result<bool, Fault> {
+fn retries_until_done(tx: &Tx<'_>, step: &PeerStep, refusal: &MetaError) -> Result<bool, Fault> {
     Ok(match &step.action {
         PeerAction::MakePart { .. } | PeerAction::TakeNames { .. } | PeerAction::GiveNames { .. } => true,
         // A rename locks its old name. If two renames want each other's names, one waits; a cycle of them never all
@@ -79,9 +79,9 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
             let inherited = Inherited { gid: *gid, mode: *mode, acl, default_acl };
             let kind = FileKind::Directory;
             let (ino, parent, quota_dir) = (*ino, *parent, *quota_dir);
-            let birth = Birth { ino, kind, parent, uid: *uid, class: *class, quota_dir, inherited };
+            let birth = NewInode { ino, kind, parent, uid: *uid, class: *class, quota_dir, inherited };
             let mut inode = dir::born(tx, birth);
-            dir::give_birth(tx, fs, &mut inode)?;
+            dir::insert_inode(tx, fs, &mut inode)?;
             Ok(MetaReply::Attr(inode.attr))
         }
         PeerAction::KillDirectory { ino } => kill(tx, fs, txn, *ino, None),
@@ -93,7 +93,7 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
         },
         PeerAction::DropLink { ino, owner } => drop_link(tx, fs, txn, *ino, *owner),
         PeerAction::DropLinks { inodes } => {
-            tx.expect_inodes(fs, inodes)?;
+            tx.prefetch_inodes(fs, inodes)?;
             for ino in inodes {
                 if let Some(inode) = tx.inode(fs, *ino)?.filter(|inode| !inode.is_dir() && inode.attr.nlink > 0) {
                     dir::drop_link(tx, fs, inode)?;
@@ -128,7 +128,7 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
             split::set_part(tx, fs, *ino, facts, *mtime).map(|()| MetaReply::Done)
         }
         PeerAction::Lend { loans } => loans::lend(tx, loans).map(|()| MetaReply::Done),
-        PeerAction::Return { loans } => loans::take_back(tx, loans).map(|()| MetaReply::Done),
+        PeerAction::Return { loans } => loans::drop_returned(tx, loans).map(|()| MetaReply::Done),
         PeerAction::TakeNames { dir } => split::take_names(tx, fs, *dir).map(|()| MetaReply::Done),
         PeerAction::GiveNames { part, names } => split::give_names(tx, fs, *part, names).map(|()| MetaReply::Done),
     }
@@ -168,7 +168,7 @@ pub(crate) fn add_link(tx: &mut Tx<'_>, fs: FsId, ino: InodeId, quota_dir: Optio
 }
 
 fn kill(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, ino: InodeId, owner: Option<u32>) -> Result<MetaReply, Fault> {
-    let mut inode = dir::need_living_dir(tx, fs, ino)?;
+    let mut inode = dir::need_live_dir(tx, fs, ino)?;
     access::need_owner(&inode, owner)?;
     if inode.dying.is_some_and(|other| other != txn) {
         return Err(MetaError::Busy.into());
@@ -241,7 +241,7 @@ fn place(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, new: &NewName) -> Result<MetaRep
     }
     let mut dir = dir::need_dir(tx, fs, parent, &look.cred)?;
     quota::need_same(new.quota_dir, &dir)?;
-    let found = check_arrival(tx, fs, &look.cred, &Arrival { to: Place { dir: parent, name }, ino, kind, how })?;
+    let found = check_arrival(tx, fs, &look.cred, &RenameTarget { to: Place { dir: parent, name }, ino, kind, how })?;
     let (old, home, exchanges) = (found.target.map(|old| old.ino), dir.home(), how == RenameHow::Exchange);
     if old == Some(ino) {
         return Ok(MetaReply::Done);

@@ -24,9 +24,9 @@ use forebay_wire::meta::{DirMove, Look, MetaError, MetaReply, NewName, PeerActio
 use serde::{Deserialize, Serialize};
 
 use super::closing::Closing;
-use super::{Ask, Next};
+use super::{Next, ShardAction};
 use crate::error::Fault;
-use crate::ops::rename::Arrival;
+use crate::ops::rename::RenameTarget;
 use crate::record::Inode;
 use crate::tx::Tx;
 use crate::{access, dir, tree};
@@ -73,8 +73,13 @@ pub(crate) struct Rename {
 impl Rename {
     /// Plans the rename of `name` in `dir` and returns its first steps. `parts` is the expected target, followed by its
     /// other partitions.
-    pub fn new(cred: &Cred, (dir, name): (&Inode, &Bytes), new: &Arrival<'_>, parts: &[InodeId]) -> (Self, Vec<Ask>) {
-        let Arrival { to, ino, kind, how } = *new;
+    pub fn new(
+        cred: &Cred,
+        (dir, name): (&Inode, &Bytes),
+        new: &RenameTarget<'_>,
+        parts: &[InodeId],
+    ) -> (Self, Vec<ShardAction>) {
+        let RenameTarget { to, ino, kind, how } = *new;
         let (expected, is_dir) = (parts.first().copied(), kind == FileKind::Directory);
         let this = Self {
             parent: dir.attr.ino,
@@ -169,22 +174,22 @@ impl Rename {
             State::Commit | State::Undo(_) => Vec::new(),
             State::Unmark => return Ok(Next::Finish(MetaReply::Done)),
         };
-        if asks.is_empty() { self.end(tx, fs, id) } else { Ok(Next::Ask(asks)) }
+        if asks.is_empty() { self.end(tx, fs, id) } else { Ok(Next::ShardAction(asks)) }
     }
 
     /// Continues with the reply to `PlaceName`.
-    fn placed(&mut self, tx: &mut Tx<'_>, fs: FsId, reply: &MetaReply) -> Result<Vec<Ask>, Fault> {
+    fn placed(&mut self, tx: &mut Tx<'_>, fs: FsId, reply: &MetaReply) -> Result<Vec<ShardAction>, Fault> {
         match *reply {
             MetaReply::Placed { target, home } => {
                 (self.target, self.new_home) = (target, home);
-                self.closing.aim_at(None);
+                self.closing.retarget(None);
                 self.commit(tx, fs)
             }
             MetaReply::Reserved { target, must_own, home } => {
                 (self.target, self.new_home, self.reserved) = (target, home, true);
                 let target = target.map(|(ino, _)| ino);
                 self.closing
-                    .aim_at(target.filter(|_| self.kind == FileKind::Directory && self.how == RenameHow::Replace));
+                    .retarget(target.filter(|_| self.kind == FileKind::Directory && self.how == RenameHow::Replace));
                 let look = self.look(target.filter(|_| must_own));
                 if self.exchanged_dir().is_none() {
                     return self.prepare(tx, fs, must_own.then_some(look));
@@ -195,22 +200,22 @@ impl Rename {
             // `Done` means that both names are links to the same file.
             MetaReply::Done | MetaReply::Error(_) => Ok(self.undo(reply.clone())),
             _ => {
-                let reason = format!("{reply:?} is no answer to a step of a rename");
+                let reason = format!("{reply:?} is not a valid reply to a rename step");
                 Ok(self.undo(MetaReply::Error(MetaError::Storage { reason })))
             }
         }
     }
 
     /// Returns the remaining steps that can still fail, or commits if there are none.
-    fn prepare(&mut self, tx: &mut Tx<'_>, fs: FsId, look: Option<Look>) -> Result<Vec<Ask>, Fault> {
+    fn prepare(&mut self, tx: &mut Tx<'_>, fs: FsId, look: Option<Look>) -> Result<Vec<ShardAction>, Fault> {
         self.state = State::Prepare { checks: look.is_some() };
         let check = look.map(|look| (tx.me, PeerAction::Check(look)));
-        let asks: Vec<Ask> = check.into_iter().chain(self.closing.asks()).collect();
+        let asks: Vec<ShardAction> = check.into_iter().chain(self.closing.asks()).collect();
         if asks.is_empty() { self.commit(tx, fs) } else { Ok(asks) }
     }
 
     /// Removes the old entry, and returns the steps that other shards run concurrently.
-    fn commit(&mut self, tx: &mut Tx<'_>, fs: FsId) -> Result<Vec<Ask>, Fault> {
+    fn commit(&mut self, tx: &mut Tx<'_>, fs: FsId) -> Result<Vec<ShardAction>, Fault> {
         self.leave(tx, fs)?;
         self.state = State::Commit;
         let (parent, name, ino, kind) = (self.new_parent, self.new_name.clone(), self.ino, self.kind);
@@ -220,8 +225,8 @@ impl Rename {
         }
         // A local inode gets its change time when the old entry is removed, and a file in the destination shard when
         // the new entry is inserted.
-        let hears = ino.shard() == tx.me || (ino.shard() == parent.shard() && kind != FileKind::Directory);
-        if !hears || self.moved_dir().is_some() {
+        let is_updated = ino.shard() == tx.me || (ino.shard() == parent.shard() && kind != FileKind::Directory);
+        if !is_updated || self.moved_dir().is_some() {
             asks.push(tell(ino, kind, self.moved_dir()));
         }
         match self.target {
@@ -233,7 +238,7 @@ impl Rename {
     }
 
     /// The steps of an exchange: insert each inode at the other's locked name, and update both inodes.
-    fn exchange(&self) -> Vec<Ask> {
+    fn exchange(&self) -> Vec<ShardAction> {
         let steps = |parent: InodeId, name: &Bytes, (ino, kind), moved| {
             [(parent.shard(), PeerAction::InsertName { parent, name: name.clone(), ino, kind }), tell(ino, kind, moved)]
         };
@@ -243,7 +248,7 @@ impl Rename {
     }
 
     /// Aborts the rename, and returns the steps that roll back its changes in other shards.
-    fn undo(&mut self, outcome: MetaReply) -> Vec<Ask> {
+    fn undo(&mut self, outcome: MetaReply) -> Vec<ShardAction> {
         self.state = State::Undo(Box::new(outcome));
         let (parent, name) = (self.new_parent, self.new_name.clone());
         let release = self.reserved.then_some((parent.shard(), PeerAction::ReleaseName { parent, name }));
@@ -251,7 +256,7 @@ impl Rename {
     }
 
     /// The step that clears the moving mark set by the destination shard, if there is one.
-    fn unmark(&self) -> Option<Ask> {
+    fn unmark(&self) -> Option<ShardAction> {
         let (dir, moved) = (self.new_parent, self.exchanged_dir()?.ino);
         Some((dir.shard(), PeerAction::MoveDone { dir, moved }))
     }
@@ -285,7 +290,7 @@ impl Rename {
 }
 
 /// The step that updates a renamed inode's change time, and its parent if that changed.
-fn tell(ino: InodeId, kind: FileKind, moved: Option<DirMove>) -> Ask {
+fn tell(ino: InodeId, kind: FileKind, moved: Option<DirMove>) -> ShardAction {
     match moved {
         Some(moved) => (ino.shard(), PeerAction::SetParent { ino, parent: moved.into }),
         None => (ino.shard(), PeerAction::Moved { ino, kind }),

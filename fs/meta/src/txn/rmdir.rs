@@ -8,7 +8,7 @@ use forebay_wire::meta::{MetaReply, PeerAction};
 use serde::{Deserialize, Serialize};
 
 use super::closing::Closing;
-use super::{Ask, Next};
+use super::{Next, ShardAction};
 use crate::dir;
 use crate::error::Fault;
 use crate::tx::Tx;
@@ -35,7 +35,7 @@ pub(crate) struct Rmdir {
 impl Rmdir {
     /// Plans an rmdir and returns its first steps. `parts` is the directory, followed by its expected other partitions.
     /// If `owner` is set, that user must own the directory.
-    pub fn new(parent: InodeId, name: &Bytes, parts: &[InodeId], owner: Option<u32>) -> (Self, Vec<Ask>) {
+    pub fn new(parent: InodeId, name: &Bytes, parts: &[InodeId], owner: Option<u32>) -> (Self, Vec<ShardAction>) {
         let closing = Closing::new(parts);
         let mut asks = closing.asks();
         asks[0].1 = PeerAction::RemoveDirectory { ino: parts[0], owner };
@@ -56,7 +56,7 @@ impl Rmdir {
         if let State::Remove | State::Close = self.state {
             let asks = self.closed(tx, fs, replies)?;
             if !asks.is_empty() {
-                return Ok(Next::Ask(asks));
+                return Ok(Next::ShardAction(asks));
             }
         }
         let State::Revive(why) = &self.state else { return Ok(Next::Finish(MetaReply::Done)) };
@@ -65,7 +65,7 @@ impl Rmdir {
     }
 
     /// Handles the replies to the closing steps, and returns the next steps.
-    fn closed(&mut self, tx: &mut Tx<'_>, fs: FsId, replies: &[MetaReply]) -> Result<Vec<Ask>, Fault> {
+    fn closed(&mut self, tx: &mut Tx<'_>, fs: FsId, replies: &[MetaReply]) -> Result<Vec<ShardAction>, Fault> {
         let is_gone = self.state == State::Remove && replies[0] == MetaReply::Done;
         if let Some(why) = self.closing.answered(replies) {
             self.state = State::Revive(Box::new(why));

@@ -5,7 +5,7 @@ use forebay_wire::meta::{PeerAction, PeerStep, TxnId};
 use serde::{Deserialize, Serialize};
 
 /// An action and the shard that must execute it.
-pub(crate) type Ask = (ShardId, PeerAction);
+pub(crate) type ShardAction = (ShardId, PeerAction);
 
 /// Concurrent steps of one transaction, which may run in any order. The shared fields mean the same as in [`PeerStep`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -19,7 +19,7 @@ pub struct Round {
     pub(crate) author: SessionId,
     pub(crate) now: Timestamp,
     /// The actions, at least one.
-    pub(crate) asks: Vec<Ask>,
+    pub(crate) asks: Vec<ShardAction>,
 }
 
 impl Round {
@@ -31,7 +31,7 @@ impl Round {
     }
 
     /// Advances to the next round, with these actions.
-    pub(crate) fn turn_to(&mut self, asks: Vec<Ask>) {
+    pub(crate) fn turn_to(&mut self, asks: Vec<ShardAction>) {
         self.first += self.asks.len() as u32;
         self.asks = asks;
     }

@@ -28,7 +28,7 @@ enum State {
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub(crate) struct SplitUp {
+pub(crate) struct SplitTxn {
     pub dir: InodeId,
     parts: Vec<InodeId>,
     /// The attributes that were sent to the partitions.
@@ -36,11 +36,11 @@ pub(crate) struct SplitUp {
     state: State,
 }
 
-type Ask = (ShardId, PeerAction);
+type ShardAction = (ShardId, PeerAction);
 
-impl SplitUp {
+impl SplitTxn {
     /// Plans a split and returns its first step. If the partitions are already announced, it resumes moving entries.
-    pub fn new(dir: &Inode, parts: Vec<InodeId>) -> (Self, Ask) {
+    pub fn new(dir: &Inode, parts: Vec<InodeId>) -> (Self, ShardAction) {
         let state = if dir.split().is_some() { State::Take } else { State::Make(1) };
         let plan = Self { dir: dir.attr.ino, parts, facts: dir.facts(), state };
         let first = match state {
@@ -53,7 +53,7 @@ impl SplitUp {
     /// The directory, its partitions, and the inodes whose entries are moving and may exist in two places.
     pub fn inodes(&self, tx: &Tx<'_>, fs: FsId) -> Result<Vec<InodeId>, ShardError> {
         let mut inodes = self.parts.clone();
-        match self.on_their_way(tx, fs) {
+        match self.in_transit(tx, fs) {
             Ok(names) => inodes.extend(names),
             Err(Fault::Broken(error)) => return Err(error),
             Err(Fault::Refused(_)) => {}
@@ -61,7 +61,7 @@ impl SplitUp {
         Ok(inodes)
     }
 
-    fn on_their_way(&self, tx: &Tx<'_>, fs: FsId) -> Result<Vec<InodeId>, Fault> {
+    fn in_transit(&self, tx: &Tx<'_>, fs: FsId) -> Result<Vec<InodeId>, Fault> {
         match tx.inode(fs, self.dir)?.map(|inode| inode.names) {
             Some(Names::Split(split)) if split.is_announced() => {
                 let names = split::window(tx, fs, self.dir, &split)?;
@@ -71,24 +71,24 @@ impl SplitUp {
         }
     }
 
-    fn make(&self, index: usize) -> Ask {
+    fn make(&self, index: usize) -> ShardAction {
         let (ino, of) = (self.parts[index], self.parts.len() as u16);
         let action = PeerAction::MakePart { ino, dir: self.dir, index: index as u16, of, facts: self.facts.clone() };
         (ino.shard(), action)
     }
 
-    fn follow(&self, index: usize) -> Ask {
+    fn follow(&self, index: usize) -> ShardAction {
         let ino = self.parts[index];
         (ino.shard(), PeerAction::SetPart { ino, facts: self.facts.clone(), mtime: None })
     }
 
-    fn take(&self) -> Ask {
+    fn take(&self) -> ShardAction {
         (self.dir.shard(), PeerAction::TakeNames { dir: self.dir })
     }
 
-    fn ask(&mut self, state: State, (to, action): Ask) -> Next {
+    fn ask(&mut self, state: State, (to, action): ShardAction) -> Next {
         self.state = state;
-        Next::Ask(vec![(to, action)])
+        Next::ShardAction(vec![(to, action)])
     }
 
     /// Handles the reply to the current step. No step fails: one that cannot run yet is retried.

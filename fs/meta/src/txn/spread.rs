@@ -55,7 +55,7 @@ impl Spread {
     /// Handles the reply to `SetPart`. Errors are ignored, because a missing partition was removed with its directory.
     pub fn answered(&mut self, _: &mut Tx<'_>, _: FsId, _: &MetaReply) -> Result<Next, Fault> {
         Ok(match self.next() {
-            Some(ask) => Next::Ask(vec![ask]),
+            Some(ask) => Next::ShardAction(vec![ask]),
             None => Next::Finish(self.reply.clone()),
         })
     }

@@ -158,8 +158,14 @@ fn kernel_attr(attr: &Attr) -> abi::Attr {
     if attr.kind == FileKind::Directory { abi::Attr { nlink: 1, ..shown } } else { shown }
 }
 
-fn entry(attr: &Attr, name_life: Duration, attr_life: Duration) -> Entry {
-    Entry { node: convert::node(attr.ino), generation: attr.generation, name_life, attr_life, attr: kernel_attr(attr) }
+fn entry(attr: &Attr, entry_timeout: Duration, attr_timeout: Duration) -> Entry {
+    Entry {
+        node: convert::node(attr.ino),
+        generation: attr.generation,
+        entry_timeout,
+        attr_timeout,
+        attr: kernel_attr(attr),
+    }
 }
 
 fn refuse(at: &Context) -> impl FnOnce(ClientError) -> Errno {

@@ -26,11 +26,7 @@ impl Ops {
         match set.mode {
             Some(mode) if set == (SetAttr { mode: set.mode, ..SetAttr::default() }) => {
                 let attr = self.fs.getattr(ino).await?;
-                if takes_privilege_off(attr.mode, mode) {
-                    self.fs.set(&Cred::ROOT, ino, set).await
-                } else {
-                    Err(refused)
-                }
+                if only_clears_setid(attr.mode, mode) { self.fs.set(&Cred::ROOT, ino, set).await } else { Err(refused) }
             }
             _ => Err(refused),
         }
@@ -38,7 +34,7 @@ impl Ops {
 }
 
 /// Whether a mode change clears set-id bits and does nothing else.
-fn takes_privilege_off(old: u16, new: u16) -> bool {
+fn only_clears_setid(old: u16, new: u16) -> bool {
     old != new && old & !PRIVILEGE_BITS == new & !PRIVILEGE_BITS && new & PRIVILEGE_BITS & !old == 0
 }
 

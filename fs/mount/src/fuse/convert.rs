@@ -7,7 +7,7 @@ use forebay_fuse::abi::{self, NodeId, Time};
 use forebay_types::{Attr, Errno, FileKind, InodeId, NewMode, Timestamp};
 use forebay_wire::meta::{NewNode, RenameHow, SetAttr, SetTime, XattrWhen};
 
-use crate::fuse::complaints::Complaints;
+use crate::fuse::error_log::ErrorLog;
 
 /// Preferred I/O size that `stat` reports (`st_blksize`), in bytes.
 const BLOCK_BYTES: u32 = 128 * 1024;
@@ -143,14 +143,14 @@ impl OpenMode {
 const FMODE_EXEC: i32 = 0o40;
 
 /// Rate limiter for the error log.
-static COMPLAINTS: Complaints = Complaints::new();
+static ERROR_LOG: ErrorLog = ErrorLog::new();
 
 /// Returns the errno that the application sees. Errors that are not plain POSIX errors are logged here, and only here.
 pub(crate) fn errno(op: &'static str, ino: InodeId, error: &ClientError) -> forebay_fuse::Errno {
     let errno = error.errno();
     if !matches!(error, ClientError::Posix(_)) {
         let error = error.to_string();
-        if let Some(like_it) = COMPLAINTS.note(op, &error, Instant::now()) {
+        if let Some(like_it) = ERROR_LOG.note(op, &error, Instant::now()) {
             let before = (like_it > 0).then_some(like_it);
             tracing::warn!(op, %ino, %error, before, "request failed");
         }

@@ -27,19 +27,19 @@ pub(super) struct Listings {
 struct Listing {
     /// The opener's credentials. Reads are checked against them, whichever process has the descriptor now.
     cred: Cred,
-    known: tokio::sync::Mutex<Known>,
+    known: tokio::sync::Mutex<BufferedEntries>,
 }
 
 /// Buffered entries: a contiguous run that follows the cookie `after`.
 #[derive(Default)]
-struct Known {
+struct BufferedEntries {
     after: u64,
     entries: VecDeque<DirEntry>,
     /// Whether they reach the end of the directory.
     end: bool,
 }
 
-impl Known {
+impl BufferedEntries {
     /// Drops entries up to `after`, or all of them if the buffer does not cover that position.
     fn go_to(&mut self, after: u64) {
         let last = self.entries.back().map_or(self.after, |entry| entry.cookie);

@@ -11,11 +11,11 @@ fn entry(cookie: u64) -> DirEntry {
     }
 }
 
-fn known(after: u64, cookies: &[u64], end: bool) -> Known {
-    Known { after, entries: cookies.iter().copied().map(entry).collect(), end }
+fn known(after: u64, cookies: &[u64], end: bool) -> BufferedEntries {
+    BufferedEntries { after, entries: cookies.iter().copied().map(entry).collect(), end }
 }
 
-fn cookies(known: &Known) -> Vec<u64> {
+fn cookies(known: &BufferedEntries) -> Vec<u64> {
     known.entries.iter().map(|entry| entry.cookie).collect()
 }
 

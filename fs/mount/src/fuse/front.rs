@@ -64,11 +64,11 @@ impl Front {
 
     /// Returns a callback that takes the notifier, the size probe and the negotiated INIT flags. Until it is called,
     /// all cache timeouts are zero.
-    pub fn reach_kernel_by(&self) -> impl FnOnce(Notifier, Arc<Probe>, u64) + use<> {
+    pub fn kernel_attacher(&self) -> impl FnOnce(Notifier, Arc<Probe>, u64) + use<> {
         let (kernel, appenders) = (self.ops.kernel.clone(), self.ops.appenders.clone());
-        move |notifier, probe, agreed| {
-            kernel.reach_by(notifier, probe);
-            if agreed & init::DIRECT_IO_ALLOW_MMAP != 0 {
+        move |notifier, probe, negotiated| {
+            kernel.attach_notifier(notifier, probe);
+            if negotiated & init::DIRECT_IO_ALLOW_MMAP != 0 {
                 appenders.allow_mapping();
             }
         }
@@ -76,13 +76,13 @@ impl Front {
 
     /// Builds an entry reply, and records which xattrs the inode lacks.
     fn entry(&self, at: &Context, dir: NodeId, name: &Bytes, attr: &forebay_types::Attr) -> Entry {
-        self.ops.absent.told(attr);
+        self.ops.negative_xattr_cache.record_sent(attr);
         let target = Some((attr.ino, attr.kind));
         Entry {
             node: convert::node(attr.ino),
             generation: attr.generation,
-            name_life: self.ops.kernel.life_of_name(at, inode(dir), name, target),
-            attr_life: self.ops.kernel.life_of(at, attr),
+            entry_timeout: self.ops.kernel.entry_timeout_of(at, inode(dir), name, target),
+            attr_timeout: self.ops.kernel.attr_timeout_of(at, attr),
             attr: kernel_attr(attr),
         }
     }
@@ -93,19 +93,19 @@ impl Front {
         let target = Some((entry.ino, entry.kind));
         let believed = || {
             let attr = self.ops.fs.seen(entry.ino).filter(|_| entry.name != "." && entry.name != "..")?;
-            let name_life = self.ops.kernel.life_of_listed(at, inode(dir), &entry.name, target);
-            (!name_life.is_zero()).then_some((attr, name_life))
+            let entry_timeout = self.ops.kernel.listed_entry_timeout(at, inode(dir), &entry.name, target);
+            (!entry_timeout.is_zero()).then_some((attr, entry_timeout))
         };
-        let Some((attr, name_life)) = believed() else {
+        let Some((attr, entry_timeout)) = believed() else {
             let attr = Attr { ino: convert::node(entry.ino).0, mode: convert::kind(entry.kind), ..Attr::default() };
             return Entry { attr, ..Entry::missing(Duration::ZERO) };
         };
-        self.ops.absent.told(&attr);
+        self.ops.negative_xattr_cache.record_sent(&attr);
         Entry {
             node: convert::node(attr.ino),
             generation: attr.generation,
-            name_life,
-            attr_life: self.ops.kernel.life_of(at, &attr),
+            entry_timeout,
+            attr_timeout: self.ops.kernel.attr_timeout_of(at, &attr),
             attr: kernel_attr(&attr),
         }
     }
@@ -113,7 +113,7 @@ impl Front {
     /// Returns `KEEP_CACHE` if the kernel may keep the file's pages on open, because stale ones have already been
     /// invalidated. Returns 0 if a read must update the access time, since page cache hits send no request.
     fn keeps(&self, ino: InodeId) -> u32 {
-        match self.ops.fs.believed(ino) {
+        match self.ops.fs.cached_attr(ino) {
             Some(attr) if self.no_atime || !attr.access_counts(wall_clock()) => opened::KEEP_CACHE,
             _ => 0,
         }
@@ -145,7 +145,7 @@ impl Front {
         move |error| match refuse(at)(error) {
             // A process may still be inside a removed directory.
             Errno::ENOENT if !self.ops.kernel.has_directory(inode(at.node())) => {
-                self.ops.second_tries.begin(at.caller().pid);
+                self.ops.estale_retry.begin(at.caller().pid);
                 Errno::ESTALE
             }
             errno => errno,
@@ -153,8 +153,8 @@ impl Front {
     }
 
     fn attributes(&self, at: &Context, attr: &forebay_types::Attr) -> (Attr, Duration) {
-        self.ops.absent.told(attr);
-        (kernel_attr(attr), self.ops.kernel.life_of(at, attr))
+        self.ops.negative_xattr_cache.record_sent(attr);
+        (kernel_attr(attr), self.ops.kernel.attr_timeout_of(at, attr))
     }
 }
 
@@ -184,8 +184,11 @@ impl forebay_fuse::Filesystem for Front {
             Err(error) => {
                 // Negative entries can be cached too.
                 let missing = matches!(error, ClientError::Posix(forebay_types::Errno::NoEntry));
-                let life =
-                    if missing { self.ops.kernel.life_of_name(at, inode(node), &name, None) } else { Duration::ZERO };
+                let life = if missing {
+                    self.ops.kernel.entry_timeout_of(at, inode(node), &name, None)
+                } else {
+                    Duration::ZERO
+                };
                 if life.is_zero() { Err(refuse(at)(error)) } else { Ok(Entry::missing(life)) }
             }
         }
@@ -227,7 +230,7 @@ impl forebay_fuse::Filesystem for Front {
         let target =
             self.ops.fs.readlink(&self.ops.cred(at.caller()), inode(node)).await.map_err(self.refuse_found(at))?;
         if !self.no_atime {
-            self.ops.fs.looked_into(inode(node));
+            self.ops.fs.record_access(inode(node));
         }
         Ok(target)
     }
@@ -331,7 +334,8 @@ impl forebay_fuse::Filesystem for Front {
         // There is no dentry to cache.
         let (kept, life) = self.attributes(at, &attr);
         let node = convert::node(attr.ino);
-        let entry = Entry { node, generation: attr.generation, name_life: Duration::ZERO, attr_life: life, attr: kept };
+        let entry =
+            Entry { node, generation: attr.generation, entry_timeout: Duration::ZERO, attr_timeout: life, attr: kept };
         Ok((entry, self.opened(attr.ino, flags, true)))
     }
 
@@ -359,7 +363,7 @@ impl forebay_fuse::Filesystem for Front {
         let syncs = past_pages && write.flags.cast_signed() & O_DSYNC != 0;
         self.ops.write(at, ino, write).await.map_err(refuse(at))?;
         self.traffic.fuse_bytes.fetch_add(size.into(), Ordering::Relaxed);
-        self.ops.keep_pages_true(ino, past_pages).await;
+        self.ops.keep_pages_coherent(ino, past_pages).await;
         self.ops.kernel.written(ino);
         if syncs {
             Box::pin(self.ops.fs.fsync(ino)).await.map_err(refuse(at))?;
@@ -373,7 +377,7 @@ impl forebay_fuse::Filesystem for Front {
         // RELEASE arrives after `close` returns, so anything that other nodes must see by then is sent now.
         let flush = pin!(async { if writes(handle) { self.ops.fs.close(inode(node)).await } else { Ok(()) } });
         let (unlocked, flushed) = tokio::join!(unlock, flush);
-        self.ops.fs.tell_access(inode(node)).await;
+        self.ops.fs.report_access(inode(node)).await;
         flushed.and(unlocked).map_err(refuse(at))
     }
 
@@ -392,7 +396,7 @@ impl forebay_fuse::Filesystem for Front {
         }
         if self.ops.open_files.release((ino, handle)) && writes(handle) {
             // A killed program can leave a write in its channel.
-            self.ops.writes.until_over(ino, 0..u64::MAX).await;
+            self.ops.writes.until_done(ino, 0..u64::MAX).await;
         }
         let (unlock, release) = (pin!(self.ops.unlock_handle(ino, handle, flock)), pin!(self.ops.fs.release(ino)));
         let (unlocked, released) = tokio::join!(unlock, release);
@@ -426,7 +430,7 @@ impl forebay_fuse::Filesystem for Front {
         };
         self.ops.read_directory(handle.0, inode(node), after, add).await.map_err(refuse(at))?;
         if after == 0 && !self.no_dir_atime {
-            self.ops.fs.looked_into(inode(node));
+            self.ops.fs.record_access(inode(node));
         }
         Ok(listing.done())
     }
@@ -489,7 +493,7 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn getlk(&self, at: &Context, node: NodeId, lock: LockRequest) -> Result<Option<HeldLock>, Errno> {
-        self.ops.lock_in_the_way(inode(node), &lock).await.map_err(refuse(at))
+        self.ops.conflicting_lock(inode(node), &lock).await.map_err(refuse(at))
     }
 
     async fn setlk(&self, at: &Context, node: NodeId, lock: LockRequest, wait: bool) -> Result<(), Errno> {

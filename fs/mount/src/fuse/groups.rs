@@ -12,9 +12,9 @@ use forebay_fuse::abi::Caller;
 use forebay_types::limits;
 
 /// How long groups are cached.
-const LIFE: Duration = Duration::from_secs(1);
+const TTL: Duration = Duration::from_secs(1);
 /// Maximum number of callers. A full cache is cleared.
-const MOST_CALLERS: usize = 4096;
+const MAX_CALLERS: usize = 4096;
 
 /// Cache of recently read groups.
 #[derive(Default)]
@@ -30,13 +30,13 @@ impl GroupCache {
             return Vec::new();
         }
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, groups)) = known.get(&caller).filter(|(since, _)| since.elapsed() < LIFE) {
+        if let Some((_, groups)) = known.get(&caller).filter(|(since, _)| since.elapsed() < TTL) {
             return groups.clone();
         }
         let status = std::fs::read_to_string(format!("/proc/{}/status", caller.pid)).unwrap_or_default();
         let mut groups = parse(&status);
         groups.retain(|group| *group != caller.gid);
-        if known.len() >= MOST_CALLERS {
+        if known.len() >= MAX_CALLERS {
             known.clear();
         }
         known.insert(caller, (Instant::now(), groups.clone()));

@@ -57,7 +57,7 @@ impl Ops {
     ) -> Outcome<Attr> {
         let resizing = self.open_files.begin_resize(ino, size);
         if resizing.may_have_writes {
-            self.writes.until_over(ino, 0..u64::MAX).await;
+            self.writes.until_done(ino, 0..u64::MAX).await;
         }
         let _under_way = self.writes.begin(ino, size..u64::MAX);
         let attr = self.kernel.resizing(ino, change).await?;
@@ -93,15 +93,16 @@ impl Ops {
         }
         let _under_way = self.writes.begin(ino, bytes.clone());
         self.kernel.sizes.writing(ino, thread, bytes.end);
-        let overtaken = self.refills.overtook(ino, &bytes, thread).then(|| self.kernel.pages.doubt(ino));
+        let overtaken =
+            self.recent_page_reads.overtook(ino, &bytes, thread).then(|| self.kernel.pages.pending_invalidation(ino));
         if !self.fs.has_lease(ino) {
             // Without a lease, no invalidation would arrive when another node overwrites these pages.
-            Box::pin(self.kernel.pages.forget_written(ino, &bytes)).await;
+            Box::pin(self.kernel.pages.invalidate_written(ino, &bytes)).await;
         }
         let written = self.put(at, ino, write, &pages).await;
-        if let Some(doubt) = overtaken {
+        if let Some(pending_invalidation) = overtaken {
             // Invalidate before replying, because mappings do not wait for pending invalidations.
-            Box::pin(self.kernel.pages.forget_some(ino, bytes, doubt)).await;
+            Box::pin(self.kernel.pages.invalidate_range(ino, bytes, pending_invalidation)).await;
         }
         written
     }
@@ -117,26 +118,26 @@ impl Ops {
             };
         }
         // The kernel caches the data at what it thinks is the end of the file, which other nodes may have moved.
-        let doubt = self.kernel.pages.doubt(ino);
-        at.hold(doubt.clone());
+        let pending_invalidation = self.kernel.pages.pending_invalidation(ino);
+        at.hold(pending_invalidation.clone());
         let place = if kill_privileges {
             self.fs.append_unprivileged(ino, data).await?
         } else {
             self.fs.append(ino, data).await?
         };
         if place != offset {
-            pages.confirms(doubt);
+            pages.confirms(pending_invalidation);
         }
         Ok(())
     }
 
     /// Call after a write. If it used [direct I/O](super::appenders), invalidates cached pages, which would lack it.
-    pub(super) async fn keep_pages_true(&self, ino: InodeId, past_pages: bool) {
+    pub(super) async fn keep_pages_coherent(&self, ino: InodeId, past_pages: bool) {
         let pages = &self.kernel.pages;
         if !past_pages {
             self.appenders.paged(ino);
         } else if self.appenders.take_pages(ino) {
-            Box::pin(pages.forget(ino, pages.doubt(ino))).await;
+            Box::pin(pages.forget(ino, pages.pending_invalidation(ino))).await;
         }
     }
 

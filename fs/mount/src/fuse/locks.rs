@@ -12,9 +12,9 @@ use crate::fuse::{Ops, Outcome};
 
 impl Ops {
     /// Returns a lock that conflicts with `request`, if any.
-    pub(super) async fn lock_in_the_way(&self, ino: InodeId, request: &LockRequest) -> Outcome<Option<HeldLock>> {
+    pub(super) async fn conflicting_lock(&self, ino: InodeId, request: &LockRequest) -> Outcome<Option<HeldLock>> {
         let Some(mode) = request.mode else { return Ok(None) };
-        Ok(self.fs.lock_in_the_way(ino, self.file_lock(request, mode)).await?.map(held))
+        Ok(self.fs.conflicting_lock(ino, self.file_lock(request, mode)).await?.map(held))
     }
 
     /// Acquires or releases a lock. With `wait`, blocks until it is granted or the request is interrupted. An

@@ -10,28 +10,28 @@
 //! timeout. Writes go straight to the client, which uses write-back or write-through. Locks go to the shards. Access
 //! times reflect only requests that reach the daemon, not page cache hits.
 //!
-//! The kernel alone does not handle some races between applications. [`second_tries`] closes those on dentries;
-//! [`appenders`], [`refills`] and [`under_way`] close those on pages. `tests/tests/races.rs` exercises them.
+//! The kernel alone does not handle some races between applications. [`estale_retry`] closes those on dentries;
+//! [`appenders`], [`recent_page_reads`] and [`inflight_ranges`] close those on pages. `tests/tests/races.rs` exercises them.
 
-mod absent;
 mod appenders;
 mod attributes;
 mod channel;
-mod complaints;
 pub(crate) mod convert;
 mod directories;
+mod error_log;
+mod estale_retry;
 mod front;
 mod groups;
+mod inflight_ranges;
 mod io;
 mod kernel;
 mod killed;
 mod locks;
 mod names;
+mod negative_xattr_cache;
 mod reads;
-mod refills;
-mod second_tries;
+mod recent_page_reads;
 pub(crate) mod session;
-mod under_way;
 mod xattrs;
 
 use std::sync::Arc;
@@ -49,15 +49,15 @@ struct Ops {
     fs: Filesystem,
     listings: directories::Listings,
     groups: groups::GroupCache,
-    absent: absent::Absent,
+    negative_xattr_cache: negative_xattr_cache::NegativeXattrCache,
     appenders: Arc<appenders::Appenders>,
     killed: killed::Killed,
-    second_tries: second_tries::SecondTries,
+    estale_retry: estale_retry::EstaleRetries,
     kernel: Arc<kernel::Kernel>,
     /// Applications' writes and truncations in flight. The kernel has already copied the data into its pages, so a page
     /// that it drops and rereads meanwhile must include the write.
-    writes: under_way::UnderWay,
-    refills: refills::Refills,
+    writes: inflight_ranges::InflightRanges,
+    recent_page_reads: recent_page_reads::RecentPageReads,
     open_files: channel::open_files::OpenFiles,
     last_handle: AtomicU64,
 }
@@ -71,12 +71,12 @@ impl Ops {
             fs,
             listings: directories::Listings::default(),
             groups: groups::GroupCache::default(),
-            absent: absent::Absent::default(),
+            negative_xattr_cache: negative_xattr_cache::NegativeXattrCache::default(),
             appenders: Arc::default(),
             killed: killed::Killed::default(),
-            second_tries: second_tries::SecondTries::default(),
-            writes: under_way::UnderWay::default(),
-            refills: refills::Refills::default(),
+            estale_retry: estale_retry::EstaleRetries::default(),
+            writes: inflight_ranges::InflightRanges::default(),
+            recent_page_reads: recent_page_reads::RecentPageReads::default(),
             last_handle: AtomicU64::new(0),
         }
     }

@@ -6,7 +6,7 @@ use forebay_types::{Attr, Errno, FileKind, InodeId, NewMode};
 use forebay_wire::meta::NewNode;
 
 use crate::fuse::convert::{OpenMode, rename_how};
-use crate::fuse::{Ops, Outcome, second_tries};
+use crate::fuse::{Ops, Outcome, estale_retry};
 
 /// Maximum attempts when a file keeps being removed between its lookup and its open. Each retry means that another
 /// process created and removed it again.
@@ -22,14 +22,14 @@ impl Ops {
     pub(super) async fn lookup(&self, caller: Caller, parent: InodeId, name: &[u8]) -> Outcome<Attr> {
         if name == b"." {
             self.fs.getattr(parent).await
-        } else if self.second_tries.has(caller.pid) {
+        } else if self.estale_retry.has(caller.pid) {
             Box::pin(self.find_and_keep(caller, parent, name)).await
         } else {
             self.fs.lookup(&self.cred(caller), parent, name).await
         }
     }
 
-    /// Looks up a name and keeps its file open for the rest of an [`ESTALE` retry](second_tries).
+    /// Looks up a name and keeps its file open for the rest of an [`ESTALE` retry](estale_retry).
     async fn find_and_keep(&self, caller: Caller, parent: InodeId, name: &[u8]) -> Outcome<Attr> {
         for _ in 0..TRIES {
             let (fs, cred) = (self.fs.clone(), self.cred(caller));
@@ -44,12 +44,12 @@ impl Ops {
                 let _ = tell.send(is_gone(&open));
                 if open.is_ok() {
                     // The kernel does not report when the application's system call ends.
-                    tokio::time::sleep(second_tries::TIME).await;
+                    tokio::time::sleep(estale_retry::TIME).await;
                     let _ = fs.release(attr.ino).await;
                 }
             });
             if opened.await != Ok(true) {
-                self.second_tries.found(caller.pid);
+                self.estale_retry.found(caller.pid);
                 return Ok(attr);
             }
         }

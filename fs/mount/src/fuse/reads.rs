@@ -18,11 +18,11 @@ impl Ops {
         let ReadRequest { handle, offset, size, lock_owner, .. } = read;
         let (range, bytes) = (ByteRange::new(offset, size.into()), offset..offset + u64::from(size));
         let pages = lock_owner.is_none().then(|| {
-            self.refills.read(ino, bytes.clone(), at.caller().pid);
+            self.recent_page_reads.read(ino, bytes.clone(), at.caller().pid);
             self.kernel.pages.uses(ino, &bytes, Phase::Waiting)
         });
         self.open_files.cover(ino, bytes.end, false);
-        self.writes.until_over(ino, bytes).await;
+        self.writes.until_done(ino, bytes).await;
         self.fs.reads(handle.0, ino, range);
         let Some(pages) = pages else { return self.fs.read_pieces(ino, offset, size).await };
         let pieces = match self.read_leased(&pages, ino, range).await? {
@@ -50,7 +50,7 @@ impl Ops {
             if attr.size < range.end() && !self.kernel.shorten(&attr).await {
                 // The request that changes the size may be waiting for other nodes, and they for this lease.
                 pages.end_reading(Phase::Waiting);
-                self.writes.until_over(ino, 0..u64::MAX).await;
+                self.writes.until_done(ino, 0..u64::MAX).await;
                 continue;
             }
             let pieces = self.fs.read_pieces(ino, range.offset, range.len as u32).await?;
@@ -59,7 +59,7 @@ impl Ops {
                 pages.end_reading(Phase::Waiting);
                 is_behind = true;
             } else if pages.end_reading(Phase::Answering) {
-                if self.fs.believed(ino).is_some_and(|now| now.version != attr.version) {
+                if self.fs.cached_attr(ino).is_some_and(|now| now.version != attr.version) {
                     pages.must_not_keep();
                 }
                 return Ok(Some(pieces));
@@ -70,7 +70,7 @@ impl Ops {
 
     /// Reads without a lease. The pages are invalidated right after the reply.
     async fn read_unleased(&self, pages: &InUse, ino: InodeId, range: ByteRange) -> Outcome<Vec<Bytes>> {
-        tracing::debug!(%ino, "pages of the file are filled without a lease");
+        tracing::debug!(%ino, "filling the page cache without a lease");
         pages.must_not_keep();
         let pieces = self.fs.read_pieces(ino, range.offset, range.len as u32).await?;
         if end_of(range, &pieces) < range.end() {

@@ -59,8 +59,8 @@ impl FuseSession {
     ) -> Result<Self, MountError> {
         let failed = |source: io::Error| {
             let remedy = match source.kind() {
-                io::ErrorKind::NotFound => "; is FUSE there (modprobe fuse)?",
-                io::ErrorKind::PermissionDenied => "; mounting takes root",
+                io::ErrorKind::NotFound => "; is FUSE loaded (modprobe fuse)?",
+                io::ErrorKind::PermissionDenied => "; mounting requires root",
                 _ => "",
             };
             MountError::Fuse { mountpoint: mountpoint.into(), source, remedy }
@@ -74,7 +74,7 @@ impl FuseSession {
         };
         device.mount(mountpoint, &settings).map_err(failed)?;
         let entry = mounts::at(mountpoint).map_err(failed)?;
-        let entry = entry.ok_or_else(|| failed(io::Error::other("it is gone as soon as it is mounted")))?;
+        let entry = entry.ok_or_else(|| failed(io::Error::other("the mount disappeared right after mounting")))?;
         // Creates carry the umask, because a default ACL overrides it. The filesystem clears set-id bits. Inodes can be
         // looked up by number, for NFS export. Listings include attributes. Append descriptors can be mapped.
         let made = init::POSIX_ACL | init::DONT_MASK | init::HANDLE_KILLPRIV_V2 | init::EXPORT_SUPPORT;
@@ -87,10 +87,10 @@ impl FuseSession {
             options.passthrough.clone().map(|room| Passthrough::new(fs.clone(), room, transport.backings()));
         let front = Front::new(fs, options, passthrough.clone(), runtime.clone());
         let (traffic, channels) = (front.traffic.clone(), front.channels.clone());
-        let reach_kernel_by = front.reach_kernel_by();
+        let kernel_attacher = front.kernel_attacher();
         let unserved = |error| {
             if let Err(error) = entry.unmount(true) {
-                tracing::warn!(%error, "a mount that cannot be served stays");
+                tracing::warn!(%error, "cannot unmount after the session failed to start");
             }
             error
         };
@@ -101,9 +101,9 @@ impl FuseSession {
             }))
         })?;
         let probe = Probe::new(entry.mountpoint.clone(), entry.device.clone());
-        reach_kernel_by(session.notifier, probe, session.agreed.flags);
+        kernel_attacher(session.notifier, probe, session.negotiated.flags);
         // A site's nodes share mount options but may run different kernels.
-        if passthrough.take_if(|_| session.agreed.flags & init::PASSTHROUGH == 0).is_some() {
+        if passthrough.take_if(|_| session.negotiated.flags & init::PASSTHROUGH == 0).is_some() {
             tracing::warn!(
                 "this kernel has no FUSE passthrough (Linux 6.9, CONFIG_FUSE_PASSTHROUGH): use cache_size= here"
             );
@@ -121,6 +121,6 @@ impl FuseSession {
 pub(crate) fn read_ahead(entry: &MountEntry) {
     let path = format!("/sys/class/bdi/{}/read_ahead_kb", entry.device);
     if let Err(error) = std::fs::write(&path, READ_AHEAD_KIB.to_string()) {
-        tracing::info!(path, %error, "read-ahead stays as it is");
+        tracing::info!(path, %error, "cannot raise the kernel's read-ahead");
     }
 }

@@ -12,8 +12,8 @@ const LISTS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_defaul
 
 impl Ops {
     pub(super) async fn get_xattr(&self, caller: Caller, ino: InodeId, name: &[u8]) -> Outcome<Bytes> {
-        let lacks = name == CAPABILITY && self.absent.lacks_capability(ino)
-            || LISTS.contains(&name) && self.absent.lacks_lists(ino);
+        let lacks = name == CAPABILITY && self.negative_xattr_cache.lacks_capability(ino)
+            || LISTS.contains(&name) && self.negative_xattr_cache.lacks_lists(ino);
         if lacks {
             return Err(Errno::NoData.into());
         }
@@ -39,13 +39,13 @@ impl Ops {
         flags: i32,
     ) -> Outcome<()> {
         let set = self.fs.setxattr(&self.cred(caller), ino, name, value, xattr_when(flags)?).await;
-        self.absent.changed(ino);
+        self.negative_xattr_cache.changed(ino);
         set
     }
 
     pub(super) async fn remove_xattr(&self, caller: Caller, ino: InodeId, name: &[u8]) -> Outcome<()> {
         let removed = self.fs.removexattr(&self.cred(caller), ino, name).await;
-        self.absent.changed(ino);
+        self.negative_xattr_cache.changed(ino);
         removed
     }
 }

@@ -10,7 +10,7 @@ use forebay_types::{Cred, InodeId};
 use forebay_wire::node::{Attach, FaultClass, NodeReply};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::node::document::{Document, Judgement};
+use crate::node::document::{AttachDecision, Document};
 use crate::node::{ATTACHED, DETACHED, Service, absent_is_none, fault, is_node_name};
 
 /// Largest `attach.json` that is read, in bytes.
@@ -21,7 +21,7 @@ const READY_WAIT: Duration = Duration::from_secs(5);
 /// start before the stager's next poll of the queue, up to `[slurm] poll` later.
 const BEHIND_MARGIN: Duration = Duration::from_secs(2);
 /// Polling interval.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Service {
     pub(super) async fn attach(self: Arc<Self>, asked: Attach) -> NodeReply {
@@ -36,11 +36,11 @@ impl Service {
             // Most jobs have no view, and must not fail just because that cannot be checked. A job that did request one
             // is failed by its own plugin, which finds no view.
             Ok(Err(error)) => {
-                tracing::error!(job, %error, "whether the job has a view is not known");
+                tracing::error!(job, %error, "cannot check whether the job has a view");
                 return NodeReply::NoView;
             }
             Err(_) => {
-                tracing::error!(job, budget_ms = asked.budget_ms, "whether the job has a view is not known in time");
+                tracing::error!(job, budget_ms = asked.budget_ms, "timed out checking whether the job has a view");
                 return NodeReply::NoView;
             }
         };
@@ -95,27 +95,27 @@ impl Service {
         loop {
             let mut until = begun + READY_WAIT.min(budget / 2);
             let reason = match self.document(control).await?.map(|bytes| Document::parse(&bytes)) {
-                None => "its view is being made".to_owned(),
+                None => "its view is being created".to_owned(),
                 Some(Err(error)) => format!("its attach.json cannot be read ({error})"),
                 Some(Ok(document)) => match document.judge(asked) {
-                    Judgement::Ready if self.has_ended_here(asked, control, &document).await? => {
+                    AttachDecision::Ready if self.has_ended_here(asked, control, &document).await? => {
                         until = until.max(begun + budget.saturating_sub(BEHIND_MARGIN));
                         format!("its data is prepared for attempt {}, which has ended here", document.restart)
                     }
-                    Judgement::Ready => return Ok(Ok(document)),
-                    Judgement::NotYet(reason) => reason,
-                    Judgement::Behind(reason) => {
+                    AttachDecision::Ready => return Ok(Ok(document)),
+                    AttachDecision::NotYet(reason) => reason,
+                    AttachDecision::Behind(reason) => {
                         until = until.max(begun + budget.saturating_sub(BEHIND_MARGIN));
                         reason
                     }
-                    Judgement::Refused(fault) => return Ok(Err(NodeReply::Failed(fault))),
+                    AttachDecision::Refused(fault) => return Ok(Err(NodeReply::Failed(fault))),
                 },
             };
-            if Instant::now() + LOOK_EVERY >= until {
+            if Instant::now() + POLL_INTERVAL >= until {
                 let text = format!("job {} cannot start: {reason}; see 'forebay job status {}'", asked.job, asked.job);
                 return Ok(Err(NodeReply::Failed(fault(FaultClass::Infra, "E-JOB-NOTREADY", text))));
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::node::{ATTACHED, DETACHED, PATHS, Service, absent_is_none, fault, is_node_name};
 
 /// Interval between retries of a flush that did not finish during the Epilog.
-const TRY_AGAIN: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Service {
     pub(super) async fn detach(self: Arc<Self>, asked: Detach) -> NodeReply {
@@ -34,7 +34,7 @@ impl Service {
         if let Some(reason) = attempts {
             // If this daemon never attached the job, it holds none of its data that could be lost.
             if !self.jobs().attached.contains_key(&job) {
-                tracing::warn!(job, reason, "whether the job was attached here is not known");
+                tracing::warn!(job, reason, "cannot check whether the job was attached here");
                 return NodeReply::Detached { flushed_bytes: 0 };
             }
             return self.give_up(asked, &reason);
@@ -87,16 +87,16 @@ impl Service {
     /// Replies that the job's data is not durable yet, and keeps flushing in the background.
     fn give_up(self: Arc<Self>, asked: Detach, reason: &str) -> NodeReply {
         let job = asked.job;
-        tracing::error!(job, reason, "not flushed; trying on");
+        tracing::error!(job, reason, "flush failed; retrying");
         let text = format!(
-            "data that job {job} wrote on {} is not flushed yet ({reason}); the client keeps it and goes on trying",
+            "data that job {job} wrote on {} is not flushed yet ({reason}); the client keeps it and retries",
             asked.node
         );
         if self.jobs().flushing.insert(job) {
             tokio::spawn(async move {
                 while let Err(error) = self.finish(&asked).await {
                     tracing::info!(job, %error, "still not flushed");
-                    sleep(TRY_AGAIN).await;
+                    sleep(RETRY_INTERVAL).await;
                 }
                 self.jobs().flushing.remove(&job);
             });

@@ -29,7 +29,7 @@ pub(super) struct Document {
 
 /// Whether a job may attach.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Judgement {
+pub(super) enum AttachDecision {
     /// Attach.
     Ready,
     /// Not yet, for this reason.
@@ -48,25 +48,25 @@ impl Document {
     }
 
     /// Decides whether the requesting job may attach.
-    pub fn judge(&self, asked: &Attach) -> Judgement {
+    pub fn judge(&self, asked: &Attach) -> AttachDecision {
         if self.uid != asked.uid {
             let text = format!(
                 "the data of job {} belongs to user {}, and the job is user {}'s: ask your administrator",
                 asked.job, self.uid, asked.uid
             );
-            return Judgement::Refused(fault(FaultClass::User, "E-JOB-OWNER", text));
+            return AttachDecision::Refused(fault(FaultClass::User, "E-JOB-OWNER", text));
         }
         let text = || format!("its data is prepared for attempt {}, this is attempt {}", self.restart, asked.restart);
         if self.restart < asked.restart {
-            return Judgement::Behind(text());
+            return AttachDecision::Behind(text());
         }
         if self.restart > asked.restart && !asked.at_least {
-            return Judgement::NotYet(text());
+            return AttachDecision::NotYet(text());
         }
         if !self.ready {
-            return Judgement::NotYet(format!("its data is not ready (phase {})", self.phase));
+            return AttachDecision::NotYet(format!("its data is not ready (phase {})", self.phase));
         }
-        Judgement::Ready
+        AttachDecision::Ready
     }
 
     /// Returns `env` with paths in the view rewritten to its location on this node.

@@ -25,25 +25,25 @@ fn asked() -> Attach {
 #[test]
 fn a_ready_document() {
     let document = Document::parse(TEXT.as_bytes()).unwrap();
-    assert_eq!(document.judge(&asked()), Judgement::Ready);
+    assert_eq!(document.judge(&asked()), AttachDecision::Ready);
     assert!(Document::parse(b"{\"restart\": 1").is_err());
 }
 
 #[test]
 fn another_attempt_or_an_unready_one_waits() {
     let document = Document::parse(TEXT.as_bytes()).unwrap();
-    assert!(matches!(document.judge(&Attach { restart: 2, ..asked() }), Judgement::Behind(_)));
-    assert!(matches!(document.judge(&Attach { restart: 0, ..asked() }), Judgement::NotYet(_)));
-    assert_eq!(document.judge(&Attach { restart: 0, at_least: true, ..asked() }), Judgement::Ready);
-    assert!(matches!(document.judge(&Attach { restart: 2, at_least: true, ..asked() }), Judgement::Behind(_)));
+    assert!(matches!(document.judge(&Attach { restart: 2, ..asked() }), AttachDecision::Behind(_)));
+    assert!(matches!(document.judge(&Attach { restart: 0, ..asked() }), AttachDecision::NotYet(_)));
+    assert_eq!(document.judge(&Attach { restart: 0, at_least: true, ..asked() }), AttachDecision::Ready);
+    assert!(matches!(document.judge(&Attach { restart: 2, at_least: true, ..asked() }), AttachDecision::Behind(_)));
     let unready = Document { ready: false, phase: "staging".into(), ..document };
-    assert_eq!(unready.judge(&asked()), Judgement::NotYet("its data is not ready (phase staging)".into()));
+    assert_eq!(unready.judge(&asked()), AttachDecision::NotYet("its data is not ready (phase staging)".into()));
 }
 
 #[test]
 fn another_user_is_refused() {
     let document = Document::parse(TEXT.as_bytes()).unwrap();
-    let Judgement::Refused(fault) = document.judge(&Attach { uid: 7, ..asked() }) else { panic!("not refused") };
+    let AttachDecision::Refused(fault) = document.judge(&Attach { uid: 7, ..asked() }) else { panic!("not refused") };
     assert_eq!((fault.class, fault.code.as_str()), (FaultClass::User, "E-JOB-OWNER"));
 }
 

@@ -47,7 +47,7 @@ const DETACHED: &str = "detached";
 const PATHS: &str = "paths";
 
 /// A request to stop the daemon, with a channel for the result.
-pub struct Goodbye {
+pub struct StopRequest {
     /// Do not wait for anything.
     pub force: bool,
     /// Receives the result before the daemon exits.
@@ -60,7 +60,7 @@ pub struct Service {
     passthrough: Option<Arc<Passthrough>>,
     paths: DataPaths,
     mountpoint: PathBuf,
-    goodbye: mpsc::Sender<Goodbye>,
+    stop_request: mpsc::Sender<StopRequest>,
     jobs: Mutex<Jobs>,
 }
 
@@ -73,16 +73,16 @@ struct Jobs {
 }
 
 impl Service {
-    /// Creates the service for a filesystem mounted at `mountpoint`. Unmount requests go to `goodbye`.
+    /// Creates the service for a filesystem mounted at `mountpoint`. Unmount requests go to `stop_request`.
     #[must_use]
     pub(crate) fn new(
         fs: Filesystem,
         passthrough: Option<Arc<Passthrough>>,
         paths: DataPaths,
         mountpoint: &Path,
-        goodbye: mpsc::Sender<Goodbye>,
+        stop_request: mpsc::Sender<StopRequest>,
     ) -> Self {
-        Self { fs, passthrough, paths, mountpoint: mountpoint.into(), goodbye, jobs: Mutex::default() }
+        Self { fs, passthrough, paths, mountpoint: mountpoint.into(), stop_request, jobs: Mutex::default() }
     }
 
     /// Handles a request.
@@ -118,8 +118,9 @@ impl Service {
 
     async fn unmount(&self, force: bool) -> NodeReply {
         let (answer, answered) = oneshot::channel();
-        let ending = NodeReply::Failed(fault(FaultClass::Infra, "E-MOUNT-ENDING", "the client is ending already"));
-        if self.goodbye.send(Goodbye { force, answer }).await.is_err() {
+        let ending =
+            NodeReply::Failed(fault(FaultClass::Infra, "E-MOUNT-ENDING", "the client is already shutting down"));
+        if self.stop_request.send(StopRequest { force, answer }).await.is_err() {
             return ending;
         }
         match answered.await {

@@ -22,10 +22,10 @@ const REQUEST_MAX_BYTES: u64 = 4 << 20;
 /// Timeout for reading a request, and for writing its reply.
 const CALLER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Callers served at once; further ones wait in the kernel.
-const MOST_CALLERS: usize = 64;
+const MAX_CALLERS: usize = 64;
 /// How long to wait for a previous mount's daemon to exit, and the polling interval, since nothing signals its exit.
 const PREDECESSOR: Duration = Duration::from_secs(10);
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The bound socket. Dropping this removes its file.
 pub struct Listener {
@@ -48,7 +48,7 @@ impl Listener {
         let until = Instant::now() + PREDECESSOR;
         loop {
             match Self::bind_now(path) {
-                Err(MountError::SocketTaken { .. }) if Instant::now() < until => std::thread::sleep(LOOK_AGAIN),
+                Err(MountError::SocketTaken { .. }) if Instant::now() < until => std::thread::sleep(POLL_INTERVAL),
                 result => return result,
             }
         }
@@ -75,22 +75,22 @@ impl Listener {
     /// Serves until dropped.
     pub async fn serve(self, service: Arc<Service>) -> io::Result<()> {
         let socket = UnixListener::from_std(self.socket.try_clone()?)?;
-        let callers = Arc::new(Semaphore::new(MOST_CALLERS));
+        let callers = Arc::new(Semaphore::new(MAX_CALLERS));
         loop {
             let Ok(permit) = callers.clone().acquire_owned().await else { return Ok(()) };
             let stream = match socket.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
                     // Probably out of descriptors, so wait for some to be closed.
-                    tracing::warn!(%error, "a caller was not accepted");
+                    tracing::warn!(%error, "cannot accept a connection on the node socket");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     continue;
                 }
             };
             let service = service.clone();
             tokio::spawn(async move {
-                if let Err(error) = converse(stream, service).await {
-                    tracing::info!(%error, "a caller went away");
+                if let Err(error) = serve_connection(stream, service).await {
+                    tracing::info!(%error, "a caller disconnected from the node socket");
                 }
                 drop(permit);
             });
@@ -99,12 +99,12 @@ impl Listener {
 }
 
 /// Reads one request and sends its reply.
-async fn converse(mut stream: UnixStream, service: Arc<Service>) -> io::Result<()> {
+async fn serve_connection(mut stream: UnixStream, service: Arc<Service>) -> io::Result<()> {
     let uid = stream.peer_cred()?.uid();
     let reply = if uid != 0 {
-        NodeReply::Error { text: format!("only root may ask this, not user {uid}") }
+        NodeReply::Error { text: format!("only root may send this request, not user {uid}") }
     } else {
-        match hear(&mut stream).await? {
+        match read_request(&mut stream).await? {
             // The caller was only checking whether the socket is being served.
             None => return Ok(()),
             Some(Ok(call)) => service.answer(call.request).await,
@@ -118,15 +118,15 @@ async fn converse(mut stream: UnixStream, service: Arc<Service>) -> io::Result<(
 }
 
 /// Reads one request. Returns `None` if the caller closes without sending anything.
-async fn hear(stream: &mut UnixStream) -> io::Result<Option<Result<NodeCall, String>>> {
+async fn read_request(stream: &mut UnixStream) -> io::Result<Option<Result<NodeCall, String>>> {
     let mut line = Vec::new();
     let mut reader = BufReader::new(stream.take(REQUEST_MAX_BYTES));
     timeout(CALLER_TIMEOUT, reader.read_until(b'\n', &mut line)).await??;
-    Ok((!line.is_empty()).then(|| understand(&line)))
+    Ok((!line.is_empty()).then(|| parse_request(&line)))
 }
 
 /// Parses a request. The version is checked first, because the rest may not parse in another version.
-fn understand(line: &[u8]) -> Result<NodeCall, String> {
+fn parse_request(line: &[u8]) -> Result<NodeCall, String> {
     #[derive(Deserialize)]
     struct Versioned {
         version: u32,

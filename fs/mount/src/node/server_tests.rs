@@ -3,14 +3,14 @@ use forebay_wire::node::NodeRequest;
 
 #[test]
 fn requests_are_parsed_or_refused_with_a_reason() {
-    let call = understand(br#"{"version":1,"request":"status"}"#).unwrap();
+    let call = parse_request(br#"{"version":1,"request":"status"}"#).unwrap();
     assert_eq!(call.request, NodeRequest::Status);
-    let unmount = understand(br#"{"version":1,"request":{"unmount":{"force":true}}}"#).unwrap();
+    let unmount = parse_request(br#"{"version":1,"request":{"unmount":{"force":true}}}"#).unwrap();
     assert_eq!(unmount.request, NodeRequest::Unmount { force: true });
-    let newer = understand(br#"{"version":9,"request":{"dance":{}},"more":1}"#).unwrap_err();
+    let newer = parse_request(br#"{"version":9,"request":{"dance":{}},"more":1}"#).unwrap_err();
     assert!(newer.contains("version 9") && newer.contains("client 1"), "{newer}");
     for wrong in [&b""[..], b"status\n", br#"{"version":1}"#, br#"{"version":1,"request":"dance"}"#] {
-        assert!(understand(wrong).unwrap_err().contains("not one JSON object"));
+        assert!(parse_request(wrong).unwrap_err().contains("not one JSON object"));
     }
 }
 

@@ -41,7 +41,7 @@ enum Step {
     Reply { id: u64, body: Bytes, payload: Bytes, write: Option<(Remote, OwnedSemaphorePermit)> },
 }
 
-struct Served {
+struct ServedLink {
     pair: Box<dyn QueuePair>,
     port: Arc<Shared>,
     handler: Arc<dyn Handler>,
@@ -65,7 +65,7 @@ pub(super) async fn run(
     open: watch::Receiver<()>,
 ) {
     let (steps, reading, writing) = (JoinSet::new(), HashMap::new(), HashMap::new());
-    let mut link = Served { pair, port, handler, peer, steps, reading, writing, unanswered: 0, unsent: 0 };
+    let mut link = ServedLink { pair, port, handler, peer, steps, reading, writing, unanswered: 0, unsent: 0 };
     match link.run(open).await {
         Ok(()) => {}
         Err(Fault::Verbs(error)) => tracing::debug!(name = link.peer.name, %error, "RDMA link lost"),
@@ -77,7 +77,7 @@ pub(super) async fn run(
     while steps.join_next().await.is_some() {}
 }
 
-impl Served {
+impl ServedLink {
     async fn run(&mut self, mut open: watch::Receiver<()>) -> Result<(), Fault> {
         loop {
             tokio::select! {

@@ -60,7 +60,7 @@ pub(super) fn may_replace(dir: &OwnedFd, name: &str, user: Option<&TierUser>) ->
     let (Some(user), Ok(there)) = (user, open_file_in(dir, name)) else { return Ok(()) };
     let (dir, there) = (metadata(dir)?, there.metadata()?);
     if dir.mode() & STICKY != 0 && ![0, dir.uid(), there.uid()].contains(&user.uid) {
-        let reason = format!("it is user {}'s, in a directory where only owners replace files", there.uid());
+        let reason = format!("it belongs to user {} and is in a sticky directory", there.uid());
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
     }
     Ok(())

@@ -20,7 +20,7 @@ use super::{FileTier, TEMP_PREFIX, object};
 use crate::{ObjectMeta, PutMode, name};
 
 /// Maximum number of retries when the directory that a write created has been replaced.
-const REPLACED_MOST: u32 = 16;
+const MAX_REPLACED_RETRIES: u32 = 16;
 
 /// A write in progress. Dropping it before it completes removes the temporary file.
 struct Part {
@@ -70,14 +70,14 @@ impl FileTier {
     fn begin(&self, key: &str, user: Option<&TierUser>) -> io::Result<Part> {
         let (_, name) = name::split(key);
         if name.is_empty() || name.starts_with(TEMP_PREFIX) {
-            return Err(io::Error::new(io::ErrorKind::InvalidFilename, "this name is not for objects"));
+            return Err(io::Error::new(io::ErrorKind::InvalidFilename, "this name is reserved"));
         }
         let gone = |error: &io::Error| [Some(ENOENT), Some(ESTALE)].contains(&error.raw_os_error());
         let mut tries = 0;
         loop {
             match self.begin_once(key, user) {
                 // A concurrent write replaced our new, still empty directory with its own; see `make_dir`.
-                Err(error) if gone(&error) && tries < REPLACED_MOST => tries += 1,
+                Err(error) if gone(&error) && tries < MAX_REPLACED_RETRIES => tries += 1,
                 begun => return begun,
             }
         }
@@ -121,7 +121,7 @@ fn make_dir(parent: &OwnedFd, name: &str, user: Option<&TierUser>) -> io::Result
     let temp = temp_name()?;
     mkdirat(parent, temp.as_str(), Mode::from_bits_truncate(0o755))?;
     let placed = step(parent, &temp).and_then(|dir| {
-        give(&dir, user)?;
+        chown_to_user(&dir, user)?;
         match renameat2(parent, temp.as_str(), parent, name, RenameFlags::RENAME_NOREPLACE) {
             // Network filesystems lack this flag. A plain rename can replace only an empty directory.
             Err(Errno::EINVAL | Errno::ENOSYS) => renameat(parent, temp.as_str(), parent, name)?,
@@ -142,7 +142,7 @@ fn make_dir(parent: &OwnedFd, name: &str, user: Option<&TierUser>) -> io::Result
     Ok(dir)
 }
 
-fn give(file: &impl std::os::fd::AsFd, user: Option<&TierUser>) -> io::Result<()> {
+fn chown_to_user(file: &impl std::os::fd::AsFd, user: Option<&TierUser>) -> io::Result<()> {
     let Some(user) = user else { return Ok(()) };
     Ok(fchown(file, Some(Uid::from_raw(user.uid)), Some(Gid::from_raw(user.gid)))?)
 }
@@ -152,7 +152,7 @@ fn sync(dir: &OwnedFd) -> io::Result<()> {
 }
 
 fn end(mut part: Part, key: &str, mode: PutMode, owner: Option<&TierUser>) -> io::Result<ObjectMeta> {
-    give(&part.file, owner)?;
+    chown_to_user(&part.file, owner)?;
     part.file.sync_all()?;
     match mode {
         PutMode::Overwrite => {

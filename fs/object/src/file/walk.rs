@@ -19,7 +19,7 @@ const AHEAD: usize = 1024;
 /// Maximum directory depth. Each level holds two descriptors while it is walked.
 const DEPTH_MAX: usize = 128;
 
-type Found = Result<ObjectMeta, TierError>;
+type WalkResult = Result<ObjectMeta, TierError>;
 
 struct Level {
     key: String,
@@ -40,7 +40,7 @@ impl FileTier {
         self: Arc<Self>,
         prefix: &str,
         user: Option<TierUser>,
-    ) -> impl Stream<Item = Found> + Send + 'static {
+    ) -> impl Stream<Item = WalkResult> + Send + 'static {
         let (sender, found) = mpsc::channel(AHEAD);
         let prefix = prefix.to_owned();
         // The task ends with the stream: once the receiver is dropped, sending fails.
@@ -54,7 +54,7 @@ impl FileTier {
     }
 
     /// Sends every object below `prefix`. Returns only errors that end the walk; others are sent in the stream.
-    fn walk(&self, prefix: String, user: Option<&TierUser>, found: &mpsc::Sender<Found>) -> Result<(), TierError> {
+    fn walk(&self, prefix: String, user: Option<&TierUser>, found: &mpsc::Sender<WalkResult>) -> Result<(), TierError> {
         self.checked(&prefix)?;
         let begin = || {
             let dir = self.open_dir(&prefix, user)?;
@@ -109,11 +109,11 @@ impl FileTier {
     ) -> Result<Visit, TierError> {
         self.checked(key)?;
         let look = || match kind {
-            Some(Type::File) => look_at_file(dir, name, key, user),
-            Some(Type::Directory) => look_at_dir(dir, name, key, user),
+            Some(Type::File) => inspect_file(dir, name, key, user),
+            Some(Type::Directory) => inspect_dir(dir, name, key, user),
             // The filesystem does not report entry types.
-            None => match look_at_dir(dir, name, key, user) {
-                Err(e) if e.kind() == io::ErrorKind::NotADirectory => look_at_file(dir, name, key, user),
+            None => match inspect_dir(dir, name, key, user) {
+                Err(e) if e.kind() == io::ErrorKind::NotADirectory => inspect_file(dir, name, key, user),
                 other => other,
             },
             Some(_) => Ok(Visit::Nothing),
@@ -133,13 +133,13 @@ enum Visit {
     Object(ObjectMeta),
 }
 
-fn look_at_dir(dir: &OwnedFd, name: &str, key: &str, user: Option<&TierUser>) -> io::Result<Visit> {
+fn inspect_dir(dir: &OwnedFd, name: &str, key: &str, user: Option<&TierUser>) -> io::Result<Visit> {
     let dir = step(dir, name)?;
     may(&dir, user, READ | SEARCH)?;
     Ok(Visit::Dir(Level::open(key.to_owned(), dir)?))
 }
 
-fn look_at_file(dir: &OwnedFd, name: &str, key: &str, user: Option<&TierUser>) -> io::Result<Visit> {
+fn inspect_file(dir: &OwnedFd, name: &str, key: &str, user: Option<&TierUser>) -> io::Result<Visit> {
     let file = open_file_in(dir, name)?;
     may(&file, user, READ)?;
     Ok(Visit::Object(object(key.to_owned(), &file.metadata()?)))

@@ -15,7 +15,7 @@ const PART_MIN_BYTES: u64 = 8 * MIB;
 /// Target maximum number of parts, leaving a margin for size hints that are too low.
 const PARTS: u64 = 9000;
 /// Maximum number of parts in flight. At most this many plus one are in memory.
-const PARTS_AT_A_TIME: usize = 4;
+const CONCURRENT_PARTS: usize = 4;
 
 /// A multipart upload. Dropping it before it completes aborts it, so that the store keeps no parts.
 struct Upload {
@@ -25,10 +25,10 @@ struct Upload {
 
 impl Upload {
     async fn add(&mut self, part: PutPayload) -> Result<(), Error> {
-        while self.under_way.len() >= PARTS_AT_A_TIME {
+        while self.under_way.len() >= CONCURRENT_PARTS {
             self.under_way.next().await.transpose()?;
         }
-        let upload = self.parts.as_mut().expect("there until it ends");
+        let upload = self.parts.as_mut().expect("present until the upload ends");
         self.under_way.push(upload.put_part(part));
         Ok(())
     }
@@ -39,7 +39,7 @@ impl Upload {
     }
 
     async fn complete(mut self) -> Result<(), Error> {
-        self.parts.as_mut().expect("there until it ends").complete().await?;
+        self.parts.as_mut().expect("present until the upload ends").complete().await?;
         self.parts = None;
         Ok(())
     }
@@ -50,7 +50,7 @@ impl Drop for Upload {
         let Some(mut upload) = self.parts.take() else { return };
         tokio::spawn(async move {
             if let Err(error) = upload.abort().await {
-                tracing::warn!(%error, "an upload could not be aborted: its parts stay until the bucket's rules remove them");
+                tracing::warn!(%error, "cannot abort a multipart upload: its parts remain until a lifecycle rule removes them");
             }
         });
     }
@@ -58,12 +58,12 @@ impl Drop for Upload {
 
 /// Data that has been received but not yet uploaded.
 #[derive(Default)]
-struct Gathered {
+struct PartBuffer {
     chunks: Vec<Bytes>,
     len: u64,
 }
 
-impl Gathered {
+impl PartBuffer {
     fn push(&mut self, bytes: Bytes) {
         self.len += bytes.len() as u64;
         self.chunks.push(bytes);
@@ -109,7 +109,7 @@ impl S3Tier {
         S: Stream<Item = Result<Bytes, TierError>> + Send + Unpin,
     {
         let path = self.path(key)?;
-        let mut gathered = Gathered::default();
+        let mut gathered = PartBuffer::default();
         while let Some(bytes) = data.next().await {
             gathered.push(bytes?);
             if gathered.len > SINGLE_PUT_BYTES as u64 {
@@ -135,7 +135,7 @@ impl S3Tier {
         &self,
         key: &str,
         path: &object_store::path::Path,
-        mut gathered: Gathered,
+        mut gathered: PartBuffer,
         mut data: S,
         part_bytes: u64,
         mode: PutMode,

@@ -6,7 +6,7 @@ fn bytes(payload: PutPayload) -> Vec<u8> {
 
 #[test]
 fn gathered_bytes_come_out_in_order() {
-    let mut gathered = Gathered::default();
+    let mut gathered = PartBuffer::default();
     for chunk in ["abc", "", "defgh", "i"] {
         gathered.push(Bytes::from_static(chunk.as_bytes()));
     }

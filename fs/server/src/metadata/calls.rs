@@ -7,15 +7,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_meta::touch::{directory_of, written};
-use forebay_meta::{Asked, Asker, Claim, HOST_SESSION, Input, ShardError, Told, Unsaid, may_carry_out, read_now};
+use forebay_meta::{
+    Claim, HOST_SESSION, HeldReply, Input, MutationContext, PendingFlushes, Requester, ShardError, can_propose,
+    try_read,
+};
 use forebay_types::{Cred, Errno, FsId, InodeId, SessionId};
 use forebay_wire::meta::{
-    Behind, LocksHeld, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, Mutation, OpenInode, PeerStep, ReadOp,
+    LeaseReclaim, LocksHeld, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, Mutation, OpenInode, PeerStep,
+    ReadOp,
 };
 use tokio::sync::watch;
 
-use super::leases::Desk;
-use super::{Metadata, Served, read_lock};
+use super::leases::LeaderState;
+use super::{Metadata, ReplicaHandle, read_lock};
 use claims::Claimant;
 
 /// The session, registration number and credentials of a read request.
@@ -36,7 +40,7 @@ impl Metadata {
                 MetaCall::Read { fs, session, cred, op } => {
                     let reader = Reader { fs, session, number, cred: &cred };
                     match op {
-                        ReadOp::Introduce { inodes, exclusive, locks, leases } => {
+                        ReadOp::Register { inodes, exclusive, locks, leases } => {
                             let has = leases.then_some((&exclusive[..], &locks));
                             self.introduce(&served, fs, (session, number), &inodes, has).await.into()
                         }
@@ -57,11 +61,11 @@ impl Metadata {
     /// for a session that uses no leases.
     async fn introduce(
         &self,
-        served: &Served,
+        served: &ReplicaHandle,
         fs: FsId,
         (session, attempt): (SessionId, u64),
         inodes: &[OpenInode],
-        has: Option<(&[Behind], &LocksHeld)>,
+        has: Option<(&[LeaseReclaim], &LocksHeld)>,
     ) -> MetaReply {
         let permit = match served.lead.begin(self.clock.nanos()) {
             Ok(permit) => permit,
@@ -81,27 +85,27 @@ impl Metadata {
         self.note_session(session);
         let introduced = {
             let mut opens = served.opens();
-            let introduced = served.leases.with(|desk| {
+            let introduced = served.leases.with(|leader_state| {
                 let now = self.clock.nanos();
                 let Some((exclusive, locks)) = has else {
-                    let number = desk.beliefs.table.introduce_without(session, attempt, now)?;
+                    let number = leader_state.beliefs.table.register_without_leases(session, attempt, now)?;
                     return Some((number, Vec::new(), Vec::new()));
                 };
                 let shard = read_lock(&served.shard);
                 let version = |ino| shard.attr(fs, ino).ok().flatten().map(|attr| attr.version);
                 // There may be hundreds of thousands of leases, so look up a version only if it affects the result.
-                let trusted = desk.beliefs.table.trusts(session, now);
-                let claim = |behind: &Behind| Claim {
+                let trusted = leader_state.beliefs.table.trusts(session, now);
+                let claim = |behind: &LeaseReclaim| Claim {
                     inode: (fs, behind.ino),
                     good: behind.good,
                     unchanged: !(trusted && behind.good) && version(behind.ino) == Some(behind.version),
                 };
                 let claims: Vec<Claim> = exclusive.iter().map(claim).collect();
-                if !locks.good && !locks.locks.is_empty() && desk.beliefs.table.awaits_others(session, now) {
+                if !locks.good && !locks.locks.is_empty() && leader_state.beliefs.table.awaits_others(session, now) {
                     return None;
                 }
-                let (number, exclusive) = desk.beliefs.table.introduce(session, attempt, &claims, now)?;
-                Some((number, exclusive, desk.locks.introduce(fs, session, &locks.locks)))
+                let (number, exclusive) = leader_state.beliefs.table.introduce(session, attempt, &claims, now)?;
+                Some((number, exclusive, leader_state.locks.introduce(fs, session, &locks.locks)))
             });
             if introduced.is_some() {
                 opens.introduce(fs, session, attempt, inodes);
@@ -119,20 +123,20 @@ impl Metadata {
         }
     }
 
-    async fn read(&self, served: &Served, by: &Reader<'_>, op: &ReadOp) -> MetaAnswer {
+    async fn read(&self, served: &ReplicaHandle, by: &Reader<'_>, op: &ReadOp) -> MetaAnswer {
         let permit = match served.lead.begin(self.clock.nanos()) {
             Ok(permit) => permit,
             Err(leader) => return self.not_served(served.id, leader).into(),
         };
         self.note_session(by.session);
         let mut news = served.leases.watch();
-        let mut unsaid = Unsaid::default();
+        let mut pending_flushes = PendingFlushes::default();
         let (answer, reaps) = loop {
             let looked_at = self.clock.nanos();
-            if let Some(found) = self.look(served, by, op, &mut unsaid) {
+            if let Some(found) = self.look(served, by, op, &mut pending_flushes) {
                 break found;
             }
-            self.until_news(served, &mut news, looked_at).await;
+            self.wait_for_lease_change(served, &mut news, looked_at).await;
         };
         self.reap(served.id, reaps);
         match served.lead.confirm(permit, self.clock.nanos()).await {
@@ -145,24 +149,25 @@ impl Metadata {
     /// must wait.
     fn look(
         &self,
-        served: &Served,
+        served: &ReplicaHandle,
         by: &Reader<'_>,
         op: &ReadOp,
-        unsaid: &mut Unsaid,
+        pending_flushes: &mut PendingFlushes,
     ) -> Option<(MetaAnswer, Result<Vec<Input>, ShardError>)> {
         let mut opens = served.opens();
-        served.leases.with(|desk| {
+        served.leases.with(|leader_state| {
             let shard = read_lock(&served.shard);
-            if let Err(error) = desk.beliefs.table.admit(served.id, by.session, by.number, self.clock.nanos()) {
+            if let Err(error) = leader_state.beliefs.table.admit(served.id, by.session, by.number, self.clock.nanos()) {
                 return Some((MetaReply::Error(error).into(), Ok(Vec::new())));
             }
             let now = self.clock.nanos();
-            let asker = Asker { fs: by.fs, session: by.session, cred: by.cred };
-            let table = &mut desk.beliefs.table;
-            let mut answer = match read_now(&shard, &mut opens, table, (now, self.clock.wall()), asker, op, unsaid) {
-                Ok(answer) => answer?,
-                Err(error) => return Some((unreadable(served, &error).into(), Ok(Vec::new()))),
-            };
+            let requester = Requester { fs: by.fs, session: by.session, cred: by.cred };
+            let table = &mut leader_state.beliefs.table;
+            let mut answer =
+                match try_read(&shard, &mut opens, table, (now, self.clock.wall()), requester, op, pending_flushes) {
+                    Ok(answer) => answer?,
+                    Err(error) => return Some((unreadable(served, &error).into(), Ok(Vec::new()))),
+                };
             if let (ReadOp::OwnerUsage { owners }, MetaReply::OwnerUsage(usage)) = (op, &mut answer.reply) {
                 served.wants.add_to(by.fs, owners, usage, now);
             }
@@ -171,7 +176,7 @@ impl Metadata {
         })
     }
 
-    async fn mutate(&self, served: &Arc<Served>, number: u64, mutation: Box<Mutation>) -> MetaAnswer {
+    async fn mutate(&self, served: &Arc<ReplicaHandle>, number: u64, mutation: Box<Mutation>) -> MetaAnswer {
         let (fs, id) = (mutation.fs, mutation.id);
         self.note_session(id.session);
         let named: Vec<InodeId> = written(&mutation.op).into_iter().filter(|ino| ino.shard() == served.id).collect();
@@ -185,28 +190,31 @@ impl Metadata {
             Ok(below) => below,
             Err(error) => return MetaReply::Error(error).into(),
         };
-        match served.leases.with(|desk| may_carry_out(&read_lock(&served.shard), &desk.beliefs.table, &mutation)) {
+        match served
+            .leases
+            .with(|leader_state| can_propose(&read_lock(&served.shard), &leader_state.beliefs.table, &mutation))
+        {
             Ok(true) => {}
             Ok(false) => return MetaReply::Error(Errno::Stale.into()).into(),
             Err(error) => return unreadable(served, &error).into(),
         }
-        let (asked, term) = (Asked::of(&mutation), claims.term);
+        let (asked, term) = (MutationContext::of(&mutation), claims.term);
         // Keep the claims even if the caller times out: the mutation in flight still changes those inodes.
         let reply = self.submit_holding(served.id, term, Input::Mutate(mutation), (claims, below)).await;
-        let answer = |desk: &mut Desk| {
+        let answer = |leader_state: &mut LeaderState| {
             if id.session == HOST_SESSION {
                 return reply.into();
             }
             let (shard, now) = (read_lock(&served.shard), self.clock.nanos());
-            let answer = asked.answer(&shard, &mut desk.beliefs, now, reply);
+            let answer = asked.answer(&shard, &mut leader_state.beliefs, now, reply);
             answer.unwrap_or_else(|error| unreadable(served, &error).into())
         };
-        let answer = self.settled(served, Told::Mutation(id), term, answer).await;
+        let answer = self.settled(served, HeldReply::Mutation(id), term, answer).await;
         answer.unwrap_or_else(|error| MetaReply::Error(error).into())
     }
 
-    async fn peer(&self, served: &Arc<Served>, step: PeerStep) -> MetaReply {
-        let told = Told::Step(step.txn, step.step);
+    async fn peer(&self, served: &Arc<ReplicaHandle>, step: PeerStep) -> MetaReply {
+        let told = HeldReply::Step(step.txn, step.step);
         let directory = directory_of(&step.action).filter(|ino| ino.shard() == served.id);
         let claims = self.claim(served, step.fs, Claimant::Shard, directory.into_iter().collect()).await;
         let claims = match claims {
@@ -222,29 +230,29 @@ impl Metadata {
     /// builds the reply from the lease state of that same term.
     async fn settled<T>(
         &self,
-        served: &Served,
-        told: Told,
+        served: &ReplicaHandle,
+        told: HeldReply,
         term: u64,
-        answer: impl FnOnce(&mut Desk) -> T,
+        answer: impl FnOnce(&mut LeaderState) -> T,
     ) -> Result<T, MetaError> {
         let (mut news, mut answer) = (served.leases.watch(), Some(answer));
         loop {
             let looked_at = self.clock.nanos();
-            let answered = served.leases.with(|desk| {
-                let may = desk.beliefs.may_tell(told, term, looked_at)?;
-                Ok::<_, MetaError>(answer.take_if(|_| may).map(|answer| answer(desk)))
+            let answered = served.leases.with(|leader_state| {
+                let may = leader_state.beliefs.can_reply(told, term, looked_at)?;
+                Ok::<_, MetaError>(answer.take_if(|_| may).map(|answer| answer(leader_state)))
             })?;
             if let Some(answered) = answered {
                 return Ok(answered);
             }
-            self.until_news(served, &mut news, looked_at).await;
+            self.wait_for_lease_change(served, &mut news, looked_at).await;
         }
     }
 
     /// Waits until the lease table changes, or a lease or short TTL expires. The request's deadline bounds the wait.
     /// `looked_at` must be no later than the caller's last check of the table.
-    async fn until_news(&self, served: &Served, news: &mut watch::Receiver<()>, looked_at: u64) {
-        match served.leases.with(|desk| desk.beliefs.table.next_end(looked_at)) {
+    async fn wait_for_lease_change(&self, served: &ReplicaHandle, news: &mut watch::Receiver<()>, looked_at: u64) {
+        match served.leases.with(|leader_state| leader_state.beliefs.table.next_end(looked_at)) {
             Some(end) => {
                 let wait = Duration::from_nanos(end.saturating_sub(self.clock.nanos()));
                 let _ = tokio::time::timeout(wait, news.changed()).await;
@@ -255,7 +263,7 @@ impl Metadata {
 }
 
 /// Logs that the shard's state cannot be read, and returns the error reply.
-fn unreadable(served: &Served, error: &ShardError) -> MetaReply {
+fn unreadable(served: &ReplicaHandle, error: &ShardError) -> MetaReply {
     tracing::error!(shard = %served.id, %error, "the shard's state cannot be read");
     MetaReply::Error(MetaError::Storage { reason: error.to_string() })
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use forebay_consensus::{MIN_TICK_NS, Outcome, next_change};
 use forebay_env::{Batch, Durability, Kv};
-use forebay_meta::{Effect, Input, ReceiptKey, SPLIT_WINDOW, ShardConfig, Staging};
+use forebay_meta::{Effect, Input, RaftSnapshotReceiver, ReceiptKey, SPLIT_WINDOW, ShardConfig};
 use forebay_types::{HostId, ShardId};
 use forebay_wire::cluster::UnwantedReplica;
 use forebay_wire::map::HostState;
@@ -15,10 +15,10 @@ use forebay_wire::raft::{MembersChange, RaftBody, RaftMessage};
 use tokio::sync::mpsc;
 
 use super::outbox::Outbox;
-use super::pulse::Pulse;
-use super::replica::{Replica, Todo, Waiter, answer};
+use super::pulse::LatencyStats;
+use super::replica::{FollowUp, Replica, Waiter, answer};
 use super::transport::Transport;
-use super::{Crowded, Table, TookOver, read_lock, transfer};
+use super::{Crowded, OnLeadership, Table, read_lock, transfer};
 use crate::clock::Clock;
 use crate::peers::SharedMap;
 use crate::placement::MapPlacement;
@@ -44,7 +44,7 @@ pub(crate) enum Work {
     /// Messages to a host were lost.
     Unreachable { host: HostId, shards: BTreeSet<ShardId> },
     /// A snapshot fetch has finished or failed.
-    Fetched { shard: ShardId, from: HostId, staging: Result<Staging, String> },
+    Fetched { shard: ShardId, from: HostId, staging: Result<RaftSnapshotReceiver, String> },
     /// Another replica is still fetching a snapshot from this host.
     FetchGoesOn { shard: ShardId, by: HostId },
     /// A local replica has been removed from its group.
@@ -68,11 +68,11 @@ pub(super) struct Driver {
     pub client: forebay_client::Cluster,
     pub outbox: Outbox,
     pub transport: Transport,
-    pub pulse: Arc<Pulse>,
+    pub pulse: Arc<LatencyStats>,
     pub most_leases: usize,
     /// Shards whose rows are being erased. Their messages are dropped meanwhile.
     pub erasing: BTreeSet<ShardId>,
-    pub took_over: TookOver,
+    pub took_over: OnLeadership,
     pub crowded: Crowded,
     pub split_above: u64,
     pub runtime: tokio::runtime::Handle,
@@ -124,7 +124,7 @@ impl Driver {
                 }
             }
             Work::Fetched { shard, from, staging } => self.fetched(shard, from, staging),
-            Work::FetchGoesOn { shard, by } => self.with(shard, |replica| replica.group.fetch_goes_on(by)),
+            Work::FetchGoesOn { shard, by } => self.with(shard, |replica| replica.group.record_fetch_progress(by)),
             Work::Unwanted(replica) => self.unwanted(replica),
             Work::Erased { shard } => drop(self.erasing.remove(&shard)),
             Work::Stop => {}
@@ -199,13 +199,13 @@ impl Driver {
         });
     }
 
-    fn fetched(&mut self, shard: ShardId, from: HostId, staging: Result<Staging, String>) {
+    fn fetched(&mut self, shard: ShardId, from: HostId, staging: Result<RaftSnapshotReceiver, String>) {
         let Some(replica) = self.replicas.get_mut(&shard) else { return };
         replica.fetching = false;
-        let term = replica.group.standing().term;
+        let term = replica.group.raft_status().term;
         let taken = staging.and_then(|staging| replica.fetched(from, staging).map_err(|error| error.to_string()));
         if let Err(reason) = taken {
-            tracing::warn!(%shard, %from, reason, "the shard's state cannot be fetched, the leader will ask again");
+            tracing::warn!(%shard, %from, reason, "cannot fetch the shard snapshot; the leader will retry");
             self.transport.send(RaftMessage { shard, from: self.me, to: from, term, body: RaftBody::StateFailed });
         }
     }
@@ -289,7 +289,7 @@ impl Driver {
                 continue;
             }
             replica.led_ticks = replica.led_ticks.saturating_add(BALANCE_TICKS);
-            let members = replica.group.standing().members;
+            let members = replica.group.raft_status().members;
             let able = |host: &&HostId| {
                 **host != self.me && up(**host) && members.voters.contains(host) && replica.group.caught_up(**host)
             };
@@ -309,7 +309,7 @@ impl Driver {
             }
             match next_change(&members, wanted, self.me, &|host| replica.group.caught_up(host)) {
                 // Messages that the host sent before its removal may still be in flight.
-                Some(MembersChange::AddLearner(host)) if replica.removed_lately(host) => {}
+                Some(MembersChange::AddLearner(host)) if replica.removed_recently(host) => {}
                 // Rejected while the previous change is pending.
                 Some(change) => drop(replica.group.change_members(change)),
                 None => {}
@@ -356,12 +356,12 @@ impl Driver {
             for (id, mut out) in under_way {
                 let Some(replica) = self.replicas.get_mut(&id) else { continue };
                 let todo = replica.settle(&mut out, self.clock.nanos()).map_err(|error| error.to_string())?;
-                self.see_to(id, todo)?;
+                self.run_follow_up(id, todo)?;
             }
         }
     }
 
-    fn see_to(&mut self, id: ShardId, todo: Todo) -> Result<(), String> {
+    fn run_follow_up(&mut self, id: ShardId, todo: FollowUp) -> Result<(), String> {
         let Some(replica) = self.replicas.get(&id) else { return Ok(()) };
         if id == ShardId(0) && todo.cluster_changed {
             self.learn_map(id)?;

@@ -16,7 +16,7 @@ use forebay_wire::meta::{FsckPage, FsckRead, FsckReply, MetaError, MetaReply, Pa
 use tokio::time::Instant;
 
 use super::calls::Reader;
-use super::{Metadata, Served, read_lock};
+use super::{Metadata, ReplicaHandle, read_lock};
 
 /// Pages read ahead.
 const AHEAD: usize = 2;
@@ -27,7 +27,7 @@ const ENDED: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent scans. Each pins a snapshot of the store.
 const CHECKS: usize = 32;
 /// How long to wait for a page before replying with an empty one. Shorter than a client's timeout for a leader.
-const PATIENCE: Duration = Duration::from_millis(700);
+const PAGE_WAIT: Duration = Duration::from_millis(700);
 
 /// A scan in progress.
 struct Check {
@@ -47,7 +47,7 @@ impl Check {
             _ if self.next != page => return MetaReply::Error(Errno::Stale.into()),
             _ => {}
         }
-        let found = match self.pages.recv_timeout(PATIENCE) {
+        let found = match self.pages.recv_timeout(PAGE_WAIT) {
             Ok(Ok(found)) => found,
             Ok(Err(reason)) => return MetaReply::Error(MetaError::Storage { reason }),
             Err(sync::RecvTimeoutError::Timeout) => FsckPage::default(),
@@ -61,13 +61,13 @@ impl Check {
     }
 }
 
-struct Asked {
+struct RunningCheck {
     check: Arc<Mutex<Check>>,
     at: Instant,
     ended: Arc<AtomicBool>,
 }
 
-impl Asked {
+impl RunningCheck {
     fn has_ended(&self) -> bool {
         self.ended.load(Ordering::Relaxed)
     }
@@ -75,7 +75,7 @@ impl Asked {
 
 /// The scans in progress on this host.
 #[derive(Default)]
-pub(super) struct Checks(Mutex<BTreeMap<(ShardId, u64), Asked>>);
+pub(super) struct Checks(Mutex<BTreeMap<(ShardId, u64), RunningCheck>>);
 
 impl Checks {
     /// Looks up a scan and resets its idle timer.
@@ -103,18 +103,18 @@ impl Checks {
         };
         let spawned = std::thread::Builder::new().name("fsck".into()).spawn(examine);
         if let Err(error) = spawned {
-            return Err(MetaError::Storage { reason: format!("no thread: {error}") });
+            return Err(MetaError::Storage { reason: format!("cannot start a thread: {error}") });
         }
         let ended = Arc::new(AtomicBool::new(false));
         let check = Arc::new(Mutex::new(Check { pages, last: None, next: 0, ended: ended.clone() }));
-        table.insert((shard, number), Asked { check: check.clone(), at: Instant::now(), ended });
+        table.insert((shard, number), RunningCheck { check: check.clone(), at: Instant::now(), ended });
         Ok(check)
     }
 }
 
 impl Metadata {
     /// Handles an `fsck` request. Only root may send one.
-    pub(super) async fn fsck(&self, served: &Served, by: &Reader<'_>, question: FsckRead) -> MetaReply {
+    pub(super) async fn fsck(&self, served: &ReplicaHandle, by: &Reader<'_>, question: FsckRead) -> MetaReply {
         if by.cred.uid != 0 {
             return MetaReply::Error(Errno::NotPermitted.into());
         }
@@ -131,7 +131,7 @@ impl Metadata {
                 served.shard.write().unwrap_or_else(PoisonError::into_inner).watch(watch, fs, inodes);
                 MetaReply::Fsck(Box::new(FsckReply::Watching))
             }
-            FsckRead::Loans { loans } => match read_lock(&served.shard).look_at_loans(&loans) {
+            FsckRead::Loans { loans } => match read_lock(&served.shard).probe_loans(&loans) {
                 Ok(seen) => MetaReply::Fsck(Box::new(FsckReply::Loans(seen))),
                 Err(error) => MetaReply::Error(error.into()),
             },
@@ -155,7 +155,7 @@ impl Metadata {
 
     async fn examine(
         &self,
-        served: &Served,
+        served: &ReplicaHandle,
         fs: FsId,
         (check, page): (u64, u32),
         (part, only): (Part, Vec<InodeId>),

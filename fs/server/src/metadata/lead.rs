@@ -8,11 +8,11 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// Publishes a replica's leadership state, and lets reads wait for a confirmation.
-pub(crate) struct Lead {
+pub(crate) struct LeaderLease {
     state: watch::Sender<Leadership>,
 }
 
-impl Lead {
+impl LeaderLease {
     pub fn new() -> Self {
         Self { state: watch::Sender::new(Leadership::default()) }
     }

@@ -16,8 +16,8 @@ fn deposed() -> Leadership {
     Leadership { leader: Some(HostId(2)), ready: None, confirmed_ns: None }
 }
 
-fn lead(state: Leadership) -> Arc<Lead> {
-    let lead = Lead::new();
+fn lead(state: Leadership) -> Arc<LeaderLease> {
+    let lead = LeaderLease::new();
     lead.set(state);
     Arc::new(lead)
 }

@@ -1,64 +1,64 @@
-//! The lease service. Wraps the shard leader's lease table and held replies ([`Beliefs`]) in a mutex, and wakes the
+//! The lease service. Wraps the shard leader's lease table and held replies ([`LeaderLeases`]) in a mutex, and wakes the
 //! requests that wait for them to change.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use forebay_meta::{Applied, Beliefs, Effect, Input, LeaseTable};
+use forebay_meta::{Applied, Effect, Input, LeaderLeases, LeaseTable};
 use forebay_types::{SessionId, ShardId};
-use forebay_wire::lease::{Known, LeaseReply, LeaseRequest, Standing};
+use forebay_wire::lease::{LeaseReply, LeaseRequest, LeaseStatus, Registration};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::locks::LockDesk;
-use super::{Metadata, Served};
+use super::locks::ShardLocks;
+use super::{Metadata, ReplicaHandle};
 
 /// Interval between checks for expired leases.
 pub(super) const LAPSE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A leader's in-memory lease and file lock state.
 #[derive(Default)]
-pub(crate) struct Desk {
-    pub beliefs: Beliefs,
+pub(crate) struct LeaderState {
+    pub beliefs: LeaderLeases,
     /// Applications' file locks, which end with their sessions.
-    pub locks: LockDesk,
+    pub locks: ShardLocks,
 }
 
-impl Desk {
+impl LeaderState {
     /// Handles a silent session whose lock another session has taken. It must register again, and learns of the loss
     /// then.
     pub fn displaced(&mut self, shard: ShardId, session: SessionId) {
-        tracing::info!(%shard, %session, "the session is silent: others have taken locks that it had");
+        tracing::info!(%shard, %session, "the session is unresponsive: other sessions have taken its locks");
         self.beliefs.table.end_session(session);
     }
 }
 
-/// A shard's [`Desk`] behind a mutex, with change notifications.
-pub(crate) struct LeaseDesk {
-    desk: Mutex<Desk>,
+/// A shard's [`LeaderState`] behind a mutex, with change notifications.
+pub(crate) struct SharedLeaderState {
+    leader_state: Mutex<LeaderState>,
     /// Maximum number of leases.
     most: usize,
     news: watch::Sender<()>,
 }
 
-impl LeaseDesk {
+impl SharedLeaderState {
     pub fn new(most: usize) -> Self {
-        Self { desk: Mutex::default(), most, news: watch::Sender::default() }
+        Self { leader_state: Mutex::default(), most, news: watch::Sender::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Desk> {
-        self.desk.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, LeaderState> {
+        self.leader_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs `look` on the locked state, and wakes the sessions' long polls if it queued a revocation.
-    pub fn with<T>(&self, look: impl FnOnce(&mut Desk) -> T) -> T {
-        let mut desk = self.lock();
-        let before = desk.beliefs.table.revocations();
-        let found = look(&mut desk);
-        let asked = desk.beliefs.table.revocations() > before;
-        drop(desk);
+    pub fn with<T>(&self, look: impl FnOnce(&mut LeaderState) -> T) -> T {
+        let mut leader_state = self.lock();
+        let before = leader_state.beliefs.table.revocations();
+        let found = look(&mut leader_state);
+        let asked = leader_state.beliefs.table.revocations() > before;
+        drop(leader_state);
         if asked {
             self.notify();
         }
@@ -76,16 +76,18 @@ impl LeaseDesk {
     }
 
     /// Wakes all waiters after leadership was gained or lost, since they may have to retry at another host.
-    pub fn turned(&self) {
+    pub fn leadership_changed(&self) {
         self.lock().locks.dismiss();
         self.notify();
     }
 
     /// Resets the state for a new leadership term.
     pub fn begin(&self, term: u64, sessions: Vec<SessionId>, displaced: Vec<(SessionId, u64)>, now_ns: u64) {
-        let (locks, table) =
-            (LockDesk::new(sessions.clone(), displaced), LeaseTable::new(term, sessions, now_ns).of_at_most(self.most));
-        *self.lock() = Desk { beliefs: Beliefs::new(table), locks };
+        let (locks, table) = (
+            ShardLocks::new(sessions.clone(), displaced),
+            LeaseTable::new(term, sessions, now_ns).with_limit(self.most),
+        );
+        *self.lock() = LeaderState { beliefs: LeaderLeases::new(table), locks };
         self.notify();
     }
 
@@ -96,10 +98,10 @@ impl LeaseDesk {
         input: &Input,
         apply: impl FnOnce() -> Result<Applied, E>,
     ) -> Result<Applied, E> {
-        let applied = self.with(|desk| {
+        let applied = self.with(|leader_state| {
             let applied = apply()?;
-            desk.beliefs.applied(input, &applied, now_ns);
-            desk.locks.applied(input);
+            leader_state.beliefs.applied(input, &applied, now_ns);
+            leader_state.locks.applied(input);
             Ok(applied)
         })?;
         for effect in &applied.effects {
@@ -112,10 +114,10 @@ impl LeaseDesk {
 
     /// Drops the leases and locks of an ended session.
     pub fn end_session(&self, session: SessionId) {
-        let mut desk = self.lock();
-        desk.beliefs.table.end_session(session);
-        desk.locks.end_session(session);
-        drop(desk);
+        let mut leader_state = self.lock();
+        leader_state.beliefs.table.end_session(session);
+        leader_state.locks.end_session(session);
+        drop(leader_state);
         self.notify();
     }
 
@@ -123,15 +125,16 @@ impl LeaseDesk {
     /// any input that must be logged first, with its term.
     fn lapse(&self, shard: ShardId, now_ns: u64) -> (Vec<SessionId>, Option<(u64, Input)>) {
         let mut guard = self.lock();
-        let desk = &mut *guard;
-        let mut late = desk.beliefs.table.expire(now_ns);
-        let (displaced, first) = desk.locks.expire(now_ns, &|session| desk.beliefs.table.is_silent(session, now_ns));
+        let leader_state = &mut *guard;
+        let mut late = leader_state.beliefs.table.expire(now_ns);
+        let (displaced, first) =
+            leader_state.locks.expire(now_ns, &|session| leader_state.beliefs.table.is_silent(session, now_ns));
         for session in displaced {
-            desk.displaced(shard, session);
+            leader_state.displaced(shard, session);
             late.push(session);
         }
-        desk.beliefs.forget_settled(now_ns);
-        let first = first.map(|first| (desk.beliefs.table.term(), first));
+        leader_state.beliefs.drop_settled(now_ns);
+        let first = first.map(|first| (leader_state.beliefs.table.term(), first));
         drop(guard);
         if !late.is_empty() {
             self.notify();
@@ -146,10 +149,10 @@ impl Metadata {
         match request {
             LeaseRequest::Poll { session, shards, wait_ms } => {
                 let wait = Duration::from_millis(wait_ms.into()).min(deadline);
-                LeaseReply::Standings(self.poll(session, &shards, Instant::now() + wait).await)
+                LeaseReply::Statuses(self.poll(session, &shards, Instant::now() + wait).await)
             }
-            LeaseRequest::Entrust { round, parts } => self.entrusted.keep(round, parts),
-            LeaseRequest::Withdraw { round } => self.entrusted.withdraw(round),
+            LeaseRequest::BackupSubmit { round, parts } => self.backup_rounds.keep(round, parts),
+            LeaseRequest::Withdraw { round } => self.backup_rounds.withdraw(round),
             LeaseRequest::Give { session, shard, number, leases } => self.change(shard, session, number, |table| {
                 leases.iter().for_each(|lease| table.give(session, (lease.fs, lease.ino), lease.keep, lease.number));
             }),
@@ -166,31 +169,31 @@ impl Metadata {
     fn change(&self, shard: ShardId, session: SessionId, number: u64, how: impl FnOnce(&mut LeaseTable)) -> LeaseReply {
         // A client that reached the wrong host must retry, because the leader that holds its leases may be waiting for
         // them.
-        let unknown = || LeaseReply::Standings(vec![Standing::Unknown]);
+        let unknown = || LeaseReply::Statuses(vec![LeaseStatus::Unknown]);
         let Some(served) = self.table.get(shard) else { return unknown() };
-        let mut desk = served.leases.lock();
-        if !desk.beliefs.table.knows(session, number) {
+        let mut leader_state = served.leases.lock();
+        if !leader_state.beliefs.table.knows(session, number) {
             return unknown();
         }
-        how(&mut desk.beliefs.table);
-        drop(desk);
+        how(&mut leader_state.beliefs.table);
+        drop(leader_state);
         served.leases.notify();
         LeaseReply::Done
     }
 
     /// Renews a session's leases and records which revocations it has seen. Returns `false` if it must register again.
-    fn renew(&self, served: &Served, session: SessionId, known: &Known, now_ns: u64) -> bool {
-        let mut desk = served.leases.lock();
-        let is_known = desk.beliefs.table.renew(session, known.number, known.seen, now_ns);
-        if is_known && let Some(heard) = desk.locks.hears(session) {
-            self.put_into_log(served.id, desk.beliefs.table.term(), heard);
+    fn renew(&self, served: &ReplicaHandle, session: SessionId, known: &Registration, now_ns: u64) -> bool {
+        let mut leader_state = served.leases.lock();
+        let is_known = leader_state.beliefs.table.renew(session, known.number, known.seen, now_ns);
+        if is_known && let Some(heard) = leader_state.locks.confirm_registration(session) {
+            self.put_into_log(served.id, leader_state.beliefs.table.term(), heard);
         }
         is_known
     }
 
-    async fn poll(&self, session: SessionId, shards: &[Known], until: Instant) -> Vec<Standing> {
+    async fn poll(&self, session: SessionId, shards: &[Registration], until: Instant) -> Vec<LeaseStatus> {
         let arrived = self.clock.nanos();
-        let known: Vec<(Known, Option<Arc<Served>>)> = shards
+        let known: Vec<(Registration, Option<Arc<ReplicaHandle>>)> = shards
             .iter()
             .map(|known| {
                 (*known, self.table.get(known.shard).filter(|served| self.renew(served, session, known, arrived)))
@@ -218,7 +221,7 @@ impl Metadata {
         for (known, served) in known {
             standings.push(match served {
                 Some(served) => self.standing(session, &known, &served, arrived).await,
-                None => Standing::Unknown,
+                None => LeaseStatus::Unknown,
             });
         }
         standings
@@ -226,13 +229,19 @@ impl Metadata {
 
     /// Returns the session's lease status, provided that this host is confirmed to have been the leader when the poll
     /// arrived.
-    async fn standing(&self, session: SessionId, known: &Known, served: &Served, arrived: u64) -> Standing {
-        let Ok(permit) = served.lead.begin(arrived) else { return Standing::Unknown };
+    async fn standing(
+        &self,
+        session: SessionId,
+        known: &Registration,
+        served: &ReplicaHandle,
+        arrived: u64,
+    ) -> LeaseStatus {
+        let Ok(permit) = served.lead.begin(arrived) else { return LeaseStatus::Unknown };
         let standing = served.leases.lock().beliefs.table.revokes(session, known.number);
-        let Some((told, revokes)) = standing else { return Standing::Unknown };
+        let Some((told, revokes)) = standing else { return LeaseStatus::Unknown };
         match served.lead.confirm(permit, self.clock.nanos()).await {
-            Ok(()) => Standing::Good { told, revokes },
-            Err(_) => Standing::Unknown,
+            Ok(()) => LeaseStatus::Valid { told, revokes },
+            Err(_) => LeaseStatus::Unknown,
         }
     }
 
@@ -248,7 +257,7 @@ impl Metadata {
                     self.put_into_log(served.id, term, first);
                 }
                 for session in late {
-                    tracing::info!(shard = %served.id, %session, "the session is silent: its leases have run out");
+                    tracing::info!(shard = %served.id, %session, "the session is unresponsive: its leases have expired");
                 }
             }
         }

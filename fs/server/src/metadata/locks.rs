@@ -1,10 +1,10 @@
-//! The lock service. The leader of a file's shard keeps its locks in a [`LockBook`], and this module wakes the requests
+//! The lock service. The leader of a file's shard keeps its locks in a [`SessionLocks`], and this module wakes the requests
 //! that wait for them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use forebay_meta::{Input, LockBook, LockCaller, LockOutcome, LocksExpired, WaitId};
+use forebay_meta::{Input, LockCaller, LockOutcome, LocksExpired, SessionLocks, WaitId};
 use forebay_types::{FileLock, FsId, InodeId, SessionId};
 use forebay_wire::lock::{LockCall, LockRefusal, LockReply, LockRequest};
 use forebay_wire::meta::{MetaError, MetaReply};
@@ -15,17 +15,17 @@ use super::Metadata;
 
 /// A shard's file locks, and the requests that wait for them.
 #[derive(Default)]
-pub(crate) struct LockDesk {
-    book: LockBook,
+pub(crate) struct ShardLocks {
+    book: SessionLocks,
     /// The requests to wake when a wait ends. A wait has more than one only if a reply was lost.
     listening: BTreeMap<WaitId, Vec<oneshot::Sender<()>>>,
 }
 
-impl LockDesk {
+impl ShardLocks {
     /// Creates the state for a new leadership term. `sessions` may hold locks from earlier leaders, and the `displaced`
     /// sessions may have lost theirs.
     pub fn new(sessions: Vec<SessionId>, displaced: Vec<(SessionId, u64)>) -> Self {
-        Self { book: LockBook::new(sessions, displaced), ..Self::default() }
+        Self { book: SessionLocks::new(sessions, displaced), ..Self::default() }
     }
 
     /// Called after an entry is applied to the shard.
@@ -61,8 +61,8 @@ impl LockDesk {
     }
 
     /// Records that a session has received the result of its registration. Returns the input to log, if any.
-    pub fn hears(&mut self, session: SessionId) -> Option<Input> {
-        self.book.hears(session)
+    pub fn confirm_registration(&mut self, session: SessionId) -> Option<Input> {
+        self.book.confirm_registration(session)
     }
 
     /// Releases the locks and cancels the waits of an ended session.
@@ -110,21 +110,22 @@ impl Metadata {
         };
         let until = Instant::now() + wait.map_or(deadline, |(_, wait)| wait.min(deadline));
         let reply = loop {
-            let (outcome, over, term) = served.leases.with(|desk| {
-                let term = desk.beliefs.table.term();
-                if let Err(error) = desk.beliefs.table.admit(served.id, session, number, self.clock.nanos()) {
+            let (outcome, over, term) = served.leases.with(|leader_state| {
+                let term = leader_state.beliefs.table.term();
+                if let Err(error) = leader_state.beliefs.table.admit(served.id, session, number, self.clock.nanos()) {
                     return (LockOutcome::only(LockReply::Error(error)), None, term);
                 }
                 let now_ns = self.clock.nanos();
-                let table = &desk.beliefs.table;
+                let table = &leader_state.beliefs.table;
                 if !table.wants_leases(session) {
                     return (LockOutcome::only(LockReply::Refused(LockRefusal::TooMany)), None, term);
                 }
-                let mut outcome = desk.locks.book.call(&by, &call, now_ns, &|session| table.is_silent(session, now_ns));
-                desk.locks.tell(std::mem::take(&mut outcome.gone_on));
-                outcome.displaced.iter().for_each(|session| desk.displaced(served.id, *session));
+                let mut outcome =
+                    leader_state.locks.book.call(&by, &call, now_ns, &|session| table.is_silent(session, now_ns));
+                leader_state.locks.tell(std::mem::take(&mut outcome.gone_on));
+                outcome.displaced.iter().for_each(|session| leader_state.displaced(served.id, *session));
                 let waits = wait.filter(|_| outcome.reply == LockReply::Waits);
-                let over = waits.map(|(wait, _)| desk.locks.listen((session, wait)));
+                let over = waits.map(|(wait, _)| leader_state.locks.listen((session, wait)));
                 (outcome, over, term)
             });
             let LockOutcome { reply, displaced, first, then, .. } = outcome;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use forebay_client::Cluster;
-use forebay_meta::{Errand, Progress, Round};
+use forebay_meta::{Progress, Round, TxnDriver};
 use forebay_net::call_meta;
 use forebay_types::Epoch;
 use forebay_wire::meta::{MetaError, MetaReply, MetaRequest, TxnId};
@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::driver::Work;
-use super::{Served, read_lock};
+use super::{ReplicaHandle, read_lock};
 use crate::clock::Clock;
 
 /// Timeout of one RPC.
@@ -39,11 +39,11 @@ impl Outbox {
     }
 
     /// Sends a round of steps for the shard `from`, unless it is already in flight.
-    pub fn send(&self, from: &Arc<Served>, round: Round) {
-        self.begin(from, Errand::new(round));
+    pub fn send(&self, from: &Arc<ReplicaHandle>, round: Round) {
+        self.begin(from, TxnDriver::new(round));
     }
 
-    fn begin(&self, from: &Arc<Served>, errand: Errand) {
+    fn begin(&self, from: &Arc<ReplicaHandle>, errand: TxnDriver) {
         let name = errand.name();
         if !self.under_way.lock().unwrap_or_else(PoisonError::into_inner).insert(name) {
             return;
@@ -79,13 +79,13 @@ async fn run(
     client: &Cluster,
     queue: &mpsc::WeakSender<Work>,
     clock: &Clock,
-    from: &Served,
-    mut errand: Errand,
+    from: &ReplicaHandle,
+    mut errand: TxnDriver,
 ) -> Option<Progress> {
     loop {
         let ask = |(number, shard, call)| async move {
             let request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };
-            Some((number, ask_until_answered(client, request, || queue.upgrade().is_some()).await?))
+            Some((number, call_until_answered(client, request, || queue.upgrade().is_some()).await?))
         };
         for answer in futures::future::join_all(errand.asks().into_iter().map(ask)).await {
             match errand.answered(&read_lock(&from.shard), clock.wall(), answer?) {
@@ -101,7 +101,7 @@ async fn run(
 }
 
 /// Sends a request to the shard's leader, and retries with backoff while `wanted` returns true.
-pub(super) async fn ask_until_answered(
+pub(super) async fn call_until_answered(
     client: &Cluster,
     mut request: MetaRequest,
     wanted: impl Fn() -> bool,
@@ -114,11 +114,11 @@ pub(super) async fn ask_until_answered(
         match call_meta(&client.peer(&host.address), &request, TIMEOUT).await.map(|answer| answer.reply) {
             Ok(MetaReply::Error(MetaError::NotServed { leader, .. })) => client.not_leader(&map, to, host.id, leader),
             Ok(MetaReply::Error(error @ (MetaError::Busy | MetaError::Storage { .. }))) => {
-                tracing::debug!(call = ?request.call, %to, %error, "not done, trying again");
+                tracing::debug!(call = ?request.call, %to, %error, "request failed, retrying");
             }
             Ok(reply) => return Some(reply),
             Err(error) => {
-                tracing::debug!(call = ?request.call, %to, %error, "not answered, trying again");
+                tracing::debug!(call = ?request.call, %to, %error, "no reply, retrying");
                 client.not_leader(&map, to, host.id, None);
             }
         }

@@ -1,4 +1,4 @@
-//! Recent latency statistics: [`forebay_cluster::Pulse`] with a clock and a mutex.
+//! Recent latency statistics: [`forebay_cluster::LatencyStats`] with a clock and a mutex.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -7,17 +7,17 @@ use forebay_types::HostId;
 use tokio::time::Instant;
 
 /// Tracks the recent latency of log flushes and of RPCs to other hosts.
-pub(crate) struct Pulse {
+pub(crate) struct LatencyStats {
     since: Instant,
-    core: Mutex<forebay_cluster::Pulse>,
+    core: Mutex<forebay_cluster::LatencyStats>,
 }
 
-impl Pulse {
+impl LatencyStats {
     pub fn new() -> Self {
         Self { since: Instant::now(), core: Mutex::default() }
     }
 
-    fn now(&self) -> (u64, MutexGuard<'_, forebay_cluster::Pulse>) {
+    fn now(&self) -> (u64, MutexGuard<'_, forebay_cluster::LatencyStats>) {
         (self.since.elapsed().as_secs(), self.core.lock().unwrap_or_else(PoisonError::into_inner))
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_consensus::{Committed, CommittedData, FIRST, Group, Leadership, Outcome, encode_members};
 use forebay_env::{Batch, Kv};
-use forebay_meta::{Applied, Effect, Entry, Input, OpenTable, Shard, ShardConfig, ShardError, Staging};
+use forebay_meta::{Applied, Effect, Entry, Input, OpenTable, RaftSnapshotReceiver, Shard, ShardConfig, ShardError};
 use forebay_types::{HostId, LogPosition, OpId, ShardId};
 use forebay_wire::cluster::ReplicaStatus;
 use forebay_wire::meta::{MetaError, MetaReply, TxnId};
@@ -15,9 +15,9 @@ use forebay_wire::raft::Members;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::lead::Lead;
-use super::leases::LeaseDesk;
-use super::wants::Wants;
+use super::lead::LeaderLease;
+use super::leases::SharedLeaderState;
+use super::wants::QuotaDemands;
 use super::{AnyShard, read_lock};
 use crate::clock::Clock;
 use crate::placement::MapPlacement;
@@ -32,18 +32,18 @@ const LOG_SLACK: u64 = 1024;
 const RETURN_AFTER: Duration = Duration::from_secs(30);
 
 /// The part of a replica that the driver shares with request handlers.
-pub(crate) struct Served {
+pub(crate) struct ReplicaHandle {
     pub id: ShardId,
     pub shard: RwLock<AnyShard>,
     opens: Mutex<OpenTable>,
     /// The lease and file lock state. Lock order: `opens`, then this, then `shard`.
-    pub leases: LeaseDesk,
-    pub lead: Lead,
-    pub wants: Wants,
+    pub leases: SharedLeaderState,
+    pub lead: LeaderLease,
+    pub wants: QuotaDemands,
     status: Mutex<ReplicaStatus>,
 }
 
-impl Served {
+impl ReplicaHandle {
     pub fn opens(&self) -> MutexGuard<'_, OpenTable> {
         self.opens.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -73,7 +73,7 @@ struct Proposed {
 
 /// Follow-up work for the driver after applying entries.
 #[derive(Default)]
-pub(super) struct Todo {
+pub(super) struct FollowUp {
     /// Effects of the applied entries, which only the leader acts on.
     pub effects: Vec<Effect>,
     /// The cluster group's state has changed.
@@ -84,7 +84,7 @@ pub(super) struct Todo {
 
 /// The driver's state for one replica.
 pub(super) struct Replica {
-    pub served: Arc<Served>,
+    pub served: Arc<ReplicaHandle>,
     pub group: Group<Arc<dyn Kv>>,
     pub fetching: bool,
     /// Ticks since this replica began to lead.
@@ -93,7 +93,7 @@ pub(super) struct Replica {
     config: ShardConfig,
     kv: Arc<dyn Kv>,
     /// A snapshot that is received but not yet installed.
-    staged: Option<Staging>,
+    staged: Option<RaftSnapshotReceiver>,
     /// The term in which this replica leads, if any, and whether it has applied all entries from earlier terms.
     leading: Option<(u64, bool)>,
     proposed: VecDeque<Proposed>,
@@ -132,13 +132,13 @@ impl Replica {
         });
         let (shard, opens) = (RwLock::new(shard), Mutex::new(OpenTable::after_failover()));
         Ok(Self {
-            served: Arc::new(Served {
+            served: Arc::new(ReplicaHandle {
                 id,
                 shard,
                 opens,
-                leases: LeaseDesk::new(most_leases),
-                lead: Lead::new(),
-                wants: Wants::default(),
+                leases: SharedLeaderState::new(most_leases),
+                lead: LeaderLease::new(),
+                wants: QuotaDemands::default(),
                 status,
             }),
             group,
@@ -157,7 +157,7 @@ impl Replica {
     }
 
     /// Whether `host` was removed from the group too recently to rejoin.
-    pub fn removed_lately(&self, host: HostId) -> bool {
+    pub fn removed_recently(&self, host: HostId) -> bool {
         self.removed.get(&host).is_some_and(|at| at.elapsed() < RETURN_AFTER)
     }
 
@@ -176,7 +176,7 @@ impl Replica {
 
     /// Returns the error for a request that this replica cannot serve because it is not a ready leader.
     pub fn not_served(&self, epoch: forebay_types::Epoch) -> MetaReply {
-        let leader = self.group.standing().leader;
+        let leader = self.group.raft_status().leader;
         match leader {
             // Elected, but not ready yet.
             Some(leader) if leader == self.me => MetaReply::Error(MetaError::Busy),
@@ -225,7 +225,7 @@ impl Replica {
     }
 
     /// Offers the Raft group a snapshot fetched from `leader`.
-    pub fn fetched(&mut self, leader: HostId, staging: Staging) -> Result<(), ShardError> {
+    pub fn fetched(&mut self, leader: HostId, staging: RaftSnapshotReceiver) -> Result<(), ShardError> {
         let (at, members) = staging.received(&*self.kv)?;
         let corrupt = |reason: String| ShardError::Corrupt { what: "members of a group", reason };
         let members = forebay_consensus::decode_members(&members).map_err(|e| corrupt(e.to_string()))?;
@@ -239,28 +239,28 @@ impl Replica {
         let flush = self.group.collect(batch, out);
         let staged = self.staged.take();
         if out.installed {
-            staged.expect("a state is installed only after it was fetched").install(batch);
+            staged.expect("a snapshot is installed only after it was fetched").install(batch);
         }
         flush
     }
 
     /// Called once the collected batch is stored. Adds the messages that depend on it to `out`.
     pub fn stored(&mut self, out: &mut Outcome) {
-        let before = self.group.standing().members;
+        let before = self.group.raft_status().members;
         self.group.persisted(out);
-        self.note_removed(&before, &self.group.standing().members);
+        self.note_removed(&before, &self.group.raft_status().members);
     }
 
     /// Applies committed entries. Call after [`Self::stored`].
-    pub fn settle(&mut self, out: &mut Outcome, now_ns: u64) -> Result<Todo, ShardError> {
+    pub fn settle(&mut self, out: &mut Outcome, now_ns: u64) -> Result<FollowUp, ShardError> {
         if out.installed {
             let shard = Shard::open(self.kv.clone(), self.config.clone())?;
             let at = shard.applied();
             *self.shard_mut() = shard;
             self.group.applied(at);
-            tracing::info!(shard = %self.served.id, at = at.index, "state received from the leader");
+            tracing::info!(shard = %self.served.id, at = at.index, "snapshot received from the leader");
         }
-        let mut todo = Todo { cluster_changed: out.installed, ..Todo::default() };
+        let mut todo = FollowUp { cluster_changed: out.installed, ..FollowUp::default() };
         self.note_role();
         for committed in std::mem::take(&mut out.committed) {
             self.apply(committed, &mut todo, now_ns)?;
@@ -270,7 +270,7 @@ impl Replica {
         Ok(todo)
     }
 
-    fn apply(&mut self, committed: Committed, todo: &mut Todo, now_ns: u64) -> Result<(), ShardError> {
+    fn apply(&mut self, committed: Committed, todo: &mut FollowUp, now_ns: u64) -> Result<(), ShardError> {
         let Committed { at, data } = committed;
         match data {
             CommittedData::Shard(bytes) => self.apply_entry(at, &bytes, todo, now_ns)?,
@@ -288,7 +288,13 @@ impl Replica {
         self.served.shard.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn apply_entry(&mut self, at: LogPosition, bytes: &Bytes, todo: &mut Todo, now_ns: u64) -> Result<(), ShardError> {
+    fn apply_entry(
+        &mut self,
+        at: LogPosition,
+        bytes: &Bytes,
+        todo: &mut FollowUp,
+        now_ns: u64,
+    ) -> Result<(), ShardError> {
         // Fail our proposals that another leader's entries replaced. Their clients retry with the same operation id.
         while self
             .proposed
@@ -339,12 +345,12 @@ impl Replica {
         }
     }
 
-    /// Replies without waiting for the entry that only records the end of a transaction ([`Shard::foresee`]).
+    /// Replies without waiting for the entry that only records the end of a transaction ([`Shard::early_reply`]).
     fn answer_early(&mut self, txn: Option<TxnId>, now_ns: u64) {
         let last = txn.and_then(|txn| self.proposed.iter().rfind(|ours| ours.entry.input.answered() == Some(txn)));
         let Some(Proposed { entry, .. }) = last else { return };
-        let Some(applied) = read_lock(&self.served.shard).foresee(entry) else { return };
-        self.served.leases.with(|desk| desk.beliefs.applied(&entry.input, &applied, now_ns));
+        let Some(applied) = read_lock(&self.served.shard).early_reply(entry) else { return };
+        self.served.leases.with(|leader_state| leader_state.beliefs.applied(&entry.input, &applied, now_ns));
         self.tell(&applied.effects);
     }
 
@@ -356,13 +362,13 @@ impl Replica {
 
     /// Detects that this replica has gained or lost leadership.
     fn note_role(&mut self) {
-        let standing = self.group.standing();
-        let leads = standing.leads.then_some(standing.term);
+        let raft_status = self.group.raft_status();
+        let leads = raft_status.leads.then_some(raft_status.term);
         if self.leading.map(|(term, _)| term) == leads {
             return;
         }
         if self.leading.is_some() {
-            tracing::info!(shard = %self.served.id, term = standing.term, leader = ?standing.leader, "does not lead any more");
+            tracing::info!(shard = %self.served.id, term = raft_status.term, leader = ?raft_status.leader, "lost leadership");
             std::mem::take(&mut self.proposed).into_iter().for_each(|lost| self.lose(lost));
             for waiter in std::mem::take(&mut self.waiting).into_values().flatten() {
                 answer(Some(waiter), MetaReply::Error(MetaError::Busy));
@@ -373,18 +379,18 @@ impl Replica {
         self.led_ticks = 0;
         if leads.is_some() {
             // If its first entry directly follows the start of the log, this is the group's first leader.
-            let first = standing.last <= FIRST.index + 1;
+            let first = raft_status.last <= FIRST.index + 1;
             *self.served.opens() = if first { OpenTable::new() } else { OpenTable::after_failover() };
-            tracing::info!(shard = %self.served.id, term = standing.term, "elected");
+            tracing::info!(shard = %self.served.id, term = raft_status.term, "elected");
         }
     }
 
     /// Publishes the replica's leadership and status to the rest of the host.
-    pub fn publish(&mut self, todo: &mut Todo, now_ns: u64) -> Result<(), ShardError> {
+    pub fn publish(&mut self, todo: &mut FollowUp, now_ns: u64) -> Result<(), ShardError> {
         self.note_role();
-        let standing = self.group.standing();
+        let raft_status = self.group.raft_status();
         if let Some((_, taken_over @ false)) = &mut self.leading
-            && standing.ready
+            && raft_status.ready
         {
             *taken_over = true;
             todo.took_over = true;
@@ -392,23 +398,23 @@ impl Replica {
                 let shard = read_lock(&self.served.shard);
                 (shard.joined()?, shard.displaced()?)
             };
-            self.served.leases.begin(standing.term, sessions, displaced, now_ns);
+            self.served.leases.begin(raft_status.term, sessions, displaced, now_ns);
         }
         let ready = self.leading.and_then(|(term, taken_over)| taken_over.then_some(term));
-        let turned = self.served.lead.get().ready != ready;
-        self.served.lead.set(Leadership { leader: standing.leader, ready, confirmed_ns: self.confirmed_ns });
-        if turned {
-            self.served.leases.turned();
+        let leadership_changed = self.served.lead.get().ready != ready;
+        self.served.lead.set(Leadership { leader: raft_status.leader, ready, confirmed_ns: self.confirmed_ns });
+        if leadership_changed {
+            self.served.leases.leadership_changed();
         }
         let applied = read_lock(&self.served.shard).applied().index;
         *self.served.status.lock().unwrap_or_else(PoisonError::into_inner) = ReplicaStatus {
             shard: self.served.id,
             leads: ready.is_some(),
-            term: standing.term,
+            term: raft_status.term,
             applied,
-            last: standing.last,
-            voters: standing.members.voters,
-            learners: standing.members.learners,
+            last: raft_status.last,
+            voters: raft_status.members.voters,
+            learners: raft_status.members.learners,
         };
         Ok(())
     }

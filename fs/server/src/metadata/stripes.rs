@@ -35,7 +35,7 @@ impl Metadata {
             Err(error) => return storage(&error),
         };
         // Scanning all extents is slow, but rarely needed.
-        match tokio::task::spawn_blocking(move || export.without_named(unknown)).await {
+        match tokio::task::spawn_blocking(move || export.retain_unreferenced(unknown)).await {
             Ok(Ok(gone)) => MetaReply::Gone(gone.into_iter().collect()),
             Ok(Err(error)) => storage(&error),
             Err(_) => MetaReply::Error(MetaError::Busy),
@@ -67,7 +67,7 @@ impl Metadata {
         chunks.retain(|(stripe, index)| {
             map.group(stripe.pg()).is_some_and(|group| group.drives.get(usize::from(*index)) == Some(&drive))
         });
-        let lost = match self.read_led(shard, |shard| shard.counted_on(drive, &chunks)).await {
+        let lost = match self.read_led(shard, |shard| shard.counted_present(drive, &chunks)).await {
             None => return self.not_served(shard, self.leader(shard)),
             Some(Err(error)) => return storage(&error),
             Some(Ok(lost)) if lost.is_empty() => return MetaReply::Lost(lost),
@@ -84,7 +84,7 @@ impl Metadata {
     pub async fn erased(&self, shard: ShardId, stripes: Vec<StripeId>) {
         if let MetaReply::Error(error) = self.submit(shard, Input::Erased { stripes }).await {
             // The next leader lists them as garbage again, and erasing absent chunks succeeds at once.
-            tracing::debug!(%shard, %error, "erased stripes are not forgotten yet");
+            tracing::debug!(%shard, %error, "cannot remove the records of erased stripes yet");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Raft snapshot transfer, for a replica that is too far behind to catch up from the log.
 //!
 //! The sender reads a point-in-time view of the shard on a dedicated thread, a few pages ahead of the receiver, and
-//! drops transfers that are idle. The receiver writes the rows next to its current state ([`Staging`]), and passes the
+//! drops transfers that are idle. The receiver writes the rows next to its current state ([`RaftSnapshotReceiver`]), and passes the
 //! complete snapshot to the driver.
 
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_client::Cluster;
 use forebay_env::Kv;
-use forebay_meta::{Export, Staging};
+use forebay_meta::{Export, RaftSnapshotReceiver};
 use forebay_net::call_raft;
 use forebay_types::ShardId;
 use forebay_wire::raft::{RaftReply, RaftRequest};
@@ -83,12 +83,12 @@ impl Transfers {
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         table.retain(|_, transfer| transfer.asked.elapsed() < IDLE);
         if table.len() >= TRANSFERS {
-            return RaftReply::Refused { reason: format!("{TRANSFERS} states are on their way already") };
+            return RaftReply::Refused { reason: format!("{TRANSFERS} snapshot transfers are already in flight") };
         }
         let (pages, reader) = sync::sync_channel(AHEAD);
         let spawned = std::thread::Builder::new().name("state-export".into()).spawn(move || read(&export, &pages));
         if let Err(error) = spawned {
-            return RaftReply::Refused { reason: format!("no thread: {error}") };
+            return RaftReply::Refused { reason: format!("cannot start a thread: {error}") };
         }
         let transfer = self.next.fetch_add(1, Ordering::Relaxed);
         let pages = Arc::new(Mutex::new(Pages { reader, last: None, next: 0 }));
@@ -106,7 +106,7 @@ impl Transfers {
         let refused = |reason: &str| RaftReply::Refused { reason: reason.into() };
         let pages = {
             let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
-            let Some(transfer) = table.get_mut(&id) else { return refused("there is no such transfer any more") };
+            let Some(transfer) = table.get_mut(&id) else { return refused("the snapshot transfer no longer exists") };
             transfer.asked = Instant::now();
             transfer.pages.clone()
         };
@@ -133,7 +133,12 @@ fn read(export: &Export<Arc<dyn Kv>>, pages: &sync::SyncSender<Result<Page, Stri
 }
 
 /// Fetches a snapshot of a shard from the host at `address`.
-pub(super) async fn fetch(client: &Cluster, address: &str, shard: ShardId, kv: Arc<dyn Kv>) -> Result<Staging, String> {
+pub(super) async fn fetch(
+    client: &Cluster,
+    address: &str,
+    shard: ShardId,
+    kv: Arc<dyn Kv>,
+) -> Result<RaftSnapshotReceiver, String> {
     let peer = client.peer(address);
     let ask = async |request: RaftRequest| match call_raft(&peer, &request, TIMEOUT).await {
         Ok(RaftReply::Refused { reason }) => Err(reason),
@@ -141,13 +146,13 @@ pub(super) async fn fetch(client: &Cluster, address: &str, shard: ShardId, kv: A
         Err(error) => Err(error.to_string()),
     };
     let RaftReply::State { transfer } = ask(RaftRequest::OpenState { shard }).await? else {
-        return Err("the transfer was answered by something else".into());
+        return Err("unexpected reply to a snapshot request".into());
     };
     let store = kv.clone();
-    let staging = blocking(move || Staging::begin(&store, shard)).await?;
+    let staging = blocking(move || RaftSnapshotReceiver::begin(&store, shard)).await?;
     for page in 0.. {
         let RaftReply::Rows { rows, end } = ask(RaftRequest::NextRows { transfer, page }).await? else {
-            return Err("a page was answered by something else".into());
+            return Err("unexpected reply to a snapshot page request".into());
         };
         let store = kv.clone();
         let rows = rows.into_iter().map(|(key, value)| (key.to_vec(), value.to_vec()));

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use forebay_client::Cluster;
-use forebay_net::{call_raft, tell_raft};
+use forebay_net::{call_raft, send_raft};
 use forebay_types::{HostId, ShardId};
 use forebay_wire::raft::{RaftBody, RaftMessage, RaftReply, RaftRequest};
 use tokio::runtime::Handle;
@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::driver::Work;
-use super::pulse::Pulse;
+use super::pulse::LatencyStats;
 use crate::peers::SharedMap;
 
 /// Maximum frames queued per host.
@@ -31,9 +31,9 @@ const SMALL_BYTES: usize = 64 << 10;
 /// Timeout of a probe.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between probes.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// If a host has not replied for this long, it gets no one-way frames until a probe succeeds.
-const HEARD_FOR: Duration = Duration::from_millis(500);
+const SILENCE_LIMIT: Duration = Duration::from_millis(500);
 
 /// The shared handles needed to send frames.
 #[derive(Clone)]
@@ -41,15 +41,15 @@ pub(super) struct Sender {
     pub map: SharedMap,
     pub client: Cluster,
     pub back: mpsc::WeakSender<Work>,
-    pub pulse: Arc<Pulse>,
+    pub pulse: Arc<LatencyStats>,
     pub runtime: Handle,
 }
 
 /// The time of a host's last reply.
 #[derive(Clone, Default)]
-struct Heard(Arc<Mutex<Option<Instant>>>);
+struct LastReply(Arc<Mutex<Option<Instant>>>);
 
-impl Heard {
+impl LastReply {
     fn within(&self, time: Duration) -> bool {
         let at = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         at.is_some_and(|at| Instant::now() < at + time)
@@ -67,17 +67,17 @@ struct Frame {
 }
 
 /// The send state for one host.
-struct Way {
+struct PeerQueue {
     /// Frames accumulated in this iteration.
     gathered: Vec<Frame>,
     /// The queue of the host's send task.
     queue: mpsc::Sender<Frame>,
-    heard: Heard,
+    heard: LastReply,
     /// When a frame was last queued for the send task.
     asked: Option<Instant>,
 }
 
-impl Way {
+impl PeerQueue {
     fn has_room(&self) -> bool {
         self.gathered.len() < self.queue.capacity()
     }
@@ -97,16 +97,16 @@ impl Way {
     /// Whether the driver may send a frame directly: no probe is due, nothing is queued ahead of it, it is small, and
     /// the host replied recently.
     fn is_quick(&self, frame: &Frame) -> bool {
-        let to_be_asked = self.asked.is_none_or(|at| Instant::now() >= at + ASK_EVERY);
+        let to_be_asked = self.asked.is_none_or(|at| Instant::now() >= at + PROBE_INTERVAL);
         let idle = self.queue.capacity() == self.queue.max_capacity();
-        !to_be_asked && idle && frame.bytes <= SMALL_BYTES && self.heard.within(HEARD_FOR)
+        !to_be_asked && idle && frame.bytes <= SMALL_BYTES && self.heard.within(SILENCE_LIMIT)
     }
 }
 
 /// Sends messages to other replicas' hosts.
 pub(super) struct Transport {
     sender: Sender,
-    ways: BTreeMap<HostId, Way>,
+    ways: BTreeMap<HostId, PeerQueue>,
 }
 
 impl Transport {
@@ -119,9 +119,9 @@ impl Transport {
         let to = message.to;
         let way = self.ways.entry(to).or_insert_with(|| {
             let (queue, waiting) = mpsc::channel(QUEUE);
-            let heard = Heard::default();
+            let heard = LastReply::default();
             self.sender.runtime.spawn(self.sender.clone().send_all(to, waiting, heard.clone()));
-            Way { gathered: Vec::new(), queue, heard, asked: None }
+            PeerQueue { gathered: Vec::new(), queue, heard, asked: None }
         });
         let room = way.has_room();
         if room {
@@ -156,7 +156,7 @@ fn size(message: &RaftMessage) -> usize {
 
 impl Sender {
     /// The send task for one host. Ends when the queue's sender is dropped.
-    async fn send_all(self, to: HostId, mut waiting: mpsc::Receiver<Frame>, heard: Heard) {
+    async fn send_all(self, to: HostId, mut waiting: mpsc::Receiver<Frame>, heard: LastReply) {
         while let Some(frame) = waiting.recv().await {
             let shards: BTreeSet<ShardId> = frame.messages.iter().map(|message| message.shard).collect();
             if !self.deliver(to, frame, &heard).await {
@@ -172,15 +172,15 @@ impl Sender {
     fn tell(&self, to: HostId, frame: &mut Frame) -> bool {
         let Some(address) = self.map.get().host(to).map(|host| host.address.clone()) else { return false };
         let request = RaftRequest::Messages(std::mem::take(&mut frame.messages));
-        let told = tell_raft(&self.client.peer(&address), &request);
+        let told = send_raft(&self.client.peer(&address), &request);
         if let (false, RaftRequest::Messages(messages)) = (told, request) {
             frame.messages = messages;
         }
         told
     }
 
-    async fn deliver(&self, to: HostId, mut frame: Frame, heard: &Heard) -> bool {
-        if heard.within(ASK_EVERY) && self.tell(to, &mut frame) {
+    async fn deliver(&self, to: HostId, mut frame: Frame, heard: &LastReply) -> bool {
+        if heard.within(PROBE_INTERVAL) && self.tell(to, &mut frame) {
             return true;
         }
         let Some(address) = self.map.get().host(to).map(|host| host.address.clone()) else { return false };
@@ -195,7 +195,7 @@ impl Sender {
         match answer {
             Ok(RaftReply::Taken) => true,
             Ok(other) => {
-                tracing::debug!(host = %to, ?other, "raft messages not taken");
+                tracing::debug!(host = %to, ?other, "raft messages rejected");
                 false
             }
             Err(error) => {

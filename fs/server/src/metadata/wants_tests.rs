@@ -3,7 +3,7 @@ use super::*;
 const FS: FsId = FsId(1);
 const OWNER: Owner = Owner::User(7);
 
-fn wanted(wants: &Wants, now: u64) -> Space {
+fn wanted(wants: &QuotaDemands, now: u64) -> Space {
     let mut usage = [OwnerUsage::default()];
     wants.add_to(FS, &[OWNER], &mut usage, now);
     usage[0].wanted
@@ -11,7 +11,7 @@ fn wanted(wants: &Wants, now: u64) -> Space {
 
 #[test]
 fn largest_recent_demand_is_reported() {
-    let wants = Wants::default();
+    let wants = QuotaDemands::default();
     wants.note(FS, OWNER, Space::new(10, 0), 0);
     wants.note(FS, OWNER, Space::new(4, 2), 1);
     assert_eq!(wanted(&wants, 2), Space::new(10, 2));
@@ -21,7 +21,7 @@ fn largest_recent_demand_is_reported() {
 
 #[test]
 fn old_demand_expires() {
-    let wants = Wants::default();
+    let wants = QuotaDemands::default();
     wants.note(FS, OWNER, Space::new(10, 1), 0);
     assert_eq!(wanted(&wants, KEPT_NS), Space::default());
     wants.note(FS, OWNER, Space::new(3, 0), KEPT_NS);

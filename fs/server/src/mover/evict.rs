@@ -16,19 +16,19 @@ use forebay_wire::tier::TierError;
 use futures::stream::StreamExt;
 
 use super::error::is_gone;
-use super::recall::{Known, recorded};
-use super::task::{Counted, Work};
-use super::transfer::{LOOKS, Moved, PIECE_BYTES, Subject, each_part, window};
-use super::walk::{self, Found, How, holder};
+use super::recall::{OriginTracker, recorded};
+use super::task::{FileProgress, Work};
+use super::transfer::{MAX_ATTEMPTS, Moved, PIECE_BYTES, Subject, each_part, window};
+use super::walk::{self, Found, WalkOptions, holder};
 
 /// Evicts a file, or everything below a directory.
 pub(super) async fn run(work: &Work, root: InodeId, range: Option<ByteRange>, tier: TierId) -> Result<(), TierError> {
     let attr = walk::root(work, root).await?;
     if attr.kind == FileKind::Directory {
-        nobody_holds_above(work, root).await?;
+        check_no_hold_above(work, root).await?;
     }
     let range = range.unwrap_or(ByteRange::between(0, u64::MAX));
-    let how = How { cred: Cred::ROOT, respect_holds: true };
+    let how = WalkOptions { cred: Cred::ROOT, respect_holds: true };
     walk::each(work, attr, how, |found| {
         Box::pin(async move {
             if found.attr.kind == FileKind::Regular
@@ -43,7 +43,7 @@ pub(super) async fn run(work: &Work, root: InodeId, range: Option<ByteRange>, ti
 }
 
 /// Fails if the directory or one of its ancestors has a hold.
-async fn nobody_holds_above(work: &Work, dir: InodeId) -> Result<(), TierError> {
+async fn check_no_hold_above(work: &Work, dir: InodeId) -> Result<(), TierError> {
     let mut at = dir;
     loop {
         let path = at.to_string();
@@ -81,8 +81,8 @@ struct Eviction<'a> {
     tier: Tier,
     /// The file's source object, if that object is unchanged.
     origin: Option<(Origin, Tier, Copy)>,
-    known: &'a Known,
-    counted: &'a Counted<'a>,
+    known: &'a OriginTracker,
+    counted: &'a FileProgress<'a>,
 }
 
 /// Evicts the data in `range` that is currently hot.
@@ -90,7 +90,7 @@ async fn attempt(
     subject: Subject<'_>,
     range: ByteRange,
     tier_id: TierId,
-    counted: &Counted<'_>,
+    counted: &FileProgress<'_>,
 ) -> Result<(), TierError> {
     let fs = subject.work.filesystem().await?;
     let tier = subject.work.tier(tier_id).await?;
@@ -98,7 +98,7 @@ async fn attempt(
         Some(origin) => still_there(subject.work, origin).await?,
         None => None,
     };
-    let known = Known::from(origin.as_ref().map(|(origin, _)| origin.clone()));
+    let known = OriginTracker::from(origin.as_ref().map(|(origin, _)| origin.clone()));
     let mut at = range.offset;
     let mut looks = 0;
     let mut cold = false;
@@ -114,7 +114,7 @@ async fn attempt(
         let eviction = Eviction { subject, fs, attr, tier_id, tier, origin, known: &known, counted };
         if !each_part(&plan(&extents), |part| Box::pin(eviction.part(part.clone()))).await?.is_empty() {
             looks += 1;
-            if looks >= LOOKS {
+            if looks >= MAX_ATTEMPTS {
                 return Err(subject.again());
             }
             continue;
@@ -217,7 +217,7 @@ impl Eviction<'_> {
     /// Deletes an object that no extent references.
     async fn drop_object(&self, key: String) {
         if let Err(error) = self.tier.delete(vec![key]).await {
-            tracing::info!(%error, "an object that nothing names stays in the cold tier");
+            tracing::info!(%error, "an unreferenced object remains in the cold tier");
         }
     }
 }

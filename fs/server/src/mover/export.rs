@@ -22,11 +22,11 @@ use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use self::commit::Destination;
 use self::source::{Item, Source, View};
 use super::lock;
-use super::task::{Counted, Work};
+use super::task::{FileProgress, Work};
 use super::transfer::{PIECE_BYTES, Subject, window};
 
 /// The destination and options of an export. The fields are those of [`Delivery`].
-pub(super) struct To {
+pub(super) struct ExportTarget {
     pub tier: TierId,
     pub prefix: String,
     pub as_user: Option<TierUser>,
@@ -39,7 +39,7 @@ pub(super) struct To {
     pub tag: String,
 }
 
-impl To {
+impl ExportTarget {
     fn cred(&self) -> Cred {
         let cred = |user: &TierUser| Cred { uid: user.uid, gid: user.gid, groups: user.groups.clone() };
         self.as_user.as_ref().map_or(Cred::ROOT, cred)
@@ -59,13 +59,13 @@ impl To {
 struct Export<'a> {
     work: &'a Work,
     tier: &'a Tier,
-    to: &'a To,
+    to: &'a ExportTarget,
     keys: &'a Keys,
     manifest: Mutex<Manifest>,
 }
 
 /// Exports a file, or everything below a directory. Links are recorded and not followed.
-pub(super) async fn run(work: &Work, root: InodeId, to: To) -> Result<(), TierError> {
+pub(super) async fn run(work: &Work, root: InodeId, to: ExportTarget) -> Result<(), TierError> {
     let source = Source::at(work, to.cred(), root).await?;
     if source.kind() != FileKind::Directory && forebay_tier::name::trim(&to.prefix).is_empty() {
         return Err(TierError::Invalid { reason: "an export of a file needs a prefix: it is the object's key".into() });
@@ -77,13 +77,13 @@ pub(super) async fn run(work: &Work, root: InodeId, to: To) -> Result<(), TierEr
 pub(super) async fn deliver(work: &Work, delivery: Delivery) -> Result<(), TierError> {
     let Delivery { view, view_path, path, tier, prefix, as_user, conflict, manifest, marker, label, id, tag, .. } =
         delivery;
-    let to = To { tier, prefix, as_user: Some(as_user), conflict, manifest, marker, label, id, tag };
+    let to = ExportTarget { tier, prefix, as_user: Some(as_user), conflict, manifest, marker, label, id, tag };
     let source = Source::in_view(work, to.cred(), View { ino: view, path: view_path }, &path).await?;
     export(work, &source, &to.place(forebay_tier::name::split(&path).1), &to).await
 }
 
 /// `name` is what a single file is called in a destination directory.
-async fn export(work: &Work, source: &Source<'_>, name: &str, to: &To) -> Result<(), TierError> {
+async fn export(work: &Work, source: &Source<'_>, name: &str, to: &ExportTarget) -> Result<(), TierError> {
     let tier = work.retry(|| work.tier(to.tier)).await?;
     let destination = Destination::choose(work, &tier, to, source.kind(), name).await?;
     let manifest = Mutex::new(Manifest { id: to.id.clone(), ..Manifest::new(&to.label) });
@@ -186,7 +186,7 @@ impl Export<'_> {
         &self,
         subject: Subject<'_>,
         key: &str,
-        counted: &Counted<'_>,
+        counted: &FileProgress<'_>,
     ) -> Result<(Attr, ObjectMeta, String), TierError> {
         let _turn = self.work.stores.up.acquire().await;
         counted.set(0);
@@ -214,10 +214,10 @@ impl Export<'_> {
             return Err(verify(format!("it has {} bytes instead of {}", there.size_bytes, attr.size)));
         }
         if there.etag != put.etag {
-            return Err(verify("somebody else has written it since".to_owned()));
+            return Err(verify("another writer has replaced it".to_owned()));
         }
         if attr.size <= READ_BACK_MAX_BYTES && digest_of(self.tier, &there).await? != digest {
-            return Err(verify("it reads back as something else".to_owned()));
+            return Err(verify("the data read back differs from the data written".to_owned()));
         }
         Ok((attr, there, digest))
     }

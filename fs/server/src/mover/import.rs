@@ -19,7 +19,7 @@ use super::task::Work;
 use super::transfer::Subject;
 
 /// Files created concurrently.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 /// Capacity of the directory cache. Beyond it, directories are looked up again.
 const DIRECTORIES_KEPT: usize = 16_384;
 
@@ -106,7 +106,7 @@ impl Import<'_> {
             let relative = relative.map(str::to_owned);
             futures::future::ready(relative.map(|relative| (object, relative)))
         });
-        let imported = selected.for_each_concurrent(AT_ONCE, |(object, relative)| {
+        let imported = selected.for_each_concurrent(CONCURRENCY, |(object, relative)| {
             async move { self.object(object, &relative).await }.boxed()
         });
         imported.boxed().await;

@@ -77,7 +77,7 @@ impl Ending {
 
 impl Drop for Ending {
     fn drop(&mut self) {
-        let broke_off = || Outcome::Failed(TierError::Invalid { reason: "the mover broke the task off".to_owned() });
+        let broke_off = || Outcome::Failed(TierError::Invalid { reason: "the mover aborted the task".to_owned() });
         let progress = self.task.end(self.outcome.take().unwrap_or_else(broke_off));
         if let TaskState::Failed(error) = &progress.state {
             tracing::info!(task = %self.id, %error, "task failed");
@@ -173,7 +173,7 @@ impl Mover {
         let task = self.task(id)?;
         let wait = Duration::from_millis(wait_ms.into()).min(POLL_MAX);
         // On a timeout, reply with the unchanged progress.
-        let _ = tokio::time::timeout(wait, task.news_since(version)).await;
+        let _ = tokio::time::timeout(wait, task.wait_for_change(version)).await;
         Ok(task.progress())
     }
 
@@ -207,7 +207,7 @@ async fn run(work: &Work, spec: TaskSpec) -> Result<(), TierError> {
         TaskSpec::Evict { root, range, tier, .. } => evict::run(work, root, range, tier).await,
         TaskSpec::Export { root, tier, prefix, as_user, conflict, manifest, marker, label, .. } => {
             let (id, tag) = (String::new(), String::new());
-            let to = export::To { tier, prefix, as_user, conflict, manifest, marker, label, id, tag };
+            let to = export::ExportTarget { tier, prefix, as_user, conflict, manifest, marker, label, id, tag };
             export::run(work, root, to).await
         }
         TaskSpec::Deliver(delivery) => export::deliver(work, *delivery).await,

@@ -21,13 +21,13 @@ use super::lock;
 use super::stores::Stores;
 
 /// Maximum time to reply. Callers time out after 5 s.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a listing continues, or its result is kept, after the last poll.
-const ASKED_WITHIN: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of concurrent listings.
 const LISTINGS_MAX: usize = 64;
 /// Objects listed between checks that the caller is still polling.
-const LOOK_EVERY: u64 = 1_000;
+const IDLE_CHECK_EVERY: u64 = 1_000;
 
 /// The location to probe, and the user whose access is checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,7 +41,7 @@ pub(super) struct Source {
 
 /// The state of a probe.
 #[derive(Clone)]
-enum Seen {
+enum ProbeState {
     /// The objects and bytes listed so far.
     Listing(u64, u64),
     /// The final reply.
@@ -49,22 +49,22 @@ enum Seen {
 }
 
 /// A running or finished listing.
-struct Look {
+struct ProbeListing {
     source: Source,
-    seen: watch::Sender<Seen>,
+    seen: watch::Sender<ProbeState>,
     asked: Mutex<Instant>,
 }
 
-impl Look {
-    fn is_asked_for(&self) -> bool {
-        lock(&self.asked).elapsed() < ASKED_WITHIN
+impl ProbeListing {
+    fn is_polled(&self) -> bool {
+        lock(&self.asked).elapsed() < IDLE_TIMEOUT
     }
 }
 
 /// The listings of a host.
 #[derive(Default)]
 pub(super) struct Probes {
-    looks: Mutex<Vec<Arc<Look>>>,
+    looks: Mutex<Vec<Arc<ProbeListing>>>,
     running: Mutex<JoinSet<()>>,
 }
 
@@ -72,7 +72,7 @@ impl Probes {
     /// Returns a source's file count, size and version, or the reason why it cannot be used. If the listing takes too
     /// long, returns its progress instead.
     pub async fn probe(&self, stores: &Arc<Stores>, source: Source) -> Result<TierReply, TierError> {
-        self.probe_within(ANSWER_WITHIN, stores, source).await
+        self.probe_within(REPLY_TIMEOUT, stores, source).await
     }
 
     async fn probe_within(
@@ -83,12 +83,12 @@ impl Probes {
     ) -> Result<TierReply, TierError> {
         let look = self.join(stores, source)?;
         let mut seen = look.seen.subscribe();
-        let ended = seen.wait_for(|seen| matches!(seen, Seen::Ended(_)));
+        let ended = seen.wait_for(|seen| matches!(seen, ProbeState::Ended(_)));
         // On a timeout, reply with the progress.
         let _ = tokio::time::timeout(limit, ended).await;
         let now = look.seen.borrow().clone();
         match now {
-            Seen::Listing(files, bytes) => {
+            ProbeState::Listing(files, bytes) => {
                 let state = TaskState::Running;
                 let progress = Progress {
                     version: files,
@@ -102,7 +102,7 @@ impl Probes {
                 };
                 Ok(TierReply::Progress(progress))
             }
-            Seen::Ended(answer) => {
+            ProbeState::Ended(answer) => {
                 // Drop the result, so that a later probe lists the source again.
                 lock(&self.looks).retain(|other| !Arc::ptr_eq(other, &look));
                 answer
@@ -111,9 +111,9 @@ impl Probes {
     }
 
     /// Returns the listing of a source, starting one if there is none.
-    fn join(&self, stores: &Arc<Stores>, source: Source) -> Result<Arc<Look>, TierError> {
+    fn join(&self, stores: &Arc<Stores>, source: Source) -> Result<Arc<ProbeListing>, TierError> {
         let mut looks = lock(&self.looks);
-        looks.retain(|look| look.is_asked_for());
+        looks.retain(|look| look.is_polled());
         if let Some(look) = looks.iter().find(|look| look.source == source) {
             *lock(&look.asked) = Instant::now();
             return Ok(look.clone());
@@ -121,15 +121,15 @@ impl Probes {
         if looks.len() >= LISTINGS_MAX {
             return Err(TierError::TooManyTasks { limit: LISTINGS_MAX as u32 });
         }
-        let seen = watch::Sender::new(Seen::Listing(0, 0));
-        let look = Arc::new(Look { source, seen, asked: Mutex::new(Instant::now()) });
+        let seen = watch::Sender::new(ProbeState::Listing(0, 0));
+        let look = Arc::new(ProbeListing { source, seen, asked: Mutex::new(Instant::now()) });
         looks.push(look.clone());
         let mut running = lock(&self.running);
         while running.try_join_next().is_some() {}
         let (stores, begun) = (stores.clone(), look.clone());
         running.spawn(async move {
             let answer = see(&stores, &begun).await;
-            begun.seen.send_replace(Seen::Ended(answer));
+            begun.seen.send_replace(ProbeState::Ended(answer));
         });
         Ok(look)
     }
@@ -142,7 +142,7 @@ impl Probes {
 }
 
 /// Checks access to the source and lists it.
-async fn see(stores: &Stores, look: &Look) -> Result<TierReply, TierError> {
+async fn see(stores: &Stores, look: &ProbeListing) -> Result<TierReply, TierError> {
     let Source { tier, prefix, user, write } = &look.source;
     let tier = stores.tier(*tier).await?;
     if let Some(user) = user {
@@ -169,7 +169,7 @@ async fn see(stores: &Stores, look: &Look) -> Result<TierReply, TierError> {
     Ok(TierReply::Probed { files, bytes, file: None, pin: pin.digest() })
 }
 
-async fn list(tier: &Tier, url: &str, look: &Look, pin: &mut Pin) -> Result<(u64, u64), TierError> {
+async fn list(tier: &Tier, url: &str, look: &ProbeListing, pin: &mut Pin) -> Result<(u64, u64), TierError> {
     let Source { prefix, user, .. } = &look.source;
     let (mut files, mut bytes) = (0, 0);
     let mut found = tier.list(name::trim(prefix), user.as_ref());
@@ -179,10 +179,10 @@ async fn list(tier: &Tier, url: &str, look: &Look, pin: &mut Pin) -> Result<(u64
             pin.add(key, object.size_bytes, &object.etag);
             files += 1;
             bytes += object.size_bytes;
-            if files % LOOK_EVERY == 0 {
-                look.seen.send_replace(Seen::Listing(files, bytes));
-                if !look.is_asked_for() {
-                    let reason = "nobody asked any more how its listing goes".to_owned();
+            if files % IDLE_CHECK_EVERY == 0 {
+                look.seen.send_replace(ProbeState::Listing(files, bytes));
+                if !look.is_polled() {
+                    let reason = "the listing was abandoned because the caller stopped polling".to_owned();
                     return Err(TierError::Unavailable { url: url.to_owned(), reason });
                 }
             }

@@ -35,7 +35,7 @@ async fn listings_are_limited_and_abandoned_ones_expire() {
     }
     let refused = probes.probe_within(Duration::ZERO, &stores, source("one more")).await;
     assert!(matches!(refused, Err(TierError::TooManyTasks { limit: 64 })), "{refused:?}");
-    *lock(&lock(&probes.looks)[0].asked) = Instant::now().checked_sub(ASKED_WITHIN).unwrap();
+    *lock(&lock(&probes.looks)[0].asked) = Instant::now().checked_sub(IDLE_TIMEOUT).unwrap();
     probes.probe_within(Duration::ZERO, &stores, source("one more")).await.unwrap();
     probes.shutdown().await;
 }

@@ -10,7 +10,7 @@ use std::sync::Mutex;
 
 use forebay_client::Filesystem;
 use forebay_tier::origin::{self, Origin, Tracked};
-use forebay_tier::recall::{Left, Part, StripeQueue, cold_bytes, part_bytes, plan, shares_stripe};
+use forebay_tier::recall::{Part, RemainingRanges, StripeQueue, cold_bytes, part_bytes, plan, shares_stripe};
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FileKind, InodeId, LifetimeClass};
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::TierError;
@@ -19,22 +19,22 @@ use futures::stream::{self, StreamExt};
 
 use super::error::is_gone;
 use super::lock;
-use super::task::{Counted, Work};
-use super::transfer::{LOOKS, Moved, Subject, each_part, window};
-use super::walk::{self, Found, How};
+use super::task::{FileProgress, Work};
+use super::transfer::{MAX_ATTEMPTS, Moved, Subject, each_part, window};
+use super::walk::{self, Found, WalkOptions};
 
 /// Concurrency limit for batches after the walk has ended, and for the files that one batch has left over.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 
 /// A file that was found and counted, and the range of it to recall.
-struct Wanted<'a> {
+struct RecallItem<'a> {
     path: String,
     ino: InodeId,
     range: ByteRange,
-    counted: Counted<'a>,
+    counted: FileProgress<'a>,
 }
 
-impl Wanted<'_> {
+impl RecallItem<'_> {
     fn subject<'a>(&'a self, work: &'a Work) -> Subject<'a> {
         Subject { work, path: &self.path, ino: self.ino }
     }
@@ -51,7 +51,7 @@ pub(super) async fn run(work: &Work, root: InodeId, range: Option<ByteRange>) ->
             return async {}.boxed();
         }
         let range = range.intersect(ByteRange::new(0, attr.size)).unwrap_or_default();
-        let file = Wanted { path, ino: attr.ino, range, counted: work.found(range.len) };
+        let file = RecallItem { path, ino: attr.ino, range, counted: work.found(range.len) };
         if attr.cold_bytes == 0 {
             file.counted.finish();
             return async {}.boxed();
@@ -63,24 +63,24 @@ pub(super) async fn run(work: &Work, root: InodeId, range: Option<ByteRange>) ->
         let queue = queues.entry(attr.ino.shard()).or_insert_with(|| StripeQueue::new(geometry));
         recall_batch(work, queue.push(attr.size, file).unwrap_or_default()).boxed()
     };
-    let walked = walk::each(work, attr, How { cred: Cred::ROOT, respect_holds: false }, visit).await;
+    let walked = walk::each(work, attr, WalkOptions { cred: Cred::ROOT, respect_holds: false }, visit).await;
     let mut rest = Vec::new();
     for queue in lock(&queues).values_mut() {
         rest.extend(std::iter::from_fn(|| queue.take_stripe()).map(|files| recall_batch(work, files).boxed()));
     }
-    stream::iter(rest).buffer_unordered(AT_ONCE).collect::<()>().boxed().await;
+    stream::iter(rest).buffer_unordered(CONCURRENCY).collect::<()>().boxed().await;
     walked
 }
 
 /// Recalls the files of one stripe as a batch, then recalls any leftover files individually.
-async fn recall_batch<'a>(work: &'a Work, files: Vec<Wanted<'a>>) {
+async fn recall_batch<'a>(work: &'a Work, files: Vec<RecallItem<'a>>) {
     let left: Vec<_> =
         batch::recall(work, files).await.into_iter().map(|file| recall_file(work, file).boxed()).collect();
-    stream::iter(left).buffer_unordered(AT_ONCE).collect::<()>().boxed().await;
+    stream::iter(left).buffer_unordered(CONCURRENCY).collect::<()>().boxed().await;
 }
 
 /// Recalls a file into stripes of its own. A failure counts for the task, unless the file is gone.
-async fn recall_file<'a>(work: &'a Work, file: Wanted<'a>) {
+async fn recall_file<'a>(work: &'a Work, file: RecallItem<'a>) {
     match work.retry(|| attempt(file.subject(work), file.range, &file.counted)).await {
         Ok(()) => file.counted.finish(),
         Err(error) if is_gone(&error) => {}
@@ -89,12 +89,12 @@ async fn recall_file<'a>(work: &'a Work, file: Wanted<'a>) {
 }
 
 /// Recalls the data in `range` that is currently cold.
-async fn attempt(subject: Subject<'_>, range: ByteRange, counted: &Counted<'_>) -> Result<(), TierError> {
+async fn attempt(subject: Subject<'_>, range: ByteRange, counted: &FileProgress<'_>) -> Result<(), TierError> {
     let fs = subject.work.filesystem().await?;
     let part_bytes = part_bytes(subject.work.stores.geometry().await?);
     let mut at = range.offset;
-    let mut left = Left::all_of(range);
-    let mut known: Option<Known> = None;
+    let mut left = RemainingRanges::all_of(range);
+    let mut known: Option<OriginTracker> = None;
     while at < range.end() {
         let window = window(range, at);
         let (attr, extents) = subject.look(window).await?;
@@ -103,12 +103,12 @@ async fn attempt(subject: Subject<'_>, range: ByteRange, counted: &Counted<'_>) 
         counted.set(at - range.offset + (window.len - cold_bytes(&to_do).min(window.len)));
         if !parts.is_empty() {
             if known.is_none() {
-                known = Some(Known::of(&subject, &attr, &extents).await?);
+                known = Some(OriginTracker::of(&subject, &attr, &extents).await?);
             }
             let known = known.as_ref();
             let overtaken = each_part(&parts, |part| Box::pin(fetch(subject, &fs, part, known, counted))).await?;
             left.tried(parts.len(), overtaken.iter().map(|part| part.range).collect());
-            if left.in_vain() >= LOOKS {
+            if left.idle_passes() >= MAX_ATTEMPTS {
                 return Err(subject.again());
             }
             if !left.is_nothing() {
@@ -119,7 +119,7 @@ async fn attempt(subject: Subject<'_>, range: ByteRange, counted: &Counted<'_>) 
             break;
         }
         at = window.end();
-        left = Left::all_of(ByteRange::between(at, range.end()));
+        left = RemainingRanges::all_of(ByteRange::between(at, range.end()));
     }
     match known {
         Some(known) => known.record(&subject).await,
@@ -131,14 +131,14 @@ async fn fetch(
     subject: Subject<'_>,
     fs: &Filesystem,
     part: &Part,
-    known: Option<&Known>,
-    counted: &Counted<'_>,
+    known: Option<&OriginTracker>,
+    counted: &FileProgress<'_>,
 ) -> Result<Moved, TierError> {
     let _turn = subject.work.stores.down.acquire().await;
     let tier = subject.work.tier(part.object.tier).await?;
     let data = tier.get_range(&part.object.key, &part.object.etag, part.object_range()).await?;
     if data.len() as u64 != part.range.len {
-        let reason = format!("{} bytes came instead of {}", data.len(), part.range.len);
+        let reason = format!("received {} bytes instead of {}", data.len(), part.range.len);
         return Err(TierError::Unavailable { url: tier.url(&part.object.key), reason });
     }
     let written = fs.mover().write_stripes(subject.ino, LifetimeClass::Dataset, part.range.offset, data).await;
@@ -146,7 +146,7 @@ async fn fetch(
         Ok(written) => written,
         Err(error) => return Err(subject.work.explain(fs, subject.path, error).await),
     };
-    let left = known.and_then(Known::next);
+    let left = known.and_then(OriginTracker::next);
     let Some(attr) = subject.exchange(fs, part.expect.clone(), written, left.as_ref()).await? else {
         return Ok(Moved::LookAgain);
     };
@@ -158,9 +158,9 @@ async fn fetch(
 }
 
 /// Tracks the source object that a file equals while its extents are being exchanged.
-pub(super) struct Known(Mutex<Option<Tracked>>);
+pub(super) struct OriginTracker(Mutex<Option<Tracked>>);
 
-impl Known {
+impl OriginTracker {
     /// Determines the origin from the file's extents, or from the record that an earlier transfer left.
     async fn of(subject: &Subject<'_>, attr: &Attr, extents: &[Extent]) -> Result<Self, TierError> {
         let mut origin = None;

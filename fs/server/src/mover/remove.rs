@@ -10,7 +10,7 @@ use super::error::is_gone;
 use super::task::Work;
 
 /// Files unlinked concurrently.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 /// Entries per `readdir` request.
 const PAGE: u32 = 512;
 /// Maximum retries for a directory that gains new entries while it is being emptied.
@@ -80,7 +80,7 @@ async fn empty(work: &Work, level: &mut Level) -> Result<(), TierError> {
         };
         unlinking.boxed()
     });
-    let mut unlinked = stream::iter(unlinking).buffer_unordered(AT_ONCE).boxed();
+    let mut unlinked = stream::iter(unlinking).buffer_unordered(CONCURRENCY).boxed();
     while let Some(result) = unlinked.next().await {
         result?;
     }

@@ -63,7 +63,7 @@ impl Stores {
         if mounts.get(&id).is_some_and(|mounted| mounted.session() == session)
             && let Some(mounted) = mounts.remove(&id)
         {
-            tracing::warn!(%id, %session, "the mover's session has ended, another is opened");
+            tracing::warn!(%id, %session, "the mover's session has ended; opening a new one");
             tokio::spawn(async move { mounted.abandon().await });
         }
     }
@@ -112,6 +112,6 @@ impl Stores {
 }
 
 /// Whether an error means that the file has changed and its extent map must be read again.
-pub(super) fn is_again(error: &ClientError) -> bool {
+pub(super) fn is_stale_map(error: &ClientError) -> bool {
     matches!(error, ClientError::Posix(Errno::Again))
 }

@@ -49,7 +49,7 @@ impl Task {
     }
 
     /// Waits until the progress version differs from `version`.
-    pub async fn news_since(&self, version: u64) {
+    pub async fn wait_for_change(&self, version: u64) {
         // Cannot fail: `self` owns the sender, so it outlives the wait.
         let _ = self.version.subscribe().wait_for(|now| *now != version).await;
     }
@@ -138,7 +138,7 @@ impl Work {
                 Err(error) if error.is_transient() => error,
                 done => return done,
             };
-            tracing::debug!(%error, "will be tried again");
+            tracing::debug!(%error, "will retry");
             self.task.change(|account| account.begin_retry(error));
             _retrying = Some(Retrying(&self.task));
             tokio::time::sleep(Duration::from_millis(backoff.failed())).await;
@@ -154,13 +154,13 @@ impl Work {
     }
 
     /// Adds a file to the task's totals, and returns the handle that tracks its progress.
-    pub fn found(&self, bytes: u64) -> Counted<'_> {
+    pub fn found(&self, bytes: u64) -> FileProgress<'_> {
         self.task.change(|account| account.found(bytes));
-        Counted { task: &self.task, bytes, done: AtomicU64::new(0) }
+        FileProgress { task: &self.task, bytes, done: AtomicU64::new(0) }
     }
 
     /// Like [`Self::found`], and also counts the bytes that compression saved on the file.
-    pub fn found_stored(&self, attr: &Attr) -> Counted<'_> {
+    pub fn found_stored(&self, attr: &Attr) -> FileProgress<'_> {
         self.task.change(|account| account.saved(attr.saved_bytes));
         self.found(attr.size)
     }
@@ -173,13 +173,13 @@ impl Work {
 }
 
 /// One file's contribution to its task's progress.
-pub(super) struct Counted<'a> {
+pub(super) struct FileProgress<'a> {
     task: &'a Task,
     bytes: u64,
     done: AtomicU64,
 }
 
-impl Counted<'_> {
+impl FileProgress<'_> {
     /// Sets the number of the file's bytes that are done.
     pub fn set(&self, done: u64) {
         let now = done.min(self.bytes);

@@ -10,7 +10,7 @@ use forebay_wire::tier::TierError;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, BoxStream, StreamExt};
 
-use super::stores::is_again;
+use super::stores::is_stale_map;
 use super::task::Work;
 
 /// Maximum size of one read.
@@ -18,11 +18,11 @@ pub(super) const PIECE_BYTES: u64 = 1 << 20;
 /// Pieces of a file read concurrently.
 const READ_AHEAD: usize = 4;
 /// Parts of a file moved concurrently.
-const PARTS_AT_ONCE: usize = 4;
+const CONCURRENT_PARTS: usize = 4;
 /// The byte range whose extents are fetched at once, so that a huge file's extent map is never all in memory.
 const WINDOW_BYTES: u64 = 1 << 30;
 /// Attempts on a file that keeps changing, before backing off.
-pub(super) const LOOKS: u32 = 4;
+pub(super) const MAX_ATTEMPTS: u32 = 4;
 
 /// The file that a transfer works on.
 #[derive(Clone, Copy)]
@@ -79,7 +79,7 @@ impl<'a> Subject<'a> {
         let xattr = left.map(|left| (Bytes::from_static(origin::XATTR.as_bytes()), left.encode().into()));
         match fs.mover().exchange(self.ino, expect, replace, xattr).await {
             Ok(attr) => Ok(Some(attr)),
-            Err(error) if is_again(&error) => Ok(None),
+            Err(error) if is_stale_map(&error) => Ok(None),
             Err(error) => Err(self.work.explain(fs, self.path, error).await),
         }
     }
@@ -108,7 +108,7 @@ pub(super) async fn each_part<'a, P: Sync>(
             };
             moving.boxed()
         })
-        .buffer_unordered(PARTS_AT_ONCE)
+        .buffer_unordered(CONCURRENT_PARTS)
         .boxed();
     let mut overtaken = Ok(Vec::new());
     while let Some((at, end)) = ends.next().await {

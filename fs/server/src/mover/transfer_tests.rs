@@ -16,7 +16,7 @@ async fn after_a_failure_no_more_parts_are_begun() {
     })
     .await;
     assert_eq!(ended, Err(error()));
-    assert!(begun.into_inner() <= 2 + PARTS_AT_ONCE);
+    assert!(begun.into_inner() <= 2 + CONCURRENT_PARTS);
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ const PAGE: u32 = 512;
 /// Maximum entries queued for the visitors.
 const AHEAD: usize = 4096;
 /// Entries visited concurrently.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 
 /// An entry found by the walk. A directory comes after its contents.
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ pub(super) struct Found {
 
 /// Options of a walk.
 #[derive(Clone)]
-pub(super) struct How {
+pub(super) struct WalkOptions {
     /// The credentials for reading directories.
     pub cred: Cred,
     /// Whether to skip directories that have a hold, and report them as failures.
@@ -53,18 +53,18 @@ struct Level {
 pub(super) async fn each<'a>(
     work: &'a Work,
     root: Attr,
-    how: How,
+    how: WalkOptions,
     visit: impl Fn(Found) -> BoxFuture<'a, ()> + Send,
 ) -> Result<(), TierError> {
     let (sender, receiver) = mpsc::channel(AHEAD);
     let found = stream::unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) });
     let walking = walk(work, root, how, sender).boxed();
-    let visiting = found.for_each_concurrent(AT_ONCE, visit).boxed();
+    let visiting = found.for_each_concurrent(CONCURRENCY, visit).boxed();
     let (walked, ()) = futures::join!(walking, visiting);
     walked
 }
 
-async fn walk(work: &Work, root: Attr, how: How, sender: mpsc::Sender<Found>) -> Result<(), TierError> {
+async fn walk(work: &Work, root: Attr, how: WalkOptions, sender: mpsc::Sender<Found>) -> Result<(), TierError> {
     let mut levels = Vec::new();
     let mut next = Some(Found { path: String::new(), exact: true, attr: root, empty: true });
     loop {
@@ -92,7 +92,7 @@ async fn walk(work: &Work, root: Attr, how: How, sender: mpsc::Sender<Found>) ->
     }
 }
 
-async fn held(work: &Work, how: &How, found: &Found) -> Result<(), TierError> {
+async fn held(work: &Work, how: &WalkOptions, found: &Found) -> Result<(), TierError> {
     if !how.respect_holds {
         return Ok(());
     }
@@ -110,7 +110,7 @@ pub(super) async fn holder(work: &Work, path: &str, ino: InodeId) -> Result<Opti
 }
 
 /// Reads the next page of a directory. An unreadable directory fails the task, but the walk continues.
-async fn fill(work: &Work, how: &How, level: &mut Level) {
+async fn fill(work: &Work, how: &WalkOptions, level: &mut Level) {
     let (dir, owner, after) = (level.found.attr.ino, level.found.attr.uid, level.after);
     let read = |fs: forebay_client::Filesystem| {
         let cred = how.cred.clone();

@@ -17,9 +17,9 @@ use forebay_types::{Errno, Extent, InodeId, ShardId, StripeId, limits};
 use super::Packer;
 
 /// Minimum interval between scans of a shard's stripes.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after a scan is at least this many times its duration.
-const PAUSE_PER_LOOK: u32 = 100;
+const SCAN_PAUSE_FACTOR: u32 = 100;
 /// Compaction starts when it would free 1/`WORTH` of the space of the shard's stripes.
 const WORTH: u64 = 8;
 /// Compaction stops when it would free less than 1/`ENOUGH` of that space.
@@ -29,7 +29,7 @@ const PAGE: usize = 1024;
 
 /// The result of a shard's previous scan, and the time of the next.
 #[derive(Default)]
-pub(super) struct Look {
+pub(super) struct SparseScan {
     next: Option<Instant>,
     found: BTreeMap<StripeId, (u64, u64)>,
     /// Whether compaction is in progress.
@@ -39,13 +39,13 @@ pub(super) struct Look {
 impl Packer {
     /// Scans a shard if a scan is due, and compacts its sparse stripes if that is worthwhile. Returns whether it
     /// compacted.
-    pub(super) async fn thin_out(&self, shard: ShardId, look: &mut Look) -> bool {
+    pub(super) async fn compact_sparse(&self, shard: ShardId, look: &mut SparseScan) -> bool {
         let begun = Instant::now();
         if look.next.is_some_and(|next| begun < next) {
             return false;
         }
         let stripes = self.look(shard).await;
-        look.next = Some(Instant::now() + LOOK_EVERY.max(begun.elapsed() * PAUSE_PER_LOOK));
+        look.next = Some(Instant::now() + SCAN_INTERVAL.max(begun.elapsed() * SCAN_PAUSE_FACTOR));
         let Some(SparseStripes { found, room_bytes, .. }) = stripes else { return false };
         let before = std::mem::replace(&mut look.found, found);
         let same = look.found.iter().filter(|(stripe, now)| before.get(stripe) == Some(*now));
@@ -61,7 +61,7 @@ impl Packer {
         if !look.emptying {
             return false;
         }
-        tracing::debug!(%shard, stripes = sparse.len(), won, "sparse stripes are emptied");
+        tracing::debug!(%shard, stripes = sparse.len(), won, "compacting sparse stripes");
         self.empty(shard, &sparse).await;
         true
     }
@@ -69,7 +69,7 @@ impl Packer {
     async fn look(&self, shard: ShardId) -> Option<SparseStripes> {
         let mut stripes = SparseStripes::default();
         loop {
-            let more = self.member.metadata.read_led(shard, |shard| shard.look_for_sparse(&mut stripes, PAGE)).await?;
+            let more = self.member.metadata.read_led(shard, |shard| shard.scan_for_sparse(&mut stripes, PAGE)).await?;
             if !readable(shard, more)? {
                 return Some(stripes);
             }
@@ -80,7 +80,8 @@ impl Packer {
     async fn empty(&self, shard: ShardId, sparse: &BTreeSet<StripeId>) {
         let mut after = None;
         loop {
-            let page = self.member.metadata.read_led(shard, |shard| shard.naming(sparse, after, PAGE)).await;
+            let page =
+                self.member.metadata.read_led(shard, |shard| shard.extents_referencing(sparse, after, PAGE)).await;
             let Some((files, next)) = page.and_then(|page| readable(shard, page)) else { return };
             for ExtentsOf { fs: id, ino, extents } in files {
                 let moved = match self.filesystem(id).await {
@@ -90,7 +91,7 @@ impl Packer {
                 match moved {
                     // If the file was changed or deleted, the next scan finds any remaining work.
                     Ok(()) | Err(ClientError::Posix(Errno::Again | Errno::NoEntry | Errno::Stale)) => {}
-                    Err(error) => return tracing::debug!(fs = %id, %ino, %error, "not moved, will be tried again"),
+                    Err(error) => return tracing::debug!(fs = %id, %ino, %error, "cannot move live data, will retry"),
                 }
             }
             match next {
@@ -105,7 +106,7 @@ impl Packer {
         let stripe_bytes = u64::from(self.member.map.get().geometry.data) * limits::CHUNK_MAX_BYTES as u64;
         for part in neighbours(extents, stripe_bytes) {
             let bytes = part.range.len;
-            self.write_anew(fs, ino, class, part).await?;
+            self.rewrite_part(fs, ino, class, part).await?;
             self.counters.moved(bytes);
         }
         Ok(())
@@ -113,5 +114,5 @@ impl Packer {
 }
 
 fn readable<T>(shard: ShardId, read: Result<T, ShardError>) -> Option<T> {
-    read.inspect_err(|error| tracing::error!(%shard, %error, "the shard's stripes cannot be looked at")).ok()
+    read.inspect_err(|error| tracing::error!(%shard, %error, "cannot scan the shard's stripes")).ok()
 }

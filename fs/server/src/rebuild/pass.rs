@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cluster::Need;
+use forebay_cluster::GroupUrgency;
 use forebay_meta::StripeFacts;
 use forebay_net::call_chunk;
 use forebay_types::{DriveId, PgId, ShardId, StripeId};
 use forebay_wire::chunk::{ChunkReply, ChunkRequest};
 use forebay_wire::map::{ClusterMap, PlacementGroup, SlotMove};
 
-use super::{Rebuilder, SlotKey, mend_of};
+use super::{Rebuilder, SlotKey, repair_of};
 
 /// Stripes per page. Small, so that stripes that were live when listed are still live when rebuilt.
 const PAGE: usize = 64;
@@ -24,7 +24,7 @@ const LISTED: u32 = 4096;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How a pass ended.
-pub(super) enum Ended {
+pub(super) enum PassOutcome {
     /// Nothing is missing.
     Whole,
     /// Some chunks could not be rebuilt.
@@ -42,13 +42,13 @@ struct Slot {
 
 impl Rebuilder {
     /// Rebuilds the shard's missing chunks in the group's moving slots.
-    pub(super) async fn restore(&self, shard: ShardId, map: &Arc<ClusterMap>, need: Need<'_>) -> Ended {
+    pub(super) async fn restore(&self, shard: ShardId, map: &Arc<ClusterMap>, need: GroupUrgency<'_>) -> PassOutcome {
         let group = need.group;
         let mut slots = self.slots_to_restore(shard, map, group);
         if slots.is_empty() {
-            return Ended::Whole;
+            return PassOutcome::Whole;
         }
-        let Some(stripe_bytes) = self.count(shard, group.id).await else { return Ended::Interrupted };
+        let Some(stripe_bytes) = self.count(shard, group.id).await else { return PassOutcome::Interrupted };
         for slot in &slots {
             self.member.rebuilds.change(slot.key, |told| {
                 (told.total_bytes, told.done_bytes) = (stripe_bytes, 0);
@@ -58,10 +58,10 @@ impl Rebuilder {
         let mut after = None;
         loop {
             if self.is_needed_elsewhere(map, need) {
-                return Ended::Interrupted;
+                return PassOutcome::Interrupted;
             }
             let page = self.read(shard, |shard| shard.stripes_of(group.id, after, PAGE)).await;
-            let Some((stripes, next)) = page else { return Ended::Interrupted };
+            let Some((stripes, next)) = page else { return PassOutcome::Interrupted };
             self.restore_page(shard, map, &mut slots, &stripes).await;
             match next {
                 Some(next) => after = Some(next),
@@ -103,7 +103,7 @@ impl Rebuilder {
 
     /// Whether this pass should stop: the group's moves or reachable drives have changed, or another group has lost
     /// more.
-    fn is_needed_elsewhere(&self, map: &ClusterMap, need: Need<'_>) -> bool {
+    fn is_needed_elsewhere(&self, map: &ClusterMap, need: GroupUrgency<'_>) -> bool {
         let now = self.member.map.get();
         if now.epoch == map.epoch {
             return false;
@@ -140,8 +140,8 @@ impl Rebuilder {
             self.member.rebuilds.change(slot.key, |told| told.done_bytes += there);
         }
         let lacks: BTreeMap<StripeId, StripeFacts> = stripes.iter().map(|facts| (facts.stripe, *facts)).collect();
-        let mends = missing.into_iter().map(|(stripe, missing)| mend_of(&lacks[&stripe], missing)).collect();
-        for restored in self.mend_all(shard, map, mends).await {
+        let mends = missing.into_iter().map(|(stripe, missing)| repair_of(&lacks[&stripe], missing)).collect();
+        for restored in self.repair_all(shard, map, mends).await {
             for &(stripe, index, drive) in &restored.done {
                 if let Some(slot) = slots.iter().find(|slot| slot.key.2 == index) {
                     let bytes = u64::from(restored.chunk_bytes);
@@ -157,7 +157,7 @@ impl Rebuilder {
             }
         }
         if !in_place.is_empty() {
-            self.tell_mended(shard, in_place).await;
+            self.record_repaired(shard, in_place).await;
         }
     }
 
@@ -179,7 +179,7 @@ impl Rebuilder {
             let (chunks, end) = match call_chunk(&peer, &request, Bytes::new(), TIMEOUT).await {
                 Ok((ChunkReply::Listed { chunks, end }, _)) => (chunks, end),
                 Ok((ChunkReply::Error(error), _)) => return Err(error.to_string()),
-                Ok(_) => return Err(format!("{drive} answered a listing with something else")),
+                Ok(_) => return Err(format!("unexpected reply from {drive} to a listing")),
                 Err(error) => return Err(error.to_string()),
             };
             let wanted = chunks.iter().filter(|(stripe, at)| *stripe <= last && *at == index);
@@ -192,20 +192,21 @@ impl Rebuilder {
     }
 
     /// Records for each slot whether it is complete for this shard.
-    async fn judge(&self, shard: ShardId, pg: PgId, slots: Vec<Slot>) -> Ended {
-        let mut ended = Ended::Whole;
+    async fn judge(&self, shard: ShardId, pg: PgId, slots: Vec<Slot>) -> PassOutcome {
+        let mut ended = PassOutcome::Whole;
         for slot in slots {
             // Stripes committed without this chunk during the pass are on the degraded list.
             let Some(lacks) = self.read(shard, |shard| shard.lacks(pg, &[slot.key.2])).await else {
-                return Ended::Interrupted;
+                return PassOutcome::Interrupted;
             };
-            let failure = slot.failure.or_else(|| lacks.then(|| "stripes were written without it just now".into()));
+            let failure =
+                slot.failure.or_else(|| lacks.then(|| "stripes were recently written without this drive".into()));
             self.member.rebuilds.change(slot.key, |told| {
                 told.whole = failure.is_none();
                 told.reason = failure.clone().unwrap_or_default();
             });
             if failure.is_some() {
-                ended = Ended::Failed;
+                ended = PassOutcome::Failed;
             }
         }
         ended

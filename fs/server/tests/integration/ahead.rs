@@ -45,7 +45,7 @@ async fn opens_are_prefetched_and_do_not_pin_removed_files() {
     for n in 0..FILES {
         asked += usize::from(look(&reader, dir, n).await);
     }
-    assert!(asked < FILES / 2, "a host was asked for {asked} of {FILES} files");
+    assert!(asked < FILES / 2, "{asked} of {FILES} files needed an RPC");
     // This includes prefetched files, which the shard considers open although no application opened them.
     for n in 0..FILES {
         writer.unlink(&ROOT, dir, n.to_string().as_bytes()).await.unwrap();
@@ -53,7 +53,7 @@ async fn opens_are_prefetched_and_do_not_pin_removed_files() {
     writer.rmdir(&ROOT, writer.root(), b"pictures").await.unwrap();
     let until = Instant::now() + SOON;
     while writer.statfs().await.unwrap().used_inodes > empty {
-        assert!(Instant::now() < until, "what was removed is kept for nobody");
+        assert!(Instant::now() < until, "removed files are not kept open");
         // Poll, because clients are not notified when an inode is freed.
         tokio::time::sleep(PAUSE).await;
     }

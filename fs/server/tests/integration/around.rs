@@ -32,12 +32,12 @@ async fn strided_reads_are_prefetched() {
         let (fs, at) = (fs.clone(), n * STEP);
         fs.reads(1, file, ByteRange::new(at as u64, LEN as u64));
         let wanted = content.slice(at..at + LEN);
-        async move { assert!(fs.read(file, at as u64, LEN as u32).await.unwrap() == wanted, "other bytes at {at}") }
+        async move { assert!(fs.read(file, at as u64, LEN as u32).await.unwrap() == wanted, "wrong data at {at}") }
     };
     for n in 0..4 {
         read(n).await;
     }
-    until("the next record is here", TIMEOUT, async || fs.bytes_near() == LEN as u64).await;
+    until("the next record is here", TIMEOUT, async || fs.read_around_usage() == LEN as u64).await;
     for n in 4..10 {
         read(n).await;
     }
@@ -53,7 +53,7 @@ async fn cached_and_surviving_chunks_are_readable_in_a_lost_stripe() {
     writer.unmount().await.unwrap();
     let check = |fs: Filesystem, at: usize| {
         let wanted = content.slice(at..at + LEN);
-        async move { assert!(fs.read(file, at as u64, LEN as u32).await.unwrap() == wanted, "other bytes at {at}") }
+        async move { assert!(fs.read(file, at as u64, LEN as u32).await.unwrap() == wanted, "wrong data at {at}") }
     };
     let near = reader(&world, "near", file).await;
     check(near.clone(), 0).await;

@@ -36,7 +36,7 @@ async fn undrained_hosts_receive_chunks_of_old_files() {
     ask(&world, AdminRequest::Configure(settings)).await;
     drain(&world, "h6", true).await;
     drain(&world, "h7", true).await;
-    world.wait_whole(SOON).await;
+    world.wait_redundant(SOON).await;
     let fs = world.mount("one").await;
     write_files(&fs, FILES).await;
     let is_new = |drive: &DriveId| [7, 8].contains(&drive.0);
@@ -47,7 +47,7 @@ async fn undrained_hosts_receive_chunks_of_old_files() {
     ask(&world, AdminRequest::Configure(Settings { balance_above_percent: ABOVE_PERCENT, ..settings })).await;
     let writer = Writer::start(&fs, FILES);
     let moving = |status: &ClusterStatus| status.map.groups.iter().any(|group| !group.moves.is_empty());
-    world.wait_status("chunks are on their way", SOON, moving).await;
+    world.wait_status("chunks are being moved", SOON, moving).await;
     let files = writer.end().await;
     let even = |status: &ClusterStatus| {
         let fills = fills(status);
@@ -57,7 +57,7 @@ async fn undrained_hosts_receive_chunks_of_old_files() {
         !moving(status) && most.zip(least).is_some_and(|(most, least)| least * 2 >= *most)
     };
     world.wait_status("no drive has twice as much as another", SOON, even).await;
-    world.wait_whole(SOON).await;
+    world.wait_redundant(SOON).await;
     world.kill(0);
     world.kill(7);
     world.check_files(files).await;

@@ -93,7 +93,7 @@ async fn tiny_files_are_cached_by_their_writer_and_never_stale() {
         make(&one, &ROOT, dir, &format!("f{n}"), pattern(SMALL, n)).await.unwrap();
     }
     wait_clean(&one).await;
-    assert!(one.bytes_near() > 0);
+    assert!(one.read_around_usage() > 0);
     let last = other.lookup(&ROOT, dir, format!("f{FILES}").as_bytes()).await.unwrap().ino;
     other.open(&ROOT, last, true, true).await.unwrap();
     other.write(last, 0, pattern(SMALL, 0)).await.unwrap();

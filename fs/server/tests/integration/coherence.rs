@@ -64,7 +64,7 @@ async fn contended_directory_is_cached_for_a_short_ttl() {
         one.lookup(&ROOT, dir, b"other3").await.unwrap();
     }
     let asked = one.cluster().answers() - before;
-    assert!(asked < LOOKS, "{asked} questions for {} looks", 2 * LOOKS);
+    assert!(asked < LOOKS, "{asked} requests for {} checks", 2 * LOOKS);
     // The cached state is never stale.
     for n in 0..50 {
         one.getattr(dir).await.unwrap();
@@ -299,7 +299,7 @@ async fn contended_file_is_leased_only_for_the_page_cache() {
     let (ino, mut refused) = (file(&one, b"f").await, 0);
     for n in 0..10 {
         one.write(ino, 0, vec![n].into()).await.unwrap();
-        assert!(!other.has_lease(ino), "a write ends when the lease is back");
+        assert!(!other.has_lease(ino), "a write completes once the lease is released");
         assert_eq!(other.read(ino, 0, 1).await.unwrap()[..], [n]);
         refused += u32::from(!other.has_lease(ino));
         assert!(other.lease_to_keep(ino, ByteRange::new(0, 1)).await.unwrap() && other.has_lease(ino));

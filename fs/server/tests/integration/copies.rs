@@ -34,7 +34,7 @@ async fn copy_shares_stripes_outlives_its_source_and_leaks_nothing() {
     for name in ["source", "witness"] {
         fs.unlink(&ROOT, here, name.as_bytes()).await.unwrap();
     }
-    until("what nothing names is erased", ERASED, async || world.chunks(0).await.len() <= chunks.len()).await;
+    until("unreferenced stripes are erased", ERASED, async || world.chunks(0).await.len() <= chunks.len()).await;
     assert!(content(&world.mount("other").await, copy).await == bytes);
     world.assert_sound().await;
     fs.unlink(&ROOT, there, b"copy").await.unwrap();

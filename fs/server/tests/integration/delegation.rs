@@ -24,7 +24,7 @@ async fn local_operations_are_visible_to_other_clients() {
     for n in 0..FILES {
         make(&one, dir, &format!("f{n}"), content(n)).await;
     }
-    assert!(one.operations_not_sent() > 0, "nothing was done here");
+    assert!(one.operations_not_sent() > 0, "nothing ran locally");
     // Remove, rename and change some of the files, all before any shard has seen them.
     for n in (0..FILES).step_by(3) {
         one.unlink(&ROOT, dir, format!("f{n}").as_bytes()).await.unwrap();
@@ -104,7 +104,7 @@ async fn concurrent_creators_get_time_slices_of_a_directory() {
     };
     tokio::join!(work(&one, "a"), work(&other, "b"));
     let asked = asked() - before;
-    assert!(asked < u64::from(EACH), "{asked} questions for {} files", 2 * EACH);
+    assert!(asked < u64::from(EACH), "{asked} requests for {} files", 2 * EACH);
     let found = names(&one, dir).await;
     assert_eq!((found.len(), names(&other, dir).await == found), (2 * EACH as usize, true));
 }
@@ -134,7 +134,7 @@ async fn access_times_are_sent_lazily() {
     for ino in &files {
         before.push(access(&one, *ino).await);
     }
-    assert_eq!(one.operations_not_sent(), 0, "what was read is being told");
+    assert_eq!(one.operations_not_sent(), 0, "access times are being sent");
     one.set(&ROOT, files[1], SetAttr { mode: Some(0o600), ..SetAttr::default() }).await.unwrap();
     one.rename(&ROOT, (dir, b"moved"), (dir, b"there"), RenameHow::Replace).await.unwrap();
     one.unlink(&ROOT, dir, b"removed").await.unwrap();
@@ -202,7 +202,7 @@ async fn same_shard_rmdir_and_rename_revoke_the_delegation() {
     let dir = directory(&one, b"d").await;
     make(&one, dir, "first", content(1)).await;
     let below = one.mkdir(&ROOT, dir, b"sub", 0o755).await.unwrap().ino;
-    assert_eq!(below.shard(), dir.shard(), "it was made here");
+    assert_eq!(below.shard(), dir.shard(), "it was created locally");
     // This revokes the parent's delegation, but not the subdirectory's.
     assert_eq!(names(&other, dir).await, ["first", "sub"]);
     assert_eq!(one.operations_not_sent(), 0);
@@ -278,6 +278,6 @@ async fn lease_is_renewed_while_dentries_are_handed_out() {
     make(&one, dir, "f", content(1)).await;
     let file = one.lookup(&ROOT, dir, b"f").await.unwrap();
     let (target, long, within) = (Some((file.ino, file.kind)), Duration::from_secs(7), Duration::from_secs(30));
-    until("the lease is not new any more", within, async || one.believes_name(dir, b"f", target) < long).await;
-    until("it is renewed", within, async || one.owns_name(dir, b"f", Some(file.ino)) > Some(long)).await;
+    until("the lease is not new any more", within, async || one.entry_ttl(dir, b"f", target) < long).await;
+    until("it is renewed", within, async || one.delegated_entry_ttl(dir, b"f", Some(file.ino)) > Some(long)).await;
 }

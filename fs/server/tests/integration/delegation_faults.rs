@@ -8,7 +8,7 @@ use forebay_net::{Peer, call_lease, call_meta};
 use forebay_testbed::directories::{directory, directory_of, leader, make, names, read};
 use forebay_testbed::{Plan, TIMEOUT, Testbed, until};
 use forebay_types::{Cred, Errno, InodeId, OpId, ShardId};
-use forebay_wire::lease::{Given, LeaseRequest};
+use forebay_wire::lease::{LeaseRequest, ReleasedLease};
 use forebay_wire::meta::{
     MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, Mutation, NewNode, RenameHow, SetAttr,
 };
@@ -17,20 +17,20 @@ use tokio::time::Instant;
 const ROOT: Cred = Cred::ROOT;
 const SOON: Duration = Duration::from_secs(60);
 /// Upper bound on the number of registrations with one leader in these tests.
-const INTRODUCTIONS: u64 = 64;
+const MAX_REGISTRATIONS: u64 = 64;
 
 /// A connection to a leader, and every registration number that a session could have there.
-type Desk = (Peer, Vec<u64>);
+type LeaderConnection = (Peer, Vec<u64>);
 
-async fn desk(fs: &Filesystem, shard: ShardId) -> Desk {
+async fn leader_connection(fs: &Filesystem, shard: ShardId) -> LeaderConnection {
     let (place, term) = leader(fs, shard).await;
     let address = fs.cluster().map().await.unwrap().hosts[place].address.clone();
-    (fs.cluster().peer(&address), (1..=INTRODUCTIONS).map(|n| (term << 32) + n).collect())
+    (fs.cluster().peer(&address), (1..=MAX_REGISTRATIONS).map(|n| (term << 32) + n).collect())
 }
 
 /// Creates a file on the shard in a client's name, without the client's knowledge. This simulates a bug in either.
 async fn make_behind_its_back(fs: &Filesystem, dir: InodeId, name: &'static str) {
-    let (peer, numbers) = desk(fs, dir.shard()).await;
+    let (peer, numbers) = leader_connection(fs, dir.shard()).await;
     let op = MutateOp::Create {
         parent: dir,
         name: Bytes::from_static(name.as_bytes()),
@@ -52,13 +52,13 @@ async fn make_behind_its_back(fs: &Filesystem, dir: InodeId, name: &'static str)
             other => panic!("{other:?}"),
         }
     }
-    panic!("no number of an introduction is right");
+    panic!("no registration number is valid");
 }
 
 /// Sends the leader a forged release of a client's delegation.
-async fn give_back_behind_its_back(fs: &Filesystem, dir: InodeId, (peer, numbers): Desk) {
+async fn forge_release(fs: &Filesystem, dir: InodeId, (peer, numbers): LeaderConnection) {
     for number in numbers {
-        let leases = vec![Given { fs: fs.id(), ino: dir, keep: None, number: 0 }];
+        let leases = vec![ReleasedLease { fs: fs.id(), ino: dir, keep: None, number: 0 }];
         let request = LeaseRequest::Give { session: fs.session(), shard: dir.shard(), number, leases };
         call_lease(&peer, &request, TIMEOUT).await.unwrap();
     }
@@ -80,7 +80,7 @@ async fn rejected_log_operation_fails_sync_and_the_shard_wins() {
         "{refused:?}"
     );
     assert_eq!(refused.errno(), Errno::Io);
-    one.sync_names().await.expect("it is told once");
+    one.sync_names().await.expect("it is reported once");
     // From here on both clients agree.
     let theirs = other.lookup(&ROOT, dir, b"f").await.unwrap();
     assert_ne!(theirs.ino, made);
@@ -103,9 +103,9 @@ async fn background_log_rejection_fails_the_next_sync() {
     make_behind_its_back(&one, dir, "f").await;
     make(&one, dir, "f", "mine".into()).await;
     until("the log has gone", SOON, async || one.operations_not_sent() == 0).await;
-    let refused = one.sync_names().await.expect_err("something done here is not there");
+    let refused = one.sync_names().await.expect_err("a local operation is missing");
     assert!(matches!(refused, ClientError::LogRefused { .. }), "{refused:?}");
-    one.sync_names().await.expect("it is told once");
+    one.sync_names().await.expect("it is reported once");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -117,9 +117,9 @@ async fn delegation_lost_in_the_background_fails_the_next_sync() {
         let dir = directory(&one, format!("d{tries}").as_bytes()).await;
         make(&one, dir, "first", "1".into()).await;
         one.sync_names().await.unwrap();
-        let desk = desk(&one, dir.shard()).await;
+        let leader_connection = leader_connection(&one, dir.shard()).await;
         make(&one, dir, "f", "lost".into()).await;
-        give_back_behind_its_back(&one, dir, desk).await;
+        forge_release(&one, dir, leader_connection).await;
         let there = names(&other, dir).await;
         if there == ["first"] {
             break dir;
@@ -130,9 +130,9 @@ async fn delegation_lost_in_the_background_fails_the_next_sync() {
         assert!(tries < 20, "it is never lost");
     };
     until("the log has gone", SOON, async || one.operations_not_sent() == 0).await;
-    let lost = one.sync_names().await.expect_err("what was done here is lost");
+    let lost = one.sync_names().await.expect_err("the local operations are lost");
     assert!(matches!(lost, ClientError::DelegationLost { .. }), "{lost:?}");
-    one.sync_names().await.expect("it is told once");
+    one.sync_names().await.expect("it is reported once");
     make(&one, dir, "g", "after".into()).await;
     one.sync_names().await.unwrap();
     assert_eq!(names(&other, dir).await, ["first", "g"]);
@@ -154,10 +154,10 @@ async fn full_delegation_cache_evicts_files_and_keeps_the_directory() {
     // One file stays open during the eviction, so the client must report the open to the shard.
     let open = one.create_open(&ROOT, dir, b"open", 0o600.into(), true).await.unwrap().attr.ino;
     one.write(open, 0, "still".into()).await.unwrap();
-    until("there is room again", SOON, async || one.operations_not_sent() == 0 && one.mirror_bytes() < LIMIT).await;
+    until("there is capacity again", SOON, async || one.operations_not_sent() == 0 && one.mirror_bytes() < LIMIT).await;
     // The directory is still delegated: a create in it needs no RPC.
     make(&one, dir, "more", content(7)).await;
-    assert!(one.operations_not_sent() > 0, "the directory is delegated no more");
+    assert!(one.operations_not_sent() > 0, "the directory is no longer delegated");
     for n in (0..FILES).step_by(17) {
         assert_eq!(read(&one, dir, &format!("f{n}")).await, content(n));
     }
@@ -283,7 +283,7 @@ async fn unanswered_server_fallback_stays_consistent() {
     let (place, _) = leader(&one, dir.shard()).await;
     world.kill(place);
     let linked = tokio::time::timeout(Duration::from_millis(300), one.link(&ROOT, ino, dir, b"g")).await;
-    assert!(linked.is_err(), "there was somebody to answer: {linked:?}");
+    assert!(linked.is_err(), "unexpected reply: {linked:?}");
     tokio::time::timeout(SOON, make(&one, dir, "after", "x".into())).await.expect("nothing is sealed");
     the_same(&one, &other, dir).await;
     assert_eq!(read(&other, dir, "f").await, "content");

@@ -68,7 +68,7 @@ async fn drives_are_added_drained_and_removed_under_writes() {
     assert_eq!(offered(&world, 0).await.len(), 1);
     world.kill(0);
     world.restart(0).await;
-    world.wait_whole(SOON).await;
+    world.wait_redundant(SOON).await;
     world.kill(1);
     world.kill(2);
     world.check_files(files).await;
@@ -91,7 +91,7 @@ async fn swapped_drives_are_found() {
     world.kill(0);
     swap(&world.drive(0), &world.drive(0).with_file_name("drive-2"));
     world.restart(0).await;
-    world.wait_whole(SOON).await;
+    world.wait_redundant(SOON).await;
     world.kill(1);
     world.kill(2);
     world.check_files(FILES).await;
@@ -120,7 +120,7 @@ async fn a_drive_of_another_host_is_not_used() {
             world.check_files(FILES).await;
         }
     }
-    world.wait_whole(SOON).await;
+    world.wait_redundant(SOON).await;
     world.kill(2);
     world.kill(3);
     world.check_files(FILES).await;

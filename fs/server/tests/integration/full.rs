@@ -48,7 +48,7 @@ async fn full_filesystem_returns_enospc_and_keeps_synced_data() {
         }
     };
     assert_eq!(error.errno(), Errno::NoSpace, "{error}");
-    assert!(took < TIMEOUT, "said after {took:?}, when it could have been known at once");
+    assert!(took < TIMEOUT, "reported after {took:?} instead of immediately");
     assert!(durable > 8, "{durable} MiB of {} were taken", 2 * (DRIVE_BYTES >> 20));
     let other = Filesystem::mount(fs.cluster(), FILESYSTEM, "reader").await.unwrap();
     let seen = other.lookup(&ROOT, other.root(), b"fill").await.unwrap().ino;
@@ -94,7 +94,7 @@ async fn writers_cannot_use_the_rebuild_reserve() {
     let room = 2 * DRIVE_BYTES / 100 * u64::from(100 - SPARE_PERCENT);
     assert!((durable * PIECE) as u64 <= room, "{durable} MiB of {room} bytes");
     let is_told = |status: &ClusterStatus| status.drives.iter().all(|drive| drive.live_bytes >= DRIVE_BYTES / 2);
-    world.wait_status("the drives say what they have", TIMEOUT, is_told).await;
+    world.wait_status("the drives report their usage", TIMEOUT, is_told).await;
     let left = fs.statfs().await.unwrap();
     assert!(left.free_bytes < 8 * PIECE as u64 && left.total_bytes < room + PIECE as u64, "{left:?}");
     configure(0).await;

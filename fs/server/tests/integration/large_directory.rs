@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
-use forebay_meta::listing::{Page, PartRead, Turn, added, merge, turn};
+use forebay_meta::listing::{NextReads, Page, PartRead, added, merge, turn};
 use forebay_meta::{
-    Applied, Effect, Errand, Input, OpenTable, Placement, Progress, ReceiptKey, SPLIT_WINDOW, Shard, ShardConfig,
+    Applied, Effect, Input, OpenTable, Placement, Progress, ReceiptKey, SPLIT_WINDOW, Shard, ShardConfig, TxnDriver,
     parts_of,
 };
 use forebay_storage::kv::RocksKv;
@@ -37,7 +37,7 @@ impl Placement for NoGroups {
 struct Core {
     shards: Vec<(Shard<Arc<RocksKv>>, OpenTable)>,
     flying: VecDeque<(ShardId, Input)>,
-    errands: VecDeque<(ShardId, Errand)>,
+    errands: VecDeque<(ShardId, TxnDriver)>,
     now: Timestamp,
     sequence: u64,
     layout: Option<Layout>,
@@ -66,7 +66,7 @@ impl Core {
         opens.settle(&entry);
         for effect in effects {
             match effect {
-                Effect::Send(round) => self.errands.push_back((to, Errand::new(round))),
+                Effect::Send(round) => self.errands.push_back((to, TxnDriver::new(round))),
                 Effect::Crowded { fs, dir } if !self.begun => {
                     self.begun = true;
                     self.flying.push_back((to, Input::Split { fs, dir, parts: parts_of(SHARDS) }));
@@ -140,9 +140,9 @@ impl Core {
         let (mut count, mut after) = (0, 2);
         loop {
             let (entries, goes_on) = match turn(layout, after, limits::DIRENTS_PER_REPLY as u32) {
-                Turn::End => return count,
-                Turn::Added(read) => added(read.part, self.page(layout, read)),
-                Turn::Moved(first, others) => {
+                NextReads::End => return count,
+                NextReads::Added(read) => added(read.part, self.page(layout, read)),
+                NextReads::Moved(first, others) => {
                     let mut pages = vec![self.page(layout, first)];
                     for read in others {
                         pages.push(self.page(layout, read));

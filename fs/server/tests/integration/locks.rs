@@ -49,9 +49,9 @@ async fn lock_excludes_other_clients_and_passes_to_waiters() {
     one.lock(ino, alone(1), true).await.unwrap();
     // The same owner id on another client is a different owner.
     assert_eq!(errno(other.lock(ino, alone(1), false).await), Some(Errno::Again));
-    assert_eq!(other.lock_in_the_way(ino, alone(1)).await.unwrap().unwrap().pid, 0, "a process of another node");
-    assert_eq!(one.lock_in_the_way(ino, alone(2)).await.unwrap().unwrap().pid, 1);
-    assert_eq!(one.lock_in_the_way(ino, alone(1)).await.unwrap(), None);
+    assert_eq!(other.conflicting_lock(ino, alone(1)).await.unwrap().unwrap().pid, 0, "a process of another node");
+    assert_eq!(one.conflicting_lock(ino, alone(2)).await.unwrap().unwrap().pid, 1);
+    assert_eq!(one.conflicting_lock(ino, alone(1)).await.unwrap(), None);
     let second = waits(&other, ino, alone(2));
     let third = waits(&one, ino, alone(3));
     one.unlock(ino, alone(1).span()).await.unwrap();
@@ -66,7 +66,7 @@ async fn lock_excludes_other_clients_and_passes_to_waiters() {
             _ => fs.close_locks(ino, 30, None).await.unwrap(),
         }
     }
-    assert_eq!(other.lock_in_the_way(ino, alone(1)).await.unwrap(), None);
+    assert_eq!(other.conflicting_lock(ino, alone(1)).await.unwrap(), None);
 }
 
 /// A new leader would not wait for such a session to reclaim its locks.
@@ -129,7 +129,7 @@ async fn cancelled_waiter_leaves_no_lock() {
     second.abort();
     assert!(second.await.unwrap_err().is_cancelled());
     one.unlock(ino, alone(1).span()).await.unwrap();
-    tokio::time::timeout(SOON, third).await.expect("nobody is before it").unwrap().unwrap();
+    tokio::time::timeout(SOON, third).await.expect("no waiter is ahead of it").unwrap().unwrap();
     one.unlock(ino, alone(3).span()).await.unwrap();
     // Cancel a request right after starting it. It may or may not have been sent or granted.
     for _ in 0..20 {
@@ -142,7 +142,7 @@ async fn cancelled_waiter_leaves_no_lock() {
             other.unlock(ino, alone(2).span()).await.unwrap();
         }
         let third = tokio::time::timeout(SOON, one.lock(ino, alone(3), true));
-        third.await.expect("the lock is given back").unwrap();
+        third.await.expect("the lock is released").unwrap();
         one.unlock(ino, alone(3).span()).await.unwrap();
     }
 }
@@ -191,12 +191,12 @@ fn stalled_client_learns_which_locks_it_lost() {
         other
     });
     still.block_on(async {
-        fs.lock_in_the_way(wanted, alone(1)).await.unwrap();
+        fs.conflicting_lock(wanted, alone(1)).await.unwrap();
         assert!(fs.has_lost_lock(wanted, 10) && !fs.has_lost_lock(wanted, 11));
         assert_eq!(errno(fs.lock(wanted, alone(1), false).await), Some(Errno::Io));
         fs.close_locks(wanted, 10, None).await.unwrap();
         fs.lock(wanted, alone(1), false).await.unwrap();
-        fs.lock_in_the_way(kept, alone(1)).await.unwrap();
+        fs.conflicting_lock(kept, alone(1)).await.unwrap();
         assert!(!fs.has_lost_lock(kept, 10));
     });
     own.block_on(async {
@@ -226,7 +226,7 @@ fn stalled_client_learns_of_a_lost_lock_after_failover() {
         world.kill(place);
     });
     still.block_on(async {
-        fs.lock_in_the_way(wanted, alone(1)).await.unwrap();
+        fs.conflicting_lock(wanted, alone(1)).await.unwrap();
         assert!(fs.has_lost_lock(wanted, 10), "others have had it");
         fs.close_locks(wanted, 10, None).await.unwrap();
         fs.lock(wanted, alone(1), false).await.unwrap();

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Cluster, Filesystem};
-use forebay_testbed::{Disk, Plan, Spoil, Testbed};
+use forebay_testbed::{Corruption, Disk, Plan, Testbed};
 use forebay_types::{Attr, ByteRange, Compression, Cred, Errno, Extent, InodeId, Location, ObjectRef, TierId};
 use forebay_wire::cluster::AdminRequest;
 use forebay_wire::meta::{NewContent, NewNode, XattrWhen};
@@ -267,13 +267,13 @@ async fn corrupting_tier_fails_the_export_and_gets_no_marker() {
     // Too large to be read back.
     world.write(dir, "large", &begins(b"large", 9_000_000)).await;
     let spoilt = [
-        ("rots", Spoil::Flip, "bad"),
-        ("rots", Spoil::Cut, "bad"),
-        ("large", Spoil::Cut, "large"),
-        ("large", Spoil::Replace, "large"),
+        ("rots", Corruption::Flip, "bad"),
+        ("rots", Corruption::Cut, "bad"),
+        ("large", Corruption::Cut, "large"),
+        ("large", Corruption::Replace, "large"),
         // The first byte of the manifest.
-        ("{", Spoil::Flip, "_manifest.json"),
-        ("{", Spoil::Cut, "_manifest.json"),
+        ("{", Corruption::Flip, "_manifest.json"),
+        ("{", Corruption::Cut, "_manifest.json"),
     ];
     for (begins, how, name) in spoilt {
         disk.spoil(begins.as_bytes(), how);

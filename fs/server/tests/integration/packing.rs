@@ -204,7 +204,7 @@ async fn defragmentation_continues_after_its_host_dies() {
     file.wait_packed(&fs, 16).await;
     file.check(&fs).await;
     world.restart(first).await;
-    world.wait_whole(SOON).await;
+    world.wait_redundant(SOON).await;
     let found = fs.checker().run(false, |_| {}).await.unwrap().findings;
     assert!(found.is_empty(), "{found:?}");
     file.check(&fs).await;
@@ -267,7 +267,7 @@ async fn sparse_shared_stripes_are_compacted() {
     // A file in its own stripe takes three chunks, each of half its size rounded up to whole blocks.
     let kept: Vec<u32> = (0..FILES).filter(is_kept).collect();
     let most = kept.len() as u64 * 3 * (KEPT_BYTES as u64 / 2 + 4096);
-    assert!(on_drives().await > most, "there is something to win");
+    assert!(on_drives().await > most, "there is space to reclaim");
     while on_drives().await > most {
         if Instant::now() > until {
             let mut where_they_are = Vec::new();

@@ -109,7 +109,7 @@ async fn ask_others(fs: &Filesystem, others: &[String], request: &ClusterRequest
                 Ok(reply) => return reply,
             }
         }
-        assert!(Instant::now() < until, "nobody leads the cluster group");
+        assert!(Instant::now() < until, "the cluster group has no leader");
         tokio::time::sleep(LOOK).await;
     }
 }
@@ -215,7 +215,7 @@ async fn partitioned_leader_never_serves_stale_reads() {
         world.cut_off(&[]);
         all_get_further(&all, 5).await;
     }
-    assert!(heard > 0, "no leader was ever heard");
+    assert!(heard > 0, "no leader ever replied");
     writing.store(false, Ordering::SeqCst);
     while let Some(ended) = writers.join_next().await {
         ended.unwrap();

@@ -12,13 +12,13 @@ use tokio::time::Instant;
 
 const ROOT: Cred = Cred::ROOT;
 /// The writers' retry timeout. Longer than electing all leaders after a restart takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const WRITERS: usize = 3;
 /// File sizes: inline, inline with several blocks, and one or more stripes.
 const SIZES: [usize; 5] = [100, 5_000, 20_000, 300_000, 1_500_000];
 
 /// A progress report from a writer.
-enum Said {
+enum WriterReport {
     /// The file with this path and number is durable.
     Written(String, usize),
     /// It is about to be renamed to this path.
@@ -41,7 +41,7 @@ fn content(number: usize) -> Bytes {
 }
 
 /// Writes and renames files until an operation fails.
-async fn write(fs: Filesystem, me: String, said: UnboundedSender<Said>) -> Result<(), ClientError> {
+async fn write(fs: Filesystem, me: String, said: UnboundedSender<WriterReport>) -> Result<(), ClientError> {
     let dir = fs.mkdir(&ROOT, fs.root(), me.as_bytes(), 0o755).await?.ino;
     for number in 0.. {
         let name = format!("f{number}");
@@ -50,25 +50,25 @@ async fn write(fs: Filesystem, me: String, said: UnboundedSender<Said>) -> Resul
         fs.write(ino, 0, content(number)).await?;
         fs.fsync(ino).await?;
         // The receiver may be gone after the power failure.
-        let _ = said.send(Said::Written(format!("{me}/{name}"), number));
+        let _ = said.send(WriterReport::Written(format!("{me}/{name}"), number));
         fs.release(ino).await?;
         if number % 3 == 0 {
             let new = format!("m{number}");
-            let _ = said.send(Said::Moving(format!("{me}/{new}")));
+            let _ = said.send(WriterReport::Moving(format!("{me}/{new}")));
             let (from, to) = ((dir, name.as_bytes()), (dir, new.as_bytes()));
             fs.rename(&ROOT, from, to, RenameHow::Replace).await?;
-            let _ = said.send(Said::Moved(format!("{me}/{new}")));
+            let _ = said.send(WriterReport::Moved(format!("{me}/{new}")));
         }
     }
     Ok(())
 }
 
 /// Applies a writer's report to its list of durable files.
-fn note(durable: &mut Vec<Durable>, said: Said) {
+fn note(durable: &mut Vec<Durable>, said: WriterReport) {
     match said {
-        Said::Written(name, number) => durable.push(Durable { names: vec![name], number }),
-        Said::Moving(name) => durable.last_mut().expect("it was written").names.push(name),
-        Said::Moved(name) => durable.last_mut().expect("it was written").names = vec![name],
+        WriterReport::Written(name, number) => durable.push(Durable { names: vec![name], number }),
+        WriterReport::Moving(name) => durable.last_mut().expect("it was written").names.push(name),
+        WriterReport::Moved(name) => durable.last_mut().expect("it was written").names = vec![name],
     }
 }
 
@@ -100,9 +100,9 @@ async fn synced_data_survives_power_loss_on_all_hosts() {
     let mut world = Testbed::start_on(plan, &disk).await;
     let mut durable: Vec<Durable> = Vec::new();
     for round in 0..4_u64 {
-        let fs = world.mount_within("writer", PATIENCE).await;
+        let fs = world.mount_within("writer", RETRY_TIMEOUT).await;
         let mut writers = tokio::task::JoinSet::new();
-        let mut lines: Vec<UnboundedReceiver<Said>> = Vec::new();
+        let mut lines: Vec<UnboundedReceiver<WriterReport>> = Vec::new();
         for n in 0..WRITERS {
             let (said, line) = unbounded_channel();
             lines.push(line);
@@ -118,7 +118,7 @@ async fn synced_data_survives_power_loss_on_all_hosts() {
         disk.lose_power(round * 7919 + 1);
         let ended = tokio::time::timeout(TIMEOUT * 2, async {
             while let Some(ended) = writers.join_next().await {
-                assert!(ended.unwrap().is_err(), "a writer is told that its bytes are durable, with the power off");
+                assert!(ended.unwrap().is_err(), "a write was acknowledged as durable with the power off");
             }
         });
         ended.await.expect("writers give up");

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 const ROOT: Cred = Cred::ROOT;
 /// Timeout for a quota change to reach every shard.
-const HEARD_WITHIN: Duration = Duration::from_secs(20);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn alice() -> Cred {
     Cred { uid: 1000, gid: 1000, groups: Vec::new() }
@@ -22,7 +22,7 @@ fn hard(bytes: Option<u64>, inodes: Option<u64>) -> Quota {
 }
 
 async fn until(what: &str, fs: &Filesystem, owner: Owner, done: impl Fn(Space, bool) -> bool) {
-    let until = Instant::now() + HEARD_WITHIN;
+    let until = Instant::now() + PROPAGATION_TIMEOUT;
     loop {
         let (used, limited) = fs.quota().usage(&[owner]).await.unwrap()[0];
         if done(used, limited) {
@@ -34,8 +34,8 @@ async fn until(what: &str, fs: &Filesystem, owner: Owner, done: impl Fn(Space, b
 }
 
 /// Waits until no quota is defined.
-async fn definitions_go(fs: &Filesystem) {
-    let gone = Instant::now() + HEARD_WITHIN;
+async fn wait_no_quotas(fs: &Filesystem) {
+    let gone = Instant::now() + PROPAGATION_TIMEOUT;
     while !fs.quota().list().await.unwrap().is_empty() {
         assert!(Instant::now() < gone, "the definition stays");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -99,7 +99,7 @@ async fn user_gets_exactly_the_quota_across_shards() {
     fs.create(&alice(), dirs[1], b"empty", NewNode::File, 0o644, true).await.unwrap();
     fs.unlink(&ROOT, dirs[0], b"f0").await.unwrap();
     // Space freed in one shard becomes available to another in the next round.
-    let soon = Instant::now() + HEARD_WITHIN;
+    let soon = Instant::now() + PROPAGATION_TIMEOUT;
     while let Err(error) = write(&fs, &alice(), dirs[3], "again", 1 << 20).await {
         assert!(Instant::now() < soon, "{error}");
         fs.unlink(&ROOT, dirs[3], b"again").await.unwrap();
@@ -127,7 +127,7 @@ async fn unlink_frees_quota_even_if_the_last_close_is_late() {
     fs.open(&ROOT, large, true, false).await.unwrap();
     fs.unlink(&ROOT, dir, b"large").await.unwrap();
     let closed = async {
-        let refused = Instant::now() + HEARD_WITHIN;
+        let refused = Instant::now() + PROPAGATION_TIMEOUT;
         while fs.quota().usage_in_shard(dir.shard(), &[Owner::User(1000)]).await.unwrap()[0].wanted.bytes <= 4 << 20 {
             assert!(Instant::now() < refused, "there was room for more");
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -185,7 +185,7 @@ async fn delegation_overshoots_a_quota_by_at_most_its_log() {
             break result;
         }
         made += 1;
-        assert!(made < most + 8192, "nobody is refused");
+        assert!(made < most + 8192, "no write is refused");
     };
     assert!(is_quota(&refused), "{refused:?}");
     assert!(made >= most, "{made}");
@@ -202,7 +202,7 @@ async fn delegation_overshoots_a_quota_by_at_most_its_log() {
     // Another user can still create files there.
     fs.create(&ROOT, dir, b"root's", NewNode::File, 0o644, true).await.unwrap();
     limit(&fs, owner, hard(None, Some(made + 10))).await;
-    let soon = Instant::now() + HEARD_WITHIN;
+    let soon = Instant::now() + PROPAGATION_TIMEOUT;
     while let Err(error) = fs.create(&alice(), dir, b"again", NewNode::File, 0o644, true).await {
         assert!(Instant::now() < soon, "{error}");
     }
@@ -240,7 +240,7 @@ async fn directory_quota_covers_its_tree_and_renames_into_it() {
     assert_eq!(fs.quota().unset_directory(team).await.unwrap(), 27);
     until("not limited", &fs, owner, |used, limited| !limited && used == Space::default()).await;
     write(&fs, &alice(), at, "large2", 200_000).await.unwrap();
-    definitions_go(&fs).await;
+    wait_no_quotas(&fs).await;
     fs.unmount().await.unwrap();
 }
 
@@ -272,7 +272,7 @@ async fn removing_a_directory_removes_its_quota() {
     fs.quota().set_directory(dir, hard(Some(1 << 20), None)).await.unwrap();
     until("limited", &fs, Owner::Directory(dir), |_, limited| limited).await;
     fs.rmdir(&ROOT, fs.root(), b"job").await.unwrap();
-    definitions_go(&fs).await;
+    wait_no_quotas(&fs).await;
     fs.unmount().await.unwrap();
 }
 
@@ -312,7 +312,7 @@ async fn a_soft_limit_holds_when_its_grace_is_over() {
     for n in 0..10 {
         fs.create(&alice(), dir, format!("f{n}").as_bytes(), NewNode::File, 0o644, true).await.unwrap();
     }
-    let over = Instant::now() + HEARD_WITHIN;
+    let over = Instant::now() + PROPAGATION_TIMEOUT;
     let mut n = 10;
     while !is_quota(&fs.create(&alice(), dir, format!("f{n}").as_bytes(), NewNode::File, 0o644, true).await) {
         n += 1;
@@ -323,7 +323,7 @@ async fn a_soft_limit_holds_when_its_grace_is_over() {
     for n in 0..=n - 5 {
         fs.unlink(&ROOT, dir, format!("f{n}").as_bytes()).await.ok();
     }
-    let again = Instant::now() + HEARD_WITHIN;
+    let again = Instant::now() + PROPAGATION_TIMEOUT;
     while fs.create(&alice(), dir, b"again", NewNode::File, 0o644, true).await.is_err() {
         assert!(Instant::now() < again, "it stays refused");
         tokio::time::sleep(Duration::from_millis(100)).await;

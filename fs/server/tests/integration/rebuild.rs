@@ -34,8 +34,8 @@ async fn two_more_hosts_may_die_after_a_rebuild() {
     let given_away = |status: &ClusterStatus| {
         status.map.groups.iter().filter(|g| g.geometry == Plan::EIGHT.geometry).all(|g| !g.drives.iter().any(on_dead))
     };
-    world.wait_status("their slots are given away", SOON, given_away).await;
-    world.wait_whole(SOON).await;
+    world.wait_status("their slots are reassigned", SOON, given_away).await;
+    world.wait_redundant(SOON).await;
     world.kill(0);
     world.kill(1);
     let files = writer.end().await;
@@ -68,7 +68,7 @@ async fn long_hosts_die_during_a_rebuild() {
         .await;
     world.check_files(40).await;
     world.restore(DELAY, FAST).await;
-    world.wait_whole(SOON).await;
+    world.wait_redundant(SOON).await;
     world.kill(1);
     world.kill(2);
     let files = writer.end().await;
@@ -89,7 +89,7 @@ async fn a_drained_host_is_empty_and_can_be_removed() {
     let writer = Writer::start(&fs, 16);
     drain(&world, 2).await;
     let remove = || AdminRequest::RemoveHost { name: "h2".into(), force: false };
-    let status = world.wait_whole(SOON).await;
+    let status = world.wait_redundant(SOON).await;
     assert!(status.map.groups.iter().all(|group| !group.is_held_by(DriveId(3))));
     let empty =
         |status: &ClusterStatus| status.drives.iter().any(|stats| stats.drive == DriveId(3) && stats.chunks == 0);
@@ -126,7 +126,7 @@ async fn rebuild_without_a_spare_waits_for_the_host_to_return() {
     let writer = Writer::start(&fs, 8);
     world.check_files(8).await;
     world.restart(5).await;
-    world.wait_whole(SOON).await;
+    world.wait_redundant(SOON).await;
     let files = writer.end().await;
     world.kill(0);
     world.kill(1);
@@ -151,11 +151,11 @@ async fn degraded_stripes_are_repaired() {
     write_file(&fs, 4).await;
     write_file(&fs, 6).await;
     let lacking = world
-        .wait_status("stripes lack chunks", SOON, |status| status.rebuild.lacking.iter().any(|(_, n)| *n > 0))
+        .wait_status("stripes are degraded", SOON, |status| status.rebuild.lacking.iter().any(|(_, n)| *n > 0))
         .await;
     assert!(lacking.map.host(forebay_types::HostId(6)).is_some());
     world.restart(5).await;
-    world.wait_whole(SOON).await;
+    world.wait_redundant(SOON).await;
     // Kill two other hosts, so that reading the degraded stripes needs the rebuilt chunk.
     world.kill(0);
     world.kill(1);
@@ -196,8 +196,8 @@ async fn returning_drives_stale_chunks_are_erased_and_not_served() {
     }
     world.kill(7);
     let given_away = |status: &ClusterStatus| status.map.groups.iter().all(|group| !group.is_held_by(DriveId(8)));
-    world.wait_status("its slots are given away", SOON, given_away).await;
-    world.wait_whole(SOON).await;
+    world.wait_status("its slots are reassigned", SOON, given_away).await;
+    world.wait_redundant(SOON).await;
     for number in [0, 4, 8] {
         fs.unlink(&ROOT, fs.root(), format!("f{number}").as_bytes()).await.unwrap();
     }
@@ -216,7 +216,7 @@ async fn returning_drives_stale_chunks_are_erased_and_not_served() {
     for chunk in &before {
         assert!(matches!(get(&world, 7, *chunk).await, Err(ChunkError::NotFound { .. })));
     }
-    world.wait_whole(SOON).await;
+    world.wait_redundant(SOON).await;
     // The drive takes new writes again, and keeps them.
     write_file(&fs, 32).await;
     write_file(&fs, 36).await;
@@ -306,7 +306,7 @@ async fn long_a_rebuild_goes_on_when_leaders_change() {
             .await;
     }
     world.restore(DELAY, FAST).await;
-    world.wait_whole(SOON).await;
+    world.wait_redundant(SOON).await;
     world.kill(0);
     world.kill(1);
     world.check_files(24).await;

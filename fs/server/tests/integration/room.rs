@@ -12,9 +12,9 @@ use forebay_wire::meta::{DirEntry, SetAttr};
 
 const ROOT: Cred = Cred::ROOT;
 const SOON: Duration = Duration::from_secs(60);
-const MOST: usize = 40;
+const MAX_LEASES: usize = 40;
 
-fn with_room_for(most_leases: usize) -> ClientOptions {
+fn with_lease_limit(most_leases: usize) -> ClientOptions {
     ClientOptions { most_leases, ..ClientOptions::default() }
 }
 
@@ -38,11 +38,12 @@ async fn make_files(fs: &Filesystem, dir: InodeId, count: usize) -> Vec<InodeId>
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn creator_of_many_files_keeps_the_newest_leases() {
     let world = Testbed::start(Plan::SIX).await;
-    let (one, other) = (world.mount_delegating_with("one", with_room_for(MOST)).await, world.mount("other").await);
+    let (one, other) =
+        (world.mount_delegating_with("one", with_lease_limit(MAX_LEASES)).await, world.mount("other").await);
     let dir = directory(&one, b"d").await;
-    let made = make_files(&one, dir, 25 * MOST).await;
-    until("there is room again", SOON, async || one.leases() <= MOST).await;
-    assert!(!one.has_lease(made[0]) && one.is_mirrored(made[made.len() - 1]));
+    let made = make_files(&one, dir, 25 * MAX_LEASES).await;
+    until("there is capacity again", SOON, async || one.leases() <= MAX_LEASES).await;
+    assert!(!one.has_lease(made[0]) && one.is_delegated_file(made[made.len() - 1]));
     assert_eq!(names(&other, dir).await.len(), made.len());
     for (n, ino) in made.iter().enumerate().step_by(17) {
         assert_eq!(read(&other, dir, &format!("f{n}")).await, content(n));
@@ -56,10 +57,10 @@ async fn creator_of_many_files_keeps_the_newest_leases() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_limit_of_zero_loses_nothing() {
     let world = Testbed::start(Plan::SIX).await;
-    let (one, other) = (world.mount_delegating_with("one", with_room_for(0)).await, world.mount("other").await);
+    let (one, other) = (world.mount_delegating_with("one", with_lease_limit(0)).await, world.mount("other").await);
     let dir = directory(&one, b"d").await;
     let made = make_files(&one, dir, 200).await;
-    until("nothing is believed", SOON, async || one.leases() == 0).await;
+    until("nothing is cached", SOON, async || one.leases() == 0).await;
     for n in 0..made.len() {
         assert_eq!(read(&other, dir, &format!("f{n}")).await, content(n));
     }
@@ -68,14 +69,16 @@ async fn lease_limit_of_zero_loses_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn read_only_client_evicts_leases_too() {
     let world = Testbed::start(Plan::SIX).await;
-    let (one, looker) =
-        (world.mount_delegating("one").await, world.mount_delegating_with("looker", with_room_for(MOST)).await);
+    let (one, looker) = (
+        world.mount_delegating("one").await,
+        world.mount_delegating_with("looker", with_lease_limit(MAX_LEASES)).await,
+    );
     let dir = directory(&one, b"d").await;
-    let made = make_files(&one, dir, 5 * MOST).await;
+    let made = make_files(&one, dir, 5 * MAX_LEASES).await;
     for ino in &made {
         looker.getattr(*ino).await.unwrap();
     }
-    until("there is room again", SOON, async || looker.leases() <= MOST).await;
+    until("there is capacity again", SOON, async || looker.leases() <= MAX_LEASES).await;
     assert!(!looker.has_lease(made[0]) && looker.has_lease(made[made.len() - 1]));
 }
 
@@ -85,10 +88,12 @@ async fn read_only_client_evicts_leases_too() {
 async fn large_listing_stays_within_the_lease_limit() {
     const PAGE: u32 = 10;
     let world = Testbed::start(Plan::SIX).await;
-    let (one, looker) =
-        (world.mount_delegating("one").await, world.mount_delegating_with("looker", with_room_for(MOST)).await);
+    let (one, looker) = (
+        world.mount_delegating("one").await,
+        world.mount_delegating_with("looker", with_lease_limit(MAX_LEASES)).await,
+    );
     let dir = directory(&one, b"d").await;
-    let made = make_files(&one, dir, 10 * MOST).await;
+    let made = make_files(&one, dir, 10 * MAX_LEASES).await;
     one.unmount().await.unwrap();
     let (mut listed, mut end) = (Vec::<DirEntry>::new(), false);
     while !end {
@@ -96,26 +101,27 @@ async fn large_listing_stays_within_the_lease_limit() {
         let page = looker.readdir(&ROOT, dir, after, PAGE, true).await.unwrap();
         listed.extend(page.0);
         end = page.1;
-        assert!(looker.leases() <= MOST, "{} leases with {} entries", looker.leases(), listed.len());
+        assert!(looker.leases() <= MAX_LEASES, "{} leases with {} entries", looker.leases(), listed.len());
     }
     listed.retain(|entry| entry.name.starts_with(b"f"));
     assert_eq!(listed.iter().map(|entry| entry.ino).collect::<Vec<_>>(), made);
     let with_attrs = listed.iter().filter(|entry| entry.attr.is_some()).count();
-    assert!((MOST / 2..=MOST).contains(&with_attrs), "{with_attrs} are told with attributes");
+    assert!((MAX_LEASES / 2..=MAX_LEASES).contains(&with_attrs), "{with_attrs} are returned with attributes");
     for (n, ino) in made.iter().enumerate() {
         assert_eq!(looker.getattr(*ino).await.unwrap().size, content(n).len() as u64);
     }
-    until("there is room again", SOON, async || looker.leases() <= MOST).await;
+    until("there is capacity again", SOON, async || looker.leases() <= MAX_LEASES).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_eviction_continues_past_an_unresponsive_leader() {
     let world = Testbed::start_wired(Plan::SIX).await;
-    let (one, looker) = (world.mount("one").await, world.mount_delegating_with("looker", with_room_for(MOST)).await);
+    let (one, looker) =
+        (world.mount("one").await, world.mount_delegating_with("looker", with_lease_limit(MAX_LEASES)).await);
     let (far, near) = (directory_of(&one, ShardId(1)).await, directory_of(&one, ShardId(2)).await);
     let apart = async || leader(&one, far.shard()).await.0 != leader(&one, near.shard()).await.0;
     until("leaders are spread", SOON, apart).await;
-    let (old, new) = (make_files(&one, far, MOST / 2).await, make_files(&one, near, 2 * MOST).await);
+    let (old, new) = (make_files(&one, far, MAX_LEASES / 2).await, make_files(&one, near, 2 * MAX_LEASES).await);
     for ino in &old {
         looker.getattr(*ino).await.unwrap();
     }
@@ -125,6 +131,6 @@ async fn lease_eviction_continues_past_an_unresponsive_leader() {
     }
     one.set(&ROOT, old[0], SetAttr { mode: Some(0o604), ..SetAttr::default() }).await.unwrap();
     assert!(!looker.has_lease(old[0]), "it was changed");
-    until("there is room again", SOON, async || looker.leases() <= MOST).await;
+    until("there is capacity again", SOON, async || looker.leases() <= MAX_LEASES).await;
     assert!(!looker.has_lease(new[0]) && looker.has_lease(new[new.len() - 1]));
 }

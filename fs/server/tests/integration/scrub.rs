@@ -110,7 +110,7 @@ async fn scrub_repairs_corrupt_and_missing_chunks() {
     assert_eq!((fifth.damaged, fifth.absent), (0, 2));
     wait_chunks(&world, 4, &all[0]).await;
     wait_chunks(&world, 5, &all[1]).await;
-    world.wait_whole(SOON).await;
+    world.wait_redundant(SOON).await;
     for n in [4, 5] {
         let report = world.scrub(n).await;
         assert_eq!((report.damaged, report.absent), (0, 0), "host {n}");
@@ -132,18 +132,18 @@ async fn reads_trigger_repair_without_a_scrub() {
     let reply = call_chunk(&peer, &delete, Bytes::new(), TIMEOUT).await;
     assert!(matches!(reply, Ok((ChunkReply::Deleted, _))), "{reply:?}");
     world.check_files(FILES).await;
-    let status = world.wait_status("damage is told of", SOON, |status| {
+    let status = world.wait_status("damage is reported", SOON, |status| {
         status.drives.iter().any(|drive| drive.drive == DriveId(5) && drive.corrupt_chunks > 0)
     });
     status.await;
     until("something that is missing is restored", SOON, async || !world.chunks(5).await.is_empty()).await;
-    world.wait_whole(SOON).await;
+    world.wait_redundant(SOON).await;
     // Chunks that were not read are still damaged, and a scrub finds them.
     let (fourth, fifth) = (world.scrub(4).await, world.scrub(5).await);
     assert!((fourth.damaged as usize) < all[0].len() && (fifth.absent as usize) < all[1].len());
     wait_chunks(&world, 4, &all[0]).await;
     wait_chunks(&world, 5, &all[1]).await;
-    world.wait_whole(SOON).await;
+    world.wait_redundant(SOON).await;
     world.kill(0);
     world.kill(1);
     world.check_files(FILES).await;
@@ -171,8 +171,8 @@ async fn drive_that_lost_data_is_scrubbed_on_open() {
     world.kill(5);
     cut(&world.drive(5));
     world.restart(5).await;
-    until("somebody has looked for what is lost", SOON, async || world.ask_scrub(5, false).await.last.is_some()).await;
-    let found = world.ask_scrub(5, false).await.last.expect("one has ended");
+    until("lost chunks have been looked for", SOON, async || world.scrub_status(5, false).await.last.is_some()).await;
+    let found = world.scrub_status(5, false).await.last.expect("one has ended");
     assert!(found.absent + found.damaged > 0, "{found:?}");
     wait_chunks(&world, 5, &before).await;
     world.assert_sound().await;
@@ -202,20 +202,22 @@ async fn scrub_finds_leaders_that_returned_after_it_began() {
     // Slow the scrub down enough for the host to return and become a leader.
     let slow = whole.bytes / 60 + 1;
     world.configure(Settings { scrub_bytes_per_sec: slow, ..Settings::default() }).await;
-    until("who scrubs has heard of it", SOON, async || map_of(&world, 5).await.settings.scrub_bytes_per_sec == slow)
-        .await;
-    assert!(world.ask_scrub(5, true).await.current.is_some(), "none has begun");
+    until("the scrubbing host has been notified", SOON, async || {
+        map_of(&world, 5).await.settings.scrub_bytes_per_sec == slow
+    })
+    .await;
+    assert!(world.scrub_status(5, true).await.current.is_some(), "none has begun");
     world.restart(0).await;
     world.wait_status("the host is up", SOON, state_is(HostState::Up)).await;
     let map = world.status().await.map;
     let its = map.shards.iter().filter(|shard| shard.replicas.first() == Some(&map.hosts[0].id));
     let its: Vec<ShardId> = its.map(|shard| shard.id).collect();
-    assert!(its.len() > 1, "of one shard, that of the cluster, everybody knows the leader");
+    assert!(its.len() > 1, "all hosts know the leader of the cluster's shard");
     for shard in its {
         until("the shard is led by its first replica again", SOON, async || leader(&fs, shard).await.0 == 0).await;
     }
     fs.unmount().await.unwrap();
-    assert!(world.ask_scrub(5, false).await.current.is_some(), "it has ended before the host led again");
+    assert!(world.scrub_status(5, false).await.current.is_some(), "it has ended before the host led again");
     world.configure(Settings::default()).await;
     let report = world.scrub(5).await;
     assert_eq!((report.damaged, report.absent), (0, 0));
@@ -227,10 +229,10 @@ async fn scrub_skips_and_reports_a_leaderless_shard() {
     let mut world = Testbed::start(Plan { shards: 1, ..Plan::THREE }).await;
     world.kill(0);
     world.kill(1);
-    assert!(world.ask_scrub(2, true).await.current.is_some(), "none has begun");
-    until("the scrub has ended", SOON, async || world.ask_scrub(2, false).await.last.is_some()).await;
-    let left_out = world.ask_scrub(2, false).await.last.expect("one has ended").left_out;
-    assert!(left_out.len() == 1 && left_out[0].contains("does not say what is in use"), "{left_out:?}");
+    assert!(world.scrub_status(2, true).await.current.is_some(), "none has begun");
+    until("the scrub has ended", SOON, async || world.scrub_status(2, false).await.last.is_some()).await;
+    let left_out = world.scrub_status(2, false).await.last.expect("one has ended").left_out;
+    assert!(left_out.len() == 1 && left_out[0].contains("did not report which stripes are in use"), "{left_out:?}");
 }
 
 /// A stripe loses more chunks than parity covers. No read returns wrong data, and other stripes stay readable.

@@ -44,7 +44,7 @@ async fn fill(fs: &Filesystem, dir: InodeId, numbers: std::ops::Range<usize>) {
 
 fn assert_complete(found: &[String], count: usize) {
     let distinct: BTreeSet<&String> = found.iter().collect();
-    assert_eq!(distinct.len(), found.len(), "names given twice");
+    assert_eq!(distinct.len(), found.len(), "entries listed twice");
     assert_eq!(found.len(), count);
 }
 
@@ -228,7 +228,7 @@ async fn listing_during_a_split_returns_each_entry_once() {
         let done = maker.is_finished();
         let found = names_by(&fs, dir, 7).await;
         let distinct: BTreeSet<&String> = found.iter().collect();
-        assert_eq!(distinct.len(), found.len(), "names given twice");
+        assert_eq!(distinct.len(), found.len(), "entries listed twice");
         assert!((0..FEW as usize).all(|n| distinct.contains(&name(n))), "a name is missing");
         listings += 1;
         if done {

@@ -74,7 +74,7 @@ async fn small_synced_write_costs_one_metadata_request() {
     }
     let asked = sum(&told(&world).await, clients_meta) - before;
     // The few extra requests are for leases.
-    assert!((WRITES..WRITES * 3 / 2).contains(&asked), "{asked} questions for {WRITES} writes");
+    assert!((WRITES..WRITES * 3 / 2).contains(&asked), "{asked} requests for {WRITES} writes");
     fs.release(ino).await.unwrap();
 }
 

@@ -50,7 +50,7 @@ fn main() -> ExitCode {
             }
         }
     }
-    println!("{found} of {count} seeds, {operations} operations, {believed} believed, {events} events");
+    println!("{found} of {count} seeds, {operations} operations, {believed} cache hits, {events} events");
     println!("the longest operation took {longest_ms} ms, of seed {longest_of}");
     ExitCode::SUCCESS
 }

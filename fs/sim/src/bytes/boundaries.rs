@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use super::tasks::Life;
+use super::tasks::TaskGroup;
 use super::world::{MS, World};
 
 /// How long a victim is paused; longer than it takes to kill it.
@@ -35,7 +35,7 @@ impl World {
     /// Counts a boundary reached by the current task, which belongs to a host or to the given client.
     pub fn at_boundary(self: &Rc<Self>, client: Option<u32>) {
         let (set, life) = (&self.boundaries.crash_after, self.tasks.current());
-        let Some((left, victims)) = set.get().filter(|_| life != Life::WORLD && !self.calm.get()) else { return };
+        let Some((left, victims)) = set.get().filter(|_| life != TaskGroup::WORLD && !self.calm.get()) else { return };
         set.set(left.checked_sub(1).map(|left| (left, victims)));
         if left > 0 {
             return;
@@ -50,7 +50,7 @@ impl World {
         for host in hosts.filter(|host| victims == Victims::AllHosts || host.life == life) {
             stop(host.life);
             let world = self.clone();
-            self.tasks.spawn(Life::WORLD, async move { world.crash_for_a_while(host.id) });
+            self.tasks.spawn(TaskGroup::WORLD, async move { world.crash_for_a_while(host.id) });
         }
     }
 }

@@ -22,7 +22,7 @@ const LATE: u64 = 8;
 const STRIPE_BYTES: usize = limits::CHUNK_MAX_BYTES;
 
 /// A file that has, or just had, uncommitted data.
-pub(super) struct Unsent {
+pub(super) struct DirtyFile {
     dirty: RefCell<WriteBuffer>,
     /// Data being flushed.
     flushing: RefCell<WriteBuffer>,
@@ -31,7 +31,7 @@ pub(super) struct Unsent {
     flush_lock: Mutex<()>,
 }
 
-impl Unsent {
+impl DirtyFile {
     fn of(content: Vec<u8>) -> Self {
         let (dirty, flushing, flush_lock) = (RefCell::default(), RefCell::default(), Mutex::new(()));
         Self { dirty, flushing, content: RefCell::new(content), flush_lock }
@@ -58,7 +58,7 @@ fn extent_of(run: &Run, location: Location) -> Extent {
 }
 
 impl Program {
-    fn unsent_of(&self, ino: InodeId) -> Option<Rc<Unsent>> {
+    fn unsent_of(&self, ino: InodeId) -> Option<Rc<DirtyFile>> {
         self.unsent.borrow().get(&ino).cloned()
     }
 
@@ -67,7 +67,7 @@ impl Program {
         let ((ino, _), range) = (self.own_file(), self.range());
         let data = self.new_bytes(range.len);
         let stored = || self.world().oracle.borrow().files.get(&ino).cloned().unwrap_or_default();
-        let file = self.unsent.borrow_mut().entry(ino).or_insert_with(|| Rc::new(Unsent::of(stored()))).clone();
+        let file = self.unsent.borrow_mut().entry(ino).or_insert_with(|| Rc::new(DirtyFile::of(stored()))).clone();
         file.write(range.offset, data);
         if self.random_below(4) == 0 {
             self.flush(ino).await;
@@ -106,18 +106,18 @@ impl Program {
     }
 
     /// Checks and forgets a file whose writes are all committed.
-    fn settled(&self, ino: InodeId, file: &Unsent) {
+    fn settled(&self, ino: InodeId, file: &DirtyFile) {
         self.unsent.borrow_mut().remove(&ino);
         let (oracle, content) = (self.world().oracle.borrow(), file.content.borrow());
         let stored = oracle.files.get(&ino).is_none_or(|stored| *stored == *content);
         drop(oracle);
         if !stored {
-            self.violated(format!("{ino} was written back and is something else than its writer has written"));
+            self.violated(format!("{ino} differs after write-back from what its writer wrote"));
         }
     }
 
     /// Flushes the dirty data before offset `end`. The caller holds the flush lock.
-    async fn flush_below(&self, ino: InodeId, file: &Unsent, end: u64) -> bool {
+    async fn flush_below(&self, ino: InodeId, file: &DirtyFile, end: u64) -> bool {
         let taken = file.dirty.borrow_mut().take_below(end);
         if taken.is_empty() {
             return true;
@@ -130,7 +130,7 @@ impl Program {
             if self.world().bug == Some(InjectedBug::OldBytesWin) {
                 taken.pieces().for_each(|(at, piece)| dirty.write(at, piece.clone()));
             } else {
-                dirty.give_back(taken);
+                dirty.restore_unflushed(taken);
             }
         }
         written
@@ -149,7 +149,7 @@ impl Program {
                     Packed::Stripe(runs) => runs,
                 };
                 let late = !self.world().calm.get() && self.random_below(LATE) == 0;
-                let put = if late { self.wait_in_vain().await } else { self.put(ino.shard(), runs).await };
+                let put = if late { self.time_out_write().await } else { self.put(ino.shard(), runs).await };
                 let Some(Put { stripe, extents: named, receipts: proof }) = put else {
                     self.mutate(ino.shard(), MutateOp::GiveUpStripes { stripes, settled: false }).await;
                     return false;
@@ -174,7 +174,7 @@ impl Program {
     }
 
     /// Simulates a stripe write that times out while the application keeps writing.
-    async fn wait_in_vain<T>(&self) -> Option<T> {
+    async fn time_out_write<T>(&self) -> Option<T> {
         let nanos = self.random_below(TIMEOUT_NS / 10);
         self.world().tasks.sleep(nanos).await;
         None
@@ -216,7 +216,7 @@ impl Program {
         dirty.read(range.offset, &mut bytes);
         file.overlay(range.offset, &mut bytes);
         if bytes != wanted {
-            self.violated(format!("{ino} is something else for its writer, who reads {range:?}"));
+            self.violated(format!("{ino} has wrong data when its writer reads {range:?}"));
         }
     }
 }

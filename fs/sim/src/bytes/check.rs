@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use forebay_drive::{BLOCK, ChunkKey, Wanted};
+use forebay_drive::{BLOCK, BlockSelection, ChunkKey};
 use forebay_types::{ByteRange, DriveId, InodeId, Timestamp};
 
 use super::metadata::AnyShard;
@@ -14,7 +14,7 @@ use crate::check::Rule;
 use crate::check::examine::Inspector;
 
 /// Far longer than any operation takes without faults.
-const PATIENCE_NS: u64 = 120_000 * MS;
+const OPERATION_LIMIT_NS: u64 = 120_000 * MS;
 const END_OF_TIME: Timestamp = Timestamp { secs: i64::MAX / 2, nanos: 0 };
 
 /// Returns the chunks that each drive should hold.
@@ -24,7 +24,7 @@ fn wanted(world: &World) -> BTreeMap<DriveId, BTreeSet<ChunkKey>> {
         map.drives.iter().map(|drive| (drive.id, BTreeSet::new())).collect();
     for shard in world.shard_ids() {
         for group in &map.groups {
-            let live = |shard: &AnyShard| shard.stripes_of(group.id, None, usize::MAX).expect("the store works").0;
+            let live = |shard: &AnyShard| shard.stripes_of(group.id, None, usize::MAX).expect("store failed").0;
             for facts in world.look(shard, |_, shard, _| live(shard)).unwrap_or_default() {
                 for (index, drive) in (0_u8..).zip(&group.drives) {
                     wanted.entry(*drive).or_default().insert((facts.stripe, index));
@@ -37,15 +37,15 @@ fn wanted(world: &World) -> BTreeMap<DriveId, BTreeSet<ChunkKey>> {
 
 /// Describes a shard's remaining work on stripes, if any.
 fn unfinished(shard: &AnyShard) -> Option<String> {
-    if let Some(stripe) = shard.garbage(END_OF_TIME, 1).expect("the store works").first() {
+    if let Some(stripe) = shard.garbage(END_OF_TIME, 1).expect("store failed").first() {
         return Some(format!("{stripe} is garbage"));
     }
-    let count = shard.lacking_count().expect("the store works");
+    let count = shard.degraded_count().expect("store failed");
     (count > 0).then(|| format!("{count} stripes of {} lack chunks: {:?}", shard.id(), shard.lacking(None, 1)))
 }
 
 /// Returns why the cluster is not yet quiescent.
-pub(super) fn unrest(world: &World) -> Option<String> {
+pub(super) fn why_not_quiescent(world: &World) -> Option<String> {
     let map = world.true_map();
     if let Some(host) = map.hosts.iter().find(|host| world.map_of(host.id).epoch != map.epoch) {
         return Some(format!("{} has an old map", host.id));
@@ -56,11 +56,11 @@ pub(super) fn unrest(world: &World) -> Option<String> {
             return Some(reason);
         }
     }
-    if let Some(reason) = world.replicas().and_then(|replicas| replicas.unrest(&map)) {
+    if let Some(reason) = world.replicas().and_then(|replicas| replicas.why_not_quiescent(&map)) {
         return Some(reason);
     }
     if let Some(group) = map.groups.iter().find(|group| !group.moves.is_empty()) {
-        return Some(format!("slots are on their way: {group:?}"));
+        return Some(format!("slots are still moving: {group:?}"));
     }
     for (drive, wanted) in wanted(world) {
         let host = map.drive(drive).and_then(|entry| world.host(entry.host));
@@ -96,7 +96,7 @@ pub(super) async fn inspect(world: Rc<World>) {
 /// Runs the final checks.
 pub(super) async fn at_rest(world: &World, reader: &Program) {
     for shard in world.shard_ids() {
-        let found = world.look(shard, |_, shard, _| shard.fsck().expect("the store works"));
+        let found = world.look(shard, |_, shard, _| shard.fsck().expect("store failed"));
         if let Some(found) = found.filter(|found| !found.is_empty()) {
             world.oracle.borrow_mut().violated(Rule::FsckClean, format!("{shard}: {found:?}"));
         }
@@ -112,9 +112,9 @@ pub(super) async fn at_rest(world: &World, reader: &Program) {
                 world.oracle.borrow().stripes.get(&key.0).map(|written| written.chunks[usize::from(key.1)].clone());
             let bytes = written.as_ref().map_or(BLOCK, |chunk| chunk.len()) as u32;
             live_bytes += u64::from(bytes);
-            let found = open.get(key, Wanted::all_of(bytes)).await.map(|(payload, _)| payload).ok();
+            let found = open.get(key, BlockSelection::all_of(bytes)).await.map(|(payload, _)| payload).ok();
             if found != written {
-                let detail = format!("{drive} has something else for {key:?} than was written");
+                let detail = format!("{drive} has wrong data for {key:?}");
                 world.oracle.borrow_mut().violated(Rule::RedundancyWhole, detail);
             }
         }
@@ -127,7 +127,7 @@ pub(super) async fn at_rest(world: &World, reader: &Program) {
     let files: Vec<(InodeId, u64)> =
         world.oracle.borrow().files.iter().map(|(ino, bytes)| (*ino, bytes.len() as u64)).collect();
     for (ino, size) in files {
-        if let Err(reason) = reader.read(ino, ByteRange::new(0, size), PATIENCE_NS).await {
+        if let Err(reason) = reader.read(ino, ByteRange::new(0, size), OPERATION_LIMIT_NS).await {
             world.oracle.borrow_mut().violated(Rule::BytesRight, format!("{ino} cannot be read: {reason}"));
         }
     }

@@ -8,13 +8,13 @@ use std::rc::Rc;
 use forebay_cache::{LeaseCache, Ticket};
 use forebay_meta::Input;
 use forebay_types::{ByteRange, Cred, Epoch, Extent, HostId, InodeId, SessionId, ShardId, limits};
-use forebay_wire::lease::{Given, Known, LeaseReply, LeaseRequest, Revoke, Standing};
+use forebay_wire::lease::{LeaseReply, LeaseRequest, LeaseStatus, Registration, ReleasedLease, Revoke};
 use forebay_wire::meta::{LocksHeld, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, ReadOp};
 use futures::lock::Mutex;
 
 use super::host::Host;
 use super::metadata::Metadata;
-use super::tasks::Life;
+use super::tasks::TaskGroup;
 use super::world::{FS, MS, World};
 use crate::host::next_replica;
 use crate::net::{Body, Node};
@@ -22,7 +22,7 @@ use crate::net::{Body, Node};
 /// Timeout of one shard call.
 const TIMEOUT_NS: u64 = 1_500 * MS;
 /// A client trusts a lease for only part of its duration, because clocks drift.
-const GOOD_NS: u64 = limits::LEASE_MS * MS / 10 * 9;
+const LEASE_VALID_NS: u64 = limits::LEASE_MS * MS / 10 * 9;
 const RENEW_NS: u64 = 2_500 * MS;
 const POLL_WAIT_MS: u32 = 2_500;
 const POLL_SLACK_NS: u64 = 1_000 * MS;
@@ -46,7 +46,7 @@ pub(super) enum Asked {
 }
 
 /// One session's state towards the shards.
-pub(super) struct Contact {
+pub(super) struct ShardSessions {
     world: Rc<World>,
     node: Node,
     session: SessionId,
@@ -59,7 +59,7 @@ pub(super) struct Contact {
     maps: RefCell<BTreeMap<InodeId, Rc<Told>>>,
 }
 
-impl Contact {
+impl ShardSessions {
     pub fn new(world: &Rc<World>, node: Node, session: SessionId) -> Rc<Self> {
         Rc::new(Self {
             world: world.clone(),
@@ -74,7 +74,7 @@ impl Contact {
     }
 
     /// Spawns the tasks that keep the session registered for the duration of `life`.
-    pub fn begin(self: &Rc<Self>, life: Life) {
+    pub fn begin(self: &Rc<Self>, life: TaskGroup) {
         if self.world.replicas().is_some() {
             let shards = self.world.shard_ids();
             shards.for_each(|shard| self.world.tasks.spawn(life, self.clone().stay_known(shard)));
@@ -98,18 +98,18 @@ impl Contact {
         note: impl FnOnce(&World, &MetaReply) -> T + 'static,
     ) -> Option<(MetaReply, T)> {
         if let Metadata::Replicated(_) = self.world.metadata {
-            return self.ask_leader(shard, call, note).await;
+            return self.call_leader(shard, call, note).await;
         }
         let answer = |host: Rc<Host>| async move {
             let reply = host.world.answer_from_copy(host.id, shard, call).await?;
             let noted = note(&host.world, &reply);
             Some((reply, noted))
         };
-        self.world.ask_leader(self.node, shard, answer).await?
+        self.world.call_leader(self.node, shard, answer).await?
     }
 
     /// Fetches the extents of a range, or of the whole file if they can be cached.
-    pub async fn ask_for_map(&self, ino: InodeId, range: ByteRange) -> Asked {
+    pub async fn fetch_map(&self, ino: InodeId, range: ByteRange) -> Asked {
         let range = if self.world.replicas().is_some() { ByteRange::between(0, u64::MAX) } else { range };
         // Half of the sessions read as if filling the kernel's page cache.
         let must = self.session.0 % 2 == 1;
@@ -131,7 +131,7 @@ impl Contact {
     }
 
     /// Returns a file's cached extent map if its lease is valid.
-    pub fn believed_map(&self, ino: InodeId) -> Option<Rc<Told>> {
+    pub fn cached_map(&self, ino: InodeId) -> Option<Rc<Told>> {
         let version = self.cache.borrow().attr(ino, self.world.tasks.now())?.version;
         self.maps.borrow().get(&ino).filter(|told| told.version == version).cloned()
     }
@@ -179,13 +179,13 @@ impl Contact {
         }
     }
 
-    async fn ask_leader<T: 'static>(
+    async fn call_leader<T: 'static>(
         &self,
         shard: ShardId,
         call: MetaCall,
         note: impl FnOnce(&World, &MetaReply) -> T + 'static,
     ) -> Option<(MetaReply, T)> {
-        let number = self.introduce(shard).await?;
+        let number = self.register(shard).await?;
         let ticket = self.cache.borrow_mut().begin(shard, self.world.tasks.now());
         let answer = self.call(shard, number, call, note).await;
         let answer = answer.and_then(|(answer, noted)| Some((self.learn(shard, number, ticket, answer)?, noted)));
@@ -196,34 +196,34 @@ impl Contact {
     /// Records the leases that a reply grants. Returns `None` if the session is not registered with the leader.
     fn learn(&self, shard: ShardId, number: u64, ticket: Ticket, answer: MetaAnswer) -> Option<MetaReply> {
         if let MetaReply::Error(MetaError::NotIntroduced { .. }) = &answer.reply {
-            self.start_over(shard, number);
+            self.reset_registration(shard, number);
             return None;
         }
         let mut cache = self.cache.borrow_mut();
         for grant in &answer.grants {
-            cache.take_in(ticket, number, grant);
+            cache.accept_grant(ticket, number, grant);
         }
-        answer.stale.iter().for_each(|ino| cache.outdate(*ino));
+        answer.stale.iter().for_each(|ino| cache.invalidate(*ino));
         Some(answer.reply)
     }
 
     /// Discards the registration with this number.
-    fn start_over(&self, shard: ShardId, number: u64) {
+    fn reset_registration(&self, shard: ShardId, number: u64) {
         let mut cache = self.cache.borrow_mut();
         if cache.number(shard) == number {
-            cache.start_over(shard);
+            cache.reset_registration(shard);
         }
     }
 
     fn give_up_shared(&self, shard: ShardId) {
         let mut cache = self.cache.borrow_mut();
         for ino in cache.shared(shard) {
-            cache.give_up(ino, None);
+            cache.release_lease(ino, None);
         }
     }
 
     /// Returns the session's registration number at a shard's leader, registering first if needed.
-    async fn introduce(&self, shard: ShardId) -> Option<u64> {
+    async fn register(&self, shard: ShardId) -> Option<u64> {
         let known = || Some(self.cache.borrow().number(shard)).filter(|number| *number != 0);
         if let Some(number) = known() {
             return Some(number);
@@ -232,18 +232,18 @@ impl Contact {
         if let Some(number) = known() {
             return Some(number);
         }
-        let good = self.world.tasks.now() < self.cache.borrow_mut().begin_introduction(shard);
+        let good = self.world.tasks.now() < self.cache.borrow_mut().begin_registration(shard);
         self.give_up_shared(shard);
-        let good_until = self.world.tasks.now() + GOOD_NS;
+        let good_until = self.world.tasks.now() + LEASE_VALID_NS;
         let locks = LocksHeld { good, locks: Vec::new() };
         let leases = !matches!(self.node, Node::Host(_));
-        let op = ReadOp::Introduce { inodes: Vec::new(), exclusive: Vec::new(), locks, leases };
+        let op = ReadOp::Register { inodes: Vec::new(), exclusive: Vec::new(), locks, leases };
         let call = MetaCall::Read { fs: FS, session: self.session, cred: Cred::ROOT, op };
         match self.call(shard, self.world.next_number(), call, |_, _| ()).await?.0.reply {
             MetaReply::Introduced { number, .. } => {
                 // Replies from an earlier leader may have arrived meanwhile.
                 self.give_up_shared(shard);
-                self.cache.borrow_mut().introduced(shard, number, &[], good_until);
+                self.cache.borrow_mut().registered(shard, number, &[], good_until);
                 Some(number)
             }
             MetaReply::Error(MetaError::SessionEnded(_)) => {
@@ -257,7 +257,7 @@ impl Contact {
     /// Polls a shard's leader to renew leases, and releases the ones that it revokes.
     async fn stay_known(self: Rc<Self>, shard: ShardId) {
         while !self.is_over.get() {
-            let polled = match self.introduce(shard).await {
+            let polled = match self.register(shard).await {
                 Some(number) => self.poll(shard, number).await,
                 None => None,
             };
@@ -279,14 +279,14 @@ impl Contact {
     }
 
     async fn poll(&self, shard: ShardId, number: u64) -> Option<()> {
-        let good_until = self.world.tasks.now() + GOOD_NS;
-        let seen = self.cache.borrow().standings().find(|(of, ..)| *of == shard).map_or(0, |(_, _, seen)| seen);
-        let shards = vec![Known { shard, number, seen }];
+        let good_until = self.world.tasks.now() + LEASE_VALID_NS;
+        let seen = self.cache.borrow().registrations().find(|(of, ..)| *of == shard).map_or(0, |(_, _, seen)| seen);
+        let shards = vec![Registration { shard, number, seen }];
         let poll = LeaseRequest::Poll { session: self.session, shards, wait_ms: POLL_WAIT_MS };
         let reply = self.lease(shard, poll, u64::from(POLL_WAIT_MS) * MS + POLL_SLACK_NS).await;
-        let standing = if let Some(LeaseReply::Standings(mut all)) = reply { all.pop() } else { None };
-        let Some(Standing::Good { told, revokes }) = standing else {
-            self.start_over(shard, number);
+        let standing = if let Some(LeaseReply::Statuses(mut all)) = reply { all.pop() } else { None };
+        let Some(LeaseStatus::Valid { told, revokes }) = standing else {
+            self.reset_registration(shard, number);
             return None;
         };
         self.cache.borrow_mut().renewed(shard, number, seen, good_until);
@@ -300,10 +300,14 @@ impl Contact {
 
     async fn give_back(&self, shard: ShardId, number: u64, revokes: &[Revoke]) -> Option<()> {
         for revoke in revokes {
-            self.cache.borrow_mut().give_up(revoke.ino, revoke.keep);
+            self.cache.borrow_mut().release_lease(revoke.ino, revoke.keep);
         }
-        let given =
-            |revoke: &Revoke| Given { fs: revoke.fs, ino: revoke.ino, keep: revoke.keep, number: revoke.number };
+        let given = |revoke: &Revoke| ReleasedLease {
+            fs: revoke.fs,
+            ino: revoke.ino,
+            keep: revoke.keep,
+            number: revoke.number,
+        };
         let leases = revokes.iter().map(given).collect();
         let give = LeaseRequest::Give { session: self.session, shard, number, leases };
         (self.lease(shard, give, POLL_SLACK_NS).await? == LeaseReply::Done).then_some(())

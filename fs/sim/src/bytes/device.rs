@@ -102,7 +102,7 @@ impl Device {
     }
 
     /// Silently drops or misdirects a write in flight.
-    pub fn lead_astray(&mut self, number: u64, rng: &mut Rng) {
+    pub fn misdirect(&mut self, number: u64, rng: &mut Rng) {
         self.damaged = true;
         let segment_blocks = u64::from(self.layout.segment_bytes) / BLOCK as u64;
         let starts_record = |block: &Bytes| Record::decode(block).is_ok();

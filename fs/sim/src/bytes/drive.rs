@@ -6,8 +6,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use forebay_drive::{
-    BLOCK, ChunkInfo, ChunkKey, ChunkPut, DriveCore, Effect, Input, OpNumber, Purpose, ReadOutcome, Record, RecordKind,
-    Refusal, Wanted,
+    BLOCK, BlockSelection, ChunkInfo, ChunkKey, ChunkPut, DriveCore, Effect, Input, OpNumber, Purpose, ReadOutcome,
+    Record, RecordKind, Refusal,
 };
 use forebay_erasure::crc;
 use forebay_types::{DeviceTimes, DriveId};
@@ -15,7 +15,7 @@ use forebay_wire::chunk::{ChunkError, DriveStats};
 use futures::channel::oneshot::{self, Sender};
 
 use super::device::Device;
-use super::tasks::Life;
+use super::tasks::TaskGroup;
 use super::world::{MS, World};
 use crate::faults::InjectedBug;
 
@@ -30,7 +30,7 @@ pub(super) type Blocks = (Bytes, Vec<u32>);
 
 enum Waiting {
     Change(Sender<Result<(), Refusal>>),
-    Get(ChunkKey, Wanted, Sender<Result<Blocks, ChunkError>>),
+    Get(ChunkKey, BlockSelection, Sender<Result<Blocks, ChunkError>>),
     /// Only the record's location is wanted.
     Locate(Sender<Place>),
 }
@@ -49,7 +49,7 @@ struct Reading {
 pub(super) struct Drive {
     pub id: DriveId,
     world: Rc<World>,
-    life: Life,
+    life: TaskGroup,
     pub device: Rc<RefCell<Device>>,
     core: RefCell<DriveCore>,
     waiting: RefCell<BTreeMap<OpNumber, Waiting>>,
@@ -61,7 +61,7 @@ pub(super) struct Drive {
 }
 
 /// Returns the blocks' checksums from whichever record is at that location, without checking its identity.
-fn found_there(wanted: &Wanted, head: &[u8], payload: &[u8]) -> Option<Vec<u32>> {
+fn found_there(wanted: &BlockSelection, head: &[u8], payload: &[u8]) -> Option<Vec<u32>> {
     let RecordKind::Chunk(chunk) = Record::decode(head).ok()?.kind else { return None };
     let crcs = chunk.crcs.get(wanted.blocks.start as usize..wanted.blocks.end as usize)?.to_vec();
     crc::verify(payload, &crcs).is_ok().then_some(crcs)
@@ -69,7 +69,7 @@ fn found_there(wanted: &Wanted, head: &[u8], payload: &[u8]) -> Option<Vec<u32>>
 
 impl Drive {
     /// Opens a drive, running crash recovery.
-    pub fn open(world: &Rc<World>, life: Life, id: DriveId, device: Rc<RefCell<Device>>) -> Rc<Self> {
+    pub fn open(world: &Rc<World>, life: TaskGroup, id: DriveId, device: Rc<RefCell<Device>>) -> Rc<Self> {
         let mut effects = Vec::new();
         device.borrow_mut().starts += 1;
         let recovered = device.borrow_mut().scan();
@@ -110,7 +110,7 @@ impl Drive {
             match effect {
                 Effect::Write { number, segment, offset, head, payload } => {
                     self.device.borrow_mut().begin_write(number, (segment, offset), &head, &payload);
-                    self.may_go_astray(number);
+                    self.maybe_misdirect(number);
                     let me = self.clone();
                     self.after_io(false, async move {
                         let ok = me.note("write", me.device.borrow_mut().end_write(number));
@@ -151,10 +151,10 @@ impl Drive {
         }
     }
 
-    fn may_go_astray(&self, number: u64) {
+    fn maybe_misdirect(&self, number: u64) {
         let (mut device, world) = (self.device.borrow_mut(), &self.world);
         if device.astray > 0 && !world.calm.get() && world.rng.borrow_mut().chance(device.astray) {
-            device.lead_astray(number, &mut world.rng.borrow_mut());
+            device.misdirect(number, &mut world.rng.borrow_mut());
         }
     }
 
@@ -223,8 +223,8 @@ impl Drive {
     }
 
     /// Returns the blocks to read, or `None` if the request's range is empty or out of bounds.
-    fn wanted(&self, reading: &Reading) -> Option<Wanted> {
-        let ((segment, offset), all) = (reading.place, Wanted::all_of(reading.info.chunk_bytes));
+    fn wanted(&self, reading: &Reading) -> Option<BlockSelection> {
+        let ((segment, offset), all) = (reading.place, BlockSelection::all_of(reading.info.chunk_bytes));
         let Purpose::Get(op) = reading.purpose else { return Some(all) };
         let mut waiting = self.waiting.borrow_mut();
         match waiting.get(&op) {
@@ -233,7 +233,7 @@ impl Drive {
                 match waiting.remove(&op) {
                     Some(Waiting::Locate(reply)) => drop(reply.send((segment, offset, all.blocks.end))),
                     Some(Waiting::Get(_, _, reply)) => {
-                        let reason = "blocks were asked for that the chunk does not have".into();
+                        let reason = "the requested blocks are outside the chunk".into();
                         drop(reply.send(Err(ChunkError::Invalid { reason })));
                     }
                     Some(Waiting::Change(_)) | None => {}
@@ -243,7 +243,7 @@ impl Drive {
         }
     }
 
-    fn finish_read(self: &Rc<Self>, reading: &Reading, wanted: Wanted) {
+    fn finish_read(self: &Rc<Self>, reading: &Reading, wanted: BlockSelection) {
         let (segment, offset) = reading.place;
         let (key, drive) = (reading.key, self.id);
         let read = |offset, count: usize| self.device.borrow().read(segment, offset, count * BLOCK);
@@ -305,7 +305,7 @@ impl Drive {
     }
 
     /// Blocks of a chunk.
-    pub async fn get(self: &Rc<Self>, key: ChunkKey, wanted: Wanted) -> Result<Blocks, ChunkError> {
+    pub async fn get(self: &Rc<Self>, key: ChunkKey, wanted: BlockSelection) -> Result<Blocks, ChunkError> {
         if self.closed.get() {
             return Err(self.failed("the drive is closed"));
         }

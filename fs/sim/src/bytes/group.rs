@@ -18,21 +18,21 @@ use super::world::{MS, World};
 use crate::net::Node;
 
 /// A gap this long between ticks means that the leader itself was stalled.
-const STOOD_STILL_MS: u64 = 5_000;
+const STALL_MS: u64 = 5_000;
 /// An administrator's delay before retrying.
-const AGAIN_NS: u64 = 500 * MS;
+const RETRY_DELAY_NS: u64 = 500 * MS;
 /// The shard that hosts the cluster group.
 const SHARD: ShardId = ShardId(0);
 
 /// The core, in the term in which it was loaded.
-pub(super) struct Led {
+pub(super) struct LeaderCore {
     term: u64,
     core: Cluster,
 }
 
 impl World {
     /// Sends a request to the leader of shard 0.
-    pub async fn ask_group(self: &Rc<Self>, from: Node, request: ClusterRequest) -> Option<ClusterReply> {
+    pub async fn call_group(self: &Rc<Self>, from: Node, request: ClusterRequest) -> Option<ClusterReply> {
         let asked = |host: Rc<Host>| async move {
             if let Metadata::OneCopy(_) = host.world.metadata {
                 // Simulate the log's flush latency.
@@ -41,7 +41,7 @@ impl World {
             host.world.leads(host.id, SHARD)?;
             host.world.handle(host.id, request).await
         };
-        self.ask_leader(from, SHARD, asked).await?
+        self.call_leader(from, SHARD, asked).await?
     }
 
     /// Handles a request on a host and replies once its effects are logged. Returns `None` if the host is not the
@@ -63,14 +63,14 @@ impl World {
             (Metadata::OneCopy(_), Some(leader)) => self.handle(leader, request).await,
             // Retry with the same id, because the request may already have been applied.
             (Metadata::Replicated(_), _) => loop {
-                match self.ask_group(OUTSIDE, request.clone()).await {
-                    None => self.tasks.sleep(AGAIN_NS).await,
+                match self.call_group(OUTSIDE, request.clone()).await {
+                    None => self.tasks.sleep(RETRY_DELAY_NS).await,
                     reply => break reply,
                 }
             },
         };
         match reply {
-            None => Err("nobody leads the cluster group".into()),
+            None => Err("the cluster group has no leader".into()),
             Some(ClusterReply::Error(error)) => Err(error.to_string()),
             Some(reply) => Ok(reply),
         }
@@ -88,9 +88,9 @@ impl World {
         let (now_ms, term) = (self.tasks.now() / MS, self.leads(host, SHARD)?);
         if led.as_ref().is_none_or(|led| led.term != term) {
             let load = |shard: &super::metadata::AnyShard| {
-                Cluster::load(now_ms, &shard.cluster_state()).expect("the store works").expect("there is a map")
+                Cluster::load(now_ms, &shard.cluster_state()).expect("store failed").expect("there is a map")
             };
-            *led = Some(Led { term, core: self.read_led(host, SHARD, load)? });
+            *led = Some(LeaderCore { term, core: self.read_led(host, SHARD, load)? });
         }
         let (answer, stores) = act(&mut led.as_mut()?.core, now_ms);
         if self.keep(host, stores).await && self.leads(host, SHARD) == Some(term) {
@@ -119,8 +119,8 @@ impl World {
     /// Advances the cluster group's clock, if this host leads it.
     pub async fn tick_group(self: &Rc<Self>, host: HostId, since_ms: u64) {
         let tick = |core: &mut Cluster, now_ms| {
-            if since_ms >= STOOD_STILL_MS {
-                core.stood_still(since_ms);
+            if since_ms >= STALL_MS {
+                core.record_stall(since_ms);
             }
             ((), core.tick(now_ms))
         };

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cluster::Pulse;
-use forebay_drive::{ChunkKey, ChunkPut, Refusal, Wanted};
+use forebay_cluster::LatencyStats;
+use forebay_drive::{BlockSelection, ChunkKey, ChunkPut, Refusal};
 use forebay_erasure::crc;
 use forebay_meta::Input;
 use forebay_types::{DriveId, Epoch, HostId, PgId, ShardId, StripeId};
@@ -18,7 +18,7 @@ use forebay_wire::map::ClusterMap;
 
 use super::drive::{Blocks, Drive};
 use super::rebuild::SlotKey;
-use super::tasks::Life;
+use super::tasks::TaskGroup;
 use super::world::{MS, World};
 use crate::faults::InjectedBug;
 use crate::net::Node;
@@ -27,9 +27,9 @@ const BEAT_NS: u64 = 500 * MS;
 const SECOND_NS: u64 = 1_000 * MS;
 /// Timeout of a latency probe.
 const ANSWER_NS: u64 = 1_000 * MS;
-const LOOK_NS: u64 = 1_000 * MS;
+const CHECK_INTERVAL_NS: u64 = 1_000 * MS;
 /// Interval between checks of all stripes with their shards; shorter than in production so that runs exercise it.
-const ASK_AGAIN_NS: u64 = 40_000 * MS;
+const RECHECK_NS: u64 = 40_000 * MS;
 const SCRUB_EVERY_NS: u64 = 30_000 * MS;
 const LISTED: usize = 64;
 
@@ -49,17 +49,17 @@ struct Slot {
 }
 
 /// Releases the shared lock when dropped.
-struct Inside(Rc<Slot>);
+struct SharedGuard(Rc<Slot>);
 
-impl Drop for Inside {
+impl Drop for SharedGuard {
     fn drop(&mut self) {
         self.0.gate.inside.set(self.0.gate.inside.get() - 1);
     }
 }
 
-struct Alone(Rc<Slot>);
+struct ExclusiveGuard(Rc<Slot>);
 
-impl Drop for Alone {
+impl Drop for ExclusiveGuard {
     fn drop(&mut self) {
         self.0.gate.alone.set(false);
     }
@@ -68,29 +68,29 @@ impl Drop for Alone {
 /// The volatile state of one run of a host.
 pub(super) struct Host {
     pub id: HostId,
-    pub life: Life,
+    pub life: TaskGroup,
     pub world: Rc<World>,
     pub map: RefCell<Rc<ClusterMap>>,
     slots: RefCell<BTreeMap<DriveId, Rc<Slot>>>,
     /// Lost or corrupt chunks that have not been reported to their shards.
-    untold: RefCell<BTreeSet<(DriveId, ChunkKey)>>,
+    unreported: RefCell<BTreeSet<(DriveId, ChunkKey)>>,
     pub progress: RefCell<BTreeMap<SlotKey, SlotProgress>>,
     pub lacking: RefCell<BTreeMap<ShardId, u64>>,
     /// Latency of other hosts' replies.
-    pulse: RefCell<Pulse>,
+    pulse: RefCell<LatencyStats>,
     /// Number of completed scrubs, and what the last one found or skipped.
     pub scrubs: RefCell<(u64, Vec<String>)>,
 }
 
 impl Host {
-    pub fn new(world: &Rc<World>, id: HostId, life: Life, map: Rc<ClusterMap>) -> Rc<Self> {
+    pub fn new(world: &Rc<World>, id: HostId, life: TaskGroup, map: Rc<ClusterMap>) -> Rc<Self> {
         Rc::new(Self {
             id,
             life,
             world: world.clone(),
             map: RefCell::new(map),
             slots: RefCell::default(),
-            untold: RefCell::default(),
+            unreported: RefCell::default(),
             progress: RefCell::default(),
             lacking: RefCell::default(),
             pulse: RefCell::default(),
@@ -103,10 +103,10 @@ impl Host {
         let tasks = &self.world.tasks;
         tasks.spawn(self.life, self.clone().beat());
         if self.world.profile.compares {
-            tasks.spawn(self.life, self.clone().ask_others());
+            tasks.spawn(self.life, self.clone().probe_peers());
         }
         tasks.spawn(self.life, self.clone().reconcile());
-        tasks.spawn(self.life, self.clone().tell_damage());
+        tasks.spawn(self.life, self.clone().report_damage());
         tasks.spawn(self.life, self.clone().collect_garbage());
         tasks.spawn(self.life, self.clone().scrub());
         tasks.spawn(self.life, self.clone().rebuild());
@@ -156,16 +156,16 @@ impl Host {
         }
     }
 
-    async fn enter(&self, slot: &Rc<Slot>, epoch: Epoch) -> Inside {
+    async fn enter(&self, slot: &Rc<Slot>, epoch: Epoch) -> SharedGuard {
         slot.gate.seen.set(slot.gate.seen.get().max(epoch.0));
         self.wait_until(|| !slot.gate.alone.get()).await;
         slot.gate.inside.set(slot.gate.inside.get() + 1);
-        Inside(slot.clone())
+        SharedGuard(slot.clone())
     }
 
-    async fn enter_alone(&self, slot: &Rc<Slot>) -> Alone {
+    async fn enter_alone(&self, slot: &Rc<Slot>) -> ExclusiveGuard {
         self.wait_until(|| !slot.gate.alone.replace(true)).await;
-        let alone = Alone(slot.clone());
+        let alone = ExclusiveGuard(slot.clone());
         self.wait_until(|| slot.gate.inside.get() == 0).await;
         alone
     }
@@ -194,12 +194,12 @@ impl Host {
             Refusal::NoSpace => ChunkError::NoSpace { drive },
             other => ChunkError::Failed { drive, reason: format!("{other:?}") },
         })?;
-        self.untold.borrow_mut().remove(&(drive, key));
+        self.unreported.borrow_mut().remove(&(drive, key));
         // The drive skips a put of a chunk that it has indexed, but that copy may be silently damaged.
         if slot.drive.has(key, &crcs) {
             self.world.oracle.borrow_mut().keeps(drive, key);
         }
-        Ok(self.world.receipt_key.seal_receipt(drive, stripe, index, bytes))
+        Ok(self.world.receipt_key.sign_receipt(drive, stripe, index, bytes))
     }
 
     /// Reads blocks of a chunk. With `checked`, the host verifies them and notices corruption.
@@ -208,10 +208,10 @@ impl Host {
         if !self.may_have(drive, (stripe, index)) {
             return Err(ChunkError::NotFound { drive, stripe, index });
         }
-        self.read(drive, (stripe, index), Wanted { blocks: first_block..first_block + blocks, checked }).await
+        self.read(drive, (stripe, index), BlockSelection { blocks: first_block..first_block + blocks, checked }).await
     }
 
-    async fn read(&self, drive: DriveId, key: ChunkKey, wanted: Wanted) -> Result<Blocks, ChunkError> {
+    async fn read(&self, drive: DriveId, key: ChunkKey, wanted: BlockSelection) -> Result<Blocks, ChunkError> {
         let slot = self.slot(drive)?;
         let was_closed = slot.drive.is_closed();
         let read = slot.drive.get(key, wanted).await;
@@ -221,7 +221,7 @@ impl Host {
             _ => false,
         };
         if is_lost {
-            self.untold.borrow_mut().insert((drive, key));
+            self.unreported.borrow_mut().insert((drive, key));
         }
         read
     }
@@ -277,11 +277,12 @@ impl Host {
                 lacking,
             };
             let node = Node::Host(self.id);
-            let answer = self.world.ask_group(node, ClusterRequest::Heartbeat(beat)).await;
+            let answer = self.world.call_group(node, ClusterRequest::Heartbeat(beat)).await;
             let Some(ClusterReply::Heartbeat { epoch, unwanted, .. }) = answer else { continue };
             self.world.drop_replicas(self.id, unwanted);
             if epoch > known
-                && let Some(ClusterReply::Map(Some(map))) = self.world.ask_group(node, ClusterRequest::CurrentMap).await
+                && let Some(ClusterReply::Map(Some(map))) =
+                    self.world.call_group(node, ClusterRequest::CurrentMap).await
             {
                 self.learn(Rc::new(*map));
             }
@@ -289,16 +290,16 @@ impl Host {
     }
 
     /// Measures other hosts' latency with probes. Production derives it from Raft traffic.
-    async fn ask_others(self: Rc<Self>) {
+    async fn probe_peers(self: Rc<Self>) {
         loop {
             self.world.tasks.sleep(BEAT_NS).await;
             for other in self.map().hosts.iter().map(|host| host.id).filter(|host| *host != self.id) {
-                self.world.tasks.spawn(self.life, self.clone().ask_how_quick(other));
+                self.world.tasks.spawn(self.life, self.clone().probe_latency(other));
             }
         }
     }
 
-    async fn ask_how_quick(self: Rc<Self>, other: HostId) {
+    async fn probe_latency(self: Rc<Self>, other: HostId) {
         let tasks = &self.world.tasks;
         let begun = tasks.now();
         let answer = self.world.call(Node::Host(self.id), other, ANSWER_NS, |_| async {}).await;
@@ -319,24 +320,24 @@ impl Host {
     }
 
     /// Reports lost chunks to their shards.
-    async fn tell_damage(self: Rc<Self>) {
+    async fn report_damage(self: Rc<Self>) {
         loop {
-            self.world.tasks.sleep(LOOK_NS).await;
+            self.world.tasks.sleep(CHECK_INTERVAL_NS).await;
             let mut by_shard: BTreeMap<(ShardId, DriveId), Vec<ChunkKey>> = BTreeMap::new();
-            for (drive, key) in self.untold.borrow().iter() {
+            for (drive, key) in self.unreported.borrow().iter() {
                 by_shard.entry((key.0.shard(), *drive)).or_default().push(*key);
             }
             for ((shard, drive), chunks) in by_shard {
-                if self.tell_lost(shard, drive, chunks.clone()).await.is_some() {
-                    let mut untold = self.untold.borrow_mut();
-                    untold.retain(|(of, key)| *of != drive || !chunks.contains(key));
+                if self.report_lost(shard, drive, chunks.clone()).await.is_some() {
+                    let mut unreported = self.unreported.borrow_mut();
+                    unreported.retain(|(of, key)| *of != drive || !chunks.contains(key));
                 }
             }
         }
     }
 
     /// Reports a drive's lost chunks to a shard, and returns those that the shard relied on and will rebuild.
-    async fn tell_lost(&self, shard: ShardId, drive: DriveId, chunks: Vec<ChunkKey>) -> Option<Vec<ChunkKey>> {
+    async fn report_lost(&self, shard: ShardId, drive: DriveId, chunks: Vec<ChunkKey>) -> Option<Vec<ChunkKey>> {
         let tell = move |host: Rc<Host>| async move {
             let map = host.map();
             let mut chunks = chunks;
@@ -344,7 +345,7 @@ impl Host {
                 map.group(stripe.pg()).is_some_and(|group| group.drives.get(usize::from(*index)) == Some(&drive))
             });
             let counted =
-                |shard: &super::metadata::AnyShard| shard.counted_on(drive, &chunks).expect("the store works");
+                |shard: &super::metadata::AnyShard| shard.counted_present(drive, &chunks).expect("store failed");
             let lost = host.world.read_led(host.id, shard, counted)?;
             if !lost.is_empty() {
                 let chunks = lost.iter().map(|(stripe, index)| (*stripe, *index, drive)).collect();
@@ -355,17 +356,17 @@ impl Host {
             }
             Some(lost)
         };
-        self.world.ask_leader(Node::Host(self.id), shard, tell).await?
+        self.world.call_leader(Node::Host(self.id), shard, tell).await?
     }
 
     /// Erases the unreferenced stripes of shards that this host leads.
     async fn collect_garbage(self: Rc<Self>) {
         let mut partly: BTreeMap<StripeId, BTreeSet<(u8, DriveId)>> = BTreeMap::new();
         loop {
-            self.world.tasks.sleep(LOOK_NS).await;
+            self.world.tasks.sleep(CHECK_INTERVAL_NS).await;
             for shard in self.led() {
                 let now = self.world.wall_of(self.id);
-                let garbage = |shard: &super::metadata::AnyShard| shard.garbage(now, 64).expect("the store works");
+                let garbage = |shard: &super::metadata::AnyShard| shard.garbage(now, 64).expect("store failed");
                 let Some(stripes) = self.world.read_led(self.id, shard, garbage) else { continue };
                 let done = self.erase(&stripes, &mut partly).await;
                 if !done.is_empty() {
@@ -423,15 +424,15 @@ impl Host {
         let (mut done, mut asked): (Option<Rc<ClusterMap>>, Option<u64>) = (None, None);
         let stored = self.map();
         loop {
-            self.world.tasks.sleep(LOOK_NS).await;
+            self.world.tasks.sleep(CHECK_INTERVAL_NS).await;
             let (known, now) = (self.map(), self.world.tasks.now());
-            let ask = asked.is_none_or(|at| now >= at + ASK_AGAIN_NS);
+            let ask = asked.is_none_or(|at| now >= at + RECHECK_NS);
             if !ask && done.as_ref().is_some_and(|done| done.epoch == known.epoch) {
                 continue;
             }
             let map = match self.world.bug {
                 Some(InjectedBug::ErasesByOldMaps) => stored.clone(),
-                _ => match self.world.ask_group(Node::Host(self.id), ClusterRequest::CurrentMap).await {
+                _ => match self.world.call_group(Node::Host(self.id), ClusterRequest::CurrentMap).await {
                     Some(ClusterReply::Map(Some(map))) => Rc::new(*map),
                     _ => continue,
                 },
@@ -486,11 +487,11 @@ impl Host {
             let stripes: Vec<StripeId> = chunks.iter().map(|(stripe, _)| *stripe).collect();
             let gone = move |host: Rc<Host>| async move {
                 host.world.read_led(host.id, shard, |shard| {
-                    let unknown = shard.without_record(&stripes).expect("the store works");
-                    shard.export().without_named(unknown).expect("the store works")
+                    let unknown = shard.without_record(&stripes).expect("store failed");
+                    shard.export().retain_unreferenced(unknown).expect("store failed")
                 })
             };
-            let Some(Some(gone)) = self.world.ask_leader(Node::Host(self.id), shard, gone).await else {
+            let Some(Some(gone)) = self.world.call_leader(Node::Host(self.id), shard, gone).await else {
                 complete = false;
                 continue;
             };
@@ -532,16 +533,16 @@ impl Host {
     async fn scrub_slot(&self, drive: DriveId, pg: PgId, index: u8, shard: ShardId) -> Option<String> {
         let live = move |host: Rc<Host>| async move {
             let all =
-                |shard: &super::metadata::AnyShard| shard.stripes_of(pg, None, usize::MAX).expect("the store works").0;
+                |shard: &super::metadata::AnyShard| shard.stripes_of(pg, None, usize::MAX).expect("store failed").0;
             host.world.read_led(host.id, shard, all)
         };
-        let Some(Some(stripes)) = self.world.ask_leader(Node::Host(self.id), shard, live).await else {
+        let Some(Some(stripes)) = self.world.call_leader(Node::Host(self.id), shard, live).await else {
             return Some(format!("{shard} does not say what is in use"));
         };
         let mut lost = Vec::new();
         for facts in stripes.iter().filter(|facts| facts.missing_chunks().all(|missing| missing != index)) {
             let key = (facts.stripe, index);
-            match self.read(drive, key, Wanted::all_of(facts.chunk_bytes)).await {
+            match self.read(drive, key, BlockSelection::all_of(facts.chunk_bytes)).await {
                 Ok((payload, crcs)) => assert!(crc::verify(&payload, &crcs).is_ok(), "a drive checks what it reads"),
                 Err(_) => lost.push(key),
             }
@@ -549,7 +550,7 @@ impl Host {
         if lost.is_empty() {
             return None;
         }
-        let told = self.tell_lost(shard, drive, lost.clone()).await;
+        let told = self.report_lost(shard, drive, lost.clone()).await;
         told.is_none_or(|lost| !lost.is_empty()).then(|| format!("{drive} has lost {lost:?}"))
     }
 

@@ -12,17 +12,17 @@ use forebay_wire::meta::MutateOp;
 use super::boundaries::Victims;
 use super::drive::IO_DEADLINE_NS;
 use super::programs::Program;
-use super::tasks::Life;
+use super::tasks::TaskGroup;
 use super::world::{MS, World};
 use crate::net::Node;
 
 /// Interval at which each kind of fault is drawn.
-const LOOK_NS: u64 = 100 * MS;
+const CHECK_INTERVAL_NS: u64 = 100 * MS;
 /// A crash is scheduled within this many effect boundaries, which is more than one stripe and its commit have.
 const BOUNDARIES_AHEAD: u64 = 100;
 
 struct Worker {
-    life: Life,
+    life: TaskGroup,
     program: Rc<Program>,
     done: Rc<Cell<bool>>,
 }
@@ -31,14 +31,14 @@ struct Worker {
 pub(super) struct Crew {
     workers: Rc<RefCell<Vec<Worker>>>,
     dead: Rc<RefCell<Vec<SessionId>>>,
-    errands: Errands,
+    errands: AdminTasks,
 }
 
 /// Unfinished administrative tasks, each with its last refusal.
-type Errands = Rc<RefCell<BTreeMap<String, String>>>;
+type AdminTasks = Rc<RefCell<BTreeMap<String, String>>>;
 
 /// Repeats an administrative request until it succeeds.
-async fn insist(world: &Rc<World>, errands: &Errands, what: &str, ask: impl Fn() -> Option<AdminRequest>) {
+async fn insist(world: &Rc<World>, errands: &AdminTasks, what: &str, ask: impl Fn() -> Option<AdminRequest>) {
     while let Some(request) = ask() {
         match world.administer(request).await {
             Ok(_) => break,
@@ -57,19 +57,19 @@ impl Crew {
         for number in 0..world.profile.clients {
             crew.workers.borrow_mut().push(hire(world, number, &directories, Vec::new()));
         }
-        world.tasks.spawn(Life::WORLD, hosts(world.clone()));
-        world.tasks.spawn(Life::WORLD, drives(world.clone(), crew.errands.clone()));
-        world.tasks.spawn(Life::WORLD, drains(world.clone(), crew.errands.clone()));
+        world.tasks.spawn(TaskGroup::WORLD, hosts(world.clone()));
+        world.tasks.spawn(TaskGroup::WORLD, drives(world.clone(), crew.errands.clone()));
+        world.tasks.spawn(TaskGroup::WORLD, drains(world.clone(), crew.errands.clone()));
         if world.profile.stuck_mean > 0 {
-            world.tasks.spawn(Life::WORLD, stalls(world.clone()));
+            world.tasks.spawn(TaskGroup::WORLD, stalls(world.clone()));
         }
         let (workers, dead, world_of) = (crew.workers.clone(), crew.dead.clone(), world.clone());
-        world.tasks.spawn(Life::WORLD, async move {
+        world.tasks.spawn(TaskGroup::WORLD, async move {
             let world = world_of;
             while !world.calm.get() {
-                world.tasks.sleep(LOOK_NS).await;
+                world.tasks.sleep(CHECK_INTERVAL_NS).await;
                 let any = || world.rng.borrow_mut().below(u64::from(world.profile.clients)) as u32;
-                let drawn = world.happens(world.profile.client_mean, LOOK_NS).then(any);
+                let drawn = world.happens(world.profile.client_mean, CHECK_INTERVAL_NS).then(any);
                 if let Some(number) = world.boundaries.dead_client.take().or(drawn) {
                     let (life, program) = {
                         let worker = &workers.borrow()[number as usize];
@@ -108,7 +108,7 @@ impl Crew {
     pub fn is_busy(&self) -> Option<String> {
         let errand = self.errands.borrow().first_key_value().map(|(what, reason)| format!("{what}: {reason}"));
         let works = self.workers.borrow().iter().any(|worker| !worker.done.get());
-        errand.or_else(|| works.then(|| "programs wait for something".into()))
+        errand.or_else(|| works.then(|| "applications are still waiting".into()))
     }
 
     /// Returns every session that the run has created.
@@ -122,7 +122,7 @@ impl Crew {
 
 fn hire(world: &Rc<World>, number: u32, directories: &[InodeId], files: Vec<(InodeId, Bytes)>) -> Worker {
     let program = Program::new(world, Node::Client(number), directories.to_vec(), files);
-    let (life, done) = (world.tasks.new_life(), Rc::new(Cell::new(false)));
+    let (life, done) = (world.tasks.new_task_group(), Rc::new(Cell::new(false)));
     let (told, runs) = (done.clone(), program.clone());
     program.contact.begin(life);
     world.tasks.spawn(life, async move {
@@ -152,42 +152,44 @@ fn any_host(world: &World) -> HostId {
 async fn hosts(world: Rc<World>) {
     let mut joins = world.profile.joins;
     while !world.calm.get() {
-        world.tasks.sleep(LOOK_NS).await;
+        world.tasks.sleep(CHECK_INTERVAL_NS).await;
         let profile = &world.profile;
-        if world.happens(profile.crash_mean, LOOK_NS) {
+        if world.happens(profile.crash_mean, CHECK_INTERVAL_NS) {
             world.crash_for_a_while(any_host(&world));
         }
-        if world.happens(profile.boundary_mean, LOOK_NS) {
+        if world.happens(profile.boundary_mean, CHECK_INTERVAL_NS) {
             let mut rng = world.rng.borrow_mut();
             let victims = if rng.chance(150) { Victims::AllHosts } else { Victims::One };
             world.boundaries.crash_after.set(Some((rng.below(BOUNDARIES_AHEAD), victims)));
         }
-        if world.happens(profile.pause_mean, LOOK_NS)
+        if world.happens(profile.pause_mean, CHECK_INTERVAL_NS)
             && let Some(host) = world.host(any_host(&world))
         {
             let until = world.tasks.now() + world.rng.borrow_mut().below(profile.pause_ns);
             world.tasks.pause(host.life, until);
         }
-        if world.happens(profile.maroon_mean, LOOK_NS) {
-            world.maroon(Node::Host(any_host(&world)));
+        if world.happens(profile.maroon_mean, CHECK_INTERVAL_NS) {
+            world.isolate(Node::Host(any_host(&world)));
             let world = world.clone();
-            world.clone().tasks.spawn(Life::WORLD, async move {
+            world.clone().tasks.spawn(TaskGroup::WORLD, async move {
                 world.tasks.sleep(world.profile.maroon_ns).await;
                 world.reach_all();
             });
         }
-        if joins > 0 && world.happens(profile.active_ns / 3, LOOK_NS) && world.join().await.is_some() {
+        if joins > 0 && world.happens(profile.active_ns / 3, CHECK_INTERVAL_NS) && world.join().await.is_some() {
             joins -= 1;
         }
     }
 }
 
 /// Corrupts blocks and breaks drives, but only while the durability guarantee still holds.
-async fn drives(world: Rc<World>, errands: Errands) {
+async fn drives(world: Rc<World>, errands: AdminTasks) {
     while !world.calm.get() {
-        world.tasks.sleep(LOOK_NS).await;
-        let (rots, breaks) =
-            (world.happens(world.profile.rot_mean, LOOK_NS), world.happens(world.profile.break_mean, LOOK_NS));
+        world.tasks.sleep(CHECK_INTERVAL_NS).await;
+        let (rots, breaks) = (
+            world.happens(world.profile.rot_mean, CHECK_INTERVAL_NS),
+            world.happens(world.profile.break_mean, CHECK_INTERVAL_NS),
+        );
         if !rots && !breaks {
             continue;
         }
@@ -200,7 +202,7 @@ async fn drives(world: Rc<World>, errands: Errands) {
             drive.device.borrow_mut().broken = true;
             held.into_iter().for_each(|key| world.oracle.borrow_mut().loses(entry.id, key));
             errands.borrow_mut().insert(format!("replace {}", entry.id), String::new());
-            world.tasks.spawn(Life::WORLD, replace(world.clone(), entry.host, entry.id, errands.clone()));
+            world.tasks.spawn(TaskGroup::WORLD, replace(world.clone(), entry.host, entry.id, errands.clone()));
         } else if !held.is_empty() {
             // Corrupt one block, or many to simulate a failed region.
             let count = if world.rng.borrow_mut().chance(300) { world.rng.borrow_mut().between(2, 20) } else { 1 };
@@ -226,8 +228,8 @@ async fn drives(world: Rc<World>, errands: Errands) {
 /// Hangs drives, either temporarily or until their host restarts.
 async fn stalls(world: Rc<World>) {
     while !world.calm.get() {
-        world.tasks.sleep(LOOK_NS).await;
-        if !world.happens(world.profile.stuck_mean, LOOK_NS) {
+        world.tasks.sleep(CHECK_INTERVAL_NS).await;
+        if !world.happens(world.profile.stuck_mean, CHECK_INTERVAL_NS) {
             continue;
         }
         let entry = world.rng.borrow_mut().pick(&world.true_map().drives).clone();
@@ -241,7 +243,7 @@ async fn stalls(world: Rc<World>) {
             rng.between(IO_DEADLINE_NS / 2, 2 * IO_DEADLINE_NS)
         };
         let world = world.clone();
-        world.clone().tasks.spawn(Life::WORLD, async move {
+        world.clone().tasks.spawn(TaskGroup::WORLD, async move {
             world.tasks.sleep(noticed).await;
             let is_stuck = device.borrow().stuck_until > world.tasks.now();
             let has_closed = world.host(entry.host).is_some_and(|host| host.has_closed_drives());
@@ -254,7 +256,7 @@ async fn stalls(world: Rc<World>) {
 }
 
 /// Replaces a broken drive as an administrator would.
-async fn replace(world: Rc<World>, host: HostId, broken: DriveId, errands: Errands) {
+async fn replace(world: Rc<World>, host: HostId, broken: DriveId, errands: AdminTasks) {
     let after = world.rng.borrow_mut().between(1_000 * MS, 30_000 * MS);
     world.tasks.sleep(after).await;
     let new = world.new_device(host);
@@ -279,10 +281,10 @@ async fn replace(world: Rc<World>, host: HostId, broken: DriveId, errands: Erran
 }
 
 /// Drains hosts and drives, and cancels the drains.
-async fn drains(world: Rc<World>, errands: Errands) {
+async fn drains(world: Rc<World>, errands: AdminTasks) {
     while !world.calm.get() {
-        world.tasks.sleep(LOOK_NS).await;
-        if !world.happens(world.profile.drain_mean, LOOK_NS) {
+        world.tasks.sleep(CHECK_INTERVAL_NS).await;
+        if !world.happens(world.profile.drain_mean, CHECK_INTERVAL_NS) {
             continue;
         }
         let map = world.true_map();

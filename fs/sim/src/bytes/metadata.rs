@@ -12,16 +12,16 @@ use super::host::Host;
 use super::replicas::Replicas;
 use super::shards::Shards;
 use super::world::{FS, MS, World};
-use crate::check::news::News;
+use crate::check::news::AppliedChange;
 use crate::disk::Store;
 use crate::net::Node;
 
 pub(super) type AnyShard = Shard<Store>;
 
 /// Timeout of a call to a shard's leader.
-const ASK_NS: u64 = 3_000 * MS;
+const LEADER_CALL_NS: u64 = 3_000 * MS;
 /// Delay before looking for a shard's leader again.
-const AGAIN_NS: u64 = 50 * MS;
+const RETRY_DELAY_NS: u64 = 50 * MS;
 /// The node that administrative requests come from.
 pub(super) const OUTSIDE: Node = Node::Client(u32::MAX);
 
@@ -123,32 +123,32 @@ impl World {
             // As for hosts' own operations, the sequence number comes from the clock, and older ones count as answered.
             let input = own(self.wall().as_nanos() as u64 + self.next_number() % MS);
             let submit = |host: Rc<Host>| async move { host.world.submit(host.id, shard, input).await };
-            match self.ask_leader(OUTSIDE, shard, submit).await {
+            match self.call_leader(OUTSIDE, shard, submit).await {
                 None | Some(MetaReply::Error(MetaError::Busy | MetaError::NotServed { .. })) => {}
                 Some(reply) => return reply,
             }
-            self.tasks.sleep(AGAIN_NS).await;
+            self.tasks.sleep(RETRY_DELAY_NS).await;
         }
     }
 
     /// Runs `act` on a shard's leader.
-    pub async fn ask_leader<T: 'static, F: Future<Output = T> + 'static>(
+    pub async fn call_leader<T: 'static, F: Future<Output = T> + 'static>(
         self: &Rc<Self>,
         from: Node,
         shard: ShardId,
         act: impl FnOnce(Rc<Host>) -> F,
     ) -> Option<T> {
         let leader = self.leader(shard)?;
-        self.call(from, leader, ASK_NS, act).await
+        self.call(from, leader, LEADER_CALL_NS, act).await
     }
 
     /// Updates the oracle when the first replica applies an entry.
-    pub fn hear(&self, news: News) {
+    pub fn hear(&self, news: AppliedChange) {
         let mut oracle = self.oracle.borrow_mut();
         match news {
-            News::CarriedOut(done) => oracle.carried_out(&done, self.tasks.now()),
-            News::Erased(stripes) => stripes.into_iter().for_each(|stripe| oracle.forget(stripe)),
-            News::Map(map) => *self.newest_map.borrow_mut() = *map,
+            AppliedChange::AppliedMutation(done) => oracle.carried_out(&done, self.tasks.now()),
+            AppliedChange::Erased(stripes) => stripes.into_iter().for_each(|stripe| oracle.forget(stripe)),
+            AppliedChange::Map(map) => *self.newest_map.borrow_mut() = *map,
         }
     }
 }

@@ -46,13 +46,13 @@ use crate::check::Rule;
 use crate::faults::InjectedBug;
 use crate::world::Outcome;
 pub use boundaries::Victims;
-use profile::Reach;
+use profile::FeatureLevel;
 use programs::Program;
 use world::{MS, World};
 
 /// Time limit for reaching quiescence, and the interval between checks.
-const REST_NS: u64 = 900_000 * MS;
-const LOOK_NS: u64 = 1_000 * MS;
+const QUIESCE_LIMIT_NS: u64 = 900_000 * MS;
+const CHECK_INTERVAL_NS: u64 = 1_000 * MS;
 
 /// Creates the root and one directory per shard. Files live in their directory's shard.
 async fn directories(world: Rc<World>) -> Vec<InodeId> {
@@ -81,16 +81,16 @@ fn first<T: 'static>(world: &Rc<World>, mut work: impl Future<Output = T> + Unpi
     }
     let done = Rc::new(RefCell::new(None));
     let tell = done.clone();
-    world.tasks.spawn(tasks::Life::WORLD, async move { *tell.borrow_mut() = Some(work.await) });
-    rest(world, || done.borrow().is_none().then(|| "nobody leads the shards".into()));
+    world.tasks.spawn(tasks::TaskGroup::WORLD, async move { *tell.borrow_mut() = Some(work.await) });
+    rest(world, || done.borrow().is_none().then(|| "the shards have no leader".into()));
     done.take()
 }
 
-/// Advances time until `unrest` returns `None`, and otherwise reports its reason as a violation.
-fn rest(world: &World, unrest: impl Fn() -> Option<String>) {
-    let end = world.tasks.now() + REST_NS;
-    while let Some(reason) = unrest() {
-        let passed = world.tasks.run_until(world.tasks.now() + LOOK_NS);
+/// Advances time until `why_not_quiescent` returns `None`, and otherwise reports its reason as a violation.
+fn rest(world: &World, why_not_quiescent: impl Fn() -> Option<String>) {
+    let end = world.tasks.now() + QUIESCE_LIMIT_NS;
+    while let Some(reason) = why_not_quiescent() {
+        let passed = world.tasks.run_until(world.tasks.now() + CHECK_INTERVAL_NS);
         let mut oracle = world.oracle.borrow_mut();
         if let Err(reason) = passed {
             return oracle.violated(Rule::ComesToRest, reason);
@@ -107,13 +107,13 @@ fn rest(world: &World, unrest: impl Fn() -> Option<String>) {
 /// Runs the data-path simulation for a seed with unreplicated shards, optionally with an injected bug.
 #[must_use]
 pub fn run_bytes(seed: u64, bug: Option<InjectedBug>) -> Outcome {
-    run_in(World::new(seed, bug, Reach::Devices))
+    run_in(World::new(seed, bug, FeatureLevel::Devices))
 }
 
 /// Like [`run_bytes`], but with shards replicated on the hosts as in production.
 #[must_use]
 pub fn run_whole(seed: u64, bug: Option<InjectedBug>) -> Outcome {
-    run_in(World::new(seed, bug, Reach::Copies))
+    run_in(World::new(seed, bug, FeatureLevel::Copies))
 }
 
 /// A short [`run_whole`] whose only fault is a crash at the given effect boundary, counted from 0. Returns `None` if
@@ -128,25 +128,25 @@ pub fn run_crashed(seed: u64, boundary: u64, victims: Victims, bug: Option<Injec
 /// [`run_whole`] without copies between files, so that older regression seeds replay unchanged.
 #[must_use]
 pub fn run_uncopied(seed: u64) -> Outcome {
-    run_in(World::new(seed, None, Reach::Compared))
+    run_in(World::new(seed, None, FeatureLevel::Compared))
 }
 
 /// [`run_whole`] without shared stripes or compression, so that older regression seeds replay unchanged.
 #[must_use]
 pub fn run_unshared(seed: u64) -> Outcome {
-    run_in(World::new(seed, None, Reach::Replicas))
+    run_in(World::new(seed, None, FeatureLevel::Replicas))
 }
 
 /// [`run_bytes`] without silent device faults, so that older regression seeds replay unchanged.
 #[must_use]
 pub fn run_sound(seed: u64) -> Outcome {
-    run_in(World::new(seed, None, Reach::Buffers))
+    run_in(World::new(seed, None, FeatureLevel::Buffers))
 }
 
 /// [`run_sound`] without write-back or defragmentation, so that older regression seeds replay unchanged.
 #[must_use]
 pub fn run_unbuffered(seed: u64) -> Outcome {
-    run_in(World::new(seed, None, Reach::Waiting))
+    run_in(World::new(seed, None, FeatureLevel::Waiting))
 }
 
 fn run_in(world: Rc<World>) -> Outcome {
@@ -159,7 +159,7 @@ fn run_in(world: Rc<World>) -> Outcome {
         }),
     );
     let directories = begun.unwrap_or_default();
-    world.tasks.spawn(tasks::Life::WORLD, check::inspect(world.clone()));
+    world.tasks.spawn(tasks::TaskGroup::WORLD, check::inspect(world.clone()));
     let crew = injector::Crew::begin(&world, directories.clone());
     if let Err(reason) = world.tasks.run_until(world.profile.active_ns) {
         world.oracle.borrow_mut().violated(Rule::ComesToRest, reason);
@@ -175,13 +175,13 @@ fn run_in(world: Rc<World>) -> Outcome {
             }
         }),
     );
-    rest(&world, || check::unrest(&world));
+    rest(&world, || check::why_not_quiescent(&world));
     if world.oracle.borrow().violations.is_empty() {
         let reader = Program::new(&world, metadata::OUTSIDE, directories, Vec::new());
-        reader.contact.begin(tasks::Life::WORLD);
+        reader.contact.begin(tasks::TaskGroup::WORLD);
         let looked = Rc::new(std::cell::Cell::new(false));
         let (done, all) = (looked.clone(), world.clone());
-        world.tasks.spawn(tasks::Life::WORLD, async move {
+        world.tasks.spawn(tasks::TaskGroup::WORLD, async move {
             check::at_rest(&all, &reader).await;
             done.set(true);
         });

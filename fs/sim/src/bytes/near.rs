@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::pin::pin;
 
 use bytes::Bytes;
-use forebay_cache::{Paces, Patience, ReadAround, part};
+use forebay_cache::{HedgeDelay, HedgePolicy, ReadAround, part};
 use forebay_types::{DriveId, StripeRef};
 use forebay_wire::map::ClusterMap;
 use futures::future::{Either, select};
@@ -17,14 +17,14 @@ use super::world::World;
 const KEPT_BYTES: u64 = 2 << 20;
 
 /// One client's read-around cache and latency statistics.
-pub(super) struct Near {
+pub(super) struct ReadState {
     around: RefCell<ReadAround>,
-    paces: RefCell<Paces>,
+    paces: RefCell<HedgePolicy>,
 }
 
 /// Records a drive's latency when dropped, that is, when the drive has replied or the read is abandoned.
 struct Timing<'a> {
-    near: &'a Near,
+    near: &'a ReadState,
     world: &'a World,
     drive: DriveId,
     blocks: u32,
@@ -38,7 +38,7 @@ impl Drop for Timing<'_> {
     }
 }
 
-impl Near {
+impl ReadState {
     pub fn new() -> Self {
         Self { around: RefCell::new(ReadAround::new(KEPT_BYTES)), paces: RefCell::default() }
     }
@@ -74,7 +74,7 @@ impl Near {
         otherwise: impl Fn(ChunkFailure) -> R,
     ) -> Result<Bytes, ReadError> {
         let patience = self.paces.borrow_mut().begin(drive, blocks);
-        if patience == Patience::Avoid
+        if patience == HedgeDelay::Avoid
             && let Ok(rebuilt) = otherwise(failure("its drive has been slow")).await
         {
             return Ok(rebuilt);
@@ -82,8 +82,8 @@ impl Near {
         let timing = Timing { near: self, world, drive, blocks, since: world.tasks.now() };
         let mut sent = pin!(sent);
         let waited = match patience {
-            Patience::For(nanos) => world.tasks.within(nanos, &mut sent).await,
-            Patience::Unknown | Patience::Avoid => Some(sent.as_mut().await),
+            HedgeDelay::For(nanos) => world.tasks.within(nanos, &mut sent).await,
+            HedgeDelay::Unknown | HedgeDelay::Avoid => Some(sent.as_mut().await),
         };
         let may_hedge = || self.paces.borrow_mut().may_hedge(drive, blocks);
         let answer = match waited {

@@ -10,14 +10,14 @@ use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::{MetaReply, MutateOp};
 
 use super::world::MS;
-use crate::check::news::CarriedOut;
+use crate::check::news::AppliedMutation;
 use crate::check::{Rule, Violation};
 
 /// How long old file versions are kept. A leader may have to confirm its leadership before its reply goes out.
 const KEPT_NS: u64 = 2_000 * MS;
 
 /// A stripe as it was written.
-pub(super) struct Written {
+pub(super) struct WrittenStripe {
     pub layout: StripeLayout,
     /// All chunks, including parity.
     pub chunks: Vec<Bytes>,
@@ -26,7 +26,7 @@ pub(super) struct Written {
 }
 
 /// An undo record for one change to a file.
-struct Before {
+struct UndoRecord {
     at_ns: u64,
     /// The file's version after the change.
     version: u64,
@@ -37,8 +37,8 @@ struct Before {
 
 /// A file's recent history.
 #[derive(Default)]
-struct Past {
-    changes: VecDeque<Before>,
+struct FileHistory {
+    changes: VecDeque<UndoRecord>,
     /// The oldest version that can still be reconstructed.
     since: u64,
     /// The version of the last change that was acknowledged to its originator.
@@ -50,8 +50,8 @@ struct Past {
 pub(super) struct Oracle {
     /// The contents of each file.
     pub files: BTreeMap<InodeId, Vec<u8>>,
-    past: BTreeMap<InodeId, Past>,
-    pub stripes: BTreeMap<StripeId, Written>,
+    past: BTreeMap<InodeId, FileHistory>,
+    pub stripes: BTreeMap<StripeId, WrittenStripe>,
     /// The drives that acknowledged each chunk and have not lost it since.
     held: BTreeMap<ChunkKey, BTreeSet<DriveId>>,
     /// The drives that lost an acknowledged chunk and have not received it again.
@@ -71,7 +71,7 @@ impl Oracle {
     }
 
     pub fn write(&mut self, stripe: StripeId, layout: StripeLayout, chunks: Vec<Bytes>) {
-        self.stripes.insert(stripe, Written { layout, chunks, committed: false });
+        self.stripes.insert(stripe, WrittenStripe { layout, chunks, committed: false });
     }
 
     /// Returns the data that an extent references.
@@ -98,7 +98,7 @@ impl Oracle {
     fn remember(&mut self, ino: InodeId, version: u64, now: u64, places: impl Iterator<Item = (usize, usize)>) {
         let Some(file) = self.files.get(&ino) else { return };
         let piece = |(start, end): (usize, usize)| (start, file[start.min(file.len())..end.min(file.len())].to_vec());
-        let before = Before { at_ns: now, version, len: file.len(), pieces: places.map(piece).collect() };
+        let before = UndoRecord { at_ns: now, version, len: file.len(), pieces: places.map(piece).collect() };
         let past = self.past.entry(ino).or_default();
         past.changes.push_back(before);
         while let Some(old) = past.changes.pop_front_if(|before| before.at_ns + KEPT_NS < now) {
@@ -134,7 +134,7 @@ impl Oracle {
     }
 
     /// Records that a shard applied a mutation or repeated its reply.
-    pub fn carried_out(&mut self, CarriedOut { mutation, reply, versions }: &CarriedOut, now: u64) {
+    pub fn carried_out(&mut self, AppliedMutation { mutation, reply, versions }: &AppliedMutation, now: u64) {
         if matches!(reply, MetaReply::Error(_)) || self.done.contains_key(&mutation.id) {
             return;
         }
@@ -197,7 +197,7 @@ impl Oracle {
             let (bytes, range) = (self.bytes_of(extent), extent.range);
             let same = |file: &Vec<u8>| file.get(range.offset as usize..range.end() as usize) == Some(&bytes);
             if !self.files.get(&ino).is_none_or(same) {
-                let detail = format!("{ino} has become something else where it was packed: {range:?}");
+                let detail = format!("{ino} was changed by defragmentation: {range:?}");
                 self.violated(Rule::BytesRight, detail);
             }
             self.note_committed(extent);

@@ -25,16 +25,16 @@ const PAGE: usize = 16;
 const STRIPE_BYTES: u64 = limits::CHUNK_MAX_BYTES as u64;
 
 /// Marks a host as defragmenting until dropped.
-struct AtWork(Rc<World>);
+struct PackingGuard(Rc<World>);
 
-impl AtWork {
+impl PackingGuard {
     fn begin(world: &Rc<World>) -> Self {
         world.packing.set(world.packing.get() + 1);
         Self(world.clone())
     }
 }
 
-impl Drop for AtWork {
+impl Drop for PackingGuard {
     fn drop(&mut self) {
         self.0.packing.set(self.0.packing.get() - 1);
     }
@@ -54,18 +54,18 @@ impl Host {
                 // The cluster may already count as quiescent, with all sessions ended.
                 break;
             }
-            let _at_work = AtWork::begin(&self.world);
+            let _at_work = PackingGuard::begin(&self.world);
             packer.refresh().await;
             for shard in self.led() {
                 self.pack_shard(shard, &packer).await;
-                self.thin_out(shard, &packer).await;
+                self.compact_sparse(shard, &packer).await;
             }
         }
     }
 
     /// Defragments one arbitrary file of the shard, and those that it lists as fragmented.
     async fn pack_shard(&self, shard: ShardId, packer: &Program) {
-        let ragged = |shard: &AnyShard| shard.ragged(None, PAGE).expect("the store works").0;
+        let ragged = |shard: &AnyShard| shard.ragged(None, PAGE).expect("store failed").0;
         let Some(listed) = self.world.read_led(self.id, shard, ragged) else { return };
         let any: Vec<InodeId> =
             self.world.oracle.borrow().files.keys().copied().filter(|i| i.shard() == shard).collect();
@@ -84,18 +84,19 @@ impl Host {
     }
 
     /// Rewrites the live data of some of the shard's sparse stripes.
-    async fn thin_out(&self, shard: ShardId, packer: &Program) {
+    async fn compact_sparse(&self, shard: ShardId, packer: &Program) {
         let sparse = |shard: &AnyShard| {
             let mut stripes = SparseStripes::default();
-            while shard.look_for_sparse(&mut stripes, PAGE).expect("the store works") {}
+            while shard.scan_for_sparse(&mut stripes, PAGE).expect("store failed") {}
             stripes.found
         };
         let Some(found) = self.world.read_led(self.id, shard, sparse) else { return };
         let chosen: BTreeSet<StripeId> = found.into_keys().filter(|_| packer.random_below(4) == 0).collect();
         let mut after = None;
         loop {
-            let naming = |shard: &AnyShard| shard.naming(&chosen, after, PAGE).expect("the store works");
-            let Some((files, next)) = self.world.read_led(self.id, shard, naming) else { return };
+            let extents_referencing =
+                |shard: &AnyShard| shard.extents_referencing(&chosen, after, PAGE).expect("store failed");
+            let Some((files, next)) = self.world.read_led(self.id, shard, extents_referencing) else { return };
             for file in files {
                 for part in neighbours(&file.extents, STRIPE_BYTES) {
                     packer.repack(file.ino, part).await;

@@ -15,7 +15,7 @@ const KEPT_FREE: u64 = 4;
 /// The features that a run includes. Each level adds to the one before, so that a regression seed can replay with the
 /// features that it was found with.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Reach {
+pub(super) enum FeatureLevel {
     /// Every write is synchronous.
     Waiting,
     /// Write-back and defragmentation.
@@ -188,13 +188,13 @@ impl FaultProfile {
     }
 
     /// Enables the features up to `reach`.
-    pub fn with(self, reach: Reach, seed: u64) -> Self {
-        let all = if reach >= Reach::Buffers { self.with_buffers(seed) } else { self };
-        let all = if reach >= Reach::Devices { all.with_devices(seed) } else { all };
-        let all = Self { replicates: reach >= Reach::Replicas, ..all };
-        let all = if reach >= Reach::Shared { all.with_shared(seed) } else { all };
-        let all = if reach >= Reach::Compared { all.with_comparisons(seed) } else { all };
-        if reach < Reach::Copies {
+    pub fn with(self, reach: FeatureLevel, seed: u64) -> Self {
+        let all = if reach >= FeatureLevel::Buffers { self.with_buffers(seed) } else { self };
+        let all = if reach >= FeatureLevel::Devices { all.with_devices(seed) } else { all };
+        let all = Self { replicates: reach >= FeatureLevel::Replicas, ..all };
+        let all = if reach >= FeatureLevel::Shared { all.with_shared(seed) } else { all };
+        let all = if reach >= FeatureLevel::Compared { all.with_comparisons(seed) } else { all };
+        if reach < FeatureLevel::Copies {
             return all;
         }
         let mut rng = Rng::new(seed.rotate_left(24));

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use forebay_cache::{Laid, Run, lay_out};
+use forebay_cache::{BuiltStripe, Run, build_stripe};
 use forebay_erasure::compress;
 use forebay_types::{
     ByteRange, Codec, Cred, Errno, Extent, Geometry, InodeId, LifetimeClass, Location, OpId, SessionId, ShardId,
@@ -19,9 +19,9 @@ use forebay_wire::meta::{
     FileBytes, MetaCall, MetaError, MetaReply, MutateOp, Mutation, NewNode, SetAttr, SharedBytes,
 };
 
-use super::buffers::Unsent;
-use super::contact::{Asked, Contact, Told};
-use super::near::Near;
+use super::buffers::DirtyFile;
+use super::contact::{Asked, ShardSessions, Told};
+use super::near::ReadState;
 use super::stripes::{Caller, ReadError};
 use super::world::{FS, MS, World};
 use crate::check::Rule;
@@ -50,7 +50,7 @@ pub(super) fn run(range: ByteRange, data: Bytes) -> Run {
 /// A simulated application with its own client session.
 pub(super) struct Program {
     pub session: SessionId,
-    pub contact: Rc<Contact>,
+    pub contact: Rc<ShardSessions>,
     caller: Caller,
     map: RefCell<Rc<ClusterMap>>,
     sequence: Cell<u64>,
@@ -62,18 +62,18 @@ pub(super) struct Program {
     /// A directory of each shard.
     directories: Vec<InodeId>,
     /// Files with uncommitted writes.
-    pub unsent: RefCell<BTreeMap<InodeId, Rc<Unsent>>>,
+    pub unsent: RefCell<BTreeMap<InodeId, Rc<DirtyFile>>>,
 }
 
 impl Program {
     /// Creates a program that takes over the given named files.
     pub fn new(world: &Rc<World>, node: Node, directories: Vec<InodeId>, files: Vec<(InodeId, Bytes)>) -> Rc<Self> {
-        let near = world.profile.keeps.then(|| Rc::new(Near::new()));
+        let near = world.profile.keeps.then(|| Rc::new(ReadState::new()));
         let session = SessionId(world.next_number());
         Rc::new(Self {
             session,
-            contact: Contact::new(world, node, session),
-            caller: Caller { world: world.clone(), node, near, latecomers: Rc::default() },
+            contact: ShardSessions::new(world, node, session),
+            caller: Caller { world: world.clone(), node, near, stragglers: Rc::default() },
             map: RefCell::new(Rc::new(world.true_map())),
             sequence: Cell::new(0),
             under_way: RefCell::default(),
@@ -108,7 +108,7 @@ impl Program {
 
     pub async fn refresh(&self) {
         if let Some(ClusterReply::Map(Some(map))) =
-            self.world().ask_group(self.caller.node, ClusterRequest::CurrentMap).await
+            self.world().call_group(self.caller.node, ClusterRequest::CurrentMap).await
         {
             *self.map.borrow_mut() = Rc::new(*map);
         }
@@ -148,13 +148,13 @@ impl Program {
         self.under_way.borrow_mut().insert(id.sequence);
         let acknowledged_below = self.under_way.borrow().first().copied().unwrap_or(id.sequence);
         let mutation = Mutation { fs: FS, id, acknowledged_below, cred: Cred::ROOT, op };
-        let reply = self.ask_until_answered(shard, mutation).await;
+        let reply = self.call_until_answered(shard, mutation).await;
         self.under_way.borrow_mut().remove(&id.sequence);
         self.world().oracle.borrow_mut().told(id);
         reply
     }
 
-    async fn ask_until_answered(&self, shard: ShardId, mutation: Mutation) -> MetaReply {
+    async fn call_until_answered(&self, shard: ShardId, mutation: Mutation) -> MetaReply {
         loop {
             let call = MetaCall::Mutate(Box::new(mutation.clone()));
             match self.contact.ask(shard, call, |_, _| ()).await.map(|(reply, ())| reply) {
@@ -227,7 +227,7 @@ impl Program {
         for _ in 0..100 {
             let (stripe, geometry) = self.take(shard).await?;
             let codec = self.world().profile.compresses.then_some(Codec::Lz4);
-            let Laid { layout, data, extents } = lay_out(stripe, geometry, files, codec).ok()?;
+            let BuiltStripe { layout, data, extents } = build_stripe(stripe, geometry, files, codec).ok()?;
             let chunks = self.caller.chunks(layout, &data);
             self.world().oracle.borrow_mut().write(stripe, layout, chunks.clone());
             let settled = match self.caller.write(&self.map(), stripe, geometry, &chunks).await {
@@ -349,7 +349,7 @@ impl Program {
         if !self.flush(ino).await {
             return;
         }
-        let Asked::Told(told) = self.contact.ask_for_map(from, range).await else { return };
+        let Asked::Told(told) = self.contact.fetch_map(from, range).await else { return };
         let Some(range) = range.intersect(ByteRange::new(0, told.covered_to.min(told.file.len() as u64))) else {
             return;
         };
@@ -397,12 +397,12 @@ impl Program {
     /// than the start of the read. Returns `Ok(None)` if the file is gone, and the reason if the read times out.
     pub async fn read(&self, ino: InodeId, range: ByteRange, timeout_ns: u64) -> Result<Option<Vec<u8>>, String> {
         let until = self.world().tasks.now() + timeout_ns;
-        let mut failure = String::from("nobody says where its bytes are");
-        let (ended, mut believed) = (self.world().oracle.borrow().ended(ino), self.contact.believed_map(ino));
+        let mut failure = String::from("its extents are unavailable");
+        let (ended, mut believed) = (self.world().oracle.borrow().ended(ino), self.contact.cached_map(ino));
         while self.world().tasks.now() < until {
             let asked = match believed.take() {
                 Some(told) => Asked::Told(told),
-                None => self.contact.ask_for_map(ino, range).await,
+                None => self.contact.fetch_map(ino, range).await,
             };
             match asked {
                 Asked::Told(told) => {
@@ -435,7 +435,7 @@ impl Program {
         if let Some(at) = bytes.iter().zip(wanted).position(|(a, b)| a != b) {
             let at = range.offset + at as u64;
             let extent = told.extents.iter().find(|extent| (extent.range.offset..extent.range.end()).contains(&at));
-            self.violated(format!("{ino} has other bytes at {at} than were written there: {extent:?}"));
+            self.violated(format!("{ino} has wrong data at {at}: {extent:?}"));
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use forebay_cluster::{Need, Work, by_need, in_order, spare};
+use forebay_cluster::{GroupUrgency, Work, groups_by_urgency, spare, work_by_urgency};
 use forebay_meta::{Input, StripeFacts};
 use forebay_types::{DriveId, Epoch, PgId, ShardId, StripeId};
 use forebay_wire::cluster::SlotProgress;
@@ -20,11 +20,11 @@ use crate::net::Node;
 pub(super) type SlotKey = (ShardId, PgId, u8, Epoch);
 
 const INTERVAL_NS: u64 = 500 * MS;
-const AGAIN_NS: u64 = 2_000 * MS;
+const RETRY_DELAY_NS: u64 = 2_000 * MS;
 /// Stripes per page; small, so that runs need several pages.
 const PAGE: usize = 16;
 
-enum Ended {
+enum PassOutcome {
     Whole,
     Failed,
     Interrupted,
@@ -38,16 +38,16 @@ struct Slot {
 }
 
 /// The earliest time at which each failed rebuild is retried.
-type NotBefore = BTreeMap<(ShardId, Option<PgId>), u64>;
+type RetryTimes = BTreeMap<(ShardId, Option<PgId>), u64>;
 
-fn mend_of(facts: &StripeFacts, missing: Vec<u8>) -> Mend {
+fn repair_of(facts: &StripeFacts, missing: Vec<u8>) -> Mend {
     let StripeFacts { stripe, geometry, chunk_bytes, .. } = *facts;
     Mend { stripe, geometry, chunk_bytes, missing }
 }
 
 impl Host {
     pub(super) async fn rebuild(self: Rc<Self>) {
-        let mut not_before = NotBefore::new();
+        let mut not_before = RetryTimes::new();
         loop {
             self.world.tasks.sleep(INTERVAL_NS).await;
             self.rebuild_round(&mut not_before).await;
@@ -55,14 +55,14 @@ impl Host {
     }
 
     fn caller(&self) -> Caller {
-        Caller { world: self.world.clone(), node: Node::Host(self.id), near: None, latecomers: Rc::default() }
+        Caller { world: self.world.clone(), node: Node::Host(self.id), near: None, stragglers: Rc::default() }
     }
 
     fn read_led<T>(&self, shard: ShardId, read: impl FnOnce(&AnyShard) -> T) -> Option<T> {
         self.world.read_led(self.id, shard, read)
     }
 
-    async fn rebuild_round(&self, not_before: &mut NotBefore) {
+    async fn rebuild_round(&self, not_before: &mut RetryTimes) {
         let (map, now) = (self.map(), self.world.tasks.now());
         not_before.retain(|_, until| *until > now);
         let moving: BTreeSet<(PgId, u8, Epoch)> = map
@@ -73,17 +73,17 @@ impl Host {
         self.progress.borrow_mut().retain(|(_, pg, index, since), _| moving.contains(&(*pg, *index, *since)));
         let mut told = Vec::new();
         for shard in self.world.shard_ids().filter(|shard| self.world.leads(self.id, *shard).is_some()) {
-            self.count_lacking(shard);
-            if self.tell_slots(shard, &map).await {
+            self.count_degraded(shard);
+            if self.log_slots(shard, &map).await {
                 told.push(shard);
             }
         }
-        for work in in_order(&map) {
+        for work in work_by_urgency(&map) {
             let need = match work {
                 Work::Group(need) => need,
                 Work::Lacking { spare } => {
                     for shard in self.world.shard_ids().filter(|shard| self.world.leads(self.id, *shard).is_some()) {
-                        self.mend_lacking(shard, &map, spare, not_before).await;
+                        self.repair_degraded(shard, &map, spare, not_before).await;
                     }
                     continue;
                 }
@@ -94,24 +94,24 @@ impl Host {
                     continue;
                 }
                 match self.restore(*shard, &map, need).await {
-                    Ended::Whole => {}
-                    Ended::Failed => drop(not_before.insert(key, self.world.tasks.now() + AGAIN_NS)),
-                    Ended::Interrupted => return,
+                    PassOutcome::Whole => {}
+                    PassOutcome::Failed => drop(not_before.insert(key, self.world.tasks.now() + RETRY_DELAY_NS)),
+                    PassOutcome::Interrupted => return,
                 }
-                self.count_lacking(*shard);
-                self.mend_lacking(*shard, &map, need.spare, not_before).await;
+                self.count_degraded(*shard);
+                self.repair_degraded(*shard, &map, need.spare, not_before).await;
             }
         }
     }
 
-    fn count_lacking(&self, shard: ShardId) {
-        if let Some(count) = self.read_led(shard, |shard| shard.lacking_count().expect("the store works")) {
+    fn count_degraded(&self, shard: ShardId) {
+        if let Some(count) = self.read_led(shard, |shard| shard.degraded_count().expect("store failed")) {
             self.lacking.borrow_mut().insert(shard, count);
         }
     }
 
     /// Logs the slots' new drives in the shard, and returns whether they are logged.
-    async fn tell_slots(&self, shard: ShardId, map: &ClusterMap) -> bool {
+    async fn log_slots(&self, shard: ShardId, map: &ClusterMap) -> bool {
         if self.world.bug == Some(InjectedBug::UntoldSlots) {
             return true;
         }
@@ -120,7 +120,7 @@ impl Host {
         if moves.is_empty() {
             return true;
         }
-        let Some(known) = self.read_led(shard, |shard| shard.slots().expect("the store works")) else { return false };
+        let Some(known) = self.read_led(shard, |shard| shard.slots().expect("store failed")) else { return false };
         for (group, slot) in moves {
             let (pg, index, since) = (group.id, slot.index, slot.since);
             if known.get(&(pg, index)).is_some_and(|(_, known)| *known >= since) {
@@ -135,13 +135,13 @@ impl Host {
     }
 
     /// Repairs degraded stripes that can lose at most `can_lose` more chunks.
-    async fn mend_lacking(&self, shard: ShardId, map: &ClusterMap, can_lose: i32, not_before: &mut NotBefore) {
+    async fn repair_degraded(&self, shard: ShardId, map: &ClusterMap, can_lose: i32, not_before: &mut RetryTimes) {
         if not_before.contains_key(&(shard, None)) || self.lacking.borrow().get(&shard) == Some(&0) {
             return;
         }
         let (mut after, mut failed) = (None, false);
         while !self.has_lost_more(map, can_lose) {
-            let page = |shard: &AnyShard| shard.lacking(after, PAGE).expect("the store works");
+            let page = |shard: &AnyShard| shard.lacking(after, PAGE).expect("store failed");
             let Some(page) = self.read_led(shard, page) else { return };
             let Some(last) = page.last() else { break };
             after = Some(last.stripe);
@@ -154,25 +154,25 @@ impl Host {
                     |index: &u8| group.drives.get(usize::from(*index)).is_some_and(|drive| map.drive_is_up(*drive));
                 let missing: Vec<u8> = facts.missing_chunks().filter(can).collect();
                 if !missing.is_empty() {
-                    let (done, all) = self.mend_one(shard, map, mend_of(facts, missing)).await;
+                    let (done, all) = self.repair_one(shard, map, repair_of(facts, missing)).await;
                     failed |= !all;
-                    self.tell_mended(shard, done).await;
+                    self.record_repaired(shard, done).await;
                 }
             }
         }
         if failed {
-            not_before.insert((shard, None), self.world.tasks.now() + AGAIN_NS);
+            not_before.insert((shard, None), self.world.tasks.now() + RETRY_DELAY_NS);
         }
-        self.count_lacking(shard);
+        self.count_degraded(shard);
     }
 
     fn has_lost_more(&self, map: &ClusterMap, can_lose: i32) -> bool {
         let now = self.map();
-        now.epoch != map.epoch && by_need(&now).first().is_some_and(|most| most.spare < can_lose)
+        now.epoch != map.epoch && groups_by_urgency(&now).first().is_some_and(|most| most.spare < can_lose)
     }
 
-    async fn mend_one(&self, shard: ShardId, map: &ClusterMap, mend: Mend) -> (Vec<(StripeId, u8, DriveId)>, bool) {
-        let live = |shard: &AnyShard| shard.live_stripe(mend.stripe).expect("the store works");
+    async fn repair_one(&self, shard: ShardId, map: &ClusterMap, mend: Mend) -> (Vec<(StripeId, u8, DriveId)>, bool) {
+        let live = |shard: &AnyShard| shard.live_stripe(mend.stripe).expect("store failed");
         if self.world.read_applied(self.id, shard, live).flatten().is_none() {
             return (Vec::new(), true);
         }
@@ -180,25 +180,25 @@ impl Host {
         (receipts.into_iter().map(|receipt| (receipt.stripe, receipt.index, receipt.drive)).collect(), all)
     }
 
-    async fn tell_mended(&self, shard: ShardId, chunks: Vec<(StripeId, u8, DriveId)>) {
+    async fn record_repaired(&self, shard: ShardId, chunks: Vec<(StripeId, u8, DriveId)>) {
         if !chunks.is_empty() {
             self.world.submit(self.id, shard, Input::Mended { chunks }).await;
         }
     }
 
     /// Rebuilds a shard's missing chunks in the moving slots of one group.
-    async fn restore(&self, shard: ShardId, map: &ClusterMap, need: Need<'_>) -> Ended {
+    async fn restore(&self, shard: ShardId, map: &ClusterMap, need: GroupUrgency<'_>) -> PassOutcome {
         let mut slots = self.slots_to_restore(shard, map, need.group);
         if slots.is_empty() {
-            return Ended::Whole;
+            return PassOutcome::Whole;
         }
         let mut after = None;
         loop {
             if self.is_needed_elsewhere(map, need) {
-                return Ended::Interrupted;
+                return PassOutcome::Interrupted;
             }
-            let page = |shard: &AnyShard| shard.stripes_of(need.group.id, after, PAGE).expect("the store works");
-            let Some((stripes, next)) = self.read_led(shard, page) else { return Ended::Interrupted };
+            let page = |shard: &AnyShard| shard.stripes_of(need.group.id, after, PAGE).expect("store failed");
+            let Some((stripes, next)) = self.read_led(shard, page) else { return PassOutcome::Interrupted };
             self.restore_page(shard, map, &mut slots, &stripes).await;
             match next {
                 Some(next) => after = Some(next),
@@ -220,7 +220,7 @@ impl Host {
         slots
     }
 
-    fn is_needed_elsewhere(&self, map: &ClusterMap, need: Need<'_>) -> bool {
+    fn is_needed_elsewhere(&self, map: &ClusterMap, need: GroupUrgency<'_>) -> bool {
         let now = self.map();
         if now.epoch == map.epoch {
             return false;
@@ -253,7 +253,7 @@ impl Host {
         }
         for facts in stripes {
             let Some(missing) = missing.remove(&facts.stripe) else { continue };
-            let (done, all) = self.mend_one(shard, map, mend_of(facts, missing.clone())).await;
+            let (done, all) = self.repair_one(shard, map, repair_of(facts, missing.clone())).await;
             for (_, index, _) in &done {
                 let slot = slots.iter_mut().find(|slot| slot.key.2 == *index);
                 slot.into_iter().for_each(|slot| slot.done_bytes += u64::from(facts.chunk_bytes));
@@ -263,7 +263,7 @@ impl Host {
             in_place
                 .extend(done.into_iter().filter(|(_, index, _)| facts.missing_chunks().any(|lacks| lacks == *index)));
         }
-        self.tell_mended(shard, in_place).await;
+        self.record_repaired(shard, in_place).await;
     }
 
     /// Returns the stripes from `first` to `last` for which the drive holds chunk `index`.
@@ -291,18 +291,18 @@ impl Host {
     }
 
     /// Reports for each slot whether this shard's chunks are all in place.
-    fn judge(&self, shard: ShardId, pg: PgId, slots: Vec<Slot>) -> Ended {
-        let mut ended = Ended::Whole;
+    fn judge(&self, shard: ShardId, pg: PgId, slots: Vec<Slot>) -> PassOutcome {
+        let mut ended = PassOutcome::Whole;
         for Slot { key, done_bytes, failed, .. } in slots {
-            let lacks = |shard: &AnyShard| shard.lacks(pg, &[key.2]).expect("the store works");
-            let Some(lacks) = self.read_led(shard, lacks) else { return Ended::Interrupted };
+            let lacks = |shard: &AnyShard| shard.lacks(pg, &[key.2]).expect("store failed");
+            let Some(lacks) = self.read_led(shard, lacks) else { return PassOutcome::Interrupted };
             let (shard, pg, index, since) = key;
             let whole = !failed && !lacks;
             let reason = if whole { String::new() } else { "chunks are missing".into() };
             let told = SlotProgress { shard, pg, index, since, done_bytes, total_bytes: 0, whole, reason };
             self.progress.borrow_mut().insert(key, told);
             if !whole {
-                ended = Ended::Failed;
+                ended = PassOutcome::Failed;
             }
         }
         ended

@@ -19,7 +19,7 @@ use futures::channel::oneshot::{self, Sender};
 use super::metadata::{AnyShard, Metadata, not_served};
 use super::profile::FaultProfile;
 use super::shards::MapPlacement;
-use super::tasks::Life;
+use super::tasks::TaskGroup;
 use super::world::{MS, World};
 use crate::check::{self, Watch};
 use crate::clock::Clock;
@@ -33,9 +33,9 @@ use crate::registry::Registry;
 use crate::rng::Rng;
 
 /// The factor by which a slow host's metadata store is slower.
-const SLUGGISH: u64 = 40;
+const SLOW_FACTOR: u64 = 40;
 /// Interval at which leadership transfers are drawn.
-const LOOK_NS: u64 = 100 * MS;
+const CHECK_INTERVAL_NS: u64 = 100 * MS;
 
 /// The state that a metadata step can change.
 struct State {
@@ -68,7 +68,7 @@ impl Replicas {
         let faults = Faults { flush_ns: profile.flush_ns, ..Faults::drawn(&mut rng) };
         let state = State {
             hosts: BTreeMap::new(),
-            watch: Watch::with_news(),
+            watch: Watch::with_applied_changes(),
             history: History::default(),
             registry: Registry::default(),
             sessions: 0,
@@ -84,11 +84,11 @@ impl Replicas {
         for host in map.hosts.iter().map(|host| host.id) {
             let mut metadata = Host::of_new_cluster(host, Disk::new(replicas.lies), replicas.clock(), map_of(map));
             if profile.sluggish == host.0 {
-                metadata.sluggish = SLUGGISH;
+                metadata.sluggish = SLOW_FACTOR;
             }
             if map.shards[0].replicas.contains(&host) {
                 let batch = AnyShard::first_cluster_state(Cluster::first_batch(map));
-                metadata.kv.write(batch, Durability::Flushed).expect("the store works");
+                metadata.kv.write(batch, Durability::Flushed).expect("store failed");
             }
             replicas.state.borrow_mut().hosts.insert(host, metadata);
         }
@@ -141,15 +141,15 @@ impl Replicas {
     pub fn status(&self, host: HostId) -> Vec<ReplicaStatus> {
         let state = self.state.borrow();
         let status = |replica: &crate::host::Replica| {
-            let standing = replica.group.standing();
+            let raft_status = replica.group.raft_status();
             ReplicaStatus {
                 shard: replica.id,
                 leads: replica.lead.ready.is_some(),
-                term: standing.term,
+                term: raft_status.term,
                 applied: replica.shard.applied().index,
-                last: standing.last,
-                voters: standing.members.voters,
-                learners: standing.members.learners,
+                last: raft_status.last,
+                voters: raft_status.members.voters,
+                learners: raft_status.members.learners,
             }
         };
         state.hosts.get(&host).map_or(Vec::new(), |host| host.replicas.values().map(status).collect())
@@ -160,10 +160,10 @@ impl Replicas {
     }
 
     /// Returns why the replicas are not yet quiescent.
-    pub fn unrest(&self, map: &ClusterMap) -> Option<String> {
+    pub fn why_not_quiescent(&self, map: &ClusterMap) -> Option<String> {
         let state = self.state.borrow();
         for shard in &map.shards {
-            let members = |host: &HostId| Some(state.hosts[host].replicas.get(&shard.id)?.group.standing().members);
+            let members = |host: &HostId| Some(state.hosts[host].replicas.get(&shard.id)?.group.raft_status().members);
             let is_settled = |host: &HostId| {
                 members(host).is_some_and(|members| {
                     members.learners.is_empty()
@@ -172,14 +172,14 @@ impl Replicas {
                 })
             };
             if !shard.replicas.iter().all(is_settled) {
-                return Some(format!("replicas of {} are on their way to {:?}", shard.id, shard.replicas));
+                return Some(format!("replicas of {} are still moving to {:?}", shard.id, shard.replicas));
             }
             let is_stray = |host: &&Host| host.replicas.contains_key(&shard.id) && !shard.replicas.contains(&host.id);
             if let Some(host) = state.hosts.values().find(is_stray) {
                 return Some(format!("{} has a replica of {} that is not wanted", host.id, shard.id));
             }
         }
-        check::replicas::unrest(&state.hosts, map.shards.len() as u16)
+        check::replicas::why_not_quiescent(&state.hosts, map.shards.len() as u16)
     }
 }
 
@@ -219,10 +219,10 @@ impl World {
             }
             if std::mem::take(&mut host.map_changed) {
                 let state = host.replicas.get(&ShardId(0)).map(|replica| replica.shard.cluster_state());
-                learned = state.and_then(|state| Cluster::load_map(&state).expect("the store works"));
+                learned = state.and_then(|state| Cluster::load_map(&state).expect("store failed"));
             }
         }
-        self.hear_replicas();
+        self.drain_replica_events();
         emits.into_iter().for_each(|emit| self.emit(id, emit));
         if let (Some(map), Some(host)) = (learned, self.host(id)) {
             host.learn(Rc::new(map));
@@ -230,7 +230,7 @@ impl World {
     }
 
     /// Passes the replica checkers' events and violations to the oracle.
-    fn hear_replicas(&self) {
+    fn drain_replica_events(&self) {
         let Some(replicas) = self.replicas() else { return };
         let (news, violations) = {
             let watch = &mut replicas.state.borrow_mut().watch;
@@ -247,7 +247,7 @@ impl World {
             let State { hosts, watch, .. } = &mut *replicas.state.borrow_mut();
             check::replicas::at_rest(watch, hosts, self.profile.shards);
         }
-        self.hear_replicas();
+        self.drain_replica_events();
     }
 
     fn emit(self: &Rc<Self>, id: HostId, emit: Emit) {
@@ -263,9 +263,9 @@ impl World {
                 let Some(packet) = self.answer_here(id, *packet) else { return };
                 let doubles = self.replicas().map_or(0, |replicas| replicas.faults.duplicates);
                 if packet.body.may_double() && !self.calm.get() && self.rng.borrow_mut().chance(doubles) {
-                    self.tasks.spawn(Life::WORLD, self.clone().deliver(packet.clone()));
+                    self.tasks.spawn(TaskGroup::WORLD, self.clone().deliver(packet.clone()));
                 }
-                self.tasks.spawn(Life::WORLD, self.clone().deliver(packet));
+                self.tasks.spawn(TaskGroup::WORLD, self.clone().deliver(packet));
             }
         }
     }
@@ -300,7 +300,7 @@ impl World {
                 let Some(replicas) = self.replicas() else { return };
                 let answer = replicas.state.borrow_mut().registry.receive(body, self.tasks.now());
                 if let Some(body) = answer {
-                    self.tasks.spawn(Life::WORLD, self.clone().deliver(Packet { from: to, to: from, body }));
+                    self.tasks.spawn(TaskGroup::WORLD, self.clone().deliver(Packet { from: to, to: from, body }));
                 }
             }
             Node::Registry | Node::Client(_) => {}
@@ -357,7 +357,7 @@ impl World {
 
     pub(super) fn start_replicas(self: &Rc<Self>, id: HostId) {
         let map = self.map_of(id);
-        self.tell_replicas(id, &map);
+        self.send_map_to_replicas(id, &map);
         self.step(id, Host::start);
     }
 
@@ -368,7 +368,7 @@ impl World {
     }
 
     /// Passes a new cluster map to a host's replicas.
-    pub(super) fn tell_replicas(&self, id: HostId, map: &ClusterMap) {
+    pub(super) fn send_map_to_replicas(&self, id: HostId, map: &ClusterMap) {
         let Some(replicas) = self.replicas() else { return };
         if let Some(host) = replicas.state.borrow_mut().hosts.get_mut(&id) {
             host.map = map_of(map);
@@ -404,8 +404,8 @@ impl World {
     /// Triggers occasional leadership transfers.
     pub async fn hand_over(self: Rc<Self>) {
         loop {
-            self.tasks.sleep(LOOK_NS).await;
-            if self.happens(self.profile.handover_mean, LOOK_NS) {
+            self.tasks.sleep(CHECK_INTERVAL_NS).await;
+            if self.happens(self.profile.handover_mean, CHECK_INTERVAL_NS) {
                 let hosts = self.hosts();
                 let [from, to] = {
                     let mut rng = self.rng.borrow_mut();

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use forebay_env::{Durability, Kv};
-use forebay_meta::{Effect, Errand, Input, OpenTable, Placement, Progress, Shard, ShardConfig};
+use forebay_meta::{Effect, Input, OpenTable, Placement, Progress, Shard, ShardConfig, TxnDriver};
 use forebay_types::{Geometry, HostId, LifetimeClass, LogPosition, PgId, ShardId, Timestamp};
 use forebay_wire::cluster::ReplicaStatus;
 use forebay_wire::map::ClusterMap;
@@ -14,7 +14,7 @@ use forebay_wire::meta::{MetaCall, MetaError, MetaReply};
 
 use super::metadata::{AnyShard, Metadata, not_served};
 use super::world::{MS, World};
-use crate::check::news::News;
+use crate::check::news::AppliedChange;
 use crate::disk::Disk;
 use crate::host::receipt_key;
 
@@ -40,7 +40,7 @@ impl Placement for MapPlacement<'_> {
 }
 
 /// A shard and its leader.
-pub(super) struct Led {
+pub(super) struct LeaderCore {
     pub shard: AnyShard,
     pub opens: OpenTable,
     pub leader: Option<HostId>,
@@ -48,7 +48,7 @@ pub(super) struct Led {
     turn: Cell<usize>,
 }
 
-pub(super) struct Shards(Vec<RefCell<Led>>);
+pub(super) struct Shards(Vec<RefCell<LeaderCore>>);
 
 impl Shards {
     /// The shards of a new cluster.
@@ -58,18 +58,18 @@ impl Shards {
             let kv = Disk::new(false);
             if entry.id == ShardId(0) {
                 let batch = AnyShard::first_cluster_state(forebay_cluster::Cluster::first_batch(map));
-                kv.write(batch, Durability::Flushed).expect("memory works");
+                kv.write(batch, Durability::Flushed).expect("in-memory store failed");
             }
             let (receipt_key, split_above, split_window) = (receipt_key(), u64::MAX, 1);
             let config = ShardConfig { shard: entry.id, shard_count, receipt_key, split_above, split_window };
             let shard = Shard::open(kv, config).expect("it is empty");
             let (opens, leader, turn) = (OpenTable::new(), Some(entry.replicas[0]), Cell::new(0));
-            RefCell::new(Led { shard, opens, leader, term: 1, turn })
+            RefCell::new(LeaderCore { shard, opens, leader, term: 1, turn })
         };
         Self(map.shards.iter().map(open).collect())
     }
 
-    pub fn get(&self, id: ShardId) -> &RefCell<Led> {
+    pub fn get(&self, id: ShardId) -> &RefCell<LeaderCore> {
         &self.0[usize::from(id.0)]
     }
 
@@ -90,7 +90,7 @@ impl Shards {
     }
 
     pub fn look<T>(&self, id: ShardId, look: impl FnOnce(Option<HostId>, &mut AnyShard, &mut OpenTable) -> T) -> T {
-        let Led { shard, opens, leader, .. } = &mut *self.get(id).borrow_mut();
+        let LeaderCore { shard, opens, leader, .. } = &mut *self.get(id).borrow_mut();
         look(*leader, shard, opens)
     }
 
@@ -143,7 +143,7 @@ impl World {
         while let Some((at, effect)) = todo.pop_front() {
             let more = match effect {
                 Effect::Send(round) => {
-                    let come_to = self.run_errand(map, at, Errand::new(round), &mut todo);
+                    let come_to = self.run_errand(map, at, TxnDriver::new(round), &mut todo);
                     self.apply(map, at, come_to).1
                 }
                 Effect::Reply { id: of, reply: given } => {
@@ -168,7 +168,7 @@ impl World {
         &self,
         map: &ClusterMap,
         of: ShardId,
-        mut errand: Errand,
+        mut errand: TxnDriver,
         todo: &mut VecDeque<(ShardId, Effect)>,
     ) -> Input {
         loop {
@@ -179,9 +179,8 @@ impl World {
             todo.extend(more.into_iter().map(|effect| (to, effect)));
             let reply = answer.unwrap_or(MetaReply::Error(MetaError::Busy));
             let now = self.wall();
-            let come_to = errand
-                .answered(&self.one_copy().get(of).borrow().shard, now, (number, reply))
-                .expect("the store works");
+            let come_to =
+                errand.answered(&self.one_copy().get(of).borrow().shard, now, (number, reply)).expect("store failed");
             if let Progress::Ends { input, .. } = come_to {
                 return *input;
             }
@@ -189,15 +188,15 @@ impl World {
     }
 
     fn apply(&self, map: &ClusterMap, id: ShardId, input: Input) -> (Option<MetaReply>, Vec<Effect>) {
-        let Led { shard, opens, term, turn, .. } = &mut *self.one_copy().get(id).borrow_mut();
+        let LeaderCore { shard, opens, term, turn, .. } = &mut *self.one_copy().get(id).borrow_mut();
         let entry = match shard.prepare(self.wall(), &MapPlacement { map, turn }, opens, input) {
             Ok(entry) => entry,
             Err(error) => return (Some(MetaReply::Error(error)), Vec::new()),
         };
         let at = LogPosition { index: shard.applied().index + 1, term: *term };
-        let applied = shard.apply(at, &entry).expect("the store works");
+        let applied = shard.apply(at, &entry).expect("store failed");
         opens.settle(&entry);
-        News::of(shard, &entry, &applied, &mut BTreeMap::new()).into_iter().for_each(|news| self.hear(news));
+        AppliedChange::of(shard, &entry, &applied, &mut BTreeMap::new()).into_iter().for_each(|news| self.hear(news));
         (applied.reply, applied.effects)
     }
 

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use forebay_cache::Latecomers;
+use forebay_cache::Stragglers;
 use forebay_erasure::{Codec, StripeLayout, crc};
 use forebay_types::{DriveId, Geometry, StripeId, StripeRef, limits};
 use forebay_wire::chunk::{ChunkError, GetChunk, PutChunk, Receipt};
@@ -16,14 +16,14 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 
-use super::near::Near;
+use super::near::ReadState;
 use super::world::{MS, World};
 use crate::net::Node;
 
 /// Timeout of a drive call.
 const CALL_NS: u64 = 5_000 * MS;
 /// By this time every drive call has completed or timed out.
-const NO_HURRY_NS: u64 = 2 * CALL_NS;
+const ALL_CALLS_ENDED_NS: u64 = 2 * CALL_NS;
 
 /// A node that writes and reads chunks.
 #[derive(Clone)]
@@ -31,8 +31,8 @@ pub(super) struct Caller {
     pub world: Rc<World>,
     pub node: Node,
     /// The client's read cache and hedging state; absent for hosts, and for clients in some seeds.
-    pub near: Option<Rc<Near>>,
-    pub latecomers: Rc<RefCell<Latecomers>>,
+    pub near: Option<Rc<ReadState>>,
+    pub stragglers: Rc<RefCell<Stragglers>>,
 }
 
 /// Why bytes of a stripe could not be read.
@@ -54,7 +54,7 @@ pub(super) fn failure(reason: &str) -> ChunkFailure {
 }
 
 /// The blocks to read from a stripe's chunks.
-pub(super) struct Wants {
+pub(super) struct BlockRanges {
     pub stripe: StripeId,
     pub geometry: Geometry,
     pub blocks: Range<u32>,
@@ -93,7 +93,7 @@ impl Caller {
             let put = self.put(map, (id, index as u8), geometry, drive, chunk.clone());
             async move { (drive, put.await) }
         });
-        let (mut puts, mut patience_ns): (FuturesUnordered<_>, _) = (puts.collect(), NO_HURRY_NS);
+        let (mut puts, mut patience_ns): (FuturesUnordered<_>, _) = (puts.collect(), ALL_CALLS_ENDED_NS);
         let mut missing: BTreeSet<DriveId> = group.drives.iter().copied().collect();
         let (mut receipts, mut settled) = (Vec::new(), true);
         let tasks = &self.world.tasks;
@@ -104,11 +104,11 @@ impl Caller {
             missing.remove(&drive);
             settled &= answer.is_some();
             receipts.extend(answer.into_iter().flatten());
-            if patience_ns == NO_HURRY_NS && receipts.len() >= geometry.write_quorum() {
-                (patience_ns, since) = (self.latecomers.borrow().patience(&missing), tasks.now());
+            if patience_ns == ALL_CALLS_ENDED_NS && receipts.len() >= geometry.write_quorum() {
+                (patience_ns, since) = (self.stragglers.borrow().timeout(&missing), tasks.now());
             }
         }
-        self.latecomers.borrow_mut().note(&group.drives, &missing);
+        self.stragglers.borrow_mut().note(&group.drives, &missing);
         if receipts.len() >= geometry.write_quorum() { Ok(receipts) } else { Err(settled) }
     }
 
@@ -154,7 +154,7 @@ impl Caller {
                 None => return Err(failure("no answer")),
             }
         }
-        Err(failure("its bytes were damaged on the way"))
+        Err(failure("its data was corrupted in transit"))
     }
 
     /// Blocks of the chunk of a slot, from the first drive that has them.
@@ -185,7 +185,7 @@ impl Caller {
         &self,
         map: &ClusterMap,
         group: &PlacementGroup,
-        wants: &Wants,
+        wants: &BlockRanges,
         without: &[usize],
         chunks: &mut [Option<Bytes>],
         first: ChunkFailure,
@@ -222,7 +222,7 @@ impl Caller {
         Ok(())
     }
 
-    fn reconstruct(&self, wants: &Wants, chunks: &mut [Option<Bytes>], wanted: &[usize]) {
+    fn reconstruct(&self, wants: &BlockRanges, chunks: &mut [Option<Bytes>], wanted: &[usize]) {
         self.world.codec.reconstruct(wants.geometry, chunks, wanted).expect("there are as many chunks as it takes");
     }
 
@@ -239,7 +239,7 @@ impl Caller {
         &self,
         map: &ClusterMap,
         group: &PlacementGroup,
-        wants: &Wants,
+        wants: &BlockRanges,
         wanted: usize,
         first: ChunkFailure,
     ) -> Result<Bytes, ReadError> {
@@ -255,7 +255,7 @@ impl Caller {
         let mut out = Vec::with_capacity(len as usize);
         for piece in layout.pieces(at.offset, len) {
             let wanted = usize::from(piece.index);
-            let wants = Wants { stripe: at.stripe, geometry: at.geometry, blocks: piece.blocks.clone() };
+            let wants = BlockRanges { stripe: at.stripe, geometry: at.geometry, blocks: piece.blocks.clone() };
             let group = map.group(at.stripe.pg()).ok_or_else(|| ReadError::TooFew("no such group".into()))?;
             let there = group.holders(piece.index).any(|drive| map.drive_is_up(drive));
             let get = || self.get_slot(map, group, at.stripe, piece.index, piece.blocks.clone());
@@ -304,7 +304,7 @@ impl Caller {
         missing: &[u8],
     ) -> Result<Vec<Bytes>, ReadError> {
         let blocks = 0..mend.chunk_bytes / limits::BLOCK_BYTES as u32;
-        let wants = Wants { stripe: mend.stripe, geometry: mend.geometry, blocks: blocks.clone() };
+        let wants = BlockRanges { stripe: mend.stripe, geometry: mend.geometry, blocks: blocks.clone() };
         let mut chunks: Vec<Option<Bytes>> = vec![None; mend.geometry.width()];
         for &index in missing {
             let before = group.moving(index).is_some_and(|slot| slot.from.iter().any(|drive| map.drive_is_up(*drive)));
@@ -314,7 +314,7 @@ impl Caller {
         }
         let wanted: Vec<usize> = missing.iter().map(|index| usize::from(*index)).collect();
         let mut to_compute: Vec<usize> = wanted.iter().copied().filter(|index| chunks[*index].is_none()).collect();
-        let nothing = || failure("nothing was asked for");
+        let nothing = || failure("nothing was requested");
         if !to_compute.is_empty() && self.gather(map, group, &wants, &to_compute, &mut chunks, nothing()).await.is_err()
         {
             for &index in &to_compute {
@@ -326,6 +326,6 @@ impl Caller {
         if !to_compute.is_empty() {
             self.reconstruct(&wants, &mut chunks, &to_compute);
         }
-        Ok(wanted.into_iter().map(|index| chunks[index].take().expect("it was had or computed")).collect())
+        Ok(wanted.into_iter().map(|index| chunks[index].take().expect("it was read or reconstructed")).collect())
     }
 }

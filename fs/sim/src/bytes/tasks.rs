@@ -14,9 +14,9 @@ use crate::digest::Digest;
 
 /// A group of tasks that are killed together: one run of a host or a client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Life(u64);
+pub(super) struct TaskGroup(u64);
 
-impl Life {
+impl TaskGroup {
     /// The simulator's own tasks, which are never killed.
     pub const WORLD: Self = Self(0);
 }
@@ -24,7 +24,7 @@ impl Life {
 type Work = Pin<Box<dyn Future<Output = ()>>>;
 
 struct Task {
-    life: Life,
+    life: TaskGroup,
     /// Where the task was spawned.
     by: &'static Location<'static>,
     /// The task's only waker, so that a repeated wait can be recognised.
@@ -36,10 +36,10 @@ struct Task {
 type Queue = Arc<Mutex<VecDeque<u64>>>;
 
 /// Maximum polls at one instant and in total. Beyond them the run counts as livelocked.
-const MOST_AT_ONCE: u64 = 1_000_000;
-const MOST: u64 = 100_000_000;
+const MAX_PER_INSTANT: u64 = 1_000_000;
+const MAX_POLLS: u64 = 100_000_000;
 
-struct Woken {
+struct WakeQueue {
     task: u64,
     ready: Queue,
 }
@@ -48,7 +48,7 @@ fn lock(queue: &Queue) -> MutexGuard<'_, VecDeque<u64>> {
     queue.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Wake for Woken {
+impl Wake for WakeQueue {
     fn wake(self: Arc<Self>) {
         lock(&self.ready).push_back(self.task);
     }
@@ -61,10 +61,10 @@ pub(super) struct Tasks {
     ready: Queue,
     all: RefCell<BTreeMap<u64, Task>>,
     timers: RefCell<BTreeMap<(u64, u64), Waker>>,
-    paused: RefCell<BTreeMap<Life, u64>>,
+    paused: RefCell<BTreeMap<TaskGroup, u64>>,
     digest: Cell<Digest>,
     at_once: Cell<u64>,
-    current: Cell<Life>,
+    current: Cell<TaskGroup>,
     /// Total number of polls.
     pub count: Cell<u64>,
 }
@@ -80,7 +80,7 @@ impl Tasks {
             paused: RefCell::default(),
             digest: Cell::new(Digest::new()),
             at_once: Cell::new(0),
-            current: Cell::new(Life::WORLD),
+            current: Cell::new(TaskGroup::WORLD),
             count: Cell::new(0),
         })
     }
@@ -96,7 +96,7 @@ impl Tasks {
     }
 
     /// The group of the running task.
-    pub fn current(&self) -> Life {
+    pub fn current(&self) -> TaskGroup {
         self.current.get()
     }
 
@@ -105,20 +105,20 @@ impl Tasks {
         self.last.get()
     }
 
-    pub fn new_life(&self) -> Life {
-        Life(self.next())
+    pub fn new_task_group(&self) -> TaskGroup {
+        TaskGroup(self.next())
     }
 
     #[track_caller]
-    pub fn spawn(&self, life: Life, work: impl Future<Output = ()> + 'static) {
+    pub fn spawn(&self, life: TaskGroup, work: impl Future<Output = ()> + 'static) {
         let task = self.next();
-        let waker = Waker::from(Arc::new(Woken { task, ready: self.ready.clone() }));
+        let waker = Waker::from(Arc::new(WakeQueue { task, ready: self.ready.clone() }));
         self.all.borrow_mut().insert(task, Task { life, by: Location::caller(), waker, work: Some(Box::pin(work)) });
         lock(&self.ready).push_back(task);
     }
 
     /// Kills all tasks of a group.
-    pub fn end(&self, life: Life) {
+    pub fn end(&self, life: TaskGroup) {
         let mut all = self.all.borrow_mut();
         let ended: Vec<u64> = all.iter().filter(|(_, task)| task.life == life).map(|(task, _)| *task).collect();
         let ended: Vec<Task> = ended.into_iter().filter_map(|task| all.remove(&task)).collect();
@@ -134,7 +134,7 @@ impl Tasks {
     }
 
     /// Pauses a group's tasks until the given time.
-    pub fn pause(&self, life: Life, until: u64) {
+    pub fn pause(&self, life: TaskGroup, until: u64) {
         self.paused.borrow_mut().insert(life, until);
     }
 
@@ -149,9 +149,9 @@ impl Tasks {
             if let Some(task) = next {
                 self.at_once.set(self.at_once.get() + 1);
                 self.count.set(self.count.get() + 1);
-                if self.at_once.get() > MOST_AT_ONCE || self.count.get() > MOST {
+                if self.at_once.get() > MAX_PER_INSTANT || self.count.get() > MAX_POLLS {
                     let by = self.all.borrow().get(&task).map(|task| task.by.to_string());
-                    return Err(format!("{by:?} goes on without end at {}", self.now()));
+                    return Err(format!("{by:?} is livelocked at {}", self.now()));
                 }
                 self.go_on(task);
                 continue;
@@ -184,7 +184,7 @@ impl Tasks {
             self.digest.set(digest);
             self.current.set(life);
             let polled = going.as_mut().poll(&mut Context::from_waker(&waker));
-            self.current.set(Life::WORLD);
+            self.current.set(TaskGroup::WORLD);
             if polled.is_ready() {
                 drop(work);
                 self.all.borrow_mut().remove(&task);

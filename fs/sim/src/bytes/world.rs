@@ -15,14 +15,14 @@ use futures::lock::Mutex;
 
 use super::boundaries::{Boundaries, Victims};
 use super::device::Device;
-use super::group::Led;
+use super::group::LeaderCore;
 use super::host::Host;
 use super::metadata::Metadata;
 use super::oracle::Oracle;
-use super::profile::{FaultProfile, Reach};
+use super::profile::{FaultProfile, FeatureLevel};
 use super::replicas::Replicas;
 use super::shards::Shards;
-use super::tasks::{Life, Tasks};
+use super::tasks::{TaskGroup, Tasks};
 use crate::faults::InjectedBug;
 use crate::host::receipt_key;
 use crate::net::Node;
@@ -39,7 +39,7 @@ struct Machine {
     map: Rc<ClusterMap>,
     running: Option<Rc<Host>>,
     /// The cluster group's core, where this host leads it.
-    group: Rc<Mutex<Option<Led>>>,
+    group: Rc<Mutex<Option<LeaderCore>>>,
 }
 
 impl Machine {
@@ -77,7 +77,7 @@ fn name(host: u32) -> String {
 
 impl World {
     /// A new cluster, whose hosts run.
-    pub fn new(seed: u64, bug: Option<InjectedBug>, reach: Reach) -> Rc<Self> {
+    pub fn new(seed: u64, bug: Option<InjectedBug>, reach: FeatureLevel) -> Rc<Self> {
         let mut rng = Rng::new(seed);
         let profile = FaultProfile::drawn(&mut rng).with(reach, seed).fit_for(bug);
         Self::with_profile(seed, rng, profile, bug)
@@ -108,7 +108,7 @@ impl World {
         }
         let (cluster, geometry, shards) = (Uuid([7; 16]), profile.geometry, profile.shards);
         let map =
-            form(&Formation { name: "sim".into(), cluster, geometry, shards, hosts }).expect("there are hosts enough");
+            form(&Formation { name: "sim".into(), cluster, geometry, shards, hosts }).expect("there are enough hosts");
         let metadata = match profile.replicates {
             true => Metadata::Replicated(Box::new(Replicas::new(&map, &profile, seed, bug))),
             false => Metadata::OneCopy(Shards::new(&map)),
@@ -143,9 +143,9 @@ impl World {
         }
         match &world.metadata {
             Metadata::OneCopy(_) => {
-                world.shard_ids().for_each(|shard| world.tasks.spawn(Life::WORLD, world.clone().elect(shard)));
+                world.shard_ids().for_each(|shard| world.tasks.spawn(TaskGroup::WORLD, world.clone().elect(shard)));
             }
-            Metadata::Replicated(_) => world.tasks.spawn(Life::WORLD, world.clone().hand_over()),
+            Metadata::Replicated(_) => world.tasks.spawn(TaskGroup::WORLD, world.clone().hand_over()),
         }
         world
     }
@@ -216,10 +216,10 @@ impl World {
         if let Some(machine) = self.machines.borrow_mut().get_mut(&host) {
             machine.map = map.clone();
         }
-        self.tell_replicas(host, map);
+        self.send_map_to_replicas(host, map);
     }
 
-    pub fn group_of(&self, host: HostId) -> Rc<Mutex<Option<Led>>> {
+    pub fn group_of(&self, host: HostId) -> Rc<Mutex<Option<LeaderCore>>> {
         self.machines.borrow()[&host].group.clone()
     }
 
@@ -228,7 +228,7 @@ impl World {
             return;
         }
         let map = self.machines.borrow()[&id].map.clone();
-        let host = Host::new(self, id, self.tasks.new_life(), map);
+        let host = Host::new(self, id, self.tasks.new_task_group(), map);
         if let Some(machine) = self.machines.borrow_mut().get_mut(&id) {
             machine.running = Some(host.clone());
         }
@@ -251,7 +251,7 @@ impl World {
     pub fn crash_for_a_while(self: &Rc<Self>, id: HostId) {
         let (down, world) = (self.drawn((self.profile.down_ns / 4, self.profile.down_ns)), self.clone());
         self.crash(id);
-        self.tasks.spawn(Life::WORLD, async move {
+        self.tasks.spawn(TaskGroup::WORLD, async move {
             world.tasks.sleep(down).await;
             world.start(id);
         });
@@ -301,7 +301,7 @@ impl World {
 
     // Messages.
 
-    pub fn maroon(&self, node: Node) {
+    pub fn isolate(&self, node: Node) {
         self.marooned.borrow_mut().insert(node);
     }
 

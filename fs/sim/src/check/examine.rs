@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use forebay_env::Kv;
 use forebay_meta::Shard;
-use forebay_meta::fsck::{Answer, Ask, Examination, Scope, Summary};
+use forebay_meta::fsck::{Answer, FsckDriver, FsckRequest, Scope, Summary};
 use forebay_types::{FsId, HostId, ShardId};
 use forebay_wire::meta::{FsckPage, FsckRead, FsckReply};
 
@@ -37,7 +37,7 @@ impl Pages {
                         all.push(page);
                         true
                     };
-                    shard.export().examine(&scope, &mut take).expect("the store works");
+                    shard.export().examine(&scope, &mut take).expect("store failed");
                     self.0.insert(key, all);
                 }
                 // A new leader does not have the snapshot.
@@ -48,10 +48,10 @@ impl Pages {
                 shard.watch(*watch, fs, inodes.iter().copied());
                 FsckReply::Watching
             }
-            FsckRead::Loans { loans } => FsckReply::Loans(shard.look_at_loans(loans).expect("the store works")),
-            FsckRead::ColdFiles { from } => shard.cold_files(fs, *from).expect("the store works"),
+            FsckRead::Loans { loans } => FsckReply::Loans(shard.probe_loans(loans).expect("store failed")),
+            FsckRead::ColdFiles { from } => shard.cold_files(fs, *from).expect("store failed"),
             FsckRead::Look { watch, inodes, moving, txns, holds } => {
-                FsckReply::Seen(shard.look(*watch, fs, inodes, moving, (txns, holds)).expect("the store works"))
+                FsckReply::Seen(shard.look(*watch, fs, inodes, moving, (txns, holds)).expect("store failed"))
             }
         };
         Answer::Reply(Box::new(reply))
@@ -60,15 +60,15 @@ impl Pages {
 
 /// A read-only check in progress.
 pub(crate) struct Inspection {
-    check: Examination,
+    check: FsckDriver,
     pages: Pages,
     /// A request that no leader has answered yet.
-    left: Option<Ask>,
+    left: Option<FsckRequest>,
 }
 
 impl Inspection {
     pub fn new(fs: FsId, shards: u16, seed: u64) -> Self {
-        let check = Examination::new(fs, (0..shards).map(ShardId).collect(), 0, false, seed);
+        let check = FsckDriver::new(fs, (0..shards).map(ShardId).collect(), 0, false, seed);
         Self { check, pages: Pages::default(), left: None }
     }
 
@@ -77,7 +77,7 @@ impl Inspection {
     pub fn goes_on(&mut self, put: impl FnOnce(ShardId, &FsckRead, &mut Pages) -> Option<Answer>) -> bool {
         let Some(ask) = self.left.take().or_else(|| self.check.ask()) else { return self.check.advance() };
         let answer = match &ask {
-            Ask::Read(shard, question) => put(*shard, question, &mut self.pages),
+            FsckRequest::Read(shard, question) => put(*shard, question, &mut self.pages),
             _ => Some(Answer::Done),
         };
         match answer {

@@ -26,13 +26,13 @@ use crate::history::{Found, History, Op, Place, Record};
 
 /// The register values that are consistent with a read.
 #[derive(Clone)]
-enum Saw<V> {
+enum ReadConstraint<V> {
     This(V),
     /// Any value that satisfies the predicate.
     Any(fn(&V) -> bool),
 }
 
-impl<V: PartialEq> Saw<V> {
+impl<V: PartialEq> ReadConstraint<V> {
     fn fits(&self, value: &V) -> bool {
         match self {
             Self::This(seen) => seen == value,
@@ -50,7 +50,7 @@ struct Read<V> {
     is_read: bool,
     start: u64,
     end: u64,
-    saw: Saw<V>,
+    saw: ReadConstraint<V>,
 }
 
 struct Write<V> {
@@ -182,18 +182,18 @@ fn walk<V: PartialEq + std::fmt::Debug>(
         value = &write.value;
     }
     match reads.first().or(all.front()) {
-        Some(read) => Err((format!("a read does not fit in; at last it was {value:?}"), Some(read.record))),
+        Some(read) => Err((format!("a read is not linearizable; the last value was {value:?}"), Some(read.record))),
         None => Ok(()),
     }
 }
 
-const IS_THERE: Saw<Target> = Saw::Any(Option::is_some);
+const IS_THERE: ReadConstraint<Target> = ReadConstraint::Any(Option::is_some);
 
-fn of_kind(directory: bool) -> Saw<Target> {
+fn of_kind(directory: bool) -> ReadConstraint<Target> {
     if directory {
-        Saw::Any(|target| target.is_some_and(|(_, kind)| kind == FileKind::Directory))
+        ReadConstraint::Any(|target| target.is_some_and(|(_, kind)| kind == FileKind::Directory))
     } else {
-        Saw::Any(|target| target.is_some_and(|(_, kind)| kind != FileKind::Directory))
+        ReadConstraint::Any(|target| target.is_some_and(|(_, kind)| kind != FileKind::Directory))
     }
 }
 
@@ -212,13 +212,13 @@ fn reads_of(
         names.entry(place.clone()).or_default().push(Read { record: n, client, believed, is_read, start, end, saw })
     };
     match (&record.op, found) {
-        (Op::Lookup { at }, Found::Entry { ino, kind, .. }) => name(at, Saw::This(Some((*ino, *kind)))),
+        (Op::Lookup { at }, Found::Entry { ino, kind, .. }) => name(at, ReadConstraint::This(Some((*ino, *kind)))),
         (Op::Create { at, .. }, Found::Entry { ino, kind, created: false, .. }) => {
-            name(at, Saw::This(Some((*ino, *kind))));
+            name(at, ReadConstraint::This(Some((*ino, *kind))));
         }
         // A removed directory has no entries, so this also holds if the directory is gone.
         (Op::Lookup { at } | Op::Unlink { at } | Op::Rmdir { at }, Found::Refused(Errno::NoEntry)) => {
-            name(at, Saw::This(None));
+            name(at, ReadConstraint::This(None));
         }
         (
             Op::Create { at, .. }
@@ -239,9 +239,9 @@ fn reads_of(
                 let value = watch.names.get(&(*dir, known.clone())).into_iter().flatten();
                 let seen = seen.map(|ino| value.filter_map(|w| w.after).find(|(i, _)| *i == ino));
                 match seen {
-                    None => name(&(*dir, known.clone()), Saw::This(None)),
-                    Some(Some(target)) => name(&(*dir, known.clone()), Saw::This(Some(target))),
-                    Some(None) => name(&(*dir, known.clone()), Saw::Any(|_| false)),
+                    None => name(&(*dir, known.clone()), ReadConstraint::This(None)),
+                    Some(Some(target)) => name(&(*dir, known.clone()), ReadConstraint::This(Some(target))),
+                    Some(None) => name(&(*dir, known.clone()), ReadConstraint::Any(|_| false)),
                 }
             }
         }
@@ -272,7 +272,7 @@ fn attr_of(
     };
     for (attr, believed) in told {
         check_content(watch, &attr, record);
-        let saw = Saw::This(Some(attr.version));
+        let saw = ReadConstraint::This(Some(attr.version));
         attrs.entry(attr.ino).or_default().push(Read { record: n, client, believed, is_read, start, end, saw });
     }
     if let (Found::Refused(Errno::NoEntry), Some(ino)) = (found, gone(&record.op)) {
@@ -283,7 +283,7 @@ fn attr_of(
             is_read,
             start,
             end,
-            saw: Saw::This(None),
+            saw: ReadConstraint::This(None),
         });
     }
 }
@@ -310,7 +310,7 @@ fn check_content(watch: &mut Watch, attr: &Attr, record: &Record) {
     let writes = watch.attrs.get(&attr.ino).into_iter().flatten();
     let known = writes.filter_map(|write| write.attr).find(|known| known.version == attr.version);
     if known.as_ref() != Some(attr) {
-        let detail = format!("a version of {} was told that never was: {record:?}, but {known:?}", attr.ino);
+        let detail = format!("a version of {} was returned that never existed: {record:?}, but {known:?}", attr.ino);
         watch.violated(Rule::Linearizable, detail);
     }
 }

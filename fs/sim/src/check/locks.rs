@@ -17,7 +17,7 @@ pub(crate) struct Taken {
     by: FileLock,
 }
 
-struct Believed {
+struct CachedLock {
     client: u32,
     ino: InodeId,
     lock: FileLock,
@@ -26,10 +26,10 @@ struct Believed {
 
 /// Compares all programs' locks at this instant, each judged by its client's clock.
 pub(crate) fn check(watch: &mut Watch, clients: &[Client], ended: &BTreeSet<SessionId>, shards: u16) {
-    let mut all: Vec<Believed> = Vec::new();
+    let mut all: Vec<CachedLock> = Vec::new();
     for client in clients.iter().filter(|client| !ended.contains(&client.session)) {
         let of = client.locks(watch.now, shards).into_iter();
-        all.extend(of.map(|(ino, lock, good)| Believed { client: client.id, ino, lock, good }));
+        all.extend(of.map(|(ino, lock, good)| CachedLock { client: client.id, ino, lock, good }));
     }
     let mut found = Vec::new();
     for (place, a) in all.iter().enumerate() {
@@ -55,13 +55,13 @@ pub(crate) fn check(watch: &mut Watch, clients: &[Client], ended: &BTreeSet<Sess
             return true;
         }
         let (now, client, Taken { ino, lock, by }) = (watch.now, believed.client, taken);
-        found.push(format!("{ino} at {now}: client {client} has not heard that {by:?} has taken its lock {lock:?}"));
+        found.push(format!("{ino} at {now}: client {client} was not notified that {by:?} took its lock {lock:?}"));
         false
     });
     found.into_iter().for_each(|detail| watch.violated(Rule::LocksExclusive, detail));
 }
 
-fn note(taken: &mut Vec<Taken>, from: &Believed, by: &Believed) {
+fn note(taken: &mut Vec<Taken>, from: &CachedLock, by: &CachedLock) {
     if !taken.iter().any(|known| known.ino == from.ino && known.lock == from.lock) {
         taken.push(Taken { ino: from.ino, lock: from.lock, by: by.lock });
     }

@@ -16,7 +16,7 @@ use crate::history::{Place, Record};
 
 /// An operation that a client ran locally.
 #[derive(Clone, Debug)]
-pub(crate) struct Did {
+pub(crate) struct LocalOp {
     shard: ShardId,
     at: u64,
     names: Vec<(Place, Target, Target)>,
@@ -32,7 +32,7 @@ pub(crate) struct Did {
     pub done_at: Option<u64>,
 }
 
-impl Did {
+impl LocalOp {
     pub fn new(
         shard: ShardId,
         at: u64,
@@ -52,7 +52,7 @@ fn name(session: SessionId, number: u64) -> OpId {
 /// Every session's logged operations.
 #[derive(Default)]
 pub(crate) struct Logs {
-    sessions: BTreeMap<SessionId, BTreeMap<u64, Did>>,
+    sessions: BTreeMap<SessionId, BTreeMap<u64, LocalOp>>,
     /// The operation numbers in each batch.
     batches: BTreeMap<OpId, Vec<u64>>,
     done: BTreeSet<OpId>,
@@ -60,7 +60,7 @@ pub(crate) struct Logs {
 
 impl Logs {
     /// Records a local operation and returns its id.
-    pub fn did(&mut self, session: SessionId, number: u64, did: Did) -> OpId {
+    pub fn did(&mut self, session: SessionId, number: u64, did: LocalOp) -> OpId {
         self.sessions.entry(session).or_default().insert(number, did);
         name(session, number)
     }
@@ -117,14 +117,14 @@ impl Logs {
     pub fn unsynced(&self, session: SessionId, until: u64) -> Option<String> {
         let mut all = self.sessions.get(&session)?.range(..=until);
         let (number, did) = all.find(|(_, did)| !did.done && !did.told)?;
-        Some(format!("a sync said that {number} of {session} is safe: {did:?}"))
+        Some(format!("a sync reported {number} of {session} as durable: {did:?}"))
     }
 
     /// Whether a delegated tree, as read at time `at` after `logged` operations, contained an operation that was later
     /// lost. An earlier loss would have discarded that tree.
     fn is_lost(&self, (session, shard, logged): (SessionId, ShardId, u64), at: u64) -> bool {
         let Some(all) = self.sessions.get(&session) else { return false };
-        let lost = |did: &Did| did.shard == shard && !did.done && did.lost_at.is_none_or(|lost| lost >= at);
+        let lost = |did: &LocalOp| did.shard == shard && !did.done && did.lost_at.is_none_or(|lost| lost >= at);
         all.range(..=logged).any(|(_, did)| lost(did))
     }
 

@@ -131,12 +131,12 @@ pub(crate) struct Watch {
     pub log: log::Logs,
     pub taken: Vec<locks::Taken>,
     /// Applied changes for the data-path oracle, or `None` if there is no oracle.
-    pub news: Option<Vec<news::News>>,
+    pub news: Option<Vec<news::AppliedChange>>,
 }
 
 impl Watch {
     /// Creates a watch that also collects applied changes.
-    pub fn with_news() -> Self {
+    pub fn with_applied_changes() -> Self {
         Self { news: Some(Vec::new()), ..Self::default() }
     }
 
@@ -193,7 +193,7 @@ impl Watch {
             return;
         }
         if let Some(news) = &mut self.news {
-            news.extend(news::News::of(shard, entry, applied, &mut self.pending));
+            news.extend(news::AppliedChange::of(shard, entry, applied, &mut self.pending));
         }
         let operation = self.operation(entry, applied);
         if let Input::Peer(PeerStep { action: PeerAction::MakePart { ino, dir, .. }, .. }) = &entry.input
@@ -209,7 +209,7 @@ impl Watch {
             self.log_done(batch, failed);
         }
         for (_, ino) in applied.changed.iter().filter(|(fs, _)| *fs == FS) {
-            let attr = shard.attr(FS, *ino).expect("the store works");
+            let attr = shard.attr(FS, *ino).expect("store failed");
             let last = self.attrs.get_mut(ino).and_then(|writes| writes.last_mut());
             // The leader may consider it open, in which case it still exists without a name.
             let orphan = attr.filter(|attr| attr.nlink == 0 && log.is_some());

@@ -31,7 +31,7 @@ pub(crate) fn check(watch: &mut Watch, history: &History) {
             changes.entry(record).or_default().push((place.clone(), write.before, write.after));
         }
     }
-    nobodys.into_iter().for_each(|detail| watch.violated(Rule::Namespace, format!("nobody asked for: {detail}")));
+    nobodys.into_iter().for_each(|detail| watch.violated(Rule::Namespace, format!("unrequested change: {detail}")));
     late.into_iter().for_each(|detail| watch.violated(Rule::Namespace, detail));
     for (n, record) in history.records.iter().enumerate() {
         let changed = changes.remove(&n).unwrap_or_default();
@@ -153,7 +153,7 @@ fn attributes(watch: &mut Watch, history: &History) {
             None => count <= 1,
         };
         if !right {
-            found.push((Rule::ExactlyOnce, format!("{record:?} was carried out {count} times")));
+            found.push((Rule::ExactlyOnce, format!("{record:?} was executed {count} times")));
         }
     }
     found.into_iter().for_each(|(rule, detail)| watch.violated(rule, detail));

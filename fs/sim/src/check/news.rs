@@ -10,9 +10,9 @@ use forebay_wire::map::ClusterMap;
 use forebay_wire::meta::{MetaReply, MutateOp, Mutation};
 
 /// An applied change that the oracle must know of.
-pub(crate) enum News {
+pub(crate) enum AppliedChange {
     /// A mutation was applied, or its reply was repeated.
-    CarriedOut(Box<CarriedOut>),
+    AppliedMutation(Box<AppliedMutation>),
     /// These stripes were fully erased.
     Erased(Vec<StripeId>),
     /// The cluster group committed a new map.
@@ -20,7 +20,7 @@ pub(crate) enum News {
 }
 
 /// A mutation with its reply, and the resulting versions of the files whose data it changed.
-pub(crate) struct CarriedOut {
+pub(crate) struct AppliedMutation {
     pub mutation: Mutation,
     pub reply: MetaReply,
     pub versions: Vec<(InodeId, u64)>,
@@ -36,17 +36,17 @@ fn files_of(op: &MutateOp) -> Vec<InodeId> {
     }
 }
 
-impl CarriedOut {
+impl AppliedMutation {
     /// Builds the event from the shard that just applied the mutation.
     pub fn of<K: Kv>(shard: &Shard<K>, mutation: &Mutation, reply: &MetaReply) -> Self {
-        let attr = |fs: FsId, ino| shard.attr(fs, ino).expect("the store works");
+        let attr = |fs: FsId, ino| shard.attr(fs, ino).expect("store failed");
         let version = |ino| attr(mutation.fs, ino).map_or(0, |attr| attr.version);
         let versions = files_of(&mutation.op).into_iter().map(|ino| (ino, version(ino))).collect();
         Self { mutation: mutation.clone(), reply: reply.clone(), versions }
     }
 }
 
-impl News {
+impl AppliedChange {
     /// Returns the event for an entry that was just applied, if any. `pending` holds the mutations with unfinished
     /// transactions.
     pub fn of<K: Kv>(
@@ -57,7 +57,7 @@ impl News {
     ) -> Option<Self> {
         match (&entry.input, &applied.reply) {
             (Input::Mutate(mutation), Some(reply)) => {
-                Some(Self::CarriedOut(Box::new(CarriedOut::of(shard, mutation, reply))))
+                Some(Self::AppliedMutation(Box::new(AppliedMutation::of(shard, mutation, reply))))
             }
             (Input::Mutate(mutation), None) => {
                 pending.insert(mutation.id, Mutation::clone(mutation));
@@ -65,11 +65,11 @@ impl News {
             }
             (Input::Answer { .. }, _) => applied.effects.iter().find_map(|effect| {
                 let Effect::Reply { id, reply } = effect else { return None };
-                Some(Self::CarriedOut(Box::new(CarriedOut::of(shard, &pending.remove(id)?, reply))))
+                Some(Self::AppliedMutation(Box::new(AppliedMutation::of(shard, &pending.remove(id)?, reply))))
             }),
             (Input::Erased { stripes }, _) => Some(Self::Erased(stripes.clone())),
             (Input::Cluster { .. }, _) => {
-                let map = Cluster::load_map(&shard.cluster_state()).expect("the store works");
+                let map = Cluster::load_map(&shard.cluster_state()).expect("store failed");
                 map.map(|map| Self::Map(Box::new(map)))
             }
             _ => None,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_cache::together;
+use forebay_cache::merge_attrs;
 use forebay_types::{Cred, FileKind, HostId, InodeId, SessionId, ShardId};
 use forebay_wire::meta::{Layout, MetaReply, ReadOp};
 
@@ -25,25 +25,25 @@ pub(crate) fn fsck(watch: &mut Watch, host: HostId, replica: &Replica) {
 }
 
 /// Returns why the hosts are not quiescent: work is in flight, a replica lags, or an orphan is left.
-pub(crate) fn unrest(hosts: &Hosts, shards: u16) -> Option<String> {
+pub(crate) fn why_not_quiescent(hosts: &Hosts, shards: u16) -> Option<String> {
     for shard in (0..shards).map(ShardId) {
         let all = || hosts.values().filter_map(|host| Some((host, host.replicas.get(&shard)?)));
         let Some((host, leader)) = leader(hosts, shard) else { return Some(format!("{shard} has no leader")) };
         // A stale leader may not know of a successor that was elected and has already handed over again.
         let furthest = all().map(|(_, replica)| replica.shard.applied().index).max();
-        let last = leader.group.standing().last.max(furthest.unwrap_or(0));
+        let last = leader.group.raft_status().last.max(furthest.unwrap_or(0));
         if let Some((behind, replica)) = all().find(|(_, replica)| replica.shard.applied().index < last) {
             let applied = replica.shard.applied().index;
             return Some(format!("{shard} on {} is at {applied} of {last}", behind.id));
         }
-        let under_way = leader.shard.outbox(usize::MAX).expect("the store works");
+        let under_way = leader.shard.outbox(usize::MAX).expect("store failed");
         if let Some(round) = under_way.first() {
             return Some(format!("{shard} on {} waits for {round:?}", host.id));
         }
         if !leader.book.is_empty() {
             return Some(format!("{shard} on {} has locks of sessions that have ended", host.id));
         }
-        let orphans = leader.shard.orphans(None, usize::MAX).expect("the store works");
+        let orphans = leader.shard.orphans(None, usize::MAX).expect("store failed");
         if !orphans.is_empty() {
             return Some(format!("{shard} on {} has orphans: {orphans:?}", host.id));
         }
@@ -54,14 +54,17 @@ pub(crate) fn unrest(hosts: &Hosts, shards: u16) -> Option<String> {
 /// Returns a shard's leader with the highest term, since a former one may not know yet that it was replaced.
 fn leader(hosts: &Hosts, shard: ShardId) -> Option<(&Host, &Replica)> {
     let replicas = hosts.values().filter_map(|host| Some((host, host.replicas.get(&shard)?)));
-    replicas.filter(|(_, replica)| replica.leads()).max_by_key(|(_, replica)| replica.group.standing().term)
+    replicas.filter(|(_, replica)| replica.leads()).max_by_key(|(_, replica)| replica.group.raft_status().term)
 }
 
 /// Describes an inode that is kept without a name although no program has it open.
 pub(crate) fn kept(hosts: &Hosts, shards: u16, is_open: impl Fn(InodeId) -> bool) -> Option<String> {
     let leaders = (0..shards).filter_map(|shard| leader(hosts, ShardId(shard)));
-    let orphans = leaders.flat_map(|(_, leader)| leader.shard.orphans(None, usize::MAX).expect("the store works"));
-    orphans.map(|(_, ino)| ino).find(|ino| !is_open(*ino)).map(|ino| format!("{ino} is kept, which nobody has open"))
+    let orphans = leaders.flat_map(|(_, leader)| leader.shard.orphans(None, usize::MAX).expect("store failed"));
+    orphans
+        .map(|(_, ino)| ino)
+        .find(|ino| !is_open(*ino))
+        .map(|ino| format!("{ino} is kept although no session has it open"))
 }
 
 /// Runs all checks of the quiescent state.
@@ -114,7 +117,7 @@ fn whole(watch: &mut Watch, hosts: &Hosts, (dir, all): (InodeId, &[InodeId])) ->
     let (mut names, mut attrs) = (Listing::new(), Vec::new());
     for part in all {
         let Some((_, replica)) = leader(hosts, part.shard()) else { continue };
-        attrs.extend(replica.shard.attr(FS, *part).expect("the store works"));
+        attrs.extend(replica.shard.attr(FS, *part).expect("store failed"));
         for (name, target) in listing(&replica.shard, *part) {
             if names.insert(name.clone(), target).is_some() {
                 watch.violated(Rule::TreeWhole, format!("{name:?} of {dir} is in two places"));
@@ -122,11 +125,11 @@ fn whole(watch: &mut Watch, hosts: &Hosts, (dir, all): (InodeId, &[InodeId])) ->
         }
     }
     let Some((first, others)) = attrs.split_first() else { return names };
-    let said = together(*first, others.iter().copied());
+    let said = merge_attrs(*first, others.iter().copied());
     let (size, directories) = (names.len() as u64, names.values().filter(|(_, kind)| *kind == FileKind::Directory));
     let nlink = 2 + directories.count() as u32;
     if (said.size, said.nlink) != (size, nlink) {
-        watch.violated(Rule::TreeWhole, format!("{dir} has {size} names and {nlink} links and says {said:?}"));
+        watch.violated(Rule::TreeWhole, format!("{dir} has {size} entries and {nlink} links but records {said:?}"));
     }
     names
 }
@@ -142,7 +145,7 @@ fn tree(watch: &mut Watch, hosts: &Hosts) {
         }
         let layout = parts(hosts, dir);
         if let Some(until) = layout.as_ref().and_then(|layout| layout.until.as_ref()) {
-            watch.violated(Rule::TreeWhole, format!("{dir} is split up to {until:?}, and nobody goes on"));
+            watch.violated(Rule::TreeWhole, format!("{dir} is split up to {until:?}, and the split has stalled"));
         }
         let parts = layout.map_or_else(|| vec![dir], |layout| layout.parts);
         all_parts.extend(parts[1..].iter().copied());
@@ -155,11 +158,11 @@ fn tree(watch: &mut Watch, hosts: &Hosts) {
     }
     for (ino, count) in &names {
         let attr =
-            leader(hosts, ino.shard()).and_then(|(_, replica)| replica.shard.attr(FS, *ino).expect("the store works"));
+            leader(hosts, ino.shard()).and_then(|(_, replica)| replica.shard.attr(FS, *ino).expect("store failed"));
         match attr {
-            None => watch.violated(Rule::TreeWhole, format!("a name leads to {ino}, which is not there")),
+            None => watch.violated(Rule::TreeWhole, format!("an entry points to {ino}, which does not exist")),
             Some(attr) if attr.kind != FileKind::Directory && attr.nlink != *count => {
-                let detail = format!("{ino} has {count} names and says {}", attr.nlink);
+                let detail = format!("{ino} has {count} entries but link count {}", attr.nlink);
                 watch.violated(Rule::TreeWhole, detail);
             }
             Some(_) => {}
@@ -175,6 +178,6 @@ fn tree(watch: &mut Watch, hosts: &Hosts) {
         .map(|(ino, _)| *ino)
         .collect();
     if !lost.is_empty() {
-        watch.violated(Rule::TreeWhole, format!("inodes that no name leads to: {lost:?}"));
+        watch.violated(Rule::TreeWhole, format!("unreachable inodes: {lost:?}"));
     }
 }

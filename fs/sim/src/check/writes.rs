@@ -36,7 +36,7 @@ pub(crate) fn check(watch: &mut Watch, history: &History) {
         let by_others = seen.get(ino).into_iter().flatten().filter(|(record, _)| record.client != write.client);
         let mut late = by_others.filter(|(record, attr)| record.start > *end && attr.version < version);
         if let Some((record, _)) = late.next() {
-            missed.push(format!("{record:?} misses {write:?}, which {told:?} told"));
+            missed.push(format!("{record:?} misses {write:?}, which {told:?} returned"));
         }
     }
     missed.into_iter().for_each(|detail| watch.violated(Rule::WritesSeen, detail));

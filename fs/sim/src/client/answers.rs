@@ -1,19 +1,19 @@
 //! Processes replies: updates cached entries and open files. Models `client`'s `namespace.rs`.
 
 use bytes::Bytes;
-use forebay_cache::{Closed, Learned, Target};
+use forebay_cache::{CloseOutcome, EntrySource, Target};
 use forebay_types::{Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::{MetaAnswer, MetaError, MetaReply};
 
 use super::Client;
-use super::programs::{Doing, is_missing};
-use super::tasks::Do;
+use super::programs::{CurrentOp, is_missing};
+use super::tasks::TaskStep;
 use crate::event::Step;
 use crate::history::{Found, Op, Place, Seen};
 
 /// The cached state of the names that an operation changes, as of its start.
 #[derive(Default)]
-pub(super) struct Changing {
+pub(super) struct NamesBefore {
     places: Vec<Place>,
     /// A rename's source, and its known target.
     moved: Target,
@@ -54,7 +54,7 @@ impl Client {
                 Some(attr) if attr.parts > 0 => None,
                 Some(attr) => {
                     let seen = (self.session, ino.shard(), self.mirrors.logged());
-                    self.cache.is_good(ino.shard(), now).then(|| (Found::Attr(Box::new(attr)), Some(seen)))
+                    self.cache.is_valid(ino.shard(), now).then(|| (Found::Attr(Box::new(attr)), Some(seen)))
                 }
                 None if self.mirrors.is_gone(*ino) => None,
                 None => {
@@ -62,7 +62,7 @@ impl Client {
                     let whole = if attr.parts == 0 {
                         Some(Found::Attr(Box::new(attr)))
                     } else {
-                        self.believed_parts(attr, now)
+                        self.cached_partitions(attr, now)
                     };
                     whole.map(|whole| (whole, None))
                 }
@@ -72,9 +72,9 @@ impl Client {
     }
 
     /// Marks the names that an operation changes as uncertain until [`Self::conclude`].
-    pub(super) fn begin_changes(&mut self, op: &Op, step: &Step<'_>) -> Changing {
+    pub(super) fn begin_changes(&mut self, op: &Op, step: &Step<'_>) -> NamesBefore {
         let now = self.now(step);
-        let mut changing = Changing::default();
+        let mut changing = NamesBefore::default();
         match op {
             Op::Create { at, .. } | Op::Mkdir { at } | Op::Unlink { at } | Op::Rmdir { at } | Op::Link { at, .. } => {
                 changing.moved = self.cache.name(at.0, &at.1, now).flatten();
@@ -97,7 +97,7 @@ impl Client {
     pub(super) fn conclude(
         &mut self,
         n: usize,
-        doing: &Doing,
+        doing: &CurrentOp,
         answer: Option<&MetaAnswer>,
         found: Option<&Found>,
         step: &mut Step<'_>,
@@ -113,7 +113,7 @@ impl Client {
                     return;
                 }
                 self.opens.tell(*ino);
-                if self.introduced.get(&ino.shard()).copied().unwrap_or(0) == doing.introductions {
+                if self.registered.get(&ino.shard()).copied().unwrap_or(0) == doing.introductions {
                     self.shard_knows_open(*ino, step);
                 } else {
                     // The client registered with a new leader meanwhile, which may not know of this open.
@@ -126,13 +126,13 @@ impl Client {
                 self.shard_knows_open(*ino, step);
                 let next = if *write { None } else { self.ahead.opened(*ino, &Cred::ROOT) };
                 if let Some(next) = next {
-                    self.begin_job([Do::OpenNext(next)], step);
+                    self.begin_job([TaskStep::OpenNext(next)], step);
                 }
             }
             (Op::Reopen { ino }, Some(Found::Attr(_))) => self.shard_knows_open(*ino, step),
             // The open may still have been applied, or reported to a new leader.
             (Op::Open { ino, .. }, _) => {
-                if matches!(self.end_open(*ino, None), Closed::Ends { .. }) {
+                if matches!(self.end_open(*ino, None), CloseOutcome::Ends { .. }) {
                     self.then(n, Op::Forget { ino: *ino });
                 }
             }
@@ -159,19 +159,26 @@ impl Client {
             _ => None,
         };
         if let (Some(version), Some(target)) = (version, target) {
-            self.learn_name(*dir, version, name, target, Learned::Used);
+            self.learn_name(*dir, version, name, target, EntrySource::Used);
         }
     }
 
     /// Caches a name's target, unless the directory was delegated meanwhile: the reply would not reflect local changes.
-    pub(super) fn learn_name(&mut self, dir: InodeId, version: u64, name: &Bytes, target: Target, learned: Learned) {
+    pub(super) fn learn_name(
+        &mut self,
+        dir: InodeId,
+        version: u64,
+        name: &Bytes,
+        target: Target,
+        learned: EntrySource,
+    ) {
         if !self.mirrors.has_directory(dir) {
             self.cache.learn_name(dir, version, name, target, learned);
         }
     }
 
     /// Ends the uncertainty of an operation's names.
-    pub(super) fn end_changes(&mut self, doing: &Doing, found: Option<&Found>, answer: Option<&MetaAnswer>) {
+    pub(super) fn end_changes(&mut self, doing: &CurrentOp, found: Option<&Found>, answer: Option<&MetaAnswer>) {
         let changing = &doing.changing;
         let mut now: Vec<Option<Target>> = vec![None; changing.places.len()];
         if let Op::SetAttr { ino, .. } = &doing.placed {

@@ -6,27 +6,27 @@ use forebay_types::{Errno, FileLock, InodeId, LockKind, LockMode, ShardId};
 use forebay_wire::lock::{LockCall, LockRefusal, LockReply};
 
 use super::tasks::Waits;
-use super::{Client, TIMEOUT_NS, Who};
+use super::{Client, Requester, TIMEOUT_NS};
 use crate::event::{Step, Timer};
-use crate::history::{Found, Op, Wish};
+use crate::history::{Found, Op, WantedLock};
 
 /// How long a host holds a waiting lock call before it replies.
 pub(super) const LOCK_WAIT_NS: u64 = 2_500_000_000;
-const INSIST_PAUSE_NS: u64 = 1_000_000_000;
+const LOCK_RETRY_PAUSE_NS: u64 = 1_000_000_000;
 
 /// A lock operation in progress.
 #[derive(Clone, Debug)]
-pub(super) struct Locking {
+pub(super) struct LockOperation {
     shard: ShardId,
     ino: InodeId,
     owner: u64,
     /// The number of the call.
     op: u64,
-    what: What,
+    what: LockAction,
 }
 
 #[derive(Clone, Debug)]
-enum What {
+enum LockAction {
     /// A program requests a lock; `wait` identifies its place in the queue.
     Take { program: usize, lock: FileLock, wait: Option<u64> },
     /// A release, with the program that waits for it, if any.
@@ -39,9 +39,9 @@ impl Client {
         program as u64 + 1
     }
 
-    fn lock_of(&self, program: usize, wish: &Wish) -> FileLock {
+    fn lock_of(&self, program: usize, wish: &WantedLock) -> FileLock {
         let owner = Self::owner(program);
-        let Wish { kind, first, last, mode } = *wish;
+        let WantedLock { kind, first, last, mode } = *wish;
         FileLock { session: self.session, kind, owner, handle: owner, first, last, mode, pid: owner as u32 }
     }
 
@@ -49,7 +49,7 @@ impl Client {
     pub fn locks(&self, world_ns: u64, shards: u16) -> Vec<(InodeId, FileLock, bool)> {
         let now = self.clock.nanos(world_ns);
         let all = (0..shards).map(ShardId).flat_map(|shard| {
-            let good = self.cache.is_good(shard, now);
+            let good = self.cache.is_valid(shard, now);
             let held = self.held.of_shard(shard).into_iter().filter(|(ino, lock)| !self.is_being_weakened(*ino, lock));
             held.map(move |(ino, lock)| (ino, lock, good))
         });
@@ -60,11 +60,12 @@ impl Client {
     /// downgrade or its withdrawal is confirmed.
     fn is_being_weakened(&self, ino: InodeId, held: &FileLock) -> bool {
         self.locking.values().any(|locking| match &locking.what {
-            What::Take { lock, .. } | What::Give { program: Some(_), call: LockCall::Withdraw { lock, .. } } => {
+            LockAction::Take { lock, .. }
+            | LockAction::Give { program: Some(_), call: LockCall::Withdraw { lock, .. } } => {
                 let same = locking.ino == ino && lock.same_owner(held) && lock.overlaps(held);
                 same && lock.mode == LockMode::Shared
             }
-            What::Give { .. } => false,
+            LockAction::Give { .. } => false,
         })
     }
 
@@ -103,7 +104,7 @@ impl Client {
                     numbers.over(name);
                     name
                 });
-                let what = What::Take { program, lock, wait };
+                let what = LockAction::Take { program, lock, wait };
                 let id = self.begin_lock_call(*ino, owner, what, step);
                 if let Some(patience_ns) = patience_ns {
                     self.after(step, *patience_ns, Timer::Patience(id));
@@ -134,41 +135,43 @@ impl Client {
         }
     }
 
-    fn begin_lock_call(&mut self, ino: InodeId, owner: u64, what: What, step: &mut Step<'_>) -> u64 {
+    fn begin_lock_call(&mut self, ino: InodeId, owner: u64, what: LockAction, step: &mut Step<'_>) -> u64 {
         let number = self.number();
-        if let What::Take { program, .. } | What::Give { program: Some(program), .. } = what {
+        if let LockAction::Take { program, .. } | LockAction::Give { program: Some(program), .. } = what {
             self.wait_for_lock(program);
         }
-        let gives = matches!(what, What::Give { .. });
-        self.locking.insert(number, Locking { shard: ino.shard(), ino, owner, op: 0, what });
-        if !gives || self.first_to_give((ino, owner)) == Some(number) {
-            self.ask_for_lock(number, step);
+        let gives = matches!(what, LockAction::Give { .. });
+        self.locking.insert(number, LockOperation { shard: ino.shard(), ino, owner, op: 0, what });
+        if !gives || self.oldest_release((ino, owner)) == Some(number) {
+            self.request_lock(number, step);
         }
         number
     }
 
     /// Returns an owner's oldest pending release. Releases run in order; otherwise a withdrawal that restores an
     /// earlier lock could arrive after that lock's release.
-    fn first_to_give(&self, of: (InodeId, u64)) -> Option<u64> {
-        let gives = |locking: &Locking| matches!(locking.what, What::Give { .. }) && (locking.ino, locking.owner) == of;
+    fn oldest_release(&self, of: (InodeId, u64)) -> Option<u64> {
+        let gives = |locking: &LockOperation| {
+            matches!(locking.what, LockAction::Give { .. }) && (locking.ino, locking.owner) == of
+        };
         self.locking.iter().find(|(_, locking)| gives(locking)).map(|(id, _)| *id)
     }
 
     fn give(&mut self, program: usize, ino: InodeId, call: LockCall, step: &mut Step<'_>) {
         let owner = Self::owner(program);
         *self.settling.entry((ino, owner)).or_default() += 1;
-        self.begin_lock_call(ino, owner, What::Give { program: Some(program), call }, step);
+        self.begin_lock_call(ino, owner, LockAction::Give { program: Some(program), call }, step);
     }
 
     /// Sends the request under a new call number.
-    fn ask_for_lock(&mut self, id: u64, step: &mut Step<'_>) {
+    fn request_lock(&mut self, id: u64, step: &mut Step<'_>) {
         let Some(mut locking) = self.locking.get(&id).cloned() else { return };
         let shard = locking.shard;
         self.numbers(shard).over(locking.op);
         locking.op = self.numbers(shard).give();
         let call = match &locking.what {
-            What::Take { lock, wait: None, .. } => LockCall::Try { ino: locking.ino, lock: *lock },
-            What::Take { lock, wait: Some(wait), .. } => {
+            LockAction::Take { lock, wait: None, .. } => LockCall::Try { ino: locking.ino, lock: *lock },
+            LockAction::Take { lock, wait: Some(wait), .. } => {
                 let overtakes = self.held.holds_any(lock.pid);
                 LockCall::Wait {
                     ino: locking.ino,
@@ -178,12 +181,12 @@ impl Client {
                     wait_ms: (LOCK_WAIT_NS / 1_000_000) as u32,
                 }
             }
-            What::Give { call, .. } => call.clone(),
+            LockAction::Give { call, .. } => call.clone(),
         };
         let until = self.now(step) + TIMEOUT_NS;
         let op = locking.op;
         self.locking.insert(id, locking);
-        self.ask_lock(Who::Lock(id), shard, (op, call), until, step);
+        self.call_lock(Requester::Lock(id), shard, (op, call), until, step);
     }
 
     /// Every lock call to the shard below this number is answered or irrelevant.
@@ -196,17 +199,17 @@ impl Client {
         let Some(locking) = self.locking.get(&id).cloned() else { return };
         let shard = locking.shard;
         match (locking.what, reply) {
-            (What::Take { program, lock, .. }, Some((LockReply::Held, number))) => {
+            (LockAction::Take { program, lock, .. }, Some((LockReply::Held, number))) => {
                 if self.cache.number(shard) != number {
                     // The session has registered again since.
-                    return self.ask_for_lock(id, step);
+                    return self.request_lock(id, step);
                 }
                 self.held.hold(locking.ino, lock);
                 self.end_locking(id);
                 self.locked(program, Some(Found::Done), step);
             }
-            (What::Take { .. }, Some((LockReply::Waits, _))) => self.ask_for_lock(id, step),
-            (What::Take { program, .. }, Some((LockReply::Refused(refusal), _))) => {
+            (LockAction::Take { .. }, Some((LockReply::Waits, _))) => self.request_lock(id, step),
+            (LockAction::Take { program, .. }, Some((LockReply::Refused(refusal), _))) => {
                 self.end_locking(id);
                 let errno = match refusal {
                     LockRefusal::Conflict => Errno::Again,
@@ -215,8 +218,8 @@ impl Client {
                 };
                 self.locked(program, Some(Found::Refused(errno)), step);
             }
-            (What::Take { .. }, _) => self.withdraw(id, step),
-            (What::Give { program, call }, Some((reply, _))) => {
+            (LockAction::Take { .. }, _) => self.withdraw(id, step),
+            (LockAction::Give { program, call }, Some((reply, _))) => {
                 self.end_locking(id);
                 if let (LockCall::Withdraw { ino, before, .. }, LockReply::Refused(_)) = (&call, &reply) {
                     for lock in before {
@@ -238,8 +241,8 @@ impl Client {
                 if let (Some(program), true) = (program, interrupted) {
                     self.locked(program, Some(Found::Refused(Errno::Interrupted)), step);
                 }
-                if let Some(next) = self.first_to_give((locking.ino, locking.owner)) {
-                    self.ask_for_lock(next, step);
+                if let Some(next) = self.oldest_release((locking.ino, locking.owner)) {
+                    self.request_lock(next, step);
                 }
                 self.settled((locking.ino, locking.owner), step);
                 if let (Some(program), false) = (program, interrupted) {
@@ -247,7 +250,10 @@ impl Client {
                 }
             }
             (
-                What::Give { program: Some(program), call: LockCall::Withdraw { ino, before, lock, wait, asked } },
+                LockAction::Give {
+                    program: Some(program),
+                    call: LockCall::Withdraw { ino, before, lock, wait, asked },
+                },
                 None,
             ) => {
                 // The program stops waiting, so treat every lock that may be lost as lost.
@@ -255,12 +261,12 @@ impl Client {
                     self.held.lose(ino, lock);
                 }
                 let call = LockCall::Withdraw { ino, before, lock, wait, asked };
-                self.locking.insert(id, Locking { what: What::Give { program: None, call }, ..locking });
+                self.locking.insert(id, LockOperation { what: LockAction::Give { program: None, call }, ..locking });
                 self.unlock_lost(ino, &lock, step);
                 self.locked(program, Some(Found::Refused(Errno::Interrupted)), step);
-                self.after(step, INSIST_PAUSE_NS, Timer::Insist(id));
+                self.after(step, LOCK_RETRY_PAUSE_NS, Timer::Insist(id));
             }
-            (What::Give { .. }, None) => self.after(step, INSIST_PAUSE_NS, Timer::Insist(id)),
+            (LockAction::Give { .. }, None) => self.after(step, LOCK_RETRY_PAUSE_NS, Timer::Insist(id)),
         }
     }
 
@@ -268,12 +274,12 @@ impl Client {
     fn unlock_lost(&mut self, ino: InodeId, lock: &FileLock, step: &mut Step<'_>) {
         *self.settling.entry((ino, lock.owner)).or_default() += 1;
         let call = LockCall::Unlock { ino, span: lock.span() };
-        self.begin_lock_call(ino, lock.owner, What::Give { program: None, call }, step);
+        self.begin_lock_call(ino, lock.owner, LockAction::Give { program: None, call }, step);
     }
 
     pub(super) fn insists(&mut self, id: u64, step: &mut Step<'_>) {
-        if !self.asks.contains_key(&Who::Lock(id)) {
-            self.ask_for_lock(id, step);
+        if !self.asks.contains_key(&Requester::Lock(id)) {
+            self.request_lock(id, step);
         }
     }
 
@@ -286,17 +292,17 @@ impl Client {
     /// Interrupts a waiting program with a signal. After faults stop, a program that holds no lock is not interrupted,
     /// so that the checker sees its wait end.
     pub(super) fn impatient(&mut self, id: u64, step: &mut Step<'_>) {
-        let Some(Locking { what: What::Take { lock, .. }, .. }) = self.locking.get(&id) else { return };
+        let Some(LockOperation { what: LockAction::Take { lock, .. }, .. }) = self.locking.get(&id) else { return };
         if self.quiet && !self.held.holds_any(lock.pid) {
             return;
         }
-        self.asks.remove(&Who::Lock(id));
+        self.asks.remove(&Requester::Lock(id));
         self.withdraw(id, step);
     }
 
     fn withdraw(&mut self, id: u64, step: &mut Step<'_>) {
         let Some(locking) = self.locking.remove(&id) else { return };
-        let What::Take { program, lock, wait } = locking.what else { return };
+        let LockAction::Take { program, lock, wait } = locking.what else { return };
         let before = self.held.within(locking.ino, &lock.span());
         let (ino, asked) = (locking.ino, locking.op);
         // A program that may have been downgraded sees the signal only once the outcome is known.
@@ -306,7 +312,7 @@ impl Client {
         // Retire the request's number; the withdrawal gets its own.
         self.numbers(locking.shard).over(asked);
         let waits = weakened.then_some(program);
-        self.begin_lock_call(ino, locking.owner, What::Give { program: waits, call }, step);
+        self.begin_lock_call(ino, locking.owner, LockAction::Give { program: waits, call }, step);
         if !weakened {
             self.locked(program, Some(Found::Refused(Errno::Interrupted)), step);
         }
@@ -323,8 +329,8 @@ impl Client {
         let program = of.1 as usize - 1;
         let waits = self.programs[program].waits() == Some(Waits::Lock);
         let asked = self.locking.values().any(|locking| match locking.what {
-            What::Take { program: by, .. } | What::Give { program: Some(by), .. } => by == program,
-            What::Give { program: None, .. } => false,
+            LockAction::Take { program: by, .. } | LockAction::Give { program: Some(by), .. } => by == program,
+            LockAction::Give { program: None, .. } => false,
         });
         let op = self.op_of(program).filter(|op| matches!(op, Op::Lock { .. }));
         if let (true, false, Some(op)) = (waits, asked, op) {
@@ -341,7 +347,7 @@ impl Client {
 
     fn locked(&mut self, program: usize, found: Option<Found>, step: &mut Step<'_>) {
         self.set_found(program, found);
-        self.goes_on(Who::Program(program), None, step);
+        self.goes_on(Requester::Program(program), None, step);
     }
 
     /// Drops all locks when the session ends.

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use forebay_cache::{Here, Sent};
+use forebay_cache::{BatchOutcome, LocalResult};
 use forebay_types::{Cred, InodeId, ShardId};
 use forebay_wire::meta::{MetaAnswer, MutateOp};
 
 use super::tasks::Waits;
-use super::{Client, TIMEOUT_NS, Who};
+use super::{Client, Requester, TIMEOUT_NS};
 use crate::check::Target;
-use crate::check::log::Did;
+use crate::check::log::LocalOp;
 use crate::event::{Step, Timer};
 use crate::history::{Found, Place};
 
@@ -63,15 +63,21 @@ impl Client {
     }
 
     /// Runs a mutation on the delegated tree, and records its effects for comparison with the shard's replay.
-    pub(super) fn run_in_mirror(&mut self, who: Who, good: bool, op: &MutateOp, step: &mut Step<'_>) -> Here {
+    pub(super) fn run_in_mirror(
+        &mut self,
+        requester: Requester,
+        good: bool,
+        op: &MutateOp,
+        step: &mut Step<'_>,
+    ) -> LocalResult {
         let (now, places) = (self.now(step), places(op));
         let before: Vec<Target> = places.iter().map(|place| self.target(place, now)).collect();
         let logged = self.mirrors.logged();
         let here = self.mirrors.run(good, &Cred::ROOT, op, now);
         let number = self.mirrors.logged();
         if number == logged {
-            if matches!(here, Here::Answer(_)) {
-                self.note_mirror_read(who, op.inodes()[0].shard(), step);
+            if matches!(here, LocalResult::Answer(_)) {
+                self.note_mirror_read(requester, op.inodes()[0].shard(), step);
             }
             return here;
         }
@@ -80,14 +86,14 @@ impl Client {
         let inodes: BTreeSet<InodeId> = op.inodes().into_iter().chain(of_names).collect();
         let shard = op.inodes()[0].shard();
         let (here_too, elsewhere): (Vec<InodeId>, _) = inodes.into_iter().partition(|ino| ino.shard() == shard);
-        elsewhere.into_iter().for_each(|ino| self.cache.outdate(ino));
+        elsewhere.into_iter().for_each(|ino| self.cache.invalidate(ino));
         let attrs = here_too.into_iter().map(|ino| (ino, self.mirrors.attr(ino))).collect();
         let names = places.into_iter().zip(before.into_iter().zip(after)).map(|(place, (b, a))| (place, b, a));
-        let id = step.watch.log.did(self.session, number, Did::new(shard, step.now, names.collect(), attrs));
-        if let Who::Job(job) = who {
+        let id = step.watch.log.did(self.session, number, LocalOp::new(shard, step.now, names.collect(), attrs));
+        if let Requester::Job(job) = requester {
             self.name_write_back(job, id, step);
         }
-        if let Who::Program(n) = who
+        if let Requester::Program(n) = requester
             && let Some(record) = self.record_of(n)
         {
             step.history.name(record, id);
@@ -99,8 +105,8 @@ impl Client {
     }
 
     /// Records that a read was served from a delegated tree.
-    pub(super) fn note_mirror_read(&mut self, who: Who, shard: ShardId, step: &mut Step<'_>) {
-        let Who::Program(n) = who else { return };
+    pub(super) fn note_mirror_read(&mut self, requester: Requester, shard: ShardId, step: &mut Step<'_>) {
+        let Requester::Program(n) = requester else { return };
         if let Some(record) = self.record_of(n) {
             step.history.records[record].mirror = Some((self.session, shard, self.mirrors.logged()));
         }
@@ -149,7 +155,7 @@ impl Client {
             let id = self.batches[&batch.number].0;
             self.on_its_way.insert(shard, batch.number);
             step.watch.log.sent(id, self.round.number, &batch.places);
-            self.ask_shard(Who::Batch(shard), shard, call, until, step);
+            self.call_shard(Requester::Batch(shard), shard, call, until, step);
         }
         if self.round.waits.is_empty() {
             self.log_moved(false, step);
@@ -161,7 +167,7 @@ impl Client {
         let Some(number) = self.on_its_way.remove(&shard) else { return };
         match answer {
             // The batch was declared lost while in flight, and that has been reported.
-            None if !self.mirrors.is_on_its_way(shard, number) => {
+            None if !self.mirrors.is_in_flight(shard, number) => {
                 if let Some((id, _)) = self.batches.remove(&number) {
                     self.unanswered.remove(&id.sequence);
                 }
@@ -175,20 +181,20 @@ impl Client {
                     self.unanswered.remove(&id.sequence);
                 }
                 match sent {
-                    Sent::Done | Sent::Lost { ops: 0 } => {}
-                    Sent::Lost { .. } | Sent::Refused { .. } => {
+                    BatchOutcome::Done | BatchOutcome::Lost { ops: 0 } => {}
+                    BatchOutcome::Lost { .. } | BatchOutcome::Refused { .. } => {
                         self.round.failed = true;
                         if !step.ended.contains(&self.session) && step.watch.log.is_open(self.session, shard) {
                             let (id, now) = (self.id, step.now);
-                            let detail = format!("client {id} at {now} was sure of its leases and has lost {sent:?}");
+                            let detail = format!("client {id} at {now} had valid leases but lost {sent:?}");
                             step.watch.violated(crate::check::Rule::SyncedStays, detail);
                         }
                         step.watch.log.lost(self.session, shard, logged, step.now);
                         self.believe_no_more(&all);
-                        self.start_over(shard, step);
+                        self.reset_registration(shard, step);
                         self.seals_gone(step);
                     }
-                    Sent::Odd => panic!("{answer:?} answers a log"),
+                    BatchOutcome::Odd => panic!("{answer:?} answers a log"),
                 }
             }
         }
@@ -206,25 +212,25 @@ impl Client {
 
     /// Wakes the tasks that wait for the log, after it has advanced or `failed` to.
     pub(super) fn log_moved(&mut self, failed: bool, step: &mut Step<'_>) {
-        for who in self.waiting(|waits| matches!(waits, Waits::Log(_))) {
+        for requester in self.waiting(|waits| matches!(waits, Waits::Log(_))) {
             let sent = self.mirrors.sent();
             // A task that resumed earlier may have ended this one.
-            let Some(task) = self.task(who) else { continue };
+            let Some(task) = self.task(requester) else { continue };
             if !matches!(task.waits, Waits::Log(until) if failed || sent >= until) {
                 continue;
             }
             task.waits = Waits::Nothing;
             if failed {
-                self.fail(who, step);
+                self.fail(requester, step);
             }
-            self.drive(who, step);
+            self.drive(requester, step);
         }
     }
 
     /// Drops all delegations of a shard.
     pub(super) fn lose_delegations(&mut self, shard: ShardId, step: &mut Step<'_>) {
         self.forget_delegations(shard, step);
-        self.start_over(shard, step);
+        self.reset_registration(shard, step);
         self.delegations_lost(step);
     }
 
@@ -243,33 +249,33 @@ impl Client {
     }
 
     /// Whether the last batch sent to a shard is still considered in flight.
-    pub(super) fn is_on_its_way(&self, shard: ShardId) -> bool {
-        self.on_its_way.get(&shard).is_some_and(|number| self.mirrors.is_on_its_way(shard, *number))
+    pub(super) fn is_in_flight(&self, shard: ShardId) -> bool {
+        self.on_its_way.get(&shard).is_some_and(|number| self.mirrors.is_in_flight(shard, *number))
     }
 
     fn believe_no_more(&mut self, lost: &[InodeId]) {
         for ino in lost {
-            self.cache.give_up(*ino, None);
+            self.cache.release_lease(*ino, None);
         }
     }
 
     /// Registers again, because a batch that was declared lost may still be in flight.
-    fn start_over(&mut self, shard: ShardId, step: &mut Step<'_>) {
-        if self.cache.start_over(shard) {
-            self.introduce(shard, 0, step);
+    fn reset_registration(&mut self, shard: ShardId, step: &mut Step<'_>) {
+        if self.cache.reset_registration(shard) {
+            self.register(shard, 0, step);
         }
     }
 
     /// Wakes the tasks that waited for a lost frozen tree.
     fn seals_gone(&mut self, step: &mut Step<'_>) {
-        for who in self.waiting(|waits| waits == Waits::News) {
-            self.looks_again(who, Waits::News, step);
+        for requester in self.waiting(|waits| waits == Waits::News) {
+            self.resume_if_waiting(requester, Waits::News, step);
         }
     }
 
     /// Completes a sync and reports any lost operations.
-    pub(super) fn synced(&mut self, who: Who, until: u64, step: &mut Step<'_>) {
-        let Who::Program(n) = who else { return };
+    pub(super) fn synced(&mut self, requester: Requester, until: u64, step: &mut Step<'_>) {
+        let Requester::Program(n) = requester else { return };
         let sent = self.mirrors.sent() >= until;
         let lost = self.mirrors.take_lost().is_some();
         let Some(record) = self.record_of(n) else { return };

@@ -1,12 +1,12 @@
 //! A model of the client: a session, its programs, and the real lease cache.
 //!
 //! The surrounding code models `client`'s `shard.rs` ([`asks`]), `log.rs` ([`tasks`] and [`log`]), `leases.rs`
-//! ([`believing`]), `opens.rs` ([`opens`]), `write.rs` ([`writes`]), `parts.rs` ([`split`]) and `list_ahead.rs`
+//! ([`leases`]), `opens.rs` ([`opens`]), `write.rs` ([`writes`]), `parts.rs` ([`split`]) and `list_ahead.rs`
 //! ([`listings`]).
 
 mod answers;
 mod asks;
-mod believing;
+mod leases;
 mod listings;
 mod locks;
 mod log;
@@ -18,7 +18,9 @@ mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_cache::{HeldLocks, LeaseCache, ListAhead, LockNumbers, Mirrors, OpenAhead, Opens, Parts, Ticket};
+use forebay_cache::{
+    DelegationCache, HeldLocks, LeaseCache, ListPrefetcher, LockNumbers, OpenPrefetcher, Opens, PartitionMap, Ticket,
+};
 use forebay_types::{HostId, InodeId, LeaseMode, OpId, SessionId, ShardId};
 use forebay_wire::lease::LeaseReply;
 use forebay_wire::meta::MetaCall;
@@ -29,8 +31,8 @@ use crate::host::{Map, next_replica};
 use crate::net::{Body, Node};
 use crate::workload::Workload;
 use asks::Ask;
-use believing::{Give, Introduction, Polling};
-use locks::Locking;
+use leases::{Give, LeasePoll, RegistrationAttempt};
+use locks::LockOperation;
 use log::Round;
 use programs::Program;
 use tasks::Task;
@@ -43,12 +45,12 @@ const RETRY_LONGEST_NS: u64 = 250_000_000;
 /// Deadline of an operation.
 const TIMEOUT_NS: u64 = 60_000_000_000;
 /// Slightly less than the time after which a new leader treats unreported files as closed.
-const INTRODUCTIONS_NS: u64 = 44_000_000_000;
+const REGISTRATION_GRACE_NS: u64 = 44_000_000_000;
 const RENEW_NS: u64 = 10_000_000_000;
 
 /// A requester, which has at most one shard call in progress.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Who {
+pub(crate) enum Requester {
     Program(usize),
     /// A background task of the client.
     Job(u64),
@@ -60,16 +62,16 @@ pub(crate) enum Who {
 
 /// The purpose of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum For {
-    Ask(Who),
-    Introduction(ShardId),
+enum CallPurpose {
+    Ask(Requester),
+    RegistrationAttempt(ShardId),
     Poll(HostId),
     Give(u64),
 }
 
 /// A call in flight.
 struct OutCall {
-    purpose: For,
+    purpose: CallPurpose,
     host: HostId,
     shard: ShardId,
     /// The ticket under which the reply may grant leases.
@@ -92,39 +94,39 @@ pub(crate) struct Client {
     calls: BTreeMap<u64, OutCall>,
     /// The last id given to a call, timer or job.
     last_number: u64,
-    introductions: BTreeMap<ShardId, Introduction>,
+    introductions: BTreeMap<ShardId, RegistrationAttempt>,
     /// Number of registrations started with each shard.
-    introduced: BTreeMap<ShardId, u64>,
-    polls: BTreeMap<HostId, Polling>,
+    registered: BTreeMap<ShardId, u64>,
+    polls: BTreeMap<HostId, LeasePoll>,
     gives: BTreeMap<u64, Give>,
     opens: Opens,
-    ahead: OpenAhead,
-    listings: ListAhead,
+    ahead: OpenPrefetcher,
+    listings: ListPrefetcher,
     /// When the shard confirmed each open inode, after which it must not vanish.
     open_since: BTreeMap<InodeId, u64>,
     /// When each shard's leader last confirmed the session.
     known_at: BTreeMap<ShardId, u64>,
     programs: Vec<Program>,
-    asks: BTreeMap<Who, Ask>,
+    asks: BTreeMap<Requester, Ask>,
     jobs: BTreeMap<u64, Task>,
     /// Whether it requests delegations.
     delegates: bool,
-    mirrors: Mirrors,
+    mirrors: DelegationCache,
     /// Directories that are split.
-    parts: Parts,
+    parts: PartitionMap,
     /// Log batches that are resent until answered, each with its operation id.
     batches: BTreeMap<u64, (OpId, MetaCall)>,
     on_its_way: BTreeMap<ShardId, u64>,
     round: Round,
     log_armed: bool,
     /// Sequence numbers of mutations that reserve inode numbers.
-    reserving: BTreeMap<Who, u64>,
+    reserving: BTreeMap<Requester, u64>,
     /// Closed inodes that the shard never knew to be open.
-    untold: BTreeSet<InodeId>,
+    unreported: BTreeSet<InodeId>,
     writes: Writes,
     held: HeldLocks,
     lock_numbers: BTreeMap<ShardId, LockNumbers>,
-    locking: BTreeMap<u64, Locking>,
+    locking: BTreeMap<u64, LockOperation>,
     /// Pending lock releases, by inode and owner.
     settling: BTreeMap<(InodeId, u64), u32>,
     workload: Workload,
@@ -151,26 +153,26 @@ impl Client {
             calls: BTreeMap::new(),
             last_number: 0,
             introductions: BTreeMap::new(),
-            introduced: BTreeMap::new(),
+            registered: BTreeMap::new(),
             polls: BTreeMap::new(),
             gives: BTreeMap::new(),
             opens: Opens::default(),
-            ahead: OpenAhead::default(),
-            listings: ListAhead::default(),
+            ahead: OpenPrefetcher::default(),
+            listings: ListPrefetcher::default(),
             open_since: BTreeMap::new(),
             known_at: BTreeMap::new(),
             programs: (0..programs).map(|_| Program::default()).collect(),
             asks: BTreeMap::new(),
             jobs: BTreeMap::new(),
             delegates,
-            mirrors: Mirrors::default(),
-            parts: Parts::default(),
+            mirrors: DelegationCache::default(),
+            parts: PartitionMap::default(),
             batches: BTreeMap::new(),
             on_its_way: BTreeMap::new(),
             round: Round::default(),
             log_armed: false,
             reserving: BTreeMap::new(),
-            untold: BTreeSet::new(),
+            unreported: BTreeSet::new(),
             writes: Writes::default(),
             held: HeldLocks::default(),
             lock_numbers: BTreeMap::new(),
@@ -192,23 +194,23 @@ impl Client {
         (self.last_sequence, self.unanswered) = (0, BTreeSet::new());
         self.calls.clear();
         self.introductions.clear();
-        self.introduced.clear();
+        self.registered.clear();
         self.polls.clear();
         self.gives.clear();
-        (self.opens, self.ahead) = (Opens::default(), OpenAhead::default());
-        self.listings = ListAhead::default();
+        (self.opens, self.ahead) = (Opens::default(), OpenPrefetcher::default());
+        self.listings = ListPrefetcher::default();
         self.open_since.clear();
         self.known_at.clear();
         self.asks.clear();
         self.jobs.clear();
-        self.mirrors = Mirrors::default();
-        self.parts = Parts::default();
+        self.mirrors = DelegationCache::default();
+        self.parts = PartitionMap::default();
         self.batches.clear();
         self.on_its_way.clear();
         self.round = Round::default();
         self.log_armed = false;
         self.reserving.clear();
-        self.untold.clear();
+        self.unreported.clear();
         self.forget_writes(step);
         self.forget_locks();
         step.send(self.node(), Node::Registry, Body::Renew(self.session));
@@ -224,7 +226,7 @@ impl Client {
         let now = self.clock.nanos(world_ns);
         let all = (0..shards).flat_map(|shard| self.cache.of_shard(ShardId(shard)));
         let believed = all.filter_map(|ino| Some((ino, self.cache.mode(ino, now)?)));
-        let here = self.mirrors.directories().filter(|dir| self.cache.is_good(dir.shard(), now));
+        let here = self.mirrors.directories().filter(|dir| self.cache.is_valid(dir.shard(), now));
         let mut modes: BTreeMap<InodeId, LeaseMode> = believed.collect();
         modes.extend(here.map(|dir| (dir, LeaseMode::Exclusive)));
         modes.into_iter().collect()
@@ -243,7 +245,7 @@ impl Client {
     pub fn waits_for(&self) -> String {
         let mut all: Vec<String> = self.programs.iter().filter_map(Program::waits_for).collect();
         all.extend(self.jobs.values().map(|job| format!("{:?} before {:?}", job.waits, job.todo)));
-        all.extend(self.asks.iter().map(|(who, ask)| format!("{who:?} {}", ask.describe())));
+        all.extend(self.asks.iter().map(|(requester, ask)| format!("{requester:?} {}", ask.describe())));
         format!("client {} waits for {}, {} not sent", self.id, all.join("; "), self.mirrors.pending())
     }
 
@@ -267,7 +269,7 @@ impl Client {
     /// Notes that a leader confirmed the session. Its open files are protected unless it was unreachable for too long.
     fn known_to(&mut self, shard: ShardId, step: &Step<'_>) {
         let last = self.known_at.insert(shard, step.now).unwrap_or(step.now);
-        if step.now >= last + INTRODUCTIONS_NS {
+        if step.now >= last + REGISTRATION_GRACE_NS {
             self.open_since.retain(|ino, _| ino.shard() != shard);
         }
     }
@@ -287,32 +289,34 @@ impl Client {
     /// A message has arrived.
     pub fn receive(&mut self, body: Body, step: &mut Step<'_>) {
         self.lapse(step);
-        self.end_long_rests(step);
+        self.flush_expired_closes(step);
         match body {
             Body::Answer { id, answer } => {
                 let Some(call) = self.calls.remove(&id) else { return };
                 match call.purpose {
-                    For::Ask(who) => self.answered(who, call, answer, step),
-                    For::Introduction(shard) => self.introduction_answered(shard, call.host, Some(answer.reply), step),
-                    For::Poll(_) | For::Give(_) => {}
+                    CallPurpose::Ask(requester) => self.answered(requester, call, answer, step),
+                    CallPurpose::RegistrationAttempt(shard) => {
+                        self.on_registration_reply(shard, call.host, Some(answer.reply), step)
+                    }
+                    CallPurpose::Poll(_) | CallPurpose::Give(_) => {}
                 }
             }
             Body::LeaseAnswer { id, reply } => {
                 let Some(call) = self.calls.remove(&id) else { return };
                 match call.purpose {
-                    For::Poll(host) => self.polled(host, Some(reply), step),
-                    For::Give(give) if reply == LeaseReply::Done => drop(self.gives.remove(&give)),
-                    For::Give(give) => {
+                    CallPurpose::Poll(host) => self.polled(host, Some(reply), step),
+                    CallPurpose::Give(give) if reply == LeaseReply::Done => drop(self.gives.remove(&give)),
+                    CallPurpose::Give(give) => {
                         self.not_leader(call.shard, call.host, None);
-                        self.after(step, believing::POLL_PAUSE_NS, Timer::Give(give));
+                        self.after(step, leases::POLL_PAUSE_NS, Timer::Give(give));
                     }
-                    For::Ask(_) | For::Introduction(_) => {}
+                    CallPurpose::Ask(_) | CallPurpose::RegistrationAttempt(_) => {}
                 }
             }
             Body::LockAnswer { id, reply } => {
                 let Some(call) = self.calls.remove(&id) else { return };
-                if let For::Ask(who) = call.purpose {
-                    self.lock_answered(who, call, reply, step);
+                if let CallPurpose::Ask(requester) = call.purpose {
+                    self.lock_answered(requester, call, reply, step);
                 }
             }
             Body::Refused { id } => self.unanswered(id, step),
@@ -324,12 +328,12 @@ impl Client {
     fn unanswered(&mut self, id: u64, step: &mut Step<'_>) {
         let Some(call) = self.calls.remove(&id) else { return };
         match call.purpose {
-            For::Ask(who) => self.not_answered(who, call, step),
-            For::Introduction(shard) => self.introduction_answered(shard, call.host, None, step),
-            For::Poll(host) => self.polled(host, None, step),
-            For::Give(give) => {
+            CallPurpose::Ask(requester) => self.not_answered(requester, call, step),
+            CallPurpose::RegistrationAttempt(shard) => self.on_registration_reply(shard, call.host, None, step),
+            CallPurpose::Poll(host) => self.polled(host, None, step),
+            CallPurpose::Give(give) => {
                 self.not_leader(call.shard, call.host, None);
-                self.after(step, believing::POLL_PAUSE_NS, Timer::Give(give));
+                self.after(step, leases::POLL_PAUSE_NS, Timer::Give(give));
             }
         }
     }
@@ -340,14 +344,14 @@ impl Client {
         match timer {
             Timer::Call(id) => self.unanswered(id, step),
             Timer::Program(program, number) => self.program_wakes(program, number, step),
-            Timer::Ask(who, number) => self.ask_wakes(who, number, step),
+            Timer::Ask(requester, number) => self.on_call_timer(requester, number, step),
             Timer::PlaceAgain(program, number) => self.place_wakes(program, number, step),
             Timer::Log => self.log_wakes(step),
             Timer::Turn(known, revoke) => self.give_back(&known, revoke, step),
             Timer::WriteOld(ino) => self.write_old(ino, step),
             Timer::Patience(id) => self.impatient(id, step),
             Timer::Insist(id) => self.insists(id, step),
-            Timer::Introduce(shard, number) => self.introduction_wakes(shard, number, step),
+            Timer::Register(shard, number) => self.on_registration_timer(shard, number, step),
             Timer::Poll(host, number) => self.poll_wakes(host, number, step),
             Timer::Give(give) => self.tell_given(give, step),
             Timer::Renew => {

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use forebay_cache::{Closed, Learned, Next};
+use forebay_cache::{CloseOutcome, EntrySource, OpenPrefetchRequest};
 use forebay_types::{Attr, Cred, FileKind, InodeId, ShardId};
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaError, MetaReply, MutateOp, OpenedFile, ReadOp};
 
-use super::tasks::{Do, Flow};
-use super::{Client, INTRODUCTIONS_NS, Who};
+use super::tasks::{Flow, TaskStep};
+use super::{Client, REGISTRATION_GRACE_NS, Requester};
 use crate::check::Rule;
 use crate::event::Step;
 use crate::faults::InjectedBug;
@@ -28,15 +28,15 @@ impl Client {
     }
 
     /// A program closes an inode.
-    pub(super) fn close(&mut self, ino: InodeId, step: &Step<'_>) -> Closed {
+    pub(super) fn close(&mut self, ino: InodeId, step: &Step<'_>) -> CloseOutcome {
         let rest_from = self.named_here(ino, step).map(|_| self.now(step));
         self.end_open(ino, rest_from)
     }
 
     /// Drops one open of an inode. `rest_from` is the current time if the close may be deferred.
-    pub(super) fn end_open(&mut self, ino: InodeId, rest_from: Option<u64>) -> Closed {
+    pub(super) fn end_open(&mut self, ino: InodeId, rest_from: Option<u64>) -> CloseOutcome {
         let closed = self.opens.close(ino, rest_from);
-        if closed != Closed::StaysOpen {
+        if closed != CloseOutcome::StaysOpen {
             self.open_since.remove(&ino);
         }
         closed
@@ -66,7 +66,7 @@ impl Client {
     /// Checks that an inode reported missing was not protected by an open.
     pub(super) fn missing(&self, ino: InodeId, start: u64, step: &mut Step<'_>) {
         let open = self.open_since.get(&ino).is_some_and(|since| *since <= start);
-        let known = self.known_at.get(&ino.shard()).is_some_and(|at| step.now < at + INTRODUCTIONS_NS);
+        let known = self.known_at.get(&ino.shard()).is_some_and(|at| step.now < at + REGISTRATION_GRACE_NS);
         if open && known && !step.ended.contains(&self.session) {
             let detail = format!("{ino} is open at client {} and not there at {}", self.id, step.now);
             step.watch.violated(Rule::OpenFilesStay, detail);
@@ -75,37 +75,43 @@ impl Client {
 
     /// Sends the deferred closes of these inodes in the background.
     pub(super) fn end_rests(&mut self, inodes: impl IntoIterator<Item = InodeId>, step: &mut Step<'_>) {
-        let ended: Vec<InodeId> = inodes.into_iter().filter(|ino| self.opens.end_rest(*ino)).collect();
+        let ended: Vec<InodeId> = inodes.into_iter().filter(|ino| self.opens.end_deferred_close(*ino)).collect();
         self.tell_closed(ended, step);
     }
 
     /// Sends the deferred closes that are too old or too many.
-    pub(super) fn end_long_rests(&mut self, step: &mut Step<'_>) {
+    pub(super) fn flush_expired_closes(&mut self, step: &mut Step<'_>) {
         let now = self.now(step);
-        let ended = self.opens.end_long_rests(now);
+        let ended = self.opens.flush_expired_closes(now);
         self.tell_closed(ended, step);
         if let Some(unheard) = self.ahead.unheard() {
-            self.begin_job([Do::OpenNext(unheard)], step);
+            self.begin_job([TaskStep::OpenNext(unheard)], step);
         }
     }
 
     /// Asks a shard to open the files that programs are likely to open next.
-    pub(super) fn open_next(&mut self, who: Who, next: Next, step: &mut Step<'_>) -> Flow {
+    pub(super) fn open_next(&mut self, requester: Requester, next: OpenPrefetchRequest, step: &mut Step<'_>) -> Flow {
         let (shard, turn) = (next.dir.shard(), self.number());
-        let known = self.introduced.get(&shard).copied().unwrap_or(0);
-        self.opens.begin_ahead();
-        let Next { ref cred, dir, ref after, limit, heard } = next;
+        let known = self.registered.get(&shard).copied().unwrap_or(0);
+        self.opens.begin_prefetch();
+        let OpenPrefetchRequest { ref cred, dir, ref after, limit, heard } = next;
         let op = ReadOp::OpenNext { dir, after: after.clone(), limit, turn, heard };
         let call = MetaCall::Read { fs: FS, session: self.session, cred: cred.clone(), op };
-        self.first(who, [Do::OpenedNext(next, turn, known)]);
-        let flow = self.ask_of(who, shard, call, NEXT_WAIT_NS, step);
-        self.only_once(who);
+        self.first(requester, [TaskStep::OpenedNext(next, turn, known)]);
+        let flow = self.call_for_task(requester, shard, call, NEXT_WAIT_NS, step);
+        self.only_once(requester);
         flow
     }
 
     /// Handles an open prefetch's reply or timeout.
-    pub(super) fn opened_next(&mut self, who: Who, next: &Next, (turn, known): (u64, u64), step: &mut Step<'_>) {
-        let files = match self.task(who).and_then(|task| task.got.take()) {
+    pub(super) fn opened_next(
+        &mut self,
+        requester: Requester,
+        next: &OpenPrefetchRequest,
+        (turn, known): (u64, u64),
+        step: &mut Step<'_>,
+    ) {
+        let files = match self.task(requester).and_then(|task| task.got.take()) {
             Some(MetaAnswer { reply: MetaReply::Opened(files), grants, .. }) => {
                 let version = grants.iter().find(|grant| grant.attr.ino == next.dir).map(|grant| grant.attr.version);
                 for OpenedFile { name, attr, .. } in files.iter().filter(|_| version.is_some()) {
@@ -114,7 +120,7 @@ impl Client {
                         version.unwrap_or(0),
                         name,
                         Some((attr.ino, FileKind::Regular)),
-                        Learned::Ahead,
+                        EntrySource::Ahead,
                     );
                 }
                 Some(files.iter().map(|file| file.attr.ino).collect())
@@ -122,13 +128,13 @@ impl Client {
             Some(MetaAnswer { reply: MetaReply::Error(MetaError::Posix(_)), .. }) => Some(Vec::new()),
             _ => None,
         };
-        let is_known = self.introduced.get(&next.dir.shard()).copied().unwrap_or(0) == known;
+        let is_known = self.registered.get(&next.dir.shard()).copied().unwrap_or(0) == known;
         let may_rest = |ino: &InodeId| (*ino, is_known && self.named_here(*ino, step).is_some());
         let opened: Vec<(InodeId, bool)> = files.iter().flatten().map(may_rest).collect();
-        let refused = self.opens.end_ahead(opened, self.now(step));
+        let refused = self.opens.end_prefetch(opened, self.now(step));
         self.tell_closed(refused, step);
         let next = self.ahead.ended(next, turn, files.as_deref());
-        self.first(who, next.map(Do::OpenNext));
+        self.first(requester, next.map(TaskStep::OpenNext));
     }
 
     pub(super) fn tell_closed(&mut self, ended: Vec<InodeId>, step: &mut Step<'_>) {
@@ -139,12 +145,12 @@ impl Client {
         let mut by_shard = BTreeMap::<ShardId, Vec<InodeId>>::new();
         ended.into_iter().for_each(|ino| by_shard.entry(ino.shard()).or_default().push(ino));
         for (shard, inodes) in by_shard {
-            self.begin_job([Do::TellClosed(shard, inodes, turn)], step);
+            self.begin_job([TaskStep::TellClosed(shard, inodes, turn)], step);
         }
     }
 
     /// Sends the deferred close of a file before a mutation removes its name.
-    pub(super) fn end_rest_behind(&mut self, op: &MutateOp, step: &Step<'_>) -> Option<Do> {
+    pub(super) fn end_rest_behind(&mut self, op: &MutateOp, step: &Step<'_>) -> Option<TaskStep> {
         let (MutateOp::Unlink { parent, name } | MutateOp::Rename { new_parent: parent, new_name: name, .. }) = op
         else {
             return None;
@@ -153,7 +159,7 @@ impl Client {
             return None;
         }
         let (ino, _) = self.cache.name(*parent, name, self.now(step))??;
-        self.opens.end_rest(ino).then(|| Do::TellClosed(ino.shard(), vec![ino], self.number()))
+        self.opens.end_deferred_close(ino).then(|| TaskStep::TellClosed(ino.shard(), vec![ino], self.number()))
     }
 
     pub(super) fn closed_call(&self, inodes: Vec<InodeId>, turn: u64) -> MetaCall {

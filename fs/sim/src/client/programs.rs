@@ -2,33 +2,33 @@
 
 use std::collections::VecDeque;
 
-use forebay_cache::Closed;
+use forebay_cache::CloseOutcome;
 use forebay_types::{NewMode, OpId, Timestamp};
 use forebay_wire::meta::{MutateOp, NewNode, ReadOp, SetAttr, SetTime};
 
-use super::answers::{self, Changing};
-use super::tasks::{self, Do, Task, Waits};
-use super::{Client, RETRY_FIRST_NS, TIMEOUT_NS, Who, split};
+use super::answers::{self, NamesBefore};
+use super::tasks::{self, Task, TaskStep, Waits};
+use super::{Client, RETRY_FIRST_NS, Requester, TIMEOUT_NS, split};
 use crate::event::{Step, Timer};
 use crate::history::{Found, Op};
 
 /// Runs one operation after the other.
 #[derive(Default)]
 pub(super) struct Program {
-    doing: Option<Doing>,
+    doing: Option<CurrentOp>,
     /// Operations to run before any random ones.
     next: VecDeque<Op>,
     number: u64,
 }
 
 /// An operation in progress.
-pub(super) struct Doing {
+pub(super) struct CurrentOp {
     pub record: usize,
     pub op: Op,
     /// The operation with each directory replaced by the partition that holds the name.
     pub placed: Op,
     pub pausing: Pausing,
-    pub changing: Changing,
+    pub changing: NamesBefore,
     /// The session's registration count at the shard when the operation was sent.
     pub introductions: u64,
     sequence: Option<u64>,
@@ -138,11 +138,11 @@ impl Client {
         if let Op::Close { ino } = &op {
             self.write_old(*ino, step);
             match self.close(*ino, step) {
-                Closed::StaysOpen | Closed::Rests => {
+                CloseOutcome::StaysOpen | CloseOutcome::Deferred => {
                     step.history.end(record, step.now, Found::Done);
                     return self.rest(n, step);
                 }
-                Closed::Ends { told } => self.untold.extend((!told).then_some(*ino)),
+                CloseOutcome::Ends { told } => self.unreported.extend((!told).then_some(*ino)),
             }
         }
         if let Op::Open { ino, write } = &op
@@ -156,17 +156,17 @@ impl Client {
         }
         let placed = self.placed(&op);
         let changing = self.begin_changes(&placed, step);
-        let introductions = self.introductions_to(&placed);
+        let introductions = self.registrations_for(&placed);
         let task = Task::of(self.todo(&placed, step));
         let pausing = Pausing { ns: RETRY_FIRST_NS, until: self.now(step) + TIMEOUT_NS, number: 0, over: false };
         let is_of_locks = matches!(op, Op::Lock { .. } | Op::Unlock { .. } | Op::CloseLocks { .. });
         let locks = is_of_locks.then(|| op.clone());
         let (sequence, found) = (None, None);
-        let doing = Doing { record, op, placed, pausing, changing, introductions, sequence, task, found };
+        let doing = CurrentOp { record, op, placed, pausing, changing, introductions, sequence, task, found };
         self.programs[n].doing = Some(doing);
         match locks {
             Some(op) => self.begin_locking(n, &op, step),
-            None => self.drive(Who::Program(n), step),
+            None => self.drive(Requester::Program(n), step),
         }
     }
 
@@ -177,51 +177,60 @@ impl Client {
             self.unanswered.remove(&sequence);
         }
         self.end_changes(&doing, None, None);
-        doing.changing = Changing::default();
+        doing.changing = NamesBefore::default();
         self.programs[n].doing = Some(doing);
     }
 
     /// Restarts an operation on the given partitions.
     pub(super) fn begin_attempt(&mut self, n: usize, placed: Op, step: &Step<'_>) {
         let changing = self.begin_changes(&placed, step);
-        let (introductions, task) = (self.introductions_to(&placed), Task::of(self.todo(&placed, step)));
+        let (introductions, task) = (self.registrations_for(&placed), Task::of(self.todo(&placed, step)));
         if let Some(doing) = &mut self.programs[n].doing {
             (doing.placed, doing.changing, doing.introductions, doing.task) = (placed, changing, introductions, task);
         }
     }
 
-    pub(super) fn doing(&mut self, n: usize) -> Option<&mut Doing> {
+    pub(super) fn doing(&mut self, n: usize) -> Option<&mut CurrentOp> {
         self.programs[n].doing.as_mut()
     }
 
-    fn introductions_to(&self, op: &Op) -> u64 {
+    fn registrations_for(&self, op: &Op) -> u64 {
         let shard = match request(op) {
             Some(Request::Read(read)) => read.inode(),
             Some(Request::Mutate(mutate)) => mutate.inodes().first().copied(),
             None => None,
         };
-        shard.and_then(|ino| self.introduced.get(&ino.shard())).copied().unwrap_or(0)
+        shard.and_then(|ino| self.registered.get(&ino.shard())).copied().unwrap_or(0)
     }
 
     /// Returns the steps of an operation.
-    fn todo(&self, op: &Op, step: &Step<'_>) -> Vec<Do> {
+    fn todo(&self, op: &Op, step: &Step<'_>) -> Vec<TaskStep> {
         match request(op) {
             Some(Request::Read(ReadOp::ReadDir { dir, .. })) => split::list(dir),
             Some(Request::Read(read @ ReadOp::GetAttr { ino })) => match self.known_first(ino, self.now(step)) {
-                Some(first) => vec![Do::Gather(Box::new(first), true)],
-                None => vec![Do::ReadHere(read.clone()), Do::Read(read), Do::Answered, Do::GatherTold],
+                Some(first) => vec![TaskStep::Gather(Box::new(first), true)],
+                None => vec![
+                    TaskStep::ReadHere(read.clone()),
+                    TaskStep::Read(read),
+                    TaskStep::Answered,
+                    TaskStep::GatherTold,
+                ],
             },
             // The shard never learned that it was open.
-            Some(Request::Read(read @ ReadOp::Close { .. })) if !self.was_told(op) => vec![Do::ReadHere(read)],
-            Some(Request::Read(read)) => vec![Do::ReadHere(read.clone()), Do::Read(read), Do::Answered],
+            Some(Request::Read(read @ ReadOp::Close { .. })) if !self.shard_may_know_open(op) => {
+                vec![TaskStep::ReadHere(read)]
+            }
+            Some(Request::Read(read)) => {
+                vec![TaskStep::ReadHere(read.clone()), TaskStep::Read(read), TaskStep::Answered]
+            }
             // Flush first, so that earlier writes cannot overwrite explicitly set attributes.
             Some(Request::Mutate(set @ MutateOp::SetAttr { ino, .. })) => {
-                [Do::WriteBack(ino)].into_iter().chain(tasks::mutation(set)).collect()
+                [TaskStep::WriteBack(ino)].into_iter().chain(tasks::mutation(set)).collect()
             }
             Some(Request::Mutate(mutate)) => tasks::mutation(self.expecting(mutate, step)),
             None if matches!(op, Op::Sync) => {
-                let written = self.writes.dirty().into_iter().map(Do::WriteBack);
-                written.chain([Do::SendLog, Do::Synced(self.mirrors.logged())]).collect()
+                let written = self.writes.dirty().into_iter().map(TaskStep::WriteBack);
+                written.chain([TaskStep::SendLog, TaskStep::Synced(self.mirrors.logged())]).collect()
             }
             None => Self::to_write(op),
         }
@@ -242,9 +251,9 @@ impl Client {
     }
 
     /// Whether the shard may know that what is closed was open.
-    fn was_told(&self, op: &Op) -> bool {
+    fn shard_may_know_open(&self, op: &Op) -> bool {
         match op {
-            Op::Close { ino } => !self.untold.contains(ino),
+            Op::Close { ino } => !self.unreported.contains(ino),
             _ => true,
         }
     }
@@ -271,11 +280,11 @@ impl Client {
     }
 
     /// Records the mutation id under which an operation is sent.
-    pub(super) fn name_call(&mut self, who: Who, id: OpId, step: &mut Step<'_>) {
-        let n = match who {
-            Who::Program(n) => n,
-            Who::Job(job) => return self.name_write_back(job, id, step),
-            Who::Batch(_) | Who::Lock(_) => return,
+    pub(super) fn name_call(&mut self, requester: Requester, id: OpId, step: &mut Step<'_>) {
+        let n = match requester {
+            Requester::Program(n) => n,
+            Requester::Job(job) => return self.name_write_back(job, id, step),
+            Requester::Batch(_) | Requester::Lock(_) => return,
         };
         let Some(doing) = &mut self.programs[n].doing else { return };
         doing.sequence = Some(id.sequence);
@@ -291,7 +300,7 @@ impl Client {
         let answer = doing.task.answer.as_ref();
         let found = match &doing.op {
             // The shard needs no notification.
-            op @ Op::Close { .. } if answer.is_none() && !self.was_told(op) => Some(Found::Done),
+            op @ Op::Close { .. } if answer.is_none() && !self.shard_may_know_open(op) => Some(Found::Done),
             _ => doing.found.clone().or_else(|| answer.map(|answer| answers::found(&answer.reply))),
         };
         if let Some(found) = &found {
@@ -304,7 +313,7 @@ impl Client {
         }
         self.conclude(n, &doing, answer, found.as_ref(), step);
         if let Op::Close { ino } = &doing.op {
-            self.untold.remove(ino);
+            self.unreported.remove(ino);
         }
         self.rest(n, step);
     }

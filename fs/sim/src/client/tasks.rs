@@ -1,16 +1,16 @@
 //! Runs the operations of programs and of the client as sequences of steps, some of which wait. Models `client`'s
-//! `log.rs`, and `mutate` and `read` in its `shard.rs`. The real [`forebay_cache::Mirrors`] makes the decisions.
+//! `log.rs`, and `mutate` and `read` in its `shard.rs`. The real [`forebay_cache::DelegationCache`] makes the decisions.
 
 use std::collections::VecDeque;
 
-use forebay_cache::{Here, Next, Seal};
+use forebay_cache::{FreezeGuard, LocalResult, OpenPrefetchRequest};
 use forebay_meta::listing::PartRead;
 use forebay_types::{Attr, Cred, InodeId, OpId, ShardId};
-use forebay_wire::lease::Given;
+use forebay_wire::lease::ReleasedLease;
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, MutateOp, Mutation, ReadOp};
 
 use super::split::Listing;
-use super::{Client, TIMEOUT_NS, Who};
+use super::{Client, Requester, TIMEOUT_NS};
 use crate::event::Step;
 use crate::faults::InjectedBug;
 use crate::host::FS;
@@ -22,9 +22,9 @@ const NUMBERS_AT_ONCE: u32 = 16;
 
 /// One step of a task.
 #[derive(Clone, Debug)]
-pub(super) enum Do {
+pub(super) enum TaskStep {
     /// Run a mutation locally, if possible.
-    Here(MutateOp),
+    Local(MutateOp),
     /// Serve a read from the delegated tree, if possible.
     ReadHere(ReadOp),
     AskFor(InodeId),
@@ -45,9 +45,9 @@ pub(super) enum Do {
     /// Report closed inodes to a shard, with the sequence number of the close.
     TellClosed(ShardId, Vec<InodeId>, u64),
     /// Prefetch opens.
-    OpenNext(Next),
+    OpenNext(OpenPrefetchRequest),
     /// Finish an open prefetch, given its sequence number and the registration count when it was sent.
-    OpenedNext(Next, u64, u64),
+    OpenedNext(OpenPrefetchRequest, u64, u64),
     /// Buffer a write, if the client holds the exclusive lease.
     TakeIn(InodeId),
     /// Handle the reply to an exclusive lease request.
@@ -67,12 +67,12 @@ pub(super) enum Do {
     /// Unfreeze the delegated state.
     Unseal,
     /// Release a lease at its leader.
-    Tell(ShardId, u64, Given),
+    Tell(ShardId, u64, ReleasedLease),
     /// Finish a sync: all earlier operations were sent or lost.
     Synced(u64),
     /// Fetch a directory's partition layout.
     Learn(InodeId),
-    Learned(InodeId),
+    EntrySource(InodeId),
     /// Restart the operation on the right partitions.
     PlaceAgain,
     /// Gather the attributes of a split directory's partitions. The flag of `Gather` says whether the first partition's
@@ -87,7 +87,7 @@ pub(super) enum Do {
     Listed(InodeId, u64),
     ListParts(InodeId, u64),
     /// Prefetch a directory's first entries.
-    ListAhead(InodeId),
+    ListPrefetcher(InodeId),
     ListedAhead(InodeId),
     Walk(InodeId, u64),
     ReadPart(InodeId, PartRead),
@@ -97,7 +97,7 @@ pub(super) enum Do {
 /// A task's remaining steps and intermediate results.
 #[derive(Default)]
 pub(super) struct Task {
-    pub todo: VecDeque<Do>,
+    pub todo: VecDeque<TaskStep>,
     pub waits: Waits,
     /// The task's final reply.
     pub answer: Option<MetaAnswer>,
@@ -110,7 +110,7 @@ pub(super) struct Task {
     /// The attributes of partitions so far, each with whether it came from the cache.
     pub gathered: Vec<(Attr, bool)>,
     pub listing: Listing,
-    seals: Vec<Seal>,
+    seals: Vec<FreezeGuard>,
     directories: Vec<InodeId>,
     asked: bool,
     /// Whether the task has checked if the name is the only link of a file on another shard.
@@ -141,7 +141,7 @@ pub(super) enum Waits {
 }
 
 impl Task {
-    pub fn of(todo: impl IntoIterator<Item = Do>) -> Self {
+    pub fn of(todo: impl IntoIterator<Item = TaskStep>) -> Self {
         Self { todo: todo.into_iter().collect(), ..Self::default() }
     }
 }
@@ -155,67 +155,68 @@ pub(super) enum Flow {
 }
 
 impl Client {
-    pub(super) fn task(&mut self, who: Who) -> Option<&mut Task> {
-        match who {
-            Who::Program(n) => self.task_of_program(n),
-            Who::Job(job) => self.jobs.get_mut(&job),
-            Who::Batch(_) | Who::Lock(_) => None,
+    pub(super) fn task(&mut self, requester: Requester) -> Option<&mut Task> {
+        match requester {
+            Requester::Program(n) => self.task_of_program(n),
+            Requester::Job(job) => self.jobs.get_mut(&job),
+            Requester::Batch(_) | Requester::Lock(_) => None,
         }
     }
 
     /// Starts a background task.
-    pub(super) fn begin_job(&mut self, todo: impl IntoIterator<Item = Do>, step: &mut Step<'_>) {
+    pub(super) fn begin_job(&mut self, todo: impl IntoIterator<Item = TaskStep>, step: &mut Step<'_>) {
         let job = self.number();
         self.jobs.insert(job, Task::of(todo));
-        self.drive(Who::Job(job), step);
+        self.drive(Requester::Job(job), step);
     }
 
     /// Resumes a task with a reply, or with `None` after a timeout.
-    pub(super) fn goes_on(&mut self, who: Who, answer: Option<MetaAnswer>, step: &mut Step<'_>) {
-        let Some(task) = self.task(who) else { return };
+    pub(super) fn goes_on(&mut self, requester: Requester, answer: Option<MetaAnswer>, step: &mut Step<'_>) {
+        let Some(task) = self.task(requester) else { return };
         task.got = answer;
         task.waits = Waits::Nothing;
-        self.drive(who, step);
+        self.drive(requester, step);
     }
 
     /// Runs a task's steps until one has to wait.
-    pub(super) fn drive(&mut self, who: Who, step: &mut Step<'_>) {
+    pub(super) fn drive(&mut self, requester: Requester, step: &mut Step<'_>) {
         loop {
-            let Some(task) = self.task(who) else { return };
+            let Some(task) = self.task(requester) else { return };
             let Some(next) = task.todo.pop_front() else {
-                return match who {
-                    Who::Program(n) => match task.split.take() {
+                return match requester {
+                    Requester::Program(n) => match task.split.take() {
                         Some(dir) => self.misplaced(n, dir, step),
                         None => self.finish(n, step),
                     },
-                    Who::Job(job) => {
+                    Requester::Job(job) => {
                         let answer = self.jobs.remove(&job).and_then(|task| task.answer);
                         self.job_over(job, answer, step);
                     }
-                    Who::Batch(_) | Who::Lock(_) => {}
+                    Requester::Batch(_) | Requester::Lock(_) => {}
                 };
             };
-            match self.perform(who, next, step) {
+            match self.perform(requester, next, step) {
                 Flow::On => {}
                 Flow::Wait(waits) => {
-                    if let Some(task) = self.task(who) {
+                    if let Some(task) = self.task(requester) {
                         task.waits = waits;
                     }
                     return;
                 }
-                Flow::Fail => self.fail(who, step),
+                Flow::Fail => self.fail(requester, step),
             }
         }
     }
 
     /// Fails a task without a reply, keeping only its cleanup steps.
-    pub(super) fn fail(&mut self, who: Who, step: &mut Step<'_>) {
-        let Some(task) = self.task(who) else { return };
+    pub(super) fn fail(&mut self, requester: Requester, step: &mut Step<'_>) {
+        let Some(task) = self.task(requester) else { return };
         (task.answer, task.here) = (None, false);
         let gives = task.gives;
         task.todo.retain(|left| {
-            let of_names = matches!(left, Do::Unseal | Do::Tell(..) | Do::EndDetour(_) | Do::Synced(_));
-            of_names || matches!(left, Do::WriteBack(_) | Do::EndWriteBack(_))
+            let of_names =
+                matches!(left, TaskStep::Unseal | TaskStep::Tell(..) | TaskStep::EndDetour(_) | TaskStep::Synced(_));
+            of_names || matches!(left, TaskStep::WriteBack(_) | TaskStep::EndWriteBack(_))
         });
         if let Some(ino) = gives {
             self.lose_delegations(ino.shard(), step);
@@ -225,28 +226,28 @@ impl Client {
     /// Inserts steps at the front of a task.
     pub(super) fn first(
         &mut self,
-        who: Who,
-        todo: impl IntoIterator<Item = Do, IntoIter: DoubleEndedIterator>,
+        requester: Requester,
+        todo: impl IntoIterator<Item = TaskStep, IntoIter: DoubleEndedIterator>,
     ) -> Flow {
-        if let Some(task) = self.task(who) {
+        if let Some(task) = self.task(requester) {
             todo.into_iter().rev().for_each(|next| task.todo.push_front(next));
         }
         Flow::On
     }
 
-    pub(super) fn ask_of(
+    pub(super) fn call_for_task(
         &mut self,
-        who: Who,
+        requester: Requester,
         shard: ShardId,
         call: MetaCall,
         wait_ns: u64,
         step: &mut Step<'_>,
     ) -> Flow {
         let until = self.now(step) + wait_ns;
-        if let Some(task) = self.task(who) {
+        if let Some(task) = self.task(requester) {
             task.waits = Waits::Ask;
         }
-        self.ask_shard(who, shard, call, until, step);
+        self.call_shard(requester, shard, call, until, step);
         Flow::Wait(Waits::Ask)
     }
 
@@ -266,28 +267,28 @@ impl Client {
         (id, MetaCall::Mutate(Box::new(Mutation { fs: FS, id, acknowledged_below, cred: Cred::ROOT, op })))
     }
 
-    fn perform(&mut self, who: Who, next: Do, step: &mut Step<'_>) -> Flow {
+    fn perform(&mut self, requester: Requester, next: TaskStep, step: &mut Step<'_>) -> Flow {
         match next {
-            Do::Here(op) => self.run_here(who, op, step),
-            Do::ReadHere(op) => self.look_here(who, &op, step),
-            Do::AskFor(dir) => {
+            TaskStep::Local(op) => self.run_here(requester, op, step),
+            TaskStep::ReadHere(op) => self.read_locally(requester, &op, step),
+            TaskStep::AskFor(dir) => {
                 let call = self.read_of(ReadOp::Delegate { dir, known: self.mirrors.known_names(dir) });
-                self.first(who, [Do::AskedFor(dir)]);
-                self.ask_of(who, dir.shard(), call, DELEGATION_WAIT_NS, step)
+                self.first(requester, [TaskStep::AskedFor(dir)]);
+                self.call_for_task(requester, dir.shard(), call, DELEGATION_WAIT_NS, step)
             }
-            Do::AskedFor(dir) => self.asked_for(who, dir, step),
-            Do::Reserve(shard) => {
+            TaskStep::AskedFor(dir) => self.asked_for(requester, dir, step),
+            TaskStep::Reserve(shard) => {
                 let (id, call) = self.mutation_of(MutateOp::ReserveInodes { count: NUMBERS_AT_ONCE });
-                self.reserving.insert(who, id.sequence);
-                self.first(who, [Do::Reserved]);
-                self.ask_of(who, shard, call, TIMEOUT_NS, step)
+                self.reserving.insert(requester, id.sequence);
+                self.first(requester, [TaskStep::Reserved]);
+                self.call_for_task(requester, shard, call, TIMEOUT_NS, step)
             }
-            Do::Reserved => {
-                let sequence = self.reserving.remove(&who);
+            TaskStep::Reserved => {
+                let sequence = self.reserving.remove(&requester);
                 if let Some(sequence) = sequence {
                     self.unanswered.remove(&sequence);
                 }
-                match self.task(who).and_then(|task| task.got.take()).map(|answer| answer.reply) {
+                match self.task(requester).and_then(|task| task.got.take()).map(|answer| answer.reply) {
                     Some(MetaReply::Inodes { first, count }) => {
                         self.mirrors.add_numbers(first, count);
                         Flow::On
@@ -295,178 +296,178 @@ impl Client {
                     _ => Flow::Fail,
                 }
             }
-            Do::SendLog => {
+            TaskStep::SendLog => {
                 let until = self.mirrors.logged();
                 if self.mirrors.sent() >= until {
                     return Flow::On;
                 }
-                if let Some(task) = self.task(who) {
+                if let Some(task) = self.task(requester) {
                     task.waits = Waits::Log(until);
                 }
                 self.mirrors.note_awaited(self.now(step));
                 self.send_log(step);
                 Flow::Wait(Waits::Log(until))
             }
-            Do::Detour(op) => {
-                let detour = self.mirrors.begin_detour(&op);
+            TaskStep::Detour(op) => {
+                let detour = self.mirrors.begin_fallback(&op);
                 let mut todo = Vec::new();
-                todo.extend(detour.send_first.then_some(Do::SendLog));
-                todo.extend((!detour.seals.is_empty()).then(|| Do::InTheWay(op)));
-                if let Some(task) = self.task(who) {
+                todo.extend(detour.send_first.then_some(TaskStep::SendLog));
+                todo.extend((!detour.seals.is_empty()).then(|| TaskStep::InTheWay(op)));
+                if let Some(task) = self.task(requester) {
                     task.seals = detour.seals;
                     task.detours = true;
                 }
-                self.first(who, todo)
+                self.first(requester, todo)
             }
-            Do::InTheWay(op) => {
-                let (files, directories) = (self.mirrors.files_in_the_way(&op), self.mirrors.directories_of(&op));
-                if let Some(task) = self.task(who) {
+            TaskStep::InTheWay(op) => {
+                let (files, directories) = (self.mirrors.conflicting_files(&op), self.mirrors.directories_of(&op));
+                if let Some(task) = self.task(requester) {
                     task.directories = directories;
                 }
-                self.first(who, files.into_iter().map(Do::GiveUpFile))
+                self.first(requester, files.into_iter().map(TaskStep::GiveUpFile))
             }
-            Do::Read(op) => {
+            TaskStep::Read(op) => {
                 let Some(ino) = op.inode() else { return Flow::Fail };
                 if let ReadOp::Open { ino, .. } = op {
                     self.opens.tell(ino);
                 }
                 let call = self.read_of(op);
-                self.ask_of(who, ino.shard(), call, TIMEOUT_NS, step)
+                self.call_for_task(requester, ino.shard(), call, TIMEOUT_NS, step)
             }
-            Do::Mutate(op) => {
+            TaskStep::Mutate(op) => {
                 let Some(shard) = shard_of(&op) else { return Flow::Fail };
                 let (id, call) = self.mutation_of(op);
-                self.name_call(who, id, step);
-                self.ask_of(who, shard, call, TIMEOUT_NS, step)
+                self.name_call(requester, id, step);
+                self.call_for_task(requester, shard, call, TIMEOUT_NS, step)
             }
-            Do::Answered => {
-                if let Some(task) = self.task(who) {
+            TaskStep::Answered => {
+                if let Some(task) = self.task(requester) {
                     task.answer = task.got.take();
                 }
                 Flow::On
             }
-            Do::EndDetour(op) => {
-                let Some(task) = self.task(who).filter(|task| task.detours) else { return Flow::On };
+            TaskStep::EndDetour(op) => {
+                let Some(task) = self.task(requester).filter(|task| task.detours) else { return Flow::On };
                 let (answer, directories) = (task.answer.clone(), std::mem::take(&mut task.directories));
-                let left = self.mirrors.end_detour(&op, answer.as_ref(), &directories).expect("its rows can be read");
+                let left = self.mirrors.end_fallback(&op, answer.as_ref(), &directories).expect("its rows can be read");
                 let now = self.now(step);
                 self.mirrors.over(&op.inodes(), answer.is_some(), now);
-                self.first(who, left.into_iter().map(Do::GiveUpDirectory))
+                self.first(requester, left.into_iter().map(TaskStep::GiveUpDirectory))
             }
-            Do::EndRestBehind(op) => {
+            TaskStep::EndRestBehind(op) => {
                 let closed = self.end_rest_behind(&op, step);
-                self.first(who, closed)
+                self.first(requester, closed)
             }
-            Do::TellClosed(shard, inodes, turn) => {
+            TaskStep::TellClosed(shard, inodes, turn) => {
                 let call = self.closed_call(inodes, turn);
-                self.ask_of(who, shard, call, TIMEOUT_NS, step)
+                self.call_for_task(requester, shard, call, TIMEOUT_NS, step)
             }
-            Do::OpenNext(next) => self.open_next(who, next, step),
-            Do::OpenedNext(next, turn, known) => {
-                self.opened_next(who, &next, (turn, known), step);
+            TaskStep::OpenNext(next) => self.open_next(requester, next, step),
+            TaskStep::OpenedNext(next, turn, known) => {
+                self.opened_next(requester, &next, (turn, known), step);
                 Flow::On
             }
-            Do::TakeIn(ino) => self.take_in(who, ino, step),
-            Do::Wished => self.wished(who),
-            Do::KeepDirty(ino) => {
-                self.keep_dirty(who, ino, step);
+            TaskStep::TakeIn(ino) => self.take_in(requester, ino, step),
+            TaskStep::Wished => self.on_lease_reply(requester),
+            TaskStep::KeepDirty(ino) => {
+                self.keep_dirty(requester, ino, step);
                 Flow::On
             }
-            Do::WrittenThrough(ino) => self.written_through(who, ino),
-            Do::WriteBack(ino) => self.write_back(who, ino, step),
-            Do::EndWriteBack(ino) => {
+            TaskStep::WrittenThrough(ino) => self.written_through(requester, ino),
+            TaskStep::WriteBack(ino) => self.write_back(requester, ino, step),
+            TaskStep::EndWriteBack(ino) => {
                 self.cache.end_write_back(ino);
                 Flow::On
             }
-            Do::GiveUpFile(ino) if self.mirrors.is_open(ino) => {
+            TaskStep::GiveUpFile(ino) if self.mirrors.is_open(ino) => {
                 self.opens.tell(ino);
                 let call = self.read_of(ReadOp::Open { ino, read: false, write: false, turn: 0 });
-                self.first(who, [Do::ForgetFile(ino)]);
-                self.ask_of(who, ino.shard(), call, TIMEOUT_NS, step)
+                self.first(requester, [TaskStep::ForgetFile(ino)]);
+                self.call_for_task(requester, ino.shard(), call, TIMEOUT_NS, step)
             }
-            Do::GiveUpFile(ino) => {
+            TaskStep::GiveUpFile(ino) => {
                 self.mirrors.forget_file(ino);
                 Flow::On
             }
-            Do::ForgetFile(ino) => {
-                let told = self.task(who).and_then(|task| task.got.take());
+            TaskStep::ForgetFile(ino) => {
+                let told = self.task(requester).and_then(|task| task.got.take());
                 if matches!(told, Some(MetaAnswer { reply: MetaReply::Attr(_), .. })) {
                     self.shard_knows_open(ino, step);
                 }
                 self.mirrors.forget_file(ino);
                 Flow::On
             }
-            Do::GiveUpDirectory(dir) => {
-                let files = self.mirrors.goes_with(dir).into_iter().map(Do::GiveUpFile);
-                let all: Vec<Do> = files.chain([Do::RemoveDirectory(dir)]).collect();
-                self.first(who, all)
+            TaskStep::GiveUpDirectory(dir) => {
+                let files = self.mirrors.released_with(dir).into_iter().map(TaskStep::GiveUpFile);
+                let all: Vec<TaskStep> = files.chain([TaskStep::RemoveDirectory(dir)]).collect();
+                self.first(requester, all)
             }
-            Do::RemoveDirectory(dir) => {
+            TaskStep::RemoveDirectory(dir) => {
                 self.mirrors.remove_directory(dir);
                 Flow::On
             }
-            Do::GiveBack(ino) => self.give_back_delegated(who, ino, step),
-            Do::Unseal => {
-                let seals = self.task(who).map(|task| std::mem::take(&mut task.seals)).unwrap_or_default();
-                seals.into_iter().for_each(|seal| self.mirrors.break_seal(seal));
-                self.unsealed(who, step);
+            TaskStep::GiveBack(ino) => self.release_delegation(requester, ino, step),
+            TaskStep::Unseal => {
+                let seals = self.task(requester).map(|task| std::mem::take(&mut task.seals)).unwrap_or_default();
+                seals.into_iter().for_each(|seal| self.mirrors.unfreeze(seal));
+                self.unsealed(requester, step);
                 Flow::On
             }
-            Do::Tell(shard, number, given) => {
-                self.begin_telling(shard, number, given, step);
+            TaskStep::Tell(shard, number, given) => {
+                self.start_release(shard, number, given, step);
                 Flow::On
             }
-            Do::Synced(until) => {
-                self.synced(who, until, step);
+            TaskStep::Synced(until) => {
+                self.synced(requester, until, step);
                 Flow::On
             }
-            Do::Learn(dir) => self.learn_layout(who, dir, step),
-            Do::Learned(dir) => self.learned(who, dir, step),
-            Do::PlaceAgain => self.place_again(who, step),
-            Do::GatherTold => self.gather_told(who),
-            Do::Gather(first, believed) => self.gather(who, *first, believed, step),
-            Do::AttrOf(part) => self.attr_of_part(who, part, step),
-            Do::AttrTold => self.attr_told(who),
-            Do::Gathered => self.gathered(who),
-            Do::List(dir, after) => self.list(who, dir, after, step),
-            Do::Listed(dir, after) => self.listed(who, dir, after, step),
-            Do::ListAhead(dir) => self.list_ahead(who, dir, step),
-            Do::ListedAhead(dir) => self.end_listing_ahead(who, dir, step),
-            Do::ListParts(dir, after) => self.list_parts(who, dir, after, step),
-            Do::Walk(dir, after) => self.walk(who, dir, after),
-            Do::ReadPart(dir, read) => self.read_part(who, dir, read),
-            Do::PartRead(part, ino) => self.part_read(who, part, ino),
+            TaskStep::Learn(dir) => self.learn_layout(requester, dir, step),
+            TaskStep::EntrySource(dir) => self.learned(requester, dir, step),
+            TaskStep::PlaceAgain => self.place_again(requester, step),
+            TaskStep::GatherTold => self.gather_partitions(requester),
+            TaskStep::Gather(first, believed) => self.gather(requester, *first, believed, step),
+            TaskStep::AttrOf(part) => self.attr_of_part(requester, part, step),
+            TaskStep::AttrTold => self.on_attr_reply(requester),
+            TaskStep::Gathered => self.gathered(requester),
+            TaskStep::List(dir, after) => self.list(requester, dir, after, step),
+            TaskStep::Listed(dir, after) => self.listed(requester, dir, after, step),
+            TaskStep::ListPrefetcher(dir) => self.list_ahead(requester, dir, step),
+            TaskStep::ListedAhead(dir) => self.end_listing_ahead(requester, dir, step),
+            TaskStep::ListParts(dir, after) => self.list_parts(requester, dir, after, step),
+            TaskStep::Walk(dir, after) => self.walk(requester, dir, after),
+            TaskStep::ReadPart(dir, read) => self.read_part(requester, dir, read),
+            TaskStep::PartRead(part, ino) => self.part_read(requester, part, ino),
         }
     }
 
-    fn run_here(&mut self, who: Who, op: MutateOp, step: &mut Step<'_>) -> Flow {
+    fn run_here(&mut self, requester: Requester, op: MutateOp, step: &mut Step<'_>) -> Flow {
         let Some(first) = op.inodes().first().copied() else { return Flow::On };
         let now = self.now(step);
-        let good = self.cache.is_good(first.shard(), now);
-        match self.run_in_mirror(who, good, &op, step) {
-            Here::Answer(reply) => {
-                if let Some(task) = self.task(who) {
+        let good = self.cache.is_valid(first.shard(), now);
+        match self.run_in_mirror(requester, good, &op, step) {
+            LocalResult::Answer(reply) => {
+                if let Some(task) = self.task(requester) {
                     (task.answer, task.here) = (Some(reply.into()), true);
                     task.todo.clear();
                 }
                 Flow::On
             }
-            Here::Sealed => {
-                self.first(who, [Do::Here(op)]);
+            LocalResult::Sealed => {
+                self.first(requester, [TaskStep::Local(op)]);
                 Flow::Wait(Waits::News)
             }
-            Here::NeedsNumbers => self.first(who, [Do::Reserve(first.shard()), Do::Here(op)]),
-            Here::Full => self.first(who, [Do::SendLog, Do::Here(op)]),
-            Here::Nothing | Here::AfterSending => {
+            LocalResult::NeedsNumbers => self.first(requester, [TaskStep::Reserve(first.shard()), TaskStep::Local(op)]),
+            LocalResult::Full => self.first(requester, [TaskStep::SendLog, TaskStep::Local(op)]),
+            LocalResult::Nothing | LocalResult::AfterSending => {
                 let wanted = if self.delegates { self.mirrors.is_wanted(&op, now) } else { None };
                 let wanted = wanted.filter(|dir| !self.parts.is_being_split(*dir));
-                let Some(task) = self.task(who) else { return Flow::On };
+                let Some(task) = self.task(requester) else { return Flow::On };
                 match wanted {
                     Some(dir) if !std::mem::replace(&mut task.asked, true) => {
-                        self.first(who, [Do::AskFor(dir), Do::Here(op)])
+                        self.first(requester, [TaskStep::AskFor(dir), TaskStep::Local(op)])
                     }
                     _ if !std::mem::replace(&mut task.lone, true) && self.may_lose_lone(&op, now) => {
-                        self.first(who, [Do::Here(op)])
+                        self.first(requester, [TaskStep::Local(op)])
                     }
                     _ => Flow::On,
                 }
@@ -474,16 +475,16 @@ impl Client {
         }
     }
 
-    fn look_here(&mut self, who: Who, op: &ReadOp, step: &mut Step<'_>) -> Flow {
+    fn read_locally(&mut self, requester: Requester, op: &ReadOp, step: &mut Step<'_>) -> Flow {
         let Some(ino) = op.inode() else { return Flow::On };
-        let good = self.cache.is_good(ino.shard(), self.now(step)) || matches!(op, ReadOp::Close { .. });
+        let good = self.cache.is_valid(ino.shard(), self.now(step)) || matches!(op, ReadOp::Close { .. });
         let held = matches!(op, ReadOp::ReadDir { dir, .. } if self.opens.is_open(*dir));
         match self.mirrors.read(good, held, &Cred::ROOT, op) {
             // A shard that knew of the open must also learn of the close.
-            Here::Answer(_) if matches!(op, ReadOp::Close { .. }) => Flow::On,
-            Here::Answer(reply) => {
-                self.note_mirror_read(who, ino.shard(), step);
-                let Some(task) = self.task(who) else { return Flow::On };
+            LocalResult::Answer(_) if matches!(op, ReadOp::Close { .. }) => Flow::On,
+            LocalResult::Answer(reply) => {
+                self.note_mirror_read(requester, ino.shard(), step);
+                let Some(task) = self.task(requester) else { return Flow::On };
                 task.here = true;
                 if matches!(op, ReadOp::ReadDir { .. } | ReadOp::ReadPart { .. }) {
                     // The page is served locally, so skip the shard call.
@@ -495,13 +496,15 @@ impl Client {
                 }
                 Flow::On
             }
-            Here::AfterSending if !matches!(op, ReadOp::Close { .. }) => self.first(who, [Do::SendLog]),
-            Here::Nothing => {
-                let awaited = self.mirrors.awaits_turn(op, self.now(step));
-                let Some(task) = self.task(who) else { return Flow::On };
+            LocalResult::AfterSending if !matches!(op, ReadOp::Close { .. }) => {
+                self.first(requester, [TaskStep::SendLog])
+            }
+            LocalResult::Nothing => {
+                let awaited = self.mirrors.awaits_time_slice(op, self.now(step));
+                let Some(task) = self.task(requester) else { return Flow::On };
                 match awaited {
                     Some(dir) if !std::mem::replace(&mut task.asked, true) => {
-                        self.first(who, [Do::AskFor(dir), Do::ReadHere(op.clone())])
+                        self.first(requester, [TaskStep::AskFor(dir), TaskStep::ReadHere(op.clone())])
                     }
                     _ => Flow::On,
                 }
@@ -510,9 +513,9 @@ impl Client {
         }
     }
 
-    fn asked_for(&mut self, who: Who, dir: InodeId, step: &mut Step<'_>) -> Flow {
+    fn asked_for(&mut self, requester: Requester, dir: InodeId, step: &mut Step<'_>) -> Flow {
         let now = self.now(step);
-        let answer = self.task(who).and_then(|task| task.got.take());
+        let answer = self.task(requester).and_then(|task| task.got.take());
         match answer.as_ref().map(|answer| (answer, &answer.reply)) {
             Some((answer, MetaReply::Delegated(delegated))) => {
                 // Accept the delegation only if it was not revoked meanwhile; a later revocation will find the
@@ -528,54 +531,55 @@ impl Client {
         Flow::On
     }
 
-    fn give_back_delegated(&mut self, who: Who, ino: InodeId, step: &mut Step<'_>) -> Flow {
-        let Some(seal) = self.mirrors.begin_giving(ino, self.now(step)) else {
+    fn release_delegation(&mut self, requester: Requester, ino: InodeId, step: &mut Step<'_>) -> Flow {
+        let Some(seal) = self.mirrors.begin_release(ino, self.now(step)) else {
             // The shard still has the inode, and must receive its removal before it may touch it.
             let is_gone = self.mirrors.is_gone(ino);
-            return self.first(who, is_gone.then_some(Do::SendLog));
+            return self.first(requester, is_gone.then_some(TaskStep::SendLog));
         };
         let directory = self.mirrors.has_directory(ino);
-        if let Some(task) = self.task(who) {
+        if let Some(task) = self.task(requester) {
             task.seals.push(seal);
             task.gives = Some(ino);
         }
-        let give_up = if directory { Do::GiveUpDirectory(ino) } else { Do::GiveUpFile(ino) };
+        let release_lease = if directory { TaskStep::GiveUpDirectory(ino) } else { TaskStep::GiveUpFile(ino) };
         if step.bug == Some(InjectedBug::EarlyHandBack) {
-            return self.first(who, [give_up, Do::Unseal]);
+            return self.first(requester, [release_lease, TaskStep::Unseal]);
         }
-        self.first(who, [Do::SendLog, give_up, Do::Unseal])
+        self.first(requester, [TaskStep::SendLog, release_lease, TaskStep::Unseal])
     }
 
     /// Wakes the other tasks that waited for frozen state.
-    fn unsealed(&mut self, who: Who, step: &mut Step<'_>) {
+    fn unsealed(&mut self, requester: Requester, step: &mut Step<'_>) {
         let others = self.waiting(|waits| waits == Waits::News);
-        for other in others.into_iter().filter(|other| *other != who) {
-            self.looks_again(other, Waits::News, step);
+        for other in others.into_iter().filter(|other| *other != requester) {
+            self.resume_if_waiting(other, Waits::News, step);
         }
     }
 
     /// Resumes a task if it is still waiting for `for_what`.
-    pub(super) fn looks_again(&mut self, who: Who, for_what: Waits, step: &mut Step<'_>) {
-        if let Some(task) = self.task(who).filter(|task| task.waits == for_what) {
+    pub(super) fn resume_if_waiting(&mut self, requester: Requester, for_what: Waits, step: &mut Step<'_>) {
+        if let Some(task) = self.task(requester).filter(|task| task.waits == for_what) {
             task.waits = Waits::Nothing;
-            self.drive(who, step);
+            self.drive(requester, step);
         }
     }
 
     /// Returns the tasks whose wait matches the predicate.
-    pub(super) fn waiting(&self, what: impl Fn(Waits) -> bool) -> Vec<Who> {
+    pub(super) fn waiting(&self, what: impl Fn(Waits) -> bool) -> Vec<Requester> {
         let programs = self.programs.iter().enumerate();
-        let programs = programs.filter(|(_, program)| program.waits().is_some_and(&what)).map(|(n, _)| Who::Program(n));
-        let jobs = self.jobs.iter().filter(|(_, task)| what(task.waits)).map(|(job, _)| Who::Job(*job));
+        let programs =
+            programs.filter(|(_, program)| program.waits().is_some_and(&what)).map(|(n, _)| Requester::Program(n));
+        let jobs = self.jobs.iter().filter(|(_, task)| what(task.waits)).map(|(job, _)| Requester::Job(*job));
         programs.chain(jobs).collect()
     }
 }
 
 /// Returns the steps of a mutation.
-pub(super) fn mutation(op: MutateOp) -> Vec<Do> {
-    let steps = [Do::Here, Do::EndRestBehind, Do::Detour, Do::Mutate, Do::EndDetour];
+pub(super) fn mutation(op: MutateOp) -> Vec<TaskStep> {
+    let steps = [TaskStep::Local, TaskStep::EndRestBehind, TaskStep::Detour, TaskStep::Mutate, TaskStep::EndDetour];
     let [here, closed, detour, mutate, end] = steps.map(|step| step(op.clone()));
-    vec![here, closed, detour, mutate, Do::Answered, end, Do::Unseal]
+    vec![here, closed, detour, mutate, TaskStep::Answered, end, TaskStep::Unseal]
 }
 
 /// Returns the shard that handles a mutation.

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use forebay_types::{ByteRange, Errno, Extent, InodeId, LeaseMode, Location, OpId, ShardId, Timestamp};
 use forebay_wire::meta::{MetaAnswer, MetaError, MetaReply, MutateOp, ReadOp};
 
-use super::tasks::{self, Do, Flow, Task, Waits};
-use super::{Client, Who};
+use super::tasks::{self, Flow, Task, TaskStep, Waits};
+use super::{Client, Requester};
 use crate::check::Rule;
 use crate::event::{Step, Timer};
 use crate::history::{Found, Op};
@@ -76,26 +76,26 @@ impl Client {
     /// Returns the client's effective lease on a file, counting delegation.
     fn lease_of(&self, ino: InodeId, step: &Step<'_>) -> Option<LeaseMode> {
         let now = self.now(step);
-        if self.mirrors.has_file(ino) && self.cache.is_good(ino.shard(), now) {
+        if self.mirrors.has_file(ino) && self.cache.is_valid(ino.shard(), now) {
             return Some(LeaseMode::Exclusive);
         }
         self.cache.mode(ino, now)
     }
 
     /// Buffers and completes a write if the client holds the exclusive lease.
-    pub(super) fn take_in(&mut self, who: Who, ino: InodeId, step: &mut Step<'_>) -> Flow {
+    pub(super) fn take_in(&mut self, requester: Requester, ino: InodeId, step: &mut Step<'_>) -> Flow {
         if self.lease_of(ino, step) == Some(LeaseMode::Exclusive) {
-            self.keep_dirty(who, ino, step);
-            self.written(who, Found::Done);
+            self.keep_dirty(requester, ino, step);
+            self.written(requester, Found::Done);
         }
         Flow::On
     }
 
     /// Handles the reply to an exclusive lease request.
-    pub(super) fn wished(&mut self, who: Who) -> Flow {
-        let answer = self.task(who).and_then(|task| task.got.take());
+    pub(super) fn on_lease_reply(&mut self, requester: Requester) -> Flow {
+        let answer = self.task(requester).and_then(|task| task.got.take());
         match answer.map(|answer| answer.reply) {
-            Some(MetaReply::Error(MetaError::Posix(errno))) => self.written(who, Found::Refused(errno)),
+            Some(MetaReply::Error(MetaError::Posix(errno))) => self.written(requester, Found::Refused(errno)),
             Some(_) => {}
             None => return Flow::Fail,
         }
@@ -103,25 +103,25 @@ impl Client {
     }
 
     /// Completes a program's write.
-    fn written(&mut self, who: Who, found: Found) {
-        let Who::Program(n) = who else { return };
+    fn written(&mut self, requester: Requester, found: Found) {
+        let Requester::Program(n) = requester else { return };
         self.set_found(n, Some(found));
-        if let Some(task) = self.task(who) {
+        if let Some(task) = self.task(requester) {
             task.here = true;
             task.todo.clear();
         }
     }
 
-    pub(super) fn keep_dirty(&mut self, who: Who, ino: InodeId, step: &mut Step<'_>) {
-        let Who::Program(n) = who else { return };
+    pub(super) fn keep_dirty(&mut self, requester: Requester, ino: InodeId, step: &mut Step<'_>) {
+        let Requester::Program(n) = requester else { return };
         let Some(write) = self.record_of(n) else { return };
         self.writes.files.entry(ino).or_default().dirty.push(write);
         self.arm_write_back(ino, step);
     }
 
     /// Completes a write-through once its commit has ended.
-    pub(super) fn written_through(&mut self, who: Who, ino: InodeId) -> Flow {
-        let Who::Program(n) = who else { return Flow::On };
+    pub(super) fn written_through(&mut self, requester: Requester, ino: InodeId) -> Flow {
+        let Requester::Program(n) = requester else { return Flow::On };
         let write = self.record_of(n);
         if self.writes.files.get(&ino).is_none_or(|file| file.all().all(|left| Some(left) != write)) {
             self.set_found(n, Some(Found::Done));
@@ -141,12 +141,12 @@ impl Client {
     pub(super) fn write_old(&mut self, ino: InodeId, step: &mut Step<'_>) {
         if let Some(file) = self.writes.files.get_mut(&ino) {
             file.armed = false;
-            self.begin_job([Do::WriteBack(ino)], step);
+            self.begin_job([TaskStep::WriteBack(ino)], step);
         }
     }
 
     /// Waits until all of a file's writes so far are committed.
-    pub(super) fn write_back(&mut self, who: Who, ino: InodeId, step: &mut Step<'_>) -> Flow {
+    pub(super) fn write_back(&mut self, requester: Requester, ino: InodeId, step: &mut Step<'_>) -> Flow {
         let Some(file) = self.writes.files.get_mut(&ino) else { return Flow::On };
         if file.flushing.is_empty() {
             let Some(last) = file.dirty.last().copied() else {
@@ -160,9 +160,9 @@ impl Client {
             let job = self.number();
             self.writes.jobs.insert(job, (ino, lost));
             self.jobs.insert(job, Task::of(tasks::mutation(commit(ino, last))));
-            self.drive(Who::Job(job), step);
+            self.drive(Requester::Job(job), step);
         }
-        self.first(who, [Do::WriteBack(ino)]);
+        self.first(requester, [TaskStep::WriteBack(ino)]);
         match self.writes.files.get(&ino) {
             Some(file) if !file.flushing.is_empty() => Flow::Wait(Waits::File(ino)),
             _ => Flow::On,
@@ -179,8 +179,8 @@ impl Client {
     }
 
     /// Whether a write-back job has lost its lease, so that others may have written since.
-    pub(super) fn is_fenced(&self, who: Who) -> bool {
-        let Who::Job(job) = who else { return false };
+    pub(super) fn is_fenced(&self, requester: Requester) -> bool {
+        let Requester::Job(job) = requester else { return false };
         let Some((ino, lost)) = self.writes.jobs.get(&job) else { return false };
         self.writes.files.get(ino).is_none_or(|file| file.lost != *lost)
     }
@@ -208,12 +208,12 @@ impl Client {
             file.dirty.splice(..0, writes);
             self.arm_write_back(ino, step);
         }
-        for who in self.waiting(|waits| waits == Waits::File(ino)) {
-            if let Some(task) = self.task(who).filter(|_| !is_done) {
+        for requester in self.waiting(|waits| waits == Waits::File(ino)) {
+            if let Some(task) = self.task(requester).filter(|_| !is_done) {
                 // Waiting tasks do not retry it.
                 task.todo.pop_front();
             }
-            self.looks_again(who, Waits::File(ino), step);
+            self.resume_if_waiting(requester, Waits::File(ino), step);
         }
     }
 
@@ -233,7 +233,7 @@ impl Client {
             let record = &mut step.history.records[write];
             let was_sure = !std::mem::replace(&mut record.in_doubt, true) && record.end.is_some();
             if was_sure && is_there && !step.ended.contains(&self.session) {
-                let detail = format!("client {} was sure of its lease and has lost {record:?}", self.id);
+                let detail = format!("client {} had a valid lease but lost {record:?}", self.id);
                 step.watch.violated(Rule::WritesSeen, detail);
             }
         }
@@ -247,10 +247,13 @@ impl Client {
     }
 
     /// Returns the steps of a write.
-    pub(super) fn to_write(op: &Op) -> Vec<Do> {
+    pub(super) fn to_write(op: &Op) -> Vec<TaskStep> {
         let Op::Write { ino } = *op else { return Vec::new() };
         let wish = ReadOp::Exclusive { ino, must: false };
-        let through = [Do::KeepDirty(ino), Do::WriteBack(ino), Do::WrittenThrough(ino)];
-        [Do::TakeIn(ino), Do::Read(wish), Do::Wished, Do::TakeIn(ino)].into_iter().chain(through).collect()
+        let through = [TaskStep::KeepDirty(ino), TaskStep::WriteBack(ino), TaskStep::WrittenThrough(ino)];
+        [TaskStep::TakeIn(ino), TaskStep::Read(wish), TaskStep::Wished, TaskStep::TakeIn(ino)]
+            .into_iter()
+            .chain(through)
+            .collect()
     }
 }

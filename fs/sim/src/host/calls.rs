@@ -3,10 +3,14 @@
 
 use forebay_consensus::{CONFIRM_TIMEOUT_NS, ReadPermit};
 use forebay_meta::touch::{directory_of, moved, written};
-use forebay_meta::{Asked, Asker, Claim, HOST_SESSION, Input, LocksIntroduced, Told, Unsaid, may_carry_out, read_now};
+use forebay_meta::{
+    Claim, HOST_SESSION, HeldReply, Input, LocksReclaimed, MutationContext, PendingFlushes, Requester, can_propose,
+    try_read,
+};
 use forebay_types::{Cred, Errno, FileKind, FsId, InodeId, LeaseMode, SessionId, ShardId};
 use forebay_wire::meta::{
-    Behind, Grant, LocksHeld, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, OpenInode, ReadOp,
+    Grant, LeaseReclaim, LocksHeld, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, OpenInode,
+    ReadOp,
 };
 
 use super::{Host, Replica, Work, not_served};
@@ -20,7 +24,7 @@ pub(super) struct Call {
     from: Option<(Node, u64)>,
     shard: ShardId,
     number: u64,
-    what: What,
+    what: CallKind,
     stage: Stage,
     /// The caller's deadline.
     until_ns: u64,
@@ -33,7 +37,7 @@ pub(super) struct Call {
     /// Directories in which it renames or removes an entry.
     moving: Vec<InodeId>,
     /// The flushes of other sessions that a read waits for.
-    unsaid: Unsaid,
+    pending_flushes: PendingFlushes,
     /// What the driver answered.
     pub replied: Option<MetaReply>,
 }
@@ -45,18 +49,18 @@ impl Call {
     }
 }
 
-pub(super) enum What {
+pub(super) enum CallKind {
     Read {
         fs: FsId,
         session: SessionId,
         cred: Cred,
         op: ReadOp,
     },
-    Introduce {
+    Register {
         fs: FsId,
         session: SessionId,
         inodes: Vec<OpenInode>,
-        exclusive: Vec<Behind>,
+        exclusive: Vec<LeaseReclaim>,
         locks: LocksHeld,
         leases: bool,
     },
@@ -107,12 +111,12 @@ impl Host {
     pub(super) fn call(&mut self, from: Node, id: u64, request: MetaRequest, timeout_ns: u64, step: &mut Step<'_>) {
         let MetaRequest { shard, number, call, .. } = request;
         let what = match call {
-            MetaCall::Read { fs, session, op: ReadOp::Introduce { inodes, exclusive, locks, leases }, .. } => {
-                What::Introduce { fs, session, inodes, exclusive, locks, leases }
+            MetaCall::Read { fs, session, op: ReadOp::Register { inodes, exclusive, locks, leases }, .. } => {
+                CallKind::Register { fs, session, inodes, exclusive, locks, leases }
             }
-            MetaCall::Read { fs, session, cred, op } => What::Read { fs, session, cred, op },
-            MetaCall::Mutate(mutation) => What::Change { fs: mutation.fs, input: Input::Mutate(mutation) },
-            MetaCall::Peer(step) => What::Change { fs: step.fs, input: Input::Peer(step) },
+            MetaCall::Read { fs, session, cred, op } => CallKind::Read { fs, session, cred, op },
+            MetaCall::Mutate(mutation) => CallKind::Change { fs: mutation.fs, input: Input::Mutate(mutation) },
+            MetaCall::Peer(step) => CallKind::Change { fs: step.fs, input: Input::Peer(step) },
             MetaCall::Stripes(_) => unreachable!("there are no drives here"),
         };
         self.begin_call(Some((from, id)), shard, number, what, timeout_ns, step);
@@ -122,7 +126,7 @@ impl Host {
     pub(super) fn is_under_way(&self, is_it: impl Fn(&Input) -> bool) -> bool {
         self.calls
             .values()
-            .any(|call| call.from.is_none() && matches!(&call.what, What::Change { input, .. } if is_it(input)))
+            .any(|call| call.from.is_none() && matches!(&call.what, CallKind::Change { input, .. } if is_it(input)))
     }
 
     pub(super) fn begin_call(
@@ -130,7 +134,7 @@ impl Host {
         from: Option<(Node, u64)>,
         shard: ShardId,
         number: u64,
-        what: What,
+        what: CallKind,
         timeout_ns: u64,
         step: &mut Step<'_>,
     ) {
@@ -138,9 +142,22 @@ impl Host {
         self.last_call += 1;
         let (term, claims, below, moving) = (0, Vec::new(), Vec::new(), Vec::new());
         let (stage, detached) = (Stage::Begin, false);
-        let (unsaid, replied) = (Unsaid::default(), None);
-        let call =
-            Call { from, shard, number, what, stage, until_ns, detached, term, claims, below, moving, unsaid, replied };
+        let (pending_flushes, replied) = (PendingFlushes::default(), None);
+        let call = Call {
+            from,
+            shard,
+            number,
+            what,
+            stage,
+            until_ns,
+            detached,
+            term,
+            claims,
+            below,
+            moving,
+            pending_flushes,
+            replied,
+        };
         self.calls.insert(self.last_call, call);
         self.after(step, timeout_ns, Timer::Look);
     }
@@ -158,7 +175,7 @@ impl Host {
             let led = self.replicas.values().filter(|replica| replica.lead.ready.is_some());
             for shard in led.map(|replica| replica.id).collect::<Vec<_>>() {
                 let input = self.own(FsId(0), MutateOp::EndSession { session }, step);
-                self.begin_call(None, shard, 0, What::Change { fs: FsId(0), input }, 60_000_000_000, step);
+                self.begin_call(None, shard, 0, CallKind::Change { fs: FsId(0), input }, 60_000_000_000, step);
             }
         }
     }
@@ -212,7 +229,7 @@ impl Host {
 
     /// Handles the result of the host's own request to end a session.
     fn note_ended(&mut self, call: &Call, reply: &MetaReply, step: &mut Step<'_>) {
-        let What::Change { input: Input::Mutate(mutation), .. } = &call.what else { return };
+        let CallKind::Change { input: Input::Mutate(mutation), .. } = &call.what else { return };
         let (MutateOp::EndSession { session }, None) = (&mutation.op, call.from) else { return };
         let session = *session;
         if matches!(reply, MetaReply::Error(_)) {
@@ -222,15 +239,15 @@ impl Host {
         }
         let Some(replica) = self.replicas.get_mut(&call.shard) else { return };
         replica.opens.end_session(session);
-        let reaps = replica.shard.reaps(&mut replica.opens).expect("the store works");
+        let reaps = replica.shard.reaps(&mut replica.opens).expect("store failed");
         replica.beliefs.table.end_session(session);
         let gone_on = replica.book.end_session(session);
-        self.tell_lock(&gone_on);
+        self.wake_lock_waiters(&gone_on);
         self.submit_reaps(call.shard, reaps, step);
     }
 
     fn unclaim(&mut self, call: &mut Call) {
-        let What::Change { fs, .. } = call.what else { return };
+        let CallKind::Change { fs, .. } = call.what else { return };
         let Some(replica) = self.replicas.get_mut(&call.shard) else { return };
         let ours = replica.beliefs.table.term() == call.term;
         for ino in call.claims.drain(..).chain(call.below.drain(..)).filter(|_| ours) {
@@ -248,14 +265,14 @@ impl Host {
         };
         match std::mem::replace(&mut call.stage, Stage::Begin) {
             Stage::Begin => match &call.what {
-                What::Change { .. } => to(call, Stage::Claim),
-                What::Read { session, .. } | What::Introduce { session, .. } => {
+                CallKind::Change { .. } => to(call, Stage::Claim),
+                CallKind::Read { session, .. } | CallKind::Register { session, .. } => {
                     let permit = match replica.lead.begin(now) {
                         Ok(permit) => permit,
                         Err(leader) => return done(not_served(call.shard, leader)),
                     };
                     self.sessions.insert(*session);
-                    if matches!(call.what, What::Read { .. }) {
+                    if matches!(call.what, CallKind::Read { .. }) {
                         return to(call, Stage::Look(permit));
                     }
                     self.join(id, call, permit)
@@ -269,7 +286,8 @@ impl Host {
             Stage::Look(permit) => self.look_up(call, permit, now, step),
             Stage::Confirm { permit, asked_ns, until_ns, answer } => {
                 let lead = replica.lead;
-                let unasked = step.bug == Some(InjectedBug::UnconfirmedReads) && matches!(call.what, What::Read { .. });
+                let unasked =
+                    step.bug == Some(InjectedBug::UnconfirmedReads) && matches!(call.what, CallKind::Read { .. });
                 if lead.allows(permit, asked_ns) || unasked {
                     return done(answer);
                 }
@@ -292,8 +310,8 @@ impl Host {
     }
 
     fn join(&mut self, id: u64, call: &mut Call, permit: ReadPermit) -> Look {
-        let What::Introduce { session, leases, .. } = call.what else { return Look::Wait };
-        match self.replicas[&call.shard].shard.has_joined(session).expect("the store works") {
+        let CallKind::Register { session, leases, .. } = call.what else { return Look::Wait };
+        match self.replicas[&call.shard].shard.has_joined(session).expect("store failed") {
             Some(joined) if joined || !leases => call.replied = Some(MetaReply::Done),
             Some(_) => self.inbox.push_back(Work::Input(call.shard, None, Input::Join { session }, Some(id))),
             None => return refused(MetaError::SessionEnded(session)),
@@ -302,11 +320,13 @@ impl Host {
     }
 
     fn introduce(&mut self, call: &mut Call, permit: ReadPermit, now: u64, step: &mut Step<'_>) -> Look {
-        let What::Introduce { fs, session, inodes, exclusive, locks, leases } = &call.what else { return Look::Wait };
+        let CallKind::Register { fs, session, inodes, exclusive, locks, leases } = &call.what else {
+            return Look::Wait;
+        };
         let Some(replica) = self.replicas.get_mut(&call.shard) else { return Look::Wait };
         let inodes = if step.bug == Some(InjectedBug::ForgottenOpens) { &[][..] } else { inodes.as_slice() };
-        let version = |ino| replica.shard.attr(*fs, ino).expect("the store works").map(|attr| attr.version);
-        let claim = |behind: &Behind| Claim {
+        let version = |ino| replica.shard.attr(*fs, ino).expect("store failed").map(|attr| attr.version);
+        let claim = |behind: &LeaseReclaim| Claim {
             inode: (*fs, behind.ino),
             good: behind.good,
             unchanged: version(behind.ino) == Some(behind.version),
@@ -319,13 +339,13 @@ impl Host {
         let introduced = if *leases {
             table.introduce(*session, call.number, &claims, now)
         } else {
-            table.introduce_without(*session, call.number, now).map(|number| (number, Vec::new()))
+            table.register_without_leases(*session, call.number, now).map(|number| (number, Vec::new()))
         };
         let Some((number, kept)) = introduced else { return refused(MetaError::Busy) };
         replica.opens.introduce(*fs, *session, call.number, inodes);
         let exclusive = kept.into_iter().map(|(_, ino)| ino).collect();
-        let LocksIntroduced { lost, gone_on } = replica.book.introduce(*fs, *session, &locks.locks);
-        self.tell_lock(&gone_on);
+        let LocksReclaimed { lost, gone_on } = replica.book.introduce(*fs, *session, &locks.locks);
+        self.wake_lock_waiters(&gone_on);
         let answer = MetaReply::Introduced { number, exclusive, lost }.into();
         self.confirm(call, permit, now, answer, step)
     }
@@ -342,16 +362,16 @@ impl Host {
     }
 
     fn look_up(&mut self, call: &mut Call, permit: ReadPermit, now: u64, step: &mut Step<'_>) -> Look {
-        let What::Read { fs, session, cred, op } = &call.what else { return Look::Wait };
+        let CallKind::Read { fs, session, cred, op } = &call.what else { return Look::Wait };
         if let Err(error) = self.admit(call, *session, now) {
             let answer = MetaReply::Error(error).into();
             return self.confirm(call, permit, now, answer, step);
         }
         let Some(replica) = self.replicas.get_mut(&call.shard) else { return Look::Wait };
-        let (asker, wall) = (Asker { fs: *fs, session: *session, cred }, self.clock.wall(step.now));
+        let (requester, wall) = (Requester { fs: *fs, session: *session, cred }, self.clock.wall(step.now));
         let Replica { shard, opens, beliefs, .. } = replica;
-        let answer = read_now(shard, opens, &mut beliefs.table, (now, wall), asker, op, &mut call.unsaid);
-        let Some(mut answer) = answer.expect("the store works") else {
+        let answer = try_read(shard, opens, &mut beliefs.table, (now, wall), requester, op, &mut call.pending_flushes);
+        let Some(mut answer) = answer.expect("store failed") else {
             return stay(call, Stage::Look(permit));
         };
         if let (MetaReply::Attr(attr), ReadOp::Open { write: true, .. }) = (&answer.reply, op)
@@ -366,7 +386,7 @@ impl Host {
             replica.shard.read(*fs, *session, cred, &ReadOp::Close { ino: *ino, turn: u64::MAX }, &mut replica.opens);
         }
         if matches!(op, ReadOp::Close { .. } | ReadOp::CloseAll { .. } | ReadOp::OpenNext { .. }) {
-            let reaps = replica.shard.reaps(&mut replica.opens).expect("the store works");
+            let reaps = replica.shard.reaps(&mut replica.opens).expect("store failed");
             self.submit_reaps(call.shard, reaps, step);
         }
         self.confirm(call, permit, now, answer, step)
@@ -374,7 +394,7 @@ impl Host {
 
     /// Waits until no other session holds an exclusive lease on the inodes that a change names.
     fn claim(&mut self, call: &mut Call, now: u64) -> Look {
-        let What::Change { fs, input } = &call.what else { return Look::Wait };
+        let CallKind::Change { fs, input } = &call.what else { return Look::Wait };
         let (fs, shard) = (*fs, call.shard);
         let (named, session) = match input {
             Input::Mutate(mutation) => {
@@ -426,7 +446,7 @@ impl Host {
 
     /// Also claims this shard's directories that a mutation renames or removes by name.
     fn claim_below(&mut self, id: u64, call: &mut Call, now: u64, step: &Step<'_>) -> Look {
-        let What::Change { fs, input } = &call.what else { return Look::Wait };
+        let CallKind::Change { fs, input } = &call.what else { return Look::Wait };
         let (fs, shard, input) = (*fs, call.shard, input.clone());
         let Some(replica) = self.replicas.get_mut(&shard) else { return Look::Wait };
         if replica.beliefs.table.term() != call.term {
@@ -434,7 +454,7 @@ impl Host {
         }
         if let Input::Mutate(mutation) = &input {
             let names = moved(&mutation.op).into_iter().filter(|(dir, _)| dir.shard() == shard);
-            let found = names.filter_map(|(dir, name)| replica.shard.find(fs, dir, name).expect("the store works"));
+            let found = names.filter_map(|(dir, name)| replica.shard.find(fs, dir, name).expect("store failed"));
             let here = found.filter(|(ino, kind)| *kind == FileKind::Directory && ino.shard() == shard);
             let wanted: Vec<InodeId> = here.map(|(ino, _)| ino).collect();
             let table = &mut replica.beliefs.table;
@@ -455,7 +475,7 @@ impl Host {
             }
         }
         if let Input::Mutate(mutation) = &input
-            && !may_carry_out(&replica.shard, &replica.beliefs.table, mutation).expect("the store works")
+            && !can_propose(&replica.shard, &replica.beliefs.table, mutation).expect("store failed")
             && step.bug != Some(InjectedBug::LogsFromAnybody)
         {
             return refused(Errno::Stale);
@@ -466,14 +486,14 @@ impl Host {
 
     /// Answers a change once all stale leases are revoked.
     fn settled(&mut self, call: &mut Call, reply: MetaReply, now: u64, step: &mut Step<'_>) -> Look {
-        let What::Change { input, .. } = &call.what else { return Look::Wait };
+        let CallKind::Change { input, .. } = &call.what else { return Look::Wait };
         let Some(replica) = self.replicas.get_mut(&call.shard) else { return Look::Wait };
         let told = match input {
-            Input::Mutate(mutation) => Told::Mutation(mutation.id),
-            Input::Peer(step) => Told::Step(step.txn, step.step),
+            Input::Mutate(mutation) => HeldReply::Mutation(mutation.id),
+            Input::Peer(step) => HeldReply::Step(step.txn, step.step),
             _ => return done(reply),
         };
-        match replica.beliefs.may_tell(told, call.term, now) {
+        match replica.beliefs.can_reply(told, call.term, now) {
             Ok(false) if step.bug != Some(InjectedBug::AnswersWithoutBarrier) => {
                 return stay(call, Stage::Settle(reply));
             }
@@ -485,8 +505,8 @@ impl Host {
         if session == HOST_SESSION {
             return done(reply);
         }
-        let answer = Asked::of(mutation).answer(&replica.shard, &mut replica.beliefs, now, reply);
-        done(answer.expect("the store works"))
+        let answer = MutationContext::of(mutation).answer(&replica.shard, &mut replica.beliefs, now, reply);
+        done(answer.expect("store failed"))
     }
 }
 

@@ -77,7 +77,7 @@ impl Host {
             let mut place = 0;
             while place < self.locks.len() {
                 let mut wait = self.locks.remove(place);
-                let got_on = self.look_at_lock(&mut wait, step);
+                let got_on = self.poll_lock_call(&mut wait, step);
                 moved |= got_on != Some(false);
                 if got_on.is_some() {
                     self.locks.insert(place, wait);
@@ -88,7 +88,7 @@ impl Host {
     }
 
     /// Returns whether a call made progress, or `None` if it was answered.
-    fn look_at_lock(&mut self, wait: &mut LockWait, step: &mut Step<'_>) -> Option<bool> {
+    fn poll_lock_call(&mut self, wait: &mut LockWait, step: &mut Step<'_>) -> Option<bool> {
         let now = self.now(step);
         let Some(replica) = self.replicas.get_mut(&wait.request.shard) else {
             self.refuse_lock(wait.from, wait.id, &wait.request, step);
@@ -105,18 +105,18 @@ impl Host {
                     _ => confirm(outcome.reply),
                 };
                 self.put_into_log(wait.request.shard, outcome.first.into_iter().chain(outcome.then));
-                self.tell_lock(&outcome.gone_on);
+                self.wake_lock_waiters(&outcome.gone_on);
                 if matches!(wait.stage, Stage::Confirm(..)) {
                     self.after(step, CONFIRM_TIMEOUT_NS, Timer::Look);
                 }
                 Some(true)
             }
             Stage::Record(sessions) if lead.ready.is_some() && now < wait.until_ns => {
-                let is_on_record = replica.book.is_on_record(sessions);
-                if is_on_record {
+                let is_marked = replica.book.is_marked(sessions);
+                if is_marked {
                     wait.stage = Stage::Look;
                 }
-                Some(is_on_record)
+                Some(is_marked)
             }
             Stage::Record(_) => {
                 wait.stage = confirm(LockReply::Error(MetaError::Busy));
@@ -155,7 +155,7 @@ impl Host {
     }
 
     /// Wakes the waiters that have been granted their locks.
-    pub(super) fn tell_lock(&mut self, gone_on: &[WaitId]) {
+    pub(super) fn wake_lock_waiters(&mut self, gone_on: &[WaitId]) {
         for wait in &mut self.locks {
             if let Stage::Listen(told) = &mut wait.stage
                 && matches!(wait.request.call, LockCall::Wait { wait: name, .. }
@@ -178,7 +178,7 @@ impl Host {
             first.extend(expired.first.map(|first| (replica.id, first)));
         }
         first.into_iter().for_each(|(shard, input)| self.put_into_log(shard, [input]));
-        self.tell_lock(&all);
+        self.wake_lock_waiters(&all);
     }
 }
 

@@ -15,10 +15,10 @@ impl Host {
     /// Opens the replicas that are in the store, and those that the map gives this host.
     pub(super) fn open_all(&mut self, faults: &Faults) {
         for shard in (0..self.map.shards.len() as u16).map(ShardId) {
-            let is_here = Group::exists(&self.kv, shard).expect("the store works");
+            let is_here = Group::exists(&self.kv, shard).expect("store failed");
             if !is_here {
                 // Clean up after an interrupted erasure.
-                forebay_meta::erase(&*self.kv, shard).expect("the store works");
+                forebay_meta::erase(&*self.kv, shard).expect("store failed");
             }
             let replicas = self.map.replicas(shard);
             if is_here || replicas.contains(&self.id) {
@@ -53,7 +53,7 @@ impl Host {
         }
         for (shard, replica) in self.replicas.iter_mut().filter(|(_, replica)| replica.leads()) {
             replica.led_ticks = replica.led_ticks.saturating_add(BALANCE_TICKS);
-            let (wanted, members) = (self.map.replicas(*shard), replica.group.standing().members);
+            let (wanted, members) = (self.map.replicas(*shard), replica.group.raft_status().members);
             let able =
                 |host: &&HostId| **host != self.id && members.voters.contains(host) && replica.group.caught_up(**host);
             let better = match wanted.contains(&self.id) {
@@ -66,7 +66,7 @@ impl Host {
             }
             match next_change(&members, wanted, self.id, &|host| replica.group.caught_up(host)) {
                 // Messages from its former replica may still be in flight.
-                Some(MembersChange::AddLearner(host)) if replica.removed_lately(host, now_ns) => {}
+                Some(MembersChange::AddLearner(host)) if replica.removed_recently(host, now_ns) => {}
                 // Refused while the previous change is in progress.
                 Some(change) => drop(replica.group.change_members(change)),
                 None => {}
@@ -81,9 +81,9 @@ impl Host {
         let mut batch = Batch::default();
         forebay_meta::forget(shard, &mut batch);
         if replica.group.forget(&mut batch, term, applied).expect("the log can be read back") {
-            self.kv.write(batch, Durability::Flushed).expect("the store works");
+            self.kv.write(batch, Durability::Flushed).expect("store failed");
             self.replicas.remove(&shard);
-            forebay_meta::erase(&*self.kv, shard).expect("the store works");
+            forebay_meta::erase(&*self.kv, shard).expect("store failed");
         }
     }
 }

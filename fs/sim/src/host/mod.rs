@@ -3,8 +3,8 @@
 //! The driver receives, persists all replicas with one flush, sends, applies and replies. During the flush the next
 //! batch accumulates, and [`calls`] are served from applied state.
 
-mod aftermath;
 mod calls;
+mod follow_up;
 mod locks;
 mod members;
 mod outbox;
@@ -15,10 +15,10 @@ mod split;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use forebay_cluster::Pulse;
+use forebay_cluster::LatencyStats;
 use forebay_consensus::{FIRST, Group, MIN_TICK_NS, Outcome, encode_members};
 use forebay_env::{Batch, Durability, Kv};
-use forebay_meta::{HOST_SESSION, Input, OpenTable, Placement, ReceiptKey, Shard, Staging};
+use forebay_meta::{HOST_SESSION, Input, OpenTable, Placement, RaftSnapshotReceiver, ReceiptKey, Shard};
 use forebay_types::{Cred, FsId, Geometry, HostId, LifetimeClass, OpId, PgId, SessionId, ShardId};
 use forebay_wire::cluster::UnwantedReplica;
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation};
@@ -28,7 +28,7 @@ use crate::clock::Clock;
 use crate::disk::Store;
 use crate::event::{Step, Timer};
 use crate::net::{Body, Node, Rows};
-use calls::{Call, What};
+use calls::{Call, CallKind};
 use locks::LockWait;
 use outbox::Outbox;
 pub(crate) use outbox::next_replica;
@@ -47,7 +47,7 @@ const LEAD_TICKS: u32 = 100;
 /// Ticks between checks for expired leases.
 const LAPSE_TICKS: u32 = 5;
 /// A new leader's grace period for orphans, and the interval between later sweeps.
-const INTRODUCTIONS_NS: u64 = 45_000_000_000;
+const REGISTRATION_GRACE_NS: u64 = 45_000_000_000;
 const SWEEP_NS: u64 = 600_000_000_000;
 const HEARTBEAT_NS: u64 = 500_000_000;
 const FETCH_NS: u64 = 10_000_000_000;
@@ -120,7 +120,7 @@ pub(crate) struct Host {
     /// The sequence number of its last own mutation.
     last_own: u64,
     /// Recent latency of its store.
-    pub pulse: Pulse,
+    pub pulse: LatencyStats,
     /// The factor by which its store is slower than others.
     pub sluggish: u64,
 }
@@ -134,8 +134,8 @@ impl Host {
             batch.writes.extend(Group::<Store>::first_batch(shard).writes);
             batch.writes.extend(Shard::<Store>::first_batch(shard, FIRST, encode_members(&members)).writes);
         }
-        kv.write(batch, Durability::Flushed).expect("the store works");
-        kv.flush().expect("the store works");
+        kv.write(batch, Durability::Flushed).expect("store failed");
+        kv.flush().expect("store failed");
         Self::new(id, kv, clock, map)
     }
 
@@ -163,7 +163,7 @@ impl Host {
             ticks: 0,
             last_tick_ns: 0,
             last_own: 0,
-            pulse: Pulse::default(),
+            pulse: LatencyStats::default(),
             sluggish: 1,
         }
     }
@@ -171,7 +171,7 @@ impl Host {
     /// Starts the host from the contents of its store.
     pub fn start(&mut self, step: &mut Step<'_>) {
         self.up = true;
-        self.pulse = Pulse::default();
+        self.pulse = LatencyStats::default();
         self.open_all(step.faults);
         let (tick, heartbeat) = (step.rng.below(TICK_NS), step.rng.below(HEARTBEAT_NS));
         self.after(step, tick, Timer::Tick);
@@ -209,11 +209,11 @@ impl Host {
 
     /// Deletes a row of shard state, as an injected bug.
     pub fn lose_row(&self) {
-        let rows = self.kv.scan(b"m", b"o", usize::MAX).expect("the store works");
+        let rows = self.kv.scan(b"m", b"o", usize::MAX).expect("store failed");
         if let Some((key, _)) = rows.into_iter().rev().find(|(key, _)| matches!(key.get(3), Some(b'D' | b'K'))) {
             let mut batch = Batch::default();
             batch.delete(key);
-            self.kv.write(batch, Durability::Flushed).expect("the store works");
+            self.kv.write(batch, Durability::Flushed).expect("store failed");
         }
     }
 
@@ -281,7 +281,7 @@ impl Host {
                 self.after(step, TICK_NS - 1_000_000 + late, Timer::Tick);
             }
             Timer::Flushed => {
-                self.kv.flush().expect("the store works");
+                self.kv.flush().expect("store failed");
                 let under_way = self.flushing.take().unwrap_or_default();
                 self.settle(under_way, step);
             }
@@ -302,7 +302,7 @@ impl Host {
 
     /// Submits one of the host's own inputs to a shard that it leads, and answers it as call `id`.
     pub fn submit(&mut self, id: u64, shard: ShardId, input: Input, step: &mut Step<'_>) {
-        self.begin_call(Some((self.node(), id)), shard, 0, What::Change { fs: FS, input }, OWN_WAIT_NS, step);
+        self.begin_call(Some((self.node(), id)), shard, 0, CallKind::Change { fs: FS, input }, OWN_WAIT_NS, step);
         self.pump(step);
     }
 
@@ -373,14 +373,14 @@ impl Host {
     fn fetched(&mut self, shard: ShardId, from: HostId, rows: Option<Rows>, step: &mut Step<'_>) {
         let Some(replica) = self.replicas.get_mut(&shard).filter(|replica| replica.fetching) else { return };
         replica.fetching = false;
-        let term = replica.group.standing().term;
+        let term = replica.group.raft_status().term;
         let Some(rows) = rows else {
             let message = RaftMessage { shard, from: self.id, to: from, term, body: RaftBody::StateFailed };
             return step.send(self.node(), Node::Host(from), Body::Raft(message));
         };
-        let staging = Staging::begin(&*self.kv, shard).expect("the store works");
+        let staging = RaftSnapshotReceiver::begin(&*self.kv, shard).expect("store failed");
         for page in rows.chunks(64) {
-            staging.receive(&*self.kv, page.iter().cloned()).expect("the store works");
+            staging.receive(&*self.kv, page.iter().cloned()).expect("store failed");
         }
         replica.fetched(from, staging);
     }
@@ -400,7 +400,7 @@ impl Host {
             }
             if self.ticks.is_multiple_of(LAPSE_TICKS) && replica.lead.ready.is_some() {
                 replica.beliefs.table.expire(now);
-                replica.beliefs.forget_settled(now);
+                replica.beliefs.drop_settled(now);
             }
         }
         if self.ticks.is_multiple_of(LAPSE_TICKS) {
@@ -436,7 +436,7 @@ impl Host {
         if under_way.is_empty() && batch.is_empty() {
             return false;
         }
-        self.kv.write(batch, Durability::Buffered).expect("the store works");
+        self.kv.write(batch, Durability::Buffered).expect("store failed");
         if flush {
             let faults = step.faults;
             let usual = step.rng.between(faults.flush_ns.0, faults.flush_ns.1);
@@ -457,7 +457,7 @@ impl Host {
             let Some(replica) = self.replicas.get_mut(&id) else { continue };
             let todo = replica.settle(&mut out, now, step);
             send(&mut out, step);
-            self.see_to(id, todo, step);
+            self.run_follow_up(id, todo, step);
         }
     }
 
@@ -490,7 +490,7 @@ fn export(replica: &Replica) -> Rows {
         rows.push((key.to_vec(), value.to_vec()));
         true
     });
-    visited.expect("the store works");
+    visited.expect("store failed");
     rows
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use forebay_meta::{Errand, Progress};
+use forebay_meta::{Progress, TxnDriver};
 use forebay_types::{Epoch, HostId, ShardId};
 use forebay_wire::meta::{MetaError, MetaReply, MetaRequest, TxnId};
 
@@ -28,7 +28,7 @@ struct Call {
 /// The transactions that this host drives, and their steps in flight.
 #[derive(Default)]
 pub(super) struct Outbox {
-    errands: BTreeMap<(TxnId, u32), (ShardId, Errand)>,
+    errands: BTreeMap<(TxnId, u32), (ShardId, TxnDriver)>,
     /// Keyed by the token of the current attempt or backoff.
     calls: BTreeMap<u64, Call>,
     leaders: BTreeMap<ShardId, HostId>,
@@ -45,22 +45,22 @@ impl Outbox {
 
 impl Host {
     /// Starts driving a transaction of shard `from`, unless it is already running.
-    pub(super) fn begin_errand(&mut self, from: ShardId, errand: Errand, step: &mut Step<'_>) {
+    pub(super) fn begin_txn_driver(&mut self, from: ShardId, errand: TxnDriver, step: &mut Step<'_>) {
         let name = errand.name();
         if let Entry::Vacant(place) = self.outbox.errands.entry(name) {
             place.insert((from, errand));
-            self.ask_all(name, step);
+            self.send_all_steps(name, step);
         }
     }
 
-    fn ask_all(&mut self, errand: (TxnId, u32), step: &mut Step<'_>) {
+    fn send_all_steps(&mut self, errand: (TxnId, u32), step: &mut Step<'_>) {
         for (number, shard, call) in self.outbox.errands[&errand].1.asks() {
             let request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };
-            self.ask_step(Call { errand, number, request, asked: None, pause_ns: PAUSE_FIRST_NS }, step);
+            self.send_step(Call { errand, number, request, asked: None, pause_ns: PAUSE_FIRST_NS }, step);
         }
     }
 
-    fn ask_step(&mut self, call: Call, step: &mut Step<'_>) {
+    fn send_step(&mut self, call: Call, step: &mut Step<'_>) {
         let request = call.request.clone();
         let host = self.outbox.leaders.get(&request.shard).copied().unwrap_or(self.map.replicas(request.shard)[0]);
         let token = self.outbox.add(Call { asked: Some(host), ..call });
@@ -86,16 +86,16 @@ impl Host {
         let Some(&mut (from, ref mut errand)) = self.outbox.errands.get_mut(&call.errand) else { return };
         let Some(replica) = self.replicas.get(&from) else { return };
         let come_to = errand.answered(&replica.shard, self.clock.wall(step.now), (call.number, reply));
-        match come_to.expect("the store works") {
+        match come_to.expect("store failed") {
             Progress::Ends { input, next } => {
                 self.outbox.errands.remove(&call.errand);
                 self.inbox.push_back(Work::Input(from, None, *input, None));
                 if let Some(next) = next {
-                    self.begin_errand(from, *next, step);
+                    self.begin_txn_driver(from, *next, step);
                 }
             }
             Progress::GoesOn if self.outbox.calls.values().any(|other| other.errand == call.errand) => {}
-            Progress::GoesOn => self.ask_all(call.errand, step),
+            Progress::GoesOn => self.send_all_steps(call.errand, step),
         }
     }
 
@@ -109,7 +109,7 @@ impl Host {
     pub(super) fn step_late(&mut self, token: u64, step: &mut Step<'_>) {
         let Some(call) = self.outbox.calls.remove(&token) else { return };
         if call.asked.is_none() {
-            return self.ask_step(call, step);
+            return self.send_step(call, step);
         }
         self.not_leader(call.request.shard, call.asked, None);
         self.pause_step(call, step);

@@ -2,7 +2,7 @@
 
 use forebay_consensus::{CONFIRM_TIMEOUT_NS, ReadPermit};
 use forebay_types::SessionId;
-use forebay_wire::lease::{Known, LeaseReply, LeaseRequest, Standing};
+use forebay_wire::lease::{LeaseReply, LeaseRequest, LeaseStatus, Registration};
 
 use super::Host;
 use crate::event::{Step, Timer};
@@ -13,7 +13,7 @@ pub(super) struct Poll {
     from: Node,
     id: u64,
     session: SessionId,
-    shards: Vec<(Known, bool)>,
+    shards: Vec<(Registration, bool)>,
     arrived_ns: u64,
     until_ns: u64,
     /// Set once only leadership confirmations are missing: the read permits, the request time and the deadline.
@@ -34,7 +34,7 @@ impl Host {
         match request {
             LeaseRequest::Poll { session, shards, wait_ms } => {
                 let wait = (u64::from(wait_ms) * 1_000_000).min(timeout_ns);
-                let renew = |known: Known| (known, self.renew(session, known, now));
+                let renew = |known: Registration| (known, self.renew(session, known, now));
                 let shards = shards.into_iter().map(renew).collect();
                 self.polls.push(Poll {
                     from,
@@ -47,11 +47,11 @@ impl Host {
                 });
                 self.after(step, wait, Timer::Look);
             }
-            LeaseRequest::Entrust { .. } | LeaseRequest::Withdraw { .. } => {
+            LeaseRequest::BackupSubmit { .. } | LeaseRequest::Withdraw { .. } => {
                 unreachable!("what hosts send for clients is a late copy, which the network makes here")
             }
             LeaseRequest::Give { session, shard, number, leases } => {
-                let mut reply = LeaseReply::Standings(vec![Standing::Unknown]);
+                let mut reply = LeaseReply::Statuses(vec![LeaseStatus::Unknown]);
                 if let Some(replica) = self.replicas.get_mut(&shard)
                     && replica.beliefs.table.knows(session, number)
                 {
@@ -74,10 +74,10 @@ impl Host {
     }
 
     /// Renews a session's leases and acknowledges the revocations it has seen. Returns false if it must register again.
-    fn renew(&mut self, session: SessionId, known: Known, now: u64) -> bool {
+    fn renew(&mut self, session: SessionId, known: Registration, now: u64) -> bool {
         let Some(replica) = self.replicas.get_mut(&known.shard) else { return false };
         let is_known = replica.beliefs.table.renew(session, known.number, known.seen, now);
-        let heard = if is_known { replica.book.hears(session) } else { None };
+        let heard = if is_known { replica.book.confirm_registration(session) } else { None };
         self.put_into_log(known.shard, heard);
         is_known
     }
@@ -87,7 +87,7 @@ impl Host {
         let now = self.now(step);
         for mut poll in std::mem::take(&mut self.polls) {
             if poll.ending.is_none() && (now >= poll.until_ns || !self.is_quiet(&poll)) {
-                let permit = |(known, good): &(Known, bool)| {
+                let permit = |(known, good): &(Registration, bool)| {
                     let replica = self.replicas.get(&known.shard).filter(|_| *good)?;
                     replica.lead.begin(poll.arrived_ns).ok()
                 };
@@ -96,7 +96,7 @@ impl Host {
             }
             match self.standings(&poll, now) {
                 Some(standings) => {
-                    let reply = LeaseReply::Standings(standings);
+                    let reply = LeaseReply::Statuses(standings);
                     step.send(self.node(), poll.from, Body::LeaseAnswer { id: poll.id, reply });
                 }
                 None => self.polls.push(poll),
@@ -115,20 +115,20 @@ impl Host {
     }
 
     /// Returns the session's lease status on each shard, or `None` while this host's leadership is still unconfirmed.
-    fn standings(&self, poll: &Poll, now: u64) -> Option<Vec<Standing>> {
+    fn standings(&self, poll: &Poll, now: u64) -> Option<Vec<LeaseStatus>> {
         let (permits, asked, until) = poll.ending.as_ref()?;
         let mut standings = Vec::with_capacity(permits.len());
         for ((known, _), permit) in poll.shards.iter().zip(permits) {
             let (Some(permit), Some(replica)) = (permit, self.replicas.get(&known.shard)) else {
-                standings.push(Standing::Unknown);
+                standings.push(LeaseStatus::Unknown);
                 continue;
             };
             let standing = replica.beliefs.table.revokes(poll.session, known.number);
             let allowed = replica.lead.allows(*permit, *asked);
             match standing {
-                Some((told, revokes)) if allowed => standings.push(Standing::Good { told, revokes }),
+                Some((told, revokes)) if allowed => standings.push(LeaseStatus::Valid { told, revokes }),
                 Some(_) if replica.lead.is_same_term(*permit) && now < *until => return None,
-                _ => standings.push(Standing::Unknown),
+                _ => standings.push(LeaseStatus::Unknown),
             }
         }
         Some(standings)

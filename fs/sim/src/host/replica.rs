@@ -6,7 +6,8 @@ use bytes::Bytes;
 use forebay_consensus::{Committed, CommittedData, FIRST, Group, Leadership, Outcome, decode_members, encode_members};
 use forebay_env::Batch;
 use forebay_meta::{
-    Beliefs, Effect, Entry, Input, LeaseTable, LockBook, OpenTable, Placement, Shard, ShardConfig, Staging,
+    Effect, Entry, Input, LeaderLeases, LeaseTable, OpenTable, Placement, RaftSnapshotReceiver, SessionLocks, Shard,
+    ShardConfig,
 };
 use forebay_types::{Epoch, HostId, LogPosition, OpId, ShardId, Timestamp};
 use forebay_wire::meta::{MetaError, MetaReply, TxnId};
@@ -32,7 +33,7 @@ struct Proposed {
 
 /// Follow-up work for the host after a driver iteration.
 #[derive(Default)]
-pub(crate) struct Todo {
+pub(crate) struct FollowUp {
     pub effects: Vec<Effect>,
     /// The cluster group's state has changed.
     pub cluster_changed: bool,
@@ -45,8 +46,8 @@ pub(crate) struct Replica {
     pub shard: Shard<Store>,
     pub group: Group<Store>,
     pub opens: OpenTable,
-    pub beliefs: Beliefs,
-    pub book: LockBook,
+    pub beliefs: LeaderLeases,
+    pub book: SessionLocks,
     pub lead: Leadership,
     pub fetching: bool,
     pub led_ticks: u32,
@@ -55,7 +56,7 @@ pub(crate) struct Replica {
     me: HostId,
     config: ShardConfig,
     kv: Store,
-    staged: Option<Staging>,
+    staged: Option<RaftSnapshotReceiver>,
     /// The term in which this replica leads, if it does, and whether it has taken over.
     leading: Option<(u64, bool)>,
     proposed: VecDeque<Proposed>,
@@ -76,8 +77,8 @@ impl Replica {
         (log_kept, most_leases): (u64, usize),
     ) -> Self {
         let id = config.shard;
-        let shard = Shard::open(kv.clone(), config.clone()).expect("the store works");
-        let members = shard.members().expect("the store works");
+        let shard = Shard::open(kv.clone(), config.clone()).expect("store failed");
+        let members = shard.members().expect("store failed");
         let members =
             members.map_or(Members::default(), |bytes| decode_members(&bytes).expect("written by this crate"));
         let group =
@@ -87,8 +88,8 @@ impl Replica {
             shard,
             group,
             opens: OpenTable::after_failover(),
-            beliefs: Beliefs::default(),
-            book: LockBook::default(),
+            beliefs: LeaderLeases::default(),
+            book: SessionLocks::default(),
             lead: Leadership::default(),
             fetching: false,
             led_ticks: 0,
@@ -108,13 +109,13 @@ impl Replica {
     }
 
     /// Whether a host was recently removed from the group.
-    pub fn removed_lately(&self, host: HostId, now_ns: u64) -> bool {
+    pub fn removed_recently(&self, host: HostId, now_ns: u64) -> bool {
         self.removed.get(&host).is_some_and(|at| now_ns < at + RETURN_AFTER_NS)
     }
 
     fn note_removed(&mut self, before: &Members, now_ns: u64) {
         let all = |members: &Members| [members.voters.as_slice(), &members.learners].concat();
-        let now = all(&self.group.standing().members);
+        let now = all(&self.group.raft_status().members);
         let gone = all(before).into_iter().filter(|host| !now.contains(host));
         self.removed.extend(gone.map(|host| (host, now_ns)));
     }
@@ -130,7 +131,7 @@ impl Replica {
 
     /// The reply to a request that this replica cannot serve.
     pub fn not_served(&self) -> MetaReply {
-        match self.group.standing().leader {
+        match self.group.raft_status().leader {
             Some(leader) if leader == self.me => MetaReply::Error(MetaError::Busy),
             leader => MetaReply::Error(MetaError::NotServed { shard: self.id, epoch: Epoch(0), leader }),
         }
@@ -177,7 +178,7 @@ impl Replica {
     }
 
     /// Accepts a snapshot fetched from `leader`.
-    pub fn fetched(&mut self, leader: HostId, staging: Staging) {
+    pub fn fetched(&mut self, leader: HostId, staging: RaftSnapshotReceiver) {
         let (at, members) = staging.received(&*self.kv).expect("a whole state was received");
         let members = decode_members(&members).expect("written by this crate");
         self.staged = Some(staging);
@@ -195,15 +196,15 @@ impl Replica {
     }
 
     /// Applies committed entries once the collected state is persisted.
-    pub fn settle(&mut self, out: &mut Outcome, now_ns: u64, step: &mut Step<'_>) -> Todo {
-        let before = self.group.standing().members;
+    pub fn settle(&mut self, out: &mut Outcome, now_ns: u64, step: &mut Step<'_>) -> FollowUp {
+        let before = self.group.raft_status().members;
         self.group.persisted(out);
         self.note_removed(&before, now_ns);
         if out.installed {
-            self.shard = Shard::open(self.kv.clone(), self.config.clone()).expect("the store works");
+            self.shard = Shard::open(self.kv.clone(), self.config.clone()).expect("store failed");
             self.group.applied(self.shard.applied());
         }
-        let mut todo = Todo { cluster_changed: out.installed, ..Todo::default() };
+        let mut todo = FollowUp { cluster_changed: out.installed, ..FollowUp::default() };
         self.note_role();
         for Committed { at, data } in std::mem::take(&mut out.committed) {
             match data {
@@ -223,7 +224,7 @@ impl Replica {
         self.shard.set_members(at, members).expect("committed entries come in order");
     }
 
-    fn apply(&mut self, at: LogPosition, bytes: &Bytes, todo: &mut Todo, now_ns: u64, step: &mut Step<'_>) {
+    fn apply(&mut self, at: LogPosition, bytes: &Bytes, todo: &mut FollowUp, now_ns: u64, step: &mut Step<'_>) {
         // Another leader replaced these entries; their callers retry with the same ids.
         while let Some(lost) =
             self.proposed.pop_front_if(|ours| ours.at.index < at.index || ours.at.index == at.index && ours.at != at)
@@ -276,7 +277,7 @@ impl Replica {
     fn answer_early(&mut self, txn: Option<TxnId>, now_ns: u64) {
         let last = txn.and_then(|txn| self.proposed.iter().rfind(|ours| ours.entry.input.answered() == Some(txn)));
         let Some(Proposed { entry, .. }) = last else { return };
-        let Some(applied) = self.shard.foresee(entry) else { return };
+        let Some(applied) = self.shard.early_reply(entry) else { return };
         self.beliefs.applied(&entry.input, &applied, now_ns);
         self.tell(&applied.effects);
     }
@@ -289,8 +290,8 @@ impl Replica {
 
     /// Handles gaining and losing leadership.
     fn note_role(&mut self) {
-        let standing = self.group.standing();
-        let leads = standing.leads.then_some(standing.term);
+        let raft_status = self.group.raft_status();
+        let leads = raft_status.leads.then_some(raft_status.term);
         if self.leading.map(|(term, _)| term) == leads {
             return;
         }
@@ -304,29 +305,29 @@ impl Replica {
         self.led_ticks = 0;
         if leads.is_some() {
             // Its first entry directly follows the group's start, so there was no earlier leader.
-            let first = standing.last <= FIRST.index + 1;
+            let first = raft_status.last <= FIRST.index + 1;
             self.opens = if first { OpenTable::new() } else { OpenTable::after_failover() };
         }
     }
 
     /// Publishes the replica's leadership state to the rest of the host.
-    pub fn publish(&mut self, todo: &mut Todo, now_ns: u64, bug: Option<InjectedBug>) {
+    pub fn publish(&mut self, todo: &mut FollowUp, now_ns: u64, bug: Option<InjectedBug>) {
         self.note_role();
-        let standing = self.group.standing();
+        let raft_status = self.group.raft_status();
         if let Some((_, taken_over @ false)) = &mut self.leading
-            && standing.ready
+            && raft_status.ready
         {
             *taken_over = true;
             todo.took_over = true;
-            let sessions = self.shard.joined().expect("the store works");
-            let displaced = self.shard.displaced().expect("the store works");
+            let sessions = self.shard.joined().expect("store failed");
+            let displaced = self.shard.displaced().expect("store failed");
             let forgets = bug == Some(InjectedBug::ForgottenDisplacements);
-            self.book = LockBook::new(sessions.iter().copied(), if forgets { Vec::new() } else { displaced });
-            let table = LeaseTable::new(standing.term, sessions, now_ns).of_at_most(self.most_leases);
-            self.beliefs = Beliefs::new(table);
+            self.book = SessionLocks::new(sessions.iter().copied(), if forgets { Vec::new() } else { displaced });
+            let table = LeaseTable::new(raft_status.term, sessions, now_ns).with_limit(self.most_leases);
+            self.beliefs = LeaderLeases::new(table);
         }
         let ready = self.leading.and_then(|(term, taken_over)| taken_over.then_some(term));
-        self.lead = Leadership { leader: standing.leader, ready, confirmed_ns: self.confirmed_ns };
+        self.lead = Leadership { leader: raft_status.leader, ready, confirmed_ns: self.confirmed_ns };
     }
 
     /// Cuts the log where it has grown long.

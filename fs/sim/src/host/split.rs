@@ -3,12 +3,12 @@
 use forebay_meta::{Input, parts_of};
 use forebay_types::{InodeId, ShardId};
 
-use super::calls::What;
+use super::calls::CallKind;
 use super::{FS, Host};
 use crate::event::Step;
 
 /// Timeout for a delegation to be released. The next create in the directory starts another attempt.
-const PATIENCE_NS: u64 = 60_000_000_000;
+const RELEASE_TIMEOUT_NS: u64 = 60_000_000_000;
 
 impl Host {
     /// Splits a directory once it is not delegated. Repeated requests are ignored while the split is pending.
@@ -18,7 +18,7 @@ impl Host {
             return;
         }
         let parts = parts_of(self.map.shards.len() as u16);
-        let what = What::Change { fs: FS, input: Input::Split { fs: FS, dir, parts } };
-        self.begin_call(None, shard, 0, what, PATIENCE_NS, step);
+        let what = CallKind::Change { fs: FS, input: Input::Split { fs: FS, dir, parts } };
+        self.begin_call(None, shard, 0, what, RELEASE_TIMEOUT_NS, step);
     }
 }

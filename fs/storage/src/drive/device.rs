@@ -69,7 +69,7 @@ pub(super) fn start(file: Arc<File>, engine: IoEngine) -> io::Result<Box<dyn Dev
         IoEngine::Auto => match Uring::start(Arc::clone(&file)) {
             Ok(uring) => Ok(Box::new(uring)),
             Err(error) => {
-                tracing::debug!(%error, "no io_uring here, using threads");
+                tracing::debug!(%error, "io_uring is unavailable, using threads");
                 Ok(Box::new(Threads::start(file)?))
             }
         },

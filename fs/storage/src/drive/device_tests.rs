@@ -2,12 +2,12 @@ use forebay_direct::BufferPool;
 
 use super::*;
 use crate::drive::polled;
-use crate::drive::uring::Extras;
+use crate::drive::uring::UringFeatures;
 
 type Start = fn(Arc<File>) -> io::Result<Box<dyn Device>>;
 
 fn uring(file: Arc<File>, registered: bool, polled: bool) -> io::Result<Box<dyn Device>> {
-    Ok(Box::new(Uring::start_with(file, Extras { registered, polled })?))
+    Ok(Box::new(Uring::start_with(file, UringFeatures { registered, polled })?))
 }
 
 /// Starts every backend variant that this machine supports.

@@ -416,6 +416,6 @@ fn create_never_overwrites_and_adopt_binds_once() {
     assert_eq!(adopt(&path, CLUSTER, DriveId(9)).unwrap(), adopted);
     assert!(matches!(adopt(&path, Uuid([2; 16]), DriveId(9)), Err(OpenError::WrongCluster { .. })));
     let small = create(&dir.path().join("small"), &NewDrive { size_bytes: 1 << 20, ..new_drive() });
-    assert!(small.unwrap_err().to_string().contains("too few"));
+    assert!(small.unwrap_err().to_string().contains("too small"));
     assert!(!dir.path().join("small").exists());
 }

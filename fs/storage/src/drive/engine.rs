@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use forebay_direct::{AlignedBuffer, BufferPool};
 use forebay_drive::{
-    BLOCK, ChunkInfo, ChunkKey, ChunkPut, DriveCore, Effect, Input, OpNumber, Purpose, ReadNumber, ReadOutcome,
-    Recovered, RecoveryReport, Refusal, Wanted,
+    BLOCK, BlockSelection, ChunkInfo, ChunkKey, ChunkPut, DriveCore, Effect, Input, OpNumber, Purpose, ReadNumber,
+    ReadOutcome, Recovered, RecoveryReport, Refusal,
 };
 use forebay_types::DeviceTimes;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -42,7 +42,7 @@ impl<T> Reply<T> {
 /// A request to the engine thread.
 pub(super) enum Request {
     Put(ChunkPut, Reply<Result<(), DriveError>>),
-    Get(ChunkKey, Wanted, Reply<Result<ChunkRead, DriveError>>),
+    Get(ChunkKey, BlockSelection, Reply<Result<ChunkRead, DriveError>>),
     Delete(Vec<ChunkKey>, Reply<Result<(), DriveError>>),
     List(Option<ChunkKey>, usize, bool, Reply<(Vec<ChunkKey>, bool)>),
     Info(ChunkKey, Reply<Option<ChunkInfo>>),
@@ -51,20 +51,20 @@ pub(super) enum Request {
 }
 
 /// A request the core has not answered yet.
-enum Waiting {
+enum PendingRequest {
     Change(ChunkKey, Reply<Result<(), DriveError>>),
-    Get(ChunkKey, Wanted, Reply<Result<ChunkRead, DriveError>>),
+    Get(ChunkKey, BlockSelection, Reply<Result<ChunkRead, DriveError>>),
     /// The write of the clean-shutdown record.
     Close,
 }
 
 /// A chunk read in flight.
-struct Reading {
+struct InFlightRead {
     purpose: Purpose,
     key: ChunkKey,
     sequence: u64,
     info: ChunkInfo,
-    wanted: Wanted,
+    wanted: BlockSelection,
     /// The first part is the header block, followed by the data blocks if they are adjacent to it. Otherwise the second
     /// part holds the data blocks.
     parts: [Option<AlignedBuffer>; 2],
@@ -73,7 +73,7 @@ struct Reading {
 }
 
 /// The purpose of a device operation.
-enum Errand {
+enum IoPurpose {
     Write(u64),
     Flush,
     Read(ReadNumber, usize),
@@ -94,10 +94,10 @@ pub(super) struct Engine {
     core: DriveCore,
     device: Box<dyn Device>,
     inbox: Receiver<Request>,
-    waiting: BTreeMap<OpNumber, Waiting>,
-    readings: HashMap<ReadNumber, Reading>,
+    waiting: BTreeMap<OpNumber, PendingRequest>,
+    readings: HashMap<ReadNumber, InFlightRead>,
     /// Device operations in flight with their start times, oldest first.
-    errands: BTreeMap<u64, (Instant, Errand)>,
+    errands: BTreeMap<u64, (Instant, IoPurpose)>,
     last_op: OpNumber,
     last_errand: u64,
     state: State,
@@ -144,7 +144,7 @@ impl Engine {
         loop {
             self.take_requests();
             self.keep_row();
-            self.go_on_closing();
+            self.continue_closing();
             if matches!(self.state, State::Closed) {
                 return;
             }
@@ -213,30 +213,30 @@ impl Engine {
             // Dropping the reply makes the caller return `Closed`.
             Request::Put(..) | Request::Get(..) | Request::Delete(..) if !is_open => {}
             Request::Put(chunk, reply) => {
-                self.waiting.insert(op, Waiting::Change(chunk.key, reply));
+                self.waiting.insert(op, PendingRequest::Change(chunk.key, reply));
                 self.step(Input::Put(op, chunk));
             }
             Request::Get(key, wanted, reply) => {
-                self.waiting.insert(op, Waiting::Get(key, wanted, reply));
+                self.waiting.insert(op, PendingRequest::Get(key, wanted, reply));
                 self.step(Input::Get(op, key));
             }
             Request::Delete(keys, reply) => {
                 let Some(&first) = keys.first() else {
                     return reply.send(Ok(()));
                 };
-                self.waiting.insert(op, Waiting::Change(first, reply));
+                self.waiting.insert(op, PendingRequest::Change(first, reply));
                 self.step(Input::Delete(op, keys));
             }
         }
     }
 
-    fn go_on_closing(&mut self) {
+    fn continue_closing(&mut self) {
         let idle = self.waiting.is_empty() && self.errands.is_empty();
         match self.state {
             State::Draining if idle => {
                 self.state = State::Closing;
                 self.last_op += 1;
-                self.waiting.insert(self.last_op, Waiting::Close);
+                self.waiting.insert(self.last_op, PendingRequest::Close);
                 self.step(Input::Shutdown(self.last_op));
             }
             State::Closing if idle => {
@@ -262,13 +262,13 @@ impl Engine {
             match effect {
                 Effect::Write { number, segment, offset, head, payload } => {
                     let at = self.core.layout().segment_offset(segment) + u64::from(offset);
-                    self.begin(Errand::Write(number), write_record(at, &head, payload));
+                    self.begin(IoPurpose::Write(number), write_record(at, &head, payload));
                 }
-                Effect::Flush => self.begin(Errand::Flush, Io::Flush),
+                Effect::Flush => self.begin(IoPurpose::Flush, Io::Flush),
                 Effect::Read { read, purpose, key, sequence, segment, offset, info } => {
                     let at = self.core.layout().segment_offset(segment) + u64::from(offset);
                     if let Some(wanted) = self.wanted(purpose, info) {
-                        self.begin_read(read, Reading::new(purpose, (key, sequence, info), wanted), at);
+                        self.begin_read(read, InFlightRead::new(purpose, (key, sequence, info), wanted), at);
                     } else {
                         let mut more = Vec::new();
                         self.core.step(Input::ReadDone { read, outcome: ReadOutcome::GivenUp }, &mut more);
@@ -280,23 +280,23 @@ impl Engine {
         }
     }
 
-    fn begin(&mut self, errand: Errand, io: Io) {
+    fn begin(&mut self, io_purpose: IoPurpose, io: Io) {
         self.last_errand += 1;
-        self.errands.insert(self.last_errand, (self.device.now(), errand));
+        self.errands.insert(self.last_errand, (self.device.now(), io_purpose));
         self.device.begin(self.last_errand, io);
     }
 
     /// Returns the blocks to read. If the caller requested blocks beyond the chunk, fails the request and returns
     /// `None`.
-    fn wanted(&mut self, purpose: Purpose, info: ChunkInfo) -> Option<Wanted> {
+    fn wanted(&mut self, purpose: Purpose, info: ChunkInfo) -> Option<BlockSelection> {
         let Purpose::Get(op) = purpose else {
-            return Some(Wanted::all_of(info.chunk_bytes));
+            return Some(BlockSelection::all_of(info.chunk_bytes));
         };
         match self.waiting.get(&op) {
-            Some(Waiting::Get(_, wanted, _)) if wanted.are_in(info.chunk_bytes) => Some(wanted.clone()),
+            Some(PendingRequest::Get(_, wanted, _)) if wanted.are_in(info.chunk_bytes) => Some(wanted.clone()),
             _ => {
-                if let Some(Waiting::Get(_, _, reply)) = self.waiting.remove(&op) {
-                    let reason = "blocks were asked for that the chunk does not have";
+                if let Some(PendingRequest::Get(_, _, reply)) = self.waiting.remove(&op) {
+                    let reason = "the requested blocks are outside the chunk";
                     reply.send(Err(DriveError::Invalid { reason }));
                 }
                 None
@@ -304,40 +304,40 @@ impl Engine {
         }
     }
 
-    fn begin_read(&mut self, read: ReadNumber, mut reading: Reading, at: u64) {
+    fn begin_read(&mut self, read: ReadNumber, mut reading: InFlightRead, at: u64) {
         let blocks = reading.wanted.blocks.clone();
         let wanted = blocks.len() * BLOCK;
         if blocks.start == 0 {
             reading.missing = 1;
-            self.begin(Errand::Read(read, 0), Io::Read { at, buffer: buffer(BLOCK + wanted) });
+            self.begin(IoPurpose::Read(read, 0), Io::Read { at, buffer: buffer(BLOCK + wanted) });
         } else {
             reading.missing = 2;
-            self.begin(Errand::Read(read, 0), Io::Read { at, buffer: buffer(BLOCK) });
+            self.begin(IoPurpose::Read(read, 0), Io::Read { at, buffer: buffer(BLOCK) });
             let at = at + BLOCK as u64 * (1 + u64::from(blocks.start));
-            self.begin(Errand::Read(read, 1), Io::Read { at, buffer: buffer(wanted) });
+            self.begin(IoPurpose::Read(read, 1), Io::Read { at, buffer: buffer(wanted) });
         }
         self.readings.insert(read, reading);
     }
 
     fn complete(&mut self, Completion { id, result }: Completion) {
-        let Some((since, errand)) = self.errands.remove(&id) else { return };
+        let Some((since, io_purpose)) = self.errands.remove(&id) else { return };
         let took_us = self.device.now().duration_since(since).as_micros() as u64;
-        let (count, sum_us) = match errand {
-            Errand::Write(_) | Errand::Flush => (&mut self.times.writes, &mut self.times.write_us),
-            Errand::Read(..) => (&mut self.times.reads, &mut self.times.read_us),
+        let (count, sum_us) = match io_purpose {
+            IoPurpose::Write(_) | IoPurpose::Flush => (&mut self.times.writes, &mut self.times.write_us),
+            IoPurpose::Read(..) => (&mut self.times.reads, &mut self.times.read_us),
         };
         *count += 1;
         *sum_us += took_us;
-        match errand {
-            Errand::Write(number) => {
+        match io_purpose {
+            IoPurpose::Write(number) => {
                 let ok = self.note("write", result.map(drop));
                 self.step(Input::WriteDone { number, ok });
             }
-            Errand::Flush => {
+            IoPurpose::Flush => {
                 let ok = self.note("flush", result.map(drop));
                 self.step(Input::FlushDone { ok });
             }
-            Errand::Read(read, part) => {
+            IoPurpose::Read(read, part) => {
                 let Some(reading) = self.readings.get_mut(&read) else {
                     return;
                 };
@@ -362,14 +362,14 @@ impl Engine {
             Err(error) => {
                 if self.failure.is_empty() {
                     self.failure = format!("cannot {action}: {error}");
-                    tracing::error!(drive = %self.path.display(), failure = %self.failure, "the drive takes no more writes");
+                    tracing::error!(drive = %self.path.display(), failure = %self.failure, "the drive no longer accepts writes");
                 }
                 false
             }
         }
     }
 
-    fn finish_read(&mut self, read: ReadNumber, mut reading: Reading) {
+    fn finish_read(&mut self, read: ReadNumber, mut reading: InFlightRead) {
         let (key, purpose, info) = (reading.key, reading.purpose, reading.info);
         let failed = reading
             .error
@@ -392,7 +392,7 @@ impl Engine {
         };
         self.step(Input::ReadDone { read, outcome });
         if let Purpose::Get(op) = purpose
-            && let Some(Waiting::Get(_, _, reply)) = self.waiting.remove(&op)
+            && let Some(PendingRequest::Get(_, _, reply)) = self.waiting.remove(&op)
         {
             reply.send(result.map(|(payload, crcs)| ChunkRead { payload, crcs, info }));
         }
@@ -400,13 +400,13 @@ impl Engine {
 
     fn answer(&mut self, op: OpNumber, result: Result<(), Refusal>) {
         match self.waiting.remove(&op) {
-            Some(Waiting::Change(key, reply)) => reply.send(result.map_err(|refusal| self.error(key, refusal))),
-            Some(Waiting::Get(key, _, reply)) => {
+            Some(PendingRequest::Change(key, reply)) => reply.send(result.map_err(|refusal| self.error(key, refusal))),
+            Some(PendingRequest::Get(key, _, reply)) => {
                 if let Err(refusal) = result {
                     reply.send(Err(self.error(key, refusal)));
                 }
             }
-            Some(Waiting::Close) | None => {}
+            Some(PendingRequest::Close) | None => {}
         }
     }
 
@@ -415,20 +415,20 @@ impl Engine {
             Refusal::NotFound => DriveError::NotFound { stripe, index },
             Refusal::NoSpace => DriveError::NoSpace { path: self.path.clone() },
             Refusal::StaleEpoch { held } => DriveError::StaleEpoch { stripe, index, held },
-            Refusal::Invalid => DriveError::Invalid { reason: "the chunk breaks a limit" },
+            Refusal::Invalid => DriveError::Invalid { reason: "the chunk exceeds a limit" },
             Refusal::Failed => DriveError::Failed { path: self.path.clone(), reason: self.failure.clone() },
         }
     }
 
     /// Abandons an unresponsive device: fails all pending requests and waits for no I/O.
     fn give_up(&mut self, why: &str) {
-        tracing::error!(drive = %self.path.display(), failure = why, "the drive is given up");
+        tracing::error!(drive = %self.path.display(), failure = why, "abandoning the drive");
         let failed = || DriveError::Failed { path: self.path.clone(), reason: why.to_owned() };
         for waiting in std::mem::take(&mut self.waiting).into_values() {
             match waiting {
-                Waiting::Change(_, reply) => reply.send(Err(failed())),
-                Waiting::Get(_, _, reply) => reply.send(Err(failed())),
-                Waiting::Close => {}
+                PendingRequest::Change(_, reply) => reply.send(Err(failed())),
+                PendingRequest::Get(_, _, reply) => reply.send(Err(failed())),
+                PendingRequest::Close => {}
             }
         }
         self.closers.clear();
@@ -449,12 +449,12 @@ fn write_record(at: u64, head: &[u8], payload: Bytes) -> Io {
     Io::Write { at, buffer: buffer(head.len()).filled_with(&[head]), payload }
 }
 
-impl Reading {
-    fn new(purpose: Purpose, (key, sequence, info): (ChunkKey, u64, ChunkInfo), wanted: Wanted) -> Self {
+impl InFlightRead {
+    fn new(purpose: Purpose, (key, sequence, info): (ChunkKey, u64, ChunkInfo), wanted: BlockSelection) -> Self {
         Self { purpose, key, sequence, info, wanted, parts: [None, None], missing: 0, error: None }
     }
 
-    /// Returns the data and its stored CRCs, or the first bad block; see [`Wanted::verify`].
+    /// Returns the data and its stored CRCs, or the first bad block; see [`BlockSelection::verify`].
     fn check(&mut self) -> Result<(Bytes, Vec<u32>), u32> {
         let head = Bytes::from_owner(self.parts[0].take().ok_or(self.wanted.blocks.start)?);
         let payload = self.parts[1].take().map_or_else(|| head.slice(BLOCK..), Bytes::from_owner);

@@ -25,7 +25,7 @@ pub enum OpenError {
     },
     /// The drive does not belong to this host.
     #[error(
-        "{} is drive {drive} of cluster {cluster}, which this host has never had: give it back to its host, or wipe it if nothing on it is needed", path.display()
+        "{} is drive {drive} of cluster {cluster}, which does not belong to this host: return it to its host, or wipe it if nothing on it is needed", path.display()
     )]
     NotOurs {
         /// The path.

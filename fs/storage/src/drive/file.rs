@@ -15,7 +15,7 @@ use forebay_types::{DriveId, Uuid};
 use super::error::OpenError;
 
 /// How long to wait for the lock of a killed process. The kernel releases its io_uring files shortly after it exits.
-const CLEARING_UP: Duration = Duration::from_secs(5);
+const CLEANUP_WAIT: Duration = Duration::from_secs(5);
 
 /// Parameters of a new drive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -138,7 +138,7 @@ fn open_file(path: &Path, new: bool) -> Result<File, OpenError> {
 }
 
 fn lock(file: &File, path: &Path) -> Result<(), OpenError> {
-    let until = Instant::now() + CLEARING_UP;
+    let until = Instant::now() + CLEANUP_WAIT;
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(()),
@@ -181,19 +181,19 @@ fn holder_in(table: &str, inode: &str) -> Option<u32> {
 
 fn superblock(file: &File, path: &Path) -> Result<Superblock, OpenError> {
     read_superblocks(file).map_err(|error| match error {
-        Unusable::Io(source) => OpenError::Io { path: path.to_owned(), action: "read the superblock", source },
-        Unusable::Superblock(reason) => OpenError::Superblock { path: path.to_owned(), reason },
+        SuperblockFault::Io(source) => OpenError::Io { path: path.to_owned(), action: "read the superblock", source },
+        SuperblockFault::Superblock(reason) => OpenError::Superblock { path: path.to_owned(), reason },
     })
 }
 
-enum Unusable {
+enum SuperblockFault {
     Io(io::Error),
     Superblock(SuperblockError),
 }
 
 /// Returns the newer valid superblock copy. If neither is valid, returns the error of the first that looks like a
 /// superblock.
-fn read_superblocks(file: &File) -> Result<Superblock, Unusable> {
+fn read_superblocks(file: &File) -> Result<Superblock, SuperblockFault> {
     let mut best: Option<Superblock> = None;
     let mut worst = SuperblockError::NotADrive;
     for at in SUPERBLOCK_OFFSETS {
@@ -201,7 +201,7 @@ fn read_superblocks(file: &File) -> Result<Superblock, Unusable> {
         match file.read_exact_at(block.as_mut(), at) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => continue,
-            Err(error) => return Err(Unusable::Io(error)),
+            Err(error) => return Err(SuperblockFault::Io(error)),
         }
         match Superblock::decode(block.as_ref()) {
             Ok(found) if best.is_none_or(|best| best.starts < found.starts) => best = Some(found),
@@ -210,7 +210,7 @@ fn read_superblocks(file: &File) -> Result<Superblock, Unusable> {
             Err(_) => {}
         }
     }
-    best.ok_or(Unusable::Superblock(worst))
+    best.ok_or(SuperblockFault::Superblock(worst))
 }
 
 /// Writes and flushes one copy at a time, so that one of them is always intact.

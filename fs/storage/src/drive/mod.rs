@@ -36,7 +36,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_drive::Wanted;
+use forebay_drive::BlockSelection;
 use forebay_env::Kv;
 use forebay_erasure::crc;
 use forebay_types::{DeviceTimes, PgId, Uuid};
@@ -162,7 +162,7 @@ impl Drive {
         let (waker, report) = match ready.recv() {
             Ok(Ok(started)) => started,
             Ok(Err(error)) => return Err(failed("set up its I/O")(error)),
-            Err(_) => return Err(failed("start its thread")(io::Error::other("the thread ended at once"))),
+            Err(_) => return Err(failed("start its thread")(io::Error::other("the thread exited immediately"))),
         };
         let shared = Shared {
             path,
@@ -193,7 +193,7 @@ impl Drive {
     /// See [`DriveError`]. After an error the chunk may or may not be stored.
     pub async fn put(&self, chunk: ChunkPut) -> Result<(), DriveError> {
         crc::verify(&chunk.payload, &chunk.crcs)
-            .map_err(|_| DriveError::Invalid { reason: "the payload does not have the checksums sent with it" })?;
+            .map_err(|_| DriveError::Invalid { reason: "the payload does not match its checksums" })?;
         self.ask(|reply| Request::Put(chunk, reply)).await?
     }
 
@@ -202,7 +202,7 @@ impl Drive {
     /// # Errors
     /// See [`DriveError`]; `Corrupt` names the first bad block.
     pub async fn get(&self, key: ChunkKey, blocks: Range<u32>) -> Result<ChunkRead, DriveError> {
-        self.ask(|reply| Request::Get(key, Wanted { blocks, checked: true }, reply)).await?
+        self.ask(|reply| Request::Get(key, BlockSelection { blocks, checked: true }, reply)).await?
     }
 
     /// Like [`Self::get`], but leaves verifying the blocks to the receiver. After a mismatch, [`Self::get`] shows
@@ -211,7 +211,7 @@ impl Drive {
     /// # Errors
     /// See [`DriveError`]. `Corrupt` is returned only if the chunk's header is corrupt.
     pub async fn fetch(&self, key: ChunkKey, blocks: Range<u32>) -> Result<ChunkRead, DriveError> {
-        self.ask(|reply| Request::Get(key, Wanted { blocks, checked: false }, reply)).await?
+        self.ask(|reply| Request::Get(key, BlockSelection { blocks, checked: false }, reply)).await?
     }
 
     /// Deletes up to [`KEYS_MAX`] chunks and returns when that is durable. Missing chunks are ignored.

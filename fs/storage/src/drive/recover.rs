@@ -24,12 +24,12 @@ struct Source<'a> {
 }
 
 /// The result of a scan's request.
-enum Found {
+enum ScanData {
     Bytes(AlignedBuffer),
     Row(Vec<u8>),
 }
 
-impl AsRef<[u8]> for Found {
+impl AsRef<[u8]> for ScanData {
     fn as_ref(&self) -> &[u8] {
         match self {
             Self::Bytes(bytes) => bytes.as_ref(),
@@ -41,15 +41,15 @@ impl AsRef<[u8]> for Found {
 impl Source<'_> {
     /// Returns `None` if the scan needs nothing more, and `Some(None)` if the requested data is unavailable. Unreadable
     /// blocks are treated like any other corruption.
-    fn get(&self, need: Need) -> Option<Option<Found>> {
+    fn get(&self, need: Need) -> Option<Option<ScanData>> {
         match need {
             Need::Nothing => None,
-            Need::Row { segment } => Some(self.rows.and_then(|rows| rows.get(segment)).map(Found::Row)),
+            Need::Row { segment } => Some(self.rows.and_then(|rows| rows.get(segment)).map(ScanData::Row)),
             Need::Read { segment, offset, bytes } => {
                 let mut buffer = self.spares.take(bytes as usize);
                 let at = self.superblock.layout.segment_offset(segment) + u64::from(offset);
                 let read = self.file.read_exact_at(buffer.as_mut(), at);
-                Some(read.is_ok().then_some(Found::Bytes(buffer)))
+                Some(read.is_ok().then_some(ScanData::Bytes(buffer)))
             }
         }
     }

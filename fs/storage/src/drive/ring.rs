@@ -38,7 +38,7 @@ impl Ring {
     pub(super) fn register_file(&mut self) {
         match self.uring.submitter().register_files(&[self.fd.0]) {
             Ok(()) => (self.fd, self.knows_file) = (types::Fd(0), true),
-            Err(error) => tracing::debug!(%error, "io_uring goes on without a registered file"),
+            Err(error) => tracing::debug!(%error, "io_uring continues without a registered file"),
         }
     }
 
@@ -49,7 +49,7 @@ impl Ring {
         // SAFETY: the process's pool is never unmapped, and pinning keeps these pages in place.
         match unsafe { self.uring.submitter().register_buffers(&[region]) } {
             Ok(()) => self.registered = start.addr()..start.addr() + len,
-            Err(error) => tracing::debug!(%error, "io_uring goes on without registered buffers"),
+            Err(error) => tracing::debug!(%error, "io_uring continues without registered buffers"),
         }
     }
 
@@ -125,7 +125,7 @@ impl Ring {
     /// ring.
     pub(super) fn forget_file(&mut self) {
         if std::mem::take(&mut self.knows_file) && self.uring.submitter().unregister_files().is_err() {
-            tracing::debug!("io_uring still knows a file that is being closed");
+            tracing::debug!("cannot unregister a closing file from io_uring");
         }
     }
 }

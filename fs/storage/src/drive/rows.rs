@@ -20,7 +20,7 @@ use super::device::Waker;
 /// rows are limited to a few MiB/s. Segments of 256 MiB fill more slowly than this.
 const PAUSE: Duration = Duration::from_millis(10);
 /// Number of rows deleted per batch.
-const REMOVED_AT_ONCE: usize = 4096;
+const DELETE_BATCH: usize = 4096;
 
 /// The rows of one drive.
 #[derive(Clone)]
@@ -41,7 +41,7 @@ fn key(drive: Uuid, segment: u32) -> Key {
 /// The store failed. Leftover rows waste space but are harmless.
 pub fn forget_rows(store: &dyn Kv, superblock: &Superblock) -> Result<(), KvError> {
     let segments: Vec<u32> = (0..superblock.layout.segments).collect();
-    for some in segments.chunks(REMOVED_AT_ONCE) {
+    for some in segments.chunks(DELETE_BATCH) {
         let mut batch = Batch::default();
         some.iter().for_each(|segment| batch.delete(key(superblock.drive, *segment)));
         store.write(batch, Durability::Buffered)?;
@@ -57,7 +57,7 @@ impl Rows {
     /// Returns a segment's row, or `None` if it is missing or the store fails.
     pub(super) fn get(&self, segment: u32) -> Option<Vec<u8>> {
         self.store.get(&key(self.drive, segment)).unwrap_or_else(|error| {
-            tracing::debug!(drive = %self.drive, segment, %error, "no row, the segment is scanned");
+            tracing::debug!(drive = %self.drive, segment, %error, "no index row, scanning the segment");
             None
         })
     }
@@ -66,7 +66,7 @@ impl Rows {
         let mut batch = Batch::default();
         batch.put(key(self.drive, row.segment), row.bytes);
         if let Err(error) = self.store.write(batch, Durability::Buffered) {
-            tracing::debug!(drive = %self.drive, %error, "row not kept, the segment is scanned at the next start");
+            tracing::debug!(drive = %self.drive, %error, "cannot save an index row; the segment will be scanned at the next start");
         }
     }
 }
@@ -119,7 +119,7 @@ impl Drop for RowWriter {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the thread that keeps rows of a drive panicked");
+            tracing::error!("a drive's index row writer panicked");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The io_uring backend, which runs on the engine's own thread.
 //!
-//! Invariant: `flying` owns each buffer from before its submission until after its completion. A buffer whose operation
+//! Invariant: `in_flight_ios` owns each buffer from before its submission until after its completion. A buffer whose operation
 //! never completes is leaked, not freed.
 
 use std::collections::{HashMap, VecDeque};
@@ -25,14 +25,14 @@ const CLOSE_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Optional io_uring features. Each is skipped if it is unavailable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Extras {
+pub(super) struct UringFeatures {
     /// Register the file and buffers with the kernel.
     pub(super) registered: bool,
     /// Poll the device for completions instead of waiting for interrupts.
     pub(super) polled: bool,
 }
 
-struct Flying {
+struct InFlightIo {
     io: Io,
     /// The iovecs that a write's entry points to; boxed to keep their address stable.
     vectors: Box<Vectors>,
@@ -52,9 +52,9 @@ pub(super) struct Uring {
     polling: usize,
     /// Keeps the file open while the rings use its descriptor.
     _file: Arc<File>,
-    flying: HashMap<u64, Flying>,
+    in_flight_ios: HashMap<u64, InFlightIo>,
     /// Operations not yet submitted. They wait here while the ring is full.
-    backlog: VecDeque<(u64, Flying)>,
+    backlog: VecDeque<(u64, InFlightIo)>,
     woken: UnixStream,
     wake: Arc<UnixStream>,
     wake_is_armed: bool,
@@ -65,10 +65,10 @@ pub(super) struct Uring {
 impl Uring {
     pub(super) fn start(file: Arc<File>) -> io::Result<Self> {
         let polled = polled::is_offered(&file);
-        Self::start_with(file, Extras { registered: true, polled })
+        Self::start_with(file, UringFeatures { registered: true, polled })
     }
 
-    pub(super) fn start_with(file: Arc<File>, extras: Extras) -> io::Result<Self> {
+    pub(super) fn start_with(file: Arc<File>, extras: UringFeatures) -> io::Result<Self> {
         let mut ring = Ring::new(&file, false)?;
         if !ring.uring.params().is_feature_ext_arg() {
             return Err(io::Error::new(
@@ -85,14 +85,14 @@ impl Uring {
         let (woken, wake) = UnixStream::pair()?;
         woken.set_nonblocking(true)?;
         wake.set_nonblocking(true)?;
-        let (flying, backlog, wake, polls) = (HashMap::new(), VecDeque::new(), Arc::new(wake), polled.is_some());
+        let (in_flight_ios, backlog, wake, polls) = (HashMap::new(), VecDeque::new(), Arc::new(wake), polled.is_some());
         Ok(Self {
             ring,
             polled,
             polls,
             polling: 0,
             _file: file,
-            flying,
+            in_flight_ios,
             backlog,
             woken,
             wake,
@@ -101,21 +101,21 @@ impl Uring {
         })
     }
 
-    fn submit(&mut self, id: u64, mut flying: Flying) -> io::Result<()> {
-        let done = flying.done;
-        let is_polled = self.polls && !matches!(flying.io, Io::Flush);
+    fn submit(&mut self, id: u64, mut in_flight_ios: InFlightIo) -> io::Result<()> {
+        let done = in_flight_ios.done;
+        let is_polled = self.polls && !matches!(in_flight_ios.io, Io::Flush);
         let ring = self.polled.as_mut().filter(|_| is_polled).unwrap_or(&mut self.ring);
-        let entry = match &mut flying.io {
+        let entry = match &mut in_flight_ios.io {
             Io::Write { at, buffer, payload } => {
-                ring.write([buffer.as_ref(), &payload[..]], done, *at, &mut flying.vectors)
+                ring.write([buffer.as_ref(), &payload[..]], done, *at, &mut in_flight_ios.vectors)
             }
             Io::Read { at, buffer } => ring.read(buffer, done, *at),
             Io::Flush => ring.flush(),
         };
-        flying.polled = is_polled;
-        self.flying.insert(id, flying);
+        in_flight_ios.polled = is_polled;
+        self.in_flight_ios.insert(id, in_flight_ios);
         self.polling += usize::from(is_polled);
-        // SAFETY: the entry's buffers and vectors, if any, do not move, and `self.flying` owns them until the operation
+        // SAFETY: the entry's buffers and vectors, if any, do not move, and `self.in_flight_ios` owns them until the operation
         // completes. The file lives as long as `self`.
         unsafe { ring.push(&entry.user_data(id)) }
     }
@@ -131,10 +131,10 @@ impl Uring {
     }
 
     fn submit_backlog(&mut self) -> io::Result<()> {
-        while self.flying.len() < IN_FLIGHT_MAX
-            && let Some((id, flying)) = self.backlog.pop_front()
+        while self.in_flight_ios.len() < IN_FLIGHT_MAX
+            && let Some((id, in_flight_ios)) = self.backlog.pop_front()
         {
-            self.submit(id, flying)?;
+            self.submit(id, in_flight_ios)?;
         }
         Ok(())
     }
@@ -152,34 +152,40 @@ impl Uring {
                 while self.woken.read(&mut byte).is_ok_and(|n| n == byte.len()) {}
                 // The engine checks its inbox after this, so it sees the requests of callers that skipped the wake-up.
                 self.wake_is_sent.swap(false, Ordering::AcqRel);
-            } else if let Some(flying) = self.flying.remove(&id) {
-                self.end(id, flying, result, ended)?;
+            } else if let Some(in_flight_ios) = self.in_flight_ios.remove(&id) {
+                self.end(id, in_flight_ios, result, ended)?;
             }
         }
         Ok(is_any)
     }
 
     /// Handles a completion: reports the result, or resubmits after a short transfer or a retryable error.
-    fn end(&mut self, id: u64, mut flying: Flying, result: i32, ended: &mut Vec<Completion>) -> io::Result<()> {
-        let wanted = match &flying.io {
+    fn end(
+        &mut self,
+        id: u64,
+        mut in_flight_ios: InFlightIo,
+        result: i32,
+        ended: &mut Vec<Completion>,
+    ) -> io::Result<()> {
+        let wanted = match &in_flight_ios.io {
             Io::Write { buffer, payload, .. } => buffer.as_ref().len() + payload.len(),
             Io::Read { buffer, .. } => buffer.as_ref().len(),
             Io::Flush => 0,
         };
-        let is_refused = result == -libc::EOPNOTSUPP && flying.polled;
+        let is_refused = result == -libc::EOPNOTSUPP && in_flight_ios.polled;
         if is_refused && std::mem::take(&mut self.polls) {
-            tracing::debug!("the device is not polled any more: it refuses");
+            tracing::debug!("the device rejects polled I/O; polling is disabled");
         }
         let again = is_refused || result == -libc::EAGAIN || result == -libc::EINTR;
-        flying.done += result.max(0) as usize;
+        in_flight_ios.done += result.max(0) as usize;
         let result = if result < 0 && !again {
             Err(io::Error::from_raw_os_error(-result))
-        } else if flying.done < wanted && result == 0 {
+        } else if in_flight_ios.done < wanted && result == 0 {
             Err(io::ErrorKind::UnexpectedEof.into())
-        } else if flying.done < wanted || again {
-            return self.submit(id, flying);
+        } else if in_flight_ios.done < wanted || again {
+            return self.submit(id, in_flight_ios);
         } else {
-            match flying.io {
+            match in_flight_ios.io {
                 Io::Read { buffer, .. } => Ok(Some(buffer)),
                 Io::Write { .. } | Io::Flush => Ok(None),
             }
@@ -205,7 +211,7 @@ impl Uring {
 impl Device for Uring {
     fn begin(&mut self, id: u64, io: Io) {
         let vectors = Box::new([libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 }; 2]);
-        self.backlog.push_back((id, Flying { io, vectors, done: 0, polled: false }));
+        self.backlog.push_back((id, InFlightIo { io, vectors, done: 0, polled: false }));
     }
 
     fn wait(&mut self, most: Duration, ended: &mut Vec<Completion>) -> io::Result<()> {
@@ -240,13 +246,13 @@ impl Drop for Uring {
         self.backlog.clear();
         let deadline = Instant::now() + CLOSE_DEADLINE;
         let mut ended = Vec::new();
-        while !self.flying.is_empty() && Instant::now() < deadline {
+        while !self.in_flight_ios.is_empty() && Instant::now() < deadline {
             if self.wait(Duration::from_secs(1), &mut ended).is_err() {
                 break;
             }
         }
         // The kernel may still write to these buffers: they must never be used for anything else.
-        std::mem::forget(std::mem::take(&mut self.flying));
+        std::mem::forget(std::mem::take(&mut self.in_flight_ios));
         self.ring.forget_file();
         self.polled.iter_mut().for_each(Ring::forget_file);
     }

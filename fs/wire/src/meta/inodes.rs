@@ -26,7 +26,7 @@ impl ReadOp {
             | Self::Movable { of: DirMove { ino, .. }, .. }
             | Self::Delegate { dir: ino, .. } => Some(*ino),
             Self::Statfs
-            | Self::Introduce { .. }
+            | Self::Register { .. }
             | Self::Quotas { .. }
             | Self::OwnerUsage { .. }
             | Self::Owners { .. }

@@ -92,11 +92,11 @@ pub enum ReadOp {
     /// Register the session with a leader. Reports all its open files in the shard, and reclaims the exclusive leases
     /// and locks that it got from an earlier leader. The session has dropped all other leases. Returns
     /// [`MetaReply::Introduced`].
-    Introduce {
+    Register {
         /// Inodes that it has open or is opening.
         inodes: Vec<OpenInode>,
         /// The exclusive leases that it reclaims.
-        exclusive: Vec<Behind>,
+        exclusive: Vec<LeaseReclaim>,
         /// The file locks that its applications hold.
         locks: LocksHeld,
         /// Whether it uses leases and locks. If not, it is granted none, and no later leader waits for it.
@@ -117,7 +117,7 @@ pub enum ReadOp {
         /// The directory.
         dir: InodeId,
         /// What the session still has cached from an earlier delegation of the directory, if anything.
-        known: Option<NamesKnown>,
+        known: Option<CachedEntries>,
     },
     /// List the filesystem's quotas, ordered by owner. Sent to shard 0. Returns [`MetaReply::Quotas`].
     Quotas {
@@ -239,7 +239,7 @@ pub enum ReadOp {
 
 /// Describes the entries that a session still has cached from an ended delegation.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct NamesKnown {
+pub struct CachedEntries {
     /// The [`Delegated::era`](super::Delegated::era) of that delegation.
     pub era: u64,
     /// Number of entries when it ended.
@@ -260,7 +260,7 @@ pub struct LocksHeld {
 
 /// An exclusive lease that a session reclaims from a new leader.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct Behind {
+pub struct LeaseReclaim {
     /// The file.
     pub ino: InodeId,
     /// The inode version that the session has cached; 0 for none.

@@ -187,7 +187,7 @@ pub struct Delegated {
     /// Changes with the leader, and whenever entries may have changed other than by single additions and removals.
     /// Entries cached in another era cannot be reused.
     pub era: u64,
-    /// If not 0, the caller's [`NamesKnown::next_cookie`](super::NamesKnown::next_cookie). The caller already has all
+    /// If not 0, the caller's [`CachedEntries::next_cookie`](super::CachedEntries::next_cookie). The caller already has all
     /// entries before it.
     pub since: u64,
     /// The remaining entries, without attributes, and without `.` and `..`.
@@ -220,7 +220,7 @@ pub enum MetaError {
     #[error("{0}")]
     Posix(Errno),
     /// The host does not lead the shard. Retry at the leader, or refetch the map.
-    #[error("{shard} is not led from here (map epoch {epoch})")]
+    #[error("this host is not the leader of {shard} (map epoch {epoch})")]
     NotServed {
         /// The shard.
         shard: ShardId,
@@ -230,7 +230,7 @@ pub enum MetaError {
         leader: Option<HostId>,
     },
     /// A running cross-shard transaction has locked the name. Retry shortly.
-    #[error("an operation on this name is still under way")]
+    #[error("another operation on this directory entry is in progress")]
     Busy,
     /// The session has ended.
     #[error("{0} has ended")]
@@ -254,16 +254,16 @@ pub enum MetaError {
         /// The store's error message.
         reason: String,
     },
-    /// The session is not registered with the shard leader. Register with [`ReadOp::Introduce`], then retry. The call
+    /// The session is not registered with the shard leader. Register with [`ReadOp::Register`], then retry. The call
     /// had no effect.
-    #[error("the new leader of {shard} does not know the session yet")]
+    #[error("the session has not registered with the new leader of {shard} yet")]
     NotIntroduced {
         /// The shard.
         shard: ShardId,
     },
     /// The directory is split, and the name belongs to another partition or the operation needs all partitions; see
     /// [`ReadOp::Layout`]. The call had no effect.
-    #[error("{dir} is split, and what is asked for is in another part")]
+    #[error("{dir} is split across shards, and the entry is in another partition")]
     Split {
         /// The directory.
         dir: InodeId,

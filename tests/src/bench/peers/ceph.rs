@@ -40,7 +40,7 @@ pub fn serve(stage: &Stage) -> Result<(), LabError> {
     let rights = ["mon", "allow profile mds", "osd", "allow rwx", "mds", "allow *", "mgr", "allow profile mds"];
     new_daemon(first, "mds.a", &data, &rights)?;
     start(first, "ceph-mds", "a")?;
-    wait_said(first, "the metadata server is active", &["mds", "stat"], |said| said.contains("up:active"))
+    wait_for_output(first, "the metadata server is active", &["mds", "stat"], |said| said.contains("up:active"))
 }
 
 fn write_settings(stage: &Stage) -> Result<(), LabError> {
@@ -163,7 +163,7 @@ fn ceph(node: &Node, args: &[&str]) -> NodeCommand {
     node.command("ceph").args(["-c", SETTINGS]).args(args).deadline(STEP)
 }
 
-fn wait_said(node: &Node, what: &str, args: &[&str], wanted: fn(&str) -> bool) -> Result<(), LabError> {
+fn wait_for_output(node: &Node, what: &str, args: &[&str], wanted: fn(&str) -> bool) -> Result<(), LabError> {
     wait::until(what, STEP, || {
         let said = ceph(node, args).output()?.stdout;
         Ok(if wanted(&said) { Seen::Yes(()) } else { Seen::NotYet(said) })
@@ -185,7 +185,7 @@ pub fn mount(node: &Node) -> Result<(), LabError> {
 pub fn set_layout(stage: &Stage) -> Result<(), LabError> {
     let set = ["-n", "ceph.dir.layout.pool", "-v", DATA_POOL, MOUNT];
     stage.clients[0].command("setfattr").args(set).run()?;
-    wait_said(stage.first(), "all placement groups are clean", &["pg", "stat"], all_clean)
+    wait_for_output(stage.first(), "all placement groups are clean", &["pg", "stat"], all_clean)
 }
 
 /// Whether the output of `ceph pg stat` shows every placement group as `active+clean`.

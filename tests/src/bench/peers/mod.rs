@@ -14,7 +14,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::place::Place;
-use super::quiet::Rest;
+use super::quiet::IdleUsage;
 use super::usage;
 use crate::error::LabError;
 use crate::keeper;
@@ -111,15 +111,15 @@ impl Stage {
 pub struct Running {
     peer: Peer,
     stage: Stage,
-    rest: Rest,
+    rest: IdleUsage,
 }
 
 impl Running {
     /// Starts a baseline with `clients` clients.
     pub fn start(peer: Peer, clients: usize) -> Result<Self, LabError> {
-        let mut running = Running { peer, stage: Stage::start(clients)?, rest: Rest::default() };
+        let mut running = Running { peer, stage: Stage::start(clients)?, rest: IdleUsage::default() };
         running.serve().map_err(|error| running.explain(error))?;
-        running.rest = Rest::of(&running)?;
+        running.rest = IdleUsage::of(&running)?;
         Ok(running)
     }
 
@@ -176,7 +176,7 @@ impl Place for Running {
         self.peer.programs()
     }
 
-    fn rest(&self) -> Rest {
+    fn rest(&self) -> IdleUsage {
         self.rest
     }
 

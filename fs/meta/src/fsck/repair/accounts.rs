@@ -96,12 +96,12 @@ pub(super) fn loans(tx: &mut Tx<'_>, all: &[Loan]) -> Result<(), Fault> {
 }
 
 /// For each stripe, the bytes that extents reference and the shape that they record for it.
-type Named = BTreeMap<StripeId, (u64, Option<Cut>)>;
+type StripeReferences = BTreeMap<StripeId, (u64, Option<StripeShape>)>;
 /// A stripe's shape: its erasure code and chunk size.
-type Cut = (Geometry, u32);
+type StripeShape = (Geometry, u32);
 
 pub(super) fn stripes(tx: &mut Tx<'_>, stripes: &[StripeId]) -> Result<(), Fault> {
-    let mut named: Named = stripes.iter().map(|stripe| (*stripe, (0, None))).collect();
+    let mut named: StripeReferences = stripes.iter().map(|stripe| (*stripe, (0, None))).collect();
     each(tx, &tx.keys.all(b'E'), &mut |_, value| {
         if let Ok(ExtentRecord { len, location }) = decode("extent", value)
             && let Some(at) = location.stripe()
@@ -134,7 +134,7 @@ pub(super) fn stripes(tx: &mut Tx<'_>, stripes: &[StripeId]) -> Result<(), Fault
     Ok(())
 }
 
-fn borrowed_stripe(tx: &mut Tx<'_>, stripe: StripeId, (live, how): (u64, Option<Cut>)) -> Result<(), Fault> {
+fn borrowed_stripe(tx: &mut Tx<'_>, stripe: StripeId, (live, how): (u64, Option<StripeShape>)) -> Result<(), Fault> {
     let mut all = loans::of(tx, stripe)?;
     if let (true, Some((geometry, chunk_bytes))) = (all.is_empty(), how) {
         // The next round finds that the owning shard lacks this reference, and adds it there.
@@ -148,7 +148,7 @@ fn borrowed_stripe(tx: &mut Tx<'_>, stripe: StripeId, (live, how): (u64, Option<
 fn own_stripe(
     tx: &mut Tx<'_>,
     stripe: StripeId,
-    (live, how): (u64, Option<Cut>),
+    (live, how): (u64, Option<StripeShape>),
     listings: BTreeSet<Key>,
 ) -> Result<(), Fault> {
     let key = tx.keys.stripe(stripe);

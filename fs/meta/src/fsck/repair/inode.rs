@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use forebay_types::{ByteRange, Extent, FileKind, FsId, InodeId, Location, limits};
 
-use super::{each, inode_of, made_anew};
+use super::{each, inode_of, replacement_inode};
 use crate::dir::FIRST_COOKIE;
 use crate::error::Fault;
 use crate::extents::is_inline;
@@ -14,7 +14,7 @@ use crate::fsck::space::is_sound;
 use crate::key;
 use crate::name::{self, NameKind};
 use crate::ops::xattr;
-use crate::ragged::is_ragged;
+use crate::ragged::is_fragmented;
 use crate::record::{CookieRecord, Dentry, ExtentRecord, Inode, decode};
 use crate::shard::has_extents;
 use crate::tx::Tx;
@@ -36,9 +36,9 @@ pub(super) fn apply(tx: &mut Tx<'_>, fs: FsId, ino: InodeId) -> Result<(), Fault
     let can_be = |inode: &Inode| ino != InodeId::ROOT || inode.is_dir();
     let mut inode = match before.clone().filter(can_be) {
         Some(inode) => inode,
-        None if has_names || ino == InodeId::ROOT => made_anew(tx, ino, FileKind::Directory),
+        None if has_names || ino == InodeId::ROOT => replacement_inode(tx, ino, FileKind::Directory),
         None if !extents.is_empty() => {
-            let mut file = made_anew(tx, ino, FileKind::Regular);
+            let mut file = replacement_inode(tx, ino, FileKind::Regular);
             let end = extents.iter().map(|(offset, record)| offset.saturating_add(record.len)).max();
             file.attr.size = end.unwrap_or(0).min(limits::FILE_SIZE_MAX);
             file
@@ -61,7 +61,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, fs: FsId, ino: InodeId) -> Result<(), Fault
     xattr::recount(tx, fs, &mut inode)?;
     // Set the flag from the fragmented list as it is now. Writing the inode then corrects both.
     inode.ragged = tx.get_raw(&tx.keys.ragged(fs, ino))?.is_some();
-    if before.as_ref() != Some(&inode) || inode.ragged != is_ragged(&inode) {
+    if before.as_ref() != Some(&inode) || inode.ragged != is_fragmented(&inode) {
         tx.put_inode(fs, &mut inode);
     }
     Ok(())

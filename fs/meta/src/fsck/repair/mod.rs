@@ -14,13 +14,13 @@ use forebay_wire::meta::{Held, MetaReply, Mutation, QuotaState, Repair, TxnId};
 
 use super::look::{holder, readable};
 use crate::access::Inherited;
-use crate::dir::{self, Birth};
+use crate::dir::{self, NewInode};
 use crate::entry::Effect;
 use crate::error::{Fault, ShardError};
 use crate::key::{self, Range};
 use crate::quota::BudgetRecord;
 use crate::record::{
-    CookieRecord, Counters, Dentry, ExtentRecord, Inode, RaggedRecord, Record, SlotRecord, StripeRecord, TxnRecord,
+    CookieRecord, Counters, Dentry, ExtentRecord, FragmentedRecord, Inode, Record, SlotRecord, StripeRecord, TxnRecord,
     decode,
 };
 use crate::split::Names;
@@ -129,7 +129,7 @@ fn is_sound(tx: &Tx<'_>, key: &[u8], value: &[u8]) -> bool {
         Some(b'F') => reads::<Space>(value),
         Some(b'H') => reads::<SlotRecord>(value),
         Some(b'I') => reads::<Inode>(value),
-        Some(b'J') => reads::<RaggedRecord>(value),
+        Some(b'J') => reads::<FragmentedRecord>(value),
         Some(b'K') => reads::<CookieRecord>(value),
         Some(b'M' | b'N') => reads::<TxnId>(value),
         Some(b'S') => reads::<StripeRecord>(value),
@@ -164,7 +164,7 @@ fn orphan(tx: &mut Tx<'_>, fs: FsId, ino: InodeId, version: u64) -> Result<(), F
 
 /// Builds a replacement for a lost inode. It belongs to the superuser, and is private (except the root) until an admin
 /// has reviewed it.
-fn made_anew(tx: &Tx<'_>, ino: InodeId, kind: FileKind) -> Inode {
+fn replacement_inode(tx: &Tx<'_>, ino: InodeId, kind: FileKind) -> Inode {
     let mode = match kind {
         FileKind::Directory if ino == InodeId::ROOT => 0o755,
         FileKind::Directory => 0o700,
@@ -173,7 +173,7 @@ fn made_anew(tx: &Tx<'_>, ino: InodeId, kind: FileKind) -> Inode {
     let inherited = Inherited { gid: 0, mode, acl: None, default_acl: None };
     let class = LifetimeClass::default();
     let mut inode =
-        dir::born(tx, Birth { ino, kind, parent: InodeId::ROOT, uid: 0, class, quota_dir: None, inherited });
+        dir::born(tx, NewInode { ino, kind, parent: InodeId::ROOT, uid: 0, class, quota_dir: None, inherited });
     // Higher than the lost inode's version, which changed less than a million times per second.
     inode.attr.version = u64::try_from(tx.now.secs).unwrap_or(0).saturating_mul(1_000_000);
     inode

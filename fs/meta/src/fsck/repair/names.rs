@@ -121,7 +121,7 @@ pub(super) fn stray(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, name: &Bytes, ino: 
     let found: Option<Dentry> = readable(tx, &tx.keys.dentry(fs, dir, name))?;
     let Some(dentry) = found.filter(|dentry| dentry.ino == ino) else { return Ok(()) };
     let Some(mut inode) = inode_of(tx, fs, dir)? else { return Ok(()) };
-    if split::is_astray(&inode.names, name) && dir::holder(tx, fs, dir, name)?.is_none() {
+    if split::is_misplaced(&inode.names, name) && dir::holder(tx, fs, dir, name)?.is_none() {
         let is_dir = u32::from(dentry.kind == FileKind::Directory);
         inode.attr.size = inode.attr.size.saturating_sub(1);
         inode.attr.nlink = inode.attr.nlink.saturating_sub(is_dir);

@@ -11,15 +11,15 @@ use crate::tests::world::{FS, World};
 
 /// Starts random creates, removals and cross-shard renames. Runs between any two fsck requests.
 fn churn(world: &mut World, dirs: &[InodeId], files: &[InodeId]) {
-    let any = |world: &mut World| dirs[world.dice.roll(dirs.len() as u64) as usize];
-    let name = |world: &mut World| Bytes::from(format!("n{}", world.dice.roll(8)));
+    let any = |world: &mut World| dirs[world.rng.roll(dirs.len() as u64) as usize];
+    let name = |world: &mut World| Bytes::from(format!("n{}", world.rng.roll(8)));
     for _ in 0..2 {
         let (a, b) = (any(world), any(world));
         let (from, to) = (name(world), name(world));
-        let op = match world.dice.roll(9) {
+        let op = match world.rng.roll(9) {
             0 => crate::tests::world::make(
                 a,
-                &format!("n{}", world.dice.roll(8)),
+                &format!("n{}", world.rng.roll(8)),
                 forebay_wire::meta::NewNode::File,
                 0o644,
             ),
@@ -27,7 +27,7 @@ fn churn(world: &mut World, dirs: &[InodeId], files: &[InodeId]) {
             2 => MutateOp::Unlink { parent: a, name: from },
             3 => MutateOp::Rmdir { parent: a, name: from, expected: Vec::new() },
             4 => {
-                let ino = files[world.dice.roll(files.len() as u64) as usize];
+                let ino = files[world.rng.roll(files.len() as u64) as usize];
                 MutateOp::Link { ino, parent: b, name: to }
             }
             5 => MutateOp::Rename {
@@ -49,7 +49,7 @@ fn churn(world: &mut World, dirs: &[InodeId], files: &[InodeId]) {
         };
         let mutation = world.mutation(SessionId(9), &ROOT, op);
         world.submit(a.shard(), crate::Input::Mutate(Box::new(mutation)));
-        for _ in 0..world.dice.roll(4) {
+        for _ in 0..world.rng.roll(4) {
             world.happen();
         }
     }
@@ -105,7 +105,7 @@ fn locked_entry_may_dangle_during_exchange() {
     let mut nowhere = 0;
     for seed in 0..20 {
         let Tree { mut world, a, b, sub, .. } = tree();
-        world.dice.0 = seed;
+        world.rng.0 = seed;
         let file = world.create(&ROOT, a, "file", 0o644);
         let parked = world.mkdir(&ROOT, b, "place", 0o755);
         assert_ne!((file, a), (parked, sub));

@@ -16,8 +16,8 @@ use forebay_wire::meta::{Finding, FsckPage, FsckRead, FsckReply, MetaReply, Muta
 
 use super::bytes::{commit, extent, receipts, stripe_at};
 use super::world::{FS, World, entry, make};
-use crate::fsck::{Answer, Ask, Examination, PART_INODES, Scope, Summary};
-use crate::key::{Keys, Slot};
+use crate::fsck::{Answer, FsckDriver, FsckRequest, PART_INODES, Scope, Summary};
+use crate::key::{Keys, StatePrefix};
 use crate::record::{Record, decode, encode};
 
 const ROOT: Cred = Cred::ROOT;
@@ -29,8 +29,8 @@ impl World {
     /// Runs the equivalent of `forebay fsck`, and calls `meanwhile` between any two requests.
     pub fn fsck_while(&mut self, repair: bool, meanwhile: &mut dyn FnMut(&mut Self)) -> Summary {
         let shards = (0..self.hosts.len() as u16).map(ShardId).collect();
-        let inodes = self.dice.roll(3) * PART_INODES;
-        let mut check = Examination::new(FS, shards, inodes, repair, self.dice.roll(1 << 30));
+        let inodes = self.rng.roll(3) * PART_INODES;
+        let mut check = FsckDriver::new(FS, shards, inodes, repair, self.rng.roll(1 << 30));
         let mut pages = Pages::new();
         loop {
             while let Some(ask) = check.ask() {
@@ -48,19 +48,19 @@ impl World {
         self.fsck_while(repair, &mut |_| {})
     }
 
-    fn put(&mut self, ask: &Ask, pages: &mut Pages) -> Answer {
+    fn put(&mut self, ask: &FsckRequest, pages: &mut Pages) -> Answer {
         match ask {
-            Ask::Pause => {
+            FsckRequest::Pause => {
                 self.happen();
                 Answer::Done
             }
-            Ask::LostAndFound => Answer::Directory(self.lost_and_found()),
-            Ask::Repair(shard, repair) => {
+            FsckRequest::LostAndFound => Answer::Directory(self.lost_and_found()),
+            FsckRequest::Repair(shard, repair) => {
                 // A repair may have no effect, but must never be refused.
                 self.ok(&ROOT, *shard, MutateOp::Repair(repair.clone()));
                 Answer::Done
             }
-            Ask::Read(shard, question) => {
+            FsckRequest::Read(shard, question) => {
                 let host = &mut self.hosts[usize::from(shard.0)];
                 let reply = match question {
                     FsckRead::Examine { check, page, part, only } => {
@@ -80,7 +80,7 @@ impl World {
                         host.shard.watch(*watch, FS, inodes.iter().copied());
                         FsckReply::Watching
                     }
-                    FsckRead::Loans { loans } => FsckReply::Loans(host.shard.look_at_loans(loans).unwrap()),
+                    FsckRead::Loans { loans } => FsckReply::Loans(host.shard.probe_loans(loans).unwrap()),
                     FsckRead::ColdFiles { from } => host.shard.cold_files(FS, *from).unwrap(),
                     FsckRead::Look { watch, inodes, moving, txns, holds } => {
                         FsckReply::Seen(host.shard.look(*watch, FS, inodes, moving, (txns, holds)).unwrap())
@@ -109,7 +109,7 @@ pub struct Rows<'a> {
 
 impl World {
     pub fn rows(&mut self, shard: ShardId) -> Rows<'_> {
-        Rows { world: self, shard, keys: Keys(Slot::FIRST, shard) }
+        Rows { world: self, shard, keys: Keys(StatePrefix::FIRST, shard) }
     }
 }
 
@@ -234,7 +234,7 @@ pub fn assert_repaired(world: &mut World, expected: impl Fn(&Finding) -> bool) -
     let found: BTreeSet<Finding> = world.fsck(false).findings.into_iter().map(|(finding, _)| finding).collect();
     assert!(found.iter().any(expected), "not found: {found:?}");
     let again: BTreeSet<Finding> = world.fsck(false).findings.into_iter().map(|(finding, _)| finding).collect();
-    assert_eq!(found, again, "looking has changed something");
+    assert_eq!(found, again, "the check modified the state");
     let repaired = world.fsck(true);
     assert!(repaired.findings.iter().all(|(_, repaired)| *repaired), "left: {:?}", repaired.findings);
     assert!(repaired.findings.iter().any(|(finding, _)| found.contains(finding)));

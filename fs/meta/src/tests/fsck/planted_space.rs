@@ -5,8 +5,8 @@ use forebay_types::{Cred, Geometry, InodeId, Location, SessionId, ShardId, Strip
 use forebay_wire::meta::{Finding, Quantity};
 
 use super::{Rows, Tree, assert_repaired, listing, tree};
-use crate::LEAST_EXTENTS;
-use crate::record::{ExtentRecord, Inode, RaggedRecord, StripeRecord, StripeState, decode};
+use crate::MIN_EXTENTS;
+use crate::record::{ExtentRecord, FragmentedRecord, Inode, StripeRecord, StripeState, decode};
 use crate::tests::bytes::{allocate, commit, extent, frame_at, receipts};
 use crate::tests::world::FS;
 
@@ -73,7 +73,7 @@ fn file_byte_counts_are_recounted() {
 /// Creates a fragmented file.
 fn ragged(tree: &mut Tree) -> InodeId {
     let ino = tree.world.create(&Cred::ROOT, InodeId::ROOT, "ragged", 0o644);
-    let pieces = (0..LEAST_EXTENTS).map(|n| extent(n * 10, 10, Location::Inline(vec![n as u8; 10].into()))).collect();
+    let pieces = (0..MIN_EXTENTS).map(|n| extent(n * 10, 10, Location::Inline(vec![n as u8; 10].into()))).collect();
     tree.world.ok(&Cred::ROOT, S0, commit(ino, pieces, Vec::new()));
     ino
 }
@@ -92,9 +92,9 @@ fn extent_count_and_fragmented_list_are_repaired() {
             rows.change(rows.keys.inode(FS, ino), |inode: &mut Inode| inode.ragged = false)
         }),
         (Quantity::Ragged, |rows, ino, _| rows.delete(rows.keys.ragged(FS, ino))),
-        (Quantity::Ragged, |rows, _, other| rows.put(rows.keys.ragged(FS, other), &RaggedRecord::default())),
+        (Quantity::Ragged, |rows, _, other| rows.put(rows.keys.ragged(FS, other), &FragmentedRecord::default())),
         (Quantity::Ragged, |rows, _, _| {
-            rows.put(rows.keys.ragged(FS, InodeId::new(S0, 4711)), &RaggedRecord::default());
+            rows.put(rows.keys.ragged(FS, InodeId::new(S0, 4711)), &FragmentedRecord::default());
         }),
     ];
     for (expected, damage) in damages {

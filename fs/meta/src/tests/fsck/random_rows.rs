@@ -9,14 +9,14 @@ use super::{assert_clean, listing, tree};
 const TABLES: &[u8] = b"CDEFGIKMNOSUV";
 
 fn damage(world: &mut crate::tests::world::World) {
-    let shard = ShardId(world.dice.roll(4) as u16);
-    let table = TABLES[world.dice.roll(TABLES.len() as u64) as usize];
+    let shard = ShardId(world.rng.roll(4) as u16);
+    let table = TABLES[world.rng.roll(TABLES.len() as u64) as usize];
     let all = world.rows(shard).all(table);
     if all.is_empty() {
         return;
     }
-    let any = |world: &mut crate::tests::world::World| world.dice.roll(all.len() as u64) as usize;
-    let (place, other, how) = (any(world), any(world), world.dice.roll(4));
+    let any = |world: &mut crate::tests::world::World| world.rng.roll(all.len() as u64) as usize;
+    let (place, other, how) = (any(world), any(world), world.rng.roll(4));
     let key = all[place].0.clone();
     let mut rows = world.rows(shard);
     match how {
@@ -40,7 +40,7 @@ proptest! {
     fn any_damage_is_repaired(seed: u64, count in 1_usize..12) {
         let mut tree = tree();
         let world = &mut tree.world;
-        world.dice.0 = seed;
+        world.rng.0 = seed;
         for _ in 0..count {
             damage(world);
         }

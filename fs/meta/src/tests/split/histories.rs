@@ -21,21 +21,21 @@ enum Op {
     LookUp(usize, String),
 }
 
-fn choose(dice: &mut super::super::world::Dice) -> Op {
-    let dir = dice.roll(2) as usize;
-    let mut name = || format!("n{}", dice.roll(NAMES));
+fn choose(rng: &mut super::super::world::Rng) -> Op {
+    let dir = rng.roll(2) as usize;
+    let mut name = || format!("n{}", rng.roll(NAMES));
     let (a, b) = (name(), name());
-    match dice.roll(20) {
+    match rng.roll(20) {
         0..7 => Op::File(dir, a),
         7 | 8 => Op::Dir(dir, a),
         9 | 10 => Op::Unlink(dir, a),
         11 => Op::Rmdir(dir, a),
         12..15 => {
-            let how = [RenameHow::Replace, RenameHow::NoReplace, RenameHow::Exchange][dice.roll(3) as usize];
-            Op::Rename((dir, a), (dice.roll(2) as usize, b), how)
+            let how = [RenameHow::Replace, RenameHow::NoReplace, RenameHow::Exchange][rng.roll(3) as usize];
+            Op::Rename((dir, a), (rng.roll(2) as usize, b), how)
         }
-        15 => Op::Link((dir, a), (dice.roll(2) as usize, b)),
-        16 => Op::Chmod(dir, 0o700 | dice.roll(8) as u16),
+        15 => Op::Link((dir, a), (rng.roll(2) as usize, b)),
+        16 => Op::Chmod(dir, 0o700 | rng.roll(8) as u16),
         _ => Op::LookUp(dir, a),
     }
 }
@@ -102,13 +102,13 @@ fn picture(world: &mut World, dirs: &[InodeId; 2]) -> Vec<String> {
 fn run(seed: u64, operations: u64, trouble: u64, crashes: u64) {
     let mut worlds = [World::splitting(5, seed, FEW / 2), World::new(5, seed)];
     let dirs = [0, 1].map(|n: usize| [0, 1].map(|d| worlds[n].mkdir(&ROOT, InodeId::ROOT, &format!("d{d}"), 0o755)));
-    let mut dice = super::super::world::Dice(seed ^ 77);
+    let mut rng = super::super::world::Rng(seed ^ 77);
     (worlds[0].trouble, worlds[0].crashes) = (trouble, crashes);
     for n in 0..operations {
-        let op = choose(&mut dice);
+        let op = choose(&mut rng);
         let [seen, expected] = [0, 1].map(|n: usize| carry_out(&mut worlds[n], &dirs[n], &op));
         assert_eq!(seen, expected, "seed {seed}, operation {n}: {op:?}");
-        for _ in 0..dice.roll(4) {
+        for _ in 0..rng.roll(4) {
             worlds[0].happen();
         }
     }

@@ -26,14 +26,14 @@ fn run(seed: u64, limit: u32, before: usize, trouble: u64) {
     let mut after = 0;
     loop {
         let mut meanwhile = |world: &mut World| {
-            for _ in 0..world.dice.roll(6) {
+            for _ in 0..world.rng.roll(6) {
                 world.happen();
             }
-            if world.dice.roll(2) == 0 && made < 60 {
+            if world.rng.roll(2) == 0 && made < 60 {
                 world.make_file(&ROOT, dir, &format!("late{made:03}")).unwrap();
                 made += 1;
             }
-            if world.dice.roll(4) == 0 && goes < before {
+            if world.rng.roll(4) == 0 && goes < before {
                 world.remove_file(&ROOT, dir, &format!("goes{goes:03}")).unwrap();
                 goes += 1;
             }
@@ -108,6 +108,6 @@ fn partition_listing_checks_directory_permissions() {
     for part in world.layouts[&dir].parts.clone() {
         let op = |held| ReadOp::ReadPart { part, after: 2, below: u64::MAX, limit: 100, with_attrs: false, held };
         assert_eq!(world.read(&user, part.shard(), &op(false)), Err(Errno::Access));
-        assert!(world.read(&user, part.shard(), &op(true)).is_ok(), "who has it open may");
+        assert!(world.read(&user, part.shard(), &op(true)).is_ok(), "allowed for a session that has it open");
     }
 }

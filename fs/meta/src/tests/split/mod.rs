@@ -9,7 +9,7 @@ use forebay_types::{Attr, Cred, Errno, InodeId, SessionId};
 use forebay_wire::meta::{DirEntry, Layout, MetaError, MetaReply, MutateOp, NewNode, ReadOp, SetAttr};
 
 use super::world::{FS, World, entry, make};
-use crate::listing::{Page, PartRead, Turn, Walk};
+use crate::listing::{NextReads, Page, PartRead, Walk};
 
 const ROOT: Cred = Cred::ROOT;
 /// The most entries that a directory can have without being split.
@@ -65,7 +65,7 @@ impl World {
                 reply => return Ok(entry(&reply)),
             }
         }
-        panic!("{name} is not to be had");
+        panic!("cannot look up {name}");
     }
 
     pub fn make_file(&mut self, cred: &Cred, dir: InodeId, name: &str) -> Result<InodeId, Errno> {
@@ -138,9 +138,9 @@ impl World {
         let mut walk = Walk::new(after, limit);
         while let Some(turn) = walk.ask(&layout) {
             let reads = match &turn {
-                Turn::End => Vec::new(),
-                Turn::Added(read) => vec![*read],
-                Turn::Moved(first, others) => [*first].into_iter().chain(others.iter().copied()).collect(),
+                NextReads::End => Vec::new(),
+                NextReads::Added(read) => vec![*read],
+                NextReads::Moved(first, others) => [*first].into_iter().chain(others.iter().copied()).collect(),
             };
             let mut pages = Vec::new();
             for read in reads {
@@ -160,7 +160,7 @@ impl World {
             assert!(entries.len() <= limit as usize);
             after = entries.last().map_or(after, |entry| entry.cookie);
             assert!(all.last().is_none_or(|last| entries.iter().all(|entry| entry.cookie > last.cookie)));
-            assert!(end || !entries.is_empty(), "a listing that does not go on");
+            assert!(end || !entries.is_empty(), "the listing makes no progress");
             all.extend(entries);
             if end {
                 return all;

@@ -138,7 +138,7 @@ fn later_of_two_changes_wins_in_all_partitions() {
             let op = MutateOp::SetAttr { ino: dir, set: SetAttr { mode: Some(mode), ..SetAttr::default() } };
             let mutation = world.mutation(SessionId(9), &ROOT, op);
             world.submit(dir.shard(), Input::Mutate(Box::new(mutation)));
-            for _ in 0..world.dice.roll(8) {
+            for _ in 0..world.rng.roll(8) {
                 world.happen();
             }
         }
@@ -207,8 +207,8 @@ fn rmdir_needs_all_partitions_empty_and_removes_them() {
     }
     let all = parts(&world, dir);
     world.remove_dir(InodeId::ROOT, "d").unwrap();
-    let told = world.applied.iter().rev().find(|applied| !applied.beside.is_empty()).unwrap();
-    assert!(all.iter().all(|part| told.beside.contains(part)), "its author believes nothing of it any more");
+    let told = world.applied.iter().rev().find(|applied| !applied.remote_dirs.is_empty()).unwrap();
+    assert!(all.iter().all(|part| told.remote_dirs.contains(part)), "all partitions are invalidated at the originator");
     for n in 0..10 {
         assert_eq!(world.make_file(&ROOT, dir, &format!("late{n}")), Err(Errno::NoEntry));
     }
@@ -260,7 +260,7 @@ fn racing_rmdir_and_create_do_not_both_succeed() {
         let op = MutateOp::Rmdir { parent: InodeId::ROOT, name: "d".into(), expected: Vec::new() };
         let remove = world.mutation(SessionId(9), &ROOT, op);
         world.submit(ShardId(0), Input::Mutate(Box::new(remove.clone())));
-        for _ in 0..world.dice.roll(12) {
+        for _ in 0..world.rng.roll(12) {
             world.happen();
         }
         let created = world.send(place.shard(), &create);
@@ -349,7 +349,7 @@ fn partitions_are_delegated_after_split_completes() {
     while !world.learn(dir) {
         world.happen();
     }
-    assert_eq!(delegate(&mut world, dir), Err(Errno::Again), "names are on their way");
+    assert_eq!(delegate(&mut world, dir), Err(Errno::Again), "entries are being moved");
     world.settle();
     world.learn(dir);
     let mut names = 0;

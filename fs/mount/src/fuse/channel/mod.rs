@@ -65,7 +65,7 @@ impl Channels {
         if let Err(error) =
             getrlimit(Resource::RLIMIT_NOFILE).and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard))
         {
-            tracing::info!(%error, "the limit of open files stays as it is");
+            tracing::info!(%error, "cannot raise the open file limit");
         }
         Arc::new(Self {
             ops,

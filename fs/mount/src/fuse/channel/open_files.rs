@@ -2,7 +2,7 @@
 //!
 //! The rule for writes: *a bypassed write never touches a page that the kernel may hold.* For a file that was created or
 //! emptied on this node, the *mark* is the end of the highest page that a READ or WRITE has covered since. For any other
-//! file it is infinite. A write checks the mark and enters [`UnderWay`] under one lock, and a READ raises the mark under
+//! file it is infinite. A write checks the mark and enters [`InflightRanges`] under one lock, and a READ raises the mark under
 //! that lock before it waits for writes. So either the write is refused, or the READ returns its bytes.
 //!
 //! The rule for reads: no handle of the node can write the file, so no dirty mapped page is missed.
@@ -17,8 +17,8 @@ use nix::libc::{O_ACCMODE, O_RDONLY, O_RDWR, O_WRONLY};
 use rustc_hash::FxHashMap;
 
 use super::Refusal;
+use crate::fuse::inflight_ranges::{InflightGuard, InflightRanges};
 use crate::fuse::kernel::lock;
-use crate::fuse::under_way::{Begun, UnderWay};
 
 /// Every READ and WRITE takes one of these locks.
 const PARTS: usize = 16;
@@ -171,8 +171,8 @@ impl OpenFiles {
         channel: ChannelId,
         open: OpenId,
         bytes: Range<u64>,
-        writes: &UnderWay,
-    ) -> Result<Begun, Refusal> {
+        writes: &InflightRanges,
+    ) -> Result<InflightGuard, Refusal> {
         let (part, ino) = (self.part(open.0), open.0);
         let file = bound(&part, channel, open, O_WRONLY)?;
         match file.mark {

@@ -20,7 +20,7 @@ fn with_writer(is_new: bool) -> OpenFiles {
 }
 
 fn refusal(files: &OpenFiles, offset: u64) -> Option<Refusal> {
-    files.begin_write(CHANNEL, WRITER, offset..offset + 10, &UnderWay::default()).err()
+    files.begin_write(CHANNEL, WRITER, offset..offset + 10, &InflightRanges::default()).err()
 }
 
 #[test]
@@ -38,11 +38,11 @@ fn writes_bypass_only_above_every_page_that_the_kernel_has_covered() {
 
 #[test]
 fn a_read_that_arrives_later_waits_for_the_write() {
-    let (files, writes) = (with_writer(true), UnderWay::default());
+    let (files, writes) = (with_writer(true), InflightRanges::default());
     let write = files.begin_write(CHANNEL, WRITER, 0..10, &writes).unwrap();
-    assert!(writes.until_over(INO, 0..4096).now_or_never().is_none());
+    assert!(writes.until_done(INO, 0..4096).now_or_never().is_none());
     drop(write);
-    assert!(writes.until_over(INO, 0..4096).now_or_never().is_some());
+    assert!(writes.until_done(INO, 0..4096).now_or_never().is_some());
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn emptying_resets_the_mark_once_the_kernel_has_applied_it() {
 
 #[test]
 fn a_request_needs_a_binding_of_its_channel_with_its_access() {
-    let (files, writes) = (with_writer(true), UnderWay::default());
+    let (files, writes) = (with_writer(true), InflightRanges::default());
     files.open(READER, O_RDONLY, false);
     assert!(matches!(files.check_read(CHANNEL, READER), Err(Refusal::NotBound(_))));
     bind(&files, READER, THREAD);

@@ -133,7 +133,7 @@ impl Channel {
             ops.fs.accessed(ino);
         }
         let range = ByteRange::new(piece.offset, piece.len.into());
-        ops.writes.until_over(ino, range.offset..range.end()).await;
+        ops.writes.until_done(ino, range.offset..range.end()).await;
         ops.fs.reads(handle.0, ino, range);
         Ok(ops.fs.read_pieces(ino, piece.offset, piece.len).await?)
     }

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 pub(super) struct Locked(watch::Sender<Vec<InodeId>>);
 
 /// Keeps one request's directories in the list until the request completes or is dropped.
-struct Noted<'a>(&'a Locked, Vec<InodeId>);
+struct LockedDirsGuard<'a>(&'a Locked, Vec<InodeId>);
 
 impl Locked {
     /// Runs a request. Calls `dirs` for its locked directories only if it has to wait.
@@ -24,7 +24,7 @@ impl Locked {
         if let Poll::Ready(done) = std::future::poll_fn(|task| Poll::Ready(work.as_mut().poll(task))).await {
             return done;
         }
-        let noted = Noted(self, dirs());
+        let noted = LockedDirsGuard(self, dirs());
         self.0.send_modify(|all| all.extend(&noted.1));
         work.await
     }
@@ -36,7 +36,7 @@ impl Locked {
     }
 }
 
-impl Drop for Noted<'_> {
+impl Drop for LockedDirsGuard<'_> {
     fn drop(&mut self) {
         let Self(Locked(all), own) = self;
         all.send_modify(|all| {

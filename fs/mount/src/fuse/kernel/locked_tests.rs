@@ -9,12 +9,12 @@ const DIR: InodeId = InodeId::ROOT;
 #[test]
 fn waiter_wakes_when_a_request_blocks_with_the_lock() {
     let locked = Locked::default();
-    let mut heard = Box::pin(locked.until(DIR));
+    let mut log_notify_error = Box::pin(locked.until(DIR));
     assert_eq!(locked.during(|| vec![DIR], ready(7)).now_or_never(), Some(7));
-    assert!((&mut heard).now_or_never().is_none());
+    assert!((&mut log_notify_error).now_or_never().is_none());
     let mut rename = Box::pin(locked.during(|| vec![DIR], pending::<()>()));
     assert!((&mut rename).now_or_never().is_none());
-    assert!(heard.now_or_never().is_some());
+    assert!(log_notify_error.now_or_never().is_some());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Keeps the kernel's attribute, dentry and page caches coherent with the client's leases.
 //!
-//! The kernel may cache attributes while the client's lease is valid, dentries for a shorter time ([`NAME_LIFE`],
+//! The kernel may cache attributes while the client's lease is valid, dentries for a shorter time ([`ENTRY_TIMEOUT`],
 //! except as described below), and file data until it is invalidated. When the client invalidates an inode,
 //! [`Kernel::forget`] first waits for replies in flight to reach the kernel, then invalidates the kernel's caches.
 //!
@@ -13,19 +13,19 @@
 //! ([`Kernel::forget_names`]). If the kernel blocks that, the mount waits for their timeouts, as for short-lived
 //! dentries.
 //!
-//! [`told`], [`places`] and [`locked`] track the kernel's dentries; [`pages`] and [`sizes`] track its files.
+//! [`dentry_expiry`], [`dir_parents`] and [`locked`] track the kernel's dentries; [`pages`] and [`sizes`] track its files.
 
+mod dentry_expiry;
+mod dir_parents;
 mod locked;
 pub(super) mod pages;
-mod places;
 mod sizes;
-mod told;
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use forebay_client::{Beholder, ClientError, Filesystem};
+use forebay_client::{ClientError, Filesystem, InvalidationListener};
 use forebay_fuse::session::{Notifier, Probe};
 use forebay_fuse::{Context, Errno};
 use forebay_types::{Attr, FileKind, InodeId};
@@ -35,16 +35,16 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use tokio::time::sleep_until;
 
 use crate::fuse::{Outcome, convert};
+use dentry_expiry::{CarriedExpiry, DentryExpiry, Name, Names};
+use dir_parents::DirParents;
 use locked::Locked;
-use pages::{PATIENCE, Pages};
-use places::Places;
+use pages::{INVALIDATION_TIMEOUT, Pages};
 use sizes::Sizes;
-use told::{Carried, Name, Names, Told};
 
 /// Attribute timeout while the client has changes that it has not yet sent to the shard.
-const UNTOLD_LIFE: Duration = Duration::from_secs(1);
+const UNREPORTED_ATTR_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of a dentry that other nodes may change, and so the longest that such a change waits for it.
-const NAME_LIFE: Duration = Duration::from_millis(100);
+const ENTRY_TIMEOUT: Duration = Duration::from_millis(100);
 /// Margin subtracted from the timeouts sent to the kernel. The kernel counts in ticks of up to 10 ms, rounds up at both
 /// ends, and starts the timeout only when the requesting thread runs again.
 const LATE: Duration = Duration::from_millis(35);
@@ -54,7 +54,7 @@ const WHILE_DELEGATED: Duration = Duration::from_millis(500);
 /// How long a thread may wait to be scheduled after its reply arrives.
 const WAKING: Duration = Duration::from_millis(100);
 /// Maximum number of consecutive `stat` calls made to get the kernel to accept a smaller size.
-const QUESTIONS: u32 = 16;
+const MAX_PROBES: u32 = 16;
 /// Reply to the mount's own size probe if the kernel's size is not too large.
 pub(super) const NOT_SHORTER: Errno = Errno::EALREADY;
 
@@ -67,13 +67,13 @@ pub(super) struct Kernel {
     notifier: Arc<OnceLock<Notifier>>,
     probe: OnceLock<Arc<Probe>>,
     runtime: Handle,
-    told: Arc<Mutex<Told>>,
-    places: Mutex<Places>,
+    dentry_expiry: Arc<Mutex<DentryExpiry>>,
+    dir_parents: Mutex<DirParents>,
     locked: Locked,
     pub pages: Arc<Pages>,
     pub sizes: Sizes,
     /// Read-locked by each cacheable reply in flight. Taking the write lock waits until they have all arrived.
-    on_their_way: Arc<RwLock<()>>,
+    replies_in_flight: Arc<RwLock<()>>,
 }
 
 /// Expires dentries when dropped, which happens with the reply to a rename. The notification blocks in the kernel until
@@ -104,61 +104,65 @@ impl Kernel {
             notifier,
             probe: OnceLock::new(),
             runtime,
-            told: Arc::default(),
-            places: Mutex::default(),
+            dentry_expiry: Arc::default(),
+            dir_parents: Mutex::default(),
             locked: Locked::default(),
             sizes: Sizes::default(),
-            on_their_way: Arc::default(),
+            replies_in_flight: Arc::default(),
         });
-        fs.set_beholder(this.clone());
+        fs.set_invalidation_listener(this.clone());
         this
     }
 
     /// Enables notifications to the kernel. Until this is called, all timeouts are zero.
-    pub fn reach_by(&self, notifier: Notifier, probe: Arc<Probe>) {
+    pub fn attach_notifier(&self, notifier: Notifier, probe: Arc<Probe>) {
         // Called once, at mount time.
         let _ = (self.notifier.set(notifier), self.probe.set(probe));
     }
 
     /// Marks a cacheable reply as in flight until the guard is dropped. Returns `None` while an invalidation is waiting
     /// for such replies to arrive.
-    fn on_its_way(&self) -> Option<OwnedRwLockReadGuard<()>> {
+    fn mark_in_flight(&self) -> Option<OwnedRwLockReadGuard<()>> {
         self.notifier.get()?;
-        self.on_their_way.clone().try_read_owned().ok()
+        self.replies_in_flight.clone().try_read_owned().ok()
     }
 
     /// Returns the timeout for attributes that are about to be sent to the kernel.
-    pub fn life_of(&self, at: &Context, attr: &Attr) -> Duration {
-        self.sizes.told(attr);
-        let life = self.believes(at, attr);
+    pub fn attr_timeout_of(&self, at: &Context, attr: &Attr) -> Duration {
+        self.sizes.record_sent(attr);
+        let life = self.attr_ttl(at, attr);
         if life.is_zero() && attr.kind == FileKind::Regular {
             self.sizes.shared(attr.ino, attr.size);
         }
         life
     }
 
-    fn believes(&self, at: &Context, attr: &Attr) -> Duration {
-        let Some(guard) = self.on_its_way() else { return Duration::ZERO };
-        let life = self.fs.believes(attr);
-        if self.pages.doubts(attr) {
+    fn attr_ttl(&self, at: &Context, attr: &Attr) -> Duration {
+        let Some(guard) = self.mark_in_flight() else { return Duration::ZERO };
+        let life = self.fs.attr_ttl(attr);
+        if self.pages.is_invalidating(attr) {
             return Duration::ZERO;
         }
         at.hold(guard);
         // No invalidation is sent when the client's own flush changes the attributes.
-        if life > UNTOLD_LIFE && self.fs.has_more_to_tell(attr.ino) { UNTOLD_LIFE } else { life }
+        if life > UNREPORTED_ATTR_TIMEOUT && self.fs.has_unreported_changes(attr.ino) {
+            UNREPORTED_ATTR_TIMEOUT
+        } else {
+            life
+        }
     }
 
     /// Returns the timeout for a dentry that is about to be sent to the kernel.
     ///
     /// A file's dentry is not cached unless only this client can change the file. Otherwise the kernel would check
     /// permissions against stale attributes, without refreshing them, and refuse a change that the owner may make.
-    pub fn life_of_name(&self, at: &Context, dir: InodeId, name: &Bytes, target: Target) -> Duration {
-        let Some(guard) = self.on_its_way() else { return Duration::ZERO };
+    pub fn entry_timeout_of(&self, at: &Context, dir: InodeId, name: &Bytes, target: Target) -> Duration {
+        let Some(guard) = self.mark_in_flight() else { return Duration::ZERO };
         let is_file = target.is_some_and(|(_, kind)| kind != FileKind::Directory);
-        let life = match self.long_life(dir, name, target) {
+        let life = match self.long_timeout(dir, name, target) {
             Some(life) => life,
             None if is_file => Duration::ZERO,
-            None => self.brief_life(dir, name, target),
+            None => self.short_timeout(dir, name, target),
         };
         at.hold(guard);
         life
@@ -166,28 +170,29 @@ impl Kernel {
 
     /// Returns the timeout for a dentry in a listing. Applications often stat every entry right after listing, so
     /// files' dentries are cached briefly too. A change to such a file waits for the timeout.
-    pub fn life_of_listed(&self, at: &Context, dir: InodeId, name: &Bytes, target: Target) -> Duration {
-        let Some(guard) = self.on_its_way() else { return Duration::ZERO };
-        let life = self.long_life(dir, name, target).unwrap_or_else(|| self.brief_life(dir, name, target));
+    pub fn listed_entry_timeout(&self, at: &Context, dir: InodeId, name: &Bytes, target: Target) -> Duration {
+        let Some(guard) = self.mark_in_flight() else { return Duration::ZERO };
+        let life = self.long_timeout(dir, name, target).unwrap_or_else(|| self.short_timeout(dir, name, target));
         at.hold(guard);
         life
     }
 
     /// Returns a long timeout if only this client can change the dentry.
-    fn long_life(&self, dir: InodeId, name: &Bytes, target: Target) -> Option<Duration> {
+    fn long_timeout(&self, dir: InodeId, name: &Bytes, target: Target) -> Option<Duration> {
         if !self.notifier.get()?.expires_names() {
             return None;
         }
-        let life = self.fs.owns_name(dir, name, target.map(|(ino, _)| ino)).filter(|life| *life > NAME_LIFE)?;
-        let mut told = lock(&self.told);
-        let life = life.min(told.worth(dir));
-        told.tell(dir, name, target.map(|(ino, _)| ino), Instant::now(), life).then_some(life - LATE)
+        let life =
+            self.fs.delegated_entry_ttl(dir, name, target.map(|(ino, _)| ino)).filter(|life| *life > ENTRY_TIMEOUT)?;
+        let mut dentry_expiry = lock(&self.dentry_expiry);
+        let life = life.min(dentry_expiry.next_timeout(dir));
+        dentry_expiry.tell(dir, name, target.map(|(ino, _)| ino), Instant::now(), life).then_some(life - LATE)
     }
 
-    fn brief_life(&self, dir: InodeId, name: &Bytes, target: Target) -> Duration {
-        let life = self.fs.believes_name(dir, name, target).min(NAME_LIFE);
+    fn short_timeout(&self, dir: InodeId, name: &Bytes, target: Target) -> Duration {
+        let life = self.fs.entry_ttl(dir, name, target).min(ENTRY_TIMEOUT);
         if !life.is_zero() {
-            lock(&self.told).tell_briefly(dir, target.map(|(ino, _)| ino), Instant::now(), life);
+            lock(&self.dentry_expiry).record_short_lived(dir, target.map(|(ino, _)| ino), Instant::now(), life);
         }
         life.saturating_sub(LATE)
     }
@@ -195,21 +200,21 @@ impl Kernel {
     /// Call before sending a dentry. If the kernel has this directory under another parent, prunes that dentry first.
     pub async fn place(&self, parent: InodeId, name: &Bytes, attr: &Attr) {
         let is_elsewhere = attr.kind == FileKind::Directory && {
-            let mut places = lock(&self.places);
-            let is_elsewhere = places.tell(parent, name, attr.ino);
-            places.found(attr);
+            let mut dir_parents = lock(&self.dir_parents);
+            let is_elsewhere = dir_parents.tell(parent, name, attr.ino);
+            dir_parents.found(attr);
             is_elsewhere
         };
         if let (true, Some(notifier)) = (is_elsewhere, self.notifier.get()) {
-            heard(notifier.prune(convert::node(attr.ino)).await);
+            log_notify_error(notifier.prune(convert::node(attr.ino)).await);
         }
     }
 
     /// Records that a local application renamed `from` to `to`, or exchanged them.
     pub fn moved(self: &Arc<Self>, at: &Context, from: (InodeId, &Bytes), to: (InodeId, &Bytes), exchanged: bool) {
-        lock(&self.places).moved((from.0, from.1), (to.0, to.1));
+        lock(&self.dir_parents).moved((from.0, from.1), (to.0, to.1));
         let now = Instant::now();
-        let [there, back] = [from, to].map(|(dir, name)| lock(&self.told).carried(dir, name, now));
+        let [there, back] = [from, to].map(|(dir, name)| lock(&self.dentry_expiry).carried(dir, name, now));
         self.carry(at, to, there, now);
         if exchanged {
             self.carry(at, from, back, now);
@@ -218,10 +223,10 @@ impl Kernel {
 
     /// A renamed dentry keeps its timeout. Unless the new directory is delegated to this client, a change to it might
     /// trigger no invalidation, so the dentry is expired right after the rename.
-    fn carry(self: &Arc<Self>, at: &Context, (dir, name): (InodeId, &Bytes), carried: Carried, now: Instant) {
+    fn carry(self: &Arc<Self>, at: &Context, (dir, name): (InodeId, &Bytes), carried: CarriedExpiry, now: Instant) {
         // Record it first, so that any later release of the directory finds it.
-        let is_noted = lock(&self.told).carry(dir, name, carried, now);
-        let is_own = |long: &Name| is_noted && self.fs.owns_name(dir, name, long.target).is_some();
+        let is_noted = lock(&self.dentry_expiry).carry(dir, name, carried, now);
+        let is_own = |long: &Name| is_noted && self.fs.delegated_entry_ttl(dir, name, long.target).is_some();
         let until = carried.long.filter(|long| !is_own(long)).map(|long| long.until).max(carried.brief);
         if let Some(until) = until.filter(|_| self.notifier.get().is_some_and(Notifier::expires_names)) {
             at.hold(Expiry { kernel: self.clone(), dir, names: vec![(name.clone(), until)] });
@@ -231,8 +236,8 @@ impl Kernel {
     /// Runs a request for which the kernel holds locks on the parents of `names` and on the directories they refer to.
     pub async fn changing<T>(&self, names: &[(InodeId, &[u8])], work: impl Future<Output = T>) -> T {
         let dirs = || {
-            let places = lock(&self.places);
-            names.iter().flat_map(|&(dir, name)| [Some(dir), places.at(dir, name)]).flatten().collect()
+            let dir_parents = lock(&self.dir_parents);
+            names.iter().flat_map(|&(dir, name)| [Some(dir), dir_parents.at(dir, name)]).flatten().collect()
         };
         self.locked.during(dirs, work).await
     }
@@ -240,7 +245,7 @@ impl Kernel {
     /// Waits until the directory's invalidated dentries have expired in the kernel, so that a listing does not show an
     /// entry that a lookup would deny.
     pub async fn catch_up(&self, dir: InodeId) {
-        let end = lock(&self.told).ending(dir);
+        let end = lock(&self.dentry_expiry).ending(dir);
         if let Some(end) = end {
             // These dentries are never invalidated explicitly; they time out.
             sleep_until(end.into()).await;
@@ -249,12 +254,12 @@ impl Kernel {
 
     /// Whether the kernel has this directory cached.
     pub fn has_directory(&self, ino: InodeId) -> bool {
-        lock(&self.places).has(ino)
+        lock(&self.dir_parents).has(ino)
     }
 
     /// Handles FORGET: the kernel has dropped `lookups` references to the inode.
     pub fn forgotten(&self, ino: InodeId, lookups: u64) {
-        lock(&self.places).forget(ino, lookups);
+        lock(&self.dir_parents).forget(ino, lookups);
     }
 
     /// Returns attributes for GETATTR once it is safe to send them. After the reply, the kernel serves reads from its
@@ -263,7 +268,7 @@ impl Kernel {
         let size = self.sizes.watch(ino);
         let attr = match self.fs.getattr(ino).await {
             Err(gone @ ClientError::Posix(forebay_types::Errno::NoEntry)) => {
-                lock(&self.places).remains(ino).ok_or(gone)?
+                lock(&self.dir_parents).remains(ino).ok_or(gone)?
             }
             found => found?,
         };
@@ -271,16 +276,18 @@ impl Kernel {
             return Ok(attr);
         }
         let is_early = !reads && self.sizes.may_be_early(&attr, thread);
-        if !(reads || is_early || self.pages.doubts(&attr) || self.sizes.may_be_behind(&attr)) {
+        if !(reads || is_early || self.pages.is_invalidating(&attr) || self.sizes.may_be_behind(&attr)) {
             return Ok(attr);
         }
-        self.sizes.told(&attr);
+        self.sizes.record_sent(&attr);
         let settled = Box::pin(async {
-            self.pages.until_beyond_doubt(ino).await;
-            let is_sure = !is_early && (attr.sealed || self.sizes.is_sure(&attr) || self.fs.is_mirrored(ino));
+            self.pages.until_invalidated(ino).await;
+            let is_sure = !is_early && (attr.sealed || self.sizes.is_sure(&attr) || self.fs.is_delegated_file(ino));
             if let (false, Some(notifier)) = (is_sure, self.notifier.get()) {
                 let notifier = notifier.clone();
-                heard(size.tell(move |size| async move { notifier.grow(convert::node(ino), size).await }).await);
+                log_notify_error(
+                    size.tell(move |size| async move { notifier.grow(convert::node(ino), size).await }).await,
+                );
             }
             if reads {
                 self.shorten(&attr).await;
@@ -289,16 +296,16 @@ impl Kernel {
         if reads {
             settled.await;
         } else {
-            let _ = tokio::time::timeout(PATIENCE, settled).await;
+            let _ = tokio::time::timeout(INVALIDATION_TIMEOUT, settled).await;
         }
         Ok(attr)
     }
 
     /// Runs a request that changes a file's size.
     pub async fn resizing(&self, ino: InodeId, work: impl Future<Output = Outcome<Attr>>) -> Outcome<Attr> {
-        self.sizes.cutting(ino, PATIENCE);
+        self.sizes.cutting(ino, INVALIDATION_TIMEOUT);
         let attr = work.await?;
-        let _ = tokio::time::timeout(PATIENCE, self.sizes.cut(&attr)).await;
+        let _ = tokio::time::timeout(INVALIDATION_TIMEOUT, self.sizes.cut(&attr)).await;
         self.sizes.cutting(ino, Duration::ZERO);
         Ok(attr)
     }
@@ -316,11 +323,11 @@ impl Kernel {
         let Some(notifier) = self.notifier.get() else { return };
         let (size, node) = (self.sizes.watch(ino), convert::node(ino));
         if let Ok(attr) = self.fs.getattr(ino).await {
-            self.sizes.told(&attr);
+            self.sizes.record_sent(&attr);
             let notifier = notifier.clone();
-            heard(size.tell(move |size| async move { notifier.grow(node, size).await }).await);
+            log_notify_error(size.tell(move |size| async move { notifier.grow(node, size).await }).await);
         }
-        heard(notifier.inval_attributes(node).await);
+        log_notify_error(notifier.inval_attributes(node).await);
         self.written(ino);
     }
 
@@ -331,10 +338,10 @@ impl Kernel {
             return true;
         }
         let begun = Instant::now();
-        match Box::pin(tokio::time::timeout(PATIENCE, self.probe(attr))).await {
+        match Box::pin(tokio::time::timeout(INVALIDATION_TIMEOUT, self.probe(attr))).await {
             Ok(Ok(()) | Err(NOT_SHORTER)) => self.sizes.shortened(attr, begun),
             Ok(Err(Errno::EBUSY)) => return false,
-            failed => tracing::debug!(ino = %attr.ino, ?failed, "the kernel may take the file to be longer than it is"),
+            failed => tracing::debug!(ino = %attr.ino, ?failed, "the kernel may have a stale, larger file size"),
         }
         true
     }
@@ -346,16 +353,16 @@ impl Kernel {
         // replies still in flight.
         self.sizes.cut(attr).await;
         notifier.inval_attributes(convert::node(attr.ino)).await?;
-        for _ in 0..QUESTIONS {
+        for _ in 0..MAX_PROBES {
             let found = file.size()?;
             if found <= attr.size {
                 return Ok(());
             }
             // The kernel then zeroes the rest of the last page, which must not have received new data by then.
-            let (doubt, mut asked) = (self.pages.doubt(attr.ino), file.ask(found));
+            let (pending_invalidation, mut asked) = (self.pages.pending_invalidation(attr.ino), file.ask(found));
             match asked.unless_held().await {
                 Some(answered) => answered?,
-                None => self.pages.doubt_during(asked, doubt),
+                None => self.pages.keep_pending_during(asked, pending_invalidation),
             }
         }
         Err(Errno::EBUSY)
@@ -367,26 +374,26 @@ impl Kernel {
     }
 
     /// Expires the inode's own dentry and, for a directory, the dentries in it.
-    async fn forget_all_names(&self, ino: InodeId) {
+    async fn expire_all_dentries(&self, ino: InodeId) {
         let (end, own) = {
-            let mut told = lock(&self.told);
-            (told.take_brief(ino), told.take_name_of(ino))
+            let mut dentry_expiry = lock(&self.dentry_expiry);
+            (dentry_expiry.take_short_lived(ino), dentry_expiry.take_name_of(ino))
         };
         let brief = async {
             if let Some(end) = end {
                 sleep_until(end.into()).await;
-                lock(&self.told).ended_briefly(ino, end);
+                lock(&self.dentry_expiry).short_lived_expired(ino, end);
             }
         };
-        // This only keeps stale attributes from failing a permission check ([`Self::life_of_name`]). A change to the
+        // This only keeps stale attributes from failing a permission check ([`Self::entry_timeout_of`]). A change to the
         // dentry itself goes through its directory, which always waits for it. The wait is bounded because the holder
         // of the directory's lock may be waiting for this invalidation, through any number of other nodes.
         let own = async {
             if let Some((dir, names)) = own {
-                let _ = tokio::time::timeout(NAME_LIFE, self.expire_unless_locked(dir, names)).await;
+                let _ = tokio::time::timeout(ENTRY_TIMEOUT, self.expire_unless_locked(dir, names)).await;
             }
         };
-        let names = lock(&self.told).names_in(ino);
+        let names = lock(&self.dentry_expiry).names_in(ino);
         tokio::join!(brief, own, self.expire(ino, names));
     }
 
@@ -394,10 +401,10 @@ impl Kernel {
     /// the future is dropped.
     async fn expire(&self, dir: InodeId, names: Names) {
         let Some(notifier) = self.notifier.get().filter(|_| !names.is_empty()).cloned() else { return };
-        let told = self.told.clone();
+        let dentry_expiry = self.dentry_expiry.clone();
         let tell = self.runtime.spawn(async move {
             notifier.expire_names(convert::node(dir), names.clone()).await;
-            lock(&told).ended(dir, &names);
+            lock(&dentry_expiry).ended(dir, &names);
         });
         // The task is cancelled only when the runtime, and so the mount, shuts down.
         let _ = tell.await;
@@ -413,22 +420,22 @@ impl Kernel {
     }
 }
 
-impl Beholder for Kernel {
+impl InvalidationListener for Kernel {
     fn forget(&self, ino: InodeId) -> BoxFuture<'_, ()> {
-        let doubt = self.pages.doubt(ino);
+        let pending_invalidation = self.pages.pending_invalidation(ino);
         self.sizes.shared(ino, self.fs.seen(ino).map_or(0, |attr| attr.size));
         Box::pin(async move {
             // Replies in flight were built from the state being invalidated. They arrive quickly, so wait for them.
-            drop(self.on_their_way.write().await);
-            self.forget_all_names(ino).await;
-            self.pages.forget(ino, doubt).await;
+            drop(self.replies_in_flight.write().await);
+            self.expire_all_dentries(ino).await;
+            self.pages.forget(ino, pending_invalidation).await;
         })
     }
 
     fn forget_names(&self, dir: InodeId) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            drop(self.on_their_way.write().await);
-            let names = lock(&self.told).names_in(dir);
+            drop(self.replies_in_flight.write().await);
+            let names = lock(&self.dentry_expiry).names_in(dir);
             // `forget` waits for any dentries that have not expired by then.
             let _ = tokio::time::timeout(WHILE_DELEGATED, self.expire_unless_locked(dir, names)).await;
         })
@@ -440,10 +447,10 @@ impl Beholder for Kernel {
 }
 
 /// Logs a failed notification. `ENODEV` is ignored, because an unmounted filesystem has no caches.
-pub(super) fn heard(result: Result<(), Errno>) {
+pub(super) fn log_notify_error(result: Result<(), Errno>) {
     if let Err(error) = result
         && error != Errno::ENODEV
     {
-        tracing::debug!(%error, "the kernel was not told to forget");
+        tracing::debug!(%error, "cannot invalidate the kernel's cache");
     }
 }

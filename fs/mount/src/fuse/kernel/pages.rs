@@ -24,22 +24,22 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::fuse::convert;
-use crate::fuse::kernel::{heard, lock};
-use crate::fuse::under_way::{Begun, UnderWay};
+use crate::fuse::inflight_ranges::{InflightGuard, InflightRanges};
+use crate::fuse::kernel::{lock, log_notify_error};
 
 /// Longest wait for a page invalidation, except by requests that are about to read the pages.
-pub(in crate::fuse) const PATIENCE: Duration = Duration::from_secs(2);
+pub(in crate::fuse) const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a READ in progress delays the release of its lease. Without the delay, no READ would finish while another
-/// node writes continuously. It doubles each time the READ loses its lease, until it exceeds [`PATIENCE`].
-const READ_PATIENCE: Duration = Duration::from_millis(100);
+/// node writes continuously. It doubles each time the READ loses its lease, until it exceeds [`INVALIDATION_TIMEOUT`].
+const READ_TIMEOUT: Duration = Duration::from_millis(100);
 /// While requests are waiting, how long an invalidation may block for no known reason, such as a request that the
 /// kernel has not sent yet or a large folio.
-const UNKNOWN_PATIENCE: Duration = Duration::from_millis(200);
+const BLOCKED_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum number of notifications that one sweep leaves blocked in the kernel. Each occupies a thread.
-const MOST_HELD: usize = 32;
+const MAX_BLOCKED: usize = 32;
 
 /// Marks an invalidation as pending on a file until the last clone is dropped.
-pub(in crate::fuse) type Doubt = Arc<Begun>;
+pub(in crate::fuse) type PendingInvalidation = Arc<InflightGuard>;
 
 /// What a request is doing with pages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,7 +64,7 @@ pub(in crate::fuse) struct Pages {
     in_use: Mutex<FxHashMap<InodeId, Vec<Arc<Request>>>>,
     /// Notified when a READ leaves [`Phase::Reading`].
     has_read: Notify,
-    in_doubt: UnderWay,
+    invalidating: InflightRanges,
 }
 
 struct Request {
@@ -82,12 +82,12 @@ pub(in crate::fuse) struct InUse {
     ino: InodeId,
     request: Arc<Request>,
     /// Non-empty if the pages must be invalidated after the reply.
-    doubts: Mutex<Vec<Doubt>>,
+    pending_invalidations: Mutex<Vec<PendingInvalidation>>,
 }
 
 /// Byte ranges whose pages requests may keep locked for a long time.
 #[derive(Default, Debug)]
-struct Obstacles {
+struct LockedRanges {
     /// Pages that hold no data yet, so there is nothing to invalidate.
     empty: Vec<Range<u64>>,
     /// Pages being written. Only sending an invalidation shows whether they are locked.
@@ -96,7 +96,7 @@ struct Obstacles {
     answered: Vec<Range<u64>>,
 }
 
-impl Obstacles {
+impl LockedRanges {
     /// Whether a write is what blocks the invalidation of `piece`.
     fn is_written(&self, piece: &Range<u64>) -> bool {
         self.written.iter().any(|range| range.contains(&piece.start))
@@ -117,8 +117,8 @@ impl Obstacles {
 impl Pages {
     pub fn new(notifier: Arc<OnceLock<Notifier>>, runtime: Handle) -> Arc<Self> {
         let page_bytes = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().map_or(4096, i64::unsigned_abs);
-        let (in_use, has_read, in_doubt) = Default::default();
-        Arc::new(Self { notifier, runtime, page_bytes, in_use, has_read, in_doubt })
+        let (in_use, has_read, invalidating) = Default::default();
+        Arc::new(Self { notifier, runtime, page_bytes, in_use, has_read, invalidating })
     }
 
     /// Registers a read or write of `bytes`.
@@ -127,57 +127,62 @@ impl Pages {
         let request =
             Arc::new(Request { bytes, since: Instant::now(), phase: Mutex::new(phase), lost: AtomicU32::new(0) });
         lock(&self.in_use).entry(ino).or_default().push(request.clone());
-        InUse { pages: self.clone(), ino, request, doubts: Mutex::default() }
+        InUse { pages: self.clone(), ino, request, pending_invalidations: Mutex::default() }
     }
 
     fn requests(&self, ino: InodeId) -> Vec<Arc<Request>> {
         lock(&self.in_use).get(&ino).cloned().unwrap_or_default()
     }
 
-    pub fn doubt(&self, ino: InodeId) -> Doubt {
-        Arc::new(self.in_doubt.begin(ino, 0..u64::MAX))
+    pub fn pending_invalidation(&self, ino: InodeId) -> PendingInvalidation {
+        Arc::new(self.invalidating.begin(ino, 0..u64::MAX))
     }
 
     /// Keeps an invalidation pending until the blocked call returns.
-    pub fn doubt_during(&self, call: Blocking, doubt: Doubt) {
+    pub fn keep_pending_during(&self, call: Blocking, pending_invalidation: PendingInvalidation) {
         self.runtime.spawn(async move {
-            heard(call.end().await);
-            drop(doubt);
+            log_notify_error(call.end().await);
+            drop(pending_invalidation);
         });
     }
 
     /// Whether `attr` belongs to a regular file with an invalidation pending.
-    pub fn doubts(&self, attr: &Attr) -> bool {
-        attr.kind == FileKind::Regular && self.in_doubt.has(attr.ino)
+    pub fn is_invalidating(&self, attr: &Attr) -> bool {
+        attr.kind == FileKind::Regular && self.invalidating.has(attr.ino)
     }
 
     /// Waits for the file's currently pending invalidations to complete.
-    pub async fn until_beyond_doubt(&self, ino: InodeId) {
-        self.in_doubt.until_over(ino, 0..u64::MAX).await;
+    pub async fn until_invalidated(&self, ino: InodeId) {
+        self.invalidating.until_done(ino, 0..u64::MAX).await;
     }
 
     /// Waits for pending invalidations, with a timeout. Call before sending a size that readers may then read up to.
     pub async fn settle(&self, attr: &Attr) {
-        if self.doubts(attr) {
-            let _ = Box::pin(timeout(PATIENCE, self.until_beyond_doubt(attr.ino))).await;
+        if self.is_invalidating(attr) {
+            let _ = Box::pin(timeout(INVALIDATION_TIMEOUT, self.until_invalidated(attr.ino))).await;
         }
     }
 
     /// Invalidates an inode's attributes and pages in the kernel.
-    pub async fn forget(self: &Arc<Self>, ino: InodeId, doubt: Doubt) {
-        self.forget_some(ino, 0..u64::MAX, doubt).await;
+    pub async fn forget(self: &Arc<Self>, ino: InodeId, pending_invalidation: PendingInvalidation) {
+        self.invalidate_range(ino, 0..u64::MAX, pending_invalidation).await;
     }
 
     /// Invalidates the pages of `bytes`, including those being filled with data that was already fetched. Once started,
     /// it continues even if the future is dropped.
-    pub async fn forget_some(self: &Arc<Self>, ino: InodeId, bytes: Range<u64>, doubt: Doubt) {
+    pub async fn invalidate_range(
+        self: &Arc<Self>,
+        ino: InodeId,
+        bytes: Range<u64>,
+        pending_invalidation: PendingInvalidation,
+    ) {
         let (this, bytes) = (self.clone(), self.whole(&bytes));
         if self.requests(ino).is_empty() {
-            return self.forget_bytes(ino, bytes, doubt).await;
+            return self.invalidate_bytes(ino, bytes, pending_invalidation).await;
         }
         let forget = self.runtime.spawn(async move {
             this.end_reading(ino, &bytes).await;
-            this.forget_bytes(ino, bytes, doubt).await;
+            this.invalidate_bytes(ino, bytes, pending_invalidation).await;
         });
         // The task is cancelled only when the runtime, and so the mount, shuts down.
         let _ = forget.await;
@@ -191,10 +196,10 @@ impl Pages {
 
     /// Invalidates pages that an application is writing without a lease. The kernel keeps fully overwritten pages even
     /// if it never read them.
-    pub async fn forget_written(self: &Arc<Self>, ino: InodeId, bytes: &Range<u64>) {
+    pub async fn invalidate_written(self: &Arc<Self>, ino: InodeId, bytes: &Range<u64>) {
         let whole = bytes.start.next_multiple_of(self.page_bytes)..bytes.end / self.page_bytes * self.page_bytes;
         if !whole.is_empty() {
-            self.forget_bytes(ino, whole, self.doubt(ino)).await;
+            self.invalidate_bytes(ino, whole, self.pending_invalidation(ino)).await;
         }
     }
 
@@ -202,7 +207,7 @@ impl Pages {
     async fn end_reading(&self, ino: InodeId, bytes: &Range<u64>) {
         let mut requests = self.requests(ino);
         requests.retain(|request| request.bytes.start < bytes.end && bytes.start < request.bytes.end);
-        let Some(patience) = requests.iter().map(|request| request.patience()).max() else { return };
+        let Some(max_wait) = requests.iter().map(|request| request.max_wait()).max() else { return };
         let ended = async {
             loop {
                 let has_read = self.has_read.notified();
@@ -212,7 +217,7 @@ impl Pages {
                 has_read.await;
             }
         };
-        if timeout(patience.min(PATIENCE), ended).await.is_err() {
+        if timeout(max_wait.min(INVALIDATION_TIMEOUT), ended).await.is_err() {
             for request in requests.iter().filter(|request| request.end_reading(Phase::Waiting)) {
                 request.lost.fetch_add(1, Ordering::Relaxed);
             }
@@ -221,46 +226,61 @@ impl Pages {
 
     /// Invalidates `bytes`. If the kernel keeps pages locked, this still returns and the invalidation stays pending.
     /// Once started, it continues even if the future is dropped.
-    async fn forget_bytes(self: &Arc<Self>, ino: InodeId, bytes: Range<u64>, doubt: Doubt) {
+    async fn invalidate_bytes(
+        self: &Arc<Self>,
+        ino: InodeId,
+        bytes: Range<u64>,
+        pending_invalidation: PendingInvalidation,
+    ) {
         let Some(notifier) = self.notifier.get() else { return };
         let (this, by) = (self.clone(), notifier.clone());
-        let sweep = self.runtime.spawn(async move { this.sweep(&by, ino, bytes, doubt).await });
-        if timeout(PATIENCE, sweep).await.is_err() {
-            tracing::debug!(%ino, "the kernel takes long to forget pages of the file");
-            heard(notifier.inval_attributes(convert::node(ino)).await);
+        let sweep = self.runtime.spawn(async move { this.sweep(&by, ino, bytes, pending_invalidation).await });
+        if timeout(INVALIDATION_TIMEOUT, sweep).await.is_err() {
+            tracing::debug!(%ino, "page cache invalidation is slow");
+            log_notify_error(notifier.inval_attributes(convert::node(ino)).await);
         }
     }
 
     /// Sends invalidations until every page of `bytes` is invalidated or locked. If a request blocks one, it is left to
     /// finish by itself and new ones cover the pages around the request.
-    async fn sweep(&self, notifier: &Notifier, ino: InodeId, bytes: Range<u64>, doubt: Doubt) {
+    async fn sweep(
+        &self,
+        notifier: &Notifier,
+        ino: InodeId,
+        bytes: Range<u64>,
+        pending_invalidation: PendingInvalidation,
+    ) {
         let (mut pieces, mut held) = (self.obstacles(ino).around(&bytes), 0);
         while let Some(piece) = pieces.pop() {
-            let (mut notice, since) = (notifier.inval_pages(convert::node(ino), piece.clone()).await, Instant::now());
-            while notice.unless_held().await.map(heard).is_none() {
+            let (mut notification, since) =
+                (notifier.inval_pages(convert::node(ino), piece.clone()).await, Instant::now());
+            while notification.unless_held().await.map(log_notify_error).is_none() {
                 let obstacles = self.obstacles(ino);
                 let rest = obstacles.around(&piece);
                 let is_known = rest != std::slice::from_ref(&piece);
-                if is_known && held < MOST_HELD {
+                if is_known && held < MAX_BLOCKED {
                     pieces.extend(rest);
                     held += 1;
                     break;
                 }
                 let others_wait = !(obstacles.empty.is_empty() && obstacles.written.is_empty());
                 // The write is not the cause if a READ reply for the page is in flight, or was a moment ago.
-                let is_written = obstacles.is_written(&piece) && notice.is_held();
-                if is_known || is_written || since.elapsed() > if others_wait { UNKNOWN_PATIENCE } else { PATIENCE } {
-                    self.doubt_during(notice, doubt.clone());
+                let is_written = obstacles.is_written(&piece) && notification.is_held();
+                if is_known
+                    || is_written
+                    || since.elapsed() > if others_wait { BLOCKED_TIMEOUT } else { INVALIDATION_TIMEOUT }
+                {
+                    self.keep_pending_during(notification, pending_invalidation.clone());
                     break;
                 }
             }
         }
     }
 
-    fn obstacles(&self, ino: InodeId) -> Obstacles {
+    fn obstacles(&self, ino: InodeId) -> LockedRanges {
         /// A write-back that takes longer than this may be waiting for another node.
         const WRITE_BACK: Duration = Duration::from_millis(20);
-        let mut all = Obstacles::default();
+        let mut all = LockedRanges::default();
         for request in self.requests(ino) {
             let bytes = request.bytes.clone();
             match *lock(&request.phase) {
@@ -276,8 +296,8 @@ impl Pages {
 }
 
 impl Request {
-    fn patience(&self) -> Duration {
-        READ_PATIENCE.saturating_mul(2u32.saturating_pow(self.lost.load(Ordering::Relaxed)))
+    fn max_wait(&self) -> Duration {
+        READ_TIMEOUT.saturating_mul(2u32.saturating_pow(self.lost.load(Ordering::Relaxed)))
     }
 
     /// Moves from `Reading` to `next`. Returns false if the request was no longer reading.
@@ -308,17 +328,17 @@ impl InUse {
 
     /// Whether the READ has lost so many leases that none will be kept long enough for it.
     pub fn is_too_slow(&self) -> bool {
-        self.request.patience() > PATIENCE
+        self.request.max_wait() > INVALIDATION_TIMEOUT
     }
 
     /// Has the request's pages invalidated right after its reply is sent.
     pub fn must_not_keep(&self) {
-        self.confirms(self.pages.doubt(self.ino));
+        self.confirms(self.pages.pending_invalidation(self.ino));
     }
 
     /// Like `must_not_keep`, but extends an existing pending invalidation, so that its waiters wait for this one too.
-    pub fn confirms(&self, doubt: Doubt) {
-        lock(&self.doubts).push(doubt);
+    pub fn confirms(&self, pending_invalidation: PendingInvalidation) {
+        lock(&self.pending_invalidations).push(pending_invalidation);
     }
 }
 
@@ -333,12 +353,14 @@ impl Drop for InUse {
         }
         drop(in_use);
         self.end_reading(Phase::Answering);
-        let doubts = std::mem::take(&mut *lock(&self.doubts));
-        let Some(notifier) = self.pages.notifier.get().filter(|_| !doubts.is_empty()).cloned() else { return };
+        let pending_invalidations = std::mem::take(&mut *lock(&self.pending_invalidations));
+        let Some(notifier) = self.pages.notifier.get().filter(|_| !pending_invalidations.is_empty()).cloned() else {
+            return;
+        };
         let (node, bytes) = (convert::node(self.ino), self.request.bytes.clone());
         self.pages.runtime.spawn(async move {
-            heard(notifier.inval_pages(node, bytes).await.end().await);
-            drop(doubts);
+            log_notify_error(notifier.inval_pages(node, bytes).await.end().await);
+            drop(pending_invalidations);
         });
     }
 }

@@ -26,7 +26,7 @@ async fn invalidation_skips_reads_and_isolates_last_page_of_write() {
     drop(write);
     read.begin_reading(|| Some(attr()));
     assert!(read.end_reading(Phase::Answering));
-    assert_eq!(pieces(), [(0, 99)], "an answer on its way is waited for");
+    assert_eq!(pieces(), [(0, 99)], "a reply in flight is awaited");
 }
 
 #[tokio::test]
@@ -51,7 +51,7 @@ async fn read_allowance_doubles_after_each_lost_lease() {
     let (read, mut kept) = (pages.uses(FILE, &(0..1), Phase::Waiting), Vec::new());
     while !read.is_too_slow() {
         read.begin_reading(|| Some(attr()));
-        kept.push(read.request.patience().as_millis());
+        kept.push(read.request.max_wait().as_millis());
         assert!(pages.end_reading(FILE, &(pages.page_bytes..u64::MAX)).now_or_never().is_some(), "other pages");
         pages.end_reading(FILE, &ALL).await;
     }
@@ -74,7 +74,7 @@ async fn invalidation_continues_after_its_future_is_dropped() {
     let pages = pages();
     let read = pages.uses(FILE, &(0..1), Phase::Waiting);
     read.begin_reading(|| Some(attr()));
-    assert!(pages.forget(FILE, pages.doubt(FILE)).now_or_never().is_none());
-    timeout(10 * PATIENCE, pages.until_beyond_doubt(FILE)).await.unwrap();
+    assert!(pages.forget(FILE, pages.pending_invalidation(FILE)).now_or_never().is_none());
+    timeout(10 * INVALIDATION_TIMEOUT, pages.until_invalidated(FILE)).await.unwrap();
     assert!(!read.end_reading(Phase::Answering), "it has to begin again");
 }

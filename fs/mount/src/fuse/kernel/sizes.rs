@@ -19,11 +19,11 @@ use forebay_fuse::Errno;
 use forebay_types::{Attr, InodeId};
 use rustc_hash::FxHashMap;
 
+use crate::fuse::inflight_ranges::InflightRanges;
 use crate::fuse::kernel::lock;
-use crate::fuse::under_way::UnderWay;
 
 /// Maximum number of files in each table. A full table is cleared.
-const MOST_FILES: usize = 8192;
+const MAX_FILES: usize = 8192;
 
 #[derive(Default)]
 struct Newest {
@@ -36,7 +36,7 @@ struct Newest {
 #[derive(Default)]
 pub(in crate::fuse) struct Sizes {
     watched: Mutex<FxHashMap<InodeId, Newest>>,
-    notices: UnderWay,
+    notices: InflightRanges,
     /// The version whose size the kernel has. Within one version, only local applications change the size.
     sure: Mutex<FxHashMap<InodeId, u64>>,
     /// Lower bound on the kernel's size, for files that other nodes may have changed since it cached them.
@@ -60,7 +60,7 @@ impl Sizes {
     }
 
     /// Records attributes that are about to be sent to the kernel.
-    pub fn told(&self, attr: &Attr) {
+    pub fn record_sent(&self, attr: &Attr) {
         if let Some(newest) = lock(&self.watched).get_mut(&attr.ino).filter(|newest| newest.version <= attr.version) {
             // Within a version a file only grows, through buffered writes.
             let least = if newest.version == attr.version { newest.size } else { 0 };
@@ -139,33 +139,33 @@ impl Sizes {
 
     /// Call after a truncation. Waits for size notifications in flight, which could undo it.
     pub async fn cut(&self, attr: &Attr) {
-        self.told(attr);
-        self.notices.until_over(attr.ino, 0..1).await;
+        self.record_sent(attr);
+        self.notices.until_done(attr.ino, 0..1).await;
     }
 }
 
 fn remember<T>(all: &mut FxHashMap<InodeId, T>, ino: InodeId, what: T) {
-    if all.len() >= MOST_FILES {
+    if all.len() >= MAX_FILES {
         all.clear();
     }
     all.insert(ino, what);
 }
 
 impl Watch<'_> {
-    /// Sends the newest size with `notice`. Once started, the notification continues even if the future is dropped.
-    pub async fn tell<F>(self, notice: impl FnOnce(u64) -> F) -> Result<(), Errno>
+    /// Sends the newest size with `notification`. Once started, the notification continues even if the future is dropped.
+    pub async fn tell<F>(self, notification: impl FnOnce(u64) -> F) -> Result<(), Errno>
     where
         F: Future<Output = Result<(), Errno>> + Send + 'static,
     {
         let Self(sizes, ino) = self;
-        let under_way = sizes.notices.begin(ino, 0..1);
+        let inflight_ranges = sizes.notices.begin(ino, 0..1);
         let Newest { version, size, .. } = lock(&sizes.watched)[&ino];
-        let notice = notice(size);
-        let told = tokio::spawn(async move {
-            let _under_way = under_way;
-            notice.await
+        let notification = notification(size);
+        let sent = tokio::spawn(async move {
+            let _under_way = inflight_ranges;
+            notification.await
         });
-        told.await.unwrap_or(Err(Errno::ENODEV))?;
+        sent.await.unwrap_or(Err(Errno::ENODEV))?;
         remember(&mut lock(&sizes.sure), ino, version);
         sizes.forget_write(ino, |(_, end)| end <= size);
         let watched = lock(&sizes.watched);

@@ -10,13 +10,13 @@ async fn notification_has_newest_size_and_counts_only_if_delivered() {
     let (sizes, newer) = (Sizes::default(), Attr { version: 2, size: 7, ..attr() });
     for outcome in [Err(Errno::ENOMEM), Ok(())] {
         let watch = sizes.watch(newer.ino);
-        sizes.told(&newer);
-        sizes.told(&attr());
-        let notice = |size| {
+        sizes.record_sent(&newer);
+        sizes.record_sent(&attr());
+        let notification = |size| {
             assert_eq!(size, 7);
             ready(outcome)
         };
-        assert_eq!(watch.tell(notice).await, outcome);
+        assert_eq!(watch.tell(notification).await, outcome);
         assert_eq!((sizes.is_sure(&newer), sizes.is_sure(&attr())), (outcome.is_ok(), false));
     }
 }
@@ -42,7 +42,7 @@ fn size_is_probed_once_per_truncation() {
 fn size_is_probed_again_until_local_changes_settle() {
     let (sizes, attr, hour) = (Sizes::default(), attr(), Duration::from_secs(3600));
     sizes.unsteady(attr.ino, hour);
-    assert!(sizes.is_short_enough(&attr), "nobody has ever cut it off");
+    assert!(sizes.is_short_enough(&attr), "it was never truncated");
     sizes.cutting(attr.ino, hour);
     sizes.shortened(&attr, Instant::now());
     assert!(!sizes.is_short_enough(&attr));
@@ -53,16 +53,16 @@ fn size_is_probed_again_until_local_changes_settle() {
 #[tokio::test]
 async fn size_may_lag_from_remote_growth_until_notification() {
     let (sizes, [short, long]) = (Sizes::default(), [1, 2].map(|n| Attr { version: n, size: n, ..attr() }));
-    sizes.told(&short);
-    assert!(!sizes.may_be_behind(&long), "its own programs have made it longer");
+    sizes.record_sent(&short);
+    assert!(!sizes.may_be_behind(&long), "local applications extended it");
     sizes.shared(short.ino, short.size);
     let watch = sizes.watch(long.ino);
-    sizes.told(&long);
+    sizes.record_sent(&long);
     sizes.shared(long.ino, long.size);
     assert!(sizes.may_be_behind(&long) && !sizes.may_be_behind(&short));
     watch.tell(|_| ready(Ok(()))).await.unwrap();
     assert!(!sizes.may_be_behind(&long));
-    sizes.told(&Attr { version: 3, ..short });
+    sizes.record_sent(&Attr { version: 3, ..short });
     assert!(sizes.may_be_behind(&Attr { version: 4, ..long }));
 }
 
@@ -78,8 +78,8 @@ async fn write_size_is_early_for_other_threads_until_sent_or_closed() {
     assert!(!sizes.may_be_early(&attr, other));
     sizes.writing(attr.ino, writer, 7);
     let watch = sizes.watch(attr.ino);
-    sizes.told(&attr);
-    sizes.told(&Attr { size: 3, ..attr });
+    sizes.record_sent(&attr);
+    sizes.record_sent(&Attr { size: 3, ..attr });
     watch.tell(|_| ready(Ok(()))).await.unwrap();
     assert!(!sizes.may_be_early(&attr, other));
 }

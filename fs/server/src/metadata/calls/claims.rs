@@ -6,14 +6,14 @@ use forebay_meta::touch::moved;
 use forebay_types::{FileKind, FsId, InodeId, SessionId};
 use forebay_wire::meta::{MetaError, MutateOp};
 
-use crate::metadata::{Metadata, Served, read_lock};
+use crate::metadata::{Metadata, ReplicaHandle, read_lock};
 
 impl Metadata {
     /// Waits until no other session holds an exclusive lease on these inodes, and blocks new ones until the claims are
     /// dropped.
     pub(super) async fn claim(
         &self,
-        served: &Arc<Served>,
+        served: &Arc<ReplicaHandle>,
         fs: FsId,
         by: Claimant,
         inodes: Vec<InodeId>,
@@ -21,13 +21,15 @@ impl Metadata {
         let mut news = served.leases.watch();
         let mut claims = Claims { served: served.clone(), fs, term: 0, inodes: Vec::new(), moving: Vec::new() };
         loop {
-            let waits = served.leases.with(|desk| {
+            let waits = served.leases.with(|leader_state| {
                 let now = self.clock.nanos();
                 match by {
-                    Claimant::Session(session, number) => desk.beliefs.table.admit(served.id, session, number, now)?,
-                    Claimant::Shard => desk.beliefs.table.admit_internal(now)?,
+                    Claimant::Session(session, number) => {
+                        leader_state.beliefs.table.admit(served.id, session, number, now)?
+                    }
+                    Claimant::Shard => leader_state.beliefs.table.admit_internal(now)?,
                 }
-                let (term, lead) = (desk.beliefs.table.term(), served.lead.get());
+                let (term, lead) = (leader_state.beliefs.table.term(), served.lead.get());
                 // A deposed leader must stop waiting and redirect the client.
                 if lead.ready != Some(term) {
                     let (shard, epoch, leader) = (served.id, self.map.epoch(), lead.leader);
@@ -38,8 +40,8 @@ impl Metadata {
                     (claims.term, claims.inodes) = (term, Vec::new());
                 }
                 let mut claim = |ino: &InodeId| match by {
-                    Claimant::Session(session, _) => desk.beliefs.table.claim((fs, *ino), session, now),
-                    Claimant::Shard => desk.beliefs.table.claim_undelegated((fs, *ino), now),
+                    Claimant::Session(session, _) => leader_state.beliefs.table.claim((fs, *ino), session, now),
+                    Claimant::Shard => leader_state.beliefs.table.claim_undelegated((fs, *ino), now),
                 };
                 let missing = inodes.iter().filter(|ino| !claims.inodes.contains(ino));
                 let got: Vec<InodeId> = missing.filter(|ino| claim(ino)).copied().collect();
@@ -57,7 +59,7 @@ impl Metadata {
     /// delegation on them, including the originator, must flush its operation log first.
     pub(super) async fn claim_directories_below(
         &self,
-        served: &Arc<Served>,
+        served: &Arc<ReplicaHandle>,
         fs: FsId,
         op: &MutateOp,
     ) -> Result<Claims, MetaError> {
@@ -89,7 +91,7 @@ pub(super) enum Claimant {
 
 /// A guard that keeps other sessions from getting exclusive leases on some inodes.
 pub(super) struct Claims {
-    served: Arc<Served>,
+    served: Arc<ReplicaHandle>,
     fs: FsId,
     /// The term in which the claims are valid.
     pub term: u64,
@@ -107,11 +109,11 @@ impl Claims {
         if dirs.is_empty() {
             return;
         }
-        self.served.leases.with(|desk| {
+        self.served.leases.with(|leader_state| {
             // If the term has changed, the mutation will not be applied.
-            if desk.beliefs.table.term() == self.term {
+            if leader_state.beliefs.table.term() == self.term {
                 self.moving = dirs;
-                self.moving.iter().for_each(|dir| desk.beliefs.table.begin_moving((self.fs, *dir)));
+                self.moving.iter().for_each(|dir| leader_state.beliefs.table.begin_moving((self.fs, *dir)));
             }
         });
     }
@@ -122,8 +124,8 @@ impl Drop for Claims {
         if self.inodes.is_empty() && self.moving.is_empty() {
             return;
         }
-        self.served.leases.with(|desk| {
-            let table = &mut desk.beliefs.table;
+        self.served.leases.with(|leader_state| {
+            let table = &mut leader_state.beliefs.table;
             if table.term() == self.term {
                 self.inodes.iter().for_each(|ino| table.unclaim((self.fs, *ino)));
                 self.moving.iter().for_each(|dir| table.end_moving((self.fs, *dir)));

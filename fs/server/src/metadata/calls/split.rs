@@ -11,7 +11,7 @@ use super::claims::Claimant;
 use crate::metadata::Metadata;
 
 /// Timeout for the release of a delegated directory. The next create in the directory starts another attempt.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Metadata {
     /// Splits a directory of a shard that this host leads, once it is no longer delegated. Further calls for the
@@ -21,10 +21,10 @@ impl Metadata {
         if !splitting().insert((fs, dir)) {
             return;
         }
-        match tokio::time::timeout(PATIENCE, self.begin_split(shard, fs, dir)).await {
+        match tokio::time::timeout(RELEASE_TIMEOUT, self.begin_split(shard, fs, dir)).await {
             Ok(Ok(())) => tracing::info!(%shard, %fs, %dir, "the directory is being split"),
             Ok(Err(error)) => tracing::debug!(%dir, %error, "the directory is not split yet"),
-            Err(_) => tracing::warn!(%shard, %fs, %dir, "the directory is not given back, and not split yet"),
+            Err(_) => tracing::warn!(%shard, %fs, %dir, "directory split postponed: its delegation was not released"),
         }
         splitting().remove(&(fs, dir));
     }

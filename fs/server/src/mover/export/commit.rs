@@ -13,14 +13,14 @@ use forebay_types::{ByteRange, FileKind};
 use forebay_wire::tier::{Conflict, TierError};
 use futures::stream::{self, StreamExt};
 
-use super::{To, digest_of};
+use super::{ExportTarget, digest_of};
 use crate::mover::task::Work;
 
 /// The place that an export writes to.
 pub(super) struct Destination<'a> {
     work: &'a Work,
     tier: &'a Tier,
-    to: &'a To,
+    to: &'a ExportTarget,
     pub keys: Keys,
     /// The first name to try for the manifest.
     manifest: String,
@@ -32,7 +32,7 @@ impl<'a> Destination<'a> {
     pub async fn choose(
         work: &'a Work,
         tier: &'a Tier,
-        to: &'a To,
+        to: &'a ExportTarget,
         kind: FileKind,
         name: &str,
     ) -> Result<Self, TierError> {
@@ -181,7 +181,7 @@ impl<'a> Destination<'a> {
         let mut wanted = Digest::default();
         wanted.update(text);
         if digest_of(self.tier, &put).await? != wanted.text() {
-            let reason = "it reads back as something else".to_owned();
+            let reason = "the data read back differs from the data written".to_owned();
             return Err(TierError::Verify { url: self.tier.url(&key), reason });
         }
         Ok(())

@@ -21,7 +21,7 @@ use futures::future::BoxFuture;
 
 use crate::mover::lock;
 use crate::mover::task::Work;
-use crate::mover::walk::{self, Found, How};
+use crate::mover::walk::{self, Found, WalkOptions};
 
 /// A job's view.
 pub(super) struct View {
@@ -166,7 +166,7 @@ impl<'a> Source<'a> {
     /// Visits one tree, and returns the directories outside the output that its links lead to.
     async fn walk<'v>(&self, tree: &Tree, visit: &Visit<'v>) -> Result<Vec<Tree>, TierError> {
         let linked = Mutex::new(Vec::new());
-        let (how, later) = (How { cred: self.cred.clone(), respect_holds: false }, &linked);
+        let (how, later) = (WalkOptions { cred: self.cred.clone(), respect_holds: false }, &linked);
         walk::each(self.work, tree.attr, how, |found| {
             Box::pin(async move {
                 let path = name::join(&tree.path, &found.path);

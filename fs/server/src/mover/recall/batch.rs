@@ -14,17 +14,17 @@ use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
 
-use super::Wanted;
+use super::RecallItem;
 use crate::mover::task::Work;
 use crate::mover::transfer::Subject;
 
 /// Objects of one batch that are read concurrently.
-const READS_AT_ONCE: usize = 4;
+const CONCURRENT_READS: usize = 4;
 /// Times a batch is fetched while its files keep changing. The second round leaves out those changed before it.
 const ROUNDS: u32 = 2;
 
 /// Recalls files of one shard that fit one stripe. Returns those that are still to be recalled.
-pub(super) async fn recall<'a>(work: &Work, files: Vec<Wanted<'a>>) -> Vec<Wanted<'a>> {
+pub(super) async fn recall<'a>(work: &Work, files: Vec<RecallItem<'a>>) -> Vec<RecallItem<'a>> {
     // A file with several names is exchanged only once.
     let mut seen = BTreeSet::new();
     let (mut batch, mut left): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| seen.insert(file.ino));
@@ -59,7 +59,7 @@ pub(super) async fn recall<'a>(work: &Work, files: Vec<Wanted<'a>>) -> Vec<Wante
 
 /// Reads each file's object. No further read starts after a transient failure, because each might wait for a timeout
 /// before the task could report that it is retrying.
-async fn fetch_all(work: &Work, files: &[Wanted<'_>]) -> Vec<Option<SmallFile>> {
+async fn fetch_all(work: &Work, files: &[RecallItem<'_>]) -> Vec<Option<SmallFile>> {
     let stop = &AtomicBool::new(false);
     let fetch_one = |at: usize| {
         let file = &files[at];
@@ -74,7 +74,7 @@ async fn fetch_all(work: &Work, files: &[Wanted<'_>]) -> Vec<Option<SmallFile>> 
         };
         fetching.boxed()
     };
-    stream::iter(0..files.len()).map(fetch_one).buffered(READS_AT_ONCE).collect().boxed().await
+    stream::iter(0..files.len()).map(fetch_one).buffered(CONCURRENT_READS).collect().boxed().await
 }
 
 /// Reads a file's object. Returns `None` unless `whole` is still all of the file, and one cold extent.

@@ -13,7 +13,7 @@ use crate::meta::Loan;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug, thiserror::Error)]
 pub enum Finding {
     /// A row cannot be decoded, or is in the wrong place.
-    #[error("{shard}: a row of table {:?} cannot be read or does not belong there", char::from(key.first().copied().unwrap_or(b'?')))]
+    #[error("{shard}: a row of table {:?} is unreadable or misplaced", char::from(key.first().copied().unwrap_or(b'?')))]
     Unreadable {
         /// The shard.
         shard: ShardId,
@@ -21,7 +21,7 @@ pub enum Finding {
         key: Bytes,
     },
     /// A directory entry points to an inode that does not exist.
-    #[error("{fs}: the name {} in {dir} leads to {ino}, which does not exist", shown(name))]
+    #[error("{fs}: entry {} in {dir} points to {ino}, which does not exist", shown(name))]
     DanglingName {
         /// The filesystem.
         fs: FsId,
@@ -33,7 +33,7 @@ pub enum Finding {
         ino: InodeId,
     },
     /// A directory entry records a different file type than its inode has.
-    #[error("{fs}: the name {} in {dir} says that {ino} is of another kind than {kind:?}", shown(name))]
+    #[error("{fs}: entry {} in {dir} has the wrong file type for {ino} ({kind:?})", shown(name))]
     WrongKind {
         /// The filesystem.
         fs: FsId,
@@ -47,7 +47,7 @@ pub enum Finding {
         kind: FileKind,
     },
     /// A directory has more than one name.
-    #[error("{fs}: the directory {ino} has another name: {} in {dir}", shown(name))]
+    #[error("{fs}: directory {ino} has a second entry: {} in {dir}", shown(name))]
     ExtraName {
         /// The filesystem.
         fs: FsId,
@@ -59,7 +59,7 @@ pub enum Finding {
         ino: InodeId,
     },
     /// A live inode has no directory entry.
-    #[error("{fs}: no name leads to {ino} ({kind:?})")]
+    #[error("{fs}: no directory entry points to {ino} ({kind:?})")]
     Unreachable {
         /// The filesystem.
         fs: FsId,
@@ -69,7 +69,7 @@ pub enum Finding {
         kind: FileKind,
     },
     /// Directories contain each other, so no path from the root reaches them.
-    #[error("{fs}: the directory {ino} is in itself, by way of {parent}")]
+    #[error("{fs}: directory {ino} is its own ancestor, through {parent}")]
     Cycle {
         /// The filesystem.
         fs: FsId,
@@ -92,7 +92,7 @@ pub enum Finding {
     },
     /// A file's link count differs from the number of its entries, or a directory that has an entry is marked as
     /// removed.
-    #[error("{fs}: {ino} says that it has {said} links, its names are {found}")]
+    #[error("{fs}: {ino} has link count {said}, expected {found}")]
     Links {
         /// The filesystem.
         fs: FsId,
@@ -104,7 +104,7 @@ pub enum Finding {
         found: u32,
     },
     /// Directory entries exist under an inode that is missing or is not a directory.
-    #[error("{fs}: {dir} has names but is no directory")]
+    #[error("{fs}: {dir} has entries but is not a directory")]
     NamesOfNothing {
         /// The filesystem.
         fs: FsId,
@@ -120,7 +120,7 @@ pub enum Finding {
         dir: InodeId,
     },
     /// A counter in an inode is wrong.
-    #[error("{fs}: {ino} says {what} {said}, it is {found}")]
+    #[error("{fs}: {ino} records {what} {said}, found {found}")]
     Count {
         /// The filesystem.
         fs: FsId,
@@ -154,7 +154,7 @@ pub enum Finding {
         offset: u64,
     },
     /// A stripe's live byte count differs from the bytes that extents reference.
-    #[error("{stripe} in {shard} says {said} live bytes, extents name {found}")]
+    #[error("{stripe} in {shard} records {said} live bytes, but extents reference {found}")]
     StripeLive {
         /// The shard.
         shard: ShardId,
@@ -166,7 +166,7 @@ pub enum Finding {
         found: u64,
     },
     /// A stripe's state is inconsistent with its live bytes, its cross-shard references or the stripe lists.
-    #[error("{stripe} in {shard} is in a state that does not fit")]
+    #[error("{stripe} in {shard} is in an inconsistent state")]
     StripeState {
         /// The shard.
         shard: ShardId,
@@ -174,7 +174,7 @@ pub enum Finding {
         stripe: StripeId,
     },
     /// The filesystem's usage in a shard is wrong.
-    #[error("{fs} in {shard}: usage says {said}, found {found}")]
+    #[error("{fs} in {shard}: recorded usage is {said}, found {found}")]
     Usage {
         /// The filesystem.
         fs: FsId,
@@ -186,7 +186,7 @@ pub enum Finding {
         found: Space,
     },
     /// A quota owner's usage in a shard is wrong.
-    #[error("{fs} in {shard}: {owner} is said to have {said}, found {found}")]
+    #[error("{fs} in {shard}: recorded usage of {owner} is {said}, found {found}")]
     Owner {
         /// The filesystem.
         fs: FsId,
@@ -200,7 +200,7 @@ pub enum Finding {
         found: Space,
     },
     /// An entry is in the wrong partition of a split directory, where lookups cannot find it.
-    #[error("{fs}: the name {} is in the wrong part {dir} of its directory", shown(name))]
+    #[error("{fs}: entry {} is in the wrong partition {dir} of its directory", shown(name))]
     StrayName {
         /// The filesystem.
         fs: FsId,
@@ -212,7 +212,7 @@ pub enum Finding {
         ino: InodeId,
     },
     /// A partition's directory does not exist, or does not list the partition.
-    #[error("{fs}: {ino} says that it is a part of {dir}, which does not know it")]
+    #[error("{fs}: {ino} is a partition of {dir}, which does not list it")]
     LonePart {
         /// The filesystem.
         fs: FsId,
@@ -222,7 +222,7 @@ pub enum Finding {
         dir: InodeId,
     },
     /// A directory lists a partition that does not exist, or whose inode is not that partition.
-    #[error("{fs}: {dir} is split, and its part {part} is not there")]
+    #[error("{fs}: {dir} is split, and its partition {part} is missing")]
     MissingPart {
         /// The filesystem.
         fs: FsId,
@@ -232,7 +232,7 @@ pub enum Finding {
         part: InodeId,
     },
     /// A partition's owner, permissions or quota differ from its directory's.
-    #[error("{fs}: {dir} and its part {part} have different owners, permissions or quotas")]
+    #[error("{fs}: {dir} and its partition {part} have different owners, permissions or quotas")]
     PartDiffers {
         /// The filesystem.
         fs: FsId,
@@ -242,10 +242,10 @@ pub enum Finding {
         part: InodeId,
     },
     /// A lock is still held by a transaction that has ended.
-    #[error("{}: {} is held by transaction {} of {}, which is over", .0.fs, held(&.0.what), .0.txn.number, .0.txn.source)]
+    #[error("{}: {} is locked by transaction {} of {}, which has ended", .0.fs, held(&.0.what), .0.txn.number, .0.txn.source)]
     LostHold(FsckHold),
     /// A counter of a shard is wrong.
-    #[error("{shard}: the counter of {what} says {said}, found {found}")]
+    #[error("{shard}: the counter of {what} is {said}, found {found}")]
     Counter {
         /// The shard.
         shard: ShardId,
@@ -257,7 +257,7 @@ pub enum Finding {
         found: u64,
     },
     /// Only one of the two shards of a cross-shard stripe reference has a record of it.
-    #[error("{} is lent to {}, of which {shard} knows nothing", loan.stripe, loan.txn.source)]
+    #[error("{} is referenced by {}, but {shard} has no record of it", loan.stripe, loan.txn.source)]
     UnknownLoan {
         /// The shard without the record.
         shard: ShardId,
@@ -351,7 +351,7 @@ impl fmt::Display for Quantity {
             Self::NextCookie => "next cookie",
             Self::Number => "inode number",
             Self::Extents => "extents",
-            Self::Ragged => "listings as ragged",
+            Self::Ragged => "fragmented-list entries",
             Self::Saved => "saved bytes",
             Self::Inline => "only extent inline",
         })
@@ -379,7 +379,7 @@ impl fmt::Display for CounterOf {
             Self::Inodes => "inode numbers",
             Self::Stripes => "stripe numbers",
             Self::Transactions => "transaction numbers",
-            Self::Active => "transactions under way",
+            Self::Active => "active transactions",
             Self::Oldest => "the oldest transaction",
         })
     }
@@ -391,7 +391,7 @@ fn shown(name: &[u8]) -> String {
 
 fn held(what: &Held) -> String {
     match what {
-        Held::Name { dir, name } => format!("the name {} in {dir}", shown(name)),
+        Held::Name { dir, name } => format!("entry {} in {dir}", shown(name)),
         Held::Directory { ino } => format!("the directory {ino}"),
         Held::Move { dir, ino } => format!("the move of {ino} out of {dir}"),
         Held::Split { ino } => format!("the split directory {ino}"),

@@ -1,0 +1,126 @@
+//! Acquisition (*adoption*) of files that other clients created in a delegated directory.
+//!
+//! Before such a file is removed or renamed, the client acquires it together with the files that follow it in the
+//! directory, in growing batches. An acquired record is a snapshot from the time of the shard's reply. So a file is
+//! skipped if this client has it open or is concurrently changing it on the shard.
+//!
+//! Call [`DelegationCache::begin_acquisition`], send [`ReadOp::Adopt`](forebay_wire::meta::ReadOp::Adopt), then call
+//! [`DelegationCache::end_acquisition`] even if the RPC failed. Only one acquisition may run at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use forebay_meta::ShardError;
+use forebay_types::{InodeId, LeaseMode, limits};
+use forebay_wire::meta::MutateOp;
+
+use super::{AGAIN_WITHIN_NS, DelegationCache, Nanos};
+
+/// Size of the first batch in a directory, unless a whole tree is being removed.
+const FIRST: usize = 8;
+/// Growth factor of the batch size.
+const GROWTH: usize = 8;
+/// Maximum number of directories whose batch size is remembered.
+const MAX_DIRECTORIES: usize = 1024;
+
+/// The acquisition in flight and the batch size for each directory.
+#[derive(Default, Debug)]
+pub(super) struct Acquisitions {
+    /// The acquisition in flight.
+    pub in_flight: Option<InFlight>,
+    /// The directory and start time of the last acquisition.
+    last: Option<(InodeId, Nanos)>,
+    /// The next batch size for each directory.
+    next: BTreeMap<InodeId, usize>,
+}
+
+/// An acquisition in flight.
+#[derive(Debug)]
+pub(super) struct InFlight {
+    dir: InodeId,
+    /// Inodes named by mutations that were sent to shards since it began.
+    pub touched: BTreeSet<InodeId>,
+}
+
+impl DelegationCache {
+    /// Returns the files to acquire, all on one shard, so that an unlink or rename can run locally. Chooses only files
+    /// that `may` accepts, and none if the mirror already exceeds `limit_bytes`.
+    pub fn begin_acquisition(
+        &mut self,
+        op: &MutateOp,
+        limit_bytes: usize,
+        now: Nanos,
+        may: impl Fn(InodeId) -> bool,
+    ) -> Option<Vec<InodeId>> {
+        let names = match op {
+            MutateOp::Unlink { parent, name } => vec![(*parent, name)],
+            MutateOp::Rename { parent, name, new_parent, new_name, .. } => {
+                vec![(*parent, name), (*new_parent, new_name)]
+            }
+            _ => return None,
+        };
+        let may = |ino| may(ino) && self.is_quiet(ino, now);
+        let (dir, files, most) = names.into_iter().find_map(|(dir, name)| {
+            let shard = self.shards.get(&dir.shard())?;
+            let wanted = shard.mirror.find(dir, name)?;
+            let in_vain = self.refused.get(&dir).is_some_and(|until| now < *until);
+            if in_vain || shard.seals > 0 || shard.mirror.bytes() > limit_bytes || !shard.mirror.has_directory(dir) {
+                return None;
+            }
+            let is_tree = |(other, at): (InodeId, Nanos)| other != dir && now < at + AGAIN_WITHIN_NS;
+            let first = if self.acquisitions.last.is_some_and(is_tree) { FIRST * GROWTH } else { FIRST };
+            let most = self.acquisitions.next.get(&dir).copied().unwrap_or(first);
+            let files = shard.mirror.acquirable_files(dir, name, most, may).ok()?;
+            (files.first() == Some(&wanted)).then_some((dir, files, most))
+        })?;
+        if self.acquisitions.next.len() >= MAX_DIRECTORIES {
+            self.acquisitions.next.clear();
+        }
+        self.acquisitions.next.insert(dir, (most * GROWTH).min(limits::INODES_PER_ADOPTION));
+        self.acquisitions.last = Some((dir, now));
+        self.acquisitions.in_flight = Some(InFlight { dir, touched: BTreeSet::new() });
+        Some(files)
+    }
+
+    /// The file that `op` unlinks from a delegated directory, if it is on another shard. Its record cannot be in the
+    /// mirror. But if it has one link and is not open on this client, the entry can still be removed locally: see
+    /// [`Self::note_lone`].
+    #[must_use]
+    pub fn victim_elsewhere(&self, op: &MutateOp) -> Option<InodeId> {
+        let MutateOp::Unlink { parent, name } = op else { return None };
+        self.find(*parent, name).filter(|ino| ino.shard() != parent.shard())
+    }
+
+    /// Allows the next removal in `dir` to unlink this file, which [is on another shard](Self::victim_elsewhere).
+    pub fn note_lone(&mut self, dir: InodeId, ino: InodeId) {
+        if let Some(shard) = self.shards.get_mut(&dir.shard()) {
+            shard.mirror.note_lone(ino);
+        }
+    }
+
+    /// Installs the files from the shard's reply that `may` accepts, and returns whether there were any. If not, other
+    /// clients are using the directory too, and requests for it pause for a while. `mode` returns the lease on a file.
+    pub fn end_acquisition(
+        &mut self,
+        files: &[(InodeId, Bytes)],
+        mode: impl Fn(InodeId) -> Option<LeaseMode>,
+        may: impl Fn(InodeId) -> bool,
+        now: Nanos,
+    ) -> Result<bool, ShardError> {
+        let Some(InFlight { dir, touched }) = self.acquisitions.in_flight.take() else { return Ok(false) };
+        let mut any = false;
+        for (ino, record) in files {
+            let Some(shard) = self.shards.get_mut(&ino.shard()).filter(|shard| shard.seals == 0) else { continue };
+            // The shard still has files that were removed locally in the meantime.
+            let is_old = touched.contains(ino) || self.gone.contains_key(ino);
+            if !is_old && mode(*ino) == Some(LeaseMode::Exclusive) && may(*ino) {
+                shard.mirror.adopt(*ino, record)?;
+                any = true;
+            }
+        }
+        if !any {
+            self.refused(dir, now);
+        }
+        Ok(any)
+    }
+}

@@ -1,0 +1,44 @@
+//! Chooses the leases to evict when a client has too many: those granted longest ago. Each of the client's own changes
+//! in a directory grants it again, so a directory in active use counts as recent.
+
+use forebay_types::{FileKind, InodeId};
+
+use super::{LeaseCache, Nanos};
+
+/// A candidate for eviction. Older leases sort first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct EvictionCandidate {
+    granted_by: u64,
+    /// A file created in a directory is evicted before that directory.
+    is_directory: bool,
+    /// The leased inode.
+    pub ino: InodeId,
+}
+
+impl LeaseCache {
+    /// Returns up to `count` of the oldest leases, oldest first, by scanning all of them. Skips shards whose leases
+    /// have expired, because their leaders would not revoke them.
+    #[must_use]
+    pub fn oldest(&self, count: usize, now: Nanos) -> Vec<EvictionCandidate> {
+        let good = self.cached_leases.iter().filter(|(ino, _)| self.is_valid(ino.shard(), now));
+        let mut all: Vec<EvictionCandidate> = good
+            .map(|(&ino, belief)| EvictionCandidate {
+                granted_by: belief.granted_by,
+                is_directory: belief.attr.kind == FileKind::Directory,
+                ino,
+            })
+            .collect();
+        if count < all.len() {
+            all.select_nth_unstable(count);
+            all.truncate(count);
+        }
+        all.sort_unstable();
+        all
+    }
+
+    /// Whether the lease still exists and has not been granted again since.
+    #[must_use]
+    pub fn is_old(&self, old: &EvictionCandidate) -> bool {
+        self.cached_leases.get(&old.ino).is_some_and(|belief| belief.granted_by == old.granted_by)
+    }
+}

@@ -1,0 +1,165 @@
+//! Open prefetch: chooses the files to open speculatively.
+//!
+//! Reading a dataset costs a lookup and an open per file: two RPCs, or one if the entry is cached. That takes longer
+//! than reading a small file. So when a second file in a directory needs an RPC to be opened for reading, the files
+//! added to the directory after it are opened too, many per RPC. That pays off only if they are read, so prefetches are
+//! paid from a *credit* that hits earn, as do misses at a much lower rate. An application that reads one file of many
+//! thus causes almost no extra opens.
+//!
+//! Call [`OpenPrefetcher::found`] for each file lookup, and [`OpenPrefetcher::opened`] for each read-only open that needed an
+//! RPC. If that returns a [`OpenPrefetchRequest`], send it once and call [`OpenPrefetcher::ended`], which may return another. Call
+//! [`OpenPrefetcher::used`] for each open that needed no RPC, and [`OpenPrefetcher::unheard`] periodically.
+
+use std::collections::{BTreeMap, HashSet, VecDeque};
+
+use bytes::Bytes;
+use forebay_types::{Cred, InodeId, ShardId, limits};
+
+use crate::recent_map::RecentMap;
+
+/// Maximum number of looked-up files whose names are remembered.
+const MAX_FOUND: usize = 1024;
+/// Maximum number of directories remembered as having had a file opened.
+const MAX_TOUCHED: usize = 1024;
+/// Fewer files are not worth an RPC.
+const MIN_FILES: u32 = 32;
+/// The initial and maximum credit: the number of files that may be prefetched without a hit.
+const CREDIT: u32 = 1024;
+/// Credit earned by a hit. The RPCs it saves cost as much CPU time, on client and hosts together, as prefetching more
+/// than twice this many files (measured by `tests/bench`: 0.4 ms, and 11 us per file).
+const HIT_CREDIT: u32 = 16;
+/// Credit earned by an open that needed an RPC.
+const MISS_CREDIT: u32 = 1;
+/// Maximum number of directories queued per shard while a prefetch is in flight.
+const MAX_QUEUED: usize = 64;
+/// Maximum number of prefetched files tracked as not used yet.
+const MAX_UNUSED: usize = 1 << 14;
+
+/// A prefetch request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct OpenPrefetchRequest {
+    /// The credentials to open the files with.
+    pub cred: Cred,
+    /// The directory that contains the files.
+    pub dir: InodeId,
+    /// Start with the files that were added after this name.
+    pub after: Bytes,
+    /// Maximum number of files. 0 only makes the shard close the files that it opened for a lost reply.
+    pub limit: u32,
+    /// The sequence number of the last reply received from this directory's shard.
+    pub heard: u64,
+}
+
+/// The prefetch state for one shard.
+#[derive(Default, Debug)]
+struct RequestState {
+    /// The sequence number of the last reply received.
+    heard: u64,
+    /// A request is in flight.
+    is_requested: bool,
+    /// The directory of a request whose reply was lost. The shard may have opened files for it.
+    unheard: Option<InodeId>,
+    /// Queued directories, each with the name of the file that was opened and the caller's credentials.
+    wanted: VecDeque<(InodeId, Bytes, Cred)>,
+}
+
+/// Recent lookups and opens, the prefetch state of each shard, and the credit.
+#[derive(Debug)]
+pub struct OpenPrefetcher {
+    /// The directory and name of each recently looked-up file.
+    found: RecentMap<InodeId, (InodeId, Bytes)>,
+    touched: RecentMap<InodeId, ()>,
+    shards: BTreeMap<ShardId, RequestState>,
+    unused: HashSet<InodeId>,
+    credit: u32,
+}
+
+impl Default for OpenPrefetcher {
+    fn default() -> Self {
+        let (found, touched) = (RecentMap::new(MAX_FOUND), RecentMap::new(MAX_TOUCHED));
+        Self { found, touched, shards: BTreeMap::new(), unused: HashSet::new(), credit: CREDIT }
+    }
+}
+
+impl OpenPrefetcher {
+    /// Records that a lookup found a file.
+    pub fn found(&mut self, dir: InodeId, name: &Bytes, file: InodeId) {
+        self.found.note(file, (dir, name.clone()));
+    }
+
+    /// Records a read-only open that needed an RPC, and returns the prefetch to send, if any.
+    pub fn opened(&mut self, file: InodeId, cred: &Cred) -> Option<OpenPrefetchRequest> {
+        let (dir, after) = self.found.get(file)?.clone();
+        self.earn(MISS_CREDIT);
+        if !self.touched.note(dir, ()) {
+            return None;
+        }
+        let wanted = &mut self.shards.entry(dir.shard()).or_default().wanted;
+        if wanted.len() < MAX_QUEUED && wanted.iter().all(|(other, ..)| *other != dir) {
+            wanted.push_back((dir, after, cred.clone()));
+        }
+        self.next(dir.shard())
+    }
+
+    /// The next prefetch for a shard, unless one is in flight.
+    fn next(&mut self, shard: ShardId) -> Option<OpenPrefetchRequest> {
+        let limit = self.credit.min(limits::FILES_PER_OPENING as u32);
+        let shard = self.shards.get_mut(&shard).filter(|shard| !shard.is_requested && limit >= MIN_FILES)?;
+        let (dir, after, cred) = shard.wanted.pop_front()?;
+        shard.is_requested = true;
+        // Charge the whole limit, which also pays for entries that the shard examines but does not open.
+        self.credit -= limit;
+        Some(OpenPrefetchRequest { cred, dir, after, limit, heard: shard.heard })
+    }
+
+    /// Ends the request with sequence number `turn`, and returns the next one. `files` lists the files opened, or is
+    /// `None` if no reply arrived.
+    pub fn ended(
+        &mut self,
+        next: &OpenPrefetchRequest,
+        turn: u64,
+        files: Option<&[InodeId]>,
+    ) -> Option<OpenPrefetchRequest> {
+        let shard = self.shards.entry(next.dir.shard()).or_default();
+        shard.is_requested = false;
+        let Some(files) = files else {
+            shard.unheard = Some(next.dir);
+            return None;
+        };
+        (shard.heard, shard.unheard) = (turn, None);
+        if self.unused.len() > MAX_UNUSED {
+            self.unused.clear();
+        }
+        self.unused.extend(files);
+        self.next(next.dir.shard())
+    }
+
+    /// Records a read-only open that needed no RPC.
+    pub fn used(&mut self, file: InodeId) {
+        if self.unused.remove(&file) {
+            self.earn(HIT_CREDIT);
+        }
+    }
+
+    fn earn(&mut self, files: u32) {
+        self.credit = (self.credit + files).min(CREDIT);
+    }
+
+    /// Returns a cleanup request for a shard whose reply was lost, because it may have opened files that this client
+    /// does not know of. Call [`Self::ended`] afterwards, as for any prefetch.
+    pub fn unheard(&mut self) -> Option<OpenPrefetchRequest> {
+        let shard = self.shards.values_mut().find(|shard| shard.unheard.is_some() && !shard.is_requested)?;
+        shard.is_requested = true;
+        shard.unheard.map(|dir| OpenPrefetchRequest {
+            cred: Cred::ROOT,
+            dir,
+            after: Bytes::new(),
+            limit: 0,
+            heard: shard.heard,
+        })
+    }
+}
+
+#[cfg(test)]
+#[path = "open_prefetch_tests.rs"]
+mod tests;

@@ -1,0 +1,70 @@
+use super::*;
+
+const DIR: InodeId = InodeId::ROOT;
+
+fn file(n: u64) -> InodeId {
+    InodeId::new(ShardId(0), 100 + n)
+}
+
+fn name(n: u64) -> Bytes {
+    n.to_string().into()
+}
+
+/// Simulates a lookup and an open that both needed an RPC.
+fn read(ahead: &mut OpenPrefetcher, n: u64) -> Option<OpenPrefetchRequest> {
+    ahead.found(DIR, &name(n), file(n));
+    ahead.opened(file(n), &Cred::ROOT)
+}
+
+#[test]
+fn second_open_starts_one_prefetch_at_a_time() {
+    let mut ahead = OpenPrefetcher::default();
+    assert_eq!(ahead.opened(file(1), &Cred::ROOT), None, "the file's name is unknown");
+    assert_eq!(read(&mut ahead, 1), None);
+    let next = read(&mut ahead, 2).unwrap();
+    let (cred, limit) = (Cred::ROOT, limits::FILES_PER_OPENING as u32);
+    assert_eq!(next, OpenPrefetchRequest { cred, dir: DIR, after: name(2), limit, heard: 0 });
+    for n in 3..5 {
+        assert_eq!(read(&mut ahead, n), None, "the shard is being asked");
+    }
+    let more = ahead.ended(&next, 7, Some(&[file(6)])).unwrap();
+    assert_eq!((&more.after, more.heard), (&name(3), 7));
+    assert_eq!(ahead.ended(&more, 8, Some(&[])), None);
+}
+
+#[test]
+fn unused_prefetches_exhaust_the_credit() {
+    let mut ahead = OpenPrefetcher::default();
+    let (mut opened, reads) = (0, 100_000);
+    for n in (0..reads).map(|n| n * 1000) {
+        if let Some(next) = read(&mut ahead, n) {
+            let files: Vec<InodeId> = (1..=u64::from(next.limit)).map(|more| file(n + more)).collect();
+            ahead.ended(&next, n, Some(&files));
+            opened += next.limit;
+        }
+    }
+    assert!(opened <= CREDIT + reads as u32 * MISS_CREDIT, "{opened} for {reads} reads");
+    let next = (0..).find_map(|n| read(&mut ahead, n)).unwrap();
+    ahead.ended(&next, u64::MAX, Some(&[file(1), file(2)]));
+    let before = ahead.credit;
+    ahead.used(file(1));
+    ahead.used(file(1));
+    ahead.used(file(3));
+    assert_eq!(ahead.credit, before + HIT_CREDIT, "one was of use, once");
+}
+
+#[test]
+fn lost_reply_triggers_a_cleanup_request() {
+    let mut ahead = OpenPrefetcher::default();
+    read(&mut ahead, 1);
+    let next = read(&mut ahead, 2).unwrap();
+    assert_eq!(ahead.unheard(), None);
+    ahead.ended(&next, 7, None);
+    let tidy = OpenPrefetchRequest { cred: Cred::ROOT, dir: DIR, after: Bytes::new(), limit: 0, heard: 0 };
+    assert_eq!(ahead.unheard(), Some(tidy.clone()));
+    assert_eq!(ahead.unheard(), None, "it is being asked");
+    ahead.ended(&tidy, 8, None);
+    assert_eq!(ahead.unheard(), Some(tidy.clone()));
+    ahead.ended(&tidy, 9, Some(&[]));
+    assert_eq!(ahead.unheard(), None);
+}

@@ -1,0 +1,214 @@
+//! Read-around cache: widens small random reads to a stripe region and keeps the result in memory.
+//!
+//! A small request costs drives, network and CPUs nearly as much as a large one. So the second small read of a *region*
+//! fetches all of it. That pays off only if the cached data gets hits, so extra bytes are paid from a *credit* that
+//! hits earn, as do misses at a much lower rate. Random reads of a dataset much larger than the cache thus fetch almost
+//! nothing extra, while small files written together, or a frequently used table, are read in large pieces.
+//!
+//! Stripe data is immutable, so cached data never needs invalidation.
+//!
+//! Call [`ReadAround::find`] for each read. If the data is neither here nor elsewhere on the node, call
+//! [`ReadAround::widen`], and [`ReadAround::keep`] if that widened the read. [Prefetched](crate::StrideDetector) data is
+//! cached here too: call [`ReadAround::expect`] before fetching it. Call [`ReadAround::sweep`] periodically to free
+//! unused memory.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::Range;
+
+use bytes::Bytes;
+use forebay_types::StripeId;
+
+use crate::recent_map::RecentMap;
+
+/// Size of a region, the unit that is fetched and cached. A smaller stripe is one region.
+const REGION_BYTES: u32 = 1 << 20;
+/// Maximum number of regions remembered as having had one small read.
+const MAX_TOUCHED: usize = 4096;
+/// Credit earned by a hit. A 4 KiB request costs as much CPU time, on client and hosts together, as this many bytes of
+/// a large one (measured by `tests/bench`: 0.8 ms, and 6.6 s/GiB).
+const HIT_CREDIT: u64 = 128 << 10;
+/// Credit earned by a miss. In the long run this bounds the wasted bytes per request.
+const MISS_CREDIT: u64 = 4 << 10;
+
+/// A stripe and the index of a region in it.
+type Region = (StripeId, u32);
+
+#[derive(Debug)]
+struct CacheEntry {
+    /// Offset of the data in the stripe.
+    start: u32,
+    pieces: Vec<Bytes>,
+    /// Sequence number of the last use.
+    used: u64,
+}
+
+impl CacheEntry {
+    fn bytes(&self) -> u64 {
+        self.pieces.iter().map(Bytes::len).sum::<usize>() as u64
+    }
+}
+
+/// An LRU cache of stripe regions, and the policy that decides when to widen a read.
+#[derive(Debug)]
+pub struct ReadAround {
+    max_bytes: u64,
+    kept: HashMap<Region, CacheEntry>,
+    /// Cached regions in LRU order.
+    by_use: BTreeMap<u64, Region>,
+    bytes: u64,
+    turn: u64,
+    swept: u64,
+    credit: u64,
+    /// Regions that have had one small read.
+    touched: RecentMap<Region, ()>,
+    /// Regions with a prefetch in flight.
+    prefetching: HashSet<Region>,
+}
+
+impl ReadAround {
+    /// Creates a cache of at most `max_bytes`. A limit below one region disables prefetching.
+    #[must_use]
+    pub fn new(max_bytes: u64) -> Self {
+        Self {
+            max_bytes,
+            kept: HashMap::new(),
+            by_use: BTreeMap::new(),
+            bytes: 0,
+            turn: 0,
+            swept: 0,
+            credit: max_bytes,
+            touched: RecentMap::new(MAX_TOUCHED),
+            prefetching: HashSet::new(),
+        }
+    }
+
+    /// Returns cached stripe data as slices, so that the caller can [`join`] them after releasing its lock.
+    pub fn find(&mut self, stripe: StripeId, wanted: &Range<u32>) -> Option<Vec<Bytes>> {
+        let region = (stripe, wanted.start / REGION_BYTES);
+        let kept = self.kept.get_mut(&region)?;
+        let from = wanted.start.checked_sub(kept.start)? as usize;
+        let found = slices(&kept.pieces, from..from + wanted.len())?;
+        self.turn += 1;
+        self.by_use.remove(&kept.used);
+        self.by_use.insert(self.turn, region);
+        kept.used = self.turn;
+        self.credit = (self.credit + HIT_CREDIT).min(self.max_bytes);
+        Some(found)
+    }
+
+    /// After a miss, returns the range to fetch: `wanted` or its whole region. `len` is the stripe's data size.
+    pub fn widen(&mut self, stripe: StripeId, len: u32, wanted: Range<u32>) -> Range<u32> {
+        let region = (stripe, wanted.start / REGION_BYTES);
+        let start = region.1 * REGION_BYTES;
+        let all = start..len.min(start.saturating_add(REGION_BYTES));
+        self.credit = (self.credit + MISS_CREDIT).min(self.max_bytes);
+        if wanted.end > all.end || self.kept.get(&region).is_some_and(|kept| kept.bytes() >= all.len() as u64) {
+            return wanted;
+        }
+        let more = u64::from(all.end - all.start) - u64::from(wanted.end - wanted.start);
+        // A reader that wants half of the region or more, as a sequential reader does, gains nothing from the rest.
+        if more <= u64::from(wanted.end - wanted.start) || !self.touched.note(region, ()) || more > self.credit {
+            return wanted;
+        }
+        self.touched.forget(region);
+        self.credit -= more;
+        all
+    }
+
+    /// Announces a prefetch, which must end with [`keep`](Self::keep) or [`abort_prefetch`](Self::abort_prefetch). Returns false if
+    /// it should be skipped, as when data of the same region is already cached or being prefetched.
+    pub fn expect(&mut self, stripe: StripeId, start: u32) -> bool {
+        let region = (stripe, start / REGION_BYTES);
+        self.max_bytes >= u64::from(REGION_BYTES) && !self.kept.contains_key(&region) && self.prefetching.insert(region)
+    }
+
+    /// Whether a prefetch in flight may deliver the wanted range.
+    #[must_use]
+    pub fn is_prefetching(&self, stripe: StripeId, wanted: &Range<u32>) -> bool {
+        self.prefetching.contains(&(stripe, wanted.start / REGION_BYTES))
+    }
+
+    /// Records that an announced prefetch failed.
+    pub fn abort_prefetch(&mut self, stripe: StripeId, start: u32) {
+        self.prefetching.remove(&(stripe, start / REGION_BYTES));
+    }
+
+    /// Caches consecutive pieces that begin at `start`. Evicts the least recently used regions, and replaces a smaller
+    /// entry for the same region.
+    pub fn keep(&mut self, stripe: StripeId, start: u32, pieces: Vec<Bytes>) {
+        let (region, new) = ((stripe, start / REGION_BYTES), CacheEntry { start, pieces, used: self.turn + 1 });
+        self.prefetching.remove(&region);
+        let len = new.bytes();
+        if len > self.max_bytes || self.kept.get(&region).is_some_and(|kept| kept.bytes() >= len) {
+            return;
+        }
+        if let Some(less) = self.kept.get(&region) {
+            self.by_use.remove(&less.used);
+            self.forget(region);
+        }
+        while self.bytes + len > self.max_bytes {
+            let Some((_, oldest)) = self.by_use.pop_first() else { break };
+            self.forget(oldest);
+        }
+        self.turn += 1;
+        self.bytes += len;
+        self.by_use.insert(self.turn, region);
+        self.kept.insert(region, new);
+    }
+
+    /// Evicts the regions that were not used since the previous sweep.
+    pub fn sweep(&mut self) {
+        while let Some((&used, &region)) = self.by_use.first_key_value()
+            && used <= self.swept
+        {
+            self.by_use.remove(&used);
+            self.forget(region);
+        }
+        self.swept = self.turn;
+    }
+
+    fn forget(&mut self, region: Region) {
+        if let Some(kept) = self.kept.remove(&region) {
+            self.bytes -= kept.bytes();
+        }
+    }
+
+    /// Bytes cached.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+}
+
+/// Extracts `range` from consecutive pieces, copying only if it spans several. `None` if it ends after them.
+#[must_use]
+pub fn part(pieces: &[Bytes], range: Range<usize>) -> Option<Bytes> {
+    slices(pieces, range).map(join)
+}
+
+/// The slices of consecutive pieces that make up `range`; `None` if it ends after them.
+#[must_use]
+pub fn slices(pieces: &[Bytes], range: Range<usize>) -> Option<Vec<Bytes>> {
+    let (mut start, mut found) = (0, Vec::new());
+    for piece in pieces {
+        let (from, to) = (range.start.max(start), range.end.min(start + piece.len()));
+        if from < to {
+            found.push(piece.slice(from - start..to - start));
+        }
+        start += piece.len();
+    }
+    (range.end <= start).then_some(found)
+}
+
+/// Concatenates the pieces, copying only if there are several.
+#[must_use]
+pub fn join(pieces: Vec<Bytes>) -> Bytes {
+    match <[Bytes; 1]>::try_from(pieces) {
+        Ok([one]) => one,
+        Err(pieces) => pieces.concat().into(),
+    }
+}
+
+#[cfg(test)]
+#[path = "read_around_tests.rs"]
+mod tests;

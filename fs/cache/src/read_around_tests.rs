@@ -1,0 +1,168 @@
+use forebay_types::{LifetimeClass, PgId, ShardId};
+use proptest::prelude::*;
+
+use super::*;
+
+const MIB: u64 = 1 << 20;
+
+fn stripe(number: u64) -> StripeId {
+    StripeId::new(PgId(0), ShardId(0), LifetimeClass::Dataset, number)
+}
+
+/// Test data that depends on its stripe and offset.
+fn content(stripe: StripeId, range: Range<u32>) -> Bytes {
+    range.map(|at| (stripe.sequence() as u32 ^ at ^ (at >> 8) ^ (at >> 16)) as u8).collect()
+}
+
+/// Reads as the client does. Returns the data and the number of bytes fetched from drives.
+fn read(read_around: &mut ReadAround, stripe: StripeId, len: u32, wanted: Range<u32>) -> (Bytes, u64) {
+    if let Some(bytes) = read_around.find(stripe, &wanted).map(join) {
+        return (bytes, 0);
+    }
+    let range = read_around.widen(stripe, len, wanted.clone());
+    let bytes = content(stripe, range.clone());
+    if range != wanted {
+        read_around.keep(stripe, range.start, vec![bytes.clone()]);
+    }
+    let from = (wanted.start - range.start) as usize;
+    (bytes.slice(from..from + wanted.len()), range.len() as u64)
+}
+
+#[test]
+fn second_small_read_fetches_the_whole_region() {
+    let mut read_around = ReadAround::new(8 * MIB);
+    let len = 3 << 19;
+    assert_eq!(read_around.widen(stripe(1), len, 4096..8192), 4096..8192);
+    assert_eq!(read_around.widen(stripe(1), len, 0..4096), 0..1 << 20);
+    read_around.keep(stripe(1), 0, vec![content(stripe(1), 0..1 << 20)]);
+    assert_eq!(read_around.find(stripe(1), &(9000..9100)).map(join), Some(content(stripe(1), 9000..9100)));
+    let over_the_edge = (1 << 20) - 9..(1 << 20) + 9;
+    assert_eq!(read_around.find(stripe(1), &over_the_edge), None);
+    assert_eq!(read_around.widen(stripe(1), len, over_the_edge.clone()), over_the_edge);
+    assert_eq!(read_around.widen(stripe(1), len, (1 << 20)..(1 << 20) + 9), (1 << 20)..(1 << 20) + 9);
+    assert_eq!(read_around.widen(stripe(1), len, len - 9..len), 1 << 20..len, "the rest of the stripe");
+}
+
+#[test]
+fn sequential_reads_are_not_widened() {
+    let mut read_around = ReadAround::new(8 * MIB);
+    for start in (0..1 << 20).step_by(1 << 19) {
+        let half = start..start + (1 << 19);
+        assert_eq!(read_around.widen(stripe(1), 1 << 20, half.clone()), half);
+    }
+}
+
+#[test]
+fn zero_capacity_disables_read_around() {
+    let mut read_around = ReadAround::new(0);
+    for _ in 0..9 {
+        assert_eq!(read_around.widen(stripe(1), 1 << 20, 0..4096), 0..4096);
+    }
+}
+
+#[test]
+fn sweep_evicts_unused_regions() {
+    let mut read_around = ReadAround::new(8 * MIB);
+    for number in [1, 2] {
+        read_around.keep(stripe(number), 0, vec![content(stripe(number), 0..1 << 20)]);
+    }
+    read_around.sweep();
+    assert_eq!(read_around.bytes(), 2 * MIB, "it was used since the last time");
+    assert!(read_around.find(stripe(2), &(0..1)).is_some());
+    read_around.sweep();
+    assert_eq!(read_around.bytes(), MIB);
+    read_around.sweep();
+    assert_eq!((read_around.bytes(), read_around.kept.len(), read_around.by_use.len()), (0, 0, 0));
+}
+
+#[test]
+fn prefetch_is_announced_once_then_cached_or_abandoned() {
+    let mut read_around = ReadAround::new(8 * MIB);
+    assert!(
+        read_around.expect(stripe(1), 70_000)
+            && !read_around.expect(stripe(1), 90_000)
+            && read_around.expect(stripe(2), 0)
+    );
+    assert!(
+        read_around.is_prefetching(stripe(1), &(70_000..70_100)) && !read_around.is_prefetching(stripe(3), &(0..1))
+    );
+    read_around.abort_prefetch(stripe(2), 0);
+    assert!(!read_around.is_prefetching(stripe(2), &(0..1)));
+    let wanted = 70_000..74_096;
+    read_around.keep(stripe(1), wanted.start, vec![content(stripe(1), wanted.clone())]);
+    assert!(!read_around.is_prefetching(stripe(1), &wanted) && !read_around.expect(stripe(1), 70_000));
+    assert_eq!(read_around.find(stripe(1), &(71_000..72_000)).map(join), Some(content(stripe(1), 71_000..72_000)));
+    assert_eq!(read_around.find(stripe(1), &(69_000..70_001)), None);
+    assert_eq!(read_around.find(stripe(1), &(74_000..74_097)), None);
+    // A larger entry for the region replaces it.
+    read_around.keep(stripe(1), 0, vec![content(stripe(1), 0..1 << 20)]);
+    assert_eq!((read_around.bytes(), read_around.by_use.len()), (MIB, 1));
+    assert_eq!(read_around.find(stripe(1), &(69_000..70_001)).map(join), Some(content(stripe(1), 69_000..70_001)));
+    assert!(!ReadAround::new(0).expect(stripe(1), 0));
+}
+
+/// Reads random 4 KiB blocks from `stripes` stripes of 1 MiB. Returns the mean bytes fetched per read in the second
+/// half.
+fn bytes_a_read(most: u64, stripes: u64, reads: u64) -> u64 {
+    let mut read_around = ReadAround::new(most);
+    let (mut state, mut all) = (88_172_645_463_325_252_u64, 0);
+    for turn in 0..reads {
+        // xorshift64 (Marsaglia, 2003)
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        let start = (state >> 40) as u32 % 256 * 4096;
+        let (_, read) = read(&mut read_around, stripe(state % stripes), 1 << 20, start..start + 4096);
+        all += if turn >= reads / 2 { read } else { 0 };
+    }
+    all / (reads / 2)
+}
+
+#[test]
+fn small_table_is_cached_and_large_dataset_wastes_little() {
+    assert_eq!(bytes_a_read(64 * MIB, 64, 4_000), 0);
+    let large = bytes_a_read(64 * MIB, 1 << 16, 40_000);
+    assert!(large <= 4096 + MISS_CREDIT + 1024, "{large} bytes for each 4 KiB");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+
+    #[test]
+    fn reads_are_correct_and_stay_within_limit_and_credit(
+        reads in proptest::collection::vec((0_u64..6, 0_u32..1500, 1_u32..900, any::<bool>()), 1..60),
+        most in prop_oneof![Just(0), Just(MIB), Just(3 * MIB)],
+    ) {
+        let mut read_around = ReadAround::new(most);
+        let len = 1500 << 10;
+        let (mut wanted_in_all, mut read_in_all, mut hits) = (0, 0, 0);
+        for (number, start, count, sweep) in reads {
+            let wanted = start << 10..((start + count) << 10).min(len);
+            let (bytes, from_drives) = read(&mut read_around, stripe(number), len, wanted.clone());
+            prop_assert_eq!(bytes, content(stripe(number), wanted.clone()));
+            prop_assert!(read_around.bytes() <= most);
+            prop_assert_eq!(read_around.bytes(), read_around.kept.values().flat_map(|kept| &kept.pieces).map(|piece| piece.len() as u64).sum::<u64>());
+            prop_assert_eq!(read_around.by_use.len(), read_around.kept.len());
+            hits += u64::from(from_drives == 0);
+            read_in_all += from_drives;
+            wanted_in_all += u64::from(wanted.end - wanted.start) + MISS_CREDIT;
+            if sweep {
+                read_around.sweep();
+            }
+        }
+        prop_assert!(read_in_all <= wanted_in_all + most + hits * HIT_CREDIT, "more was read than was earned");
+    }
+}
+
+#[test]
+fn part_matches_the_slice_and_copies_only_across_pieces() {
+    let all = content(stripe(1), 0..100);
+    let pieces = [all.slice(..30), all.slice(30..31), all.slice(31..)];
+    for start in 0..=100 {
+        for end in start..=100 {
+            assert_eq!(part(&pieces, start..end), Some(all.slice(start..end)));
+        }
+        assert_eq!(part(&pieces, start..101), None);
+    }
+    assert_eq!(part(&pieces, 40..90).unwrap().as_ptr(), all[40..].as_ptr());
+}

@@ -1,0 +1,99 @@
+//! Open prefetch: sends the RPCs for the files that [`OpenPrefetcher`] chooses.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use forebay_cache::{EntrySource, OpenPrefetchRequest, OpenPrefetcher};
+use forebay_types::{FileKind, InodeId};
+use forebay_wire::meta::{MetaAnswer, MetaCall, MetaError, MetaReply, OpenedFile, ReadOp};
+
+use crate::cluster::RetryBudget;
+use crate::filesystem::Filesystem;
+
+/// Timeout of a prefetch.
+const WAIT: Duration = Duration::from_secs(2);
+
+/// The open prefetch state, shared between tasks.
+#[derive(Default)]
+pub(crate) struct Ahead(Mutex<OpenPrefetcher>);
+
+impl Ahead {
+    pub fn lock(&self) -> MutexGuard<'_, OpenPrefetcher> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Filesystem {
+    /// Records a lookup result, because the application may open the file next.
+    pub(crate) fn note_found(&self, dir: InodeId, name: &Bytes, (ino, kind): (InodeId, FileKind)) {
+        if kind == FileKind::Regular {
+            self.ahead.lock().found(dir, name, ino);
+        }
+    }
+
+    /// Starts a prefetch in the background.
+    pub(crate) fn open_next(&self, next: OpenPrefetchRequest) {
+        let this = self.clone();
+        tokio::spawn(async move {
+            let mut next = Some(next);
+            while let Some(now) = next {
+                next = this.send_open_prefetch(now).await;
+            }
+        });
+    }
+
+    /// Sends a prefetch request and returns the next one, if any.
+    async fn send_open_prefetch(&self, next: OpenPrefetchRequest) -> Option<OpenPrefetchRequest> {
+        let (shard, opens, leases) = (next.dir.shard(), &self.shards.opens, &self.shards.leases);
+        let known = opens.registrations(shard);
+        opens.lock().begin_prefetch();
+        let turn = leases.next_attempt();
+        let OpenPrefetchRequest { ref cred, dir, ref after, limit, heard } = next;
+        let op = ReadOp::OpenNext { dir, after: after.clone(), limit, turn, heard };
+        let call = MetaCall::Read { fs: self.id(), session: self.session(), cred: cred.clone(), op };
+        // No retries: with a repeated sequence number, the shard could not tell which reply the client received.
+        let answer = self.shards.call_in(RetryBudget::once(WAIT), shard, call, None).await;
+        let files = match answer {
+            Ok(MetaAnswer { reply: MetaReply::Opened(files), grants, .. }) => {
+                if let Some(grant) = grants.iter().find(|grant| grant.attr.ino == dir) {
+                    let names = files.iter().map(|file| (&file.name, Some((file.attr.ino, FileKind::Regular))));
+                    leases.learn_names(dir, grant.attr.version, names, EntrySource::Ahead);
+                }
+                Some(files)
+            }
+            // Nothing was opened, because the directory or the starting entry is gone.
+            Ok(MetaAnswer { reply: MetaReply::Error(MetaError::Posix(_)), .. }) => Some(Vec::new()),
+            other => {
+                tracing::debug!(%dir, ?other, "no reply to an open prefetch");
+                None
+            }
+        };
+        let inodes = files.as_ref().map(|files| files.iter().map(|file| file.attr.ino).collect::<Vec<_>>());
+        for OpenedFile { attr, extents, class, .. } in files.into_iter().flatten() {
+            self.learn_extents(attr.ino, 0, MetaReply::Extents { attr, extents, covered_to: u64::MAX, class });
+        }
+        self.defer_closes(inodes.iter().flatten().copied(), known).await;
+        self.ahead.lock().ended(&next, turn, inodes.as_deref())
+    }
+
+    /// Records prefetched files as deferred closes, or closes them on the shard. `known` is the shard's registration
+    /// count from before the prefetch.
+    async fn defer_closes(&self, files: impl Iterator<Item = InodeId>, known: u64) {
+        let (opens, leases) = (&self.shards.opens, &self.shards.leases);
+        let files: Vec<(InodeId, bool)> = files.map(|ino| (ino, self.may_defer_close(ino))).collect();
+        let (refused, turn) = {
+            let mut core = opens.lock();
+            // A registration since the prefetch began covers none of these opens. A later one will see them as deferred
+            // closes.
+            let is_known = |ino: InodeId| opens.registrations(ino.shard()) == known;
+            let refused =
+                core.end_prefetch(files.into_iter().map(|(ino, may)| (ino, may && is_known(ino))), leases.now());
+            // Take the sequence number under the lock, so that it precedes any later open.
+            (refused, leases.next_attempt())
+        };
+        self.note_deferred_close();
+        refused.iter().for_each(|ino| self.files.forget(*ino));
+        self.shards.clone().report_closed(refused, turn).await;
+    }
+}

@@ -1,0 +1,404 @@
+//! Builds the leader's replies to reads and mutations, with the leases granted in them, and decides when a read may be
+//! answered.
+
+use std::collections::BTreeSet;
+
+use forebay_env::Kv;
+use forebay_types::{Attr, Cred, Errno, FileKind, FsId, InodeId, LeaseMode, OpId, SessionId, Timestamp, limits};
+use forebay_wire::meta::{Grant, MetaAnswer, MetaError, MetaReply, MutateOp, Mutation, ReadOp};
+
+use crate::error::ShardError;
+use crate::leader_leases::LeaderLeases;
+use crate::lease::{Exclusive, LeasePriority, LeaseTable};
+use crate::open::OpenTable;
+use crate::shard::Shard;
+use crate::touch::{made_by_client, revealed_inode, written};
+
+/// The sender of a read request.
+#[derive(Clone, Copy, Debug)]
+pub struct Requester<'a> {
+    /// The filesystem.
+    pub fs: FsId,
+    /// The session.
+    pub session: SessionId,
+    /// The credentials of the calling user.
+    pub cred: &'a Cred,
+}
+
+/// The inodes that a read waits for other sessions to flush or release. The read is retried after every change to the
+/// lease table, so its reply is only built once none are left.
+#[derive(Default, PartialEq, Eq, Debug)]
+pub struct PendingFlushes(Vec<InodeId>);
+
+impl PendingFlushes {
+    /// Creates the set from a list of inodes.
+    #[cfg(test)]
+    pub fn of(inodes: &[InodeId]) -> Self {
+        Self(inodes.to_vec())
+    }
+
+    /// Keeps those of `inodes` that cannot be read yet, and returns whether there are none. Checks all of them, so that
+    /// their revocations run concurrently.
+    fn retain_blocked(
+        &mut self,
+        inodes: impl IntoIterator<Item = InodeId>,
+        mut may_read: impl FnMut(InodeId) -> bool,
+    ) -> bool {
+        self.0 = inodes.into_iter().filter(|ino| !may_read(*ino)).collect();
+        self.0.is_empty()
+    }
+}
+
+/// Serves a read from applied state and grants the leases that go with the reply.
+///
+/// Returns `Ok(None)` if the read must wait, usually for another session to release a conflicting lease. The revocation
+/// has then been queued; call again when the lease table changes. Pass an empty `pending_flushes` on the first call and the same
+/// value on each retry.
+pub fn try_read<K: Kv>(
+    shard: &Shard<K>,
+    opens: &mut OpenTable,
+    table: &mut LeaseTable,
+    (now, wall): (u64, Timestamp),
+    by: Requester<'_>,
+    op: &ReadOp,
+    pending_flushes: &mut PendingFlushes,
+) -> Result<Option<MetaAnswer>, ShardError> {
+    let here = |ino: &InodeId| ino.shard() == shard.id();
+    let PendingFlushes(before) = std::mem::take(pending_flushes);
+    if !pending_flushes.retain_blocked(before, |ino| table.may_read((by.fs, ino), by.session, now)) {
+        return Ok(None);
+    }
+    // For `Delegate`, skip the downgrade: the current holder's lease is revoked completely below.
+    if let Some(ino) = revealed_inode(op).filter(|ino| here(ino) && !matches!(op, ReadOp::Delegate { .. })) {
+        let inode = (by.fs, ino);
+        let may = match op {
+            // A session that is releasing its lease on a file may wait for page reads in flight, and so for this reply.
+            // It does not wait for reads that need the next lease (`must`), so those can be held.
+            ReadOp::Extents { must, .. } if table.is_being_revoked(inode, by.session) => !must,
+            _ => table.may_read(inode, by.session, now),
+        };
+        if !may {
+            return Ok(None);
+        }
+    }
+    let mut op = op;
+    let unknown;
+    if let ReadOp::Delegate { dir, known: Some(known) } = op
+        && known.era != table.era()
+    {
+        unknown = ReadOp::Delegate { dir: *dir, known: None };
+        op = &unknown;
+    }
+    if let ReadOp::Delegate { dir, .. } = op
+        && here(dir)
+    {
+        match shard.may_delegate(by.fs, *dir) {
+            Ok(parent) if table.is_moving((by.fs, parent)) => return Ok(None),
+            Ok(_) => {}
+            Err(error) => return Ok(Some(MetaReply::Error(error).into())),
+        }
+        match table.exclusive((by.fs, *dir), by.session, LeasePriority::TimeSliced, now) {
+            Exclusive::Granted => {}
+            Exclusive::Wait => return Ok(None),
+            Exclusive::Refused => return Ok(Some(MetaReply::Error(Errno::Again.into()).into())),
+        }
+    }
+    if let ReadOp::Adopt { inodes } = op {
+        let wanted = inodes.iter().filter(|ino| here(ino));
+        // Request all the leases before waiting, so that their revocations run concurrently.
+        let asked: Vec<Exclusive> =
+            wanted.map(|ino| table.exclusive((by.fs, *ino), by.session, LeasePriority::UnlessContended, now)).collect();
+        if asked.contains(&Exclusive::Wait) {
+            return Ok(None);
+        }
+    }
+    if let ReadOp::Exclusive { ino, must } = op
+        && here(ino)
+    {
+        let wish = if *must { LeasePriority::Required } else { LeasePriority::UnlessContended };
+        if table.exclusive((by.fs, *ino), by.session, wish, now) == Exclusive::Wait {
+            return Ok(None);
+        }
+    }
+    if let ReadOp::GetAttrs { inodes } = op {
+        let of_here = inodes.iter().copied().filter(here);
+        if !pending_flushes.retain_blocked(of_here, |ino| table.may_read((by.fs, ino), by.session, now)) {
+            return Ok(None);
+        }
+    }
+    let mut reply = shard.read(by.fs, by.session, by.cred, op, opens);
+    if let ReadOp::OpenNext { turn, heard, .. } = op {
+        let files = if let MetaReply::Opened(files) = &reply { &files[..] } else { &[] };
+        let found = files.iter().map(|file| file.attr.ino);
+        if !pending_flushes.retain_blocked(found, |ino| table.may_read((by.fs, ino), by.session, now)) {
+            return Ok(None);
+        }
+        // Do this even if there is nothing to open, because the session acknowledges an empty reply too.
+        if !opens.begin_ahead(by.session, *turn, *heard) {
+            return Ok(Some(MetaReply::Error(MetaError::Busy).into()));
+        }
+    }
+    let mut grants = GrantBuilder { shard, table, now, fs: by.fs, to: by.session, grants: Vec::new() };
+    match (&mut reply, op) {
+        (MetaReply::Entry { ino, attr: attr @ Some(_), .. }, ReadOp::Lookup { parent, .. }) => {
+            if !grants.table.may_read((by.fs, *ino), by.session, now) {
+                return Ok(None);
+            }
+            grants.shared(*parent)?;
+            grants.shared_as(*ino, attr.as_ref())?;
+            // Omit the attributes if the requester itself may have newer, unflushed ones; it gets them separately.
+            *attr = attr.take().filter(|_| grants.table.is_complete((by.fs, *ino), by.session, now));
+        }
+        (
+            MetaReply::Entry { .. } | MetaReply::Error(MetaError::Posix(Errno::NoEntry)),
+            ReadOp::Lookup { parent, .. },
+        ) => grants.shared(*parent)?,
+        (MetaReply::Error(_), _) => {}
+        (MetaReply::Entries { entries, .. }, ReadOp::ReadDir { dir, .. } | ReadOp::ReadPart { part: dir, .. }) => {
+            grants.shared(*dir)?;
+            for entry in entries {
+                let inode = (by.fs, entry.ino);
+                // Omit attributes that another session may not have flushed; the client requests them separately. Start
+                // the revocations for all files of the page now. A subdirectory stays delegated until a client reads it
+                // directly.
+                let is_directory = entry.kind == FileKind::Directory;
+                entry.attr = entry.attr.take().filter(|_| match is_directory {
+                    true => grants.table.is_current(inode, by.session, now),
+                    false => grants.table.may_read(inode, by.session, now),
+                });
+                if entry.attr.is_some() {
+                    grants.shared_as(entry.ino, entry.attr.as_ref())?;
+                }
+                entry.attr = entry.attr.take().filter(|_| grants.table.is_complete(inode, by.session, now));
+            }
+        }
+        (MetaReply::Opened(files), ReadOp::OpenNext { dir, .. }) => {
+            grants.shared(*dir)?;
+            let mut given = Vec::with_capacity(files.len());
+            for file in std::mem::take(files) {
+                let ino = file.attr.ino;
+                if grants.shared_as(ino, Some(&file.attr))? && opens.open_ahead((by.fs, ino), by.session) {
+                    given.push(file);
+                }
+            }
+            *files = given;
+        }
+        (MetaReply::Attr(attr), ReadOp::Open { ino, write: true, .. }) if attr.kind == FileKind::Regular => {
+            grants.exclusive(*ino)?;
+        }
+        (MetaReply::Delegated(delegated), ReadOp::Delegate { dir, .. }) => {
+            (delegated.now, delegated.era) = (wall, grants.table.era());
+            grants.exclusive(*dir)?;
+        }
+        (_, ReadOp::GetAttrs { inodes }) => {
+            for ino in inodes.iter().take(limits::INODES_PER_STAT) {
+                grants.shared(*ino)?;
+            }
+        }
+        (MetaReply::Adopted(files), _) => {
+            let mut given = Vec::new();
+            for (ino, record) in std::mem::take(files) {
+                if grants.exclusive_or_nothing(ino)? {
+                    given.push((ino, record));
+                }
+            }
+            *files = given;
+        }
+        (
+            _,
+            ReadOp::Close { .. } | ReadOp::CloseAll { .. } | ReadOp::Statfs | ReadOp::Register { .. } | ReadOp::Fsck(_),
+        ) => {}
+        (MetaReply::Extents { attr, .. }, ReadOp::Extents { ino, must: true, .. }) => {
+            let mode = grants.table.share_contended((by.fs, *ino), by.session, now);
+            grants.add_as(*ino, Some(attr), mode)?;
+        }
+        (MetaReply::Attr(attr) | MetaReply::Extents { attr, .. }, _) if revealed_inode(op) == Some(attr.ino) => {
+            grants.shared_as(attr.ino, Some(attr))?;
+        }
+        _ => {
+            if let Some(ino) = revealed_inode(op) {
+                grants.shared(ino)?;
+            }
+        }
+    }
+    let grants = grants.grants;
+    Ok(Some(MetaAnswer { reply, grants, stale: Vec::new() }))
+}
+
+/// What the leader must remember of a mutation to build its reply after it is applied.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MutationContext {
+    fs: FsId,
+    id: OpId,
+    acknowledged_below: u64,
+    /// Whether the file it creates is opened for writing.
+    opens: bool,
+    /// The inodes that the client created under a delegation.
+    made: BTreeSet<InodeId>,
+}
+
+impl MutationContext {
+    /// Extracts that information from a mutation.
+    #[must_use]
+    pub fn of(mutation: &Mutation) -> Self {
+        let Mutation { fs, id, acknowledged_below, ref op, .. } = *mutation;
+        let opens = matches!(op, MutateOp::Create { open: true, .. } | MutateOp::Tmpfile { .. });
+        Self { fs, id, acknowledged_below, opens, made: made_by_client(op) }
+    }
+
+    /// Builds the reply with its lease grants. Call this once the reply may be sent.
+    pub fn answer<K: Kv>(
+        self,
+        shard: &Shard<K>,
+        leader_leases: &mut LeaderLeases,
+        now: u64,
+        mut reply: MetaReply,
+    ) -> Result<MetaAnswer, ShardError> {
+        let own_changes = leader_leases.take_own_changes(self.id, self.acknowledged_below);
+        let (table, to) = (&mut leader_leases.table, self.id.session);
+        let (mut grants, mut stale) =
+            (GrantBuilder { shard, table, now, fs: self.fs, to, grants: Vec::new() }, Vec::new());
+        for ino in own_changes {
+            if !grants.renewed(ino)? {
+                stale.push(ino);
+            }
+        }
+        // Omit the attributes if this or another session may have unflushed changes; the client requests them
+        // separately. Otherwise reread them: this may be a retry, and changes may have been flushed since the mutation
+        // was applied.
+        if let MetaReply::Entry { ino, attr: attr @ Some(_), .. } = &mut reply {
+            if !grants.table.is_complete((self.fs, *ino), to, now) {
+                *attr = None;
+            } else if ino.shard() == shard.id() {
+                *attr = shard.attr(self.fs, *ino)?;
+            }
+        }
+        match reply {
+            MetaReply::Entry { ino, created: true, .. } if self.opens => grants.exclusive(ino)?,
+            MetaReply::Entry { ino, created: true, .. } => grants.shared(ino)?,
+            // No other session has seen the new inodes yet.
+            MetaReply::Logged { .. } => {
+                for ino in self.made {
+                    grants.made(ino)?;
+                }
+            }
+            _ => {}
+        }
+        let grants = grants.grants;
+        Ok(MetaAnswer { reply, grants, stale })
+    }
+}
+
+/// Whether a mutation may be proposed, once no other session holds its inodes exclusively. A client's operation log is
+/// accepted only if the client still holds exclusive leases on all inodes it names, since other sessions may otherwise
+/// have changed them. The exception is a retry of a log that was already applied, which only fetches the stored reply.
+pub fn can_propose<K: Kv>(shard: &Shard<K>, table: &LeaseTable, mutation: &Mutation) -> Result<bool, ShardError> {
+    let delegated = |ino: &InodeId| table.writes_behind((mutation.fs, *ino), mutation.id.session);
+    let is_log = matches!(mutation.op, MutateOp::Logged { .. });
+    let may = !is_log || written(&mutation.op).iter().filter(|ino| ino.shard() == shard.id()).all(delegated);
+    Ok(may || shard.has_stored_reply(mutation.id)?)
+}
+
+/// Collects the lease grants for one reply.
+struct GrantBuilder<'a, K: Kv> {
+    shard: &'a Shard<K>,
+    table: &'a mut LeaseTable,
+    now: u64,
+    fs: FsId,
+    to: SessionId,
+    grants: Vec<Grant>,
+}
+
+impl<K: Kv> GrantBuilder<'_, K> {
+    fn push(&mut self, attr: Attr, mode: LeaseMode, for_us: Option<u32>) {
+        self.grants.push(Grant { attr, mode, for_us, after: self.table.last_revocation(self.to) });
+    }
+
+    fn add(&mut self, ino: InodeId, mode: Option<LeaseMode>) -> Result<bool, ShardError> {
+        self.add_as(ino, None, mode)
+    }
+
+    /// Adds a grant of `mode`, if any, and returns whether it did. `known` holds the attributes if they were just read.
+    fn add_as(&mut self, ino: InodeId, known: Option<&Attr>, mode: Option<LeaseMode>) -> Result<bool, ShardError> {
+        let Some(mode) = mode else { return Ok(false) };
+        let attr = match known {
+            Some(attr) => Some(*attr),
+            None => self.shard.attr(self.fs, ino)?,
+        };
+        match attr {
+            Some(attr) => {
+                self.push(attr, mode, None);
+                Ok(true)
+            }
+            // The inode has been deleted, so there is nothing to cache.
+            None => {
+                self.table.give(self.to, (self.fs, ino), None, 0);
+                Ok(false)
+            }
+        }
+    }
+
+    /// Repeats the grant of a lease that the session holds, with current attributes. Returns whether it holds one.
+    fn renewed(&mut self, ino: InodeId) -> Result<bool, ShardError> {
+        let mode = self.table.has((self.fs, ino), self.to);
+        self.add(ino, mode)
+    }
+
+    /// Grants a shared lease, unless the inode is on another shard.
+    fn shared(&mut self, ino: InodeId) -> Result<(), ShardError> {
+        self.shared_as(ino, None).map(drop)
+    }
+
+    /// [`Self::shared`] with the attributes if they were just read. Returns whether the lease was granted.
+    fn shared_as(&mut self, ino: InodeId, known: Option<&Attr>) -> Result<bool, ShardError> {
+        if ino.shard() != self.shard.id() || !self.table.may_read((self.fs, ino), self.to, self.now) {
+            return Ok(false);
+        }
+        match self.table.share((self.fs, ino), self.to, self.now) {
+            Some(mode) => self.add_as(ino, known, Some(mode)),
+            None => self.grant_short_ttl(ino, known).map(|()| false),
+        }
+    }
+
+    /// Grants a short TTL on a directory that could not be leased.
+    fn grant_short_ttl(&mut self, ino: InodeId, known: Option<&Attr>) -> Result<(), ShardError> {
+        let attr = match known {
+            Some(attr) => Some(*attr),
+            None => self.shard.attr(self.fs, ino)?,
+        };
+        if let Some(attr) = attr.filter(|attr| attr.kind == FileKind::Directory)
+            && let Some(short_ttl) = self.table.short_ttl((self.fs, ino), self.to, self.now)
+        {
+            self.push(attr, LeaseMode::Shared, Some((short_ttl / 1000) as u32));
+        }
+        Ok(())
+    }
+
+    /// Grants the exclusive lease on an inode that the client created under a delegation.
+    fn made(&mut self, ino: InodeId) -> Result<(), ShardError> {
+        // An inode that was removed again gets no lease.
+        let Some(attr) = self.shard.attr(self.fs, ino)? else { return Ok(()) };
+        // Read this first: `made` may revoke the lease at once, and that revocation must come after the grant.
+        let after = self.table.last_revocation(self.to);
+        if self.table.made((self.fs, ino), self.to, self.now) {
+            self.grants.push(Grant { attr, mode: LeaseMode::Exclusive, for_us: None, after });
+        }
+        Ok(())
+    }
+
+    /// Grants an exclusive lease if no other lease conflicts, and returns whether it did.
+    fn exclusive_or_nothing(&mut self, ino: InodeId) -> Result<bool, ShardError> {
+        let granted = self.table.exclusive((self.fs, ino), self.to, LeasePriority::IfFree, self.now);
+        Ok(granted == Exclusive::Granted && self.add(ino, Some(LeaseMode::Exclusive))?)
+    }
+
+    /// Grants an exclusive lease if no other lease conflicts, and otherwise tries a shared one.
+    fn exclusive(&mut self, ino: InodeId) -> Result<(), ShardError> {
+        let granted = self.table.exclusive((self.fs, ino), self.to, LeasePriority::IfFree, self.now);
+        if granted == Exclusive::Granted {
+            self.add(ino, Some(LeaseMode::Exclusive))?;
+            return Ok(());
+        }
+        self.shared(ino)
+    }
+}

@@ -1,0 +1,150 @@
+//! A connection's send queue. Frames are written in order and never interleaved.
+//!
+//! If the queue is idle, the caller writes its frame directly, which avoids waking a task. The connection's task
+//! ([`SendQueue::run`]) writes whatever the socket did not accept, and frames queued meanwhile, in batches.
+//!
+//! Invariant: there is one writer at a time, the one that set `busy`.
+
+use std::collections::VecDeque;
+use std::io::{self, IoSlice};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::net::tcp::OwnedWriteHalf;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use crate::frame_io::{FRAMES_PER_WRITE, Frame, STALL};
+
+/// An item in the send queue.
+pub(crate) trait OutgoingFrame {
+    /// The frame.
+    fn frame(&self) -> &Frame;
+    /// Called just before the frame is written. Returns false if it should no longer be sent.
+    fn leave(&self) -> bool;
+}
+
+struct State<T> {
+    /// A partly written batch, and how many of its bytes have been written.
+    begun: Option<(Vec<T>, usize)>,
+    waiting: VecDeque<T>,
+    busy: bool,
+    closed: bool,
+}
+
+/// The send queue and write half of a connection.
+pub(crate) struct SendQueue<T> {
+    write: OwnedWriteHalf,
+    state: Mutex<State<T>>,
+    /// Wakes the connection's task.
+    work: Notify,
+}
+
+impl<T> std::fmt::Debug for SendQueue<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Outlet").finish_non_exhaustive()
+    }
+}
+
+impl<T: OutgoingFrame> SendQueue<T> {
+    pub fn new(write: OwnedWriteHalf) -> Self {
+        let state = State { begun: None, waiting: VecDeque::new(), busy: false, closed: false };
+        Self { write, state: Mutex::new(state), work: Notify::new() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State<T>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends or queues an item, after all earlier ones. Returns false if the connection has failed. Never blocks, so
+    /// the caller must bound the queue.
+    pub fn put(&self, item: T) -> bool {
+        {
+            let mut state = self.lock();
+            if state.closed {
+                return false;
+            }
+            if state.busy {
+                state.waiting.push_back(item);
+                return true;
+            }
+            state.busy = true;
+        }
+        let item = vec![item];
+        // Ignore an error here; the task gets it again.
+        let written = if item[0].leave() { self.try_write(&item, 0).unwrap_or(0) } else { item[0].frame().len() };
+        let mut state = self.lock();
+        state.begun = (written < item[0].frame().len()).then_some((item, written));
+        state.busy = state.begun.is_some() || !state.waiting.is_empty();
+        if state.busy {
+            self.work.notify_one();
+        }
+        true
+    }
+
+    /// Number of queued items.
+    pub fn backlog(&self) -> usize {
+        self.lock().waiting.len()
+    }
+
+    /// The connection's task: writes queued frames until the connection fails.
+    pub async fn run(&self) -> io::Error {
+        loop {
+            self.work.notified().await;
+            while let Some((batch, written)) = self.next() {
+                if let Err(error) = self.write_all(&batch, written).await {
+                    let mut state = self.lock();
+                    state.closed = true;
+                    state.waiting.clear();
+                    return error;
+                }
+            }
+        }
+    }
+
+    /// Returns the next batch and how many of its bytes are already written. Clears `busy` if there is none.
+    fn next(&self) -> Option<(Vec<T>, usize)> {
+        loop {
+            let mut state = self.lock();
+            if let Some(begun) = state.begun.take() {
+                return Some(begun);
+            }
+            let count = state.waiting.len().min(FRAMES_PER_WRITE);
+            if count == 0 {
+                state.busy = false;
+                return None;
+            }
+            let mut batch: Vec<T> = state.waiting.drain(..count).collect();
+            drop(state);
+            batch.retain(OutgoingFrame::leave);
+            if !batch.is_empty() {
+                return Some((batch, 0));
+            }
+        }
+    }
+
+    async fn write_all(&self, batch: &[T], mut written: usize) -> io::Result<()> {
+        let all: usize = batch.iter().map(|item| item.frame().len()).sum();
+        while written < all {
+            match self.try_write(batch, written) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(more) => written += more,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer stopped accepting data");
+                    timeout(STALL, self.write.writable()).await.map_err(stalled)??;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes as much of the batch as the socket accepts without blocking, starting at byte `from`.
+    fn try_write(&self, batch: &[T], from: usize) -> io::Result<usize> {
+        let mut slices = [IoSlice::new(&[]); 3 * FRAMES_PER_WRITE];
+        let parts = batch.iter().flat_map(|item| item.frame().parts());
+        let used = slices.iter_mut().zip(parts).map(|(slice, part)| *slice = IoSlice::new(part)).count();
+        let mut left = &mut slices[..used];
+        IoSlice::advance_slices(&mut left, from);
+        self.write.try_write_vectored(left)
+    }
+}
