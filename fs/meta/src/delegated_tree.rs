@@ -28,7 +28,7 @@ use forebay_wire::meta::{
 
 use crate::error::{Fault, ShardError};
 use crate::key::{Keys, StatePrefix};
-use crate::open::OpenTable;
+use crate::leader::open::OpenTable;
 use crate::ops::{self, logged::is_loggable};
 use crate::read::Reader;
 use crate::record::{CookieRecord, Dentry, Inode, decode, encode};

@@ -50,7 +50,6 @@
 
 mod access;
 mod acl;
-mod admission;
 mod delegated_tree;
 mod dir;
 mod entry;
@@ -58,15 +57,11 @@ mod error;
 mod extents;
 mod frozen;
 pub mod fsck;
-mod grants;
 mod key;
-mod leader_leases;
-mod lease;
+mod leader;
 pub mod listing;
 mod loans;
-mod lock;
 mod name;
-mod open;
 mod ops;
 mod placement;
 mod quota;
@@ -86,17 +81,17 @@ pub mod touch;
 mod tree;
 mod tx;
 mod txn;
-mod txn_driver;
 
-pub use admission::HOST_SESSION;
 pub use delegated_tree::{DelegatedTree, LocalRun};
 pub use entry::{Applied, ENTRY_VERSION, Effect, Entry, Input};
 pub use error::ShardError;
-pub use grants::{MutationContext, PendingFlushes, Requester, can_propose, try_read};
-pub use leader_leases::{HeldReply, LeaderLeases};
-pub use lease::{Barrier, Claim, DEFAULT_MAX_LEASES, Exclusive, LeasePriority, LeaseTable};
-pub use lock::{LockCaller, LockOutcome, LocksExpired, LocksReclaimed, SessionLocks, WaitId};
-pub use open::OpenTable;
+pub use leader::admission::HOST_SESSION;
+pub use leader::grants::{MutationContext, PendingFlushes, Requester, can_propose, try_read};
+pub use leader::held_replies::{HeldReply, LeaderLeases};
+pub use leader::lease::{Barrier, Claim, DEFAULT_MAX_LEASES, Exclusive, LeasePriority, LeaseTable};
+pub use leader::lock::{LockCaller, LockOutcome, LocksExpired, LocksReclaimed, SessionLocks, WaitId};
+pub use leader::open::OpenTable;
+pub use leader::txn_driver::{Progress, TxnDriver};
 pub use placement::Placement;
 pub use quota::share::{Decision, decide};
 pub use ragged::{FragmentedFile, FragmentedPage, MIN_EXTENTS, SMALL_BYTES};
@@ -108,7 +103,6 @@ pub use sparse::{ExtentPlace, ExtentsOf, SparseStripes};
 pub use split::{SPLIT_WINDOW, parts_of};
 pub use stripes::ERASE_GRACE_SECS;
 pub use txn::Round;
-pub use txn_driver::{Progress, TxnDriver};
 
 #[cfg(test)]
 mod tests;

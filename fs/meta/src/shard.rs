@@ -8,7 +8,7 @@ use crate::entry::{Applied, Entry, Input};
 use crate::error::{Fault, ShardError};
 use crate::fsck::Watch;
 use crate::key::{self, Keys, StatePrefix};
-use crate::open::OpenTable;
+use crate::leader::open::OpenTable;
 use crate::placement::Placement;
 use crate::quota::{self, Enforce};
 use crate::receipt::ReceiptKey;

@@ -1,7 +1,7 @@
 //! Cycle prevention: no directory becomes its own ancestor, even when shards move directories concurrently.
 //!
 //! A transaction *marks* a directory as moving, on the shard that holds its entry, from before it reads the tree until
-//! the directory records its new parent. It then walks from the destination to the root ([`crate::txn_driver`]), and waits
+//! the directory records its new parent. It then walks from the destination to the root ([`crate::TxnDriver`]), and waits
 //! or aborts if it meets another transaction's mark. Among moves that would form a cycle, the last to mark finds each
 //! of the others marked or finished. It therefore either waits, or reaches its own directory and is refused. Moves that
 //! are not above each other's destinations do not interact.

@@ -5,7 +5,7 @@ use forebay_types::{Cred, Errno, InodeId, SessionId, ShardId, Timestamp, limits}
 use forebay_wire::meta::{MetaReply, ReadOp};
 
 use super::world::{FS, World};
-use crate::lease::{Exclusive, LeasePriority};
+use crate::leader::lease::{Exclusive, LeasePriority};
 use crate::{LeaseTable, PendingFlushes, Requester, try_read};
 
 const TOP: InodeId = InodeId::ROOT;

@@ -15,7 +15,7 @@ use forebay_wire::meta::{MetaCall, MetaReply, TxnId};
 
 use crate::entry::Input;
 use crate::error::ShardError;
-use crate::open::OWN;
+use crate::leader::open::OWN;
 use crate::shard::Shard;
 use crate::txn::{PredictedRound, Round};
 use look::{RenameChecks, look_of, skip_steps_if_refused};

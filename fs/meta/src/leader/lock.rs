@@ -26,7 +26,7 @@ use forebay_types::{FileLock, LockKind, LockSet, LockSpan, SessionId};
 use forebay_wire::lock::LockRefusal;
 
 pub use self::session_locks::{LockCaller, LockOutcome, LocksExpired, LocksReclaimed, SessionLocks};
-use crate::lease::Inode;
+use crate::leader::lease::Inode;
 
 /// Identifies a waiter: its session, and the session's id for the wait.
 pub type WaitId = (SessionId, u64);

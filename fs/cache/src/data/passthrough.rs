@@ -22,7 +22,7 @@ use forebay_types::limits::BLOCK_BYTES;
 use forebay_wire::node::PassthroughStatus;
 use rustc_hash::FxHashMap;
 
-use crate::read_cache::EVICTION_AGE_FACTOR;
+use crate::data::read_cache::EVICTION_AGE_FACTOR;
 use crate::recent_map::RecentMap;
 
 /// Maximum number of copies. The kernel holds an inode, a dentry and a file for each, about 1.5 KiB. Each copy is

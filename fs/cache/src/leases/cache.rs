@@ -537,5 +537,5 @@ pub fn claims(cache: &LeaseCache, shard: ShardId, releasing: &[InodeId], good: b
 }
 
 #[cfg(test)]
-#[path = "leases_tests.rs"]
+#[path = "cache_tests.rs"]
 mod tests;

@@ -8,9 +8,9 @@ use forebay_types::{Attr, Cred, Errno, FileKind, FsId, InodeId, LeaseMode, OpId,
 use forebay_wire::meta::{Grant, MetaAnswer, MetaError, MetaReply, MutateOp, Mutation, ReadOp};
 
 use crate::error::ShardError;
-use crate::leader_leases::LeaderLeases;
-use crate::lease::{Exclusive, LeasePriority, LeaseTable};
-use crate::open::OpenTable;
+use crate::leader::held_replies::LeaderLeases;
+use crate::leader::lease::{Exclusive, LeasePriority, LeaseTable};
+use crate::leader::open::OpenTable;
 use crate::shard::Shard;
 use crate::touch::{made_by_client, revealed_inode, written};
 

@@ -12,7 +12,7 @@ use forebay_types::{InodeId, OpId, SessionId};
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp, PeerAction, TxnId};
 
 use crate::entry::{Applied, Input};
-use crate::lease::{Barrier, Inode, LeaseTable};
+use crate::leader::lease::{Barrier, Inode, LeaseTable};
 use crate::touch::{changes_per_directory, directory_of, made_by_client};
 
 /// Identifies a reply that is held until revocations finish.
@@ -175,5 +175,5 @@ fn rearranges_names(input: &Input) -> bool {
 }
 
 #[cfg(test)]
-#[path = "leader_leases_tests.rs"]
+#[path = "held_replies_tests.rs"]
 mod tests;

@@ -122,5 +122,5 @@ impl ListPrefetcher {
 }
 
 #[cfg(test)]
-#[path = "list_prefetch_tests.rs"]
+#[path = "list_tests.rs"]
 mod tests;

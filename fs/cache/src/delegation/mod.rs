@@ -538,5 +538,5 @@ fn victim(op: &MutateOp) -> Option<(InodeId, &[u8])> {
 }
 
 #[cfg(test)]
-#[path = "delegation_cache_tests.rs"]
+#[path = "mod_tests.rs"]
 mod tests;

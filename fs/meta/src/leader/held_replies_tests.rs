@@ -5,7 +5,7 @@ use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Pee
 
 use super::{HeldReply, LeaderLeases};
 use crate::entry::{Applied, Input};
-use crate::lease::LeaseTable;
+use crate::leader::lease::LeaseTable;
 
 const FS: FsId = FsId(1);
 const AUTHOR: SessionId = SessionId(1);

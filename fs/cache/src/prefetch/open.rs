@@ -161,5 +161,5 @@ impl OpenPrefetcher {
 }
 
 #[cfg(test)]
-#[path = "open_prefetch_tests.rs"]
+#[path = "open_tests.rs"]
 mod tests;

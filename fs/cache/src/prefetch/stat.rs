@@ -95,5 +95,5 @@ impl StatPrefetcher {
 }
 
 #[cfg(test)]
-#[path = "stat_prefetch_tests.rs"]
+#[path = "stat_tests.rs"]
 mod tests;

@@ -20,7 +20,7 @@ use forebay_wire::meta::MetaError;
 use super::lost_marks::LostLockMarks;
 use super::{LockAttempt, LockTable, WaitId};
 use crate::entry::Input;
-use crate::lease::Inode;
+use crate::leader::lease::Inode;
 
 /// Nanoseconds of a monotonic clock.
 type Nanos = u64;
