@@ -1,4 +1,4 @@
-//! Client write-back. Models `client`'s `write.rs`, `write/taken.rs` and the dirty-data part of `read.rs`, using the
+//! Client write-back. Models `client`'s `write.rs`, `write/flush_batch.rs` and the dirty-data part of `read.rs`, using the
 //! client's real buffering and packing cores.
 
 use std::cell::RefCell;

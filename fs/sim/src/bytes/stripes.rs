@@ -1,5 +1,5 @@
 //! Stripe I/O for clients and hosts: writes with parity, ranged reads, reconstruction and repair. Models `client`'s
-//! `stripe.rs` and `mend.rs`.
+//! `stripe.rs` and `repair.rs`.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Directory listing prefetch. Models `client`'s `list_ahead.rs`.
+//! Directory listing prefetch. Models `client`'s `list_prefetch.rs`.
 
 use forebay_cache::{ListingHead, ListingState};
 use forebay_meta::listing::Page;

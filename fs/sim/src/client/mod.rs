@@ -1,7 +1,7 @@
 //! A model of the client: a session, its programs, and the real lease cache.
 //!
 //! The surrounding code models `client`'s `shard.rs` ([`asks`]), `log.rs` ([`tasks`] and [`log`]), `leases.rs`
-//! ([`leases`]), `opens.rs` ([`opens`]), `write.rs` ([`writes`]), `parts.rs` ([`split`]) and `list_ahead.rs`
+//! ([`leases`]), `opens.rs` ([`opens`]), `write.rs` ([`writes`]), `parts.rs` ([`split`]) and `list_prefetch.rs`
 //! ([`listings`]).
 
 mod answers;

@@ -1,4 +1,4 @@
-//! Open files, deferred closes and open prefetch. Models `client`'s `opens.rs` and `open_ahead.rs`, and `open` and
+//! Open files, deferred closes and open prefetch. Models `client`'s `opens.rs` and `open_prefetch.rs`, and `open` and
 //! `release` in its `namespace.rs`.
 
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
 //! Write-back of file data. Under an exclusive lease a write returns at once, and is committed before another client
-//! can access the file. Models `client`'s `write.rs` and `leases/giving.rs`.
+//! can access the file. Models `client`'s `write.rs` and `leases/releasing.rs`.
 
 use std::collections::BTreeMap;
 
