@@ -17,20 +17,20 @@ use crate::value::DatasetMount;
 const LATER: &[(&str, &str)] = &[
     ("socket.shim", "there is no burst buffer gate in this release"),
     ("store.sync", "the journal is always synchronous"),
-    ("store.ha_peer", "one stager runs a cluster in this release"),
-    ("store.lease", "one stager runs a cluster in this release"),
+    ("store.ha_peer", "a cluster has one stager in this release"),
+    ("store.lease", "a cluster has one stager in this release"),
     ("slurm.api", "Slurm is read with squeue"),
     ("slurm.url", "Slurm is read with squeue"),
     ("slurm.api_versions", "Slurm is read with squeue"),
     ("slurm.fallback", "Slurm is read with squeue"),
-    ("slurm.full_reconcile", "every look at the queue compares every record: set slurm.poll"),
+    ("slurm.full_reconcile", "every poll compares every record: set slurm.poll"),
     ("slurm.min_poll_interval", "set slurm.poll"),
     ("slurm.user_token", "Slurm is read with squeue"),
     ("slurm.comment_rate", "set slurm.comment_min_interval"),
     ("gate.bb_max_stage", "there is no burst buffer gate in this release"),
-    ("gate.release_margin", "jobs are released when their data is there"),
+    ("gate.release_margin", "jobs are released when their data is staged"),
     ("gate.lazy_allowed", "the lazy gate is allowed"),
-    ("gate.late_wait", "what starts without its data reads it through"),
+    ("gate.late_wait", "a job that starts early recalls data as it reads"),
     ("gate.partial_min", "inputs are staged whole in this release"),
     ("gate.on_stagerd_down", "jobs wait while the stager is down"),
     ("stage_in.horizon", "staging starts when a job is submitted"),
@@ -41,14 +41,14 @@ const LATER: &[(&str, &str)] = &[
     ("stage_in.verify", "size and etag are always verified"),
     ("stage_out.attached_max", "stage-out never keeps a job attached"),
     ("stage_out.priority_boost", "outputs have no priorities in this release"),
-    ("stage_out.default_when", "outputs are copied after success unless they say when="),
+    ("stage_out.default_when", "outputs are copied after success unless they set when="),
     ("flush.dirty_max_per_node", "the client bounds its own dirty data"),
-    ("flush.on_expire", "the client daemon goes on flushing, and no node is drained for it"),
+    ("flush.on_expire", "the client keeps flushing, and the node is not drained"),
     ("breaker", "a hook drains a node only for a fault proven to be of that node"),
     ("node.client", "the mount is a systemd unit, see: forebay-site gen systemd"),
-    ("node.mountpoint_guard", "hooks always look at what is mounted"),
-    ("notify.mail", "users are told in the admin comment"),
-    ("notify.webhook", "users are told in the admin comment"),
+    ("node.mountpoint_guard", "the hooks always check the mount"),
+    ("notify.mail", "users are notified in the admin comment"),
+    ("notify.webhook", "users are notified in the admin comment"),
     ("paths.posix", "attach cold tiers with: forebay fs tier attach"),
     ("cache", "evict with: forebay fs evict"),
     ("fairness", "transfers are served in the order of submission"),
@@ -134,7 +134,7 @@ fn unknown(text: &str, at: usize, full: &str, name: &str, among: &Value, what: &
     let names: Vec<&str> = among.as_object().into_iter().flatten().map(|(key, _)| key.as_str()).collect();
     let near = nearest(name, names.iter().copied());
     let near = near.map(|near| format!(", nearest is '{near}'")).unwrap_or_default();
-    fault_at(text, at, full, format!("unknown {what}{near}"), format!("known are {}", names.join(", ")))
+    fault_at(text, at, full, format!("unknown {what}{near}"), format!("valid names are {}", names.join(", ")))
 }
 
 /// Returns the key that contains byte offset `at`, as in `gate.default`.
@@ -167,7 +167,7 @@ fn wrong_value(text: &str, tree: &toml::Spanned<DeTable<'_>>, found: &toml::de::
     let message = found.message();
     let (what, remedy) = match (message.split_once("; "), example) {
         (Some((what, remedy)), _) => (what.to_owned(), remedy.to_owned()),
-        (None, Some(value)) => (message.to_owned(), format!("write it as in its default, {value}")),
+        (None, Some(value)) => (message.to_owned(), format!("use the same form as the default, {value}")),
         (None, None) => (message.to_owned(), "write it as in site.example.toml".to_owned()),
     };
     fault_at(text, span.start, &key, what, remedy)
@@ -190,24 +190,29 @@ fn impossible(text: &str, tree: &toml::Spanned<DeTable<'_>>, config: &SiteConfig
         faults.push(fault_at(text, span_of(tree.get_ref(), section, key), &full, what, remedy.to_owned()));
     };
     if config.schema != SiteConfig::SCHEMA {
-        refuse("schema", "", format!("schema {} is of another release", config.schema), "write schema = 1");
+        refuse("schema", "", format!("schema {} is not supported by this release", config.schema), "write schema = 1");
     }
     for (section, key, name) in
         [("cluster", "name", &config.cluster.name), ("storage", "filesystem", &config.storage.filesystem)]
     {
         if forebay_directive::check_name(name).is_err() {
-            refuse(section, key, format!("'{name}' is not a name"), "use letters, digits, '.', '_' and '-'");
+            refuse(section, key, format!("'{name}' is not a valid name"), "use letters, digits, '.', '_' and '-'");
         }
     }
     if config.storage.hosts.is_empty() {
-        refuse("storage", "hosts", "no storage host".to_owned(), "name at least one, as in hosts = [\"st1:7000\"]");
+        refuse(
+            "storage",
+            "hosts",
+            "the list is empty".to_owned(),
+            "list at least one storage host, as in hosts = [\"st1:7000\"]",
+        );
     }
     for (section, key, path) in config.every_path() {
         let written = path.to_str().unwrap_or_default();
         let plain =
             |c: char| !c.is_whitespace() && !c.is_control() && !matches!(c, '"' | '\'' | '\\' | '%' | '$' | '#');
         if !path.is_absolute() || !written.chars().all(plain) {
-            let remedy = "write an absolute path without blanks, quotes, %, $ and #";
+            let remedy = "write an absolute path without spaces, quotes, %, $ and #";
             refuse(section, key, format!("'{}' cannot be used", path.display()), remedy);
         }
     }
@@ -218,7 +223,7 @@ fn impossible(text: &str, tree: &toml::Spanned<DeTable<'_>>, config: &SiteConfig
         ("flush", "epilog_budget", config.flush.epilog_budget),
     ] {
         if seconds.0 == 0 {
-            refuse(section, key, "no time at all".to_owned(), "write at least \"1s\"");
+            refuse(section, key, "the duration is zero".to_owned(), "write at least \"1s\"");
         }
     }
     for (section, key, seconds) in
@@ -249,7 +254,7 @@ fn impossible_bypass(config: &SiteConfig) -> Option<(&'static str, &'static str,
             Some(("dataset_mount", "a comma or colon would split the path in mount options", "use a path without one"))
         }
         DatasetMount::At(path) if path.starts_with(main) || main.starts_with(path) => {
-            Some(("dataset_mount", "one mount would lie inside the other", "choose a folder beside [node] mount"))
+            Some(("dataset_mount", "one mount would be inside the other", "choose a directory beside [node] mount"))
         }
         _ => None,
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum SiteError {
     /// The file cannot be read.
-    #[error("{}: {reason}; write one as in site.example.toml, or name another with --file", path.display())]
+    #[error("{}: {reason}; create it from site.example.toml, or pass another file with --file", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,

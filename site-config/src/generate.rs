@@ -31,21 +31,21 @@ pub fn slurm_conf(config: &SiteConfig, version: SlurmVersion) -> String {
     format!(
         "\
 # Forebay's part of slurm.conf for Slurm {version}, by `forebay-site gen slurm.conf`: include it from slurm.conf.
-# A key that the site sets already has to be merged by hand, lists item by item; Slurm takes each key once.
-# slurmctld and every slurmd have to be restarted, `scontrol reconfigure` is not enough.
+# Slurm keeps only the last value of a repeated key, so merge any key that your site already sets.
+# Restart slurmctld and every slurmd afterwards; `scontrol reconfigure` is not enough.
 
-# Alloc: Prolog runs when nodes are given, not at the first step. Contain: the job's namespaces start after Prolog.
+# Alloc: Prolog runs when nodes are allocated, not at the first step. Contain: the job's namespaces start after Prolog.
 # DeferBatch: the script starts when Prolog has ended on every node, so that no node lacks the job's view.
 PrologFlags=Alloc,Contain,DeferBatch
 Prolog={libexec}/prolog
 Epilog={libexec}/epilog
-# Never leave the default, which is to wait for ever.
+# Slurm's default is to wait for a hook without limit.
 {timeouts}
-# A job whose Prolog fails is queued again and not held.
+# A job whose Prolog fails is requeued instead of held.
 SchedulerParameters=nohold_on_prolog_fail
-# Held jobs go on ageing, so that waiting for data costs no place in the queue.
+# Jobs keep gaining age priority while they wait for data. This applies to all held jobs, and disables accrue limits.
 PriorityFlags=ACCRUE_ALWAYS
-# job_submit.lua lies beside slurm.conf: `forebay-site gen job_submit`.
+# Install job_submit.lua beside slurm.conf: `forebay-site gen job_submit`.
 JobSubmitPlugins=lua
 JobRequeue=1
 # Records how jobs end while the stager is stopped, so the epilog program must be on the controller too. A site with a
@@ -68,8 +68,8 @@ pub fn plugstack(config: &SiteConfig) -> String {
     }
     format!(
         "\
-# Forebay's line of plugstack.conf, by `forebay-site gen plugstack`. It has to be on every host that submits or runs
-# jobs. `required`, so that a wrong --forebay= is refused at submission; the plugin never fails a hook that would
+# Forebay's line of plugstack.conf, by `forebay-site gen plugstack`. It must be on every host that submits or runs
+# jobs. `required`, so that an invalid --forebay= is refused at submission; the plugin never fails a hook that would
 # drain a node.
 required {} {arguments}
 ",

@@ -12,7 +12,7 @@ use forebay_site_config::{SiteConfig, SiteError, SlurmVersion, differences, gene
 
 /// Check site.toml, and generate Slurm's and systemd's configuration from it.
 ///
-/// Exit codes: 0 done; 2 wrong usage, or a site.toml that is refused.
+/// Exit codes: 0 success; 2 invalid usage or an invalid site.toml.
 #[derive(Parser)]
 #[command(name = "forebay-site", version, max_term_width = 100)]
 struct Arguments {
@@ -22,7 +22,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Read site.toml, say what is wrong with it (file:line:column), or which settings are not the defaults.
+    /// Report errors in site.toml (file:line:column), or list the settings that differ from the defaults.
     Check {
         #[command(flatten)]
         source: Source,
@@ -33,7 +33,7 @@ enum Task {
     /// Print generated configuration to standard output.
     ///
     /// slurm.conf: lines to include from slurm.conf. plugstack: the line of plugstack.conf. job_submit:
-    /// job_submit.lua, to lie beside slurm.conf. systemd: units, each after a comment with its name. apptainer:
+    /// job_submit.lua, to install beside slurm.conf. systemd: units, each after a comment with its name. apptainer:
     /// bind lines for apptainer.conf. enroot: a file for /etc/enroot/mounts.d.
     Gen {
         /// What to generate.
@@ -116,7 +116,7 @@ fn check(path: &Path, json: bool) -> anyhow::Result<()> {
     if json {
         return Ok(());
     }
-    let mut text = format!("{}: fine\n", path.display());
+    let mut text = format!("{}: valid\n", path.display());
     for one in differences(&config) {
         let default = if one.default.is_null() { String::new() } else { format!("  (default {})", one.default) };
         text.push_str(&format!("  {} = {}{default}\n", one.key, one.value));
@@ -127,7 +127,7 @@ fn check(path: &Path, json: bool) -> anyhow::Result<()> {
 fn produce(what: Artifact, path: &Path, dir: Option<&Path>, json: bool) -> anyhow::Result<()> {
     let config = SiteConfig::load(path)?;
     if dir.is_some() && what != Artifact::Systemd {
-        bail!("--dir is for systemd's units; write the others with > FILE");
+        bail!("--dir applies only to systemd units; redirect other output with > FILE");
     }
     let files: Vec<(String, String)> = match what {
         Artifact::SlurmConf => {
@@ -182,7 +182,7 @@ fn slurm_version(config: &SiteConfig) -> SlurmVersion {
     found.unwrap_or_else(|| {
         let oldest = SlurmVersion::OLDEST;
         eprintln!(
-            "forebay-site: {} and the daemons beside it do not tell Slurm's version, so {oldest} is assumed; set [cluster] slurm",
+            "forebay-site: cannot get Slurm's version from {}, so {oldest} is assumed; set [cluster] slurm",
             scontrol.display()
         );
         oldest

@@ -63,8 +63,12 @@ impl TryFrom<RetriesForm> for Retries {
         match form {
             RetriesForm::Number(n) if n > 0 => Ok(Self::AtMost(n)),
             RetriesForm::Word(word) if word == "forever" => Ok(Self::Forever),
-            RetriesForm::Number(n) => Err(format!("{n} retries; write \"forever\" or a number from 1")),
-            RetriesForm::Word(word) => Err(format!("'{word}' retries; write \"forever\" or a number from 1")),
+            RetriesForm::Number(n) => {
+                Err(format!("{n} is not a valid retry limit; write \"forever\" or a number from 1"))
+            }
+            RetriesForm::Word(word) => {
+                Err(format!("'{word}' is not a valid retry limit; write \"forever\" or a number from 1"))
+            }
         }
     }
 }
@@ -93,7 +97,7 @@ impl TryFrom<(Seconds, Seconds)> for Backoff {
 
     fn try_from((first, longest): (Seconds, Seconds)) -> Result<Self, String> {
         if first.0 == 0 || first > longest {
-            return Err(format!("backoff from {first} to {longest}; write the shorter first, at least \"1s\""));
+            return Err(format!("invalid backoff from {first} to {longest}; write the shorter first, at least \"1s\""));
         }
         Ok(Self { first, longest })
     }
@@ -232,8 +236,10 @@ impl TryFrom<String> for SlurmVersion {
         }
         match Self::find_in(&text) {
             Some(version) if version >= Self::OLDEST => Ok(version),
-            Some(version) => Err(format!("Slurm {version} is too old; {} is the oldest that works", Self::OLDEST)),
-            None => Err(format!("'{text}' is no version of Slurm; write \"auto\" or as in \"22.05\"")),
+            Some(version) => {
+                Err(format!("Slurm {version} is too old; {} is the oldest supported version", Self::OLDEST))
+            }
+            None => Err(format!("'{text}' is not a Slurm version; write \"auto\" or a version such as \"22.05\"")),
         }
     }
 }

@@ -353,5 +353,5 @@ fn jobs_without_directives_are_left_alone() {
     assert!(out.iter().all(|one| one.priority.is_none()));
     assert_eq!(out[0].script.as_deref(), Some(plain));
     assert_eq!((out[0].env.as_deref(), out[1].env.as_deref()), (None, Some("0")));
-    assert!(out[3].message.contains("kept for jobs with directives"));
+    assert!(out[3].message.contains("reserved for jobs with directives"));
 }

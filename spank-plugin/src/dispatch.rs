@@ -70,13 +70,13 @@ pub struct Refused;
 fn init(host: &mut dyn Host, args: &PluginArgs) -> Result<(), Refused> {
     for arg in &args.unknown {
         host.log_error(&format!(
-            "forebay: plugstack.conf: {arg:?} is not understood; use job_dir=/DIRECTORY, socket=/PATH, \
+            "forebay: plugstack.conf: {arg:?} is not a valid argument; use job_dir=/DIRECTORY, socket=/PATH, \
              bypass_library=/PATH and bypass=on|off"
         ));
     }
     host.register_options().map_err(|code| {
         host.log_error(&format!(
-            "forebay: Slurm rejected the plugin's options (error {code}); was it built for another Slurm?"
+            "forebay: Slurm refused the plugin's options (error {code}); rebuild it for this Slurm version"
         ));
         Refused
     })

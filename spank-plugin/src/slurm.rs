@@ -104,7 +104,7 @@ impl Host for Slurm {
             SpankOption {
                 name: c"forebay".as_ptr(),
                 arginfo: c"spec".as_ptr(),
-                usage: c"directives as in #FOREBAY lines, several with ;".as_ptr(),
+                usage: c"directives as in #FOREBAY lines, separated by ;".as_ptr(),
                 has_arg: 1,
                 val: options::SPEC,
                 cb: Some(option_given),
@@ -112,7 +112,7 @@ impl Host for Slurm {
             SpankOption {
                 name: c"forebay-strict".as_ptr(),
                 arginfo: ptr::null(),
-                usage: c"fail rather than run where Forebay has no view of the job".as_ptr(),
+                usage: c"fail the job if a node has no Forebay view for it".as_ptr(),
                 has_arg: 0,
                 val: options::STRICT,
                 cb: Some(option_given),

@@ -19,7 +19,7 @@ pub fn check(host: &mut dyn Host, chosen: &UserOptions) -> Result<(), Refused> {
     let Some(spec) = &chosen.spec else { return Ok(()) };
     let problem = match Directives::from_option(spec) {
         Ok(directives) if directives.is_empty() => {
-            "--forebay: column 1: no directive given; write a directive as in --forebay=\"in s3://bucket/set/ as=set\""
+            "--forebay: column 1: the option requests nothing; write a directive as in --forebay=\"in s3://bucket/set/ as=set\""
                 .to_owned()
         }
         Ok(_) => return Ok(()),

@@ -30,12 +30,12 @@ After=network-online.target
 Wants=network-online.target
 
 [Service]
-# FOREBAYD_OPTIONS, see `forebayd --help`, one file an instance.
+# One file per instance sets FOREBAYD_OPTIONS; see `forebayd --help`.
 EnvironmentFile=-/etc/forebay/forebayd-%i.env
 ExecStart={bin}/forebayd --dir /var/lib/forebay/%i $FOREBAYD_OPTIONS
 Restart=always
 RestartSec=1
-# Drives and their index: never the victim of another process's appetite.
+# Keep the OOM killer away from the storage daemon.
 OOMScoreAdjust=-900
 LimitNOFILE=1048576
 LimitMEMLOCK=infinity
@@ -47,7 +47,7 @@ ProtectHome=yes
 WantedBy=multi-user.target
 "
     );
-    Unit { name: "forebayd@.service".to_owned(), content, hosts: "storage hosts, one instance a storage directory" }
+    Unit { name: "forebayd@.service".to_owned(), content, hosts: "storage hosts, one instance per storage directory" }
 }
 
 fn stagerd(config: &SiteConfig, site: &str) -> Unit {
@@ -96,7 +96,7 @@ fn mount(config: &SiteConfig) -> Unit {
 Description=Forebay on this compute node
 After=network-online.target
 Wants=network-online.target
-# The client daemon outlives jobs, and slurmd starts no job before it is there.
+# The client daemon outlives jobs, and must be running before slurmd starts one.
 Before=slurmd.service
 
 [Mount]

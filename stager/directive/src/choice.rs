@@ -1,4 +1,4 @@
-//! Values that are one word out of a few.
+//! Keyword values of directive keys.
 
 use std::fmt;
 
@@ -11,10 +11,10 @@ macro_rules! choice {
         }
 
         impl $name {
-            /// Every word that can be written, in the order of the variants.
+            /// The keywords, in the order of the variants.
             pub const WORDS: &'static [&'static str] = &[$($text),+];
 
-            /// The value of a word, `None` where no value has it.
+            /// Looks up the value of a keyword.
             #[must_use]
             pub fn from_word(word: &str) -> Option<Self> {
                 match word {
@@ -23,7 +23,7 @@ macro_rules! choice {
                 }
             }
 
-            /// The word that is written for it.
+            /// Returns the value's keyword.
             #[must_use]
             pub fn word(self) -> &'static str {
                 match self {
@@ -43,7 +43,7 @@ macro_rules! choice {
 choice! {
     /// Which version of a source a job sees.
     Version {
-        /// The one found when the job was submitted, whatever happens upstream.
+        /// The objects found when the source was listed. Staging fails if one changes before it is recalled.
         #[default]
         Pin = "pin",
     }
@@ -59,12 +59,12 @@ choice! {
     }
 }
 choice! {
-    /// Which end of a job an output is copied after.
+    /// The job endings after which an output is copied.
     When {
         /// Exit code 0.
         #[default]
         Success = "success",
-        /// Any end.
+        /// Any ending.
         Always = "always",
         /// A failure of the job or of a node.
         Fail = "fail",
@@ -75,7 +75,7 @@ choice! {
     }
 }
 choice! {
-    /// What happens where the destination already has an object of the same name.
+    /// What happens if the destination already has an object of the same name.
     Conflict {
         /// The output is parked; nothing is overwritten.
         #[default]
@@ -87,7 +87,7 @@ choice! {
     }
 }
 choice! {
-    /// How a job is kept from starting before its data is there.
+    /// How a job is kept from starting before its data is staged.
     Gate {
         /// As the site's `[gate] default` says.
         #[default]
@@ -106,12 +106,12 @@ choice! {
         Hold = "hold",
         /// It is cancelled.
         Cancel = "cancel",
-        /// It starts without.
+        /// It starts without those inputs.
         Start = "start",
     }
 }
 choice! {
-    /// Where the user is told about progress.
+    /// Where progress is reported to the user.
     Notify {
         /// In the job's admin comment.
         #[default]

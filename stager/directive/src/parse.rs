@@ -1,4 +1,4 @@
-//! From words to [`Directives`]: the table in [`crate::grammar`] says what may stand where, this file what it means.
+//! Builds [`Directives`] from scanned words, after checking them against the table in [`crate::grammar`].
 
 use crate::choice::{Commit, Conflict, Gate, Notify, OnError, Ready, Version, When};
 use crate::error::{Code, DirectiveError, ValueError};
@@ -75,9 +75,9 @@ impl Checked<'_> {
 #[derive(Default)]
 struct Reader {
     directives: Directives,
-    /// For every output, where its statement is.
+    /// Line and column of each output's path.
     output_places: Vec<(u32, u32)>,
-    /// Keys of `opt` already said.
+    /// Keys of `opt` seen so far.
     options_said: Vec<&'static str>,
 }
 
@@ -108,7 +108,7 @@ impl Reader {
             .map_err(|found| found.at(said.line, said.arguments[0].value_column))?;
         let name = said.text("as").unwrap_or_else(|| source.last_component()).to_owned();
         if check_name(&name).is_err() {
-            let text = format!("'{name}', the last part of the source, is not a name");
+            let text = format!("'{name}', the last component of the source, is not a valid name");
             return Err(said.fail(Code::Name, text, "add as=NAME"));
         }
         for other in &self.directives.inputs {
@@ -152,7 +152,7 @@ impl Reader {
         for word in &said.keys {
             let key = word.key.as_deref().and_then(|key| said.verb.key(key)).map_or("", |key| key.name);
             if self.options_said.contains(&key) {
-                let found = ValueError::new(Code::Duplicate, format!("'{key}=' is said twice"), "keep one of them");
+                let found = ValueError::new(Code::Duplicate, format!("'{key}=' is given twice"), "keep one of them");
                 return Err(found.at(said.line, word.column));
             }
             self.options_said.push(key);
@@ -165,14 +165,14 @@ impl Reader {
         Ok(())
     }
 
-    /// Checks what needs all statements.
+    /// Runs the checks that span several statements.
     fn finish(self) -> Result<Directives, DirectiveError> {
         let directives = self.directives;
         for (output, (line, column)) in directives.outputs.iter().zip(self.output_places) {
             let scratch = output.path.scratch();
             let is_drop_box = scratch == Output::DROP_BOX && output.path.path().is_empty();
             if !is_drop_box && !directives.scratch.iter().any(|declared| declared.name == scratch) {
-                let text = format!("'{}' names a scratch that is not declared", output.path);
+                let text = format!("'{}' refers to an undeclared scratch directory", output.path);
                 let remedy = format!("add '#FOREBAY scratch name={scratch}'");
                 return Err(ValueError::new(Code::Name, text, remedy).at(line, column));
             }
@@ -193,7 +193,7 @@ fn variables_meet(a: &str, b: &str) -> bool {
 
 fn duplicate(said: &Checked<'_>, what: &str, name: &str, other: &str, key: &str) -> DirectiveError {
     let text = match name == other {
-        true => format!("two {what} statements are named '{name}'"),
+        true => format!("two {what} directives are named '{name}'"),
         false => format!("{what} names '{name}' and '{other}' give the same environment variable"),
     };
     said.fail(Code::Duplicate, text, format!("give each its own {key}"))
@@ -257,7 +257,7 @@ fn check_key(verb: &Verb, name: &str, so_far: &Checked<'_>) -> Result<(), ValueE
         return Err(ValueError::new(Code::Unsupported, text, format!("'{}' takes {}", verb.name, names().join(", "))));
     }
     if so_far.word(name).is_some() {
-        return Err(ValueError::new(Code::Duplicate, format!("'{name}=' is said twice"), "keep one of them"));
+        return Err(ValueError::new(Code::Duplicate, format!("'{name}=' is given twice"), "keep one of them"));
     }
     Ok(())
 }
@@ -281,7 +281,7 @@ fn check_value(verb: &Verb, name: &str, value: &str) -> Result<(), ValueError> {
             let remedy = format!("write {}", now.join(", "));
             Err(match known {
                 true => ValueError::new(Code::Unsupported, format!("'{name}={value}' {LATER}"), remedy),
-                false => ValueError::new(Code::Value, format!("'{value}' is no value of '{name}='"), remedy),
+                false => ValueError::new(Code::Value, format!("'{value}' is not a valid value for '{name}='"), remedy),
             })
         }
         KeyKind::Patterns | KeyKind::Choice { .. } | KeyKind::Unsupported => Ok(()),
@@ -291,9 +291,9 @@ fn check_value(verb: &Verb, name: &str, value: &str) -> Result<(), ValueError> {
 fn check_argument(verb: &Verb, index: usize, value: &str) -> Result<(), ValueError> {
     let Some(argument) = verb.arguments.get(index) else {
         let near = grammar::nearest(value, verb.supported_keys());
-        let text = format!("'{value}' is one word too many for '{}'", verb.name);
+        let text = format!("unexpected argument '{value}' for '{}'", verb.name);
         let remedy = match near {
-            Some(near) => format!("write {near}=..., without blanks"),
+            Some(near) => format!("write {near}=..., without spaces"),
             None => format!(
                 "write options as key=value, with keys {}",
                 verb.supported_keys().collect::<Vec<_>>().join(", ")

@@ -5,9 +5,9 @@
 use crate::error::{Code, DirectiveError, ValueError};
 use crate::grammar::{MAGIC, MAX_HEAD_BYTES, MAX_STATEMENTS, MAX_TEXT_BYTES};
 
-const QUOTE_REMEDY: &str = "put the whole value into double quotes";
+const QUOTE_REMEDY: &str = "put the whole value in double quotes";
 const VARIABLE_REMEDY: &str =
-    "variables are not expanded here: use %j (job id), %A %a (array), %u (user), %x (job name) or %d (directory)";
+    "shell variables are not expanded: use %j (job id), %A %a (array), %u (user), %x (job name) or %d (directory)";
 
 /// One word of a statement.
 #[derive(Debug)]
@@ -83,14 +83,14 @@ impl Scanned {
         }
         let before = self.statements.len();
         if !rest.is_empty() && !rest.starts_with([' ', '\t']) {
-            let what = "no blank after #FOREBAY";
-            let remedy = "write #FOREBAY, a blank and a verb";
+            let what = "missing space after #FOREBAY";
+            let remedy = "write #FOREBAY, a space and a verb";
             return Err(error(Code::Syntax, what, remedy).at(number, column(line, MAGIC.len())));
         }
         self.text(line, number, MAGIC.len())?;
         if self.statements.len() == before {
             let remedy = "write a verb after it, as in '#FOREBAY scratch capacity=2GiB', or remove the line";
-            return Err(error(Code::Syntax, "an empty directive", remedy).at(number, 1));
+            return Err(error(Code::Syntax, "empty directive", remedy).at(number, 1));
         }
         Ok(())
     }
@@ -108,8 +108,8 @@ impl Scanned {
             return Err(error(Code::Limit, &what, "stage fewer, larger directories").at(line, 1));
         }
         if let Some(at) = text.bytes().position(|b| b.is_ascii_control() && b != b'\t') {
-            let remedy = "remove it; a file with Windows line ends is mended by dos2unix";
-            return Err(error(Code::Syntax, "a control character", remedy).at(line, column(text, at)));
+            let remedy = "remove it, or convert Windows line endings with dos2unix";
+            return Err(error(Code::Syntax, "unexpected control character", remedy).at(line, column(text, at)));
         }
         let mut cursor = Cursor { text, at };
         let mut words = Vec::new();
@@ -118,7 +118,8 @@ impl Scanned {
             match cursor.peek() {
                 None | Some('#') => break,
                 Some(';') if line != 0 => {
-                    let found = error(Code::Syntax, "a ';'", "write one statement a line, or quote the value");
+                    let found =
+                        error(Code::Syntax, "unexpected ';'", "write one directive per line, or quote the value");
                     return Err(found.at(line, column(text, cursor.at)));
                 }
                 Some(';') => {
@@ -134,7 +135,7 @@ impl Scanned {
     fn push(&mut self, line: u32, words: Vec<Word>) -> Result<(), DirectiveError> {
         let Some(first) = words.first() else { return Ok(()) };
         if self.statements.len() == MAX_STATEMENTS {
-            let what = format!("more than {MAX_STATEMENTS} statements");
+            let what = format!("more than {MAX_STATEMENTS} directives");
             return Err(error(Code::Limit, &what, "stage fewer, larger directories").at(line, first.column));
         }
         self.statements.push(Statement { line, words });
@@ -191,16 +192,19 @@ impl Cursor<'_> {
         while let Some(c) = self.peek() {
             match c {
                 ' ' | '\t' | ';' => break,
-                '$' => return Err((self.at, error(Code::Variable, "a '$'", VARIABLE_REMEDY))),
+                '$' => return Err((self.at, error(Code::Variable, "unexpected '$'", VARIABLE_REMEDY))),
                 '"' | '\'' | '\\' => {
-                    return Err((self.at, error(Code::Syntax, &format!("a {c} inside a value"), QUOTE_REMEDY)));
+                    return Err((
+                        self.at,
+                        error(Code::Syntax, &format!("unexpected {c} inside a value"), QUOTE_REMEDY),
+                    ));
                 }
                 _ => self.at += c.len_utf8(),
             }
         }
         if let (true, Some(key)) = (start == self.at, key) {
             let what = format!("'{key}=' has no value");
-            return Err((start, error(Code::Value, &what, "write one after '=' without a blank, or remove the key")));
+            return Err((start, error(Code::Value, &what, "write the value directly after '=', or remove the key")));
         }
         Ok(self.text[start..self.at].to_owned())
     }
@@ -212,15 +216,15 @@ impl Cursor<'_> {
         self.at += 1;
         loop {
             let Some(c) = self.peek() else {
-                return Err((start, error(Code::Syntax, "a quote that is not closed", "add the closing quote")));
+                return Err((start, error(Code::Syntax, "the quote is not closed", "add the closing quote")));
             };
             match c {
-                '$' => return Err((self.at, error(Code::Variable, "a '$'", VARIABLE_REMEDY))),
-                '\t' => return Err((self.at, error(Code::Syntax, "a tab in quotes", "use blanks"))),
+                '$' => return Err((self.at, error(Code::Variable, "unexpected '$'", VARIABLE_REMEDY))),
+                '\t' => return Err((self.at, error(Code::Syntax, "tab inside quotes", "use spaces"))),
                 '\\' if quote == '"' => {
                     let next = self.text[self.at + 1..].chars().next().filter(|next| matches!(next, '"' | '\\'));
                     let Some(next) = next else {
-                        return Err((self.at, error(Code::Syntax, "a lone \\ in quotes", "write \\\\")));
+                        return Err((self.at, error(Code::Syntax, "unescaped \\ inside quotes", "write \\\\")));
                     };
                     value.push(next);
                     self.at += 2;
@@ -235,7 +239,7 @@ impl Cursor<'_> {
             }
         }
         if !matches!(self.peek(), None | Some(' ' | '\t' | ';')) {
-            return Err((self.at, error(Code::Syntax, "no blank after the closing quote", QUOTE_REMEDY)));
+            return Err((self.at, error(Code::Syntax, "missing space after the closing quote", QUOTE_REMEDY)));
         }
         Ok(value)
     }

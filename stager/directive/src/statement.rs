@@ -1,4 +1,4 @@
-//! What directives say, typed.
+//! The parsed form of directives.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,7 @@ use crate::choice::{Commit, Conflict, Gate, Notify, OnError, Ready, Version, Whe
 use crate::pattern;
 use crate::target::{ScratchPath, Uri};
 
-/// Everything a job asks Forebay for.
+/// All directives of a job.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Directives {
     /// `scratch` statements, in the order written; names are unique.
@@ -20,7 +20,7 @@ pub struct Directives {
     pub options: Options,
 }
 
-/// A directory of the job's own.
+/// A private directory of the job.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Scratch {
     /// Its name in the job's view and in [`crate::env_name`] form in `FOREBAY_SCRATCH_<NAME>`.
@@ -70,11 +70,11 @@ impl Input {
 pub struct Output {
     /// What is copied.
     pub path: ScratchPath,
-    /// Where to.
+    /// The destination.
     pub destination: Uri,
-    /// After which end of the job.
+    /// The job endings after which it is copied.
     pub when: When,
-    /// What happens where the destination is taken.
+    /// What happens if the destination exists.
     pub conflict: Conflict,
     /// Whether it must arrive.
     pub required: Commit,
@@ -98,12 +98,12 @@ pub struct Options {
     pub on_error: OnError,
     /// Longest wait for staging, in seconds; the site's `[gate] hold_max` where absent.
     pub wait_s: Option<u64>,
-    /// Where the user is told.
+    /// Where progress is reported to the user.
     pub notify: Notify,
 }
 
 impl Directives {
-    /// Whether nothing is asked for.
+    /// Whether the directives request nothing beyond the defaults.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()

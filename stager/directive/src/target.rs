@@ -9,7 +9,7 @@ use crate::grammar::{MAX_TARGET_BYTES, SUBSTITUTIONS};
 use crate::value::check_name;
 
 const URI_REMEDY: &str = "write s3://bucket/prefix/ or file:///absolute/path/";
-const PATH_REMEDY: &str = "write the scratch's name, a colon and a relative path, as in work:results/";
+const PATH_REMEDY: &str = "write the scratch directory's name, a colon and a relative path, as in work:results/";
 const COMPONENT_REMEDY: &str = "write a path without '//', '.' and '..'";
 const SUBSTITUTION_REMEDY: &str = "use %A %a %j %u %x %d, or %% for a percent sign";
 
@@ -71,7 +71,7 @@ pub fn expand(template: &str, with: &Substitutions) -> Result<String, ExpandErro
 fn unknown_substitution(letter: Option<char>) -> ValueError {
     let text = match letter {
         Some(letter) => format!("unknown substitution '%{letter}'"),
-        None => "a single '%' at the end".to_owned(),
+        None => "incomplete substitution '%' at the end".to_owned(),
     };
     ValueError::new(Code::Value, text, SUBSTITUTION_REMEDY)
 }
@@ -101,7 +101,7 @@ fn check_components(path: &str) -> Result<(), ValueError> {
 
 fn check_length(text: &str) -> Result<(), ValueError> {
     if text.len() > MAX_TARGET_BYTES || text.bytes().any(|b| b.is_ascii_control()) {
-        let text = format!("more than {MAX_TARGET_BYTES} bytes, or a control character, in a URI or path");
+        let text = format!("the URI or path exceeds {MAX_TARGET_BYTES} bytes or has a control character");
         return Err(ValueError::new(Code::Value, text, "shorten it"));
     }
     Ok(())
@@ -149,7 +149,7 @@ fn place(text: &str) -> Result<Place, ValueError> {
             let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
             let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '%');
             if bucket.is_empty() || bucket.len() > 63 || !bucket.chars().all(allowed) || bucket.starts_with('.') {
-                return Err(bad(format!("'{bucket}' is not a bucket name")));
+                return Err(bad(format!("'{bucket}' is not a valid bucket name")));
             }
             if !key.is_empty() {
                 check_components(key)?;
@@ -159,7 +159,7 @@ fn place(text: &str) -> Result<Place, ValueError> {
         "file" => {
             let inner = rest.strip_prefix('/').unwrap_or(rest);
             if !(rest.starts_with('/') || rest.starts_with("%d/")) || inner.is_empty() {
-                return Err(bad(format!("'{text}' does not name an absolute path below '/'")));
+                return Err(bad(format!("'{text}' is not an absolute path below '/'")));
             }
             check_components(inner)?;
             Ok(Place::File { path: rest.to_owned() })
@@ -239,7 +239,11 @@ impl ScratchPath {
         check_template(text)?;
         check_length(text)?;
         let Some((scratch, path)) = text.split_once(':') else {
-            return Err(ValueError::new(Code::Value, format!("'{text}' names no scratch"), PATH_REMEDY));
+            return Err(ValueError::new(
+                Code::Value,
+                format!("'{text}' does not start with the name of a scratch directory"),
+                PATH_REMEDY,
+            ));
         };
         check_name(scratch)?;
         if path.starts_with('/') {

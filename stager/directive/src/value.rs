@@ -57,7 +57,7 @@ pub fn parse_capacity(text: &str) -> Result<u64, ValueError> {
     };
     let bytes = digits.parse::<u64>().ok().and_then(|n| n.checked_mul(unit)).filter(|n| *n <= MAX_CAPACITY_BYTES);
     match bytes {
-        Some(0) => Err(bad(format!("capacity '{text}' is nothing"), "ask for at least 1K, or leave capacity= out")),
+        Some(0) => Err(bad(format!("capacity '{text}' is zero"), "request at least 1K, or omit capacity=")),
         Some(bytes) => Ok(bytes),
         None => Err(bad(format!("capacity '{text}' is more than 8 EiB"), CAPACITY_REMEDY)),
     }
@@ -138,7 +138,7 @@ pub fn check_name(name: &str) -> Result<(), ValueError> {
     if name.is_empty() || name.len() > MAX_NAME_BYTES || !name.chars().all(allowed) || name == "." || name == ".." {
         return Err(ValueError::new(
             Code::Name,
-            format!("'{name}' is not a name"),
+            format!("'{name}' is not a valid name"),
             format!("use 1 to {MAX_NAME_BYTES} letters, digits, '.', '_' and '-', and not '.' or '..'"),
         ));
     }

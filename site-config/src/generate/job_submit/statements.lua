@@ -39,7 +39,7 @@ local function check_key(at, verb, name, said)
    elseif key.kind == "unsupported" then
       refuse(at, "E-DIR-UNSUPPORTED", "'" .. name .. "=' of '" .. verb.name .. "' " .. LATER, remedy)
    elseif said[name] then
-      refuse(at, "E-DIR-DUPLICATE", "'" .. name .. "=' is said twice", "keep one of them")
+      refuse(at, "E-DIR-DUPLICATE", "'" .. name .. "=' is given twice", "keep one of them")
    end
    return key
 end
@@ -49,8 +49,8 @@ local function check_argument(at, verb, index, text)
    if not argument then
       local names = supported_names(verb.keys)
       local near = nearest(text, names)
-      refuse(at, "E-DIR-ARGUMENT", "'" .. text .. "' is one word too many for '" .. verb.name .. "'",
-         near and "write " .. near .. "=..., without blanks"
+      refuse(at, "E-DIR-ARGUMENT", "unexpected argument '" .. text .. "' for '" .. verb.name .. "'",
+         near and "write " .. near .. "=..., without spaces"
          or "write options as key=value, with keys " .. table.concat(names, ", "))
    elseif argument.kind == "uri" then
       check_uri(at, text)
@@ -94,7 +94,7 @@ local function variables_meet(a, b)
 end
 
 local function refuse_duplicate(at, what, name, other, key)
-   local text = name == other and "two " .. what .. " statements are named '" .. name .. "'"
+   local text = name == other and "two " .. what .. " directives are named '" .. name .. "'"
       or what .. " names '" .. name .. "' and '" .. other .. "' give the same environment variable"
    refuse(at, "E-DIR-DUPLICATE", text, "give each its own " .. key)
 end
@@ -112,7 +112,7 @@ end
 add["in"] = function(all, at, arguments, said)
    local name = said.as and said.as.value or arguments[1].value:gsub("/$", ""):match("[^/]*$")
    if not is_name(name) then
-      refuse(at, "E-DIR-NAME", "'" .. name .. "', the last part of the source, is not a name", "add as=NAME")
+      refuse(at, "E-DIR-NAME", "'" .. name .. "', the last component of the source, is not a valid name", "add as=NAME")
    end
    for _, other in ipairs(all.inputs) do
       if variables_meet(env_name(name), env_name(other)) then refuse_duplicate(at, "input", name, other, "as=") end
@@ -133,13 +133,13 @@ function add.opt(all, _, _, said, words)
    for i = 2, #words do
       local key = words[i].key
       if all.options[key] then
-         refuse(words[i].at, "E-DIR-DUPLICATE", "'" .. key .. "=' is said twice", "keep one of them")
+         refuse(words[i].at, "E-DIR-DUPLICATE", "'" .. key .. "=' is given twice", "keep one of them")
       end
       all.options[key] = said[key].value
    end
 end
 
--- Reads everything a job asks for; raises the first thing that is wrong with it.
+-- Parses all directives of a job, and raises the first error.
 local function read_directives(script, option)
    local scanned = { bytes = 0 }
    scan_script(scanned, script)
@@ -154,7 +154,7 @@ local function read_directives(script, option)
       local scratch = path.value:match("^[^:]*")
       -- "out:" is all of $FOREBAY_OUT, which every job has.
       if path.value ~= "out:" and not contains(all.scratch, scratch) then
-         refuse(path.value_at, "E-DIR-NAME", "'" .. path.value .. "' names a scratch that is not declared",
+         refuse(path.value_at, "E-DIR-NAME", "'" .. path.value .. "' refers to an undeclared scratch directory",
             "add '#FOREBAY scratch name=" .. scratch .. "'")
       end
    end

@@ -10,7 +10,7 @@ local function option_text(job_desc)
    return ""
 end
 
--- `script` with `lines` after its first line, so that the stager finds all directives in one place.
+-- Inserts `lines` after the first line of `script`, so that the stager finds all directives in one place.
 local function with_lines(script, lines)
    local first, rest = script:match("^(#![^\n]*\n?)(.*)$")
    first, rest = first or "", rest or script
@@ -18,7 +18,7 @@ local function with_lines(script, lines)
    return first .. table.concat(lines) .. rest
 end
 
--- The environment is inherited by jobs submitted from within a job, the directives are not.
+-- A job submitted from within another job inherits the environment but not the directives, so reset the marker.
 local function set_marker(job_desc, value)
    local environment = job_desc.environment
    if environment and (value == "1" or environment[MARKER_VARIABLE]) then environment[MARKER_VARIABLE] = value end
@@ -33,9 +33,9 @@ local function accept(job_desc, script, option, all)
    else
       job_desc.admin_comment = COMMENT_REQUEST .. option
    end
-   -- Also a job that waits for no data: its directories must be there before it starts.
+   -- A job without inputs is held too, because its directories must exist before it starts.
    job_desc.priority = 0
-   slurm.log_user("%s", "forebay: the job is held until its data is there; see: forebay job status")
+   slurm.log_user("%s", "forebay: the job is held until its data is staged; see: forebay job status")
 end
 
 local function message_of(refusal)
@@ -56,7 +56,7 @@ function slurm_job_submit(job_desc, part_list, submit_uid)
    if all.count > 0 then
       accept(job_desc, script, option, all)
    elseif submit_uid ~= 0 and starts_with(job_desc.admin_comment or "", "forebay:") then
-      slurm.log_user("%s", "forebay: admin comments that start with 'forebay:' are kept for jobs with directives")
+      slurm.log_user("%s", "forebay: admin comments that start with 'forebay:' are reserved for jobs with directives")
       return slurm.ERROR
    elseif script then
       set_marker(job_desc, "0")

@@ -5,7 +5,7 @@ local function is_name(text)
 end
 
 local function check_name(at, text)
-   if not is_name(text) then refuse(at, "E-DIR-NAME", "'" .. text .. "' is not a name", NAME_REMEDY) end
+   if not is_name(text) then refuse(at, "E-DIR-NAME", "'" .. text .. "' is not a valid name", NAME_REMEDY) end
 end
 
 -- Whether the number `digits` is at most `most`, both decimal strings: Lua's own numbers may lack the precision.
@@ -22,8 +22,8 @@ local function check_capacity(at, text)
    elseif not at_most(digits, most) then
       refuse(at, "E-DIR-VALUE", "capacity '" .. text .. "' is more than 8 EiB", CAPACITY_REMEDY)
    elseif not digits:find("[1-9]") then
-      refuse(at, "E-DIR-VALUE", "capacity '" .. text .. "' is nothing",
-         "ask for at least 1K, or leave capacity= out")
+      refuse(at, "E-DIR-VALUE", "capacity '" .. text .. "' is zero",
+         "request at least 1K, or omit capacity=")
    end
 end
 
@@ -44,7 +44,7 @@ local function check_template(at, text)
       if not from then return end
       local letter = text:match("^[\1-\127\192-\255][\128-\191]*", from + 1)
       if not letter then
-         refuse(at, "E-DIR-VALUE", "a single '%' at the end", "use %A %a %j %u %x %d, or %% for a percent sign")
+         refuse(at, "E-DIR-VALUE", "incomplete substitution '%' at the end", "use %A %a %j %u %x %d, or %% for a percent sign")
       elseif letter ~= "%" and not contains(SUBSTITUTIONS, letter) then
          refuse(at, "E-DIR-VALUE", "unknown substitution '%" .. letter .. "'",
             "use %A %a %j %u %x %d, or %% for a percent sign")
@@ -56,7 +56,7 @@ end
 local function check_length(at, text)
    if #text > MAX_TARGET_BYTES then
       refuse(at, "E-DIR-VALUE",
-         string.format("more than %d bytes, or a control character, in a URI or path", MAX_TARGET_BYTES),
+         string.format("the URI or path exceeds %d bytes or has a control character", MAX_TARGET_BYTES),
          "shorten it")
    end
 end
@@ -74,7 +74,7 @@ end
 local function check_s3(at, rest)
    local bucket, key = rest:match("^([^/]*)/?(.*)$")
    if #bucket > 63 or not bucket:find("^[A-Za-z0-9._%%-]+$") or starts_with(bucket, ".") then
-      refuse(at, "E-DIR-VALUE", "'" .. bucket .. "' is not a bucket name", URI_REMEDY)
+      refuse(at, "E-DIR-VALUE", "'" .. bucket .. "' is not a valid bucket name", URI_REMEDY)
    end
    if key ~= "" then check_components(at, key) end
 end
@@ -82,7 +82,7 @@ end
 local function check_file(at, text, rest)
    local inner = rest:gsub("^/", "")
    if not (starts_with(rest, "/") or starts_with(rest, "%d/")) or inner == "" then
-      refuse(at, "E-DIR-VALUE", "'" .. text .. "' does not name an absolute path below '/'", URI_REMEDY)
+      refuse(at, "E-DIR-VALUE", "'" .. text .. "' is not an absolute path below '/'", URI_REMEDY)
    end
    check_components(at, inner)
 end
@@ -111,7 +111,7 @@ local function check_scratch_path(at, text)
    check_template(at, text)
    check_length(at, text)
    local scratch, path = text:match("^([^:]*):(.*)$")
-   if not scratch then refuse(at, "E-DIR-VALUE", "'" .. text .. "' names no scratch", PATH_REMEDY) end
+   if not scratch then refuse(at, "E-DIR-VALUE", "'" .. text .. "' does not start with the name of a scratch directory", PATH_REMEDY) end
    check_name(at, scratch)
    if starts_with(path, "/") then refuse(at, "E-DIR-VALUE", "'" .. text .. "' is not relative", PATH_REMEDY) end
    if path ~= "" then check_components(at, path) end
@@ -123,7 +123,7 @@ local function check_choice(at, key, text)
    if key.any_later or contains(key.later, text) then
       refuse(at, "E-DIR-UNSUPPORTED", "'" .. key.name .. "=" .. text .. "' " .. LATER, remedy)
    end
-   refuse(at, "E-DIR-VALUE", "'" .. text .. "' is no value of '" .. key.name .. "='", remedy)
+   refuse(at, "E-DIR-VALUE", "'" .. text .. "' is not a valid value for '" .. key.name .. "='", remedy)
 end
 
 local function check_patterns(at, key, text)
