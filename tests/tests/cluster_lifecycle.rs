@@ -133,7 +133,7 @@ fn errors_name_their_cause_and_fix() {
     // Versions.
     let address = at.cluster.hosts()[0].address().to_string();
     let said = c1.command("python3").args(["-c", OLDER, &address]).run().unwrap();
-    assert_eq!(said, "True 10\n", "an older client is told the version, and nothing else");
+    assert_eq!(said, "True 10\n", "an older client receives the version, and nothing else");
     let host = at.cluster.daemon("s1");
     host.wait_log("upgrade the older one", SOON).unwrap();
     let newer = c1.command("python3").args(["-c", NEWER]).spawn(&c1.log_path("newer")).unwrap();

@@ -58,7 +58,7 @@ records = np.fromfile(f"{at}/together", "u1").reshape(-1, 1000)
 assert (records == records[:, :1]).all() and (np.bincount(records[:, 0]) == 10).all(), ("together", rank)
 
 if sys.argv[2] == "romio321":  # The other one takes no locks for that, and page caches do not promise it.
-    file = opened("atomic")  # Whole or not at all, whoever writes at the same time.
+    file = opened("atomic")  # Each write is atomic, also among concurrent writers.
     file.Set_atomicity(True)
     for n in range(10):
         file.Write_at(0, np.full(10000, rank, "u1"))

@@ -88,7 +88,7 @@ fn handles_outlive_the_mount_and_are_stale_when_the_file_is_gone() {
 }
 
 #[test]
-fn who_is_in_a_folder_that_another_node_removes_is_told_that_there_is_none() {
+fn working_directory_removed_by_another_node_gives_enoent() {
     let at = start();
     at.run(0, "mkdir left").unwrap();
     let inside = "cd left; touch /run/lab/shared/inside
@@ -150,6 +150,6 @@ fn df_follows_what_is_written_and_removed() {
 forebay_tests::preloaded_tests! {
     long_private_mappings = private_mappings_show_the_file_and_never_change_it,
     long_handles = handles_outlive_the_mount_and_are_stale_when_the_file_is_gone,
-    long_removed_folder = who_is_in_a_folder_that_another_node_removes_is_told_that_there_is_none,
+    long_removed_folder = working_directory_removed_by_another_node_gives_enoent,
     long_df = df_follows_what_is_written_and_removed,
 }

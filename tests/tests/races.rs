@@ -51,7 +51,7 @@ fn directory_is_visible_after_eexist() {
     race(
         r#"
 for n in range(20):
-    # The longer a directory is left alone, the longer it is believed without a lease.
+    # The longer a directory is unchanged, the longer its short TTL.
     time.sleep(0.3)
     together()
     os.makedirs(f"out{n}", exist_ok=True)

@@ -258,7 +258,7 @@ def resize(size):
     del model[size:]; model.extend(bytes(size - len(model)))
 for step in range(steps):
     m, what = draw.randrange(2), draw.choice("write write read read resize sync map unmap mapread mapread mapread mapwrite mapwrite append".split())
-    # The kernel goes by the size that it knows when a page is touched, and asks nobody then: so it is asked before.
+    # A page fault uses the kernel's cached size without revalidating it, so stat first.
     size = os.fstat(files[m]).st_size
     if size != len(model): print("\n".join(said[-25:])); sys.exit("size on %d: %d, %d wanted" % (m, size, len(model)))
     mapped = min(len(maps[m]), size) if maps[m] else 0

@@ -118,7 +118,7 @@ fn job_stages_in_on_all_nodes_and_stages_out() {
         at.lab.node("n1").command("ls").arg(format!("/mnt/forebay/job/{id}/work")).user(&User::bob()).output().unwrap();
     assert!(look.stderr.contains("Permission denied"), "{look:?}");
     let asked = at.site.job(&User::bob(), &["status", &id.to_string()]).unwrap().output().unwrap();
-    assert!(!asked.status.success(), "bob is told about alice's job: {}", asked.stdout);
+    assert!(!asked.status.success(), "bob can see alice's job: {}", asked.stdout);
     std::fs::write(at.lab.shared().join("go"), "").unwrap();
     at.ends(id, "COMPLETED");
     at.site.assert_none_drained().unwrap();

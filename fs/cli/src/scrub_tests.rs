@@ -34,7 +34,7 @@ fn restarted_host_is_asked_again() {
 #[test]
 fn wait_ends_for_an_unreachable_host() {
     let mut watch = Watch::default();
-    let silent = || Err("nobody answers".to_owned());
+    let silent = || Err("no reply".to_owned());
     for _ in 0..MISSES_MAX {
         assert!(!watch.heard(&silent()));
     }

@@ -150,7 +150,7 @@ impl World {
             let group = &self.groups[usize::from(shard.0)];
             assert!(
                 !group.voters.contains(&host) && !group.learners.contains(&host),
-                "{host} is told to erase its replica of {shard}, whose members are {group:?}"
+                "{host} is ordered to erase its replica of {shard}, whose members are {group:?}"
             );
             self.on.get_mut(&host).unwrap().remove(&shard);
         }

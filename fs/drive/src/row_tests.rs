@@ -66,7 +66,7 @@ fn corrupt_or_truncated_row_is_rejected() {
             }
         }
         let read = recover(world.medium(), Some(&bad)).1;
-        assert_eq!(read, recover(world.medium(), None).1, "a row damaged at {at} is believed");
+        assert_eq!(read, recover(world.medium(), None).1, "a row damaged at {at} was accepted");
     }
 }
 
@@ -89,7 +89,7 @@ fn rows_newer_than_the_drive_are_harmless() {
 
 /// Two clones of a drive diverged and gave the same sequence numbers to different records.
 #[test]
-fn rows_of_a_twin_are_not_believed() {
+fn rows_of_a_cloned_drive_are_rejected() {
     let fill = |version| {
         let mut world = World::new();
         for n in 0..24 {
@@ -110,7 +110,7 @@ fn reads_find_corruption_behind_a_row() {
     world.medium()[at + 50] ^= 1;
     let rows = latest(&world.rows);
     let (core, report) = recover(world.medium(), Some(&rows)).0.start(9, &mut Vec::new());
-    assert!(report.corrupt.is_empty() && core.info(key(3)).is_some(), "nobody has read it yet");
+    assert!(report.corrupt.is_empty() && core.info(key(3)).is_some(), "it has not been read yet");
     world.core = core;
     assert_eq!(world.get(key(3)), Some(Err(())));
     assert!(world.core.is_damaged(key(3)));

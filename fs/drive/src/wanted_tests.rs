@@ -40,7 +40,7 @@ fn verification_finds_bad_blocks_and_wrong_headers() {
     payload[2 * BLOCK] ^= 1;
     assert_eq!(verify(wanted(1..3, true), &payload[BLOCK..3 * BLOCK]), Err(2));
     let sent = verify(wanted(1..3, false), &payload[BLOCK..3 * BLOCK]).unwrap();
-    assert_ne!(sent, crc::block_crcs(&payload[BLOCK..3 * BLOCK]), "whoever gets them can tell");
+    assert_ne!(sent, crc::block_crcs(&payload[BLOCK..3 * BLOCK]), "the receiver can detect the corruption");
     for checked in [true, false] {
         let blocks = wanted(1..2, checked);
         let other = (key().0, 3);

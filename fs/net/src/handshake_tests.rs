@@ -65,7 +65,7 @@ async fn versions_are_compared_before_anything_else() {
     let (mut near, mut far) = pair().await;
     near.write_all(&older).await.unwrap();
     assert!(matches!(accept(&mut far, &key(1), &us).await, Err(Refusal::Version { theirs }) if theirs == VERSION - 1));
-    assert_eq!(read_version(&mut near).await.unwrap(), Some(VERSION), "the older one is told ours");
+    assert_eq!(read_version(&mut near).await.unwrap(), Some(VERSION), "the older peer receives our version");
 
     let (mut near, mut far) = pair().await;
     far.write_all(&older).await.unwrap();

@@ -129,7 +129,7 @@ pub(crate) struct Record {
     /// Its end time and result, or `None` if the outcome is unknown.
     pub end: Option<(u64, Found)>,
     /// It was answered from the client's cache.
-    pub believed: bool,
+    pub cached: bool,
     /// The delegated tree that it read or changed.
     pub mirror: Option<Seen>,
     /// The delegated trees that supplied attributes of partitions.
@@ -159,7 +159,7 @@ impl History {
             op,
             start,
             end: None,
-            believed: false,
+            cached: false,
             mirror: None,
             part_mirrors: Vec::new(),
             logged: false,

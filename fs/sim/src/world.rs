@@ -493,7 +493,7 @@ impl World {
             digest: self.digest.value(),
             operations: self.history.records.len(),
             answered: self.history.records.iter().filter(|record| record.end.is_some()).count(),
-            believed: self.history.records.iter().filter(|record| record.believed).count(),
+            cached: self.history.records.iter().filter(|record| record.cached).count(),
             events: self.events,
             virtual_ms: self.now / MS,
             longest_ms: self.history.longest_ns(self.now, |client| Some(client) != self.colocated_client()) / MS,
@@ -513,7 +513,7 @@ pub struct Outcome {
     /// Operations answered.
     pub answered: usize,
     /// Operations answered from a client's cache.
-    pub believed: usize,
+    pub cached: usize,
     /// Events processed.
     pub events: u64,
     /// Virtual time that passed, in milliseconds.

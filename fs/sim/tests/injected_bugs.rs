@@ -114,7 +114,7 @@ fn reads_of_a_leader_that_is_none_are_noticed() {
 }
 
 #[test]
-fn a_log_of_who_has_the_directory_no_more_is_noticed() {
+fn log_without_a_delegation_is_detected() {
     let rules = [Rule::LogAgrees, Rule::Linearizable, Rule::Namespace, Rule::SyncedStays];
     // This is rare: a listing makes the holder send its log first, so few logs arrive after their delegation is lost.
     noticed_within(4 * SEEDS, InjectedBug::LogsFromAnybody, &rules, true);
@@ -183,6 +183,6 @@ fn disks_that_lie_are_noticed_where_there_are_bytes() {
 }
 
 #[test]
-fn maps_believed_when_a_change_has_ended_are_noticed() {
+fn stale_extent_maps_are_detected() {
     noticed_by(run_whole, SEEDS, InjectedBug::AnswersWithoutBarrier, &[Rule::WritesSeen], false);
 }

@@ -109,401 +109,401 @@ fn same_seed_same_digest() {
 /// A change that awaited a revocation must not be answered in a later term of the same host, or its originator keeps
 /// stale state.
 #[test]
-fn seed_13536946734088968045_is_answered_by_a_later_lead() {
+fn seed_13536946734088968045() {
     check_unoffered(13_536_946_734_088_968_045);
 }
 
 /// A new file's lease is revoked before its grant arrives. The client must flush before releasing it.
 #[test]
-fn seed_14182743802619482781_gives_back_a_lease_that_it_was_never_granted() {
+fn seed_14182743802619482781() {
     check_unoffered(14_182_743_802_619_482_781);
 }
 
 /// A listing must not combine a prefetched page with later pages from the shard: an exchanged name would appear twice.
 #[test]
-fn seed_3988463904968792783_lists_a_name_as_it_was_and_as_it_is() {
+fn seed_3988463904968792783() {
     check_unoffered(3_988_463_904_968_792_783);
 }
 
 /// A name that a create only found must not be cached under an older version of its directory, whose listing lacks it.
 #[test]
-fn seed_1759623295361201846_believes_a_name_that_its_listing_lacks() {
+fn seed_1759623295361201846() {
     check_unoffered(1_759_623_295_361_201_846);
 }
 
 /// A batch's reply overtakes a registration's reply, which does not know the batch's inodes. Their leases are not lost.
 #[test]
-fn seed_290593233081317481_is_introduced_before_its_batch_is_made() {
+fn seed_290593233081317481() {
     check_unoffered(290_593_233_081_317_481);
 }
 
 /// Two fallback creates in a delegated directory are answered out of order. The newer attributes must win.
 #[test]
-fn seed_4270411885731497031_follows_two_detours_out_of_order() {
+fn seed_4270411885731497031() {
     check_unoffered(4_270_411_885_731_497_031);
 }
 
 /// A step's `Busy` reply for a locked name must not be taken for "not done yet" and retried forever.
 #[test]
-fn seed_1_asks_a_step_for_ever() {
+fn seed_1() {
     check_names(1);
 }
 
 /// Attributes in a late reply must count once the directory is cached again, or the client misses its own change.
 #[test]
-fn seed_123_misses_a_change_of_its_own() {
+fn seed_123() {
     check_names(123);
 }
 
 /// A leader whose transfer target crashed must not keep leading without confirmations.
 #[test]
-fn seed_184_hands_over_to_nobody() {
+fn seed_184() {
     check_names(184);
 }
 
 /// A late reply to a create must not cache a name that others have since removed.
 #[test]
-fn seed_208_believes_a_late_answer() {
+fn seed_208() {
     check_names(208);
 }
 
 /// A registration that arrives after a newer one must not drop leases that the session still uses.
 #[test]
-fn seed_324_introduces_itself_late() {
+fn seed_324() {
     check_names(324);
 }
 
 /// A repeated reply must again report what the mutation changed in its own client's cache.
 #[test]
-fn seed_10142232301200837244_loses_the_word_of_its_own_change() {
+fn seed_10142232301200837244() {
     check_names(10_142_232_301_200_837_244);
 }
 
 /// A client that registers late must not reclaim a lock that another client took and released meanwhile.
 #[test]
-fn seed_2_comes_late_to_a_new_leader() {
+fn seed_2() {
     check_unsplit(2);
 }
 
 /// A directory must not be delegated while the client's own change to it is in flight, or the local tree misses it.
 #[test]
-fn seed_26_is_given_a_directory_in_which_a_change_is_on_its_way() {
+fn seed_26() {
     check_unsplit(26);
 }
 
 /// A client that removed a file locally must not ask the shard about it before the removal is sent.
 #[test]
-fn seed_51_asks_for_what_it_has_removed() {
+fn seed_51() {
     check_unsplit(51);
 }
 
 /// A non-exclusive create that finds a directory delegated to another client must wait for that client's changes.
 #[test]
-fn seed_36_is_told_what_its_shard_has_not_heard_of() {
+fn seed_36() {
     check_unsplit(36);
 }
 
 /// A batch lost with its delegation must not be applied after the directory is delegated again.
 #[test]
-fn seed_22_loses_what_is_done_all_the_same() {
+fn seed_22() {
     check_unsplit(22);
 }
 
 /// A client that removed its own directory must not accept a delegation of it from a shard that does not know yet.
 #[test]
-fn seed_1469_is_given_what_it_has_removed() {
+fn seed_1469() {
     check_unsplit(1_469);
 }
 
 /// A delegation's reply arrives after the client created a name in that directory through the shard.
 #[test]
-fn seed_1506_is_given_a_directory_as_it_was_before() {
+fn seed_1506() {
     check_unsplit(1_506);
 }
 
 /// A lookup of the client's own delegated directory must not return attributes older than its local changes.
 #[test]
-fn seed_309_is_told_less_than_it_knows() {
+fn seed_309() {
     check_unsplit(309);
 }
 
 /// A clock that rounds a delay down must not wake a client too early, forever.
 #[test]
-fn seed_15_is_woken_again_at_once() {
+fn seed_15() {
     check_unsplit(15);
 }
 
 /// Unreadable blocks must not hide the blocks read with them when a drive is opened.
 #[test]
-fn seed_4990516481766835024_of_bytes_loses_what_is_beside_a_bad_block() {
+fn seed_4990516481766835024_of_the_data_path() {
     check_uncopied(4_990_516_481_766_835_024);
 }
 
 /// A call that waits for a directory across a loss and regain of leadership must not use the new, empty lease table.
 #[test]
-fn seed_1000769_claims_of_an_earlier_leader() {
+fn seed_1000769() {
     check_unsplit(1_000_769);
 }
 
 /// A former leader must stop waiting for a delegation's release, instead of answering "not yet" forever.
 #[test]
-fn seed_9000000000018_waits_where_nobody_leads() {
+fn seed_9000000000018() {
     check_unsplit(9_000_000_000_018);
 }
 
 /// Renaming one link of a file onto another does nothing, so the client must not cache the source as gone.
 #[test]
-fn seed_9000000000197_renames_a_file_to_itself() {
+fn seed_9000000000197() {
     check_unsplit(9_000_000_000_197);
 }
 
 /// A repeated reply must not carry the attributes from the time of the first.
 #[test]
-fn seed_9000000000606_is_answered_again() {
+fn seed_9000000000606() {
     check_unsplit(9_000_000_000_606);
 }
 
 /// Inodes created by a batch whose reply is late must be reclaimed from a new leader, or work on them is lost.
 #[test]
-fn seed_50000227_makes_what_it_does_not_claim() {
+fn seed_50000227() {
     check_unsplit(50_000_227);
 }
 
 /// A registration whose reply was lost cost a writer its revoked lease. It must not reclaim that lease from the next
 /// leader, since another client has one by then.
 #[test]
-fn seed_1376043845745215586_introduces_itself_and_hears_nothing() {
+fn seed_1376043845745215586() {
     check_unsplit(1_376_043_845_745_215_586);
 }
 
 /// A shard's own check must not count twice a name that is moving to a partition on the same shard.
 #[test]
-fn seed_124_has_a_name_that_is_on_its_way() {
+fn seed_124() {
     check_unwritten(124);
 }
 
 /// Removing a split directory must invalidate its partitions even if the client had not cached its name.
 #[test]
-fn seed_1022_believes_parts_of_what_it_has_removed() {
+fn seed_1022() {
     check_unwritten(1_022);
 }
 
 /// If the registration reply that reports a lost lock is itself lost, the next one must report it again.
 #[test]
-fn seed_10767_does_not_hear_that_its_lock_is_lost() {
+fn seed_10767() {
     check_unwritten(10_767);
 }
 
 /// A resent batch whose reply was lost must not be refused because the inodes it removed are no longer leased.
 #[test]
-fn seed_100188_is_refused_what_is_done() {
+fn seed_100188() {
     check_unwritten(100_188);
 }
 
 /// An `Open` that is overtaken by its `Close` must not keep the file after its last name is removed.
 #[test]
-fn seed_100203_opens_what_it_has_closed() {
+fn seed_100203() {
     check_unwritten(100_203);
 }
 
 /// A lock loss must be reported again after a lost reply, even if the other client has released the lock by then.
 #[test]
-fn seed_77000005574_does_not_hear_that_its_lock_is_lost() {
+fn seed_77000005574() {
     check_unsplit(77_000_005_574);
 }
 
 /// A duplicate close that arrives after a reopen must not let the file vanish.
 #[test]
-fn seed_88000000472_closes_late_what_is_open_again() {
+fn seed_88000000472() {
     check_unsplit(88_000_000_472);
 }
 
 /// An earlier release must not answer a later revocation, or the log of a client with valid leases is refused.
 #[test]
-fn seed_99000000551_has_given_it_back_before() {
+fn seed_99000000551() {
     check_unsplit(99_000_000_551);
 }
 
 /// A program interrupted during a downgrade may already hold the weaker lock, beside another client's.
 #[test]
-fn seed_99000001375_has_a_weaker_lock_than_it_knows() {
+fn seed_99000001375() {
     check_unsplit(99_000_001_375);
 }
 
 /// A client must not cache a directory's state from before its own acknowledged change.
 #[test]
-fn seed_777000006151_learns_what_was_before_its_own_change() {
+fn seed_777000006151() {
     check_unwritten(777_000_006_151);
 }
 
 /// The checker must not compare replicas while only a stale leader exists and one replica lags.
 #[test]
-fn seed_666000001780_rests_while_nobody_leads() {
+fn seed_666000001780() {
     check_unwritten(666_000_001_780);
 }
 
 /// A host that is not the leader must not acknowledge a release, or the leader waits for it forever.
 #[test]
-fn seed_3639608430370612106_gives_back_to_whoever_does_not_want_it() {
+fn seed_3639608430370612106() {
     check_unwritten(3_639_608_430_370_612_106);
 }
 
 /// A client must keep a locally removed directory's lease until the removal is sent, or a split can come first.
 #[test]
-fn seed_444000001228_removes_a_directory_that_is_split_meanwhile() {
+fn seed_444000001228() {
     check_unwritten(444_000_001_228);
 }
 
 /// Withdrawing a request after the previous lock was lost must not leave a weaker lock that is never released.
 #[test]
-fn seed_333000000845_has_a_lock_that_nobody_knows() {
+fn seed_333000000845() {
     check_unwritten(333_000_000_845);
 }
 
 /// A `flock` given up for another must be released even if the wait is interrupted before the shard sees it.
 #[test]
-fn seed_111000003627_has_given_up_more_than_its_shard_knows() {
+fn seed_111000003627() {
     check_unwritten(111_000_003_627);
 }
 
 /// A locally created directory must not be delegated if it was split before the reply.
 #[test]
-fn seed_222000004138_is_given_what_is_being_split() {
+fn seed_222000004138() {
     check_unwritten(222_000_004_138);
 }
 
 /// The checker must not declare quiescence on the word of a leader that has just handed over.
 #[test]
-fn seed_101979_rests_while_it_hands_over() {
+fn seed_101979() {
     check_unwritten(101_979);
 }
 
 /// A late lookup reply from before a delegation must not hide a name that the client has created since.
 #[test]
-fn seed_15116377924486407766_believes_an_answer_from_before_it_went_on_by_itself() {
+fn seed_15116377924486407766() {
     check_unwritten(15_116_377_924_486_407_766);
 }
 
 /// `fsck` during a split must not miss partitions added since the scan, or report moved names as misplaced.
 #[test]
-fn seed_71_is_checked_while_a_directory_is_being_split() {
+fn seed_71() {
     check_unwritten(71);
 }
 
 /// `fsck` must not judge a directory by partitions that it has not looked at again.
 #[test]
-fn seed_5434_is_checked_while_a_part_changes() {
+fn seed_5434() {
     check_unwritten(5_434);
 }
 
 /// `fsck` must not report the root missing before the first leader has created it.
 #[test]
-fn seed_4921923112258356650_is_checked_before_there_is_anything() {
+fn seed_4921923112258356650() {
     check_unwritten(4_921_923_112_258_356_650);
 }
 
 /// A duplicate create-and-open that arrives after the close must not leave the file open forever.
 #[test]
-fn seed_50986_makes_a_file_once_more_that_is_closed() {
+fn seed_50986() {
     check_unwritten(50_986);
 }
 
 /// Writes to a file whose create is still in flight must survive a registration that does not know the file.
 #[test]
-fn seed_5_writes_to_a_file_that_is_being_made() {
+fn seed_5() {
     check_unoffered(5);
 }
 
 /// A shard that has no leases left must still accept a client's work in a directory that the client created.
 #[test]
-fn seed_11096_goes_on_in_a_directory_of_which_it_has_no_lease() {
+fn seed_11096() {
     check_unoffered(11_096);
 }
 
 /// A new leader must not count a file as open because of an earlier leader's entry; it may be closed by now.
 #[test]
-fn seed_21928_has_closed_what_an_earlier_leader_opened() {
+fn seed_21928() {
     check_unoffered(21_928);
 }
 
 /// A host that slept with an old registration must not treat it as current when it wakes and leads.
 #[test]
-fn seed_31281_introduced_itself_long_ago() {
+fn seed_31281() {
     check_unoffered(31_281);
 }
 
 /// Moving a directory that is delegated to another client must not change its `ctime` before the revocation.
 #[test]
-fn seed_771163_moves_a_directory_that_is_delegated() {
+fn seed_771163() {
     check_unoffered(771_163);
 }
 
 /// A directory that is created while its removal is in flight must not be delegated, or the work in it is lost.
 #[test]
-fn seed_600313_removes_a_directory_that_is_being_made() {
+fn seed_600313() {
     check_unoffered(600_313);
 }
 
 /// Two parts of a file share a stripe. The first is rewritten and slots move before the second is committed, so its
 /// receipts name drives that have erased the chunks.
 #[test]
-fn seed_5053_of_bytes_names_what_is_garbage() {
+fn seed_5053_of_the_data_path() {
     check_sound(5_053);
 }
 
 /// A slot that balancing gave to a full drive must move on, not wait forever beside an empty drive.
 #[test]
-fn seed_888000342_of_bytes_moves_to_a_drive_that_is_full() {
+fn seed_888000342_of_the_data_path() {
     check_unbuffered(888_000_342);
 }
 
 /// The profile must not make files larger than all drives together, since writers wait for space forever.
 #[test]
-fn seed_12453371022621641459_of_bytes_has_room_for_all_files() {
+fn seed_12453371022621641459_of_the_data_path() {
     check_sound(12_453_371_022_621_641_459);
 }
 
 /// A simulated host must not start defragmenting after quiescence, when its session has ended.
 #[test]
-fn seed_274_of_bytes_packs_when_all_is_at_rest() {
+fn seed_274_of_the_data_path() {
     check_sound(274);
 }
 
 /// Replicas must store a shard's members in the same order.
 #[test]
-fn seed_10_of_bytes_keeps_members_in_one_order() {
+fn seed_10_of_the_data_path() {
     check_unshared(10);
 }
 
 /// Two sessions ended at the same instant need distinct mutation ids, or the second keeps its stripes forever.
 #[test]
-fn seed_22_of_bytes_ends_two_sessions_at_once() {
+fn seed_22_of_the_data_path() {
     check_unshared(22);
 }
 
 /// A leader's heartbeat that refers to the entries of an erased replica must not panic the host.
 #[test]
-fn seed_5122_of_bytes_hears_of_what_it_has_erased() {
+fn seed_5122_of_the_data_path() {
     check_unshared(5_122);
 }
 
 /// Failed writes to full drives must be freed at once, or retries keep the drives full forever.
 #[test]
-fn seed_12949875092365628080_of_bytes_has_room_again() {
+fn seed_12949875092365628080_of_the_data_path() {
     check_unshared(12_949_875_092_365_628_080);
 }
 
 /// A slot moves to a drive that another slot of its group is still leaving. Its old chunks must be kept, or that drive
 /// alone holds two chunks of a stripe.
 #[test]
-fn seed_11421511882452862782_of_bytes_leaves_both_chunks_to_one_drive() {
+fn seed_11421511882452862782_of_the_data_path() {
     check_whole(11_421_511_882_452_862_782);
 }
 
 /// The only host's store stalls for minutes. The model must renew its session independently of retrying programs, as
 /// the real client does.
 #[test]
-fn seed_1764235886157989264_of_bytes_keeps_its_session_while_no_shard_answers() {
+fn seed_1764235886157989264_of_the_data_path() {
     check_whole(1_764_235_886_157_989_264);
 }
 

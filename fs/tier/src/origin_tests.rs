@@ -63,7 +63,7 @@ fn record_is_written_only_without_foreign_changes() {
     let left = tracked.record().unwrap();
     assert!(left.holds_for(&attr(10, 11)) && !left.holds_for(&attr(10, 12)) && !left.holds_for(&attr(9, 11)));
     tracked.exchanged(12, None);
-    assert_eq!(tracked.record(), None, "somebody else made version 11");
+    assert_eq!(tracked.record(), None, "another client made version 11");
     assert_eq!(Origin::decode(&left.encode()), Some(left));
     assert_eq!(Origin::decode(b"{}"), None);
 }

@@ -40,7 +40,7 @@ proptest! {
 }
 
 #[test]
-fn what_nobody_has_synced_may_be_gone_and_space_set_aside_stays() {
+fn unsynced_data_may_be_lost_but_allocated_space_stays() {
     let mut medium = Medium::default();
     let ino = file(&mut medium);
     medium.allocate(ino, 8192).unwrap();

@@ -392,7 +392,7 @@ fn members_storm(seed: u64, erase: bool) {
 
 /// Regression test: a leadership transfer voids earlier confirmations.
 #[test]
-fn seed_10358331898675422696_hands_over_while_confirmed() {
+fn seed_10358331898675422696() {
     storm(10_358_331_898_675_422_696, 5, 2);
 }
 
@@ -407,7 +407,7 @@ fn seeds_that_voted_after_they_were_erased() {
 /// Regression test: a replica that was erased and added again must not be promoted before it has its log back. It
 /// cannot vote until then, so the group could lose its quorum when the leader dies.
 #[test]
-fn seed_8928873627913083427_votes_before_it_is_whole() {
+fn seed_8928873627913083427() {
     members_storm(8_928_873_627_913_083_427, true);
 }
 

@@ -67,7 +67,7 @@ fn change_is_revealed_only_after_leases_are_released() {
     assert!(table.may_read(i, B, 0));
     assert_eq!(table.share(i, B, 0), Some(LeaseMode::Shared));
     assert!(table.claim(i, A, 0));
-    let barrier = table.changed(vec![i], Some(A), 0).expect("B believes");
+    let barrier = table.changed(vec![i], Some(A), 0).expect("B holds a lease");
     table.unclaim(i);
     assert!(!table.settled(&barrier, 0));
     // A third session may not read the change either.
@@ -92,7 +92,7 @@ fn held_up_release_does_not_deadlock_its_own_session() {
     table.give(A, dir, Some(LeaseMode::Shared), 1);
     assert!(table.claim(dir, B, 0) && table.claim_undelegated(dir, 0));
     assert_eq!(table.exclusive(dir, A, LeasePriority::TimeSliced, 0), Exclusive::Refused);
-    let change = table.changed(vec![dir], Some(B), 0).expect("A believes");
+    let change = table.changed(vec![dir], Some(B), 0).expect("A holds a lease");
     assert!(!table.settled(&change, 0) && !table.may_read(dir, B, 0));
     table.give(A, dir, None, 1);
     assert!(table.settled(&change, 0));
@@ -309,7 +309,7 @@ struct Client {
     number: u64,
     seen: u64,
     good_until: Nanos,
-    believes: BTreeMap<Inode, (LeaseMode, u64)>,
+    cached: BTreeMap<Inode, (LeaseMode, u64)>,
     /// Values cached under a short TTL, with its expiry.
     short_ttl: BTreeMap<Inode, (Nanos, u64)>,
     /// Buffered writes: the amount to add to the stored value.
@@ -341,7 +341,7 @@ impl World {
         let valid = self.valid(session);
         let client = self.clients.entry(session).or_default();
         if client.number == 0 || !self.table.knows(session, client.number) {
-            client.believes.retain(|_, (mode, _)| *mode == LeaseMode::Exclusive);
+            client.cached.retain(|_, (mode, _)| *mode == LeaseMode::Exclusive);
             client.short_ttl.clear();
             let stored = &self.stored;
             let claim = |(inode, (_, value)): (&Inode, &(LeaseMode, u64))| Claim {
@@ -349,14 +349,14 @@ impl World {
                 good: valid,
                 unchanged: stored.get(inode).copied().unwrap_or(0) == *value,
             };
-            let exclusive: Vec<Claim> = client.believes.iter().map(claim).collect();
+            let exclusive: Vec<Claim> = client.cached.iter().map(claim).collect();
             let Some((number, _)) = self.table.introduce(session, attempt(), &exclusive, self.now) else {
                 return false;
             };
             client.number = number;
             assert!(self.table.confirm_registration(session, number));
-            client.believes.retain(|inode, _| self.table.has(*inode, session) == Some(LeaseMode::Exclusive));
-            client.dirty.retain(|inode, _| client.believes.contains_key(inode));
+            client.cached.retain(|inode, _| self.table.has(*inode, session) == Some(LeaseMode::Exclusive));
+            client.dirty.retain(|inode, _| client.cached.contains_key(inode));
             client.seen = 0;
             client.good_until = self.now + CLIENT_LEASE;
         }
@@ -379,8 +379,8 @@ impl World {
         let mode = self.table.has(inode, session);
         let client = self.clients.get_mut(&session).unwrap();
         match mode {
-            Some(mode) => client.believes.insert(inode, (mode, value)),
-            None => client.believes.remove(&inode),
+            Some(mode) => client.cached.insert(inode, (mode, value)),
+            None => client.cached.remove(&inode),
         };
         true
     }
@@ -407,13 +407,13 @@ impl World {
             let inode = (revoke.fs, revoke.ino);
             self.write_back(session, inode);
             let client = self.clients.get_mut(&session).unwrap();
-            let keep = match (revoke.keep, client.believes.get_mut(&inode)) {
+            let keep = match (revoke.keep, client.cached.get_mut(&inode)) {
                 (Some(_), Some((mode, _))) => {
                     *mode = LeaseMode::Shared;
                     Some(LeaseMode::Shared)
                 }
                 _ => {
-                    client.believes.remove(&inode);
+                    client.cached.remove(&inode);
                     None
                 }
             };
@@ -448,7 +448,7 @@ impl World {
                         self.tell(inode, value);
                     }
                     if let Some(mode) = self.table.share(inode, session, self.now) {
-                        self.clients.get_mut(&session).unwrap().believes.insert(inode, (mode, value));
+                        self.clients.get_mut(&session).unwrap().cached.insert(inode, (mode, value));
                     } else if let Some(short_ttl) = self.table.short_ttl(inode, session, self.now) {
                         let until = self.now + short_ttl / 10 * 9;
                         self.clients.get_mut(&session).unwrap().short_ttl.insert(inode, (until, value));
@@ -472,14 +472,14 @@ impl World {
                 if self.table.exclusive(inode, session, wish, self.now) == Exclusive::Granted {
                     let value = self.stored.get(&inode).copied().unwrap_or(0);
                     let client = self.clients.get_mut(&session).unwrap();
-                    client.believes.insert(inode, (LeaseMode::Exclusive, value));
+                    client.cached.insert(inode, (LeaseMode::Exclusive, value));
                 }
             }
             Step::WriteBehind(s, i) => {
                 let (session, inode) = (SessionId(s), inode(i));
                 let valid = self.valid(session);
                 let client = self.clients.get_mut(&session).unwrap();
-                if valid && matches!(client.believes.get(&inode), Some((LeaseMode::Exclusive, _))) {
+                if valid && matches!(client.cached.get(&inode), Some((LeaseMode::Exclusive, _))) {
                     *client.dirty.entry(inode).or_default() += 1;
                 }
             }
@@ -516,14 +516,14 @@ impl World {
                 let told = self.told.get(inode).copied().unwrap_or(0);
                 assert!(*value >= told, "{session} caches {value} of {inode:?} under a TTL, {told} was returned");
             }
-            for (inode, (mode, value)) in &client.believes {
+            for (inode, (mode, value)) in &client.cached {
                 let told = self.told.get(inode).copied().unwrap_or(0);
                 assert!(*value >= told, "{session} caches {value} of {inode:?}, {told} was returned");
                 if *mode == LeaseMode::Exclusive {
                     let others = self.clients.iter().filter(|(other, _)| *other != session && self.valid(**other));
                     for (other, client) in others {
                         assert!(
-                            !client.believes.contains_key(inode),
+                            !client.cached.contains_key(inode),
                             "{session} holds {inode:?} exclusively, {other} caches it"
                         );
                     }
@@ -577,7 +577,7 @@ fn stale_downgrade_does_not_affect_a_newer_lease() {
     let first = last(&table, A);
     table.give(A, i, Some(LeaseMode::Shared), first);
     exclusive(&mut table);
-    table.changed(vec![i], Some(B), 0).expect("A believes");
+    table.changed(vec![i], Some(B), 0).expect("A holds a lease");
     table.give(A, i, Some(LeaseMode::Shared), first);
     assert!(table.writes_behind(i, A));
     table.give(A, i, None, last(&table, A));
@@ -585,7 +585,7 @@ fn stale_downgrade_does_not_affect_a_newer_lease() {
     exclusive(&mut table);
     assert!(!table.may_read(i, B, 0));
     let first = last(&table, A);
-    table.changed(vec![i], Some(B), 0).expect("A believes");
+    table.changed(vec![i], Some(B), 0).expect("A holds a lease");
     table.give(A, i, Some(LeaseMode::Shared), first);
     assert!(!table.writes_behind(i, A) && table.holds(i, A));
 }
@@ -596,7 +596,7 @@ fn registration_keeps_a_lease_that_is_being_revoked() {
     let (mut table, _, _) = two();
     let i = inode(1);
     assert_eq!(table.exclusive(i, A, LeasePriority::Required, 0), Exclusive::Granted);
-    let barrier = table.changed(vec![i], Some(B), 0).expect("A believes");
+    let barrier = table.changed(vec![i], Some(B), 0).expect("A holds a lease");
     let (number, kept) = table.introduce(A, attempt(), &[good(1)], 0).unwrap();
     assert_eq!(kept, [i]);
     assert!(!table.may_read(i, B, 0), "A may still cache it");

@@ -91,12 +91,12 @@ impl Front {
     /// without attributes.
     fn listed(&self, at: &Context, dir: NodeId, entry: &DirEntry) -> Entry {
         let target = Some((entry.ino, entry.kind));
-        let believed = || {
+        let from_cache = || {
             let attr = self.ops.fs.seen(entry.ino).filter(|_| entry.name != "." && entry.name != "..")?;
             let entry_timeout = self.ops.kernel.listed_entry_timeout(at, inode(dir), &entry.name, target);
             (!entry_timeout.is_zero()).then_some((attr, entry_timeout))
         };
-        let Some((attr, entry_timeout)) = believed() else {
+        let Some((attr, entry_timeout)) = from_cache() else {
             let attr = Attr { ino: convert::node(entry.ino).0, mode: convert::kind(entry.kind), ..Attr::default() };
             return Entry { attr, ..Entry::missing(Duration::ZERO) };
         };

@@ -28,13 +28,13 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let (mut found, mut events, mut believed, mut operations) = (0, 0, 0, 0);
+    let (mut found, mut events, mut cached, mut operations) = (0, 0, 0, 0);
     let (mut longest_ms, mut longest_of) = (0, first);
     for seed in first..first.saturating_add(count) {
         match catch_unwind(|| world(seed)) {
             Ok(outcome) => {
                 events += outcome.events;
-                believed += outcome.believed;
+                cached += outcome.cached;
                 operations += outcome.operations;
                 if outcome.longest_ms > longest_ms {
                     (longest_ms, longest_of) = (outcome.longest_ms, seed);
@@ -50,7 +50,7 @@ fn main() -> ExitCode {
             }
         }
     }
-    println!("{found} of {count} seeds, {operations} operations, {believed} cache hits, {events} events");
+    println!("{found} of {count} seeds, {operations} operations, {cached} cache hits, {events} events");
     println!("the longest operation took {longest_ms} ms, of seed {longest_of}");
     ExitCode::SUCCESS
 }

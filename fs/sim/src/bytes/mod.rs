@@ -192,7 +192,7 @@ fn run_in(world: Rc<World>) -> Outcome {
         digest: world.tasks.digest(),
         operations: oracle.operations,
         answered: oracle.answered,
-        believed: 0,
+        cached: 0,
         events: world.tasks.count.get(),
         virtual_ms: world.tasks.now() / MS,
         longest_ms: 0,

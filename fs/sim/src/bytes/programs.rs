@@ -398,9 +398,9 @@ impl Program {
     pub async fn read(&self, ino: InodeId, range: ByteRange, timeout_ns: u64) -> Result<Option<Vec<u8>>, String> {
         let until = self.world().tasks.now() + timeout_ns;
         let mut failure = String::from("its extents are unavailable");
-        let (ended, mut believed) = (self.world().oracle.borrow().ended(ino), self.contact.cached_map(ino));
+        let (ended, mut cached) = (self.world().oracle.borrow().ended(ino), self.contact.cached_map(ino));
         while self.world().tasks.now() < until {
-            let asked = match believed.take() {
+            let asked = match cached.take() {
                 Some(told) => Asked::Told(told),
                 None => self.contact.fetch_map(ino, range).await,
             };

@@ -10,13 +10,13 @@ use crate::client::Client;
 
 /// Compares all clients' valid leases at this instant, each judged by its own clock.
 pub(crate) fn check(watch: &mut Watch, clients: &[Client], ended: &BTreeSet<SessionId>, shards: u16) {
-    let mut believed: BTreeMap<InodeId, Vec<(u32, LeaseMode)>> = BTreeMap::new();
+    let mut cached: BTreeMap<InodeId, Vec<(u32, LeaseMode)>> = BTreeMap::new();
     for client in clients.iter().filter(|client| !ended.contains(&client.session)) {
         for (ino, mode) in client.beliefs(watch.now, shards) {
-            believed.entry(ino).or_default().push((client.id, mode));
+            cached.entry(ino).or_default().push((client.id, mode));
         }
     }
-    for (ino, by) in believed {
+    for (ino, by) in cached {
         if by.len() > 1 && by.iter().any(|(_, mode)| *mode == LeaseMode::Exclusive) {
             watch.violated(Rule::LeasesExclusive, format!("{ino} at {}: {by:?}", watch.now));
         }

@@ -45,7 +45,7 @@ impl<V: PartialEq> ReadConstraint<V> {
 struct Read<V> {
     record: usize,
     client: u32,
-    believed: bool,
+    cached: bool,
     /// False for a refused change, unless it was refused because the name exists.
     is_read: bool,
     start: u64,
@@ -106,15 +106,15 @@ fn walks<V: Clone + PartialEq + std::fmt::Debug>(
     writes: &[Write<Option<V>>],
     reads: &[Read<Option<V>>],
 ) -> Result<(), Stuck> {
-    walk(writes, reads.iter().filter(|read| !read.believed).cloned().collect())?;
-    let believers: BTreeSet<u32> = reads.iter().filter(|read| read.believed).map(|read| read.client).collect();
-    for client in believers {
+    walk(writes, reads.iter().filter(|read| !read.cached).cloned().collect())?;
+    let caching_clients: BTreeSet<u32> = reads.iter().filter(|read| read.cached).map(|read| read.client).collect();
+    for client in caching_clients {
         let own = || writes.iter().filter(|write| write.client == Some(client));
         let by_others = |read: &&Read<_>| {
             let during = |write: &Write<_>| write.start <= read.end && read.start <= write.end;
             read.is_read && !own().any(during)
         };
-        let counts = |read: &&Read<_>| match (read.believed, read.client == client) {
+        let counts = |read: &&Read<_>| match (read.cached, read.client == client) {
             (true, true) => true,
             (false, false) => by_others(read),
             _ => false,
@@ -205,11 +205,11 @@ fn reads_of(
     names: &mut Reads<Place, Target>,
     attrs: &mut Reads<InodeId, Option<u64>>,
 ) {
-    let Record { client, believed, start, .. } = *record;
+    let Record { client, cached, start, .. } = *record;
     let is_read =
         is_read(&record.op) || matches!(found, Found::Refused(Errno::Exists) | Found::Entry { created: false, .. });
     let mut name = |place: &Place, saw| {
-        names.entry(place.clone()).or_default().push(Read { record: n, client, believed, is_read, start, end, saw })
+        names.entry(place.clone()).or_default().push(Read { record: n, client, cached, is_read, start, end, saw })
     };
     match (&record.op, found) {
         (Op::Lookup { at }, Found::Entry { ino, kind, .. }) => name(at, ReadConstraint::This(Some((*ino, *kind)))),
@@ -257,29 +257,29 @@ fn attr_of(
     found: &Found,
     attrs: &mut Reads<InodeId, Option<u64>>,
 ) {
-    let Record { client, believed, start, .. } = *record;
+    let Record { client, cached, start, .. } = *record;
     let is_read = is_read(&record.op);
     let gone = |op: &Op| match op {
         Op::GetAttr { ino } | Op::SetAttr { ino, .. } => Some(*ino),
         _ => None,
     };
     let told: Vec<(Attr, bool)> = match found {
-        Found::Attr(attr) => vec![(**attr, believed)],
-        Found::Entry { attr, .. } => attr.iter().map(|attr| (*attr, believed)).collect(),
+        Found::Attr(attr) => vec![(**attr, cached)],
+        Found::Entry { attr, .. } => attr.iter().map(|attr| (*attr, cached)).collect(),
         // Check each partition separately; nothing is promised about their sum.
         Found::Parts(parts) => parts.clone(),
         _ => Vec::new(),
     };
-    for (attr, believed) in told {
+    for (attr, cached) in told {
         check_content(watch, &attr, record);
         let saw = ReadConstraint::This(Some(attr.version));
-        attrs.entry(attr.ino).or_default().push(Read { record: n, client, believed, is_read, start, end, saw });
+        attrs.entry(attr.ino).or_default().push(Read { record: n, client, cached, is_read, start, end, saw });
     }
     if let (Found::Refused(Errno::NoEntry), Some(ino)) = (found, gone(&record.op)) {
         attrs.entry(ino).or_default().push(Read {
             record: n,
             client,
-            believed,
+            cached,
             is_read,
             start,
             end,

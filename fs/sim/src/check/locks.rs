@@ -50,11 +50,11 @@ pub(crate) fn check(watch: &mut Watch, clients: &[Client], ended: &BTreeSet<Sess
     };
     watch.taken.retain(|taken| {
         // The lock was released, or its holder knows of the loss.
-        let Some(believed) = has(taken.ino, &taken.lock) else { return false };
-        if !believed.good {
+        let Some(cached) = has(taken.ino, &taken.lock) else { return false };
+        if !cached.good {
             return true;
         }
-        let (now, client, Taken { ino, lock, by }) = (watch.now, believed.client, taken);
+        let (now, client, Taken { ino, lock, by }) = (watch.now, cached.client, taken);
         found.push(format!("{ino} at {now}: client {client} was not notified that {by:?} took its lock {lock:?}"));
         false
     });

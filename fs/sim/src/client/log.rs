@@ -190,7 +190,7 @@ impl Client {
                             step.watch.violated(crate::check::Rule::SyncedStays, detail);
                         }
                         step.watch.log.lost(self.session, shard, logged, step.now);
-                        self.believe_no_more(&all);
+                        self.drop_cache(&all);
                         self.reset_registration(shard, step);
                         self.seals_gone(step);
                     }
@@ -239,7 +239,7 @@ impl Client {
         let (logged, all) = (self.mirrors.logged(), self.mirrors.all_of(shard));
         self.mirrors.lose(shard);
         step.watch.log.lost(self.session, shard, logged, step.now);
-        self.believe_no_more(&all);
+        self.drop_cache(&all);
     }
 
     /// Wakes the tasks that waited for lost delegations.
@@ -253,7 +253,7 @@ impl Client {
         self.on_its_way.get(&shard).is_some_and(|number| self.mirrors.is_in_flight(shard, *number))
     }
 
-    fn believe_no_more(&mut self, lost: &[InodeId]) {
+    fn drop_cache(&mut self, lost: &[InodeId]) {
         for ino in lost {
             self.cache.release_lease(*ino, None);
         }

@@ -225,9 +225,9 @@ impl Client {
     pub fn beliefs(&self, world_ns: u64, shards: u16) -> Vec<(InodeId, LeaseMode)> {
         let now = self.clock.nanos(world_ns);
         let all = (0..shards).flat_map(|shard| self.cache.of_shard(ShardId(shard)));
-        let believed = all.filter_map(|ino| Some((ino, self.cache.mode(ino, now)?)));
+        let cached = all.filter_map(|ino| Some((ino, self.cache.mode(ino, now)?)));
         let here = self.mirrors.directories().filter(|dir| self.cache.is_valid(dir.shard(), now));
-        let mut modes: BTreeMap<InodeId, LeaseMode> = believed.collect();
+        let mut modes: BTreeMap<InodeId, LeaseMode> = cached.collect();
         modes.extend(here.map(|dir| (dir, LeaseMode::Exclusive)));
         modes.into_iter().collect()
     }

@@ -127,7 +127,7 @@ impl Client {
         if let Some((found, mirror)) = self.answer_here(&op, step) {
             let placed = self.placed(&op);
             self.note_found(&placed, &found);
-            step.history.records[record].believed = true;
+            step.history.records[record].cached = true;
             step.history.records[record].mirror = mirror;
             // A fenced client that does not know it yet may give stale results.
             if !step.ended.contains(&self.session) {
@@ -148,7 +148,7 @@ impl Client {
         if let Op::Open { ino, write } = &op
             && let Some(attr) = self.open(*ino, *write, step)
         {
-            step.history.records[record].believed = true;
+            step.history.records[record].cached = true;
             if !step.ended.contains(&self.session) {
                 step.history.end(record, step.now, Found::Attr(Box::new(attr)));
             }
@@ -304,7 +304,7 @@ impl Client {
             _ => doing.found.clone().or_else(|| answer.map(|answer| answers::found(&answer.reply))),
         };
         if let Some(found) = &found {
-            step.history.records[doing.record].believed |= doing.task.here;
+            step.history.records[doing.record].cached |= doing.task.here;
             // A fenced client that does not know it yet may give stale results.
             if !doing.task.here || !step.ended.contains(&self.session) {
                 step.history.end(doing.record, step.now, found.clone());

@@ -162,9 +162,9 @@ impl Client {
     /// Returns the cached attributes of all partitions, or `None` unless all are cached.
     pub(super) fn cached_partitions(&self, first: Attr, now: u64) -> Option<Found> {
         let others = self.parts.layout(first.ino)?.parts[1..].to_vec();
-        let believed = |part: &InodeId| !self.mirrors.has_directory(*part) && !self.mirrors.is_gone(*part);
+        let cached = |part: &InodeId| !self.mirrors.has_directory(*part) && !self.mirrors.is_gone(*part);
         let others =
-            others.into_iter().map(|part| self.cache.attr(part, now).copied().filter(|attr| believed(&attr.ino)));
+            others.into_iter().map(|part| self.cache.attr(part, now).copied().filter(|attr| cached(&attr.ino)));
         let all: Option<Vec<Attr>> = [Some(first)].into_iter().chain(others).collect();
         Some(Found::Parts(all?.into_iter().map(|attr| (attr, true)).collect()))
     }
@@ -180,15 +180,15 @@ impl Client {
         }
     }
 
-    pub(super) fn gather(&mut self, requester: Requester, first: Attr, believed: bool, step: &mut Step<'_>) -> Flow {
+    pub(super) fn gather(&mut self, requester: Requester, first: Attr, cached: bool, step: &mut Step<'_>) -> Flow {
         let Some(layout) = self.parts.layout(first.ino) else {
-            return self.first(requester, [TaskStep::Learn(first.ino), TaskStep::Gather(Box::new(first), believed)]);
+            return self.first(requester, [TaskStep::Learn(first.ino), TaskStep::Gather(Box::new(first), cached)]);
         };
-        if believed {
+        if cached {
             self.note_part_seen(requester, first.ino, step);
         }
         if let Some(task) = self.task(requester) {
-            task.gathered = vec![(first, believed)];
+            task.gathered = vec![(first, cached)];
         }
         let others = layout.parts.iter().skip(1).map(|part| TaskStep::AttrOf(*part));
         let all: Vec<TaskStep> = others.chain([TaskStep::Gathered]).collect();

@@ -425,7 +425,7 @@ impl Client {
             TaskStep::EntrySource(dir) => self.learned(requester, dir, step),
             TaskStep::PlaceAgain => self.place_again(requester, step),
             TaskStep::GatherTold => self.gather_partitions(requester),
-            TaskStep::Gather(first, believed) => self.gather(requester, *first, believed, step),
+            TaskStep::Gather(first, cached) => self.gather(requester, *first, cached, step),
             TaskStep::AttrOf(part) => self.attr_of_part(requester, part, step),
             TaskStep::AttrTold => self.on_attr_reply(requester),
             TaskStep::Gathered => self.gathered(requester),

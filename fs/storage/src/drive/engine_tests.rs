@@ -173,8 +173,13 @@ async fn hung_device_fails_only_after_the_deadline() {
     bench.gate.lock().unwrap().passed = IO_DEADLINE + Duration::from_millis(1);
     // Wakes the engine, which may abandon the device before it replies.
     let _ = bench.drive.stats().await;
-    let told = tokio::time::timeout(SOON, put).await.expect("who waits is told").unwrap().unwrap_err().to_string();
+    let told = tokio::time::timeout(SOON, put)
+        .await
+        .expect("a waiting caller gets the error")
+        .unwrap()
+        .unwrap_err()
+        .to_string();
     assert!(told.contains("did not answer within 30 seconds"), "{told}");
-    let later = tokio::time::timeout(SOON, bench.drive.put(chunk(3))).await.expect("who comes later is told too");
+    let later = tokio::time::timeout(SOON, bench.drive.put(chunk(3))).await.expect("a later caller gets the error");
     assert!(matches!(later, Err(DriveError::Closed { .. })), "{later:?}");
 }

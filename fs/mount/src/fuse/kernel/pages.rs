@@ -312,10 +312,10 @@ impl Request {
 }
 
 impl InUse {
-    /// Starts fetching data if `believed` returns cached attributes. The lease is then kept for the READ.
-    pub fn begin_reading(&self, believed: impl FnOnce() -> Option<Attr>) -> Option<Attr> {
+    /// Starts fetching data if `from_cache` returns cached attributes. The lease is then kept for the READ.
+    pub fn begin_reading(&self, from_cache: impl FnOnce() -> Option<Attr>) -> Option<Attr> {
         let mut phase = lock(&self.request.phase);
-        believed().inspect(|_| *phase = Phase::Reading)
+        from_cache().inspect(|_| *phase = Phase::Reading)
     }
 
     /// Finishes fetching and moves to `next`. Returns false if the lease was released meanwhile, in which case the READ
