@@ -57,7 +57,10 @@ impl World {
     async fn holds(&self) -> Vec<String> {
         let set = self.attr(&format!("/.forebay/datasets/{SET}")).await.ino;
         let names = self.fs.listxattr(&ROOT, set).await.unwrap();
-        names.iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect()
+        let names = names.iter().map(|name| String::from_utf8_lossy(name).into_owned());
+        let (frozen, holds): (Vec<_>, Vec<_>) = names.partition(|name| name == forebay_types::frozen::XATTR);
+        assert_eq!(frozen.len(), 1, "the dataset stays frozen whatever its holds are");
+        holds
     }
 }
 

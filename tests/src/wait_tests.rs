@@ -12,5 +12,5 @@ fn wait_ends_on_success_error_or_timeout() {
     assert!(matches!(broken, Err(LabError::NodeDown(_))));
     let never: Result<(), _> = until("all nodes are idle", Duration::ZERO, || Ok(Seen::NotYet("n1 down".to_owned())));
     let text = never.unwrap_err().to_string();
-    assert!(text.starts_with("all nodes are idle: not so after") && text.ends_with("seen:\nn1 down"), "{text}");
+    assert!(text.starts_with("all nodes are idle: timed out after") && text.ends_with("seen:\nn1 down"), "{text}");
 }

@@ -120,7 +120,7 @@ fn host_is_drained_and_removed_under_load() {
     work.end().unwrap();
     let status = at.cluster.ask(&["status"]).unwrap();
     assert!(host(&status, "s2").is_null() && status["hosts"].as_array().map(Vec::len) == Some(3), "{status}");
-    at.cluster.daemon("s2").wait_log("it has been removed", SOON).unwrap();
+    at.cluster.daemon("s2").wait_log("has been removed from this cluster", SOON).unwrap();
     // The removed host cannot rejoin with its old state, but it can with an empty directory.
     let s2 = at.cluster.address_of("s2");
     assert!(refused(&at, &["add", &s2]).contains("already belongs to cluster"));

@@ -154,7 +154,7 @@ impl Cluster {
         let what = match chunks {
             Some(chunks) => format!("{chunks} chunks are on {it}"),
             None => format!(
-                "the contents of {it} are not known (the host is down, {is} has failed, or its report is pending)"
+                "the chunks on {it} are not known (the host is down, {is} has failed, or its report is pending)"
             ),
         };
         let why = match stuck {

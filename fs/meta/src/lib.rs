@@ -12,7 +12,7 @@
 //! opens.settle(&entry);                                             // on the leader that prepared the entry
 //! // Send the reply to the requester. If it is None, remember the OpId and wait for Effect::Reply.
 //! // On the leader only:
-//! // Effect::Send: start an Errand, send its requests (Input::Peer at the target shard, which may be this one),
+//! // Effect::Send: start a TxnDriver, send its requests (Input::Peer at the target shard, which may be this one),
 //! //     and submit the resulting Input::Answer.
 //! // Effect::Opened: call OpenTable::opened before sending the reply.
 //! // Effect::Orphaned: submit Input::Reap unless opens.is_open(fs, ino).

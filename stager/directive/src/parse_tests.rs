@@ -86,7 +86,7 @@ fn both_together_refuse_what_is_said_twice() {
 #[test]
 fn refusals_name_line_column_and_remedy() {
     for (line, code, column, part) in [
-        ("#FOREBAYin s3://b/x", Code::Syntax, 9, "blank"),
+        ("#FOREBAYin s3://b/x", Code::Syntax, 9, "missing space"),
         ("#FOREBAY", Code::Syntax, 1, "empty"),
         ("#FOREBAY  # x", Code::Syntax, 1, "empty"),
         ("#FOREBAY scrath", Code::Verb, 10, "nearest is 'scratch'"),

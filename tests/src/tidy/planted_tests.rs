@@ -26,7 +26,7 @@ fn layering_violations_are_found() {
     ]);
     let found = arrows(&tree);
     assert_eq!(at(&found), [("fs/meta/Cargo.toml", 5), ("prolog/Cargo.toml", 5)]);
-    assert!(found[0].message.starts_with("meta does not know net"), "{}", found[0]);
+    assert!(found[0].message.starts_with("meta may not depend on net"), "{}", found[0]);
 }
 
 #[test]
