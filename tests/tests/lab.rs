@@ -86,7 +86,7 @@ fn failed_or_hung_command_reports_its_output() {
     }
     let hang = a.command("/bin/bash").args(["-c", "echo begun; sleep 600"]).deadline(Duration::from_millis(300));
     let error = hang.run().unwrap_err().to_string();
-    assert!(error.contains("has ended: not so after") && error.contains("begun"), "{error}");
+    assert!(error.contains("has ended: timed out after") && error.contains("begun"), "{error}");
     assert!(matches!(a.command("no-such-program").run(), Err(LabError::Io { .. })));
 }
 
