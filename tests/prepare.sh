@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 
-# Outside the checkout: RocksDB alone compiles for a quarter of an hour on two cores, so its build outlives a clone.
+# Outside the checkout: RocksDB alone compiles for over 20 minutes on two cores, so its build outlives a clone.
 FOREBAY_CACHE="${XDG_CACHE_HOME:-${HOME:-/root}/.cache}/forebay"
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$FOREBAY_CACHE/target}"
 export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-auto}"
