@@ -121,7 +121,9 @@ fn the_plugin_uses_slurm_s_node_name(at: &Stage) {
     fs::remove_file(&prolog).and_then(|()| symlink("/bin/true", &prolog)).unwrap();
     at.lab.node("n1").shell(&User::root(), "hostname ip-10-0-0-1").unwrap();
 
-    let id = at.submit(&["--export=ALL,SLURMD_NODENAME=login1"], "", "exit 1");
+    // Not `--export=ALL,NAME=value`: Slurm 26.05 then runs a login shell on the node, which the lab does not have.
+    fs::write(at.lab.shared().join("environment"), "SLURMD_NODENAME=login1\0PATH=/usr/bin:/bin\0").unwrap();
+    let id = at.submit(&["--export-file=/run/lab/shared/environment"], "", "exit 1");
     assert_eq!(at.delivered(id), ["bad"]);
     let marks = at.lab.node("n1").shell(&User::root(), &format!("ls /mnt/forebay/job/{id}/.forebay/nodes/0")).unwrap();
     let marks: Vec<&str> = marks.lines().filter(|mark| mark.ends_with("tached")).collect();
