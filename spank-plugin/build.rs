@@ -13,10 +13,11 @@ fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     let chosen = env::var_os("SLURM_INCLUDE_DIR").map(PathBuf::from);
     let folders = chosen.map_or_else(|| USUAL.iter().map(PathBuf::from).collect(), |chosen| vec![chosen]);
-    for folder in &folders {
+    let found = folders.iter().find_map(|folder| {
+        // Cargo reruns this script in every build while a watched file is missing, so later folders are not watched.
         println!("cargo:rerun-if-changed={}", folder.join(HEADER).display());
-    }
-    let found = folders.iter().find_map(|folder| Some((folder, version(&folder.join(HEADER))?)));
+        Some((folder, version(&folder.join(HEADER))?))
+    });
     let Some((folder, version)) = found else {
         println!(
             "cargo:warning=no {HEADER} in {folders:?}: the SPANK plugin is built empty. Install libslurm-dev (Debian) \
