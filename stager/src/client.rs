@@ -99,9 +99,9 @@ impl StagerClient {
             .map_err(|error| ClientError::Malformed { socket: self.socket.clone(), reason: error.to_string() })
     }
 
-    fn exchange(&self, request: StagerRequest, patience: Duration) -> std::io::Result<Vec<u8>> {
+    fn exchange(&self, request: StagerRequest, wait_limit: Duration) -> std::io::Result<Vec<u8>> {
         let mut stream = UnixStream::connect(&self.socket)?;
-        stream.set_read_timeout(Some(patience))?;
+        stream.set_read_timeout(Some(wait_limit))?;
         stream.set_write_timeout(Some(Duration::from_secs(30)))?;
         let mut call = serde_json::to_vec(&StagerCall { version: VERSION, request })?;
         call.push(b'\n');

@@ -5,7 +5,7 @@ use crate::entry::tests::{Fuzzer, WRITE};
 use crate::{Closed, Submitter};
 
 const DATA_BYTES: usize = 4 << 20;
-const PATIENCE_MS: u32 = 60_000;
+const WAIT_LIMIT_MS: u32 = 60_000;
 
 fn adopt(fd: i32) -> Result<Endpoint, AdoptError> {
     // SAFETY: `geteuid` has no preconditions.
@@ -53,7 +53,7 @@ fn no_wake_up_is_lost_in_batches_of_any_size() {
                 Received::Entry(tag, request) => endpoint.complete(tag, Outcome::Done(request.unwrap().len)),
                 Received::Empty => {
                     endpoint.notify();
-                    endpoint.sleep(Deadline::after_ms(2 * PATIENCE_MS));
+                    endpoint.sleep(Deadline::after_ms(2 * WAIT_LIMIT_MS));
                 }
                 end => return end,
             }
@@ -64,7 +64,7 @@ fn no_wake_up_is_lost_in_batches_of_any_size() {
             submitter.submit(len.into(), &Request { len, ..WRITE }).unwrap();
         }
         submitter.notify();
-        let deadline = Deadline::after_ms(PATIENCE_MS);
+        let deadline = Deadline::after_ms(WAIT_LIMIT_MS);
         assert!(submitter.wait(batch, deadline) && !deadline.has_passed());
         for len in 1..=batch {
             assert_eq!(submitter.collect(), Some((len.into(), Outcome::Done(len))));

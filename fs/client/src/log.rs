@@ -305,11 +305,11 @@ impl Shards {
     /// Sends one round of batches. The caller must hold the `sending` lock.
     async fn send_round(&self) -> Result<(), ClientError> {
         let batches = self.delegations().next_batches(|| self.session.number())?;
-        let entrusted = self.submit_backup(&batches).await?;
+        let backup = self.submit_backup(&batches).await?;
         let sent = batches.into_iter().map(|(shard, batch, number)| self.send_batch(shard, batch, number));
         futures::future::try_join_all(sent).await?;
-        if let Some(entrusted) = entrusted {
-            entrusted.withdraw();
+        if let Some(backup) = backup {
+            backup.withdraw();
         }
         Ok(())
     }

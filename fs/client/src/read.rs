@@ -82,13 +82,13 @@ impl Filesystem {
             return Ok(vec![whole.freeze()]);
         }
         let (mut found, mut rest) = (Vec::new(), ByteRange::new(offset, len.into()));
-        let (mut stale, mut recalls, mut patience) = (0, 0, None);
+        let (mut stale, mut recalls, mut retry_budget) = (0, 0, None);
         loop {
             match self.read_stored(&file, rest).await? {
                 Stored::Read { pieces, next } => {
                     found.extend(pieces);
                     let Some(next) = next else { return Ok(found) };
-                    (rest, stale, recalls, patience) = (ByteRange::between(next, rest.end()), 0, 0, None);
+                    (rest, stale, recalls, retry_budget) = (ByteRange::between(next, rest.end()), 0, 0, None);
                 }
                 Stored::Cold { range, size } => {
                     recalls += 1;
@@ -97,7 +97,7 @@ impl Filesystem {
                     } else {
                         // Pause before the recall, never between it and the next attempt, when the data could be
                         // evicted again.
-                        self.pause_reading(&mut patience).await?;
+                        self.pause_reading(&mut retry_budget).await?;
                         range
                     };
                     Box::pin(self.recall_for_read(&file, range, fetched)).await?;
@@ -106,16 +106,16 @@ impl Filesystem {
                     file.lock().known.clear();
                     stale += 1;
                     if stale > STALE_RETRIES {
-                        self.pause_reading(&mut patience).await?;
+                        self.pause_reading(&mut retry_budget).await?;
                     }
                 }
             }
         }
     }
 
-    async fn pause_reading(&self, patience: &mut Option<RetryBudget>) -> Result<(), ClientError> {
-        let patience = patience.get_or_insert_with(|| RetryBudget::new(self.shards.cluster.options().timeout));
-        patience.pause("the file's data keeps being moved").await
+    async fn pause_reading(&self, retry_budget: &mut Option<RetryBudget>) -> Result<(), ClientError> {
+        let retry_budget = retry_budget.get_or_insert_with(|| RetryBudget::new(self.shards.cluster.options().timeout));
+        retry_budget.pause("the file's data keeps being moved").await
     }
 
     async fn view(&self, file: &Arc<File>, range: ByteRange) -> Result<View, ClientError> {

@@ -3,7 +3,7 @@ use forebay_types::DriveId;
 use super::*;
 use crate::stripe::tests::{Bench, Fault, GEOMETRY};
 
-fn mender(bench: &Bench) -> ChunkRepairer {
+fn repairer(bench: &Bench) -> ChunkRepairer {
     ChunkRepairer { stripes: bench.stripes.clone() }
 }
 
@@ -12,7 +12,7 @@ async fn repair(bench: &Bench, missing: &[usize]) -> RepairOutcome {
     let repair =
         RepairRequest { stripe: bench.at.stripe, geometry: GEOMETRY, chunk_bytes: bench.at.chunk_bytes, missing };
     let map = bench.stripes.cluster.known_map().unwrap();
-    mender(bench).repair(&map, &repair).await
+    repairer(bench).repair(&map, &repair).await
 }
 
 /// The chunk as stored on a drive.

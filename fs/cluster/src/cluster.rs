@@ -51,7 +51,7 @@ pub struct Cluster {
     pub(crate) heard_ms: BTreeMap<HostId, u64>,
     pub(crate) drives: BTreeMap<HostId, Vec<DriveStats>>,
     /// The map epoch in each host's last heartbeat, and so the map that its drive stats refer to.
-    pub(crate) told_by: BTreeMap<HostId, Epoch>,
+    pub(crate) reported_epochs: BTreeMap<HostId, Epoch>,
     pub(crate) replicas: BTreeMap<HostId, Vec<ReplicaStatus>>,
     pub(crate) ids: Ids,
     pub(crate) slow: Detector,
@@ -101,7 +101,7 @@ impl Cluster {
             sessions: Sessions::load(now_ms, kv)?,
             heard_ms,
             drives: BTreeMap::new(),
-            told_by: BTreeMap::new(),
+            reported_epochs: BTreeMap::new(),
             replicas: BTreeMap::new(),
             tiers: Tiers::load(kv)?,
             map_extensions,
@@ -177,7 +177,7 @@ impl Cluster {
         let mut up = self.map.hosts.iter().filter(|host| host.state == HostState::Up);
         if above_percent == 0
             || now_ms < self.balance_at_ms
-            || up.any(|host| self.told_by.get(&host.id) != Some(&self.map.epoch))
+            || up.any(|host| self.reported_epochs.get(&host.id) != Some(&self.map.epoch))
         {
             return false;
         }
@@ -331,7 +331,7 @@ impl Cluster {
         beat.drives.iter().for_each(|stats| self.health.note(now_ms, stats));
         self.rebuilds.note(&self.map, beat.rebuilds, beat.lacking);
         self.drives.insert(beat.host, beat.drives);
-        self.told_by.insert(beat.host, beat.epoch);
+        self.reported_epochs.insert(beat.host, beat.epoch);
         let unwanted = self.unwanted(beat.host, &beat.replicas);
         self.replicas.insert(beat.host, beat.replicas);
         let ended = self.sessions.ended_of(beat.sessions);

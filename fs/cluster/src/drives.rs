@@ -132,7 +132,7 @@ impl Cluster {
         drives.iter().try_fold(0, |sum, id| {
             let entry = self.map.drive(*id)?;
             self.map.host(entry.host).filter(|host| host.state == HostState::Up)?;
-            self.told_by.get(&entry.host).filter(|epoch| **epoch == self.map.epoch)?;
+            self.reported_epochs.get(&entry.host).filter(|epoch| **epoch == self.map.epoch)?;
             let stats = self.drives.get(&entry.host)?.iter().find(|stats| stats.drive == *id)?;
             stats.failure.is_empty().then_some(sum + stats.chunks)
         })

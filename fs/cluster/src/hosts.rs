@@ -137,7 +137,7 @@ impl Cluster {
         self.forget_drives(&drives);
         self.heard_ms.remove(&id);
         self.drives.remove(&id);
-        self.told_by.remove(&id);
+        self.reported_epochs.remove(&id);
         self.replicas.remove(&id);
         self.slow.forget(id);
         regroup(&mut self.map);

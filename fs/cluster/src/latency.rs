@@ -45,18 +45,18 @@ impl RecentMaxima {
 struct PeerLatency {
     times: RecentMaxima,
     /// Times, in seconds, of the first and last failed requests since the host last replied.
-    in_vain: Option<(u64, u64)>,
+    failed_span: Option<(u64, u64)>,
 }
 
 impl PeerLatency {
     fn unanswered(&mut self, second: u64) {
         // After a long gap without requests, the host's state in between is unknown, so start a new run of failures.
-        let lately = self.in_vain.filter(|(_, last)| last + WINDOW as u64 > second);
-        self.in_vain = Some((lately.map_or(second, |(first, _)| first), second));
+        let lately = self.failed_span.filter(|(_, last)| last + WINDOW as u64 > second);
+        self.failed_span = Some((lately.map_or(second, |(first, _)| first), second));
     }
 
     fn told(&self, second: u64) -> Option<u32> {
-        match self.in_vain {
+        match self.failed_span {
             Some((first, last)) if last + WINDOW as u64 > second && last >= first + NO_ANSWER_AFTER => {
                 Some(NO_ANSWER_US)
             }
@@ -82,7 +82,7 @@ impl LatencyStats {
     pub fn answered(&mut self, second: u64, host: HostId, took: Duration) {
         let answers = self.answers.entry(host).or_default();
         answers.times.add(second, took);
-        answers.in_vain = None;
+        answers.failed_span = None;
     }
 
     /// Records a request that `host` did not answer. `waited` is the time spent waiting, if the request timed out.

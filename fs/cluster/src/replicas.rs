@@ -111,8 +111,8 @@ fn takes(map: &ClusterMap, host: HostId) -> bool {
 /// Returns the next change of the map, or `None` if no move is needed or currently possible.
 pub(crate) fn next_move(map: &ClusterMap, standing: &dyn Fn(ShardId) -> MembershipState) -> Option<Move> {
     let loads = Loads::of(map);
-    let mended = map.shards.iter().find_map(|shard| repair_move(map, &loads, shard, &standing(shard.id)));
-    mended.or_else(|| balance(map, &loads, standing)).or_else(|| balance_leaders(map, &loads))
+    let repair_step = map.shards.iter().find_map(|shard| repair_move(map, &loads, shard, &standing(shard.id)));
+    repair_step.or_else(|| balance(map, &loads, standing)).or_else(|| balance_leaders(map, &loads))
 }
 
 /// Returns a move for a shard that has too few replicas, or has one on a host that should have none.

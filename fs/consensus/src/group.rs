@@ -112,7 +112,7 @@ pub struct Group<K: Kv> {
     /// The term in which this replica began a leadership transfer. Its leader lease is void in that term.
     handed_over: Option<u64>,
     /// Ticks left until the leadership transfer times out.
-    patience: u32,
+    transfer_ticks_left: u32,
     /// Followers that were asked to fetch a snapshot, each with its ticks since the last progress.
     fetching: Vec<(u64, u32)>,
     /// Committed entries not yet returned to the caller. Followers batch them, because no client waits for a follower
@@ -198,7 +198,7 @@ impl<K: Kv> Group<K> {
             quiet: if fresh { 0 } else { ELECTION_TICKS },
             ticks: 0,
             handed_over: None,
-            patience: 0,
+            transfer_ticks_left: 0,
             fetching: Vec::new(),
             gathered: Vec::new(),
             gathered_bytes: 0,
@@ -364,7 +364,7 @@ impl<K: Kv> Group<K> {
     pub fn hand_over(&mut self, to: HostId) {
         if self.raw.raft.state == StateRole::Leader && to != self.me {
             self.handed_over = Some(self.raw.raft.term);
-            self.patience = ELECTION_TICKS / 2;
+            self.transfer_ticks_left = ELECTION_TICKS / 2;
             self.raw.transfer_leader(codec::id(to));
         }
     }
@@ -377,8 +377,8 @@ impl<K: Kv> Group<K> {
         if raft.state != StateRole::Leader || self.handed_over != Some(raft.term) {
             return;
         }
-        self.patience = self.patience.saturating_sub(1);
-        if self.patience == 0 || raft.lead_transferee.is_none() {
+        self.transfer_ticks_left = self.transfer_ticks_left.saturating_sub(1);
+        if self.transfer_ticks_left == 0 || raft.lead_transferee.is_none() {
             let (me, term) = (raft.id, raft.term);
             raft.become_follower(term, raft::INVALID_ID);
             let mut stand = Message { from: me, to: me, term, ..Message::default() };

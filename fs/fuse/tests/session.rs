@@ -74,11 +74,11 @@ fn signal(child: &Child, signal: Signal) {
 }
 
 /// Polls until `look` returns a value. Returns `None` on timeout.
-fn poll<T>(patience: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+fn poll<T>(wait_limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let start = Instant::now();
     loop {
         let seen = look();
-        if seen.is_some() || start.elapsed() >= patience {
+        if seen.is_some() || start.elapsed() >= wait_limit {
             return seen;
         }
         std::thread::sleep(POLL);
@@ -86,9 +86,9 @@ fn poll<T>(patience: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T>
 }
 
 /// Waits for a process to exit. Returns how long that took, or `None` on timeout.
-fn ended(child: &mut Child, patience: Duration) -> Option<Duration> {
+fn ended(child: &mut Child, wait_limit: Duration) -> Option<Duration> {
     let start = Instant::now();
-    poll(patience, || child.try_wait().unwrap().map(|_| start.elapsed()))
+    poll(wait_limit, || child.try_wait().unwrap().map(|_| start.elapsed()))
 }
 
 /// Waits until a process is blocked in a FUSE request.

@@ -122,15 +122,15 @@ async fn reach(request: &MountRequest, key: ClusterKey, name: &str) -> Result<Cl
         dirty_limit_bytes,
         ..ClientOptions::default()
     };
-    let patience = request.options.timeout.min(CLUSTER_WAIT);
-    let until = Instant::now() + patience;
+    let wait_limit = request.options.timeout.min(CLUSTER_WAIT);
+    let until = Instant::now() + wait_limit;
     let cluster = Cluster::new(request.source.seeds.clone(), key, Role::Client, name, options);
     loop {
-        let error = match timeout(patience, cluster.refresh()).await {
+        let error = match timeout(wait_limit, cluster.refresh()).await {
             Ok(Ok(_)) => return Ok(cluster),
             Ok(Err(error)) => error,
             Err(_) => ClientError::TimedOut {
-                timeout_ms: patience.as_millis() as u64,
+                timeout_ms: wait_limit.as_millis() as u64,
                 reason: format!("no host of {} answers", request.source.seeds.join(", ")),
             },
         };

@@ -47,8 +47,8 @@ pub fn start(request: &MountRequest, arguments: &[String]) -> Result<(), MountEr
         .stderr(open.map_err(log_failed)?)
         .spawn()
         .map_err(|source| MountError::Start { what: what.clone(), source })?;
-    let patience = request.options.timeout + GRACE;
-    let report = wait_report(&mut child, patience).map_err(|source| MountError::Start { what, source })?;
+    let wait_limit = request.options.timeout + GRACE;
+    let report = wait_report(&mut child, wait_limit).map_err(|source| MountError::Start { what, source })?;
     match report {
         Some(text) if text == READY => Ok(()),
         Some(text) if text.trim().is_empty() => {
@@ -57,7 +57,7 @@ pub fn start(request: &MountRequest, arguments: &[String]) -> Result<(), MountEr
         }
         Some(text) => Err(MountError::Daemon { text: text.trim().into() }),
         None => {
-            let (pid, seconds) = (child.id(), patience.as_secs());
+            let (pid, seconds) = (child.id(), wait_limit.as_secs());
             // The daemon has not reported a mount, so there is nothing to unmount.
             let _ = child.kill();
             Err(MountError::Silent { pid, seconds, log: log.clone() })
@@ -66,7 +66,7 @@ pub fn start(request: &MountRequest, arguments: &[String]) -> Result<(), MountEr
 }
 
 /// Returns the daemon's report, or `None` on timeout.
-fn wait_report(child: &mut Child, patience: Duration) -> io::Result<Option<String>> {
+fn wait_report(child: &mut Child, wait_limit: Duration) -> io::Result<Option<String>> {
     let mut pipe = child.stdout.take().ok_or_else(|| io::Error::other("no pipe"))?;
     let (heard, report) = mpsc::sync_channel(1);
     std::thread::Builder::new().name("report".into()).spawn(move || {
@@ -75,7 +75,7 @@ fn wait_report(child: &mut Child, patience: Duration) -> io::Result<Option<Strin
         let _ = pipe.read_to_string(&mut text);
         let _ = heard.send(text);
     })?;
-    Ok(report.recv_timeout(patience).ok())
+    Ok(report.recv_timeout(wait_limit).ok())
 }
 
 /// Moves the daemon out of the caller's session and cgroups, so that the mount survives the end of a login or a job.

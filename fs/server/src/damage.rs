@@ -59,7 +59,7 @@ impl Damage {
     }
 
     /// Records that a chunk was rewritten.
-    pub fn mended(&self, drive: DriveId, key: ChunkKey) {
+    pub fn mark_repaired(&self, drive: DriveId, key: ChunkKey) {
         let mut known = self.known();
         known.damaged.remove(&(drive, key));
         known.unreported.remove(&(drive, key));

@@ -16,7 +16,7 @@ fn damage_is_reported_once_until_rewritten() {
     assert_eq!(damage.unreported()[&(ShardId(0), DRIVE)], [chunk(0, 1)]);
     damage.mark_reported(DRIVE, &[chunk(0, 1)]);
     assert!(damage.unreported().is_empty() && !damage.found(DRIVE, chunk(0, 1)));
-    damage.mended(DRIVE, chunk(0, 1));
+    damage.mark_repaired(DRIVE, chunk(0, 1));
     assert!(damage.found(DRIVE, chunk(0, 1)), "damaged again");
 }
 
@@ -27,7 +27,7 @@ fn reports_are_per_shard_and_skip_repaired_chunks() {
     damage.suspect(DRIVE, chunk(1, 2));
     damage.found(DriveId(4), chunk(1, 2));
     damage.suspect(DRIVE, chunk(1, 3));
-    damage.mended(DRIVE, chunk(1, 3));
+    damage.mark_repaired(DRIVE, chunk(1, 3));
     let unreported = damage.unreported();
     assert_eq!(unreported.len(), 3);
     assert_eq!(unreported[&(ShardId(1), DRIVE)], [chunk(1, 2)]);

@@ -297,7 +297,7 @@ impl Drives {
             return Err(ChunkError::NotItsSlot { drive, stripe, index });
         }
         self.working(drive)?.put(chunk).await.map_err(|error| chunk_error(drive, error))?;
-        self.damage.mended(drive, key);
+        self.damage.mark_repaired(drive, key);
         Ok(self.receipt_key.sign_receipt(drive, stripe, index, bytes as u32))
     }
 

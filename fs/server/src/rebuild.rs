@@ -97,7 +97,7 @@ impl Rebuilds {
 /// The host's background task for rebuilds.
 pub(crate) struct Rebuilder {
     member: Arc<Member>,
-    mender: ChunkRepairer,
+    repairer: ChunkRepairer,
     receipt_key: ReceiptKey,
     pace: Mutex<Throttle>,
     /// The earliest retry time after a failure, by shard and group. The group is `None` for the shard's degraded list.
@@ -106,9 +106,9 @@ pub(crate) struct Rebuilder {
 
 impl Rebuilder {
     pub fn new(member: Arc<Member>, receipt_key: ReceiptKey) -> Self {
-        let mender = ChunkRepairer::new(&member.client);
+        let repairer = ChunkRepairer::new(&member.client);
         let pace = Throttle::new(member.map.get().settings.rebuild_bytes_per_sec);
-        Self { member, mender, receipt_key, pace: Mutex::new(pace), not_before: Mutex::default() }
+        Self { member, repairer, receipt_key, pace: Mutex::new(pace), not_before: Mutex::default() }
     }
 
     /// Runs the task until the host stops.
@@ -192,7 +192,7 @@ impl Rebuilder {
             let Some(page) = self.read(shard, |shard| shard.lacking(after, PAGE)).await else { return };
             let Some(last) = page.last() else { break };
             after = Some(last.stripe);
-            let mends = page.iter().filter_map(|facts| {
+            let repairs = page.iter().filter_map(|facts| {
                 let group =
                     map.group(facts.stripe.pg()).filter(|group| spare(map, group, facts.missing) <= can_lose)?;
                 let can =
@@ -200,7 +200,7 @@ impl Rebuilder {
                 let missing: Vec<u8> = facts.missing_chunks().filter(can).collect();
                 (!missing.is_empty()).then(|| repair_of(facts, missing))
             });
-            let results = self.repair_all(shard, map, mends.collect()).await;
+            let results = self.repair_all(shard, map, repairs.collect()).await;
             failed |= results.iter().any(|result| result.failure.is_some());
             let chunks = results.into_iter().flat_map(|result| result.done).collect();
             self.record_repaired(shard, chunks).await;
@@ -218,8 +218,13 @@ impl Rebuilder {
     }
 
     /// Rebuilds the chunks of several stripes concurrently.
-    async fn repair_all(&self, shard: ShardId, map: &Arc<ClusterMap>, mends: Vec<RepairRequest>) -> Vec<RepairOutcome> {
-        let all = futures::stream::iter(mends).map(|repair| self.repair_one(shard, map, repair));
+    async fn repair_all(
+        &self,
+        shard: ShardId,
+        map: &Arc<ClusterMap>,
+        repairs: Vec<RepairRequest>,
+    ) -> Vec<RepairOutcome> {
+        let all = futures::stream::iter(repairs).map(|repair| self.repair_one(shard, map, repair));
         all.buffer_unordered(CONCURRENT_STRIPES).collect().await
     }
 
@@ -234,19 +239,19 @@ impl Rebuilder {
         if !matches!(live, Some(Ok(Some(_)))) {
             return RepairOutcome::default();
         }
-        let mended = self.mender.repair(map, &repair).await;
-        if !mended.receipts.is_empty() {
-            self.pace().took(mended.took.as_micros() as u64);
+        let repaired = self.repairer.repair(map, &repair).await;
+        if !repaired.receipts.is_empty() {
+            self.pace().took(repaired.took.as_micros() as u64);
         }
-        let good = mended.receipts.iter().filter(|receipt| {
+        let good = repaired.receipts.iter().filter(|receipt| {
             receipt.stripe == repair.stripe
                 && receipt.chunk_bytes == repair.chunk_bytes
                 && self.receipt_key.check_receipt(receipt)
         });
         let done: Vec<_> = good.map(|receipt| (receipt.stripe, receipt.index, receipt.drive)).collect();
-        let unproven = done.len() < mended.receipts.len();
+        let unproven = done.len() < repaired.receipts.len();
         let failure =
-            mended.failure.or_else(|| unproven.then(|| "a drive's receipt was not signed by this cluster".into()));
+            repaired.failure.or_else(|| unproven.then(|| "a drive's receipt was not signed by this cluster".into()));
         if let Some(reason) = &failure {
             tracing::debug!(%shard, stripe = %repair.stripe, reason, "cannot rebuild chunks, will retry");
         }

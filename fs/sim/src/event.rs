@@ -31,7 +31,7 @@ pub(crate) enum Timer {
     /// A program retries an operation on a split directory.
     PlaceAgain(usize, u64),
     /// A program's lock wait is interrupted.
-    Patience(u64),
+    WaitTimeout(u64),
     /// A failed lock release is retried.
     Insist(u64),
     /// A revoked delegation's time slice has ended.

@@ -17,7 +17,7 @@ pub enum InjectedBug {
     /// Mutations are answered before other clients' leases are revoked.
     AnswersWithoutBarrier,
     /// Clients release leases but keep using their caches.
-    KeptBeliefs,
+    KeptCache,
     /// Clients never expire entries cached under a short TTL.
     EndlessMoments,
     /// Clients' clocks run at a third of their speed.
@@ -126,7 +126,7 @@ pub(crate) struct Faults {
     /// Maximum leases per shard.
     pub most_leases: usize,
     /// Number of inodes that a client caches before it offers the oldest leases.
-    pub most_believed: usize,
+    pub max_cached: usize,
     /// Whether the last client is a host's own session, which takes no leases and dies whenever a host does.
     pub lodges: bool,
 }
@@ -237,7 +237,7 @@ impl Faults {
             looking: false,
             writing: 0,
             most_leases: DEFAULT_MAX_LEASES,
-            most_believed: usize::MAX,
+            max_cached: usize::MAX,
             lodges: false,
         }
     }
@@ -323,7 +323,7 @@ impl Faults {
     fn with_offers(mut self, seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ 0x2545_f491_4f6c_dd1d);
         if rng.chance(300) {
-            self.most_believed = rng.between(1, 12) as usize;
+            self.max_cached = rng.between(1, 12) as usize;
         }
         self
     }

@@ -79,7 +79,7 @@ pub(crate) enum Op {
     Lock {
         ino: InodeId,
         wish: WantedLock,
-        patience_ns: Option<u64>,
+        wait_limit_ns: Option<u64>,
     },
     Unlock {
         ino: InodeId,
@@ -140,7 +140,7 @@ pub(crate) struct Record {
     pub doubtful_until: Option<u64>,
     /// For a write: the last mutation that carried it, and when the client learned of its commit.
     pub commit: Option<OpId>,
-    pub told_at: Option<u64>,
+    pub acknowledged_at: Option<u64>,
     /// A write that others may miss, because its lease expired before it was committed.
     pub in_doubt: bool,
 }
@@ -165,7 +165,7 @@ impl History {
             logged: false,
             doubtful_until: None,
             commit: None,
-            told_at: None,
+            acknowledged_at: None,
             in_doubt: false,
         });
         self.records.len() - 1
@@ -203,10 +203,10 @@ impl History {
 
     /// Returns the latest time at which an operation may take effect.
     pub fn end_of(&self, record: usize) -> u64 {
-        let Record { op, end, doubtful_until, told_at, .. } = &self.records[record];
+        let Record { op, end, doubtful_until, acknowledged_at, .. } = &self.records[record];
         if matches!(op, Op::Write { .. }) {
             // A buffered write reaches the shard after it has returned.
-            return told_at.unwrap_or(u64::MAX);
+            return acknowledged_at.unwrap_or(u64::MAX);
         }
         end.as_ref().map_or(u64::MAX, |(end, _)| doubtful_until.map_or(*end, |doubtful| doubtful.max(*end)))
     }

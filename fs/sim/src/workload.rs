@@ -163,10 +163,10 @@ impl Workload {
         match rng.below(8) {
             0..=2 => Op::Unlock { ino, wish },
             3 => Op::CloseLocks { ino },
-            4 | 5 => Op::Lock { ino, wish, patience_ns: None },
+            4 | 5 => Op::Lock { ino, wish, wait_limit_ns: None },
             _ => {
-                let patience = *rng.pick(&[300, 3_000, 15_000, 40_000]);
-                Op::Lock { ino, wish, patience_ns: Some(patience * 1_000_000) }
+                let wait_limit = *rng.pick(&[300, 3_000, 15_000, 40_000]);
+                Op::Lock { ino, wish, wait_limit_ns: Some(wait_limit * 1_000_000) }
             }
         }
     }

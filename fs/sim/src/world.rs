@@ -83,7 +83,7 @@ impl World {
             let delegates = faults.delegating >> id & 1 == 1;
             let workload = Workload::drawn(id, &faults, delegates, &mut rng);
             let mut client = Client::new(id, clock, map.clone(), faults.programs, delegates, workload);
-            client.most_believed = faults.most_believed;
+            client.max_cached = faults.max_cached;
             clients.push(client);
         }
         if let Some(colocated_client) = clients.last_mut().filter(|_| faults.lodges) {

@@ -52,7 +52,7 @@ fn answers_before_leases_are_given_back_are_noticed() {
 
 #[test]
 fn leases_kept_are_noticed() {
-    noticed(InjectedBug::KeptBeliefs, &[Rule::Linearizable, Rule::LeasesExclusive], false);
+    noticed(InjectedBug::KeptCache, &[Rule::Linearizable, Rule::LeasesExclusive], false);
 }
 
 #[test]

@@ -114,14 +114,14 @@ impl Reconciler<'_> {
         if !self.record.awaits_ending() {
             return;
         }
-        let patience = if self.is_replaced() {
+        let wait_limit = if self.is_replaced() {
             0
         } else if touched {
             self.policy.unknown_after_ms
         } else {
             self.policy.gone_after_ms
         };
-        let over_at = since.saturating_add(patience);
+        let over_at = since.saturating_add(wait_limit);
         if self.now < over_at {
             return self.wake_at(over_at);
         }

@@ -158,11 +158,11 @@ impl<C> PassthroughCache<C> {
 
     /// Evicts copies until `bytes` are free. Evicts nothing and returns `None` if that is impossible.
     fn evict(&mut self, bytes: u64) -> Option<Vec<C>> {
-        let patience = self.capacity_bytes.saturating_mul(EVICTION_AGE_FACTOR);
+        let age_limit = self.capacity_bytes.saturating_mul(EVICTION_AGE_FACTOR);
         let idle = self
             .by_use
             .iter()
-            .take_while(|(turn, (_, missed))| **turn <= self.job_began || self.missed_bytes - missed >= patience);
+            .take_while(|(turn, (_, missed))| **turn <= self.job_began || self.missed_bytes - missed >= age_limit);
         let mut idle = idle.map(|(_, (ino, _))| *ino).filter(|ino| !self.open.contains_key(ino));
         let (mut left, mut victims) = (self.used_bytes, Vec::new());
         while left + bytes > self.capacity_bytes {

@@ -63,8 +63,12 @@ impl DelegationCache {
         let (dir, files, most) = names.into_iter().find_map(|(dir, name)| {
             let shard = self.shards.get(&dir.shard())?;
             let wanted = shard.mirror.find(dir, name)?;
-            let in_vain = self.refused.get(&dir).is_some_and(|until| now < *until);
-            if in_vain || shard.seals > 0 || shard.mirror.bytes() > limit_bytes || !shard.mirror.has_directory(dir) {
+            let recently_refused = self.refused.get(&dir).is_some_and(|until| now < *until);
+            if recently_refused
+                || shard.seals > 0
+                || shard.mirror.bytes() > limit_bytes
+                || !shard.mirror.has_directory(dir)
+            {
                 return None;
             }
             let is_tree = |(other, at): (InodeId, Nanos)| other != dir && now < at + AGAIN_WITHIN_NS;

@@ -1,4 +1,4 @@
-//! Server fallback (a *detour*): mutations that run on the shard although they name inodes in the mirror.
+//! Server fallback: mutations that run on the shard although they name inodes in the mirror.
 //!
 //! See [`DelegationCache`] for the protocol.
 

@@ -9,7 +9,7 @@
 //! The caller follows this protocol:
 //!
 //! * Call [`DelegationCache::read`] before a read and [`DelegationCache::run`] before a mutation, and do what the result requires.
-//! * A mutation that cannot run locally falls back to the shard (a *detour*). Call [`DelegationCache::begin_fallback`], send the
+//! * A mutation that cannot run locally falls back to the shard. Call [`DelegationCache::begin_fallback`], send the
 //!   log if it says so, release [`DelegationCache::conflicting_files`], and send the RPC. Release the directories that
 //!   [`DelegationCache::end_fallback`] could not update, then unfreeze. Call [`DelegationCache::over`] whatever the outcome.
 //! * On revocation, call [`DelegationCache::begin_release`], send the log, release [`DelegationCache::released_with`], call

@@ -145,11 +145,11 @@ impl DelegationCache {
         if !self.has_file(ino) {
             return true;
         }
-        let is_told = self.last_of(ino) <= self.sent();
-        if is_told {
+        let is_sent = self.last_of(ino) <= self.sent();
+        if is_sent {
             self.forget_file(ino);
         }
-        is_told
+        is_sent
     }
 
     /// Number of unacknowledged operations.

@@ -203,8 +203,8 @@ impl LeaseCache {
         self.release_shard(shard, kept);
         self.expire_ttls(shard);
         for ino in kept {
-            if let Some(belief) = self.cached_leases.get_mut(ino) {
-                belief.attr.version = UNKNOWN;
+            if let Some(cached_lease) = self.cached_leases.get_mut(ino) {
+                cached_lease.attr.version = UNKNOWN;
             }
         }
         let registration = self.shards.entry(shard).or_default();
@@ -235,19 +235,19 @@ impl LeaseCache {
         let is_old =
             registration.told.get(&attr.ino).is_some_and(|(last, told)| ticket.number <= *last && attr.version < *told);
         let granted = registration.number == number && !released && !is_old;
-        let known = self.cached_leases.get(&attr.ino).map_or(UNKNOWN, |belief| belief.attr.version);
+        let known = self.cached_leases.get(&attr.ino).map_or(UNKNOWN, |cached_lease| cached_lease.attr.version);
         if !granted && known == UNKNOWN {
             self.note_reported(attr);
         }
         match self.cached_leases.get_mut(&attr.ino) {
-            Some(belief) => {
-                let known = belief.attr.version;
+            Some(cached_lease) => {
+                let known = cached_lease.attr.version;
                 if attr.version >= known && (granted || known != UNKNOWN) {
-                    belief.attr = *attr;
+                    cached_lease.attr = *attr;
                 }
                 if granted {
-                    belief.mode = belief.mode.max(mode);
-                    belief.granted_by = belief.granted_by.max(ticket.number);
+                    cached_lease.mode = cached_lease.mode.max(mode);
+                    cached_lease.granted_by = cached_lease.granted_by.max(ticket.number);
                 }
             }
             None if granted => {
@@ -266,7 +266,7 @@ impl LeaseCache {
     /// complete then, and a caller that saw it must not see the older state afterwards. So attributes under an existing
     /// shared lease take precedence, and no lease with older attributes is accepted later.
     pub fn in_order(&mut self, told: &Attr, now: Nanos) -> Attr {
-        match self.valid_lease(told.ino, now).filter(|belief| belief.attr.version != UNKNOWN) {
+        match self.valid_lease(told.ino, now).filter(|cached_lease| cached_lease.attr.version != UNKNOWN) {
             Some(CachedLease { mode: LeaseMode::Shared, attr, .. }) if attr.version < told.version => return *attr,
             Some(_) => {}
             None => self.note_reported(told),
@@ -279,10 +279,10 @@ impl LeaseCache {
         if self.pending_changes.contains_key(&(dir, name.clone())) {
             return;
         }
-        let Some(belief) = self.cached_leases.get(&dir) else {
+        let Some(cached_lease) = self.cached_leases.get(&dir) else {
             return self.learn_name_with_ttl(dir, version, name, target);
         };
-        if belief.attr.version == version {
+        if cached_lease.attr.version == version {
             self.names.insert(dir, name, target, learned);
         }
     }
@@ -344,7 +344,7 @@ impl LeaseCache {
     #[must_use]
     pub fn attr(&self, ino: InodeId, now: Nanos) -> Option<&Attr> {
         match self.valid_lease(ino, now) {
-            Some(belief) => Some(&belief.attr).filter(|attr| attr.version != UNKNOWN),
+            Some(cached_lease) => Some(&cached_lease.attr).filter(|attr| attr.version != UNKNOWN),
             None => self.ttl_entry(ino, now).map(|(attr, _)| attr),
         }
     }
@@ -352,14 +352,15 @@ impl LeaseCache {
     /// The mode of the valid lease on an inode, if any.
     #[must_use]
     pub fn mode(&self, ino: InodeId, now: Nanos) -> Option<LeaseMode> {
-        self.valid_lease(ino, now).map(|belief| belief.mode)
+        self.valid_lease(ino, now).map(|cached_lease| cached_lease.mode)
     }
 
     /// Reduces a processed reply's grants to the exclusive ones that were accepted. The client may have registered
     /// again since it sent the request.
     pub fn retain_learned(&self, answer: &mut MetaAnswer) {
-        let is_exclusive =
-            |ino: &InodeId| self.cached_leases.get(ino).is_some_and(|belief| belief.mode == LeaseMode::Exclusive);
+        let is_exclusive = |ino: &InodeId| {
+            self.cached_leases.get(ino).is_some_and(|cached_lease| cached_lease.mode == LeaseMode::Exclusive)
+        };
         answer.grants.retain(|grant| is_exclusive(&grant.attr.ino));
     }
 
@@ -398,10 +399,10 @@ impl LeaseCache {
     }
 
     fn release_for(&mut self, ino: InodeId, keep: Option<LeaseMode>, revocation: u64) -> Option<LeaseMode> {
-        let before = self.cached_leases.get(&ino).map(|belief| belief.mode);
+        let before = self.cached_leases.get(&ino).map(|cached_lease| cached_lease.mode);
         self.void_grants(ino, revocation);
         match (keep, self.cached_leases.get_mut(&ino)) {
-            (Some(keep), Some(belief)) => belief.mode = belief.mode.min(keep),
+            (Some(keep), Some(cached_lease)) => cached_lease.mode = cached_lease.mode.min(keep),
             _ => {
                 self.cached_leases.remove(&ino);
                 self.names.remove_directory(ino);
@@ -422,9 +423,10 @@ impl LeaseCache {
     /// inode](crate::DelegationCache::may_have_unsent), because a revocation can arrive before its grant. `revocation` is the
     /// number of the revocation being served; later grants are accepted.
     pub fn begin_write_back(&mut self, ino: InodeId, keep: Option<LeaseMode>, is_here: bool, revocation: u64) -> bool {
-        let belief = self.cached_leases.get(&ino).filter(|belief| belief.mode == LeaseMode::Exclusive);
-        if belief.is_some() || is_here {
-            let version = belief.map_or(UNKNOWN, |belief| belief.attr.version);
+        let cached_lease =
+            self.cached_leases.get(&ino).filter(|cached_lease| cached_lease.mode == LeaseMode::Exclusive);
+        if cached_lease.is_some() || is_here {
+            let version = cached_lease.map_or(UNKNOWN, |cached_lease| cached_lease.attr.version);
             self.written_back.entry(ino).or_insert(WriteBack { awaited_by: 0, version });
         }
         self.release_for(ino, keep, revocation);
@@ -445,7 +447,7 @@ impl LeaseCache {
     /// write-back or delegation, is kept until it is revoked.
     pub fn invalidate(&mut self, ino: InodeId) {
         match self.cached_leases.get_mut(&ino) {
-            Some(belief) if belief.mode == LeaseMode::Exclusive => belief.attr.version = UNKNOWN,
+            Some(cached_lease) if cached_lease.mode == LeaseMode::Exclusive => cached_lease.attr.version = UNKNOWN,
             _ => {
                 self.release_lease(ino, None);
                 return;
@@ -476,7 +478,9 @@ impl LeaseCache {
     /// Invalidates all directories under shared leases, after this client changed directories that it cannot identify.
     /// Delegated ones stay, because nothing can change them before they are released.
     pub fn invalidate_directories(&mut self) {
-        let shared = |belief: &CachedLease| belief.mode == LeaseMode::Shared && belief.attr.kind == FileKind::Directory;
+        let shared = |cached_lease: &CachedLease| {
+            cached_lease.mode == LeaseMode::Shared && cached_lease.attr.kind == FileKind::Directory
+        };
         let all: Vec<InodeId> = self.cached_leases.iter().filter(|(_, b)| shared(b)).map(|(ino, _)| *ino).collect();
         for ino in all {
             self.release_lease(ino, None);
@@ -502,8 +506,8 @@ impl LeaseCache {
     /// [flushed](Self::begin_write_back). Each comes with its attribute version, or 0 if that is unknown.
     #[must_use]
     pub fn exclusive(&self, shard: ShardId) -> Vec<(InodeId, u64)> {
-        let exclusive = self.cached_leases.iter().filter(|(_, belief)| belief.mode == LeaseMode::Exclusive);
-        let exclusive = exclusive.map(|(ino, belief)| (*ino, belief.attr.version));
+        let exclusive = self.cached_leases.iter().filter(|(_, cached_lease)| cached_lease.mode == LeaseMode::Exclusive);
+        let exclusive = exclusive.map(|(ino, cached_lease)| (*ino, cached_lease.attr.version));
         let released = self.written_back.iter().map(|(ino, in_flight)| (*ino, in_flight.version));
         released.chain(exclusive).filter(|(ino, _)| ino.shard() == shard).collect()
     }

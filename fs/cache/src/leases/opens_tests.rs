@@ -96,7 +96,7 @@ enum Step {
     /// The shard opens a file for a prefetch. Only one prefetch is in flight at a time.
     AskAhead(u64),
     /// The prefetch's reply arrives.
-    HearAhead,
+    PrefetchReply,
     Register,
 }
 
@@ -107,7 +107,7 @@ fn step() -> impl Strategy<Value = Step> {
         (file.clone(), any::<bool>()).prop_map(|(file, is_close_deferred)| Step::Close(file, is_close_deferred)),
         file.clone().prop_map(Step::EndRest),
         file.prop_map(Step::AskAhead),
-        Just(Step::HearAhead),
+        Just(Step::PrefetchReply),
         Just(Step::Register),
     ]
 }
@@ -156,7 +156,7 @@ proptest! {
                         unheard = Some((is_new.then_some(ino(file)), introductions));
                     }
                 }
-                Step::HearAhead => {
+                Step::PrefetchReply => {
                     if let Some((opened, known)) = unheard.take() {
                         let refused = opens.end_prefetch(opened.map(|ino| (ino, known == introductions)), 0);
                         shard.retain(|ino, _| !refused.contains(ino));

@@ -38,15 +38,15 @@ impl Stripes {
         sent: impl Future<Output = Result<Bytes, ChunkFailure>>,
         otherwise: impl Fn(ChunkFailure) -> R,
     ) -> Result<Bytes, ReadError> {
-        let patience = self.hedge_policy().begin(drive, blocks);
-        if patience == HedgeDelay::Avoid
+        let hedge_delay = self.hedge_policy().begin(drive, blocks);
+        if hedge_delay == HedgeDelay::Avoid
             && let Ok(rebuilt) = otherwise(String::from("its drive has been slow").into()).await
         {
             return Ok(rebuilt);
         }
         let timing = Timing { hedge_policy: &self.hedge_policy, drive, blocks, since: Instant::now() };
         tokio::pin!(sent);
-        let waited = match patience {
+        let waited = match hedge_delay {
             HedgeDelay::For(nanos) => tokio::time::timeout(Duration::from_nanos(nanos), &mut sent).await.ok(),
             HedgeDelay::Unknown | HedgeDelay::Avoid => Some(sent.as_mut().await),
         };

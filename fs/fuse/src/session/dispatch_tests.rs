@@ -8,7 +8,7 @@ use crate::abi::{Caller, Encoded, Header, NodeId, Opcode};
 use crate::transport::Port;
 
 /// Timeout for waiting on another thread.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
 /// A filesystem that these tests never call.
 struct Nothing;
@@ -16,9 +16,9 @@ struct Nothing;
 impl Filesystem for Nothing {}
 
 /// A port that forwards the negated errno of each reply.
-struct Told(Mutex<Sender<i32>>);
+struct RecordedReplies(Mutex<Sender<i32>>);
 
-impl Port for Told {
+impl Port for RecordedReplies {
     fn send(&self, _slot: u64, what: &Encoded) -> io::Result<()> {
         let errno = i32::from_ne_bytes(what.head[4..8].try_into().unwrap());
         self.0.lock().unwrap().send(errno).map_err(io::Error::other)
@@ -29,7 +29,7 @@ fn pending() -> (Arc<Pending>, Receiver<i32>) {
     let (sender, told) = channel();
     let header =
         Header { opcode: Opcode::StatFs, unique: 1, node: NodeId::ROOT, caller: Caller { uid: 0, gid: 0, pid: 1 } };
-    let ticket = Ticket::new(Arc::new(Told(Mutex::new(sender))), 0, Some(1));
+    let ticket = Ticket::new(Arc::new(RecordedReplies(Mutex::new(sender))), 0, Some(1));
     (Pending::new(header, &Operation::StatFs, ticket), told)
 }
 
@@ -52,7 +52,7 @@ async fn work(pending: Arc<Pending>, does: Does, go: Arc<Semaphore>) {
 #[test]
 fn slot_is_reused_only_without_waiting_and_panic_gets_eio() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
-    let requests = Requests::new(PATIENCE);
+    let requests = Requests::new(WAIT_LIMIT);
     let dispatcher = Dispatcher::new(Arc::new(Nothing), requests, runtime.handle().clone(), Dialect::default());
     let (go, mut place) = (Arc::new(Semaphore::new(0)), None);
     let mut begin = |does| {
@@ -71,6 +71,6 @@ fn slot_is_reused_only_without_waiting_and_panic_gets_eio() {
         // Another request completes while that one waits.
         assert_eq!(begin(Does::Answer).0.try_recv(), Ok(0));
         go.add_permits(1);
-        assert_eq!(told.recv_timeout(PATIENCE), Ok(0));
+        assert_eq!(told.recv_timeout(WAIT_LIMIT), Ok(0));
     }
 }

@@ -90,13 +90,13 @@ impl Requests {
         if let Some(place) = early {
             table.early.remove(place);
         }
-        let out_of_patience = request.header.opcode == Opcode::Flush
+        let timed_out = request.header.opcode == Opcode::Flush
             && table.ending.get(&request.pid()).is_some_and(|since| since.elapsed() >= GRACE);
         if std::mem::replace(&mut table.asleep, false) {
             self.busy.notify_one();
         }
         drop(table);
-        if out_of_patience {
+        if timed_out {
             request.cancel(Errno::EINTR);
         } else if early.is_some() {
             self.signalled(request);
@@ -163,8 +163,8 @@ impl Requests {
 
     fn look(&self, request: &Pending, now: Instant, progress_at: Instant) {
         if let Some((errno, at)) = request.broken() {
-            let patience = if request.parts() { self.timeout + MARGIN } else { CHECK_INTERVAL };
-            if now.saturating_duration_since(at) >= patience && request.is_open() {
+            let wait_limit = if request.parts() { self.timeout + MARGIN } else { CHECK_INTERVAL };
+            if now.saturating_duration_since(at) >= wait_limit && request.is_open() {
                 tracing::error!(opcode = ?request.header.opcode, unique = request.header.unique, "did not stop");
                 request.answer(Err(errno));
             }

@@ -9,9 +9,9 @@ use crate::transport::{Port, Ticket};
 
 /// A port that records the id and errno of each reply.
 #[derive(Default)]
-struct Told(Mutex<Vec<(u64, i32)>>);
+struct RecordedReplies(Mutex<Vec<(u64, i32)>>);
 
-impl Port for Told {
+impl Port for RecordedReplies {
     fn send(&self, _slot: u64, what: &Encoded) -> io::Result<()> {
         let errno = i32::from_ne_bytes(what.head[4..8].try_into().unwrap());
         let unique = u64::from_ne_bytes(what.head[8..16].try_into().unwrap());
@@ -21,7 +21,7 @@ impl Port for Told {
 }
 
 struct Stage {
-    told: Arc<Told>,
+    told: Arc<RecordedReplies>,
     requests: Arc<Requests>,
     progress: Arc<AtomicU64>,
 }
@@ -29,7 +29,7 @@ struct Stage {
 impl Stage {
     /// Starts the monitor thread with a timeout of `timeout_ms`.
     fn new(timeout_ms: u64) -> Self {
-        let (told, progress) = (Arc::new(Told::default()), Arc::new(AtomicU64::new(0)));
+        let (told, progress) = (Arc::new(RecordedReplies::default()), Arc::new(AtomicU64::new(0)));
         let requests = Requests::new(Duration::from_millis(timeout_ms));
         let (watched, seen) = (requests.clone(), progress.clone());
         std::thread::spawn(move || watched.watch(|| seen.load(Ordering::Relaxed)));

@@ -115,8 +115,8 @@ pub fn try_read<K: Kv>(
     if let ReadOp::Exclusive { ino, must } = op
         && here(ino)
     {
-        let wish = if *must { LeasePriority::Required } else { LeasePriority::UnlessContended };
-        if table.exclusive((by.fs, *ino), by.session, wish, now) == Exclusive::Wait {
+        let priority = if *must { LeasePriority::Required } else { LeasePriority::UnlessContended };
+        if table.exclusive((by.fs, *ino), by.session, priority, now) == Exclusive::Wait {
             return Ok(None);
         }
     }

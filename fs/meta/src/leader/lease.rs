@@ -109,7 +109,7 @@ struct Member {
     number: u64,
     until: Nanos,
     /// Whether the session is granted leases.
-    believes: bool,
+    takes_leases: bool,
     /// The number of the last revocation queued in `revokes`.
     told: u64,
     revokes: VecDeque<Revoke>,
@@ -247,7 +247,7 @@ impl LeaseTable {
             number: self.introductions,
             attempt,
             until: now + LEASE_NS,
-            believes: true,
+            takes_leases: true,
             told: 0,
             revokes: VecDeque::new(),
             inodes: BTreeSet::new(),
@@ -262,7 +262,7 @@ impl LeaseTable {
     pub fn register_without_leases(&mut self, session: SessionId, attempt: u64, now: Nanos) -> Option<u64> {
         let (number, _) = self.introduce(session, attempt, &[], now)?;
         if let Some(member) = self.members.get_mut(&session) {
-            member.believes = false;
+            member.takes_leases = false;
         }
         Some(number)
     }
@@ -372,7 +372,7 @@ impl LeaseTable {
     /// Whether a session is registered and takes leases and locks.
     #[must_use]
     pub fn wants_leases(&self, session: SessionId) -> bool {
-        self.members.get(&session).is_some_and(|member| member.believes)
+        self.members.get(&session).is_some_and(|member| member.takes_leases)
     }
 
     /// Whether a session can be granted leases.
@@ -391,7 +391,7 @@ impl LeaseTable {
         self.share_as(inode, session, LeasePriority::Required, now)
     }
 
-    fn share_as(&mut self, inode: Inode, session: SessionId, wish: LeasePriority, now: Nanos) -> Option<LeaseMode> {
+    fn share_as(&mut self, inode: Inode, session: SessionId, priority: LeasePriority, now: Nanos) -> Option<LeaseMode> {
         if !self.may_hold(session, now) {
             return None;
         }
@@ -399,7 +399,7 @@ impl LeaseTable {
             if let Some(holder) = leases.holders.get(&session) {
                 return holder.revocation.is_none().then_some(holder.mode);
             }
-            let cool = now < leases.cool_until && wish != LeasePriority::Required;
+            let cool = now < leases.cool_until && priority != LeasePriority::Required;
             if cool || leases.holders.values().any(|holder| holder.revocation.is_some()) {
                 return None;
             }
@@ -425,10 +425,10 @@ impl LeaseTable {
         holder.revocation.is_none().then_some(holder.mode)
     }
 
-    /// Requests an exclusive lease. `wish` says whether other leases may be revoked for it, and whether it is granted
+    /// Requests an exclusive lease. `priority` says whether other leases may be revoked for it, and whether it is granted
     /// on a contended file.
-    pub fn exclusive(&mut self, inode: Inode, session: SessionId, wish: LeasePriority, now: Nanos) -> Exclusive {
-        if self.is_full() { Exclusive::Refused } else { self.exclusive_over_limit(inode, session, wish, now) }
+    pub fn exclusive(&mut self, inode: Inode, session: SessionId, priority: LeasePriority, now: Nanos) -> Exclusive {
+        if self.is_full() { Exclusive::Refused } else { self.exclusive_over_limit(inode, session, priority, now) }
     }
 
     /// Grants the exclusive lease on an inode that the session created under a delegation. The session may have further
@@ -447,16 +447,22 @@ impl LeaseTable {
     }
 
     /// [`Self::exclusive`], ignoring the limit on leases.
-    fn exclusive_over_limit(&mut self, inode: Inode, session: SessionId, wish: LeasePriority, now: Nanos) -> Exclusive {
+    fn exclusive_over_limit(
+        &mut self,
+        inode: Inode,
+        session: SessionId,
+        priority: LeasePriority,
+        now: Nanos,
+    ) -> Exclusive {
         if !self.may_hold(session, now) {
             return Exclusive::Refused;
         }
         let leases = self.inodes.entry(inode).or_default();
-        let cool = now < leases.cool_until && wish != LeasePriority::Required;
+        let cool = now < leases.cool_until && priority != LeasePriority::Required;
         match leases.holders.get(&session) {
             // The release waits for the session's own requests, so waiting here would deadlock.
             Some(Holder { revocation: Some(revocation), .. })
-                if revocation.is_blocked && wish == LeasePriority::TimeSliced =>
+                if revocation.is_blocked && priority == LeasePriority::TimeSliced =>
             {
                 return Exclusive::Refused;
             }
@@ -472,13 +478,13 @@ impl LeaseTable {
             self.hold(session, inode, LeaseMode::Exclusive);
             return Exclusive::Granted;
         }
-        if wish == LeasePriority::IfFree {
+        if priority == LeasePriority::IfFree {
             return Exclusive::Refused;
         }
         if let Some(leases) = self.inodes.get_mut(&inode)
             && leases.holders.iter().any(|(holder, state)| *holder != session && state.revocation.is_none())
         {
-            if wish == LeasePriority::TimeSliced {
+            if priority == LeasePriority::TimeSliced {
                 leases.time_slices.wants(session);
             }
             leases.note_revocation(now);

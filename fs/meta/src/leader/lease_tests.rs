@@ -467,9 +467,9 @@ impl World {
                 self.change(session, inode, 1);
             }
             Step::Exclusive(s, i, must) => {
-                let wish = if must { LeasePriority::Required } else { LeasePriority::UnlessContended };
+                let priority = if must { LeasePriority::Required } else { LeasePriority::UnlessContended };
                 let (session, inode) = (SessionId(s), inode(i));
-                if self.table.exclusive(inode, session, wish, self.now) == Exclusive::Granted {
+                if self.table.exclusive(inode, session, priority, self.now) == Exclusive::Granted {
                     let value = self.stored.get(&inode).copied().unwrap_or(0);
                     let client = self.clients.get_mut(&session).unwrap();
                     client.cached.insert(inode, (LeaseMode::Exclusive, value));

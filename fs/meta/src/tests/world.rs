@@ -219,7 +219,7 @@ impl World {
 
     /// Runs a transaction driver: sends one of its pending requests, or all of them if `side_by_side`, and feeds it the
     /// replies. With `side_by_side` it advances by one commit's time, in which reads are free.
-    fn run_errand(&mut self, of: ShardId, mut txn_driver: TxnDriver, side_by_side: bool) {
+    fn run_txn_driver(&mut self, of: ShardId, mut txn_driver: TxnDriver, side_by_side: bool) {
         let mut asks = txn_driver.asks();
         if !side_by_side && asks.len() > 1 {
             asks = vec![asks.swap_remove(self.rng.roll(asks.len() as u64) as usize)];
@@ -236,7 +236,7 @@ impl World {
             }
         }
         if goes_on {
-            self.run_errand(of, txn_driver, true)
+            self.run_txn_driver(of, txn_driver, true)
         } else {
             self.flying.push(Flying::TxnDriver(of, txn_driver))
         }
@@ -304,7 +304,7 @@ impl World {
     fn let_happen(&mut self, what: Flying, side_by_side: bool) {
         match what {
             Flying::Input(to, input) => drop(self.submit(to, input)),
-            Flying::TxnDriver(of, txn_driver) => self.run_errand(of, txn_driver, side_by_side),
+            Flying::TxnDriver(of, txn_driver) => self.run_txn_driver(of, txn_driver, side_by_side),
         }
     }
 

@@ -88,23 +88,26 @@ impl Metadata {
             let introduced = served.leases.with(|leader_state| {
                 let now = self.clock.nanos();
                 let Some((exclusive, locks)) = has else {
-                    let number = leader_state.beliefs.table.register_without_leases(session, attempt, now)?;
+                    let number = leader_state.leader_leases.table.register_without_leases(session, attempt, now)?;
                     return Some((number, Vec::new(), Vec::new()));
                 };
                 let shard = read_lock(&served.shard);
                 let version = |ino| shard.attr(fs, ino).ok().flatten().map(|attr| attr.version);
                 // There may be hundreds of thousands of leases, so look up a version only if it affects the result.
-                let trusted = leader_state.beliefs.table.trusts(session, now);
+                let trusted = leader_state.leader_leases.table.trusts(session, now);
                 let claim = |behind: &LeaseReclaim| Claim {
                     inode: (fs, behind.ino),
                     good: behind.good,
                     unchanged: !(trusted && behind.good) && version(behind.ino) == Some(behind.version),
                 };
                 let claims: Vec<Claim> = exclusive.iter().map(claim).collect();
-                if !locks.good && !locks.locks.is_empty() && leader_state.beliefs.table.awaits_others(session, now) {
+                if !locks.good
+                    && !locks.locks.is_empty()
+                    && leader_state.leader_leases.table.awaits_others(session, now)
+                {
                     return None;
                 }
-                let (number, exclusive) = leader_state.beliefs.table.introduce(session, attempt, &claims, now)?;
+                let (number, exclusive) = leader_state.leader_leases.table.introduce(session, attempt, &claims, now)?;
                 Some((number, exclusive, leader_state.locks.introduce(fs, session, &locks.locks)))
             });
             if introduced.is_some() {
@@ -157,12 +160,14 @@ impl Metadata {
         let mut opens = served.opens();
         served.leases.with(|leader_state| {
             let shard = read_lock(&served.shard);
-            if let Err(error) = leader_state.beliefs.table.admit(served.id, by.session, by.number, self.clock.nanos()) {
+            if let Err(error) =
+                leader_state.leader_leases.table.admit(served.id, by.session, by.number, self.clock.nanos())
+            {
                 return Some((MetaReply::Error(error).into(), Ok(Vec::new())));
             }
             let now = self.clock.nanos();
             let requester = Requester { fs: by.fs, session: by.session, cred: by.cred };
-            let table = &mut leader_state.beliefs.table;
+            let table = &mut leader_state.leader_leases.table;
             let mut answer =
                 match try_read(&shard, &mut opens, table, (now, self.clock.wall()), requester, op, pending_flushes) {
                     Ok(answer) => answer?,
@@ -192,7 +197,7 @@ impl Metadata {
         };
         match served
             .leases
-            .with(|leader_state| can_propose(&read_lock(&served.shard), &leader_state.beliefs.table, &mutation))
+            .with(|leader_state| can_propose(&read_lock(&served.shard), &leader_state.leader_leases.table, &mutation))
         {
             Ok(true) => {}
             Ok(false) => return MetaReply::Error(Errno::Stale.into()).into(),
@@ -206,7 +211,7 @@ impl Metadata {
                 return reply.into();
             }
             let (shard, now) = (read_lock(&served.shard), self.clock.nanos());
-            let answer = asked.answer(&shard, &mut leader_state.beliefs, now, reply);
+            let answer = asked.answer(&shard, &mut leader_state.leader_leases, now, reply);
             answer.unwrap_or_else(|error| unreadable(served, &error).into())
         };
         let answer = self.settled(served, HeldReply::Mutation(id), term, answer).await;
@@ -239,7 +244,7 @@ impl Metadata {
         loop {
             let looked_at = self.clock.nanos();
             let answered = served.leases.with(|leader_state| {
-                let may = leader_state.beliefs.can_reply(told, term, looked_at)?;
+                let may = leader_state.leader_leases.can_reply(told, term, looked_at)?;
                 Ok::<_, MetaError>(answer.take_if(|_| may).map(|answer| answer(leader_state)))
             })?;
             if let Some(answered) = answered {
@@ -252,7 +257,7 @@ impl Metadata {
     /// Waits until the lease table changes, or a lease or short TTL expires. The request's deadline bounds the wait.
     /// `looked_at` must be no later than the caller's last check of the table.
     async fn wait_for_lease_change(&self, served: &ReplicaHandle, news: &mut watch::Receiver<()>, looked_at: u64) {
-        match served.leases.with(|leader_state| leader_state.beliefs.table.next_end(looked_at)) {
+        match served.leases.with(|leader_state| leader_state.leader_leases.table.next_end(looked_at)) {
             Some(end) => {
                 let wait = Duration::from_nanos(end.saturating_sub(self.clock.nanos()));
                 let _ = tokio::time::timeout(wait, news.changed()).await;

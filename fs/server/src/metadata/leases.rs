@@ -21,7 +21,7 @@ pub(super) const LAPSE_INTERVAL: Duration = Duration::from_millis(250);
 /// A leader's in-memory lease and file lock state.
 #[derive(Default)]
 pub(crate) struct LeaderState {
-    pub beliefs: LeaderLeases,
+    pub leader_leases: LeaderLeases,
     /// Applications' file locks, which end with their sessions.
     pub locks: ShardLocks,
 }
@@ -31,7 +31,7 @@ impl LeaderState {
     /// then.
     pub fn displaced(&mut self, shard: ShardId, session: SessionId) {
         tracing::info!(%shard, %session, "the session is unresponsive: other sessions have taken its locks");
-        self.beliefs.table.end_session(session);
+        self.leader_leases.table.end_session(session);
     }
 }
 
@@ -55,9 +55,9 @@ impl SharedLeaderState {
     /// Runs `look` on the locked state, and wakes the sessions' long polls if it queued a revocation.
     pub fn with<T>(&self, look: impl FnOnce(&mut LeaderState) -> T) -> T {
         let mut leader_state = self.lock();
-        let before = leader_state.beliefs.table.revocations();
+        let before = leader_state.leader_leases.table.revocations();
         let found = look(&mut leader_state);
-        let asked = leader_state.beliefs.table.revocations() > before;
+        let asked = leader_state.leader_leases.table.revocations() > before;
         drop(leader_state);
         if asked {
             self.notify();
@@ -87,7 +87,7 @@ impl SharedLeaderState {
             ShardLocks::new(sessions.clone(), displaced),
             LeaseTable::new(term, sessions, now_ns).with_limit(self.most),
         );
-        *self.lock() = LeaderState { beliefs: LeaderLeases::new(table), locks };
+        *self.lock() = LeaderState { leader_leases: LeaderLeases::new(table), locks };
         self.notify();
     }
 
@@ -100,7 +100,7 @@ impl SharedLeaderState {
     ) -> Result<Applied, E> {
         let applied = self.with(|leader_state| {
             let applied = apply()?;
-            leader_state.beliefs.applied(input, &applied, now_ns);
+            leader_state.leader_leases.applied(input, &applied, now_ns);
             leader_state.locks.applied(input);
             Ok(applied)
         })?;
@@ -115,7 +115,7 @@ impl SharedLeaderState {
     /// Drops the leases and locks of an ended session.
     pub fn end_session(&self, session: SessionId) {
         let mut leader_state = self.lock();
-        leader_state.beliefs.table.end_session(session);
+        leader_state.leader_leases.table.end_session(session);
         leader_state.locks.end_session(session);
         drop(leader_state);
         self.notify();
@@ -126,15 +126,15 @@ impl SharedLeaderState {
     fn lapse(&self, shard: ShardId, now_ns: u64) -> (Vec<SessionId>, Option<(u64, Input)>) {
         let mut guard = self.lock();
         let leader_state = &mut *guard;
-        let mut late = leader_state.beliefs.table.expire(now_ns);
+        let mut late = leader_state.leader_leases.table.expire(now_ns);
         let (displaced, first) =
-            leader_state.locks.expire(now_ns, &|session| leader_state.beliefs.table.is_silent(session, now_ns));
+            leader_state.locks.expire(now_ns, &|session| leader_state.leader_leases.table.is_silent(session, now_ns));
         for session in displaced {
             leader_state.displaced(shard, session);
             late.push(session);
         }
-        leader_state.beliefs.drop_settled(now_ns);
-        let first = first.map(|first| (leader_state.beliefs.table.term(), first));
+        leader_state.leader_leases.drop_settled(now_ns);
+        let first = first.map(|first| (leader_state.leader_leases.table.term(), first));
         drop(guard);
         if !late.is_empty() {
             self.notify();
@@ -172,10 +172,10 @@ impl Metadata {
         let unknown = || LeaseReply::Statuses(vec![LeaseStatus::Unknown]);
         let Some(served) = self.table.get(shard) else { return unknown() };
         let mut leader_state = served.leases.lock();
-        if !leader_state.beliefs.table.knows(session, number) {
+        if !leader_state.leader_leases.table.knows(session, number) {
             return unknown();
         }
-        how(&mut leader_state.beliefs.table);
+        how(&mut leader_state.leader_leases.table);
         drop(leader_state);
         served.leases.notify();
         LeaseReply::Done
@@ -184,9 +184,9 @@ impl Metadata {
     /// Renews a session's leases and records which revocations it has seen. Returns `false` if it must register again.
     fn renew(&self, served: &ReplicaHandle, session: SessionId, known: &Registration, now_ns: u64) -> bool {
         let mut leader_state = served.leases.lock();
-        let is_known = leader_state.beliefs.table.renew(session, known.number, known.seen, now_ns);
+        let is_known = leader_state.leader_leases.table.renew(session, known.number, known.seen, now_ns);
         if is_known && let Some(heard) = leader_state.locks.confirm_registration(session) {
-            self.put_into_log(served.id, leader_state.beliefs.table.term(), heard);
+            self.put_into_log(served.id, leader_state.leader_leases.table.term(), heard);
         }
         is_known
     }
@@ -209,7 +209,7 @@ impl Metadata {
                 };
                 // Subscribe before checking, so that no change is missed.
                 let mut watch = served.leases.watch();
-                let standing = served.leases.lock().beliefs.table.revokes(session, known.number);
+                let standing = served.leases.lock().leader_leases.table.revokes(session, known.number);
                 quiet &= standing.is_some_and(|(told, _)| told <= known.seen) && served.lead.get().ready.is_some();
                 news.push(async move { watch.changed().await.is_ok() });
             }
@@ -237,7 +237,7 @@ impl Metadata {
         arrived: u64,
     ) -> LeaseStatus {
         let Ok(permit) = served.lead.begin(arrived) else { return LeaseStatus::Unknown };
-        let standing = served.leases.lock().beliefs.table.revokes(session, known.number);
+        let standing = served.leases.lock().leader_leases.table.revokes(session, known.number);
         let Some((told, revokes)) = standing else { return LeaseStatus::Unknown };
         match served.lead.confirm(permit, self.clock.nanos()).await {
             Ok(()) => LeaseStatus::Valid { told, revokes },

@@ -111,12 +111,14 @@ impl Metadata {
         let until = Instant::now() + wait.map_or(deadline, |(_, wait)| wait.min(deadline));
         let reply = loop {
             let (outcome, over, term) = served.leases.with(|leader_state| {
-                let term = leader_state.beliefs.table.term();
-                if let Err(error) = leader_state.beliefs.table.admit(served.id, session, number, self.clock.nanos()) {
+                let term = leader_state.leader_leases.table.term();
+                if let Err(error) =
+                    leader_state.leader_leases.table.admit(served.id, session, number, self.clock.nanos())
+                {
                     return (LockOutcome::only(LockReply::Error(error)), None, term);
                 }
                 let now_ns = self.clock.nanos();
-                let table = &leader_state.beliefs.table;
+                let table = &leader_state.leader_leases.table;
                 if !table.wants_leases(session) {
                     return (LockOutcome::only(LockReply::Refused(LockRefusal::TooMany)), None, term);
                 }

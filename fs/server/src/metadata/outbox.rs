@@ -43,14 +43,14 @@ impl Outbox {
         self.begin(from, TxnDriver::new(round));
     }
 
-    fn begin(&self, from: &Arc<ReplicaHandle>, errand: TxnDriver) {
-        let name = errand.name();
+    fn begin(&self, from: &Arc<ReplicaHandle>, txn_driver: TxnDriver) {
+        let name = txn_driver.name();
         if !self.under_way.lock().unwrap_or_else(PoisonError::into_inner).insert(name) {
             return;
         }
         let (this, from) = (self.clone(), from.clone());
         self.runtime.spawn(async move {
-            let come_to = run(&this.client, &this.queue, &this.clock, &from, errand).await;
+            let come_to = run(&this.client, &this.queue, &this.clock, &from, txn_driver).await;
             this.under_way.lock().unwrap_or_else(PoisonError::into_inner).remove(&name);
             if let (Some(Progress::Ends { input, next }), Some(queue)) = (come_to, this.queue.upgrade()) {
                 // Fails only during shutdown. The shard's next leader then resends the step.
@@ -80,15 +80,15 @@ async fn run(
     queue: &mpsc::WeakSender<Work>,
     clock: &Clock,
     from: &ReplicaHandle,
-    mut errand: TxnDriver,
+    mut txn_driver: TxnDriver,
 ) -> Option<Progress> {
     loop {
         let ask = |(number, shard, call)| async move {
             let request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };
             Some((number, call_until_answered(client, request, || queue.upgrade().is_some()).await?))
         };
-        for answer in futures::future::join_all(errand.asks().into_iter().map(ask)).await {
-            match errand.answered(&read_lock(&from.shard), clock.wall(), answer?) {
+        for answer in futures::future::join_all(txn_driver.asks().into_iter().map(ask)).await {
+            match txn_driver.answered(&read_lock(&from.shard), clock.wall(), answer?) {
                 Ok(Progress::GoesOn) => {}
                 Ok(come_to) => return Some(come_to),
                 Err(error) => {

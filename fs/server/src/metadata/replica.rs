@@ -350,7 +350,7 @@ impl Replica {
         let last = txn.and_then(|txn| self.proposed.iter().rfind(|ours| ours.entry.input.answered() == Some(txn)));
         let Some(Proposed { entry, .. }) = last else { return };
         let Some(applied) = read_lock(&self.served.shard).early_reply(entry) else { return };
-        self.served.leases.with(|leader_state| leader_state.beliefs.applied(&entry.input, &applied, now_ns));
+        self.served.leases.with(|leader_state| leader_state.leader_leases.applied(&entry.input, &applied, now_ns));
         self.tell(&applied.effects);
     }
 

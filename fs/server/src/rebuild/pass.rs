@@ -140,8 +140,8 @@ impl Rebuilder {
             self.member.rebuilds.change(slot.key, |told| told.done_bytes += there);
         }
         let lacks: BTreeMap<StripeId, StripeFacts> = stripes.iter().map(|facts| (facts.stripe, *facts)).collect();
-        let mends = missing.into_iter().map(|(stripe, missing)| repair_of(&lacks[&stripe], missing)).collect();
-        for restored in self.repair_all(shard, map, mends).await {
+        let repairs = missing.into_iter().map(|(stripe, missing)| repair_of(&lacks[&stripe], missing)).collect();
+        for restored in self.repair_all(shard, map, repairs).await {
             for &(stripe, index, drive) in &restored.done {
                 if let Some(slot) = slots.iter().find(|slot| slot.key.2 == index) {
                     let bytes = u64::from(restored.chunk_bytes);

@@ -37,7 +37,7 @@ impl Placement for NoGroups {
 struct Core {
     shards: Vec<(Shard<Arc<RocksKv>>, OpenTable)>,
     flying: VecDeque<(ShardId, Input)>,
-    errands: VecDeque<(ShardId, TxnDriver)>,
+    txn_drivers: VecDeque<(ShardId, TxnDriver)>,
     now: Timestamp,
     sequence: u64,
     layout: Option<Layout>,
@@ -54,7 +54,15 @@ impl Core {
         };
         let shards = (0..SHARDS).map(open).collect();
         let now = Timestamp { secs: 1_000_000, nanos: 0 };
-        Self { shards, flying: VecDeque::new(), errands: VecDeque::new(), now, sequence: 0, layout: None, begun: false }
+        Self {
+            shards,
+            flying: VecDeque::new(),
+            txn_drivers: VecDeque::new(),
+            now,
+            sequence: 0,
+            layout: None,
+            begun: false,
+        }
     }
 
     fn submit(&mut self, to: ShardId, input: Input) -> Option<MetaReply> {
@@ -66,7 +74,7 @@ impl Core {
         opens.settle(&entry);
         for effect in effects {
             match effect {
-                Effect::Send(round) => self.errands.push_back((to, TxnDriver::new(round))),
+                Effect::Send(round) => self.txn_drivers.push_back((to, TxnDriver::new(round))),
                 Effect::Crowded { fs, dir } if !self.begun => {
                     self.begun = true;
                     self.flying.push_back((to, Input::Split { fs, dir, parts: parts_of(SHARDS) }));
@@ -81,14 +89,14 @@ impl Core {
         if let Some((to, input)) = self.flying.pop_front() {
             self.submit(to, input);
         }
-        let Some((of, mut errand)) = self.errands.pop_front() else { return };
-        let (number, to, MetaCall::Peer(step)) = errand.asks().remove(0) else {
+        let Some((of, mut txn_driver)) = self.txn_drivers.pop_front() else { return };
+        let (number, to, MetaCall::Peer(step)) = txn_driver.asks().remove(0) else {
             panic!("nothing is looked at before a split")
         };
         let reply = self.submit(to, Input::Peer(step)).expect("steps are answered at once");
-        match errand.answered(&self.shards[usize::from(of.0)].0, self.now, (number, reply)).unwrap() {
+        match txn_driver.answered(&self.shards[usize::from(of.0)].0, self.now, (number, reply)).unwrap() {
             Progress::Ends { input, .. } => self.flying.push_back((of, *input)),
-            Progress::GoesOn => self.errands.push_back((of, errand)),
+            Progress::GoesOn => self.txn_drivers.push_back((of, txn_driver)),
         }
     }
 
@@ -178,7 +186,7 @@ fn run(count: usize, split_above: u64) {
             eprintln!("{n} names: {:?}, {} MiB", begun.elapsed(), memory_mib());
         }
     }
-    while !core.flying.is_empty() || !core.errands.is_empty() {
+    while !core.flying.is_empty() || !core.txn_drivers.is_empty() {
         core.happen();
     }
     eprintln!("{count} names made: {:?}, {} MiB", begun.elapsed(), memory_mib());

@@ -29,7 +29,7 @@ const POLL_SLACK_NS: u64 = 1_000 * MS;
 const POLL_PAUSE_NS: u64 = 50 * MS;
 
 /// An extent map from a shard, with the file's contents at that moment.
-pub(super) struct Told {
+pub(super) struct MapObservation {
     pub version: u64,
     pub extents: Vec<Extent>,
     pub covered_to: u64,
@@ -38,7 +38,7 @@ pub(super) struct Told {
 
 /// The result of requesting a file's extents.
 pub(super) enum Asked {
-    Told(Rc<Told>),
+    MapObservation(Rc<MapObservation>),
     /// The file no longer exists.
     Gone,
     /// No shard replied.
@@ -56,7 +56,7 @@ pub(super) struct ShardSessions {
     introducing: Mutex<()>,
     /// The client has learned that its session ended.
     is_over: Cell<bool>,
-    maps: RefCell<BTreeMap<InodeId, Rc<Told>>>,
+    maps: RefCell<BTreeMap<InodeId, Rc<MapObservation>>>,
 }
 
 impl ShardSessions {
@@ -121,9 +121,9 @@ impl ShardSessions {
         };
         match self.ask(ino.shard(), MetaCall::Read { fs, session, cred, op }, was).await {
             Some((MetaReply::Extents { attr, extents, covered_to, .. }, (true, Some(file)))) => {
-                let told = Rc::new(Told { version: attr.version, extents, covered_to, file });
+                let told = Rc::new(MapObservation { version: attr.version, extents, covered_to, file });
                 self.maps.borrow_mut().insert(ino, told.clone());
-                Asked::Told(told)
+                Asked::MapObservation(told)
             }
             Some((_, (false, _))) => Asked::Gone,
             _ => Asked::Nothing,
@@ -131,7 +131,7 @@ impl ShardSessions {
     }
 
     /// Returns a file's cached extent map if its lease is valid.
-    pub fn cached_map(&self, ino: InodeId) -> Option<Rc<Told>> {
+    pub fn cached_map(&self, ino: InodeId) -> Option<Rc<MapObservation>> {
         let version = self.cache.borrow().attr(ino, self.world.tasks.now())?.version;
         self.maps.borrow().get(&ino).filter(|told| told.version == version).cloned()
     }

@@ -106,9 +106,9 @@ impl Crew {
 
     /// Describes unfinished work, if any.
     pub fn is_busy(&self) -> Option<String> {
-        let errand = self.errands.borrow().first_key_value().map(|(what, reason)| format!("{what}: {reason}"));
+        let txn_driver = self.errands.borrow().first_key_value().map(|(what, reason)| format!("{what}: {reason}"));
         let works = self.workers.borrow().iter().any(|worker| !worker.done.get());
-        errand.or_else(|| works.then(|| "applications are still waiting".into()))
+        txn_driver.or_else(|| works.then(|| "applications are still waiting".into()))
     }
 
     /// Returns every session that the run has created.

@@ -19,7 +19,7 @@ const KEPT_BYTES: u64 = 2 << 20;
 /// One client's read-around cache and latency statistics.
 pub(super) struct ReadState {
     around: RefCell<ReadAround>,
-    paces: RefCell<HedgePolicy>,
+    hedge_policy: RefCell<HedgePolicy>,
 }
 
 /// Records a drive's latency when dropped, that is, when the drive has replied or the read is abandoned.
@@ -34,13 +34,13 @@ struct Timing<'a> {
 impl Drop for Timing<'_> {
     fn drop(&mut self) {
         let nanos = self.world.tasks.now() - self.since;
-        self.near.paces.borrow_mut().took(self.drive, self.blocks, nanos);
+        self.near.hedge_policy.borrow_mut().took(self.drive, self.blocks, nanos);
     }
 }
 
 impl ReadState {
     pub fn new() -> Self {
-        Self { around: RefCell::new(ReadAround::new(KEPT_BYTES)), paces: RefCell::default() }
+        Self { around: RefCell::new(ReadAround::new(KEPT_BYTES)), hedge_policy: RefCell::default() }
     }
 
     /// Reads `len` bytes of a stripe through the cache, widening the read if the policy says so.
@@ -73,19 +73,19 @@ impl ReadState {
         sent: impl Future<Output = Result<Bytes, ChunkFailure>>,
         otherwise: impl Fn(ChunkFailure) -> R,
     ) -> Result<Bytes, ReadError> {
-        let patience = self.paces.borrow_mut().begin(drive, blocks);
-        if patience == HedgeDelay::Avoid
+        let hedge_delay = self.hedge_policy.borrow_mut().begin(drive, blocks);
+        if hedge_delay == HedgeDelay::Avoid
             && let Ok(rebuilt) = otherwise(failure("its drive has been slow")).await
         {
             return Ok(rebuilt);
         }
         let timing = Timing { near: self, world, drive, blocks, since: world.tasks.now() };
         let mut sent = pin!(sent);
-        let waited = match patience {
+        let waited = match hedge_delay {
             HedgeDelay::For(nanos) => world.tasks.within(nanos, &mut sent).await,
             HedgeDelay::Unknown | HedgeDelay::Avoid => Some(sent.as_mut().await),
         };
-        let may_hedge = || self.paces.borrow_mut().may_hedge(drive, blocks);
+        let may_hedge = || self.hedge_policy.borrow_mut().may_hedge(drive, blocks);
         let answer = match waited {
             Some(answer) => answer,
             None if !may_hedge() => sent.await,

@@ -20,7 +20,7 @@ use forebay_wire::meta::{
 };
 
 use super::buffers::DirtyFile;
-use super::contact::{Asked, ShardSessions, Told};
+use super::contact::{Asked, MapObservation, ShardSessions};
 use super::near::ReadState;
 use super::stripes::{Caller, ReadError};
 use super::world::{FS, MS, World};
@@ -349,7 +349,7 @@ impl Program {
         if !self.flush(ino).await {
             return;
         }
-        let Asked::Told(told) = self.contact.fetch_map(from, range).await else { return };
+        let Asked::MapObservation(told) = self.contact.fetch_map(from, range).await else { return };
         let Some(range) = range.intersect(ByteRange::new(0, told.covered_to.min(told.file.len() as u64))) else {
             return;
         };
@@ -401,11 +401,11 @@ impl Program {
         let (ended, mut cached) = (self.world().oracle.borrow().ended(ino), self.contact.cached_map(ino));
         while self.world().tasks.now() < until {
             let asked = match cached.take() {
-                Some(told) => Asked::Told(told),
+                Some(told) => Asked::MapObservation(told),
                 None => self.contact.fetch_map(ino, range).await,
             };
             match asked {
-                Asked::Told(told) => {
+                Asked::MapObservation(told) => {
                     if told.version < ended {
                         let detail = format!("{ino} is read at {} after its change to {ended} had ended", told.version);
                         self.world().oracle.borrow_mut().violated(Rule::WritesSeen, detail);
@@ -430,7 +430,7 @@ impl Program {
         Err(failure)
     }
 
-    fn compare(&self, ino: InodeId, range: ByteRange, bytes: &[u8], told: &Told) {
+    fn compare(&self, ino: InodeId, range: ByteRange, bytes: &[u8], told: &MapObservation) {
         let wanted = &told.file[range.offset as usize..range.end() as usize];
         if let Some(at) = bytes.iter().zip(wanted).position(|(a, b)| a != b) {
             let at = range.offset + at as u64;

@@ -332,7 +332,7 @@ impl World {
         self: &Rc<Self>,
         from: Node,
         to: HostId,
-        patience_ns: u64,
+        wait_limit_ns: u64,
         body: impl FnOnce(u64) -> Body + 'static,
         note: impl FnOnce(&Self, &Body) -> T + 'static,
     ) -> Option<(Body, T)> {
@@ -342,7 +342,7 @@ impl World {
             let noted = note(&host.world, &answer);
             Some((answer, noted))
         };
-        self.call(from, to, patience_ns, ask).await?
+        self.call(from, to, wait_limit_ns, ask).await?
     }
 
     /// [`Self::submit`] for replicated shards; replies once the entry is committed and applied.

@@ -143,7 +143,7 @@ impl World {
         while let Some((at, effect)) = todo.pop_front() {
             let more = match effect {
                 Effect::Send(round) => {
-                    let come_to = self.run_errand(map, at, TxnDriver::new(round), &mut todo);
+                    let come_to = self.run_txn_driver(map, at, TxnDriver::new(round), &mut todo);
                     self.apply(map, at, come_to).1
                 }
                 Effect::Reply { id: of, reply: given } => {
@@ -164,23 +164,24 @@ impl World {
     }
 
     /// Runs a transaction's steps on other shards, and returns the result as an input for its source shard.
-    fn run_errand(
+    fn run_txn_driver(
         &self,
         map: &ClusterMap,
         of: ShardId,
-        mut errand: TxnDriver,
+        mut txn_driver: TxnDriver,
         todo: &mut VecDeque<(ShardId, Effect)>,
     ) -> Input {
         loop {
-            let (number, to, MetaCall::Peer(step)) = errand.asks().remove(0) else {
+            let (number, to, MetaCall::Peer(step)) = txn_driver.asks().remove(0) else {
                 unreachable!("no directory moves here")
             };
             let (answer, more) = self.apply(map, to, Input::Peer(step));
             todo.extend(more.into_iter().map(|effect| (to, effect)));
             let reply = answer.unwrap_or(MetaReply::Error(MetaError::Busy));
             let now = self.wall();
-            let come_to =
-                errand.answered(&self.one_copy().get(of).borrow().shard, now, (number, reply)).expect("store failed");
+            let come_to = txn_driver
+                .answered(&self.one_copy().get(of).borrow().shard, now, (number, reply))
+                .expect("store failed");
             if let Progress::Ends { input, .. } = come_to {
                 return *input;
             }

@@ -93,19 +93,19 @@ impl Caller {
             let put = self.put(map, (id, index as u8), geometry, drive, chunk.clone());
             async move { (drive, put.await) }
         });
-        let (mut puts, mut patience_ns): (FuturesUnordered<_>, _) = (puts.collect(), ALL_CALLS_ENDED_NS);
+        let (mut puts, mut wait_limit_ns): (FuturesUnordered<_>, _) = (puts.collect(), ALL_CALLS_ENDED_NS);
         let mut missing: BTreeSet<DriveId> = group.drives.iter().copied().collect();
         let (mut receipts, mut settled) = (Vec::new(), true);
         let tasks = &self.world.tasks;
         let mut since = tasks.now();
         loop {
-            let left_ns = patience_ns.saturating_sub(tasks.now() - since);
+            let left_ns = wait_limit_ns.saturating_sub(tasks.now() - since);
             let Some(Some((drive, answer))) = tasks.within(left_ns, puts.next()).await else { break };
             missing.remove(&drive);
             settled &= answer.is_some();
             receipts.extend(answer.into_iter().flatten());
-            if patience_ns == ALL_CALLS_ENDED_NS && receipts.len() >= geometry.write_quorum() {
-                (patience_ns, since) = (self.stragglers.borrow().timeout(&missing), tasks.now());
+            if wait_limit_ns == ALL_CALLS_ENDED_NS && receipts.len() >= geometry.write_quorum() {
+                (wait_limit_ns, since) = (self.stragglers.borrow().timeout(&missing), tasks.now());
             }
         }
         self.stragglers.borrow_mut().note(&group.drives, &missing);

@@ -327,10 +327,10 @@ impl World {
         self: &Rc<Self>,
         from: Node,
         to: HostId,
-        patience_ns: u64,
+        wait_limit_ns: u64,
         act: impl FnOnce(Rc<Host>) -> F,
     ) -> Option<T> {
-        let until = self.tasks.now() + patience_ns;
+        let until = self.tasks.now() + wait_limit_ns;
         let asked = async {
             if !self.travel(from, Node::Host(to)).await {
                 return None;
@@ -346,7 +346,7 @@ impl World {
             let answer = hear.await.ok()?;
             self.travel(Node::Host(to), from).await.then_some(answer)
         };
-        let answer = self.tasks.within(patience_ns, asked).await.flatten();
+        let answer = self.tasks.within(wait_limit_ns, asked).await.flatten();
         if answer.is_none() && self.rng.borrow_mut().chance(500) {
             // A lost message shows only as a timeout.
             self.tasks.sleep(until.saturating_sub(self.tasks.now())).await;

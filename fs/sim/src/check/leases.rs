@@ -12,7 +12,7 @@ use crate::client::Client;
 pub(crate) fn check(watch: &mut Watch, clients: &[Client], ended: &BTreeSet<SessionId>, shards: u16) {
     let mut cached: BTreeMap<InodeId, Vec<(u32, LeaseMode)>> = BTreeMap::new();
     for client in clients.iter().filter(|client| !ended.contains(&client.session)) {
-        for (ino, mode) in client.beliefs(watch.now, shards) {
+        for (ino, mode) in client.cached_modes(watch.now, shards) {
             cached.entry(ino).or_default().push((client.id, mode));
         }
     }

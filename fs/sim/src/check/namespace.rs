@@ -18,11 +18,11 @@ type Change = (Place, Target, Target);
 pub(crate) fn check(watch: &mut Watch, history: &History) {
     let mut changes: BTreeMap<usize, Vec<Change>> = BTreeMap::new();
     let mut late = Vec::new();
-    let mut nobodys = Vec::new();
+    let mut ownerless = Vec::new();
     for (place, writes) in &watch.names {
         for write in writes {
             let Some(record) = write.op.and_then(|id| history.of(id)) else {
-                nobodys.push(format!("{place:?}: {write:?}"));
+                ownerless.push(format!("{place:?}: {write:?}"));
                 continue;
             };
             if write.at > history.end_of(record) || write.at < history.records[record].start {
@@ -31,7 +31,7 @@ pub(crate) fn check(watch: &mut Watch, history: &History) {
             changes.entry(record).or_default().push((place.clone(), write.before, write.after));
         }
     }
-    nobodys.into_iter().for_each(|detail| watch.violated(Rule::Namespace, format!("unrequested change: {detail}")));
+    ownerless.into_iter().for_each(|detail| watch.violated(Rule::Namespace, format!("unrequested change: {detail}")));
     late.into_iter().for_each(|detail| watch.violated(Rule::Namespace, detail));
     for (n, record) in history.records.iter().enumerate() {
         let changed = changes.remove(&n).unwrap_or_default();

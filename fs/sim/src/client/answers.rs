@@ -41,7 +41,7 @@ impl Client {
         let now = self.now(step);
         match op {
             // Lookups in delegated directories go to the delegated tree.
-            Op::Lookup { at: (dir, name) } if self.mirrors.has_directory(self.parts.place(*dir, name)) => None,
+            Op::Lookup { at: (dir, name) } if self.delegation_cache.has_directory(self.parts.place(*dir, name)) => None,
             Op::Lookup { at: (dir, name) } => {
                 let found = match self.cache.name(self.parts.place(*dir, name), name, now)? {
                     Some((ino, kind)) => Found::Entry { ino, kind, attr: None, created: false },
@@ -49,14 +49,14 @@ impl Client {
                 };
                 Some((found, None))
             }
-            Op::GetAttr { ino } => match self.mirrors.attr(*ino) {
+            Op::GetAttr { ino } => match self.delegation_cache.attr(*ino) {
                 // A split directory's attributes must be gathered from its partitions.
                 Some(attr) if attr.parts > 0 => None,
                 Some(attr) => {
-                    let seen = (self.session, ino.shard(), self.mirrors.logged());
+                    let seen = (self.session, ino.shard(), self.delegation_cache.logged());
                     self.cache.is_valid(ino.shard(), now).then(|| (Found::Attr(Box::new(attr)), Some(seen)))
                 }
-                None if self.mirrors.is_gone(*ino) => None,
+                None if self.delegation_cache.is_gone(*ino) => None,
                 None => {
                     let attr = *self.cache.attr(*ino, now)?;
                     let whole = if attr.parts == 0 {
@@ -109,7 +109,7 @@ impl Client {
         match (&doing.op, found) {
             (Op::Create { open: true, .. }, Some(Found::Entry { ino, created: true, .. })) => {
                 self.opens.open(*ino, true);
-                if self.mirrors.is_open(*ino) {
+                if self.delegation_cache.is_open(*ino) {
                     return;
                 }
                 self.opens.tell(*ino);
@@ -172,7 +172,7 @@ impl Client {
         target: Target,
         learned: EntrySource,
     ) {
-        if !self.mirrors.has_directory(dir) {
+        if !self.delegation_cache.has_directory(dir) {
             self.cache.learn_name(dir, version, name, target, learned);
         }
     }

@@ -85,10 +85,10 @@ impl Client {
             step.watch.log.in_doubt(self.session, shard);
             self.writes_in_doubt(shard, step);
         }
-        let exclusive: Vec<LeaseReclaim> = claims(&self.cache, shard, &self.mirrors.releasing(shard), good);
+        let exclusive: Vec<LeaseReclaim> = claims(&self.cache, shard, &self.delegation_cache.releasing(shard), good);
         if let Some(introduction) = self.introductions.get_mut(&shard) {
             introduction.claims = exclusive.iter().map(|claim| claim.ino).collect();
-            introduction.being_created = self.mirrors.being_created(shard).collect();
+            introduction.being_created = self.delegation_cache.being_created(shard).collect();
         }
         *self.registered.entry(shard).or_default() += 1;
         let (inodes, rested) = self.opens.register(shard);
@@ -113,16 +113,16 @@ impl Client {
         match reply {
             Some(MetaReply::Introduced { number, exclusive, lost: locks }) => {
                 let Some(introduction) = self.introductions.remove(&shard) else { return };
-                if self.mirrors.has_overtaken(&introduction.being_created, &exclusive) {
+                if self.delegation_cache.has_overtaken(&introduction.being_created, &exclusive) {
                     self.introductions.insert(shard, introduction);
                     return self.try_registration(shard, step);
                 }
                 self.lose_locks(&locks);
-                let lost = self.mirrors.must_be_lost(&introduction.claims, &exclusive);
+                let lost = self.delegation_cache.must_be_lost(&introduction.claims, &exclusive);
                 if lost {
                     self.forget_delegations(shard, step);
                 }
-                for ino in self.mirrors.lost_leases(&introduction.claims, &exclusive) {
+                for ino in self.delegation_cache.lost_leases(&introduction.claims, &exclusive) {
                     self.lose_writes(ino, step);
                 }
                 // Replies from an earlier leader may have arrived meanwhile.
@@ -213,7 +213,7 @@ impl Client {
     /// Offers the oldest leases if there are too many. Offers are repeated until revoked, so they need no reply.
     fn offer(&mut self, step: &mut Step<'_>) {
         for EvictionCandidate { ino, .. } in
-            self.cache.oldest(self.cache.len().saturating_sub(self.most_believed), self.now(step))
+            self.cache.oldest(self.cache.len().saturating_sub(self.max_cached), self.now(step))
         {
             let (shard, id) = (ino.shard(), self.number());
             let (session, number) = (self.session, self.cache.number(shard));
@@ -239,18 +239,18 @@ impl Client {
     pub(super) fn give_back(&mut self, known: &Registration, revoke: Revoke, step: &mut Step<'_>) {
         let Revoke { fs, ino, keep, number, .. } = revoke;
         let now = self.now(step);
-        if let Some(until) = self.mirrors.time_slice_end(ino, now) {
+        if let Some(until) = self.delegation_cache.time_slice_end(ino, now) {
             return self.after(step, until - now, Timer::Turn(*known, revoke));
         }
         if keep.is_none() {
             self.end_rests([ino], step);
         }
-        let is_behind = step.bug != Some(InjectedBug::KeptBeliefs) && {
-            let is_here = self.mirrors.may_have_unsent(ino);
+        let is_behind = step.bug != Some(InjectedBug::KeptCache) && {
+            let is_here = self.delegation_cache.may_have_unsent(ino);
             self.cache.begin_write_back(ino, keep, is_here, number)
         };
         let mut todo = Vec::new();
-        todo.extend(self.mirrors.has_file(ino).then_some(TaskStep::WriteBack(ino)));
+        todo.extend(self.delegation_cache.has_file(ino).then_some(TaskStep::WriteBack(ino)));
         todo.push(TaskStep::GiveBack(ino));
         todo.extend(is_behind.then_some(TaskStep::WriteBack(ino)));
         if step.bug == Some(InjectedBug::LateWriteBack) {

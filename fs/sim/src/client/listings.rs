@@ -25,7 +25,7 @@ impl Client {
             _ => self.cache.attr(dir, self.now(step)).map(|attr| attr.version),
         };
         match self.listings.take(dir, &Cred::ROOT, version) {
-            ListingState::Yes(entries) if !self.mirrors.has_directory(dir) => Some((entries, true)),
+            ListingState::Yes(entries) if !self.delegation_cache.has_directory(dir) => Some((entries, true)),
             _ => None,
         }
     }

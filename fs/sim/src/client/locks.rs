@@ -84,7 +84,7 @@ impl Client {
     /// A program begins an operation on locks.
     pub(super) fn begin_locking(&mut self, program: usize, op: &Op, step: &mut Step<'_>) {
         match op {
-            Op::Lock { ino, wish, patience_ns } => {
+            Op::Lock { ino, wish, wait_limit_ns } => {
                 let owner = Self::owner(program);
                 if self.settling.contains_key(&(*ino, owner)) {
                     // Retry once the pending release has completed.
@@ -94,11 +94,11 @@ impl Client {
                     return self.locked(program, Some(Found::Refused(Errno::Io)), step);
                 }
                 let lock = self.lock_of(program, wish);
-                if patience_ns.is_some() && lock.kind == LockKind::Flock {
+                if wait_limit_ns.is_some() && lock.kind == LockKind::Flock {
                     // `flock` releases the old lock while it waits for the new one.
                     self.held.clear(*ino, &lock.span());
                 }
-                let wait = patience_ns.map(|_| {
+                let wait = wait_limit_ns.map(|_| {
                     let numbers = self.numbers(ino.shard());
                     let name = numbers.give();
                     numbers.over(name);
@@ -106,8 +106,8 @@ impl Client {
                 });
                 let what = LockAction::Take { program, lock, wait };
                 let id = self.begin_lock_call(*ino, owner, what, step);
-                if let Some(patience_ns) = patience_ns {
-                    self.after(step, *patience_ns, Timer::Patience(id));
+                if let Some(wait_limit_ns) = wait_limit_ns {
+                    self.after(step, *wait_limit_ns, Timer::WaitTimeout(id));
                 }
             }
             Op::Unlock { ino, wish } => {

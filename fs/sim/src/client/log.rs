@@ -44,20 +44,20 @@ fn places(op: &MutateOp) -> Vec<Place> {
 impl Client {
     /// Returns a name's local target, if known.
     fn target(&self, (dir, name): &Place, now: u64) -> Target {
-        let ino = self.mirrors.find(*dir, name)?;
-        Some((ino, self.mirrors.attr(ino).or_else(|| self.cache.attr(ino, now).copied())?.kind))
+        let ino = self.delegation_cache.find(*dir, name)?;
+        Some((ino, self.delegation_cache.attr(ino).or_else(|| self.cache.attr(ino, now).copied())?.kind))
     }
 
     /// Whether the name being removed is the only link of an unused file on another shard, so that it can be removed
     /// locally. Models the start of `adopt_for`.
     pub(super) fn may_lose_lone(&mut self, op: &MutateOp, now: u64) -> bool {
-        let (MutateOp::Unlink { parent, .. }, Some(ino)) = (op, self.mirrors.victim_elsewhere(op)) else {
+        let (MutateOp::Unlink { parent, .. }, Some(ino)) = (op, self.delegation_cache.victim_elsewhere(op)) else {
             return false;
         };
         let is_alone = self.cache.attr(ino, now).is_some_and(|attr| attr.nlink == 1);
         let may = is_alone && !self.opens.is_open(ino) && !self.writes.dirty().contains(&ino);
         if may {
-            self.mirrors.note_lone(*parent, ino);
+            self.delegation_cache.note_lone(*parent, ino);
         }
         may
     }
@@ -72,9 +72,9 @@ impl Client {
     ) -> LocalResult {
         let (now, places) = (self.now(step), places(op));
         let before: Vec<Target> = places.iter().map(|place| self.target(place, now)).collect();
-        let logged = self.mirrors.logged();
-        let here = self.mirrors.run(good, &Cred::ROOT, op, now);
-        let number = self.mirrors.logged();
+        let logged = self.delegation_cache.logged();
+        let here = self.delegation_cache.run(good, &Cred::ROOT, op, now);
+        let number = self.delegation_cache.logged();
         if number == logged {
             if matches!(here, LocalResult::Answer(_)) {
                 self.note_mirror_read(requester, op.inodes()[0].shard(), step);
@@ -87,7 +87,7 @@ impl Client {
         let shard = op.inodes()[0].shard();
         let (here_too, elsewhere): (Vec<InodeId>, _) = inodes.into_iter().partition(|ino| ino.shard() == shard);
         elsewhere.into_iter().for_each(|ino| self.cache.invalidate(ino));
-        let attrs = here_too.into_iter().map(|ino| (ino, self.mirrors.attr(ino))).collect();
+        let attrs = here_too.into_iter().map(|ino| (ino, self.delegation_cache.attr(ino))).collect();
         let names = places.into_iter().zip(before.into_iter().zip(after)).map(|(place, (b, a))| (place, b, a));
         let id = step.watch.log.did(self.session, number, LocalOp::new(shard, step.now, names.collect(), attrs));
         if let Requester::Job(job) = requester {
@@ -108,13 +108,13 @@ impl Client {
     pub(super) fn note_mirror_read(&mut self, requester: Requester, shard: ShardId, step: &mut Step<'_>) {
         let Requester::Program(n) = requester else { return };
         if let Some(record) = self.record_of(n) {
-            step.history.records[record].mirror = Some((self.session, shard, self.mirrors.logged()));
+            step.history.records[record].mirror = Some((self.session, shard, self.delegation_cache.logged()));
         }
     }
 
     fn arm_log(&mut self, step: &mut Step<'_>) {
         let now = self.now(step);
-        if let (Some(due), false) = (self.mirrors.due(now), self.log_armed) {
+        if let (Some(due), false) = (self.delegation_cache.due(now), self.log_armed) {
             self.log_armed = true;
             self.after(step, due.saturating_sub(now), Timer::Log);
         }
@@ -124,7 +124,7 @@ impl Client {
     pub(super) fn log_wakes(&mut self, step: &mut Step<'_>) {
         self.log_armed = false;
         let now = self.now(step);
-        if self.mirrors.due(now).is_some_and(|due| due <= now) {
+        if self.delegation_cache.due(now).is_some_and(|due| due <= now) {
             self.send_log(step);
             self.log_armed = true;
             return self.after(step, SEND_PAUSE_NS, Timer::Log);
@@ -137,7 +137,7 @@ impl Client {
         if !self.round.waits.is_empty() {
             return;
         }
-        let batches = self.mirrors.next_batches();
+        let batches = self.delegation_cache.next_batches();
         self.round.number += 1;
         self.round.failed = false;
         self.round.waits = batches.iter().map(|(shard, _)| *shard).collect();
@@ -167,7 +167,7 @@ impl Client {
         let Some(number) = self.on_its_way.remove(&shard) else { return };
         match answer {
             // The batch was declared lost while in flight, and that has been reported.
-            None if !self.mirrors.is_in_flight(shard, number) => {
+            None if !self.delegation_cache.is_in_flight(shard, number) => {
                 if let Some((id, _)) = self.batches.remove(&number) {
                     self.unanswered.remove(&id.sequence);
                 }
@@ -175,8 +175,8 @@ impl Client {
             None => self.round.failed = true,
             Some(mut answer) => {
                 self.cache.retain_learned(&mut answer);
-                let (logged, all) = (self.mirrors.logged(), self.mirrors.all_of(shard));
-                let sent = self.mirrors.answered(shard, number, &answer);
+                let (logged, all) = (self.delegation_cache.logged(), self.delegation_cache.all_of(shard));
+                let sent = self.delegation_cache.answered(shard, number, &answer);
                 if let Some((id, _)) = self.batches.remove(&number) {
                     self.unanswered.remove(&id.sequence);
                 }
@@ -213,7 +213,7 @@ impl Client {
     /// Wakes the tasks that wait for the log, after it has advanced or `failed` to.
     pub(super) fn log_moved(&mut self, failed: bool, step: &mut Step<'_>) {
         for requester in self.waiting(|waits| matches!(waits, Waits::Log(_))) {
-            let sent = self.mirrors.sent();
+            let sent = self.delegation_cache.sent();
             // A task that resumed earlier may have ended this one.
             let Some(task) = self.task(requester) else { continue };
             if !matches!(task.waits, Waits::Log(until) if failed || sent >= until) {
@@ -236,8 +236,8 @@ impl Client {
 
     /// The first half of [`Self::lose_delegations`].
     pub(super) fn forget_delegations(&mut self, shard: ShardId, step: &mut Step<'_>) {
-        let (logged, all) = (self.mirrors.logged(), self.mirrors.all_of(shard));
-        self.mirrors.lose(shard);
+        let (logged, all) = (self.delegation_cache.logged(), self.delegation_cache.all_of(shard));
+        self.delegation_cache.lose(shard);
         step.watch.log.lost(self.session, shard, logged, step.now);
         self.drop_cache(&all);
     }
@@ -250,7 +250,7 @@ impl Client {
 
     /// Whether the last batch sent to a shard is still considered in flight.
     pub(super) fn is_in_flight(&self, shard: ShardId) -> bool {
-        self.on_its_way.get(&shard).is_some_and(|number| self.mirrors.is_in_flight(shard, *number))
+        self.on_its_way.get(&shard).is_some_and(|number| self.delegation_cache.is_in_flight(shard, *number))
     }
 
     fn drop_cache(&mut self, lost: &[InodeId]) {
@@ -276,8 +276,8 @@ impl Client {
     /// Completes a sync and reports any lost operations.
     pub(super) fn synced(&mut self, requester: Requester, until: u64, step: &mut Step<'_>) {
         let Requester::Program(n) = requester else { return };
-        let sent = self.mirrors.sent() >= until;
-        let lost = self.mirrors.take_lost().is_some();
+        let sent = self.delegation_cache.sent() >= until;
+        let lost = self.delegation_cache.take_lost().is_some();
         let Some(record) = self.record_of(n) else { return };
         if lost {
             step.watch.log.told(self.session);

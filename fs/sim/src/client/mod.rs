@@ -111,7 +111,7 @@ pub(crate) struct Client {
     jobs: BTreeMap<u64, Task>,
     /// Whether it requests delegations.
     delegates: bool,
-    mirrors: DelegationCache,
+    delegation_cache: DelegationCache,
     /// Directories that are split.
     parts: PartitionMap,
     /// Log batches that are resent until answered, each with its operation id.
@@ -135,7 +135,7 @@ pub(crate) struct Client {
     /// Whether it accepts leases.
     pub wants_leases: bool,
     /// Number of inodes that it caches before it offers the oldest leases.
-    pub most_believed: usize,
+    pub max_cached: usize,
 }
 
 impl Client {
@@ -165,7 +165,7 @@ impl Client {
             asks: BTreeMap::new(),
             jobs: BTreeMap::new(),
             delegates,
-            mirrors: DelegationCache::default(),
+            delegation_cache: DelegationCache::default(),
             parts: PartitionMap::default(),
             batches: BTreeMap::new(),
             on_its_way: BTreeMap::new(),
@@ -181,7 +181,7 @@ impl Client {
             workload,
             quiet: false,
             wants_leases: true,
-            most_believed: usize::MAX,
+            max_cached: usize::MAX,
         }
     }
 
@@ -203,7 +203,7 @@ impl Client {
         self.known_at.clear();
         self.asks.clear();
         self.jobs.clear();
-        self.mirrors = DelegationCache::default();
+        self.delegation_cache = DelegationCache::default();
         self.parts = PartitionMap::default();
         self.batches.clear();
         self.on_its_way.clear();
@@ -222,11 +222,11 @@ impl Client {
     }
 
     /// Returns its valid leases at this instant.
-    pub fn beliefs(&self, world_ns: u64, shards: u16) -> Vec<(InodeId, LeaseMode)> {
+    pub fn cached_modes(&self, world_ns: u64, shards: u16) -> Vec<(InodeId, LeaseMode)> {
         let now = self.clock.nanos(world_ns);
         let all = (0..shards).flat_map(|shard| self.cache.of_shard(ShardId(shard)));
         let cached = all.filter_map(|ino| Some((ino, self.cache.mode(ino, now)?)));
-        let here = self.mirrors.directories().filter(|dir| self.cache.is_valid(dir.shard(), now));
+        let here = self.delegation_cache.directories().filter(|dir| self.cache.is_valid(dir.shard(), now));
         let mut modes: BTreeMap<InodeId, LeaseMode> = cached.collect();
         modes.extend(here.map(|dir| (dir, LeaseMode::Exclusive)));
         modes.into_iter().collect()
@@ -237,7 +237,7 @@ impl Client {
         self.programs.iter().all(Program::is_idle)
             && self.jobs.is_empty()
             && self.locks_settled()
-            && self.mirrors.pending() == 0
+            && self.delegation_cache.pending() == 0
             && self.writes.is_clean()
     }
 
@@ -246,7 +246,7 @@ impl Client {
         let mut all: Vec<String> = self.programs.iter().filter_map(Program::waits_for).collect();
         all.extend(self.jobs.values().map(|job| format!("{:?} before {:?}", job.waits, job.todo)));
         all.extend(self.asks.iter().map(|(requester, ask)| format!("{requester:?} {}", ask.describe())));
-        format!("client {} waits for {}, {} not sent", self.id, all.join("; "), self.mirrors.pending())
+        format!("client {} waits for {}, {} not sent", self.id, all.join("; "), self.delegation_cache.pending())
     }
 
     fn node(&self) -> Node {
@@ -349,7 +349,7 @@ impl Client {
             Timer::Log => self.log_wakes(step),
             Timer::Turn(known, revoke) => self.give_back(&known, revoke, step),
             Timer::WriteOld(ino) => self.write_old(ino, step),
-            Timer::Patience(id) => self.impatient(id, step),
+            Timer::WaitTimeout(id) => self.impatient(id, step),
             Timer::Insist(id) => self.insists(id, step),
             Timer::Register(shard, number) => self.on_registration_timer(shard, number, step),
             Timer::Poll(host, number) => self.poll_wakes(host, number, step),

@@ -44,7 +44,7 @@ impl Client {
 
     /// Attributes of a file that is known to have a name, and is not delegated.
     fn named_here(&self, ino: InodeId, step: &Step<'_>) -> Option<Attr> {
-        if self.mirrors.attr(ino).is_some() || self.mirrors.is_gone(ino) {
+        if self.delegation_cache.attr(ino).is_some() || self.delegation_cache.is_gone(ino) {
             return None;
         }
         let attr = self.cache.attr(ino, self.now(step))?;
@@ -155,7 +155,7 @@ impl Client {
         else {
             return None;
         };
-        if self.mirrors.has_directory(*parent) {
+        if self.delegation_cache.has_directory(*parent) {
             return None;
         }
         let (ino, _) = self.cache.name(*parent, name, self.now(step))??;

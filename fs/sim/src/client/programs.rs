@@ -230,7 +230,7 @@ impl Client {
             Some(Request::Mutate(mutate)) => tasks::mutation(self.expecting(mutate, step)),
             None if matches!(op, Op::Sync) => {
                 let written = self.writes.dirty().into_iter().map(TaskStep::WriteBack);
-                written.chain([TaskStep::SendLog, TaskStep::Synced(self.mirrors.logged())]).collect()
+                written.chain([TaskStep::SendLog, TaskStep::Synced(self.delegation_cache.logged())]).collect()
             }
             None => Self::to_write(op),
         }

@@ -138,9 +138,9 @@ impl Client {
 
     /// Returns an inode's locally known attributes.
     fn known(&self, ino: InodeId, now: u64) -> Option<Attr> {
-        match self.mirrors.attr(ino) {
+        match self.delegation_cache.attr(ino) {
             Some(attr) => self.cache.is_valid(ino.shard(), now).then_some(attr),
-            None if self.mirrors.is_gone(ino) => None,
+            None if self.delegation_cache.is_gone(ino) => None,
             None => self.cache.attr(ino, now).copied(),
         }
     }
@@ -153,8 +153,8 @@ impl Client {
     /// Records that attributes were read from a delegated partition.
     fn note_part_seen(&mut self, requester: Requester, part: InodeId, step: &mut Step<'_>) {
         let Requester::Program(n) = requester else { return };
-        if let (Some(record), true) = (self.record_of(n), self.mirrors.has_directory(part)) {
-            let seen = (self.session, part.shard(), self.mirrors.logged());
+        if let (Some(record), true) = (self.record_of(n), self.delegation_cache.has_directory(part)) {
+            let seen = (self.session, part.shard(), self.delegation_cache.logged());
             step.history.records[record].part_mirrors.push(seen);
         }
     }
@@ -162,7 +162,8 @@ impl Client {
     /// Returns the cached attributes of all partitions, or `None` unless all are cached.
     pub(super) fn cached_partitions(&self, first: Attr, now: u64) -> Option<Found> {
         let others = self.parts.layout(first.ino)?.parts[1..].to_vec();
-        let cached = |part: &InodeId| !self.mirrors.has_directory(*part) && !self.mirrors.is_gone(*part);
+        let cached =
+            |part: &InodeId| !self.delegation_cache.has_directory(*part) && !self.delegation_cache.is_gone(*part);
         let others =
             others.into_iter().map(|part| self.cache.attr(part, now).copied().filter(|attr| cached(&attr.ino)));
         let all: Option<Vec<Attr>> = [Some(first)].into_iter().chain(others).collect();

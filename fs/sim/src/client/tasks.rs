@@ -33,13 +33,13 @@ pub(super) enum TaskStep {
     Reserved,
     SendLog,
     /// Freeze the delegated state that a mutation concerns, before falling back to the shard.
-    Detour(MutateOp),
+    Fallback(MutateOp),
     InTheWay(MutateOp),
     /// Send a read to the shard.
     Read(ReadOp),
     Mutate(MutateOp),
     Answered,
-    EndDetour(MutateOp),
+    EndFallback(MutateOp),
     /// Send the deferred close of a file whose name the mutation removes.
     EndRestBehind(MutateOp),
     /// Report closed inodes to a shard, with the sequence number of the close.
@@ -51,7 +51,7 @@ pub(super) enum TaskStep {
     /// Buffer a write, if the client holds the exclusive lease.
     TakeIn(InodeId),
     /// Handle the reply to an exclusive lease request.
-    Wished,
+    LeaseRequested,
     KeepDirty(InodeId),
     WrittenThrough(InodeId),
     /// Commit everything written to the file so far.
@@ -116,7 +116,7 @@ pub(super) struct Task {
     /// Whether the task has checked if the name is the only link of a file on another shard.
     lone: bool,
     /// Whether a fallback to the shard has begun.
-    detours: bool,
+    falls_back: bool,
     /// The inode whose lease is being released.
     gives: Option<InodeId>,
 }
@@ -215,7 +215,7 @@ impl Client {
         let gives = task.gives;
         task.todo.retain(|left| {
             let of_names =
-                matches!(left, TaskStep::Unseal | TaskStep::Tell(..) | TaskStep::EndDetour(_) | TaskStep::Synced(_));
+                matches!(left, TaskStep::Unseal | TaskStep::Tell(..) | TaskStep::EndFallback(_) | TaskStep::Synced(_));
             of_names || matches!(left, TaskStep::WriteBack(_) | TaskStep::EndWriteBack(_))
         });
         if let Some(ino) = gives {
@@ -272,7 +272,7 @@ impl Client {
             TaskStep::Local(op) => self.run_here(requester, op, step),
             TaskStep::ReadHere(op) => self.read_locally(requester, &op, step),
             TaskStep::AskFor(dir) => {
-                let call = self.read_of(ReadOp::Delegate { dir, known: self.mirrors.known_names(dir) });
+                let call = self.read_of(ReadOp::Delegate { dir, known: self.delegation_cache.known_names(dir) });
                 self.first(requester, [TaskStep::AskedFor(dir)]);
                 self.call_for_task(requester, dir.shard(), call, DELEGATION_WAIT_NS, step)
             }
@@ -290,37 +290,38 @@ impl Client {
                 }
                 match self.task(requester).and_then(|task| task.got.take()).map(|answer| answer.reply) {
                     Some(MetaReply::Inodes { first, count }) => {
-                        self.mirrors.add_numbers(first, count);
+                        self.delegation_cache.add_numbers(first, count);
                         Flow::On
                     }
                     _ => Flow::Fail,
                 }
             }
             TaskStep::SendLog => {
-                let until = self.mirrors.logged();
-                if self.mirrors.sent() >= until {
+                let until = self.delegation_cache.logged();
+                if self.delegation_cache.sent() >= until {
                     return Flow::On;
                 }
                 if let Some(task) = self.task(requester) {
                     task.waits = Waits::Log(until);
                 }
-                self.mirrors.note_awaited(self.now(step));
+                self.delegation_cache.note_awaited(self.now(step));
                 self.send_log(step);
                 Flow::Wait(Waits::Log(until))
             }
-            TaskStep::Detour(op) => {
-                let detour = self.mirrors.begin_fallback(&op);
+            TaskStep::Fallback(op) => {
+                let fallback_step = self.delegation_cache.begin_fallback(&op);
                 let mut todo = Vec::new();
-                todo.extend(detour.send_first.then_some(TaskStep::SendLog));
-                todo.extend((!detour.seals.is_empty()).then(|| TaskStep::InTheWay(op)));
+                todo.extend(fallback_step.send_first.then_some(TaskStep::SendLog));
+                todo.extend((!fallback_step.seals.is_empty()).then(|| TaskStep::InTheWay(op)));
                 if let Some(task) = self.task(requester) {
-                    task.seals = detour.seals;
-                    task.detours = true;
+                    task.seals = fallback_step.seals;
+                    task.falls_back = true;
                 }
                 self.first(requester, todo)
             }
             TaskStep::InTheWay(op) => {
-                let (files, directories) = (self.mirrors.conflicting_files(&op), self.mirrors.directories_of(&op));
+                let (files, directories) =
+                    (self.delegation_cache.conflicting_files(&op), self.delegation_cache.directories_of(&op));
                 if let Some(task) = self.task(requester) {
                     task.directories = directories;
                 }
@@ -346,12 +347,15 @@ impl Client {
                 }
                 Flow::On
             }
-            TaskStep::EndDetour(op) => {
-                let Some(task) = self.task(requester).filter(|task| task.detours) else { return Flow::On };
+            TaskStep::EndFallback(op) => {
+                let Some(task) = self.task(requester).filter(|task| task.falls_back) else { return Flow::On };
                 let (answer, directories) = (task.answer.clone(), std::mem::take(&mut task.directories));
-                let left = self.mirrors.end_fallback(&op, answer.as_ref(), &directories).expect("its rows can be read");
+                let left = self
+                    .delegation_cache
+                    .end_fallback(&op, answer.as_ref(), &directories)
+                    .expect("its rows can be read");
                 let now = self.now(step);
-                self.mirrors.over(&op.inodes(), answer.is_some(), now);
+                self.delegation_cache.over(&op.inodes(), answer.is_some(), now);
                 self.first(requester, left.into_iter().map(TaskStep::GiveUpDirectory))
             }
             TaskStep::EndRestBehind(op) => {
@@ -368,7 +372,7 @@ impl Client {
                 Flow::On
             }
             TaskStep::TakeIn(ino) => self.take_in(requester, ino, step),
-            TaskStep::Wished => self.on_lease_reply(requester),
+            TaskStep::LeaseRequested => self.on_lease_reply(requester),
             TaskStep::KeepDirty(ino) => {
                 self.keep_dirty(requester, ino, step);
                 Flow::On
@@ -379,14 +383,14 @@ impl Client {
                 self.cache.end_write_back(ino);
                 Flow::On
             }
-            TaskStep::GiveUpFile(ino) if self.mirrors.is_open(ino) => {
+            TaskStep::GiveUpFile(ino) if self.delegation_cache.is_open(ino) => {
                 self.opens.tell(ino);
                 let call = self.read_of(ReadOp::Open { ino, read: false, write: false, turn: 0 });
                 self.first(requester, [TaskStep::ForgetFile(ino)]);
                 self.call_for_task(requester, ino.shard(), call, TIMEOUT_NS, step)
             }
             TaskStep::GiveUpFile(ino) => {
-                self.mirrors.forget_file(ino);
+                self.delegation_cache.forget_file(ino);
                 Flow::On
             }
             TaskStep::ForgetFile(ino) => {
@@ -394,22 +398,22 @@ impl Client {
                 if matches!(told, Some(MetaAnswer { reply: MetaReply::Attr(_), .. })) {
                     self.shard_knows_open(ino, step);
                 }
-                self.mirrors.forget_file(ino);
+                self.delegation_cache.forget_file(ino);
                 Flow::On
             }
             TaskStep::GiveUpDirectory(dir) => {
-                let files = self.mirrors.released_with(dir).into_iter().map(TaskStep::GiveUpFile);
+                let files = self.delegation_cache.released_with(dir).into_iter().map(TaskStep::GiveUpFile);
                 let all: Vec<TaskStep> = files.chain([TaskStep::RemoveDirectory(dir)]).collect();
                 self.first(requester, all)
             }
             TaskStep::RemoveDirectory(dir) => {
-                self.mirrors.remove_directory(dir);
+                self.delegation_cache.remove_directory(dir);
                 Flow::On
             }
             TaskStep::GiveBack(ino) => self.release_delegation(requester, ino, step),
             TaskStep::Unseal => {
                 let seals = self.task(requester).map(|task| std::mem::take(&mut task.seals)).unwrap_or_default();
-                seals.into_iter().for_each(|seal| self.mirrors.unfreeze(seal));
+                seals.into_iter().for_each(|seal| self.delegation_cache.unfreeze(seal));
                 self.unsealed(requester, step);
                 Flow::On
             }
@@ -459,7 +463,7 @@ impl Client {
             LocalResult::NeedsNumbers => self.first(requester, [TaskStep::Reserve(first.shard()), TaskStep::Local(op)]),
             LocalResult::Full => self.first(requester, [TaskStep::SendLog, TaskStep::Local(op)]),
             LocalResult::Nothing | LocalResult::AfterSending => {
-                let wanted = if self.delegates { self.mirrors.is_wanted(&op, now) } else { None };
+                let wanted = if self.delegates { self.delegation_cache.is_wanted(&op, now) } else { None };
                 let wanted = wanted.filter(|dir| !self.parts.is_being_split(*dir));
                 let Some(task) = self.task(requester) else { return Flow::On };
                 match wanted {
@@ -479,7 +483,7 @@ impl Client {
         let Some(ino) = op.inode() else { return Flow::On };
         let good = self.cache.is_valid(ino.shard(), self.now(step)) || matches!(op, ReadOp::Close { .. });
         let held = matches!(op, ReadOp::ReadDir { dir, .. } if self.opens.is_open(*dir));
-        match self.mirrors.read(good, held, &Cred::ROOT, op) {
+        match self.delegation_cache.read(good, held, &Cred::ROOT, op) {
             // A shard that knew of the open must also learn of the close.
             LocalResult::Answer(_) if matches!(op, ReadOp::Close { .. }) => Flow::On,
             LocalResult::Answer(reply) => {
@@ -500,7 +504,7 @@ impl Client {
                 self.first(requester, [TaskStep::SendLog])
             }
             LocalResult::Nothing => {
-                let awaited = self.mirrors.awaits_time_slice(op, self.now(step));
+                let awaited = self.delegation_cache.awaits_time_slice(op, self.now(step));
                 let Some(task) = self.task(requester) else { return Flow::On };
                 match awaited {
                     Some(dir) if !std::mem::replace(&mut task.asked, true) => {
@@ -522,22 +526,22 @@ impl Client {
                 // delegated tree.
                 if self.cache.may_take_over(dir, answer, now) {
                     let shards = self.map.shards.len() as u16;
-                    let added = self.mirrors.add((FS, self.session), dir, shards, delegated, now);
+                    let added = self.delegation_cache.add((FS, self.session), dir, shards, delegated, now);
                     added.expect("it can be read");
                 }
             }
-            _ => self.mirrors.refused(dir, now),
+            _ => self.delegation_cache.refused(dir, now),
         }
         Flow::On
     }
 
     fn release_delegation(&mut self, requester: Requester, ino: InodeId, step: &mut Step<'_>) -> Flow {
-        let Some(seal) = self.mirrors.begin_release(ino, self.now(step)) else {
+        let Some(seal) = self.delegation_cache.begin_release(ino, self.now(step)) else {
             // The shard still has the inode, and must receive its removal before it may touch it.
-            let is_gone = self.mirrors.is_gone(ino);
+            let is_gone = self.delegation_cache.is_gone(ino);
             return self.first(requester, is_gone.then_some(TaskStep::SendLog));
         };
-        let directory = self.mirrors.has_directory(ino);
+        let directory = self.delegation_cache.has_directory(ino);
         if let Some(task) = self.task(requester) {
             task.seals.push(seal);
             task.gives = Some(ino);
@@ -577,9 +581,9 @@ impl Client {
 
 /// Returns the steps of a mutation.
 pub(super) fn mutation(op: MutateOp) -> Vec<TaskStep> {
-    let steps = [TaskStep::Local, TaskStep::EndRestBehind, TaskStep::Detour, TaskStep::Mutate, TaskStep::EndDetour];
-    let [here, closed, detour, mutate, end] = steps.map(|step| step(op.clone()));
-    vec![here, closed, detour, mutate, TaskStep::Answered, end, TaskStep::Unseal]
+    let steps = [TaskStep::Local, TaskStep::EndRestBehind, TaskStep::Fallback, TaskStep::Mutate, TaskStep::EndFallback];
+    let [here, closed, fallback_step, mutate, end] = steps.map(|step| step(op.clone()));
+    vec![here, closed, fallback_step, mutate, TaskStep::Answered, end, TaskStep::Unseal]
 }
 
 /// Returns the shard that handles a mutation.

@@ -76,7 +76,7 @@ impl Client {
     /// Returns the client's effective lease on a file, counting delegation.
     fn lease_of(&self, ino: InodeId, step: &Step<'_>) -> Option<LeaseMode> {
         let now = self.now(step);
-        if self.mirrors.has_file(ino) && self.cache.is_valid(ino.shard(), now) {
+        if self.delegation_cache.has_file(ino) && self.cache.is_valid(ino.shard(), now) {
             return Some(LeaseMode::Exclusive);
         }
         self.cache.mode(ino, now)
@@ -201,7 +201,7 @@ impl Client {
             None => false,
         };
         if is_done {
-            writes.iter().for_each(|write| step.history.records[*write].told_at = Some(step.now));
+            writes.iter().for_each(|write| step.history.records[*write].acknowledged_at = Some(step.now));
         } else if file.lost == lost {
             // The lease is released anyway, and the writer gets an error.
             writes.iter().for_each(|write| step.history.records[*write].in_doubt = true);
@@ -251,7 +251,7 @@ impl Client {
         let Op::Write { ino } = *op else { return Vec::new() };
         let wish = ReadOp::Exclusive { ino, must: false };
         let through = [TaskStep::KeepDirty(ino), TaskStep::WriteBack(ino), TaskStep::WrittenThrough(ino)];
-        [TaskStep::TakeIn(ino), TaskStep::Read(wish), TaskStep::Wished, TaskStep::TakeIn(ino)]
+        [TaskStep::TakeIn(ino), TaskStep::Read(wish), TaskStep::LeaseRequested, TaskStep::TakeIn(ino)]
             .into_iter()
             .chain(through)
             .collect()

@@ -240,7 +240,7 @@ impl Host {
         let Some(replica) = self.replicas.get_mut(&call.shard) else { return };
         replica.opens.end_session(session);
         let reaps = replica.shard.reaps(&mut replica.opens).expect("store failed");
-        replica.beliefs.table.end_session(session);
+        replica.leader_leases.table.end_session(session);
         let gone_on = replica.book.end_session(session);
         self.wake_lock_waiters(&gone_on);
         self.submit_reaps(call.shard, reaps, step);
@@ -249,12 +249,12 @@ impl Host {
     fn unclaim(&mut self, call: &mut Call) {
         let CallKind::Change { fs, .. } = call.what else { return };
         let Some(replica) = self.replicas.get_mut(&call.shard) else { return };
-        let ours = replica.beliefs.table.term() == call.term;
+        let ours = replica.leader_leases.table.term() == call.term;
         for ino in call.claims.drain(..).chain(call.below.drain(..)).filter(|_| ours) {
-            replica.beliefs.table.unclaim((fs, ino));
+            replica.leader_leases.table.unclaim((fs, ino));
         }
         for dir in call.moving.drain(..).filter(|_| ours) {
-            replica.beliefs.table.end_moving((fs, dir));
+            replica.leader_leases.table.end_moving((fs, dir));
         }
     }
 
@@ -332,10 +332,10 @@ impl Host {
             unchanged: version(behind.ino) == Some(behind.version),
         };
         let claims: Vec<Claim> = exclusive.iter().map(claim).collect();
-        if !locks.good && !locks.locks.is_empty() && replica.beliefs.table.awaits_others(*session, now) {
+        if !locks.good && !locks.locks.is_empty() && replica.leader_leases.table.awaits_others(*session, now) {
             return refused(MetaError::Busy);
         }
-        let table = &mut replica.beliefs.table;
+        let table = &mut replica.leader_leases.table;
         let introduced = if *leases {
             table.introduce(*session, call.number, &claims, now)
         } else {
@@ -357,7 +357,7 @@ impl Host {
 
     /// Admits a call if its session is registered and the leader knows all other sessions' leases.
     fn admit(&mut self, call: &Call, session: SessionId, now: u64) -> Result<(), MetaError> {
-        let table = &mut self.replicas.get_mut(&call.shard).ok_or(MetaError::Busy)?.beliefs.table;
+        let table = &mut self.replicas.get_mut(&call.shard).ok_or(MetaError::Busy)?.leader_leases.table;
         table.admit(call.shard, session, call.number, now)
     }
 
@@ -369,8 +369,9 @@ impl Host {
         }
         let Some(replica) = self.replicas.get_mut(&call.shard) else { return Look::Wait };
         let (requester, wall) = (Requester { fs: *fs, session: *session, cred }, self.clock.wall(step.now));
-        let Replica { shard, opens, beliefs, .. } = replica;
-        let answer = try_read(shard, opens, &mut beliefs.table, (now, wall), requester, op, &mut call.pending_flushes);
+        let Replica { shard, opens, leader_leases, .. } = replica;
+        let answer =
+            try_read(shard, opens, &mut leader_leases.table, (now, wall), requester, op, &mut call.pending_flushes);
         let Some(mut answer) = answer.expect("store failed") else {
             return stay(call, Stage::Look(permit));
         };
@@ -410,17 +411,17 @@ impl Host {
         };
         let Some(replica) = self.replicas.get_mut(&shard) else { return Look::Wait };
         if matches!(input, Input::Peer(_) | Input::Split { .. })
-            && let Err(error) = replica.beliefs.table.admit_internal(now)
+            && let Err(error) = replica.leader_leases.table.admit_internal(now)
         {
             return refused(error);
         }
         // A former leader stops waiting, so that the client tries the new one.
-        if replica.lead.ready != Some(replica.beliefs.table.term()) {
+        if replica.lead.ready != Some(replica.leader_leases.table.term()) {
             return done(replica.not_served());
         }
         // Claims from an earlier term are void, even if this host led in it.
-        if replica.beliefs.table.term() != call.term {
-            call.term = replica.beliefs.table.term();
+        if replica.leader_leases.table.term() != call.term {
+            call.term = replica.leader_leases.table.term();
             (call.claims, call.below, call.moving) = (Vec::new(), Vec::new(), Vec::new());
         }
         for ino in named.into_iter().filter(|ino| ino.shard() == shard) {
@@ -428,8 +429,8 @@ impl Host {
                 continue;
             }
             let granted = match session {
-                Some(session) => replica.beliefs.table.claim((fs, ino), session, now),
-                None => replica.beliefs.table.claim_undelegated((fs, ino), now),
+                Some(session) => replica.leader_leases.table.claim((fs, ino), session, now),
+                None => replica.leader_leases.table.claim_undelegated((fs, ino), now),
             };
             if !granted {
                 return stay(call, Stage::Claim);
@@ -439,7 +440,7 @@ impl Host {
         if let (Input::Mutate(mutation), true) = (&input, call.moving.is_empty()) {
             call.moving =
                 moved(&mutation.op).into_iter().map(|(dir, _)| dir).filter(|dir| dir.shard() == shard).collect();
-            call.moving.iter().for_each(|dir| replica.beliefs.table.begin_moving((fs, *dir)));
+            call.moving.iter().for_each(|dir| replica.leader_leases.table.begin_moving((fs, *dir)));
         }
         to(call, Stage::ClaimBelow)
     }
@@ -449,7 +450,7 @@ impl Host {
         let CallKind::Change { fs, input } = &call.what else { return Look::Wait };
         let (fs, shard, input) = (*fs, call.shard, input.clone());
         let Some(replica) = self.replicas.get_mut(&shard) else { return Look::Wait };
-        if replica.beliefs.table.term() != call.term {
+        if replica.leader_leases.table.term() != call.term {
             return to(call, Stage::Claim);
         }
         if let Input::Mutate(mutation) = &input {
@@ -457,7 +458,7 @@ impl Host {
             let found = names.filter_map(|(dir, name)| replica.shard.find(fs, dir, name).expect("store failed"));
             let here = found.filter(|(ino, kind)| *kind == FileKind::Directory && ino.shard() == shard);
             let wanted: Vec<InodeId> = here.map(|(ino, _)| ino).collect();
-            let table = &mut replica.beliefs.table;
+            let table = &mut replica.leader_leases.table;
             for ino in std::mem::take(&mut call.below) {
                 if wanted.contains(&ino) {
                     call.below.push(ino);
@@ -475,7 +476,7 @@ impl Host {
             }
         }
         if let Input::Mutate(mutation) = &input
-            && !can_propose(&replica.shard, &replica.beliefs.table, mutation).expect("store failed")
+            && !can_propose(&replica.shard, &replica.leader_leases.table, mutation).expect("store failed")
             && step.bug != Some(InjectedBug::LogsFromAnybody)
         {
             return refused(Errno::Stale);
@@ -493,7 +494,7 @@ impl Host {
             Input::Peer(step) => HeldReply::Step(step.txn, step.step),
             _ => return done(reply),
         };
-        match replica.beliefs.can_reply(told, call.term, now) {
+        match replica.leader_leases.can_reply(told, call.term, now) {
             Ok(false) if step.bug != Some(InjectedBug::AnswersWithoutBarrier) => {
                 return stay(call, Stage::Settle(reply));
             }
@@ -505,7 +506,7 @@ impl Host {
         if session == HOST_SESSION {
             return done(reply);
         }
-        let answer = MutationContext::of(mutation).answer(&replica.shard, &mut replica.beliefs, now, reply);
+        let answer = MutationContext::of(mutation).answer(&replica.shard, &mut replica.leader_leases, now, reply);
         done(answer.expect("store failed"))
     }
 }

@@ -171,9 +171,9 @@ impl Host {
         let now = self.now(step);
         let (mut all, mut first) = (Vec::new(), Vec::new());
         for replica in self.replicas.values_mut().filter(|replica| replica.lead.ready.is_some()) {
-            let table = &replica.beliefs.table;
+            let table = &replica.leader_leases.table;
             let expired = replica.book.expire(now, &|session| table.is_silent(session, now));
-            expired.displaced.into_iter().for_each(|session| replica.beliefs.table.end_session(session));
+            expired.displaced.into_iter().for_each(|session| replica.leader_leases.table.end_session(session));
             all.extend(expired.gone_on);
             first.extend(expired.first.map(|first| (replica.id, first)));
         }
@@ -184,7 +184,7 @@ impl Host {
 
 fn call(replica: &mut Replica, request: &LockRequest, now: u64, bug: Option<InjectedBug>) -> LockOutcome {
     let LockRequest { shard, fs, session, number, op, answered_below, call } = request;
-    let table = &mut replica.beliefs.table;
+    let table = &mut replica.leader_leases.table;
     match table.admit(*shard, *session, *number, now) {
         Ok(()) => {}
         Err(MetaError::Busy) if bug == Some(InjectedBug::EarlyLocks) => {}
@@ -195,6 +195,6 @@ fn call(replica: &mut Replica, request: &LockRequest, now: u64, bug: Option<Inje
     }
     let by = LockCaller { fs: *fs, session: *session, op: *op, answered_below: *answered_below };
     let outcome = replica.book.call(&by, call, now, &|session| table.is_silent(session, now));
-    outcome.displaced.iter().for_each(|session| replica.beliefs.table.end_session(*session));
+    outcome.displaced.iter().for_each(|session| replica.leader_leases.table.end_session(*session));
     outcome
 }

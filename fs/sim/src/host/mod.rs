@@ -399,8 +399,8 @@ impl Host {
                 replica.group.confirm(now);
             }
             if self.ticks.is_multiple_of(LAPSE_TICKS) && replica.lead.ready.is_some() {
-                replica.beliefs.table.expire(now);
-                replica.beliefs.drop_settled(now);
+                replica.leader_leases.table.expire(now);
+                replica.leader_leases.drop_settled(now);
             }
         }
         if self.ticks.is_multiple_of(LAPSE_TICKS) {

@@ -17,7 +17,7 @@ const PAUSE_LONGEST_NS: u64 = 100_000_000;
 
 /// An unanswered step of a transaction.
 struct Call {
-    errand: (TxnId, u32),
+    txn_driver: (TxnId, u32),
     number: usize,
     request: MetaRequest,
     /// The host being called, or `None` during a backoff.
@@ -45,18 +45,18 @@ impl Outbox {
 
 impl Host {
     /// Starts driving a transaction of shard `from`, unless it is already running.
-    pub(super) fn begin_txn_driver(&mut self, from: ShardId, errand: TxnDriver, step: &mut Step<'_>) {
-        let name = errand.name();
+    pub(super) fn begin_txn_driver(&mut self, from: ShardId, txn_driver: TxnDriver, step: &mut Step<'_>) {
+        let name = txn_driver.name();
         if let Entry::Vacant(place) = self.outbox.errands.entry(name) {
-            place.insert((from, errand));
+            place.insert((from, txn_driver));
             self.send_all_steps(name, step);
         }
     }
 
-    fn send_all_steps(&mut self, errand: (TxnId, u32), step: &mut Step<'_>) {
-        for (number, shard, call) in self.outbox.errands[&errand].1.asks() {
+    fn send_all_steps(&mut self, txn_driver: (TxnId, u32), step: &mut Step<'_>) {
+        for (number, shard, call) in self.outbox.errands[&txn_driver].1.asks() {
             let request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };
-            self.send_step(Call { errand, number, request, asked: None, pause_ns: PAUSE_FIRST_NS }, step);
+            self.send_step(Call { txn_driver, number, request, asked: None, pause_ns: PAUSE_FIRST_NS }, step);
         }
     }
 
@@ -83,19 +83,19 @@ impl Host {
 
     /// Feeds a reply to its transaction, which then waits, sends more steps, or reports to its source shard.
     fn go_on(&mut self, call: &Call, reply: MetaReply, step: &mut Step<'_>) {
-        let Some(&mut (from, ref mut errand)) = self.outbox.errands.get_mut(&call.errand) else { return };
+        let Some(&mut (from, ref mut txn_driver)) = self.outbox.errands.get_mut(&call.txn_driver) else { return };
         let Some(replica) = self.replicas.get(&from) else { return };
-        let come_to = errand.answered(&replica.shard, self.clock.wall(step.now), (call.number, reply));
+        let come_to = txn_driver.answered(&replica.shard, self.clock.wall(step.now), (call.number, reply));
         match come_to.expect("store failed") {
             Progress::Ends { input, next } => {
-                self.outbox.errands.remove(&call.errand);
+                self.outbox.errands.remove(&call.txn_driver);
                 self.inbox.push_back(Work::Input(from, None, *input, None));
                 if let Some(next) = next {
                     self.begin_txn_driver(from, *next, step);
                 }
             }
-            Progress::GoesOn if self.outbox.calls.values().any(|other| other.errand == call.errand) => {}
-            Progress::GoesOn => self.send_all_steps(call.errand, step),
+            Progress::GoesOn if self.outbox.calls.values().any(|other| other.txn_driver == call.txn_driver) => {}
+            Progress::GoesOn => self.send_all_steps(call.txn_driver, step),
         }
     }
 

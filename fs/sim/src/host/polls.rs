@@ -53,10 +53,10 @@ impl Host {
             LeaseRequest::Give { session, shard, number, leases } => {
                 let mut reply = LeaseReply::Statuses(vec![LeaseStatus::Unknown]);
                 if let Some(replica) = self.replicas.get_mut(&shard)
-                    && replica.beliefs.table.knows(session, number)
+                    && replica.leader_leases.table.knows(session, number)
                 {
                     for lease in leases {
-                        replica.beliefs.table.give(session, (lease.fs, lease.ino), lease.keep, lease.number);
+                        replica.leader_leases.table.give(session, (lease.fs, lease.ino), lease.keep, lease.number);
                     }
                     reply = LeaseReply::Done;
                 }
@@ -65,9 +65,9 @@ impl Host {
             // No client waits for the answer.
             LeaseRequest::Offer { session, shard, number, fs, inodes } => {
                 if let Some(replica) = self.replicas.get_mut(&shard)
-                    && replica.beliefs.table.knows(session, number)
+                    && replica.leader_leases.table.knows(session, number)
                 {
-                    inodes.into_iter().for_each(|ino| replica.beliefs.table.offered(session, (fs, ino), now));
+                    inodes.into_iter().for_each(|ino| replica.leader_leases.table.offered(session, (fs, ino), now));
                 }
             }
         }
@@ -76,7 +76,7 @@ impl Host {
     /// Renews a session's leases and acknowledges the revocations it has seen. Returns false if it must register again.
     fn renew(&mut self, session: SessionId, known: Registration, now: u64) -> bool {
         let Some(replica) = self.replicas.get_mut(&known.shard) else { return false };
-        let is_known = replica.beliefs.table.renew(session, known.number, known.seen, now);
+        let is_known = replica.leader_leases.table.renew(session, known.number, known.seen, now);
         let heard = if is_known { replica.book.confirm_registration(session) } else { None };
         self.put_into_log(known.shard, heard);
         is_known
@@ -108,7 +108,7 @@ impl Host {
         poll.shards.iter().all(|(known, good)| {
             let replica = self.replicas.get(&known.shard).filter(|_| *good);
             replica.is_some_and(|replica| {
-                let told = replica.beliefs.table.revokes(poll.session, known.number);
+                let told = replica.leader_leases.table.revokes(poll.session, known.number);
                 told.is_some_and(|(told, _)| told <= known.seen) && replica.lead.ready.is_some()
             })
         })
@@ -123,7 +123,7 @@ impl Host {
                 standings.push(LeaseStatus::Unknown);
                 continue;
             };
-            let standing = replica.beliefs.table.revokes(poll.session, known.number);
+            let standing = replica.leader_leases.table.revokes(poll.session, known.number);
             let allowed = replica.lead.allows(*permit, *asked);
             match standing {
                 Some((told, revokes)) if allowed => standings.push(LeaseStatus::Valid { told, revokes }),

@@ -46,7 +46,7 @@ pub(crate) struct Replica {
     pub shard: Shard<Store>,
     pub group: Group<Store>,
     pub opens: OpenTable,
-    pub beliefs: LeaderLeases,
+    pub leader_leases: LeaderLeases,
     pub book: SessionLocks,
     pub lead: Leadership,
     pub fetching: bool,
@@ -88,7 +88,7 @@ impl Replica {
             shard,
             group,
             opens: OpenTable::after_failover(),
-            beliefs: LeaderLeases::default(),
+            leader_leases: LeaderLeases::default(),
             book: SessionLocks::default(),
             lead: Leadership::default(),
             fetching: false,
@@ -238,7 +238,7 @@ impl Replica {
         let applied = self.shard.apply(at, &entry).expect("committed entries can be applied");
         step.watch.applied(self.me, &self.shard, at, &entry, &applied);
         if self.leading.is_some() {
-            self.beliefs.applied(&entry.input, &applied, now_ns);
+            self.leader_leases.applied(&entry.input, &applied, now_ns);
             self.book.applied(&entry.input);
         }
         if self.leading.is_some() && ours {
@@ -278,7 +278,7 @@ impl Replica {
         let last = txn.and_then(|txn| self.proposed.iter().rfind(|ours| ours.entry.input.answered() == Some(txn)));
         let Some(Proposed { entry, .. }) = last else { return };
         let Some(applied) = self.shard.early_reply(entry) else { return };
-        self.beliefs.applied(&entry.input, &applied, now_ns);
+        self.leader_leases.applied(&entry.input, &applied, now_ns);
         self.tell(&applied.effects);
     }
 
@@ -324,7 +324,7 @@ impl Replica {
             let forgets = bug == Some(InjectedBug::ForgottenDisplacements);
             self.book = SessionLocks::new(sessions.iter().copied(), if forgets { Vec::new() } else { displaced });
             let table = LeaseTable::new(raft_status.term, sessions, now_ns).with_limit(self.most_leases);
-            self.beliefs = LeaderLeases::new(table);
+            self.leader_leases = LeaderLeases::new(table);
         }
         let ready = self.leading.and_then(|(term, taken_over)| taken_over.then_some(term));
         self.lead = Leadership { leader: raft_status.leader, ready, confirmed_ns: self.confirmed_ns };

@@ -97,9 +97,9 @@ pub(super) struct Engine {
     waiting: BTreeMap<OpNumber, PendingRequest>,
     readings: HashMap<ReadNumber, InFlightRead>,
     /// Device operations in flight with their start times, oldest first.
-    errands: BTreeMap<u64, (Instant, IoPurpose)>,
+    io_purposes: BTreeMap<u64, (Instant, IoPurpose)>,
     last_op: OpNumber,
-    last_errand: u64,
+    last_io_id: u64,
     state: State,
     closers: Vec<Reply<()>>,
     failure: String,
@@ -125,9 +125,9 @@ impl Engine {
             inbox,
             waiting: BTreeMap::new(),
             readings: HashMap::new(),
-            errands: BTreeMap::new(),
+            io_purposes: BTreeMap::new(),
             last_op: 0,
-            last_errand: 0,
+            last_io_id: 0,
             state: State::Open,
             closers: Vec::new(),
             failure: String::new(),
@@ -156,7 +156,11 @@ impl Engine {
                 self.complete(completion);
             }
             let now = self.device.now();
-            if self.errands.first_key_value().is_some_and(|(_, (since, _))| now.duration_since(*since) > IO_DEADLINE) {
+            if self
+                .io_purposes
+                .first_key_value()
+                .is_some_and(|(_, (since, _))| now.duration_since(*since) > IO_DEADLINE)
+            {
                 self.give_up(&format!("the device did not answer within {} seconds", IO_DEADLINE.as_secs()));
                 return;
             }
@@ -231,7 +235,7 @@ impl Engine {
     }
 
     fn continue_closing(&mut self) {
-        let idle = self.waiting.is_empty() && self.errands.is_empty();
+        let idle = self.waiting.is_empty() && self.io_purposes.is_empty();
         match self.state {
             State::Draining if idle => {
                 self.state = State::Closing;
@@ -281,9 +285,9 @@ impl Engine {
     }
 
     fn begin(&mut self, io_purpose: IoPurpose, io: Io) {
-        self.last_errand += 1;
-        self.errands.insert(self.last_errand, (self.device.now(), io_purpose));
-        self.device.begin(self.last_errand, io);
+        self.last_io_id += 1;
+        self.io_purposes.insert(self.last_io_id, (self.device.now(), io_purpose));
+        self.device.begin(self.last_io_id, io);
     }
 
     /// Returns the blocks to read. If the caller requested blocks beyond the chunk, fails the request and returns
@@ -320,7 +324,7 @@ impl Engine {
     }
 
     fn complete(&mut self, Completion { id, result }: Completion) {
-        let Some((since, io_purpose)) = self.errands.remove(&id) else { return };
+        let Some((since, io_purpose)) = self.io_purposes.remove(&id) else { return };
         let took_us = self.device.now().duration_since(since).as_micros() as u64;
         let (count, sum_us) = match io_purpose {
             IoPurpose::Write(_) | IoPurpose::Flush => (&mut self.times.writes, &mut self.times.write_us),

@@ -22,9 +22,9 @@ impl LeaseCache {
     pub fn oldest(&self, count: usize, now: Nanos) -> Vec<EvictionCandidate> {
         let good = self.cached_leases.iter().filter(|(ino, _)| self.is_valid(ino.shard(), now));
         let mut all: Vec<EvictionCandidate> = good
-            .map(|(&ino, belief)| EvictionCandidate {
-                granted_by: belief.granted_by,
-                is_directory: belief.attr.kind == FileKind::Directory,
+            .map(|(&ino, cached_lease)| EvictionCandidate {
+                granted_by: cached_lease.granted_by,
+                is_directory: cached_lease.attr.kind == FileKind::Directory,
                 ino,
             })
             .collect();
@@ -39,6 +39,6 @@ impl LeaseCache {
     /// Whether the lease still exists and has not been granted again since.
     #[must_use]
     pub fn is_old(&self, old: &EvictionCandidate) -> bool {
-        self.cached_leases.get(&old.ino).is_some_and(|belief| belief.granted_by == old.granted_by)
+        self.cached_leases.get(&old.ino).is_some_and(|cached_lease| cached_lease.granted_by == old.granted_by)
     }
 }

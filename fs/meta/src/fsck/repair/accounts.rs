@@ -157,7 +157,7 @@ fn own_stripe(
     let (is_kept, how) =
         (live > 0 || !lent.is_empty(), how.or(lent.first().map(|loan| (loan.geometry, loan.chunk_bytes))));
     let state = if is_kept { StripeState::Live } else { said.map_or(StripeState::Live, |record| record.state) };
-    let anew = how.map(|(geometry, chunk_bytes)| StripeRecord {
+    let rebuilt_record = how.map(|(geometry, chunk_bytes)| StripeRecord {
         session: SessionId(0),
         geometry,
         state,
@@ -167,7 +167,7 @@ fn own_stripe(
         missing: (1 << geometry.width().min(63)) - 1,
         loans: 0,
     });
-    let Some(mut record) = said.or(anew) else {
+    let Some(mut record) = said.or(rebuilt_record) else {
         // The stripe has no record and no reference.
         listings.into_iter().for_each(|listing| tx.delete(listing));
         return Ok(());

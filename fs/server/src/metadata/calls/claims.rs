@@ -25,11 +25,11 @@ impl Metadata {
                 let now = self.clock.nanos();
                 match by {
                     Claimant::Session(session, number) => {
-                        leader_state.beliefs.table.admit(served.id, session, number, now)?
+                        leader_state.leader_leases.table.admit(served.id, session, number, now)?
                     }
-                    Claimant::Shard => leader_state.beliefs.table.admit_internal(now)?,
+                    Claimant::Shard => leader_state.leader_leases.table.admit_internal(now)?,
                 }
-                let (term, lead) = (leader_state.beliefs.table.term(), served.lead.get());
+                let (term, lead) = (leader_state.leader_leases.table.term(), served.lead.get());
                 // A deposed leader must stop waiting and redirect the client.
                 if lead.ready != Some(term) {
                     let (shard, epoch, leader) = (served.id, self.map.epoch(), lead.leader);
@@ -40,8 +40,8 @@ impl Metadata {
                     (claims.term, claims.inodes) = (term, Vec::new());
                 }
                 let mut claim = |ino: &InodeId| match by {
-                    Claimant::Session(session, _) => leader_state.beliefs.table.claim((fs, *ino), session, now),
-                    Claimant::Shard => leader_state.beliefs.table.claim_undelegated((fs, *ino), now),
+                    Claimant::Session(session, _) => leader_state.leader_leases.table.claim((fs, *ino), session, now),
+                    Claimant::Shard => leader_state.leader_leases.table.claim_undelegated((fs, *ino), now),
                 };
                 let missing = inodes.iter().filter(|ino| !claims.inodes.contains(ino));
                 let got: Vec<InodeId> = missing.filter(|ino| claim(ino)).copied().collect();
@@ -111,9 +111,9 @@ impl Claims {
         }
         self.served.leases.with(|leader_state| {
             // If the term has changed, the mutation will not be applied.
-            if leader_state.beliefs.table.term() == self.term {
+            if leader_state.leader_leases.table.term() == self.term {
                 self.moving = dirs;
-                self.moving.iter().for_each(|dir| leader_state.beliefs.table.begin_moving((self.fs, *dir)));
+                self.moving.iter().for_each(|dir| leader_state.leader_leases.table.begin_moving((self.fs, *dir)));
             }
         });
     }
@@ -125,7 +125,7 @@ impl Drop for Claims {
             return;
         }
         self.served.leases.with(|leader_state| {
-            let table = &mut leader_state.beliefs.table;
+            let table = &mut leader_state.leader_leases.table;
             if table.term() == self.term {
                 self.inodes.iter().for_each(|ino| table.unclaim((self.fs, *ino)));
                 self.moving.iter().for_each(|dir| table.end_moving((self.fs, *dir)));
