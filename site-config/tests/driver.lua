@@ -1,5 +1,5 @@
 -- Runs job_submit.lua as slurmctld would, over many jobs: lua driver.lua JOB_SUBMIT CASES
--- CASES returns a list of { script = , option = , env = , priority = , comment = , uid = }; one line is printed a job.
+-- CASES returns a list of { script = , option = , env = , priority = , comment = , bb = , uid = }; one line is printed a job.
 
 local user_messages = {}
 
@@ -19,7 +19,7 @@ assert(slurm_job_modify({}, {}, {}, 1000) == slurm.SUCCESS)
 
 for _, case in ipairs(dofile(arg[2])) do
    user_messages = {}
-   local job = { script = case.script, priority = case.priority, admin_comment = case.comment }
+   local job = { script = case.script, priority = case.priority, admin_comment = case.comment, burst_buffer = case.bb }
    if case.script then job.environment = { FOREBAY_DIRECTIVES = case.env } end
    if case.option then
       job.spank_job_env = {
@@ -36,5 +36,6 @@ for _, case in ipairs(dofile(arg[2])) do
       hex(job.priority),
       hex(job.admin_comment),
       hex(job.environment and job.environment.FOREBAY_DIRECTIVES),
+      hex(job.burst_buffer),
    }, " "))
 end

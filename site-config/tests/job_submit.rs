@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 
-use forebay_directive::{Directives, mark};
+use forebay_directive::{Directives, has_statements, mark, warnings};
 use forebay_site_config::generate;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -20,6 +20,7 @@ struct Job {
     env: Option<&'static str>,
     priority: Option<u32>,
     comment: Option<&'static str>,
+    burst_buffer: Option<&'static str>,
     uid: u32,
 }
 
@@ -32,6 +33,7 @@ struct Outcome {
     priority: Option<String>,
     comment: Option<String>,
     env: Option<String>,
+    burst_buffer: Option<String>,
 }
 
 fn batch(script: &str) -> Job {
@@ -62,11 +64,16 @@ fn lua_string(text: &str) -> String {
 /// Runs the generated script over all jobs in one interpreter process, as slurmctld does. Repeats this with every
 /// installed Lua version and asserts that they agree. Returns `None` if no Lua is installed.
 fn submit(jobs: &[Job]) -> Option<Vec<Outcome>> {
+    submit_to(&generate::job_submit(), jobs)
+}
+
+/// Like [`submit`], with `script` as `job_submit.lua`.
+fn submit_to(script: &str, jobs: &[Job]) -> Option<Vec<Outcome>> {
     let interpreters = interpreters();
     let first = interpreters.first()?;
     let dir = tempfile::tempdir().unwrap();
     let (generated, cases) = (dir.path().join("job_submit.lua"), dir.path().join("cases.lua"));
-    std::fs::write(&generated, generate::job_submit()).unwrap();
+    std::fs::write(&generated, script).unwrap();
     let mut text = String::from("local all = {}\n");
     for job in jobs {
         let mut fields = format!("uid = {}", job.uid);
@@ -75,6 +82,7 @@ fn submit(jobs: &[Job]) -> Option<Vec<Outcome>> {
             ("option", job.option.as_deref()),
             ("env", job.env),
             ("comment", job.comment),
+            ("bb", job.burst_buffer),
         ] {
             if let Some(value) = value {
                 write!(fields, ", {key} = {}", lua_string(value)).unwrap();
@@ -112,9 +120,9 @@ fn outcome(line: &str) -> Outcome {
     });
     let accepted = line.starts_with("0 ");
     fields.next();
-    let mut next = || fields.next().expect("six fields");
+    let mut next = || fields.next().expect("seven fields");
     let message = next().unwrap_or_default();
-    Outcome { accepted, message, script: next(), priority: next(), comment: next(), env: next() }
+    Outcome { accepted, message, script: next(), priority: next(), comment: next(), env: next(), burst_buffer: next() }
 }
 
 /// Asserts that the Lua and Rust parsers agree on every job.
@@ -126,6 +134,11 @@ fn assert_same(jobs: &[Job]) {
         match Directives::from_script_and_option(script, option) {
             Ok(said) => {
                 assert!(outcome.accepted, "{job:?}\n{outcome:?}");
+                let warned: Vec<&str> =
+                    outcome.message.lines().filter_map(|line| line.strip_prefix("forebay: warning: ")).collect();
+                let expected: Vec<String> = warnings(script, option).iter().map(ToString::to_string).collect();
+                assert_eq!(warned, expected, "{job:?}");
+                assert_eq!(outcome.comment.is_some(), has_statements(script, option), "{job:?}");
                 let left = outcome.script.as_deref().unwrap_or("");
                 if job.script.is_some() && !option.is_empty() {
                     let mut found = Directives::from_script(left).unwrap();
@@ -230,6 +243,8 @@ const LINES: &[&str] = &[
     "#FOREBAY in s3://b/x version=pin ready=100%",
     "#FOREBAY in s3://b/x version=latest",
     "#FOREBAY in s3://b/x ready=10%",
+    "#FOREBAY in s3://b/x ready=05%",
+    "#FOREBAY in s3://b/x ready=101%",
     "#FOREBAY in s3://b/x include=*.jpg,a/**",
     "#FOREBAY in s3://b/x exclude=,a",
     "#FOREBAY in s3://b/x mode=cow",
@@ -260,6 +275,31 @@ const LINES: &[&str] = &[
     "#FOREBAY opt priority=high",
     "#FOREBAY opt",
     "srun true",
+    "#forebay in s3://b/x",
+    "#Forebay: scratch # note",
+    "#FORBAY scratch keep=1h",
+    "#FOERBAY out work:r s3://b/r",
+    "# FOREBAY in s3://b/x",
+    "##FOREBAY in s3://b/x",
+    "# Forebay scratch is fast",
+    "# format in x=y",
+    "\t#FOREBAY inn s3://b/x",
+    "FOREBAY scratch",
+    "\u{A0}",
+    "é",
+    "\u{FEFF}#!/bin/bash",
+    "#!/bin/sh",
+    "\u{A0}#FOREBAY scratch",
+    "#\u{200B}FOREBAY scratch",
+    "#é\u{200B}FOREBAY scratch",
+    "#FOREBAY\u{A0}scratch",
+    "# x\r#FOREBAY scratch",
+    "#SBATCH --forebay=scratch",
+    " #SBATCH --forebay scratch",
+    "#FOREBAY in \u{201C}s3://b/x\u{201D}",
+    "#FOREBAY in s3://b/é\u{2013}\u{A0} as=dash # it\u{2019}s",
+    "#FOREBAY in 's3://b/\u{2013}\u{200B}' as=quoted",
+    "#FOREBAY in s3://b/x include=\u{201C}*.{a,b}\u{201D}",
 ];
 
 #[test]
@@ -268,6 +308,8 @@ fn parsers_agree_on_every_sample_line() {
     jobs.extend(LINES.iter().filter_map(|line| line.strip_prefix("#FOREBAY")).map(interactive));
     for line in LINES {
         jobs.push(batch(&format!("#!/bin/bash\n#FOREBAY scratch\n{line}")));
+        jobs.push(batch(&format!("#!/bin/bash\nset -e\n{line}\n#FOREBAY scratch\n")));
+        jobs.push(batch(&format!("#!/bin/bash\n{line}\n#FOREBAY opt\n")));
         jobs.push(Job { option: Some("scratch; in s3://c/set".to_owned()), ..batch(&format!("#!/bin/sh\n{line}\n")) });
     }
     jobs.push(batch(&format!("#!/bin/sh\n{}", "#FOREBAY in s3://b/x\n".repeat(257))));
@@ -277,6 +319,8 @@ fn parsers_agree_on_every_sample_line() {
     jobs.push(batch(&format!("#!/bin/sh\n#FOREBAY scratch name={}", "n".repeat(65))));
     jobs.push(interactive(&format!("in s3://b/x include={}", "x".repeat(65536))));
     jobs.push(batch(&format!("{}#FOREBAY scratch\n", "# a long comment at the head\n".repeat(40_000))));
+    jobs.push(batch(&"#forebay scratch\n".repeat(20)));
+    jobs.push(batch(&format!("{}#forebay scratch\n#forebay opt\n", "\n".repeat(4_999))));
     assert_same(&jobs);
 }
 
@@ -354,4 +398,53 @@ fn jobs_without_directives_are_left_alone() {
     assert_eq!(out[0].script.as_deref(), Some(plain));
     assert_eq!((out[0].env.as_deref(), out[1].env.as_deref()), (None, Some("0")));
     assert!(out[3].message.contains("reserved for jobs with directives"));
+}
+
+#[test]
+fn the_module_serves_a_site_s_script_and_keeps_its_comment() {
+    let dir = tempfile::tempdir().unwrap();
+    let module = dir.path().join("forebay.lua");
+    std::fs::write(&module, generate::job_submit_module()).unwrap();
+    let site = format!(
+        "setmetatable(_G, {{ __newindex = function(_, name) error('the module defines ' .. name) end }})
+         local forebay = dofile({})
+         rawset(_G, 'slurm_job_submit', function(job_desc, part_list, submit_uid)
+            job_desc.admin_comment = 'project=7'
+            return forebay.job_submit(job_desc, part_list, submit_uid)
+         end)
+         rawset(_G, 'slurm_job_modify', function() return slurm.SUCCESS end)
+         return slurm.SUCCESS",
+        lua_string(module.to_str().unwrap())
+    );
+    let jobs = [
+        batch("#!/bin/sh\n#FOREBAY scratch\n#forebay opt\n"),
+        interactive("in 's3://b/a | b' as=x # c | d"),
+        batch("#!/bin/sh\ntrue\n"),
+        batch("#!/bin/sh\n#FOREBAY scrath\n"),
+    ];
+    let Some(out) = submit_to(&site, &jobs) else { return };
+    assert_eq!(out.iter().map(|one| one.accepted).collect::<Vec<_>>(), [true, true, true, false]);
+    let parts = |index: usize| mark::split_comment(out[index].comment.as_deref().unwrap());
+    assert_eq!(parts(0), Some(("", mark::COMMENT_WAITING, " | project=7")));
+    assert_eq!(parts(1), Some(("", "forebay:req in 's3://b/a | b' as=x", " | project=7")));
+    assert_eq!(out[2].comment.as_deref(), Some("project=7"));
+    assert!(out[0].message.starts_with("forebay: warning: line 3,"), "{}", out[0].message);
+}
+
+#[test]
+fn directives_in_the_burst_buffer_option_are_used_or_named() {
+    let with = |text, job| Job { burst_buffer: Some(text), ..job };
+    let jobs = [
+        with("#FOREBAY in s3://b/x\n#DW jobdw", batch("#!/bin/sh\n#FOREBAY scratch\n")),
+        with("#FOREBAY in s3://b/x", interactive("scratch # note")),
+        with("#FOREBAY inn s3://b/x", batch("#!/bin/sh\n")),
+        with("#DW jobdw", batch("#!/bin/sh\n")),
+    ];
+    let Some(out) = submit(&jobs) else { return };
+    assert!(out.iter().all(|one| one.accepted));
+    assert_eq!(out[0].script.as_deref(), Some("#!/bin/sh\n#FOREBAY in s3://b/x\n#FOREBAY scratch\n"));
+    assert_eq!(out[0].burst_buffer.as_deref(), Some("#DW jobdw"));
+    assert_eq!(out[1].comment.as_deref(), Some("forebay:req scratch; in s3://b/x"));
+    assert!(out[2].message.contains("--bb is ignored: unknown verb 'inn'") && out[2].comment.is_none(), "{:?}", out[2]);
+    assert_eq!((out[3].message.as_str(), out[3].burst_buffer.as_deref()), ("", Some("#DW jobdw")));
 }

@@ -49,7 +49,7 @@ fn take(hook: Hook, host: &mut dyn Host, args: &PluginArgs) -> i32 {
     let result = match (hook, context) {
         (_, Context::Other) => Ok(()),
         (Hook::Init, _) => init(host, args),
-        (Hook::InitPostOpt, Context::Allocator | Context::Local) => submit::check(host, &options::kept()),
+        (Hook::InitPostOpt, Context::Allocator | Context::Local) => submit::check(host, &options::end_component()),
         (Hook::TaskInitPrivileged, Context::Remote) => {
             let chosen = options::kept();
             task::prepare(host, args, &chosen).map(|()| bypass::prepare(host, args, &chosen))

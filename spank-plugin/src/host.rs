@@ -33,6 +33,10 @@ pub trait Host {
     fn setenv(&mut self, name: &str, value: &str) -> Result<(), i32>;
     /// Registers the plugin's options with the program. The error is Slurm's error code.
     fn register_options(&mut self) -> Result<(), i32>;
+    /// Reads a variable of the program's own environment.
+    fn own_env(&self, name: &str) -> Option<String>;
+    /// Sets a variable that the controller receives with the job. The error is Slurm's error code.
+    fn set_submit_env(&mut self, name: &str, value: &str) -> Result<(), i32>;
     /// Removes the variables that start with `prefix`, except `keep`, from the program's own environment.
     fn forget_own_env(&mut self, prefix: &str, keep: &str);
     /// Prints a line where the user sees it.

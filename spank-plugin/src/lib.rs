@@ -13,7 +13,7 @@
 //! * On a node, only the hook before a task ever fails, because any other failure would drain the node.
 //! * A job that asks for data never runs without it.
 //!
-//! The bindings (`sys`, `numbers`) are written by hand. They cover seven functions and a dozen constants that have been
+//! The bindings (`sys`, `numbers`) are written by hand. They cover eight functions and a dozen constants that have been
 //! stable since SPANK began, so the plugin needs only the version from Slurm's headers. Without the headers the crate
 //! is empty; see `build.rs`.
 

@@ -26,11 +26,34 @@ pub struct UserOptions {
 /// Slurm hands options to a callback that has no handle, so they must be kept here until the next hook.
 static USER_OPTIONS: Mutex<UserOptions> = Mutex::new(UserOptions { spec: None, strict: false, bypass: false });
 
+/// Every value of `--forebay=`, in order. Slurm itself keeps only the last.
+static SPECS: Mutex<Specs> = Mutex::new(Specs { values: Vec::new(), first_component: None });
+
+/// The values of `--forebay=` in a submitting command.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Specs {
+    /// The values so far: from the environment, then from `#SBATCH` lines, then from the command line.
+    pub values: Vec<String>,
+    /// How many of them belong to the first component of a heterogeneous job; `None` while that one is being read.
+    pub first_component: Option<usize>,
+}
+
+/// Returns the values of `--forebay=` at the end of a job component's options.
+pub fn end_component() -> Specs {
+    let mut specs = SPECS.lock().unwrap_or_else(PoisonError::into_inner);
+    let so_far = specs.clone();
+    specs.first_component.get_or_insert(so_far.values.len());
+    so_far
+}
+
 /// Stores one option. Returns false if the option is unknown or its value is missing.
 pub fn keep(number: i32, value: Option<&str>) -> bool {
     let mut chosen = USER_OPTIONS.lock().unwrap_or_else(PoisonError::into_inner);
     match (number, value) {
-        (SPEC, Some(spec)) => chosen.spec = Some(spec.to_owned()),
+        (SPEC, Some(spec)) => {
+            chosen.spec = Some(spec.to_owned());
+            SPECS.lock().unwrap_or_else(PoisonError::into_inner).values.push(spec.to_owned());
+        }
         (STRICT, _) => chosen.strict = true,
         (BYPASS, _) => chosen.bypass = true,
         _ => return false,

@@ -2,10 +2,11 @@ use super::*;
 use std::path::Path;
 
 #[test]
-fn last_option_value_wins() {
+fn options_are_kept_with_every_value() {
     assert_eq!(kept(), UserOptions::default());
     assert!(keep(SPEC, Some("scratch")) && keep(SPEC, Some("in s3://org/set/ as=set")) && keep(STRICT, None));
     assert_eq!(kept(), UserOptions { spec: Some("in s3://org/set/ as=set".to_owned()), strict: true, bypass: false });
+    assert_eq!((end_component().values.len(), end_component().first_component), (2, Some(2)));
     assert!(keep(BYPASS, None) && kept().bypass);
     assert!(!keep(SPEC, None) && !keep(4, None));
 }

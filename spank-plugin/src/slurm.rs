@@ -13,6 +13,10 @@ use crate::sys::{self, Handle, SpankOption};
 /// truncated.
 const MAX_VALUE: usize = 128 << 10;
 
+/// Help text of `--forebay=`. `forebay-site doctor` reads the plugin's release from it.
+const SPEC_USAGE: &str =
+    concat!("directives as in #FOREBAY lines, separated by ; (Forebay ", env!("CARGO_PKG_VERSION"), ")\0");
+
 /// Slurm's SPANK handle, valid for one hook call.
 pub struct Slurm {
     handle: *mut Handle,
@@ -104,7 +108,7 @@ impl Host for Slurm {
             SpankOption {
                 name: c"forebay".as_ptr(),
                 arginfo: c"spec".as_ptr(),
-                usage: c"directives as in #FOREBAY lines, separated by ;".as_ptr(),
+                usage: SPEC_USAGE.as_ptr().cast(),
                 has_arg: 1,
                 val: options::SPEC,
                 cb: Some(option_given),
@@ -131,6 +135,16 @@ impl Host for Slurm {
             check(unsafe { sys::spank_option_register(self.handle, &raw mut option) })?;
         }
         Ok(())
+    }
+
+    fn own_env(&self, name: &str) -> Option<String> {
+        env::var_os(name).map(|value| value.to_string_lossy().into_owned())
+    }
+
+    fn set_submit_env(&mut self, name: &str, value: &str) -> Result<(), i32> {
+        let (name, value) = (c_string(name), c_string(value));
+        // SAFETY: both strings are NUL-terminated and outlive the call, which copies them.
+        check(unsafe { sys::spank_job_control_setenv(self.handle, name.as_ptr(), value.as_ptr(), 1) })
     }
 
     fn forget_own_env(&mut self, prefix: &str, keep: &str) {

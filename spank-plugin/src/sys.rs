@@ -34,6 +34,12 @@ unsafe extern "C" {
     pub fn spank_get_item(spank: *mut Handle, item: c_int, ...) -> c_int;
     pub fn spank_getenv(spank: *mut Handle, name: *const c_char, buffer: *mut c_char, len: c_int) -> c_int;
     pub fn spank_setenv(spank: *mut Handle, name: *const c_char, value: *const c_char, overwrite: c_int) -> c_int;
+    pub fn spank_job_control_setenv(
+        spank: *mut Handle,
+        name: *const c_char,
+        value: *const c_char,
+        overwrite: c_int,
+    ) -> c_int;
     pub fn slurm_error(format: *const c_char, ...);
     pub fn slurm_spank_log(format: *const c_char, ...);
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use forebay_hook::{Deadline, StateDir, call, call_fault, hostlist, is_own};
+use forebay_hook::{Client, Deadline, Presence, Roster, StateDir, call, call_fault, hostlist, is_own};
 use forebay_wire::node::{Attach, Fault, JobState, NodeReply, NodeRequest};
 
 use crate::dispatch::Refused;
@@ -22,9 +22,10 @@ const ATTACH_BUDGET: Duration = Duration::from_secs(5);
 /// Sets the task's variables from the job's state.
 ///
 /// A fault that the daemon reported fails the task. If Prolog left no reply from the daemon and the job uses Forebay,
-/// this asks the daemon itself, and fails the task if there is no view. A Forebay outage does not affect other jobs.
+/// this asks the daemon itself, and fails the task if there is no view. Other jobs need only the mount.
 pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &UserOptions) -> Result<(), Refused> {
     let wanted = chosen.strict || chosen.spec.is_some() || has_directives(host);
+    check_mount(host, args, wanted);
     let outcome = match state(host, args) {
         Ok(None) if wanted => attach(host, args),
         Ok(None) => Ok(BTreeMap::new()),
@@ -43,6 +44,29 @@ pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &UserOptions) -> 
         }
         Refused
     })
+}
+
+/// Checks the mount in place of a Prolog that Slurm skipped, and leaves a fault in the job's state if it is missing.
+/// The plugin does not mount, because it runs in the job's mount namespace; the Epilog does, and has the job requeued.
+fn check_mount(host: &mut dyn Host, args: &PluginArgs, wanted: bool) {
+    let roster = Roster::new(&args.job_dir);
+    let (Some(required), Some(job)) = (roster.mount_required(), host.job_id()) else { return };
+    if roster.get(job).is_some() {
+        return;
+    }
+    let restart = host.restart().unwrap_or(0);
+    let status = Client::probe(&args.socket, Deadline::start(ATTACH_BUDGET)).into_status();
+    if let Some(cause) = status.as_ref().err().filter(|_| required || wanted) {
+        let fault = Some(cause.for_user(&host.machine()));
+        let state = JobState { restart, view: String::new(), env: BTreeMap::new(), fault };
+        if let Err(error) = StateDir::new(&args.job_dir).write(job, &state) {
+            host.log_error(&format!("forebay: {error}"));
+        }
+    }
+    let client_pid = status.map_or(0, |status| status.pid);
+    if let Err(error) = roster.add(job, Presence { restart, client_pid, by_plugin: true }) {
+        host.log_error(&format!("forebay: cannot write to {}: {error}", args.job_dir.display()));
+    }
 }
 
 /// A task's variables, or the reason why it must fail.

@@ -76,6 +76,12 @@ impl Host for Fake {
         assert!(!self.panics, "as a bug would");
         self.registers
     }
+    fn own_env(&self, name: &str) -> Option<String> {
+        self.getenv(name)
+    }
+    fn set_submit_env(&mut self, name: &str, value: &str) -> Result<(), i32> {
+        self.setenv(name, value)
+    }
     fn forget_own_env(&mut self, prefix: &str, keep: &str) {
         self.forgotten.push(format!("{prefix} except {keep}"));
     }
@@ -238,4 +244,18 @@ fn a_variable_that_cannot_be_set_ends_the_job() {
     let mut host = Fake { sets: Err(3001), ..Fake::new(Context::Remote) };
     assert_eq!(prepared(&mut host, Some(&view()), &NOTHING), Err(Refused));
     assert!(host.told[0].contains("FOREBAY_WORK"));
+}
+
+#[test]
+fn a_job_whose_prolog_was_skipped_does_not_run_on_an_empty_mount_point() {
+    for (required, expected) in [(true, Err(Refused)), (false, Ok(()))] {
+        let dir = left(None);
+        let roster = Roster::new(dir.path().join("job"));
+        drop(roster.lock(Deadline::start(ATTACH_BUDGET)).unwrap());
+        roster.set_mount_required(required).unwrap();
+        let mut host = Fake::new(Context::Remote);
+        assert_eq!(prepare(&mut host, &args(dir.path()), &NOTHING), expected);
+        assert_eq!(host.told.iter().any(|line| line.contains(forebay_hook::NO_MOUNT)), required);
+        assert_eq!(roster.get(43), Some(Presence { restart: 1, client_pid: 0, by_plugin: true }));
+    }
 }

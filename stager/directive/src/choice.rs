@@ -48,16 +48,62 @@ choice! {
         Pin = "pin",
     }
 }
-choice! {
-    /// How much of an input must be hot before the job may start.
-    Ready {
-        /// All of it.
-        #[default]
-        All = "100%",
-        /// Nothing: a read of a cold range recalls it.
-        Nothing = "none",
+
+/// How much of an input must be hot before the job may start.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, serde::Serialize, serde::Deserialize)]
+pub enum Ready {
+    /// All of it.
+    #[default]
+    #[serde(rename = "100%")]
+    All,
+    /// Nothing: a read of a cold range recalls it.
+    #[serde(rename = "none")]
+    Nothing,
+    /// This share of its bytes, from 1 to 99 percent.
+    #[serde(rename = "percent")]
+    Percent(u8),
+}
+
+/// The texts `00%` to `99%`.
+static PERCENTAGES: [[u8; 3]; 100] = {
+    let mut all = [[0; 3]; 100];
+    let mut n = 0;
+    while n < 100 {
+        all[n as usize] = [b'0' + n / 10, b'0' + n % 10, b'%'];
+        n += 1;
+    }
+    all
+};
+
+impl Ready {
+    /// The keywords. The percentages from `1%` to `99%` are valid too.
+    pub const WORDS: &'static [&'static str] = &["100%", "none"];
+
+    /// Looks up the value of a keyword or a percentage.
+    #[must_use]
+    pub fn from_word(word: &str) -> Option<Self> {
+        [Self::All, Self::Nothing].into_iter().chain((1..100).map(Self::Percent)).find(|ready| ready.word() == word)
+    }
+
+    /// Returns the value's keyword or percentage.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::All | Self::Percent(100..) => "100%",
+            Self::Nothing | Self::Percent(0) => "none",
+            Self::Percent(n) => {
+                std::str::from_utf8(&PERCENTAGES[usize::from(n)]).unwrap_or_default().trim_start_matches('0')
+            }
+        }
     }
 }
+
+impl fmt::Display for Ready {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.word())
+    }
+}
+
 choice! {
     /// The job endings after which an output is copied.
     When {

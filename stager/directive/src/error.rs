@@ -100,7 +100,8 @@ pub struct DirectiveError {
     pub remedy: String,
 }
 
-struct Where(u32);
+/// Prints the start of a position: the line, or the option for line 0.
+pub(crate) struct Where(pub u32);
 
 impl fmt::Display for Where {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

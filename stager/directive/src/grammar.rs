@@ -10,6 +10,13 @@ pub const MAX_TEXT_BYTES: usize = 64 * 1024;
 pub const MAX_STATEMENTS: usize = 256;
 /// Maximum bytes of leading comments that are searched for directives.
 pub const MAX_HEAD_BYTES: usize = 1024 * 1024;
+/// Number of lines at the start of a script that are searched for near misses. Every job's script is searched inside
+/// slurmctld, so the work must be small.
+pub const MAX_CHECKED_LINES: usize = 5_000;
+/// Number of bytes at the start of each line that are searched for a near miss.
+pub const MAX_CHECKED_LINE_BYTES: usize = 512;
+/// Maximum number of warnings for one job.
+pub const MAX_WARNINGS: usize = 10;
 /// Longest name, in bytes.
 pub const MAX_NAME_BYTES: usize = 64;
 /// Longest URI or path, in bytes.
@@ -213,7 +220,7 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
 }
 
 /// Insertions, removals, replacements and swaps of neighbours that turn `from` into `to`.
-fn edit_distance(from: &[char], to: &str) -> usize {
+pub(crate) fn edit_distance(from: &[char], to: &str) -> usize {
     let to: Vec<char> = to.chars().collect();
     let mut before: Vec<usize> = Vec::new();
     let mut above: Vec<usize> = (0..=to.len()).collect();

@@ -1,7 +1,8 @@
 //! The parser for `#FOREBAY` lines in job scripts and for the text of `--forebay=`.
 //!
 //! Parsing yields [`Directives`], or one [`DirectiveError`] with the line, the column, the nearest known word and a
-//! remedy. The crate also prints directives and expands `%` substitutions. It performs no I/O.
+//! remedy. [`warnings`] names valid text that is probably a mistake. The crate also prints directives and expands `%`
+//! substitutions. It performs no I/O.
 //!
 //! No input causes a panic, printed directives parse to the same value, sizes and durations are exact, and unknown or
 //! unsupported words are rejected, never ignored. The vocabulary is a table in [`grammar`], because `job_submit.lua` is
@@ -19,17 +20,23 @@
 mod choice;
 mod error;
 pub mod grammar;
+pub mod lookalike;
 pub mod mark;
+mod option;
 mod parse;
 mod pattern;
+mod pattern_list;
 mod print;
 mod scan;
 mod statement;
 mod target;
 mod value;
+mod warning;
 
 pub use choice::{Commit, Conflict, Gate, Notify, OnError, Ready, Version, When};
 pub use error::{Code, DirectiveError, ExpandError, ValueError};
+pub use option::{join_options, option_in_script};
+pub use parse::has_statements;
 pub use pattern::matches as pattern_matches;
 pub use statement::{Directives, Input, Options, Output, Scratch};
 pub use target::{Place, ScratchPath, Substitutions, Uri, expand};
@@ -37,3 +44,4 @@ pub use value::{
     DURATION_UNITS, MAX_CAPACITY_BYTES, MAX_DURATION_S, UNITS, check_name, env_name, parse_capacity, parse_duration_s,
     parse_size_bytes, print_duration, print_size,
 };
+pub use warning::{Warning, warnings};

@@ -12,3 +12,44 @@ pub const COMMENT_REQUEST: &str = "forebay:req ";
 pub const ENVIRONMENT_MARK: &str = "FOREBAY_DIRECTIVES";
 /// Variable in which Slurm passes on the text of `--forebay=`.
 pub const OPTION_VARIABLE: &str = "_SLURM_SPANK_OPTION_forebay_forebay";
+/// Start of Forebay's part of an admin comment.
+pub const COMMENT_PREFIX: &str = "forebay:";
+/// Separates Forebay's part of an admin comment from the site's.
+pub const COMMENT_SEPARATOR: &str = " | ";
+
+/// Splits an admin comment into the text before Forebay's part, that part, and the text after it. A site's submit
+/// script may have added text on either side, with or without [`COMMENT_SEPARATOR`].
+#[must_use]
+pub fn split_comment(comment: &str) -> Option<(&str, &str, &str)> {
+    let starts = || comment.match_indices(COMMENT_PREFIX).map(|(at, _)| at);
+    let start = starts()
+        .find(|at| *at == 0 || comment[..*at].ends_with(COMMENT_SEPARATOR))
+        .or_else(|| starts().find(|at| !comment[..*at].ends_with(char::is_alphanumeric)))?;
+    let (before, rest) = comment.split_at(start);
+    let length = match [COMMENT_USER_HOLD, COMMENT_WAITING].into_iter().find(|known| rest.starts_with(known)) {
+        Some(known) => Some(known.len()),
+        None if rest.starts_with(COMMENT_REQUEST) => separator_outside_quotes(rest),
+        None => rest.find(COMMENT_SEPARATOR),
+    };
+    let (ours, after) = rest.split_at(length.unwrap_or(rest.len()));
+    Some((before, ours, after))
+}
+
+fn separator_outside_quotes(text: &str) -> Option<usize> {
+    let mut quote = None;
+    let mut chars = text.char_indices();
+    while let Some((at, c)) = chars.next() {
+        match (quote, c) {
+            (Some('"'), '\\') => _ = chars.next(),
+            (Some(open), _) if c == open => quote = None,
+            (None, '"' | '\'') => quote = Some(c),
+            (None, _) if text[at..].starts_with(COMMENT_SEPARATOR) => return Some(at),
+            _ => {}
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+#[path = "mark_tests.rs"]
+mod tests;

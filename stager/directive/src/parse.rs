@@ -7,6 +7,7 @@ use crate::scan::{Scanned, Statement, Word};
 use crate::statement::{Directives, Input, Output, Scratch};
 use crate::target::{ScratchPath, Uri};
 use crate::value::{check_name, env_name, parse_capacity, parse_duration_s};
+use crate::{lookalike, pattern_list};
 
 const LATER: &str = "is not available in this release";
 
@@ -23,15 +24,23 @@ impl Directives {
 
     /// Reads both: the lines of the script, then the option text.
     pub fn from_script_and_option(script: &str, option: &str) -> Result<Self, DirectiveError> {
-        let mut scanned = Scanned::default();
-        scanned.script(script)?;
-        scanned.option(option)?;
-        let mut reader = Reader::default();
-        for statement in &scanned.statements {
-            reader.statement(statement)?;
-        }
-        reader.finish()
+        read(script, option).map_err(|error| lookalike::explain(error, script, option))
     }
+}
+
+fn read(script: &str, option: &str) -> Result<Directives, DirectiveError> {
+    let mut reader = Reader::default();
+    for statement in &Scanned::of(script, option)?.statements {
+        reader.statement(statement)?;
+    }
+    reader.finish()
+}
+
+/// Whether a job has any directive. Such a job is held at submission even if [`Directives::is_empty`], as with
+/// `opt gate=auto`.
+#[must_use]
+pub fn has_statements(script: &str, option: &str) -> bool {
+    !Scanned::of(script, option).is_ok_and(|scanned| scanned.statements.is_empty())
 }
 
 /// One statement whose words have been checked against the table.
@@ -68,7 +77,7 @@ impl Checked<'_> {
     }
 
     fn patterns(&self, key: &str) -> Vec<String> {
-        self.text(key).map(|text| text.split(',').map(str::to_owned).collect()).unwrap_or_default()
+        self.text(key).map(pattern_list::parse).unwrap_or_default()
     }
 }
 
@@ -273,6 +282,9 @@ fn check_value(verb: &Verb, name: &str, value: &str) -> Result<(), ValueError> {
             format!("'{name}=' has an empty pattern"),
             "write patterns separated by single commas, as in \"*.jpg,*.png\"",
         )),
+        KeyKind::Choice { .. } if name == "ready" => Ready::from_word(value).map(drop).ok_or_else(|| {
+            ValueError::new(Code::Unsupported, format!("'ready={value}' {LATER}"), "write 1% to 100%, or none")
+        }),
         KeyKind::Choice { now, later } if !now.contains(&value) => {
             let known = match later {
                 Later::Words(words) => words.contains(&value),

@@ -109,7 +109,7 @@ fn refusals_name_line_column_and_remedy() {
         ("#FOREBAY in \"s3://b/$USER/\"", Code::Variable, 21, "%u (user)"),
         ("#FOREBAY in s3://b/%q/", Code::Value, 13, "%q"),
         ("#FOREBAY in s3://b/%u/", Code::Name, 10, "add as="),
-        ("#FOREBAY in s3://b/x ready=10%", Code::Unsupported, 28, "100%, none"),
+        ("#FOREBAY in s3://b/x ready=10GiB", Code::Unsupported, 28, "1% to 100%, or none"),
         ("#FOREBAY in s3://b/x include=a,,b", Code::Value, 30, "empty pattern"),
         ("#FOREBAY in s3://b/x as=\"y", Code::Syntax, 25, "not closed"),
         ("#FOREBAY in s3://b/x as=\"y\"z", Code::Syntax, 28, "closing quote"),
@@ -199,4 +199,15 @@ fn the_whole_drop_box_can_be_an_output_without_a_scratch() {
     let parse = |line: &str| Directives::from_script_and_option(&format!("#!/bin/sh\n#FOREBAY {line}\n"), "");
     assert_eq!(parse("out out: s3://b/r/").unwrap().outputs[0].path.scratch(), Output::DROP_BOX);
     assert_eq!(parse("out out:part s3://b/r/").unwrap_err().code, Code::Name);
+}
+
+#[test]
+fn ready_takes_whole_percentages() {
+    let ready =
+        |word: &str| Directives::from_option(&format!("in s3://b/x ready={word}")).map(|all| all.inputs[0].ready);
+    for n in 1..100 {
+        assert_eq!(ready(&format!("{n}%")), Ok(Ready::Percent(n)));
+        assert_eq!(Ready::Percent(n).to_string(), format!("{n}%"));
+    }
+    assert!(["0%", "05%", "101%", "10", "1.5%"].into_iter().all(|word| ready(word).is_err()));
 }

@@ -52,7 +52,7 @@ fn name() -> impl Strategy<Value = String> {
 }
 
 fn patterns() -> impl Strategy<Value = Vec<String>> {
-    prop::collection::vec("[a-z*?/ \"'\\\\;#]{1,6}", 0..3)
+    prop::collection::vec("[a-z*?/\"'\\\\;#]{1,3}( [a-z*])?", 0..3)
 }
 
 prop_compose! {

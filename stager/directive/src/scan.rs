@@ -20,6 +20,10 @@ pub(crate) struct Word {
     pub value: String,
     /// Where the value starts, its quote included.
     pub value_column: u32,
+    /// Whether the value was in quotes.
+    pub quoted: bool,
+    /// Offset of the byte after the word.
+    pub end: usize,
 }
 
 /// One statement: at least one word.
@@ -48,10 +52,24 @@ fn error(code: Code, text: &str, remedy: &str) -> ValueError {
     ValueError::new(code, text, remedy)
 }
 
+/// Whether a line of a script is neither blank nor a comment, and so ends the script's head.
+pub(crate) fn is_command(line: &str) -> bool {
+    let first = line.trim_start_matches([' ', '\t', '\r', '\x0b', '\x0c']);
+    !first.is_empty() && !first.starts_with('#')
+}
+
 impl Scanned {
+    /// Scans the directive lines of a script, and then the option text.
+    pub fn of(script: &str, option: &str) -> Result<Self, DirectiveError> {
+        let mut scanned = Self::default();
+        scanned.script(script)?;
+        scanned.option(option)?;
+        Ok(scanned)
+    }
+
     /// Adds the directive lines of a script's head: comment lines up to the first line that is neither comment nor
     /// blank, as Slurm reads `#SBATCH`.
-    pub fn script(&mut self, script: &str) -> Result<(), DirectiveError> {
+    fn script(&mut self, script: &str) -> Result<(), DirectiveError> {
         if !script.contains(MAGIC) {
             return Ok(());
         }
@@ -67,9 +85,7 @@ impl Scanned {
                 self.directive_line(number, line, rest)?;
                 continue;
             }
-            let blank = |c: char| matches!(c, ' ' | '\t' | '\r' | '\x0b' | '\x0c');
-            let first = line.trim_start_matches(blank);
-            if !first.is_empty() && !first.starts_with('#') {
+            if is_command(line) {
                 break;
             }
         }
@@ -96,7 +112,7 @@ impl Scanned {
     }
 
     /// Adds the statements of option text, separated by `;`.
-    pub fn option(&mut self, text: &str) -> Result<(), DirectiveError> {
+    fn option(&mut self, text: &str) -> Result<(), DirectiveError> {
         self.text(text, 0, 0)
     }
 
@@ -168,12 +184,13 @@ impl Cursor<'_> {
         let start = self.at;
         let key = self.key();
         let value_start = self.at;
+        let quoted = matches!(self.peek(), Some('"' | '\''));
         let value = match self.peek() {
             Some(quote @ ('"' | '\'')) => self.quoted(quote)?,
             _ => self.bare(key.as_deref())?,
         };
         let (column, value_column) = (column(self.text, start), column(self.text, value_start));
-        Ok(Word { column, key, value, value_column })
+        Ok(Word { column, key, value, value_column, quoted, end: self.at })
     }
 
     /// Reads `key=` if it is at the cursor.

@@ -37,6 +37,13 @@ impl Scratch {
     pub const DEFAULT_NAME: &'static str = "work";
     /// `keep=` where none is given: 24 hours, in seconds.
     pub const DEFAULT_KEEP_S: u64 = 24 * 3_600;
+
+    /// Returns the directory of the scratch named `name` in the job's view. The view uses `in` and `.forebay` itself,
+    /// so those names become upper case. That cannot collide, because scratch names differ in more than letter case.
+    #[must_use]
+    pub fn directory(name: &str) -> String {
+        if matches!(name, "in" | ".forebay") { name.to_ascii_uppercase() } else { name.to_owned() }
+    }
 }
 
 /// A dataset the job reads.

@@ -158,10 +158,8 @@ local function read_directives(script, option)
             "add '#FOREBAY scratch name=" .. scratch .. "'")
       end
    end
-   all.count = #scanned
-   all.option_lines = {}
-   for i = from_script + 1, #scanned do
-      all.option_lines[#all.option_lines + 1] = MAGIC .. " " .. scanned[i].raw .. "\n"
-   end
+   all.statements = scanned
+   all.option_statements = {}
+   for i = from_script + 1, #scanned do all.option_statements[i - from_script] = scanned[i].raw end
    return all
 end

@@ -10,12 +10,45 @@ local function option_text(job_desc)
    return ""
 end
 
--- Inserts `lines` after the first line of `script`, so that the stager finds all directives in one place.
-local function with_lines(script, lines)
+local function message_of(problem)
+   if type(problem) ~= "table" then return "internal error in job_submit.lua: " .. tostring(problem) end
+   local where = problem.line == 0 and "--forebay: " or string.format("line %d, ", problem.line)
+   return string.format("%scolumn %d: %s; %s (%s)", where, problem.column, problem.text, problem.remedy, problem.code)
+end
+
+local function warn(text)
+   slurm.log_user("%s", "forebay: warning: " .. text)
+end
+
+-- Parses the job again with the #FOREBAY lines of --bb= added to those of --forebay=.
+local function read_with_burst_buffer(script, all, burst_buffer)
+   local scanned, statements = { bytes = 0 }, {}
+   scan_script(scanned, burst_buffer)
+   for _, raw in ipairs(all.option_statements) do statements[#statements + 1] = raw end
+   for _, words in ipairs(scanned) do statements[#statements + 1] = words.raw end
+   return read_directives(script, table.concat(statements, "; "))
+end
+
+-- Takes the directives out of --bb=. If they are invalid, it warns and returns `all` unchanged.
+local function take_burst_buffer(job_desc, script, all)
+   local burst_buffer = job_desc.burst_buffer or ""
+   if not has(burst_buffer, MAGIC .. " ") then return all end
+   local fine, with = pcall(read_with_burst_buffer, script, all, burst_buffer)
+   if fine and #with.statements > #all.statements then
+      job_desc.burst_buffer = ("\n" .. burst_buffer):gsub("\n" .. MAGIC .. "[ \t][^\n]*", ""):sub(2)
+      return with
+   end
+   local cause = fine and "no line of it starts with " .. MAGIC or type(with) == "table" and with.text or with
+   warn("--bb is ignored: " .. tostring(cause) .. "; give the directives with --forebay= (W-DIR-IGNORED)")
+   return all
+end
+
+-- Inserts `statements` after the first line of `script`, so that the stager finds all directives in one place.
+local function with_statements(script, statements)
    local first, rest = script:match("^(#![^\n]*\n?)(.*)$")
    first, rest = first or "", rest or script
    if first ~= "" and first:sub(-1) ~= "\n" then first = first .. "\n" end
-   return first .. table.concat(lines) .. rest
+   return first .. MAGIC .. " " .. table.concat(statements, "\n" .. MAGIC .. " ") .. "\n" .. rest
 end
 
 -- A job submitted from within another job inherits the environment but not the directives, so reset the marker.
@@ -24,37 +57,42 @@ local function set_marker(job_desc, value)
    if environment and (value == "1" or environment[MARKER_VARIABLE]) then environment[MARKER_VARIABLE] = value end
 end
 
-local function accept(job_desc, script, option, all)
-   local user_hold = job_desc.priority == 0
+-- Puts Forebay's mark before the site's admin comment.
+local function set_comment(job_desc, mark)
+   local site = job_desc.admin_comment or ""
+   job_desc.admin_comment = site == "" and mark or mark .. COMMENT_SEPARATOR .. site
+end
+
+local function accept(job_desc, script, all)
    if script then
-      if #all.option_lines > 0 then job_desc.script = with_lines(script, all.option_lines) end
-      job_desc.admin_comment = user_hold and COMMENT_USER_HOLD or COMMENT_WAITING
+      if #all.option_statements > 0 then job_desc.script = with_statements(script, all.option_statements) end
+      set_comment(job_desc, job_desc.priority == 0 and COMMENT_USER_HOLD or COMMENT_WAITING)
       set_marker(job_desc, "1")
    else
-      job_desc.admin_comment = COMMENT_REQUEST .. option
+      set_comment(job_desc, COMMENT_REQUEST .. table.concat(all.option_statements, "; "))
    end
    -- A job without inputs is held too, because its directories must exist before it starts.
    job_desc.priority = 0
    slurm.log_user("%s", "forebay: the job is held until its data is staged; see: forebay job status")
 end
 
-local function message_of(refusal)
-   if type(refusal) ~= "table" then return "internal error in job_submit.lua: " .. tostring(refusal) end
-   local where = refusal.line == 0 and "--forebay: " or string.format("line %d, ", refusal.line)
-   return string.format("%scolumn %d: %s; %s (%s)", where, refusal.column, refusal.text, refusal.remedy, refusal.code)
-end
-
-function slurm_job_submit(job_desc, part_list, submit_uid)
+-- Takes the arguments of slurm_job_submit, and returns slurm.SUCCESS or slurm.ERROR.
+local function job_submit(job_desc, _, submit_uid)
    local script = job_desc.script
    if script == "" then script = nil end
    local option = option_text(job_desc)
    local fine, all = pcall(read_directives, script or "", option)
    if not fine then
+      pcall(explain, all, script or "", option)
       slurm.log_user("%s", "forebay: " .. message_of(all))
       return slurm.ERROR
    end
-   if all.count > 0 then
-      accept(job_desc, script, option, all)
+   all = take_burst_buffer(job_desc, script or "", all)
+   -- Every job of the cluster passes through here, so a bug in a warning must not reject one.
+   local checked, found = pcall(warnings, script or "", all.statements)
+   for _, warning in ipairs(checked and found or { found }) do warn(message_of(warning)) end
+   if #all.statements > 0 then
+      accept(job_desc, script, all)
    elseif submit_uid ~= 0 and starts_with(job_desc.admin_comment or "", "forebay:") then
       slurm.log_user("%s", "forebay: admin comments that start with 'forebay:' are reserved for jobs with directives")
       return slurm.ERROR
@@ -63,9 +101,3 @@ function slurm_job_submit(job_desc, part_list, submit_uid)
    end
    return slurm.SUCCESS
 end
-
-function slurm_job_modify(job_desc, job_rec, part_list, modify_uid)
-   return slurm.SUCCESS
-end
-
-return slurm.SUCCESS

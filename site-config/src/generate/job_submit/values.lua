@@ -120,6 +120,10 @@ end
 local function check_choice(at, key, text)
    if contains(key.now, text) then return end
    local remedy = "write " .. table.concat(key.now, ", ")
+   if key.name == "ready" then
+      if text:find("^[1-9][0-9]?%%$") then return end
+      remedy = "write 1% to 100%, or none"
+   end
    if key.any_later or contains(key.later, text) then
       refuse(at, "E-DIR-UNSUPPORTED", "'" .. key.name .. "=" .. text .. "' " .. LATER, remedy)
    end
