@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use forebay_directive::grammar::nearest;
+use forebay_directive::lookalike::Lookalike;
 use serde::Serialize;
 use serde_json::Value;
 use toml::de::{DeTable, DeValue};
@@ -44,15 +45,13 @@ const LATER: &[(&str, &str)] = &[
     ("stage_out.default_when", "outputs are copied after success unless they set when="),
     ("flush.dirty_max_per_node", "the client bounds its own dirty data"),
     ("flush.on_expire", "the client keeps flushing, and the node is not drained"),
-    ("breaker", "a hook drains a node only for a fault proven to be of that node"),
+    ("breaker.max_drain_fraction", "set breaker.max_drains"),
+    ("breaker.action", "an open breaker stops draining"),
     ("node.client", "the mount is a systemd unit, see: forebay-site gen systemd"),
     ("node.mountpoint_guard", "the hooks always check the mount"),
-    ("notify.mail", "users are notified in the admin comment"),
     ("notify.webhook", "users are notified in the admin comment"),
     ("paths.posix", "attach cold tiers with: forebay fs tier attach"),
-    ("cache", "evict with: forebay fs evict"),
-    ("fairness", "transfers are served in the order of submission"),
-    ("limits", "there are no limits per user in this release"),
+    ("fairness", "users take turns"),
     ("array", "every array task is staged alike"),
     ("endpoints", "attach cold tiers with: forebay fs tier attach"),
     ("metrics", "there is no metrics listener in this release"),
@@ -62,6 +61,16 @@ const LATER: &[(&str, &str)] = &[
 
 /// Maximum budget of a hook, in seconds. A node can do nothing else while the hook runs.
 const MAX_HOOK_BUDGET_S: u64 = 3_600;
+
+/// Returns the file's text, or the position of its first byte that is not UTF-8.
+pub(crate) fn decode<'a>(bytes: &'a [u8], path: &Path) -> Result<&'a str, SiteError> {
+    std::str::from_utf8(bytes).map_err(|error| {
+        let what = if bytes.contains(&0) { "the file is UTF-16" } else { "this byte is not valid UTF-8" };
+        let text = String::from_utf8_lossy(bytes);
+        let fault = fault_at(&text, error.valid_up_to(), "", what.to_owned(), "save the file as UTF-8".to_owned());
+        SiteError::Refused { path: path.to_path_buf(), faults: vec![fault] }
+    })
+}
 
 /// Parses and checks `text`.
 pub(crate) fn parse(text: &str, path: &Path) -> Result<SiteConfig, SiteError> {
@@ -96,6 +105,12 @@ fn fault_at(text: &str, at: usize, key: &str, what: String, remedy: String) -> F
 
 fn syntax(text: &str, found: &toml::de::Error) -> Fault {
     let at = found.span().map_or(0, |span| span.start);
+    let line = text.split('\n').nth(position(text, at).0 as usize - 1).unwrap_or_default();
+    let before_comment = line.trim_start_matches('\u{FEFF}').split('#').next().unwrap_or_default();
+    if let Some(lookalike) = before_comment.chars().find_map(Lookalike::of) {
+        let what = format!("{} (the line has {lookalike})", found.message());
+        return fault_at(text, at, "", what, "type the line again in ASCII".to_owned());
+    }
     fault_at(text, at, "", found.message().to_owned(), "write it as TOML, as in site.example.toml".to_owned())
 }
 
@@ -199,6 +214,7 @@ fn impossible(text: &str, tree: &toml::Spanned<DeTable<'_>>, config: &SiteConfig
             refuse(section, key, format!("'{name}' is not a valid name"), "use letters, digits, '.', '_' and '-'");
         }
     }
+    crate::cache::check(config, &mut refuse);
     if config.storage.hosts.is_empty() {
         refuse(
             "storage",
@@ -233,8 +249,17 @@ fn impossible(text: &str, tree: &toml::Spanned<DeTable<'_>>, config: &SiteConfig
             refuse(section, key, format!("{seconds} would block a node"), "write at most \"1h\"");
         }
     }
+    for (what, remedy) in config.access.iter().filter_map(crate::AccessRule::fault) {
+        refuse("access", "", what, remedy);
+    }
+    if config.remote.port == 0 {
+        refuse("remote", "port", "0 is not a port".to_owned(), "write enabled = false to turn remote requests off");
+    }
     if config.stage_in.max_transfers == 0 {
         refuse("stage_in", "max_transfers", "no transfer could ever start".to_owned(), "write at least 1");
+    }
+    for (section, key, what, remedy) in crate::healing::impossible(config) {
+        refuse(section, key, what.to_owned(), remedy);
     }
     if let Some((key, what, remedy)) = impossible_bypass(config) {
         refuse("bypass", key, what.to_owned(), remedy);

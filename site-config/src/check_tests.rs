@@ -100,7 +100,9 @@ fn mistakes_are_named_with_place_and_remedy() {
         ("[bypass]\nrdma = \"on\"\n", 8, 8, "bypass.rdma", "`require`"),
         ("[gate\n", 7, 6, "", "TOML"),
         ("[slurm]\nfull_reconcile = \"60s\"\n", 8, 1, "slurm.full_reconcile", "slurm.poll"),
-        ("[breaker]\nmax_drains = 5\n", 7, 2, "breaker", "not available in this release"),
+        ("[breaker]\naction = \"x\"\n", 8, 1, "breaker.action", "not available in this release"),
+        ("[breaker]\nsame_cause = 1\n", 8, 14, "breaker.same_cause", "at least 2"),
+        ("[mount]\noptions = \"a b\"\n", 8, 11, "mount.options", "without blanks"),
         ("[gate]\nhold_max = \"1s\"\nhold_max = \"2s\"\n", 9, 1, "", "duplicate"),
     ] {
         let found = fault(more);
@@ -169,6 +171,16 @@ fn unsupported_keys_are_not_in_the_schema() {
         };
         assert!(found.is_none(), "{key}");
     }
+}
+
+#[test]
+fn encodings_and_invisible_characters_are_read_or_named() {
+    assert_eq!(read(&format!("\u{FEFF}{}", MINIMAL.replace('\n', "\r\n"))).unwrap(), read(MINIMAL).unwrap());
+    assert!(fault("[gate]\nhold_max =\u{A0}\"1h\"\n").text.contains("no-break space"));
+    assert!(fault("[gate]\nhold_max = \u{201C}1h\u{201D}\n").text.contains("typographic quote"));
+    let refusal = |bytes: &[u8]| decode(bytes, Path::new("f")).unwrap_err().to_string();
+    assert!(refusal(b"schema = 1\n# caf\xe9\n").starts_with("f:2:6: this byte is not valid UTF-8"));
+    assert!(refusal(b"\xff\xfes\0").contains("UTF-16"));
 }
 
 #[test]

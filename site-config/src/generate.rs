@@ -4,13 +4,15 @@
 
 mod containers;
 mod lua;
+mod merge;
 mod systemd;
 
 use crate::schema::{SiteConfig, Socket};
 use crate::value::SlurmVersion;
 
 pub use containers::{apptainer, enroot};
-pub use lua::job_submit;
+pub use lua::{job_submit, job_submit_module};
+pub use merge::{Change, Merged, SitePolicy, SlurmSettings, merge_slurm_conf};
 pub use systemd::{Unit, systemd};
 
 /// The first Slurm release with separate timeouts for Prolog and Epilog.

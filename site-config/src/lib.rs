@@ -6,14 +6,22 @@
 //! `site.toml` and the Slurm version. This library runs no programs and does not use the network.
 #![forbid(unsafe_code)]
 
+mod access;
+mod cache;
 mod check;
 mod error;
 pub mod generate;
+mod healing;
+mod path_rule;
 mod schema;
 mod value;
 
+pub use access::{AccessRule, Remote, open_tier_warning};
+pub use cache::{Cache, Limits, Percent, Prestage};
 pub use check::{Difference, differences};
 pub use error::{Fault, SiteError};
+pub use healing::{Breaker, Mount};
+pub use path_rule::PathRule;
 pub use schema::{
     Bypass, Cluster, Commit, Flush, Gate, GateKind, Node, Notify, Paths, Rdma, SiteConfig, Slurm, Socket, StageIn,
     StageOut, Storage, Store,

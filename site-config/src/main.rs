@@ -1,18 +1,23 @@
-//! `forebay-site`: checks `site.toml` and generates what Slurm and systemd need from it.
+//! `forebay-site`: checks `site.toml`, generates what Slurm and systemd need from it, and checks a live installation.
 //!
-//! Exit codes: 0 success, 2 usage error or invalid `site.toml`.
+//! Exit codes: 0 success, 1 a check of `doctor` failed, 2 usage error or invalid `site.toml`.
+
+mod command;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use clap::{Parser, Subcommand, ValueEnum};
-use forebay_site_config::{SiteConfig, SiteError, SlurmVersion, differences, generate};
+use forebay_site_config::generate::SitePolicy;
+use forebay_site_config::{SiteConfig, SiteError, differences, generate};
 
-/// Check site.toml, and generate Slurm's and systemd's configuration from it.
+use crate::command::{doctor, slurm};
+
+/// Check site.toml, generate Slurm's and systemd's configuration from it, and check a live installation.
 ///
-/// Exit codes: 0 success; 2 invalid usage or an invalid site.toml.
+/// Exit codes: 0 success; 1 a check of doctor failed; 2 invalid usage or an invalid site.toml.
 #[derive(Parser)]
 #[command(name = "forebay-site", version, max_term_width = 100)]
 struct Arguments {
@@ -32,9 +37,10 @@ enum Task {
     },
     /// Print generated configuration to standard output.
     ///
-    /// slurm.conf: lines to include from slurm.conf. plugstack: the line of plugstack.conf. job_submit:
-    /// job_submit.lua, to install beside slurm.conf. systemd: units, each after a comment with its name. apptainer:
-    /// bind lines for apptainer.conf. enroot: a file for /etc/enroot/mounts.d.
+    /// slurm.conf: lines to include from slurm.conf, merged with the site's settings. plugstack: the line of
+    /// plugstack.conf. job_submit: job_submit.lua, to install beside slurm.conf. job_submit_module: the same as a module
+    /// for a site's own job_submit.lua. systemd: units, each after a comment with its name. apptainer: bind lines for
+    /// apptainer.conf. enroot: a file for /etc/enroot/mounts.d.
     Gen {
         /// What to generate.
         what: Artifact,
@@ -43,10 +49,37 @@ enum Task {
         /// systemd only: write each unit as a file into this directory instead.
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
+        #[command(flatten)]
+        merge: Merge,
         /// Print one JSON object, file names to contents, instead of text.
         #[arg(long, conflicts_with = "dir")]
         json: bool,
     },
+    /// Check the installation from this host, and name the remedy for each problem. Run it as root.
+    ///
+    /// Everywhere: the controller, its settings, job submission and the SPANK plugin. On the controller also
+    /// job_submit.lua, the stager, the storage hosts and the cold tiers. On a compute node also the hooks and the mount.
+    Doctor {
+        #[command(flatten)]
+        source: Source,
+        /// Check this host in this role; can be repeated [default: the roles that Slurm gives it].
+        #[arg(long)]
+        role: Vec<doctor::Role>,
+        /// Print one JSON object instead of text.
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+#[derive(clap::Args)]
+struct Merge {
+    /// slurm.conf only: merge with this slurm.conf, or saved output of `scontrol show config` [default: the running
+    /// controller's settings, or else [slurm] conf].
+    #[arg(long, value_name = "FILE")]
+    from: Option<PathBuf>,
+    /// slurm.conf only: do not change SchedulerParameters, PriorityFlags and JobRequeue, which affect all jobs.
+    #[arg(long)]
+    keep_policy: bool,
 }
 
 #[derive(clap::Args)]
@@ -70,6 +103,8 @@ enum Artifact {
     Plugstack,
     #[value(name = "job_submit")]
     JobSubmit,
+    #[value(name = "job_submit_module")]
+    JobSubmitModule,
     #[value(name = "systemd")]
     Systemd,
     #[value(name = "apptainer")]
@@ -81,7 +116,11 @@ enum Artifact {
 fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
         Task::Check { source, json } => check(&source.path(), json),
-        Task::Gen { what, source, dir, json } => produce(what, &source.path(), dir.as_deref(), json),
+        Task::Gen { what, source, dir, merge, json } => produce(what, &source.path(), dir.as_deref(), &merge, json),
+        Task::Doctor { source, role, json } => match examine(&source.path(), role, json) {
+            Ok(false) => return ExitCode::FAILURE,
+            outcome => outcome.map(drop),
+        },
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -104,7 +143,9 @@ fn check(path: &Path, json: bool) -> anyhow::Result<()> {
     let config = SiteConfig::load(path);
     if json {
         let report = match &config {
-            Ok(config) => serde_json::json!({ "ok": true, "file": path, "differences": differences(config) }),
+            Ok(config) => {
+                serde_json::json!({ "ok": true, "file": path, "differences": differences(config), "warnings": config.access_warnings() })
+            }
             Err(SiteError::Refused { faults, .. }) => {
                 serde_json::json!({ "ok": false, "file": path, "faults": faults })
             }
@@ -121,21 +162,33 @@ fn check(path: &Path, json: bool) -> anyhow::Result<()> {
         let default = if one.default.is_null() { String::new() } else { format!("  (default {})", one.default) };
         text.push_str(&format!("  {} = {}{default}\n", one.key, one.value));
     }
+    text.extend(config.access_warnings().iter().map(|warning| format!("warning: {warning}\n")));
     print(&text)
 }
 
-fn produce(what: Artifact, path: &Path, dir: Option<&Path>, json: bool) -> anyhow::Result<()> {
+/// Prints the doctor's report, and returns whether every check passed.
+fn examine(path: &Path, roles: Vec<doctor::Role>, json: bool) -> anyhow::Result<bool> {
+    let report = doctor::examine(&SiteConfig::load(path)?, path, roles);
+    print(&if json { serde_json::to_string(&report)? + "\n" } else { report.text() })?;
+    Ok(report.ok)
+}
+
+fn produce(what: Artifact, path: &Path, dir: Option<&Path>, merge: &Merge, json: bool) -> anyhow::Result<()> {
     let config = SiteConfig::load(path)?;
     if dir.is_some() && what != Artifact::Systemd {
         bail!("--dir applies only to systemd units; redirect other output with > FILE");
     }
+    if (merge.from.is_some() || merge.keep_policy) && what != Artifact::SlurmConf {
+        bail!("--from and --keep-policy apply only to slurm.conf");
+    }
     let files: Vec<(String, String)> = match what {
         Artifact::SlurmConf => {
-            let version = slurm_version(&config);
-            vec![("slurm.conf".to_owned(), generate::slurm_conf(&config, version))]
+            let policy = if merge.keep_policy { SitePolicy::Keep } else { SitePolicy::Extend };
+            vec![("slurm.conf".to_owned(), slurm::generate_conf(&config, merge.from.as_deref(), policy)?)]
         }
         Artifact::Plugstack => vec![("plugstack.conf".to_owned(), generate::plugstack(&config))],
         Artifact::JobSubmit => vec![("job_submit.lua".to_owned(), generate::job_submit())],
+        Artifact::JobSubmitModule => vec![("forebay.lua".to_owned(), generate::job_submit_module())],
         Artifact::Apptainer => vec![("apptainer.conf".to_owned(), generate::apptainer(&config))],
         Artifact::Enroot => vec![("50-forebay.fstab".to_owned(), generate::enroot(&config))],
         Artifact::Systemd => {
@@ -161,30 +214,4 @@ fn produce(what: Artifact, path: &Path, dir: Option<&Path>, json: bool) -> anyho
     }
     let texts: Vec<String> = files.into_iter().map(|(_, content)| content).collect();
     print(&texts.join("\n"))
-}
-
-/// Returns the Slurm version to generate for: the configured one, else the installed one, else the oldest supported.
-fn slurm_version(config: &SiteConfig) -> SlurmVersion {
-    if config.cluster.slurm != SlurmVersion::Auto {
-        return config.cluster.slurm;
-    }
-    let scontrol = &config.slurm.scontrol;
-    let ask = |program: &Path, flag: &str| {
-        let asked = Command::new(program).arg(flag).env("SLURM_CONF", &config.slurm.conf).output().ok()?;
-        SlurmVersion::find_in(&String::from_utf8_lossy(&asked.stdout))
-    };
-    // Ask the daemons first, as they need no configuration. scontrol waits a long time if slurm.conf is missing.
-    let daemon = |name: &str| scontrol.parent()?.parent().map(|prefix| prefix.join("sbin").join(name));
-    let found = daemon("slurmd")
-        .and_then(|slurmd| ask(&slurmd, "-V"))
-        .or_else(|| ask(&daemon("slurmctld")?, "-V"))
-        .or_else(|| if config.slurm.conf.exists() { ask(scontrol, "--version") } else { None });
-    found.unwrap_or_else(|| {
-        let oldest = SlurmVersion::OLDEST;
-        eprintln!(
-            "forebay-site: cannot get Slurm's version from {}, so {oldest} is assumed; set [cluster] slurm",
-            scontrol.display()
-        );
-        oldest
-    })
 }

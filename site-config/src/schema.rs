@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::{AccessRule, Remote};
+use crate::cache::{Cache, Limits, Prestage};
 use crate::error::SiteError;
 use crate::value::{Backoff, DatasetMount, Endpoint, Retries, Seconds, SlurmVersion};
 
@@ -35,6 +37,15 @@ pub struct SiteConfig {
     /// `[stage_out]`
     #[serde(default)]
     pub stage_out: StageOut,
+    /// `[cache]`
+    #[serde(default)]
+    pub cache: Cache,
+    /// `[limits]`
+    #[serde(default)]
+    pub limits: Limits,
+    /// `[[prestage]]`
+    #[serde(default)]
+    pub prestage: Vec<Prestage>,
     /// `[flush]`
     #[serde(default)]
     pub flush: Flush,
@@ -50,6 +61,21 @@ pub struct SiteConfig {
     /// `[bypass]`
     #[serde(default)]
     pub bypass: Bypass,
+    /// `[remote]`
+    #[serde(default)]
+    pub remote: Remote,
+    /// `[[access]]`
+    #[serde(default)]
+    pub access: Vec<AccessRule>,
+    /// `[mount]`
+    #[serde(default)]
+    pub mount: crate::Mount,
+    /// `[breaker]`
+    #[serde(default)]
+    pub breaker: crate::Breaker,
+    /// `[[path_rule]]`
+    #[serde(default)]
+    pub path_rule: Vec<crate::PathRule>,
 }
 
 impl SiteConfig {
@@ -63,9 +89,8 @@ impl SiteConfig {
     /// Reads and checks the file at `path`.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, SiteError> {
         let path = path.as_ref();
-        let text = std::fs::read_to_string(path)
-            .map_err(|reason| SiteError::Unreadable { path: path.to_path_buf(), reason })?;
-        Self::parse(&text, path)
+        let bytes = std::fs::read(path).map_err(|reason| SiteError::Unreadable { path: path.to_path_buf(), reason })?;
+        Self::parse(crate::check::decode(&bytes, path)?, path)
     }
 
     /// Reads and checks `text`; `path` is only for messages.
@@ -108,6 +133,7 @@ impl SiteConfig {
             ("paths", "spank", &self.paths.spank),
             ("paths", "bin", &self.paths.bin),
             ("bypass", "library", &self.bypass.library),
+            ("remote", "munge", &self.remote.munge),
         ];
         if let DatasetMount::At(path) = &self.bypass.dataset_mount {
             paths.push(("bypass", "dataset_mount", path));
@@ -127,11 +153,19 @@ impl SiteConfig {
             gate: Gate::default(),
             stage_in: StageIn::default(),
             stage_out: StageOut::default(),
+            cache: Cache::default(),
+            limits: Limits::default(),
+            prestage: Vec::new(),
             flush: Flush::default(),
             node: Node::default(),
             notify: Notify::default(),
             paths: Paths::default(),
             bypass: Bypass::default(),
+            remote: Remote::default(),
+            access: Vec::new(),
+            mount: crate::Mount::default(),
+            breaker: crate::Breaker::default(),
+            path_rule: Vec::new(),
         }
     }
 }
@@ -293,6 +327,10 @@ section! {
     Notify {
         /// Whether progress is written to the job's admin comment.
         admin_comment: bool = true,
+        /// Whether users get mail, through Slurm's `MailProg`, when staging or an output needs them.
+        mail: bool = true,
+        /// Whether undelivered outputs are noted in Slurm's accounting, where the site has `slurmdbd`.
+        accounting: bool = true,
     }
 }
 section! {

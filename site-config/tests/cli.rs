@@ -1,6 +1,6 @@
 //! End-to-end tests of `forebay-site`: output, messages and exit codes.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 fn example() -> PathBuf {
@@ -16,6 +16,20 @@ fn site(arguments: &[&str], file: Option<&PathBuf>) -> Output {
         command.arg("--file").arg(file);
     }
     command.output().unwrap()
+}
+
+/// Writes a `site.toml` into `dir` whose Slurm, programs and sockets are all there, so that the machine's own are not
+/// used.
+fn without_slurm(dir: &Path) -> PathBuf {
+    let (file, at) = (dir.join("site.toml"), dir.display());
+    let text = format!(
+        "schema = 1\ncluster.name = 'c'\nstorage = {{ hosts = ['127.0.0.1:1'], filesystem = 'f', key_file = '{at}/key' }}\n\
+         slurm = {{ scontrol = '{at}/bin/scontrol', conf = '{at}/slurm.conf' }}\n\
+         paths = {{ libexec = '{at}/libexec', bin = '{at}/bin' }}\n\
+         socket = {{ stagerd = '{at}/stagerd.sock', node = '{at}/node.sock' }}\n"
+    );
+    std::fs::write(&file, text).unwrap();
+    file
 }
 
 fn text(bytes: &[u8]) -> &str {
@@ -56,22 +70,24 @@ fn a_refused_file_is_exit_code_2() {
 
 #[test]
 fn everything_is_generated() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = without_slurm(dir.path());
     for (what, part) in [
         ("slurm.conf", "PrologFlags=Alloc,Contain"),
         ("plugstack", "required /usr/lib64/slurm/spank_forebay.so"),
         ("job_submit", "function slurm_job_submit("),
+        ("job_submit_module", "return { job_submit = job_submit }"),
         ("systemd", "# mnt-forebay.mount: compute nodes"),
         ("apptainer", "bind path = /mnt/forebay-datasets"),
         ("enroot", "/mnt/forebay-datasets /mnt/forebay-datasets none"),
     ] {
-        let out = site(&["gen", what], Some(&example()));
+        let out = site(&["gen", what], Some(&file));
         assert_eq!(out.status.code(), Some(0), "{}", text(&out.stderr));
         assert!(text(&out.stdout).contains(part), "{what}");
-        let out = site(&["gen", what, "--json"], Some(&example()));
+        let out = site(&["gen", what, "--json"], Some(&file));
         let files: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(&out.stdout).unwrap();
         assert!(files.values().any(|content| content.as_str().unwrap().contains(part)), "{what}");
     }
-    let dir = tempfile::tempdir().unwrap();
     let at = dir.path().to_str().unwrap();
     assert_eq!(site(&["gen", "systemd", "--dir", at], Some(&example())).status.code(), Some(0));
     assert!(dir.path().join("forebayd@.service").exists());
@@ -86,4 +102,37 @@ fn the_environment_names_the_file_and_help_explains() {
     let help = site(&["gen", "--help"], None);
     assert_eq!(help.status.code(), Some(0));
     assert!(text(&help.stdout).contains("job_submit.lua"));
+}
+
+#[test]
+fn slurm_conf_is_merged_with_the_files_when_the_controller_is_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, at) = (without_slurm(dir.path()), dir.path().display());
+    let conf = format!("Include tuning.conf\nProlog={at}/prolog.d/*\nEpilog={at}/epilog.sh\n");
+    std::fs::write(dir.path().join("slurm.conf"), conf).unwrap();
+    std::fs::write(dir.path().join("tuning.conf"), "SchedulerParameters=bf_continue\n").unwrap();
+    std::fs::create_dir(dir.path().join("prolog.d")).unwrap();
+    let out = site(&["gen", "slurm.conf"], Some(&file));
+    assert!(text(&out.stdout).contains("\nSchedulerParameters=bf_continue,nohold_on_prolog_fail\n"), "{out:?}");
+    assert_eq!(text(&out.stderr).matches("REQUIRED").count(), 2, "{out:?}");
+
+    std::os::unix::fs::symlink(format!("{at}/libexec/prolog"), dir.path().join("prolog.d/20-forebay")).unwrap();
+    std::fs::write(dir.path().join("epilog.sh"), format!("#!/bin/sh\nexec {at}/libexec/epilog\n")).unwrap();
+    let out = site(&["gen", "slurm.conf", "--keep-policy", "--from", &format!("{at}/slurm.conf")], Some(&file));
+    assert!(text(&out.stdout).contains("\nSchedulerParameters=bf_continue\n"), "{out:?}");
+    assert!(!text(&out.stderr).contains("REQUIRED") && !text(&out.stdout).contains("\nProlog="), "{out:?}");
+    assert_eq!(site(&["gen", "slurm.conf", "--from", &format!("{at}/none")], Some(&file)).status.code(), Some(2));
+    assert_eq!(site(&["gen", "plugstack", "--keep-policy"], Some(&file)).status.code(), Some(2));
+}
+
+#[test]
+fn doctor_names_a_remedy_for_every_missing_part() {
+    let dir = tempfile::tempdir().unwrap();
+    let out = site(&["doctor", "--role", "controller", "--role", "node", "--json"], Some(&without_slurm(dir.path())));
+    assert_eq!(out.status.code(), Some(1), "{out:?}");
+    let report: serde_json::Value = serde_json::from_slice(&out.stdout).unwrap();
+    let findings = report["findings"].as_array().unwrap();
+    let checks: Vec<&str> = findings.iter().map(|finding| finding["check"].as_str().unwrap()).collect();
+    assert_eq!(checks, ["controller", "hooks", "hooks", "key", "storage", "stager", "mount"]);
+    assert!(findings.iter().all(|finding| finding["level"] == "failed" && finding["remedy"] != ""), "{report}");
 }

@@ -1,7 +1,6 @@
 //! Generates systemd units: one storage daemon per storage directory, the stager, and the compute nodes' mount.
 
-use crate::schema::{Rdma, SiteConfig};
-use crate::value::DatasetMount;
+use crate::schema::SiteConfig;
 
 /// One file below `/etc/systemd/system`.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
@@ -21,18 +20,19 @@ pub fn systemd(config: &SiteConfig, site: &str) -> Vec<Unit> {
 }
 
 fn forebayd(config: &SiteConfig) -> Unit {
-    let bin = config.paths.bin.display();
+    let (bin, key) = (config.paths.bin.display(), config.storage.key_file.display());
     let content = format!(
         "\
 [Unit]
 Description=Forebay storage daemon %i
-After=network-online.target
+# Directory tiers are usually network filesystems.
+After=network-online.target remote-fs.target
 Wants=network-online.target
 
 [Service]
 # One file per instance sets FOREBAYD_OPTIONS; see `forebayd --help`.
 EnvironmentFile=-/etc/forebay/forebayd-%i.env
-ExecStart={bin}/forebayd --dir /var/lib/forebay/%i $FOREBAYD_OPTIONS
+ExecStart={bin}/forebayd --dir /var/lib/forebay/%i --key \"{key}\" $FOREBAYD_OPTIONS
 Restart=always
 RestartSec=1
 # Keep the OOM killer away from the storage daemon.
@@ -41,7 +41,6 @@ LimitNOFILE=1048576
 LimitMEMLOCK=infinity
 TimeoutStopSec=60
 NoNewPrivileges=yes
-ProtectHome=yes
 
 [Install]
 WantedBy=multi-user.target
@@ -80,16 +79,6 @@ WantedBy=multi-user.target
 }
 
 fn mount(config: &SiteConfig) -> Unit {
-    let hosts: Vec<String> = config.storage.hosts.iter().map(ToString::to_string).collect();
-    let datasets = match &config.bypass.dataset_mount {
-        DatasetMount::Auto => String::new(),
-        other => format!(",datasets={}", String::from(other.clone())),
-    };
-    let rdma = match config.bypass.rdma {
-        Rdma::Auto => "",
-        Rdma::Off => ",rdma=off",
-        Rdma::Require => ",rdma=require",
-    };
     let content = format!(
         "\
 [Unit]
@@ -100,10 +89,10 @@ Wants=network-online.target
 Before=slurmd.service
 
 [Mount]
-What={}/{}
+What={}
 Where={}
 Type=forebay
-Options=_netdev,key={},node_socket={}{datasets}{rdma}
+Options=_netdev,{}
 TimeoutSec=60
 # RDMA locks the client's buffers in memory.
 LimitMEMLOCK=infinity
@@ -111,11 +100,9 @@ LimitMEMLOCK=infinity
 [Install]
 WantedBy=multi-user.target
 ",
-        hosts.join(","),
-        config.storage.filesystem,
+        config.mount_source(),
         config.node.mount.display(),
-        config.storage.key_file.display(),
-        config.socket.node.display(),
+        config.mount_options(),
     );
     let name = format!("{}.mount", escape_path(&config.node.mount.to_string_lossy()));
     Unit { name, content, hosts: "compute nodes" }

@@ -25,3 +25,12 @@ fn units_name_the_sites_paths() {
     assert!(mount.contains("What=st1.example.org:7440,st2.example.org:7440,st3.example.org:7440/scratch\n"), "{mount}");
     assert!(mount.contains("Where=/mnt/forebay\n") && mount.contains("key=/etc/forebay/cluster.key"), "{mount}");
 }
+
+#[test]
+fn storage_unit_names_the_site_s_key_and_can_reach_tiers_below_home() {
+    let text = include_str!("../../site.example.toml");
+    let mut config = SiteConfig::parse(text, std::path::Path::new("site.example.toml")).unwrap();
+    config.storage.key_file = "/srv/keys/forebay".into();
+    let unit = forebayd(&config).content;
+    assert!(unit.contains("--key \"/srv/keys/forebay\" $FOREBAYD_OPTIONS") && !unit.contains("ProtectHome"), "{unit}");
+}

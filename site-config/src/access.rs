@@ -1,0 +1,109 @@
+//! `[[access]]`, the rules on who may read and write which parts of the cold tiers, and `[remote]`, the way in which
+//! users on other hosts reach the stager.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::schema::SiteConfig;
+
+/// One `[[access]]` entry. Below a `tier` that has entries, users may do only what one of them grants.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AccessRule {
+    /// The URL of a tier, or of a directory in one.
+    pub tier: String,
+    /// Names of the users that the entry applies to. With no `users` and no `groups`, it applies to everybody.
+    #[serde(default)]
+    pub users: Vec<String>,
+    /// Names of the groups whose members the entry applies to.
+    #[serde(default)]
+    pub groups: Vec<String>,
+    /// Prefixes below `tier` that may be staged in. `%u` is the user and `%g` any of the user's groups.
+    #[serde(default)]
+    pub read: Vec<String>,
+    /// Prefixes below `tier` that may receive outputs.
+    #[serde(default)]
+    pub write: Vec<String>,
+}
+
+fn is_plain(path: &str) -> bool {
+    path.is_empty() || path.split('/').all(|part| !matches!(part, "" | "." | ".."))
+}
+
+impl AccessRule {
+    /// Returns `tier` with exactly one slash at its end.
+    #[must_use]
+    pub fn root(&self) -> String {
+        format!("{}/", self.tier.strip_suffix('/').unwrap_or(&self.tier))
+    }
+
+    /// Returns why the entry cannot work, and the remedy.
+    pub(crate) fn fault(&self) -> Option<(String, &'static str)> {
+        let root = self.root();
+        let path = root.strip_prefix("s3://").filter(|path| !path.is_empty()).or(root.strip_prefix("file:///"));
+        if !path.is_some_and(|path| is_plain(path.strip_suffix('/').unwrap_or(path))) {
+            let remedy = "write the URL that `forebay fs tier list` shows, as in \"s3://bucket\"";
+            return Some((format!("tier '{}' is not the URL of a tier", self.tier), remedy));
+        }
+        self.read.iter().chain(&self.write).find_map(|prefix| {
+            let rest = prefix.replace("%%", "").replace("%u", "").replace("%g", "");
+            let remedy = if rest.contains('%') {
+                "use only %u, %g and %%"
+            } else if rest.contains('*') {
+                "leave the wildcard out: a prefix covers everything below it, and \"/\" the whole tier"
+            } else if !is_plain(prefix.trim_matches('/')) {
+                "write a path below the tier, as in \"users/%u/\""
+            } else {
+                return None;
+            };
+            Some((format!("'{prefix}' is not a prefix of {}", self.tier), remedy))
+        })
+    }
+}
+
+/// `[remote]`: how `forebay job` and `forebay dataset` reach the stager from login and compute nodes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Remote {
+    /// Whether the stager accepts requests over the network.
+    pub enabled: bool,
+    /// The stager's host, or "auto" for Slurm's first `SlurmctldHost`.
+    pub host: String,
+    /// The stager's TCP port.
+    pub port: u16,
+    /// The `munge` to run; `unmunge` must be in the same directory.
+    pub munge: PathBuf,
+}
+
+impl Default for Remote {
+    fn default() -> Self {
+        Self { enabled: true, host: "auto".into(), port: 7439, munge: "/usr/bin/munge".into() }
+    }
+}
+
+impl SiteConfig {
+    /// Returns the warnings about access rules that need no knowledge of the attached tiers.
+    #[must_use]
+    pub fn access_warnings(&self) -> Vec<String> {
+        let text = "there is no [[access]] entry, so every user can read and overwrite every object of an S3 tier";
+        Vec::from_iter(self.access.is_empty().then(|| text.to_owned()))
+    }
+
+    /// Returns a warning if no `[[access]]` entry covers the whole tier at `url`.
+    #[must_use]
+    pub fn open_tier_warning(&self, url: &str) -> Option<String> {
+        let root = format!("{}/", url.trim_end_matches('/'));
+        (!self.access.iter().any(|rule| root.starts_with(&rule.root()))).then(|| open_tier_warning(url))
+    }
+}
+
+/// Returns the warning for a tier that has no access rules.
+#[must_use]
+pub fn open_tier_warning(url: &str) -> String {
+    let effect = match url.starts_with("file:") {
+        true => "only its file permissions keep users apart",
+        false => "every user can read and overwrite all its objects",
+    };
+    format!("{url} has no access rules, so {effect}: add an [[access]] entry for it to site.toml")
+}

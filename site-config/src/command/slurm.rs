@@ -1,0 +1,109 @@
+//! Finds the version and the settings of the site's Slurm.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, bail};
+use forebay_directive::pattern_matches;
+use forebay_site_config::generate::{self, SitePolicy, SlurmSettings};
+use forebay_site_config::{SiteConfig, SlurmVersion};
+
+use super::program;
+
+/// Maximum nesting of `Include` lines; it also ends a cycle.
+const MAX_INCLUDE_DEPTH: u32 = 8;
+
+/// Returns the command for Slurm's program `name`, which is installed beside `scontrol`.
+pub fn command(config: &SiteConfig, name: &str) -> Command {
+    let scontrol = &config.slurm.scontrol;
+    let mut command = Command::new(if name == "scontrol" { scontrol.clone() } else { scontrol.with_file_name(name) });
+    // A configless host has no such file, and Slurm then finds its configuration itself.
+    if config.slurm.conf.exists() {
+        command.env("SLURM_CONF", &config.slurm.conf);
+    }
+    command
+}
+
+/// Asks the controller for the settings that it runs with.
+pub fn running_settings(config: &SiteConfig) -> Result<SlurmSettings, String> {
+    program::run(command(config, "scontrol").args(["show", "config"])).map(|text| SlurmSettings::parse(&text))
+}
+
+/// `forebay-site gen slurm.conf`: Forebay's lines, merged with the file `from`, or else with the running controller's
+/// settings, or else with `slurm.conf`.
+pub fn generate_conf(config: &SiteConfig, from: Option<&Path>, policy: SitePolicy) -> anyhow::Result<String> {
+    let conf = &config.slurm.conf;
+    let read = |path: &Path| with_includes(path, config, 0).map(|text| SlurmSettings::parse(&text));
+    let site = match from {
+        Some(path) => read(path)?,
+        None if conf.exists() => running_settings(config).or_else(|error| {
+            eprintln!("forebay-site: the controller does not respond ({error}); merging with {}", conf.display());
+            read(conf)
+        })?,
+        None => {
+            eprintln!("forebay-site: {} does not exist, so there are no settings to merge with", conf.display());
+            SlurmSettings::default()
+        }
+    };
+    let version = match config.cluster.slurm {
+        SlurmVersion::Auto => site.version().unwrap_or_else(|| installed_version(config)),
+        version => version,
+    };
+    let merged = generate::merge_slurm_conf(config, version, &site, policy, &runs_hook);
+    merged.manual_steps.iter().for_each(|step| eprintln!("forebay-site: REQUIRED: {step}"));
+    merged.notes.iter().for_each(|note| eprintln!("forebay-site: note: {note}"));
+    Ok(merged.text)
+}
+
+/// Reads a `slurm.conf`, replacing each `Include` line with the file that it names.
+fn with_includes(path: &Path, config: &SiteConfig, depth: u32) -> anyhow::Result<String> {
+    if depth > MAX_INCLUDE_DEPTH {
+        bail!("{}: Include lines are nested more than {MAX_INCLUDE_DEPTH} deep; remove the cycle", path.display());
+    }
+    let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let mut text = String::new();
+    for line in String::from_utf8_lossy(&bytes).lines() {
+        let mut words = line.split_whitespace();
+        match (words.next(), words.next()) {
+            (Some(word), Some(name)) if word.eq_ignore_ascii_case("include") => {
+                let included = path.with_file_name("").join(name.replace("%c", &config.cluster.name));
+                text += &with_includes(&included, config, depth + 1)?;
+            }
+            _ => text += &format!("{line}\n"),
+        }
+    }
+    Ok(text)
+}
+
+/// Whether the `Prolog` or `Epilog` value `setting`, a path or a glob, runs `hook` on this host: through a symlink, or
+/// through a script that names it.
+pub fn runs_hook(setting: &str, hook: &str) -> bool {
+    let setting = Path::new(setting);
+    let pattern = setting.file_name().unwrap_or_default().to_string_lossy();
+    let Some(entries) = setting.parent().and_then(|directory| directory.read_dir().ok()) else { return false };
+    let target = Path::new(hook).canonicalize().unwrap_or_else(|_| hook.into());
+    let calls_hook = |text: String| text.lines().any(|line| !line.trim_start().starts_with('#') && line.contains(hook));
+    entries.flatten().filter(|entry| pattern_matches(&pattern, &entry.file_name().to_string_lossy())).any(|entry| {
+        let path = entry.path();
+        path.canonicalize().or_else(|_| path.read_link()).is_ok_and(|found| found == target)
+            || (path.is_file() && std::fs::read_to_string(path).is_ok_and(calls_hook))
+    })
+}
+
+/// Returns the version of the installed Slurm, or else the oldest supported one.
+fn installed_version(config: &SiteConfig) -> SlurmVersion {
+    let scontrol = &config.slurm.scontrol;
+    let ask = |command: &mut Command| SlurmVersion::find_in(&program::run(command.arg("-V")).ok()?);
+    // Ask the daemons first, as they need no configuration. scontrol waits a long time if slurm.conf is missing.
+    let daemon = |name: &str| ask(&mut Command::new(scontrol.parent()?.parent()?.join("sbin").join(name)));
+    let found = daemon("slurmd")
+        .or_else(|| daemon("slurmctld"))
+        .or_else(|| if config.slurm.conf.exists() { ask(&mut command(config, "scontrol")) } else { None });
+    found.unwrap_or_else(|| {
+        let (oldest, scontrol) = (SlurmVersion::OLDEST, scontrol.display());
+        eprintln!(
+            "forebay-site: cannot get Slurm's version from {scontrol}, so {oldest} is assumed; set [cluster] slurm"
+        );
+        oldest
+    })
+}
