@@ -4,11 +4,14 @@
 //! followed, so users cannot reach anything outside the root by rearranging its contents. The directories *above* the
 //! root are trusted: the operator who attached the tier is responsible for them.
 //!
+//! An operation for a user runs on a thread that has that user's filesystem identity.
+//!
 //! A write goes to a hidden file next to its target ([`TEMP_PREFIX`], never listed). The file is flushed and renamed or
 //! linked into place, and then the directory is flushed. The ETag consists of modification time, size and inode number,
 //! so any write by an application changes it.
 
 mod access;
+mod identity;
 mod path;
 mod put;
 mod walk;
@@ -35,6 +38,8 @@ const DEADLINE: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct FileTier {
     root: PathBuf,
+    /// The user that operations run as; `None` for the operator.
+    user: Option<TierUser>,
 }
 
 impl FileTier {
@@ -44,7 +49,11 @@ impl FileTier {
             let reason = format!("tier URL 'file://{path}' has no absolute directory: write file:///directory");
             return Err(TierError::Invalid { reason });
         }
-        Ok(Self { root: Path::new("/").join(path) })
+        Ok(Self { root: Path::new("/").join(path), user: None })
+    }
+
+    pub(crate) fn as_user(&self, user: Option<&TierUser>) -> Arc<Self> {
+        Arc::new(Self { root: self.root.clone(), user: user.cloned() })
     }
 
     pub(crate) fn url(&self, key: &str) -> String {
@@ -70,7 +79,7 @@ impl FileTier {
         name::check(key).map_err(|reason| TierError::BadName { url: self.url(key), reason: reason.to_owned() })
     }
 
-    /// Validates `key` and runs `work` on a blocking thread, with a timeout.
+    /// Validates `key` and runs `work` on a blocking thread, as the handle's user and with a timeout.
     async fn block<T: Send + 'static>(
         self: Arc<Self>,
         key: &str,
@@ -79,7 +88,11 @@ impl FileTier {
         self.checked(key)?;
         let unavailable = |reason: String| TierError::Unavailable { url: self.url(key), reason };
         let tier = self.clone();
-        match tokio::time::timeout(DEADLINE, tokio::task::spawn_blocking(move || work(&tier))).await {
+        let as_user = move || {
+            let _user = identity::assume(tier.user.as_ref()).map_err(|e| tier.explain("", &e))?;
+            work(&tier)
+        };
+        match tokio::time::timeout(DEADLINE, tokio::task::spawn_blocking(as_user)).await {
             Ok(Ok(result)) => result,
             Ok(Err(e)) => Err(unavailable(e.to_string())),
             Err(_) => Err(unavailable(format!("no answer within {} s", DEADLINE.as_secs()))),

@@ -3,7 +3,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use forebay_wire::cluster::TierCredentials;
 use futures::stream::{self, StreamExt};
 
-use crate::{PutMode, Tier};
+use crate::{Modes, PutMode, Tier};
 
 use super::*;
 
@@ -229,4 +229,84 @@ async fn concurrent_user_writes_share_a_new_directory() {
         }
     }
     assert_eq!(list(&tier, "", None).await.len(), 20 * 16);
+}
+
+fn mode_of(path: &Path) -> u32 {
+    std::fs::metadata(path).unwrap().mode() & 0o7777
+}
+
+async fn put_as(tier: &Tier, key: &str, user: Option<&TierUser>, modes: Modes) -> Result<ObjectMeta, TierError> {
+    let data = stream::iter([Ok(Bytes::from_static(b"x"))]);
+    tier.put_with_modes(key, data, None, PutMode::Create, user, modes).await
+}
+
+#[tokio::test]
+async fn modes_are_kept_and_an_open_directory_does_not_publish_a_private_file() {
+    let (dir, tier) = tier();
+    let modes = |file, directories: &[u16]| Modes { file, directories: directories.to_vec(), group: None };
+    put_as(&tier, "a/b/c/tool", None, modes(0o4775, &[0o700, 0o550])).await.unwrap();
+    let found = ["a", "a/b", "a/b/c", "a/b/c/tool"].map(|path| mode_of(&dir.path().join(path)));
+    assert_eq!(found, [0o755, 0o700, 0o750, 0o775]);
+    put_as(&tier, "a/secret", None, modes(0o644, &[0o700])).await.unwrap();
+    assert_eq!((mode_of(&dir.path().join("a")), mode_of(&dir.path().join("a/secret"))), (0o755, 0o600));
+}
+
+#[tokio::test]
+async fn evicted_data_is_closed_to_users() {
+    let (dir, tier) = tier();
+    chmod(dir.path(), 0o777);
+    put(&tier, ".forebay-evicted/1/old", "x", PutMode::Create).await.unwrap();
+    let private = Modes { file: 0o600, directories: vec![0o700; 2], group: None };
+    put_as(&tier, ".forebay-evicted/1/new", None, private).await.unwrap();
+    assert_eq!(mode_of(&dir.path().join(".forebay-evicted")), 0o700);
+    assert_eq!(list(&tier, "", Some(&stranger())).await, []);
+    let s3 = Tier::open("s3://bucket", "http://127.0.0.1:1", "", &TierCredentials::default()).unwrap();
+    for tier in [tier, s3] {
+        let read = tier.check_access(&stranger(), ".forebay-evicted/1/old", false).await;
+        let written = put_as(&tier, ".forebay-evicted/1/k", Some(&stranger()), Modes::default()).await.map(drop);
+        assert!(matches!((read, written), (Err(TierError::Forbidden { .. }), Err(TierError::Forbidden { .. }))));
+    }
+}
+
+#[tokio::test]
+async fn acl_entries_for_named_users_apply() {
+    if !nix::unistd::geteuid().is_root() {
+        return; // Only root can act as another user.
+    }
+    let (dir, tier) = tier();
+    chmod(dir.path(), 0o711);
+    for key in ["granted/f", "denied/f"] {
+        put(&tier, key, "x", PutMode::Create).await.unwrap();
+    }
+    chmod(&dir.path().join("granted"), 0o700);
+    for (name, entry) in [("granted", "u:54321:rwx"), ("denied", "u:54321:---")] {
+        let set = std::process::Command::new("setfacl").args(["-m", entry]).arg(dir.path().join(name)).status();
+        assert!(set.unwrap().success());
+    }
+    let user = stranger();
+    assert_eq!(list(&tier, "granted", Some(&user)).await, ok(&["granted/f"]));
+    let written = put_as(&tier, "granted/new", Some(&user), Modes::default()).await.unwrap();
+    assert_eq!(tier.as_user(Some(&user)).head("granted/new").await.unwrap(), written);
+    assert!(matches!(tier.check_access(&user, "denied", false).await, Err(TierError::Forbidden { .. })));
+    assert!(matches!(tier.as_user(Some(&user)).head("denied/f").await, Err(TierError::Forbidden { .. })));
+    assert!(tier.head("denied/f").await.is_ok(), "the threads are the operator's again");
+}
+
+#[test]
+fn a_squashed_root_reads_private_files_as_their_owner() {
+    if !nix::unistd::geteuid().is_root() {
+        return; // Only root can act as another user.
+    }
+    let dir = tempfile::tempdir().unwrap();
+    chmod(dir.path(), 0o755);
+    std::fs::create_dir(dir.path().join("d")).unwrap();
+    std::fs::write(dir.path().join("d/f"), "x").unwrap();
+    for (path, mode) in [("d", 0o700), ("d/f", 0o600)] {
+        std::os::unix::fs::chown(dir.path().join(path), Some(stranger().uid), None).unwrap();
+        chmod(&dir.path().join(path), mode);
+    }
+    let _squashed = identity::assume(Some(&TierUser { uid: 65_534, gid: 65_534, groups: Vec::new() })).unwrap();
+    assert!(std::fs::read(dir.path().join("d/f")).is_err());
+    let tier = FileTier::open(dir.path().to_str().unwrap()).unwrap();
+    assert_eq!(io::read_to_string(tier.open_file("d/f").unwrap()).unwrap(), "x");
 }

@@ -11,7 +11,8 @@
 //! * A write is atomic, and durable once acknowledged.
 //! * Every request has a deadline, and a transient failure is [`TierError::Unavailable`].
 //! * No message contains a credential.
-#![forbid(unsafe_code)]
+//! * No user can list, read or write the objects of evicted data.
+#![deny(unsafe_code)]
 
 pub mod file;
 mod name;
@@ -51,6 +52,24 @@ pub enum PutMode {
     Overwrite,
 }
 
+/// The permissions of a new object in a directory tier. S3 has none.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Modes {
+    /// Permission bits of the file. The owner can always read it.
+    pub file: u16,
+    /// Permission bits of the innermost directories of the key, outermost first. Other new directories get 0755. If
+    /// one of these exists and admits more users, the file's own bits keep those users out.
+    pub directories: Vec<u16>,
+    /// The file's group, if not the default. If it cannot be set, the group gets no more access than others.
+    pub group: Option<u32>,
+}
+
+impl Default for Modes {
+    fn default() -> Self {
+        Self { file: 0o644, directories: Vec::new(), group: None }
+    }
+}
+
 /// An attached cold tier. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Tier {
@@ -79,6 +98,23 @@ impl Tier {
         Ok(Self { store })
     }
 
+    /// Returns a handle whose operations on a directory tier run as `user`; `None` is the operator.
+    #[must_use]
+    pub fn as_user(&self, user: Option<&TierUser>) -> Self {
+        match &self.store {
+            Store::File(tier) => Self { store: Store::File(tier.as_user(user)) },
+            Store::S3(_) => self.clone(),
+        }
+    }
+
+    /// Refuses users the keys of evicted data, which holds everybody's files.
+    fn check_not_evicted(&self, key: &str, user: Option<&TierUser>) -> Result<(), TierError> {
+        if user.is_some() && name::is_evicted(key) {
+            return Err(TierError::Forbidden { url: self.url(key), reason: "evicted data is private".to_owned() });
+        }
+        Ok(())
+    }
+
     /// The full URL of `key`, for messages.
     #[must_use]
     pub fn url(&self, key: &str) -> String {
@@ -96,7 +132,13 @@ impl Tier {
     #[must_use]
     pub fn list(&self, prefix: &str, as_user: Option<&TierUser>) -> BoxStream<'static, Result<ObjectMeta, TierError>> {
         match &self.store {
-            Store::File(tier) => tier.clone().list(prefix, as_user.cloned()).boxed(),
+            Store::File(tier) => tier.as_user(as_user).list(prefix).boxed(),
+            Store::S3(tier) if as_user.is_some() => {
+                let visible = |found: &Result<ObjectMeta, TierError>| {
+                    std::future::ready(!found.as_ref().is_ok_and(|object| name::is_evicted(&object.key)))
+                };
+                tier.clone().list(prefix).filter(visible).boxed()
+            }
             Store::S3(tier) => tier.clone().list(prefix).boxed(),
         }
     }
@@ -135,8 +177,25 @@ impl Tier {
     where
         S: Stream<Item = Result<Bytes, TierError>> + Send + Unpin,
     {
+        self.put_with_modes(key, data, size_hint, mode, owner, Modes::default()).await
+    }
+
+    /// Like [`Self::put`], with the permissions that a directory tier gives the object.
+    pub async fn put_with_modes<S>(
+        &self,
+        key: &str,
+        data: S,
+        size_hint: Option<u64>,
+        mode: PutMode,
+        owner: Option<&TierUser>,
+        modes: Modes,
+    ) -> Result<ObjectMeta, TierError>
+    where
+        S: Stream<Item = Result<Bytes, TierError>> + Send + Unpin,
+    {
+        self.check_not_evicted(key, owner)?;
         match &self.store {
-            Store::File(tier) => tier.clone().put(key, data, mode, owner.cloned()).await,
+            Store::File(tier) => tier.as_user(owner).put(key, data, mode, modes).await,
             Store::S3(tier) => tier.put(key, data, size_hint, mode).await,
         }
     }
@@ -150,11 +209,20 @@ impl Tier {
     }
 
     /// Checks that `user` may read the object or list the directory at `prefix`, or, with `write`, create objects below
-    /// it. Always succeeds if the tier has no owners.
+    /// it. A tier without owners refuses only evicted data.
     pub async fn check_access(&self, user: &TierUser, prefix: &str, write: bool) -> Result<(), TierError> {
+        self.check_not_evicted(prefix, Some(user))?;
         match &self.store {
-            Store::File(tier) => tier.clone().check_access(user.clone(), prefix, write).await,
+            Store::File(tier) => tier.as_user(Some(user)).check_access(user.clone(), prefix, write).await,
             Store::S3(_) => Ok(()),
+        }
+    }
+
+    /// Checks that the site's credentials may create objects in the directory `prefix`, without leaving any.
+    pub async fn try_credentials(&self, prefix: &str) -> Result<(), TierError> {
+        match &self.store {
+            Store::File(_) => Ok(()),
+            Store::S3(tier) => tier.try_upload(&name::join(prefix, ".forebay-check")).await,
         }
     }
 }

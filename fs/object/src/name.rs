@@ -5,6 +5,14 @@ const PART_MAX_BYTES: usize = forebay_types::limits::NAME_MAX;
 /// Maximum length of a key, in bytes (S3's limit).
 const KEY_MAX_BYTES: usize = 1024;
 
+/// The directory of evicted data, in the root of a tier.
+pub(crate) const EVICTED: &str = ".forebay-evicted";
+
+/// Whether a key is evicted data of this tier, or of one that is attached below it.
+pub(crate) fn is_evicted(key: &str) -> bool {
+    key.split('/').any(|part| part == EVICTED)
+}
+
 /// Validates a key. The empty key is the root. No valid key can escape its directory.
 pub(crate) fn check(key: &str) -> Result<(), &'static str> {
     if key.len() > KEY_MAX_BYTES {

@@ -1,5 +1,5 @@
-//! Permission checks on behalf of a user, based on owner, group and mode, as the kernel would make them. ACLs count
-//! only as far as the mode reflects them; entries for named users and groups are ignored.
+//! Permission checks on behalf of a user. A daemon that runs as root acts as the user and leaves them to the kernel. An
+//! unprivileged daemon checks owner, group and mode itself, and ignores ACL entries for named users and groups.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -9,7 +9,9 @@ use std::os::unix::fs::MetadataExt;
 use forebay_wire::tier::{TierError, TierUser};
 
 use super::FileTier;
-use super::path::open_file_in;
+use super::identity::can_assume;
+use super::path::{open_file_in, readable};
+use super::put::try_create;
 use crate::name;
 
 /// Permission to read a file or list a directory.
@@ -39,6 +41,10 @@ fn metadata(file: &impl AsFd) -> io::Result<Metadata> {
 /// Fails unless `user` has all of `wanted` on an open file. `None` is the operator, and always passes.
 pub(super) fn may(file: &impl AsFd, user: Option<&TierUser>, wanted: u32) -> io::Result<()> {
     let Some(user) = user else { return Ok(()) };
+    if can_assume() {
+        // The kernel checks every other permission when it is used.
+        return if wanted == READ | SEARCH { readable(file).map(drop) } else { Ok(()) };
+    }
     let meta = metadata(file)?;
     if allowed(&meta, user, wanted) {
         return Ok(());
@@ -72,8 +78,10 @@ impl FileTier {
         let explain = |e: io::Error| self.explain(prefix, &e);
         let (dir, name) = name::split(prefix);
         let parent = self.open_dir(dir, Some(user)).map_err(explain)?;
-        if let Ok(file) = open_file_in(&parent, name) {
-            return may(&file, Some(user), READ).map_err(explain);
+        match open_file_in(&parent, name) {
+            Ok(file) => return may(&file, Some(user), READ).map_err(explain),
+            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => return Err(explain(e)),
+            Err(_) => {}
         }
         let dir = self.open_dir(prefix, Some(user)).map_err(explain)?;
         may(&dir, Some(user), READ | SEARCH).map_err(explain)
@@ -84,7 +92,10 @@ impl FileTier {
         let mut dir = prefix;
         loop {
             match self.open_dir(dir, Some(user)) {
-                Ok(fd) => return may(&fd, Some(user), WRITE | SEARCH).map_err(|e| self.explain(dir, &e)),
+                Ok(fd) => {
+                    let tried = may(&fd, Some(user), WRITE | SEARCH).and_then(|()| try_create(&fd));
+                    return tried.map_err(|e| self.explain(dir, &e));
+                }
                 Err(e) if e.kind() == io::ErrorKind::NotFound && !dir.is_empty() => dir = name::split(dir).0,
                 Err(e) => return Err(self.explain(dir, &e)),
             }

@@ -11,13 +11,14 @@ use futures::stream::{Stream, StreamExt};
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, RenameFlags, openat, renameat, renameat2};
 use nix::libc::{ENOENT, ESTALE};
-use nix::sys::stat::{Mode, mkdirat};
+use nix::sys::stat::{Mode, fchmod, fstat, mkdirat};
 use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, linkat, unlinkat};
 
 use super::access::{SEARCH, WRITE, may, may_replace};
-use super::path::step;
+use super::identity::{assume, assume_root, can_assume};
+use super::path::{described, readable, step};
 use super::{FileTier, TEMP_PREFIX, object};
-use crate::{ObjectMeta, PutMode, name};
+use crate::{Modes, ObjectMeta, PutMode, name};
 
 /// Maximum number of retries when the directory that a write created has been replaced.
 const MAX_REPLACED_RETRIES: u32 = 16;
@@ -29,11 +30,16 @@ struct Part {
     temp: String,
     file: File,
     placed: bool,
+    user: Option<TierUser>,
+    /// The permission bits that the file gets once it is complete.
+    bits: u32,
+    group: Option<u32>,
 }
 
 impl Drop for Part {
     fn drop(&mut self) {
         if !self.placed {
+            let _user = assume(self.user.as_ref());
             // A failure cannot be handled here. The leftover file has a recognisable name and is never listed.
             let _ = unlinkat(&self.dir, self.temp.as_str(), UnlinkatFlags::NoRemoveDir);
         }
@@ -46,13 +52,13 @@ impl FileTier {
         key: &str,
         mut data: S,
         mode: PutMode,
-        owner: Option<TierUser>,
+        modes: Modes,
     ) -> Result<ObjectMeta, TierError>
     where
         S: Stream<Item = Result<Bytes, TierError>> + Send + Unpin,
     {
-        let (owned, user) = (key.to_owned(), owner.clone());
-        let begin = move |tier: &Self| tier.begin(&owned, user.as_ref()).map_err(|e| tier.explain(&owned, &e));
+        let owned = key.to_owned();
+        let begin = move |tier: &Self| tier.begin(&owned, &modes).map_err(|e| tier.explain(&owned, &e));
         let mut part = self.clone().block(key, begin).await?;
         while let Some(bytes) = data.next().await {
             let (bytes, owned) = (bytes?, key.to_owned());
@@ -63,11 +69,11 @@ impl FileTier {
             part = self.clone().block(key, write).await?;
         }
         let owned = key.to_owned();
-        let end = move |tier: &Self| end(part, &owned, mode, owner.as_ref()).map_err(|e| tier.explain(&owned, &e));
+        let end = move |tier: &Self| end(part, &owned, mode).map_err(|e| tier.explain(&owned, &e));
         self.block(key, end).await
     }
 
-    fn begin(&self, key: &str, user: Option<&TierUser>) -> io::Result<Part> {
+    fn begin(&self, key: &str, modes: &Modes) -> io::Result<Part> {
         let (_, name) = name::split(key);
         if name.is_empty() || name.starts_with(TEMP_PREFIX) {
             return Err(io::Error::new(io::ErrorKind::InvalidFilename, "this name is reserved"));
@@ -75,7 +81,7 @@ impl FileTier {
         let gone = |error: &io::Error| [Some(ENOENT), Some(ESTALE)].contains(&error.raw_os_error());
         let mut tries = 0;
         loop {
-            match self.begin_once(key, user) {
+            match self.begin_once(key, modes) {
                 // A concurrent write replaced our new, still empty directory with its own; see `make_dir`.
                 Err(error) if gone(&error) && tries < MAX_REPLACED_RETRIES => tries += 1,
                 begun => return begun,
@@ -83,28 +89,66 @@ impl FileTier {
         }
     }
 
-    fn begin_once(&self, key: &str, user: Option<&TierUser>) -> io::Result<Part> {
+    fn begin_once(&self, key: &str, modes: &Modes) -> io::Result<Part> {
         let (dir, name) = name::split(key);
-        let dir = self.make_dirs(dir, user)?;
-        may_replace(&dir, name, user)?;
-        let temp = temp_name()?;
-        let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        let file = File::from(openat(&dir, temp.as_str(), flags, Mode::from_bits_truncate(0o644))?);
-        Ok(Part { dir, name: name.to_owned(), temp, file, placed: false })
+        let (dir, excluded) = self.make_dirs(dir, &modes.directories)?;
+        may_replace(&dir, name, self.user.as_ref())?;
+        let (temp, file) = create_temp(&dir)?;
+        let bits = (u32::from(modes.file) & 0o777 & !excluded) | 0o400;
+        let (user, group) = (self.user.clone(), modes.group);
+        Ok(Part { dir, name: name.to_owned(), temp, file, placed: false, user, bits, group })
     }
 
-    /// Opens the directory `dir`, durably creating any missing components.
-    fn make_dirs(&self, dir: &str, user: Option<&TierUser>) -> io::Result<OwnedFd> {
+    /// Opens the directory `dir`, durably creating any missing components. `modes` are those of its last components.
+    /// Also returns the permission bits of the users that `modes` keeps out and the actual directories let in.
+    fn make_dirs(&self, dir: &str, modes: &[u16]) -> io::Result<(OwnedFd, u32)> {
+        let user = self.user.as_ref();
+        let parts: Vec<&str> = dir.split('/').filter(|part| !part.is_empty()).collect();
+        let wanted = |depth: usize| (depth + modes.len()).checked_sub(parts.len() + 1).map(|at| u32::from(modes[at]));
         let mut fd = self.open_root()?;
         may(&fd, user, SEARCH)?;
-        for part in dir.split('/').filter(|part| !part.is_empty()) {
+        let mut excluded = admitted_beyond(&fd, wanted(0))?;
+        for (at, part) in parts.iter().enumerate() {
+            let mode = wanted(at + 1);
             fd = match step(&fd, part) {
-                Err(e) if e.kind() == io::ErrorKind::NotFound => make_dir(&fd, part, user)?,
+                Err(e) if e.kind() == io::ErrorKind::NotFound => make_dir(&fd, part, user, mode.unwrap_or(0o755))?,
                 other => other?,
             };
             may(&fd, user, SEARCH)?;
+            let open_to = admitted_beyond(&fd, mode)?;
+            if open_to != 0 && *part == name::EVICTED {
+                // Release 0.1.0 left evicted data readable. If this fails, the new object's own mode still holds.
+                let _ = readable(&fd).map(|dir| fchmod(&dir, Mode::S_IRWXU));
+            }
+            excluded |= open_to;
         }
-        Ok(fd)
+        Ok((fd, excluded))
+    }
+}
+
+/// Returns the permission bits of the classes, group and others, that may enter `dir` but not a directory of `mode`.
+fn admitted_beyond(dir: &OwnedFd, mode: Option<u32>) -> io::Result<u32> {
+    let Some(mode) = mode else { return Ok(0) };
+    Ok((fstat(dir)?.st_mode & !mode & 0o011) * 7)
+}
+
+/// Creates a hidden file that only its owner can read.
+fn create_temp(dir: &OwnedFd) -> io::Result<(String, File)> {
+    let temp = temp_name()?;
+    let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+    let opened = openat(dir, temp.as_str(), flags, Mode::from_bits_truncate(0o600));
+    Ok((temp, File::from(opened.map_err(|errno| described(errno, dir, ""))?)))
+}
+
+/// Fails if creating a file in `dir` is forbidden. Other obstacles, such as a full disk, may be gone when it matters.
+pub(super) fn try_create(dir: &OwnedFd) -> io::Result<()> {
+    match create_temp(dir) {
+        Ok((temp, file)) => {
+            drop(file);
+            Ok(unlinkat(dir, temp.as_str(), UnlinkatFlags::NoRemoveDir)?)
+        }
+        Err(e) if matches!(e.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem) => Err(e),
+        Err(_) => Ok(()),
     }
 }
 
@@ -115,13 +159,16 @@ fn temp_name() -> io::Result<String> {
     Ok(format!("{TEMP_PREFIX}{:016x}", u64::from_le_bytes(random)))
 }
 
-fn make_dir(parent: &OwnedFd, name: &str, user: Option<&TierUser>) -> io::Result<OwnedFd> {
+fn make_dir(parent: &OwnedFd, name: &str, user: Option<&TierUser>, mode: u32) -> io::Result<OwnedFd> {
     may(parent, user, WRITE | SEARCH)?;
-    // Create and chown it under a temporary name, so that a concurrent write cannot find it before the user owns it.
+    // Use a temporary name, so that a concurrent write cannot find it before it has its owner and mode.
     let temp = temp_name()?;
-    mkdirat(parent, temp.as_str(), Mode::from_bits_truncate(0o755))?;
+    mkdirat(parent, temp.as_str(), Mode::S_IRWXU).map_err(|errno| described(errno, parent, ""))?;
     let placed = step(parent, &temp).and_then(|dir| {
+        let dir = readable(&dir)?;
         chown_to_user(&dir, user)?;
+        let inherited = fstat(&dir)?.st_mode & Mode::S_ISGID.bits();
+        set_mode(&dir, (mode & 0o777) | 0o700 | inherited)?;
         match renameat2(parent, temp.as_str(), parent, name, RenameFlags::RENAME_NOREPLACE) {
             // Network filesystems lack this flag. A plain rename can replace only an empty directory.
             Err(Errno::EINVAL | Errno::ENOSYS) => renameat(parent, temp.as_str(), parent, name)?,
@@ -142,17 +189,36 @@ fn make_dir(parent: &OwnedFd, name: &str, user: Option<&TierUser>) -> io::Result
     Ok(dir)
 }
 
+/// Makes `user` the owner, unless the file was created as that user.
 fn chown_to_user(file: &impl std::os::fd::AsFd, user: Option<&TierUser>) -> io::Result<()> {
-    let Some(user) = user else { return Ok(()) };
+    let Some(user) = user.filter(|_| !can_assume()) else { return Ok(()) };
     Ok(fchown(file, Some(Uid::from_raw(user.uid)), Some(Gid::from_raw(user.gid)))?)
 }
 
-fn sync(dir: &OwnedFd) -> io::Result<()> {
-    File::from(dir.try_clone()?).sync_all()
+fn set_mode(file: &impl std::os::fd::AsFd, bits: u32) -> io::Result<()> {
+    match fchmod(file, Mode::from_bits_truncate(bits)) {
+        // The filesystem has no modes, or its ACLs overrule them. The file stays as private as it was created.
+        Err(Errno::EPERM | Errno::EOPNOTSUPP | Errno::ENOSYS) => Ok(()),
+        changed => Ok(changed?),
+    }
 }
 
-fn end(mut part: Part, key: &str, mode: PutMode, owner: Option<&TierUser>) -> io::Result<ObjectMeta> {
-    chown_to_user(&part.file, owner)?;
+fn sync(dir: &OwnedFd) -> io::Result<()> {
+    // A user may be allowed to write to a directory without being allowed to read it.
+    match readable(dir).or_else(|_| assume_root().and_then(|_root| readable(dir))) {
+        Ok(dir) => File::from(dir).sync_all(),
+        // Only a file server refuses root, and it makes changes of directories durable before it replies.
+        Err(e) if e.kind() == io::ErrorKind::PermissionDenied && can_assume() => Ok(()),
+        Err(e) => Err(e),
+    }
+}
+
+fn end(mut part: Part, key: &str, mode: PutMode) -> io::Result<ObjectMeta> {
+    chown_to_user(&part.file, part.user.as_ref())?;
+    if part.group.is_some_and(|group| fchown(&part.file, None, Some(Gid::from_raw(group))).is_err()) {
+        part.bits &= 0o707 | ((part.bits & 0o007) << 3);
+    }
+    set_mode(&part.file, part.bits)?;
     part.file.sync_all()?;
     match mode {
         PutMode::Overwrite => {

@@ -10,7 +10,8 @@ use nix::dir::{Dir, OwningIter, Type};
 use tokio::sync::mpsc;
 
 use super::access::{READ, SEARCH, may};
-use super::path::{is_link, open_file_in, step};
+use super::identity::assume;
+use super::path::{is_link, open_file_in, readable, step};
 use super::{FileTier, TEMP_PREFIX, object};
 use crate::{ObjectMeta, name};
 
@@ -30,22 +31,18 @@ struct Level {
 impl Level {
     fn open(key: String, dir: OwnedFd) -> io::Result<Self> {
         // Use a separate descriptor, because reading entries advances its offset.
-        let entries = Dir::from_fd(step(&dir, ".")?)?.into_iter();
+        let entries = Dir::from_fd(readable(&dir)?)?.into_iter();
         Ok(Self { key, dir, entries })
     }
 }
 
 impl FileTier {
-    pub(crate) fn list(
-        self: Arc<Self>,
-        prefix: &str,
-        user: Option<TierUser>,
-    ) -> impl Stream<Item = WalkResult> + Send + 'static {
+    pub(crate) fn list(self: Arc<Self>, prefix: &str) -> impl Stream<Item = WalkResult> + Send + 'static {
         let (sender, found) = mpsc::channel(AHEAD);
         let prefix = prefix.to_owned();
         // The task ends with the stream: once the receiver is dropped, sending fails.
         tokio::task::spawn_blocking(move || {
-            if let Err(error) = self.walk(prefix, user.as_ref(), &sender) {
+            if let Err(error) = self.walk(prefix, self.user.as_ref(), &sender) {
                 // If this fails, the reader is gone and no longer needs the error.
                 let _ = sender.blocking_send(Err(error));
             }
@@ -56,6 +53,7 @@ impl FileTier {
     /// Sends every object below `prefix`. Returns only errors that end the walk; others are sent in the stream.
     fn walk(&self, prefix: String, user: Option<&TierUser>, found: &mpsc::Sender<WalkResult>) -> Result<(), TierError> {
         self.checked(&prefix)?;
+        let _user = assume(user).map_err(|e| self.explain(&prefix, &e))?;
         let begin = || {
             let dir = self.open_dir(&prefix, user)?;
             may(&dir, user, READ | SEARCH)?;
@@ -70,6 +68,9 @@ impl FileTier {
             let entry = entry.map_err(|e| self.explain(&level.key, &e.into()))?;
             let raw = entry.file_name().to_bytes();
             if raw == b"." || raw == b".." || raw.starts_with(TEMP_PREFIX.as_bytes()) {
+                continue;
+            }
+            if user.is_some() && raw == name::EVICTED.as_bytes() {
                 continue;
             }
             let key = name::join(&level.key, &String::from_utf8_lossy(raw));

@@ -98,6 +98,19 @@ fn part_bytes(size_hint: Option<u64>) -> u64 {
 }
 
 impl S3Tier {
+    /// Begins an upload and aborts it. That needs the same permission as a write, and creates no object.
+    pub(crate) async fn try_upload(&self, key: &str) -> Result<(), TierError> {
+        let path = self.path(key)?;
+        self.within(key, async {
+            let mut upload = self.store.put_multipart(&path).await.map_err(|e| self.explain(key, &e))?;
+            if let Err(error) = upload.abort().await {
+                tracing::info!(error = %self.explain(key, &error), "an empty trial upload could not be aborted");
+            }
+            Ok(())
+        })
+        .await
+    }
+
     pub(crate) async fn put<S>(
         &self,
         key: &str,
