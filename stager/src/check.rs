@@ -1,82 +1,122 @@
 //! `forebay job check`: validates a script's directives without submitting it.
 
-use forebay_directive::{Directives, Substitutions};
+use forebay_directive::{Directives, Input, Output, Ready, Substitutions, Uri};
 use forebay_wire::stager::{CheckReport, InputStatus, OutputStatus, Problem};
+use forebay_wire::tier::TierUser;
 
+use crate::access::Use;
+use crate::core::datasets::{Space, too_large};
 use crate::core::{read_directives, user_problem};
+use crate::fs::{StagingDirection, problem_of};
+use crate::inspect::{Inspect, Survey};
 use crate::perform::{Performer, tier_user};
 
-fn substitutions(script_of: Option<&nix::unistd::User>, uid: u32) -> Substitutions {
-    Substitutions {
-        job: 1,
-        array_job: Some(1),
-        array_task: Some(0),
-        user: script_of.map_or_else(|| uid.to_string(), |user| user.name.clone()),
-        job_name: "job".into(),
-        work_dir: script_of.map_or_else(|| "/".into(), |user| user.dir.display().to_string()),
+/// The check of one script.
+pub struct Checker<'a> {
+    /// Applies the access rules and finds tiers.
+    pub performer: &'a Performer,
+    /// Lists sources and tries destinations.
+    pub inspector: Option<&'a dyn Inspect>,
+    /// The script.
+    pub script: &'a str,
+    /// Bytes per second at which recent jobs were staged.
+    pub rate: Option<u64>,
+    /// The high watermark, which no request may exceed.
+    pub high_percent: u8,
+}
+
+/// The user that a script is checked for, and stand-ins for the values that only a submitted job has.
+struct Submitter {
+    user: TierUser,
+    with: Substitutions,
+}
+
+impl Submitter {
+    async fn find(uid: u32, gid: u32) -> Result<Self, Problem> {
+        let user = tier_user(uid, gid).await?;
+        let account = nix::unistd::User::from_uid(uid.into()).ok().flatten();
+        let with = Substitutions {
+            job: 1,
+            array_job: Some(1),
+            array_task: Some(0),
+            user: account.as_ref().map_or_else(|| uid.to_string(), |user| user.name.clone()),
+            job_name: "job".into(),
+            work_dir: account.map_or_else(|| "/".into(), |user| user.dir.display().to_string()),
+        };
+        Ok(Self { user, with })
     }
 }
 
 /// Whether a URI can be expanded before the job is submitted, that is, it uses no substitution but `%u`.
-fn is_fixed(uri: &str) -> bool {
-    !uri.replace("%%", "").replace("%u", "").contains('%')
+fn is_fixed(uri: &Uri) -> bool {
+    !uri.as_str().replace("%%", "").replace("%u", "").contains('%')
 }
 
-/// Parses a script and probes its sources and destinations as the given user.
-pub async fn check(performer: &Performer, script: &str, uid: u32, gid: u32) -> CheckReport {
-    let mut report = CheckReport { inputs: vec![], outputs: vec![], scratch_bytes: 0, problems: vec![] };
-    let directives = match read_directives(script, "") {
-        Ok(Some(directives)) => directives,
-        Ok(None) => {
-            let text = "the script has no #FOREBAY lines";
-            report.problems.push(user_problem("E-DIR-NONE", text, "put them above the first command"));
-            return report;
-        }
-        Err(problem) => {
+impl Checker<'_> {
+    /// Parses the script, and examines its sources and destinations as the given user.
+    pub async fn check(&self, uid: u32, gid: u32) -> CheckReport {
+        let mut report = CheckReport::default();
+        if let Err(problem) = self.fill(uid, gid, &mut report).await {
             report.problems.push(problem);
-            return report;
         }
-    };
-    report.scratch_bytes = directives.scratch.iter().filter_map(|scratch| scratch.capacity_bytes).sum();
-    let user = match tier_user(uid, gid).await {
-        Ok(user) => user,
-        Err(problem) => {
-            report.problems.push(problem);
-            return report;
-        }
-    };
-    let account = nix::unistd::User::from_uid(uid.into()).ok().flatten();
-    let with = substitutions(account.as_ref(), uid);
-    for input in &directives.inputs {
-        let looked = look(performer, script, input.source.as_str(), &with, &user, false).await;
-        let (files, bytes) = noted(&mut report.problems, looked);
-        report.inputs.push(InputStatus {
-            name: input.name.clone(),
-            uri: input.source.to_string(),
-            files,
-            bytes,
-            ready_files: 0,
-            ready_bytes: 0,
-        });
+        report
     }
-    check_outputs(performer, script, &directives, &with, &user, &mut report).await;
-    report
-}
 
-async fn check_outputs(
-    performer: &Performer,
-    script: &str,
-    directives: &Directives,
-    with: &Substitutions,
-    user: &forebay_wire::tier::TierUser,
-    report: &mut CheckReport,
-) {
-    for output in &directives.outputs {
-        let looked = look(performer, script, output.destination.as_str(), with, user, true).await;
-        noted(&mut report.problems, looked);
+    async fn fill(&self, uid: u32, gid: u32, report: &mut CheckReport) -> Result<(), Problem> {
+        let none =
+            || user_problem("E-DIR-NONE", "the script has no #FOREBAY lines", "put them above the first command");
+        let option = forebay_directive::option_in_script(self.script);
+        report.warnings.extend(forebay_directive::warnings(self.script, &option).into_iter().map(|warning| Problem {
+            line: warning.line,
+            column: warning.column,
+            ..user_problem(warning.code, warning.text, warning.remedy)
+        }));
+        let directives: Directives = read_directives(self.script, &option)?.ok_or_else(none)?;
+        let capacities = directives.scratch.iter().filter_map(|scratch| scratch.capacity_bytes);
+        report.scratch_bytes = capacities.fold(0, u64::saturating_add);
+        let submitter = Submitter::find(uid, gid).await?;
+        for input in &directives.inputs {
+            self.input(input, &submitter, report).await;
+        }
+        for output in &directives.outputs {
+            self.output(output, &submitter, report).await;
+        }
+        self.space(&directives, report).await
+    }
+
+    async fn input(&self, input: &Input, submitter: &Submitter, report: &mut CheckReport) {
+        let (name, uri) = (input.name.clone(), input.source.to_string());
+        let mut found = Survey::default();
+        if is_fixed(&input.source) {
+            let patterns = Some((input.include.clone(), input.exclude.clone()));
+            match self.survey(&input.source, submitter, Use::Read, patterns).await {
+                Ok(survey) if survey.files == 0 && !(input.include.is_empty() && input.exclude.is_empty()) => {
+                    let text = format!("include= and exclude= select no file of {uri}");
+                    report.problems.push(self.placed(&uri, user_problem("E-IN-EMPTY", text, "correct the patterns")));
+                }
+                Ok(survey) => found = survey,
+                Err(problem) => report.problems.push(self.placed(&uri, problem)),
+            }
+        } else {
+            let text = format!("{uri} depends on the job, so it was not checked and its size is unknown");
+            report.warnings.push(self.placed(&uri, user_problem("W-IN-UNCHECKED", text, "watch the first job")));
+        }
+        for pattern in &found.unmatched {
+            let text = format!("the pattern '{pattern}' matches no file of {uri}");
+            report.warnings.push(self.placed(&uri, user_problem("W-IN-PATTERN", text, "correct or remove it")));
+        }
+        let Survey { files, bytes, .. } = found;
+        report.inputs.push(InputStatus { name, uri, files, bytes, ready_files: 0, ready_bytes: 0 });
+    }
+
+    async fn output(&self, output: &Output, submitter: &Submitter, report: &mut CheckReport) {
+        let uri = output.destination.to_string();
+        if let Err(problem) = self.survey(&output.destination, submitter, Use::Write(output.conflict), None).await {
+            report.problems.push(self.placed(&uri, problem));
+        }
         report.outputs.push(OutputStatus {
             path: output.path.to_string(),
-            uri: output.destination.to_string(),
+            uri,
             files: 0,
             bytes: 0,
             done_files: 0,
@@ -85,38 +125,43 @@ async fn check_outputs(
             problem: None,
         });
     }
-}
 
-/// Probes one URI and returns its file and byte counts. A source that depends on the job, such as on its id, is not
-/// known before submission and counts as empty.
-async fn look(
-    performer: &Performer,
-    script: &str,
-    uri: &str,
-    with: &Substitutions,
-    user: &forebay_wire::tier::TierUser,
-    write: bool,
-) -> Result<(u64, u64), Problem> {
-    let placed = |mut problem: Problem| {
-        let at = script.lines().enumerate().find_map(|(line, text)| {
+    /// Lists a source, or tries a destination.
+    async fn survey(
+        &self,
+        uri: &Uri,
+        Submitter { user, with }: &Submitter,
+        wanted: Use,
+        patterns: Option<(Vec<String>, Vec<String>)>,
+    ) -> Result<Survey, Problem> {
+        let invalid = |text: String| user_problem("E-DIR-VALUE", text, "correct the directive");
+        let uri = uri.resolve(with).map_err(|error| invalid(error.to_string()))?.to_string();
+        let at = self.performer.admit(&uri, (user.uid, user.gid), wanted).await?;
+        let Some(inspector) = self.inspector else { return Ok(Survey::default()) };
+        let doing = if wanted == Use::Read { StagingDirection::In } else { StagingDirection::Out };
+        inspector.survey(at, user.clone(), patterns).await.map_err(|error| problem_of(&error, doing))
+    }
+
+    /// Compares what the job needs with the hot tier, and estimates the wait.
+    async fn space(&self, directives: &Directives, report: &mut CheckReport) -> Result<(), Problem> {
+        let inputs = report.inputs.iter().map(|input| input.bytes).fold(0, u64::saturating_add);
+        report.estimated_wait_s = self.rate.filter(|_| inputs > 0).map(|rate| inputs.div_ceil(rate));
+        let Some(inspector) = self.inspector else { return Ok(()) };
+        let (total, free) = inspector.capacity().await.map_err(|error| problem_of(&error, StagingDirection::In))?;
+        (report.total_bytes, report.free_bytes) = (Some(total), Some(free));
+        // An input with ready=none is read on demand if it does not fit.
+        let reserved = directives.inputs.iter().zip(&report.inputs).filter(|(input, _)| input.ready != Ready::Nothing);
+        let needed = reserved.map(|(_, found)| found.bytes).fold(report.scratch_bytes, u64::saturating_add);
+        too_large(needed, Space { total_bytes: total, free_bytes: free }, self.high_percent).map_or(Ok(()), Err)
+    }
+
+    /// Gives a problem the position of `uri` in the script.
+    fn placed(&self, uri: &str, mut problem: Problem) -> Problem {
+        let at = self.script.lines().enumerate().find_map(|(line, text)| {
             let column = text.find(uri).filter(|_| text.trim_start().starts_with("#FOREBAY"))?;
             Some((line as u32 + 1, text[..column].chars().count() as u32 + 1))
         });
         (problem.line, problem.column) = at.unwrap_or_default();
         problem
-    };
-    let expanded = forebay_directive::expand(uri, with)
-        .map_err(|error| placed(user_problem("E-DIR-VALUE", error.to_string(), "correct the directive")))?;
-    if !is_fixed(uri) && !write {
-        return Ok((0, 0));
     }
-    let found = performer.probe(&expanded, user.clone(), write).await.map_err(placed)?;
-    Ok((found.files, found.bytes))
-}
-
-fn noted(problems: &mut Vec<Problem>, looked: Result<(u64, u64), Problem>) -> (u64, u64) {
-    looked.unwrap_or_else(|problem| {
-        problems.push(problem);
-        (0, 0)
-    })
 }

@@ -4,6 +4,8 @@
 //! line: 0 ok, 2 usage, 3 source missing or denied, 4 quota or size, 5 staging failed, 6 stage-out failed, 7 still
 //! waiting, 8 stager, filesystem or cold tier unreachable, 9 version mismatch.
 
+mod job_id;
+
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -16,8 +18,10 @@ use forebay_wire::stager::{
 };
 use serde::Serialize;
 
-use crate::core::{printable, short_size};
+pub use self::job_id::JobId;
+use crate::core::{printable, short_duration, short_size};
 use crate::reached::{WaitOutcome, reached};
+use crate::remote::Route;
 
 /// Maximum size of a reply, in bytes.
 const REPLY_MAX_BYTES: u64 = 256 << 20;
@@ -73,13 +77,20 @@ pub struct Printed {
 #[derive(Clone, Debug)]
 pub struct StagerClient {
     socket: PathBuf,
+    route: Option<Route>,
 }
 
 impl StagerClient {
     /// Creates a client for the socket at `path`.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { socket: path.into() }
+        Self { socket: path.into(), route: None }
+    }
+
+    /// Creates a client that uses the site's socket on the stager's host, and the network on any other.
+    #[must_use]
+    pub fn of(config: &forebay_site_config::SiteConfig) -> Self {
+        Self { socket: config.socket.stagerd.clone(), route: Route::of(config) }
     }
 
     /// Sends a request and waits for the reply.
@@ -100,11 +111,17 @@ impl StagerClient {
     }
 
     fn exchange(&self, request: StagerRequest, wait_limit: Duration) -> std::io::Result<Vec<u8>> {
-        let mut stream = UnixStream::connect(&self.socket)?;
-        stream.set_read_timeout(Some(wait_limit))?;
-        stream.set_write_timeout(Some(Duration::from_secs(30)))?;
         let mut call = serde_json::to_vec(&StagerCall { version: VERSION, request })?;
         call.push(b'\n');
+        let mut stream = match (UnixStream::connect(&self.socket), &self.route) {
+            (Err(local), Some(route)) => {
+                let both = |error| std::io::Error::other(format!("{local}; nor over the network: {error}"));
+                return route.exchange(&call, wait_limit, REPLY_MAX_BYTES).map_err(both);
+            }
+            (connected, _) => connected?,
+        };
+        stream.set_read_timeout(Some(wait_limit))?;
+        stream.set_write_timeout(Some(Duration::from_secs(30)))?;
         stream.write_all(&call)?;
         let mut line = Vec::new();
         BufReader::new(stream.take(REPLY_MAX_BYTES)).read_until(b'\n', &mut line)?;
@@ -117,7 +134,7 @@ impl StagerClient {
     /// `forebay job check`.
     pub fn check(&self, script: &Path) -> Result<Printed, ClientError> {
         let shown = script.display();
-        match std::fs::read_to_string(script) {
+        match std::fs::read(script).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()) {
             Ok(script) => self.call(StagerRequest::Check { script }).map(|reply| print(&reply, None)),
             Err(error) => {
                 let text = format!("{shown} cannot be read: {error}\n");
@@ -132,20 +149,9 @@ impl StagerClient {
         self.call(StagerRequest::Status { job }).map(|reply| print(&reply, None))
     }
 
-    /// `forebay job wait`.
-    pub fn wait(&self, job: u32, until: WaitFor, timeout: Duration) -> Result<Printed, ClientError> {
-        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        self.call(StagerRequest::Wait { job, until, timeout_ms }).map(|reply| print(&reply, Some(until)))
-    }
-
     /// `forebay job retry`.
     pub fn retry(&self, job: u32) -> Result<Printed, ClientError> {
         self.call(StagerRequest::Retry { job }).map(|reply| print(&reply, None))
-    }
-
-    /// `forebay job cancel`.
-    pub fn cancel(&self, job: u32) -> Result<Printed, ClientError> {
-        self.call(StagerRequest::Cancel { job }).map(|reply| print(&reply, None))
     }
 
     /// `forebay job report`.
@@ -172,6 +178,10 @@ pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
         StagerReply::Report(report) => Printed { exit_code: 0, text: report.text.clone(), json: json(report) },
         StagerReply::Pong { version } => {
             Printed { exit_code: 0, text: format!("forebay-stagerd {version}\n"), json: json(reply) }
+        }
+        // Their commands format these themselves.
+        StagerReply::Tiers(_) | StagerReply::Quota(_) | StagerReply::Dataset(_) | StagerReply::Verdict(_) => {
+            Printed { exit_code: 0, text: json(reply), json: json(reply) }
         }
         StagerReply::Refused(refusal) => Printed {
             exit_code: refusal.exit_code,
@@ -217,7 +227,7 @@ fn problem_text(problem: &Problem) -> String {
         (line, 0) => format!("line {line}: "),
         (line, column) => format!("line {line}, column {column}: "),
     };
-    format!("{place}{}; {} ({})", problem.text, problem.remedy, problem.code)
+    printable(&format!("{place}{}; {} ({})", problem.text, problem.remedy, problem.code))
 }
 
 fn check_text(report: &CheckReport) -> String {
@@ -232,10 +242,23 @@ fn check_text(report: &CheckReport) -> String {
     for output in &report.outputs {
         let _ = writeln!(out, "out  {:<16} to {}", output.path, output.uri);
     }
+    if let (Some(free), Some(total)) = (report.free_bytes, report.total_bytes) {
+        let inputs = report.inputs.iter().map(|input| input.bytes).fold(0, u64::saturating_add);
+        let needed = short_size(inputs.saturating_add(report.scratch_bytes));
+        let _ = writeln!(out, "space {needed} needed, {} free of {}", short_size(free), short_size(total));
+        let _ = match report.estimated_wait_s {
+            Some(seconds) => writeln!(out, "wait  about {} if nothing is hot yet", short_duration(seconds)),
+            None if inputs > 0 => writeln!(out, "wait  unknown: no job has been staged recently"),
+            None => Ok(()),
+        };
+    }
+    for warning in &report.warnings {
+        let _ = writeln!(out, "warning: {}", problem_text(warning));
+    }
     for problem in &report.problems {
         let _ = writeln!(out, "{}", problem_text(problem));
     }
-    if report.problems.is_empty() {
+    if report.problems.is_empty() && report.warnings.is_empty() {
         out.push_str("no problems found\n");
     }
     out
@@ -258,7 +281,7 @@ fn table(jobs: &[JobStatus]) -> String {
         let _ = writeln!(
             out,
             "{:>10} {:<16} {:>3} {phase:<10} {:<12} {}",
-            job.job,
+            JobId::of(job).to_string(),
             printable(&job.name),
             job.restart + 1,
             job.slurm_state,
@@ -271,7 +294,7 @@ fn table(jobs: &[JobStatus]) -> String {
 fn one(job: &JobStatus) -> String {
     let mut out = format!(
         "job {} ({})  attempt {}  {}  Slurm says {}\n{}\n",
-        job.job,
+        JobId::of(job),
         printable(&job.name),
         job.restart + 1,
         phase(job.phase),
@@ -298,14 +321,16 @@ fn one(job: &JobStatus) -> String {
             let _ = writeln!(out, "     {}", problem_text(problem));
         }
     }
-    if let Some(problem) = &job.problem {
+    let is_shown = job.outputs.iter().any(|output| output.problem == job.problem);
+    if let Some(problem) = job.problem.as_ref().filter(|_| !is_shown) {
         let _ = writeln!(out, "{}", problem_text(problem));
     }
     if let Some(eta) = job.eta_s {
         let _ = writeln!(out, "inputs are expected in {eta} s");
     }
     if !job.view.is_empty() {
-        let _ = writeln!(out, "view {}", job.view);
+        let kept = job.expires_in_s.map(|seconds| format!(", kept for {}", short_duration(seconds)));
+        let _ = writeln!(out, "view {}{}", job.view, kept.unwrap_or_default());
     }
     out
 }

@@ -4,13 +4,16 @@
 //! One task owns the core. Each effect runs as its own task and replies over a bounded channel. The daemon exits if it
 //! cannot write the journal, because it would otherwise act on state that a restart could lose.
 
+mod datasets;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use forebay_wire::stager::{JobReport, JobStatus, Refusal};
+use forebay_wire::stager::{Amendment, JobReport, JobStatus, Refusal};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::core::datasets::Target;
 use crate::core::{Action, Core, Effect, EffectId, Input, Millis, Record, Slot, SlurmJob};
 use crate::fs::StagingFs;
 use crate::journal::{Journal, JournalError};
@@ -20,6 +23,8 @@ use crate::slurm::{Listing, Slurm, SlurmError};
 
 /// Capacity of the event queue.
 const QUEUE: usize = 1024;
+/// Longest wait for the next job list after an array was split.
+const AFTER_SPLIT: Duration = Duration::from_millis(500);
 /// Maximum time for which the loop sleeps.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
@@ -41,6 +46,10 @@ pub enum LoopRequest {
     Retry(u32),
     /// Cancel a job's staging.
     Cancel(u32),
+    /// Change what happens to a job's results.
+    Amend(u32, Amendment),
+    /// The figures that a script check needs.
+    CheckFigures,
 }
 
 /// The loop's reply to a request.
@@ -52,12 +61,20 @@ pub enum LoopReply {
     Report(Box<JobReport>),
     /// The request was refused.
     Refused(Refusal),
+    /// The figures that a script check needs.
+    CheckFigures {
+        /// Bytes per second at which inputs have been recalled, if known.
+        rate: Option<u64>,
+        /// The high watermark.
+        high_percent: u8,
+    },
 }
 
 enum Event {
     Input(Input),
     List(Result<Listing, SlurmError>),
     Endings(Vec<SlurmJob>),
+    Datasets(datasets::Call),
     Asked(Caller, LoopRequest, oneshot::Sender<LoopReply>),
 }
 
@@ -108,10 +125,12 @@ pub struct Daemon {
     performer: Arc<Performer>,
     slurm: Arc<dyn Slurm>,
     poll: Duration,
+    high_percent: u8,
     events: mpsc::Sender<Event>,
     queue: mpsc::Receiver<Event>,
     changed: watch::Sender<u64>,
     stops: HashMap<(crate::core::JobKey, Slot), watch::Sender<bool>>,
+    dataset_stops: HashMap<Target, watch::Sender<bool>>,
     slurm_down: bool,
     /// Jobs whose ending the completion hook should record.
     watched: HashSet<u32>,
@@ -131,11 +150,13 @@ impl Daemon {
         let clock = Clock::start();
         let records = journal.load()?;
         tracing::info!(records = records.len(), "journal read");
-        let core = Core::recover(settings.policy, records, clock.now());
+        let (access, high_percent) = (settings.policy.access.clone(), settings.policy.high_percent);
+        let core =
+            Core::recover(settings.policy, records, clock.now()).with_datasets(journal.load_datasets()?, clock.now());
         let (events, queue) = mpsc::channel(QUEUE);
         let (changed, seen) = watch::channel(0);
         let handle = Handle { events: events.clone(), changed: seen };
-        let performer = Arc::new(Performer::new(slurm.clone(), fs));
+        let performer = Arc::new(Performer::new(slurm.clone(), fs).with_access(access));
         let (poll, stops) = (settings.poll, HashMap::new());
         let mut watched = HashSet::new();
         for job in core.records().map(|record| record.key.job) {
@@ -150,10 +171,12 @@ impl Daemon {
             performer,
             slurm,
             poll,
+            high_percent,
             events,
             queue,
             changed,
             stops,
+            dataset_stops: HashMap::new(),
             slurm_down: false,
             watched,
             ended: Vec::new(),
@@ -188,7 +211,14 @@ impl Daemon {
                 () = &mut shutdown => return Ok(()),
                 event = self.queue.recv() => match event {
                     None => return Ok(()),
-                    Some(Event::Input(input)) => self.step(input)?,
+                    Some(Event::Input(input)) => {
+                        // Tasks that were split off an array can be staged as soon as a job list shows them.
+                        if matches!(&input, Input::Done(id, _) if id.slot == Slot::Split) {
+                            next_list = next_list.min(Instant::now() + AFTER_SPLIT);
+                        }
+                        self.step(input)?;
+                    }
+                    Some(Event::Datasets(call)) => self.answer_datasets(call)?,
                     Some(Event::List(list)) => {
                         listing = false;
                         next_list = Instant::now() + self.poll;
@@ -275,6 +305,9 @@ impl Daemon {
         if let Input::Done(id, _) | Input::Failed(id, _) = &input {
             self.stops.remove(&(id.key.clone(), id.slot));
         }
+        if let Input::Dataset(crate::core::datasets::DatasetInput::Answer(target, _)) = &input {
+            self.dataset_stops.remove(target);
+        }
         let mut effects = Vec::new();
         self.core.step(self.clock.now(), input, &mut effects);
         self.journal.write(&effects)?;
@@ -287,6 +320,7 @@ impl Daemon {
                         let _ = stop.send(true);
                     }
                 }
+                Effect::Dataset(effect) => self.perform_for_dataset(effect),
                 Effect::Perform { id, action } => self.perform(id, *action),
             }
         }
@@ -324,6 +358,10 @@ impl Daemon {
                 let own = self.core.records().filter(|record| allowed(record.seen.uid));
                 return Ok(LoopReply::Jobs(own.map(|record| self.core.status(record, now)).collect()));
             }
+            LoopRequest::CheckFigures => {
+                return Ok(LoopReply::CheckFigures { rate: self.core.recall_rate(), high_percent: self.high_percent });
+            }
+            LoopRequest::Amend(job, _) => *job,
             LoopRequest::Status(Some(job))
             | LoopRequest::Report(job)
             | LoopRequest::Retry(job)
@@ -339,7 +377,12 @@ impl Daemon {
         let key = record.key.clone();
         let allowed = match question {
             LoopRequest::Report(_) => return Ok(LoopReply::Report(Box::new(self.core.report(record, now)))),
-            LoopRequest::Status(_) => return Ok(LoopReply::Jobs(vec![self.core.status(record, now)])),
+            LoopRequest::Amend(_, change) => {
+                self.core.may_amend(record, change).map(|()| Input::Amend(key, change.clone()))
+            }
+            LoopRequest::Status(_) | LoopRequest::CheckFigures => {
+                return Ok(LoopReply::Jobs(vec![self.core.status(record, now)]));
+            }
             LoopRequest::Retry(_) => self.core.may_retry(record).map(|()| Input::Retry(key)),
             LoopRequest::Cancel(_) => self.core.may_cancel(record).map(|()| Input::Cancel(key)),
         };

@@ -58,6 +58,9 @@ impl Slurm for OneJob {
         job.admin_comment = text.into();
         Ok(())
     }
+    async fn notify(&self, notice: &crate::core::Notice) -> Result<(), SlurmError> {
+        panic!("a job without problems needs no {notice:?}");
+    }
     async fn split(&self, _: u32, _: &[u32], _: &str) -> Result<(), SlurmError> {
         Ok(())
     }
@@ -67,6 +70,28 @@ impl Slurm for OneJob {
 struct RecordingFs {
     control: Mutex<BTreeMap<String, String>>,
     tasks: Mutex<BTreeMap<TaskId, TaskSpec>>,
+}
+
+#[async_trait]
+impl crate::fs::DatasetFs for RecordingFs {
+    async fn space(&self) -> Result<crate::core::datasets::Space, FsError> {
+        Ok(crate::core::datasets::Space { total_bytes: 1 << 40, free_bytes: 1 << 40 })
+    }
+    async fn scratch_bytes(&self, _: &[(u32, String)]) -> Result<BTreeMap<u32, u64>, FsError> {
+        Ok(BTreeMap::new())
+    }
+    async fn dataset_ids(&self) -> Result<Vec<Uuid>, FsError> {
+        Ok(Vec::new())
+    }
+    async fn find_dataset(&self, _: Uuid) -> Result<Option<(InodeId, InodeId, Option<String>)>, FsError> {
+        Ok(Some((InodeId(4), InodeId(5), None)))
+    }
+    async fn first_tier(&self) -> Result<Option<forebay_types::TierId>, FsError> {
+        Ok(None)
+    }
+    async fn set_donors(&self, _: InodeId, _: &Located, _: Vec<forebay_wire::dataset::Donor>) -> Result<(), FsError> {
+        Ok(())
+    }
 }
 
 #[async_trait]

@@ -5,6 +5,8 @@
 //! network outage, it opens a new one.
 
 mod calls;
+mod datasets;
+mod inspect;
 mod paths;
 
 use std::collections::BTreeMap;
@@ -55,6 +57,13 @@ impl ForebayFs {
         let id = fs.id();
         let opened = Mutex::new(Some(Calls { fs }));
         Ok(Arc::new(Self { cluster, name: name.into(), client: client.into(), id, opened }))
+    }
+
+    /// Resolves an absolute path without following symlinks; `None` if it does not exist.
+    pub async fn find(&self, path: &str) -> Result<Option<forebay_types::Attr>, FsError> {
+        let calls = self.calls().await?;
+        let found = calls.find(path).await;
+        self.said(calls.fs.session(), path.into(), found).await
     }
 
     /// Ends the session.

@@ -1,21 +1,25 @@
 //! The stager's interface to the filesystem, and the mapping of its errors to error codes.
 //!
 //! Every call must be idempotent, since it may already have been performed. Only a removal task
-//! ([`forebay_wire::tier::TaskSpec::Remove`]) deletes data, and the core requests one only when the job no longer needs
-//! its view.
+//! ([`forebay_wire::tier::TaskSpec::Remove`]) deletes data, and the core requests one only for a view or a dataset
+//! that no job needs.
 
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use forebay_types::{Errno, FsId, InodeId, TaskId, TierId, Uuid};
+use forebay_wire::dataset::Donor;
 use forebay_wire::node::{FaultClass, PathReport};
 use forebay_wire::stager::Problem;
 use forebay_wire::tier::{Progress, TaskSpec, TierError, TierUser};
 
+use crate::core::datasets::Space;
 use crate::core::{NodeMark, ViewSpec};
 
 /// Directory of datasets in the filesystem's namespace: `<DATASETS>/<hex id>`, each 0500 and owned by its user.
 pub const DATASETS: &str = "/.forebay/datasets";
+/// Directory in which `forebay fs import --sealed` leaves a symlink `<inode>` with the text `<tier id>:<prefix>`.
+pub const IMPORTS: &str = "/.forebay/imports";
 /// Directory of the jobs' views, mode 0755 and owned by root. Each `<JOBS>/<job id>` is 0700 and owned by its user.
 pub const JOBS: &str = "/job";
 /// The control directory of a view. Only root can write it; the job's user can read it.
@@ -23,10 +27,13 @@ pub const CONTROL: &str = ".forebay";
 /// The directory of datasets, relative to a view's `in/<name>` symlink.
 pub const DATASETS_FROM_INPUT: &str = "../../../.forebay/datasets";
 
+/// Prefix of the extended attributes that protect a directory from eviction.
+pub const HOLD_PREFIX: &str = "trusted.forebay.hold.";
+
 /// Returns the name of the xattr on a dataset's directory that holds it in the hot tier for a job.
 #[must_use]
 pub fn hold_attribute(job: u32) -> String {
-    format!("trusted.forebay.hold.{job}")
+    format!("{HOLD_PREFIX}{job}")
 }
 
 /// Why a filesystem call failed.
@@ -73,9 +80,26 @@ pub struct Found {
     pub pin: String,
 }
 
+/// The filesystem operations that the management of datasets and space needs.
+#[async_trait]
+pub trait DatasetFs: Send + Sync {
+    /// Measures the hot tier.
+    async fn space(&self) -> Result<Space, FsError>;
+    /// Returns the bytes in scratch directories that have a capacity, given by job id and name, summed for each job.
+    async fn scratch_bytes(&self, scratch: &[(u32, String)]) -> Result<BTreeMap<u32, u64>, FsError>;
+    /// Returns the ids of the directories in [`DATASETS`].
+    async fn dataset_ids(&self) -> Result<Vec<Uuid>, FsError>;
+    /// Returns the inodes of [`DATASETS`] and of a dataset, and a job that holds it; `None` if it does not exist.
+    async fn find_dataset(&self, dataset: Uuid) -> Result<Option<(InodeId, InodeId, Option<String>)>, FsError>;
+    /// Returns the filesystem's oldest cold tier.
+    async fn first_tier(&self) -> Result<Option<TierId>, FsError>;
+    /// Names the donors for the next recall of a directory: these, and the operator's immutable imports of the prefix.
+    async fn set_donors(&self, dir: InodeId, source: &Located, donors: Vec<Donor>) -> Result<(), FsError>;
+}
+
 /// The filesystem operations that staging needs.
 #[async_trait]
-pub trait StagingFs: Send + Sync {
+pub trait StagingFs: DatasetFs {
     /// The filesystem's id, for task specifications.
     fn fs_id(&self) -> FsId;
     /// Finds the tier of a URI; `None` if no attached tier contains it.

@@ -1,4 +1,4 @@
-//! Durable storage for the records: one key per job in a key-value store.
+//! Durable storage for the records: one key per job, dataset and prefetch in a key-value store.
 //!
 //! A step's records are flushed in one batch before any of its effects is performed. A record is a version byte
 //! followed by JSON. An unknown version is an error; the record is never skipped.
@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use forebay_env::{Batch, Durability, Key, Kv, KvError};
 
+use crate::core::datasets::{DatasetEffect, Entry, Target};
 use crate::core::{Effect, JobKey, RECORD_VERSION, Record};
 
 const PREFIX: &[u8] = b"job/";
-const PREFIX_END: &[u8] = b"job0";
+const DATASET_PREFIX: &[u8] = b"dataset/";
 const PAGE: usize = 1024;
 
 /// Why the journal cannot be read or written.
@@ -53,7 +54,16 @@ fn key_of(key: &JobKey) -> Vec<u8> {
     out
 }
 
-fn decode(key: &[u8], value: &[u8]) -> Result<Record, JournalError> {
+fn dataset_key(target: Target) -> Vec<u8> {
+    let name = match target {
+        Target::Dataset(id) => id.to_string(),
+        Target::Prefetch(id) => format!("prefetch/{id}"),
+        Target::Space | Target::Inventory => String::new(),
+    };
+    [DATASET_PREFIX, name.as_bytes()].concat()
+}
+
+fn decode<T: serde::de::DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, JournalError> {
     let name = || String::from_utf8_lossy(key).escape_default().to_string();
     match value.split_first() {
         Some((&RECORD_VERSION, json)) => serde_json::from_slice(json)
@@ -72,10 +82,19 @@ impl Journal {
 
     /// Reads all records.
     pub fn load(&self) -> Result<Vec<Record>, JournalError> {
+        self.scan(PREFIX, b"job0")
+    }
+
+    /// Reads the records of all datasets and prefetches.
+    pub fn load_datasets(&self) -> Result<Vec<Entry>, JournalError> {
+        self.scan(DATASET_PREFIX, b"dataset0")
+    }
+
+    fn scan<T: serde::de::DeserializeOwned>(&self, prefix: &[u8], end: &[u8]) -> Result<Vec<T>, JournalError> {
         let mut records = Vec::new();
-        let mut from = Key::from(PREFIX);
+        let mut from = Key::from(prefix);
         loop {
-            let page = self.kv.scan(&from, PREFIX_END, PAGE)?;
+            let page = self.kv.scan(&from, end, PAGE)?;
             let Some((last, _)) = page.last() else { return Ok(records) };
             from = last.clone();
             from.push(0);
@@ -99,7 +118,16 @@ impl Journal {
                     batch.put(key_of(&record.key), value);
                 }
                 Effect::Forget(key) => batch.delete(key_of(key)),
-                Effect::Perform { .. } | Effect::CancelTask(_) => {}
+                Effect::Dataset(DatasetEffect::Store(entry)) => {
+                    let mut value = vec![RECORD_VERSION];
+                    serde_json::to_writer(&mut value, entry).map_err(|error| JournalError::Damaged {
+                        key: format!("{:?}", entry.target()),
+                        reason: error.to_string(),
+                    })?;
+                    batch.put(dataset_key(entry.target()), value);
+                }
+                Effect::Dataset(DatasetEffect::Forget(target)) => batch.delete(dataset_key(*target)),
+                Effect::Dataset(_) | Effect::Perform { .. } | Effect::CancelTask(_) => {}
             }
         }
         if batch.is_empty() { Ok(()) } else { Ok(self.kv.write(batch, Durability::Flushed)?) }

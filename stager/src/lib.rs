@@ -7,15 +7,20 @@
 //! `docs/internals/staging.md` for the invariants.
 #![forbid(unsafe_code)]
 
+pub mod access;
 pub mod check;
 pub mod client;
 pub mod core;
 pub mod daemon;
 pub mod forebay_fs;
 pub mod fs;
+pub mod inspect;
 pub mod journal;
+pub mod node_faults;
+pub mod path_rules;
 pub mod perform;
 pub mod reached;
+pub mod remote;
 pub mod server;
 pub mod settings;
 pub mod slurm;

@@ -1,6 +1,8 @@
 //! Performs effects through the Slurm and filesystem interfaces, with deadlines and bounded concurrency. It never reads
 //! a record: each action carries all the data it needs.
 
+mod datasets;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,6 +14,7 @@ use forebay_wire::stager::Problem;
 use forebay_wire::tier::{self, Delivery, Progress, TaskSpec, TaskState, TierError, TierUser};
 use tokio::sync::{Semaphore, watch};
 
+use crate::access::Use;
 use crate::core::{Action, Answer, JobRef, MANIFEST, Probed, Work, export_prefix, user_problem};
 use crate::fs::{FsError, Located, StagingDirection, StagingFs, problem_of};
 use crate::slurm::{Slurm, SlurmError};
@@ -27,6 +30,8 @@ const CONCURRENT_PROBES: usize = 64;
 const FS_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum time for which a host holds a task poll open, in milliseconds.
 const POLL_MS: u32 = 2_000;
+/// Pause between polls of a running task, whose progress changes with every file.
+const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs actions against Slurm and the filesystem, within concurrency limits.
 pub struct Performer {
@@ -35,6 +40,7 @@ pub struct Performer {
     slurm_slots: Semaphore,
     fs_slots: Semaphore,
     probe_slots: Semaphore,
+    access: Vec<forebay_site_config::AccessRule>,
 }
 
 /// Becomes true when a task in flight should be cancelled.
@@ -86,7 +92,20 @@ impl Performer {
             slurm_slots: Semaphore::new(CONCURRENT_SLURM_CALLS),
             fs_slots: Semaphore::new(CONCURRENT_FS_CALLS),
             probe_slots: Semaphore::new(CONCURRENT_PROBES),
+            access: Vec::new(),
         }
+    }
+
+    /// Applies the site's access rules to every source and destination.
+    #[must_use]
+    pub fn with_access(self, access: Vec<forebay_site_config::AccessRule>) -> Self {
+        Self { access, ..self }
+    }
+
+    /// Finds a URI's tier, if the site's rules allow the user this use of it.
+    pub async fn admit(&self, uri: &str, user: (u32, u32), wanted: Use) -> Result<Located, Problem> {
+        crate::access::check(&self.access, uri, user, wanted).await?;
+        self.locate(uri, if wanted == Use::Read { StagingDirection::In } else { StagingDirection::Out }).await
     }
 
     /// Performs one action. For a task, `stop` cancels it and `report` receives its progress.
@@ -102,6 +121,7 @@ impl Performer {
             | Action::Release(_)
             | Action::Hold(_)
             | Action::CancelJob(_)
+            | Action::Notify(_)
             | Action::Comment { .. } => self.in_slurm(action).await,
             Action::Run { task, view, uid, gid, work } => {
                 self.run_task(task, &view, (uid, gid), work, stop, report).await
@@ -128,6 +148,10 @@ impl Performer {
             }
             Action::SplitArray { job, tasks, comment } => unless_gone(slurm.split(job, &tasks, &comment).await),
             Action::Release(job) => unless_gone(slurm.release(&job).await),
+            Action::Notify(notice) => match slurm.notify(&notice).await {
+                Ok(()) | Err(SlurmError::NotThere { .. }) => Ok(Answer::Notified(notice.topic)),
+                Err(error) => Err(infra("E-INFRA-SLURM", error.to_string())),
+            },
             Action::Hold(job) => unless_gone(slurm.hold(&job).await),
             Action::CancelJob(job) => unless_gone(slurm.cancel(&job).await),
             Action::Comment { job: JobRef(job), text } => {
@@ -215,7 +239,8 @@ impl Performer {
     /// Finds a URI's tier and probes it.
     pub async fn probe(&self, uri: &str, user: TierUser, write: bool) -> Result<Probed, Problem> {
         let doing = if write { StagingDirection::Out } else { StagingDirection::In };
-        let at = self.locate(uri, doing).await?;
+        let wanted = if write { Use::Write(Conflict::Fail) } else { Use::Read };
+        let at = self.admit(uri, (user.uid, user.gid), wanted).await?;
         // No deadline: listing millions of objects takes minutes, and the filesystem call fails by itself if it stalls.
         let _slot = self.probe_slots.acquire().await;
         let found = self.fs.probe(&at, user, write).await.map_err(|error| problem_of(&error, doing))?;
@@ -227,29 +252,11 @@ impl Performer {
     async fn spec(&self, view: &str, (uid, gid): (u32, u32), work: Work) -> Result<Option<TaskSpec>, Problem> {
         let fs = self.fs.fs_id();
         Ok(Some(match work {
-            Work::Import { into, tier, prefix, include, exclude } => {
-                let as_user = Some(tier_user(uid, gid).await?);
-                TaskSpec::Import {
-                    fs,
-                    into,
-                    tier,
-                    prefix,
-                    uid,
-                    gid,
-                    // Datasets are frozen, so chmod +x cannot take effect: every file is executable from the start.
-                    mode: 0o550,
-                    sealed: true,
-                    as_user,
-                    include,
-                    exclude,
-                }
-            }
-            Work::Recall { root } => TaskSpec::Recall { fs, root, range: None },
             Work::Export { path, view_path, uri, conflict, attempt, marker, label, id, job } => {
                 let Some(view) = self.call(StagingDirection::Out, self.fs.resolve(view, "")).await? else {
                     return Ok(None);
                 };
-                let Located { tier, prefix } = self.locate(&uri, StagingDirection::Out).await?;
+                let Located { tier, prefix } = self.admit(&uri, (uid, gid), Use::Write(conflict)).await?;
                 TaskSpec::Deliver(Box::new(Delivery {
                     fs,
                     view,
@@ -285,30 +292,13 @@ impl Performer {
         view: &str,
         owner: (u32, u32),
         work: Work,
-        mut stop: Stop,
+        stop: Stop,
         report: impl Fn(Progress) + Send,
     ) -> Result<Answer, Problem> {
         let removing = work == Work::RemoveView;
-        let doing = if matches!(work, Work::Import { .. } | Work::Recall { .. }) {
-            StagingDirection::In
-        } else {
-            StagingDirection::Out
-        };
+        let doing = StagingDirection::Out;
         let Some(spec) = self.spec(view, owner, work).await? else { return Ok(Answer::NothingThere) };
-        let watched = self.watch_task(task, spec, doing, report);
-        let stopped = async {
-            // A dropped sender is not a request to stop.
-            if stop.wait_for(|stopped| *stopped).await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        };
-        let ended = tokio::select! {
-            ended = watched => ended,
-            () = stopped => {
-                self.call(doing, self.fs.cancel_task(task)).await?;
-                return Err(infra("E-INFRA-STOPPED", "it was stopped".into()));
-            }
-        };
+        let ended = self.follow_task(task, spec, doing, stop, report).await?;
         match ended {
             // The view to remove does not exist, which counts as success.
             Err(FsError::Namespace { errno: forebay_types::Errno::NoEntry, .. })
@@ -319,6 +309,31 @@ impl Performer {
             }
             Err(error) => Err(problem_of(&error, doing)),
             Ok(progress) => Ok(Answer::Finished(progress)),
+        }
+    }
+
+    /// Watches a task until it ends, or cancels it on `stop`, which is the outer error.
+    async fn follow_task(
+        &self,
+        task: TaskId,
+        spec: TaskSpec,
+        doing: StagingDirection,
+        mut stop: Stop,
+        report: impl Fn(Progress) + Send,
+    ) -> Result<Result<Progress, FsError>, Problem> {
+        let watched = self.watch_task(task, spec, doing, report);
+        let stopped = async {
+            // A dropped sender is not a request to stop.
+            if stop.wait_for(|stopped| *stopped).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            ended = watched => Ok(ended),
+            () = stopped => {
+                self.call(doing, self.fs.cancel_task(task)).await?;
+                Err(infra("E-INFRA-STOPPED", "it was stopped".into()))
+            }
         }
     }
 
@@ -357,7 +372,10 @@ impl Performer {
                 return Err(error.clone().into());
             }
             match &progress.state {
-                TaskState::Running | TaskState::Retrying(_) => report(progress),
+                TaskState::Running | TaskState::Retrying(_) => {
+                    report(progress);
+                    tokio::time::sleep(REPORT_INTERVAL).await;
+                }
                 TaskState::Done => return Ok(progress),
                 TaskState::Failed(error) => return Err(error.clone().into()),
                 TaskState::Cancelled => return Err(FsError::Unreachable { reason: "the task was cancelled".into() }),

@@ -18,10 +18,13 @@ pub fn reached(status: &JobStatus, until: WaitFor) -> Option<WaitOutcome> {
         Admitted, Bound, Cancelling, Closed, Done, Flushing, New, Outgoing, Parked, Ready, Resolving, Running, Sealed,
         Staging, WaitInfra, WaitUser,
     };
+    // A job that is cancelled while it runs still delivers its when=always outputs.
+    let has_delivered = status.outputs.iter().any(|output| output.committed);
+    let was_withdrawn = matches!(status.slurm_state.as_str(), "PENDING" | "CANCELLED") && !has_delivered;
     match (status.phase, until) {
         (WaitUser | Cancelling, _) => Some(WaitOutcome::Never),
         (New | Resolving | Admitted | Staging | WaitInfra, _) => None,
-        (Closed, _) if status.slurm_state == "PENDING" || status.slurm_state == "CANCELLED" => Some(WaitOutcome::Never),
+        (Closed, _) if was_withdrawn => Some(WaitOutcome::Never),
         (_, WaitFor::Ready) => Some(WaitOutcome::Yes),
         (Ready | Bound | Running | Flushing | Sealed | Outgoing, WaitFor::Out) => None,
         (Parked, WaitFor::Out) => Some(WaitOutcome::Never),

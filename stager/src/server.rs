@@ -1,7 +1,9 @@
 //! The Unix socket that serves users' requests: one JSON line in, one JSON line out.
 //!
-//! The caller's identity comes from the socket's peer credentials, never from the message. Line length, the number of
-//! connections and every wait are bounded.
+//! The caller's identity comes from the socket's peer credentials, or from munge on the [network](NetworkServer), and
+//! never from the message. Line length, the number of connections and every wait are bounded.
+
+mod network;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -9,15 +11,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_wire::stager::{JobStatus, Refusal, StagerCall, StagerReply, StagerRequest, VERSION, WaitFor};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::check;
+pub use self::network::NetworkServer;
+use crate::check::Checker;
 use crate::daemon::{Caller, Handle, LoopReply, LoopRequest};
-use crate::perform::Performer;
+use crate::fs::{FsError, StagingDirection, problem_of};
+use crate::inspect::Inspect;
+use crate::node_faults::NodeFaults;
+use crate::perform::{Performer, tier_user};
 use crate::reached::reached;
+use crate::remote::Munge;
 
 /// Maximum number of concurrent callers.
 const CALLERS: usize = 256;
@@ -52,8 +59,16 @@ pub enum BindError {
 /// Accepts connections on the stager's socket and forwards their requests to the loop.
 pub struct Server {
     listener: UnixListener,
+    service: Service,
+}
+
+/// Answers the requests of authenticated callers.
+#[derive(Clone)]
+struct Service {
     handle: Handle,
     performer: Arc<Performer>,
+    inspector: Option<Arc<dyn Inspect>>,
+    node_faults: Option<Arc<NodeFaults>>,
 }
 
 fn refused(exit_code: u8, code: &str, text: impl Into<String>) -> StagerReply {
@@ -76,7 +91,26 @@ impl Server {
         }
         let listener = UnixListener::bind(path).map_err(failed)?;
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666)).map_err(failed)?;
-        Ok(Self { listener, handle, performer })
+        Ok(Self { listener, service: Service { handle, performer, inspector: None, node_faults: None } })
+    }
+
+    /// Lets the server answer questions about the filesystem: tiers, quotas, free space and surveys.
+    #[must_use]
+    pub fn with_inspector(mut self, inspector: Arc<dyn Inspect>) -> Self {
+        self.service.inspector = Some(inspector);
+        self
+    }
+
+    /// Lets the server act on the faults that compute nodes report.
+    #[must_use]
+    pub fn with_node_faults(mut self, node_faults: NodeFaults) -> Self {
+        self.service.node_faults = Some(Arc::new(node_faults));
+        self
+    }
+
+    /// Returns a second server, which answers the same requests on a TCP port.
+    pub async fn on_network(&self, port: u16, munge: Munge) -> std::io::Result<NetworkServer> {
+        NetworkServer::bind(port, munge, self.service.clone()).await
     }
 
     /// Serves until dropped.
@@ -92,10 +126,10 @@ impl Server {
                     continue;
                 }
             };
-            let (handle, performer, slots) = (self.handle.clone(), self.performer.clone(), slots.clone());
+            let (service, slots) = (self.service.clone(), slots.clone());
             tokio::spawn(async move {
                 let reply = |slot: bool| async move {
-                    if slot { answer(&handle, &performer, stream).await } else { turn_away(stream).await }
+                    if slot { answer(&service, stream).await } else { turn_away(stream).await }
                 };
                 let slot = slots.try_acquire();
                 let _ = reply(slot.is_ok()).await;
@@ -105,52 +139,35 @@ impl Server {
 }
 
 async fn turn_away(mut stream: UnixStream) -> std::io::Result<()> {
-    send(&mut stream, &refused(8, "E-BUSY", "the stager has too many connections; try again")).await
-}
-
-async fn send(stream: &mut UnixStream, reply: &StagerReply) -> std::io::Result<()> {
-    let mut line = serde_json::to_vec(reply)?;
-    line.push(b'\n');
+    let line = line_of(&refused(8, "E-BUSY", "the stager has too many connections; try again"))?;
     timeout(CALLER_TIMEOUT, stream.write_all(&line)).await?
 }
 
-async fn answer(handle: &Handle, performer: &Performer, mut stream: UnixStream) -> std::io::Result<()> {
-    let peer = stream.peer_cred()?;
+fn line_of(reply: &StagerReply) -> std::io::Result<Vec<u8>> {
+    let mut line = serde_json::to_vec(reply)?;
+    line.push(b'\n');
+    Ok(line)
+}
+
+/// Reads a line. One that is too long comes back cut, at one byte more than `most`.
+async fn read_line(stream: &mut (impl AsyncBufRead + Unpin), most: u64) -> std::io::Result<Vec<u8>> {
     let mut line = Vec::new();
-    {
-        let mut reader = BufReader::new((&mut stream).take(LINE_MAX_BYTES + 1));
-        timeout(CALLER_TIMEOUT, reader.read_until(b'\n', &mut line)).await??;
-    }
-    let reply = if line.len() as u64 > LINE_MAX_BYTES {
-        refused(2, "E-CALL-SIZE", format!("a request is at most {LINE_MAX_BYTES} bytes"))
-    } else {
-        match read_call(&line) {
-            Err(reply) => *reply,
-            Ok(request) => {
-                let gone = watch_hangup(&stream);
-                tokio::select! {
-                    reply = serve(handle, performer, (peer.uid(), peer.gid()), request) => reply,
-                    () = gone => return Ok(()),
-                }
-            }
-        }
-    };
-    send(&mut stream, &reply).await
+    timeout(CALLER_TIMEOUT, stream.take(most + 1).read_until(b'\n', &mut line)).await??;
+    Ok(line)
+}
+
+async fn answer(service: &Service, stream: UnixStream) -> std::io::Result<()> {
+    let peer = stream.peer_cred()?;
+    let mut stream = BufReader::new(stream);
+    let call = read_line(&mut stream, LINE_MAX_BYTES).await?;
+    let Some(reply) = service.reply((peer.uid(), peer.gid()), call, &mut stream).await? else { return Ok(()) };
+    timeout(CALLER_TIMEOUT, stream.write_all(&reply)).await?
 }
 
 /// Completes when the caller closes its end, so that the server can stop working on its request.
-async fn watch_hangup(stream: &UnixStream) {
-    loop {
-        if stream.readable().await.is_err() {
-            return;
-        }
-        match stream.try_read(&mut [0; 64]) {
-            Ok(0) => return,
-            Ok(_) => {}
-            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
-            Err(_) => return,
-        }
-    }
+async fn hangup(stream: &mut (impl AsyncBufRead + Unpin)) {
+    // An error ends the connection as well.
+    let _ = tokio::io::copy_buf(stream, &mut tokio::io::sink()).await;
 }
 
 fn read_call(line: &[u8]) -> Result<StagerRequest, Box<StagerReply>> {
@@ -170,29 +187,109 @@ fn read_call(line: &[u8]) -> Result<StagerRequest, Box<StagerReply>> {
         .map_err(|error| Box::new(refused(2, "E-CALL-MALFORMED", format!("the request is not understood: {error}"))))
 }
 
-async fn serve(handle: &Handle, performer: &Performer, (uid, gid): (u32, u32), request: StagerRequest) -> StagerReply {
-    let caller = Caller { uid };
-    let question = match request {
-        StagerRequest::Ping => return StagerReply::Pong { version: env!("CARGO_PKG_VERSION").into() },
-        StagerRequest::Check { script } => {
-            return match timeout(CHECK_TIMEOUT, check::check(performer, &script, uid, gid)).await {
-                Ok(report) => StagerReply::Checked(report),
-                Err(_) => refused(7, "E-CHECK-TIMEOUT", "the sources did not answer in time; try again"),
-            };
+impl Service {
+    /// Returns the reply line to a request line, or `None` if the caller has hung up meanwhile.
+    async fn reply(
+        &self,
+        caller: (u32, u32),
+        call: Vec<u8>,
+        stream: &mut (impl AsyncBufRead + Unpin),
+    ) -> std::io::Result<Option<Vec<u8>>> {
+        if call.len() as u64 > LINE_MAX_BYTES {
+            return line_of(&refused(2, "E-CALL-SIZE", format!("a request is at most {LINE_MAX_BYTES} bytes")))
+                .map(Some);
         }
-        StagerRequest::Wait { job, until, timeout_ms } => return wait(handle, caller, job, until, timeout_ms).await,
-        StagerRequest::Status { job } => return said(handle.ask(caller, LoopRequest::Status(job)).await, false),
-        StagerRequest::Report { job } => LoopRequest::Report(job),
-        StagerRequest::Retry { job } => LoopRequest::Retry(job),
-        StagerRequest::Cancel { job } => LoopRequest::Cancel(job),
-    };
-    said(handle.ask(caller, question).await, true)
+        let request = read_call(&call);
+        drop(call);
+        let reply = match request {
+            Err(reply) => *reply,
+            Ok(request) => tokio::select! {
+                reply = self.serve(caller, request) => reply,
+                () = hangup(stream) => return Ok(None),
+            },
+        };
+        line_of(&reply).map(Some)
+    }
+
+    async fn serve(&self, (uid, gid): (u32, u32), request: StagerRequest) -> StagerReply {
+        let (caller, handle) = (Caller { uid }, &self.handle);
+        let question = match request {
+            StagerRequest::Ping => return StagerReply::Pong { version: env!("CARGO_PKG_VERSION").into() },
+            StagerRequest::Check { script } => return self.check(&script, uid, gid).await,
+            StagerRequest::Wait { job, until, timeout_ms } => {
+                return wait(handle, caller, job, until, timeout_ms).await;
+            }
+            StagerRequest::Status { job } => {
+                return to_reply(handle.ask(caller, LoopRequest::Status(job)).await, false);
+            }
+            StagerRequest::Tasks { array, task } => return tasks(handle, caller, array, task).await,
+            StagerRequest::Tiers => return self.tiers().await.unwrap_or_else(|error| unreachable_fs(&error)),
+            StagerRequest::Quota => return self.quota(uid, gid).await.unwrap_or_else(|error| unreachable_fs(&error)),
+            StagerRequest::NodeFault(report) => {
+                return match self.node_faults.as_ref().filter(|_| uid == 0) {
+                    Some(node_faults) => StagerReply::Verdict(node_faults.judge(report).await),
+                    None => refused(2, "E-CALL-MALFORMED", "only root can report a fault of a node"),
+                };
+            }
+            StagerRequest::Dataset(request) => return handle.datasets(uid, gid, request).await,
+            StagerRequest::Report { job } => LoopRequest::Report(job),
+            StagerRequest::Retry { job } => LoopRequest::Retry(job),
+            StagerRequest::Cancel { job } => LoopRequest::Cancel(job),
+            StagerRequest::Amend { job, amendment } => LoopRequest::Amend(job, amendment),
+        };
+        to_reply(handle.ask(caller, question).await, true)
+    }
+
+    async fn check(&self, script: &str, uid: u32, gid: u32) -> StagerReply {
+        let (rate, high_percent) = match self.handle.ask(Caller { uid }, LoopRequest::CheckFigures).await {
+            Some(LoopReply::CheckFigures { rate, high_percent }) => (rate, high_percent),
+            other => return to_reply(other, false),
+        };
+        let checker =
+            Checker { performer: &self.performer, inspector: self.inspector.as_deref(), script, rate, high_percent };
+        match timeout(CHECK_TIMEOUT, checker.check(uid, gid)).await {
+            Ok(report) => StagerReply::Checked(report),
+            Err(_) => refused(7, "E-CHECK-TIMEOUT", "the sources did not answer in time; try again"),
+        }
+    }
+
+    fn inspector(&self) -> Result<&dyn Inspect, FsError> {
+        self.inspector.as_deref().ok_or_else(|| FsError::Unreachable { reason: "the stager has no connection".into() })
+    }
+
+    async fn tiers(&self) -> Result<StagerReply, FsError> {
+        self.inspector()?.tiers().await.map(StagerReply::Tiers)
+    }
+
+    async fn quota(&self, uid: u32, gid: u32) -> Result<StagerReply, FsError> {
+        match tier_user(uid, gid).await {
+            Ok(user) => self.inspector()?.quotas(&user).await.map(StagerReply::Quota),
+            Err(problem) => Ok(refused(8, &problem.code, problem.text)),
+        }
+    }
 }
 
-fn said(told: Option<LoopReply>, one: bool) -> StagerReply {
-    match told {
+fn unreachable_fs(error: &FsError) -> StagerReply {
+    let problem = problem_of(error, StagingDirection::In);
+    refused(8, &problem.code, problem.text)
+}
+
+/// Returns the caller's tasks of an array, in the order of their indices.
+async fn tasks(handle: &Handle, caller: Caller, array: u32, task: Option<u32>) -> StagerReply {
+    let mut jobs = match to_reply(handle.ask(caller, LoopRequest::Status(None)).await, false) {
+        StagerReply::Jobs(jobs) => jobs,
+        other => return other,
+    };
+    jobs.retain(|job| job.array_job == Some(array) && (task.is_none() || job.array_task == task));
+    jobs.sort_by_key(|job| job.array_task);
+    StagerReply::Jobs(jobs)
+}
+
+fn to_reply(reply: Option<LoopReply>, one: bool) -> StagerReply {
+    match reply {
         None => refused(8, "E-STOPPING", "the stager is stopping; try again"),
         Some(LoopReply::Refused(refusal)) => StagerReply::Refused(refusal),
+        Some(LoopReply::CheckFigures { .. }) => refused(2, "E-CALL-MALFORMED", "the request has no such reply"),
         Some(LoopReply::Report(report)) => StagerReply::Report(*report),
         Some(LoopReply::Jobs(mut jobs)) if one && jobs.len() == 1 => StagerReply::Job(jobs.remove(0)),
         Some(LoopReply::Jobs(jobs)) => StagerReply::Jobs(jobs),
@@ -204,7 +301,7 @@ async fn wait(handle: &Handle, caller: Caller, job: u32, until: WaitFor, timeout
     let mut changes = handle.changes();
     loop {
         changes.mark_unchanged();
-        let reply = said(handle.ask(caller, LoopRequest::Status(Some(job))).await, true);
+        let reply = to_reply(handle.ask(caller, LoopRequest::Status(Some(job))).await, true);
         let done = |status: &JobStatus| reached(status, until).is_some();
         match &reply {
             StagerReply::Job(status) if !done(status) => {}

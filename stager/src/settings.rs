@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use forebay_site_config::{Backoff, GateKind, Retries, Seconds, SiteConfig};
+use forebay_site_config::{Backoff, GateKind, Prestage, Retries, Seconds, SiteConfig};
 
+use crate::core::datasets::{Source, canonical_uri};
 use crate::core::{Millis, Policy};
 
 /// The daemon's settings.
@@ -30,6 +31,16 @@ fn tries(retries: Retries) -> u32 {
     }
 }
 
+/// Resolves a `[[prestage]]` entry. One whose user is unknown is logged and left out, so that jobs are still staged.
+fn prestage(entry: &Prestage) -> Option<(Source, Millis)> {
+    let Ok(Some(user)) = nix::unistd::User::from_name(&entry.user) else {
+        tracing::error!(entry.source, entry.user, "the user of a [[prestage]] entry is unknown; it is not staged");
+        return None;
+    };
+    let (uri, include, exclude) = (canonical_uri(&entry.source).ok()?, entry.include.clone(), entry.exclude.clone());
+    Some((Source { uid: user.uid.as_raw(), gid: user.gid.as_raw(), uri, include, exclude }, ms(entry.refresh)))
+}
+
 impl Settings {
     /// Extracts the settings from a site's configuration.
     #[must_use]
@@ -53,6 +64,15 @@ impl Settings {
             flush_budget_ms: ms(config.flush.epilog_budget).saturating_mul(2).max(defaults.flush_budget_ms),
             comment_interval_ms: ms(config.slurm.comment_min_interval),
             comments: config.notify.admin_comment,
+            mail: config.notify.mail,
+            accounting: config.notify.accounting,
+            access: config.access.clone(),
+            high_percent: config.cache.high.0,
+            low_percent: config.cache.low.0,
+            pin_horizon_ms: ms(config.cache.pin_horizon),
+            keep_names_ms: ms(config.cache.keep_names),
+            pinned_percent_per_user: config.limits.pinned_per_user.0,
+            prestage: config.prestage.iter().filter_map(prestage).collect(),
             ..defaults
         };
         Self { poll: config.slurm.poll.duration(), policy }

@@ -166,6 +166,8 @@ poll = \"1s\"
 comment_min_interval = \"1s\"
 [node]
 mount = \"{MOUNT}\"
+[mount]
+options = \"log={}/prolog-forebay-client.log\"
 [stage_in]
 backoff = [\"1s\", \"2s\"]
 [paths]
@@ -177,6 +179,7 @@ library = \"{}/libforebay_bypass.so\"
 ",
         cluster.filesystem(),
         paths::DISK,
+        paths::LOG,
         lab.slurm_release().plugin().display(),
         paths::BIN,
         paths::BIN,

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use forebay_client::{ClientOptions, Cluster, Filesystem};
-use forebay_net::{ClusterKey, Role};
+use forebay_net::{ClusterKey, KeyError, Role};
 use forebay_site_config::SiteConfig;
+use forebay_stager::client::StagerClient;
+use forebay_wire::stager::{DEFAULT_SOCKET, StagerReply, StagerRequest};
 
 use crate::error::UsageError;
 
@@ -35,6 +37,34 @@ impl Connection {
             return Ok(None);
         }
         Ok(Some(SiteConfig::load(&path)?))
+    }
+
+    /// Returns a client of the stager, which needs no cluster key.
+    pub fn stager(&self) -> anyhow::Result<StagerClient> {
+        Ok(self.site()?.map_or_else(|| StagerClient::new(DEFAULT_SOCKET), |site| StagerClient::of(&site)))
+    }
+
+    /// Asks the stager about the filesystem `fs` on behalf of a caller who has no cluster key. Returns `None` if the
+    /// caller has the key or names one, or if `fs` is not the stager's filesystem.
+    pub fn ask_without_key(&self, fs: &str, request: StagerRequest) -> anyhow::Result<Option<StagerReply>> {
+        let is_named = self.key.is_some() || std::env::var_os("FOREBAY_KEY").is_some();
+        let lacks_key =
+            self.cluster_key().is_err_and(|error| matches!(error.downcast_ref(), Some(KeyError::Io { .. })));
+        if is_named || !lacks_key || self.site()?.is_none_or(|site| site.storage.filesystem != fs) {
+            return Ok(None);
+        }
+        match self.stager()?.call(request)? {
+            StagerReply::Refused(refusal) => anyhow::bail!("{} ({})", refusal.text, refusal.code),
+            reply => Ok(Some(reply)),
+        }
+    }
+
+    /// Returns a warning if the tier at `url` has no access rules. An unusable site file has none.
+    pub fn open_tier_warning(&self, url: &str) -> Option<String> {
+        match self.site() {
+            Ok(Some(site)) => site.open_tier_warning(url),
+            _ => Some(forebay_site_config::open_tier_warning(url)),
+        }
     }
 
     /// Loads the cluster key.

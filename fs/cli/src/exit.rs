@@ -40,6 +40,9 @@ fn known(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
             _ => 1,
         });
     }
+    if let Some(error) = cause.downcast_ref::<forebay_stager::client::ClientError>() {
+        return Some(error.exit_code());
+    }
     let is_usage = cause.is::<UsageError>() || cause.is::<KeyError>() || cause.is::<SiteError>();
     let local = || cause.downcast_ref::<NodeCallError>().map(node).or(cause.is::<ForceError>().then_some(2));
     is_usage

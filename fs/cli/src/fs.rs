@@ -208,6 +208,12 @@ async fn import(fs: &Filesystem, url: &str, path: &str, sealed: bool, output: &O
     if into.kind == FileKind::Directory {
         fs.set(&Cred::ROOT, into.ino, set).await?;
     }
+    if sealed {
+        // Datasets of the same source share the files that are hot here.
+        let imports = fs.make_dirs(&Cred::ROOT, forebay_stager::fs::IMPORTS, 0o755).await?.ino;
+        let link = forebay_wire::meta::NewNode::Symlink(format!("{}:{prefix}", tier.id.0).into());
+        fs.create(&Cred::ROOT, imports, into.ino.0.to_string().as_bytes(), link, 0o777, false).await?;
+    }
     let spec = TaskSpec::Import {
         fs: fs.id(),
         into: into.ino,

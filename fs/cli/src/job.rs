@@ -1,11 +1,11 @@
-//! `forebay job`: inspects and controls the staging of jobs, through the stager's socket on this machine.
+//! `forebay job`: inspects and controls the staging of jobs, through the stager.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use forebay_stager::client::{Printed, StagerClient};
-use forebay_wire::stager::{DEFAULT_SOCKET, WaitFor};
+use forebay_stager::client::{JobId, Printed, print};
+use forebay_wire::stager::{Amendment, StagerReply, StagerRequest, WaitFor};
 
 use crate::connect::Connection;
 use crate::output::Output;
@@ -19,13 +19,13 @@ pub enum Command {
     },
     /// Show a job's staging status, or that of all your jobs.
     Status {
-        /// Slurm's job id.
-        job: Option<u32>,
+        /// Slurm's job id, or a task as in 1234_7. An array's id shows all its tasks.
+        job: Option<JobId>,
     },
     /// Wait until a job's inputs are ready, or its outputs are delivered.
     Wait {
-        /// Slurm's job id.
-        job: u32,
+        /// Slurm's job id, or a task as in 1234_7.
+        job: JobId,
         /// What to wait for.
         #[arg(long = "for", value_enum, default_value_t = Until::Ready)]
         until: Until,
@@ -35,18 +35,47 @@ pub enum Command {
     },
     /// Retry failed staging or a parked output after you have fixed the cause.
     Retry {
-        /// Slurm's job id.
-        job: u32,
+        /// Slurm's job id, or a task as in 1234_7.
+        job: JobId,
     },
     /// Stop staging for a job and release its data; nothing that the job wrote is deleted.
     Cancel {
-        /// Slurm's job id.
-        job: u32,
+        /// Slurm's job id, or a task as in 1234_7.
+        job: JobId,
+    },
+    /// Deliver an undelivered output to another destination.
+    Redirect {
+        /// Slurm's job id, or a task as in 1234_7.
+        job: JobId,
+        /// The new destination, as in an `out` directive.
+        destination: String,
+        /// Which output, if several are undelivered: its path, as in work:results/, or its number from 1.
+        #[arg(long, value_name = "OUTPUT")]
+        out: Option<String>,
+    },
+    /// Give up a job's undelivered outputs and delete its scratch now. This cannot be undone.
+    Discard {
+        /// Slurm's job id, or a task as in 1234_7.
+        job: JobId,
+    },
+    /// Keep a job's scratch and its parked outputs for longer.
+    Keep {
+        /// Slurm's job id, or a task as in 1234_7.
+        job: JobId,
+        /// At least how long from now, such as 12h or 7d.
+        #[arg(long = "for", value_name = "TIME", value_parser = duration)]
+        seconds: u64,
+    },
+    /// Ask the stager whether a node may be drained. The Prolog runs this.
+    #[command(hide = true)]
+    NodeFault {
+        /// The fault, as JSON.
+        report: String,
     },
     /// Report a job's bytes in and out, waiting times and rates.
     Report {
-        /// Slurm's job id.
-        job: u32,
+        /// Slurm's job id, or a task as in 1234_7.
+        job: JobId,
     },
 }
 
@@ -58,22 +87,38 @@ pub enum Until {
     Out,
 }
 
+fn duration(text: &str) -> Result<u64, String> {
+    forebay_directive::parse_duration_s(text).map_err(|error| error.to_string())
+}
+
 pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<u8> {
-    let socket = connection.site()?.map_or_else(|| DEFAULT_SOCKET.into(), |site| site.socket.stagerd);
-    let stager = StagerClient::new(socket);
+    let stager = connection.stager()?;
+    let printed = |reply: StagerReply| print(&reply, None);
+    let amend = |id, amendment| stager.call_for(id, |job| StagerRequest::Amend { job, amendment }).map(printed);
     let printed = match command {
         Command::Check { script } => stager.check(&script),
-        Command::Status { job } => stager.status(job),
+        Command::Status { job: None } => stager.status(None),
+        Command::Status { job: Some(job) } => stager.status_of(job),
         Command::Wait { job, until, timeout } => {
             let until = match until {
                 Until::Ready => WaitFor::Ready,
                 Until::Out => WaitFor::Out,
             };
-            stager.wait(job, until, Duration::from_secs(timeout))
+            stager.wait_for(job, until, Duration::from_secs(timeout))
         }
-        Command::Retry { job } => stager.retry(job),
-        Command::Cancel { job } => stager.cancel(job),
-        Command::Report { job } => stager.report(job),
+        Command::Retry { job } => stager.call_for(job, |job| StagerRequest::Retry { job }).map(printed),
+        Command::Cancel { job } => stager.call_for(job, |job| StagerRequest::Cancel { job }).map(printed),
+        Command::Report { job } => stager.call_for(job, |job| StagerRequest::Report { job }).map(printed),
+        Command::Redirect { job, destination, out } => amend(job, Amendment::Redirect { output: out, destination }),
+        Command::Discard { job } => amend(job, Amendment::Discard),
+        Command::Keep { job, seconds } => amend(job, Amendment::Keep { seconds }),
+        Command::NodeFault { report } => match stager.call(StagerRequest::NodeFault(serde_json::from_str(&report)?)) {
+            Ok(StagerReply::Verdict(verdict)) => {
+                let json = serde_json::to_string(&verdict)?;
+                Ok(Printed { exit_code: 0, text: json.clone(), json })
+            }
+            other => other.map(printed),
+        },
     };
     match printed {
         Ok(Printed { exit_code, text, json }) => {

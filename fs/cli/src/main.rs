@@ -5,6 +5,7 @@
 
 mod cluster;
 mod connect;
+mod dataset;
 mod dev;
 mod drive;
 mod error;
@@ -70,6 +71,9 @@ enum Command {
     /// Check, follow and retry the staging of jobs.
     #[command(subcommand)]
     Job(job::Command),
+    /// Stage data ahead of jobs, and list, pin and evict datasets.
+    #[command(subcommand)]
+    Dataset(dataset::Command),
     /// Inspect or unmount this node's mount.
     #[command(subcommand)]
     Local(local::Command),
@@ -96,6 +100,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
     let Arguments { connection, command, .. } = arguments;
     match command {
         Command::Job(command) => job::run(&connection, command, output),
+        Command::Dataset(command) => dataset::run(&connection, command, output),
         Command::Local(command) => local::run(&connection, command, output),
         other => {
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
@@ -108,7 +113,9 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
                     Command::Fsck(arguments) => return fsck::run(&connection, arguments, output).await,
                     Command::Scrub(wanted) => return scrub::run(&connection, wanted, output).await,
                     Command::Dev(arguments) => dev::run(arguments, output).await,
-                    Command::Job(_) | Command::Local(_) => unreachable!("handled without a runtime"),
+                    Command::Job(_) | Command::Dataset(_) | Command::Local(_) => {
+                        unreachable!("handled without a runtime")
+                    }
                 }?;
                 Ok(0)
             })

@@ -9,6 +9,7 @@ use forebay_directive::{parse_duration_s, parse_size_bytes};
 use forebay_stager::fs::JOBS;
 use forebay_types::{Cred, DEFAULT_GRACE_SECS, Errno, InodeId, Limits, Owner, Quota, Space};
 use forebay_wire::meta::{QuotaChange, QuotaState};
+use forebay_wire::stager::{QuotaStatus, StagerReply, StagerRequest};
 use serde_json::{Value, json};
 
 use crate::connect::Connection;
@@ -51,7 +52,7 @@ pub enum Command {
         #[command(flatten)]
         whose: OwnerArgs,
     },
-    /// List quotas and their usage.
+    /// List quotas and their usage. Without the cluster key: your own and those of your groups.
     List {
         /// The filesystem.
         fs: String,
@@ -126,6 +127,17 @@ fn number(what: &'static str, given: &str, find: impl FnOnce(&str) -> nix::Resul
 
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
     let (Command::Set { fs: name, .. } | Command::Unset { fs: name, .. } | Command::List { fs: name, .. }) = &command;
+    if matches!(command, Command::List { .. })
+        && let Some(StagerReply::Quota(own)) = connection.ask_without_key(name, StagerRequest::Quota)?
+    {
+        let row = |QuotaStatus { owner, used, state, in_force }: QuotaStatus| Row {
+            name: account_name(owner),
+            used,
+            state: state.map(|state| (state, in_force)),
+        };
+        show(&own.into_iter().map(row).collect::<Vec<_>>(), output);
+        return Ok(());
+    }
     let fs = connection.filesystem(name).await?;
     let done = match &command {
         Command::Set { whose, hard_limit, soft_limit, hard_files, soft_files, grace, .. } => {
@@ -192,10 +204,10 @@ async fn wait(fs: &Filesystem, owner: Owner, done: fn(bool) -> bool, late: &'sta
     Ok(())
 }
 
-/// Returns the display name of a quota's owner.
-async fn name(fs: &Filesystem, owner: Owner) -> anyhow::Result<String> {
+/// Returns the display name of an owner, as far as this machine knows it.
+fn account_name(owner: Owner) -> String {
     let or_number = |name: Option<String>, number: u32| name.unwrap_or_else(|| number.to_string());
-    Ok(match owner {
+    match owner {
         Owner::User(uid) => {
             let found = nix::unistd::User::from_uid(uid.into()).ok().flatten();
             format!("user {}", or_number(found.map(|user| user.name), uid))
@@ -204,6 +216,14 @@ async fn name(fs: &Filesystem, owner: Owner) -> anyhow::Result<String> {
             let found = nix::unistd::Group::from_gid(gid.into()).ok().flatten();
             format!("group {}", or_number(found.map(|group| group.name), gid))
         }
+        Owner::Directory(dir) => format!("directory {dir}"),
+    }
+}
+
+/// Returns the display name of a quota's owner.
+async fn name(fs: &Filesystem, owner: Owner) -> anyhow::Result<String> {
+    Ok(match owner {
+        Owner::User(_) | Owner::Group(_) => account_name(owner),
         Owner::Directory(dir) => match fs.path_of(dir).await {
             Ok(path) => path,
             // The directory has been removed, so its quota can be removed too.
@@ -228,6 +248,11 @@ async fn list(fs: &Filesystem, all: bool, output: &Output) -> anyhow::Result<()>
             }
         }
     }
+    show(&rows, output);
+    Ok(())
+}
+
+fn show(rows: &[Row], output: &Output) {
     let value: Vec<Value> = rows.iter().map(Row::json).collect();
     output.print(&json!(value), || {
         if rows.is_empty() {
@@ -237,7 +262,6 @@ async fn list(fs: &Filesystem, all: bool, output: &Output) -> anyhow::Result<()>
             ["OWNER", "USED", "SAVED", "SOFT", "HARD", "FILES", "SOFT", "HARD", ""].map(str::to_owned).to_vec();
         table(&std::iter::once(heading).chain(rows.iter().map(Row::cells)).collect::<Vec<_>>())
     });
-    Ok(())
 }
 
 struct Row {

@@ -14,7 +14,11 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
     let ClusterReply::Status(status) = cluster.ask(&ClusterRequest::Status).await? else {
         anyhow::bail!("unexpected reply from the cluster to Status");
     };
-    output.print(&as_json(&status), || as_text(&status, verbose));
+    let warnings: Vec<String> =
+        status.map.tiers.iter().filter_map(|tier| connection.open_tier_warning(&tier.url)).collect();
+    let mut value = as_json(&status);
+    value["warnings"] = json!(warnings);
+    output.print(&value, || as_text(&status, &warnings, verbose));
     Ok(())
 }
 
@@ -172,7 +176,7 @@ fn spare_hosts(map: &ClusterMap) -> usize {
     map.shards.iter().map(spare).min().unwrap_or(0)
 }
 
-fn as_text(status: &ClusterStatus, verbose: bool) -> String {
+fn as_text(status: &ClusterStatus, warnings: &[String], verbose: bool) -> String {
     let map = &status.map;
     let down: Vec<&str> =
         map.hosts.iter().filter(|host| host.state == HostState::Down).map(|host| host.name.as_str()).collect();
@@ -242,6 +246,7 @@ fn as_text(status: &ClusterStatus, verbose: bool) -> String {
         let tiers = if tiers.is_empty() { "no cold tier".into() } else { format!("cold tiers: {}", tiers.join(", ")) };
         lines.push(format!("fs      {}  {tiers}", fs.name));
     }
+    lines.extend(warnings.iter().map(|warning| format!("OPEN    {warning}")));
     lines.push(format!("clients {} sessions", status.sessions.len()));
     if verbose {
         lines.push(details(status));

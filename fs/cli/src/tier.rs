@@ -9,6 +9,7 @@ use anyhow::bail;
 use clap::Subcommand;
 use forebay_types::TierId;
 use forebay_wire::cluster::{AdminRequest, AttachTier, ClusterReply, TierCredentials};
+use forebay_wire::stager::{StagerReply, StagerRequest, TierStatus};
 use serde_json::json;
 
 use crate::connect::Connection;
@@ -61,6 +62,12 @@ pub enum Command {
 }
 
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
+    if let Command::List { fs } = &command
+        && let Some(StagerReply::Tiers(tiers)) = connection.ask_without_key(fs, StagerRequest::Tiers)?
+    {
+        show(fs, &tiers, output);
+        return Ok(());
+    }
     let cluster = connection.cluster()?;
     match command {
         Command::Attach { fs, name, url, endpoint, region, credentials, id } => {
@@ -74,8 +81,12 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             let ClusterReply::Tier { tier, .. } = cluster.administer(request).await? else {
                 bail!("unexpected reply from the cluster to AttachTier");
             };
-            output
-                .print(&json!({ "id": tier.0, "name": name, "url": url }), || format!("tier '{name}' attached: {url}"));
+            let warning = connection.open_tier_warning(&url);
+            let value = json!({ "id": tier.0, "name": name, "url": url, "warning": warning });
+            output.print(&value, || format!("tier '{name}' attached: {url}"));
+            if let Some(warning) = warning.filter(|_| !output.is_json()) {
+                eprintln!("forebay: warning: {warning}");
+            }
         }
         Command::Usage { fs } => {
             let fs = connection.filesystem(&fs).await?;
@@ -100,16 +111,19 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
                 let have: Vec<&str> = map.filesystems.iter().map(|fs| fs.name.as_str()).collect();
                 return Err(UsageError::UnknownFilesystem { fs, have: have.join(", ") }.into());
             };
-            let tiers: Vec<_> = map.tiers.iter().filter(|tier| tier.fs == entry.id).collect();
-            let value: Vec<_> =
-                tiers.iter().map(|tier| json!({ "id": tier.id.0, "name": tier.name, "url": tier.url })).collect();
-            output.print(&json!(value), || match tiers.as_slice() {
-                [] => format!("filesystem '{fs}' has no cold tier"),
-                all => table(&all.iter().map(|tier| vec![tier.name.clone(), tier.url.clone()]).collect::<Vec<_>>()),
-            });
+            let tiers = map.tiers.iter().filter(|tier| tier.fs == entry.id);
+            let tiers = tiers.map(|tier| TierStatus { id: tier.id.0, name: tier.name.clone(), url: tier.url.clone() });
+            show(&fs, &tiers.collect::<Vec<_>>(), output);
         }
     }
     Ok(())
+}
+
+fn show(fs: &str, tiers: &[TierStatus], output: &Output) {
+    output.print(&json!(tiers), || match tiers {
+        [] => format!("filesystem '{fs}' has no cold tier"),
+        all => table(&all.iter().map(|tier| vec![tier.name.clone(), tier.url.clone()]).collect::<Vec<_>>()),
+    });
 }
 
 /// Reads a credentials file, refusing one that others can read.

@@ -2,7 +2,7 @@
 //!
 //! Each change is one mutation that is sent after a flush, so no earlier write can be applied after it.
 
-use forebay_types::{Attr, ByteRange, Cred, Errno, InodeId, Location, limits};
+use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, InodeId, Location, limits};
 use forebay_wire::meta::{MetaReply, MutateOp, SetAttr, SharedBytes};
 
 use crate::ClientError;
@@ -111,6 +111,26 @@ impl Filesystem {
             Ok(_) => Err(ClientError::UnexpectedReply { what: "a copy" }),
             Err(ClientError::Posix(Errno::Stale)) if is_apart => Err(Errno::CrossDevice.into()),
             Err(error) => Err(error),
+        }
+    }
+
+    /// Makes a cold range of `to` share the hot extents that another file has at the same offsets. The caller must know
+    /// that both files hold the same object. Returns the bytes shared, which are fewer if there are very many extents,
+    /// and the new attributes.
+    pub async fn share_hot_copy(
+        &self,
+        extents: &[Extent],
+        range: ByteRange,
+        to: InodeId,
+    ) -> Result<(u64, Attr), ClientError> {
+        let op = MutateOp::Share(SharedBytes::of(extents, range, (to, range.offset), false));
+        let reply = self.shards.mutate(to.shard(), &Cred::ROOT, op).await;
+        if let Some(file) = self.files.find(to) {
+            file.lock().known.clear();
+        }
+        match reply? {
+            MetaReply::Copied { bytes, attr } => Ok((bytes, attr)),
+            _ => Err(ClientError::UnexpectedReply { what: "a copy" }),
         }
     }
 

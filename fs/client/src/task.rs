@@ -92,7 +92,7 @@ impl Cluster {
                     return Err(ClientError::TimedOut { timeout_ms, reason });
                 }
                 TierReply::Error(error) => return Err(error.into()),
-                probed @ TierReply::Probed { .. } => return Ok(probed),
+                probed @ (TierReply::Probed { .. } | TierReply::Surveyed { .. }) => return Ok(probed),
                 TierReply::Fenced { .. } => return Err(ClientError::UnexpectedReply { what: "a probe" }),
             }
         }
@@ -152,7 +152,9 @@ fn progress(reply: TierReply) -> Result<Progress, ClientError> {
     match reply {
         TierReply::Progress(progress) => Ok(progress),
         TierReply::Error(error) => Err(error.into()),
-        TierReply::Probed { .. } | TierReply::Fenced { .. } => Err(ClientError::UnexpectedReply { what: "a task" }),
+        TierReply::Probed { .. } | TierReply::Surveyed { .. } | TierReply::Fenced { .. } => {
+            Err(ClientError::UnexpectedReply { what: "a task" })
+        }
     }
 }
 

@@ -83,6 +83,10 @@ pub fn detach_from_caller() {
     if let Err(error) = setsid() {
         tracing::info!(%error, "setsid failed");
     }
+    // Every job on the node depends on this process, so the OOM killer should take a job first.
+    if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "-900") {
+        tracing::debug!(%error, "not protected from the OOM killer");
+    }
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     for root in groups.lines().filter_map(cgroup_root) {
         if let Err(error) = std::fs::write(root.join("cgroup.procs"), std::process::id().to_string()) {

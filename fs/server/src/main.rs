@@ -27,7 +27,7 @@ struct Arguments {
     #[arg(long)]
     name: Option<String>,
     /// File with the cluster's key (made by 'forebay cluster keygen').
-    #[arg(long, value_name = "FILE", default_value = "/etc/forebay/cluster.key")]
+    #[arg(long, value_name = "FILE", default_value = "/etc/forebay/cluster.key", overrides_with = "key")]
     key: PathBuf,
     /// A drive: PATH:SIZE for a file, such as /data/d1:64GiB, or a block device. Repeat for each drive.
     #[arg(long = "drive", value_name = "PATH[:SIZE]")]

@@ -14,6 +14,7 @@
 
 pub mod chunk;
 pub mod cluster;
+pub mod dataset;
 pub mod frame;
 pub mod lease;
 pub mod lock;

@@ -15,6 +15,10 @@ pub const VERSION: u32 = 1;
 pub const DEFAULT_SOCKET: &str = "/run/forebay/node.sock";
 /// Where the Prolog writes each job's [`JobState`] as `<job>.json`, for the SPANK plugin (root only, mode 0700).
 pub const DEFAULT_JOB_DIR: &str = "/run/forebay/job";
+/// Code of the fault that the daemon reports when it cannot find out whether a job has a view.
+pub const CLUSTER_AWAY: &str = "E-NODE-CLUSTER";
+/// Code of the fault that the daemon reports when a job started although its data was not staged.
+pub const NOT_READY: &str = "E-JOB-NOTREADY";
 
 /// A request with its protocol version.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -41,6 +45,21 @@ pub enum NodeRequest {
         /// Unmount even when data cannot be flushed or files are open.
         force: bool,
     },
+    /// Prolog: recall a path that a path rule of the site names.
+    Recall(Recall),
+}
+
+/// The Prolog's request to recall a file or directory. All nodes of one attempt join the same transfer.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Recall {
+    /// Slurm's job id.
+    pub job: u32,
+    /// `SLURM_JOB_RESTART_COUNT`.
+    pub restart: u32,
+    /// The path, from the root of the filesystem. Symlinks are not followed.
+    pub path: String,
+    /// How long to wait, in milliseconds. The transfer continues afterwards.
+    pub budget_ms: u64,
 }
 
 /// The Prolog's request to attach a job.
@@ -101,6 +120,44 @@ pub struct Fault {
     pub text: String,
 }
 
+/// A hook's report to the stager that its node could not serve a job.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct FaultReport {
+    /// The node's name as Slurm knows it.
+    pub node: String,
+    /// Slurm's job id; for a heterogeneous job the leader's.
+    pub job: u32,
+    /// What the node knows about the cause.
+    pub kind: FaultKind,
+    /// Stable code, as in `E-NODE-MOUNT`.
+    pub code: String,
+    /// What is wrong, one line.
+    pub text: String,
+}
+
+/// What a node knows about the cause of a fault.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[serde(rename_all = "snake_case")]
+pub enum FaultKind {
+    /// The mount was refused at once, for example because the key or `/dev/fuse` is missing.
+    Refused,
+    /// The client or the storage hosts did not respond in time, which may be temporary or affect every node.
+    Unresponsive,
+    /// The job ended after it had lost its mount, so its exit code and its results cannot be trusted.
+    Interrupted,
+}
+
+/// The stager's reply to a [`FaultReport`].
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Verdict {
+    /// Whether the stager drained the node.
+    pub drained: bool,
+    /// Whether the stager requeued the job.
+    pub requeued: bool,
+    /// What the stager did and why, for the hook's log.
+    pub reason: String,
+}
+
 /// A reply of the node's client daemon.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(rename_all = "snake_case")]
@@ -129,6 +186,11 @@ pub enum NodeReply {
     Error {
         /// What is wrong and how to fix it.
         text: String,
+    },
+    /// Reply to [`NodeRequest::Recall`].
+    Recalled {
+        /// Whether all data is hot, or the path does not exist. Otherwise the transfer is still running.
+        complete: bool,
     },
 }
 

@@ -2,13 +2,15 @@
 //!
 //! Like the node service, it uses one JSON object per line over a Unix stream socket (default [`DEFAULT_SOCKET`], open
 //! to every user). The daemon identifies the caller by the socket's peer credentials. Users can access only their own
-//! jobs, and root can access all.
+//! jobs, and root can access all. Other hosts send the same lines over TCP, with munge credentials.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use forebay_types::{Owner, Space};
 use serde::{Deserialize, Serialize};
 
+use crate::meta::QuotaState;
 use crate::node::{FaultClass, PathBytes};
 
 /// Version of this protocol.
@@ -79,6 +81,72 @@ pub enum StagerRequest {
     },
     /// Liveness and version.
     Ping,
+    /// The tasks of a job array that the stager knows.
+    Tasks {
+        /// The array's job id.
+        array: u32,
+        /// Only the task with this index.
+        task: Option<u32>,
+    },
+    /// Change what happens to a job's results.
+    Amend {
+        /// Slurm's job id.
+        job: u32,
+        /// The change.
+        amendment: Amendment,
+    },
+    /// The cold tiers of the stager's filesystem.
+    Tiers,
+    /// The usage and quotas of the caller and the caller's groups.
+    Quota,
+    /// A request about datasets.
+    Dataset(crate::dataset::DatasetRequest),
+    /// A node asks whether it may be drained; root only.
+    NodeFault(crate::node::FaultReport),
+}
+
+/// A user's decision about a job's results.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[serde(rename_all = "snake_case")]
+pub enum Amendment {
+    /// Deliver an output to another destination.
+    Redirect {
+        /// The output, by its path or its number from 1; `None` if only one is undelivered.
+        output: Option<String>,
+        /// The new destination. It may contain `%` substitutions.
+        destination: String,
+    },
+    /// Give up the undelivered outputs and remove the scratch.
+    Discard,
+    /// Keep the scratch for at least this long from now.
+    Keep {
+        /// The duration, in seconds.
+        seconds: u64,
+    },
+}
+
+/// A cold tier, as users see it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct TierStatus {
+    /// Its id.
+    pub id: u32,
+    /// Its name.
+    pub name: String,
+    /// Its root.
+    pub url: String,
+}
+
+/// The usage of a user or group.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct QuotaStatus {
+    /// The user or group.
+    pub owner: Owner,
+    /// What it uses.
+    pub used: Space,
+    /// Its quota, if it has one.
+    pub state: Option<QuotaState>,
+    /// Whether the quota has reached every shard.
+    pub in_force: bool,
 }
 
 /// What `forebay job wait` waits for.
@@ -111,6 +179,14 @@ pub enum StagerReply {
     },
     /// The request was refused.
     Refused(Refusal),
+    /// Reply to [`StagerRequest::Tiers`].
+    Tiers(Vec<TierStatus>),
+    /// Reply to [`StagerRequest::Quota`].
+    Quota(Vec<QuotaStatus>),
+    /// Reply to [`StagerRequest::Dataset`].
+    Dataset(crate::dataset::DatasetReply),
+    /// Reply to [`StagerRequest::NodeFault`].
+    Verdict(crate::node::Verdict),
 }
 
 /// Why a request was refused; decides the exit code of `forebay job`.
@@ -125,7 +201,7 @@ pub struct Refusal {
 }
 
 /// The result of checking a job script.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct CheckReport {
     /// Inputs found.
     pub inputs: Vec<InputStatus>,
@@ -135,6 +211,18 @@ pub struct CheckReport {
     pub scratch_bytes: u64,
     /// What is wrong; empty means the job could be submitted.
     pub problems: Vec<Problem>,
+    /// Likely mistakes that do not stop the job.
+    #[serde(default)]
+    pub warnings: Vec<Problem>,
+    /// Free space in the hot tier, in bytes, if known.
+    #[serde(default)]
+    pub free_bytes: Option<u64>,
+    /// Size of the hot tier, in bytes, if known.
+    #[serde(default)]
+    pub total_bytes: Option<u64>,
+    /// Seconds that staging the inputs would take at the rate of recent jobs, if none of them is hot.
+    #[serde(default)]
+    pub estimated_wait_s: Option<u64>,
 }
 
 /// A problem with a script or a job.
@@ -219,6 +307,15 @@ pub struct JobStatus {
     pub view: String,
     /// Estimated seconds until inputs are ready, if known.
     pub eta_s: Option<u64>,
+    /// For an array task: the array's job id.
+    #[serde(default)]
+    pub array_job: Option<u32>,
+    /// For an array task: its index.
+    #[serde(default)]
+    pub array_task: Option<u32>,
+    /// Seconds until the scratch is removed or parked outputs are given up, once that is decided.
+    #[serde(default)]
+    pub expires_in_s: Option<u64>,
 }
 
 /// One input.

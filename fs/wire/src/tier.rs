@@ -54,6 +54,22 @@ pub enum TierRequest {
         /// How long the fence lasts from now; 0 lifts it.
         hold_ms: u32,
     },
+    /// Like [`Self::Probe`], for `forebay job check`: a source is filtered as an import would filter it, and a
+    /// destination is tried with a write that leaves nothing behind. Returns [`TierReply::Surveyed`].
+    Survey {
+        /// The tier.
+        tier: TierId,
+        /// Key prefix below the tier's root.
+        prefix: String,
+        /// The user to act as.
+        as_user: TierUser,
+        /// Whether the prefix is a destination.
+        write: bool,
+        /// Count only names that match one of these globs; empty matches all.
+        include: Vec<String>,
+        /// Skip names that match one of these globs.
+        exclude: Vec<String>,
+    },
 }
 
 /// The user on whose behalf a mover reads or writes a cold tier.
@@ -230,6 +246,15 @@ pub enum TierReply {
         running: u32,
         /// Whether the fence has been in place without a gap since the previous request with this token.
         renewed: bool,
+    },
+    /// Reply to [`TierRequest::Survey`].
+    Surveyed {
+        /// Objects that the patterns select.
+        files: u64,
+        /// Their bytes.
+        bytes: u64,
+        /// The patterns that match no object.
+        unmatched: Vec<String>,
     },
 }
 

@@ -12,6 +12,9 @@ use forebay_site_config::SiteConfig;
 use forebay_stager::daemon::Daemon;
 use forebay_stager::forebay_fs::ForebayFs;
 use forebay_stager::journal::Journal;
+use forebay_stager::node_faults::NodeFaults;
+use forebay_stager::path_rules::PathRules;
+use forebay_stager::remote::Munge;
 use forebay_stager::server::Server;
 use forebay_stager::settings::{Settings, utc_offset_s};
 use forebay_stager::slurm::SlurmCommands;
@@ -67,8 +70,21 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
             .recording_beside(path)
             .context("the directory of job endings, beside [store] journal")?,
     );
+    let node_faults = NodeFaults::new(config.breaker.clone(), slurm.clone(), fs.clone());
+    if let Some(rules) = PathRules::new(&config, slurm.clone(), fs.clone()).context("path-rules.json in the journal")? {
+        tokio::spawn(rules.run());
+    }
     let (daemon, handle) = Daemon::new(settings, Journal::new(Arc::new(kv)), slurm, fs.clone())?;
-    let server = Server::bind(&socket, handle, daemon.performer())?;
+    let server =
+        Server::bind(&socket, handle, daemon.performer())?.with_inspector(fs.clone()).with_node_faults(node_faults);
+    if config.remote.enabled {
+        let port = config.remote.port;
+        match server.on_network(port, Munge::new(config.remote.munge.clone())).await {
+            Ok(network) => drop(tokio::spawn(network.run())),
+            // Staging itself does not need the port.
+            Err(error) => tracing::error!(port, %error, "other hosts cannot reach the stager; change [remote] port"),
+        }
+    }
     tracing::info!(socket = %socket.display(), cluster = config.cluster.name, "serving");
     let serving = tokio::spawn(server.run());
     let ended = daemon

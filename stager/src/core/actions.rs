@@ -3,7 +3,7 @@
 use forebay_directive::{Conflict, Output};
 
 use crate::core::comment;
-use crate::core::effect::{Action, ControlFile, JobRef, Probed, Slot, Work};
+use crate::core::effect::{Action, ControlFile, JobRef, Slot, Work};
 use crate::core::ids::{Millis, TaskKind, task_id};
 use crate::core::live::VolatileState;
 use crate::core::policy::Policy;
@@ -25,7 +25,7 @@ pub(crate) fn action_of(
     let (uid, gid) = (record.seen.uid, record.seen.gid);
     let reference = JobRef::of(&record.seen);
     Some(match slot {
-        Slot::Script | Slot::Split => return None,
+        Slot::Script | Slot::Split | Slot::Import(_) | Slot::Recall(_) => return None,
         Slot::Probe(index) => {
             let uri = record.inputs.get(index as usize)?.uri.clone();
             Action::Probe { uri, uid, gid, write: false }
@@ -40,7 +40,7 @@ pub(crate) fn action_of(
         }
         Slot::View => Action::CreateView(record.view_spec()),
         Slot::Aside => Action::MoveView { job, to: record.name_aside() },
-        Slot::Import(_) | Slot::Recall(_) | Slot::Export(_) | Slot::Remove => run(record, slot, policy)?,
+        Slot::Export(_) | Slot::Remove => run(record, slot, policy)?,
         Slot::Control(ControlFile::Attach) => {
             Action::Control { job, file: ControlFile::Attach, json: attach::document(record, policy) }
         }
@@ -58,6 +58,7 @@ pub(crate) fn action_of(
             text: comment::merge(&record.seen.admin_comment, &comment::of(record, live, policy, now)),
             job: reference,
         },
+        Slot::Notice(channel) => Action::Notify(super::notice::due(record, channel, live, policy, now)?),
         Slot::Nodes => Action::ReadNodes { job, restart: record.attempt },
         Slot::DropHold(index) => {
             let dataset = record.inputs.get(index as usize)?.dataset?;
@@ -68,16 +69,6 @@ pub(crate) fn action_of(
 
 fn run(record: &Record, slot: Slot, policy: &Policy) -> Option<Action> {
     let (kind, index, work) = match slot {
-        Slot::Import(index) => {
-            let input = record.inputs.get(index as usize)?;
-            let Probed { tier, prefix, .. } = input.probed.clone()?;
-            let (include, exclude) = (input.include.clone(), input.exclude.clone());
-            (TaskKind::Import, index, Work::Import { into: input.inode?, tier, prefix, include, exclude })
-        }
-        Slot::Recall(index) => {
-            let root = record.inputs.get(index as usize)?.inode?;
-            (TaskKind::Recall, index, Work::Recall { root })
-        }
         Slot::Export(index) => (TaskKind::Export, index, export(record, index, policy)?),
         _ => (TaskKind::Remove, 0, Work::RemoveView),
     };

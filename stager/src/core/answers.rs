@@ -25,9 +25,13 @@ impl Core {
             return;
         }
         self.live.in_flight.remove(&known);
-        self.live.transfers.remove(&known);
-        let progress = self.live.progress.remove(&known);
-        self.touch(now, &id.key, effects, |reconciler| reconciler.answered(&id, answer, progress));
+        self.catalog.dirty |= self.live.transfers.remove(&known).is_some();
+        self.live.progress.remove(&known);
+        let siblings = self.note_input_answer(now, &id, answer.as_ref().ok());
+        self.touch(now, &id.key, effects, |reconciler| reconciler.answered(&id, answer));
+        for key in siblings {
+            self.touch(now, &key, effects, |_| {});
+        }
     }
 
     pub(super) fn take_progress(&mut self, now: Millis, id: &EffectId, progress: Progress, effects: &mut Vec<Effect>) {
@@ -35,16 +39,13 @@ impl Core {
         if self.live.in_flight.get(&known) != Some(&id.generation) {
             return;
         }
-        if matches!(id.slot, Slot::Recall(_)) {
-            self.live.rate_from.entry(id.key.clone()).or_insert((now, progress.moved_bytes));
-        }
         self.live.progress.insert(known, progress);
         self.touch(now, &id.key, effects, |_| {});
     }
 }
 
 impl Reconciler<'_> {
-    fn answered(&mut self, id: &EffectId, answer: Result<Answer, Failure>, progress: Option<Progress>) {
+    fn answered(&mut self, id: &EffectId, answer: Result<Answer, Failure>) {
         // A Slurm hold that took effect must be released later, even if its generation is obsolete.
         if id.slot == Slot::Hold && answer.is_ok() {
             self.record.held = true;
@@ -71,11 +72,6 @@ impl Reconciler<'_> {
                         self.record.release = Release::Unseen;
                     }
                 }
-                if let Slot::Recall(index) = id.slot
-                    && let (Some(input), Some(progress)) = (self.record.inputs.get_mut(index as usize), progress)
-                {
-                    input.recalled_bytes = input.recalled_bytes.max(progress.moved_bytes);
-                }
                 self.failed(id.slot, problem);
             }
         }
@@ -99,17 +95,6 @@ impl Reconciler<'_> {
                 }
             }
             (Slot::View, _) => self.record.view = true,
-            (Slot::Import(index), Answer::Finished(progress)) => {
-                if let Some(input) = self.record.inputs.get_mut(index as usize) {
-                    input.imported = Some((progress.files, progress.bytes));
-                }
-            }
-            (Slot::Recall(index), Answer::Finished(progress)) => {
-                if let Some(input) = self.record.inputs.get_mut(index as usize) {
-                    input.hot = true;
-                    input.recalled_bytes = input.recalled_bytes.max(progress.moved_bytes);
-                }
-            }
             (Slot::Export(index), Answer::Finished(progress)) => {
                 if let Some(output) = self.record.outputs.get_mut(index as usize) {
                     output.state = OutputState::Committed;
@@ -132,6 +117,7 @@ impl Reconciler<'_> {
                     input.dropped = true;
                 }
             }
+            (Slot::Notice(channel), Answer::Notified(topic)) => self.record.user.told[channel as usize] = topic,
             (Slot::Aside, _) => self.record.aside = true,
             (Slot::Remove, answer) => {
                 if let Answer::Finished(progress) = answer {

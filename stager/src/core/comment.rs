@@ -1,11 +1,12 @@
 //! The admin comment that users see in `squeue -O AdminComment`: one line of at most 200 characters.
 
+use forebay_directive::mark::{COMMENT_SEPARATOR as SEPARATOR, split_comment};
 use forebay_wire::stager::JobPhase;
 use forebay_wire::tier::TaskState;
 
 use crate::core::effect::Slot;
 use crate::core::ids::Millis;
-use crate::core::live::{QUEUE_PLACE_MAX, VolatileState};
+use crate::core::live::VolatileState;
 use crate::core::plan::MARK;
 use crate::core::policy::Policy;
 use crate::core::reconciler::Reconciler;
@@ -14,7 +15,6 @@ use crate::core::status::totals;
 
 /// Maximum length of Forebay's part of the comment, in characters.
 pub const MAX_CHARS: usize = 200;
-const SEPARATOR: &str = " | ";
 
 /// Formats a byte count compactly, as in `1.2T`.
 #[must_use]
@@ -24,6 +24,17 @@ pub fn short_size(bytes: u64) -> String {
         None => format!("{bytes}B"),
         Some((name, unit)) if bytes / unit >= 10 => format!("{}{name}", bytes / unit),
         Some((name, unit)) => format!("{}.{}{name}", bytes / unit, bytes % unit * 10 / unit),
+    }
+}
+
+/// Formats a duration in its largest fitting unit, rounded down, as in `29 days`.
+#[must_use]
+pub fn short_duration(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7_200 => format!("{} min", seconds / 60),
+        7_200..172_800 => format!("{} h", seconds / 3_600),
+        _ => format!("{} days", seconds / 86_400),
     }
 }
 
@@ -38,7 +49,7 @@ pub fn clock(at: Millis, policy: &Policy) -> String {
 pub(crate) fn rate(record: &Record, live: &VolatileState, now: Millis) -> Option<u64> {
     let (since, from) = live.rate_from.get(&record.key)?;
     let elapsed = now.saturating_sub(*since);
-    let moved = totals(record, live).moved_bytes.saturating_sub(*from);
+    let moved = totals(record, live).ready_bytes.saturating_sub(*from);
     (elapsed >= 1_000 && moved > 0).then(|| (u128::from(moved) * 1000 / u128::from(elapsed)) as u64)
 }
 
@@ -54,16 +65,11 @@ pub(crate) fn eta_s(record: &Record, live: &VolatileState, now: Millis) -> Optio
 
 fn staging(record: &Record, live: &VolatileState, policy: &Policy, now: Millis) -> String {
     let totals = totals(record, live);
-    for (slot, _) in live.running(&record.key) {
+    for slot in (0..record.inputs.len() as u32).flat_map(|index| [Slot::Import(index), Slot::Recall(index)]) {
         let progress = live.progress.get(&(record.key.clone(), slot));
         if let Some(TaskState::Retrying(error)) = progress.map(|progress| &progress.state) {
             return format!("waiting, {error}");
         }
-    }
-    let missing = totals.bytes.saturating_sub(totals.ready_bytes);
-    if let Some(place) = live.queue_place(&record.key).filter(|_| live.running(&record.key).is_empty()) {
-        let or_later = if place == QUEUE_PLACE_MAX { "+" } else { "" };
-        return format!("queued #{place}{or_later}, {} missing", short_size(missing));
     }
     let percent = (u128::from(totals.ready_bytes) * 100).checked_div(u128::from(totals.bytes)).unwrap_or(0);
     let mut text = format!("{percent}% {}/{}", short_size(totals.ready_bytes), short_size(totals.bytes));
@@ -107,6 +113,9 @@ pub(crate) fn of(record: &Record, live: &VolatileState, policy: &Policy, now: Mi
         JobPhase::Resolving if live.waits_for_id.contains(&record.key) => {
             format!("waiting for the data of an older job {job} to leave /job/{job}")
         }
+        JobPhase::Resolving | JobPhase::Staging if live.delays.contains_key(&record.key) => {
+            live.delays[&record.key].clone()
+        }
         JobPhase::Resolving => {
             let (sources, s) = (record.inputs.len(), if record.inputs.len() == 1 { "" } else { "s" });
             format!("resolving {sources} source{s}")
@@ -130,7 +139,7 @@ pub(crate) fn of(record: &Record, live: &VolatileState, policy: &Policy, now: Mi
         JobPhase::Ready => "data ready".to_owned(),
         JobPhase::Bound | JobPhase::Running => "running".to_owned(),
         JobPhase::Flushing => "waiting for the nodes to write their data".to_owned(),
-        JobPhase::Sealed | JobPhase::Outgoing => "copying results".to_owned(),
+        JobPhase::Sealed | JobPhase::Outgoing => outgoing(record, live, policy),
         JobPhase::Parked => parked(record),
         JobPhase::Done if record.outputs.iter().any(|output| record.skipped_for_unknown_ending(output)) => {
             format!("OUT=KEPT the job's ending is unknown; to copy its results: forebay job retry {job}")
@@ -139,6 +148,20 @@ pub(crate) fn of(record: &Record, live: &VolatileState, policy: &Policy, now: Mi
         JobPhase::Cancelling => "cancelled, releasing data".to_owned(),
     };
     clip(&format!("{MARK} {text}"))
+}
+
+fn outgoing(record: &Record, live: &VolatileState, policy: &Policy) -> String {
+    let delayed = (0..record.outputs.len()).find_map(|index| crate::core::status::delay(record, live, index));
+    match (delayed, live.queue_place(&record.key)) {
+        (Some((Some(since), problem)), _) => {
+            format!("results waiting since {}, {}", clock(since, policy), problem.text)
+        }
+        (Some((None, problem)), _) => format!("results waiting, {}", problem.text),
+        (None, Some(place)) if live.transfers.len() >= policy.max_transfers => {
+            format!("copying results, queued #{place} behind other transfers")
+        }
+        (None, _) => "copying results".to_owned(),
+    }
 }
 
 fn parked(record: &Record) -> String {
@@ -152,7 +175,8 @@ fn parked(record: &Record) -> String {
 }
 
 fn clip(text: &str) -> String {
-    let one_line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    // The text after a separator would be taken for the site's, and kept.
+    let one_line = text.replace(char::is_control, " ").replace(SEPARATOR, " / ");
     if one_line.chars().count() <= MAX_CHARS {
         return one_line;
     }
@@ -169,7 +193,9 @@ pub(crate) fn shows(comment: &str, ours: &str) -> bool {
 /// Replaces Forebay's part of a comment and keeps the parts that others wrote.
 #[must_use]
 pub fn merge(existing: &str, ours: &str) -> String {
-    let others = existing.split(SEPARATOR).filter(|part| !part.is_empty() && !part.starts_with(MARK));
+    let (before, _, after) = split_comment(existing).unwrap_or((existing, "", ""));
+    let parts = before.split(SEPARATOR).chain(after.split(SEPARATOR)).map(str::trim);
+    let others = parts.filter(|part| !part.is_empty() && !part.starts_with(MARK));
     std::iter::once(ours).chain(others).collect::<Vec<_>>().join(SEPARATOR)
 }
 
@@ -183,6 +209,12 @@ impl Reconciler<'_> {
         let (shown, at) = &self.record.comment;
         if *shown == text {
             return;
+        }
+        // Each comment is a Slurm command. Most tasks of an array are ready before a user could read theirs.
+        let is_passing = matches!(self.record.phase(), JobPhase::Resolving | JobPhase::Admitted | JobPhase::Staging);
+        let shown_from = self.record.since_ms.saturating_add(self.policy.comment_interval_ms.max(5_000));
+        if is_passing && self.record.seen.array_job.is_some() && self.now < shown_from {
+            return self.wake_at(shown_from);
         }
         let progress =
             self.record.stage == Stage::Staging && *at >= self.record.since_ms && self.record.blocked.is_none();

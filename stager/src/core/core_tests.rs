@@ -374,26 +374,6 @@ fn user_hold_is_not_released() {
 }
 
 #[test]
-fn transfers_take_turns_between_users() {
-    let mut world = World::new();
-    for job in [2, 4, 6, 8, 1] {
-        world.submit(job, SCRIPT);
-    }
-    world.list();
-    let mut order = vec![];
-    for _ in 0..500 {
-        let recall = |(_, action): &(EffectId, Action)| matches!(action, Action::Run { work: Work::Recall { .. }, .. });
-        let Some(at) = world.pending.iter().position(|effect| !recall(effect)) else { break };
-        world.perform(at, AfterEffect::Answered);
-    }
-    order.extend(world.pending.iter().map(|(id, _)| id.key.job));
-    assert_eq!(order.len(), 2, "at most max_transfers: {order:?}");
-    assert!(order.contains(&1), "the other user's only job goes before the second of one user: {order:?}");
-    world.settle();
-    assert_eq!(world.released.len(), 5);
-}
-
-#[test]
 fn user_can_cancel_and_retry_staging() {
     let mut world = World::new();
     world.store_down = true;
@@ -420,7 +400,7 @@ fn comments_preserve_other_parts_and_sizes_are_short() {
 #[test]
 fn ids_are_deterministic_and_differ_between_attempts() {
     let key = JobKey { cluster: "lab".into(), job: 7, submit_s: 1 };
-    let id = |attempt, round| task_id(&key, attempt, TaskKind::Recall, 0, round);
+    let id = |attempt, round| task_id(&key, attempt, TaskKind::Export, 0, round);
     assert_eq!(id(0, 0), id(0, 0));
     assert!(id(0, 0) != id(1, 0) && id(0, 0) != id(0, 1));
     let set = |uid, pin| dataset_id(uid, "s3://b/x/", &[], &[], pin);

@@ -9,7 +9,9 @@ use forebay_wire::stager::Problem;
 use forebay_wire::tier::Progress;
 use serde::{Deserialize, Serialize};
 
+use crate::core::datasets::DatasetEffect;
 use crate::core::ids::JobKey;
+use crate::core::notice::{Channel, Notice};
 use crate::core::record::Record;
 use crate::core::slurm_job::SlurmJob;
 
@@ -39,9 +41,9 @@ pub enum Slot {
     Dataset(u32),
     /// Create the job's view.
     View,
-    /// Import an input's metadata.
+    /// The import of an input's dataset. The dataset runs the task; the job only counts its failures.
     Import(u32),
-    /// Recall an input's data.
+    /// The recall of an input's dataset, likewise.
     Recall(u32),
     /// Write a control file.
     Control(ControlFile),
@@ -63,13 +65,15 @@ pub enum Slot {
     Remove,
     /// Rename the view, to free the job's id for a newer job.
     Aside,
+    /// Tell the user about a problem.
+    Notice(Channel),
 }
 
 impl Slot {
     /// Whether the effect counts against the limit on concurrent transfers.
     #[must_use]
     pub fn is_transfer(self) -> bool {
-        matches!(self, Self::Recall(_) | Self::Export(_))
+        matches!(self, Self::Export(_))
     }
 
     /// Whether the effect must complete before the job may start.
@@ -96,7 +100,7 @@ impl Slot {
     /// Whether the effect is a task on a storage host, which the stager polls until it ends.
     #[must_use]
     pub fn is_task(self) -> bool {
-        matches!(self, Self::Import(_) | Self::Recall(_) | Self::Export(_) | Self::Remove)
+        matches!(self, Self::Export(_) | Self::Remove)
     }
 }
 
@@ -163,24 +167,6 @@ pub struct ViewSpec {
 /// The work of a task, as far as the core knows it. The performer turns it into a full task specification.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Work {
-    /// Create an input's files in its dataset, without copying data.
-    Import {
-        /// The dataset's directory.
-        into: InodeId,
-        /// The tier.
-        tier: TierId,
-        /// Key prefix below the tier's root.
-        prefix: String,
-        /// Globs of the files to include.
-        include: Vec<String>,
-        /// Globs of the files to exclude.
-        exclude: Vec<String>,
-    },
-    /// Copy a dataset's data to the hot tier.
-    Recall {
-        /// The dataset's directory.
-        root: InodeId,
-    },
     /// Copy an output to a cold tier.
     Export {
         /// Path below the view.
@@ -228,6 +214,8 @@ pub enum Effect {
     },
     /// Stop the task that is in flight in a slot. The task's effect still gets its reply.
     CancelTask(EffectId),
+    /// An effect that belongs to a dataset and not to a job.
+    Dataset(DatasetEffect),
 }
 
 /// An operation that the daemon performs for a job.
@@ -310,6 +298,8 @@ pub enum Action {
         /// The complete comment, including the parts that others wrote.
         text: String,
     },
+    /// Send a notice to the job's user.
+    Notify(Notice),
     /// Read which nodes have attached and detached the attempt.
     ReadNodes {
         /// The job.
@@ -358,6 +348,8 @@ pub enum Answer {
     Done,
     /// Reply to [`Action::FetchScript`]; `None` if the job has no script.
     Script(Option<String>),
+    /// Reply to [`Action::Notify`]: the topic that was delivered.
+    Notified(String),
     /// Reply to [`Action::Probe`].
     Probed(Probed),
     /// Reply to [`Action::Dataset`]: the dataset's directory.

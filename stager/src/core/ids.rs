@@ -29,14 +29,14 @@ impl fmt::Display for JobKey {
 /// Kinds of task a job starts on the storage hosts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TaskKind {
-    /// Creates an input's files in its dataset directory, without copying data.
-    Import,
-    /// Copies an input's data to the hot tier.
-    Recall,
     /// Copies an output to a cold tier.
     Export,
     /// Removes the job's view and scratch.
     Remove,
+    /// Recalls the path of a path rule.
+    Recall,
+    /// Evicts the path of a path rule.
+    Evict,
 }
 
 fn digest(parts: &[&[u8]]) -> [u8; 16] {
@@ -55,10 +55,10 @@ fn digest(parts: &[&[u8]]) -> [u8; 16] {
 #[must_use]
 pub fn task_id(key: &JobKey, attempt: u32, kind: TaskKind, index: u32, round: u32) -> TaskId {
     let kind: &[u8] = match kind {
-        TaskKind::Import => b"import",
-        TaskKind::Recall => b"recall",
         TaskKind::Export => b"export",
         TaskKind::Remove => b"remove",
+        TaskKind::Recall => b"recall",
+        TaskKind::Evict => b"evict",
     };
     Uuid(digest(&[
         b"forebay task 1",
@@ -70,6 +70,11 @@ pub fn task_id(key: &JobKey, attempt: u32, kind: TaskKind, index: u32, round: u3
         &index.to_le_bytes(),
         &round.to_le_bytes(),
     ]))
+}
+
+/// Returns the id of a dataset's task. A dataset that is removed and staged again has a new `created_ms`.
+pub(crate) fn dataset_task_id(dataset: Uuid, created_ms: Millis, round: u32, step: u8) -> TaskId {
+    Uuid(digest(&[b"forebay dataset task 1", &dataset.0, &created_ms.to_le_bytes(), &round.to_le_bytes(), &[step]]))
 }
 
 /// Returns the id of a dataset: one version of one selection of one source, private to one user.

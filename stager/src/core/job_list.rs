@@ -15,10 +15,14 @@ impl Core {
         let mut listed = BTreeSet::new();
         let mut ids = BTreeSet::new();
         let mut unknown = Vec::new();
-        for job in jobs {
+        let mut arrays = BTreeSet::new();
+        self.live.expected_start_s.clear();
+        for mut job in jobs {
             ids.insert(job.job);
+            arrays.extend(job.array_key().filter(|_| job.state == SlurmState::Pending));
             match self.record_of(&job) {
                 Some(key) => {
+                    self.live.expected_start_s.extend(job.start_s.take().map(|at| (key.clone(), at)));
                     if !self.waits_unchanged(&key, &job) {
                         self.touch(now, &key, effects, |reconciler| {
                             reconciler.record.observe(&job);
@@ -37,6 +41,9 @@ impl Core {
         }
         self.live.ignored.retain(|job, _| ids.contains(job));
         self.live.candidates.retain(|job, _| ids.contains(job));
+        self.live.array_scripts.retain(|array, _| arrays.contains(array));
+        self.live.array_probes.retain(|(array, _), _| arrays.contains(array));
+        self.catalog.dirty = true;
         for job in unknown {
             self.consider(now, job, effects);
         }
@@ -85,11 +92,14 @@ impl Core {
             }
             return;
         }
-        self.live.candidates.insert(job.job, job);
+        match job.array_key().and_then(|array| self.live.array_scripts.get(&array)).cloned() {
+            Some(script) => self.admit(now, job, &script, effects),
+            None => drop(self.live.candidates.insert(job.job, job)),
+        }
     }
 
     /// Creates a job's record from its directives, if it has any.
-    fn admit(&mut self, now: Millis, job: SlurmJob, script: &str, effects: &mut Vec<Effect>) {
+    fn admit(&mut self, now: Millis, mut job: SlurmJob, script: &str, effects: &mut Vec<Effect>) {
         let read = match read_directives(script, option_text(&job)) {
             Ok(None) => {
                 self.live.ignored.insert(job.job, job.submit_s);
@@ -99,6 +109,7 @@ impl Core {
             Err(problem) => Err(problem),
         };
         let key = JobKey { cluster: self.policy.cluster.clone(), job: job.job, submit_s: job.submit_s };
+        self.live.expected_start_s.extend(job.start_s.take().map(|at| (key.clone(), at)));
         let seen = job.clone();
         let mut record = new_record(key.clone(), job, read, now, &self.policy);
         record.observe(&seen);
@@ -147,7 +158,14 @@ impl Core {
         let candidate = self.live.candidates.get(&id.key.job).filter(|job| job.submit_s == id.key.submit_s).cloned();
         if let (Slot::Script, Some(job), Ok(Answer::Script(script))) = (id.slot, candidate, answer) {
             self.live.candidates.remove(&job.job);
+            let array = job.array_key();
             self.admit(now, job, script.as_deref().unwrap_or_default(), effects);
+            if let (Some(array), Some(script)) = (array, script) {
+                self.live.array_scripts.insert(array, script);
+                for sibling in std::mem::take(&mut self.live.candidates).into_values() {
+                    self.consider(now, sibling, effects);
+                }
+            }
         }
         // After a failed fetch the job stays a candidate, so the next job list retries it.
         if id.slot == Slot::Script {

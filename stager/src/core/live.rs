@@ -5,12 +5,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use forebay_wire::stager::JobPhase;
 use forebay_wire::tier::Progress;
 
-use crate::core::effect::Slot;
+use crate::core::effect::{Probed, Slot};
 use crate::core::ids::{JobKey, Millis};
 use crate::core::slurm_job::SlurmJob;
 
 /// Places in the transfer queue are counted up to here; exact ones would cost a scan of the queue for every job in it.
-pub(crate) const QUEUE_PLACE_MAX: usize = 100;
+const QUEUE_PLACE_MAX: usize = 100;
+
+/// An array's id and submit time.
+pub(crate) type ArrayKey = (u32, u64);
+
+/// The probe of a source that all tasks of an array share.
+#[derive(Debug)]
+pub(crate) enum SharedProbe {
+    /// This task probes it, in this slot.
+    Asked(JobKey, Slot),
+    Done(Probed),
+}
 
 /// Effects in flight, queued transfers, task progress and deadlines.
 #[derive(Default, Debug)]
@@ -23,7 +34,7 @@ pub(crate) struct VolatileState {
     pub transfers: BTreeMap<(JobKey, Slot), u32>,
     /// The latest progress of each task.
     pub progress: BTreeMap<(JobKey, Slot), Progress>,
-    /// When a job's recall first reported progress, and the bytes it had moved by then.
+    /// When a job's recall first reported progress, and the bytes that were hot by then.
     pub rate_from: BTreeMap<JobKey, (Millis, u64)>,
     /// The contents of each `attach.json` write in flight.
     pub attach_asked: BTreeMap<JobKey, String>,
@@ -42,6 +53,14 @@ pub(crate) struct VolatileState {
     pub waits_for_id: BTreeSet<JobKey>,
     /// Comments that the stager set but Slurm does not show, with the number of consecutive job lists without them.
     pub untold: BTreeMap<JobKey, (String, u32)>,
+    /// Why a job waits for space or for other jobs.
+    pub delays: BTreeMap<JobKey, String>,
+    /// When Slurm expects a pending job to start, in seconds. It changes too often to be journaled.
+    pub expected_start_s: BTreeMap<JobKey, u64>,
+    /// The script of each array.
+    pub array_scripts: BTreeMap<ArrayKey, String>,
+    /// The probes of each array's sources, by URI.
+    pub array_probes: BTreeMap<(ArrayKey, String), SharedProbe>,
     /// Scripts being fetched and arrays being split.
     pub fetching: BTreeSet<(u32, Slot)>,
 }

@@ -12,14 +12,18 @@
 //! * At most [`Policy::max_transfers`] transfers are in flight.
 
 mod actions;
+mod amend;
 mod answers;
 mod attach;
 mod comment;
+pub mod datasets;
 mod effect;
 mod forgotten;
 mod ids;
+mod inputs;
 mod job_list;
 mod live;
+mod notice;
 mod paths;
 mod plan;
 mod policy;
@@ -36,17 +40,18 @@ mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_wire::stager::{JobReport, JobStatus};
+use forebay_wire::stager::{Amendment, JobReport, JobStatus};
 use forebay_wire::tier::Progress;
 
 pub use actions::{MANIFEST, export_prefix};
 pub use attach::{AttachDocument, environment};
-pub use comment::{MAX_CHARS as COMMENT_MAX_CHARS, merge as merge_comment, short_size};
+pub use comment::{MAX_CHARS as COMMENT_MAX_CHARS, merge as merge_comment, short_duration, short_size};
 pub use effect::{
     Action, Answer, ControlFile, Effect, EffectId, Failure, InputLink, JobRef, NodeMark, Probed, ScratchDir, Slot,
     ViewSpec, Work,
 };
 pub use ids::{JobKey, Millis, TaskKind, dataset_id, task_id};
+pub use notice::{Channel, Notice, UserRecord};
 pub use paths::add_report;
 pub use plan::{MARK, read_directives, substitutions, user_problem};
 pub use policy::Policy;
@@ -55,6 +60,7 @@ pub use slurm_job::{Ending, SlurmJob, SlurmState};
 pub use stage_out::selects;
 pub use status::printable;
 
+use datasets::{Catalog, DatasetInput, Entry};
 use live::VolatileState;
 use reconciler::Reconciler;
 
@@ -73,6 +79,10 @@ pub enum Input {
     Retry(JobKey),
     /// A user ran `forebay job cancel`; see [`Core::may_cancel`].
     Cancel(JobKey),
+    /// A user ran `forebay job redirect`, `discard` or `keep`; see [`Core::may_amend`].
+    Amend(JobKey, Amendment),
+    /// A dataset effect ended or reported progress.
+    Dataset(DatasetInput),
     /// Time has passed.
     Tick,
 }
@@ -83,13 +93,20 @@ pub struct Core {
     records: BTreeMap<JobKey, Record>,
     by_job: BTreeMap<u32, JobKey>,
     live: VolatileState,
+    catalog: Catalog,
 }
 
 impl Core {
     /// Creates a core with no jobs.
     #[must_use]
     pub fn new(policy: Policy) -> Self {
-        Self { policy, records: BTreeMap::new(), by_job: BTreeMap::new(), live: VolatileState::default() }
+        Self {
+            policy,
+            records: BTreeMap::new(),
+            by_job: BTreeMap::new(),
+            live: VolatileState::default(),
+            catalog: Catalog::default(),
+        }
     }
 
     /// Creates a core that resumes from journaled records. The caller must then send [`Input::Tick`].
@@ -103,9 +120,18 @@ impl Core {
                 core.by_job.insert(key.job, key.clone());
             }
             core.live.set_wake(&key, Some(now));
+            core.catalog.jobs.extend(record.is_scheduled().then(|| key.clone()));
             core.records.insert(key, record);
         }
         core
+    }
+
+    /// Adds the journaled datasets and prefetches, and the site's `[[prestage]]` entries, before the first step.
+    #[must_use]
+    pub fn with_datasets(mut self, entries: Vec<Entry>, now: Millis) -> Self {
+        self.catalog.restore(entries);
+        self.catalog.configure(now, &self.policy);
+        self
     }
 
     /// Handles one input and appends the resulting effects to `effects`, journal effects first.
@@ -118,12 +144,18 @@ impl Core {
             Input::Progress(id, progress) => self.take_progress(now, &id, progress, &mut out),
             Input::Retry(key) => self.retry(now, &key, &mut out),
             Input::Cancel(key) => self.cancel(now, &key, &mut out),
+            Input::Amend(key, amendment) => self.amend(now, &key, amendment, &mut out),
+            Input::Dataset(input) => self.take_dataset_input(now, input, &mut out),
             Input::Tick => {}
         }
         for key in self.live.due(now) {
             self.touch(now, &key, &mut out, |_| {});
         }
+        // Exports go before recalls, because they free space. The pass may queue more of them.
         self.start_transfers(now, &mut out);
+        self.schedule(now, &mut out);
+        self.start_transfers(now, &mut out);
+        self.catalog.save(effects);
         let (journal, rest): (Vec<_>, Vec<_>) =
             out.into_iter().partition(|effect| matches!(effect, Effect::Journal(_) | Effect::Forget(_)));
         effects.extend(journal);
@@ -135,7 +167,7 @@ impl Core {
     /// Returns the latest time at which the caller must send [`Input::Tick`].
     #[must_use]
     pub fn next_deadline(&self) -> Option<Millis> {
-        self.live.next_wake()
+        self.live.next_wake().into_iter().chain(self.catalog.next_wake()).min()
     }
 
     /// Applies `change` to a record, requests the effects that follow, and journals the record if it changed.
@@ -150,8 +182,15 @@ impl Core {
         let Some(record) = self.records.get_mut(key) else { return };
         let before = record.clone();
         let first = effects.len();
-        let mut reconciler =
-            Reconciler { now, policy: &self.policy, record, live: &mut self.live, effects, wake: None };
+        let mut reconciler = Reconciler {
+            now,
+            policy: &self.policy,
+            catalog: &self.catalog,
+            record,
+            live: &mut self.live,
+            effects,
+            wake: None,
+        };
         change(&mut reconciler);
         reconciler.drive();
         if reconciler.record.stage != Stage::Staging {
@@ -159,6 +198,12 @@ impl Core {
         }
         let made_room = before.owns_job_id_view() && !reconciler.record.owns_job_id_view();
         let changed = (*reconciler.record != before).then(|| Effect::Journal(Box::new(reconciler.record.clone())));
+        if reconciler.record.is_scheduled() {
+            self.catalog.dirty |= self.catalog.jobs.insert(key.clone()) || changed.is_some();
+        } else {
+            self.catalog.dirty |= self.catalog.jobs.remove(key);
+            self.live.delays.remove(key);
+        }
         effects.extend(changed);
         if effects[first..].iter().any(|effect| matches!(effect, Effect::Forget(_))) {
             self.records.remove(key);
@@ -174,12 +219,20 @@ impl Core {
 
     /// Starts queued transfers, in fair-share order, until the concurrency limit is reached.
     fn start_transfers(&mut self, now: Millis, effects: &mut Vec<Effect>) {
-        while self.live.transfers.len() < self.policy.max_transfers {
+        let slots = self.policy.max_transfers.saturating_sub(self.catalog.recalls());
+        while self.live.transfers.len() < slots {
             let Some((key, slot)) = self.live.next_transfer() else { return };
             let queued = self.live.queue.remove(&(key.clone(), slot));
             let Some(record) = self.records.get_mut(&key) else { continue };
-            let mut reconciler =
-                Reconciler { now, policy: &self.policy, record, live: &mut self.live, effects, wake: None };
+            let mut reconciler = Reconciler {
+                now,
+                policy: &self.policy,
+                catalog: &self.catalog,
+                record,
+                live: &mut self.live,
+                effects,
+                wake: None,
+            };
             reconciler.perform(slot);
             if let (true, Some((_, uid))) = (self.live.runs(&key, slot), queued) {
                 self.live.transfers.insert((key, slot), uid);
@@ -259,6 +312,9 @@ impl Record {
 }
 
 #[cfg(test)]
+#[path = "datasets_tests.rs"]
+mod datasets_tests;
+#[cfg(test)]
 #[path = "order_tests.rs"]
 mod order_tests;
 #[cfg(test)]
@@ -267,5 +323,7 @@ mod slurm_tests;
 #[cfg(test)]
 #[path = "core_tests.rs"]
 mod tests;
+#[cfg(test)]
+mod tier_model;
 #[cfg(test)]
 mod world;

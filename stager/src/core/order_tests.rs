@@ -11,6 +11,7 @@ use super::*;
 enum Event {
     List,
     Perform { pick: usize, then: AfterEffect },
+    PerformForDataset { pick: usize, then: AfterEffect },
     Restart,
     Pass(Millis),
     Start(u32),
@@ -40,6 +41,7 @@ fn event() -> impl Strategy<Value = Event> {
     let ends = vec![SlurmState::Completed, SlurmState::Failed, SlurmState::Timeout, SlurmState::Cancelled];
     prop_oneof![
         8 => (any::<usize>(), then()).prop_map(|(pick, then)| Event::Perform { pick, then }),
+        5 => (any::<usize>(), then()).prop_map(|(pick, then)| Event::PerformForDataset { pick, then }),
         4 => Just(Event::List),
         1 => Just(Event::Restart),
         2 => (1u64..120_000).prop_map(Event::Pass),
@@ -62,6 +64,9 @@ fn apply(world: &mut World, event: Event) {
         Event::List => world.list(),
         Event::Perform { pick, then } if !world.pending.is_empty() => {
             world.perform(pick % world.pending.len(), then);
+        }
+        Event::PerformForDataset { pick, then } if !world.tier.pending.is_empty() => {
+            world.perform_for_dataset(pick % world.tier.pending.len(), then);
         }
         Event::Restart => world.restart(),
         Event::Pass(ms) => {
@@ -98,8 +103,15 @@ fn apply(world: &mut World, event: Event) {
 
 fn begin() -> World {
     let mut world = World::new();
+    // Job 1's scratch and job 3's second source do not fit into the hot tier together.
+    world.sources.insert("s3://b/more/".into());
+    (world.tier.manual, world.tier.total_bytes) = (true, 2_300);
     for job in JOBS {
-        let more = if job == 2 { "#FOREBAY out work:ckpt/ s3://b/ckpt/%j/ when=requeue\n" } else { "" };
+        let more = match job {
+            2 => "#FOREBAY out work:ckpt/ s3://b/ckpt/%j/ when=requeue\n",
+            3 => "#FOREBAY in s3://b/more/\n",
+            _ => "#FOREBAY scratch name=big capacity=1K\n",
+        };
         world.submit(job, &format!("{SCRIPT}{more}"));
     }
     world
@@ -107,9 +119,9 @@ fn begin() -> World {
 
 /// Stops the faults, retries every job, and lets all jobs run to completion.
 fn calm_down(world: &mut World) {
-    world.store_down = false;
+    (world.store_down, world.tier.manual) = (false, false);
     world.unwatched = false;
-    for round in 0..4 {
+    for round in 0..7 {
         world.settle();
         let keys: Vec<JobKey> = world.core.records().map(|record| record.key.clone()).collect();
         for key in keys {

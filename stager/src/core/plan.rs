@@ -1,6 +1,6 @@
 //! Builds a new record from a script's directives.
 
-use forebay_directive::{Directives, Gate, Notify, Ready, Substitutions, mark};
+use forebay_directive::{Directives, Gate, Notify, Ready, Scratch, Substitutions, mark};
 use forebay_wire::node::FaultClass;
 use forebay_wire::stager::Problem;
 
@@ -10,19 +10,24 @@ use crate::core::policy::Policy;
 use crate::core::record::{InputRecord, OutputRecord, OutputState, Record, Release, Stage};
 use crate::core::slurm_job::SlurmJob;
 
-/// The admin comment prefix that marks a job as a Forebay job.
-pub const MARK: &str = "forebay:";
+/// The start of Forebay's part of an admin comment, which marks a job as a Forebay job.
+pub const MARK: &str = mark::COMMENT_PREFIX;
+
+/// Returns Forebay's part of the job's admin comment; empty if there is none.
+fn own_comment(job: &SlurmJob) -> &str {
+    mark::split_comment(&job.admin_comment).map_or("", |(_, ours, _)| ours)
+}
 
 /// Returns the job's `--forebay=` option text, which its admin comment carries.
 #[must_use]
 pub fn option_text(job: &SlurmJob) -> &str {
-    job.admin_comment.strip_prefix(mark::COMMENT_REQUEST).unwrap_or_default().trim()
+    own_comment(job).strip_prefix(mark::COMMENT_REQUEST).unwrap_or_default().trim()
 }
 
 /// Whether the job was marked as a Forebay job at submission.
 #[must_use]
 pub fn is_marked(job: &SlurmJob) -> bool {
-    job.admin_comment.starts_with(MARK)
+    !own_comment(job).is_empty()
 }
 
 /// Creates a problem that the user has to fix.
@@ -35,7 +40,7 @@ pub fn user_problem(code: &str, text: impl Into<String>, remedy: impl Into<Strin
 /// Parses the job's directives; `None` if it has none.
 pub fn read_directives(script: &str, option: &str) -> Result<Option<Directives>, Problem> {
     match Directives::from_script_and_option(script, option) {
-        Ok(directives) if directives.is_empty() => Ok(None),
+        Ok(_) if !forebay_directive::has_statements(script, option) => Ok(None),
         Ok(directives) => Ok(Some(directives)),
         Err(error) => Err(Problem {
             code: error.code.to_string(),
@@ -70,6 +75,8 @@ fn inputs(directives: &Directives, with: &Substitutions, lazy: bool) -> Result<V
             include: input.include.clone(),
             exclude: input.exclude.clone(),
             wait_hot: !lazy && input.ready == Ready::All,
+            ready_percent: if let Ready::Percent(percent) = input.ready { Some(percent) } else { None },
+            streamed: false,
             probed: None,
             dataset: None,
             inode: None,
@@ -86,7 +93,7 @@ fn inputs(directives: &Directives, with: &Substitutions, lazy: bool) -> Result<V
 fn outputs(directives: &Directives, with: &Substitutions) -> Result<Vec<OutputRecord>, Problem> {
     let one = |output: &forebay_directive::Output| {
         Ok(OutputRecord {
-            scratch: output.path.scratch().to_owned(),
+            scratch: Scratch::directory(output.path.scratch()),
             path: output.path.resolve(with).map_err(expand_problem)?,
             uri: output.destination.resolve(with).map_err(expand_problem)?.to_string(),
             when: output.when,
@@ -134,7 +141,7 @@ pub fn new_record(
     let kept = directives.scratch.iter().filter_map(|scratch| scratch.keep_s).max();
     let stage = if blocked.is_some() { Stage::New } else { Stage::Resolving };
     // A hold that the user placed is left for the user to release.
-    let held = job.held && is_marked(&job) && job.admin_comment != mark::COMMENT_USER_HOLD;
+    let held = job.held && is_marked(&job) && own_comment(&job) != mark::COMMENT_USER_HOLD;
     let mut record = Record {
         key,
         generation: 1,
@@ -153,12 +160,20 @@ pub fn new_record(
         scratch: directives
             .scratch
             .iter()
-            .map(|scratch| ScratchDir { name: scratch.name.clone(), capacity_bytes: scratch.capacity_bytes })
+            .map(|scratch| ScratchDir {
+                name: Scratch::directory(&scratch.name),
+                capacity_bytes: scratch.capacity_bytes,
+            })
             .collect(),
-        keep_s: kept.unwrap_or(forebay_directive::Scratch::DEFAULT_KEEP_S),
+        keep_s: kept.unwrap_or(Scratch::DEFAULT_KEEP_S),
         keep_claimed: kept.is_some(),
         inputs,
         outputs,
+        parents: Default::default(),
+        follows_task: false,
+        upstream_done: false,
+        reserved: false,
+        yielded: false,
         view: false,
         view_begun: false,
         aside: false,
@@ -183,6 +198,7 @@ pub fn new_record(
         retries: Vec::new(),
         comment: (job.admin_comment.clone(), 0),
         attach: String::new(),
+        user: Default::default(),
         seen: job,
     };
     record.history.push((now, record.phase()));

@@ -1,5 +1,6 @@
 //! Limits and timeouts of staging, most of which come from `site.toml`.
 
+use crate::core::datasets::Source;
 use crate::core::ids::Millis;
 
 /// The site's staging policy.
@@ -43,10 +44,28 @@ pub struct Policy {
     pub unknown_after_ms: Millis,
     /// Whether the stager writes admin comments at all.
     pub comments: bool,
+    /// Whether users get mail about problems.
+    pub mail: bool,
+    /// Whether undelivered outputs are noted in Slurm's accounting.
+    pub accounting: bool,
+    /// Who may read and write which parts of the cold tiers.
+    pub access: Vec<forebay_site_config::AccessRule>,
     /// Minimum interval between two progress comments of one job.
     pub comment_interval_ms: Millis,
     /// How long a closed record is kept for reports.
     pub closed_keep_ms: Millis,
+    /// Share of the hot tier above which datasets are evicted and no space is granted.
+    pub high_percent: u8,
+    /// Share of the hot tier down to which unused datasets are evicted.
+    pub low_percent: u8,
+    /// A job that is expected to start later than this gives its space to jobs that start sooner.
+    pub pin_horizon_ms: Millis,
+    /// How long after its last use an evicted dataset keeps its names.
+    pub keep_names_ms: Millis,
+    /// Share of the hot tier that one user may pin or prefetch.
+    pub pinned_percent_per_user: u8,
+    /// The sources that are kept hot, each with the interval at which it is listed again.
+    pub prestage: Vec<(Source, Millis)>,
     /// Offset of local time from UTC, in seconds, for times in comments.
     pub utc_offset_s: i64,
 }
@@ -62,7 +81,7 @@ impl Default for Policy {
             lazy_by_default: false,
             max_transfers: 256,
             max_script_fetches: 8,
-            array_window: 64,
+            array_window: 256,
             backoff_ms: (1_000, 5 * MINUTE),
             tries: u32::MAX,
             give_up_ms: DAY,
@@ -76,8 +95,17 @@ impl Default for Policy {
             gone_after_ms: MINUTE,
             unknown_after_ms: 30 * MINUTE,
             comments: true,
+            mail: true,
+            accounting: true,
+            access: Vec::new(),
             comment_interval_ms: 30_000,
             closed_keep_ms: 7 * DAY,
+            high_percent: 92,
+            low_percent: 85,
+            pin_horizon_ms: DAY,
+            keep_names_ms: 7 * DAY,
+            pinned_percent_per_user: 25,
+            prestage: Vec::new(),
             utc_offset_s: 0,
         }
     }

@@ -8,6 +8,7 @@ use forebay_wire::node::FaultClass;
 use forebay_wire::stager::Problem;
 
 use crate::core::actions;
+use crate::core::datasets::Catalog;
 use crate::core::effect::{ControlFile, Effect, EffectId, Slot};
 use crate::core::ids::Millis;
 use crate::core::live::VolatileState;
@@ -19,6 +20,7 @@ use crate::core::record::{HISTORY_MAX, Record, Retry, Stage};
 pub(crate) struct Reconciler<'a> {
     pub now: Millis,
     pub policy: &'a Policy,
+    pub catalog: &'a Catalog,
     pub record: &'a mut Record,
     pub live: &'a mut VolatileState,
     pub effects: &'a mut Vec<Effect>,
@@ -51,11 +53,13 @@ impl Reconciler<'_> {
                 break;
             }
         }
+        self.follow_datasets();
         if self.record.hold_wanted {
             self.want(Slot::Hold);
         }
         self.control_files();
         self.comment();
+        self.notify();
         self.note_phase();
         self.live.set_wake(&self.record.key, self.wake);
     }
@@ -160,6 +164,7 @@ impl Reconciler<'_> {
             | Slot::Comment
             | Slot::Remove
             | Slot::Aside
+            | Slot::Dataset(_)
             | Slot::DropHold(_)
             | Slot::Nodes
             | Slot::Release

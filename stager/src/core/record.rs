@@ -3,7 +3,7 @@
 //! Invariant: the record alone determines what must be done for a job. Effects that were in flight at a crash are
 //! requested again, so the record stores nothing about running effects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_directive::{Conflict, Gate, OnError, When};
 use forebay_types::{InodeId, Uuid};
@@ -65,6 +65,12 @@ pub struct InputRecord {
     pub exclude: Vec<String>,
     /// Whether the job must wait until the input is in the hot tier.
     pub wait_hot: bool,
+    /// The share of its bytes that the job waits for, if that is not all of them.
+    #[serde(default)]
+    pub ready_percent: Option<u8>,
+    /// Whether the rest of the data has arrived since the job became ready.
+    #[serde(default)]
+    pub streamed: bool,
     /// The result of probing the source.
     pub probed: Option<Probed>,
     /// The dataset's id, once the source has been probed.
@@ -204,6 +210,21 @@ pub struct Record {
     pub inputs: Vec<InputRecord>,
     /// Outputs.
     pub outputs: Vec<OutputRecord>,
+    /// The jobs and arrays that Slurm has shown this job to depend on.
+    #[serde(default)]
+    pub parents: BTreeSet<u32>,
+    /// Whether the job has depended on a single task of an array, so that its sources may differ from its siblings'.
+    #[serde(default)]
+    pub follows_task: bool,
+    /// Whether the jobs before it have delivered their outputs, so that it may resolve its inputs.
+    #[serde(default)]
+    pub upstream_done: bool,
+    /// Whether the space for its inputs and scratch has been granted.
+    #[serde(default)]
+    pub reserved: bool,
+    /// Whether it has given up its space and its dataset holds, in favour of a job that starts sooner.
+    #[serde(default)]
+    pub yielded: bool,
     /// Whether the view exists, with all its links.
     pub view: bool,
     /// Whether any part of the view may exist.
@@ -258,6 +279,9 @@ pub struct Record {
     pub comment: (String, Millis),
     /// `attach.json` as last written.
     pub attach: String,
+    /// What the job's user has been told, and has decided.
+    #[serde(default)]
+    pub user: crate::core::UserRecord,
 }
 
 /// A node that attached an attempt.
@@ -323,6 +347,11 @@ impl Record {
     #[must_use]
     pub fn active(&self) -> bool {
         self.stage != Stage::Closed
+    }
+
+    /// Whether the stager has released the job and no job list has shown that yet.
+    pub(crate) fn release_is_unconfirmed(&self) -> bool {
+        matches!(self.release, Release::Unseen | Release::Doubted)
     }
 
     /// Returns the specification of the job's view.

@@ -26,7 +26,7 @@ impl Core {
         let stuck_in = record.before_ready() && (record.blocked.is_some() || !record.retries.is_empty());
         let stuck_out = record.stage == Stage::Outgoing && (record.parked_ms.is_some() || !record.retries.is_empty());
         let lost = record.stage == Stage::Done
-            && record.view
+            && self.has_scratch(record)
             && record
                 .outputs
                 .iter()
@@ -62,7 +62,7 @@ impl Core {
 }
 
 impl Reconciler<'_> {
-    fn try_again(&mut self) {
+    pub(super) fn try_again(&mut self) {
         self.abandon();
         self.record.round += 1;
         if self.record.before_ready() {

@@ -23,6 +23,8 @@ impl Record {
         if job.restart > self.next_attempt.unwrap_or(self.attempt) {
             self.next_attempt = Some(job.restart);
         }
+        self.parents.extend(job.parents());
+        self.follows_task |= job.dependency.contains("aftercorr");
         self.note_lost_start(&job);
         self.note_release(&job);
         self.note_admin_release(&job);
@@ -218,13 +220,13 @@ impl Reconciler<'_> {
 
     /// Clears the state of the inputs, so that they are probed and held again.
     pub(super) fn reset_inputs(&mut self) {
-        self.record.view = false;
+        (self.record.view, self.record.reserved, self.record.yielded) = (false, false, false);
         for input in &mut self.record.inputs {
             input.probed = None;
             input.dataset = None;
             input.inode = None;
             input.imported = None;
-            input.hot = false;
+            (input.hot, input.streamed) = (false, false);
             input.dropped = false;
             input.skipped = None;
         }

@@ -44,9 +44,35 @@ pub struct SlurmJob {
     pub nodes: String,
     /// Slurm's reason why the job is pending.
     pub reason: String,
+    /// Its remaining dependencies, as in `afterok:7(unfulfilled)`.
+    #[serde(default)]
+    pub dependency: String,
+    /// Its nice value; a job with a lower one starts first.
+    #[serde(default)]
+    pub nice: i64,
+    /// For a pending job: its begin time, or when the scheduler expects to start it.
+    #[serde(skip)]
+    pub start_s: Option<u64>,
 }
 
 impl SlurmJob {
+    /// Whether a dependency keeps it from starting.
+    #[must_use]
+    pub fn awaits_dependency(&self) -> bool {
+        self.dependency.contains("(unfulfilled)") || self.dependency.contains("(failed)")
+    }
+
+    /// Returns the ids of the jobs and arrays that it depends on.
+    pub fn parents(&self) -> impl Iterator<Item = u32> {
+        let id = |text: &str| text.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok();
+        self.dependency.split([',', '?']).flat_map(|term| term.split(':').skip(1)).filter_map(id)
+    }
+
+    /// Returns the id and submit time of its array.
+    pub(crate) fn array_key(&self) -> Option<(u32, u64)> {
+        self.array_job.map(|array| (array, self.submit_s))
+    }
+
     /// Whether it has a hold that the stager must not lift: `scontrol hold` by an operator, `scontrol requeuehold`, or
     /// Slurm's own after too many requeues. The stager's holds are all `JobHeldUser`.
     #[must_use]

@@ -10,7 +10,7 @@ use crate::core::reconciler::Reconciler;
 use crate::core::record::Stage;
 
 impl Reconciler<'_> {
-    /// Whether staging is paused, because it waits for the user or for old holds to be dropped. Also enforces the
+    /// Whether staging is paused, because it waits for the user, for other jobs or for old holds to be dropped. Also enforces the
     /// stage-in timeout.
     fn is_paused(&mut self) -> bool {
         if self.record.withdrawn {
@@ -25,6 +25,9 @@ impl Reconciler<'_> {
             if self.record.on_error == OnError::Cancel && !self.record.withdrawn {
                 self.want(Slot::CancelJob);
             }
+            return true;
+        }
+        if self.record.stage == Stage::Resolving && !self.record.upstream_done {
             return true;
         }
         let late_at = self.record.wait_since_ms.saturating_add(self.record.wait_ms);
@@ -81,7 +84,7 @@ impl Reconciler<'_> {
         for index in 0..self.record.inputs.len() {
             let input = &self.record.inputs[index];
             if input.probed.is_none() && input.skipped.is_none() {
-                self.want(Slot::Probe(index as u32));
+                self.want_probe(index);
             }
         }
         for index in 0..self.record.outputs.len() {
@@ -106,13 +109,7 @@ impl Reconciler<'_> {
         if self.is_paused() {
             return;
         }
-        for index in 0..self.record.inputs.len() {
-            let input = &self.record.inputs[index];
-            let dropping = self.live.runs(&self.record.key, Slot::DropHold(index as u32));
-            if input.inode.is_none() && input.skipped.is_none() && !dropping {
-                self.want(Slot::Dataset(index as u32));
-            }
-        }
+        self.want_holds();
         if !self.record.inputs.iter().all(|input| input.inode.is_some() || input.skipped.is_some()) {
             return;
         }
@@ -126,23 +123,8 @@ impl Reconciler<'_> {
         if self.is_paused() {
             return;
         }
-        for index in 0..self.record.inputs.len() {
-            let input = &self.record.inputs[index];
-            if input.skipped.is_some() {
-                continue;
-            }
-            if input.imported.is_none() {
-                self.want(Slot::Import(index as u32));
-            } else if input.wait_hot && !input.hot {
-                self.want(Slot::Recall(index as u32));
-            }
-        }
-        let there = self
-            .record
-            .inputs
-            .iter()
-            .all(|input| input.skipped.is_some() || (input.imported.is_some() && (input.hot || !input.wait_hot)));
-        if there {
+        let staged = (0..self.record.inputs.len()).filter(|index| self.take_dataset_state(*index)).count();
+        if staged == self.record.inputs.len() && self.record.reserved && self.record.blocked.is_none() {
             self.settle_hold();
             self.enter(Stage::Ready);
         }

@@ -59,6 +59,7 @@ impl Reconciler<'_> {
         let ending = self.record.ending.unwrap_or(Ending::Unknown);
         let has_view = self.record.view;
         self.record.drop_box_checked = false;
+        self.record.user.discarded = None;
         for output in &mut self.record.outputs {
             let chosen = has_view && output.probed.is_some() && selects(output.when, ending);
             output.state = if chosen { OutputState::Selected } else { OutputState::Skipped };
@@ -86,7 +87,8 @@ impl Reconciler<'_> {
         }
         if self.record.outputs.iter().any(|output| output.state == OutputState::Parked) {
             let since = *self.record.parked_ms.get_or_insert(self.now);
-            let over_at = since.saturating_add(self.policy.keep_parked_ms);
+            let over_at =
+                since.saturating_add(self.policy.keep_parked_ms).max(self.record.user.keep_until_ms.unwrap_or(0));
             if self.now < over_at {
                 return self.wake_at(over_at);
             }
@@ -122,14 +124,16 @@ impl Reconciler<'_> {
         // A node that missed its flush budget may still write files that the exports do not contain.
         let flushed = record.nodes.iter().all(|node| node.detached);
         let all_out = !record.outputs.is_empty() && committed && flushed;
-        let keep_ms = if record.ending == Some(Ending::Unknown) {
+        let keep_ms = if record.is_discarded() {
+            0
+        } else if record.ending == Some(Ending::Unknown) {
             record.keep_s.saturating_mul(1000).max(self.policy.keep_parked_ms)
         } else if all_out && !record.keep_claimed {
             0
         } else {
             record.keep_s.saturating_mul(1000)
         };
-        self.record.remove_at_ms = Some(self.now.saturating_add(keep_ms));
+        self.record.remove_at_ms = Some(self.now.saturating_add(keep_ms)).max(self.record.user.keep_until_ms);
         self.record.retries.clear();
         self.enter(Stage::Done);
     }

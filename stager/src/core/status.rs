@@ -1,6 +1,7 @@
 //! Builds the job status and job report that users see from a record.
 
 use forebay_wire::stager::{InputStatus, JobPhase, JobReport, JobStatus, OutputStatus, Problem};
+use forebay_wire::tier::TaskState;
 
 use crate::core::comment::{self, short_size};
 use crate::core::effect::Slot;
@@ -10,6 +11,7 @@ use crate::core::paths;
 use crate::core::plan::user_problem;
 use crate::core::policy::Policy;
 use crate::core::record::{OutputState, Record, Stage};
+use crate::fs::{StagingDirection, problem_of};
 
 /// Sums over a job's inputs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -28,7 +30,7 @@ pub(crate) fn totals(record: &Record, live: &VolatileState) -> Totals {
         sum.bytes += status.bytes;
         sum.ready_bytes += status.ready_bytes;
         let recall = live.progress.get(&(record.key.clone(), Slot::Recall(index as u32)));
-        sum.moved_bytes += if input.hot { input.recalled_bytes } else { recall.map_or(0, |p| p.moved_bytes) };
+        sum.moved_bytes += input.recalled_bytes + recall.map_or(0, |p| p.moved_bytes);
     }
     sum
 }
@@ -39,7 +41,7 @@ fn input_status(record: &Record, live: &VolatileState, index: usize) -> InputSta
     let (files, bytes) = input.imported.unwrap_or(probed);
     let recall = live.progress.get(&(record.key.clone(), Slot::Recall(index as u32)));
     let (ready_files, ready_bytes) = match recall {
-        _ if input.hot => (files, bytes),
+        _ if input.hot || input.streamed => (files, bytes),
         Some(progress) => (progress.done_files.min(files), progress.done_bytes.min(bytes)),
         None => (0, 0),
     };
@@ -61,8 +63,33 @@ fn output_status(record: &Record, live: &VolatileState, index: usize) -> OutputS
         done_files,
         done_bytes,
         committed: output.state == OutputState::Committed,
-        problem: output.problem.clone().or_else(|| record.skipped_for_unknown_ending(output).then(|| unknown(record))),
+        problem: output
+            .problem
+            .clone()
+            .or_else(|| record.skipped_for_unknown_ending(output).then(|| unknown(record)))
+            .or_else(|| delay(record, live, index).map(|(_, problem)| problem)),
     }
+}
+
+/// Returns the error that an output's export is retrying after, and since when if a whole try has failed.
+pub(super) fn delay(record: &Record, live: &VolatileState, index: usize) -> Option<(Option<Millis>, Problem)> {
+    let slot = Slot::Export(index as u32);
+    let retry = record.retries.iter().find(|retry| retry.slot == slot);
+    let since = retry.map(|retry| retry.since_ms);
+    match live.progress.get(&(record.key.clone(), slot)).map(|progress| (&progress.state, progress.done_bytes)) {
+        Some((TaskState::Retrying(error), _)) => {
+            Some((since, problem_of(&error.clone().into(), StagingDirection::Out)))
+        }
+        Some((_, 1..)) => None,
+        _ => retry.map(|retry| (since, retry.problem.clone())),
+    }
+}
+
+/// Returns when the scratch is removed or parked outputs are given up, once that is decided.
+fn expiry(record: &Record, policy: &Policy) -> Option<Millis> {
+    let parked = record.parked_ms.map(|since| since.saturating_add(policy.keep_parked_ms));
+    let parked = parked.map(|until| until.max(record.user.keep_until_ms.unwrap_or(0)));
+    parked.or(record.remove_at_ms).filter(|_| record.view)
 }
 
 fn unknown(record: &Record) -> Problem {
@@ -97,6 +124,9 @@ pub(crate) fn job_status(record: &Record, live: &VolatileState, policy: &Policy,
         outputs,
         view: if record.view { record.view_path(&policy.mount) } else { String::new() },
         eta_s: comment::eta_s(record, live, now),
+        array_job: record.seen.array_job,
+        array_task: record.seen.array_task,
+        expires_in_s: expiry(record, policy).map(|at| at.saturating_sub(now) / 1000),
     }
 }
 

@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_types::{InodeId, TierId, Uuid};
+use forebay_types::{TierId, Uuid};
 use forebay_wire::node::{FaultClass, PathReport};
 use forebay_wire::tier::{Progress, TaskState};
 
+use super::tier_model::TierModel;
 use super::*;
 
 /// What happens after an effect is performed. An effect may repeat, but only until the core has received its reply.
@@ -51,6 +52,8 @@ pub struct World {
     pub saved: BTreeMap<u32, SlurmJob>,
     /// If set, job changes do not trigger a poll, so the stager sees them only later.
     pub unwatched: bool,
+    /// The datasets and the space of the hot tier.
+    pub tier: TierModel,
 }
 
 pub const SCRIPT: &str = "#!/bin/sh\n#FOREBAY in s3://b/data/ as=data\n#FOREBAY scratch\n\
@@ -85,7 +88,7 @@ impl World {
 
     pub fn with(policy: Policy) -> Self {
         Self {
-            core: Core::new(policy.clone()),
+            core: Core::new(policy.clone()).with_datasets(Vec::new(), 1_000_000),
             policy,
             now: 1_000_000,
             journal: BTreeMap::new(),
@@ -107,6 +110,7 @@ impl World {
             owed: BTreeMap::new(),
             saved: BTreeMap::new(),
             unwatched: false,
+            tier: TierModel::default(),
         }
     }
 
@@ -140,7 +144,11 @@ impl World {
                 }
                 Effect::Perform { id, action } => self.pending.push((id, *action)),
                 Effect::CancelTask(id) => self.stopped.push(id),
+                Effect::Dataset(effect) => self.tier.take(effect),
             }
+        }
+        if !self.tier.manual && !self.tier.pending.is_empty() {
+            self.perform_for_dataset(0, AfterEffect::Answered);
         }
     }
 
@@ -156,7 +164,7 @@ impl World {
         // Round-trip through the journal's format, as a real restart does.
         let stored = self.journal.values().map(|record| serde_json::to_vec(record).unwrap());
         let records: Vec<Record> = stored.map(|json| serde_json::from_slice(&json).unwrap()).collect();
-        self.core = Core::recover(self.policy.clone(), records, self.now);
+        self.core = Core::recover(self.policy.clone(), records, self.now).with_datasets(self.tier.recover(), self.now);
         self.input(Input::Tick);
     }
 
@@ -187,6 +195,9 @@ impl World {
             self.list();
             while !self.pending.is_empty() {
                 self.perform(0, AfterEffect::Answered);
+            }
+            while !self.tier.pending.is_empty() {
+                self.perform_for_dataset(0, AfterEffect::Answered);
             }
             self.now += 1_000;
             self.input(Input::Tick);
@@ -324,7 +335,7 @@ impl World {
             Action::Probe { uri, write, .. } => self.probe(&uri, write),
             Action::Dataset { dataset, job, .. } => {
                 self.holds.insert((dataset, job));
-                Ok(Answer::Dataset(InodeId(u64::from_le_bytes(dataset.0[..8].try_into().unwrap()))))
+                Ok(Answer::Dataset(self.tier.ensure(dataset)))
             }
             Action::CreateView(view) => {
                 self.views.insert(view.job.to_string());
@@ -349,6 +360,7 @@ impl World {
                 }
                 Ok(Answer::Done)
             }
+            Action::Notify(notice) => Ok(Answer::Notified(notice.topic)),
             Action::Release(job) => {
                 let id: u32 = job.0.parse().unwrap();
                 let document = self.attach.get(&id).expect("released without a view");
@@ -396,15 +408,16 @@ impl World {
         }
     }
 
-    fn probe(&self, uri: &str, write: bool) -> Result<Answer, Failure> {
+    pub fn probe(&mut self, uri: &str, write: bool) -> Result<Answer, Failure> {
         if self.store_down {
             return Err(infra());
         }
         if !write && !self.sources.contains(uri) {
             return Err(user_problem("E-IN-404", format!("{uri} does not exist"), "make it"));
         }
+        self.tier.probes += u32::from(!write);
         let (tier, prefix) = (TierId(1), uri.trim_start_matches("s3://b/").to_owned());
-        Ok(Answer::Probed(Probed { tier, prefix, file: None, files: 10, bytes: 1000, pin: "p".into() }))
+        Ok(Answer::Probed(Probed { tier, prefix, file: None, files: 10, bytes: 1000, pin: self.tier.pin.clone() }))
     }
 
     fn run(&mut self, id: &EffectId, view: &str, work: Work) -> Result<Answer, Failure> {
@@ -412,7 +425,6 @@ impl World {
             return Err(infra());
         }
         match work {
-            Work::Import { .. } | Work::Recall { .. } => Ok(Answer::Finished(finished(10, 1000))),
             Work::Export { path, .. } => {
                 assert!(self.views.contains(view), "export of {view} after its removal");
                 if self.nothing_written {

@@ -1,5 +1,7 @@
 //! Talks to Slurm by running its commands, without a shell, with a deadline and with bounded output.
 
+mod notify;
+
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -10,7 +12,7 @@ use async_trait::async_trait;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
-use crate::core::{JobRef, SlurmJob};
+use crate::core::{JobRef, Notice, SlurmJob};
 use crate::slurm::endings::{EndingFiles, Recording, SACCT_FORMAT, final_entry};
 use crate::slurm::{Listing, Slurm, SlurmError, compact, parse_jobs};
 
@@ -36,6 +38,7 @@ pub struct SlurmCommands {
     ending_files: Option<EndingFiles>,
     config_read: AtomicBool,
     uses_json: AtomicBool,
+    mailed: notify::Mailed,
 }
 
 struct Output {
@@ -97,7 +100,15 @@ impl SlurmCommands {
     /// directory as `scontrol`.
     #[must_use]
     pub fn new(squeue: PathBuf, scontrol: PathBuf, conf: PathBuf) -> Self {
-        Self { squeue, scontrol, conf, ending_files: None, config_read: false.into(), uses_json: false.into() }
+        Self {
+            squeue,
+            scontrol,
+            conf,
+            ending_files: None,
+            config_read: false.into(),
+            uses_json: false.into(),
+            mailed: Default::default(),
+        }
     }
 
     /// Has the job completion hook record endings beside the stager's journal.
@@ -206,7 +217,7 @@ impl SlurmCommands {
     }
 
     /// Runs `scontrol` on a job, and classifies a failure by its error message.
-    async fn control(&self, job: &str, args: &[&str]) -> Result<(), SlurmError> {
+    pub(crate) async fn control(&self, job: &str, args: &[&str]) -> Result<(), SlurmError> {
         let output = self.run(&self.scontrol, args, MESSAGE_MAX_BYTES).await?;
         if output.ok {
             return Ok(());
@@ -320,6 +331,10 @@ impl Slurm for SlurmCommands {
     async fn set_admin_comment(&self, job: &JobRef, text: &str) -> Result<(), SlurmError> {
         let (job_id, comment) = (format!("jobid={}", job.0), format!("admincomment={text}"));
         self.control(&job.0, &["update", &job_id, &comment]).await
+    }
+
+    async fn notify(&self, notice: &Notice) -> Result<(), SlurmError> {
+        self.send(notice).await
     }
 
     async fn split(&self, array: u32, tasks: &[u32], comment: &str) -> Result<(), SlurmError> {

@@ -7,7 +7,7 @@ use crate::core::{SlurmJob, SlurmState};
 use crate::slurm::Listing;
 
 /// The fields of an entry, by their names for `squeue --Format`.
-const FIELDS: [&str; 18] = [
+const FIELDS: [&str; 21] = [
     "JobID",
     "SubmitTime",
     "RestartCnt",
@@ -26,6 +26,9 @@ const FIELDS: [&str; 18] = [
     "Name",
     "WorkDir",
     "admin_comment",
+    "Dependency",
+    "Nice",
+    "StartTime",
 ];
 /// Limit beyond which an oversized field is truncated. Slurm's own limits are far lower.
 const FIELD_MAX_BYTES: usize = 1 << 20;
@@ -141,7 +144,7 @@ impl Parser {
 fn entry(job: u32, fields: Vec<String>) -> Option<SlurmJob> {
     let fields: [String; FIELDS.len()] = fields.try_into().ok()?;
     let [_, submit, restart, array, task, het, offset, state, uid, gid, batch, priority, texts @ ..] = fields;
-    let [nodes, reason, user, name, work_dir, admin_comment] = texts;
+    let [nodes, reason, user, name, work_dir, admin_comment, dependency, nice, start] = texts;
     let unless_null = |text: String| if text == "(null)" { String::new() } else { text };
     let array_task: Option<u32> = task.parse().ok();
     Some(SlurmJob {
@@ -164,6 +167,9 @@ fn entry(job: u32, fields: Vec<String>) -> Option<SlurmJob> {
         held: priority == "0",
         nodes: unless_null(nodes),
         reason,
+        dependency: unless_null(dependency),
+        nice: nice.parse().unwrap_or(0),
+        start_s: start.parse().ok().filter(|_| state == "PENDING"),
     })
 }
 

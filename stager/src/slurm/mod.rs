@@ -13,7 +13,7 @@ pub use parse::{ParseError, parse_jobs};
 
 use async_trait::async_trait;
 
-use crate::core::{JobRef, SlurmJob};
+use crate::core::{JobRef, Notice, SlurmJob};
 
 /// Why a call to Slurm failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -93,6 +93,8 @@ pub trait Slurm: Send + Sync {
     async fn cancel(&self, job: &JobRef) -> Result<(), SlurmError>;
     /// Sets a job's admin comment.
     async fn set_admin_comment(&self, job: &JobRef, text: &str) -> Result<(), SlurmError>;
+    /// Sends a notice to a job's user. Succeeds if the site lacks the notice's channel.
+    async fn notify(&self, notice: &Notice) -> Result<(), SlurmError>;
     /// Gives tasks of a pending job array their own entries, by setting their admin comment to its current value.
     async fn split(&self, array: u32, tasks: &[u32], comment: &str) -> Result<(), SlurmError>;
 }

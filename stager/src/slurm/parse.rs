@@ -127,6 +127,9 @@ fn job(value: &Value) -> Option<SlurmJob> {
         admin_comment: text(value.get("admin_comment")),
         batch: value.get("batch_flag").is_some_and(|flag| flag.as_bool() == Some(true) || flag.as_u64() > Some(0)),
         held: number(value.get("priority")) == Some(0),
+        dependency: text(value.get("dependency")),
+        nice: value.get("nice").and_then(Value::as_i64).unwrap_or(0),
+        start_s: number(value.get("start_time")).filter(|at| *at != 0 && state == SlurmState::Pending),
         nodes: text(value.get("nodes")),
         reason: description.unwrap_or_else(|| text(value.get("state_reason"))),
     })

@@ -34,7 +34,8 @@ const IMPURE: [(&str, &str); 9] = [
 const IMPURE_CRATES: [&str; 8] =
     ["tokio", "rand", "getrandom", "rocksdb", "object_store", "fuser", "io-uring", "async-std"];
 /// Folders whose code may be `unsafe`.
-const UNSAFE: [&str; 10] = [
+const UNSAFE: [&str; 11] = [
+    "fs/object/src/file/identity",
     "fs/erasure/",
     "fs/direct/src/heap",
     "fs/direct/src/arena",

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use forebay_types::{Errno, FsId, StripeRef, limits};
+use forebay_types::{Errno, FsId, Location, StripeRef, limits};
 use forebay_wire::meta::{Loan, MetaReply, Mutation, PeerAction, SharedBytes};
 
 use super::commit;
@@ -19,8 +19,11 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, shared: &SharedBytes) -> Resu
     if m.cred.uid != 0 {
         return Err(Errno::NotPermitted.into());
     }
-    let file = commit::need_writable(tx, m, shared.ino)?;
+    let file = commit::need_movable(tx, m, shared.ino)?;
     check(shared)?;
+    if !replaces_cold_data(tx, m.fs, shared)? {
+        access::need_mutable(&file)?;
+    }
     let mut lacking = lacking(tx, shared)?;
     let Some(lender) = lacking.first().map(|(_, at)| at.stripe.shard()) else {
         return map(tx, m.fs, file, shared).map(Outcome::Done);
@@ -41,6 +44,14 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, shared: &SharedBytes) -> Resu
     let lend = PeerAction::Lend { loans: loans.clone() };
     let plan = Borrow { shared, version: file.attr.version, loans };
     txn::launch(tx, m, txn, Plan::Borrow(Box::new(plan)), vec![(lender, lend)])
+}
+
+/// Whether the whole range is in one cold object. A mover may replace that with a hot copy of the object, even in an
+/// immutable file.
+fn replaces_cold_data(tx: &Tx<'_>, fs: FsId, shared: &SharedBytes) -> Result<bool, Fault> {
+    let there = extents::overlapping(tx, fs, shared.ino, shared.range, 2)?;
+    let [only] = &there[..] else { return Ok(false) };
+    Ok(matches!(only.location, Location::Object(_)) && only.range.intersect(shared.range) == Some(shared.range))
 }
 
 fn check(SharedBytes { range, extents, .. }: &SharedBytes) -> Result<(), Errno> {
@@ -70,8 +81,10 @@ pub(crate) fn map(tx: &mut Tx<'_>, fs: FsId, mut file: Inode, shared: &SharedByt
     extents::clear(tx, fs, &mut file, shared.range)?;
     extents::put_all(tx, fs, &mut file, shared.range.offset, shared.extents.iter().cloned())?;
     file.attr.size = file.attr.size.max(shared.range.end());
-    file.attr.mtime = tx.now;
-    file.attr.ctime = tx.now;
+    if !file.attr.sealed {
+        file.attr.mtime = tx.now;
+        file.attr.ctime = tx.now;
+    }
     access::drop_privileges(tx, fs, &mut file, shared.drop_privileges);
     tx.put_inode(fs, &mut file);
     Ok(MetaReply::Copied { bytes: shared.range.len, attr: file.attr })

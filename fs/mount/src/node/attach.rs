@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_client::ClientError;
 use forebay_types::{Cred, InodeId};
-use forebay_wire::node::{Attach, FaultClass, NodeReply};
+use forebay_wire::node::{Attach, CLUSTER_AWAY, FaultClass, NOT_READY, NodeReply};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::node::document::{AttachDecision, Document};
@@ -20,8 +20,19 @@ const READY_WAIT: Duration = Duration::from_secs(5);
 /// Part of the time budget reserved for the reply when waiting for the stager to see a new attempt. An attempt can
 /// start before the stager's next poll of the queue, up to `[slurm] poll` later.
 const BEHIND_MARGIN: Duration = Duration::from_secs(2);
+/// The variable that tells a job that an earlier attempt has run.
+const RESUMED: &str = "FOREBAY_RESUMED";
+/// Code for an attempt that the stager has not seen yet, which a later attempt can overcome.
+const STAGER_BEHIND: &str = "E-JOB-STAGER";
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Most jobs have no view, so the hooks act on this fault only for a job that has directives.
+fn view_unknown(job: u32, reason: &str) -> NodeReply {
+    tracing::error!(job, reason, "cannot check whether the job has a view");
+    let text = format!("the node cannot reach the storage hosts to look up the view of job {job}: {reason}");
+    NodeReply::Failed(fault(FaultClass::Infra, CLUSTER_AWAY, text))
+}
 
 impl Service {
     pub(super) async fn attach(self: Arc<Self>, asked: Attach) -> NodeReply {
@@ -33,16 +44,8 @@ impl Service {
         let control = match timeout_at(until, self.control(job)).await {
             Ok(Ok(Some(control))) => control,
             Ok(Ok(None)) => return NodeReply::NoView,
-            // Most jobs have no view, and must not fail just because that cannot be checked. A job that did request one
-            // is failed by its own plugin, which finds no view.
-            Ok(Err(error)) => {
-                tracing::error!(job, %error, "cannot check whether the job has a view");
-                return NodeReply::NoView;
-            }
-            Err(_) => {
-                tracing::error!(job, budget_ms = asked.budget_ms, "timed out checking whether the job has a view");
-                return NodeReply::NoView;
-            }
+            Ok(Err(error)) => return view_unknown(job, &error.to_string()),
+            Err(_) => return view_unknown(job, &format!("no reply within {} ms", asked.budget_ms)),
         };
         match timeout_at(until, self.attach_view(&asked, control)).await {
             Ok(Ok(reply)) => reply,
@@ -68,6 +71,14 @@ impl Service {
         self.mark(attempt.ino, &asked.node, ATTACHED).await?;
         let view = self.mountpoint.join("job").join(asked.job.to_string()).display().to_string();
         let mut env = document.env_at(&view);
+        // An attempt that was requeued before any node attached it has left nothing to resume from.
+        if env.contains_key(RESUMED) {
+            let attempts = self.fs.list(&Cred::ROOT, nodes.ino).await?;
+            let is_earlier = |name: &[u8]| !name.starts_with(b".") && name != document.marks.as_bytes();
+            if !attempts.iter().any(|entry| is_earlier(&entry.name)) {
+                env.remove(RESUMED);
+            }
+        }
         let paths = self.paths.attach((asked.job, asked.uid), &view, &mut env).await;
         if let Entry::Vacant(new) = self.jobs().attached.entry(asked.job) {
             new.insert(paths);
@@ -94,17 +105,20 @@ impl Service {
         let (begun, budget) = (Instant::now(), Duration::from_millis(asked.budget_ms));
         loop {
             let mut until = begun + READY_WAIT.min(budget / 2);
+            let mut code = NOT_READY;
             let reason = match self.document(control).await?.map(|bytes| Document::parse(&bytes)) {
                 None => "its view is being created".to_owned(),
                 Some(Err(error)) => format!("its attach.json cannot be read ({error})"),
                 Some(Ok(document)) => match document.judge(asked) {
                     AttachDecision::Ready if self.has_ended_here(asked, control, &document).await? => {
+                        code = STAGER_BEHIND;
                         until = until.max(begun + budget.saturating_sub(BEHIND_MARGIN));
                         format!("its data is prepared for attempt {}, which has ended here", document.restart)
                     }
                     AttachDecision::Ready => return Ok(Ok(document)),
                     AttachDecision::NotYet(reason) => reason,
                     AttachDecision::Behind(reason) => {
+                        code = STAGER_BEHIND;
                         until = until.max(begun + budget.saturating_sub(BEHIND_MARGIN));
                         reason
                     }
@@ -113,7 +127,7 @@ impl Service {
             };
             if Instant::now() + POLL_INTERVAL >= until {
                 let text = format!("job {} cannot start: {reason}; see 'forebay job status {}'", asked.job, asked.job);
-                return Ok(Err(NodeReply::Failed(fault(FaultClass::Infra, "E-JOB-NOTREADY", text))));
+                return Ok(Err(NodeReply::Failed(fault(FaultClass::Infra, code, text))));
             }
             sleep(POLL_INTERVAL).await;
         }

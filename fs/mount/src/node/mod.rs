@@ -8,7 +8,7 @@
 //!
 //! Invariants:
 //!
-//! * This service never fails a job that has no view, or whose view cannot be determined.
+//! * This service never fails a job that has no view.
 //! * A job that is marked detached has been flushed.
 //! * Every request is idempotent.
 
@@ -18,6 +18,7 @@ mod data_paths;
 mod detach;
 mod document;
 mod force;
+mod recall;
 mod server;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,6 +93,7 @@ impl Service {
             NodeRequest::Detach(asked) => self.detach(asked).await,
             NodeRequest::Status => NodeReply::Status(Box::new(self.status())),
             NodeRequest::Unmount { force } => self.unmount(force).await,
+            NodeRequest::Recall(request) => self.recall(request).await,
         }
     }
 

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use forebay_client::Filesystem;
-use forebay_object::{PutMode, Tier};
+use forebay_object::{Modes, PutMode, Tier};
 use forebay_tier::evict::{Copy, Part, copy, hot_bytes, plan};
 use forebay_tier::name::evicted_key;
 use forebay_tier::origin::Origin;
@@ -187,7 +187,8 @@ impl Eviction<'_> {
         let key = evicted_key(self.subject.work.fs, ino, self.attr.version, offset, u64::from_le_bytes(unique));
         let data = self.subject.bytes(pieces(&part.expect, part.range, PIECE_BYTES));
         let len = part.range.len;
-        let put = self.tier.put(&key, data, Some(len), PutMode::Create, None).await?;
+        let private = Modes { file: 0o600, directories: vec![0o700; key.matches('/').count()], group: None };
+        let put = self.tier.put_with_modes(&key, data, Some(len), PutMode::Create, None, private).await?;
         if put.size_bytes != len {
             let reason = format!("it has {} bytes instead of {len}", put.size_bytes);
             self.drop_object(key.clone()).await;

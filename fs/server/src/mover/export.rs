@@ -8,10 +8,11 @@ mod source;
 
 use std::collections::HashSet;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use bytes::Bytes;
 use forebay_client::Filesystem;
-use forebay_object::{ObjectMeta, PutMode, Tier};
+use forebay_object::{Modes, ObjectMeta, PutMode, Tier};
 use forebay_tier::export::{Digest, Keys, READ_BACK_MAX_BYTES, may_read, set_aside};
 use forebay_tier::manifest::{Author, DirectoryEntry, FileEntry, Manifest, SymlinkEntry};
 use forebay_tier::pieces::pieces;
@@ -62,6 +63,8 @@ struct Export<'a> {
     to: &'a ExportTarget,
     keys: &'a Keys,
     manifest: Mutex<Manifest>,
+    /// The permission bits of those who may read every file, and so the manifest with its names and hashes.
+    readers: AtomicU16,
 }
 
 /// Exports a file, or everything below a directory. Links are recorded and not followed.
@@ -84,10 +87,10 @@ pub(super) async fn deliver(work: &Work, delivery: Delivery) -> Result<(), TierE
 
 /// `name` is what a single file is called in a destination directory.
 async fn export(work: &Work, source: &Source<'_>, name: &str, to: &ExportTarget) -> Result<(), TierError> {
-    let tier = work.retry(|| work.tier(to.tier)).await?;
-    let destination = Destination::choose(work, &tier, to, source.kind(), name).await?;
+    let tier = work.retry(|| work.tier(to.tier)).await?.as_user(to.as_user.as_ref());
+    let destination = Destination::choose(work, &tier, to, source, name).await?;
     let manifest = Mutex::new(Manifest { id: to.id.clone(), ..Manifest::new(&to.label) });
-    let export = Export { work, tier: &tier, to, keys: &destination.keys, manifest };
+    let export = Export { work, tier: &tier, to, keys: &destination.keys, manifest, readers: 0o044.into() };
     // Checked before anything is written, so that an earlier job's results are not mixed with a part of this job's.
     let taken = destination.files_of_another().await?;
     let (export, taken) = (&export, &taken);
@@ -101,7 +104,7 @@ async fn export(work: &Work, source: &Source<'_>, name: &str, to: &ExportTarget)
         return Ok(());
     }
     let manifest = std::mem::take(&mut *lock(&export.manifest));
-    destination.commit(manifest).await
+    destination.commit(manifest, 0o600 | export.readers.load(Ordering::Relaxed)).await
 }
 
 /// BLAKE3 of an object, in hexadecimal.
@@ -120,7 +123,7 @@ impl Export<'_> {
     /// Fails if a file would go to one of the `taken` paths and the object still exists.
     async fn check_free(&self, taken: &HashSet<String>, path: String, item: Item) -> Result<(), TierError> {
         let path = self.to.place(&path);
-        if !matches!(item, Item::File(_)) || !taken.contains(self.keys.shown(&path)) {
+        if !matches!(item, Item::File(..)) || !taken.contains(self.keys.shown(&path)) {
             return Ok(());
         }
         let key = self.keys.file(&path);
@@ -135,7 +138,9 @@ impl Export<'_> {
         let placed = self.to.place(&path);
         let shown = self.keys.shown(&placed).to_owned();
         match item {
-            Item::File(attr) => return self.file(&attr, &self.keys.file(&placed), shown).await,
+            Item::File(attr, parents) => {
+                return self.file(&attr, self.modes(&attr, parents), &self.keys.file(&placed), shown).await;
+            }
             Item::Link { target, resolves_to } => {
                 let resolves_to = resolves_to.map(|path| self.to.place(&path));
                 lock(&self.manifest).symlinks.push(SymlinkEntry { path: shown, target, resolves_to });
@@ -146,6 +151,17 @@ impl Export<'_> {
             Item::Special => lock(&self.manifest).special_files.push(shown),
         }
         Ok(())
+    }
+
+    /// Returns the permissions of a file's copy, which must not admit more users than the file does.
+    fn modes(&self, attr: &Attr, directories: Vec<u16>) -> Modes {
+        // With an ACL, which is not copied, the group bits are its mask and not the group's permissions.
+        let file = if attr.acl { attr.mode & (0o707 | ((attr.mode & 0o007) << 3)) } else { attr.mode };
+        let group = self.to.as_user.as_ref().filter(|user| user.gid != attr.gid).map(|_| attr.gid);
+        let readers = directories.iter().fold(file, |readers, mode| readers & ((mode & 0o011) << 2));
+        let other_group = group.is_some() && readers & 0o004 == 0;
+        self.readers.fetch_and(if other_group { 0 } else { readers }, Ordering::Relaxed);
+        Modes { file, directories, group }
     }
 
     /// Fails unless the user may read the file. Only the filesystem can evaluate an access control list.
@@ -164,11 +180,11 @@ impl Export<'_> {
         Err(TierError::Filesystem { path: path.to_owned(), errno: Errno::Access })
     }
 
-    async fn file(&self, attr: &Attr, key: &str, shown: String) -> Result<(), TierError> {
+    async fn file(&self, attr: &Attr, modes: Modes, key: &str, shown: String) -> Result<(), TierError> {
         let counted = self.work.found_stored(attr);
         self.check_readable(attr, &shown).await?;
         let subject = Subject { work: self.work, path: &shown, ino: attr.ino };
-        let (attr, object, digest) = self.work.retry(|| self.copy(subject, key, &counted)).await?;
+        let (attr, object, digest) = self.work.retry(|| self.copy(subject, key, &modes, &counted)).await?;
         counted.finish();
         lock(&self.manifest).files.push(FileEntry {
             path: shown,
@@ -186,6 +202,7 @@ impl Export<'_> {
         &self,
         subject: Subject<'_>,
         key: &str,
+        modes: &Modes,
         counted: &FileProgress<'_>,
     ) -> Result<(Attr, ObjectMeta, String), TierError> {
         let _turn = self.work.stores.up.acquire().await;
@@ -203,7 +220,7 @@ impl Export<'_> {
             Conflict::Overwrite => PutMode::Overwrite,
         };
         let user = self.to.as_user.as_ref();
-        let put = match self.tier.put(key, data, Some(attr.size), mode, user).await {
+        let put = match self.tier.put_with_modes(key, data, Some(attr.size), mode, user, modes.clone()).await {
             Err(TierError::Exists { url }) => return self.accept(subject, attr, key, url).await,
             put => put?,
         };
@@ -231,8 +248,8 @@ impl Export<'_> {
         url: String,
     ) -> Result<(Attr, ObjectMeta, String), TierError> {
         let there = match self.tier.head(key).await {
-            // A directory has the name.
-            Err(TierError::Missing { .. }) => return Err(TierError::Exists { url }),
+            // A directory, or another user's private file, has the name.
+            Err(TierError::Missing { .. } | TierError::Forbidden { .. }) => return Err(TierError::Exists { url }),
             there => there?,
         };
         if there.size_bytes != attr.size {

@@ -53,7 +53,7 @@ pub(super) async fn run(
     (include, exclude): (&[String], &[String]),
 ) -> Result<(), TierError> {
     let selection = Selection::parse(include, exclude)?;
-    let tier = work.retry(|| work.tier(tier_id)).await?;
+    let tier = work.retry(|| work.tier(tier_id)).await?.as_user(user);
     if let Some(user) = user {
         work.retry(|| tier.check_access(user, name::trim(prefix), false)).await?;
     }

@@ -24,6 +24,7 @@ mod probe;
 mod recall;
 mod remove;
 mod stores;
+mod survey;
 mod task;
 mod transfer;
 mod walk;
@@ -41,6 +42,7 @@ use tokio::task::JoinSet;
 
 use self::probe::{Probes, Source};
 pub(crate) use self::stores::Stores;
+use self::survey::Patterns;
 use self::task::{Task, Work};
 
 /// Maximum numbers of running tasks and of remembered finished tasks per host.
@@ -110,17 +112,24 @@ impl Mover {
                 task.progress()
             }),
             TierRequest::Probe { tier, prefix, as_user, write } => {
-                if let Err(error) = lock(&self.fences).admit_probe(self.now_ms(), tier) {
-                    return TierReply::Error(error);
-                }
-                let source = Source { tier, prefix, user: as_user, write };
-                return self.probes.probe(&self.stores, source).await.unwrap_or_else(TierReply::Error);
+                return self.probe(Source { tier, prefix, user: as_user, write, survey: None }).await;
+            }
+            TierRequest::Survey { tier, prefix, as_user, write, include, exclude } => {
+                let survey = Some(Patterns { include, exclude });
+                return self.probe(Source { tier, prefix, user: Some(as_user), write, survey }).await;
             }
             TierRequest::Fence { fs, tier, token, hold_ms } => {
                 return self.fence(fs, tier, token, hold_ms).await.unwrap_or_else(TierReply::Error);
             }
         };
         progress.map_or_else(TierReply::Error, TierReply::Progress)
+    }
+
+    async fn probe(&self, source: Source) -> TierReply {
+        if let Err(error) = lock(&self.fences).admit_probe(self.now_ms(), source.tier) {
+            return TierReply::Error(error);
+        }
+        self.probes.probe(&self.stores, source).await.unwrap_or_else(TierReply::Error)
     }
 
     fn now_ms(&self) -> u64 {

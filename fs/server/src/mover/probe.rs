@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use super::import::single;
 use super::lock;
 use super::stores::Stores;
+use super::survey::{Patterns, Tally};
 
 /// Maximum time to reply. Callers time out after 5 s.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -37,6 +38,8 @@ pub(super) struct Source {
     pub user: Option<TierUser>,
     /// Whether it is to be written to rather than read.
     pub write: bool,
+    /// For a survey: the patterns to apply.
+    pub survey: Option<Patterns>,
 }
 
 /// The state of a probe.
@@ -143,8 +146,8 @@ impl Probes {
 
 /// Checks access to the source and lists it.
 async fn see(stores: &Stores, look: &ProbeListing) -> Result<TierReply, TierError> {
-    let Source { tier, prefix, user, write } = &look.source;
-    let tier = stores.tier(*tier).await?;
+    let Source { tier, prefix, user, write, survey } = &look.source;
+    let tier = stores.tier(*tier).await?.as_user(user.as_ref());
     if let Some(user) = user {
         // If the destination is an existing file, check its directory, where it would be replaced or kept.
         let is_object =
@@ -153,23 +156,38 @@ async fn see(stores: &Stores, look: &ProbeListing) -> Result<TierReply, TierErro
         tier.check_access(user, place, *write).await?;
     }
     let mut pin = Pin::default();
+    // An import takes a single object whatever the patterns are, so only a listing applies them.
+    let reply = |files, bytes, file, pin: Pin| match survey {
+        Some(_) => TierReply::Surveyed { files, bytes, unmatched: Vec::new() },
+        None => TierReply::Probed { files, bytes, file, pin: pin.digest() },
+    };
     if *write {
-        return Ok(TierReply::Probed { files: 0, bytes: 0, file: None, pin: pin.digest() });
+        if survey.is_some() {
+            tier.try_credentials(name::trim(prefix)).await?;
+        }
+        return Ok(reply(0, 0, None, pin));
     }
     if let Some(object) = single(&tier, prefix).await? {
         let file = name::split(&object.key).1.to_owned();
         pin.add(&file, object.size_bytes, &object.etag);
-        return Ok(TierReply::Probed { files: 1, bytes: object.size_bytes, file: Some(file), pin: pin.digest() });
+        return Ok(reply(1, object.size_bytes, Some(file), pin));
     }
     let url = tier.url(name::trim(prefix));
-    let (files, bytes) = list(&tier, &url, look, &mut pin).await?;
+    let mut tally = survey.as_ref().map(Tally::new).transpose()?;
+    let (files, bytes) = list(&tier, &url, look, &mut pin, &mut tally).await?;
     if files == 0 && url.starts_with("s3:") {
         return Err(TierError::Missing { url });
     }
-    Ok(TierReply::Probed { files, bytes, file: None, pin: pin.digest() })
+    Ok(tally.map_or_else(|| reply(files, bytes, None, pin), Tally::reply))
 }
 
-async fn list(tier: &Tier, url: &str, look: &ProbeListing, pin: &mut Pin) -> Result<(u64, u64), TierError> {
+async fn list(
+    tier: &Tier,
+    url: &str,
+    look: &ProbeListing,
+    pin: &mut Pin,
+    tally: &mut Option<Tally>,
+) -> Result<(u64, u64), TierError> {
     let Source { prefix, user, .. } = &look.source;
     let (mut files, mut bytes) = (0, 0);
     let mut found = tier.list(name::trim(prefix), user.as_ref());
@@ -177,6 +195,9 @@ async fn list(tier: &Tier, url: &str, look: &ProbeListing, pin: &mut Pin) -> Res
         let object = object?;
         if let Some(key) = name::below(prefix, &object.key) {
             pin.add(key, object.size_bytes, &object.etag);
+            if let Some(tally) = tally {
+                tally.add(key, object.size_bytes);
+            }
             files += 1;
             bytes += object.size_bytes;
             if files % IDLE_CHECK_EVERY == 0 {

@@ -1,9 +1,10 @@
 //! Recall: reads cold bytes from their object, writes them to drives, and exchanges the file's extents.
 //!
 //! Small files that are entirely cold wait in a queue per shard and are recalled a stripe at a time ([`batch`]). The
-//! queues hold paths, not data.
+//! queues hold paths, not data. A file whose object is hot in another dataset shares that copy ([`share`]).
 
 mod batch;
+mod share;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -45,7 +46,8 @@ pub(super) async fn run(work: &Work, root: InodeId, range: Option<ByteRange>) ->
     let attr = walk::root(work, root).await?;
     let range = range.unwrap_or(ByteRange::between(0, u64::MAX));
     let geometry = work.retry(|| work.stores.geometry()).await?;
-    let queues = Mutex::new(BTreeMap::new());
+    let queues = &Mutex::new(BTreeMap::new());
+    let donors = &share::donors(work, &attr).await?;
     let visit = |Found { path, attr, .. }: Found| {
         if attr.kind != FileKind::Regular {
             return async {}.boxed();
@@ -56,16 +58,26 @@ pub(super) async fn run(work: &Work, root: InodeId, range: Option<ByteRange>) ->
             file.counted.finish();
             return async {}.boxed();
         }
-        if !shares_stripe(attr.size) || attr.cold_bytes != attr.size || range.len != attr.size {
-            return recall_file(work, file).boxed();
-        }
-        let mut queues = lock(&queues);
-        let queue = queues.entry(attr.ino.shard()).or_insert_with(|| StripeQueue::new(geometry));
-        recall_batch(work, queue.push(attr.size, file).unwrap_or_default()).boxed()
+        let recalling = async move {
+            let is_whole = attr.cold_bytes == attr.size && range.len == attr.size;
+            if is_whole && share::from_donors(file.subject(work), attr.size, donors).await {
+                return file.counted.finish();
+            }
+            if !is_whole || !shares_stripe(attr.size) {
+                return recall_file(work, file).await;
+            }
+            let batch = {
+                let mut queues = lock(queues);
+                let queue = queues.entry(attr.ino.shard()).or_insert_with(|| StripeQueue::new(geometry));
+                queue.push(attr.size, file).unwrap_or_default()
+            };
+            recall_batch(work, batch).await;
+        };
+        recalling.boxed()
     };
     let walked = walk::each(work, attr, WalkOptions { cred: Cred::ROOT, respect_holds: false }, visit).await;
     let mut rest = Vec::new();
-    for queue in lock(&queues).values_mut() {
+    for queue in lock(queues).values_mut() {
         rest.extend(std::iter::from_fn(|| queue.take_stripe()).map(|files| recall_batch(work, files).boxed()));
     }
     stream::iter(rest).buffer_unordered(CONCURRENCY).collect::<()>().boxed().await;

@@ -30,6 +30,8 @@ pub(super) struct Found {
     pub attr: Attr,
     /// Whether it is a directory without entries.
     pub empty: bool,
+    /// Modes of the directories from the root down to the one that contains it.
+    pub parents: Vec<u16>,
 }
 
 /// Options of a walk.
@@ -66,7 +68,7 @@ pub(super) async fn each<'a>(
 
 async fn walk(work: &Work, root: Attr, how: WalkOptions, sender: mpsc::Sender<Found>) -> Result<(), TierError> {
     let mut levels = Vec::new();
-    let mut next = Some(Found { path: String::new(), exact: true, attr: root, empty: true });
+    let mut next = Some(Found { path: String::new(), exact: true, attr: root, empty: true, parents: Vec::new() });
     loop {
         match next.take() {
             Some(found) if found.attr.kind == FileKind::Directory => match held(work, &how, &found).await {
@@ -81,7 +83,12 @@ async fn walk(work: &Work, root: Attr, how: WalkOptions, sender: mpsc::Sender<Fo
             fill(work, &how, level).await;
         }
         match level.page.pop_front() {
-            Some(entry) => next = entry_found(work, level, entry).await?,
+            Some(entry) => {
+                next = entry_found(work, level, entry).await?;
+                if let Some(found) = &mut next {
+                    found.parents = levels.iter().map(|level| level.found.attr.mode).collect();
+                }
+            }
             None if level.last => {
                 if let Some(level) = levels.pop() {
                     drop(sender.send(level.found).await);
@@ -151,7 +158,7 @@ async fn entry_found(work: &Work, level: &Level, entry: DirEntry) -> Result<Opti
             Err(error) => return Err(error),
         },
     };
-    Ok(Some(Found { path, exact, attr, empty: true }))
+    Ok(Some(Found { path, exact, attr, empty: true, parents: Vec::new() }))
 }
 
 /// The attributes of a task's root.

@@ -6,13 +6,14 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use forebay_object::{PutMode, Tier};
+use forebay_object::{Modes, PutMode, Tier};
 use forebay_tier::export::{Digest, Keys, is_directory, suffixes, with_suffix};
 use forebay_tier::manifest::{Manifest, Marker, READ_MAX_BYTES};
 use forebay_types::{ByteRange, FileKind};
 use forebay_wire::tier::{Conflict, TierError};
 use futures::stream::{self, StreamExt};
 
+use super::source::Source;
 use super::{ExportTarget, digest_of};
 use crate::mover::task::Work;
 
@@ -24,21 +25,24 @@ pub(super) struct Destination<'a> {
     pub keys: Keys,
     /// The first name to try for the manifest.
     manifest: String,
+    /// The mode of the exported directory; `None` for a single file.
+    directory_mode: Option<u16>,
 }
 
 impl<'a> Destination<'a> {
-    /// Chooses the destination for a root of this kind and name. With [`Conflict::Version`], that is the first free
+    /// Chooses the destination for a source with this name. With [`Conflict::Version`], that is the first free
     /// version.
     pub async fn choose(
         work: &'a Work,
         tier: &'a Tier,
         to: &'a ExportTarget,
-        kind: FileKind,
+        source: &Source<'_>,
         name: &str,
     ) -> Result<Self, TierError> {
+        let (kind, directory_mode) = (source.kind(), source.directory_mode());
         let at = |suffix: &str| {
             let keys = Keys::for_output(kind, name, &to.prefix, suffix);
-            Self { work, tier, to, keys, manifest: to.manifest.clone() }
+            Self { work, tier, to, keys, manifest: to.manifest.clone(), directory_mode }
         };
         if to.conflict != Conflict::Version {
             let destination = at("");
@@ -75,7 +79,7 @@ impl<'a> Destination<'a> {
             return if author.wrote(&text) { Ok(()) } else { Err(exists()) };
         }
         let first = match owns_directory {
-            true => self.tier.list(&self.keys.beside(""), None).next().await,
+            true => self.tier.list(&self.keys.beside(""), self.to.as_user.as_ref()).next().await,
             false => Some(self.tier.head(&self.keys.file("")).await),
         };
         match first {
@@ -83,7 +87,7 @@ impl<'a> Destination<'a> {
             Some(Ok(_)) => return Err(exists()),
             Some(Err(error)) => return Err(error),
         }
-        self.put(&self.manifest, &author.claim().into(), PutMode::Create).await
+        self.put(&self.manifest, &author.claim().into(), PutMode::Create, 0o644).await
     }
 
     /// With [`Conflict::Fail`], the paths that another export's manifest lists at this destination.
@@ -91,7 +95,11 @@ impl<'a> Destination<'a> {
         if self.to.conflict != Conflict::Fail || self.manifest.is_empty() {
             return Ok(HashSet::new());
         }
-        let text = self.work.retry(|| self.read(&self.manifest)).await?;
+        let text = match self.work.retry(|| self.read(&self.manifest)).await {
+            // Another user's private manifest. Writes still fail for the files that exist.
+            Err(TierError::Forbidden { .. }) => None,
+            text => text?,
+        };
         let Some(text) = text.filter(|text| !self.to.author().wrote(text)) else { return Ok(HashSet::new()) };
         if self.to.tag.is_empty() {
             return Err(TierError::Exists { url: self.tier.url(&self.keys.beside(&self.manifest)) });
@@ -99,8 +107,8 @@ impl<'a> Destination<'a> {
         Ok(Manifest::decode(&text).unwrap_or_default().files.into_iter().map(|file| file.path).collect())
     }
 
-    /// Writes the manifest, then the marker.
-    pub async fn commit(&self, mut manifest: Manifest) -> Result<(), TierError> {
+    /// Writes the manifest with the permission bits `bits`, then the marker.
+    pub async fn commit(&self, mut manifest: Manifest, bits: u16) -> Result<(), TierError> {
         let (overwrites, untagged) = (self.to.conflict == Conflict::Overwrite, self.to.tag.is_empty());
         let mut marker = manifest.marker();
         let text = Bytes::from(manifest.encode());
@@ -108,14 +116,14 @@ impl<'a> Destination<'a> {
             let outdated = |old: &[u8]| {
                 overwrites && (untagged || Manifest::decode(old).is_none_or(|old| manifest.outdates(&old)))
             };
-            let name = self.publish(&self.manifest, &text, &manifest, &outdated).await?;
+            let name = self.publish(&self.manifest, &text, bits, &manifest, &outdated).await?;
             marker.manifest = (name != self.to.manifest).then_some(name);
         }
         if !self.to.marker.is_empty() {
             // A marker belongs to the manifest that it names.
             let outdated =
                 |old: &[u8]| untagged || Marker::decode(old).map_or(overwrites, |old| old.manifest == marker.manifest);
-            self.publish(&self.to.marker, &marker.encode().into(), &manifest, &outdated).await?;
+            self.publish(&self.to.marker, &marker.encode().into(), 0o644, &manifest, &outdated).await?;
         }
         Ok(())
     }
@@ -126,6 +134,7 @@ impl<'a> Destination<'a> {
         &self,
         name: &str,
         text: &Bytes,
+        bits: u16,
         results: &Manifest,
         outdated: &(dyn Fn(&[u8]) -> bool + Sync),
     ) -> Result<String, TierError> {
@@ -134,12 +143,15 @@ impl<'a> Destination<'a> {
             if results.files.iter().any(|file| file.path == name) {
                 continue;
             }
-            let mode = match self.work.retry(|| self.read(&name)).await? {
-                None => PutMode::Create,
-                Some(old) if self.to.author().wrote(&old) || outdated(&old) => PutMode::Overwrite,
-                Some(_) => continue,
+            let mode = match self.work.retry(|| self.read(&name)).await {
+                Ok(None) => PutMode::Create,
+                Ok(Some(old)) if self.to.author().wrote(&old) || outdated(&old) => PutMode::Overwrite,
+                Ok(Some(_)) => continue,
+                // Another user's private manifest has the name.
+                Err(TierError::Forbidden { .. }) if suffix.is_empty() => continue,
+                Err(error) => return Err(error),
             };
-            match self.work.retry(|| self.put(&name, text, mode)).await {
+            match self.work.retry(|| self.put(&name, text, mode, bits)).await {
                 Ok(()) => return Ok(name),
                 Err(TierError::Exists { .. }) => {}
                 Err(error) => return Err(error),
@@ -168,10 +180,12 @@ impl<'a> Destination<'a> {
     }
 
     /// Writes the object `name` of the destination directory, and reads it back.
-    async fn put(&self, name: &str, text: &Bytes, mode: PutMode) -> Result<(), TierError> {
+    async fn put(&self, name: &str, text: &Bytes, mode: PutMode, bits: u16) -> Result<(), TierError> {
         let key = self.keys.beside(name);
         let data = stream::iter([Ok(text.clone())]);
-        let put = match self.tier.put(&key, data, Some(text.len() as u64), mode, self.to.as_user.as_ref()).await {
+        let modes = Modes { file: bits, directories: Vec::from_iter(self.directory_mode), group: None };
+        let (size, user) = (Some(text.len() as u64), self.to.as_user.as_ref());
+        let put = match self.tier.put_with_modes(&key, data, size, mode, user, modes).await {
             // An earlier request whose reply was lost may have written it.
             Err(exists @ TierError::Exists { .. }) => {
                 return if self.read(name).await?.as_ref() == Some(text) { Ok(()) } else { Err(exists) };

@@ -32,7 +32,8 @@ pub(super) struct View {
 
 /// One entry of an export.
 pub(super) enum Item {
-    File(Attr),
+    /// A file, and the modes of the directories from the export's root down to it.
+    File(Attr, Vec<u16>),
     /// A link to record; `resolves_to` is the path of its target in the export.
     Link {
         target: String,
@@ -57,6 +58,14 @@ struct Tree {
     trail: Trail,
     /// The text of the link that leads to it.
     target: String,
+    /// Modes of the directories above it in the export.
+    parents: Vec<u16>,
+}
+
+impl Tree {
+    fn parents_of(&self, found: &Found) -> Vec<u16> {
+        [self.parents.as_slice(), found.parents.as_slice()].concat()
+    }
 }
 
 /// The entries of an export.
@@ -111,7 +120,7 @@ impl<'a> Source<'a> {
     /// The tree at an inode.
     pub async fn at(work: &'a Work, cred: Cred, root: InodeId) -> Result<Self, TierError> {
         let attr = walk::root(work, root).await?;
-        let root = Tree { path: String::new(), attr, trail: Trail::new(), target: String::new() };
+        let root = Tree { path: String::new(), attr, trail: Trail::new(), target: String::new(), parents: Vec::new() };
         Ok(Self { work, cred, view: None, root })
     }
 
@@ -133,6 +142,10 @@ impl<'a> Source<'a> {
         if !matches!(source.kind(), FileKind::Regular | FileKind::Directory) {
             return Err(not_copyable(&shown, "is a pipe, socket or device"));
         }
+        if trail.len() == 1 {
+            // A scratch directory is always 0700, which says nothing about who may read the results.
+            source.root.attr.mode = 0o755;
+        }
         (source.root.trail, source.view) = (trail, Some(view));
         Ok(source)
     }
@@ -140,6 +153,11 @@ impl<'a> Source<'a> {
     /// Returns the file type of the root.
     pub fn kind(&self) -> FileKind {
         self.root.attr.kind
+    }
+
+    /// Returns the mode of the root if it is a directory.
+    pub fn directory_mode(&self) -> Option<u16> {
+        (self.kind() == FileKind::Directory).then_some(self.root.attr.mode)
     }
 
     /// Visits every entry. The failure of an entry is recorded in the task, and the others are still visited.
@@ -194,7 +212,7 @@ impl<'a> Source<'a> {
             return Err(not_copyable(path, "has a name that is not UTF-8"));
         }
         Ok(match found.attr.kind {
-            FileKind::Regular => Some(Item::File(found.attr)),
+            FileKind::Regular => Some(Item::File(found.attr, tree.parents_of(found))),
             FileKind::Symlink => return self.link(tree, found, path, later).await,
             // Non-empty directories are implied by the paths of their files.
             FileKind::Directory => {
@@ -232,9 +250,9 @@ impl<'a> Source<'a> {
         };
         let attr = walk::root(self.work, ino).await?;
         Ok(match attr.kind {
-            FileKind::Regular => Some(Item::File(attr)),
+            FileKind::Regular => Some(Item::File(attr, tree.parents_of(found))),
             FileKind::Directory => {
-                lock(later).push(Tree { path: path.to_owned(), attr, trail, target });
+                lock(later).push(Tree { path: path.to_owned(), attr, trail, target, parents: tree.parents_of(found) });
                 None
             }
             _ => Some(Item::Link { target, resolves_to: None }),

@@ -1,0 +1,125 @@
+//! Applies the site's `[[access]]` rules to a user's sources and destinations.
+//!
+//! Rules are matched by URL and not by tier, so a second tier that is attached above or below the first does not get
+//! around them. Prefixes match whole path components: `users/al` does not grant `users/alice`.
+
+use forebay_directive::Conflict;
+use forebay_site_config::AccessRule;
+use forebay_wire::node::FaultClass;
+use forebay_wire::stager::Problem;
+use nix::unistd::{Group, User};
+
+use crate::core::user_problem;
+
+/// What a user wants to do at a URI.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Use {
+    /// Stage it in.
+    Read,
+    /// Deliver an output to it.
+    Write(Conflict),
+}
+
+/// The names of a user and of all the user's groups.
+#[derive(Clone, Debug)]
+struct Names {
+    user: String,
+    groups: Vec<String>,
+}
+
+/// Fails unless the rules allow the use. Groups are looked up on each call, so that leaving one takes effect at once.
+pub async fn check(rules: &[AccessRule], uri: &str, (uid, gid): (u32, u32), wanted: Use) -> Result<(), Problem> {
+    if uid == 0 || !rules.iter().any(|rule| overlaps(&rule.root(), uri)) {
+        return Ok(());
+    }
+    let found = tokio::task::spawn_blocking(move || names(uid, gid).map_err(|errno| errno.to_string())).await;
+    let names = found.unwrap_or_else(|error| Err(error.to_string())).map_err(|reason| {
+        let text = format!("user {uid} cannot be looked up: {reason}");
+        Problem { class: FaultClass::Infra, ..user_problem("E-INFRA-NSS", text, "wait: it is retried automatically") }
+    })?;
+    decide(rules, uri, &names, wanted)
+}
+
+fn names(uid: u32, gid: u32) -> nix::Result<Names> {
+    let Some(user) = User::from_uid(uid.into())? else { return Ok(Names { user: uid.to_string(), groups: vec![] }) };
+    let name = std::ffi::CString::new(user.name.clone()).map_err(|_| nix::Error::EINVAL)?;
+    let mut ids = nix::unistd::getgrouplist(&name, user.gid)?;
+    if !ids.contains(&gid.into()) {
+        ids.push(gid.into());
+    }
+    let mut groups = Vec::new();
+    for id in ids {
+        groups.extend(Group::from_gid(id)?.map(|group| group.name));
+    }
+    Ok(Names { user: user.name, groups })
+}
+
+fn as_directory(uri: &str) -> String {
+    format!("{}/", uri.strip_suffix('/').unwrap_or(uri))
+}
+
+/// Returns the directory that contains `uri`.
+fn parent(uri: &str) -> String {
+    as_directory(uri.strip_suffix('/').unwrap_or(uri).rsplit_once('/').map_or(uri, |(parent, _)| parent))
+}
+
+fn overlaps(root: &str, uri: &str) -> bool {
+    let directory = as_directory(uri);
+    directory.starts_with(root) || root.starts_with(&directory)
+}
+
+/// Returns the directories that a rule opens to a user.
+fn grants(rule: &AccessRule, names: &Names, wanted: Use) -> Vec<String> {
+    let named = |group: &&String| rule.groups.is_empty() || rule.groups.contains(group);
+    let groups: Vec<&String> = names.groups.iter().filter(named).collect();
+    let is_member = !rule.groups.is_empty() && !groups.is_empty();
+    if !(is_member || rule.users.contains(&names.user) || (rule.users.is_empty() && rule.groups.is_empty())) {
+        return Vec::new();
+    }
+    let expand = |prefix: &str, group: &str| {
+        let pieces = prefix.trim_matches('/').split("%%");
+        let path: Vec<String> = pieces.map(|piece| piece.replace("%u", &names.user).replace("%g", group)).collect();
+        as_directory(&format!("{}{}", rule.root(), path.join("%")))
+    };
+    let mut granted = Vec::new();
+    for prefix in if wanted == Use::Read { &rule.read } else { &rule.write } {
+        match prefix.replace("%%", "").contains("%g") {
+            true => granted.extend(groups.iter().map(|group| expand(prefix, group))),
+            false => granted.push(expand(prefix, "")),
+        }
+    }
+    granted
+}
+
+fn decide(rules: &[AccessRule], uri: &str, names: &Names, wanted: Use) -> Result<(), Problem> {
+    // The directory that is touched. A destination without a slash may become a file with its manifest beside it, and
+    // versions are written beside their destination.
+    let touched = match wanted {
+        Use::Write(Conflict::Version) => parent(uri),
+        Use::Write(_) if !uri.ends_with('/') => parent(uri),
+        _ => as_directory(uri),
+    };
+    let mut granted: Vec<String> = rules.iter().flat_map(|rule| grants(rule, names, wanted)).collect();
+    let is_granted = |directory: &str| granted.iter().any(|grant| directory.starts_with(grant));
+    // A URI above a protected directory reaches all of it.
+    let allows = |root: String| is_granted(if touched.starts_with(&root) { &touched } else { &root });
+    let is_plain = !uri.split('/').any(|part| part == "." || part == "..");
+    if is_plain && rules.iter().map(AccessRule::root).filter(|root| overlaps(root, uri)).all(allows) {
+        return Ok(());
+    }
+    let is_beside = is_plain && touched != as_directory(uri) && is_granted(&as_directory(uri));
+    let (code, verb) = if wanted == Use::Read { ("E-IN-403", "read") } else { ("E-OUT-403", "write") };
+    granted.retain(|grant| rules.iter().any(|rule| overlaps(&rule.root(), uri) && grant.starts_with(&rule.root())));
+    granted.truncate(3);
+    let remedy = match (is_beside, granted.is_empty()) {
+        (true, _) => format!("use a place below {}", as_directory(uri)),
+        (false, true) => "ask an administrator for access".to_owned(),
+        (false, false) => format!("use a place below {}", granted.join(" or ")),
+    };
+    let place = if is_beside { &touched } else { uri };
+    Err(user_problem(code, format!("the site's rules do not let {} {verb} {place}", names.user), remedy))
+}
+
+#[cfg(test)]
+#[path = "access_tests.rs"]
+mod tests;

@@ -1,0 +1,57 @@
+use super::*;
+
+const WRITE: Use = Use::Write(Conflict::Overwrite);
+
+fn strings(words: &[&str]) -> Vec<String> {
+    words.iter().map(|word| (*word).to_owned()).collect()
+}
+
+fn may(user: &str, groups: &[&str], uri: &str, wanted: Use) -> bool {
+    let everybody = AccessRule {
+        tier: "s3://b/site".into(),
+        read: strings(&["public/", "users/%u", "projects/%g/"]),
+        write: strings(&["users/%u/"]),
+        ..AccessRule::default()
+    };
+    let curators = AccessRule {
+        tier: "s3://b/site/".into(),
+        users: strings(&["carol"]),
+        groups: strings(&["curators"]),
+        read: strings(&["/"]),
+        write: strings(&["public/", "teams/%g/"]),
+    };
+    decide(&[everybody, curators], uri, &Names { user: user.into(), groups: strings(groups) }, wanted).is_ok()
+}
+
+#[test]
+fn users_get_what_a_rule_grants_and_nothing_else() {
+    for uri in ["public/x", "users/al", "users/al/x/", "projects/p2/d/"] {
+        assert!(may("al", &["p1", "p2"], &format!("s3://b/site/{uri}"), Use::Read), "{uri}");
+    }
+    for uri in ["", "users/", "users/alice/", "projects/p3/", "publicity/", "users/al/../bob/", "/users/bob/"] {
+        assert!(!may("al", &["p1", "p2"], &format!("s3://b/site/{uri}"), Use::Read), "{uri}");
+    }
+    assert!(may("al", &[], "s3://b/site/users/al/", WRITE) && !may("al", &[], "s3://b/site/public/x/", WRITE));
+}
+
+#[test]
+fn a_rule_applies_to_its_users_and_groups() {
+    assert!(may("carol", &[], "s3://b/site/public/x/", WRITE));
+    assert!(may("dave", &["curators"], "s3://b/site/users/al/", Use::Read));
+    assert!(may("dave", &["curators", "other"], "s3://b/site/teams/curators/", WRITE));
+    assert!(!may("dave", &["curators", "other"], "s3://b/site/teams/other/", WRITE));
+}
+
+#[test]
+fn a_place_above_the_rules_needs_all_of_them_and_one_beside_them_none() {
+    assert!(!may("al", &[], "s3://b/", Use::Read) && !may("al", &[], "s3://b", WRITE));
+    assert!(may("carol", &[], "s3://b/", Use::Read));
+    assert!(may("al", &[], "s3://b/site2/x", WRITE) && may("al", &[], "file:///site/", Use::Read));
+}
+
+#[test]
+fn nothing_is_written_beside_a_granted_directory() {
+    let version = Use::Write(Conflict::Version);
+    assert!(!may("al", &[], "s3://b/site/users/al", WRITE) && !may("al", &[], "s3://b/site/users/al/", version));
+    assert!(may("al", &[], "s3://b/site/users/al/f", WRITE) && may("al", &[], "s3://b/site/users/al/r/", version));
+}

@@ -1,0 +1,207 @@
+//! Datasets and the space of the hot tier.
+//!
+//! A [`Dataset`] is one version of one selection of a source, for one user. It is imported and recalled once, however
+//! many jobs and [`Prefetch`]es refer to it. References are not stored with the dataset: each scheduling pass derives
+//! them from the job records, so they cannot leak.
+//!
+//! A pass ([`schedule`]) lets dependent jobs resolve their inputs ([`upstream`]), grants space and picks what to evict
+//! ([`space`]), starts the datasets' tasks ([`tasks`]), and drives the jobs whose datasets have changed.
+
+mod prefetch;
+mod record;
+mod requests;
+mod schedule;
+mod space;
+mod tasks;
+mod upstream;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_types::{InodeId, TaskId, Uuid};
+use forebay_wire::dataset::Donor;
+use forebay_wire::stager::Problem;
+use forebay_wire::tier::Progress;
+
+pub use record::{Dataset, Entry, Prefetch, Residency, Source, Step};
+pub use requests::canonical_uri;
+pub use space::{Space, too_large};
+
+use crate::core::effect::{Effect, Probed};
+use crate::core::ids::{JobKey, Millis};
+
+/// What a dataset effect works on. Each target has at most one effect in flight.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Target {
+    /// A dataset.
+    Dataset(Uuid),
+    /// A prefetch.
+    Prefetch(Uuid),
+    /// The space of the hot tier.
+    Space,
+    /// The directory of datasets.
+    Inventory,
+}
+
+/// A request from the core to the daemon that belongs to no job.
+#[derive(Clone, PartialEq, Debug)]
+pub enum DatasetEffect {
+    /// Write this entry to the journal.
+    Store(Box<Entry>),
+    /// Delete this target's entry from the journal.
+    Forget(Target),
+    /// Perform an action and reply once with [`DatasetInput::Answer`].
+    Perform(Target, Box<DatasetAction>),
+    /// Stop the target's task. Its effect still gets its reply.
+    Cancel(Target),
+}
+
+/// An operation that the daemon performs for datasets.
+#[derive(Clone, PartialEq, Debug)]
+pub enum DatasetAction {
+    /// Measure the hot tier, and the usage of these scratch directories, given by job id and name.
+    Measure(Vec<(u32, String)>),
+    /// List the dataset directories that exist.
+    Inventory,
+    /// Probe a source as its user.
+    Probe(Source),
+    /// Start or join a task and poll it until it ends.
+    Run {
+        /// The task's id.
+        task: TaskId,
+        /// What to do.
+        step: Step,
+        /// The dataset.
+        dataset: Box<Dataset>,
+        /// For a recall: datasets that may already hold some of its objects.
+        donors: Vec<Donor>,
+    },
+}
+
+/// The reply to a successful [`DatasetAction`].
+#[derive(Clone, PartialEq, Debug)]
+pub enum DatasetAnswer {
+    /// The hot tier's space, and the bytes in each job's measured scratch directories.
+    Space(Space, BTreeMap<u32, u64>),
+    /// The ids of the dataset directories.
+    Inventory(Vec<Uuid>),
+    /// The result of a probe.
+    Probed(Probed),
+    /// The task finished in this directory.
+    Finished(InodeId, Progress),
+    /// The dataset's directory does not exist, or is another one than was imported.
+    Gone,
+}
+
+/// An event that concerns datasets.
+#[derive(Clone, PartialEq, Debug)]
+pub enum DatasetInput {
+    /// An effect ended.
+    Answer(Target, Result<DatasetAnswer, Problem>),
+    /// A task reported progress.
+    Progress(Target, Progress),
+}
+
+/// The records of all datasets and prefetches, and their in-memory state.
+#[derive(Default)]
+pub(crate) struct Catalog {
+    datasets: BTreeMap<Uuid, Dataset>,
+    prefetches: BTreeMap<Uuid, Prefetch>,
+    in_flight: BTreeSet<Target>,
+    /// Datasets whose task has been told to stop.
+    stopping: BTreeSet<Uuid>,
+    progress: BTreeMap<Uuid, Progress>,
+    /// The job whose report counts the bytes of each recall in flight.
+    payers: BTreeMap<Uuid, JobKey>,
+    /// Entries that this step must journal.
+    unsaved: BTreeSet<Target>,
+    /// Datasets that have changed since their jobs were last driven.
+    news: BTreeSet<Uuid>,
+    ledger: space::Ledger,
+    inventoried: bool,
+    /// Jobs between `Resolving` and `Outgoing`, and those that have not dropped their holds yet.
+    pub jobs: BTreeSet<JobKey>,
+    /// Whether anything has happened that a pass must look at.
+    pub dirty: bool,
+    earliest_pass_ms: Millis,
+    wake_ms: Option<Millis>,
+}
+
+impl Catalog {
+    /// Takes over the journaled entries.
+    pub fn restore(&mut self, entries: Vec<Entry>) {
+        for entry in entries {
+            match entry {
+                Entry::Dataset(dataset) => drop(self.datasets.insert(dataset.id, dataset)),
+                Entry::Prefetch(prefetch) => drop(self.prefetches.insert(prefetch.source.id(), prefetch)),
+            }
+        }
+        self.dirty = true;
+    }
+
+    /// Returns a dataset's record.
+    pub fn get(&self, id: Uuid) -> Option<&Dataset> {
+        self.datasets.get(&id)
+    }
+
+    /// Returns the progress of a dataset's task in flight.
+    pub fn progress(&self, id: Uuid) -> Option<&Progress> {
+        self.progress.get(&id)
+    }
+
+    /// Returns the bytes of a dataset that are known to be hot.
+    pub fn hot_bytes(&self, dataset: &Dataset) -> u64 {
+        let recalling = self.progress(dataset.id).filter(|_| dataset.running == Some(Step::Recall));
+        dataset.hot_bytes.max(recalling.map_or(0, |progress| progress.done_bytes))
+    }
+
+    /// Whether a job's report counts the bytes of the dataset's recall in flight.
+    pub fn is_payer(&self, id: Uuid, job: &JobKey) -> bool {
+        self.payers.get(&id) == Some(job)
+    }
+
+    /// Returns the number of recalls in flight.
+    pub fn recalls(&self) -> usize {
+        let is_recall = |target: &&Target| match target {
+            Target::Dataset(id) => self.get(*id).is_some_and(|dataset| dataset.running == Some(Step::Recall)),
+            _ => false,
+        };
+        self.in_flight.iter().filter(is_recall).count()
+    }
+
+    /// Returns the time of the next pass.
+    pub fn next_wake(&self) -> Option<Millis> {
+        if self.dirty { Some(self.earliest_pass_ms) } else { self.wake_ms }
+    }
+
+    fn wake_at(&mut self, at: Millis) {
+        self.wake_ms = Some(self.wake_ms.map_or(at, |wake| wake.min(at)));
+    }
+
+    /// Changes a dataset's record, and arranges for the journal and the dataset's jobs to learn of it.
+    fn edit(&mut self, id: Uuid, change: impl FnOnce(&mut Dataset)) {
+        if let Some(dataset) = self.datasets.get_mut(&id) {
+            change(dataset);
+            self.unsaved.insert(Target::Dataset(id));
+            self.news.insert(id);
+            self.dirty = true;
+        }
+    }
+
+    fn perform(&mut self, target: Target, action: DatasetAction, effects: &mut Vec<Effect>) {
+        self.in_flight.insert(target);
+        effects.push(Effect::Dataset(DatasetEffect::Perform(target, Box::new(action))));
+    }
+
+    /// Emits the journal effects for everything that has changed.
+    pub fn save(&mut self, effects: &mut Vec<Effect>) {
+        for target in std::mem::take(&mut self.unsaved) {
+            let entry = match target {
+                Target::Dataset(id) => self.datasets.get(&id).cloned().map(Entry::Dataset),
+                Target::Prefetch(id) => self.prefetches.get(&id).cloned().map(Entry::Prefetch),
+                Target::Space | Target::Inventory => continue,
+            };
+            let effect = entry.map_or(DatasetEffect::Forget(target), |entry| DatasetEffect::Store(Box::new(entry)));
+            effects.push(Effect::Dataset(effect));
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Prefetches, pins and `[[prestage]]` entries: lists their sources, applies the users' limits, and ends them.
+
+use forebay_types::Uuid;
+use forebay_wire::node::FaultClass;
+use forebay_wire::stager::Problem;
+
+use super::{Catalog, Dataset, DatasetAction, Prefetch, Target, too_large};
+use crate::core::comment::short_size;
+use crate::core::effect::{Effect, Probed};
+use crate::core::ids::Millis;
+use crate::core::plan::user_problem;
+use crate::core::policy::Policy;
+
+/// Pause before a source that could not be reached is listed again.
+const RETRY_MS: Millis = 10_000;
+
+impl Catalog {
+    /// Makes the `[[prestage]]` entries match the site's configuration.
+    pub(crate) fn configure(&mut self, now: Millis, policy: &Policy) {
+        let is_configured = |id: &Uuid| policy.prestage.iter().any(|(source, _)| source.id() == *id);
+        let stale = self.prefetches.iter().filter(|(id, prefetch)| prefetch.refresh_ms.is_some() && !is_configured(id));
+        for id in stale.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.end_prefetch(id);
+        }
+        for (source, refresh_ms) in &policy.prestage {
+            let known = self.prefetches.get(&source.id());
+            self.put_prefetch(Prefetch {
+                source: source.clone(),
+                until_ms: None,
+                refresh_ms: Some(*refresh_ms),
+                list_at_ms: Some(now),
+                dataset: known.and_then(|known| known.dataset),
+                admitted: known.is_some_and(|known| known.admitted),
+                problem: None,
+            });
+        }
+    }
+
+    pub(super) fn put_prefetch(&mut self, prefetch: Prefetch) {
+        let id = prefetch.source.id();
+        self.prefetches.insert(id, prefetch);
+        self.unsaved.insert(Target::Prefetch(id));
+        self.dirty = true;
+    }
+
+    pub(super) fn end_prefetch(&mut self, id: Uuid) {
+        self.prefetches.remove(&id);
+        self.unsaved.insert(Target::Prefetch(id));
+        self.dirty = true;
+    }
+
+    pub(super) fn drive_prefetches(&mut self, now: Millis, policy: &Policy, effects: &mut Vec<Effect>) {
+        for id in self.prefetches.keys().copied().collect::<Vec<_>>() {
+            let mut prefetch = self.prefetches[&id].clone();
+            match prefetch.until_ms {
+                Some(until) if until <= now => {
+                    self.end_prefetch(id);
+                    continue;
+                }
+                Some(until) => self.wake_at(until),
+                None => {}
+            }
+            match prefetch.list_at_ms {
+                Some(at) if now < at => self.wake_at(at),
+                Some(_) if !self.in_flight.contains(&Target::Prefetch(id)) => {
+                    self.perform(Target::Prefetch(id), DatasetAction::Probe(prefetch.source.clone()), effects);
+                }
+                _ => {}
+            }
+            let Some(dataset) = prefetch.dataset else { continue };
+            if self.get(dataset).is_none() {
+                // The dataset was being removed when the listing found it.
+                (prefetch.dataset, prefetch.admitted, prefetch.list_at_ms) = (None, false, Some(now));
+            } else if let Some(verdict) = self.judge(&prefetch, policy) {
+                prefetch.admitted = verdict.is_ok();
+                prefetch.dataset = prefetch.dataset.filter(|_| verdict.is_ok());
+                prefetch.problem = verdict.err();
+            } else {
+                continue;
+            }
+            self.put_prefetch(prefetch);
+        }
+    }
+
+    /// Decides whether a prefetch is within the limits, once its size is known.
+    fn judge(&self, prefetch: &Prefetch, policy: &Policy) -> Option<Result<(), Problem>> {
+        let (space, source) = (self.ledger.space.filter(|_| !prefetch.admitted)?, &prefetch.source);
+        let (files, bytes) = self.get(prefetch.dataset?)?.imported?;
+        if files == 0 && !(source.include.is_empty() && source.exclude.is_empty()) {
+            let text = format!("the patterns select no file of {}", source.uri);
+            return Some(Err(user_problem("E-IN-EMPTY", text, "write patterns relative to the source")));
+        }
+        if let Some(problem) = too_large(bytes, space, policy.high_percent) {
+            return Some(Err(Problem { remedy: "ask for less with --include".into(), ..problem }));
+        }
+        let own = self.prefetches.values().filter(|other| other.admitted && other.source.uid == source.uid);
+        let kept: u64 = own.filter_map(|other| self.get(other.dataset?)).map(Dataset::bytes).sum();
+        let limit = space.percent(policy.pinned_percent_per_user);
+        if source.uid == 0 || prefetch.refresh_ms.is_some() || kept + bytes <= limit {
+            return Some(Ok(()));
+        }
+        let (bytes, kept, limit) = (short_size(bytes), short_size(kept), short_size(limit));
+        let text = format!("{} has {bytes}, and you already keep {kept} of the {limit} that one user may", source.uri);
+        Some(Err(user_problem("E-IN-QUOTA", text, "free some with 'forebay dataset unpin', or ask for less")))
+    }
+
+    /// Applies the result of listing a prefetch's source. After a failure the previous version stays.
+    pub(super) fn listed(&mut self, now: Millis, id: Uuid, found: Result<Probed, Problem>) {
+        let Some(mut prefetch) = self.prefetches.get(&id).cloned() else { return };
+        prefetch.list_at_ms = prefetch.refresh_ms.map(|refresh| now.saturating_add(refresh.max(1)));
+        match found {
+            Ok(probed) => {
+                let id = prefetch.source.version_id(&probed.pin);
+                if self.get(id).is_none_or(|dataset| dataset.probed.is_none() && !dataset.is_leaving()) {
+                    self.datasets.insert(id, Dataset::new(id, prefetch.source.clone(), Some(probed.clone()), now));
+                }
+                self.edit(id, |dataset| {
+                    dataset.begin_use(now, Some(&probed));
+                    dataset.verified_ms = None;
+                });
+                prefetch.admitted &= prefetch.dataset == Some(id);
+                (prefetch.dataset, prefetch.problem) = (Some(id), None);
+            }
+            Err(problem) => {
+                if problem.class != FaultClass::User {
+                    prefetch.list_at_ms = Some(now + RETRY_MS);
+                }
+                prefetch.problem = Some(problem);
+            }
+        }
+        self.put_prefetch(prefetch);
+    }
+}

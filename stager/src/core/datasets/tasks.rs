@@ -1,0 +1,276 @@
+//! Starts and stops the datasets' tasks, and applies their results.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_types::Uuid;
+use forebay_wire::dataset::Donor;
+use forebay_wire::node::FaultClass;
+use forebay_wire::stager::Problem;
+use forebay_wire::tier::{Progress, TaskState};
+
+use super::schedule::{Demand, Demands};
+use super::{
+    Catalog, Dataset, DatasetAction, DatasetAnswer, DatasetEffect, DatasetInput, Residency, Source, Step, Target,
+};
+use crate::core::Core;
+use crate::core::effect::{Effect, Probed, Slot};
+use crate::core::ids::{Millis, dataset_task_id};
+use crate::core::policy::Policy;
+
+/// Maximum number of concurrent evictions and removals.
+const EVICTIONS_AT_ONCE: usize = 8;
+/// Maximum number of datasets in which a recall looks for hot copies. Each costs a lookup per file.
+const DONORS_MAX: usize = 4;
+
+impl Dataset {
+    /// Notes a new job or prefetch, whose probe found this version.
+    pub(super) fn begin_use(&mut self, now: Millis, probed: Option<&Probed>) {
+        (self.used_ms, self.listed_ms, self.uses) = (now, now, self.uses.saturating_add(1));
+        if self.refusal().is_some() || self.evict_problem.is_some() {
+            (self.problem, self.evict_problem, self.tries, self.retry_at_ms) = (None, None, 0, 0);
+        }
+        // The tier may have been attached again, with another id.
+        if let (Some(known), Some(probed)) = (&mut self.probed, probed) {
+            known.clone_from(probed);
+        }
+    }
+
+    /// Returns the task that the dataset needs next.
+    fn next_step(&self, demand: Option<&Demand>) -> Option<Step> {
+        let wanted = |wants: fn(&Demand) -> bool| demand.is_some_and(wants) && self.refusal().is_none();
+        match self.residency {
+            Residency::Evicting => Some(Step::Evict),
+            Residency::Removing => Some(Step::Remove),
+            _ if self.imported.is_none() => wanted(|demand| demand.import).then_some(Step::Import),
+            Residency::Hot if self.verified_ms.is_some() => None,
+            Residency::Filling | Residency::Hot => wanted(Demand::wants_data).then_some(Step::Recall),
+            Residency::Cold => None,
+        }
+    }
+}
+
+impl Catalog {
+    /// Starts the tasks that are due and stops those that are no longer needed. At most `slots` recalls run at once.
+    pub(super) fn drive_datasets(
+        &mut self,
+        now: Millis,
+        demands: &Demands,
+        slots: usize,
+        policy: &Policy,
+        effects: &mut Vec<Effect>,
+    ) {
+        let is_eviction = |dataset: &&Dataset| matches!(dataset.running, Some(Step::Evict | Step::Remove));
+        let mut evictions = self.datasets.values().filter(is_eviction).count();
+        let mut recalls = Vec::new();
+        for id in self.datasets.keys().copied().collect::<Vec<_>>() {
+            let (dataset, demand) = (&self.datasets[&id], demands.get(&id));
+            let (next, retry_at_ms) = (dataset.next_step(demand), dataset.retry_at_ms);
+            let expires_at = dataset.used_ms.saturating_add(policy.keep_names_ms).max(retry_at_ms);
+            let only_names = demand.is_none() && dataset.residency == Residency::Cold && !dataset.has_data;
+            match (dataset.running, next) {
+                (Some(step), _) if !self.in_flight.contains(&Target::Dataset(id)) => self.start(id, step, effects),
+                (Some(step), _) if Some(step) != next && self.stopping.insert(id) => {
+                    effects.push(Effect::Dataset(DatasetEffect::Cancel(Target::Dataset(id))));
+                }
+                (None, Some(_)) if now < retry_at_ms => self.wake_at(retry_at_ms),
+                (None, Some(Step::Recall)) => recalls.push(id),
+                (None, Some(Step::Import)) => self.start(id, Step::Import, effects),
+                (None, Some(step)) if evictions < EVICTIONS_AT_ONCE => {
+                    evictions += 1;
+                    self.start(id, step, effects);
+                }
+                (None, None) if dataset.residency == Residency::Filling => {
+                    self.edit(id, |dataset| dataset.residency = Residency::Cold);
+                }
+                (None, None) if only_names && now < expires_at => self.wake_at(expires_at),
+                (None, None) if only_names => self.edit(id, |dataset| dataset.residency = Residency::Removing),
+                _ => {}
+            }
+        }
+        self.start_recalls(recalls, demands, slots, effects);
+    }
+
+    /// Starts queued recalls. Users with fewer running recalls go first, then the job that is expected to start first.
+    /// Recalls of one source run one after the other, so that the later ones share what the first has fetched.
+    fn start_recalls(&mut self, mut queue: Vec<Uuid>, demands: &Demands, slots: usize, effects: &mut Vec<Effect>) {
+        let (mut by_user, mut families) = (BTreeMap::<u32, usize>::new(), BTreeSet::new());
+        for dataset in self.datasets.values().filter(|dataset| dataset.running == Some(Step::Recall)) {
+            *by_user.entry(dataset.source.uid).or_default() += 1;
+            families.insert(dataset.family);
+        }
+        let first_job = |id: &Uuid| demands.get(id).and_then(|demand| demand.first_job.as_ref());
+        for _ in by_user.values().sum::<usize>()..slots {
+            queue.retain(|id| !families.contains(&self.datasets[id].family));
+            let order = |id: &&Uuid| {
+                let running = by_user.get(&self.datasets[*id].source.uid).copied().unwrap_or(0);
+                (first_job(id).is_none(), running, first_job(id).map(|(rank, _)| *rank))
+            };
+            let Some(id) = queue.iter().min_by_key(order).copied() else { return };
+            *by_user.entry(self.datasets[&id].source.uid).or_default() += 1;
+            families.insert(self.datasets[&id].family);
+            self.payers.extend(first_job(&id).map(|(_, key)| (id, key.clone())));
+            self.start(id, Step::Recall, effects);
+        }
+    }
+
+    fn start(&mut self, id: Uuid, step: Step, effects: &mut Vec<Effect>) {
+        self.edit(id, |dataset| dataset.running = Some(step));
+        let dataset = Box::new(self.datasets[&id].clone());
+        let donors = if step == Step::Recall { self.donors(&dataset) } else { Vec::new() };
+        let task = dataset_task_id(id, dataset.created_ms, dataset.round, step as u8);
+        self.perform(Target::Dataset(id), DatasetAction::Run { task, step, dataset, donors }, effects);
+    }
+
+    /// Returns the datasets with hot data whose source overlaps this one's, the most similar first.
+    fn donors(&self, dataset: &Dataset) -> Vec<Donor> {
+        let has_data = |other: &&Dataset| other.id != dataset.id && other.has_data && !other.is_leaving();
+        let overlaps = |other: &&Dataset| super::upstream::overlap(&other.source.uri, &dataset.source.uri);
+        let mut donors: Vec<&Dataset> = self.datasets.values().filter(has_data).filter(overlaps).collect();
+        donors.sort_by_key(|other| {
+            let differs = (other.content != dataset.content, other.family != dataset.family);
+            (other.residency != Residency::Hot, differs, std::cmp::Reverse(other.listed_ms))
+        });
+        let donor = |other: &Dataset| Some(Donor { root: other.inode?, prefix: other.probed.as_ref()?.prefix.clone() });
+        donors.into_iter().filter_map(donor).take(DONORS_MAX).collect()
+    }
+
+    fn take_progress(&mut self, id: Uuid, progress: Progress) {
+        let Some(dataset) = self.get(id) else { return };
+        let is_recall = dataset.running == Some(Step::Recall);
+        if dataset.problem.is_some() && progress.state == TaskState::Running && progress.done_files > 0 {
+            self.edit(id, |dataset| dataset.problem = None);
+        }
+        let before = self.progress.get(&id).map_or(0, |progress| progress.moved_bytes);
+        self.ledger.recalled[0] += if is_recall { progress.moved_bytes.saturating_sub(before) } else { 0 };
+        self.progress.insert(id, progress);
+        self.news.insert(id);
+    }
+
+    fn finished(&mut self, now: Millis, id: Uuid, step: Step, answer: DatasetAnswer) {
+        let Some(dataset) = self.get(id) else { return };
+        let (is_leaving, is_unknown) = (dataset.is_leaving(), dataset.probed.is_none());
+        if matches!(step, Step::Evict | Step::Remove) {
+            let bytes = dataset.hot_bytes;
+            self.ledger.note_freed(now, bytes);
+        }
+        if step == Step::Remove || (is_unknown && answer == DatasetAnswer::Gone) {
+            self.datasets.remove(&id);
+            return;
+        }
+        self.edit(id, |dataset| {
+            (dataset.round, dataset.tries, dataset.problem) = (dataset.round + 1, 0, None);
+            match (step, answer) {
+                (Step::Import, DatasetAnswer::Finished(inode, done)) => {
+                    (dataset.inode, dataset.imported) = (Some(inode), Some((done.files, done.bytes)));
+                }
+                (Step::Recall, _) if is_leaving => {}
+                (Step::Recall, DatasetAnswer::Finished(..)) if dataset.imported.is_some() => {
+                    (dataset.residency, dataset.hot_bytes) = (Residency::Hot, dataset.bytes());
+                    dataset.verified_ms = Some(now);
+                }
+                (Step::Evict, DatasetAnswer::Finished(..)) => {
+                    (dataset.residency, dataset.hot_bytes, dataset.has_data) = (Residency::Cold, 0, false);
+                    dataset.evict_problem = None;
+                }
+                _ => dataset.lose_directory(),
+            }
+        });
+    }
+
+    fn failed(&mut self, now: Millis, id: Uuid, problem: Problem, policy: &Policy) {
+        self.edit(id, |dataset| {
+            let (first, longest) = policy.backoff_ms;
+            let pause = first.saturating_mul(1 << dataset.tries.min(20)).clamp(1, longest.max(1));
+            dataset.tries = dataset.tries.saturating_add(1);
+            dataset.retry_at_ms = now + if problem.class == FaultClass::User { longest.max(1) } else { pause };
+            if dataset.residency == Residency::Removing {
+                // Some names may be gone, so the next job has to import them again.
+                (dataset.imported, dataset.inode) = (None, None);
+            }
+            if dataset.is_leaving() {
+                (dataset.residency, dataset.hot_bytes, dataset.evict_problem) = (Residency::Cold, 0, Some(problem));
+            } else {
+                dataset.problem = Some(problem);
+            }
+        });
+    }
+
+    /// Creates records for directories that have none, so that their space can be freed.
+    fn adopt(&mut self, now: Millis, found: Vec<Uuid>) {
+        self.inventoried = true;
+        for id in found {
+            self.datasets.entry(id).or_insert_with(|| Dataset::new(id, Source::default(), None, now));
+        }
+    }
+}
+
+impl Core {
+    pub(crate) fn take_dataset_input(&mut self, now: Millis, input: DatasetInput, effects: &mut Vec<Effect>) {
+        let catalog = &mut self.catalog;
+        catalog.dirty = true;
+        let (target, answer) = match input {
+            DatasetInput::Progress(target @ Target::Dataset(id), progress) if catalog.in_flight.contains(&target) => {
+                return catalog.take_progress(id, progress);
+            }
+            DatasetInput::Answer(target, answer) if catalog.in_flight.remove(&target) => (target, answer),
+            _ => return,
+        };
+        if target == Target::Space {
+            catalog.ledger.measure_at_ms = now;
+        }
+        match (target, answer) {
+            (Target::Dataset(id), answer) => self.task_ended(now, id, answer, effects),
+            (Target::Prefetch(id), Ok(DatasetAnswer::Probed(probed))) => catalog.listed(now, id, Ok(probed)),
+            (Target::Prefetch(id), Err(problem)) => catalog.listed(now, id, Err(problem)),
+            (_, Ok(DatasetAnswer::Space(space, scratch))) => catalog.ledger.measured(space, scratch),
+            (_, Ok(DatasetAnswer::Inventory(found))) => catalog.adopt(now, found),
+            _ => {}
+        }
+    }
+
+    fn task_ended(&mut self, now: Millis, id: Uuid, answer: Result<DatasetAnswer, Problem>, effects: &mut Vec<Effect>) {
+        let catalog = &mut self.catalog;
+        let Some(step) = catalog.get(id).and_then(|dataset| dataset.running) else { return };
+        if let Ok(DatasetAnswer::Finished(_, progress)) = &answer {
+            catalog.take_progress(id, progress.clone());
+        }
+        let progress = catalog.progress.remove(&id).filter(|_| step == Step::Recall);
+        let (done, moved) = progress.map_or((0, 0), |progress| (progress.done_bytes, progress.moved_bytes));
+        catalog.edit(id, |dataset| {
+            (dataset.running, dataset.hot_bytes) = (None, dataset.hot_bytes.max(done));
+            dataset.fetched_bytes += moved;
+        });
+        let (was_stopped, payer) = (catalog.stopping.remove(&id), catalog.payers.remove(&id));
+        match answer {
+            Ok(answer) => catalog.finished(now, id, step, answer),
+            Err(_) if was_stopped => {}
+            Err(problem) => {
+                catalog.failed(now, id, problem.clone(), &self.policy);
+                if problem.class != FaultClass::User && matches!(step, Step::Import | Step::Recall) {
+                    self.count_failure(now, id, step, &problem, effects);
+                }
+            }
+        }
+        let Some(payer) = payer else { return };
+        self.touch(now, &payer, effects, |reconciler| {
+            if let Some(input) = reconciler.record.inputs.iter_mut().find(|input| input.dataset == Some(id)) {
+                input.recalled_bytes += moved;
+            }
+        });
+    }
+
+    /// Counts a transient failure against the retry limits of each job that waits for the task.
+    fn count_failure(&mut self, now: Millis, id: Uuid, step: Step, problem: &Problem, effects: &mut Vec<Effect>) {
+        let mut waiting = Vec::new();
+        for record in self.scheduled().filter(|record| record.is_staging()) {
+            let waits = |input: &crate::core::InputRecord| {
+                input.dataset == Some(id) && input.skipped.is_none() && (step == Step::Import || input.wait_hot)
+            };
+            waiting.extend(record.inputs.iter().position(waits).map(|index| (record.key.clone(), index as u32)));
+        }
+        for (key, index) in waiting {
+            let slot = if step == Step::Import { Slot::Import(index) } else { Slot::Recall(index) };
+            self.touch(now, &key, effects, |reconciler| reconciler.failed(slot, problem.clone()));
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! The test world's model of the dataset directories and the hot tier. Every dataset has 1,000 bytes, which datasets
+//! with the same contents share.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_types::{InodeId, Uuid};
+
+use super::datasets::{Dataset, DatasetAction, DatasetAnswer, DatasetEffect, DatasetInput, Entry, Space, Step, Target};
+use super::world::{AfterEffect, World, finished, infra};
+use super::{Answer, Failure, Input};
+
+pub struct TierModel {
+    pub total_bytes: u64,
+    /// Bytes of files that are no datasets.
+    pub other_bytes: u64,
+    /// If set, dataset effects stay pending until the test performs them.
+    pub manual: bool,
+    pub pending: Vec<(Target, DatasetAction)>,
+    /// The version that every source has.
+    pub pin: String,
+    pub probes: u32,
+    pub directories: BTreeMap<Uuid, InodeId>,
+    /// The hot datasets, with their contents.
+    pub hot: BTreeMap<Uuid, Uuid>,
+    /// The tasks that have run, with their sources.
+    pub tasks: Vec<(Step, String)>,
+    journal: BTreeMap<Target, Entry>,
+    inodes: u64,
+}
+
+impl Default for TierModel {
+    fn default() -> Self {
+        let (pending, directories, hot, tasks, journal) = Default::default();
+        let (total_bytes, pin) = (1 << 50, "p".into());
+        Self {
+            total_bytes,
+            other_bytes: 0,
+            manual: false,
+            pending,
+            pin,
+            probes: 0,
+            directories,
+            hot,
+            tasks,
+            journal,
+            inodes: 0,
+        }
+    }
+}
+
+impl TierModel {
+    pub fn take(&mut self, effect: DatasetEffect) {
+        match effect {
+            DatasetEffect::Store(entry) => drop(self.journal.insert(entry.target(), *entry)),
+            DatasetEffect::Forget(target) => drop(self.journal.remove(&target)),
+            DatasetEffect::Perform(target, action) => {
+                assert!(self.pending.iter().all(|(other, _)| *other != target), "two effects for {target:?}");
+                self.pending.push((target, *action));
+            }
+            DatasetEffect::Cancel(_) => {}
+        }
+    }
+
+    /// Loses the pending effects, and returns the journal's entries as a restart reads them.
+    pub fn recover(&mut self) -> Vec<Entry> {
+        self.pending.clear();
+        self.journal
+            .values()
+            .map(|entry| serde_json::from_slice(&serde_json::to_vec(entry).unwrap()).unwrap())
+            .collect()
+    }
+
+    pub fn ensure(&mut self, dataset: Uuid) -> InodeId {
+        self.inodes += 1;
+        *self.directories.entry(dataset).or_insert(InodeId(self.inodes))
+    }
+
+    pub fn used_bytes(&self) -> u64 {
+        self.other_bytes + 1000 * self.hot.values().collect::<BTreeSet<_>>().len() as u64
+    }
+
+    /// Returns the sources on which a task has run, in order.
+    pub fn sources(&self, step: Step) -> Vec<&str> {
+        self.tasks.iter().filter(|(ran, _)| *ran == step).map(|(_, uri)| uri.as_str()).collect()
+    }
+}
+
+impl World {
+    /// Performs one dataset effect.
+    pub fn perform_for_dataset(&mut self, index: usize, then: AfterEffect) {
+        let (target, action) = self.tier.pending[index].clone();
+        let answer = match action {
+            DatasetAction::Measure(_) => {
+                let total_bytes = self.tier.total_bytes;
+                let space = Space { total_bytes, free_bytes: total_bytes - self.tier.used_bytes() };
+                Ok(DatasetAnswer::Space(space, BTreeMap::new()))
+            }
+            DatasetAction::Inventory => Ok(DatasetAnswer::Inventory(self.tier.directories.keys().copied().collect())),
+            DatasetAction::Probe(source) => self.probe(&source.uri, false).map(|answer| match answer {
+                Answer::Probed(probed) => DatasetAnswer::Probed(probed),
+                other => panic!("{other:?}"),
+            }),
+            DatasetAction::Run { step, dataset, .. } => self.run_for_dataset(step, &dataset),
+        };
+        match then {
+            AfterEffect::Again => {}
+            AfterEffect::Lost => self.restart(),
+            AfterEffect::Answered | AfterEffect::AnsweredTwice => {
+                self.tier.pending.remove(index);
+                self.input(Input::Dataset(DatasetInput::Answer(target, answer)));
+            }
+        }
+    }
+
+    fn run_for_dataset(&mut self, step: Step, dataset: &Dataset) -> Result<DatasetAnswer, Failure> {
+        let is_held = self.holds.iter().any(|(held, _)| *held == dataset.id);
+        if (self.store_down && step != Step::Remove) || (is_held && matches!(step, Step::Evict | Step::Remove)) {
+            return Err(infra());
+        }
+        let tier = &mut self.tier;
+        if step == Step::Import {
+            tier.ensure(dataset.id);
+        }
+        let Some(dir) = tier.directories.get(&dataset.id).copied() else { return Ok(DatasetAnswer::Gone) };
+        tier.tasks.push((step, dataset.source.uri.clone()));
+        let (before, mut done) = (tier.used_bytes(), finished(10, 1000));
+        match step {
+            Step::Import if dataset.source.include == ["nothing"] => done = finished(0, 0),
+            Step::Import => {}
+            Step::Recall => drop(tier.hot.insert(dataset.id, dataset.content)),
+            Step::Evict | Step::Remove => drop(tier.hot.remove(&dataset.id)),
+        }
+        if step == Step::Remove {
+            tier.directories.remove(&dataset.id);
+        }
+        assert!(tier.used_bytes() <= tier.total_bytes, "the recall of {} overfills the hot tier", dataset.source.uri);
+        done.moved_bytes = tier.used_bytes().saturating_sub(before);
+        Ok(DatasetAnswer::Finished(dir, done))
+    }
+}

@@ -1,0 +1,110 @@
+//! The filesystem calls that measure space and manage dataset directories.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use forebay_client::ClientError;
+use forebay_types::{Errno, InodeId, Owner, TierId, Uuid};
+use forebay_wire::dataset::{DONORS_XATTR, Donor};
+use forebay_wire::meta::XattrWhen;
+
+use super::calls::{Calls, dataset_path};
+use super::{ForebayFs, ROOT};
+use crate::core::datasets::Space;
+use crate::fs::{DATASETS, DatasetFs, FsError, HOLD_PREFIX, IMPORTS, JOBS, Located};
+use crate::inspect::Inspect;
+
+/// Maximum number of the operator's imports that a recall looks into.
+const IMPORTS_MAX: usize = 4;
+
+#[async_trait]
+impl DatasetFs for ForebayFs {
+    async fn space(&self) -> Result<Space, FsError> {
+        let calls = self.calls().await?;
+        let found = calls.fs.statfs().await;
+        let found = self.said(calls.fs.session(), "/".into(), found).await?;
+        Ok(Space { total_bytes: found.total_bytes, free_bytes: found.free_bytes })
+    }
+
+    async fn scratch_bytes(&self, scratch: &[(u32, String)]) -> Result<BTreeMap<u32, u64>, FsError> {
+        let calls = self.calls().await?;
+        let sums = scratch_bytes(&calls, scratch).await;
+        self.said(calls.fs.session(), JOBS.into(), sums).await
+    }
+
+    async fn dataset_ids(&self) -> Result<Vec<Uuid>, FsError> {
+        let Some(dir) = self.find(DATASETS).await? else { return Ok(Vec::new()) };
+        let calls = self.calls().await?;
+        let entries = calls.fs.list(&ROOT, dir.ino).await;
+        let entries = self.said(calls.fs.session(), DATASETS.into(), entries).await?;
+        Ok(entries.iter().filter_map(|entry| std::str::from_utf8(&entry.name).ok()?.parse().ok()).collect())
+    }
+
+    async fn find_dataset(&self, dataset: Uuid) -> Result<Option<(InodeId, InodeId, Option<String>)>, FsError> {
+        let path = dataset_path(dataset);
+        let (Some(parent), Some(dir)) = (self.find(DATASETS).await?, self.find(&path).await?) else { return Ok(None) };
+        let calls = self.calls().await?;
+        let names = calls.fs.listxattr(&ROOT, dir.ino).await;
+        let names = self.said(calls.fs.session(), path, names).await?;
+        let holder = names.iter().find_map(|name| name.strip_prefix(HOLD_PREFIX.as_bytes()));
+        Ok(Some((parent.ino, dir.ino, holder.map(|holder| String::from_utf8_lossy(holder).into_owned()))))
+    }
+
+    async fn first_tier(&self) -> Result<Option<TierId>, FsError> {
+        Ok(self.tiers().await?.iter().map(|tier| tier.id).min().map(TierId))
+    }
+
+    async fn set_donors(&self, dir: InodeId, source: &Located, donors: Vec<Donor>) -> Result<(), FsError> {
+        let calls = self.calls().await?;
+        let set = set_donors(&calls, dir, source, donors).await;
+        self.said(calls.fs.session(), DATASETS.into(), set).await
+    }
+}
+
+async fn scratch_bytes(calls: &Calls, scratch: &[(u32, String)]) -> Result<BTreeMap<u32, u64>, ClientError> {
+    let (mut jobs, mut owners) = (Vec::new(), Vec::new());
+    for (job, name) in scratch {
+        if let Some(dir) = calls.find(&format!("{JOBS}/{job}/{name}")).await? {
+            jobs.push(*job);
+            owners.push(Owner::Directory(dir.ino));
+        }
+    }
+    let mut sums = BTreeMap::new();
+    for (job, (used, _)) in jobs.into_iter().zip(calls.fs.quota().usage(&owners).await?) {
+        *sums.entry(job).or_default() += used.bytes;
+    }
+    Ok(sums)
+}
+
+async fn set_donors(calls: &Calls, dir: InodeId, source: &Located, mut donors: Vec<Donor>) -> Result<(), ClientError> {
+    donors.extend(imports(calls, source).await?.into_iter().take(IMPORTS_MAX));
+    let value = serde_json::to_vec(&donors).unwrap_or_default();
+    match calls.fs.setxattr(&ROOT, dir, DONORS_XATTR.as_bytes(), &value, XattrWhen::Always).await {
+        // The jobs' holds have used up the space for attributes. The recall then fetches everything.
+        Err(ClientError::Posix(Errno::NoSpace | Errno::Range)) => Ok(()),
+        set => set,
+    }
+}
+
+/// Returns the operator's imports that overlap a source, and forgets those whose directory is gone.
+async fn imports(calls: &Calls, source: &Located) -> Result<Vec<Donor>, ClientError> {
+    let Some(dir) = calls.find(IMPORTS).await? else { return Ok(Vec::new()) };
+    let mut donors = Vec::new();
+    for entry in calls.fs.list(&ROOT, dir.ino).await? {
+        let Ok(root) = String::from_utf8_lossy(&entry.name).parse().map(InodeId) else { continue };
+        let text = calls.fs.readlink(&ROOT, entry.ino).await?;
+        let text = String::from_utf8_lossy(&text);
+        let Some(prefix) = text.strip_prefix(&format!("{}:", source.tier.0)) else { continue };
+        if !prefix.starts_with(&source.prefix) && !source.prefix.starts_with(prefix.trim_end_matches('/')) {
+            continue;
+        }
+        match calls.fs.getattr(root).await {
+            Ok(_) => donors.push(Donor { root, prefix: prefix.into() }),
+            Err(ClientError::Posix(Errno::NoEntry | Errno::Stale)) => {
+                calls.fs.unlink(&ROOT, dir.ino, &entry.name).await?
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(donors)
+}

@@ -1,0 +1,51 @@
+//! Answers users' questions about the filesystem.
+
+use async_trait::async_trait;
+use forebay_types::Owner;
+use forebay_wire::stager::{QuotaStatus, TierStatus};
+use forebay_wire::tier::{TierReply, TierRequest, TierUser};
+
+use super::{ForebayFs, failed};
+use crate::fs::{FsError, Located};
+use crate::inspect::{Inspect, Survey};
+
+#[async_trait]
+impl Inspect for ForebayFs {
+    async fn tiers(&self) -> Result<Vec<TierStatus>, FsError> {
+        let map = self.cluster.current_map().await.map_err(failed(self.name.clone()))?;
+        let tiers = map.tiers.iter().filter(|tier| tier.fs == self.id);
+        Ok(tiers.map(|tier| TierStatus { id: tier.id.0, name: tier.name.clone(), url: tier.url.clone() }).collect())
+    }
+
+    async fn quotas(&self, user: &TierUser) -> Result<Vec<QuotaStatus>, FsError> {
+        let fs = self.calls().await?.fs;
+        let states = self.said(fs.session(), self.name.clone(), fs.quota().list().await).await?;
+        let state = |owner: Owner| states.iter().find(|state| state.owner == owner).copied();
+        let mut owners = vec![Owner::User(user.uid)];
+        let groups = std::iter::once(&user.gid).chain(&user.groups).map(|gid| Owner::Group(*gid));
+        owners.extend(groups.filter(|group| state(*group).is_some()));
+        let usage = self.said(fs.session(), self.name.clone(), fs.quota().usage(&owners).await).await?;
+        let rows = owners.into_iter().zip(usage);
+        Ok(rows.map(|(owner, (used, in_force))| QuotaStatus { owner, used, state: state(owner), in_force }).collect())
+    }
+
+    async fn capacity(&self) -> Result<(u64, u64), FsError> {
+        let fs = self.calls().await?.fs;
+        let space = self.said(fs.session(), self.name.clone(), fs.statfs().await).await?;
+        Ok((space.total_bytes, space.free_bytes))
+    }
+
+    async fn survey(
+        &self,
+        Located { tier, prefix }: Located,
+        as_user: TierUser,
+        patterns: Option<(Vec<String>, Vec<String>)>,
+    ) -> Result<Survey, FsError> {
+        let (write, (include, exclude)) = (patterns.is_none(), patterns.unwrap_or_default());
+        let request = TierRequest::Survey { tier, prefix: prefix.clone(), as_user, write, include, exclude };
+        match self.cluster.probe(&request).await.map_err(failed(prefix))? {
+            TierReply::Surveyed { files, bytes, unmatched } => Ok(Survey { files, bytes, unmatched }),
+            _ => Err(FsError::Unreachable { reason: "a survey was answered with something else".into() }),
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Questions about the filesystem that the stager answers for users, who have no cluster key.
+
+use async_trait::async_trait;
+use forebay_wire::stager::{QuotaStatus, TierStatus};
+use forebay_wire::tier::TierUser;
+
+use crate::fs::{FsError, Located};
+
+/// What an input's patterns select.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Survey {
+    /// Number of files.
+    pub files: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// The patterns that match no file.
+    pub unmatched: Vec<String>,
+}
+
+/// Read-only queries that belong to no job.
+#[async_trait]
+pub trait Inspect: Send + Sync {
+    /// Returns the filesystem's cold tiers.
+    async fn tiers(&self) -> Result<Vec<TierStatus>, FsError>;
+    /// Returns the usage of a user, and of those of the user's groups that have a quota.
+    async fn quotas(&self, user: &TierUser) -> Result<Vec<QuotaStatus>, FsError>;
+    /// Returns the hot tier's size and its free space, in bytes.
+    async fn capacity(&self) -> Result<(u64, u64), FsError>;
+    /// Lists a source with its include and exclude patterns. Without patterns, tries a destination instead.
+    async fn survey(
+        &self,
+        at: Located,
+        user: TierUser,
+        patterns: Option<(Vec<String>, Vec<String>)>,
+    ) -> Result<Survey, FsError>;
+}

@@ -1,0 +1,136 @@
+//! Exports and evicts the paths of one ended job.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use forebay_site_config::PathRule;
+use forebay_types::{Attr, FileKind};
+use forebay_wire::tier::{Conflict, TaskSpec, TaskState, TierError};
+use tokio::sync::Semaphore;
+
+use crate::core::{JobKey, MANIFEST, SlurmJob, TaskKind, substitutions, task_id};
+use crate::forebay_fs::ForebayFs;
+use crate::fs::{FsError, Located, StagingFs};
+use crate::perform::tier_user;
+use crate::stall_detector::StallDetector;
+
+/// Maximum number of jobs whose rules are applied at once.
+const JOBS_AT_ONCE: usize = 16;
+/// Name of the object that an export writes last.
+const MARKER: &str = "_FOREBAY_SUCCESS";
+/// Maximum time for which a host holds a task poll open, in milliseconds.
+const POLL_MS: u32 = 2_000;
+
+/// Applies a site's rules.
+pub struct Applier {
+    rules: Vec<PathRule>,
+    cluster: String,
+    fs: Arc<ForebayFs>,
+    slots: Semaphore,
+}
+
+impl Applier {
+    /// `cluster` is Slurm's cluster name.
+    pub fn new(rules: Vec<PathRule>, cluster: String, fs: Arc<ForebayFs>) -> Self {
+        Self { rules, cluster, fs, slots: Semaphore::new(JOBS_AT_ONCE) }
+    }
+
+    /// The paths that the rules name for a job.
+    pub fn paths(&self, job: &SlurmJob) -> Vec<String> {
+        let user = substitutions(job).user;
+        self.rules.iter().filter_map(|rule| rule.path(job.job, &user).ok()).collect()
+    }
+
+    /// Applies every rule, and returns the failures. `tries` counts the earlier tries.
+    pub async fn apply(&self, job: &SlurmJob, tries: u32) -> Vec<String> {
+        let _slot = self.slots.acquire().await;
+        let mut failures = Vec::new();
+        for (index, rule) in self.rules.iter().enumerate() {
+            let Ok(path) = rule.path(job.job, &substitutions(job).user) else { continue };
+            if let Err(reason) = self.apply_rule(job, (index as u32, tries), rule, &path).await {
+                failures.push(format!("{path}: {reason}"));
+            }
+        }
+        failures
+    }
+
+    async fn apply_rule(&self, job: &SlurmJob, step: (u32, u32), rule: &PathRule, path: &str) -> Result<(), String> {
+        let Some(root) = self.fs.find(path).await.map_err(|error| error.to_string())? else { return Ok(()) };
+        let fs = self.fs.fs_id();
+        if let Some(destination) = rule.export() {
+            check_exportable(&root, job)?;
+            let uri = destination.resolve(&substitutions(job)).map_err(|error| error.to_string())?.to_string();
+            let Located { tier, prefix } = self.locate(&uri).await?;
+            if rule.overwrites() {
+                // The destination may be where the files were imported from, and a cold file would lose its object.
+                self.run(job, step, TaskKind::Recall, TaskSpec::Recall { fs, root: root.ino, range: None }).await?;
+            }
+            let export = TaskSpec::Export {
+                fs,
+                root: root.ino,
+                tier,
+                prefix,
+                as_user: Some(tier_user(job.uid, job.gid).await.map_err(|problem| problem.text)?),
+                conflict: if rule.overwrites() { Conflict::Overwrite } else { Conflict::Fail },
+                manifest: MANIFEST.into(),
+                marker: MARKER.into(),
+                label: format!("{}/{}@{} {path}", self.cluster, job.job, job.submit_s),
+            };
+            self.run(job, step, TaskKind::Export, export).await?;
+        }
+        if let Some(url) = rule.evict() {
+            let tier = self.locate(url).await?.tier;
+            self.run(job, step, TaskKind::Evict, TaskSpec::Evict { fs, root: root.ino, range: None, tier }).await?;
+        }
+        Ok(())
+    }
+
+    async fn locate(&self, uri: &str) -> Result<Located, String> {
+        let found = self.fs.locate(uri).await.map_err(|error| error.to_string())?;
+        found.ok_or_else(|| format!("{uri} is not below any attached tier; see `forebay fs tier list`"))
+    }
+
+    /// Runs a task to its end. A restarted stager derives the same id, and so joins the task.
+    async fn run(&self, job: &SlurmJob, step: (u32, u32), kind: TaskKind, spec: TaskSpec) -> Result<(), String> {
+        // The suffix keeps these ids apart from those of the job's directives.
+        let key = JobKey { cluster: format!("{} path rule", self.cluster), job: job.job, submit_s: job.submit_s };
+        let task = task_id(&key, job.restart, kind, step.0, step.1);
+        let watch = async {
+            let (mut version, mut stall_detector) = (0, StallDetector::default());
+            self.fs.start_task(task, spec.clone()).await?;
+            loop {
+                let progress = match self.fs.poll_task(task, version, POLL_MS).await {
+                    Err(FsError::Tier(TierError::NoTask)) => {
+                        self.fs.start_task(task, spec.clone()).await?;
+                        version = 0;
+                        continue;
+                    }
+                    other => other?,
+                };
+                version = progress.version;
+                match &progress.state {
+                    TaskState::Done => return Ok(()),
+                    TaskState::Failed(error) => return Err(FsError::Tier(error.clone())),
+                    TaskState::Cancelled => return Err(FsError::Unreachable { reason: "it was cancelled".into() }),
+                    TaskState::Retrying(error) if stall_detector.is_reached(Instant::now(), &progress) => {
+                        self.fs.cancel_task(task).await?;
+                        return Err(FsError::Tier(error.clone()));
+                    }
+                    TaskState::Running | TaskState::Retrying(_) => {}
+                }
+            }
+        };
+        watch.await.map_err(|error: FsError| error.to_string())
+    }
+}
+
+/// Another user can create the path before the job runs, and must not get files delivered in the job's name.
+fn check_exportable(root: &Attr, job: &SlurmJob) -> Result<(), String> {
+    if root.kind != FileKind::Directory {
+        return Err("it is not a directory".into());
+    }
+    if ![0, job.uid].contains(&root.uid) {
+        return Err(format!("it belongs to user {}, not to root or the job's user {}", root.uid, job.uid));
+    }
+    Ok(())
+}

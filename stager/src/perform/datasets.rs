@@ -1,0 +1,93 @@
+//! Performs the actions of datasets.
+
+use forebay_types::InodeId;
+use forebay_wire::dataset::Donor;
+use forebay_wire::stager::Problem;
+use forebay_wire::tier::{Progress, TaskSpec, TierError};
+
+use super::{Performer, Stop, tier_user};
+use crate::core::datasets::{Dataset, DatasetAction, DatasetAnswer, Source, Step};
+use crate::core::user_problem;
+use crate::fs::{Located, StagingDirection, problem_of};
+
+/// Datasets are frozen, so chmod +x cannot take effect: every file is executable from the start.
+const FILE_MODE: u16 = 0o550;
+
+impl Performer {
+    /// Performs one dataset action. For a task, `stop` cancels it and `report` receives its progress.
+    pub async fn perform_for_dataset(
+        &self,
+        action: DatasetAction,
+        stop: Stop,
+        report: impl Fn(Progress) + Send,
+    ) -> Result<DatasetAnswer, Problem> {
+        match action {
+            DatasetAction::Measure(scratch) => {
+                // Scratch first: bytes written between the two calls then count twice, and never not at all.
+                let used = self.call(StagingDirection::In, self.fs.scratch_bytes(&scratch)).await?;
+                Ok(DatasetAnswer::Space(self.call(StagingDirection::In, self.fs.space()).await?, used))
+            }
+            DatasetAction::Inventory => {
+                self.call(StagingDirection::In, self.fs.dataset_ids()).await.map(DatasetAnswer::Inventory)
+            }
+            DatasetAction::Probe(Source { uid, gid, uri, .. }) => {
+                let user = tier_user(uid, gid).await?;
+                self.probe(&uri, user, false).await.map(DatasetAnswer::Probed)
+            }
+            DatasetAction::Run { task, step, dataset, donors } => {
+                let Some((dir, spec)) = self.dataset_spec(step, &dataset, donors).await? else {
+                    return Ok(DatasetAnswer::Gone);
+                };
+                let ended = self.follow_task(task, spec, StagingDirection::In, stop, report).await?;
+                ended
+                    .map(|done| DatasetAnswer::Finished(dir, done))
+                    .map_err(|error| problem_of(&error, StagingDirection::In))
+            }
+        }
+    }
+
+    /// Returns the dataset's directory and the specification of a task; `None` if the directory is gone.
+    async fn dataset_spec(
+        &self,
+        step: Step,
+        dataset: &Dataset,
+        donors: Vec<Donor>,
+    ) -> Result<Option<(InodeId, TaskSpec)>, Problem> {
+        let (fs, Source { uid, gid, uri, include, exclude }) = (self.fs.fs_id(), dataset.source.clone());
+        if step == Step::Import {
+            let Located { tier, prefix } = self.locate(&uri, StagingDirection::In).await?;
+            let into = self.call(StagingDirection::In, self.fs.ensure_dataset(dataset.id, uid, gid)).await?;
+            let (as_user, mode, sealed) = (Some(tier_user(uid, gid).await?), FILE_MODE, true);
+            let spec = TaskSpec::Import { fs, into, tier, prefix, uid, gid, mode, sealed, as_user, include, exclude };
+            return Ok(Some((into, spec)));
+        }
+        let found = self.call(StagingDirection::In, self.fs.find_dataset(dataset.id)).await?;
+        let is_unknown = dataset.probed.is_none();
+        let is_same = |(_, dir, _): &(_, InodeId, _)| step == Step::Remove || is_unknown || dataset.inode == Some(*dir);
+        let Some((parent, root, holder)) = found.filter(is_same) else { return Ok(None) };
+        let spec = match (step, holder) {
+            // A hold that no record explains is that of a job from before the journal was lost, or the operator's.
+            (Step::Remove, Some(holder)) => {
+                let held = TierError::Held { path: format!("dataset {}", dataset.id), holder };
+                return Err(problem_of(&held.into(), StagingDirection::In));
+            }
+            (Step::Remove, None) => TaskSpec::Remove { fs, parent, name: dataset.id.to_string() },
+            (Step::Evict, _) if is_unknown => {
+                let tier = self.call(StagingDirection::In, self.fs.first_tier()).await?.ok_or_else(|| {
+                    let text = format!("no tier is attached that could take the data of dataset {}", dataset.id);
+                    user_problem("E-IN-TIER", text, "attach one, or run: forebay dataset evict --remove")
+                })?;
+                TaskSpec::Evict { fs, root, range: None, tier }
+            }
+            (Step::Evict, _) => {
+                TaskSpec::Evict { fs, root, range: None, tier: self.locate(&uri, StagingDirection::In).await?.tier }
+            }
+            (Step::Import | Step::Recall, _) => {
+                let source = self.locate(&uri, StagingDirection::In).await?;
+                self.call(StagingDirection::In, self.fs.set_donors(root, &source, donors)).await?;
+                TaskSpec::Recall { fs, root, range: None }
+            }
+        };
+        Ok(Some((root, spec)))
+    }
+}
