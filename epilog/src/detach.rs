@@ -3,6 +3,8 @@
 use forebay_hook::{Deadline, JobKey, Settings, StateDir, call};
 use forebay_wire::node::{Detach, FaultClass, NodeReply, NodeRequest};
 
+use crate::heal::Healer;
+
 /// The outcome that Epilog reports to Slurm through its exit code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
@@ -21,9 +23,26 @@ pub fn run(settings: &Settings, var: impl Fn(&str) -> Option<String>, deadline: 
             return Verdict::Done;
         }
     };
-    let question =
-        Detach { job: key.leader, restart: key.restart, node: key.node, budget_ms: deadline.daemon_budget_ms() };
-    let verdict = match call(&settings.socket, NodeRequest::Detach(question), deadline) {
+    let site = settings.site_config().unwrap_or_else(|error| {
+        eprintln!("forebay-epilog: nothing is unmounted or requeued until this is corrected: {error}");
+        None
+    });
+    let healer = site.as_ref().map(|site| Healer { site, settings, key: &key });
+    let interrupted = healer.as_ref().is_some_and(|healer| healer.handle_interruption(deadline));
+    let verdict = if interrupted { Verdict::Done } else { detach(settings, &key, deadline) };
+    if let Err(error) = StateDir::new(&settings.job_dir).remove_unless_newer(key.job, key.restart) {
+        eprintln!("forebay-epilog: job {}: {error}", key.job);
+    }
+    if let Some(healer) = healer {
+        healer.leave(interrupted, deadline);
+    }
+    verdict
+}
+
+fn detach(settings: &Settings, key: &JobKey, deadline: Deadline) -> Verdict {
+    let (node, budget_ms) = (key.node.clone(), deadline.daemon_budget_ms());
+    let question = Detach { job: key.leader, restart: key.restart, node, budget_ms };
+    match call(&settings.socket, NodeRequest::Detach(question), deadline) {
         Ok(NodeReply::Detached { .. } | NodeReply::NoView) => Verdict::Done,
         Ok(NodeReply::Failed(fault)) => {
             eprintln!("forebay-epilog: job {}: {}: {}", key.job, fault.code, fault.text);
@@ -37,9 +56,5 @@ pub fn run(settings: &Settings, var: impl Fn(&str) -> Option<String>, deadline: 
             eprintln!("forebay-epilog: job {}: {error}", key.job);
             Verdict::Done
         }
-    };
-    if let Err(error) = StateDir::new(&settings.job_dir).remove_unless_newer(key.job, key.restart) {
-        eprintln!("forebay-epilog: job {}: {error}", key.job);
     }
-    verdict
 }

@@ -1,5 +1,5 @@
 //! Slurm's Epilog on a compute node: asks the node's client daemon to flush the job's dirty data and detach the job,
-//! and removes the job's state file.
+//! and removes the job's state file. [`heal`] handles a client that has died, and unmounts an idle node.
 //!
 //! Slurm runs it as root, without arguments or `PATH`, after the job's last task on this node. It also runs when Prolog
 //! never did, when nothing is mounted, and again after a reboot of the node. A failing Epilog drains its node, so this
@@ -11,6 +11,7 @@
 
 mod completion;
 mod detach;
+mod heal;
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use forebay_hook::{Deadline, EnvError, JobKey, Placement, Settings, StateDir, call, call_fault, env_fault};
 use forebay_wire::node::{Attach, Fault, FaultClass, JobState, NodeReply, NodeRequest};
 
+use crate::heal::Healer;
+use crate::recall;
+
 /// The outcome that Prolog reports to Slurm through its exit code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
@@ -27,6 +30,32 @@ pub fn run(settings: &Settings, var: impl Fn(&str) -> Option<String>, deadline: 
             return Verdict::Go;
         }
     };
+    let site = settings.site_config().unwrap_or_else(|error| {
+        eprintln!("forebay-prolog: nothing is mounted or requeued until this is corrected: {error}");
+        None
+    });
+    let Some(site) = site else { return verdict(attach(settings, &key, placement, deadline).as_ref()) };
+    let healer = Healer { site: &site, settings, key: &key };
+    if let Err(cause) = healer.mount(deadline) {
+        forget(settings, key.job);
+        healer.without_mount(&cause, |fault| leave_fault(settings, key.job, key.restart, fault));
+        return Verdict::Go;
+    }
+    let user = var("SLURM_JOB_USER").unwrap_or_else(|| placement.uid.to_string());
+    let fault = attach(settings, &key, placement, deadline.rest());
+    match &fault {
+        Some(fault) => healer.after_failed_attach(fault),
+        None => recall::run(&site, settings, &key, &user, deadline),
+    }
+    verdict(fault.as_ref())
+}
+
+fn verdict(fault: Option<&Fault>) -> Verdict {
+    if fault.is_some_and(|fault| fault.class == FaultClass::Node) { Verdict::Drain } else { Verdict::Go }
+}
+
+/// Asks the daemon to attach the job and stores its reply. Returns the fault, if there is one.
+fn attach(settings: &Settings, key: &JobKey, placement: Placement, deadline: Deadline) -> Option<Fault> {
     let question = Attach {
         job: key.leader,
         restart: key.restart,
@@ -37,34 +66,30 @@ pub fn run(settings: &Settings, var: impl Fn(&str) -> Option<String>, deadline: 
         nodes: placement.nodes,
         budget_ms: deadline.daemon_budget_ms(),
     };
-    let reply = call(&settings.socket, NodeRequest::Attach(question), deadline);
-    match reply {
+    let fault = match call(&settings.socket, NodeRequest::Attach(question), deadline) {
         Ok(NodeReply::Attached { view, env }) => {
             leave(settings, key.job, &JobState { restart: key.restart, view, env, fault: None });
-            Verdict::Go
+            return None;
         }
         Ok(NodeReply::NoView) => {
-            // Remove any state of an earlier attempt, or of an old job with the same id, or the plugin would use it.
-            if let Err(error) = StateDir::new(&settings.job_dir).remove(key.job) {
-                eprintln!("forebay-prolog: job {}: {error}", key.job);
-            }
-            Verdict::Go
+            forget(settings, key.job);
+            return None;
         }
-        Ok(NodeReply::Failed(fault)) => {
-            let verdict = if fault.class == FaultClass::Node { Verdict::Drain } else { Verdict::Go };
-            leave_fault(settings, key.job, key.restart, fault);
-            verdict
-        }
+        Ok(NodeReply::Failed(fault)) => fault,
         Ok(other) => {
             let reason = format!("an attach with {other:?}");
-            let error = forebay_hook::CallError::Garbled { socket: settings.socket.clone(), reason };
-            leave_fault(settings, key.job, key.restart, call_fault(&error, &key.node));
-            Verdict::Go
+            call_fault(&forebay_hook::CallError::Garbled { socket: settings.socket.clone(), reason }, &key.node)
         }
-        Err(error) => {
-            leave_fault(settings, key.job, key.restart, call_fault(&error, &key.node));
-            Verdict::Go
-        }
+        Err(error) => call_fault(&error, &key.node),
+    };
+    leave_fault(settings, key.job, key.restart, fault.clone());
+    Some(fault)
+}
+
+/// Removes any state of an earlier attempt, or of an old job with the same id, or the plugin would use it.
+fn forget(settings: &Settings, job: u32) {
+    if let Err(error) = StateDir::new(&settings.job_dir).remove(job) {
+        eprintln!("forebay-prolog: job {job}: {error}");
     }
 }
 

@@ -1,13 +1,16 @@
-//! Slurm's Prolog on a compute node: asks the node's client daemon to attach the job, and stores the reply in a job
-//! state file for the SPANK plugin.
+//! Slurm's Prolog on a compute node: mounts the filesystem if necessary, asks the node's client daemon to attach the
+//! job, stores the reply in a job state file for the SPANK plugin, and recalls the paths of the site's path rules.
 //!
 //! Slurm runs it as root, without arguments or `PATH`, before the job's first task on this node, possibly several times
 //! for one attempt. A failing Prolog drains its node, so this one fails only when the daemon has proven a fault of this
-//! node. For any other fault it exits with 0 and records the fault in the state file, so that the plugin fails the job
-//! without draining the node. It takes at most `[node] prolog_budget` (15 s by default).
+//! node. For any other fault it exits with 0, requeues the job if another attempt can succeed, and leaves draining to
+//! the stager. It also records the fault in the state file, so that the plugin fails a job that was not requeued. It
+//! waits for `[node] prolog_budget` (15 s by default), and after a fault up to 27 s more for Slurm and the stager.
 #![forbid(unsafe_code)]
 
 mod attach;
+mod heal;
+mod recall;
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -44,6 +44,12 @@ impl Deadline {
         self.budget_ms() - self.budget_ms() / 10
     }
 
+    /// A deadline for the next step: the time left, but at least 2 s, so that a slow step does not fail a quick one.
+    #[must_use]
+    pub fn rest(self) -> Self {
+        Self::start(self.remaining().unwrap_or_default().max(Duration::from_secs(2).min(self.budget)))
+    }
+
     /// Returns the time left, or `None` if the deadline has passed.
     #[must_use]
     pub fn remaining(self) -> Option<Duration> {

@@ -3,7 +3,7 @@
 //! Such a fault only means that Forebay was unreachable. Before failing a job for one, the caller must check that the
 //! job needs Forebay.
 
-use forebay_wire::node::{Fault, FaultClass};
+use forebay_wire::node::{CLUSTER_AWAY, Fault, FaultClass, NOT_READY};
 
 use crate::call::CallError;
 use crate::job::EnvError;
@@ -17,10 +17,16 @@ pub const CLIENT_REPLY: &str = "E-CLIENT-REPLY";
 /// The environment that Slurm gave the hook is incomplete or invalid.
 pub const HOOK_ENV: &str = "E-HOOK-ENV";
 
-/// Whether a hook raised this fault itself, without knowing whether the job uses Forebay.
+/// Whether this fault was raised without knowing whether the job uses Forebay.
 #[must_use]
 pub fn is_own(fault: &Fault) -> bool {
-    [CLIENT_AWAY, CLIENT_LATE, CLIENT_REPLY, HOOK_ENV].contains(&fault.code.as_str())
+    [CLIENT_AWAY, CLIENT_LATE, CLIENT_REPLY, HOOK_ENV, CLUSTER_AWAY].contains(&fault.code.as_str())
+}
+
+/// Whether a later attempt of the job can succeed without its user's help.
+#[must_use]
+pub fn is_retryable(fault: &Fault) -> bool {
+    fault.class == FaultClass::Infra && ![NOT_READY, HOOK_ENV].contains(&fault.code.as_str())
 }
 
 /// Returns the fault for a failed request. The cause may affect many nodes, so it is never classed as a node fault.

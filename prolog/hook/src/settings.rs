@@ -7,6 +7,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use forebay_site_config::{SiteConfig, SiteError};
 use forebay_wire::node::{DEFAULT_JOB_DIR, DEFAULT_SOCKET};
 use forebay_wire::stager::{DEFAULT_JOURNAL, endings_dir};
 
@@ -41,6 +42,8 @@ pub enum SettingsError {
 /// A hook's socket, directories and time budget.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
+    /// Path of `site.toml`.
+    pub site: PathBuf,
     /// The daemon's socket.
     pub socket: PathBuf,
     /// Directory of job state files.
@@ -81,8 +84,14 @@ impl Settings {
             job_dir: flags.job_dir.unwrap_or(DEFAULT_JOB_DIR.into()),
             endings_dir: endings_dir(Path::new(text("store", "journal").as_deref().unwrap_or(DEFAULT_JOURNAL))),
             budget: flags.budget.or(budget).unwrap_or(default),
+            site: site_path,
         };
         (settings, problems)
+    }
+
+    /// Reads the whole site configuration, which mounting and requeueing need; `None` if the node has none.
+    pub fn site_config(&self) -> Result<Option<SiteConfig>, SiteError> {
+        if self.site.exists() { SiteConfig::load(&self.site).map(Some) } else { Ok(None) }
     }
 }
 

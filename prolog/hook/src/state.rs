@@ -121,7 +121,7 @@ impl StateDir {
     }
 
     /// Creates the directory if necessary, checks its owner and corrects its mode.
-    fn prepare(&self) -> Result<(), StateError> {
+    pub(crate) fn prepare(&self) -> Result<(), StateError> {
         let fail = |source| StateError::Io { path: self.path.clone(), source };
         if let Some(parent) = self.path.parent().filter(|p| !p.as_os_str().is_empty()) {
             DirBuilder::new().recursive(true).mode(0o755).create(parent).map_err(fail)?;
