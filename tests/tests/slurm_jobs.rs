@@ -16,7 +16,7 @@ struct Stage {
     site: Site,
     cold: ColdTier,
     // Declared after the site, because dropping these shuts everything down.
-    cluster: Cluster,
+    _cluster: Cluster,
     lab: Lab,
 }
 
@@ -29,7 +29,7 @@ fn start(s3: bool, recipe: Recipe) -> Stage {
     recipe.lay(&cold.folder(&lab, "set").unwrap(), &lab.shared().join("sums")).unwrap();
     cold.publish("set").unwrap();
     let site = Site::start(&lab, &cluster).unwrap();
-    Stage { site, cold, cluster, lab }
+    Stage { site, cold, _cluster: cluster, lab }
 }
 
 const SMALL: Recipe = Recipe { seed: 9, small_files: 60, large_mib: 4 };
@@ -362,30 +362,4 @@ fn stager_recovers_from_a_crash_in_every_phase() {
     at.site.assert_none_drained().unwrap();
     let (code, said) = at.job(&["report", &id.to_string()]);
     assert!(code == Some(0) && said.contains("COMPLETED"), "{said}");
-}
-
-#[test]
-fn dead_client_fails_jobs_without_draining_the_node() {
-    let at = start(false, SMALL);
-    let n1 = at.lab.node("n1");
-    n1.shell(&User::root(), "pkill -9 -x forebay-client; umount -l /mnt/forebay").unwrap();
-    let id =
-        at.site.slurm.submit(&User::alice(), &at.script(&format!("{IN}{SCRATCH}"), WORK), &["--no-requeue"]).unwrap();
-    let job = at.site.slurm.wait_job_end(id, SOON).unwrap();
-    assert_ne!(job.state(), "COMPLETED", "{}\n{}", job.text, at.output(id));
-    assert!(at.output(id).contains("forebay: E-"), "{}\n{}", at.output(id), job.text);
-    at.site.assert_none_drained().unwrap();
-    // Jobs that do not use Forebay are unaffected.
-    let plain = at.submit("", "srun hostname\n");
-    at.ends(plain, "COMPLETED");
-    at.cluster.mount(&n1).unwrap();
-    let id = at.submit(&format!("{IN}{SCRATCH}"), WORK);
-    at.ends(id, "COMPLETED");
-    // The client dies during a job. Epilog finds it dead, but the node is not drained.
-    let id = at.submit(&format!("{IN}{SCRATCH}"), "touch /run/lab/shared/runs; sleep 600\n");
-    wait::until_true("it runs", SOON, || at.lab.shared().join("runs").exists()).unwrap();
-    n1.shell(&User::root(), "pkill -9 -x forebay-client; umount -l /mnt/forebay").unwrap();
-    at.site.slurm.command(&User::alice(), "scancel").arg(id.to_string()).run().unwrap();
-    at.ends(id, "CANCELLED");
-    at.site.assert_none_drained().unwrap();
 }

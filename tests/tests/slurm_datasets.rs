@@ -1,0 +1,127 @@
+//! Datasets on a real Slurm: one stored copy, pre-staging, pipelines and a full hot tier.
+
+use std::time::Duration;
+
+use forebay_tests::demo::cold::ColdTier;
+use forebay_tests::node::own_program;
+use forebay_tests::site::SITE_FILE;
+use forebay_tests::{Cluster, ClusterSettings, Lab, Site, User};
+use serde_json::Value;
+
+const SOON: Duration = Duration::from_secs(180);
+const MIB: u64 = 1 << 20;
+
+struct Stage {
+    site: Site,
+    cold: ColdTier,
+    // Declared after the site, because dropping these shuts everything down.
+    cluster: Cluster,
+    lab: Lab,
+}
+
+impl Stage {
+    fn start() -> Self {
+        let lab = Lab::builder().slurm_nodes(2).storage_hosts(6).start().unwrap();
+        let cluster = Cluster::start(&lab, &ClusterSettings::default()).unwrap();
+        let cold = ColdTier::start(&lab, false).unwrap();
+        cold.attach(&cluster).unwrap();
+        Self { site: Site::start(&lab, &cluster).unwrap(), cold, cluster, lab }
+    }
+
+    /// Writes a file of the cold tier, whose bytes depend on its position and name.
+    fn put(&self, folder: &str, name: &str, size: u64) {
+        let data: Vec<u8> = (0..size).map(|at| (at % 251) as u8 ^ name.as_bytes()[0]).collect();
+        std::fs::write(self.cold.folder(&self.lab, folder).unwrap().join(name), data).unwrap();
+    }
+
+    fn submit(&self, user: &User, script: &str, options: &[&str]) -> u32 {
+        let script =
+            format!("#!/bin/bash\n#SBATCH -o /run/lab/shared/%j.out\n{script}\n").replace("COLD", &self.cold.url);
+        self.site.slurm.submit(user, &script, options).unwrap()
+    }
+
+    /// Waits for a job to succeed, and returns its output.
+    fn completes(&self, id: u32) -> String {
+        let job = self.site.slurm.wait_job_end(id, SOON);
+        let output = std::fs::read_to_string(self.lab.shared().join(format!("{id}.out"))).unwrap_or_default();
+        assert!(job.is_ok_and(|job| job.state() == "COMPLETED"), "{output}\n{:?}", self.site.status(id));
+        output
+    }
+
+    /// Runs a job that compares its input with the source, and returns the bytes fetched for it.
+    fn fetched(&self, user: &User, folder: &str) -> u64 {
+        let path = format!("{}/{folder}", self.cold.url.trim_start_matches("file://"));
+        let sums = std::process::Command::new("sh")
+            .args(["-c", "sha256sum *"])
+            .current_dir(self.cold.objects.join(folder))
+            .output();
+        let sums = String::from_utf8(sums.unwrap().stdout).unwrap();
+        let script = format!("#FOREBAY in file://{path}/ as=s\ncd $FOREBAY_IN_S && sha256sum -c <<END\n{sums}END");
+        let id = self.submit(user, &script, &[]);
+        self.completes(id);
+        self.site.job_json(&["report", &id.to_string()]).unwrap()["recalled_bytes"].as_u64().unwrap()
+    }
+
+    /// Runs `forebay dataset args… --json`, and returns its exit code and output.
+    fn dataset(&self, user: &User, args: &[&str]) -> (Option<i32>, Value) {
+        let forebay =
+            own_program(&self.lab.node("ctl"), "forebay").unwrap().args(["--site", SITE_FILE, "--json", "dataset"]);
+        let args = args.iter().map(|arg| arg.replace("COLD", &self.cold.url));
+        let output = forebay.args(args).user(user).deadline(SOON).output().unwrap();
+        (output.status.code(), serde_json::from_str(&output.stdout).expect(&output.stderr))
+    }
+}
+
+#[test]
+fn objects_are_fetched_once_and_pipelines_read_fresh_results() {
+    let (at, alice, bob) = (Stage::start(), User::alice(), User::bob());
+    let files = [("big", 8 * MIB), ("medium", 100_000), ("next", 90_000), ("tiny", 10)];
+    files.iter().for_each(|(name, size)| at.put("set", name, *size));
+    let (code, reply) = at.dataset(&alice, &["prefetch", "COLD/set/", "--keep", "3d", "--wait"]);
+    assert_eq!((code, &reply["datasets"][0]["fetched_bytes"]), (Some(0), &(8 * MIB + 190_010).into()), "{reply}");
+    assert_eq!(at.dataset(&alice, &["prefetch", "COLD/absent/", "--wait"]).0, Some(3));
+    assert_eq!(at.dataset(&bob, &["evict", "COLD/set/"]).0, Some(2), "bob has no such dataset");
+    assert_eq!(at.fetched(&alice, "set"), 0);
+    // The dataset of another user and version shares the unchanged files, and keeps them when the first is removed.
+    at.put("set", "added", 7);
+    at.put("set", "next", 90_001);
+    assert_eq!(at.fetched(&bob, "set"), 90_008);
+    assert_eq!(at.dataset(&alice, &["evict", "COLD/set/", "--remove", "--wait"]).0, Some(0));
+    assert_eq!(at.fetched(&alice, "set"), 0);
+    let (code, reply) = at.dataset(&bob, &["evict", "COLD/set/", "--wait"]);
+    assert_eq!((code, &reply["datasets"][0]["state"]), (Some(0), &"COLD".into()), "{reply}");
+    assert!(!at.cold.objects.join(".forebay-evicted").exists(), "shared files go back to their source");
+    // So does a dataset whose source the operator has imported and recalled.
+    at.put("ahead", "f", MIB);
+    let (fs, url) = (at.cluster.filesystem(), format!("{}/ahead/", at.cold.url));
+    at.cluster.ask(&["fs", "import", fs, &url, "/ahead", "--sealed"]).unwrap();
+    at.cluster.ask(&["fs", "recall", fs, "/ahead"]).unwrap();
+    assert_eq!(at.fetched(&alice, "ahead"), 0);
+
+    at.put("results", "v", 3);
+    let script = "#FOREBAY scratch\n#FOREBAY out work:r/ COLD/results/ conflict=overwrite
+        until [ -e /run/lab/shared/go ]; do sleep 0.1; done; mkdir $FOREBAY_WORK/r; echo fresh >$FOREBAY_WORK/r/v";
+    std::os::unix::fs::chown(at.cold.objects.join("results/v"), Some(alice.uid), None).unwrap();
+    let parent = at.submit(&alice, script, &[]);
+    let after = format!("--dependency=afterok:{parent}");
+    let child = at.submit(&alice, "#FOREBAY in COLD/results/ as=p\ncat $FOREBAY_IN_P/v", &[&after]);
+    at.site.slurm.wait_job(child, "waits", SOON, |job| job.field("AdminComment").contains("dependency")).unwrap();
+    std::fs::write(at.lab.shared().join("go"), "").unwrap();
+    assert_eq!(at.completes(child), "fresh\n");
+}
+
+#[test]
+fn long_jobs_over_twice_the_hot_tier_all_run() {
+    let (at, alice) = (Stage::start(), User::alice());
+    at.cluster.ask(&["cluster", "set", "--spare", "50%"]).unwrap();
+    let capacity = at.dataset(&alice, &["list"]).1["capacity_bytes"].as_u64().unwrap();
+    at.put("s0", "f", capacity / 8);
+    for set in 1..8 {
+        let folder = at.cold.folder(&at.lab, &format!("s{set}")).unwrap();
+        std::fs::hard_link(at.cold.objects.join("s0/f"), folder.join("f")).unwrap();
+    }
+    for set in 0..8 {
+        at.completes(at.submit(&alice, &format!("#FOREBAY in COLD/s{set}/ as=s\ntrue"), &[]));
+    }
+    assert_eq!(at.dataset(&alice, &["list", "COLD/s0/"]).1["datasets"][0]["state"], "COLD");
+}
