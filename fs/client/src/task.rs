@@ -93,7 +93,7 @@ impl Cluster {
                 }
                 TierReply::Error(error) => return Err(error.into()),
                 probed @ (TierReply::Probed { .. } | TierReply::Surveyed { .. }) => return Ok(probed),
-                TierReply::Fenced { .. } => return Err(ClientError::UnexpectedReply { what: "a probe" }),
+                _ => return Err(ClientError::UnexpectedReply { what: "a probe" }),
             }
         }
     }
@@ -152,9 +152,7 @@ fn progress(reply: TierReply) -> Result<Progress, ClientError> {
     match reply {
         TierReply::Progress(progress) => Ok(progress),
         TierReply::Error(error) => Err(error.into()),
-        TierReply::Probed { .. } | TierReply::Surveyed { .. } | TierReply::Fenced { .. } => {
-            Err(ClientError::UnexpectedReply { what: "a task" })
-        }
+        _ => Err(ClientError::UnexpectedReply { what: "a task" }),
     }
 }
 

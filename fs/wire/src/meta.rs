@@ -21,8 +21,8 @@ pub use fsck::{
     Part, Quantity, Repair, SplitFacts, SplitOf,
 };
 pub use mutate::{
-    FileBytes, FileExchange, LoggedOp, MutateOp, NewContent, NewNode, RenameHow, SetAttr, SetTime, SharedBytes,
-    XattrWhen,
+    FileBytes, FileExchange, LoggedOp, MutateOp, NewContent, NewFile, NewNode, RenameHow, SetAttr, SetTime,
+    SharedBytes, XattrWhen,
 };
 pub use peer::{DirMove, Loan, Look, NewName, PeerAction, PeerStep, TxnId};
 pub use quota::{Allowance, Budget, OwnerUsage, QuotaChange, QuotaState};

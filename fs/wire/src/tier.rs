@@ -70,6 +70,48 @@ pub enum TierRequest {
         /// Skip names that match one of these globs.
         exclude: Vec<String>,
     },
+    /// Run a part of another host's task. Returns [`TierReply::Share`].
+    Share {
+        /// The share's id, which the task's host chooses anew for each attempt.
+        share: TaskId,
+        /// What to do with it.
+        step: ShareStep,
+    },
+}
+
+/// A request about a share: some files of a large task. A share that gets no request for a few seconds stops.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum ShareStep {
+    /// Start the share unless it is known, then act like [`Self::Poll`].
+    Start(Box<ShareSpec>),
+    /// Reply when the share has ended, or after a fraction of a second.
+    Poll,
+    /// Stop the share, and reply when it has stopped.
+    Stop,
+}
+
+/// What a share does.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ShareSpec {
+    /// The filesystem.
+    pub fs: FsId,
+    /// The kind of task.
+    pub kind: ShareKind,
+    /// The tier whose fence refuses the share, if any.
+    pub tier: Option<TierId>,
+    /// The task's settings and the share's files, as JSON. Only movers read it.
+    pub work: String,
+}
+
+/// The kind of task that a share belongs to.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum ShareKind {
+    /// Create files for objects.
+    Import,
+    /// Copy cold data to the hot tier.
+    Recall,
+    /// Copy files to objects.
+    Export,
 }
 
 /// The user on whose behalf a mover reads or writes a cold tier.
@@ -255,6 +297,13 @@ pub enum TierReply {
         bytes: u64,
         /// The patterns that match no object.
         unmatched: Vec<String>,
+    },
+    /// Reply to [`TierRequest::Share`].
+    Share {
+        /// The share's progress.
+        progress: Progress,
+        /// Once the share has ended: the results of its files, as a JSON array.
+        results: String,
     },
 }
 

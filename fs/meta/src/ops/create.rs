@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use forebay_types::{Errno, FileKind, InodeId, NewMode, limits};
-use forebay_wire::meta::{MetaReply, Mutation, NewContent, NewNode};
+use forebay_wire::meta::{MetaReply, Mutation, NewContent, NewFile, NewNode};
 
 use super::commit;
 use crate::access::{self, WRITE};
@@ -42,6 +42,19 @@ fn check_node(node: &NewNode, uid: u32) -> Result<(), Errno> {
         NewNode::CharDevice(_) | NewNode::BlockDevice(_) if uid != 0 => Err(Errno::NotPermitted),
         _ => Ok(()),
     }
+}
+
+/// Creates several files. The first refusal refuses the whole mutation, which the caller rolls back.
+pub(super) fn apply_all(tx: &mut Tx<'_>, m: &Mutation, files: &[NewFile]) -> Result<MetaReply, Fault> {
+    if files.len() > limits::FILES_PER_COMMIT {
+        return Err(Errno::Invalid.into());
+    }
+    for NewFile { parent, name, mode, content } in files {
+        let mode = NewMode::from(*mode);
+        let new = New { parent: *parent, name, node: &NewNode::File, mode, exclusive: true, open: false };
+        apply(tx, m, &new, Some(content))?;
+    }
+    Ok(MetaReply::Done)
 }
 
 pub(super) fn apply(

@@ -41,6 +41,7 @@ pub(crate) fn mutate(tx: &mut Tx<'_>, m: &Mutation, placements: &[(PgId, Geometr
             let new = create::New { parent: *parent, name, node, mode: *mode, exclusive: *exclusive, open: *open };
             create::apply(tx, m, &new, content.as_deref())
         }
+        MutateOp::CreateAll { files } => create::apply_all(tx, m, files),
         MutateOp::Mkdir { parent, name, mode } => return mkdir::apply(tx, m, *parent, name, *mode),
         MutateOp::Unlink { parent, name } => return unlink::apply(tx, m, *parent, name),
         MutateOp::Rmdir { parent, name, expected } => return rmdir::apply(tx, m, *parent, name, expected),

@@ -1,5 +1,7 @@
 //! Extracts the inodes that an operation refers to.
 
+use std::collections::BTreeSet;
+
 use forebay_types::InodeId;
 
 use super::{DirMove, MutateOp, QuotaChange, ReadOp};
@@ -67,6 +69,7 @@ impl MutateOp {
             Self::AccessedAll { files } => files.iter().map(|(ino, _)| *ino).collect(),
             Self::CommitAll { files, .. } => files.iter().map(|file| file.ino).collect(),
             Self::ExchangeAll { files, .. } => files.iter().map(|file| file.ino).collect(),
+            Self::CreateAll { files } => Vec::from_iter(BTreeSet::from_iter(files.iter().map(|file| file.parent))),
             Self::MakeRoot
             | Self::AllocateStripes { .. }
             | Self::GiveUpStripes { .. }

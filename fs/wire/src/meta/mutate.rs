@@ -250,6 +250,25 @@ pub enum MutateOp {
         /// Receipts for every new stripe.
         receipts: Vec<Receipt>,
     },
+    /// Atomic, exclusive [`MutateOp::Create`] of regular files with content, in directories of one shard (superuser
+    /// only). Returns [`MetaReply::Done`].
+    CreateAll {
+        /// At most [`forebay_types::limits::FILES_PER_COMMIT`].
+        files: Vec<NewFile>,
+    },
+}
+
+/// One file of [`MutateOp::CreateAll`].
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct NewFile {
+    /// The directory.
+    pub parent: InodeId,
+    /// The name, which must be free.
+    pub name: Bytes,
+    /// Permission bits.
+    pub mode: u16,
+    /// Owner, times and extents.
+    pub content: NewContent,
 }
 
 /// One file of [`MutateOp::ExchangeAll`]. The fields mean the same as in [`MutateOp::Exchange`].
