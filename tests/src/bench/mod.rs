@@ -9,7 +9,7 @@
 //! * Ceilings for this machine: [`fuse`] (any FUSE daemon), [`quorum`] (any replicated log) and [`fio::drives`].
 //! * Forebay only: [`failover`], [`degraded`] and [`packing`], because a local disk has no host to lose and no extent
 //!   map to defragment; [`directory`], which measures memory for one very large directory; and [`bypass`], which
-//!   compares Forebay's own I/O paths.
+//!   compares Forebay's own I/O paths. [`jobs`] compares staged jobs with plain ones.
 
 pub mod bypass;
 pub mod cost;
@@ -19,6 +19,7 @@ pub mod failover;
 pub mod files;
 pub mod fio;
 pub mod fuse;
+pub mod jobs;
 pub mod mounts;
 pub mod options;
 pub mod ours;
@@ -37,7 +38,7 @@ use std::path::Path;
 
 use self::fuse::Fuse;
 pub use self::options::Options;
-use self::options::{ALONE, BYPASS, DEGRADED, DIRECTORY, FAILOVER, GROUPS, PACKING, SCALE};
+use self::options::{ALONE, BYPASS, DEGRADED, DIRECTORY, FAILOVER, GROUPS, JOBS, PACKING, SCALE};
 use self::ours::Ours;
 use self::peers::{Peer, Running};
 use self::place::{Local, Place};
@@ -84,7 +85,7 @@ fn ours_and_local(options: &Options, report: &mut Report) -> Result<(), LabError
     let mut ours = Ours::start(clients, ClusterSettings::default().shards)?;
     let local = Local::of(&ours.clients()[0], clients)?;
     let limits = [Fuse::start(&ours.clients()[0], Fuse::LABEL)?, Fuse::start(&ours.clients()[0], Fuse::FAR)?];
-    for group in GROUPS.into_iter().filter(|group| ![DIRECTORY, BYPASS].contains(group) && options.wants(group)) {
+    for group in GROUPS.into_iter().filter(|group| ![DIRECTORY, BYPASS, JOBS].contains(group) && options.wants(group)) {
         if group == FAILOVER {
             add(report, Ours::LABEL, failover::measure(&mut ours.at)?);
             continue;
@@ -129,6 +130,9 @@ fn ours_and_local(options: &Options, report: &mut Report) -> Result<(), LabError
         let ours = Ours::start(1, ClusterSettings::default().shards)?;
         add(report, Ours::LABEL, bypass::measure(&ours, options.files)?);
         ours.end()?;
+    }
+    if options.wants(JOBS) {
+        add(report, Ours::LABEL, jobs::measure()?);
     }
     Ok(())
 }

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use super::peers::Peer;
 
 /// The benchmark groups, in the order in which they run.
-pub const GROUPS: [&str; 14] = [
+pub const GROUPS: [&str; 15] = [
     "seq", "rand", "sync", "small", "md", "tree", "memory", "shared", SCALE, PACKING, FAILOVER, DEGRADED, DIRECTORY,
-    BYPASS,
+    BYPASS, JOBS,
 ];
 /// File creation with several mount and shard counts. Runs only when selected by name.
 pub const SCALE: &str = "scale";
@@ -21,8 +21,10 @@ pub const DEGRADED: &str = "degraded";
 pub const DIRECTORY: &str = "directory";
 /// The kernel-bypass paths against the plain mount. Runs only when selected by name.
 pub const BYPASS: &str = "bypass";
+/// The start of jobs on a hot dataset against that of plain jobs. Runs only when selected by name.
+pub const JOBS: &str = "jobs";
 /// Groups that run on Forebay only.
-pub const ALONE: [&str; 5] = [PACKING, FAILOVER, DEGRADED, DIRECTORY, BYPASS];
+pub const ALONE: [&str; 6] = [PACKING, FAILOVER, DEGRADED, DIRECTORY, BYPASS, JOBS];
 
 const ENTRIES: u32 = 200_000;
 const FILES: u32 = 5000;
@@ -32,7 +34,7 @@ const FILES: u32 = 5000;
 pub struct Options {
     /// Output file with one JSON line per result.
     pub json: Option<PathBuf>,
-    /// The groups to run. If empty, all but [`SCALE`], [`DIRECTORY`] and [`BYPASS`] run.
+    /// The groups to run. If empty, all but [`SCALE`], [`DIRECTORY`], [`BYPASS`] and [`JOBS`] run.
     pub only: Vec<String>,
     /// Baseline filesystems to measure as well.
     pub peers: Vec<Peer>,
@@ -78,7 +80,7 @@ impl Options {
     /// Whether a group is selected.
     pub fn wants(&self, group: &str) -> bool {
         if self.only.is_empty() {
-            ![SCALE, DIRECTORY, BYPASS].contains(&group)
+            ![SCALE, DIRECTORY, BYPASS, JOBS].contains(&group)
         } else {
             self.only.iter().any(|only| only == group)
         }
