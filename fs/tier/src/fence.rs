@@ -17,8 +17,8 @@ pub fn uses(spec: &TaskSpec, of: FsId, fenced: TierId) -> bool {
         TaskSpec::Import { tier, .. } | TaskSpec::Export { tier, .. } => *tier == fenced,
         TaskSpec::Deliver(delivery) => delivery.tier == fenced,
         // An unchanged file goes back to the tier it was imported from, whichever tier the task names.
-        TaskSpec::Evict { fs, .. } => *fs == of,
-        TaskSpec::Recall { .. } | TaskSpec::Remove { .. } => false,
+        TaskSpec::Evict { fs, .. } | TaskSpec::ApplyPolicy { fs, .. } => *fs == of,
+        TaskSpec::Recall { .. } | TaskSpec::Remove { .. } | TaskSpec::Collect { .. } => false,
     }
 }
 

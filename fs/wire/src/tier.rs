@@ -206,6 +206,23 @@ pub enum TaskSpec {
     },
     /// Export an output of a job.
     Deliver(Box<Delivery>),
+    /// Make one pass of a tiering policy: evict the files that have been unused for too long, then the coldest ones.
+    ApplyPolicy {
+        /// The filesystem, whose root directory has the policy.
+        fs: FsId,
+        /// Space to free on the drives, before parity, whatever the age of the data.
+        free_bytes: u64,
+    },
+    /// Delete the evicted objects that no file references. `files` and `bytes` count the objects found, and
+    /// `done_files` and `done_bytes` those deleted.
+    Collect {
+        /// The filesystem.
+        fs: FsId,
+        /// Count the objects without deleting them.
+        dry_run: bool,
+        /// Also delete objects that release 0.1.0 wrote, whose keys do not name their cluster.
+        legacy: bool,
+    },
 }
 
 /// An export of a path in a job's view. Symbolic links are followed inside the view, with the user's permissions.
