@@ -55,7 +55,8 @@ fn a_refused_file_is_exit_code_2() {
     std::fs::write(&file, good.replace("[notify]", "[notfy]")).unwrap();
     let out = site(&["check"], Some(&file));
     assert_eq!(out.status.code(), Some(2));
-    let place = format!("{}:55:2: notfy: unknown section or key, nearest is 'notify'", file.display());
+    let line = good.lines().position(|line| line == "[notify]").unwrap() + 1;
+    let place = format!("{}:{line}:2: notfy: unknown section or key, nearest is 'notify'", file.display());
     assert!(text(&out.stderr).starts_with(&place), "{}", text(&out.stderr));
     let out = site(&["check", "--json"], Some(&file));
     assert_eq!(out.status.code(), Some(2));

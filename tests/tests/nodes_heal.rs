@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use forebay_tests::demo::cold::ColdTier;
-use forebay_tests::site::{SITE_FILE, SiteSettings};
+use forebay_tests::site::{SITE_FILE, SiteSettings, cold_folder};
 use forebay_tests::slurm::Job;
 use forebay_tests::{Cluster, ClusterSettings, Lab, Site, User, wait};
 
@@ -96,7 +96,7 @@ fn nodes_heal_and_path_rules_apply() {
 }
 
 fn path_rules_recall_export_and_evict(at: &Nodes) {
-    let source = at.cold.folder(&at.lab, "project").unwrap();
+    let source = cold_folder(&at.cold.objects, "project").unwrap();
     at.lab.node("ctl").shell(&User::alice(), "head -c 1M /dev/urandom >/run/lab/cold/project/data").unwrap();
     let data = std::fs::read(source.join("data")).unwrap();
     let id = at.submit(

@@ -158,6 +158,10 @@ impl Merger<'_> {
         let current = self.site.get(key);
         match key {
             _ if self.policy == SitePolicy::Keep && POLICY_KEYS.contains(&key) => current.map(str::to_owned),
+            // That plugin has no use for the flags, so Slurm does not show them.
+            "PriorityFlags" if current.is_none() && self.site.get("PriorityType") == Some("priority/basic") => {
+                Some(wanted.to_owned())
+            }
             "PrologFlags" | "SchedulerParameters" | "PriorityFlags" | "JobSubmitPlugins" => {
                 Some(self.list(key, wanted))
             }

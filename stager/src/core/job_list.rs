@@ -1,6 +1,6 @@
 //! Reconciles the records with Slurm's job list: updates known jobs, admits new Forebay jobs and detects missing ones.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::core::Core;
 use crate::core::comment::shows;
@@ -10,8 +10,34 @@ use crate::core::plan::{is_marked, new_record, option_text, read_directives};
 use crate::core::record::{Record, Release, Stage};
 use crate::core::slurm_job::{SlurmJob, SlurmState};
 
+/// Marks the `afterok` and `afterany` dependencies that the list shows to be fulfilled. Slurm itself checks those of a
+/// held job only once a minute.
+fn fulfil_dependencies(jobs: &mut [SlurmJob]) {
+    let parents: BTreeSet<u32> = jobs.iter().flat_map(SlurmJob::parents).collect();
+    // For each parent: whether it has ended, and whether it has succeeded. For an array, that means all its tasks.
+    let mut outcomes = BTreeMap::new();
+    for job in jobs.iter() {
+        let id = job.array_job.unwrap_or(job.job);
+        if parents.contains(&id) {
+            let (ended, succeeded) = outcomes.entry(id).or_insert((true, true));
+            *ended &= job.state.ending().is_some();
+            *succeeded &= job.state == SlurmState::Completed;
+        }
+    }
+    let fulfilled = |term: &str| {
+        let (kind, parent) = term.strip_suffix("(unfulfilled)")?.split_once(':')?;
+        let (ended, succeeded) = *outcomes.get(&parent.trim_end_matches("_*").parse().ok()?)?;
+        ((kind == "afterany" && ended) || (kind == "afterok" && succeeded)).then(|| format!("{kind}:{parent}"))
+    };
+    for job in jobs.iter_mut().filter(|job| job.awaits_dependency()) {
+        let terms = job.dependency.split(',').map(|term| fulfilled(term).unwrap_or_else(|| term.to_owned()));
+        job.dependency = terms.collect::<Vec<_>>().join(",");
+    }
+}
+
 impl Core {
-    pub(super) fn take_job_list(&mut self, now: Millis, jobs: Vec<SlurmJob>, effects: &mut Vec<Effect>) {
+    pub(super) fn take_job_list(&mut self, now: Millis, mut jobs: Vec<SlurmJob>, effects: &mut Vec<Effect>) {
+        fulfil_dependencies(&mut jobs);
         let mut listed = BTreeSet::new();
         let mut ids = BTreeSet::new();
         let mut unknown = Vec::new();

@@ -74,7 +74,7 @@ fn inputs(directives: &Directives, with: &Substitutions, lazy: bool) -> Result<V
             uri: place.to_string(),
             include: input.include.clone(),
             exclude: input.exclude.clone(),
-            wait_hot: !lazy && input.ready == Ready::All,
+            wait_hot: !lazy && input.ready != Ready::Nothing,
             ready_percent: if let Ready::Percent(percent) = input.ready { Some(percent) } else { None },
             streamed: false,
             probed: None,
