@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 
+use forebay_wire::store::SCHEMES;
 use serde::{Deserialize, Serialize};
 
 use crate::schema::SiteConfig;
@@ -41,7 +42,8 @@ impl AccessRule {
     /// Returns why the entry cannot work, and the remedy.
     pub(crate) fn fault(&self) -> Option<(String, &'static str)> {
         let root = self.root();
-        let path = root.strip_prefix("s3://").filter(|path| !path.is_empty()).or(root.strip_prefix("file:///"));
+        let path = SCHEMES.iter().find_map(|scheme| root.strip_prefix(scheme));
+        let path = path.filter(|path| !path.is_empty()).or(root.strip_prefix("file:///"));
         if !path.is_some_and(|path| is_plain(path.strip_suffix('/').unwrap_or(path))) {
             let remedy = "write the URL that `forebay fs tier list` shows, as in \"s3://bucket\"";
             return Some((format!("tier '{}' is not the URL of a tier", self.tier), remedy));

@@ -185,6 +185,8 @@ pub fn problem_of(error: &FsError, doing: StagingDirection) -> Problem {
             TierError::NoTier { .. } => user("TIER", "use a source or destination below an attached tier"),
             TierError::Filesystem { errno, .. } => of_errno(*errno, &user, &infra),
             TierError::Invalid { .. } => user("INVALID", "correct the directive"),
+            TierError::Archived { .. } => user("ARCHIVED", "restore it, or leave it out with exclude="),
+            TierError::Rejected { .. } => user("REJECTED", "ask an administrator to check the tier"),
             TierError::Held { .. }
             | TierError::Verify { .. }
             | TierError::Unavailable { .. }

@@ -71,6 +71,7 @@ fn posix(errno: Errno) -> Option<u8> {
 fn tier(error: &TierError) -> u8 {
     match error {
         TierError::Missing { .. } | TierError::Forbidden { .. } | TierError::Changed { .. } => 3,
+        TierError::Archived { .. } | TierError::Rejected { .. } => 3,
         TierError::Unavailable { .. } | TierError::TooManyTasks { .. } => 8,
         TierError::Invalid { .. } | TierError::NoTier { .. } | TierError::BadName { .. } => 2,
         TierError::Exists { .. } | TierError::Verify { .. } => 6,

@@ -205,11 +205,18 @@ impl Cluster {
                 Ok(ClusterReply::Map((self.map.epoch > newer_than).then(|| Box::new(self.map.clone()))))
             }
             ClusterRequest::CurrentMap => Ok(ClusterReply::Map(Some(Box::new(self.map.clone())))),
-            ClusterRequest::Heartbeat(_) | ClusterRequest::TierCredentials { .. } if !is_host => {
+            ClusterRequest::Heartbeat(_)
+            | ClusterRequest::TierCredentials { .. }
+            | ClusterRequest::StoreSettings { .. }
+                if !is_host =>
+            {
                 Err(ClusterError::HostsOnly)
             }
             ClusterRequest::Heartbeat(beat) => self.heartbeat(now_ms, beat, stores),
             ClusterRequest::TierCredentials { tier } => self.tiers.credentials(tier),
+            ClusterRequest::StoreSettings { tier } => {
+                Ok(ClusterReply::StoreSettings(self.store_settings(tier)?.into()))
+            }
             ClusterRequest::OpenSession { client, fs } => {
                 self.filesystem(&fs)?;
                 let session = self.sessions.open(now_ms, client, fs, stores);
@@ -255,6 +262,10 @@ impl Cluster {
             AdminRequest::UpdateFs { name, compression } => self.update_fs(&name, compression, stores),
             AdminRequest::AttachTier(tier) => self.attach_tier(tier, None, stores),
             AdminRequest::ReattachTier { id, tier } => self.attach_tier(tier, Some(id), stores),
+            AdminRequest::AttachStore { fs, name, url, id, settings } => {
+                self.attach_store((fs, name, url), id, *settings, stores)
+            }
+            AdminRequest::UpdateTier { fs, name, options } => self.update_tier(&fs, &name, options, stores),
             AdminRequest::DetachTier { fs, name } => self.detach_tier(&fs, &name, stores),
             AdminRequest::AddHost(host) => self.add_host(host, stores),
             AdminRequest::DrainHost { name, drain } => self.drain_host(&name, drain, stores),

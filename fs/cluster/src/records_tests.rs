@@ -12,7 +12,7 @@ use crate::Cluster;
 use crate::answers::ANSWERS;
 use crate::cluster::MAP;
 use crate::sessions::SESSIONS;
-use crate::tiers::{CREDENTIALS, DETACHED};
+use crate::tiers::{CREDENTIALS, DETACHED, SETTINGS};
 
 const REMEMBERED: Uuid = Uuid([9; 16]);
 
@@ -159,5 +159,6 @@ fn golden_bytes() {
     check(&mut golden, &ANSWERS);
     check(&mut golden, &CREDENTIALS);
     check(&mut golden, &DETACHED);
+    check(&mut golden, &SETTINGS);
     golden.finish();
 }

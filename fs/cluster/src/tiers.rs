@@ -1,7 +1,10 @@
-//! Attaches and detaches cold tiers.
+//! Attaches, updates and detaches cold tiers.
 //!
 //! Cold extents refer to their tier by id, so a reattached tier must get its old id. Detaching therefore leaves a
 //! record of the tier, without its credentials, and attaching the same location again reuses the id in that record.
+//!
+//! A tier without a record in [`SETTINGS`] has the endpoint and region of its map entry and the key pair in
+//! [`CREDENTIALS`], which is all that release 0.1.0 stored.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +12,7 @@ use forebay_env::{Batch, Kv, KvError};
 use forebay_types::{FsId, TierId};
 use forebay_wire::cluster::{AttachTier, ClusterError, ClusterReply, TierCredentials};
 use forebay_wire::map::TierEntry;
+use forebay_wire::store::{Encryption, SCHEMES, StoreOption, StoreSettings};
 
 use crate::cluster::Cluster;
 use crate::form::check_name;
@@ -17,10 +21,12 @@ use crate::records::Table;
 const NEXT_KEY: &[u8] = b"c/next-tier";
 pub(crate) const CREDENTIALS: Table<TierCredentials> = Table::new("credentials of a tier", b"c/credentials/");
 pub(crate) const DETACHED: Table<TierEntry> = Table::new("record of a detached tier", b"c/detached/");
+pub(crate) const SETTINGS: Table<StoreSettings> = Table::new("settings of a tier's store", b"c/store/");
 
 /// Tier state that the cluster group stores outside the map.
 pub(crate) struct Tiers {
     credentials: BTreeMap<TierId, TierCredentials>,
+    settings: BTreeMap<TierId, StoreSettings>,
     detached: BTreeMap<TierId, TierEntry>,
     next: u32,
 }
@@ -33,10 +39,22 @@ fn parse_id(id: &[u8]) -> Option<TierId> {
     std::str::from_utf8(id).ok()?.parse().ok().map(TierId)
 }
 
+/// Returns the value of [`TierEntry::endpoint`]: the URLs, separated by commas.
+fn endpoint_list(settings: &StoreSettings) -> String {
+    settings.endpoints.iter().map(|endpoint| endpoint.url.as_str()).collect::<Vec<_>>().join(",")
+}
+
+/// Whether two lists of endpoints lead to the same store: they share an endpoint, or both are empty.
+fn overlap(one: &str, other: &str) -> bool {
+    let same = |a: &str, b: &str| a.trim_end_matches('/').eq_ignore_ascii_case(b.trim_end_matches('/'));
+    one.split(',').any(|a| other.split(',').any(|b| same(a, b)))
+}
+
 impl Tiers {
     pub fn load(kv: &dyn Kv) -> Result<Self, KvError> {
         Ok(Self {
             credentials: CREDENTIALS.load(kv, parse_id)?.into_iter().collect(),
+            settings: SETTINGS.load(kv, parse_id)?.into_iter().collect(),
             detached: DETACHED.load(kv, parse_id)?.into_iter().collect(),
             next: kv.get(NEXT_KEY)?.and_then(|bytes| bytes.try_into().ok()).map_or(1, u32::from_be_bytes),
         })
@@ -50,7 +68,7 @@ impl Tiers {
     /// Returns the id of a detached tier at the same location, preferring the same name and then the newest. Allocates
     /// a new id if there is none.
     fn id_for(&mut self, fs: FsId, url: &str, tier: &AttachTier, stores: &mut Batch) -> TierId {
-        let same_place = |old: &&TierEntry| old.fs == fs && old.url == url && old.endpoint == tier.endpoint;
+        let same_place = |old: &&TierEntry| old.fs == fs && old.url == url && overlap(&old.endpoint, &tier.endpoint);
         if let Some(old) = self.detached.values().filter(same_place).max_by_key(|old| (old.name == tier.name, old.id)) {
             return old.id;
         }
@@ -72,11 +90,11 @@ impl Cluster {
         let fs = self.filesystem(&tier.fs)?;
         let url = tier.url.trim_end_matches('/').to_string();
         let absolute = url.strip_prefix("file://").is_some_and(|path| path.starts_with('/'));
-        let bucket = url.strip_prefix("s3://").is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'));
+        let below_scheme = SCHEMES.iter().find_map(|scheme| url.strip_prefix(scheme));
+        let bucket = below_scheme.is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'));
         if !absolute && !bucket {
-            return Err(ClusterError::Invalid {
-                reason: format!("'{}' is no tier: give file:///absolute/directory or s3://bucket/prefix", tier.url),
-            });
+            let forms = "file:///absolute/directory, s3://bucket/prefix, az://container/prefix or gs://bucket/prefix";
+            return Err(ClusterError::Invalid { reason: format!("'{}' is no tier: give {forms}", tier.url) });
         }
         if self.map.tiers.iter().any(|other| other.fs == fs && other.name == tier.name) {
             return Err(ClusterError::Exists { what: format!("in filesystem '{}', tier", tier.fs), name: tier.name });
@@ -95,6 +113,70 @@ impl Cluster {
         self.map.tiers.insert(at, TierEntry { id, fs, name, url, endpoint, region });
         self.store_map(stores);
         Ok(ClusterReply::Tier { tier: id, epoch: self.map.epoch })
+    }
+
+    /// Attaches a tier with any settings, under `old_id` if that is given.
+    pub(crate) fn attach_store(
+        &mut self,
+        (fs, name, url): (String, String, String),
+        old_id: Option<TierId>,
+        settings: StoreSettings,
+        stores: &mut Batch,
+    ) -> Result<ClusterReply, ClusterError> {
+        let (endpoint, region) = (endpoint_list(&settings), settings.region.clone());
+        let tier = AttachTier { fs, name, url, endpoint, region, credentials: TierCredentials::default() };
+        let reply = self.attach_tier(tier, old_id, stores)?;
+        if let ClusterReply::Tier { tier, .. } = reply {
+            SETTINGS.put(stores, &record_id(tier), &settings);
+            self.tiers.settings.insert(tier, settings);
+        }
+        Ok(reply)
+    }
+
+    pub(crate) fn store_settings(&self, id: TierId) -> Result<StoreSettings, ClusterError> {
+        let basic = || {
+            let entry = self.map.tiers.iter().find(|tier| tier.id == id)?;
+            Some(StoreSettings::basic(&entry.endpoint, &entry.region, self.tiers.credentials.get(&id)?))
+        };
+        let missing = || ClusterError::NotFound { what: "tier".into(), name: id.to_string() };
+        self.tiers.settings.get(&id).cloned().or_else(basic).ok_or_else(missing)
+    }
+
+    /// Changes a tier's settings. The new map epoch makes the hosts fetch them.
+    pub(crate) fn update_tier(
+        &mut self,
+        fs: &str,
+        name: &str,
+        options: Vec<StoreOption>,
+        stores: &mut Batch,
+    ) -> Result<ClusterReply, ClusterError> {
+        let at = self.tier_index(fs, name)?;
+        let id = self.map.tiers[at].id;
+        let old = self.store_settings(id)?;
+        let new = old.clone().with(options);
+        let has_customer_key = |settings: &StoreSettings| matches!(settings.encryption, Encryption::CustomerKey(_));
+        if old.encryption != new.encryption && (has_customer_key(&old) || has_customer_key(&new)) {
+            let reason = format!(
+                "the SSE-C key of tier '{name}' cannot change, because its objects would become unreadable: \
+                 attach another tier"
+            );
+            return Err(ClusterError::Invalid { reason });
+        }
+        self.map.tiers[at].endpoint = endpoint_list(&new);
+        self.map.tiers[at].region.clone_from(&new.region);
+        // The replaced key pair must not stay behind.
+        CREDENTIALS.put(stores, &record_id(id), &TierCredentials::default());
+        self.tiers.credentials.insert(id, TierCredentials::default());
+        SETTINGS.put(stores, &record_id(id), &new);
+        self.tiers.settings.insert(id, new);
+        self.store_map(stores);
+        Ok(ClusterReply::Tier { tier: id, epoch: self.map.epoch })
+    }
+
+    fn tier_index(&self, fs: &str, name: &str) -> Result<usize, ClusterError> {
+        let fs = self.filesystem(fs)?;
+        let found = self.map.tiers.iter().position(|tier| tier.fs == fs && tier.name == name);
+        found.ok_or_else(|| ClusterError::NotFound { what: "tier".into(), name: name.into() })
     }
 
     /// Checks that `id` may be reused. Release 0.1.0 kept no record of detached tiers, so a previously allocated id
@@ -122,12 +204,10 @@ impl Cluster {
         name: &str,
         stores: &mut Batch,
     ) -> Result<ClusterReply, ClusterError> {
-        let fs = self.filesystem(fs)?;
-        let found = self.map.tiers.iter().position(|tier| tier.fs == fs && tier.name == name);
-        let Some(at) = found else {
-            return Err(ClusterError::NotFound { what: "tier".into(), name: name.into() });
-        };
+        let at = self.tier_index(fs, name)?;
         let tier = self.map.tiers.remove(at);
+        self.tiers.settings.remove(&tier.id);
+        SETTINGS.delete(stores, &record_id(tier.id));
         self.tiers.credentials.remove(&tier.id);
         CREDENTIALS.delete(stores, &record_id(tier.id));
         DETACHED.put(stores, &record_id(tier.id), &tier);

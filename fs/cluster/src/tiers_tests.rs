@@ -1,6 +1,7 @@
 use forebay_env::{Durability, MemoryKv};
 use forebay_types::{Compression, Geometry, Uuid};
 use forebay_wire::cluster::{AdminRequest, ClusterRequest, Formation, FormingHost};
+use forebay_wire::store::{Endpoint, Secret, StoreAuth};
 
 use super::*;
 
@@ -106,4 +107,69 @@ fn tier_without_a_detach_record_is_reattached_by_id() {
     DETACHED.delete(&mut batch, &record_id(TierId(1)));
     world.kv.write(batch, Durability::Flushed).unwrap();
     assert_eq!(world.attach("a", "cold", "file:///cold", Some(1)), Ok(1));
+}
+
+fn endpoints(urls: &[&str]) -> StoreOption {
+    StoreOption::Endpoints(urls.iter().map(|url| Endpoint { url: (*url).into(), weight: 1 }).collect())
+}
+
+fn update(world: &mut World, option: StoreOption) -> ClusterReply {
+    world.ask(AdminRequest::UpdateTier { fs: "a".into(), name: "cold".into(), options: vec![option] })
+}
+
+fn attach_store(world: &mut World, url: &str, option: StoreOption) -> TierId {
+    let settings = Box::new(StoreSettings::default().with([option]));
+    match world.ask(AdminRequest::AttachStore {
+        fs: "a".into(),
+        name: "cold".into(),
+        url: url.into(),
+        id: None,
+        settings,
+    }) {
+        ClusterReply::Tier { tier, .. } => tier,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn update_of_a_released_tier_keeps_its_id_and_other_settings() {
+    let mut world = World::new();
+    world.attach("a", "cold", "s3://bucket", None).unwrap();
+    let (before, epoch) = (world.cluster().store_settings(TierId(1)).unwrap(), world.cluster().map().epoch);
+    assert!(matches!(&before.auth, StoreAuth::Keys { access_key, .. } if access_key.0 == "cold"));
+    let reply = update(&mut world, endpoints(&["http://one", "http://two"]));
+    assert_eq!(reply, ClusterReply::Tier { tier: TierId(1), epoch: epoch.next() });
+    let mut cluster = world.cluster();
+    let after = cluster.store_settings(TierId(1)).unwrap();
+    assert_eq!((&after.auth, after.endpoints.len()), (&before.auth, 2));
+    assert_eq!(cluster.map().tiers[0].endpoint, "http://one,http://two");
+    assert!(!format!("{after:?}").contains("\"secret\""));
+    let refused = cluster.handle(0, ClusterRequest::StoreSettings { tier: TierId(1) }, false).reply;
+    assert_eq!(refused, ClusterReply::Error(ClusterError::HostsOnly));
+
+    update(&mut world, StoreOption::Auth(StoreAuth::Anonymous));
+    let rows = world.kv.scan(b"", &[0xff], usize::MAX).unwrap();
+    assert!(!rows.iter().any(|(_, value)| value.windows(6).any(|text| text == b"secret")), "the old key is gone");
+}
+
+#[test]
+fn a_shared_endpoint_restores_the_id_of_a_detached_tier() {
+    let mut world = World::new();
+    assert_eq!(attach_store(&mut world, "s3://b", endpoints(&["http://one/", "http://two"])), TierId(1));
+    world.detach("a", "cold");
+    assert!(world.cluster().store_settings(TierId(1)).is_err(), "a detached tier keeps no secret");
+    assert_eq!(attach_store(&mut world, "s3://b", endpoints(&["http://three"])), TierId(2));
+    world.detach("a", "cold");
+    assert_eq!(attach_store(&mut world, "s3://b", endpoints(&["http://four", "http://one"])), TierId(1));
+}
+
+#[test]
+fn a_customer_key_cannot_be_replaced() {
+    let mut world = World::new();
+    let key = |text: &str| StoreOption::Encryption(Encryption::CustomerKey(Secret(text.into())));
+    attach_store(&mut world, "s3://b", key("one"));
+    for option in [key("two"), StoreOption::Encryption(Encryption::BucketDefault)] {
+        assert!(matches!(update(&mut world, option), ClusterReply::Error(ClusterError::Invalid { .. })));
+    }
+    assert!(matches!(update(&mut world, key("one")), ClusterReply::Tier { .. }));
 }

@@ -10,6 +10,7 @@ use crate::chunk::DriveStats;
 use crate::map::{ClusterMap, Settings};
 use crate::scrub::ScrubStatus;
 use crate::stats::HostStats;
+use crate::store::{StoreOption, StoreSettings};
 
 /// A request to the cluster service.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -76,6 +77,11 @@ pub enum ClusterRequest {
     Scrub {
         /// Whether to start a scrub if none is running.
         begin: bool,
+    },
+    /// Get the settings of a tier's store, which include its credentials. Allowed for hosts only.
+    StoreSettings {
+        /// The tier.
+        tier: TierId,
     },
 }
 
@@ -153,6 +159,28 @@ pub enum AdminRequest {
         id: TierId,
         /// The tier. Its URL may differ from the previous one.
         tier: AttachTier,
+    },
+    /// Attach a tier with any settings. The reply is the same as for [`Self::AttachTier`].
+    AttachStore {
+        /// The filesystem's name.
+        fs: String,
+        /// The tier's name.
+        name: String,
+        /// URL of its root.
+        url: String,
+        /// The id of a detached tier to take, as for [`Self::ReattachTier`].
+        id: Option<TierId>,
+        /// Its settings.
+        settings: Box<StoreSettings>,
+    },
+    /// Change the settings of an attached tier, which keeps its id and URL. Returns [`ClusterReply::Tier`].
+    UpdateTier {
+        /// The filesystem's name.
+        fs: String,
+        /// The tier's name.
+        name: String,
+        /// The changes.
+        options: Vec<StoreOption>,
     },
 }
 
@@ -318,6 +346,8 @@ pub enum ClusterReply {
     HostStats(HostStats),
     /// Reply to [`ClusterRequest::Scrub`].
     Scrub(Box<ScrubStatus>),
+    /// Reply to [`ClusterRequest::StoreSettings`].
+    StoreSettings(Box<StoreSettings>),
 }
 
 /// A replica that has been removed from its Raft group. The removal is committed, the leader has applied it, and the

@@ -25,6 +25,7 @@ pub mod raft;
 pub mod scrub;
 pub mod stager;
 pub mod stats;
+pub mod store;
 pub mod stored;
 pub mod tier;
 

@@ -123,6 +123,20 @@ pub enum Place {
         /// Absolute path.
         path: String,
     },
+    /// Blobs of an Azure container.
+    Azure {
+        /// The container.
+        container: String,
+        /// Name, or prefix of names where it ends in `/` or is empty.
+        key: String,
+    },
+    /// Objects of a Google Cloud Storage bucket.
+    Gcs {
+        /// The bucket.
+        bucket: String,
+        /// Key, or prefix of keys where it ends in `/` or is empty.
+        key: String,
+    },
 }
 
 impl fmt::Display for Place {
@@ -130,6 +144,8 @@ impl fmt::Display for Place {
         match self {
             Self::S3 { bucket, key } => write!(f, "s3://{bucket}/{key}"),
             Self::File { path } => write!(f, "file://{path}"),
+            Self::Azure { container, key } => write!(f, "az://{container}/{key}"),
+            Self::Gcs { bucket, key } => write!(f, "gs://{bucket}/{key}"),
         }
     }
 }
@@ -145,7 +161,7 @@ fn place(text: &str) -> Result<Place, ValueError> {
         return Err(bad(format!("'{text}' is not a URI")));
     };
     match scheme {
-        "s3" => {
+        "s3" | "az" | "gs" => {
             let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
             let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '%');
             if bucket.is_empty() || bucket.len() > 63 || !bucket.chars().all(allowed) || bucket.starts_with('.') {
@@ -154,7 +170,12 @@ fn place(text: &str) -> Result<Place, ValueError> {
             if !key.is_empty() {
                 check_components(key)?;
             }
-            Ok(Place::S3 { bucket: bucket.to_owned(), key: key.to_owned() })
+            let (bucket, key) = (bucket.to_owned(), key.to_owned());
+            Ok(match scheme {
+                "az" => Place::Azure { container: bucket, key },
+                "gs" => Place::Gcs { bucket, key },
+                _ => Place::S3 { bucket, key },
+            })
         }
         "file" => {
             let inner = rest.strip_prefix('/').unwrap_or(rest);

@@ -41,7 +41,7 @@ fn uris_of_two_schemes() {
         ("file:///a/..", Code::Value),
         ("s3://b/%z", Code::Value),
         ("s3://b/100%", Code::Value),
-        ("gs://b/k", Code::Unsupported),
+        ("ftp://b/k", Code::Unsupported),
         ("posix:/p/", Code::Unsupported),
     ] {
         assert_eq!(Uri::parse(bad).unwrap_err().code, code, "{bad}");
@@ -61,6 +61,9 @@ fn uris_resolve_to_places() {
     let place = |uri: &str| Uri::parse(uri).unwrap().resolve(&job());
     assert_eq!(place("s3://b/%A/%a/").unwrap(), Place::S3 { bucket: "b".into(), key: "10/3/".into() });
     assert_eq!(place("s3://b").unwrap(), Place::S3 { bucket: "b".into(), key: String::new() });
+    for uri in ["az://container/a/", "gs://bucket/a/b"] {
+        assert_eq!(place(uri).unwrap().to_string(), uri);
+    }
     assert_eq!(place("file://%d/%x-%j").unwrap(), Place::File { path: "/home/alice/train-12".into() });
     assert_eq!(place("s3://b/50%%").unwrap().to_string(), "s3://b/50%");
     assert!(matches!(place("s3://b/%d/k"), Err(ExpandError::Shape { .. })));

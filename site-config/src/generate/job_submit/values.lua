@@ -71,7 +71,7 @@ local function check_components(at, path)
    end
 end
 
-local function check_s3(at, rest)
+local function check_bucket(at, rest)
    local bucket, key = rest:match("^([^/]*)/?(.*)$")
    if #bucket > 63 or not bucket:find("^[A-Za-z0-9._%%-]+$") or starts_with(bucket, ".") then
       refuse(at, "E-DIR-VALUE", "'" .. bucket .. "' is not a valid bucket name", URI_REMEDY)
@@ -98,8 +98,8 @@ local function check_uri(at, text)
       refuse(at, "E-DIR-VALUE", "'" .. text .. "' is not a URI", URI_REMEDY)
    end
    local scheme, rest = text:sub(1, colon - 1), text:sub(colon + 3)
-   if scheme == "s3" then
-      check_s3(at, rest)
+   if scheme == "s3" or scheme == "az" or scheme == "gs" then
+      check_bucket(at, rest)
    elseif scheme == "file" then
       check_file(at, text, rest)
    else
