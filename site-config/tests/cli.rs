@@ -61,7 +61,7 @@ fn a_refused_file_is_exit_code_2() {
     let out = site(&["check", "--json"], Some(&file));
     assert_eq!(out.status.code(), Some(2));
     let report: serde_json::Value = serde_json::from_slice(&out.stdout).unwrap();
-    assert_eq!((&report["ok"], &report["faults"][0]["line"]), (&false.into(), &55.into()));
+    assert_eq!((&report["ok"], &report["faults"][0]["line"]), (&false.into(), &line.into()));
     for arguments in [&["gen", "slurm.conf"], &["gen", "systemd"]] {
         assert_eq!(site(arguments, Some(&file)).status.code(), Some(2));
     }

@@ -16,8 +16,8 @@ const SLURMDBD_CONF: &str = "AuthType=auth/munge\nDbdHost=localhost\nSlurmUser=r
 fn start_accounting(lab: &Lab, site: &mut Site) -> [Daemon; 2] {
     let ctl = lab.node("ctl");
     let root = |script: &str| ctl.shell(&User::root(), script);
-    let install = ctl.command("mariadb-install-db").args(["--no-defaults", "--user=root", DATA]);
-    install.deadline(SOON).run().unwrap();
+    // Without its grant tables, the server starts in an empty directory.
+    root("mkdir /run/lab/disk/mariadb").unwrap();
     let database = Daemon::start(&ctl, "mariadbd", |node| {
         let options = ["--socket=/run/mariadb.sock", "--bind-address=127.0.0.1", "--skip-grant-tables"];
         Ok(node.command("mariadbd").args(["--no-defaults", "--user=root", DATA]).args(options))

@@ -54,7 +54,7 @@ fn states(site: &Site) -> Vec<String> {
 /// Waits until this many jobs have their marker, and fails as soon as a job has failed.
 fn wait_delivered(site: &Site, cold: &ColdTier, jobs: &[u32], wanted: usize) {
     let is_delivered = |id: &&u32| cold.objects.join(format!("results/{id}/_FOREBAY_SUCCESS")).exists();
-    let waited = wait::until(&format!("{wanted} jobs are delivered"), STEP, || {
+    let waited = wait::until_every(Duration::from_secs(1), &format!("{wanted} jobs are delivered"), STEP, || {
         let failed: Vec<String> = states(site).into_iter().filter(|line| line.contains("FAIL")).collect();
         assert!(failed.is_empty(), "{failed:?}");
         let delivered = jobs.iter().filter(is_delivered).count();

@@ -86,6 +86,22 @@ fn least_recently_used_dataset_is_evicted_and_later_removed() {
 }
 
 #[test]
+fn unused_datasets_make_way_for_all_waiting_jobs_at_once() {
+    let mut world = with_room_for(3);
+    for (job, name) in [(2, "a"), (4, "b"), (6, "c")] {
+        world.submit_reader(job, name, "");
+        world.complete(job);
+    }
+    world.tier.tasks.clear();
+    for (job, name) in [(8, "d"), (10, "e"), (12, "f")] {
+        world.submit_reader(job, name, "");
+    }
+    world.settle();
+    let steps = world.tier.tasks.iter().map(|(step, _)| *step).filter(|step| *step != Step::Import);
+    assert_eq!(steps.collect::<Vec<_>>(), [[Step::Evict; 3], [Step::Recall; 3]].concat());
+}
+
+#[test]
 fn job_waits_for_space_that_a_running_job_holds_or_has_reserved() {
     for script in ["#FOREBAY in s3://b/data/\n", "#FOREBAY scratch capacity=1K\n"] {
         let mut world = with_room_for(1);

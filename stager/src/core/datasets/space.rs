@@ -127,6 +127,10 @@ impl Catalog {
         missing.values().sum()
     }
 
+    fn contents(&self, claim: &Claim) -> Vec<Uuid> {
+        claim.datasets.iter().filter_map(|id| Some(self.get(*id)?.content)).collect()
+    }
+
     /// Returns the bytes of a claim's datasets: in total, and those that have no space yet.
     fn size_of(&self, claim: &Claim, covered: &BTreeSet<Uuid>) -> (u64, u64) {
         let datasets = || claim.datasets.iter().filter_map(|id| self.get(*id));
@@ -194,6 +198,7 @@ impl Core {
         let high = space.map_or(0, |space| space.percent(self.policy.high_percent));
         let mut covered = self.catalog.covered();
         let (mut first_waiting, mut is_blocked) = (None, false);
+        let (mut backlog, mut in_backlog) = (0u64, BTreeSet::new());
         for claim in self.claims(now, demands) {
             let (total, need) = self.catalog.size_of(&claim, &covered);
             if let Some(problem) =
@@ -202,7 +207,7 @@ impl Core {
                 self.refuse(now, &claim, problem, effects);
             } else if need == 0 || (!is_blocked && committed.saturating_add(need) <= high) {
                 committed += need;
-                covered.extend(claim.datasets.iter().filter_map(|id| Some(self.catalog.get(*id)?.content)));
+                covered.extend(self.catalog.contents(&claim));
                 self.grant(now, &claim, effects);
             } else if space.is_some() {
                 if let Some((_, key)) = &claim.job {
@@ -211,12 +216,17 @@ impl Core {
                 }
                 // Later claims must not starve a large one, unless other files leave too little space for it anyway.
                 if !is_blocked && self.can_ever_fit(need, high) {
+                    in_backlog.clone_from(&covered);
+                    in_backlog.extend(self.catalog.contents(&claim));
                     (is_blocked, first_waiting) = (true, Some((claim, need)));
+                } else if is_blocked && claim.displaces == Worth::Queued && backlog < high {
+                    backlog = backlog.saturating_add(self.catalog.size_of(&claim, &in_backlog).1);
+                    in_backlog.extend(self.catalog.contents(&claim));
                 }
             }
         }
         if let Some(space) = space {
-            self.make_room(now, space, committed, first_waiting, effects);
+            self.make_room(now, space, (committed, backlog), first_waiting, effects);
         }
         let is_tight = is_blocked || space.is_some_and(|space| committed > space.percent(self.policy.low_percent));
         self.measure(now, is_tight, effects);
@@ -319,11 +329,12 @@ impl Core {
     }
 
     /// Evicts spare data down to the low watermark, and valuable data only as far as a waiting claim needs it.
+    /// Spare data also makes way for the `backlog` of jobs behind that claim, because freeing space takes half a minute.
     fn make_room(
         &mut self,
         now: Millis,
         space: Space,
-        committed: u64,
+        (committed, backlog): (u64, u64),
         waiting: Option<(Claim, u64)>,
         effects: &mut Vec<Effect>,
     ) {
@@ -332,20 +343,21 @@ impl Core {
         let mut level = committed.saturating_add(need).saturating_sub(self.catalog.leaving_bytes());
         // Recent recalls are counted twice for a moment, which is no reason to evict.
         level = level.saturating_sub(self.catalog.ledger.recalled.iter().sum());
-        if level <= high {
+        let mut spare_level = level.saturating_add(backlog);
+        if spare_level <= high {
             return;
         }
         let claim = waiting.map(|(claim, _)| claim);
         let displaces = claim.as_ref().map_or(Worth::Unused, |claim| claim.displaces);
-        let needed = claim.iter().flat_map(|claim| &claim.datasets).filter_map(|id| self.catalog.get(*id));
-        let needed: BTreeSet<Uuid> = needed.map(|dataset| dataset.content).collect();
+        let needed: BTreeSet<Uuid> = claim.iter().flat_map(|claim| self.catalog.contents(claim)).collect();
         let demands = self.demands(now);
         for (worth, _, id) in self.catalog.victims(now, &demands) {
-            if worth > displaces || level <= if worth <= Worth::Unused { low } else { high } {
+            if worth > displaces || if worth <= Worth::Unused { spare_level <= low } else { level <= high } {
                 return;
             }
             if self.catalog.get(id).is_some_and(|dataset| !needed.contains(&dataset.content)) {
-                level = level.saturating_sub(self.catalog.displace(id, false));
+                let freed = self.catalog.displace(id, false);
+                (level, spare_level) = (level.saturating_sub(freed), spare_level.saturating_sub(freed));
             }
         }
         if let Some((_, key)) = claim.and_then(|claim| claim.job).filter(|_| level > high && displaces == Worth::Queued)
