@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use forebay_tests::demo::cold::ColdTier;
 use forebay_tests::process::Daemon;
+use forebay_tests::site::cold_folder;
 use forebay_tests::slurm_release::SlurmRelease;
 use forebay_tests::{Cluster, ClusterSettings, Lab, Site, User, wait};
 
@@ -40,20 +41,25 @@ fn long_parked_output_is_shown_by_sacct_until_it_is_delivered() {
     let cluster = Cluster::start(&lab, &small).unwrap();
     let cold = ColdTier::start(&lab, false).unwrap();
     cold.attach(&cluster).unwrap();
-    let taken = cold.folder(&lab, "it's").unwrap().join("f");
+    let taken = cold_folder(&cold.objects, "it's-2").unwrap().join("f");
+    cold_folder(&cold.objects, "it's-1").unwrap();
     std::fs::write(&taken, "old").unwrap();
     let mut site = Site::start(&lab, &cluster).unwrap();
     let _daemons = start_accounting(&lab, &mut site);
 
-    let directives = format!("#FOREBAY scratch\n#FOREBAY out work: \"{}/it's/\"", cold.url);
+    let directives = format!("#FOREBAY scratch\n#FOREBAY out work: \"{}/it's-%a/\"", cold.url);
     let script = format!("#!/bin/sh\n#SBATCH -o /dev/null\n{directives}\necho new >$FOREBAY_WORK/f\n");
-    let job = site.slurm.submit(&User::alice(), &script, &[]).unwrap().to_string();
-    let comment = || {
-        let sacct = site.slurm.command(&User::alice(), "sacct").args(["-nXP", "-o", "SystemComment", "-j", &job]);
+    // The last task has the array's id, which must not make its comment that of all tasks.
+    let array = site.slurm.submit(&User::alice(), &script, &["--array=1,2"]).unwrap();
+    let job = format!("{array}_2");
+    let comment_of = |job: &str| {
+        let sacct = site.slurm.command(&User::alice(), "sacct").args(["-nXP", "-o", "SystemComment", "-j", job]);
         sacct.run().unwrap()
     };
+    let comment = || comment_of(&job);
     let shown = wait::until_true("sacct shows it", SOON, || comment().contains("E-OUT-EXISTS"));
     assert!(shown.is_ok(), "{}", comment());
+    assert_eq!(comment_of(&format!("{array}_1")).trim(), "");
 
     std::fs::remove_file(&taken).unwrap();
     site.job(&User::alice(), &["retry", &job]).unwrap().run().unwrap();

@@ -74,7 +74,9 @@ impl SlurmCommands {
         if !setting(config, "AccountingStorageType").ends_with("slurmdbd") {
             return Ok(());
         }
-        let (job, cluster) = (format!("jobid={}", notice.id), format!("cluster={}", setting(config, "ClusterName")));
+        // The plain id of an array's last task would mean the whole array.
+        let id = if notice.array.is_some() { notice.job.0.clone() } else { notice.id.to_string() };
+        let (job, cluster) = (format!("jobid={id}"), format!("cluster={}", setting(config, "ClusterName")));
         // sacctmgr ends a value at a quote, and some releases pass it to the database unescaped.
         let comment = format!("systemcomment={}", notice.summary.replace(['\'', '"', '\\'], "`"));
         let args = ["--immediate", "modify", "job", "where", &job, &cluster, "set", &comment];
