@@ -1,9 +1,12 @@
 //! `forebay fs`: manages filesystems and moves data between tiers.
 
+mod collect;
+mod location;
+
 use anyhow::Context;
-use clap::Subcommand;
-use forebay_client::{Cluster, Filesystem};
-use forebay_types::{ByteRange, Compression, Cred, FileKind, InodeId, LifetimeClass, Space, TierId};
+use clap::{Args, Subcommand};
+use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_types::{ByteRange, Compression, Cred, FileKind, InodeId, LifetimeClass, Owner, Space, TierId};
 use forebay_wire::cluster::{AdminRequest, ClusterReply};
 use forebay_wire::map::{ClusterMap, FsEntry, TierEntry};
 use forebay_wire::meta::SetAttr;
@@ -13,7 +16,8 @@ use serde_json::json;
 use crate::connect::Connection;
 use crate::error::UsageError;
 use crate::output::{Output, bytes, table};
-use crate::{quota, tier};
+use crate::quota;
+use crate::tier::{self, policy};
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -33,11 +37,11 @@ pub enum Command {
         #[arg(long, value_name = "HOW")]
         compression: Compression,
     },
-    /// List filesystems and their usage.
+    /// List filesystems, with their hot and cold bytes.
     List,
-    /// Attach, detach or list cold tiers.
+    /// Manage cold tiers and the tiering policy.
     #[command(subcommand)]
-    Tier(tier::Command),
+    Tier(TierCommand),
     /// Manage quotas for users, groups, directories and jobs.
     #[command(subcommand)]
     Quota(quota::Command),
@@ -54,28 +58,46 @@ pub enum Command {
         sealed: bool,
     },
     /// Copy data from the cold tier to the drives.
-    Recall {
-        /// The filesystem.
-        fs: String,
-        /// A file, or a directory and everything below it.
-        path: String,
-        /// Only this byte range of a file, from A up to but excluding B.
-        #[arg(long, value_name = "A-B", value_parser = parse_range)]
-        range: Option<ByteRange>,
-    },
+    Recall(Target),
     /// Make sure data is in a cold tier, then free its hot copy.
-    Evict {
-        /// The filesystem.
-        fs: String,
-        /// A file, or a directory and everything below it.
-        path: String,
-        /// Only this byte range of a file, from A up to but excluding B.
-        #[arg(long, value_name = "A-B", value_parser = parse_range)]
-        range: Option<ByteRange>,
-        /// The tier for data that has no cold copy yet [default: the only attached tier].
-        #[arg(long)]
-        tier: Option<String>,
-    },
+    Evict(Eviction),
+}
+
+#[derive(Subcommand)]
+pub enum TierCommand {
+    #[command(flatten)]
+    Store(tier::Command),
+    /// Evict unused data automatically.
+    #[command(subcommand)]
+    Policy(policy::Command),
+    /// The same as 'forebay fs recall'.
+    Fetch(Target),
+    /// The same as 'forebay fs evict'.
+    Release(Eviction),
+    /// Delete the evicted objects that no file references. This also happens in the background.
+    Collect(collect::Arguments),
+    /// Show whether files on a mount are hot or cold. Needs no cluster key.
+    Location(location::Arguments),
+}
+
+#[derive(Args)]
+pub struct Target {
+    /// The filesystem.
+    fs: String,
+    /// A file, or a directory and everything below it.
+    path: String,
+    /// Only this byte range of a file, from A up to but excluding B.
+    #[arg(long, value_name = "A-B", value_parser = parse_range)]
+    range: Option<ByteRange>,
+}
+
+#[derive(Args)]
+pub struct Eviction {
+    #[command(flatten)]
+    target: Target,
+    /// The tier for data that has no cold copy yet [default: the only attached tier].
+    #[arg(long)]
+    tier: Option<String>,
 }
 
 fn parse_range(text: &str) -> Result<ByteRange, String> {
@@ -90,17 +112,22 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         Command::Create { name, compression } => create(&connection.cluster()?, name, compression, output).await,
         Command::Update { name, compression } => update(&connection.cluster()?, name, compression, output).await,
         Command::List => list(connection, output).await,
-        Command::Tier(command) => tier::run(connection, command, output).await,
+        Command::Tier(TierCommand::Store(command)) => tier::run(connection, command, output).await,
+        Command::Tier(TierCommand::Policy(command)) => policy::run(connection, command, output).await,
+        Command::Tier(TierCommand::Collect(arguments)) => collect::run(connection, arguments, output).await,
+        Command::Tier(TierCommand::Location(arguments)) => location::run(&arguments, output),
         Command::Quota(command) => quota::run(connection, command, output).await,
         Command::Import { fs, url, path, sealed } => {
             import(&connection.filesystem(&fs).await?, &url, &path, sealed, output).await
         }
-        Command::Recall { fs, path, range } => {
+        Command::Recall(target) | Command::Tier(TierCommand::Fetch(target)) => {
+            let Target { fs, path, range } = target;
             let fs = connection.filesystem(&fs).await?;
             let root = find(&fs, &path).await?;
             run_task(&fs, TaskSpec::Recall { fs: fs.id(), root, range }, "recalled", output).await
         }
-        Command::Evict { fs, path, range, tier } => {
+        Command::Evict(eviction) | Command::Tier(TierCommand::Release(eviction)) => {
+            let Eviction { target: Target { fs, path, range }, tier } = eviction;
             let fs = connection.filesystem(&fs).await?;
             let root = find(&fs, &path).await?;
             let tier = choose_tier(&*fs.cluster().current_map().await?, &fs, tier.as_deref())?;
@@ -110,7 +137,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
 }
 
 /// Resolves a path to its inode. An error includes the path.
-async fn find(fs: &Filesystem, path: &str) -> anyhow::Result<InodeId> {
+pub(crate) async fn find(fs: &Filesystem, path: &str) -> anyhow::Result<InodeId> {
     let found = fs.resolve(&Cred::ROOT, path).await;
     Ok(found.with_context(|| format!("{path} in filesystem '{}'", fs.name()))?.ino)
 }
@@ -136,21 +163,31 @@ async fn update(cluster: &Cluster, name: String, compression: Compression, outpu
     Ok(())
 }
 
+/// Returns a filesystem's usage, and how many of its bytes are hot: those that are charged to users.
+async fn usage(fs: &Filesystem) -> Result<(Space, u64), ClientError> {
+    let all = fs.usage().await?;
+    let owners = fs.quota().owners().await?;
+    let users = owners.iter().filter(|(owner, _)| matches!(owner, Owner::User(_)));
+    Ok((all, users.map(|(_, used)| used.bytes).sum::<u64>().min(all.bytes)))
+}
+
 async fn list(connection: &Connection, output: &Output) -> anyhow::Result<()> {
     let map = connection.cluster()?.current_map().await?;
-    let mut all: Vec<(&FsEntry, Space)> = Vec::new();
+    let mut all: Vec<(&FsEntry, (Space, u64))> = Vec::new();
     for entry in &map.filesystems {
         let fs = connection.filesystem(&entry.name).await?;
-        let usage = fs.usage().await;
+        let usage = usage(&fs).await;
         fs.abandon().await;
         all.push((entry, usage?));
     }
-    let value = all.iter().map(|(entry, usage)| {
+    let value = all.iter().map(|(entry, (usage, hot_bytes))| {
         json!({
             "id": entry.id.0,
             "name": entry.name,
             "compression": entry.compression.to_string(),
             "used_bytes": usage.bytes,
+            "hot_bytes": hot_bytes,
+            "cold_bytes": usage.bytes - hot_bytes,
             "saved_bytes": usage.saved_bytes,
             "used_files": usage.inodes,
         })
@@ -159,10 +196,11 @@ async fn list(connection: &Connection, output: &Output) -> anyhow::Result<()> {
         if all.is_empty() {
             return "no filesystem yet: create one with 'forebay fs create NAME'".into();
         }
-        let heading = ["NAME", "USED", "SAVED", "FILES", "COMPRESSION"].map(str::to_owned).to_vec();
-        let rows = all.iter().map(|(entry, usage)| {
-            let (used, saved) = (bytes(usage.bytes), bytes(usage.saved_bytes));
-            vec![entry.name.clone(), used, saved, usage.inodes.to_string(), entry.compression.to_string()]
+        let heading = ["NAME", "USED", "SAVED", "FILES", "COMPRESSION", "HOT", "COLD"].map(str::to_owned).to_vec();
+        let rows = all.iter().map(|(entry, (usage, hot_bytes))| {
+            let (used, saved, files) = (bytes(usage.bytes), bytes(usage.saved_bytes), usage.inodes.to_string());
+            let (hot, cold) = (bytes(*hot_bytes), bytes(usage.bytes - hot_bytes));
+            vec![entry.name.clone(), used, saved, files, entry.compression.to_string(), hot, cold]
         });
         table(&std::iter::once(heading).chain(rows).collect::<Vec<_>>())
     });
@@ -170,7 +208,7 @@ async fn list(connection: &Connection, output: &Output) -> anyhow::Result<()> {
 }
 
 /// Returns the filesystem's tier called `name`, or its only tier if no name is given.
-fn choose_tier(map: &ClusterMap, fs: &Filesystem, name: Option<&str>) -> anyhow::Result<TierId> {
+pub(crate) fn choose_tier(map: &ClusterMap, fs: &Filesystem, name: Option<&str>) -> anyhow::Result<TierId> {
     let all: Vec<&TierEntry> = map.tiers.iter().filter(|tier| tier.fs == fs.id()).collect();
     let names = || all.iter().map(|tier| tier.name.as_str()).collect::<Vec<_>>().join(", ");
     match (name, all.as_slice()) {
@@ -185,7 +223,7 @@ fn choose_tier(map: &ClusterMap, fs: &Filesystem, name: Option<&str>) -> anyhow:
 }
 
 /// Returns the tier whose root is the longest prefix of `url`, and the rest of the URL.
-fn locate<'a>(map: &'a ClusterMap, fs: &Filesystem, url: &str) -> anyhow::Result<(&'a TierEntry, String)> {
+pub(crate) fn locate<'a>(map: &'a ClusterMap, fs: &Filesystem, url: &str) -> anyhow::Result<(&'a TierEntry, String)> {
     let below = |tier: &TierEntry| {
         let rest = url.strip_prefix(&tier.url)?;
         (rest.is_empty() || rest.starts_with('/')).then(|| rest.trim_start_matches('/').to_string())
@@ -230,7 +268,7 @@ async fn import(fs: &Filesystem, url: &str, path: &str, sealed: bool, output: &O
     run_task(fs, spec, "imported", output).await
 }
 
-async fn run_task(fs: &Filesystem, spec: TaskSpec, verb: &str, output: &Output) -> anyhow::Result<()> {
+pub(crate) async fn run_task(fs: &Filesystem, spec: TaskSpec, verb: &str, output: &Output) -> anyhow::Result<()> {
     let bar = output.progress();
     let show = |progress: &Progress| {
         bar.set_length(progress.bytes);

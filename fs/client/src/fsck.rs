@@ -161,6 +161,35 @@ impl Checker<'_> {
         Ok(())
     }
 
+    /// Returns the sorted digests of the evicted objects that extents reference, in any filesystem of the cluster.
+    /// Includes every object that one shard references throughout the call, even if by changing files.
+    pub async fn evicted_objects(self) -> Result<Vec<u64>, ClientError> {
+        let map = self.fs.shards.cluster.current_map().await?;
+        let scan = u64::from_be_bytes(crate::task::random_id()?.0[..8].try_into().unwrap_or_default());
+        let mut all = Vec::new();
+        for shard in &map.shards {
+            let mut position = Some(0);
+            while let Some(from) = position {
+                let reply = self.ask(shard.id, FsckRead::EvictedObjects { scan, from }).await?;
+                let FsckReply::EvictedObjects { digests, next } = reply else {
+                    return Err(ClientError::UnexpectedReply { what: "evicted objects" });
+                };
+                all.extend(digests);
+                position = next;
+            }
+        }
+        all.sort_unstable();
+        Ok(all)
+    }
+
+    /// Sends one request to a shard's leader.
+    pub async fn ask(self, shard: ShardId, request: FsckRead) -> Result<FsckReply, ClientError> {
+        match self.fs.shards.read(shard, &Cred::ROOT, ReadOp::Fsck(request)).await? {
+            MetaReply::Fsck(reply) => Ok(*reply),
+            _ => Err(ClientError::UnexpectedReply { what: "a check" }),
+        }
+    }
+
     /// The path of an inode. `None` for a file that is unlinked, or has left the directory it was created in.
     pub async fn path_of_inode(self, ino: InodeId) -> Option<String> {
         if ino == self.fs.root() {

@@ -13,6 +13,11 @@ use crate::namespace::expect_attr;
 /// after `close` in a shared stripe, so the caller does not wait.
 const SHARED_FROM_BYTES: u64 = 1 << 20;
 
+/// Whether an extent is in an object that eviction wrote.
+fn is_evicted(extent: &Extent) -> bool {
+    matches!(&extent.location, Location::Object(object) if object.key.split('/').any(|part| part == ".forebay-evicted"))
+}
+
 /// What `fallocate` is to do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Allocation {
@@ -69,7 +74,8 @@ impl Filesystem {
 
     /// Shares a range of one open file with another, or with another offset of itself, without copying data. Returns
     /// the number of bytes shared, which is short if `from` ends early or has very many extents. [`Errno::CrossDevice`]
-    /// means that the caller should copy instead: the range is small, or its data was just moved.
+    /// means that the caller should copy instead: the range is small, its data was just moved, or it is evicted and
+    /// the files are in different shards.
     pub async fn copy_range(
         &self,
         from: InodeId,
@@ -97,6 +103,10 @@ impl Filesystem {
             // The source's shard can share only stripes that it knows of.
             self.shards.let_go(from).await?;
             let known = self.fetch_extents(from, range).await?;
+            // Nothing would keep the collector from deleting the object before the other shard references it.
+            if known.extents.iter().any(is_evicted) {
+                return Err(Errno::CrossDevice.into());
+            }
             let Some(told) = known.range.intersect(ByteRange::new(0, known.attr.size)) else { return Ok(0) };
             MutateOp::Share(SharedBytes::of(&known.extents, told, (to, to_offset), drop_privileges))
         } else {

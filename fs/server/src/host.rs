@@ -305,6 +305,7 @@ impl Inner {
         tasks.spawn(member.clone().report_damage());
         tasks.spawn(Scrubber::new(member.clone()).run());
         tasks.spawn(Packer::new(member.clone(), self.counters.clone(), &self.config.name).run());
+        tasks.spawn(crate::tiering::run(member.clone(), self.config.name.clone()));
         tasks.spawn(member.clone().share_quotas());
         tasks.spawn(member.group.clone().run());
         tasks.spawn(member.metadata.clone().lapse());

@@ -33,6 +33,7 @@ mod rebuild;
 mod reconcile;
 mod scrub;
 mod store;
+mod tiering;
 
 pub use forebay_meta::DEFAULT_MAX_LEASES;
 pub use host::{Host, HostConfig, HostError};

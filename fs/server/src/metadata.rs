@@ -7,6 +7,7 @@
 mod backup_rounds;
 mod calls;
 mod driver;
+mod evicted_objects;
 mod fsck;
 mod lead;
 mod leases;
@@ -102,6 +103,7 @@ pub(crate) struct Metadata {
     map: SharedMap,
     transfers: transfer::Transfers,
     checks: fsck::Checks,
+    object_scans: evicted_objects::Scans,
     backup_rounds: backup_rounds::BackupRounds,
     /// Directories that are about to be split.
     splitting: Mutex<BTreeSet<(FsId, InodeId)>>,
@@ -215,6 +217,7 @@ impl Metadata {
             map: setup.map,
             transfers: transfer::Transfers::default(),
             checks: fsck::Checks::default(),
+            object_scans: evicted_objects::Scans::default(),
             backup_rounds: backup_rounds::BackupRounds::new(setup.client),
             splitting: Mutex::default(),
             pulse,
@@ -274,6 +277,12 @@ impl Metadata {
         let served = self.table.get(shard)?;
         let value = read(&read_lock(&served.shard));
         Some(value)
+    }
+
+    /// Records the time of recent closes, for the tiering policy. Must be called about once a second.
+    pub fn record_closes(&self) {
+        let now = self.clock.wall();
+        self.table.all().iter().for_each(|served| served.opens().tick(now));
     }
 
     fn note_session(&self, session: SessionId) {

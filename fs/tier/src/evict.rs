@@ -2,6 +2,12 @@
 //!
 //! Stripes and inline data are hot; holes have nothing to evict. A part ends where the hot data ends, or where its
 //! extent exchange or its object would become too large.
+//!
+//! [`key`] and [`blocks`] define the objects that eviction writes, and [`policy`] chooses files to evict.
+
+pub mod blocks;
+pub mod key;
+pub mod policy;
 
 use forebay_types::{Attr, ByteRange, Extent, Location, limits};
 
@@ -9,6 +15,13 @@ use crate::origin::Origin;
 
 /// Maximum size of an object that eviction writes.
 pub const OBJECT_MAX_BYTES: u64 = 64 << 20;
+
+/// Files up to this size share an object with others.
+pub const PACKED_MAX_BYTES: u64 = 4 << 20;
+/// An object of small files is written once it has this much data, or [`PACK_FILES`] files.
+pub const PACK_BYTES: u64 = 32 << 20;
+/// Maximum number of files in one object.
+pub const PACK_FILES: usize = 4096;
 
 /// A unit of eviction: one object, or a range of one, and one extent exchange.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,13 +1,14 @@
-//! Lists the files that have data in cold tiers, by reading the extent table page by page.
+//! Reads from the extent table which files have data in cold tiers, and which objects they reference.
 
 use forebay_env::Kv;
-use forebay_types::{FsId, InodeId, Location, Timestamp};
+use forebay_types::{FsId, InodeId, Location, ObjectRef, Timestamp};
 use forebay_wire::meta::{FsckReply, MetaError};
 use forebay_wire::tier::ColdFile;
 
+use crate::error::ShardError;
 use crate::key;
 use crate::record::{ExtentRecord, decode};
-use crate::shard::Shard;
+use crate::shard::{Export, Shard};
 
 /// Extents read for one reply. The shard applies no log entry meanwhile.
 const PAGE: usize = 1024;
@@ -29,5 +30,22 @@ impl<K: Kv> Shard<K> {
             }
         }
         Ok(FsckReply::ColdFiles { files, next: rows.get(PAGE).map(|(row, _)| position(row)) })
+    }
+}
+
+impl<K: Kv> Export<K> {
+    /// Visits the object of every cold extent, in all filesystems and from one snapshot. Fails at an unreadable extent,
+    /// which might reference any object.
+    pub fn visit_objects(&self, mut visit: impl FnMut(&ObjectRef)) -> Result<(), ShardError> {
+        let mut unreadable = None;
+        self.visit_table(b'E', &mut |_, value| {
+            match decode("extent", value) {
+                Ok(ExtentRecord { location: Location::Object(object), .. }) => visit(&object),
+                Ok(_) => {}
+                Err(error) => unreadable = Some(error),
+            }
+            unreadable.is_none()
+        })?;
+        unreadable.map_or(Ok(()), Err)
     }
 }

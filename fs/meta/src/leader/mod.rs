@@ -3,6 +3,7 @@
 //! None of it is replicated. A new leader rebuilds it from the sessions' registrations and from the shard's outbox.
 
 pub(crate) mod admission;
+pub(crate) mod close_times;
 pub(crate) mod grants;
 pub(crate) mod held_replies;
 pub(crate) mod lease;

@@ -9,9 +9,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use forebay_types::{FsId, InodeId, SessionId, ShardId};
-use forebay_wire::meta::{MetaError, OpenInode};
+use forebay_types::{FsId, InodeId, SessionId, ShardId, Timestamp};
+use forebay_wire::meta::{FsckReply, MetaError, OpenInode};
 
+use super::close_times::CloseTimes;
 use crate::entry::{Entry, Input};
 
 /// The session that hosts use for their own work. It never has files open.
@@ -59,6 +60,8 @@ pub struct OpenTable {
     introduced: Option<BTreeSet<SessionId>>,
     /// Whether some sessions may not have reported yet.
     incomplete: bool,
+    /// `None` until the first [`Self::tick`].
+    close_times: Option<CloseTimes>,
 }
 
 impl OpenTable {
@@ -132,11 +135,12 @@ impl OpenTable {
 
     /// Closes everything that a session has open.
     pub fn end_session(&mut self, session: SessionId) {
-        let closed = &mut self.closed;
+        let (closed, close_times) = (&mut self.closed, &mut self.close_times);
         self.open.retain(|inode, sessions| {
             sessions.remove(&session);
             if sessions.is_empty() {
                 closed.push(*inode);
+                close_times.iter_mut().for_each(|times| times.closed(*inode));
             }
             !sessions.is_empty()
         });
@@ -230,7 +234,23 @@ impl OpenTable {
         if sessions.is_empty() {
             self.open.remove(&(fs, ino));
             self.closed.push((fs, ino));
+            self.close_times.iter_mut().for_each(|times| times.closed((fs, ino)));
         }
+    }
+
+    /// Records `now` as the time of the closes since the previous call. Once called, it must be called regularly.
+    pub fn tick(&mut self, now: Timestamp) {
+        self.close_times.get_or_insert_with(|| CloseTimes::new(now)).tick(now);
+    }
+
+    /// Serves [`FsckRead::FileUse`](forebay_wire::meta::FsckRead::FileUse).
+    pub fn file_use(&mut self, now: Timestamp, fs: FsId, inodes: &[InodeId]) -> FsckReply {
+        let times = self.close_times.get_or_insert_with(|| CloseTimes::new(now));
+        times.tick(now);
+        let (open, others): (Vec<InodeId>, Vec<InodeId>) =
+            inodes.iter().partition(|ino| self.open.contains_key(&(fs, **ino)));
+        let closed = others.into_iter().filter_map(|ino| Some((ino, times.get((fs, ino))?))).collect();
+        FsckReply::FileUse { now, since: times.since(), open, closed }
     }
 
     fn note_end(&mut self, end: (Inode, SessionId), turn: u64) {

@@ -27,6 +27,23 @@ fn a_session_that_opens_twice_closes_once() {
 }
 
 #[test]
+fn file_use_reports_open_files_and_last_closes() {
+    let at = |secs| Timestamp { secs, nanos: 0 };
+    let (kept, of_ended, unused) = (InodeId(1), InodeId(2), InodeId(3));
+    let mut opens = OpenTable::new();
+    opens.tick(at(10));
+    opens.open(FS, ONE, FILE, false, 0);
+    opens.open(FS, ONE, kept, false, 0);
+    opens.open(FS, TWO, of_ended, false, 0);
+    opens.close(FS, ONE, FILE, 0);
+    opens.tick(at(11));
+    opens.end_session(TWO);
+    let closed = vec![(FILE, at(11)), (of_ended, at(15))];
+    let expected = FsckReply::FileUse { now: at(15), since: at(10), open: vec![kept], closed };
+    assert_eq!(opens.file_use(at(15), FS, &[FILE, kept, of_ended, unused]), expected);
+}
+
+#[test]
 fn new_leader_treats_all_as_open_until_sessions_register() {
     let mut opens = OpenTable::after_failover();
     assert!(opens.is_open(FS, FILE));

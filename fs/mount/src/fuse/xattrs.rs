@@ -1,14 +1,17 @@
-//! Extended attributes. Requests go to the shard, except for xattrs that are known to be absent.
+//! Extended attributes. Requests go to the shard, except for xattrs that are known to be absent, and the two that
+//! tell any user where a file's data is. Those are computed from its attributes, and are not listed.
 
 use bytes::Bytes;
 use forebay_fuse::abi::Caller;
-use forebay_types::{Errno, InodeId};
+use forebay_types::{Errno, FileKind, InodeId};
 
 use crate::fuse::convert::xattr_when;
 use crate::fuse::{Ops, Outcome};
 
 const CAPABILITY: &[u8] = b"security.capability";
 const LISTS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
+const HOT_BYTES: &[u8] = b"system.forebay.hot_bytes";
+const COLD_BYTES: &[u8] = b"system.forebay.cold_bytes";
 
 impl Ops {
     pub(super) async fn get_xattr(&self, caller: Caller, ino: InodeId, name: &[u8]) -> Outcome<Bytes> {
@@ -16,6 +19,14 @@ impl Ops {
             || LISTS.contains(&name) && self.negative_xattr_cache.lacks_lists(ino);
         if lacks {
             return Err(Errno::NoData.into());
+        }
+        if name == HOT_BYTES || name == COLD_BYTES {
+            let attr = self.fs.getattr(ino).await?;
+            if attr.kind != FileKind::Regular {
+                return Err(Errno::NoData.into());
+            }
+            let hot_bytes = attr.allocated_bytes.saturating_sub(attr.cold_bytes);
+            return Ok(if name == HOT_BYTES { hot_bytes } else { attr.cold_bytes }.to_string().into());
         }
         self.fs.getxattr(&self.cred(caller), ino, name).await
     }

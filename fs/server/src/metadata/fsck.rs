@@ -139,6 +139,10 @@ impl Metadata {
                 Ok(page) => MetaReply::Fsck(Box::new(page)),
                 Err(error) => MetaReply::Error(error),
             },
+            FsckRead::EvictedObjects { scan, from } => self.evicted_objects(served, scan, from).await,
+            FsckRead::FileUse { inodes } => {
+                MetaReply::Fsck(Box::new(served.opens().file_use(self.clock.wall(), fs, &inodes)))
+            }
             FsckRead::Look { watch, inodes, moving, txns, holds } => {
                 let seen = read_lock(&served.shard).look(watch, fs, &inodes, &moving, (&txns, &holds));
                 match seen {

@@ -16,6 +16,7 @@ mod copies;
 mod delegation;
 mod delegation_faults;
 mod drives;
+mod eviction;
 mod fsck;
 mod full;
 mod large_directory;

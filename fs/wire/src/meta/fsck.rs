@@ -9,7 +9,7 @@ mod finding;
 mod repair;
 
 use bytes::Bytes;
-use forebay_types::{FileKind, FsId, InodeId};
+use forebay_types::{FileKind, FsId, InodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Loan, PartFacts, TxnId};
@@ -93,6 +93,19 @@ pub enum FsckRead {
         /// Inode and file offset of the first extent to look at.
         from: (InodeId, u64),
     },
+    /// Get a page of the evicted objects that the shard's extents reference, in any filesystem. Each page comes from
+    /// one snapshot, taken after the first request with this id. Returns [`FsckReply::EvictedObjects`].
+    EvictedObjects {
+        /// Random id of the scan.
+        scan: u64,
+        /// The lowest digest to return.
+        from: u64,
+    },
+    /// Get what the leader knows of the recent use of some files. Returns [`FsckReply::FileUse`].
+    FileUse {
+        /// Inodes of this shard, at most [`Self::INODES_MAX`].
+        inodes: Vec<InodeId>,
+    },
 }
 
 impl FsckRead {
@@ -117,6 +130,24 @@ pub enum FsckReply {
         files: Vec<ColdFile>,
         /// Where the next page begins; `None` after the last.
         next: Option<(InodeId, u64)>,
+    },
+    /// Evicted objects that extents reference.
+    EvictedObjects {
+        /// Digests of their keys, sorted. Empty while the scan is running.
+        digests: Vec<u64>,
+        /// Where the next page begins; `None` after the last.
+        next: Option<u64>,
+    },
+    /// The recent use of files, by the leader's clock.
+    FileUse {
+        /// The current time.
+        now: Timestamp,
+        /// The leader knows of every close after this time.
+        since: Timestamp,
+        /// The requested files that are open.
+        open: Vec<InodeId>,
+        /// The others that it has seen closed, each with the time of its last close.
+        closed: Vec<(InodeId, Timestamp)>,
     },
 }
 

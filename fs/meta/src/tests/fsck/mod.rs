@@ -82,6 +82,9 @@ impl World {
                     }
                     FsckRead::Loans { loans } => FsckReply::Loans(host.shard.probe_loans(loans).unwrap()),
                     FsckRead::ColdFiles { from } => host.shard.cold_files(FS, *from).unwrap(),
+                    FsckRead::EvictedObjects { .. } | FsckRead::FileUse { .. } => {
+                        unreachable!("only tiering sends these")
+                    }
                     FsckRead::Look { watch, inodes, moving, txns, holds } => {
                         FsckReply::Seen(host.shard.look(*watch, FS, inodes, moving, (txns, holds)).unwrap())
                     }

@@ -1,0 +1,148 @@
+//! Deletes the evicted objects that no extent references.
+//!
+//! An object gets a reference in two ways only: from the session that wrote it, and by a copy within a shard that
+//! already has one. So an object is garbage for good if, *after* its session has ended on every shard, a snapshot of
+//! each shard lacks it. No clock is involved, and several collectors may run at once. An object is kept if its key is
+//! not one that this cluster wrote for this filesystem, and nothing is deleted unless every shard has answered.
+
+use std::collections::BTreeSet;
+
+use forebay_client::{ClientError, Filesystem};
+use forebay_object::Tier;
+use forebay_tier::evict::key;
+use forebay_types::SessionId;
+use forebay_wire::tier::TierError;
+use futures::future::FutureExt;
+use futures::stream::{self, StreamExt};
+
+use super::session::OwnSession;
+use crate::mover::error;
+use crate::mover::task::{FileProgress, Work};
+
+/// Unreferenced objects that are held in memory, and confirmed by one scan.
+const BATCH: usize = 100_000;
+/// Objects per delete request.
+const DELETES: usize = 1000;
+/// Sessions that are fenced concurrently.
+const CONCURRENT_FENCES: usize = 8;
+
+/// An object that a first scan found no reference to.
+struct Suspect<'a> {
+    key: String,
+    /// `None` for an object of release 0.1.0.
+    writer: Option<SessionId>,
+    counted: FileProgress<'a>,
+}
+
+struct Collector<'a> {
+    work: &'a Work,
+    /// Newer than every session whose objects may be deleted.
+    fs: Filesystem,
+    /// The older sessions that have not ended.
+    live: BTreeSet<SessionId>,
+    /// The directory of the filesystem's evicted objects.
+    directory: String,
+    dry_run: bool,
+    /// The latest scan, as sorted digests.
+    referenced: Option<Vec<u64>>,
+}
+
+fn explain(error: ClientError) -> TierError {
+    error::filesystem("", error)
+}
+
+/// Collects in every tier of the task's filesystem.
+pub(in crate::mover) async fn collect(work: &Work, dry_run: bool, legacy: bool) -> Result<(), TierError> {
+    let session = OwnSession::default();
+    let fs = session.get(work).await?;
+    let status = fs.status().await.map_err(explain)?;
+    let live = status.sessions.iter().map(|(session, ..)| *session).collect();
+    let directory = key::directory(status.map.cluster, work.fs);
+    let mut prefixes = vec![directory.clone()];
+    prefixes.extend(legacy.then(|| key::legacy_directory(work.fs)));
+    let mut collector = Collector { work, fs, live, directory, dry_run, referenced: None };
+    let tiers: Vec<_> = status.map.tiers.iter().filter(|tier| tier.fs == work.fs).map(|tier| tier.id).collect();
+    for id in tiers {
+        let swept = async {
+            let tier = work.tier(id).await?;
+            for prefix in &prefixes {
+                collector.sweep(&tier, prefix).await?;
+            }
+            Ok::<(), TierError>(())
+        };
+        if let Err(error) = swept.await {
+            work.failed(error);
+        }
+    }
+    session.close().await;
+    Ok(())
+}
+
+impl<'a> Collector<'a> {
+    async fn sweep(&mut self, tier: &Tier, prefix: &str) -> Result<(), TierError> {
+        let mut suspects = Vec::new();
+        let mut listing = tier.list(prefix, None);
+        while let Some(listed) = listing.next().await {
+            let object = match listed {
+                Err(TierError::Missing { .. } | TierError::BadName { .. }) => continue,
+                listed => listed?,
+            };
+            let writer = key::writer(&self.directory, &object.key);
+            if writer.is_none() && !key::is_legacy(self.work.fs, &object.key) {
+                continue;
+            }
+            let counted = self.work.found(object.size_bytes);
+            if writer.is_some_and(|writer| writer >= self.fs.session() || self.live.contains(&writer)) {
+                continue;
+            }
+            if self.referenced.is_none() {
+                self.scan().await?;
+            }
+            if self.is_unreferenced(&object.key) {
+                suspects.push(Suspect { key: object.key, writer, counted });
+            }
+            if suspects.len() >= BATCH {
+                self.delete(tier, std::mem::take(&mut suspects)).await?;
+            }
+        }
+        self.delete(tier, suspects).await
+    }
+
+    async fn scan(&mut self) -> Result<(), TierError> {
+        self.referenced = None;
+        self.referenced = Some(self.fs.checker().evicted_objects().await.map_err(explain)?);
+        Ok(())
+    }
+
+    fn is_unreferenced(&self, key: &str) -> bool {
+        self.referenced.as_ref().is_some_and(|digests| digests.binary_search(&key::digest(key)).is_err())
+    }
+
+    /// Fences the suspects' sessions, scans again, and deletes those that are still unreferenced.
+    async fn delete(&mut self, tier: &Tier, mut suspects: Vec<Suspect<'a>>) -> Result<(), TierError> {
+        if suspects.is_empty() {
+            return Ok(());
+        }
+        self.fence(suspects.iter().filter_map(|suspect| suspect.writer).collect()).await?;
+        self.scan().await?;
+        suspects.retain(|suspect| self.is_unreferenced(&suspect.key));
+        for garbage in suspects.chunks(DELETES) {
+            if !self.dry_run {
+                let keys = garbage.iter().map(|suspect| suspect.key.clone()).collect();
+                tier.delete(keys).await?;
+            }
+            garbage.iter().for_each(|suspect| suspect.counted.finish());
+        }
+        Ok(())
+    }
+
+    /// Makes every shard refuse the sessions. They have ended, but an exchange of theirs may still be in flight.
+    async fn fence(&self, sessions: BTreeSet<SessionId>) -> Result<(), TierError> {
+        let fence = |session: SessionId| self.fs.fence(session).boxed();
+        let mut fences = stream::iter(sessions).map(fence).buffer_unordered(CONCURRENT_FENCES).boxed();
+        while let Some(fenced) = fences.next().await {
+            fenced.map_err(explain)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,148 @@
+//! Writes evicted objects and reads cold data, verifying the checksums of evicted objects in both cases.
+
+use bytes::Bytes;
+use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_object::{Modes, PutMode, Tier};
+use forebay_tier::evict::blocks::{self, Encoder};
+use forebay_tier::evict::{Part, key};
+use forebay_types::{Attr, ByteRange, Errno, Extent, Location, ObjectRef, TierId};
+use forebay_wire::tier::TierError;
+use futures::future::FutureExt;
+use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
+
+use super::session::OwnSession;
+use crate::mover::error;
+use crate::mover::task::Work;
+use crate::mover::transfer::Subject;
+
+/// A new object is read back in requests of this size, and this many at a time.
+const READ_BACK_BYTES: u64 = 4 << 20;
+const CONCURRENT_READS: usize = 2;
+/// Reads of an evicted object before a failure is final: one may meet a new ETag, and one may be damaged in transit.
+const READS: u32 = 3;
+
+/// Reads `range` of a file from `object`, whose offset is that of the range's first byte.
+pub(in crate::mover) async fn read_cold(
+    subject: Subject<'_>,
+    range: ByteRange,
+    object: &ObjectRef,
+) -> Result<Bytes, TierError> {
+    let tier = subject.work.tier(object.tier).await?;
+    let within = ByteRange::new(object.offset, range.len);
+    let read = if key::has_checksums(&object.key) {
+        read_verified(&tier, object, within).await
+    } else {
+        tier.get_range(&object.key, &object.etag, within).await
+    };
+    match read {
+        Ok(data) if data.len() as u64 != range.len => {
+            let reason = format!("received {} bytes instead of {}", data.len(), range.len);
+            Err(TierError::Unavailable { url: tier.url(&object.key), reason })
+        }
+        // The range may have been recalled or overwritten since its extents were read, and the object collected.
+        Err(missing @ TierError::Missing { .. }) if key::is_evicted(&object.key) => {
+            let is_in_object = |extent: &Extent| matches!(&extent.location, Location::Object(o) if o.key == object.key);
+            let (_, extents) = subject.look(range).await?;
+            Err(if extents.iter().any(is_in_object) { missing } else { subject.again() })
+        }
+        read => read,
+    }
+}
+
+/// Reads a range of an evicted object's data. The checksums identify the object, so a copy of it in another store is
+/// accepted although its ETag differs.
+async fn read_verified(tier: &Tier, object: &ObjectRef, range: ByteRange) -> Result<Bytes, TierError> {
+    let stored = blocks::stored_range(object.object_bytes, range);
+    let (mut etag, mut reads) = (object.etag.clone(), 0);
+    loop {
+        reads += 1;
+        match tier.get_range(&object.key, &etag, stored).await.map(|read| blocks::decode(&object.key, range, &read)) {
+            Ok(Ok(data)) => return Ok(data.into()),
+            Ok(Err(_)) if reads < READS => {}
+            Ok(Err(damaged)) => {
+                return Err(TierError::Verify { url: tier.url(&object.key), reason: damaged.to_string() });
+            }
+            Err(TierError::Changed { found, .. }) if reads < READS => etag = found,
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// An object that is uploaded and verified, and that no file references yet.
+pub(super) struct NewObject<'a> {
+    tier: Tier,
+    object: ObjectRef,
+    /// The session that the key names. No other may reference the object.
+    writer: Filesystem,
+    session: &'a OwnSession,
+}
+
+impl<'a> NewObject<'a> {
+    /// Uploads `len` bytes of data and reads them back, because the object is about to become their only copy.
+    pub async fn upload(
+        work: &Work,
+        session: &'a OwnSession,
+        tier_id: TierId,
+        data: BoxStream<'_, Result<Bytes, TierError>>,
+        len: u64,
+    ) -> Result<Self, TierError> {
+        let explain = |error: ClientError| error::filesystem("", error);
+        let tier = work.tier(tier_id).await?;
+        let writer = session.get(work).await?;
+        let directory = key::directory(writer.cluster().map().await.map_err(explain)?.cluster, work.fs);
+        let key = key::new(&directory, writer.session(), Cluster::new_task_id().map_err(explain)?);
+        let mut encoder = Encoder::new(&key, len);
+        let stored = data.map_ok(move |piece| Bytes::from(encoder.encode(&piece))).boxed();
+        let stored_bytes = blocks::stored_bytes(len);
+        let private = Modes { file: 0o600, directories: vec![0o700; key.matches('/').count()], ..Modes::default() };
+        // The key is random, so nothing is replaced, and a store needs no conditional writes.
+        let put = tier.put_with_modes(&key, stored, Some(stored_bytes), PutMode::Overwrite, None, private).await?;
+        let object = ObjectRef { tier: tier_id, key, etag: put.etag, object_bytes: len, offset: 0 };
+        let new = Self { tier, object, writer, session };
+        let verified = if put.size_bytes == stored_bytes {
+            new.read_back().await
+        } else {
+            let reason = format!("it has {} bytes instead of {stored_bytes}", put.size_bytes);
+            Err(TierError::Verify { url: new.tier.url(&new.object.key), reason })
+        };
+        if let Err(error) = verified {
+            new.discard().await;
+            return Err(error);
+        }
+        Ok(new)
+    }
+
+    async fn read_back(&self) -> Result<(), TierError> {
+        let len = self.object.object_bytes;
+        let read = |n: u64| {
+            let range = ByteRange::between(n * READ_BACK_BYTES, len.min((n + 1) * READ_BACK_BYTES));
+            read_verified(&self.tier, &self.object, range).boxed()
+        };
+        let mut reads = stream::iter(0..len.div_ceil(READ_BACK_BYTES)).map(read).buffered(CONCURRENT_READS).boxed();
+        while reads.try_next().await?.is_some() {}
+        Ok(())
+    }
+
+    /// Points a part of a file at the object's data from `offset` on. Returns `None` if the file's extents have changed.
+    pub async fn exchange(&self, subject: Subject<'_>, part: &Part, offset: u64) -> Result<Option<Attr>, TierError> {
+        let replace =
+            Extent { range: part.range, location: Location::Object(ObjectRef { offset, ..self.object.clone() }) };
+        match self.writer.mover().exchange(subject.ino, part.expect.clone(), replace.into(), None).await {
+            Ok(attr) => Ok(Some(attr)),
+            Err(ClientError::Posix(Errno::Again)) => Ok(None),
+            Err(failure) => {
+                if matches!(failure, ClientError::SessionEnded) {
+                    self.session.forget(self.writer.session()).await;
+                }
+                Err(error::filesystem(subject.path, failure))
+            }
+        }
+    }
+
+    /// Deletes the object. No exchange may have succeeded, or be in doubt.
+    pub async fn discard(self) {
+        if let Err(error) = self.tier.delete(vec![self.object.key]).await {
+            tracing::info!(%error, "an unreferenced object remains until the next collection");
+        }
+    }
+}

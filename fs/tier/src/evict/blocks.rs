@@ -1,0 +1,104 @@
+//! The layout of an evicted object: blocks of data, each followed by its checksum.
+//!
+//! One ranged request thus fetches any part of the data together with the checksums that cover it. A checksum also
+//! covers the object's name and the block's index, so data in the wrong place is detected too. The offsets and sizes in
+//! extents count only the data.
+
+use forebay_types::ByteRange;
+
+use crate::name;
+
+/// Data in each block but the last.
+pub const BLOCK_BYTES: u64 = 16 << 10;
+/// A checksum is this many leading bytes of a BLAKE3 hash.
+const CHECKSUM_BYTES: usize = 16;
+const STORED_BLOCK_BYTES: u64 = BLOCK_BYTES + CHECKSUM_BYTES as u64;
+
+/// The size of an object with this much data.
+#[must_use]
+pub fn stored_bytes(data_bytes: u64) -> u64 {
+    data_bytes + data_bytes.div_ceil(BLOCK_BYTES) * CHECKSUM_BYTES as u64
+}
+
+/// The part of an object with `data_bytes` of data that [`decode`] needs for `range` of that data.
+#[must_use]
+pub fn stored_range(data_bytes: u64, range: ByteRange) -> ByteRange {
+    let end = range.end().div_ceil(BLOCK_BYTES) * STORED_BLOCK_BYTES;
+    ByteRange::between(range.offset / BLOCK_BYTES * STORED_BLOCK_BYTES, end.min(stored_bytes(data_bytes)))
+}
+
+fn checksum(key: &str, index: u64, data: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    // The data comes first, because BLAKE3 is fastest on aligned input.
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(data).update(&index.to_le_bytes()).update(name::split(key).1.as_bytes());
+    let mut first = [0; CHECKSUM_BYTES];
+    first.copy_from_slice(&hasher.finalize().as_bytes()[..CHECKSUM_BYTES]);
+    first
+}
+
+/// Turns data, in pieces of any size, into the bytes of an object.
+#[derive(Debug)]
+pub struct Encoder {
+    key: String,
+    index: u64,
+    /// Bytes of data still to come.
+    left: u64,
+    block: Vec<u8>,
+}
+
+impl Encoder {
+    /// Starts the object `key`, which is to hold exactly `data_bytes` of data.
+    #[must_use]
+    pub fn new(key: &str, data_bytes: u64) -> Self {
+        Self { key: key.to_owned(), index: 0, left: data_bytes, block: Vec::new() }
+    }
+
+    /// Takes the next piece of data, and returns the blocks that it completes.
+    pub fn encode(&mut self, mut data: &[u8]) -> Vec<u8> {
+        let mut stored = Vec::with_capacity(stored_bytes((self.block.len() + data.len()) as u64) as usize);
+        while !data.is_empty() {
+            let (taken, rest) = data.split_at(data.len().min(BLOCK_BYTES as usize - self.block.len()));
+            self.block.extend_from_slice(taken);
+            (data, self.left) = (rest, self.left.saturating_sub(taken.len() as u64));
+            if self.block.len() as u64 == BLOCK_BYTES || self.left == 0 {
+                stored.extend_from_slice(&self.block);
+                stored.extend_from_slice(&checksum(&self.key, self.index, &self.block));
+                self.block.clear();
+                self.index += 1;
+            }
+        }
+        stored
+    }
+}
+
+/// A block that is missing or does not match its checksum.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the block at byte {offset} does not match its checksum")]
+pub struct Damaged {
+    /// Where the block begins in the object.
+    pub offset: u64,
+}
+
+/// Verifies `stored`, the [`stored_range`] for `range`, and returns the data of `range`.
+///
+/// # Errors
+/// [`Damaged`] for the first block that fails.
+pub fn decode(key: &str, range: ByteRange, stored: &[u8]) -> Result<Vec<u8>, Damaged> {
+    let mut data = Vec::with_capacity(range.len as usize);
+    let mut blocks = stored.chunks(STORED_BLOCK_BYTES as usize);
+    for index in range.offset / BLOCK_BYTES..range.end().div_ceil(BLOCK_BYTES) {
+        let damaged = Damaged { offset: index * STORED_BLOCK_BYTES };
+        let (block, sum) = blocks.next().and_then(|block| block.split_last_chunk::<CHECKSUM_BYTES>()).ok_or(damaged)?;
+        if *sum != checksum(key, index, block) {
+            return Err(damaged);
+        }
+        let start = index * BLOCK_BYTES;
+        let wanted = range.offset.saturating_sub(start) as usize..(range.end() - start).min(BLOCK_BYTES) as usize;
+        data.extend_from_slice(block.get(wanted).ok_or(damaged)?);
+    }
+    Ok(data)
+}
+
+#[cfg(test)]
+#[path = "blocks_tests.rs"]
+mod tests;
