@@ -15,6 +15,7 @@ use serde_json::json;
 
 use crate::connect::Connection;
 use crate::error::UsageError;
+use crate::export::{self, Patterns};
 use crate::output::{Output, bytes, table};
 use crate::quota;
 use crate::tier::{self, policy};
@@ -56,7 +57,11 @@ pub enum Command {
         /// Make the files' data immutable, like staged job inputs. Nodes can then read them by passthrough.
         #[arg(long)]
         sealed: bool,
+        #[command(flatten)]
+        patterns: Patterns,
     },
+    /// Copy files to a URL of an attached tier, under their own names, with a manifest and a marker.
+    Export(export::Arguments),
     /// Copy data from the cold tier to the drives.
     Recall(Target),
     /// Make sure data is in a cold tier, then free its hot copy.
@@ -117,9 +122,10 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         Command::Tier(TierCommand::Collect(arguments)) => collect::run(connection, arguments, output).await,
         Command::Tier(TierCommand::Location(arguments)) => location::run(&arguments, output),
         Command::Quota(command) => quota::run(connection, command, output).await,
-        Command::Import { fs, url, path, sealed } => {
-            import(&connection.filesystem(&fs).await?, &url, &path, sealed, output).await
+        Command::Import { fs, url, path, sealed, patterns } => {
+            import(&connection.filesystem(&fs).await?, &url, &path, sealed, &patterns, output).await
         }
+        Command::Export(arguments) => export::run(connection, arguments, output).await,
         Command::Recall(target) | Command::Tier(TierCommand::Fetch(target)) => {
             let Target { fs, path, range } = target;
             let fs = connection.filesystem(&fs).await?;
@@ -237,7 +243,14 @@ pub(crate) fn locate<'a>(map: &'a ClusterMap, fs: &Filesystem, url: &str) -> any
     })
 }
 
-async fn import(fs: &Filesystem, url: &str, path: &str, sealed: bool, output: &Output) -> anyhow::Result<()> {
+async fn import(
+    fs: &Filesystem,
+    url: &str,
+    path: &str,
+    sealed: bool,
+    patterns: &Patterns,
+    output: &Output,
+) -> anyhow::Result<()> {
     let map = fs.cluster().current_map().await?;
     let (tier, prefix) = locate(&map, fs, url)?;
     let into = fs.make_dirs(&Cred::ROOT, path, 0o755).await?;
@@ -252,6 +265,7 @@ async fn import(fs: &Filesystem, url: &str, path: &str, sealed: bool, output: &O
         let link = forebay_wire::meta::NewNode::Symlink(format!("{}:{prefix}", tier.id.0).into());
         fs.create(&Cred::ROOT, imports, into.ino.0.to_string().as_bytes(), link, 0o777, false).await?;
     }
+    let (include, exclude) = patterns.lists();
     let spec = TaskSpec::Import {
         fs: fs.id(),
         into: into.ino,
@@ -262,8 +276,8 @@ async fn import(fs: &Filesystem, url: &str, path: &str, sealed: bool, output: &O
         mode: if sealed { 0o444 } else { 0o644 },
         sealed,
         as_user: None,
-        include: Vec::new(),
-        exclude: Vec::new(),
+        include,
+        exclude,
     };
     run_task(fs, spec, "imported", output).await
 }
@@ -275,13 +289,20 @@ pub(crate) async fn run_task(fs: &Filesystem, spec: TaskSpec, verb: &str, output
         bar.set_position(progress.done_bytes);
         bar.set_message(format!("{} of {} files", progress.done_files, progress.files));
     };
-    let result = fs.cluster().run_task(Cluster::new_task_id()?, spec, show).await;
+    let (task, reports) = (Cluster::new_task_id()?, matches!(spec, TaskSpec::Import { .. } | TaskSpec::Deliver(_)));
+    let result = fs.cluster().run_task(task, spec, show).await;
     bar.finish_and_clear();
     fs.abandon().await;
     let done = result?;
-    let value = json!({ "files": done.done_files, "bytes": done.done_bytes, "moved_bytes": done.moved_bytes });
+    let left_out = if reports { export::left_out(fs.cluster(), task).await? } else { Vec::new() };
+    let mut value = json!({ "files": done.done_files, "bytes": done.done_bytes, "moved_bytes": done.moved_bytes });
+    if reports {
+        value["left_out"] = json!(left_out);
+    }
     output.print(&value, || {
-        format!("{verb}: {} files, {} ({} moved)", done.done_files, bytes(done.done_bytes), bytes(done.moved_bytes))
+        let (files, all, moved) = (done.done_files, bytes(done.done_bytes), bytes(done.moved_bytes));
+        let summary = format!("{verb}: {files} files, {all} ({moved} moved)");
+        left_out.iter().fold(summary, |text, entries| format!("{text}\n{entries}"))
     });
     Ok(())
 }
