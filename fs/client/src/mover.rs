@@ -4,6 +4,7 @@
 //! exchange fails if the file has changed meanwhile, so no write is lost.
 
 mod exchange_all;
+mod import_all;
 mod repack;
 
 use bytes::Bytes;

@@ -13,6 +13,25 @@ pub struct Account {
     first_error: Option<TierError>,
 }
 
+/// What one share has added to its task's counters.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShareCounts {
+    files: u64,
+    done_files: u64,
+    bytes: u64,
+    done_bytes: u64,
+    saved_bytes: u64,
+    /// Of the current attempt only.
+    moved_bytes: u64,
+}
+
+impl ShareCounts {
+    /// Starts another attempt. It finds the same files, which count once, but what it transfers counts again.
+    pub fn begin_attempt(&mut self) {
+        self.moved_bytes = 0;
+    }
+}
+
 /// How a task ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -67,6 +86,27 @@ impl Account {
         self.change(|this| {
             this.progress.files += 1;
             this.progress.bytes += bytes;
+        });
+    }
+
+    /// Counts the bytes of a piece of a file, but not the file.
+    pub fn found_piece(&mut self, bytes: u64) {
+        self.change(|this| this.progress.bytes += bytes);
+    }
+
+    /// Adds what a share reports beyond what it has `counted` so far. No counter goes down when a share is redone.
+    pub fn share_at(&mut self, counted: &mut ShareCounts, now: &Progress) {
+        let raise = |total: &mut u64, counted: &mut u64, now: u64| {
+            *total += now.saturating_sub(*counted);
+            *counted = now.max(*counted);
+        };
+        self.change(|Self { progress, .. }| {
+            raise(&mut progress.files, &mut counted.files, now.files);
+            raise(&mut progress.done_files, &mut counted.done_files, now.done_files);
+            raise(&mut progress.bytes, &mut counted.bytes, now.bytes);
+            raise(&mut progress.done_bytes, &mut counted.done_bytes, now.done_bytes);
+            raise(&mut progress.saved_bytes, &mut counted.saved_bytes, now.saved_bytes);
+            raise(&mut progress.moved_bytes, &mut counted.moved_bytes, now.moved_bytes);
         });
     }
 

@@ -66,3 +66,26 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn redone_share_counts_its_files_once_and_its_transfers_twice() {
+    let (mut task, mut counted) = (Account::new(0), ShareCounts::default());
+    let counters = |task: &Account| {
+        let Progress { files, done_files, bytes, done_bytes, moved_bytes, .. } = *task.progress();
+        (files, done_files, bytes, done_bytes, moved_bytes)
+    };
+    let report = |files, done_files, moved_bytes| Progress {
+        files,
+        done_files,
+        bytes: 10 * files,
+        done_bytes: 10 * done_files,
+        moved_bytes,
+        ..Account::new(0).progress().clone()
+    };
+    task.share_at(&mut counted, &report(3, 2, 20));
+    counted.begin_attempt();
+    task.share_at(&mut counted, &report(1, 0, 0));
+    assert_eq!(counters(&task), (3, 2, 30, 20, 20));
+    task.share_at(&mut counted, &report(4, 4, 30));
+    assert_eq!(counters(&task), (4, 4, 40, 40, 50));
+}

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use forebay_cache::{Run, build_stripe};
-use forebay_types::{Cred, Errno, Extent, InodeId, LifetimeClass, ShardId, limits};
+use forebay_types::{ByteRange, Cred, Errno, Extent, InodeId, LifetimeClass, Location, ShardId, limits};
 use forebay_wire::chunk::Receipt;
 use forebay_wire::meta::{FileExchange, MutateOp};
 
@@ -38,7 +38,8 @@ struct SharedStripes {
 
 impl MoverOps<'_> {
     /// [`Self::write_stripes`] and [`Self::exchange`] for up to [`limits::FILES_PER_COMMIT`] different files of one
-    /// shard, which then share stripes. Either all files are exchanged or none; [`Errno::Again`] means that one of them
+    /// shard, which then share stripes, or are stored inline if all are small enough.
+    /// Either all files are exchanged or none; [`Errno::Again`] means that one of them
     /// no longer has the expected extents.
     pub async fn exchange_all(self, class: LifetimeClass, files: &[SmallFile]) -> Result<(), ClientError> {
         let Some(shard) = files.first().map(|file| file.ino.shard()) else { return Ok(()) };
@@ -47,7 +48,10 @@ impl MoverOps<'_> {
         if files.len() > limits::FILES_PER_COMMIT || !files.iter().all(is_valid) {
             return Err(Errno::Invalid.into());
         }
-        let SharedStripes { extents, receipts, stripes } = self.write_shared_stripes(shard, class, files).await?;
+        let SharedStripes { extents, receipts, stripes } = match inline(files) {
+            Some(extents) => SharedStripes { extents, ..SharedStripes::default() },
+            None => self.write_shared_stripes(shard, class, files).await?,
+        };
         let exchanges = files.iter().zip(extents).map(|(file, replace)| FileExchange {
             ino: file.ino,
             expect: file.expect.clone(),
@@ -108,6 +112,15 @@ impl MoverOps<'_> {
         }
         Ok(written)
     }
+}
+
+/// The files' data as inline extents, if every file is small enough.
+fn inline(files: &[SmallFile]) -> Option<Vec<Vec<Extent>>> {
+    let extents = |file: &SmallFile| {
+        let (range, location) = (ByteRange::new(0, file.data.len() as u64), Location::Inline(file.data.clone()));
+        (file.data.len() <= limits::INLINE_MAX).then(|| vec![Extent { range, location }])
+    };
+    files.iter().map(extents).collect()
 }
 
 /// The data of the first files, as many as fit a stripe with this number of data chunks.

@@ -1,5 +1,6 @@
 //! Checks a file's extent map against a model that records the location of every byte.
 
+mod create_all;
 mod exchange_all;
 
 use bytes::Bytes;

@@ -8,21 +8,26 @@
 //! it reads the map again. Transient errors are retried until the task is cancelled. A permanent error fails the file,
 //! and fails the task once the other files are done.
 //!
+//! A large import, recall or export gives shares of its files to all hosts ([`spread`]).
+//!
 //! Invariants:
 //!
 //! * Data is read through the extents that were listed, never from the file's current contents, so an exchange never
 //!   changes what the file contains.
 //! * An object that an extent may be pinned to is never replaced.
 //! * A host's in-flight work is bounded.
-//! * A cancelled task stops at its current await point.
+//! * A cancelled task stops at its current await point, and ends only when its shares have stopped.
 
+mod creates;
 mod error;
 mod evict;
 mod export;
 mod import;
+mod limiter;
 mod probe;
 mod recall;
 mod remove;
+mod spread;
 mod stores;
 mod survey;
 mod task;
@@ -37,10 +42,11 @@ use forebay_tier::fence::{self, Fences};
 use forebay_tier::progress::Outcome;
 use forebay_tier::table::{Started, TableLimits, TaskTable};
 use forebay_types::{FsId, TaskId, TierId, Uuid};
-use forebay_wire::tier::{Progress, TaskSpec, TaskState, TierError, TierReply, TierRequest};
+use forebay_wire::tier::{Progress, ShareStep, TaskSpec, TaskState, TierError, TierReply, TierRequest};
 use tokio::task::JoinSet;
 
 use self::probe::{Probes, Source};
+use self::spread::Shares;
 pub(crate) use self::stores::Stores;
 use self::survey::Patterns;
 use self::task::{Task, Work};
@@ -58,7 +64,8 @@ pub struct Mover {
     table: Table,
     running: Mutex<JoinSet<()>>,
     probes: Probes,
-    /// Locked before `table`, so that no task starts between setting a fence and counting the running tasks.
+    shares: Shares,
+    /// Locked before `table` and `shares`, so that no task starts between setting a fence and counting the running tasks.
     fences: Mutex<Fences>,
     started: Instant,
 }
@@ -97,6 +104,7 @@ impl Mover {
             table: Arc::new(Mutex::new(TaskTable::new(LIMITS))),
             running: Mutex::default(),
             probes: Probes::default(),
+            shares: Shares::default(),
             fences: Mutex::default(),
             started: Instant::now(),
         })
@@ -118,6 +126,7 @@ impl Mover {
                 let survey = Some(Patterns { include, exclude });
                 return self.probe(Source { tier, prefix, user: Some(as_user), write, survey }).await;
             }
+            TierRequest::Share { share, step } => return self.share(share, step).await.unwrap_or_else(TierReply::Error),
             TierRequest::Fence { fs, tier, token, hold_ms } => {
                 return self.fence(fs, tier, token, hold_ms).await.unwrap_or_else(TierReply::Error);
             }
@@ -132,6 +141,19 @@ impl Mover {
         self.probes.probe(&self.stores, source).await.unwrap_or_else(TierReply::Error)
     }
 
+    async fn share(&self, id: TaskId, step: ShareStep) -> Result<TierReply, TierError> {
+        match step {
+            ShareStep::Start(spec) => {
+                let fences = lock(&self.fences);
+                spec.tier.map_or(Ok(()), |tier| fences.admit_probe(self.now_ms(), tier))?;
+                self.shares.start(&self.stores, id, *spec)?;
+            }
+            ShareStep::Poll => {}
+            ShareStep::Stop => return self.shares.stop(id).await,
+        }
+        self.shares.poll(id).await
+    }
+
     fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
     }
@@ -144,7 +166,8 @@ impl Mover {
         let mut fences = lock(&self.fences);
         let renewed = fences.set(self.now_ms(), token, (fs, tier), hold_ms);
         let running = lock(&self.table).running_specs().filter(|spec| fence::uses(spec, fs, tier)).count() as u32;
-        Ok(TierReply::Fenced { running, renewed })
+        // A share may outlive the host of its task.
+        Ok(TierReply::Fenced { running: running.max(self.shares.using(tier).min(1)), renewed })
     }
 
     fn start(&self, id: TaskId, spec: TaskSpec) -> Result<Progress, TierError> {
@@ -169,6 +192,7 @@ impl Mover {
                 () = work.task.cancelled() => Outcome::Cancelled,
                 result = run(&work, spec) => result.map_or_else(Outcome::Failed, |()| Outcome::Finished),
             };
+            spread::stop_all(&work).await;
             ending.with(outcome);
         });
         Ok(task.progress())
@@ -190,6 +214,7 @@ impl Mover {
     pub async fn shutdown(&self) {
         let mut running = std::mem::take(&mut *lock(&self.running));
         running.shutdown().await;
+        self.shares.shutdown().await;
         self.probes.shutdown().await;
         self.stores.close().await;
     }
@@ -212,7 +237,12 @@ async fn run(work: &Work, spec: TaskSpec) -> Result<(), TierError> {
             let owner = import::Ownership { uid, gid, mode, sealed };
             import::run(work, into, (tier, &prefix), owner, as_user.as_ref(), (&include, &exclude)).await
         }
-        TaskSpec::Recall { root, range, .. } => recall::run(work, root, range).await,
+        TaskSpec::Recall { root, range, .. } => {
+            if range.is_none() {
+                evict::note_recall(work, root).await;
+            }
+            recall::run(work, root, range).await
+        }
         TaskSpec::Evict { root, range, tier, .. } => evict::run(work, root, range, tier).await,
         TaskSpec::Export { root, tier, prefix, as_user, conflict, manifest, marker, label, .. } => {
             let (id, tag) = (String::new(), String::new());

@@ -1,18 +1,25 @@
 //! The resources that tasks share: filesystem sessions and cold tiers, each opened on first use.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_object::Tier;
 use forebay_types::{Epoch, Errno, FsId, SessionId, TierId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use forebay_wire::map::ClusterMap;
 use forebay_wire::tier::TierError;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::error;
+use super::limiter::Limiter;
 
-/// Maximum transfers in flight per host and direction. Each holds a few MiB of memory.
-const TRANSFERS: usize = 8;
+/// Data that a host's transfers from cold to hot may hold in memory. Parity and network buffers come on top.
+const DOWN_BYTES: u64 = 64 << 20;
+/// The same for transfers from hot to cold, where each large file holds several parts.
+const UP_BYTES: u64 = 240 << 20;
+/// Recalled parts and batches that a host writes to the drives at once. More would only queue there.
+const WRITES: usize = 8;
 
 /// The open sessions and tiers, and the limits on concurrent transfers.
 pub(crate) struct Stores {
@@ -20,11 +27,13 @@ pub(crate) struct Stores {
     client: String,
     mounts: Mutex<HashMap<FsId, Filesystem>>,
     tiers: Mutex<HashMap<TierId, (Epoch, Tier)>>,
-    /// Permits for transfers from cold to hot.
-    pub down: Semaphore,
-    /// Permits for transfers from hot to cold. Separate from `down`, because one direction may have to wait for the
+    /// The limits of transfers from cold to hot.
+    pub down: Limiter,
+    /// The limits of transfers from hot to cold. Separate from `down`, because one direction may have to wait for the
     /// other.
-    pub up: Semaphore,
+    pub up: Limiter,
+    /// Permits for writing recalled data.
+    pub writes: Semaphore,
 }
 
 impl Stores {
@@ -34,8 +43,9 @@ impl Stores {
             client,
             mounts: Mutex::default(),
             tiers: Mutex::default(),
-            down: Semaphore::new(TRANSFERS),
-            up: Semaphore::new(TRANSFERS),
+            down: Limiter::new(DOWN_BYTES),
+            up: Limiter::new(UP_BYTES),
+            writes: Semaphore::new(WRITES),
         }
     }
 
@@ -46,7 +56,7 @@ impl Stores {
             return Ok(mounted.clone());
         }
         let explain = |error: ClientError| error::filesystem(&id.to_string(), error);
-        let named = |map: &forebay_wire::map::ClusterMap| map.filesystems.iter().find(|fs| fs.id == id).cloned();
+        let named = |map: &ClusterMap| map.filesystems.iter().find(|fs| fs.id == id).cloned();
         let entry = match named(&*self.cluster.map().await.map_err(explain)?) {
             Some(entry) => entry,
             None => named(&*self.cluster.current_map().await.map_err(explain)?)
@@ -92,6 +102,16 @@ impl Stores {
         Ok(tier)
     }
 
+    /// The host's connections to the cluster.
+    pub fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// The host's copy of the cluster map.
+    pub async fn map(&self) -> Result<Arc<ClusterMap>, TierError> {
+        self.cluster.map().await.map_err(|error| error::filesystem("", error))
+    }
+
     /// Fetches the current cluster map.
     pub async fn refresh_map(&self) -> Result<(), TierError> {
         self.cluster.current_map().await.map(drop).map_err(|error| error::filesystem("", error))
@@ -99,8 +119,7 @@ impl Stores {
 
     /// The erasure code that new stripes have.
     pub async fn geometry(&self) -> Result<forebay_types::Geometry, TierError> {
-        let map = self.cluster.map().await.map_err(|error| error::filesystem("", error))?;
-        Ok(map.geometry)
+        Ok(self.map().await?.geometry)
     }
 
     /// Ends the sessions.

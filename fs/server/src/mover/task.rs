@@ -1,6 +1,7 @@
 //! A mover task's progress and cancellation ([`Task`]), and its access to the filesystem and tiers, with retries
 //! ([`Work`]).
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,10 +10,11 @@ use forebay_client::{ClientError, Filesystem};
 use forebay_object::Tier;
 use forebay_tier::backoff::Backoff;
 use forebay_tier::progress::{Account, Outcome};
-use forebay_types::{Attr, FsId, TierId};
+use forebay_types::{Attr, FsId, TaskId, TierId};
 use forebay_wire::tier::{Progress, TierError};
 use tokio::sync::watch;
 
+use super::spread::RemoteShare;
 use super::stores::Stores;
 use super::{error, lock};
 
@@ -59,6 +61,12 @@ impl Task {
         lock(&self.account).first_error().is_some()
     }
 
+    /// Shows the task as retrying after `error`, until the guard is dropped.
+    pub fn retrying(&self, error: TierError) -> Retrying<'_> {
+        self.change(|account| account.begin_retry(error));
+        Retrying(self)
+    }
+
     pub fn cancel(&self) {
         self.stop.send_replace(true);
     }
@@ -74,7 +82,7 @@ impl Task {
 }
 
 /// A guard that marks the task as retrying until it is dropped.
-struct Retrying<'a>(&'a Task);
+pub(super) struct Retrying<'a>(&'a Task);
 
 impl Drop for Retrying<'_> {
     fn drop(&mut self) {
@@ -87,11 +95,13 @@ pub(super) struct Work {
     pub task: Arc<Task>,
     pub stores: Arc<Stores>,
     pub fs: FsId,
+    /// The task's shares that hosts may be running.
+    pub shares: Mutex<HashMap<TaskId, RemoteShare>>,
 }
 
 impl Work {
     pub fn new(task: Arc<Task>, stores: Arc<Stores>, fs: FsId) -> Self {
-        Self { task, stores, fs }
+        Self { task, stores, fs, shares: Mutex::default() }
     }
 
     /// Returns the session on the task's filesystem.
@@ -139,8 +149,7 @@ impl Work {
                 done => return done,
             };
             tracing::debug!(%error, "will retry");
-            self.task.change(|account| account.begin_retry(error));
-            _retrying = Some(Retrying(&self.task));
+            _retrying = Some(self.task.retrying(error));
             tokio::time::sleep(Duration::from_millis(backoff.failed())).await;
         }
     }
@@ -156,6 +165,12 @@ impl Work {
     /// Adds a file to the task's totals, and returns the handle that tracks its progress.
     pub fn found(&self, bytes: u64) -> FileProgress<'_> {
         self.task.change(|account| account.found(bytes));
+        FileProgress { task: &self.task, bytes, done: AtomicU64::new(0) }
+    }
+
+    /// Like [`Self::found`] for a piece of a file that is counted elsewhere. The handle must not be finished.
+    pub fn found_piece(&self, bytes: u64) -> FileProgress<'_> {
+        self.task.change(|account| account.found_piece(bytes));
         FileProgress { task: &self.task, bytes, done: AtomicU64::new(0) }
     }
 

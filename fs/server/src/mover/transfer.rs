@@ -55,10 +55,7 @@ impl<'a> Subject<'a> {
     /// Reads the data of one extent.
     async fn fetch(self, piece: Extent) -> Result<Bytes, TierError> {
         match &piece.location {
-            Location::Object(object) => {
-                let tier = self.work.tier(object.tier).await?;
-                tier.get_range(&object.key, &object.etag, ByteRange::new(object.offset, piece.range.len)).await
-            }
+            Location::Object(object) => super::evict::read_cold(self, piece.range, object).await,
             _ => self.work.on_fs(self.path, |fs| async move { fs.mover().read_extent(&piece).await }).await,
         }
     }
@@ -96,6 +93,15 @@ pub(super) async fn each_part<'a, P: Sync>(
     parts: &'a [P],
     move_part: impl Fn(&'a P) -> BoxFuture<'a, Result<Moved, TierError>> + Sync,
 ) -> Result<Vec<&'a P>, TierError> {
+    each_part_up_to(CONCURRENT_PARTS, parts, move_part).await
+}
+
+/// [`each_part`] with up to `limit` parts in flight.
+pub(super) async fn each_part_up_to<'a, P: Sync>(
+    limit: usize,
+    parts: &'a [P],
+    move_part: impl Fn(&'a P) -> BoxFuture<'a, Result<Moved, TierError>> + Sync,
+) -> Result<Vec<&'a P>, TierError> {
     let stop = AtomicBool::new(false);
     let (stop, move_part) = (&stop, &move_part);
     let mut ends = stream::iter(0..parts.len())
@@ -108,7 +114,7 @@ pub(super) async fn each_part<'a, P: Sync>(
             };
             moving.boxed()
         })
-        .buffer_unordered(CONCURRENT_PARTS)
+        .buffer_unordered(limit)
         .boxed();
     let mut overtaken = Ok(Vec::new());
     while let Some((at, end)) = ends.next().await {

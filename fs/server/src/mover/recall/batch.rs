@@ -1,4 +1,4 @@
-//! Recalls a batch of small files into one shared stripe.
+//! Recalls a batch of small files into one shared stripe, or inline if they are tiny, with one commit.
 //!
 //! This is only a fast path. It makes no second attempt after a failure and reports none: it returns every file that it
 //! did not recall, and the caller recalls those one by one, with the usual retries and errors.
@@ -9,17 +9,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use forebay_client::SmallFile;
 use forebay_tier::origin::{self, Origin, Tracked};
-use forebay_types::{ByteRange, Errno, Extent, LifetimeClass, Location};
+use forebay_types::{ByteRange, Errno, Extent, LifetimeClass, Location, limits};
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
 
 use super::RecallItem;
+use crate::mover::evict::read_cold;
 use crate::mover::task::Work;
 use crate::mover::transfer::Subject;
 
-/// Objects of one batch that are read concurrently.
-const CONCURRENT_READS: usize = 4;
+/// The host's write permits that a batch of inline files takes, because its data passes through the shard's log.
+const INLINE_PERMITS: u32 = 4;
 /// Times a batch is fetched while its files keep changing. The second round leaves out those changed before it.
 const ROUNDS: u32 = 2;
 
@@ -32,13 +33,14 @@ pub(super) async fn recall<'a>(work: &Work, files: Vec<RecallItem<'a>>) -> Vec<R
         if batch.len() < 2 {
             break;
         }
-        // One permit covers the batch's data, which is at most one stripe.
-        let _permit = work.stores.down.acquire().await;
+        let _memory = work.stores.down.reserve(batch.iter().map(|file| file.range.len).sum()).await;
         let (fetched, mut small) = (fetch_all(work, &batch).await, Vec::new());
         for (file, fetched) in std::mem::take(&mut batch).into_iter().zip(fetched) {
             if fetched.is_some() { &mut batch } else { &mut left }.push(file);
             small.extend(fetched);
         }
+        let is_inline = small.iter().all(|file: &SmallFile| file.data.len() <= limits::INLINE_MAX);
+        let _writing = work.stores.writes.acquire_many(if is_inline { INLINE_PERMITS } else { 1 }).await;
         match work.on_fs("", |fs| async move { fs.mover().exchange_all(LifetimeClass::Dataset, &small).await }).await {
             Ok(()) => {
                 for file in batch.drain(..) {
@@ -64,28 +66,31 @@ async fn fetch_all(work: &Work, files: &[RecallItem<'_>]) -> Vec<Option<SmallFil
     let fetch_one = |at: usize| {
         let file = &files[at];
         let fetching = async move {
-            if stop.load(Ordering::Relaxed) {
-                return None;
-            }
-            fetch(file.subject(work), file.range).await.unwrap_or_else(|error| {
+            fetch(file.subject(work), file.range, stop).await.unwrap_or_else(|error| {
                 stop.fetch_or(error.is_transient(), Ordering::Relaxed);
                 None
             })
         };
         fetching.boxed()
     };
-    stream::iter(0..files.len()).map(fetch_one).buffered(CONCURRENT_READS).collect().boxed().await
+    stream::iter(0..files.len()).map(fetch_one).buffered(limits::FILES_PER_COMMIT).collect().boxed().await
 }
 
-/// Reads a file's object. Returns `None` unless `whole` is still all of the file, and one cold extent.
-async fn fetch(subject: Subject<'_>, whole: ByteRange) -> Result<Option<SmallFile>, TierError> {
+/// Reads a file's object. Returns `None` unless `whole` is still all of the file, and one cold extent, or if `stop`
+/// is set first.
+async fn fetch(subject: Subject<'_>, whole: ByteRange, stop: &AtomicBool) -> Result<Option<SmallFile>, TierError> {
     let (attr, expect) = subject.look(whole).await?;
     let [Extent { range, location: Location::Object(object) }] = expect.as_slice() else { return Ok(None) };
     if *range != whole || attr.size != whole.len {
         return Ok(None);
     }
-    let tier = subject.work.tier(object.tier).await?;
-    let data = tier.get_range(&object.key, &object.etag, ByteRange::new(object.offset, whole.len)).await?;
+    let slot = subject.work.stores.down.slot(object.tier).await;
+    if stop.load(Ordering::Relaxed) {
+        slot.unused();
+        return Ok(None);
+    }
+    let data = read_cold(subject, whole, object).await?;
+    drop(slot);
     // A single exchange moves the whole file, so the record that it leaves is the final one.
     let record = Origin::of_cold(&attr, &expect).map(|origin| Tracked::new(origin).next());
     let xattr = record.map(|record| (Bytes::from_static(origin::XATTR.as_bytes()), record.encode().into()));
