@@ -9,7 +9,8 @@
 //! * Ceilings for this machine: [`fuse`] (any FUSE daemon), [`quorum`] (any replicated log) and [`fio::drives`].
 //! * Forebay only: [`failover`], [`degraded`] and [`packing`], because a local disk has no host to lose and no extent
 //!   map to defragment; [`directory`], which measures memory for one very large directory; and [`bypass`], which
-//!   compares Forebay's own I/O paths. [`jobs`] compares staged jobs with plain ones.
+//!   compares Forebay's own I/O paths. [`jobs`] compares staged jobs with plain ones, and [`staging`]
+//!   compares transfers from and to S3 with `rclone`.
 
 pub mod bypass;
 pub mod cost;
@@ -30,6 +31,7 @@ pub mod quiet;
 pub mod quorum;
 pub mod report;
 pub mod small;
+pub mod staging;
 pub mod usage;
 pub mod workload;
 
@@ -38,7 +40,10 @@ use std::path::Path;
 
 use self::fuse::Fuse;
 pub use self::options::Options;
-use self::options::{ALONE, BYPASS, DEGRADED, DIRECTORY, FAILOVER, GROUPS, JOBS, PACKING, SCALE};
+use self::options::{
+    ALONE, APART, BYPASS, DEGRADED, DIRECTORY, FAILOVER, GROUPS, JOBS, PACKING, SCALE, STAGING_HOSTS, STAGING_IMPORT,
+    STAGING_RATES,
+};
 use self::ours::Ours;
 use self::peers::{Peer, Running};
 use self::place::{Local, Place};
@@ -60,7 +65,10 @@ pub fn run(options: &Options) -> Result<(), LabError> {
     let mut peers = options.peers.clone();
     peers.retain(|peer| peer.install().map_err(|error| failed(peer.label(), error)).is_ok());
     let mut report = Report::default();
-    ours_and_local(options, &mut report).unwrap_or_else(|error| failed(Ours::LABEL, error));
+    if GROUPS.into_iter().any(|group| !APART.contains(&group) && options.wants(group)) {
+        ours_and_local(options, &mut report).unwrap_or_else(|error| failed(Ours::LABEL, error));
+    }
+    apart(options, &mut report).unwrap_or_else(|error| failed(Ours::LABEL, error));
     if options.one_host {
         without_redundancy(options, &mut report).unwrap_or_else(|error| failed(Ours::ONE_HOST, error));
     }
@@ -85,7 +93,7 @@ fn ours_and_local(options: &Options, report: &mut Report) -> Result<(), LabError
     let mut ours = Ours::start(clients, ClusterSettings::default().shards)?;
     let local = Local::of(&ours.clients()[0], clients)?;
     let limits = [Fuse::start(&ours.clients()[0], Fuse::LABEL)?, Fuse::start(&ours.clients()[0], Fuse::FAR)?];
-    for group in GROUPS.into_iter().filter(|group| ![DIRECTORY, BYPASS, JOBS].contains(group) && options.wants(group)) {
+    for group in GROUPS.into_iter().filter(|group| !APART.contains(group) && options.wants(group)) {
         if group == FAILOVER {
             add(report, Ours::LABEL, failover::measure(&mut ours.at)?);
             continue;
@@ -119,6 +127,11 @@ fn ours_and_local(options: &Options, report: &mut Report) -> Result<(), LabError
     if options.wants(SCALE) {
         add(report, Ours::LABEL, mounts::scale_fewer_shards(options.files_of_mount())?);
     }
+    Ok(())
+}
+
+/// Measures the groups that start a cluster of their own.
+fn apart(options: &Options, report: &mut Report) -> Result<(), LabError> {
     if options.wants(DIRECTORY) {
         let ours = Ours::start(directory::CLIENTS, directory::SHARDS)?;
         for step in directory::STEPS {
@@ -134,12 +147,23 @@ fn ours_and_local(options: &Options, report: &mut Report) -> Result<(), LabError
     if options.wants(JOBS) {
         add(report, Ours::LABEL, jobs::measure()?);
     }
+    for group in [STAGING_RATES, STAGING_HOSTS, STAGING_IMPORT].into_iter().filter(|group| options.wants(group)) {
+        let results = match group {
+            STAGING_RATES => staging::rates(),
+            STAGING_HOSTS => staging::hosts(),
+            _ => staging::import(options.objects),
+        };
+        results?.into_iter().for_each(|(label, measured)| add(report, label, vec![measured]));
+    }
     Ok(())
 }
 
 /// The selected groups that also run on other filesystems.
 fn common(options: &Options) -> Vec<&'static str> {
-    GROUPS.into_iter().filter(|group| !ALONE.contains(group) && options.wants(group)).collect()
+    GROUPS
+        .into_iter()
+        .filter(|group| !ALONE.contains(group) && !APART.contains(group) && options.wants(group))
+        .collect()
 }
 
 /// Measures Forebay on one storage host, to show what redundancy costs when all hosts share one machine.

@@ -5,9 +5,26 @@ use std::path::PathBuf;
 use super::peers::Peer;
 
 /// The benchmark groups, in the order in which they run.
-pub const GROUPS: [&str; 15] = [
-    "seq", "rand", "sync", "small", "md", "tree", "memory", "shared", SCALE, PACKING, FAILOVER, DEGRADED, DIRECTORY,
-    BYPASS, JOBS,
+pub const GROUPS: [&str; 19] = [
+    "seq",
+    "rand",
+    "sync",
+    "small",
+    "md",
+    "tree",
+    "memory",
+    "shared",
+    SCALE,
+    PACKING,
+    FAILOVER,
+    DEGRADED,
+    DIRECTORY,
+    BYPASS,
+    JOBS,
+    STAGING,
+    STAGING_RATES,
+    STAGING_HOSTS,
+    STAGING_IMPORT,
 ];
 /// File creation with several mount and shard counts. Runs only when selected by name.
 pub const SCALE: &str = "scale";
@@ -23,18 +40,29 @@ pub const DIRECTORY: &str = "directory";
 pub const BYPASS: &str = "bypass";
 /// The start of jobs on a hot dataset against that of plain jobs. Runs only when selected by name.
 pub const JOBS: &str = "jobs";
-/// Groups that run on Forebay only.
-pub const ALONE: [&str; 6] = [PACKING, FAILOVER, DEGRADED, DIRECTORY, BYPASS, JOBS];
+/// Staging from and to an S3 server: the next three groups together. They run only when selected by name.
+pub const STAGING: &str = "staging";
+/// Stage-in and stage-out beside `rclone`.
+pub const STAGING_RATES: &str = "staging_rates";
+/// Stage-in on six hosts against one.
+pub const STAGING_HOSTS: &str = "staging_hosts";
+/// One very large import.
+pub const STAGING_IMPORT: &str = "staging_import";
+/// Groups that start a Forebay cluster of their own. They run only when selected by name.
+pub const APART: [&str; 7] = [DIRECTORY, BYPASS, JOBS, STAGING, STAGING_RATES, STAGING_HOSTS, STAGING_IMPORT];
+/// The other groups that run on Forebay only.
+pub const ALONE: [&str; 3] = [PACKING, FAILOVER, DEGRADED];
 
 const ENTRIES: u32 = 200_000;
 const FILES: u32 = 5000;
+const OBJECTS: u32 = 1_000_000;
 
 /// The parsed options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// Output file with one JSON line per result.
     pub json: Option<PathBuf>,
-    /// The groups to run. If empty, all but [`SCALE`], [`DIRECTORY`], [`BYPASS`] and [`JOBS`] run.
+    /// The groups to run. If empty, all but [`SCALE`] and those [`APART`] run.
     pub only: Vec<String>,
     /// Baseline filesystems to measure as well.
     pub peers: Vec<Peer>,
@@ -45,11 +73,21 @@ pub struct Options {
     pub files: u32,
     /// Number of files in the tree, large-directory and memory benchmarks.
     pub entries: u32,
+    /// Number of objects in the very large import.
+    pub objects: u32,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Options { json: None, only: Vec::new(), peers: Vec::new(), one_host: false, files: FILES, entries: ENTRIES }
+        Options {
+            json: None,
+            only: Vec::new(),
+            peers: Vec::new(),
+            one_host: false,
+            files: FILES,
+            entries: ENTRIES,
+            objects: OBJECTS,
+        }
     }
 }
 
@@ -66,6 +104,7 @@ impl Options {
                 "--one-host" => options.one_host = true,
                 "--files" => options.files = number("--files", &value("a number of files")?)?,
                 "--entries" => options.entries = number("--entries", &value("a number of files")?)?,
+                "--objects" => options.objects = number("--objects", &value("a number of objects")?)?,
                 other => return Err(format!("unknown argument {other}")),
             }
         }
@@ -80,9 +119,9 @@ impl Options {
     /// Whether a group is selected.
     pub fn wants(&self, group: &str) -> bool {
         if self.only.is_empty() {
-            ![SCALE, DIRECTORY, BYPASS, JOBS].contains(&group)
+            group != SCALE && !APART.contains(&group)
         } else {
-            self.only.iter().any(|only| only == group)
+            self.only.iter().any(|only| only == group || (only == STAGING && group.starts_with(STAGING)))
         }
     }
 }

@@ -40,3 +40,13 @@ fn scaling_is_measured_only_when_named() {
     let only = parse("--only scale").expect("valid");
     assert!(only.wants(SCALE) && !only.wants("md"));
 }
+
+#[test]
+fn staging_selects_its_parts_and_only_by_name() {
+    let parts = [STAGING_RATES, STAGING_HOSTS, STAGING_IMPORT];
+    let wanted = |line: &str| parts.map(|part| parse(line).expect("valid").wants(part));
+    assert_eq!(wanted(""), [false; 3]);
+    assert_eq!(wanted("--only staging"), [true; 3]);
+    assert_eq!(wanted("--only staging_hosts"), [false, true, false]);
+    assert_eq!(parse("--objects 5").expect("valid").objects, 5);
+}

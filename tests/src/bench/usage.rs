@@ -110,7 +110,7 @@ fn program(pid: u32) -> String {
 }
 
 /// Reads a process's usage. Returns zeros if it has just exited.
-fn look(pid: u32) -> Process {
+pub fn look(pid: u32) -> Process {
     let read = |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
     let status = read("status");
     Process {

@@ -2,15 +2,20 @@
 
 use std::process::ExitCode;
 
+use forebay_tests::bench::staging::delay;
 use forebay_tests::bench::{self, Options, workload};
 
-const USAGE: &str =
-    "usage: forebay-bench [--peers PEER,...] [--one-host] [--json FILE] [--only GROUP,...] [--files N] [--entries N]";
+const USAGE: &str = "usage: forebay-bench [--peers PEER,...] [--one-host] [--json FILE] [--only GROUP,...] \
+     [--files N] [--entries N] [--objects N]";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if arguments.first().is_some_and(|first| first == workload::FLAG) {
         return run_workload(&arguments[1..]);
+    }
+    if arguments.first().is_some_and(|first| first == delay::FLAG) {
+        let stopped = delay::run(&arguments[1..]).inspect_err(|error| eprintln!("forebay-bench: {error}"));
+        return if stopped.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     let options = match Options::parse(arguments.into_iter()) {
         Ok(options) => options,

@@ -27,9 +27,9 @@ mod limiter;
 mod probe;
 mod recall;
 mod remove;
+mod scan;
 mod spread;
 mod stores;
-mod survey;
 mod task;
 mod transfer;
 mod walk;
@@ -42,13 +42,12 @@ use forebay_tier::fence::{self, Fences};
 use forebay_tier::progress::Outcome;
 use forebay_tier::table::{Started, TableLimits, TaskTable};
 use forebay_types::{FsId, TaskId, TierId, Uuid};
-use forebay_wire::tier::{Progress, ShareStep, TaskSpec, TaskState, TierError, TierReply, TierRequest};
+use forebay_wire::tier::{Progress, ShareStep, Staging, TaskSpec, TaskState, TierError, TierReply, TierRequest};
 use tokio::task::JoinSet;
 
 use self::probe::{Probes, Source};
 use self::spread::Shares;
 pub(crate) use self::stores::Stores;
-use self::survey::Patterns;
 use self::task::{Task, Work};
 
 /// Maximum numbers of running tasks and of remembered finished tasks per host.
@@ -120,13 +119,18 @@ impl Mover {
                 task.progress()
             }),
             TierRequest::Probe { tier, prefix, as_user, write } => {
-                return self.probe(Source { tier, prefix, user: as_user, write, survey: None }).await;
+                return self.probe(Source::plain(tier, prefix, as_user, write)).await;
             }
-            TierRequest::Survey { tier, prefix, as_user, write, include, exclude } => {
-                let survey = Some(Patterns { include, exclude });
-                return self.probe(Source { tier, prefix, user: Some(as_user), write, survey }).await;
+            TierRequest::Survey { tier, prefix, as_user, write, include, exclude, links } => {
+                let survey = Some(scan::Filter { include, exclude, links: Some(links) });
+                return self.probe(Source { survey, ..Source::plain(tier, prefix, Some(as_user), write) }).await;
             }
-            TierRequest::Share { share, step } => return self.share(share, step).await.unwrap_or_else(TierReply::Error),
+            TierRequest::LeftOut { task } => {
+                return self.task(task).map_or_else(TierReply::Error, |task| TierReply::LeftOut(task.left_out()));
+            }
+            TierRequest::Share { share, step } => {
+                return self.share(share, step).await.unwrap_or_else(TierReply::Error);
+            }
             TierRequest::Fence { fs, tier, token, hold_ms } => {
                 return self.fence(fs, tier, token, hold_ms).await.unwrap_or_else(TierReply::Error);
             }
@@ -226,17 +230,22 @@ fn fs_of(spec: &TaskSpec) -> FsId {
         | TaskSpec::Recall { fs, .. }
         | TaskSpec::Evict { fs, .. }
         | TaskSpec::Export { fs, .. }
+        | TaskSpec::ApplyPolicy { fs, .. }
+        | TaskSpec::Collect { fs, .. }
         | TaskSpec::Remove { fs, .. } => *fs,
+        TaskSpec::Stage(staging) => staging.fs,
         TaskSpec::Deliver(delivery) => delivery.fs,
     }
 }
 
 async fn run(work: &Work, spec: TaskSpec) -> Result<(), TierError> {
     match spec {
-        TaskSpec::Import { into, tier, prefix, uid, gid, mode, sealed, as_user, include, exclude, .. } => {
-            let owner = import::Ownership { uid, gid, mode, sealed };
-            import::run(work, into, (tier, &prefix), owner, as_user.as_ref(), (&include, &exclude)).await
+        TaskSpec::Import { fs, into, tier, prefix, uid, gid, mode, sealed, as_user, include, exclude } => {
+            let staging =
+                Staging { fs, into, tier, prefix, uid, gid, mode, sealed, as_user, include, exclude, links: None };
+            import::run(work, staging).await
         }
+        TaskSpec::Stage(staging) => import::run(work, *staging).await,
         TaskSpec::Recall { root, range, .. } => {
             if range.is_none() {
                 evict::note_recall(work, root).await;
@@ -244,6 +253,8 @@ async fn run(work: &Work, spec: TaskSpec) -> Result<(), TierError> {
             recall::run(work, root, range).await
         }
         TaskSpec::Evict { root, range, tier, .. } => evict::run(work, root, range, tier).await,
+        TaskSpec::ApplyPolicy { free_bytes, .. } => evict::apply_policy(work, free_bytes).await,
+        TaskSpec::Collect { dry_run, legacy, .. } => evict::collect(work, dry_run, legacy).await,
         TaskSpec::Export { root, tier, prefix, as_user, conflict, manifest, marker, label, .. } => {
             let (id, tag) = (String::new(), String::new());
             let to = export::ExportTarget { tier, prefix, as_user, conflict, manifest, marker, label, id, tag };

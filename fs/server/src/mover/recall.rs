@@ -207,7 +207,9 @@ async fn attempt(work: &Work, file: &RecallItem<'_>) -> Result<(), TierError> {
                 known = Some(OriginTracker::from(OriginTracker::origin_of(&subject, &attr, &extents).await?));
             }
             let known = known.as_ref();
-            let overtaken = each_part_up_to(CONCURRENT_PARTS, &parts, |part| Box::pin(fetch(subject, &fs, part, known, file))).await?;
+            let overtaken =
+                each_part_up_to(CONCURRENT_PARTS, &parts, |part| Box::pin(fetch(subject, &fs, part, known, file)))
+                    .await?;
             left.tried(parts.len(), overtaken.iter().map(|part| part.range).collect());
             if left.idle_passes() >= MAX_ATTEMPTS {
                 return Err(subject.again());

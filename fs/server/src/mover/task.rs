@@ -11,7 +11,7 @@ use forebay_object::Tier;
 use forebay_tier::backoff::Backoff;
 use forebay_tier::progress::{Account, Outcome};
 use forebay_types::{Attr, FsId, TaskId, TierId};
-use forebay_wire::tier::{Progress, TierError};
+use forebay_wire::tier::{LeftOut, Progress, TierError};
 use tokio::sync::watch;
 
 use super::spread::RemoteShare;
@@ -23,6 +23,7 @@ pub(super) struct Task {
     account: Mutex<Account>,
     version: watch::Sender<u64>,
     stop: watch::Sender<bool>,
+    left_out: Mutex<Vec<LeftOut>>,
 }
 
 impl Task {
@@ -30,7 +31,7 @@ impl Task {
     pub fn new(after: u64) -> Self {
         let account = Account::new(after);
         let version = watch::Sender::new(account.progress().version);
-        Self { account: Mutex::new(account), version, stop: watch::Sender::new(false) }
+        Self { account: Mutex::new(account), version, stop: watch::Sender::new(false), left_out: Mutex::default() }
     }
 
     pub fn progress(&self) -> Progress {
@@ -54,6 +55,15 @@ impl Task {
     pub async fn wait_for_change(&self, version: u64) {
         // Cannot fail: `self` owns the sender, so it outlives the wait.
         let _ = self.version.subscribe().wait_for(|now| *now != version).await;
+    }
+
+    /// The entries that the task has left out.
+    pub fn left_out(&self) -> Vec<LeftOut> {
+        lock(&self.left_out).clone()
+    }
+
+    pub fn set_left_out(&self, left_out: Vec<LeftOut>) {
+        *lock(&self.left_out) = left_out;
     }
 
     /// Whether any file has failed.
