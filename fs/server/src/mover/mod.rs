@@ -31,6 +31,7 @@ mod scan;
 mod spread;
 mod stores;
 mod task;
+mod tiers;
 mod transfer;
 mod walk;
 
@@ -131,6 +132,7 @@ impl Mover {
             TierRequest::Share { share, step } => {
                 return self.share(share, step).await.unwrap_or_else(TierReply::Error);
             }
+            TierRequest::Store(request) => return self.stores.tiers.handle(*request).await,
             TierRequest::Fence { fs, tier, token, hold_ms } => {
                 return self.fence(fs, tier, token, hold_ms).await.unwrap_or_else(TierReply::Error);
             }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_object::Tier;
-use forebay_types::{Epoch, Errno, FsId, SessionId, TierId};
-use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use forebay_types::{Errno, FsId, SessionId, TierId};
 use forebay_wire::map::ClusterMap;
 use forebay_wire::tier::TierError;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::error;
 use super::limiter::Limiter;
+use super::tiers::Tiers;
 
 /// Data that a host's transfers from cold to hot may hold in memory. Parity and network buffers come on top.
 const DOWN_BYTES: u64 = 64 << 20;
@@ -26,7 +26,7 @@ pub(crate) struct Stores {
     cluster: Cluster,
     client: String,
     mounts: Mutex<HashMap<FsId, Filesystem>>,
-    tiers: Mutex<HashMap<TierId, (Epoch, Tier)>>,
+    pub(super) tiers: Tiers,
     /// The limits of transfers from cold to hot.
     pub down: Limiter,
     /// The limits of transfers from hot to cold. Separate from `down`, because one direction may have to wait for the
@@ -39,10 +39,10 @@ pub(crate) struct Stores {
 impl Stores {
     pub fn new(cluster: Cluster, client: String) -> Self {
         Self {
+            tiers: Tiers::new(cluster.clone()),
             cluster,
             client,
             mounts: Mutex::default(),
-            tiers: Mutex::default(),
             down: Limiter::new(DOWN_BYTES),
             up: Limiter::new(UP_BYTES),
             writes: Semaphore::new(WRITES),
@@ -78,28 +78,9 @@ impl Stores {
         }
     }
 
-    /// Returns a tier. It is reopened whenever the map changes, because its address or credentials may have changed.
+    /// Returns an open tier.
     pub async fn tier(&self, id: TierId) -> Result<Tier, TierError> {
-        let explain = |error: ClientError| error::filesystem(&id.to_string(), error);
-        let mut tiers = self.tiers.lock().await;
-        let mut map = self.cluster.map().await.map_err(explain)?;
-        if !map.tiers.iter().any(|tier| tier.id == id) {
-            map = self.cluster.current_map().await.map_err(explain)?;
-        }
-        let entry = map.tiers.iter().find(|tier| tier.id == id).ok_or(TierError::NoTier { tier: id })?;
-        if let Some((epoch, tier)) = tiers.get(&id)
-            && *epoch == map.epoch
-        {
-            return Ok(tier.clone());
-        }
-        let ClusterReply::Credentials(credentials) =
-            self.cluster.ask(&ClusterRequest::TierCredentials { tier: id }).await.map_err(explain)?
-        else {
-            return Err(explain(ClientError::UnexpectedReply { what: "TierCredentials" }));
-        };
-        let tier = Tier::open(&entry.url, &entry.endpoint, &entry.region, &credentials)?;
-        tiers.insert(id, (map.epoch, tier.clone()));
-        Ok(tier)
+        self.tiers.get(id).await
     }
 
     /// The host's connections to the cluster.
