@@ -247,6 +247,8 @@ const LINES: &[&str] = &[
     "#FOREBAY in s3://b/x ready=101%",
     "#FOREBAY in s3://b/x include=*.jpg,a/**",
     "#FOREBAY in s3://b/x exclude=,a",
+    "#FOREBAY out out: s3://b/x/ include=*.pt,logs/ exclude=tmp/",
+    "#FOREBAY out out: s3://b/x/ exclude=a,,b",
     "#FOREBAY in s3://b/x mode=cow",
     "#FOREBAY in /data/x",
     "#FOREBAY in posix:/data/x",

@@ -7,6 +7,7 @@ use forebay_directive::Conflict;
 use forebay_site_config::AccessRule;
 use forebay_wire::node::FaultClass;
 use forebay_wire::stager::Problem;
+use forebay_wire::tier::LinkScope;
 use nix::unistd::{Group, User};
 
 use crate::core::user_problem;
@@ -32,12 +33,28 @@ pub async fn check(rules: &[AccessRule], uri: &str, (uid, gid): (u32, u32), want
     if uid == 0 || !rules.iter().any(|rule| overlaps(&rule.root(), uri)) {
         return Ok(());
     }
+    decide(rules, uri, &look_up(uid, gid).await?, wanted)
+}
+
+/// Returns the places that the symlinks in a user's source may be followed to: those that the user may stage from.
+pub async fn link_scope(rules: &[AccessRule], (uid, gid): (u32, u32)) -> Result<LinkScope, Problem> {
+    if uid == 0 || rules.is_empty() {
+        return Ok(LinkScope::default());
+    }
+    Ok(scope_of(rules, &look_up(uid, gid).await?))
+}
+
+fn scope_of(rules: &[AccessRule], names: &Names) -> LinkScope {
+    let granted = rules.iter().flat_map(|rule| grants(rule, names, Use::Read)).collect();
+    LinkScope { protected: rules.iter().map(AccessRule::root).collect(), granted }
+}
+
+async fn look_up(uid: u32, gid: u32) -> Result<Names, Problem> {
     let found = tokio::task::spawn_blocking(move || names(uid, gid).map_err(|errno| errno.to_string())).await;
-    let names = found.unwrap_or_else(|error| Err(error.to_string())).map_err(|reason| {
+    found.unwrap_or_else(|error| Err(error.to_string())).map_err(|reason| {
         let text = format!("user {uid} cannot be looked up: {reason}");
         Problem { class: FaultClass::Infra, ..user_problem("E-INFRA-NSS", text, "wait: it is retried automatically") }
-    })?;
-    decide(rules, uri, &names, wanted)
+    })
 }
 
 fn names(uid: u32, gid: u32) -> nix::Result<Names> {

@@ -55,3 +55,17 @@ fn nothing_is_written_beside_a_granted_directory() {
     assert!(!may("al", &[], "s3://b/site/users/al", WRITE) && !may("al", &[], "s3://b/site/users/al/", version));
     assert!(may("al", &[], "s3://b/site/users/al/f", WRITE) && may("al", &[], "s3://b/site/users/al/r/", version));
 }
+
+#[test]
+fn symlinks_are_followed_to_exactly_the_places_that_can_be_staged() {
+    let rules =
+        [AccessRule { tier: "file:///cold/site".into(), read: strings(&["users/%u"]), ..AccessRule::default() }];
+    let names = Names { user: "al".into(), groups: Vec::new() };
+    let places =
+        [("site/users/al/x", true), ("site2/x", true), ("site/users/alice", false), ("site", false), ("", false)];
+    for (path, is_allowed) in places {
+        let uri = format!("file:///cold/{path}");
+        let found = (scope_of(&rules, &names).allows(&uri), decide(&rules, &uri, &names, Use::Read).is_ok());
+        assert_eq!(found, (is_allowed, is_allowed), "{uri}");
+    }
+}

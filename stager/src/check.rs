@@ -88,7 +88,7 @@ impl Checker<'_> {
         let (name, uri) = (input.name.clone(), input.source.to_string());
         let mut found = Survey::default();
         if is_fixed(&input.source) {
-            let patterns = Some((input.include.clone(), input.exclude.clone()));
+            let patterns = (input.include.clone(), input.exclude.clone());
             match self.survey(&input.source, submitter, Use::Read, patterns).await {
                 Ok(survey) if survey.files == 0 && !(input.include.is_empty() && input.exclude.is_empty()) => {
                     let text = format!("include= and exclude= select no file of {uri}");
@@ -105,13 +105,14 @@ impl Checker<'_> {
             let text = format!("the pattern '{pattern}' matches no file of {uri}");
             report.warnings.push(self.placed(&uri, user_problem("W-IN-PATTERN", text, "correct or remove it")));
         }
-        let Survey { files, bytes, .. } = found;
-        report.inputs.push(InputStatus { name, uri, files, bytes, ready_files: 0, ready_bytes: 0 });
+        let Survey { files, bytes, left_out, .. } = found;
+        report.inputs.push(InputStatus { name, uri, files, bytes, ready_files: 0, ready_bytes: 0, left_out });
     }
 
     async fn output(&self, output: &Output, submitter: &Submitter, report: &mut CheckReport) {
         let uri = output.destination.to_string();
-        if let Err(problem) = self.survey(&output.destination, submitter, Use::Write(output.conflict), None).await {
+        let patterns = (output.path.include().to_vec(), output.path.exclude().to_vec());
+        if let Err(problem) = self.survey(&output.destination, submitter, Use::Write(output.conflict), patterns).await {
             report.problems.push(self.placed(&uri, problem));
         }
         report.outputs.push(OutputStatus {
@@ -123,6 +124,7 @@ impl Checker<'_> {
             done_bytes: 0,
             committed: false,
             problem: None,
+            left_out: Vec::new(),
         });
     }
 
@@ -132,14 +134,15 @@ impl Checker<'_> {
         uri: &Uri,
         Submitter { user, with }: &Submitter,
         wanted: Use,
-        patterns: Option<(Vec<String>, Vec<String>)>,
+        patterns: (Vec<String>, Vec<String>),
     ) -> Result<Survey, Problem> {
         let invalid = |text: String| user_problem("E-DIR-VALUE", text, "correct the directive");
         let uri = uri.resolve(with).map_err(|error| invalid(error.to_string()))?.to_string();
         let at = self.performer.admit(&uri, (user.uid, user.gid), wanted).await?;
         let Some(inspector) = self.inspector else { return Ok(Survey::default()) };
         let doing = if wanted == Use::Read { StagingDirection::In } else { StagingDirection::Out };
-        inspector.survey(at, user.clone(), patterns).await.map_err(|error| problem_of(&error, doing))
+        let filter = self.performer.filter(user, patterns).await?;
+        inspector.survey(at, user.clone(), filter, wanted != Use::Read).await.map_err(|error| problem_of(&error, doing))
     }
 
     /// Compares what the job needs with the hot tier, and estimates the wait.

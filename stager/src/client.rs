@@ -16,6 +16,7 @@ use forebay_wire::node::FaultClass;
 use forebay_wire::stager::{
     CheckReport, JobPhase, JobStatus, Problem, StagerCall, StagerReply, StagerRequest, VERSION, WaitFor,
 };
+use forebay_wire::tier::LeftOut;
 use serde::Serialize;
 
 pub use self::job_id::JobId;
@@ -230,11 +231,18 @@ fn problem_text(problem: &Problem) -> String {
     printable(&format!("{place}{}; {} ({})", problem.text, problem.remedy, problem.code))
 }
 
+fn write_left_out(out: &mut String, left_out: &[LeftOut]) {
+    for entries in left_out {
+        let _ = writeln!(out, "     {entries}");
+    }
+}
+
 fn check_text(report: &CheckReport) -> String {
     let mut out = String::new();
     for input in &report.inputs {
         let size = short_size(input.bytes);
         let _ = writeln!(out, "in   {:<16} {:>8} files {size:>7}  {}", input.name, input.files, input.uri);
+        write_left_out(&mut out, &input.left_out);
     }
     if report.scratch_bytes > 0 {
         let _ = writeln!(out, "scratch {}", short_size(report.scratch_bytes));
@@ -312,11 +320,13 @@ fn one(job: &JobStatus) -> String {
             input.files,
             input.uri
         );
+        write_left_out(&mut out, &input.left_out);
     }
     for output in &job.outputs {
         let state = if output.committed { "committed" } else { "not committed" };
         let (done, files) = (short_size(output.done_bytes), output.done_files);
         let _ = writeln!(out, "out  {} {state}, {done} in {files} files  {}", output.path, output.uri);
+        write_left_out(&mut out, &output.left_out);
         if let Some(problem) = &output.problem {
             let _ = writeln!(out, "     {}", problem_text(problem));
         }

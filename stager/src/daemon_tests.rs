@@ -103,7 +103,19 @@ impl StagingFs for RecordingFs {
         Ok(uri.strip_prefix("s3://b/").map(|prefix| Located { tier: TierId(1), prefix: prefix.into() }))
     }
     async fn probe(&self, _: &Located, _: TierUser, _: bool) -> Result<Found, FsError> {
-        Ok(Found { files: 2, bytes: 20, file: None, pin: "p".into() })
+        Ok(Found { files: 2, bytes: 20, file: None, pin: "p".into(), left_out: Vec::new() })
+    }
+    async fn probe_part(
+        &self,
+        at: &Located,
+        user: TierUser,
+        _: crate::fs::Filter,
+        write: bool,
+    ) -> Result<Found, FsError> {
+        self.probe(at, user, write).await
+    }
+    async fn left_out(&self, _: TaskId) -> Result<Vec<forebay_wire::tier::LeftOut>, FsError> {
+        Ok(Vec::new())
     }
     async fn ensure_dataset(&self, _: Uuid, _: u32, _: u32) -> Result<InodeId, FsError> {
         Ok(InodeId(5))

@@ -18,12 +18,12 @@ use forebay_client::{ClientError, ClientOptions, Cluster, Filesystem};
 use forebay_net::{ClusterKey, Role};
 use forebay_types::{Cred, FsId, InodeId, SessionId, TaskId, Uuid};
 use forebay_wire::node::PathReport;
-use forebay_wire::tier::{Progress, TaskSpec, TierError, TierReply, TierRequest, TierUser};
+use forebay_wire::tier::{LeftOut, Progress, TaskSpec, TierError, TierReply, TierRequest, TierUser};
 use tokio::sync::Mutex;
 
 use crate::core::{NodeMark, ViewSpec};
 use crate::forebay_fs::calls::{Calls, dataset_path};
-use crate::fs::{CONTROL, Found, FsError, JOBS, Located, StagingFs};
+use crate::fs::{CONTROL, Filter, Found, FsError, JOBS, Located, StagingFs};
 
 /// How long one operation is retried before it fails with a transient error.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -139,9 +139,15 @@ impl StagingFs for ForebayFs {
     async fn probe(&self, at: &Located, user: TierUser, write: bool) -> Result<Found, FsError> {
         let request = TierRequest::Probe { tier: at.tier, prefix: at.prefix.clone(), as_user: Some(user), write };
         match self.cluster.probe(&request).await.map_err(failed(at.prefix.clone()))? {
-            TierReply::Probed { files, bytes, file, pin } => Ok(Found { files, bytes, file, pin: pin.to_string() }),
+            TierReply::Probed { files, bytes, file, pin } => {
+                Ok(Found { files, bytes, file, pin: pin.to_string(), left_out: Vec::new() })
+            }
             _ => Err(FsError::Unreachable { reason: "unexpected reply to a probe".into() }),
         }
+    }
+
+    async fn probe_part(&self, at: &Located, user: TierUser, filter: Filter, write: bool) -> Result<Found, FsError> {
+        self.surveyed(at, user, filter, write).await.map(|(found, _)| found)
     }
 
     async fn ensure_dataset(&self, dataset: Uuid, uid: u32, gid: u32) -> Result<InodeId, FsError> {
@@ -218,6 +224,15 @@ impl StagingFs for ForebayFs {
 
     async fn poll_task(&self, task: TaskId, version: u64, _wait_ms: u32) -> Result<Progress, FsError> {
         self.cluster.poll_task(task, version).await.map_err(failed(format!("task {task}")))
+    }
+
+    async fn left_out(&self, task: TaskId) -> Result<Vec<LeftOut>, FsError> {
+        let reply = self.cluster.ask_mover(task, &TierRequest::LeftOut { task }).await;
+        match reply.map_err(failed(format!("task {task}")))? {
+            TierReply::LeftOut(left_out) => Ok(left_out),
+            TierReply::Error(error) => Err(error.into()),
+            _ => Err(FsError::Unreachable { reason: "unexpected reply about a finished task".into() }),
+        }
     }
 
     async fn cancel_task(&self, task: TaskId) -> Result<(), FsError> {

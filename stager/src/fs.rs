@@ -11,7 +11,7 @@ use forebay_types::{Errno, FsId, InodeId, TaskId, TierId, Uuid};
 use forebay_wire::dataset::Donor;
 use forebay_wire::node::{FaultClass, PathReport};
 use forebay_wire::stager::Problem;
-use forebay_wire::tier::{Progress, TaskSpec, TierError, TierUser};
+use forebay_wire::tier::{LeftOut, LinkScope, Progress, TaskSpec, TierError, TierUser};
 
 use crate::core::datasets::Space;
 use crate::core::{NodeMark, ViewSpec};
@@ -78,6 +78,19 @@ pub struct Found {
     pub file: Option<String>,
     /// The source's version: it changes when the content changes, as far as a probe can detect.
     pub pin: String,
+    /// What an import would leave out.
+    pub left_out: Vec<LeftOut>,
+}
+
+/// Which part of a source or output is copied.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Filter {
+    /// Globs of the files to include.
+    pub include: Vec<String>,
+    /// Globs of the files to exclude.
+    pub exclude: Vec<String>,
+    /// Where a source's symlinks may be followed to.
+    pub links: LinkScope,
 }
 
 /// The filesystem operations that the management of datasets and space needs.
@@ -108,6 +121,8 @@ pub trait StagingFs: DatasetFs {
     /// [`TierError::Missing`]; a destination need not exist. Listing a large source is slow, so there is no timeout as
     /// long as the listing makes progress.
     async fn probe(&self, at: &Located, user: TierUser, write: bool) -> Result<Found, FsError>;
+    /// Like [`Self::probe`], for what a filter selects. An invalid pattern is an error for a destination too.
+    async fn probe_part(&self, at: &Located, user: TierUser, filter: Filter, write: bool) -> Result<Found, FsError>;
     /// Creates `<DATASETS>/<id>` if it does not exist, and returns its inode.
     async fn ensure_dataset(&self, dataset: Uuid, uid: u32, gid: u32) -> Result<InodeId, FsError>;
     /// Sets a job's hold on a dataset, which protects it from eviction.
@@ -137,6 +152,8 @@ pub trait StagingFs: DatasetFs {
     /// Returns a task's progress once it differs from `version`, or after `wait_ms`. [`TierError::NoTask`] means that
     /// the task's host was lost, and the caller must start the task again.
     async fn poll_task(&self, task: TaskId, version: u64, wait_ms: u32) -> Result<Progress, FsError>;
+    /// Returns what a finished task has left out.
+    async fn left_out(&self, task: TaskId) -> Result<Vec<LeftOut>, FsError>;
     /// Cancels a task. Succeeds if the task does not exist.
     async fn cancel_task(&self, task: TaskId) -> Result<(), FsError>;
 }

@@ -2,9 +2,9 @@
 
 use async_trait::async_trait;
 use forebay_wire::stager::{QuotaStatus, TierStatus};
-use forebay_wire::tier::TierUser;
+use forebay_wire::tier::{LeftOut, TierUser};
 
-use crate::fs::{FsError, Located};
+use crate::fs::{Filter, FsError, Located};
 
 /// What an input's patterns select.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -15,6 +15,8 @@ pub struct Survey {
     pub bytes: u64,
     /// The patterns that match no file.
     pub unmatched: Vec<String>,
+    /// What an import would leave out.
+    pub left_out: Vec<LeftOut>,
 }
 
 /// Read-only queries that belong to no job.
@@ -26,11 +28,6 @@ pub trait Inspect: Send + Sync {
     async fn quotas(&self, user: &TierUser) -> Result<Vec<QuotaStatus>, FsError>;
     /// Returns the hot tier's size and its free space, in bytes.
     async fn capacity(&self) -> Result<(u64, u64), FsError>;
-    /// Lists a source with its include and exclude patterns. Without patterns, tries a destination instead.
-    async fn survey(
-        &self,
-        at: Located,
-        user: TierUser,
-        patterns: Option<(Vec<String>, Vec<String>)>,
-    ) -> Result<Survey, FsError>;
+    /// Lists a source with its patterns, or with `write` tries a destination.
+    async fn survey(&self, at: Located, user: TierUser, filter: Filter, write: bool) -> Result<Survey, FsError>;
 }

@@ -16,7 +16,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::access::Use;
 use crate::core::{Action, Answer, JobRef, MANIFEST, Probed, Work, export_prefix, user_problem};
-use crate::fs::{FsError, Located, StagingDirection, StagingFs, problem_of};
+use crate::fs::{Filter, Found, FsError, Located, StagingDirection, StagingFs, problem_of};
 use crate::slurm::{Slurm, SlurmError};
 use crate::stall_detector::StallDetector;
 
@@ -126,9 +126,9 @@ impl Performer {
             Action::Run { task, view, uid, gid, work } => {
                 self.run_task(task, &view, (uid, gid), work, stop, report).await
             }
-            Action::Probe { uri, uid, gid, write } => {
+            Action::Probe { uri, uid, gid, write, include, exclude } => {
                 let user = tier_user(uid, gid).await?;
-                self.probe(&uri, user, write).await.map(Answer::Probed)
+                self.probe(&uri, user, (include, exclude), write).await.map(Answer::Probed)
             }
             Action::Dataset { .. }
             | Action::CreateView(_)
@@ -236,23 +236,43 @@ impl Performer {
         Err(user_problem("E-OUT-UNCLAIMED", text, "move them elsewhere"))
     }
 
+    /// Returns the filter of a user's `include` and `exclude` patterns.
+    pub async fn filter(
+        &self,
+        user: &TierUser,
+        (include, exclude): (Vec<String>, Vec<String>),
+    ) -> Result<Filter, Problem> {
+        Ok(Filter { include, exclude, links: crate::access::link_scope(&self.access, (user.uid, user.gid)).await? })
+    }
+
     /// Finds a URI's tier and probes it.
-    pub async fn probe(&self, uri: &str, user: TierUser, write: bool) -> Result<Probed, Problem> {
+    pub async fn probe(
+        &self,
+        uri: &str,
+        user: TierUser,
+        patterns: (Vec<String>, Vec<String>),
+        write: bool,
+    ) -> Result<Probed, Problem> {
         let doing = if write { StagingDirection::Out } else { StagingDirection::In };
         let wanted = if write { Use::Write(Conflict::Fail) } else { Use::Read };
         let at = self.admit(uri, (user.uid, user.gid), wanted).await?;
         // No deadline: listing millions of objects takes minutes, and the filesystem call fails by itself if it stalls.
         let _slot = self.probe_slots.acquire().await;
-        let found = self.fs.probe(&at, user, write).await.map_err(|error| problem_of(&error, doing))?;
-        let (tier, prefix) = (at.tier, at.prefix);
-        Ok(Probed { tier, prefix, file: found.file, files: found.files, bytes: found.bytes, pin: found.pin })
+        let found = if write && patterns.0.is_empty() && patterns.1.is_empty() {
+            self.fs.probe(&at, user, write).await
+        } else {
+            let filter = self.filter(&user, patterns).await?;
+            self.fs.probe_part(&at, user, filter, write).await
+        };
+        let Found { file, files, bytes, pin, left_out } = found.map_err(|error| problem_of(&error, doing))?;
+        Ok(Probed { tier: at.tier, prefix: at.prefix, file, files, bytes, pin, left_out })
     }
 
     /// Builds the task specification for the movers; `None` if there is nothing to work on.
     async fn spec(&self, view: &str, (uid, gid): (u32, u32), work: Work) -> Result<Option<TaskSpec>, Problem> {
         let fs = self.fs.fs_id();
         Ok(Some(match work {
-            Work::Export { path, view_path, uri, conflict, attempt, marker, label, id, job } => {
+            Work::Export { path, view_path, uri, conflict, attempt, marker, label, id, job, include, exclude } => {
                 let Some(view) = self.call(StagingDirection::Out, self.fs.resolve(view, "")).await? else {
                     return Ok(None);
                 };
@@ -275,6 +295,8 @@ impl Performer {
                     label,
                     id,
                     tag: format!("job-{job}"),
+                    include,
+                    exclude,
                 }))
             }
             Work::CheckDropBox { shown } => return self.check_drop_box(view, &shown).await.map(|()| None),
@@ -308,7 +330,8 @@ impl Performer {
                 Ok(Answer::Done)
             }
             Err(error) => Err(problem_of(&error, doing)),
-            Ok(progress) => Ok(Answer::Finished(progress)),
+            Ok(progress) if removing => Ok(Answer::Finished(progress)),
+            Ok(progress) => Ok(Answer::Delivered(progress, self.call(doing, self.fs.left_out(task)).await?)),
         }
     }
 

@@ -287,7 +287,7 @@ fn a_tier_that_a_transfer_or_file_needs_stays_attached(at: &mut Stage) {
     at.assert_detach_refused("cold", "are running");
     at.s3.server().unwrap().signal(Signal::SIGCONT).unwrap();
     assert!(import.wait(SOON).unwrap().success());
-    at.assert_detach_refused("cold", "3 files have");
+    at.assert_detach_refused("cold", "1 files have");
     at.cluster.ask(&["fs", "recall", "demo", "/data"]).unwrap();
     at.cluster.ask(&["fs", "tier", "detach", "demo", "cold"]).unwrap();
 

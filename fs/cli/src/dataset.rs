@@ -194,6 +194,10 @@ fn text(reply: &DatasetReply) -> String {
     let mut lines = vec![if reply.datasets.is_empty() { "no datasets".to_owned() } else { table(&rows) }];
     let problems = reply.datasets.iter().filter_map(|dataset| dataset.problem.as_ref());
     lines.extend(problems.map(|p| printable(&format!("{}; {} ({})", p.text, p.remedy, p.code))));
+    for dataset in &reply.datasets {
+        let id = dataset.id.get(..ID_CHARS).unwrap_or("-");
+        lines.extend(dataset.left_out.iter().map(|entries| format!("{id} {entries}")));
+    }
     if reply.capacity_bytes > 0 {
         let [used, reserved, total] = [reply.used_bytes, reply.reserved_bytes, reply.capacity_bytes].map(bytes);
         lines.push(format!("hot tier: {used} used and {reserved} reserved of {total}"));

@@ -63,6 +63,12 @@ pub enum UsageError {
         /// The existing filesystems.
         have: String,
     },
+    /// There is not exactly one filesystem, and none was named.
+    #[error("name the filesystem before the path; there are: {have}")]
+    WhichFilesystem {
+        /// The existing filesystems.
+        have: String,
+    },
     /// The URL is not below any attached tier.
     #[error("{url} is not below a cold tier of '{fs}'; attached tiers: {have}")]
     OutsideTiers {

@@ -10,6 +10,7 @@ mod dev;
 mod drive;
 mod error;
 mod exit;
+mod export;
 mod fs;
 mod fsck;
 mod host;

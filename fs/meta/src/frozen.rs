@@ -45,16 +45,20 @@ pub(crate) fn freeze(tx: &Tx<'_>, fs: FsId, inode: &mut Inode) -> Result<(), Fau
     Ok(())
 }
 
-/// Whether a permitted change of attributes succeeds without effect; an error if the inode is frozen against it.
+/// Returns the part of a permitted change of attributes that takes effect; an error if the inode is frozen against it.
 ///
-/// Job scripts run `chmod +x` on staged programs before they execute them. Staged files are executable already, so the
-/// owner's `chmod` succeeds and changes nothing.
-pub(crate) fn skips(inode: &Inode, cred: &Cred, set: &SetAttr) -> Result<bool, Errno> {
+/// Job scripts run `chmod +x` on staged programs before they execute them. That makes a file executable for those who
+/// can read it. Any other `chmod` by the owner succeeds and changes nothing.
+pub(crate) fn effective(inode: &Inode, cred: &Cred, set: &SetAttr) -> Result<SetAttr, Errno> {
     if !inode.frozen || cred.uid == 0 {
-        return Ok(false);
+        return Ok(set.clone());
     }
-    let only_mode = SetAttr { mode: set.mode, drop_privileges: set.drop_privileges, ..SetAttr::default() };
-    if *set == only_mode { Ok(true) } else { Err(Errno::NotPermitted) }
+    if *set != (SetAttr { mode: set.mode, drop_privileges: set.drop_privileges, ..SetAttr::default() }) {
+        return Err(Errno::NotPermitted);
+    }
+    let (kind, mode) = (inode.attr.kind, inode.attr.mode);
+    let adds_execute = kind == FileKind::Regular && set.mode.is_some_and(|wanted| wanted & !mode & 0o100 != 0);
+    Ok(SetAttr { mode: adds_execute.then_some(mode | ((mode & 0o444) >> 2)), ..SetAttr::default() })
 }
 
 /// Answers [`forebay_wire::meta::ReadOp::FrozenLookup`].

@@ -1,22 +1,25 @@
 //! A directory as a cold tier.
 //!
-//! Objects are regular files. Symlinks and special files are treated as absent. No symlink below the root is ever
-//! followed, so users cannot reach anything outside the root by rearranging its contents. The directories *above* the
-//! root are trusted: the operator who attached the tier is responsible for them.
+//! Objects are regular files; [`FileTier::entries`] also shows directories, symlinks and special files. No read or
+//! write follows a symlink below the root, so users cannot reach anything outside the root by rearranging its contents.
+//! The directories *above* the root are trusted: the operator who attached the tier is responsible for them.
 //!
 //! An operation for a user runs on a thread that has that user's filesystem identity.
 //!
 //! A write goes to a hidden file next to its target ([`TEMP_PREFIX`], never listed). The file is flushed and renamed or
-//! linked into place, and then the directory is flushed. The ETag consists of modification time, size and inode number,
-//! so any write by an application changes it.
+//! linked into place, and then the directory is flushed. Any write by an application changes the ETag, but reads
+//! survive a copy or a restore of the tier.
 
 mod access;
 mod identity;
+mod link;
 mod path;
 mod put;
+mod version;
 mod walk;
 
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,6 +30,9 @@ use forebay_types::{ByteRange, Timestamp};
 use forebay_wire::tier::{TierError, TierUser};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
+pub use self::version::is_same_file;
+use self::version::{etag_of, has_same_size, is_copy};
+pub use self::walk::{Entry, First};
 use crate::{ObjectMeta, name};
 
 /// Name prefix of the temporary files of writes in progress.
@@ -75,8 +81,8 @@ impl FileTier {
         }
     }
 
-    fn checked(&self, key: &str) -> Result<(), TierError> {
-        name::check(key).map_err(|reason| TierError::BadName { url: self.url(key), reason: reason.to_owned() })
+    pub(crate) fn checked(&self, key: &str) -> Result<(), TierError> {
+        name::check_path(key).map_err(|reason| TierError::BadName { url: self.url(key), reason: reason.to_owned() })
     }
 
     /// Validates `key` and runs `work` on a blocking thread, as the handle's user and with a timeout.
@@ -102,9 +108,8 @@ impl FileTier {
     pub(crate) async fn head(self: Arc<Self>, key: &str) -> Result<ObjectMeta, TierError> {
         let owned = key.to_owned();
         self.block(key, move |tier| {
-            let file = tier.open_file(&owned).map_err(|e| tier.explain(&owned, &e))?;
-            let meta = file.metadata().map_err(|e| tier.explain(&owned, &e))?;
-            Ok(object(owned, &meta))
+            let found = tier.open_file(&owned).and_then(|(file, dir)| object(owned.clone(), &file.metadata()?, &dir));
+            found.map_err(|e| tier.explain(&owned, &e))
         })
         .await
     }
@@ -121,13 +126,15 @@ impl FileTier {
 
     fn read(&self, key: &str, etag: &str, range: ByteRange) -> Result<Bytes, TierError> {
         let explain = |e: io::Error| self.explain(key, &e);
-        let unchanged = |found: String| match found == etag {
-            true => Ok(()),
-            false => Err(TierError::Changed { url: self.url(key), expected: etag.to_owned(), found }),
-        };
-        let file = self.open_file(key).map_err(explain)?;
+        let changed = |found: String| TierError::Changed { url: self.url(key), expected: etag.to_owned(), found };
+        let (file, dir) = self.open_file(key).map_err(explain)?;
         let meta = file.metadata().map_err(explain)?;
-        unchanged(etag_of(&meta))?;
+        let found = etag_of(&meta, &dir).map_err(explain)?;
+        // An evicted object is never rewritten, and it may be the only copy, so even a restore without times will do.
+        let is_evicted = name::is_evicted(key) && has_same_size(etag, &found);
+        if !(is_same_file(etag, &found) || is_evicted || is_copy(etag, &found, &meta)) {
+            return Err(changed(found));
+        }
         if range.end() > meta.len() {
             let reason = format!("{} has {} bytes, but the read ends at {}", self.url(key), meta.len(), range.end());
             return Err(TierError::Invalid { reason });
@@ -135,7 +142,10 @@ impl FileTier {
         let mut data = vec![0; range.len as usize];
         let read = file.read_exact_at(&mut data, range.offset);
         // Check again, because another process may have written or truncated the file during the read.
-        unchanged(etag_of(&file.metadata().map_err(explain)?))?;
+        let after = etag_of(&file.metadata().map_err(explain)?, &dir).map_err(explain)?;
+        if !is_same_file(&found, &after) {
+            return Err(changed(after));
+        }
         read.map_err(explain)?;
         Ok(data.into())
     }
@@ -172,15 +182,11 @@ impl FileTier {
     }
 }
 
-/// Builds an object's metadata from a file's.
-fn object(key: String, meta: &std::fs::Metadata) -> ObjectMeta {
+/// Builds an object's metadata from that of a file in `dir`. The user metadata has the file's `mode`, in octal.
+fn object(key: String, meta: &std::fs::Metadata, dir: &OwnedFd) -> io::Result<ObjectMeta> {
     let mtime = Timestamp { secs: meta.mtime(), nanos: meta.mtime_nsec() as u32 };
-    ObjectMeta { key, size_bytes: meta.len(), etag: etag_of(meta), mtime }
-}
-
-fn etag_of(meta: &std::fs::Metadata) -> String {
-    let mtime = i128::from(meta.mtime()) * 1_000_000_000 + i128::from(meta.mtime_nsec());
-    format!("{mtime:x}-{:x}-{:x}", meta.len(), meta.ino())
+    let metadata = [("mode".to_owned(), format!("{:o}", meta.mode()))].into();
+    Ok(ObjectMeta { key, size_bytes: meta.len(), etag: etag_of(meta, dir)?, mtime, metadata, archived: false })
 }
 
 #[cfg(test)]

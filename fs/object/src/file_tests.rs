@@ -243,7 +243,7 @@ async fn put_as(tier: &Tier, key: &str, user: Option<&TierUser>, modes: Modes) -
 #[tokio::test]
 async fn modes_are_kept_and_an_open_directory_does_not_publish_a_private_file() {
     let (dir, tier) = tier();
-    let modes = |file, directories: &[u16]| Modes { file, directories: directories.to_vec(), group: None };
+    let modes = |file, directories: &[u16]| Modes { file, directories: directories.to_vec(), ..Modes::default() };
     put_as(&tier, "a/b/c/tool", None, modes(0o4775, &[0o700, 0o550])).await.unwrap();
     let found = ["a", "a/b", "a/b/c", "a/b/c/tool"].map(|path| mode_of(&dir.path().join(path)));
     assert_eq!(found, [0o755, 0o700, 0o750, 0o775]);
@@ -256,7 +256,7 @@ async fn evicted_data_is_closed_to_users() {
     let (dir, tier) = tier();
     chmod(dir.path(), 0o777);
     put(&tier, ".forebay-evicted/1/old", "x", PutMode::Create).await.unwrap();
-    let private = Modes { file: 0o600, directories: vec![0o700; 2], group: None };
+    let private = Modes { file: 0o600, directories: vec![0o700; 2], ..Modes::default() };
     put_as(&tier, ".forebay-evicted/1/new", None, private).await.unwrap();
     assert_eq!(mode_of(&dir.path().join(".forebay-evicted")), 0o700);
     assert_eq!(list(&tier, "", Some(&stranger())).await, []);
@@ -308,5 +308,74 @@ fn a_squashed_root_reads_private_files_as_their_owner() {
     let _squashed = identity::assume(Some(&TierUser { uid: 65_534, gid: 65_534, groups: Vec::new() })).unwrap();
     assert!(std::fs::read(dir.path().join("d/f")).is_err());
     let tier = FileTier::open(dir.path().to_str().unwrap()).unwrap();
-    assert_eq!(io::read_to_string(tier.open_file("d/f").unwrap()).unwrap(), "x");
+    assert_eq!(io::read_to_string(tier.open_file("d/f").unwrap().0).unwrap(), "x");
+}
+
+fn shell(dir: &Path, script: &str) {
+    assert!(std::process::Command::new("sh").args(["-ec", script]).current_dir(dir).status().unwrap().success());
+}
+
+#[tokio::test]
+async fn reads_survive_a_copy_or_restore_but_not_a_replacement() {
+    let (dir, tier) = tier();
+    shell(dir.path(), "mkdir d; echo a >d/a; echo b >d/b; touch -d @1500000000.123456789 d/a; touch -d @15 d/b");
+    let (a, b) = (tier.head("d/a").await.unwrap(), tier.head("d/b").await.unwrap());
+    let released = a.etag.rsplit_once('-').unwrap().0;
+    let read = |key, etag| tier.get_range(key, etag, ByteRange::new(0, 1));
+    shell(dir.path(), "echo c >c; touch -d @15 c; mv d/b kept; mv c d/b");
+    assert!(matches!(read("d/b", &b.etag).await, Err(TierError::Changed { .. })), "whole seconds prove nothing");
+    for copy in ["mv kept d/b; cp -a d e; mv d old; mv e d", "tar --format=gnu -cf t d; mv d older; tar xf t"] {
+        shell(dir.path(), copy);
+        for (key, etag, data) in [("d/a", a.etag.as_str(), "a"), ("d/a", released, "a"), ("d/b", b.etag.as_str(), "b")]
+        {
+            assert_eq!(read(key, etag).await.unwrap(), data, "{copy}");
+        }
+    }
+    if nix::unistd::geteuid().is_root() {
+        shell(dir.path(), "chown 54321 d/a");
+        assert!(matches!(read("d/a", &a.etag).await, Err(TierError::Changed { .. })), "it is another user's file");
+    }
+    shell(dir.path(), "echo x >d/b");
+    assert!(matches!(read("d/b", &b.etag).await, Err(TierError::Changed { .. })));
+    let evicted = put(&tier, ".forebay-evicted/1/k", "only", PutMode::Create).await.unwrap();
+    shell(dir.path(), "mv .forebay-evicted gone; cp -r gone .forebay-evicted");
+    assert_eq!(read(".forebay-evicted/1/k", &evicted.etag).await.unwrap(), "o");
+}
+
+#[tokio::test]
+async fn links_resolve_only_inside_the_tier_and_as_the_user() {
+    let (dir, tier) = tier();
+    let outside = tempfile::tempdir().unwrap();
+    symlink(outside.path(), dir.path().join("away")).unwrap();
+    shell(
+        dir.path(),
+        "chmod 755 .; mkdir -m 755 a; mkdir -m 700 closed; touch a/f closed/f; ln -s a b; ln -s ../b/f a/rel
+        ln -s $PWD/b a/abs; ln -s .. up; ln -s loop loop; ln -s none dangling; ln -s closed/f secret",
+    );
+    let resolve = |key| tier.as_user(Some(&stranger())).directory().unwrap().resolve(key);
+    for (key, to) in [("a/f", "a/f"), ("a/rel", "a/f"), ("a/abs", "a"), ("b/abs/rel", "a/f")] {
+        assert_eq!(resolve(key).await.unwrap().as_deref(), Some(to), "{key}");
+    }
+    for key in ["away", "up", "loop", "dangling", "secret", "a/f/x"] {
+        assert_eq!(resolve(key).await, Ok(None), "{key}");
+    }
+}
+
+#[tokio::test]
+async fn links_and_directories_are_written_and_listed() {
+    let (_dir, tier) = tier();
+    let files = tier.directory().unwrap();
+    let link = |target: &str, mode| files.clone().put_link("d/l\r", target.into(), mode, vec![0o750]);
+    assert_eq!((link("x", PutMode::Create).await, link("x", PutMode::Create).await), (Ok(true), Ok(true)));
+    assert!(matches!(link("y", PutMode::Create).await, Err(TierError::Exists { .. })));
+    assert_eq!(link("y", PutMode::Overwrite).await, Ok(true));
+    files.clone().put_directory("d/z", vec![0o750, 0o700]).await.unwrap();
+    let mtime = Timestamp { secs: 15, nanos: 7 };
+    for key in ["d/l\r", "d/z", "d"] {
+        files.clone().set_mtime(key, mtime).await.unwrap();
+    }
+    let entries: Vec<_> = files.entries("", Some(|name| name == "z")).map(Result::unwrap).collect().await;
+    let directory = |key: &str, mode| Entry::Directory { key: key.into(), mode, mtime };
+    let symlink = Entry::Symlink { key: "d/l\r".into(), target: b"y".to_vec(), mtime };
+    assert_eq!(entries, [directory("d", 0o750), directory("d/z", 0o700), symlink]);
 }

@@ -13,8 +13,14 @@ pub(crate) fn is_evicted(key: &str) -> bool {
     key.split('/').any(|part| part == EVICTED)
 }
 
-/// Validates a key. The empty key is the root. No valid key can escape its directory.
+/// Validates a key of an object store. The empty key is the root. No valid key can escape its directory.
 pub(crate) fn check(key: &str) -> Result<(), &'static str> {
+    check_path(key)?;
+    if key.bytes().any(|b| b < 0x20 || b == 0x7f) { Err("its key has a control character") } else { Ok(()) }
+}
+
+/// Like [`check`], for a directory tier, whose names may have control characters.
+pub(crate) fn check_path(key: &str) -> Result<(), &'static str> {
     if key.len() > KEY_MAX_BYTES {
         return Err("its key is longer than 1024 bytes");
     }
@@ -26,7 +32,7 @@ pub(crate) fn check(key: &str) -> Result<(), &'static str> {
             "" => return Err("a part of its key is empty"),
             "." | ".." => return Err("a part of its key is '.' or '..'"),
             _ if part.len() > PART_MAX_BYTES => return Err("a part of its key is longer than 255 bytes"),
-            _ if part.bytes().any(|b| b < 0x20 || b == 0x7f) => return Err("its key has a control character"),
+            _ if part.contains('\0') => return Err("its key has a NUL"),
             _ => {}
         }
     }

@@ -16,6 +16,7 @@ pub fn uses(spec: &TaskSpec, of: FsId, fenced: TierId) -> bool {
     match spec {
         TaskSpec::Import { tier, .. } | TaskSpec::Export { tier, .. } => *tier == fenced,
         TaskSpec::Deliver(delivery) => delivery.tier == fenced,
+        TaskSpec::Stage(staging) => staging.tier == fenced,
         // An unchanged file goes back to the tier it was imported from, whichever tier the task names.
         TaskSpec::Evict { fs, .. } | TaskSpec::ApplyPolicy { fs, .. } => *fs == of,
         TaskSpec::Recall { .. } | TaskSpec::Remove { .. } | TaskSpec::Collect { .. } => false,

@@ -78,6 +78,39 @@ impl Glob {
         }
         reached[chars.len()]
     }
+
+    /// Whether the pattern can match a key below the directory `path`.
+    #[must_use]
+    pub fn may_match_below(&self, path: &str) -> bool {
+        let chars: Vec<char> = path.chars().chain(['/']).collect();
+        let mut reached = vec![false; chars.len() + 1];
+        reached[0] = true;
+        self.name_only
+            || self.tokens.iter().any(|token| {
+                reached = token.step(&chars, &reached);
+                reached[chars.len()]
+            })
+    }
+
+    /// Whether the pattern certainly matches every key below the directory `path`.
+    #[must_use]
+    pub fn matches_all_below(&self, path: &str) -> bool {
+        self.tokens.last() == Some(&Token::Anything) && self.matches(&format!("{path}/"))
+    }
+}
+
+/// Returns a pattern for the relative key `path` that can be typed in a directive or a shell. It has a `?` for each
+/// character that would need quoting or cannot be typed.
+#[must_use]
+pub fn pattern_for(path: &str) -> String {
+    let mut pattern = String::from("/");
+    for c in path.chars() {
+        if pattern.len() + "**".len() + c.len_utf8() > PATTERN_MAX_BYTES {
+            return pattern + "**";
+        }
+        pattern.push(if c.is_alphanumeric() || "/._-+=@:".contains(c) { c } else { '?' });
+    }
+    pattern
 }
 
 impl Token {

@@ -67,3 +67,28 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn patterns_decide_about_whole_directories() {
+    let below = |pattern, path| {
+        let glob = Glob::parse(pattern).unwrap();
+        (glob.may_match_below(path), glob.matches_all_below(path))
+    };
+    assert_eq!(below("private/", "private"), (true, true));
+    assert_eq!(below("private/", "private/sub"), (true, true));
+    assert_eq!(below("private/", "public"), (false, false));
+    assert_eq!(below("**/tmp/", "a/tmp"), (true, true));
+    assert_eq!(below("a/b/*.jpg", "a"), (true, false));
+    assert_eq!(below("a/*.jpg", "a/b"), (false, false));
+    assert_eq!(below("*.jpg", "a"), (true, false));
+}
+
+#[test]
+fn the_pattern_for_an_odd_key_matches_it_and_not_its_neighbours() {
+    let long = "x".repeat(1024);
+    for key in ["a//b", "/a", "a/./b", "Icon\r", "caf\u{FFFD}.txt", "a, [b]*{'c'}", "a", "a//", "/", &long] {
+        let glob = Glob::parse(&pattern_for(key)).unwrap();
+        assert!(glob.matches(key), "{key:?}");
+        assert!(!glob.matches("a/b") && !glob.matches("good"), "{key:?}");
+    }
+}

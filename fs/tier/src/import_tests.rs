@@ -70,3 +70,20 @@ fn existing_distinguishes_the_same_object_from_others() {
     assert_eq!(existing(&attr(FileKind::Regular, 0), &[], None, (tier, "k", "e", 0)), Existing::Same);
     assert!(extents(tier, "k", "e", 0).is_empty());
 }
+
+#[test]
+fn source_modes_are_limited_by_the_mode_of_the_import() {
+    let staged = [None, Some(0o6777), Some(0o644), Some(0o600), Some(0o011)].map(|source| file_mode(0o550, source));
+    assert_eq!(staged, [0o550, 0o550, 0o440, 0o400, 0o410]);
+    assert_eq!([0o4755, 0o666, 0o600].map(|source| file_mode(0o644, Some(source))), [0o755, 0o644, 0o600]);
+    assert_eq!([0o3777, 0o700, 0].map(|source| restored_directory_mode(0o550, source)), [0o550, 0o500, 0o500]);
+}
+
+#[test]
+fn directories_follow_the_patterns() {
+    let selection = Selection::parse(&["train/".into()], &["train/tmp/".into()]).unwrap();
+    assert!(selection.enters("") && selection.enters("train/cat") && selection.takes_directory("train/cat"));
+    for path in ["val", "train/tmp"] {
+        assert!(!selection.enters(path) && !selection.takes_directory(path), "{path}");
+    }
+}

@@ -1,10 +1,12 @@
 //! The tier core: the movers' decisions, without I/O, clock, async code or threads.
 //!
-//! * [`name`], [`glob`] and [`import`] select objects and map their keys to paths.
+//! * [`name`], [`glob`], [`clash`] and [`import`] select objects and map their keys to paths.
+//! * [`exports`] and [`metadata`] restore what an object cannot hold: modes, times, symlinks and empty directories.
 //! * [`recall`] and [`evict`] plan which parts of a file to fetch or free.
 //! * [`origin`] tracks whether a file still equals its cold copy, and [`hold`] whether it is protected from eviction.
 //! * [`export`], [`link`], [`manifest`] and [`pieces`] decide what an export reads and writes.
 //! * [`progress`], [`table`] and [`backoff`] track tasks and their retries.
+//! * [`share`] divides a large task between hosts, and [`concurrency`] limits the requests to a store.
 //! * [`fence`] blocks tasks while a tier is being detached.
 //!
 //! Invariants:
@@ -15,18 +17,23 @@
 #![forbid(unsafe_code)]
 
 pub mod backoff;
+pub mod clash;
+pub mod concurrency;
 pub mod evict;
 pub mod export;
+pub mod exports;
 pub mod fence;
 pub mod glob;
 pub mod hold;
 pub mod import;
 pub mod link;
 pub mod manifest;
+pub mod metadata;
 pub mod name;
 pub mod origin;
 pub mod pieces;
 pub mod pin;
 pub mod progress;
 pub mod recall;
+pub mod share;
 pub mod table;

@@ -3,10 +3,15 @@
 //! The caller alternates [`Resolver::step`] and [`Resolver::found`], and does each lookup with the user's credentials.
 //! Outside the view the path is resolved lexically, so that a link which leaves the view and returns is still
 //! recognised.
+//!
+//! The functions at the end work on the text of links alone.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 
 use forebay_types::InodeId;
+
+use crate::manifest::SymlinkEntry;
+use crate::name;
 
 /// Maximum number of symlinks followed in one path, as in Linux.
 const LINKS_MAX: u32 = 40;
@@ -147,6 +152,49 @@ impl Resolver {
             Some(end) if path.get(end).is_none_or(|name| name != INPUTS) => Target::OtherScratch(text),
             _ => Target::Outside(text),
         }
+    }
+}
+
+/// Returns the path that the text of the link at `path` names, or `None` if it is absolute or leaves the root.
+#[must_use]
+pub fn lexical(path: &str, target: &str) -> Option<String> {
+    if target.starts_with('/') {
+        return None;
+    }
+    let mut at = Vec::new();
+    for part in name::split(path).0.split('/').chain(target.split('/')) {
+        match part {
+            "" | "." => {}
+            ".." => {
+                at.pop()?;
+            }
+            part => at.push(part),
+        }
+    }
+    Some(at.join("/"))
+}
+
+/// Returns the text of a link at `path` that leads to `to`. Both are below the same root.
+#[must_use]
+pub fn relative(path: &str, to: &str) -> String {
+    let from: Vec<&str> = name::split(path).0.split('/').filter(|part| !part.is_empty()).collect();
+    let to: Vec<&str> = to.split('/').filter(|part| !part.is_empty()).collect();
+    let shared = from.iter().zip(&to).take_while(|(a, b)| a == b).count();
+    let parts: Vec<&str> = std::iter::repeat_n("..", from.len() - shared).chain(to[shared..].iter().copied()).collect();
+    if parts.is_empty() { ".".to_owned() } else { parts.join("/") }
+}
+
+/// Returns the text that an exported link needs in a copy of the export. That is its own, unless it reached its target
+/// through the job's scratch, which the copy lacks. `links` has the paths of all links of the export.
+#[must_use]
+pub fn portable_target(link: &SymlinkEntry, links: &HashSet<&str>) -> String {
+    let Some(resolves_to) = &link.resolves_to else { return link.target.clone() };
+    let works = |named: String| {
+        named == *resolves_to || name::with_parents(&named).any(|path| path != link.path && links.contains(path))
+    };
+    match lexical(&link.path, &link.target).is_some_and(works) {
+        true => link.target.clone(),
+        false => relative(&link.path, resolves_to),
     }
 }
 

@@ -3,10 +3,14 @@
 //! Both are JSON. Entries are sorted by path, so repeating an export writes the same bytes. Times are seconds and
 //! nanoseconds since the Unix epoch, and permission bits are octal.
 
+mod reader;
+
 use std::collections::HashSet;
 
 use forebay_types::Timestamp;
 use serde::{Deserialize, Serialize};
+
+pub use self::reader::{Reader, Record};
 
 /// Version of the format.
 pub const VERSION: u32 = 1;
@@ -32,6 +36,24 @@ pub struct Manifest {
     /// Paths of pipes, sockets and devices, which have no contents to copy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub special_files: Vec<String>,
+    /// Modes and times of the directories and symlinks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub attributes: Vec<Attributes>,
+    /// Whether the destination is a directory tier that holds the symlinks, directories, modes and times itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub native: bool,
+}
+
+/// The mode and modification time of a directory or symlink.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Attributes {
+    /// Path below the export's root.
+    pub path: String,
+    /// Permission bits.
+    #[serde(with = "octal")]
+    pub mode: u16,
+    /// Modification time.
+    pub mtime: Timestamp,
 }
 
 /// An exported file.
@@ -140,6 +162,7 @@ impl Manifest {
         self.directories.sort_by(|a, b| a.path.cmp(&b.path));
         self.symlinks.sort_by(|a, b| a.path.cmp(&b.path));
         self.special_files.sort();
+        self.attributes.sort_by(|a, b| a.path.cmp(&b.path));
         text(self)
     }
 

@@ -31,16 +31,33 @@ pub fn split(key: &str) -> (&str, &str) {
     key.rsplit_once('/').unwrap_or(("", key))
 }
 
-/// Returns `key` relative to the directory `prefix`, or `None` if it is outside that or under [`EVICTED_PREFIX`].
+/// Returns `key` and each directory above it, innermost first, without the root.
+pub fn with_parents(key: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(Some(key), |key| Some(split(key).0)).take_while(|key| !key.is_empty())
+}
+
+/// Whether a key is evicted data of its tier, or of one that is attached below it.
+#[must_use]
+pub fn is_evicted(key: &str) -> bool {
+    key.split('/').any(|part| part == EVICTED_PREFIX)
+}
+
+/// Returns `key` relative to the directory `prefix`, or `None` if it is outside that or is evicted data.
 #[must_use]
 pub fn below<'a>(prefix: &str, key: &'a str) -> Option<&'a str> {
-    if key.strip_prefix(EVICTED_PREFIX).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) {
+    if is_evicted(key) {
         return None;
     }
     match trim(prefix) {
         "" => Some(key),
         prefix => key.strip_prefix(prefix)?.strip_prefix('/'),
     }
+}
+
+/// Whether `key` is the directory `prefix` or is [`below`] it.
+#[must_use]
+pub fn within(prefix: &str, key: &str) -> bool {
+    key == trim(prefix) || below(prefix, key).is_some()
 }
 
 /// Splits a relative key into path components, ending with the file name. `url` is used in the error.
@@ -60,19 +77,6 @@ pub fn components<'a>(relative: &'a str, url: &str) -> Result<Vec<&'a str>, Tier
         Some(reason) => Err(TierError::BadName { url: url.to_owned(), reason: reason.to_owned() }),
         None => Ok(parts),
     }
-}
-
-/// Returns the key for an object of evicted data. `unique` keeps writers apart: two hosts that evict the same range
-/// must not replace each other's object, because the file's extents are pinned to one of them.
-#[must_use]
-pub fn evicted_key(
-    fs: forebay_types::FsId,
-    ino: forebay_types::InodeId,
-    version: u64,
-    offset: u64,
-    unique: u64,
-) -> String {
-    format!("{EVICTED_PREFIX}/{}/{}/{version}-{offset}-{unique:016x}", fs.0, ino.0)
 }
 
 #[cfg(test)]

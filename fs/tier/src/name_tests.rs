@@ -1,4 +1,3 @@
-use forebay_types::{FsId, InodeId};
 use proptest::prelude::*;
 
 use super::*;
@@ -20,9 +19,10 @@ fn below_takes_the_prefix_as_a_directory() {
     assert_eq!(below("", "c"), Some("c"));
     assert_eq!(below("a/b", "a/bc"), None);
     assert_eq!(below("a/b", "a/b"), None);
-    let evicted = evicted_key(FsId(1), InodeId(2), 3, 4, 5);
-    assert_eq!(evicted, ".forebay-evicted/1/2/3-4-0000000000000005");
-    assert_eq!(below("", &evicted), None);
+    assert_eq!(below("", ".forebay-evicted/1/2"), None);
+    assert_eq!(below("a", "a/b/.forebay-evicted/1/2"), None);
+    assert!(within("a/b/", "a/b") && within("", "a") && !within("a/b", "a"));
+    assert_eq!(with_parents("a/b/c").collect::<Vec<_>>(), ["a/b/c", "a/b", "a"]);
     assert_eq!(below("", ".forebay-evicted-by-me"), Some(".forebay-evicted-by-me"));
 }
 

@@ -1,4 +1,5 @@
-//! The version of a whole source, as a digest that changes if any object's key, size or ETag does.
+//! The version of a whole source, as a digest that changes if any object's key, size or ETag does, or a mode,
+//! a symlink or a directory.
 
 use forebay_types::Uuid;
 
@@ -23,6 +24,12 @@ impl Pin {
         // A sum does not depend on the order and, unlike XOR, does not cancel duplicates.
         self.sum = self.sum.wrapping_add(u128::from_le_bytes(first));
         self.objects += 1;
+    }
+
+    /// Adds a fact about the entry `key` other than its contents.
+    pub fn add_detail(&mut self, key: &str, detail: std::fmt::Arguments<'_>) {
+        // No object has this size.
+        self.add(key, u64::MAX, &detail.to_string());
     }
 
     /// Returns the digest of the objects added so far.

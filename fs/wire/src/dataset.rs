@@ -5,6 +5,7 @@ use forebay_types::InodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::stager::Problem;
+use crate::tier::LeftOut;
 
 /// A request about datasets. A `target` is a source URI or the start of a dataset's id.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -109,6 +110,9 @@ pub struct DatasetStatus {
     pub keep_s: Option<u64>,
     /// What delays or stops it.
     pub problem: Option<Problem>,
+    /// What was left out.
+    #[serde(default)]
+    pub left_out: Vec<LeftOut>,
 }
 
 /// Extended attribute, on a directory to recall, that holds its [`Donor`]s as a JSON list.

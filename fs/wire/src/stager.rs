@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::meta::QuotaState;
 use crate::node::{FaultClass, PathBytes};
+use crate::tier::LeftOut;
 
 /// Version of this protocol.
 pub const VERSION: u32 = 1;
@@ -333,6 +334,9 @@ pub struct InputStatus {
     pub ready_files: u64,
     /// Bytes in the hot tier.
     pub ready_bytes: u64,
+    /// What was left out.
+    #[serde(default)]
+    pub left_out: Vec<LeftOut>,
 }
 
 /// One output.
@@ -354,6 +358,9 @@ pub struct OutputStatus {
     pub committed: bool,
     /// Why it is parked, if it is.
     pub problem: Option<Problem>,
+    /// What was left out.
+    #[serde(default)]
+    pub left_out: Vec<LeftOut>,
 }
 
 /// The job's I/O report.

@@ -4,8 +4,12 @@
 //! the task on any host resumes it, because every task skips work that is already done. A host remembers finished tasks
 //! for a while, so that callers can fetch their results.
 
+mod source;
+
 use forebay_types::{ByteRange, FsId, InodeId, TaskId, TierId, Uuid};
 use serde::{Deserialize, Serialize};
+
+pub use self::source::{LeftOut, LeftOutReason, LinkScope, Staging};
 
 /// A request to a host's movers.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -54,7 +58,7 @@ pub enum TierRequest {
         /// How long the fence lasts from now; 0 lifts it.
         hold_ms: u32,
     },
-    /// Like [`Self::Probe`], for `forebay job check`: a source is filtered as an import would filter it, and a
+    /// Like [`Self::Probe`], but a source is filtered as an import would filter it, and a
     /// destination is tried with a write that leaves nothing behind. Returns [`TierReply::Surveyed`].
     Survey {
         /// The tier.
@@ -69,6 +73,8 @@ pub enum TierRequest {
         include: Vec<String>,
         /// Skip names that match one of these globs.
         exclude: Vec<String>,
+        /// Where a source's symlinks may be followed to.
+        links: LinkScope,
     },
     /// Run a part of another host's task. Returns [`TierReply::Share`].
     Share {
@@ -77,6 +83,13 @@ pub enum TierRequest {
         /// What to do with it.
         step: ShareStep,
     },
+    /// Get what a finished import or export has left out. Returns [`TierReply::LeftOut`].
+    LeftOut {
+        /// The task's id.
+        task: TaskId,
+    },
+    /// Try the settings of a store, or switch to new ones. Returns [`TierReply::Tried`].
+    Store(Box<crate::store::StoreRequest>),
 }
 
 /// A request about a share: some files of a large task. A share that gets no request for a few seconds stops.
@@ -143,7 +156,8 @@ pub enum TaskSpec {
         uid: u32,
         /// Group of the created files and directories.
         gid: u32,
-        /// Permission bits of files; directories get execute where files have read.
+        /// Permission bits of files whose own are unknown. With execute added where it has read, it is the mode of such
+        /// directories, and the limit for all known modes.
         mode: u16,
         /// Whether the created files are [immutable](forebay_types::Attr::sealed).
         sealed: bool,
@@ -206,6 +220,8 @@ pub enum TaskSpec {
     },
     /// Export an output of a job.
     Deliver(Box<Delivery>),
+    /// Import a source for a user, following its symlinks.
+    Stage(Box<Staging>),
     /// Make one pass of a tiering policy: evict the files that have been unused for too long, then the coldest ones.
     ApplyPolicy {
         /// The filesystem, whose root directory has the policy.
@@ -232,7 +248,8 @@ pub struct Delivery {
     pub fs: FsId,
     /// The view's directory.
     pub view: InodeId,
-    /// Absolute path at which the job saw the view; absolute links into the view begin with it.
+    /// Absolute path at which the job saw the view; absolute links into the view begin with it. If it is empty, the
+    /// file or directory `view` itself is exported, and no link is followed.
     pub view_path: String,
     /// Path of the output below the view.
     pub path: String,
@@ -255,6 +272,10 @@ pub struct Delivery {
     pub id: String,
     /// Added to the name of a manifest, marker or version that another delivery has taken, as in `job-7`.
     pub tag: String,
+    /// Export only names that match one of these globs; empty matches all.
+    pub include: Vec<String>,
+    /// Skip names that match one of these globs.
+    pub exclude: Vec<String>,
 }
 
 /// The bytes of one file that are only in one cold tier.
@@ -314,6 +335,12 @@ pub enum TierReply {
         bytes: u64,
         /// The patterns that match no object.
         unmatched: Vec<String>,
+        /// As in [`Self::Probed`].
+        file: Option<String>,
+        /// Digest of everything that is selected.
+        pin: Uuid,
+        /// What an import would leave out.
+        left_out: Vec<LeftOut>,
     },
     /// Reply to [`TierRequest::Share`].
     Share {
@@ -322,6 +349,10 @@ pub enum TierReply {
         /// Once the share has ended: the results of its files, as a JSON array.
         results: String,
     },
+    /// Reply to [`TierRequest::LeftOut`].
+    LeftOut(Vec<LeftOut>),
+    /// Reply to [`TierRequest::Store`].
+    Tried(crate::store::StoreReport),
 }
 
 /// A task's progress.
@@ -466,6 +497,20 @@ pub enum TierError {
         /// The path.
         path: String,
         /// Why it cannot be copied.
+        reason: String,
+    },
+    /// The object is in an archive storage class.
+    #[error("{url} is archived")]
+    Archived {
+        /// Its URL.
+        url: String,
+    },
+    /// The store or its settings rule the request out; trying again cannot help.
+    #[error("{url} cannot be used: {reason}")]
+    Rejected {
+        /// Its URL.
+        url: String,
+        /// The cause, with a remedy if one is known.
         reason: String,
     },
 }

@@ -38,6 +38,7 @@ pub use error::{Code, DirectiveError, ExpandError, ValueError};
 pub use option::{join_options, option_in_script};
 pub use parse::has_statements;
 pub use pattern::matches as pattern_matches;
+pub use pattern_list::parse as pattern_list;
 pub use statement::{Directives, Input, Options, Output, Scratch};
 pub use target::{Place, ScratchPath, Substitutions, Uri, expand};
 pub use value::{

@@ -141,7 +141,9 @@ impl Reader {
         let (path, destination) = (said.arguments[0], said.arguments[1]);
         self.output_places.push(at(path));
         let output = Output {
-            path: ScratchPath::parse(&path.value).map_err(|found| found.at(said.line, path.value_column))?,
+            path: ScratchPath::parse(&path.value)
+                .map_err(|found| found.at(said.line, path.value_column))?
+                .with_patterns(said.patterns("include"), said.patterns("exclude")),
             destination: Uri::parse(&destination.value)
                 .map_err(|found| found.at(said.line, destination.value_column))?,
             when: said.choice("when", When::from_word),

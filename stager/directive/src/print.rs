@@ -64,13 +64,17 @@ impl fmt::Display for Input {
         if self.ready != Ready::default() {
             write!(f, " ready={}", self.ready)?;
         }
-        for (key, patterns) in [("include", &self.include), ("exclude", &self.exclude)] {
-            if !patterns.is_empty() {
-                write!(f, " {key}={}", Quoted(&patterns.join(",")))?;
-            }
-        }
-        Ok(())
+        write_patterns(f, &self.include, &self.exclude)
     }
+}
+
+fn write_patterns(f: &mut fmt::Formatter<'_>, include: &[String], exclude: &[String]) -> fmt::Result {
+    for (key, patterns) in [("include", include), ("exclude", exclude)] {
+        if !patterns.is_empty() {
+            write!(f, " {key}={}", Quoted(&patterns.join(",")))?;
+        }
+    }
+    Ok(())
 }
 
 impl fmt::Display for Output {
@@ -88,7 +92,7 @@ impl fmt::Display for Output {
         if self.marker != Self::DEFAULT_MARKER {
             write!(f, " marker={}", self.marker)?;
         }
-        Ok(())
+        write_patterns(f, self.path.include(), self.path.exclude())
     }
 }
 

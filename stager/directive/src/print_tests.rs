@@ -24,6 +24,18 @@ fn awkward_values_are_quoted() {
     assert_eq!(Directives::from_option(&said.to_option_text()).unwrap(), said);
 }
 
+#[test]
+fn the_patterns_of_an_output_survive_printing_and_serialization() {
+    let said = Directives::from_option("scratch; out work:r/ s3://b/r/ include='*.{pt,a b}' exclude=./tmp/").unwrap();
+    let path = &said.outputs[0].path;
+    assert_eq!(
+        [path.include().join("|"), path.exclude().join("|"), path.to_string()],
+        ["*.pt|*.a b", "/tmp/", "work:r/"]
+    );
+    assert_eq!(Directives::from_script(&said.to_string()).unwrap(), said);
+    assert_eq!(&ScratchPath::try_from(String::from(path.clone())).unwrap(), path);
+}
+
 fn word<T: Copy + std::fmt::Debug + 'static>(
     of: fn(&str) -> Option<T>,
     words: &'static [&'static str],

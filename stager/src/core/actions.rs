@@ -7,7 +7,7 @@ use crate::core::effect::{Action, ControlFile, JobRef, Slot, Work};
 use crate::core::ids::{Millis, TaskKind, task_id};
 use crate::core::live::VolatileState;
 use crate::core::policy::Policy;
-use crate::core::record::Record;
+use crate::core::record::{InputRecord, OutputRecord, Record};
 use crate::core::{attach, status};
 
 /// Name of an output's manifest, below the output's prefix.
@@ -27,12 +27,12 @@ pub(crate) fn action_of(
     Some(match slot {
         Slot::Script | Slot::Split | Slot::Import(_) | Slot::Recall(_) => return None,
         Slot::Probe(index) => {
-            let uri = record.inputs.get(index as usize)?.uri.clone();
-            Action::Probe { uri, uid, gid, write: false }
+            let InputRecord { uri, include, exclude, .. } = record.inputs.get(index as usize)?.clone();
+            Action::Probe { uri, uid, gid, write: false, include, exclude }
         }
         Slot::ProbeOut(index) => {
-            let uri = record.outputs.get(index as usize)?.uri.clone();
-            Action::Probe { uri, uid, gid, write: true }
+            let OutputRecord { uri, include, exclude, .. } = record.outputs.get(index as usize)?.clone();
+            Action::Probe { uri, uid, gid, write: true, include, exclude }
         }
         Slot::Dataset(index) => {
             let dataset = record.inputs.get(index as usize)?.dataset?;
@@ -108,5 +108,7 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
         label: format!("{}/{job} attempt {}", record.key.cluster, record.attempt),
         id: format!("{} out {index}", record.key),
         job,
+        include: output.include.clone(),
+        exclude: output.exclude.clone(),
     })
 }

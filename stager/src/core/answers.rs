@@ -103,6 +103,12 @@ impl Reconciler<'_> {
                     output.problem = None;
                 }
             }
+            (Slot::Export(index), Answer::Delivered(progress, left_out)) => {
+                if let Some(output) = self.record.outputs.get_mut(index as usize) {
+                    output.left_out = left_out;
+                }
+                self.done(slot, Answer::Finished(progress));
+            }
             (Slot::Export(index), Answer::NothingThere) => self.output_nothing(index),
             (Slot::Control(ControlFile::Attach), _) => {
                 // The file holds the document as it was when the write was requested. If the record has changed since,

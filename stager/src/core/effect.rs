@@ -6,7 +6,7 @@ use forebay_directive::Conflict;
 use forebay_types::{InodeId, TaskId, TierId, Uuid};
 use forebay_wire::node::PathReport;
 use forebay_wire::stager::Problem;
-use forebay_wire::tier::Progress;
+use forebay_wire::tier::{LeftOut, Progress};
 use serde::{Deserialize, Serialize};
 
 use crate::core::datasets::DatasetEffect;
@@ -187,6 +187,10 @@ pub enum Work {
         id: String,
         /// The job id, used to make the prefix unique if another job has taken it.
         job: u32,
+        /// Globs of the files to include.
+        include: Vec<String>,
+        /// Globs of the files to exclude.
+        exclude: Vec<String>,
     },
     /// Replies [`Answer::NothingThere`] if `$FOREBAY_OUT` contains no file, and fails otherwise.
     CheckDropBox {
@@ -242,6 +246,10 @@ pub enum Action {
         gid: u32,
         /// True for a destination, false for a source.
         write: bool,
+        /// Globs of the files to include.
+        include: Vec<String>,
+        /// Globs of the files to exclude.
+        exclude: Vec<String>,
     },
     /// Create the dataset's directory, owned by the user, and hold it for the job.
     Dataset {
@@ -356,6 +364,8 @@ pub enum Answer {
     Dataset(InodeId),
     /// Reply to [`Action::Run`]: the task finished.
     Finished(Progress),
+    /// Reply to [`Action::Run`]: the export finished, and left this out.
+    Delivered(Progress, Vec<LeftOut>),
     /// Reply to [`Action::Run`]: there is nothing to export.
     NothingThere,
     /// Reply to [`Action::ReadNodes`]: the attempt's marks, and the sum of the path reports in each marks directory.
@@ -377,6 +387,9 @@ pub struct Probed {
     pub bytes: u64,
     /// The source's version: it changes when the content changes, as far as a probe can detect.
     pub pin: String,
+    /// What staging it leaves out.
+    #[serde(default)]
+    pub left_out: Vec<LeftOut>,
 }
 
 /// Why an effect failed. Its fault class decides whether it is retried or left to the user.

@@ -1,6 +1,6 @@
 //! A job's side of its datasets: probes, holds, readiness and progress. The tasks belong to [`super::datasets`].
 
-use forebay_wire::tier::{Progress, TaskState};
+use forebay_wire::tier::{LeftOut, LeftOutReason, Progress, TaskState};
 
 use crate::core::Core;
 use crate::core::datasets::{Residency, Step};
@@ -16,7 +16,8 @@ impl Record {
     /// Returns the key under which the tasks of an array share the probe of an input. A retry looks at the source anew.
     fn shared_probe_key(&self, index: usize) -> Option<(ArrayKey, String)> {
         let array = self.seen.array_key().filter(|_| self.round == 0 && !self.follows_task)?;
-        Some((array, self.inputs.get(index)?.uri.clone()))
+        let input = self.inputs.get(index)?;
+        Some((array, format!("{:?}", (&input.uri, &input.include, &input.exclude))))
     }
 }
 
@@ -88,7 +89,10 @@ impl Reconciler<'_> {
         let is_staged = input.imported.is_some() && (input.hot || !input.wait_hot || is_enough);
         let has_patterns = !(input.include.is_empty() && input.exclude.is_empty());
         let refusal = if has_patterns && input.imported.is_some_and(|(files, _)| files == 0) {
-            let files = input.probed.as_ref().map_or(0, |probed| probed.files);
+            let files = input
+                .probed
+                .as_ref()
+                .map_or(0, |probed| probed.files + LeftOut::count_of(&probed.left_out, LeftOutReason::Excluded));
             let text = format!("include= and exclude= select none of the {files} files of {}", input.uri);
             Some(user_problem("E-IN-EMPTY", text, "patterns are relative to the source, and a directory is 'train/'"))
         } else {

@@ -9,6 +9,7 @@ use forebay_directive::{Conflict, Gate, OnError, When};
 use forebay_types::{InodeId, Uuid};
 use forebay_wire::node::PathReport;
 use forebay_wire::stager::{JobPhase, Problem};
+use forebay_wire::tier::LeftOut;
 use serde::{Deserialize, Serialize};
 
 use crate::core::effect::{InputLink, Probed, ScratchDir, Slot, ViewSpec};
@@ -125,6 +126,15 @@ pub struct OutputRecord {
     pub required: bool,
     /// Name of the marker.
     pub marker: String,
+    /// Globs of the files to include.
+    #[serde(default)]
+    pub include: Vec<String>,
+    /// Globs of the files to exclude.
+    #[serde(default)]
+    pub exclude: Vec<String>,
+    /// What the export left out, once it is committed.
+    #[serde(default)]
+    pub left_out: Vec<LeftOut>,
     /// The result of probing the destination.
     pub probed: Option<Probed>,
     /// How far the export has come.

@@ -44,6 +44,9 @@ impl OutputRecord {
             conflict: Conflict::Fail,
             required: true,
             marker: String::new(),
+            include: Vec::new(),
+            exclude: Vec::new(),
+            left_out: Vec::new(),
             probed: None,
             state: OutputState::Selected,
             committed: None,
@@ -160,7 +163,9 @@ impl Reconciler<'_> {
             return;
         }
         let hint = if output.path.contains(['*', '?', '[']) { " (wildcards are not expanded)" } else { "" };
-        let text = format!("{}:{} does not exist{hint}", output.scratch, output.path);
+        let has_patterns = !(output.include.is_empty() && output.exclude.is_empty());
+        let or_empty = if has_patterns { ", or include= and exclude= select none of its files" } else { "" };
+        let text = format!("{}:{} does not exist{hint}{or_empty}", output.scratch, output.path);
         let remedy = format!("move the results to that path while the scratch is kept, then: forebay job retry {job}");
         output.problem = Some(user_problem(NO_PATH, text, remedy));
         output.state = OutputState::Dropped;

@@ -45,7 +45,8 @@ fn input_status(record: &Record, live: &VolatileState, index: usize) -> InputSta
         Some(progress) => (progress.done_files.min(files), progress.done_bytes.min(bytes)),
         None => (0, 0),
     };
-    InputStatus { name: input.name.clone(), uri: input.uri.clone(), files, bytes, ready_files, ready_bytes }
+    let left_out = input.probed.as_ref().map(|probed| probed.left_out.clone()).unwrap_or_default();
+    InputStatus { name: input.name.clone(), uri: input.uri.clone(), files, bytes, ready_files, ready_bytes, left_out }
 }
 
 fn output_status(record: &Record, live: &VolatileState, index: usize) -> OutputStatus {
@@ -63,6 +64,7 @@ fn output_status(record: &Record, live: &VolatileState, index: usize) -> OutputS
         done_files,
         done_bytes,
         committed: output.state == OutputState::Committed,
+        left_out: output.left_out.clone(),
         problem: output
             .problem
             .clone()
@@ -198,6 +200,7 @@ fn text(record: &Record, report: &JobReport) -> String {
             short_size(input.ready_bytes),
             short_size(input.bytes)
         ));
+        lines.extend(input.left_out.iter().map(|entries| format!("      {entries}")));
     }
     if !status.inputs.is_empty() {
         let staging = between(record, &[JobPhase::Staging], &[JobPhase::Ready], 0);
@@ -223,6 +226,7 @@ fn text(record: &Record, report: &JobReport) -> String {
             output.files,
             output.uri
         ));
+        lines.extend(output.left_out.iter().map(|entries| format!("      {entries}")));
     }
     if report.saved_bytes > 0 {
         let (bytes, saved) = compressed(record);

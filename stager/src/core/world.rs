@@ -417,7 +417,15 @@ impl World {
         }
         self.tier.probes += u32::from(!write);
         let (tier, prefix) = (TierId(1), uri.trim_start_matches("s3://b/").to_owned());
-        Ok(Answer::Probed(Probed { tier, prefix, file: None, files: 10, bytes: 1000, pin: self.tier.pin.clone() }))
+        Ok(Answer::Probed(Probed {
+            tier,
+            prefix,
+            file: None,
+            files: 10,
+            bytes: 1000,
+            pin: self.tier.pin.clone(),
+            left_out: Vec::new(),
+        }))
     }
 
     fn run(&mut self, id: &EffectId, view: &str, work: Work) -> Result<Answer, Failure> {

@@ -6,7 +6,7 @@ use forebay_wire::stager::{QuotaStatus, TierStatus};
 use forebay_wire::tier::{TierReply, TierRequest, TierUser};
 
 use super::{ForebayFs, failed};
-use crate::fs::{FsError, Located};
+use crate::fs::{Filter, Found, FsError, Located};
 use crate::inspect::{Inspect, Survey};
 
 #[async_trait]
@@ -35,16 +35,27 @@ impl Inspect for ForebayFs {
         Ok((space.total_bytes, space.free_bytes))
     }
 
-    async fn survey(
+    async fn survey(&self, at: Located, user: TierUser, filter: Filter, write: bool) -> Result<Survey, FsError> {
+        let (Found { files, bytes, left_out, .. }, unmatched) = self.surveyed(&at, user, filter, write).await?;
+        Ok(Survey { files, bytes, unmatched, left_out })
+    }
+}
+
+impl ForebayFs {
+    /// Has a mover survey a source or destination. Also returns the patterns that match nothing.
+    pub(super) async fn surveyed(
         &self,
-        Located { tier, prefix }: Located,
+        at: &Located,
         as_user: TierUser,
-        patterns: Option<(Vec<String>, Vec<String>)>,
-    ) -> Result<Survey, FsError> {
-        let (write, (include, exclude)) = (patterns.is_none(), patterns.unwrap_or_default());
-        let request = TierRequest::Survey { tier, prefix: prefix.clone(), as_user, write, include, exclude };
-        match self.cluster.probe(&request).await.map_err(failed(prefix))? {
-            TierReply::Surveyed { files, bytes, unmatched } => Ok(Survey { files, bytes, unmatched }),
+        Filter { include, exclude, links }: Filter,
+        write: bool,
+    ) -> Result<(Found, Vec<String>), FsError> {
+        let (tier, prefix) = (at.tier, at.prefix.clone());
+        let request = TierRequest::Survey { tier, prefix, as_user, write, include, exclude, links };
+        match self.cluster.probe(&request).await.map_err(failed(at.prefix.clone()))? {
+            TierReply::Surveyed { files, bytes, unmatched, file, pin, left_out } => {
+                Ok((Found { files, bytes, file, pin: pin.to_string(), left_out }, unmatched))
+            }
             _ => Err(FsError::Unreachable { reason: "a survey was answered with something else".into() }),
         }
     }

@@ -3,14 +3,14 @@
 use forebay_types::InodeId;
 use forebay_wire::dataset::Donor;
 use forebay_wire::stager::Problem;
-use forebay_wire::tier::{Progress, TaskSpec, TierError};
+use forebay_wire::tier::{Progress, Staging, TaskSpec, TierError};
 
 use super::{Performer, Stop, tier_user};
 use crate::core::datasets::{Dataset, DatasetAction, DatasetAnswer, Source, Step};
 use crate::core::user_problem;
 use crate::fs::{Located, StagingDirection, problem_of};
 
-/// Datasets are frozen, so chmod +x cannot take effect: every file is executable from the start.
+/// The mode of a staged file whose source has none, and the limit for all others: read-only, and closed to other users.
 const FILE_MODE: u16 = 0o550;
 
 impl Performer {
@@ -30,9 +30,9 @@ impl Performer {
             DatasetAction::Inventory => {
                 self.call(StagingDirection::In, self.fs.dataset_ids()).await.map(DatasetAnswer::Inventory)
             }
-            DatasetAction::Probe(Source { uid, gid, uri, .. }) => {
+            DatasetAction::Probe(Source { uid, gid, uri, include, exclude }) => {
                 let user = tier_user(uid, gid).await?;
-                self.probe(&uri, user, false).await.map(DatasetAnswer::Probed)
+                self.probe(&uri, user, (include, exclude), false).await.map(DatasetAnswer::Probed)
             }
             DatasetAction::Run { task, step, dataset, donors } => {
                 let Some((dir, spec)) = self.dataset_spec(step, &dataset, donors).await? else {
@@ -58,8 +58,9 @@ impl Performer {
             let Located { tier, prefix } = self.locate(&uri, StagingDirection::In).await?;
             let into = self.call(StagingDirection::In, self.fs.ensure_dataset(dataset.id, uid, gid)).await?;
             let (as_user, mode, sealed) = (Some(tier_user(uid, gid).await?), FILE_MODE, true);
-            let spec = TaskSpec::Import { fs, into, tier, prefix, uid, gid, mode, sealed, as_user, include, exclude };
-            return Ok(Some((into, spec)));
+            let links = Some(crate::access::link_scope(&self.access, (uid, gid)).await?);
+            let staging = Staging { fs, into, tier, prefix, uid, gid, mode, sealed, as_user, include, exclude, links };
+            return Ok(Some((into, TaskSpec::Stage(Box::new(staging)))));
         }
         let found = self.call(StagingDirection::In, self.fs.find_dataset(dataset.id)).await?;
         let is_unknown = dataset.probed.is_none();

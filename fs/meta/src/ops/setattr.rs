@@ -15,7 +15,8 @@ use crate::{dir, extents, frozen};
 pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, set: &SetAttr) -> Result<Outcome, Fault> {
     let mut inode = dir::need_inode(tx, m.fs, ino)?;
     check(tx, m, &inode, set)?;
-    if *set == SetAttr::default() || frozen::skips(&inode, &m.cred, set)? {
+    let set = &frozen::effective(&inode, &m.cred, set)?;
+    if *set == SetAttr::default() {
         return Ok(Outcome::Done(MetaReply::Attr(inode.attr)));
     }
     if let Some(size) = set.size {

@@ -100,6 +100,11 @@ fn owner_cannot_change_but_superuser_can_remove() {
         world.set(&OWNER, ino, SetAttr { mode: Some(0o777), ..SetAttr::default() }).unwrap();
     }
     assert_eq!((world.attr(dir), world.attr(file)), before, "chmod succeeds and changes nothing");
+    world.set(&ROOT, file, SetAttr { mode: Some(0o440), ..SetAttr::default() }).unwrap();
+    for (asked, left) in [(0o666, 0o440), (0o6777, 0o550), (0, 0o550)] {
+        world.set(&OWNER, file, SetAttr { mode: Some(asked), ..SetAttr::default() }).unwrap();
+        assert_eq!(world.attr(file).mode, left, "chmod {asked:o} can only make it executable");
+    }
     let unfreeze = MutateOp::RemoveXattr { ino: dir, name: XATTR.into() };
     assert_eq!(world.errno(&ROOT, shard, unfreeze), Some(Errno::NotPermitted));
     world.remove_file(&ROOT, dir, "file").unwrap();

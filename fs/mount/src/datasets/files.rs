@@ -1,11 +1,12 @@
 //! Finds and reads frozen inodes: from the [`Index`] where possible, otherwise from their shards.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
 use forebay_client::{ClientError, FrozenPage, FrozenReader};
-use forebay_types::{ByteRange, Errno, FileKind, InodeId};
+use forebay_types::{Attr, ByteRange, Errno, FileKind, InodeId};
 
 use crate::datasets::index::{Cached, ExtentMap, Index};
 
@@ -68,6 +69,26 @@ impl Files {
         }
     }
 
+    /// A frozen inode, for a GETATTR request.
+    ///
+    /// Another node may have run `chmod +x`. The kernel sends GETATTR before it refuses to execute a file, so that
+    /// request goes to the shard. The one that follows a read is only about the access time, and does not.
+    pub async fn attributes(&self, ino: InodeId) -> Result<Arc<Cached>, ClientError> {
+        let cached = self.index().inode(ino);
+        let is_final = |file: &Arc<Cached>| !lacks_execute(&file.attr) || file.was_read.swap(false, Ordering::Relaxed);
+        match cached.filter(is_final) {
+            Some(cached) => Ok(cached),
+            None => self.fetch(ino).await,
+        }
+    }
+
+    /// Notes that the kernel has read from a file; see [`Self::attributes`].
+    pub fn note_read(&self, ino: InodeId) {
+        if let Some(file) = self.index().inode(ino) {
+            file.was_read.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Reads up to `len` bytes of a frozen file; fewer only where it ends.
     pub async fn read(&self, file: Arc<Cached>, offset: u64, len: u32) -> Result<Vec<Bytes>, ClientError> {
         let (ino, size) = (file.attr.ino, file.attr.size);
@@ -96,10 +117,16 @@ impl Files {
         self.reader.read_mapped(extents, range).await
     }
 
-    async fn fetch(&self, ino: InodeId) -> Result<Arc<Cached>, ClientError> {
+    /// Fetches a frozen inode from its shard, whatever the index has.
+    pub async fn fetch(&self, ino: InodeId) -> Result<Arc<Cached>, ClientError> {
         let inode = Box::pin(self.reader.inode(ino)).await.map_err(missing_is_stale)?;
         Ok(self.index().add(inode, Instant::now()))
     }
+}
+
+/// Whether `chmod +x` would change a frozen inode.
+pub(super) fn lacks_execute(attr: &Attr) -> bool {
+    attr.kind == FileKind::Regular && attr.mode & 0o100 == 0
 }
 
 fn missing_is_stale(error: ClientError) -> ClientError {

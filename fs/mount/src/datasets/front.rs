@@ -18,7 +18,7 @@ use forebay_types::{Attr, Cred, FileKind, InodeId, limits};
 use forebay_wire::meta::DirEntry;
 
 use crate::Traffic;
-use crate::datasets::files::Files;
+use crate::datasets::files::{Files, lacks_execute};
 use crate::datasets::index::{FROZEN_TTL, is_settled};
 use crate::datasets::paths::{Place, Places};
 use crate::fuse::Channels;
@@ -114,7 +114,7 @@ impl Front {
         if self.places().of(ino).is_some() {
             return Ok((kernel_attr(&Box::pin(self.fs.getattr(ino)).await?), SHORT_TTL));
         }
-        let attr = self.files.inode(ino).await?.attr;
+        let attr = self.files.attributes(ino).await?.attr;
         Ok((kernel_attr(&attr), frozen_ttl(&attr)))
     }
 
@@ -195,14 +195,23 @@ impl forebay_fuse::Filesystem for Front {
         self.attributes(inode(node)).await.map_err(refuse(at))
     }
 
-    /// The owner's `chmod` of a frozen inode succeeds and changes nothing, as it does on the main mount. Because of
-    /// this request the mount is not marked read-only.
+    /// The owner's `chmod` of a frozen inode succeeds and can only make a file executable, as on the main mount.
+    /// Because of this request the mount is not marked read-only.
     async fn setattr(&self, at: &Context, node: NodeId, set: SetAttr) -> Result<(abi::Attr, Duration), Errno> {
         let is_chmod = (set.uid, set.gid, set.size, set.atime, set.mtime) == (None, None, None, None, None);
         if !is_chmod || self.places().of(inode(node)).is_some() {
             return Err(Errno::EROFS);
         }
-        self.attributes(inode(node)).await.map_err(refuse(at))
+        let attr = self.files.inode(inode(node)).await.map_err(refuse(at))?.attr;
+        if !(lacks_execute(&attr) && set.mode.is_some_and(|mode| mode & 0o100 != 0)) {
+            return Ok((kernel_attr(&attr), frozen_ttl(&attr)));
+        }
+        // The kernel has checked that the caller is the owner.
+        let mode = Some(attr.mode | ((attr.mode & 0o444) >> 2));
+        let change = forebay_wire::meta::SetAttr { mode, ..Default::default() };
+        Box::pin(self.fs.set(&Cred::ROOT, attr.ino, change)).await.map_err(refuse(at))?;
+        let attr = self.files.fetch(attr.ino).await.map_err(refuse(at))?.attr;
+        Ok((kernel_attr(&attr), frozen_ttl(&attr)))
     }
 
     async fn readlink(&self, at: &Context, node: NodeId) -> Result<Bytes, Errno> {
@@ -224,6 +233,7 @@ impl forebay_fuse::Filesystem for Front {
         self.count();
         let file = self.files.inode(inode(node)).await.map_err(refuse(at))?;
         let pieces = self.files.read(file, read.offset, read.size).await.map_err(refuse(at))?;
+        self.files.note_read(inode(node));
         let bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
         self.traffic.dataset_mount_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(pieces)

@@ -9,6 +9,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use forebay_client::FrozenPage;
@@ -30,6 +31,8 @@ const OVERHEAD_BYTES: usize = 128;
 pub(super) struct Cached {
     pub attr: Attr,
     pub map: ExtentMap,
+    /// Whether the file was read since the kernel last got its attributes.
+    pub was_read: AtomicBool,
 }
 
 /// What is known about the location of a file's data.
@@ -46,7 +49,7 @@ pub(super) enum ExtentMap {
 impl Cached {
     fn new(inode: FrozenInode, without_extents: ExtentMap) -> Self {
         let map = inode.extents.map_or(without_extents, |extents| ExtentMap::Complete(extents.into()));
-        Self { attr: inode.attr, map }
+        Self { attr: inode.attr, map, was_read: AtomicBool::new(false) }
     }
 
     fn bytes(&self) -> u64 {
@@ -155,6 +158,10 @@ impl Index {
     /// Adds an inode that was fetched alone. It takes precedence over the copy that came with a page.
     pub fn add(&mut self, inode: FrozenInode, now: Instant) -> Arc<Cached> {
         let cached = Arc::new(Cached::new(inode, ExtentMap::Long));
+        // The copy from a page would come back when this one is evicted.
+        if self.paged.get(&cached.attr.ino).is_some_and(|paged| paged.attr.mode != cached.attr.mode) {
+            self.paged.remove(&cached.attr.ino);
+        }
         if is_settled(&cached.attr) {
             self.recent_bytes += cached.bytes();
             self.recent.insert(cached.attr.ino, cached.clone());

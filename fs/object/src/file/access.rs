@@ -34,7 +34,7 @@ fn allowed(meta: &Metadata, user: &TierUser, wanted: u32) -> bool {
     user.uid == 0 || meta.mode() >> shift & wanted == wanted
 }
 
-fn metadata(file: &impl AsFd) -> io::Result<Metadata> {
+pub(super) fn metadata(file: &impl AsFd) -> io::Result<Metadata> {
     File::from(file.as_fd().try_clone_to_owned()?).metadata()
 }
 

@@ -44,10 +44,10 @@ impl FileTier {
         Ok(fd)
     }
 
-    /// Opens the regular file `key`.
-    pub(super) fn open_file(&self, key: &str) -> io::Result<File> {
+    /// Opens the regular file `key`, and its directory.
+    pub(super) fn open_file(&self, key: &str) -> io::Result<(File, OwnedFd)> {
         let (dir, name) = name::split(key);
-        match self.open_dir(dir, None).and_then(|dir| open_file_in(&dir, name)) {
+        match self.open_dir(dir, None).and_then(|dir| Ok((open_file_in(&dir, name)?, dir))) {
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied && self.user.is_none() && can_assume() => {
                 self.open_as_owners(dir, name)
             }
@@ -57,7 +57,7 @@ impl FileTier {
 
     /// Opens a file on a server that squashes root, taking each step as the owner of what it needs access to. Recalls
     /// need this: they serve all users of a file, whose access was checked when it was imported.
-    fn open_as_owners(&self, dir: &str, name: &str) -> io::Result<File> {
+    fn open_as_owners(&self, dir: &str, name: &str) -> io::Result<(File, OwnedFd)> {
         let owner = |stat: nix::libc::stat| TierUser { uid: stat.st_uid, gid: stat.st_gid, groups: Vec::new() };
         let mut fd = self.open_root()?;
         for part in dir.split('/').filter(|part| !part.is_empty()) {
@@ -65,10 +65,11 @@ impl FileTier {
             fd = step(&fd, part)?;
         }
         let _directory_owner = assume(Some(&owner(fstat(&fd)?)))?;
-        open_file_in(&fd, name).or_else(|_| {
+        let file = open_file_in(&fd, name).or_else(|_| {
             let _file_owner = assume(Some(&owner(fstatat(&fd, name, AtFlags::AT_SYMLINK_NOFOLLOW)?)))?;
             open_file_in(&fd, name)
-        })
+        })?;
+        Ok((file, fd))
     }
 }
 

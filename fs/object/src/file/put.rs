@@ -6,12 +6,14 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use forebay_types::Timestamp;
 use forebay_wire::tier::{TierError, TierUser};
 use futures::stream::{Stream, StreamExt};
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, RenameFlags, openat, renameat, renameat2};
 use nix::libc::{ENOENT, ESTALE};
-use nix::sys::stat::{Mode, fchmod, fstat, mkdirat};
+use nix::sys::stat::{Mode, fchmod, fstat, futimens, mkdirat};
+use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, linkat, unlinkat};
 
 use super::access::{SEARCH, WRITE, may, may_replace};
@@ -34,6 +36,7 @@ struct Part {
     /// The permission bits that the file gets once it is complete.
     bits: u32,
     group: Option<u32>,
+    mtime: Option<Timestamp>,
 }
 
 impl Drop for Part {
@@ -95,13 +98,13 @@ impl FileTier {
         may_replace(&dir, name, self.user.as_ref())?;
         let (temp, file) = create_temp(&dir)?;
         let bits = (u32::from(modes.file) & 0o777 & !excluded) | 0o400;
-        let (user, group) = (self.user.clone(), modes.group);
-        Ok(Part { dir, name: name.to_owned(), temp, file, placed: false, user, bits, group })
+        let (user, group, mtime) = (self.user.clone(), modes.group, modes.mtime);
+        Ok(Part { dir, name: name.to_owned(), temp, file, placed: false, user, bits, group, mtime })
     }
 
     /// Opens the directory `dir`, durably creating any missing components. `modes` are those of its last components.
     /// Also returns the permission bits of the users that `modes` keeps out and the actual directories let in.
-    fn make_dirs(&self, dir: &str, modes: &[u16]) -> io::Result<(OwnedFd, u32)> {
+    pub(super) fn make_dirs(&self, dir: &str, modes: &[u16]) -> io::Result<(OwnedFd, u32)> {
         let user = self.user.as_ref();
         let parts: Vec<&str> = dir.split('/').filter(|part| !part.is_empty()).collect();
         let wanted = |depth: usize| (depth + modes.len()).checked_sub(parts.len() + 1).map(|at| u32::from(modes[at]));
@@ -153,7 +156,7 @@ pub(super) fn try_create(dir: &OwnedFd) -> io::Result<()> {
 }
 
 /// Returns a random name that collides with no object and no other write in progress.
-fn temp_name() -> io::Result<String> {
+pub(super) fn temp_name() -> io::Result<String> {
     let mut random = [0; 8];
     getrandom::fill(&mut random).map_err(|e| io::Error::other(e.to_string()))?;
     Ok(format!("{TEMP_PREFIX}{:016x}", u64::from_le_bytes(random)))
@@ -203,7 +206,7 @@ fn set_mode(file: &impl std::os::fd::AsFd, bits: u32) -> io::Result<()> {
     }
 }
 
-fn sync(dir: &OwnedFd) -> io::Result<()> {
+pub(super) fn sync(dir: &OwnedFd) -> io::Result<()> {
     // A user may be allowed to write to a directory without being allowed to read it.
     match readable(dir).or_else(|_| assume_root().and_then(|_root| readable(dir))) {
         Ok(dir) => File::from(dir).sync_all(),
@@ -213,7 +216,16 @@ fn sync(dir: &OwnedFd) -> io::Result<()> {
     }
 }
 
+pub(super) fn time_spec(time: Timestamp) -> TimeSpec {
+    TimeSpec::new(time.secs, time.nanos.into())
+}
+
 fn end(mut part: Part, key: &str, mode: PutMode) -> io::Result<ObjectMeta> {
+    match part.mtime.map(|mtime| futimens(&part.file, &TimeSpec::UTIME_OMIT, &time_spec(mtime))) {
+        // The filesystem does not let the writer set times. The manifest still has them.
+        None | Some(Ok(()) | Err(Errno::EPERM | Errno::EOPNOTSUPP | Errno::ENOSYS)) => {}
+        Some(Err(errno)) => return Err(errno.into()),
+    }
     chown_to_user(&part.file, part.user.as_ref())?;
     if part.group.is_some_and(|group| fchown(&part.file, None, Some(Gid::from_raw(group))).is_err()) {
         part.bits &= 0o707 | ((part.bits & 0o007) << 3);
@@ -233,5 +245,5 @@ fn end(mut part: Part, key: &str, mode: PutMode) -> io::Result<ObjectMeta> {
         }
     }
     sync(&part.dir)?;
-    Ok(object(key.to_owned(), &part.file.metadata()?))
+    object(key.to_owned(), &part.file.metadata()?, &part.dir)
 }

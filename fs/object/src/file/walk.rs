@@ -1,12 +1,21 @@
-//! Lists a directory tree depth first, staying at most one page of objects ahead of the reader.
+//! Lists a directory tree depth first, staying at most one page of entries ahead of the reader.
 
+use std::ffi::CStr;
+use std::fmt::Write as _;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStringExt;
 use std::sync::Arc;
 
+use forebay_types::Timestamp;
 use forebay_wire::tier::{TierError, TierUser};
-use futures::stream::{self, Stream};
+use futures::future;
+use futures::stream::{self, BoxStream, Stream, StreamExt};
 use nix::dir::{Dir, OwningIter, Type};
+use nix::errno::Errno;
+use nix::fcntl::{AtFlags, readlinkat};
+use nix::libc::{S_IFDIR, S_IFLNK, S_IFMT, S_IFREG, stat};
+use nix::sys::stat::{fstat, fstatat};
 use tokio::sync::mpsc;
 
 use super::access::{READ, SEARCH, may};
@@ -15,133 +24,212 @@ use super::path::{is_link, open_file_in, readable, step};
 use super::{FileTier, TEMP_PREFIX, object};
 use crate::{ObjectMeta, name};
 
-/// Maximum number of objects buffered ahead of the reader.
+/// Maximum number of entries buffered ahead of the reader.
 const AHEAD: usize = 1024;
 /// Maximum directory depth. Each level holds two descriptors while it is walked.
 const DEPTH_MAX: usize = 128;
 
-type WalkResult = Result<ObjectMeta, TierError>;
+/// An entry of a directory tier.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Entry {
+    /// A regular file.
+    Object(ObjectMeta),
+    /// A directory. Its contents follow it.
+    Directory {
+        /// Its key.
+        key: String,
+        /// Its permission bits.
+        mode: u16,
+        /// Its modification time.
+        mtime: Timestamp,
+    },
+    /// A symlink.
+    Symlink {
+        /// Its key.
+        key: String,
+        /// Its text.
+        target: Vec<u8>,
+        /// Its modification time.
+        mtime: Timestamp,
+    },
+    /// The key of a pipe, socket or device.
+    Special(String),
+    /// An entry that cannot be read, or whose name cannot be a key.
+    Unusable {
+        /// Its key, with U+FFFD for bytes that are not UTF-8.
+        key: String,
+        /// Whether it is a directory.
+        is_directory: bool,
+        /// What is wrong with it.
+        error: TierError,
+    },
+}
+
+/// Picks the names that a walk yields before all others of their directory.
+pub type First = Option<fn(&str) -> bool>;
+
+type Sender = mpsc::Sender<Result<Entry, TierError>>;
 
 struct Level {
     key: String,
     dir: OwnedFd,
     entries: OwningIter,
+    /// Whether this is the pass over the directory that yields only the names of [`First`].
+    is_first_pass: bool,
 }
 
 impl Level {
-    fn open(key: String, dir: OwnedFd) -> io::Result<Self> {
+    fn open(key: String, dir: OwnedFd, is_first_pass: bool) -> io::Result<Self> {
         // Use a separate descriptor, because reading entries advances its offset.
         let entries = Dir::from_fd(readable(&dir)?)?.into_iter();
-        Ok(Self { key, dir, entries })
+        Ok(Self { key, dir, entries, is_first_pass })
     }
 }
 
 impl FileTier {
-    pub(crate) fn list(self: Arc<Self>, prefix: &str) -> impl Stream<Item = WalkResult> + Send + 'static {
+    /// Streams the regular files below `prefix`, and an error for each unusable entry.
+    pub(crate) fn list(
+        self: Arc<Self>,
+        prefix: &str,
+    ) -> impl Stream<Item = Result<ObjectMeta, TierError>> + Send + 'static {
+        self.entries(prefix, None).filter_map(|entry| {
+            future::ready(match entry {
+                Ok(Entry::Object(object)) => Some(Ok(object)),
+                Ok(Entry::Unusable { error, .. }) | Err(error) => Some(Err(error)),
+                Ok(_) => None,
+            })
+        })
+    }
+
+    /// Streams everything below the directory `prefix`, as the handle's user. An error ends the stream.
+    pub fn entries(self: Arc<Self>, prefix: &str, first: First) -> BoxStream<'static, Result<Entry, TierError>> {
         let (sender, found) = mpsc::channel(AHEAD);
         let prefix = prefix.to_owned();
         // The task ends with the stream: once the receiver is dropped, sending fails.
-        tokio::task::spawn_blocking(move || {
-            if let Err(error) = self.walk(prefix, self.user.as_ref(), &sender) {
-                // If this fails, the reader is gone and no longer needs the error.
-                let _ = sender.blocking_send(Err(error));
-            }
-        });
-        stream::unfold(found, |mut found| async move { Some((found.recv().await?, found)) })
+        let walk = tokio::task::spawn_blocking(move || self.walk(&prefix, first, &sender));
+        let entries = stream::unfold(found, |mut found| async move { Some((found.recv().await?, found)) });
+        // A walk that panics or is never run must not look like the end of the directory.
+        let end = async move {
+            let broken = |error| TierError::Invalid { reason: format!("the listing ended early: {error}") };
+            walk.await.unwrap_or_else(|error| Err(broken(error))).err().map(Err)
+        };
+        entries.chain(stream::once(end).filter_map(future::ready)).boxed()
     }
 
-    /// Sends every object below `prefix`. Returns only errors that end the walk; others are sent in the stream.
-    fn walk(&self, prefix: String, user: Option<&TierUser>, found: &mpsc::Sender<WalkResult>) -> Result<(), TierError> {
-        self.checked(&prefix)?;
-        let _user = assume(user).map_err(|e| self.explain(&prefix, &e))?;
+    /// Sends every entry below `prefix`.
+    fn walk(&self, prefix: &str, first: First, found: &Sender) -> Result<(), TierError> {
+        let user = self.user.as_ref();
+        self.checked(prefix)?;
+        let _user = assume(user).map_err(|e| self.explain(prefix, &e))?;
         let begin = || {
-            let dir = self.open_dir(&prefix, user)?;
+            let dir = self.open_dir(prefix, user)?;
             may(&dir, user, READ | SEARCH)?;
-            Level::open(prefix.clone(), dir)
+            Level::open(prefix.to_owned(), dir, first.is_some())
         };
-        let mut levels = vec![begin().map_err(|e| self.explain(&prefix, &e))?];
+        let mut levels = vec![begin().map_err(|e| self.explain(prefix, &e))?];
         while let Some(level) = levels.last_mut() {
             let Some(entry) = level.entries.next() else {
-                levels.pop();
+                if let Some(Level { key, dir, is_first_pass: true, .. }) = levels.pop() {
+                    levels.push(Level::open(key.clone(), dir, false).map_err(|e| self.explain(&key, &e))?);
+                }
                 continue;
             };
             let entry = entry.map_err(|e| self.explain(&level.key, &e.into()))?;
-            let raw = entry.file_name().to_bytes();
-            if raw == b"." || raw == b".." || raw.starts_with(TEMP_PREFIX.as_bytes()) {
+            let name = entry.file_name().to_string_lossy();
+            let is_hidden = name.starts_with(TEMP_PREFIX) || (user.is_some() && name == name::EVICTED);
+            let is_first = first.is_some_and(|first| first(&name));
+            if name == "." || name == ".." || is_hidden || is_first != level.is_first_pass {
                 continue;
             }
-            if user.is_some() && raw == name::EVICTED.as_bytes() {
-                continue;
-            }
-            let key = name::join(&level.key, &String::from_utf8_lossy(raw));
-            let outcome = match std::str::from_utf8(raw) {
-                Err(_) => Err(self.bad(&key, "its name is not UTF-8")),
-                Ok(name) => self.visit(&level.dir, name, &key, entry.file_type(), user),
-            };
-            let send = match outcome {
-                Ok(Visit::Nothing) => continue,
-                Ok(Visit::Dir(_)) if levels.len() >= DEPTH_MAX => Err(self.bad(&key, "it is too deep")),
-                Ok(Visit::Dir(level)) => {
-                    levels.push(level);
-                    continue;
+            let key = name::join(&level.key, &name);
+            let kind = entry.file_type().or_else(|| kind_of(&level.dir, entry.file_name()));
+            let send = match self.visit(&levels, entry.file_name(), &key, kind) {
+                Ok(None) => continue,
+                Ok(Some((send, dir))) => {
+                    if let Some(dir) = dir {
+                        let opened = Level::open(key.clone(), dir, first.is_some());
+                        levels.push(opened.map_err(|e| self.explain(&key, &e))?);
+                    }
+                    send
                 }
-                Ok(Visit::Object(meta)) => Ok(meta),
                 Err(error @ TierError::Unavailable { .. }) => return Err(error),
-                Err(error) => Err(error),
+                Err(error) => Entry::Unusable { key, is_directory: kind == Some(Type::Directory), error },
             };
-            if found.blocking_send(send).is_err() {
+            if found.blocking_send(Ok(send)).is_err() {
                 return Ok(());
             }
         }
         Ok(())
     }
 
-    fn bad(&self, key: &str, reason: &str) -> TierError {
-        TierError::BadName { url: self.url(key), reason: reason.to_owned() }
-    }
-
-    fn visit(
-        &self,
-        dir: &OwnedFd,
-        name: &str,
-        key: &str,
-        kind: Option<Type>,
-        user: Option<&TierUser>,
-    ) -> Result<Visit, TierError> {
-        self.checked(key)?;
-        let look = || match kind {
-            Some(Type::File) => inspect_file(dir, name, key, user),
-            Some(Type::Directory) => inspect_dir(dir, name, key, user),
-            // The filesystem does not report entry types.
-            None => match inspect_dir(dir, name, key, user) {
-                Err(e) if e.kind() == io::ErrorKind::NotADirectory => inspect_file(dir, name, key, user),
-                other => other,
-            },
-            Some(_) => Ok(Visit::Nothing),
+    /// Examines the entry `name` of the innermost directory.
+    fn visit(&self, levels: &[Level], name: &CStr, key: &str, kind: Option<Type>) -> Result<Visited, TierError> {
+        let Some(level) = levels.last() else { return Ok(None) };
+        let Ok(name) = name.to_str() else {
+            let url = self.url(&name::join(&level.key, &escaped(name.to_bytes())));
+            return Err(TierError::BadName { url, reason: "its name is not UTF-8".to_owned() });
         };
-        match look() {
-            // The entry was removed or changed type since the directory was read, or is a symlink, which counts as
-            // absent.
-            Err(e) if e.kind() == io::ErrorKind::NotFound || is_link(&e) => Ok(Visit::Nothing),
+        self.checked(key)?;
+        if kind == Some(Type::Directory) && levels.len() >= DEPTH_MAX {
+            return Err(TierError::BadName { url: self.url(key), reason: "it is too deep".to_owned() });
+        }
+        match inspect(&level.dir, name, key.to_owned(), kind, self.user.as_ref()) {
+            // The entry was removed or changed type since the directory was read.
+            Err(e) if e.kind() == io::ErrorKind::NotFound || is_link(&e) => Ok(None),
             other => other.map_err(|e| self.explain(key, &e)),
         }
     }
 }
 
-enum Visit {
-    Nothing,
-    Dir(Level),
-    Object(ObjectMeta),
+/// An entry, and its descriptor if it is a directory.
+type Visited = Option<(Entry, Option<OwnedFd>)>;
+
+/// Finds an entry's type on a filesystem that does not report it in the directory.
+fn kind_of(dir: &OwnedFd, name: &CStr) -> Option<Type> {
+    Some(match fstatat(dir, name, AtFlags::AT_SYMLINK_NOFOLLOW).ok()?.st_mode & S_IFMT {
+        S_IFREG => Type::File,
+        S_IFDIR => Type::Directory,
+        S_IFLNK => Type::Symlink,
+        _ => Type::Fifo,
+    })
 }
 
-fn inspect_dir(dir: &OwnedFd, name: &str, key: &str, user: Option<&TierUser>) -> io::Result<Visit> {
-    let dir = step(dir, name)?;
-    may(&dir, user, READ | SEARCH)?;
-    Ok(Visit::Dir(Level::open(key.to_owned(), dir)?))
+fn inspect(dir: &OwnedFd, name: &str, key: String, kind: Option<Type>, user: Option<&TierUser>) -> io::Result<Visited> {
+    let mtime = |stat: &stat| Timestamp { secs: stat.st_mtime, nanos: stat.st_mtime_nsec as u32 };
+    Ok(Some(match kind {
+        // If the type could not be found, opening the entry gives the reason.
+        Some(Type::File) | None => {
+            let file = open_file_in(dir, name)?;
+            may(&file, user, READ)?;
+            (Entry::Object(object(key, &file.metadata()?, dir)?), None)
+        }
+        Some(Type::Directory) => {
+            let dir = step(dir, name)?;
+            may(&dir, user, READ | SEARCH)?;
+            readable(&dir)?;
+            let stat = fstat(&dir)?;
+            (Entry::Directory { key, mode: (stat.st_mode & 0o777) as u16, mtime: mtime(&stat) }, Some(dir))
+        }
+        Some(Type::Symlink) => {
+            let stat = fstatat(dir, name, AtFlags::AT_SYMLINK_NOFOLLOW)?;
+            let target = match readlinkat(dir, name) {
+                Err(Errno::EINVAL) => return Ok(None),
+                target => target?.into_vec(),
+            };
+            (Entry::Symlink { key, target, mtime: mtime(&stat) }, None)
+        }
+        Some(_) => (Entry::Special(key), None),
+    }))
 }
 
-fn inspect_file(dir: &OwnedFd, name: &str, key: &str, user: Option<&TierUser>) -> io::Result<Visit> {
-    let file = open_file_in(dir, name)?;
-    may(&file, user, READ)?;
-    Ok(Visit::Object(object(key.to_owned(), &file.metadata()?)))
+/// Writes the bytes of a name that are not UTF-8 as `\xNN`.
+fn escaped(name: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in name.utf8_chunks() {
+        text.push_str(chunk.valid());
+        for byte in chunk.invalid() {
+            let _ = write!(text, "\\x{byte:02x}");
+        }
+    }
+    text
 }

@@ -1,204 +1,194 @@
-//! Import: creates a file for each object. It writes only metadata, and the data stays in the cold tier.
+//! Import: creates the files, directories and symlinks of a source. It writes only metadata, and the data stays in the
+//! cold tier. [`scan`] decides what is created.
 //!
 //! Import is idempotent: it skips an existing file from the same object. A file from another version of the object is
 //! an error, because a dataset must not mix versions.
 
 use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
 
-use forebay_object::{ObjectMeta, Tier};
-use forebay_tier::import::{Existing, Selection, directory_mode, existing, extents};
+use bytes::Bytes;
+use forebay_tier::exports::Directory;
+use forebay_tier::import::{Existing, directory_mode, existing, extents, file_mode, restored_directory_mode};
 use forebay_tier::name;
+use forebay_tier::progress::Account;
 use forebay_types::{Attr, ByteRange, Cred, Errno, FileKind, InodeId, TierId};
-use forebay_wire::meta::{NewContent, SetAttr};
-use forebay_wire::tier::{TierError, TierUser};
-use futures::future::FutureExt;
-use futures::stream::StreamExt;
+use forebay_wire::meta::{NewContent, NewNode, SetAttr, SetTime};
+use forebay_wire::tier::{Staging, TierError};
+use futures::future::{BoxFuture, FutureExt, join_all};
+use serde::{Deserialize, Serialize};
+use tokio::sync::OnceCell;
 
+use super::creates::Creates;
+use super::error::is_gone;
 use super::recall::recorded;
+pub(super) use super::scan::SourceFile as ImportEntry;
+use super::scan::{self, Contents, Filter, Request, SourceLink};
 use super::task::Work;
 use super::transfer::Subject;
+use super::{lock, spread};
 
-/// Files created concurrently.
-const CONCURRENCY: usize = 16;
+/// Directories and symlinks that are created or changed concurrently.
+const CONCURRENCY: usize = 32;
 /// Capacity of the directory cache. Beyond it, directories are looked up again.
 const DIRECTORIES_KEPT: usize = 16_384;
 
-/// The owner of the created files and directories, the files' mode, and whether the files are immutable.
-#[derive(Clone, Copy)]
-pub(super) struct Ownership {
-    pub uid: u32,
-    pub gid: u32,
-    pub mode: u16,
-    pub sealed: bool,
+/// Where an import creates its files, and with which owner. The fields are those of [`Staging`].
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Import {
+    pub tier: TierId,
+    into: InodeId,
+    uid: u32,
+    gid: u32,
+    mode: u16,
+    sealed: bool,
 }
 
-/// An import in progress.
-struct Import<'a> {
-    work: &'a Work,
-    tier_id: TierId,
-    tier: Tier,
-    into: InodeId,
-    owner: Ownership,
-    selection: Selection,
-    directories: tokio::sync::Mutex<HashMap<String, InodeId>>,
+/// The directories that are known to exist, by their path below the import's root.
+#[derive(Default)]
+pub(super) struct Directories {
+    known: Mutex<HashMap<String, Arc<OnceCell<InodeId>>>>,
+}
+
+impl Directories {
+    fn cell(&self, path: &str) -> Arc<OnceCell<InodeId>> {
+        let mut known = lock(&self.known);
+        if known.len() >= DIRECTORIES_KEPT {
+            known.clear();
+        }
+        known.entry(path.to_owned()).or_default().clone()
+    }
 }
 
 /// Imports the objects below a prefix, or the one object it names.
-pub(super) async fn run(
-    work: &Work,
-    into: InodeId,
-    (tier_id, prefix): (TierId, &str),
-    owner: Ownership,
-    user: Option<&TierUser>,
-    (include, exclude): (&[String], &[String]),
-) -> Result<(), TierError> {
-    let selection = Selection::parse(include, exclude)?;
-    let tier = work.retry(|| work.tier(tier_id)).await?.as_user(user);
-    if let Some(user) = user {
-        work.retry(|| tier.check_access(user, name::trim(prefix), false)).await?;
-    }
-    let import = Import { work, tier_id, tier, into, owner, selection, directories: tokio::sync::Mutex::default() };
-    match work.retry(|| single(&import.tier, prefix)).await? {
-        Some(object) => {
-            let name = name::split(&object.key).1.to_owned();
-            import.object(object, &name).await;
+pub(super) async fn run(work: &Work, staging: Staging) -> Result<(), TierError> {
+    let Staging { into, tier, prefix, uid, gid, mode, sealed, as_user, include, exclude, links, .. } = staging;
+    let (how, filter) = (Import { tier, into, uid, gid, mode, sealed }, &Filter { include, exclude, links });
+    let (user, prefix) = (as_user.as_ref(), prefix.as_str());
+    let tier = &work.retry(|| work.tier(tier)).await?.as_user(user);
+    let scanned = &Mutex::new(Contents::default());
+    let attempt = || {
+        work.task.change(Account::start_over);
+        let list = move |queue: spread::Queue<ImportEntry>| async move {
+            let request = Request { tier, user, filter, queue: Some(&queue), needs_data: true, step: &|| Ok(()) };
+            let contents = scan::run(request, prefix).await?;
+            *lock(scanned) = contents;
             Ok(())
-        }
-        None => work.retry(|| import.listing(prefix, user)).await,
-    }
-}
-
-/// Returns the single object that `prefix` names, or `None` if it can only be a directory.
-pub(super) async fn single(tier: &Tier, prefix: &str) -> Result<Option<ObjectMeta>, TierError> {
-    if prefix.is_empty() || prefix.ends_with('/') {
-        return Ok(None);
-    }
-    match tier.head(prefix).await {
-        Ok(object) => Ok(Some(object)),
-        // A directory is not an object, and the backends report that with different errors.
-        Err(TierError::Missing { .. } | TierError::BadName { .. }) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
-impl Import<'_> {
-    /// Imports everything below the prefix. After a transient failure the caller restarts it from the beginning.
-    async fn listing(&self, prefix: &str, user: Option<&TierUser>) -> Result<(), TierError> {
-        self.work.task.change(forebay_tier::progress::Account::start_over);
-        let mut listed = false;
-        let mut broken_off = None;
-        let found = self.tier.list(name::trim(prefix), user).filter_map(|found| {
-            listed = true;
-            futures::future::ready(match found {
-                Ok(object) => Some(object),
-                Err(error) => {
-                    if error.is_transient() || matches!(error, TierError::Missing { .. }) {
-                        broken_off = Some(error);
-                    } else {
-                        self.work.failed(error);
-                    }
-                    None
-                }
-            })
-        });
-        let selected = found.filter_map(|object| {
-            let relative = name::below(prefix, &object.key).filter(|relative| self.selection.takes(relative));
-            let relative = relative.map(str::to_owned);
-            futures::future::ready(relative.map(|relative| (object, relative)))
-        });
-        let imported = selected.for_each_concurrent(CONCURRENCY, |(object, relative)| {
-            async move { self.object(object, &relative).await }.boxed()
-        });
-        imported.boxed().await;
-        match broken_off {
-            Some(error) => Err(error),
-            // S3 has no directories, so an empty listing means that the prefix does not exist.
-            None if !listed && self.tier.url("").starts_with("s3:") => {
-                Err(TierError::Missing { url: self.tier.url(prefix) })
-            }
-            None => Ok(()),
-        }
-    }
-
-    async fn object(&self, object: ObjectMeta, relative: &str) {
-        let counted = self.work.found(object.size_bytes);
-        match self.work.retry(|| self.file(&object, relative)).await {
-            Ok(()) => counted.finish(),
-            Err(error) => self.work.failed(error),
-        }
-    }
-
-    async fn file(&self, object: &ObjectMeta, relative: &str) -> Result<(), TierError> {
-        let url = self.tier.url(&object.key);
-        let parts = name::components(relative, &url)?;
-        let Some((file, directories)) = parts.split_last() else { return Ok(()) };
-        let parent = self.directory(directories, &url).await?;
-        let content = NewContent {
-            uid: self.owner.uid,
-            gid: self.owner.gid,
-            mtime: object.mtime,
-            size: object.size_bytes,
-            sealed: self.owner.sealed,
-            extents: extents(self.tier_id, &object.key, &object.etag, object.size_bytes),
         };
-        let mode = self.owner.mode;
+        spread::run(work, how, &|()| (), list).boxed()
+    };
+    work.retry(attempt).await?;
+    let Contents { directories, links, left_out, .. } = std::mem::take(&mut *lock(scanned));
+    work.task.set_left_out(left_out);
+    let target = Target { work, how: &how, directories: &Directories::default() };
+    let listed: Vec<&String> = directories.iter().filter(|(_, found)| found.is_listed).map(|(path, _)| path).collect();
+    target.each(&listed, &|path| target.directory(path).map(|made| made.map(drop)).boxed()).await;
+    target.each(&links, &|link| target.link(link).boxed()).await;
+    // Last, because each new name changes its directory's time.
+    let described: Vec<_> = directories.iter().filter(|(_, found)| found.mode.is_some()).collect();
+    target.each(&described, &|(path, found)| target.restore(path, found).boxed()).await;
+    Ok(())
+}
+
+/// Creates one file, and counts it in the task.
+pub(super) async fn create(
+    work: &Work,
+    how: &Import,
+    directories: &Directories,
+    batch: &Creates,
+    file: &ImportEntry,
+) -> Result<(), TierError> {
+    let (counted, target) = (work.found(file.size_bytes), Target { work, how, directories });
+    work.retry(|| target.file(batch, file)).await?;
+    counted.finish();
+    Ok(())
+}
+
+/// The directory that an import fills.
+#[derive(Clone, Copy)]
+struct Target<'a> {
+    work: &'a Work,
+    how: &'a Import,
+    directories: &'a Directories,
+}
+
+impl Target<'_> {
+    /// Runs `change` with retries for each item. A failure is recorded in the task.
+    async fn each<'i, T: Sync>(
+        self,
+        items: &'i [T],
+        change: &(dyn Fn(&'i T) -> BoxFuture<'i, Result<(), TierError>> + Sync),
+    ) {
+        for batch in items.chunks(CONCURRENCY) {
+            let mut changing = Vec::new();
+            for item in batch {
+                changing.push(self.work.retry(move || change(item)).boxed());
+            }
+            for error in join_all(changing).await.into_iter().filter_map(Result::err) {
+                self.work.failed(error);
+            }
+        }
+    }
+
+    async fn file(self, batch: &Creates, file: &ImportEntry) -> Result<(), TierError> {
+        let (Import { tier, uid, gid, sealed, .. }, (directory, name)) = (*self.how, name::split(&file.path));
+        let (parent, mode) = (self.directory(directory).await?, file_mode(self.how.mode, file.mode));
+        let extents = extents(tier, &file.key, &file.etag, file.size_bytes);
+        let content = NewContent { uid, gid, mtime: file.mtime, size: file.size_bytes, sealed, extents };
+        if batch.create(self.work, parent, name.as_bytes(), mode, content.clone()).await {
+            return Ok(());
+        }
         let made = self
             .work
-            .on_fs(relative, |fs| async move { fs.mover().import(parent, file.as_bytes(), mode, content).await })
-            .await;
-        let made = match made {
-            Err(TierError::Filesystem { errno: Errno::NoEntry | Errno::Stale, .. }) => {
-                // A cached directory has been removed. Look it up again on the retry.
-                self.directories.lock().await.clear();
-                return Err(TierError::Filesystem { path: relative.to_owned(), errno: Errno::Again });
-            }
-            made => made?,
-        };
-        if made.created { Ok(()) } else { self.compare(object, relative, &made.attr, url).await }
+            .on_fs(&file.path, |fs| async move { fs.mover().import(parent, name.as_bytes(), mode, content).await })
+            .await
+            .map_err(|error| self.forget_if_removed(error))?;
+        if made.created { Ok(()) } else { self.compare(file, &made.attr).await }
+    }
+
+    /// Makes the removal of a cached directory a transient error, so that the retry looks it up again.
+    fn forget_if_removed(self, error: TierError) -> TierError {
+        let TierError::Filesystem { path, errno: Errno::NoEntry | Errno::Stale } = error else { return error };
+        lock(&self.directories.known).clear();
+        TierError::Filesystem { path, errno: Errno::Again }
     }
 
     /// Checks that an existing file was imported from this object.
-    async fn compare(&self, object: &ObjectMeta, relative: &str, attr: &Attr, url: String) -> Result<(), TierError> {
-        let subject = Subject { work: self.work, path: relative, ino: attr.ino };
+    async fn compare(self, file: &ImportEntry, attr: &Attr) -> Result<(), TierError> {
+        let subject = Subject { work: self.work, path: &file.path, ino: attr.ino };
         let (mut found, mut record) = (Vec::new(), None);
         if attr.kind == FileKind::Regular && attr.size > 0 {
             // Any byte identifies the source, and the first is the quickest to look up.
             found = subject.look(ByteRange::new(0, 1)).await?.1;
             record = recorded(&subject).await?;
         }
-        let wanted = (self.tier_id, object.key.as_str(), object.etag.as_str(), object.size_bytes);
+        let wanted = (self.how.tier, file.key.as_str(), file.etag.as_str(), file.size_bytes);
         match existing(attr, &found, record.as_ref(), wanted) {
             Existing::Same => Ok(()),
-            Existing::Changed(expected) => Err(TierError::Changed { url, expected, found: object.etag.clone() }),
-            Existing::Directory => Err(both(url)),
-            Existing::Foreign => Err(TierError::Filesystem { path: relative.to_owned(), errno: Errno::Exists }),
+            // The tier knows whether the object is a copy of the one that was imported, for example after a restore.
+            Existing::Changed(had) => {
+                self.work.tier(self.how.tier).await?.get_range(&file.key, &had, ByteRange::new(0, 0)).await.map(drop)
+            }
+            Existing::Directory => Err(both(&file.path)),
+            Existing::Foreign => Err(exists(&file.path)),
         }
     }
 
-    /// Returns the directory at the path `names` below the import's root, creating it if necessary.
-    async fn directory(&self, names: &[&str], url: &str) -> Result<InodeId, TierError> {
-        // Serialized: files in a listing mostly share a directory, and the first one creates it for the others.
-        let mut known = self.directories.lock().await;
-        let mut at = self.into;
-        let mut path = String::new();
-        for name in names {
-            path = name::join(&path, name);
-            if let Some(ino) = known.get(&path) {
-                at = *ino;
-                continue;
-            }
-            at = self.make_directory(at, name, &path, url).await?;
-            if known.len() >= DIRECTORIES_KEPT {
-                known.clear();
-            }
-            known.insert(path.clone(), at);
+    /// Returns the directory at `path` below the import's root, creating it if necessary.
+    async fn directory(self, path: &str) -> Result<InodeId, TierError> {
+        let paths: Vec<&str> = name::with_parents(path).collect();
+        let mut at = self.how.into;
+        for path in paths.into_iter().rev() {
+            // Files in a listing mostly share a directory, and the first one creates it for the others.
+            let (cell, parent) = (self.directories.cell(path), at);
+            at = *cell.get_or_try_init(|| self.make_directory(parent, path)).await?;
         }
         Ok(at)
     }
 
-    async fn make_directory(&self, parent: InodeId, name: &str, path: &str, url: &str) -> Result<InodeId, TierError> {
-        let Ownership { uid, gid, mode, .. } = self.owner;
-        let mode = directory_mode(mode);
+    async fn make_directory(self, parent: InodeId, path: &str) -> Result<InodeId, TierError> {
+        let Import { uid, gid, mode, .. } = *self.how;
+        let (mode, name) = (directory_mode(mode), name::split(path).1);
         let made = self
             .work
             .on_fs(path, |fs| async move {
@@ -213,12 +203,54 @@ impl Import<'_> {
             .await;
         match made {
             Ok(attr) => Ok(attr.ino),
-            Err(TierError::Filesystem { errno: Errno::NotDirectory, .. }) => Err(both(url.to_owned())),
+            Err(TierError::Filesystem { errno: Errno::NotDirectory, .. }) => Err(both(path)),
             Err(error) => Err(error),
+        }
+    }
+
+    async fn link(self, link: &SourceLink) -> Result<(), TierError> {
+        let (directory, name) = name::split(&link.path);
+        let parent = self.directory(directory).await?;
+        let (uid, gid, mtime) = (Some(self.how.uid), Some(self.how.gid), link.mtime.map(SetTime::At));
+        let is_there = self.work.on_fs(&link.path, |fs| async move {
+            let node = NewNode::Symlink(Bytes::copy_from_slice(&link.target));
+            let made = fs.create(&Cred::ROOT, parent, name.as_bytes(), node, 0o777, false).await?;
+            let (ino, is_link) = (made.attr.ino, made.attr.kind == FileKind::Symlink);
+            if !(made.created || (is_link && fs.readlink(&Cred::ROOT, ino).await? == link.target)) {
+                return Ok(false);
+            }
+            fs.set(&Cred::ROOT, ino, SetAttr { uid, gid, mtime, ..SetAttr::default() }).await.map(|_| true)
+        });
+        if is_there.await? { Ok(()) } else { Err(exists(&link.path)) }
+    }
+
+    /// Gives a directory its source's mode and time, if the import has created it.
+    async fn restore(self, path: &str, source: &Directory) -> Result<(), TierError> {
+        let Import { into, uid, mode, .. } = *self.how;
+        let mode = source.mode.map(|source| restored_directory_mode(mode, source));
+        let set = SetAttr { mode, mtime: source.mtime.map(SetTime::At), ..SetAttr::default() };
+        let restored = self.work.on_fs(path, |fs| async move {
+            let (mut at, mut owner) = (into, uid);
+            for name in path.split('/') {
+                let attr = fs.lookup(&Cred::ROOT, at, name.as_bytes()).await?;
+                if attr.kind != FileKind::Directory {
+                    return Ok(());
+                }
+                (at, owner) = (attr.ino, attr.uid);
+            }
+            if owner == uid { fs.set(&Cred::ROOT, at, set).await.map(drop) } else { Ok(()) }
+        });
+        match restored.await {
+            Err(error) if is_gone(&error) => Ok(()),
+            other => other,
         }
     }
 }
 
-fn both(url: String) -> TierError {
-    TierError::BadName { url, reason: "part of its key is a file and a directory at once".to_owned() }
+fn both(path: &str) -> TierError {
+    TierError::BadName { url: path.to_owned(), reason: "it is a file and a directory at once".to_owned() }
+}
+
+fn exists(path: &str) -> TierError {
+    TierError::Filesystem { path: path.to_owned(), errno: Errno::Exists }
 }

@@ -4,22 +4,20 @@
 //! probe therefore replies within seconds with its progress, and the caller polls. Each poll joins the listing in
 //! progress. A listing that is no longer polled stops by itself.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use forebay_object::Tier;
+use forebay_tier::import::Selection;
 use forebay_tier::name;
-use forebay_tier::pin::Pin;
 use forebay_types::TierId;
 use forebay_wire::tier::{Progress, TaskState, TierError, TierReply, TierUser};
-use futures::stream::StreamExt;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::import::single;
 use super::lock;
+use super::scan::{self, Contents, Filter, Request};
 use super::stores::Stores;
-use super::survey::{Patterns, Tally};
 
 /// Maximum time to reply. Callers time out after 5 s.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -27,8 +25,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of concurrent listings.
 const LISTINGS_MAX: usize = 64;
-/// Objects listed between checks that the caller is still polling.
-const IDLE_CHECK_EVERY: u64 = 1_000;
+/// Entries examined between checks that the caller is still polling.
+const IDLE_CHECK_EVERY: u64 = 100;
 
 /// The location to probe, and the user whose access is checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,14 +37,21 @@ pub(super) struct Source {
     /// Whether it is to be written to rather than read.
     pub write: bool,
     /// For a survey: the patterns to apply.
-    pub survey: Option<Patterns>,
+    pub survey: Option<Filter>,
+}
+
+impl Source {
+    /// A location that is probed without patterns.
+    pub fn plain(tier: TierId, prefix: String, user: Option<TierUser>, write: bool) -> Self {
+        Self { tier, prefix, user, write, survey: None }
+    }
 }
 
 /// The state of a probe.
 #[derive(Clone)]
 enum ProbeState {
-    /// The objects and bytes listed so far.
-    Listing(u64, u64),
+    /// The entries examined so far.
+    Listing(u64),
     /// The final reply.
     Ended(Result<TierReply, TierError>),
 }
@@ -91,14 +96,14 @@ impl Probes {
         let _ = tokio::time::timeout(limit, ended).await;
         let now = look.seen.borrow().clone();
         match now {
-            ProbeState::Listing(files, bytes) => {
+            ProbeState::Listing(files) => {
                 let state = TaskState::Running;
                 let progress = Progress {
                     version: files,
                     state,
                     files,
                     done_files: 0,
-                    bytes,
+                    bytes: 0,
                     done_bytes: 0,
                     moved_bytes: 0,
                     saved_bytes: 0,
@@ -124,7 +129,7 @@ impl Probes {
         if looks.len() >= LISTINGS_MAX {
             return Err(TierError::TooManyTasks { limit: LISTINGS_MAX as u32 });
         }
-        let seen = watch::Sender::new(ProbeState::Listing(0, 0));
+        let seen = watch::Sender::new(ProbeState::Listing(0));
         let look = Arc::new(ProbeListing { source, seen, asked: Mutex::new(Instant::now()) });
         looks.push(look.clone());
         let mut running = lock(&self.running);
@@ -144,72 +149,39 @@ impl Probes {
     }
 }
 
-/// Checks access to the source and lists it.
+/// Checks access to the source and lists it, or checks access to the destination.
 async fn see(stores: &Stores, look: &ProbeListing) -> Result<TierReply, TierError> {
     let Source { tier, prefix, user, write, survey } = &look.source;
-    let tier = stores.tier(*tier).await?.as_user(user.as_ref());
-    if let Some(user) = user {
-        // If the destination is an existing file, check its directory, where it would be replaced or kept.
-        let is_object =
-            *write && tier.url("").starts_with("file:") && matches!(single(&tier, prefix).await, Ok(Some(_)));
-        let place = if is_object { name::split(prefix).0 } else { name::trim(prefix) };
-        tier.check_access(user, place, *write).await?;
-    }
-    let mut pin = Pin::default();
-    // An import takes a single object whatever the patterns are, so only a listing applies them.
-    let reply = |files, bytes, file, pin: Pin| match survey {
-        Some(_) => TierReply::Surveyed { files, bytes, unmatched: Vec::new() },
-        None => TierReply::Probed { files, bytes, file, pin: pin.digest() },
-    };
+    let (tier, filter) = (stores.tier(*tier).await?.as_user(user.as_ref()), survey.clone().unwrap_or_default());
+    let reply = if survey.is_some() { Contents::surveyed } else { Contents::probed };
     if *write {
+        Selection::parse(&filter.include, &filter.exclude)?;
+        if let Some(user) = user {
+            // If the destination is an existing file, check its directory, where it would be replaced or kept.
+            let is_object = !tier.is_object_store() && matches!(scan::single(&tier, prefix).await, Ok(Some(_)));
+            let place = if is_object { name::split(prefix).0 } else { name::trim(prefix) };
+            tier.check_access(user, place, true).await?;
+        }
         if survey.is_some() {
             tier.try_credentials(name::trim(prefix)).await?;
         }
-        return Ok(reply(0, 0, None, pin));
+        return Ok(reply(Contents::default()));
     }
-    if let Some(object) = single(&tier, prefix).await? {
-        let file = name::split(&object.key).1.to_owned();
-        pin.add(&file, object.size_bytes, &object.etag);
-        return Ok(reply(1, object.size_bytes, Some(file), pin));
-    }
-    let url = tier.url(name::trim(prefix));
-    let mut tally = survey.as_ref().map(Tally::new).transpose()?;
-    let (files, bytes) = list(&tier, &url, look, &mut pin, &mut tally).await?;
-    if files == 0 && url.starts_with("s3:") {
-        return Err(TierError::Missing { url });
-    }
-    Ok(tally.map_or_else(|| reply(files, bytes, None, pin), Tally::reply))
-}
-
-async fn list(
-    tier: &Tier,
-    url: &str,
-    look: &ProbeListing,
-    pin: &mut Pin,
-    tally: &mut Option<Tally>,
-) -> Result<(u64, u64), TierError> {
-    let Source { prefix, user, .. } = &look.source;
-    let (mut files, mut bytes) = (0, 0);
-    let mut found = tier.list(name::trim(prefix), user.as_ref());
-    while let Some(object) = found.next().await {
-        let object = object?;
-        if let Some(key) = name::below(prefix, &object.key) {
-            pin.add(key, object.size_bytes, &object.etag);
-            if let Some(tally) = tally {
-                tally.add(key, object.size_bytes);
-            }
-            files += 1;
-            bytes += object.size_bytes;
-            if files % IDLE_CHECK_EVERY == 0 {
-                look.seen.send_replace(ProbeState::Listing(files, bytes));
-                if !look.is_polled() {
-                    let reason = "the listing was abandoned because the caller stopped polling".to_owned();
-                    return Err(TierError::Unavailable { url: url.to_owned(), reason });
-                }
+    let examined = AtomicU64::new(0);
+    let step = || {
+        let entries = examined.fetch_add(1, Ordering::Relaxed) + 1;
+        if entries.is_multiple_of(IDLE_CHECK_EVERY) {
+            look.seen.send_replace(ProbeState::Listing(entries));
+            if !look.is_polled() {
+                let reason = "the listing was abandoned because the caller stopped polling".to_owned();
+                return Err(TierError::Unavailable { url: tier.url(name::trim(prefix)), reason });
             }
         }
-    }
-    Ok((files, bytes))
+        Ok(())
+    };
+    let (user, needs_data) = (user.as_ref(), survey.is_some());
+    let request = Request { tier: &tier, user, filter: &filter, queue: None, needs_data, step: &step };
+    scan::run(request, prefix).await.map(reply)
 }
 
 #[cfg(test)]

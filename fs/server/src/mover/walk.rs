@@ -28,8 +28,6 @@ pub(super) struct Found {
     /// Whether `path` is exact. False if one of its components is not UTF-8.
     pub exact: bool,
     pub attr: Attr,
-    /// Whether it is a directory without entries.
-    pub empty: bool,
     /// Modes of the directories from the root down to the one that contains it.
     pub parents: Vec<u16>,
 }
@@ -58,19 +56,37 @@ pub(super) async fn each<'a>(
     how: WalkOptions,
     visit: impl Fn(Found) -> BoxFuture<'a, ()> + Send,
 ) -> Result<(), TierError> {
+    each_entered(work, root, how, &|_| true, visit).await
+}
+
+/// Like [`each`], but skips a directory and its contents unless `enters` accepts its path.
+pub(super) async fn each_entered<'a>(
+    work: &'a Work,
+    root: Attr,
+    how: WalkOptions,
+    enters: &(dyn Fn(&str) -> bool + Sync),
+    visit: impl Fn(Found) -> BoxFuture<'a, ()> + Send,
+) -> Result<(), TierError> {
     let (sender, receiver) = mpsc::channel(AHEAD);
     let found = stream::unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) });
-    let walking = walk(work, root, how, sender).boxed();
+    let walking = walk(work, root, how, enters, sender).boxed();
     let visiting = found.for_each_concurrent(CONCURRENCY, visit).boxed();
     let (walked, ()) = futures::join!(walking, visiting);
     walked
 }
 
-async fn walk(work: &Work, root: Attr, how: WalkOptions, sender: mpsc::Sender<Found>) -> Result<(), TierError> {
+async fn walk(
+    work: &Work,
+    root: Attr,
+    how: WalkOptions,
+    enters: &(dyn Fn(&str) -> bool + Sync),
+    sender: mpsc::Sender<Found>,
+) -> Result<(), TierError> {
     let mut levels = Vec::new();
-    let mut next = Some(Found { path: String::new(), exact: true, attr: root, empty: true, parents: Vec::new() });
+    let mut next = Some(Found { path: String::new(), exact: true, attr: root, parents: Vec::new() });
     loop {
         match next.take() {
+            Some(found) if found.attr.kind == FileKind::Directory && !enters(&found.path) => {}
             Some(found) if found.attr.kind == FileKind::Directory => match held(work, &how, &found).await {
                 Ok(()) => levels.push(Level { found, after: 0, page: VecDeque::new(), last: false }),
                 Err(error) => work.failed(error),
@@ -134,7 +150,6 @@ async fn fill(work: &Work, how: &WalkOptions, level: &mut Level) {
             level.last = end || entries.is_empty();
             level.after = entries.last().map_or(after, |entry| entry.cookie);
             level.page = entries.into_iter().filter(|entry| !matches!(&entry.name[..], b"." | b"..")).collect();
-            level.found.empty &= level.page.is_empty();
         }
         Err(error) => {
             level.last = true;
@@ -158,7 +173,7 @@ async fn entry_found(work: &Work, level: &Level, entry: DirEntry) -> Result<Opti
             Err(error) => return Err(error),
         },
     };
-    Ok(Some(Found { path, exact, attr, empty: true, parents: Vec::new() }))
+    Ok(Some(Found { path, exact, attr, parents: Vec::new() }))
 }
 
 /// The attributes of a task's root.

@@ -207,6 +207,7 @@ impl Core {
             fetched_bytes: dataset.fetched_bytes,
             jobs: demand.map_or(0, |demand| demand.jobs.len() as u32),
             problem: dataset.problem.as_ref().or(dataset.evict_problem.as_ref()).or(base.problem.as_ref()).cloned(),
+            left_out: dataset.probed.as_ref().map(|probed| probed.left_out.clone()).unwrap_or_default(),
             ..base
         }
     }
@@ -228,5 +229,6 @@ fn status(now: Millis, source: &Source, state: DatasetState, prefetch: Option<&P
         pinned: prefetch.is_some_and(|prefetch| prefetch.until_ms.is_none()),
         keep_s: prefetch.and_then(|prefetch| prefetch.until_ms).map(|until| until.saturating_sub(now) / 1000),
         problem: prefetch.and_then(|prefetch| prefetch.problem.clone()),
+        left_out: Vec::new(),
     }
 }

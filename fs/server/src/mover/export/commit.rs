@@ -183,7 +183,7 @@ impl<'a> Destination<'a> {
     async fn put(&self, name: &str, text: &Bytes, mode: PutMode, bits: u16) -> Result<(), TierError> {
         let key = self.keys.beside(name);
         let data = stream::iter([Ok(text.clone())]);
-        let modes = Modes { file: bits, directories: Vec::from_iter(self.directory_mode), group: None };
+        let modes = Modes { file: bits, directories: Vec::from_iter(self.directory_mode), ..Modes::default() };
         let (size, user) = (Some(text.len() as u64), self.to.as_user.as_ref());
         let put = match self.tier.put_with_modes(&key, data, size, mode, user, modes).await {
             // An earlier request whose reply was lost may have written it.

@@ -3,7 +3,7 @@
 //! | The link leads to | Result |
 //! |---|---|
 //! | something that is copied anyway, nothing, or a place outside all scratches | recorded in the manifest |
-//! | a file or directory elsewhere in the job's view | the target is copied under the link's name |
+//! | a file or directory elsewhere in the job's view, or one that the patterns leave out | the target is copied under the link's name |
 //! | a directory that contains the output, or another scratch | the export fails |
 //!
 //! Every lookup is made with the user's credentials, and none outside the view.
@@ -13,6 +13,7 @@ use std::sync::Mutex;
 
 use bytes::Bytes;
 use forebay_client::Filesystem;
+use forebay_tier::import::Selection;
 use forebay_tier::link::{Entry, Resolver, Step, Target, Trail};
 use forebay_tier::name;
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
@@ -35,13 +36,11 @@ pub(super) enum Item {
     /// A file, and the modes of the directories from the export's root down to it.
     File(Attr, Vec<u16>),
     /// A link to record; `resolves_to` is the path of its target in the export.
-    Link {
-        target: String,
-        resolves_to: Option<String>,
-    },
-    EmptyDirectory {
-        mode: u16,
-    },
+    Link { attr: Attr, parents: Vec<u16>, target: String, resolves_to: Option<String> },
+    /// A directory below the root. The patterns may select only some of its contents, and not the directory.
+    Directory { attr: Attr, parents: Vec<u16>, is_selected: bool },
+    /// Something that the patterns leave out. A directory's path ends in `/`.
+    Excluded,
     /// A pipe, socket or device.
     Special,
 }
@@ -56,8 +55,8 @@ struct Tree {
     path: String,
     attr: Attr,
     trail: Trail,
-    /// The text of the link that leads to it.
-    target: String,
+    /// The link that leads to it, and that link's text.
+    link: Option<(Attr, String)>,
     /// Modes of the directories above it in the export.
     parents: Vec<u16>,
 }
@@ -75,20 +74,19 @@ pub(super) struct Source<'a> {
     /// `None` if links are not followed.
     view: Option<View>,
     root: Tree,
+    selection: Selection,
 }
 
 fn not_copyable(path: &str, reason: impl Into<String>) -> TierError {
     TierError::NotCopyable { path: path.to_owned(), reason: reason.into() }
 }
 
-/// The path in the export of what `trail` leads to, if that is in one of the `copied` directories.
-fn copied_as(copied: &HashMap<InodeId, String>, trail: &Trail) -> Option<String> {
-    let (at, base) = trail.iter().enumerate().find_map(|(at, (_, ino))| Some((at, copied.get(ino)?)))?;
-    Some(
-        trail[at + 1..]
-            .iter()
-            .fold(base.clone(), |path, (below, _)| name::join(&path, &String::from_utf8_lossy(below))),
-    )
+/// The paths in the export of what `trail` leads to, one for each of the `copied` directories that contains it.
+fn copied_as(copied: &HashMap<InodeId, String>, trail: &Trail) -> Vec<String> {
+    let path_from = |at: usize, base: &String| {
+        trail[at + 1..].iter().fold(base.clone(), |path, (below, _)| name::join(&path, &String::from_utf8_lossy(below)))
+    };
+    trail.iter().enumerate().filter_map(|(at, (_, ino))| Some(path_from(at, copied.get(ino)?))).collect()
 }
 
 async fn read_link(work: &Work, shown: &str, ino: InodeId) -> Result<Bytes, TierError> {
@@ -120,8 +118,22 @@ impl<'a> Source<'a> {
     /// The tree at an inode.
     pub async fn at(work: &'a Work, cred: Cred, root: InodeId) -> Result<Self, TierError> {
         let attr = walk::root(work, root).await?;
-        let root = Tree { path: String::new(), attr, trail: Trail::new(), target: String::new(), parents: Vec::new() };
-        Ok(Self { work, cred, view: None, root })
+        let root = Tree { path: String::new(), attr, trail: Trail::new(), link: None, parents: Vec::new() };
+        Ok(Self { work, cred, view: None, root, selection: Selection::default() })
+    }
+
+    /// Fails unless the root, which is called `shown`, is a file or a directory.
+    pub fn of_data(self, shown: &str) -> Result<Self, TierError> {
+        match self.kind() {
+            FileKind::Regular | FileKind::Directory => Ok(self),
+            FileKind::Symlink => Err(not_copyable(shown, "is a symbolic link")),
+            _ => Err(not_copyable(shown, "is a pipe, socket or device")),
+        }
+    }
+
+    /// Limits a directory to the entries that the patterns select. A single file is taken whatever they are.
+    pub fn selecting(self, selection: Selection) -> Self {
+        if self.kind() == FileKind::Directory { Self { selection, ..self } } else { self }
     }
 
     /// The file or directory that `path` leads to in a view.
@@ -138,10 +150,7 @@ impl<'a> Source<'a> {
             }
         };
         let Some(&(_, ino)) = trail.last() else { return Err(not_copyable(&shown, "leads above the job's scratch")) };
-        let mut source = Self::at(work, cred, ino).await?;
-        if !matches!(source.kind(), FileKind::Regular | FileKind::Directory) {
-            return Err(not_copyable(&shown, "is a pipe, socket or device"));
-        }
+        let mut source = Self::at(work, cred, ino).await?.of_data(&shown)?;
         if trail.len() == 1 {
             // A scratch directory is always 0700, which says nothing about who may read the results.
             source.root.attr.mode = 0o755;
@@ -169,23 +178,35 @@ impl<'a> Source<'a> {
             // The first link to a directory gets the copy, in every run of the task.
             linked.sort_by(|a, b| a.path.cmp(&b.path));
             for tree in linked {
-                match copied_as(&copied, &tree.trail) {
-                    None => {
+                let resolves_to = copied_as(&copied, &tree.trail).into_iter().find(|path| self.selection.enters(path));
+                match tree {
+                    Tree { path, parents, link: Some((attr, target)), .. } if resolves_to.is_some() => {
+                        visit(path, Item::Link { attr, parents, target, resolves_to }).await?;
+                    }
+                    tree => {
                         copied.insert(tree.attr.ino, tree.path.clone());
                         trees.push_back(tree);
                     }
-                    resolves_to => visit(tree.path, Item::Link { target: tree.target, resolves_to }).await?,
                 }
             }
         }
         Ok(())
     }
 
-    /// Visits one tree, and returns the directories outside the output that its links lead to.
+    /// Visits one tree, and returns the directories that its links lead to.
     async fn walk<'v>(&self, tree: &Tree, visit: &Visit<'v>) -> Result<Vec<Tree>, TierError> {
-        let linked = Mutex::new(Vec::new());
+        let (linked, skipped) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
         let (how, later) = (WalkOptions { cred: self.cred.clone(), respect_holds: false }, &linked);
-        walk::each(self.work, tree.attr, how, |found| {
+        // A directory that is left out is not read, so it cannot fail the export.
+        let enters = |below: &str| {
+            let path = name::join(&tree.path, below);
+            let is_entered = self.selection.enters(&path);
+            if !is_entered {
+                lock(&skipped).push(format!("{path}/"));
+            }
+            is_entered
+        };
+        walk::each_entered(self.work, tree.attr, how, &enters, |found| {
             Box::pin(async move {
                 let path = name::join(&tree.path, &found.path);
                 let visited = match self.item(tree, &found, &path, later).await {
@@ -198,6 +219,10 @@ impl<'a> Source<'a> {
             })
         })
         .await?;
+        let skipped = std::mem::take(&mut *lock(&skipped));
+        for path in skipped {
+            visit(path, Item::Excluded).await?;
+        }
         Ok(std::mem::take(&mut *lock(&linked)))
     }
 
@@ -208,16 +233,27 @@ impl<'a> Source<'a> {
         path: &str,
         later: &Mutex<Vec<Tree>>,
     ) -> Result<Option<Item>, TierError> {
-        if !found.exact {
-            return Err(not_copyable(path, "has a name that is not UTF-8"));
-        }
-        Ok(match found.attr.kind {
-            FileKind::Regular => Some(Item::File(found.attr, tree.parents_of(found))),
-            FileKind::Symlink => return self.link(tree, found, path, later).await,
-            // Non-empty directories are implied by the paths of their files.
+        let (attr, parents) = (found.attr, tree.parents_of(found));
+        let is_selected = match attr.kind {
+            FileKind::Directory => self.selection.takes_directory(path),
+            _ => self.selection.takes(path),
+        };
+        Ok(match attr.kind {
+            _ if is_selected && !found.exact => return Err(not_copyable(path, "has a name that is not UTF-8")),
             FileKind::Directory => {
-                (found.empty && !path.is_empty()).then_some(Item::EmptyDirectory { mode: found.attr.mode })
+                (found.exact && !path.is_empty()).then_some(Item::Directory { attr, parents, is_selected })
             }
+            FileKind::Symlink if is_selected => return self.link(tree, found, path, later).await,
+            // The patterns may select files in the directory that it leads to.
+            FileKind::Symlink if found.exact && self.selection.enters(path) && !self.selection.excludes(path) => {
+                match self.link(tree, found, path, later).await {
+                    Ok(None) => None,
+                    Err(error) if error.is_transient() => return Err(error),
+                    _ => Some(Item::Excluded),
+                }
+            }
+            _ if !is_selected => Some(Item::Excluded),
+            FileKind::Regular => Some(Item::File(attr, parents)),
             _ => Some(Item::Special),
         })
     }
@@ -232,30 +268,38 @@ impl<'a> Source<'a> {
     ) -> Result<Option<Item>, TierError> {
         let target = String::from_utf8(read_link(self.work, path, found.attr.ino).await?.to_vec())
             .map_err(|_| not_copyable(path, "links to a name that is not UTF-8"))?;
-        let Some(view) = &self.view else { return Ok(Some(Item::Link { target, resolves_to: None })) };
+        let parents = tree.parents_of(found);
+        let recorded = |resolves_to| {
+            Some(Item::Link { attr: found.attr, parents: parents.clone(), target: target.clone(), resolves_to })
+        };
+        let Some(view) = &self.view else { return Ok(recorded(None)) };
         let resolver = Resolver::new(view.ino, &view.path, tree.trail.clone(), found.path.as_bytes());
         let trail = match resolve(self.work, &self.cred, resolver, path).await? {
             Target::Inside(trail) => trail,
             Target::OtherScratch(to) => return Err(not_copyable(path, format!("links into another scratch, to {to}"))),
-            Target::Missing | Target::Loop | Target::Outside(_) => {
-                return Ok(Some(Item::Link { target, resolves_to: None }));
-            }
+            Target::Missing | Target::Loop | Target::Outside(_) => return Ok(recorded(None)),
         };
-        let resolves_to = copied_as(&HashMap::from([(self.root.attr.ino, String::new())]), &trail);
-        if resolves_to.is_some() {
-            return Ok(Some(Item::Link { target, resolves_to }));
-        }
-        let Some(&(_, ino)) = trail.last().filter(|_| !self.root.trail.starts_with(&trail)) else {
+        let inside = copied_as(&HashMap::from([(self.root.attr.ino, String::new())]), &trail).pop();
+        let Some(&(_, ino)) = trail.last().filter(|_| inside.is_some() || !self.root.trail.starts_with(&trail)) else {
             return Err(not_copyable(path, "links to a directory that contains the output"));
         };
         let attr = walk::root(self.work, ino).await?;
         Ok(match attr.kind {
-            FileKind::Regular => Some(Item::File(attr, tree.parents_of(found))),
+            FileKind::Regular if inside.as_ref().is_none_or(|path| !self.selection.takes(path)) => {
+                Some(Item::File(attr, parents))
+            }
+            FileKind::Directory if !self.selection.enters(path) => Some(Item::Excluded),
             FileKind::Directory => {
-                lock(later).push(Tree { path: path.to_owned(), attr, trail, target, parents: tree.parents_of(found) });
+                lock(later).push(Tree {
+                    path: path.to_owned(),
+                    attr,
+                    trail,
+                    link: Some((found.attr, target)),
+                    parents,
+                });
                 None
             }
-            _ => Some(Item::Link { target, resolves_to: None }),
+            _ => recorded(inside),
         })
     }
 }

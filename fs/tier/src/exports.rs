@@ -1,0 +1,207 @@
+//! What the manifests in and above a source say about it: the modes and times of its files, its symlinks and its empty
+//! directories, and which objects are manifests and markers and not data.
+//!
+//! A manifest is the text of whoever could write to its directory. It only adds names to that directory, and it
+//! describes a file only as long as the object has the recorded ETag.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use forebay_types::Timestamp;
+
+use crate::manifest::{Attributes, Author, Manifest, Marker, Reader, Record, SymlinkEntry};
+use crate::{link, name};
+
+/// Name of an export's manifest, unless another export has taken it.
+pub const MANIFEST: &str = "_forebay_manifest.json";
+/// The default name of an export's marker.
+pub const MARKER: &str = "_FOREBAY_SUCCESS";
+
+/// Whether a key has a name that exports give their manifests.
+#[must_use]
+pub fn is_manifest_name(key: &str) -> bool {
+    name::split(key).1.starts_with("_forebay_manifest.") && key.ends_with(".json")
+}
+
+/// Whether a key has the default name of a marker, or that name with a job's id.
+#[must_use]
+pub fn is_marker_name(key: &str) -> bool {
+    name::split(key).1.strip_prefix(MARKER).is_some_and(|added| added.is_empty() || added.starts_with(".job-"))
+}
+
+/// A symlink of a source.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Link {
+    /// Its text.
+    pub target: Vec<u8>,
+    /// Whether it exists only in a manifest.
+    pub is_recorded: bool,
+    /// The key of its target, if a manifest has recorded that.
+    pub resolves_to: Option<String>,
+    /// Its modification time, if known.
+    pub mtime: Option<Timestamp>,
+}
+
+/// A directory of a source.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Directory {
+    /// Whether it exists by itself, and not only as the parent of other entries.
+    pub is_listed: bool,
+    /// Its permission bits, if known.
+    pub mode: Option<u16>,
+    /// Its modification time, if known.
+    pub mtime: Option<Timestamp>,
+}
+
+/// Hashes of a file's key and ETag, which take less memory than the text.
+type FileId = (u64, u64);
+
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+fn file_id(key: &str, etag: &str) -> FileId {
+    // Stores differ in quoting, and a directory tier's ETag had only three fields in release 0.1.0.
+    (hash(key), hash(etag.trim_matches('"').split('-').take(3).collect::<Vec<_>>()))
+}
+
+/// The contents of the manifests read so far, by key.
+#[derive(Debug, Default)]
+pub struct Exports {
+    files: BTreeMap<FileId, Option<(u16, Timestamp)>>,
+    /// The directory and size of each marker that a manifest implies.
+    markers: HashSet<(u64, u64)>,
+    /// The symlinks that exist only in manifests.
+    pub links: BTreeMap<String, Link>,
+    /// The directories that manifests describe.
+    pub directories: BTreeMap<String, Directory>,
+}
+
+/// A manifest that is being read.
+#[derive(Debug)]
+pub struct Loading {
+    key: String,
+    source: String,
+    reader: Reader,
+    totals: (u64, u64),
+    files: Vec<(FileId, (u16, Timestamp))>,
+    links: Vec<SymlinkEntry>,
+    empty: Vec<(String, u16)>,
+    attributes: Vec<Attributes>,
+}
+
+impl Loading {
+    /// Begins to read the manifest `key`, for what it says about the key `source` and everything below it.
+    #[must_use]
+    pub fn new(key: &str, source: &str) -> Self {
+        let (files, links, empty, attributes) = Default::default();
+        let (key, source) = (key.to_owned(), name::trim(source).to_owned());
+        Self { key, source, reader: Reader::default(), totals: (0, 0), files, links, empty, attributes }
+    }
+
+    /// Reads the next piece. Returns false if the text is not a manifest, so that the rest need not be fetched.
+    pub fn feed(&mut self, piece: &[u8]) -> bool {
+        let Self { key, source, reader, totals, files, links, empty, attributes } = self;
+        let key_of = |path: &str| Some(name::join(name::split(key).0, path)).filter(|key| name::within(source, key));
+        reader.feed(piece, |record| match record {
+            Record::File(file) => {
+                *totals = (totals.0 + 1, totals.1.saturating_add(file.size));
+                let known = key_of(&file.path).filter(|_| is_valid(file.mtime));
+                files.extend(known.map(|key| (file_id(&key, &file.etag), (file.mode, file.mtime))));
+            }
+            Record::Directory(directory) => empty.extend(key_of(&directory.path).map(|key| (key, directory.mode))),
+            Record::Symlink(link) => links.push(link),
+            Record::Attributes(entry) => {
+                let known = key_of(&entry.path).filter(|_| is_valid(entry.mtime));
+                attributes.extend(known.map(|path| Attributes { path, ..entry }));
+            }
+        });
+        !reader.is_invalid()
+    }
+}
+
+fn is_valid(time: Timestamp) -> bool {
+    time.nanos < 1_000_000_000
+}
+
+impl Exports {
+    /// Adds a manifest that has been read to its end. Returns false if no export wrote it, so that it is data.
+    pub fn add(&mut self, loaded: Loading, is_directory_tier: bool) -> bool {
+        let Some(manifest) = Manifest::decode(loaded.reader.header()) else {
+            // The claim of an export in progress, or the manifest of a later release.
+            return serde_json::from_slice::<Author>(loaded.reader.header()).is_ok();
+        };
+        let (directory, own_name) = name::split(&loaded.key);
+        let (files, bytes) = loaded.totals;
+        let named = (own_name != MANIFEST).then(|| own_name.to_owned());
+        let marker = Marker { files, bytes, manifest: named, ..manifest.marker() };
+        self.markers.insert((hash(directory), marker.encode().len() as u64));
+        // The tier itself has everything then, including the changes that were made after the export.
+        let is_native = is_directory_tier && manifest.native;
+        self.files.extend(loaded.files.into_iter().map(|(id, known)| (id, (!is_native).then_some(known))));
+        if is_native {
+            return true;
+        }
+        let paths: HashSet<&str> = loaded.links.iter().map(|link| link.path.as_str()).collect();
+        let mut attributes: HashMap<&str, &Attributes> =
+            loaded.attributes.iter().map(|entry| (entry.path.as_str(), entry)).collect();
+        for entry in &loaded.links {
+            let key = name::join(directory, &entry.path);
+            if name::within(&loaded.source, &key) {
+                let mtime = attributes.remove(key.as_str()).map(|known| known.mtime);
+                let resolves_to = entry.resolves_to.as_ref().map(|path| name::join(directory, path));
+                let target = link::portable_target(entry, &paths).into_bytes();
+                self.links.insert(key, Link { target, is_recorded: true, resolves_to, mtime });
+            }
+        }
+        for (key, known) in attributes {
+            let directory = self.directories.entry(key.to_owned()).or_default();
+            (directory.mode, directory.mtime) = (Some(known.mode), Some(known.mtime));
+        }
+        for (key, mode) in loaded.empty {
+            let directory = self.directories.entry(key).or_default();
+            (directory.is_listed, directory.mode) = (true, Some(mode));
+        }
+        true
+    }
+
+    /// Whether a manifest lists `key` as a file, which makes it data whatever its name is.
+    #[must_use]
+    pub fn lists(&self, key: &str) -> bool {
+        let key = hash(key);
+        self.files.range((key, 0)..=(key, u64::MAX)).next().is_some()
+    }
+
+    /// Returns the recorded mode and modification time of this version of an object.
+    #[must_use]
+    pub fn file(&self, key: &str, etag: &str) -> Option<(u16, Timestamp)> {
+        if self.files.is_empty() {
+            return None;
+        }
+        self.files.get(&file_id(key, etag)).copied().flatten()
+    }
+
+    /// Whether an object has the place and the size of a manifest's marker, whose name the user may have chosen.
+    #[must_use]
+    pub fn may_be_marker(&self, key: &str, size_bytes: u64) -> bool {
+        self.markers.contains(&(hash(name::split(key).0), size_bytes))
+    }
+
+    /// Forgets the symlinks and directories that the entry `key`, which exists now, has replaced.
+    pub fn supersede(&mut self, key: &str, is_directory: bool) {
+        if !is_directory {
+            self.directories.remove(key);
+        }
+        if !self.links.is_empty() {
+            for above in name::with_parents(key) {
+                self.links.remove(above);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "exports_tests.rs"]
+mod tests;

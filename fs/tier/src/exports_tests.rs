@@ -1,0 +1,65 @@
+use super::*;
+
+/// As release 0.1.0 wrote it, apart from white space.
+const RELEASED: &str = r#"{"version": 1, "label": "c/7 \"[{ attempt 0",
+  "files": [
+    {"path": "bin/t\"}]", "size": 3, "etag": "\"e\"", "blake3": "00", "mode": "0755", "mtime": {"secs": 15, "nanos": 5}},
+    {"path": "sub/_FOREBAY_SUCCESS", "size": 2, "etag": "1-2-3", "blake3": "00", "mode": "0600",
+     "mtime": {"secs": 16, "nanos": 0}}],
+  "directories": [{"path": "empty", "mode": "0750"}],
+  "symlinks": [{"path": "bin/tool", "target": "t"}]}"#;
+
+fn load(text: &[u8], source: &str, piece_bytes: usize, is_directory_tier: bool) -> Option<Exports> {
+    let (mut exports, mut loading) = (Exports::default(), Loading::new("env/_forebay_manifest.json", source));
+    let is_read = text.chunks(piece_bytes).all(|piece| loading.feed(piece));
+    (is_read && exports.add(loading, is_directory_tier)).then_some(exports)
+}
+
+#[test]
+fn a_released_manifest_is_read_in_pieces_of_any_size() {
+    for piece_bytes in [1, 7, 4096] {
+        let exports = load(RELEASED.as_bytes(), "env/", piece_bytes, false).unwrap();
+        assert_eq!(exports.file("env/bin/t\"}]", "e"), Some((0o755, Timestamp { secs: 15, nanos: 5 })));
+        assert_eq!(exports.file("env/bin/t\"}]", "replaced"), None);
+        assert!(exports.file("env/sub/_FOREBAY_SUCCESS", "1-2-3-0").is_some());
+        assert!(exports.lists("env/sub/_FOREBAY_SUCCESS") && !exports.lists("env/_FOREBAY_SUCCESS"));
+        assert_eq!(exports.links["env/bin/tool"].target, b"t");
+        assert_eq!(exports.directories["env/empty"], Directory { is_listed: true, mode: Some(0o750), mtime: None });
+        let marker = Manifest::decode(RELEASED.as_bytes()).unwrap().marker().encode().len() as u64;
+        assert!(exports.may_be_marker("env/DONE", marker) && !exports.may_be_marker("env/sub/DONE", marker));
+    }
+}
+
+#[test]
+fn only_entries_of_the_source_are_kept_and_newer_objects_win() {
+    let mut exports = load(RELEASED.as_bytes(), "env/bin", 100, false).unwrap();
+    assert!(exports.directories.is_empty() && !exports.lists("env/sub/_FOREBAY_SUCCESS"));
+    assert_eq!(exports.links.len(), 1);
+    exports.supersede("env/bin/tool/new", false);
+    assert!(exports.links.is_empty());
+}
+
+#[test]
+fn a_native_manifest_adds_nothing_on_a_directory_tier() {
+    let mut manifest = Manifest { native: true, ..Manifest::decode(RELEASED.as_bytes()).unwrap() };
+    let mtime = Timestamp { secs: 9, nanos: 0 };
+    manifest.attributes = ["bin", "bin/tool"].map(|path| Attributes { path: path.into(), mode: 0o700, mtime }).into();
+    manifest.special_files = vec!["pipe]".into(), "socket".into()];
+    let exports = load(&manifest.encode(), "", 100, true).unwrap();
+    assert!(exports.links.is_empty() && exports.file("env/bin/t\"}]", "e").is_none() && exports.lists("env/bin/t\"}]"));
+    let uploaded = load(&manifest.encode(), "", 100, false).unwrap();
+    assert_eq!(uploaded.links["env/bin/tool"].mtime, Some(mtime));
+    assert_eq!(uploaded.directories.keys().collect::<Vec<_>>(), ["env/bin", "env/empty"]);
+}
+
+#[test]
+fn other_text_is_data() {
+    let long = "x".repeat(100_000);
+    for text in ["", "old\n", "[1]", r#"{"files": [{"path": 1}]}"#, &RELEASED[..200], &long] {
+        assert!(load(text.as_bytes(), "", 50, false).is_none(), "{text:.40}");
+    }
+    let claim = Author { label: "c/7".into(), id: "a".into() }.claim();
+    assert!(load(&claim, "", 50, false).is_some());
+    assert!(is_manifest_name("a/_forebay_manifest.job-7.json") && !is_manifest_name("_forebay_manifest.json.earlier"));
+    assert!(is_marker_name("a/_FOREBAY_SUCCESS.job-7.2") && !is_marker_name("_FOREBAY_SUCCESS.txt"));
+}
