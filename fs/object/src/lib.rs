@@ -1,9 +1,10 @@
-//! Cold tier I/O: directories and S3 buckets as object stores.
+//! Cold tier I/O: directories and object stores behind one interface.
 //!
 //! [`Tier`] lists, stats, reads, writes and deletes the objects of either kind of tier, and returns the errors that
-//! movers report ([`TierError`]). A tier is a URL: `file:///absolute/directory` ([`file`]) or `s3://bucket/prefix`
-//! ([`s3`]). An object's key is its `/`-separated path below the tier's root, in UTF-8 without escaping. The crate
-//! knows nothing of Forebay filesystems or tasks, and makes only a few immediate retries.
+//! movers report ([`TierError`]). A tier is a URL: `file:///absolute/directory` ([`mod@file`]), or `s3://bucket/prefix`,
+//! `az://container/prefix` or `gs://bucket/prefix` ([`remote`]). An object's key is its `/`-separated path below the
+//! tier's root, in UTF-8 without escaping. The crate knows nothing of Forebay filesystems or tasks. It retries a request
+//! for seconds, and a step of a multipart upload or of a long listing for minutes.
 //!
 //! Invariants:
 //!
@@ -16,22 +17,28 @@
 
 pub mod file;
 mod name;
-pub mod s3;
+pub mod remote;
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use forebay_types::{ByteRange, Timestamp};
 use forebay_wire::cluster::TierCredentials;
+use forebay_wire::store::{StoreReport, StoreSettings, Trial};
 use forebay_wire::tier::{TierError, TierUser};
 use futures::Stream;
 use futures::stream::{BoxStream, StreamExt};
 
 use crate::file::FileTier;
-use crate::s3::S3Tier;
+use crate::remote::RemoteTier;
+
+/// User-defined metadata of an object. Names consist of `a-z`, `0-9` and `_`, and values of printable ASCII.
+pub type UserMetadata = BTreeMap<String, String>;
 
 /// An object's metadata.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ObjectMeta {
     /// Its key below the tier's root.
     pub key: String,
@@ -41,12 +48,31 @@ pub struct ObjectMeta {
     pub etag: String,
     /// When it was last written.
     pub mtime: Timestamp,
+    /// Its user-defined metadata. Listings of an object store have none.
+    pub metadata: UserMetadata,
+    /// Whether it is in an archive storage class, and must be restored before it can be read.
+    pub archived: bool,
+}
+
+impl ObjectMeta {
+    /// Whether it is the marker of a directory.
+    #[must_use]
+    pub fn is_directory(&self) -> bool {
+        self.key.ends_with('/')
+    }
+}
+
+/// Whether two ETags are equal apart from quoting, which differs between stores and between their APIs.
+#[must_use]
+pub fn same_etag(one: &str, other: &str) -> bool {
+    remote::bare_etag(one) == remote::bare_etag(other)
 }
 
 /// What a write does if the key already exists.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum PutMode {
     /// Fails with [`TierError::Exists`].
+    #[default]
     Create,
     /// Replaces the object.
     Overwrite,
@@ -62,12 +88,29 @@ pub struct Modes {
     pub directories: Vec<u16>,
     /// The file's group, if not the default. If it cannot be set, the group gets no more access than others.
     pub group: Option<u32>,
+    /// The file's modification time, if not the time of the write.
+    pub mtime: Option<Timestamp>,
 }
 
 impl Default for Modes {
     fn default() -> Self {
-        Self { file: 0o644, directories: Vec::new(), group: None }
+        Self { file: 0o644, directories: Vec::new(), group: None, mtime: None }
     }
+}
+
+/// How an object is written.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PutOptions {
+    /// Its approximate size, in bytes.
+    pub size_hint: Option<u64>,
+    /// What to do if the key exists.
+    pub mode: PutMode,
+    /// In a directory tier, the user who must have permission, and who owns the file and its new directories.
+    pub owner: Option<TierUser>,
+    /// Its permissions in a directory tier.
+    pub modes: Modes,
+    /// Its user-defined metadata in an object store.
+    pub metadata: UserMetadata,
 }
 
 /// An attached cold tier. Cheap to clone.
@@ -79,23 +122,63 @@ pub struct Tier {
 #[derive(Clone, Debug)]
 enum Store {
     File(Arc<FileTier>),
-    S3(Arc<S3Tier>),
+    Remote(Arc<RemoteTier>),
 }
 
 impl Tier {
-    /// Opens the tier at `url` without contacting it. For `s3`, `endpoint` is the store's URL, or empty for Amazon S3;
-    /// an `http://` endpoint is used without TLS. `region` may be empty, and so may `credentials` for a public bucket.
+    /// Opens a tier that has at most one endpoint and one key pair; see [`Self::open_with`].
     pub fn open(url: &str, endpoint: &str, region: &str, credentials: &TierCredentials) -> Result<Self, TierError> {
-        let invalid = |reason: String| TierError::Invalid { reason };
+        Self::open_with(url, &StoreSettings::basic(endpoint, region, credentials), None)
+    }
+
+    /// Opens the tier at `url` without contacting it. Multipart uploads are recorded in the directory `journal`, for
+    /// [`Self::abort_abandoned_uploads`]. Only one open tier may use that directory.
+    pub fn open_with(url: &str, settings: &StoreSettings, journal: Option<PathBuf>) -> Result<Self, TierError> {
         let url = url.trim_end_matches('/');
-        let store = if let Some(path) = url.strip_prefix("file://") {
-            Store::File(Arc::new(FileTier::open(path)?))
-        } else if let Some(rest) = url.strip_prefix("s3://") {
-            Store::S3(Arc::new(S3Tier::open(rest, endpoint, region, credentials)?))
-        } else {
-            return Err(invalid(format!("tier URL '{url}' is neither file:///directory nor s3://bucket/prefix")));
+        let store = match url.strip_prefix("file://") {
+            Some(path) => Store::File(Arc::new(FileTier::open(path)?)),
+            None => Store::Remote(Arc::new(RemoteTier::open(url, settings, journal)?)),
         };
         Ok(Self { store })
+    }
+
+    /// Switches this handle and all its clones to new settings. Running transfers use them from their next request.
+    pub fn reconfigure(&self, settings: &StoreSettings) -> Result<(), TierError> {
+        match &self.store {
+            Store::File(_) => Ok(()),
+            Store::Remote(tier) => tier.reconfigure(settings),
+        }
+    }
+
+    /// Tries the tier at `url` and reports what works. Fails if it is unusable. With `write`, it also writes and deletes
+    /// a small object in an object store.
+    pub async fn try_out(url: &str, settings: &StoreSettings, write: bool) -> Result<StoreReport, TierError> {
+        let tier = Self::open_with(url, settings, None)?;
+        if let Store::Remote(tier) = tier.store {
+            return tier.try_out(settings, write).await;
+        }
+        let problem = match tier.list("", None).next().await {
+            Some(Err(error @ (TierError::Missing { .. } | TierError::Unavailable { .. }))) => return Err(error),
+            Some(Err(TierError::BadName { url, reason })) if url == tier.url("") => {
+                return Err(TierError::Rejected { url, reason });
+            }
+            Some(Err(TierError::Forbidden { url, reason })) if url == tier.url("") => Some(reason),
+            _ => None,
+        };
+        Ok(StoreReport { endpoints: Vec::new(), features: vec![Trial { name: "list".into(), problem }] })
+    }
+
+    /// Aborts the journal's uploads that are not running: those of a killed process, and those whose abort failed.
+    pub async fn abort_abandoned_uploads(&self) {
+        if let Store::Remote(tier) = &self.store {
+            tier.abort_abandoned_uploads().await;
+        }
+    }
+
+    /// Whether the tier is an object store, which has neither directories nor owners.
+    #[must_use]
+    pub fn is_object_store(&self) -> bool {
+        matches!(self.store, Store::Remote(_))
     }
 
     /// Returns a handle whose operations on a directory tier run as `user`; `None` is the operator.
@@ -103,7 +186,16 @@ impl Tier {
     pub fn as_user(&self, user: Option<&TierUser>) -> Self {
         match &self.store {
             Store::File(tier) => Self { store: Store::File(tier.as_user(user)) },
-            Store::S3(_) => self.clone(),
+            Store::Remote(_) => self.clone(),
+        }
+    }
+
+    /// Returns the directory behind this handle, with the handle's user, or `None` for an object store.
+    #[must_use]
+    pub fn directory(&self) -> Option<Arc<FileTier>> {
+        match &self.store {
+            Store::File(tier) => Some(tier.clone()),
+            Store::Remote(_) => None,
         }
     }
 
@@ -115,31 +207,40 @@ impl Tier {
         Ok(())
     }
 
+    /// Checks that a listed key can be read, and can be the path of a file.
+    pub fn check_key(&self, key: &str) -> Result<(), TierError> {
+        match &self.store {
+            Store::File(tier) => tier.checked(key),
+            Store::Remote(tier) => tier.path(key).map(drop),
+        }
+    }
+
+    /// Checks, without a request, that a listed object can be read. A directory marker needs only a usable key.
+    pub fn check_readable(&self, object: &ObjectMeta) -> Result<(), TierError> {
+        self.check_key(object.key.strip_suffix('/').unwrap_or(&object.key))?;
+        if object.archived { Err(TierError::Archived { url: self.url(&object.key) }) } else { Ok(()) }
+    }
+
     /// The full URL of `key`, for messages.
     #[must_use]
     pub fn url(&self, key: &str) -> String {
         match &self.store {
             Store::File(tier) => tier.url(key),
-            Store::S3(tier) => tier.url(key),
+            Store::Remote(tier) => tier.url(key),
         }
     }
 
     /// Streams all objects below the directory `prefix` (`""` for the whole tier), lazily and in no particular order.
     ///
-    /// An object whose key is unusable yields an error item, and the stream continues. So does one that `as_user` may
-    /// not read, if the tier has owners. Any other error ends the stream. A prefix that does not exist is
-    /// [`TierError::Missing`] for `file`, and empty for `s3`, which has no directories.
+    /// An object store yields its keys as they are, including directory markers and keys that [`Self::check_key`]
+    /// refuses. In a directory tier, an object that `as_user` may not read yields an error item, and the stream
+    /// continues. Any other error ends the stream, so a stream without errors is complete. A prefix that does not exist
+    /// is [`TierError::Missing`] in a directory tier, and empty in an object store.
     #[must_use]
     pub fn list(&self, prefix: &str, as_user: Option<&TierUser>) -> BoxStream<'static, Result<ObjectMeta, TierError>> {
         match &self.store {
             Store::File(tier) => tier.as_user(as_user).list(prefix).boxed(),
-            Store::S3(tier) if as_user.is_some() => {
-                let visible = |found: &Result<ObjectMeta, TierError>| {
-                    std::future::ready(!found.as_ref().is_ok_and(|object| name::is_evicted(&object.key)))
-                };
-                tier.clone().list(prefix).filter(visible).boxed()
-            }
-            Store::S3(tier) => tier.clone().list(prefix).boxed(),
+            Store::Remote(tier) => tier.clone().list(prefix, as_user.is_none()),
         }
     }
 
@@ -147,7 +248,7 @@ impl Tier {
     pub async fn head(&self, key: &str) -> Result<ObjectMeta, TierError> {
         match &self.store {
             Store::File(tier) => tier.clone().head(key).await,
-            Store::S3(tier) => tier.head(key).await,
+            Store::Remote(tier) => tier.head(key).await,
         }
     }
 
@@ -156,16 +257,22 @@ impl Tier {
     pub async fn get_range(&self, key: &str, etag: &str, range: ByteRange) -> Result<Bytes, TierError> {
         match &self.store {
             Store::File(tier) => tier.clone().get_range(key, etag, range).await,
-            Store::S3(tier) => tier.get_range(key, etag, range).await,
+            Store::Remote(tier) => Ok(tier.get(key, etag, range).await?.0),
         }
     }
 
-    /// Writes the object `key` from `data`, of about `size_hint` bytes, and returns its metadata. An error in `data`
-    /// aborts the write and leaves nothing behind. If the tier has owners, `owner` must have permission, and becomes
-    /// the owner of the file and of any directories created for it.
-    ///
-    /// For `s3`, [`PutMode::Create`] is atomic up to [`s3::SINGLE_PUT_BYTES`]. For larger objects, the key is only
-    /// checked just before the upload begins and just before it is completed.
+    /// Like [`Self::get_range`], and also returns the object's metadata.
+    pub async fn get(&self, key: &str, etag: &str, range: ByteRange) -> Result<(Bytes, ObjectMeta), TierError> {
+        match &self.store {
+            Store::File(_) => {
+                let object = self.head(key).await?;
+                Ok((self.get_range(key, etag, range).await?, object))
+            }
+            Store::Remote(tier) => tier.get(key, etag, range).await,
+        }
+    }
+
+    /// Like [`Self::put_with`], with default permissions and no user-defined metadata.
     pub async fn put<S>(
         &self,
         key: &str,
@@ -193,10 +300,23 @@ impl Tier {
     where
         S: Stream<Item = Result<Bytes, TierError>> + Send + Unpin,
     {
-        self.check_not_evicted(key, owner)?;
+        let options = PutOptions { size_hint, mode, owner: owner.cloned(), modes, metadata: UserMetadata::new() };
+        self.put_with(key, data, options).await
+    }
+
+    /// Writes the object `key` from `data`, and returns its metadata with the ETag of this very write. An error in
+    /// `data` aborts the write and leaves nothing behind.
+    ///
+    /// In an object store, [`PutMode::Create`] is atomic up to [`remote::SINGLE_PUT_BYTES`] if the store has conditional
+    /// writes. Otherwise the key is checked just before the object is written or completed.
+    pub async fn put_with<S>(&self, key: &str, data: S, options: PutOptions) -> Result<ObjectMeta, TierError>
+    where
+        S: Stream<Item = Result<Bytes, TierError>> + Send + Unpin,
+    {
+        self.check_not_evicted(key, options.owner.as_ref())?;
         match &self.store {
-            Store::File(tier) => tier.as_user(owner).put(key, data, mode, modes).await,
-            Store::S3(tier) => tier.put(key, data, size_hint, mode).await,
+            Store::File(tier) => tier.as_user(options.owner.as_ref()).put(key, data, options.mode, options.modes).await,
+            Store::Remote(tier) => tier.put(key, data, &options).await,
         }
     }
 
@@ -204,7 +324,7 @@ impl Tier {
     pub async fn delete(&self, keys: Vec<String>) -> Result<(), TierError> {
         match &self.store {
             Store::File(tier) => tier.clone().delete(keys).await,
-            Store::S3(tier) => tier.delete(keys).await,
+            Store::Remote(tier) => tier.delete(keys).await,
         }
     }
 
@@ -214,7 +334,7 @@ impl Tier {
         self.check_not_evicted(prefix, Some(user))?;
         match &self.store {
             Store::File(tier) => tier.as_user(Some(user)).check_access(user.clone(), prefix, write).await,
-            Store::S3(_) => Ok(()),
+            Store::Remote(_) => Ok(()),
         }
     }
 
@@ -222,7 +342,7 @@ impl Tier {
     pub async fn try_credentials(&self, prefix: &str) -> Result<(), TierError> {
         match &self.store {
             Store::File(_) => Ok(()),
-            Store::S3(tier) => tier.try_upload(&name::join(prefix, ".forebay-check")).await,
+            Store::Remote(tier) => tier.try_upload(&name::join(prefix, remote::TRIAL_NAME)).await,
         }
     }
 }

@@ -5,7 +5,8 @@
 #![forbid(unsafe_code)]
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -13,10 +14,15 @@ use clap::Parser;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use s3s::auth::SimpleAuth;
+use s3s::host::SingleDomain;
 use s3s::service::{S3Service, S3ServiceBuilder};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::{ServerConfig, crypto};
 
 /// After a failed accept: the process has no descriptor free, and none tells when one is.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -36,6 +42,12 @@ struct Options {
     /// Its secret.
     #[arg(long)]
     secret_key: String,
+    /// Serve TLS with the certificate and private key in this PEM file.
+    #[arg(long)]
+    tls: Option<PathBuf>,
+    /// Take the bucket from host names below this domain, which includes the port.
+    #[arg(long)]
+    domain: Option<String>,
 }
 
 #[tokio::main]
@@ -45,28 +57,48 @@ async fn main() -> anyhow::Result<()> {
         .map_err(|e| anyhow::anyhow!("cannot serve {}: {e:?}", options.root.display()))?;
     let mut builder = S3ServiceBuilder::new(files);
     builder.set_auth(SimpleAuth::from_single(options.access_key, options.secret_key));
+    if let Some(domain) = &options.domain {
+        builder.set_host(SingleDomain::new(domain)?);
+    }
+    let tls = options.tls.as_deref().map(acceptor).transpose()?;
     let listener =
         TcpListener::bind(options.listen).await.with_context(|| format!("cannot listen at {}", options.listen))?;
     println!("listening at {}", listener.local_addr()?);
     let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     tokio::select! {
-        () = serve(listener, builder.build()) => {}
+        () = serve(listener, builder.build(), tls) => {}
         _ = term.recv() => {}
         _ = int.recv() => {}
     }
     Ok(())
 }
 
-async fn serve(listener: TcpListener, service: S3Service) {
+fn acceptor(pem: &Path) -> anyhow::Result<TlsAcceptor> {
+    let chain = CertificateDer::pem_file_iter(pem)?.collect::<Result<_, _>>()?;
+    let config = ServerConfig::builder_with_provider(Arc::new(crypto::aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_single_cert(chain, PrivateKeyDer::from_pem_file(pem)?)?;
+    Ok(Arc::new(config).into())
+}
+
+async fn serve(listener: TcpListener, service: S3Service, tls: Option<TlsAcceptor>) {
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
         match listener.accept().await {
             Ok((stream, _)) => {
-                let service = service.clone();
+                let (service, tls) = (service.clone(), tls.clone());
                 connections.spawn(async move {
+                    let http = Builder::new(TokioExecutor::new());
                     // A connection that breaks is its client's to complain about.
-                    let _ = Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
+                    let _ = match tls {
+                        Some(tls) => {
+                            let Ok(stream) = tls.accept(stream).await else { return };
+                            http.serve_connection(TokioIo::new(stream), service).await
+                        }
+                        None => http.serve_connection(TokioIo::new(stream), service).await,
+                    };
                 });
             }
             Err(error) => {

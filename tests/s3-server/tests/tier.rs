@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
 use bytes::Bytes;
-use forebay_object::{ObjectMeta, PutMode, Tier};
+use forebay_object::{ObjectMeta, PutMode, PutOptions, Tier, UserMetadata};
 use forebay_types::ByteRange;
 use forebay_wire::cluster::TierCredentials;
 use forebay_wire::tier::TierError;
@@ -71,7 +71,7 @@ async fn small_and_large_objects_come_back() {
         let data = pattern(len);
         let meta = put(&tier, key, data.clone(), PutMode::Create).await.unwrap();
         assert_eq!((meta.key.as_str(), meta.size_bytes), (key, len as u64));
-        assert_eq!(tier.head(key).await.unwrap(), meta);
+        assert_eq!(tier.head(key).await.unwrap().etag, meta.etag);
         let range = ByteRange::between(len as u64 / 3, len as u64);
         let got = tier.get_range(key, &meta.etag, range).await.unwrap();
         assert!(got == data[len / 3..], "{key}");
@@ -84,6 +84,19 @@ async fn small_and_large_objects_come_back() {
     assert!(
         matches!(tier.head("dir/large").await, Err(TierError::Missing { url }) if url == "s3://cold/below/dir/large")
     );
+}
+
+#[tokio::test]
+async fn user_metadata_comes_back() {
+    let server = Server::start();
+    let tier = server.tier();
+    let metadata = UserMetadata::from([("mode".to_owned(), "100755".to_owned())]);
+    for len in [10, 9 * MIB] {
+        let (key, options) = (len.to_string(), PutOptions { metadata: metadata.clone(), ..PutOptions::default() });
+        let written = tier.put_with(&key, stream::iter([Ok(pattern(len).into())]), options).await.unwrap();
+        assert_eq!(tier.head(&key).await.unwrap().metadata, metadata);
+        assert_eq!(tier.get(&key, &written.etag, ByteRange::new(1, 2)).await.unwrap().1.metadata, metadata);
+    }
 }
 
 #[tokio::test]
@@ -105,7 +118,7 @@ async fn create_does_not_replace() {
         let meta = put(&tier, &key, pattern(len), PutMode::Create).await.unwrap();
         let again = put(&tier, &key, pattern(len + 1), PutMode::Create).await;
         assert!(matches!(again, Err(TierError::Exists { .. })), "{again:?}");
-        assert_eq!(tier.head(&key).await.unwrap(), meta);
+        assert_eq!(tier.head(&key).await.unwrap().etag, meta.etag);
     }
 }
 

@@ -1,0 +1,267 @@
+//! Uploads a large object in concurrent parts. Each part is retried by itself, on any endpoint.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use forebay_wire::tier::TierError;
+use futures::stream::{Stream, StreamExt};
+use object_store::multipart::PartId;
+use object_store::path::Path;
+use object_store::{Attribute, PutMultipartOptions, PutPayload};
+use tokio::task::JoinSet;
+
+use super::connection::Retry;
+use super::fault::{Cause, Fault};
+use super::journal::Record;
+use super::settings::Kind;
+use super::upload::attributes;
+use super::{RemoteTier, random_name};
+use crate::{PutMode, PutOptions, UserMetadata};
+
+/// Metadata with a random value, by which an upload recognizes its object if the response to its completion is lost.
+pub(super) const UPLOAD_MARK: &str = "forebay_upload";
+const MIB: u64 = 1024 * 1024;
+/// Part size if the object's size is unknown: enough for 160 GB within S3's limit of 10,000 parts.
+const PART_BYTES: u64 = 16 * MIB;
+const PART_MIN_BYTES: u64 = 8 * MIB;
+const PART_MAX_BYTES: u64 = 5 * 1024 * MIB;
+/// Target maximum number of parts, leaving a margin for size hints that are too low.
+const PARTS: u64 = 9000;
+/// Maximum number of parts in flight. At most this many plus one are in memory.
+const CONCURRENT_PARTS: usize = 4;
+
+/// Data that has been received but not yet uploaded.
+#[derive(Default)]
+pub(super) struct PartBuffer {
+    chunks: Vec<Bytes>,
+    pub len: u64,
+}
+
+impl PartBuffer {
+    pub fn push(&mut self, bytes: Bytes) {
+        self.len += bytes.len() as u64;
+        self.chunks.push(bytes);
+    }
+
+    /// Removes and returns the first `len` bytes, or all if there are fewer.
+    pub fn take(&mut self, len: u64) -> PutPayload {
+        let mut taken = Vec::new();
+        let mut left = len.min(self.len);
+        self.len -= left;
+        let mut chunks = std::mem::take(&mut self.chunks).into_iter();
+        for mut chunk in chunks.by_ref() {
+            if chunk.len() as u64 > left {
+                self.chunks.push(chunk.split_off(left as usize));
+                taken.push(chunk);
+                break;
+            }
+            left -= chunk.len() as u64;
+            taken.push(chunk);
+        }
+        self.chunks.extend(chunks);
+        taken.into_iter().collect()
+    }
+}
+
+/// Chooses a part size that fits `size_hint` bytes into [`PARTS`] parts. All parts but the last must have this size.
+fn part_bytes(size_hint: Option<u64>) -> u64 {
+    match size_hint {
+        Some(size) => (size.div_ceil(PARTS).div_ceil(MIB) * MIB).max(PART_MIN_BYTES),
+        None => PART_BYTES,
+    }
+}
+
+/// A multipart upload. Dropping it before it completes aborts it, so that the store keeps no parts.
+struct Upload {
+    tier: Arc<RemoteTier>,
+    path: Path,
+    record: Record,
+    metadata: UserMetadata,
+    in_flight: JoinSet<Result<(usize, PartId), Fault>>,
+    parts: Vec<(usize, PartId)>,
+    ended: bool,
+}
+
+impl Upload {
+    async fn begin(tier: &Arc<RemoteTier>, key: &str, path: Path, mut metadata: UserMetadata) -> Result<Self, Fault> {
+        let name = random_name()?;
+        metadata.insert(UPLOAD_MARK.to_owned(), name.clone());
+        // Azure takes the metadata when the upload is completed.
+        let initial = &if tier.root.kind == Kind::Azure { UserMetadata::new() } else { metadata.clone() };
+        let target = &path;
+        let created = tier.request(Retry::Brief, |backend| async move {
+            let options = PutMultipartOptions { attributes: attributes(initial), ..PutMultipartOptions::default() };
+            Ok(backend.api.create_multipart_opts(target, options).await?)
+        });
+        let record = Record { name, key: key.to_owned(), upload_id: created.await? };
+        let (tier, in_flight, parts) = (tier.clone(), JoinSet::new(), Vec::new());
+        let upload = Self { tier, path, record, metadata, in_flight, parts, ended: false };
+        upload.tier.journal.begin(&upload.record).await;
+        Ok(upload)
+    }
+
+    async fn add(&mut self, part: PutPayload) -> Result<(), Fault> {
+        self.wait_until(CONCURRENT_PARTS - 1).await?;
+        let index = self.parts.len() + self.in_flight.len();
+        let (tier, path, id) = (self.tier.clone(), self.path.clone(), self.record.upload_id.clone());
+        self.in_flight.spawn(async move {
+            let (path, id, part) = (&path, &id, &part);
+            let sent = tier.request(Retry::Persistent, |backend| async move {
+                Ok(backend.api.put_part(path, id, index, part.clone()).await?)
+            });
+            Ok((index, sent.await.map_err(vanished_is_transient)?))
+        });
+        Ok(())
+    }
+
+    /// Waits until at most `most` parts are in flight.
+    async fn wait_until(&mut self, most: usize) -> Result<(), Fault> {
+        while self.in_flight.len() > most {
+            let Some(joined) = self.in_flight.join_next().await else { break };
+            self.parts.push(joined.map_err(|error| Fault::new(Cause::Rejected, &error.to_string()))??);
+        }
+        Ok(())
+    }
+
+    /// Assembles the parts, and returns the object's ETag.
+    async fn complete(mut self) -> Result<String, Fault> {
+        self.parts.sort_by_key(|(index, _)| *index);
+        let parts: &Vec<PartId> = &self.parts.drain(..).map(|(_, part)| part).collect();
+        let (path, id, metadata) = (&self.path, &self.record.upload_id, &self.metadata);
+        let completed = self.tier.request(Retry::Persistent, |backend| async move {
+            match &backend.block_lists {
+                Some(azure) => azure.commit(path, parts, metadata).await,
+                None => Ok(backend.api.complete_multipart(path, id, parts.clone()).await?.e_tag.unwrap_or_default()),
+            }
+        });
+        let etag = match completed.await {
+            Ok(etag) => etag,
+            Err(fault) => self.own_object().await.ok_or_else(|| vanished_is_transient(fault))?,
+        };
+        self.ended = true;
+        self.tier.journal.end(&self.record.name).await;
+        Ok(etag)
+    }
+
+    /// Returns the ETag of the object at the key, if this upload wrote it.
+    async fn own_object(&self) -> Option<String> {
+        let found = self.tier.fetch(&self.path, None).await.ok()?;
+        let mark = found.attributes.get(&Attribute::Metadata(UPLOAD_MARK.into()))?;
+        found.meta.e_tag.clone().filter(|_| mark.as_ref() == self.record.name)
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if self.ended {
+            return;
+        }
+        self.tier.journal.abandon(&self.record);
+        let (tier, record) = (self.tier.clone(), self.record.clone());
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move { tier.abort(&record).await });
+        }
+    }
+}
+
+/// An upload that the store no longer knows, for example because a lifecycle rule aborted it, can be started again.
+fn vanished_is_transient(fault: Fault) -> Fault {
+    if fault.cause == Cause::Missing { Fault { cause: Cause::Busy, ..fault } } else { fault }
+}
+
+impl RemoteTier {
+    /// Uploads `gathered` and the rest of `data`. Returns the object's ETag and size.
+    pub(super) async fn put_parts<S>(
+        self: &Arc<Self>,
+        key: &str,
+        (mut gathered, mut data): (PartBuffer, S),
+        options: &PutOptions,
+    ) -> Result<(String, u64), TierError>
+    where
+        S: Stream<Item = Result<Bytes, TierError>> + Send + Unpin,
+    {
+        let explain = |fault| self.explain(key, fault);
+        let part_bytes = part_bytes(options.size_hint);
+        if part_bytes > PART_MAX_BYTES {
+            let most = (PARTS * PART_MAX_BYTES) >> 40;
+            return Err(explain(Fault::new(Cause::Rejected, &format!("an object can have at most {most} TiB"))));
+        }
+        let creates = options.mode == PutMode::Create;
+        if creates {
+            self.check_absent(key).await?;
+        }
+        let mut upload = Upload::begin(self, key, self.path(key)?, options.metadata.clone()).await.map_err(explain)?;
+        let mut size_bytes = gathered.len;
+        loop {
+            while gathered.len >= part_bytes {
+                upload.add(gathered.take(part_bytes)).await.map_err(explain)?;
+            }
+            let Some(bytes) = data.next().await.transpose()? else { break };
+            size_bytes += bytes.len() as u64;
+            gathered.push(bytes);
+        }
+        if gathered.len > 0 {
+            upload.add(gathered.take(u64::MAX)).await.map_err(explain)?;
+        }
+        upload.wait_until(0).await.map_err(explain)?;
+        // A transient error here must not cost the parts.
+        if creates && self.exists(&upload.path, Retry::Persistent).await.map_err(explain)? {
+            return Err(TierError::Exists { url: self.url(key) });
+        }
+        Ok((upload.complete().await.map_err(explain)?, size_bytes))
+    }
+
+    /// Begins an upload and aborts it. That needs the same permission as a write, and creates no object.
+    pub(crate) async fn try_upload(self: &Arc<Self>, key: &str) -> Result<(), TierError> {
+        let explain = |fault| self.explain(key, fault);
+        let path = self.path(key)?;
+        let mut upload = Upload::begin(self, key, path.clone(), UserMetadata::new()).await.map_err(explain)?;
+        // An Azure upload begins with its first block, which expires by itself.
+        if self.root.kind == Kind::Azure {
+            let (path, id) = (&path, &upload.record.upload_id);
+            let sent = self.request(Retry::Brief, |backend| async move {
+                Ok(backend.api.put_part(path, id, 0, PutPayload::from_static(b"trial")).await?)
+            });
+            sent.await.map_err(explain)?;
+        }
+        upload.ended = true;
+        self.journal.abandon(&upload.record);
+        self.abort(&upload.record).await;
+        Ok(())
+    }
+
+    /// Aborts an upload. Returns false if the store is unavailable, in which case the journal keeps the upload.
+    async fn abort(&self, record: &Record) -> bool {
+        if let Ok(path) = &self.path(&record.key) {
+            let id = &record.upload_id;
+            let sent =
+                self.request(Retry::Brief, |backend| async move { Ok(backend.api.abort_multipart(path, id).await?) });
+            match sent.await {
+                Err(fault) if fault.is_transient() || fault.cause == Cause::Credentials => return false,
+                Err(fault) if fault.cause != Cause::Missing => {
+                    let url = self.url(&record.key);
+                    tracing::info!(url, %fault, "cannot abort a multipart upload: only a lifecycle rule can remove it");
+                }
+                _ => {}
+            }
+        }
+        self.journal.end(&record.name).await;
+        true
+    }
+
+    pub(crate) async fn abort_abandoned_uploads(&self) {
+        let records = self.journal.abandoned().await.unwrap_or_else(|error| {
+            tracing::warn!(url = self.url(""), %error, "cannot read the records of multipart uploads");
+            Vec::new()
+        });
+        for record in records {
+            if !self.abort(&record).await {
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "multipart_tests.rs"]
+mod tests;

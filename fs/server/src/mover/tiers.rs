@@ -1,0 +1,143 @@
+//! A host's open cold tiers. They follow changes of their settings, and abort the uploads that a crash left behind.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::{Mutex, OnceLock};
+use std::time::Duration;
+
+use forebay_client::{ClientError, Cluster};
+use forebay_object::Tier;
+use forebay_types::{Epoch, TierId};
+use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use forebay_wire::store::{StoreReport, StoreRequest, StoreSettings};
+use forebay_wire::tier::{TierError, TierReply};
+
+use super::{Mover, error, lock};
+
+/// Interval between checks for new settings, which a running transfer does not ask for.
+const FOLLOW_EVERY: Duration = Duration::from_secs(1);
+/// Interval between attempts to abort abandoned uploads.
+const ABORT_EVERY: Duration = Duration::from_secs(10);
+
+/// A tier, with the settings of a map epoch.
+#[derive(Clone)]
+struct Open {
+    epoch: Epoch,
+    url: String,
+    tier: Tier,
+}
+
+/// The tiers that this host has used.
+pub(crate) struct Tiers {
+    cluster: Cluster,
+    open: Mutex<HashMap<TierId, Open>>,
+    /// Held while settings are fetched, so that concurrent callers send one request.
+    opening: tokio::sync::Mutex<()>,
+    /// Holds a directory of upload records for each tier.
+    uploads: OnceLock<PathBuf>,
+}
+
+impl Tiers {
+    pub fn new(cluster: Cluster) -> Self {
+        Self { cluster, open: Mutex::default(), opening: tokio::sync::Mutex::default(), uploads: OnceLock::new() }
+    }
+
+    /// Returns a tier. Its settings are fetched again whenever the map has changed.
+    pub async fn get(&self, id: TierId) -> Result<Tier, TierError> {
+        let explain = |error: ClientError| error::filesystem(&id.to_string(), error);
+        let current =
+            |epoch| lock(&self.open).get(&id).filter(|open| open.epoch >= epoch).map(|open| open.tier.clone());
+        let mut map = self.cluster.map().await.map_err(explain)?;
+        if let Some(tier) = current(map.epoch) {
+            return Ok(tier);
+        }
+        let _opening = self.opening.lock().await;
+        if let Some(tier) = current(map.epoch) {
+            return Ok(tier);
+        }
+        if !map.tiers.iter().any(|tier| tier.id == id) {
+            map = self.cluster.current_map().await.map_err(explain)?;
+        }
+        let url = map.tiers.iter().find(|tier| tier.id == id).ok_or(TierError::NoTier { tier: id })?.url.clone();
+        let settings = self.settings(id).await?;
+        let known = lock(&self.open).get(&id).filter(|open| open.url == url).map(|open| open.tier.clone());
+        let tier = match known {
+            Some(tier) => tier.reconfigure(&settings).map(|()| tier)?,
+            None => Tier::open_with(&url, &settings, self.uploads_of(id))?,
+        };
+        lock(&self.open).insert(id, Open { epoch: map.epoch, url, tier: tier.clone() });
+        Ok(tier)
+    }
+
+    fn uploads_of(&self, id: TierId) -> Option<PathBuf> {
+        self.uploads.get().map(|directory| directory.join(id.0.to_string()))
+    }
+
+    async fn settings(&self, id: TierId) -> Result<StoreSettings, TierError> {
+        let explain = |error: ClientError| error::filesystem(&id.to_string(), error);
+        match self.cluster.ask(&ClusterRequest::StoreSettings { tier: id }).await.map_err(explain)? {
+            ClusterReply::StoreSettings(settings) => Ok(*settings),
+            _ => Err(explain(ClientError::UnexpectedReply { what: "StoreSettings" })),
+        }
+    }
+
+    pub async fn handle(&self, request: StoreRequest) -> TierReply {
+        self.answer(request).await.map_or_else(TierReply::Error, TierReply::Tried)
+    }
+
+    async fn answer(&self, request: StoreRequest) -> Result<StoreReport, TierError> {
+        match request {
+            StoreRequest::Try { url, tier, options, write } => {
+                let base = match tier {
+                    Some(id) => self.settings(id).await?,
+                    None => StoreSettings::default(),
+                };
+                Tier::try_out(&url, &base.with(options), write).await
+            }
+            StoreRequest::Reload { tier } => {
+                self.cluster.current_map().await.map_err(|error| error::filesystem("", error))?;
+                self.get(tier).await.map(|_| StoreReport::default())
+            }
+        }
+    }
+
+    /// Returns the attached tiers among those for which `wanted` holds. It skips one that cannot be opened now.
+    async fn attached(&self, wanted: impl Fn(TierId) -> bool) -> Vec<Tier> {
+        let (mut tiers, map) = (Vec::new(), self.cluster.known_map());
+        let ids: Vec<TierId> = map.iter().flat_map(|map| &map.tiers).map(|tier| tier.id).collect();
+        for id in ids {
+            if wanted(id) {
+                tiers.extend(self.get(id).await.ok());
+            }
+        }
+        tiers
+    }
+
+    async fn follow_settings(&self) {
+        loop {
+            tokio::time::sleep(FOLLOW_EVERY).await;
+            self.attached(|id| lock(&self.open).contains_key(&id)).await;
+        }
+    }
+
+    async fn abort_abandoned_uploads(&self) {
+        loop {
+            for tier in self.attached(|id| self.uploads_of(id).is_some_and(|directory| directory.exists())).await {
+                tier.abort_abandoned_uploads().await;
+            }
+            tokio::time::sleep(ABORT_EVERY).await;
+        }
+    }
+}
+
+impl Mover {
+    /// Starts the background work on tiers. The host records its multipart uploads in the directory `uploads`.
+    pub fn watch_tiers(&self, uploads: PathBuf) {
+        let stores = self.stores.clone();
+        if stores.tiers.uploads.set(uploads).is_ok() {
+            lock(&self.running).spawn(async move {
+                tokio::join!(stores.tiers.follow_settings(), stores.tiers.abort_abandoned_uploads());
+            });
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The trial of a store before it is attached.
+
+use super::mock::{Bucket, Response, error, ok};
+use super::*;
+
+/// Returns the endpoints and features that do not work.
+async fn lacking(mock: &Mock) -> Result<Vec<String>, TierError> {
+    let report = Tier::try_out("s3://b/pre", &settings(mock), true).await?;
+    let all = report.endpoints.into_iter().chain(report.features);
+    Ok(all.filter(|trial| trial.problem.is_some()).map(|trial| trial.name).collect())
+}
+
+#[tokio::test]
+async fn the_trial_reports_what_a_store_lacks_and_leaves_nothing() {
+    let mock = Mock::start(1);
+    assert_eq!(lacking(&mock).await.unwrap(), [""; 0]);
+    for (denied, expected) in [
+        (&["PUT", "POST", "DELETE"][..], &["write", "delete"][..]),
+        (&["DELETE"], &["delete"]),
+        (&["POST"], &["multipart"]),
+        (&["GET", "HEAD"], &["list", "read"]),
+    ] {
+        mock.quirk(move |request, bucket| {
+            let aborts = request.query.contains_key("uploadId");
+            match denied.contains(&request.method.as_str()) && !aborts {
+                true => error(403, "AccessDenied", ""),
+                false => bucket.answer(&request),
+            }
+        });
+        assert_eq!(lacking(&mock).await.unwrap(), expected);
+    }
+    mock.quirk(|mut request, bucket| {
+        request.headers.retain(|name, _| name != "if-none-match" && !name.contains("-meta-"));
+        bucket.answer(&request)
+    });
+    assert_eq!(lacking(&mock).await.unwrap(), ["conditional_write", "metadata"]);
+    let state = mock.state();
+    assert!(state.bucket.objects.is_empty() && state.bucket.uploads.is_empty());
+}
+
+#[tokio::test]
+async fn an_unusable_store_fails_the_trial_with_its_cause() {
+    let mock = Mock::start(1);
+    for (status, code, expected) in [
+        (403, "InvalidAccessKeyId", "credentials"),
+        (400, "AuthorizationHeaderMalformed", "--region"),
+        (404, "NoSuchBucket", "s3://b does not exist"),
+        (503, "ServiceUnavailable", "cannot be reached"),
+    ] {
+        mock.quirk(move |_, _| error(status, code, ""));
+        let error = lacking(&mock).await.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    mock.quirk(|_, _| ok("<!doctype html><html><body>Console</body></html>"));
+    assert!(lacking(&mock).await.unwrap_err().to_string().contains("--endpoint"));
+}
+
+#[tokio::test]
+async fn gateways_may_be_down_but_must_serve_one_store() {
+    let mock = Mock::start(2);
+    mock.quirk(|request, bucket| if request.endpoint == 0 { Response::default() } else { bucket.answer(&request) });
+    assert_eq!(lacking(&mock).await.unwrap(), [mock.endpoints[0].as_str()]);
+    let mut other = Bucket::default();
+    mock.quirk(
+        move |request, bucket| if request.endpoint == 0 { bucket.answer(&request) } else { other.answer(&request) },
+    );
+    assert!(lacking(&mock).await.unwrap_err().to_string().contains("gateways of one store"));
+}

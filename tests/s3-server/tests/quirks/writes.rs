@@ -1,0 +1,189 @@
+//! Conditional writes, retries of parts, and abandoned uploads.
+
+use forebay_object::{PutOptions, UserMetadata};
+use forebay_wire::store::Encryption;
+use futures::stream::StreamExt;
+
+use super::mock::{Request, Response, error};
+use super::*;
+
+fn is_part(request: &Request, number: &str) -> bool {
+    request.query.get("partNumber").is_some_and(|part| part == number)
+}
+
+#[tokio::test]
+async fn create_replaces_nothing_whatever_the_store_does_with_the_condition() {
+    for refusal in [None, Some(501), Some(400)] {
+        let mock = Mock::start(1);
+        mock.put("old", "last month's");
+        mock.quirk(move |mut request, bucket| match (request.headers.remove("if-none-match"), refusal) {
+            (Some(_), Some(status)) => error(status, "NotImplemented", "If-None-Match"),
+            _ => bucket.answer(&request),
+        });
+        let tier = open(&mock);
+        for n in 0..40 {
+            assert!(matches!(create(&tier, "old", 3).await, Err(TierError::Exists { .. })), "{refusal:?}");
+            let written = create(&tier, &n.to_string(), 3).await.unwrap();
+            assert_eq!(read(&tier, &written).await.unwrap(), pattern(3));
+        }
+        assert_eq!(mock.data("old"), b"last month's");
+    }
+}
+
+#[tokio::test]
+async fn a_store_that_enforces_the_condition_needs_no_lookups() {
+    let mock = Mock::start(1);
+    let tier = open(&mock);
+    for n in 0..50 {
+        create(&tier, &n.to_string(), 3).await.unwrap();
+    }
+    assert!(matches!(create(&tier, "0", 4).await, Err(TierError::Exists { .. })));
+    assert_eq!(mock.count(|request| request.method == "HEAD"), 32);
+}
+
+#[tokio::test]
+async fn a_write_whose_response_is_lost_recognizes_its_object() {
+    let mock = Mock::start(1);
+    let tier = open(&mock);
+    for (len, method) in [(5, "PUT"), (LARGE, "POST")] {
+        let mut lose = true;
+        mock.quirk(move |request, bucket| {
+            let response = bucket.answer(&request);
+            let is_last = request.method == method && !request.query.contains_key("uploads");
+            if is_last && std::mem::take(&mut lose) { Response::default() } else { response }
+        });
+        let written = create(&tier, method, len).await.unwrap();
+        assert!(read(&tier, &written).await.unwrap() == pattern(len));
+    }
+    mock.quirk(|request, bucket| {
+        if request.method == "PUT" && !bucket.objects.contains_key("raced") {
+            bucket.put("raced", b"other", &request.headers);
+            return Response::default();
+        }
+        bucket.answer(&request)
+    });
+    assert!(matches!(create(&tier, "raced", 5).await, Err(TierError::Exists { .. })));
+}
+
+#[tokio::test]
+async fn a_transient_error_repeats_only_its_part() {
+    let mock = Mock::start(1);
+    let late = error(200, "InternalError", "");
+    let (mut parts, mut ends) = (vec![error(503, "SlowDown", ""), Response::default(), error(500, "", "")], vec![late]);
+    parts.push(error(400, "RequestTimeout", ""));
+    mock.quirk(move |request, bucket| {
+        let completes = request.method == "POST" && request.query.contains_key("uploadId");
+        let failure = if is_part(&request, "2") { parts.pop() } else { ends.pop_if(|_| completes) };
+        failure.unwrap_or_else(|| bucket.answer(&request))
+    });
+    create(&open(&mock), "k", LARGE).await.unwrap();
+    assert!(mock.data("k") == pattern(LARGE));
+    assert_eq!(["1", "2", "3"].map(|number| mock.count(|request| is_part(request, number))), [1, 5, 1]);
+}
+
+#[tokio::test]
+async fn a_permanent_error_ends_and_aborts_the_upload() {
+    let mock = Mock::start(1);
+    mock.quirk(|request, bucket| match is_part(&request, "2") {
+        true => error(400, "EntityTooLarge", "too large"),
+        false => bucket.answer(&request),
+    });
+    let error = create(&open(&mock), "k", LARGE).await.unwrap_err();
+    assert!(matches!(&error, TierError::Rejected { reason, .. } if reason.contains("EntityTooLarge")), "{error}");
+    until("the upload is aborted", async || mock.state().bucket.uploads.is_empty()).await;
+    assert_eq!(mock.count(|request| is_part(request, "2")), 1);
+}
+
+#[tokio::test]
+async fn an_upload_survives_a_lost_gateway_and_a_new_key() {
+    let mock = Mock::start(2);
+    let (tier, rotated) = (open(&mock), StoreSettings { auth: keys("rotated", ""), ..settings(&mock) });
+    let (handle, mut revoked) = (tier.clone(), false);
+    mock.quirk(move |request, bucket| {
+        if is_part(&request, "2") && !std::mem::replace(&mut revoked, true) {
+            handle.reconfigure(&rotated).unwrap();
+        }
+        match (revoked, request.endpoint) {
+            (true, 0) => Response::default(),
+            (true, _) if !request.header("authorization").contains("=rotated/") => error(403, "InvalidAccessKeyId", ""),
+            _ => bucket.answer(&request),
+        }
+    });
+    create(&tier, "k", LARGE).await.unwrap();
+    assert!(mock.data("k") == pattern(LARGE));
+    assert_eq!(mock.count(|request| request.query.contains_key("uploads")), 1);
+}
+
+#[tokio::test]
+async fn the_uploads_of_a_killed_process_are_aborted_and_no_others() {
+    let (mock, directory) = (Mock::start(1), tempfile::tempdir().unwrap());
+    let open = || Tier::open_with("s3://b", &settings(&mock), Some(directory.path().join("1"))).unwrap();
+    let records = || std::fs::read_dir(directory.path().join("1")).unwrap().count();
+    mock.state().bucket.uploads.insert("another program's".into(), Default::default());
+    let tier = open();
+    create(&tier, "done", LARGE).await.unwrap();
+    assert_eq!(records(), 0);
+    let stalled = stream::iter([Ok(pattern(9 << 20).into())]).chain(stream::pending());
+    let mut upload = Box::pin(tier.put("stalled", stalled, Some(LARGE as u64), PutMode::Overwrite, None));
+    tokio::select! {
+        ended = &mut upload => panic!("{ended:?}"),
+        () = until("a part has arrived", async || mock.count(|request| is_part(request, "1")) == 2) => {}
+    }
+    tier.abort_abandoned_uploads().await;
+    assert_eq!((mock.state().bucket.uploads.len(), records()), (2, 1), "a running upload stays");
+    // As after SIGKILL, no destructor runs.
+    std::mem::forget(upload);
+    open().abort_abandoned_uploads().await;
+    assert_eq!(mock.state().bucket.uploads.keys().collect::<Vec<_>>(), ["another program's"]);
+    assert_eq!(records(), 0);
+}
+
+#[tokio::test]
+async fn encryption_and_checksum_headers_are_sent() {
+    let mock = Mock::start(1);
+    let key = "a".repeat(42) + "E=";
+    for (encryption, name, value) in [
+        (Encryption::StoreKey, "", "AES256"),
+        (Encryption::Kms { key_id: String::new() }, "", "aws:kms"),
+        (Encryption::Kms { key_id: "alias/cold".into() }, "-aws-kms-key-id", "alias/cold"),
+        (Encryption::CustomerKey(Secret(key.clone())), "-customer-key", key.as_str()),
+    ] {
+        let (name, value) = (format!("x-amz-server-side-encryption{name}"), value.to_owned());
+        let tier = Tier::open_with("s3://b", &StoreSettings { encryption, checksum: true, ..settings(&mock) }, None);
+        mock.quirk(move |request, bucket| {
+            let begins = request.method == "PUT" || request.query.contains_key("uploads");
+            let reads = matches!(request.method.as_str(), "GET" | "HEAD");
+            if (begins || (reads && name.ends_with("customer-key"))) && request.header(&name) != value {
+                return error(403, "AccessDenied", "not encrypted");
+            }
+            if request.method == "PUT" && request.header("x-amz-checksum-sha256").is_empty() {
+                return error(400, "InvalidRequest", "Object Lock needs a checksum");
+            }
+            bucket.answer(&request)
+        });
+        let tier = tier.unwrap();
+        read(&tier, &create(&tier, "k", 5).await.unwrap()).await.unwrap();
+        tier.try_credentials("").await.unwrap();
+        tier.delete(vec!["k".into()]).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn objects_come_back_through_the_xml_api_of_google() {
+    let mock = Mock::start(1);
+    let auth = StoreAuth::Anonymous;
+    let tier = Tier::open_with("gs://b/pre", &StoreSettings { auth, ..settings(&mock) }, None).unwrap();
+    let metadata = UserMetadata::from([("mode".to_owned(), "100755".to_owned())]);
+    for (key, len) in [("d/large", LARGE), ("d/small", 5)] {
+        let options = PutOptions { metadata: metadata.clone(), ..PutOptions::default() };
+        tier.put_with(key, stream::iter([Ok(pattern(len).into())]), options).await.unwrap();
+        assert!(matches!(create(&tier, key, len).await, Err(TierError::Exists { .. })));
+        assert_eq!(tier.head(key).await.unwrap().metadata, metadata);
+    }
+    let found = list(&tier, "d").await.unwrap();
+    assert!(
+        read(&tier, &found[0]).await.unwrap() == pattern(LARGE) && read(&tier, &found[1]).await.unwrap() == pattern(5)
+    );
+    tier.delete(found.into_iter().map(|object| object.key).collect()).await.unwrap();
+    assert!(mock.state().bucket.objects.is_empty());
+}
