@@ -1,17 +1,21 @@
 //! `forebay fs tier`: cold tiers of filesystems.
 
+mod attach;
+mod credentials;
 mod detach;
+mod flags;
+pub mod policy;
+mod profiles;
+mod trial;
 mod usage;
 
-use std::path::{Path, PathBuf};
-
-use anyhow::bail;
 use clap::Subcommand;
 use forebay_types::TierId;
-use forebay_wire::cluster::{AdminRequest, AttachTier, ClusterReply, TierCredentials};
+use forebay_wire::cluster::AdminRequest;
 use forebay_wire::stager::{StagerReply, StagerRequest, TierStatus};
 use serde_json::json;
 
+use self::flags::StoreFlags;
 use crate::connect::Connection;
 use crate::error::UsageError;
 use crate::output::{Output, table};
@@ -24,20 +28,29 @@ pub enum Command {
         fs: String,
         /// A name for the tier.
         name: String,
-        /// Its root: s3://bucket/prefix or file:///absolute/directory.
+        /// Its root: s3://bucket/prefix, az://container/prefix, gs://bucket/prefix or file:///absolute/directory.
         url: String,
-        /// For s3: the endpoint URL, such as https://s3.example.org [default: the region's endpoint].
-        #[arg(long, default_value = "")]
-        endpoint: String,
-        /// For s3: the region.
-        #[arg(long, default_value = "us-east-1")]
-        region: String,
-        /// For s3: file with the lines access_key=... and secret_key=..., readable by its owner only.
-        #[arg(long, value_name = "FILE")]
-        credentials: Option<PathBuf>,
+        #[command(flatten)]
+        store: Box<StoreFlags>,
         /// Take the id of a detached tier, which 'forebay fs tier usage' shows [default: the id that this URL had].
         #[arg(long)]
         id: Option<u32>,
+    },
+    /// Change the credentials, endpoints or other settings of an object store, while jobs run.
+    Update {
+        /// The filesystem.
+        fs: String,
+        /// The tier's name.
+        name: String,
+        #[command(flatten)]
+        store: Box<StoreFlags>,
+    },
+    /// Try a tier from every storage host, and show what its store supports.
+    Check {
+        /// The filesystem.
+        fs: String,
+        /// The tier's name.
+        name: String,
     },
     /// Detach a tier that no file, job or transfer needs any more.
     Detach {
@@ -70,24 +83,11 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
     }
     let cluster = connection.cluster()?;
     match command {
-        Command::Attach { fs, name, url, endpoint, region, credentials, id } => {
-            let credentials =
-                credentials.map_or_else(|| Ok(TierCredentials::default()), |file| read_credentials(&file))?;
-            let tier = AttachTier { fs, name: name.clone(), url: url.clone(), endpoint, region, credentials };
-            let request = match id {
-                Some(id) => AdminRequest::ReattachTier { id: TierId(id), tier },
-                None => AdminRequest::AttachTier(tier),
-            };
-            let ClusterReply::Tier { tier, .. } = cluster.administer(request).await? else {
-                bail!("unexpected reply from the cluster to AttachTier");
-            };
-            let warning = connection.open_tier_warning(&url);
-            let value = json!({ "id": tier.0, "name": name, "url": url, "warning": warning });
-            output.print(&value, || format!("tier '{name}' attached: {url}"));
-            if let Some(warning) = warning.filter(|_| !output.is_json()) {
-                eprintln!("forebay: warning: {warning}");
-            }
+        Command::Attach { fs, name, url, store, id } => {
+            attach::attach(connection, attach::NewTier { fs, name, url, id: id.map(TierId) }, &store, output).await?;
         }
+        Command::Update { fs, name, store } => attach::update(&cluster, &fs, &name, &store, output).await?,
+        Command::Check { fs, name } => attach::check(&cluster, &fs, &name, output).await?,
         Command::Usage { fs } => {
             let fs = connection.filesystem(&fs).await?;
             let shown = usage::show(&fs, output).await;
@@ -124,29 +124,4 @@ fn show(fs: &str, tiers: &[TierStatus], output: &Output) {
         [] => format!("filesystem '{fs}' has no cold tier"),
         all => table(&all.iter().map(|tier| vec![tier.name.clone(), tier.url.clone()]).collect::<Vec<_>>()),
     });
-}
-
-/// Reads a credentials file, refusing one that others can read.
-fn read_credentials(file: &Path) -> anyhow::Result<TierCredentials> {
-    use std::os::unix::fs::PermissionsExt;
-    let shown = file.display().to_string();
-    let unusable = |reason: String| UsageError::Credentials { file: shown.clone(), reason };
-    let unreadable = |error: std::io::Error| unusable(format!("cannot be read: {error}"));
-    let meta = std::fs::metadata(file).map_err(unreadable)?;
-    if meta.permissions().mode() & 0o077 != 0 {
-        return Err(unusable(format!("can be read by others: chmod 600 {shown}")).into());
-    }
-    let text = std::fs::read_to_string(file).map_err(unreadable)?;
-    let mut credentials = TierCredentials::default();
-    for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        match line.split_once('=').map(|(key, value)| (key.trim(), value.trim())) {
-            Some(("access_key", value)) => credentials.access_key = value.into(),
-            Some(("secret_key", value)) => credentials.secret_key = value.into(),
-            _ => return Err(unusable("has a line that is neither access_key=... nor secret_key=...".into()).into()),
-        }
-    }
-    if credentials.access_key.is_empty() || credentials.secret_key.is_empty() {
-        return Err(unusable("lacks access_key=... or secret_key=...".into()).into());
-    }
-    Ok(credentials)
 }

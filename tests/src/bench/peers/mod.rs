@@ -7,7 +7,7 @@
 mod ceph;
 mod gluster;
 mod mfs;
-mod packages;
+pub mod packages;
 
 use std::fs;
 use std::path::Path;

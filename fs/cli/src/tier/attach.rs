@@ -1,0 +1,140 @@
+//! `forebay fs tier attach`, `update` and `check`.
+
+use anyhow::{Context, bail};
+use forebay_client::{ClientError, Cluster};
+use forebay_types::TierId;
+use forebay_wire::cluster::{AdminRequest, ClusterReply};
+use forebay_wire::map::{ClusterMap, TierEntry};
+use forebay_wire::store::{StoreOption, StoreReport, StoreRequest, StoreSettings};
+use forebay_wire::tier::TierError;
+use serde_json::json;
+
+use super::flags::{StoreFlags, invalid};
+use super::trial;
+use crate::connect::Connection;
+use crate::error::UsageError;
+use crate::output::Output;
+
+/// A tier to attach.
+pub struct NewTier {
+    pub fs: String,
+    pub name: String,
+    pub url: String,
+    pub id: Option<TierId>,
+}
+
+pub async fn attach(connection: &Connection, tier: NewTier, flags: &StoreFlags, output: &Output) -> anyhow::Result<()> {
+    let NewTier { fs, name, url, id } = tier;
+    let mut options = flags.options(&url, true)?;
+    if url.starts_with("file:") && !options.is_empty() {
+        eprintln!("forebay: warning: a directory tier has no use for the settings of an object store");
+        options.clear();
+    }
+    let settings = Box::new(StoreSettings::default().with(options.clone()));
+    forebay_object::remote::check_settings(&url, &settings).map_err(ClientError::Tier)?;
+    let cluster = connection.cluster()?;
+    let map = cluster.current_map().await?;
+    // The cluster refuses an unknown filesystem and a name that is taken, whatever the store is like.
+    let is_free = map.filesystem(&fs).is_some() && find(&map, &fs, &name).is_err();
+    let mut report = StoreReport::default();
+    if is_free && !flags.no_check {
+        let tried = trial::run(&cluster, &url, None, &options).await;
+        report = tried.with_context(|| format!("tier '{name}' is not attached (--no-check skips this trial)"))?;
+    }
+    let request = AdminRequest::AttachStore { fs, name: name.clone(), url: url.clone(), id, settings };
+    let ClusterReply::Tier { tier, .. } = cluster.administer(request).await? else {
+        bail!("unexpected reply from the cluster to AttachStore");
+    };
+    let warning = connection.open_tier_warning(&url);
+    let mut value = json!({ "id": tier.0, "name": name, "url": url, "warning": warning });
+    trial::add_json(&mut value, &report);
+    output.print(&value, || trial::text(format!("tier '{name}' attached: {url}"), &report));
+    if let Some(warning) = warning.filter(|_| !output.is_json()) {
+        eprintln!("forebay: warning: {warning}");
+    }
+    Ok(())
+}
+
+pub async fn update(
+    cluster: &Cluster,
+    fs: &str,
+    name: &str,
+    flags: &StoreFlags,
+    output: &Output,
+) -> anyhow::Result<()> {
+    let tier = find(&*cluster.current_map().await?, fs, name)?;
+    let options = flags.options(&tier.url, false)?;
+    if tier.url.starts_with("file:") {
+        return Err(invalid(format!("tier '{name}' is a directory, which has no settings")));
+    }
+    if options.is_empty() {
+        return Err(invalid("nothing to change: give --credentials, --endpoint or another setting".to_owned()));
+    }
+    let tried = match flags.no_check {
+        true => check_offline(&tier, &options).map(|()| StoreReport::default()),
+        false => try_update(cluster, &tier, &options).await,
+    };
+    let report = tried.with_context(|| format!("tier '{name}' is unchanged"))?;
+    cluster.administer(AdminRequest::UpdateTier { fs: fs.to_owned(), name: name.to_owned(), options }).await?;
+    for (host, reloaded) in trial::ask_hosts(cluster, |_| StoreRequest::Reload { tier: tier.id }).await? {
+        if let Err(error) = reloaded {
+            eprintln!("forebay: warning: host {host} may still use the old settings: {error:#}");
+        }
+    }
+    show(&tier, format!("tier '{name}' updated: {}", tier.url), &report, output);
+    Ok(())
+}
+
+/// Checks what can be checked of new settings without the stored ones, which only hosts can read.
+fn check_offline(tier: &TierEntry, options: &[StoreOption]) -> anyhow::Result<()> {
+    let account = if tier.url.starts_with("az:") { "account" } else { "" };
+    let settings = StoreSettings { account: account.to_owned(), ..StoreSettings::default() }.with(options.to_vec());
+    Ok(forebay_object::remote::check_settings(&tier.url, &settings).map_err(ClientError::Tier)?)
+}
+
+/// Tries new settings, and refuses them if running jobs could no longer do what they can do now.
+async fn try_update(cluster: &Cluster, tier: &TierEntry, options: &[StoreOption]) -> anyhow::Result<StoreReport> {
+    let report = trial::run(cluster, &tier.url, Some(tier.id), options).await?;
+    let needed = report.features.iter().filter(|feature| matches!(feature.name.as_str(), "list" | "read" | "write"));
+    let lacking: Vec<_> = needed.filter_map(|feature| Some((&feature.name, feature.problem.as_ref()?))).collect();
+    if lacking.is_empty() {
+        return Ok(report);
+    }
+    // The present settings may not work at all, for example because their key has expired.
+    let before = trial::run(cluster, &tier.url, Some(tier.id), &[]).await.unwrap_or_default();
+    for (name, problem) in lacking {
+        if before.features.iter().any(|feature| feature.name == *name && feature.problem.is_none()) {
+            let reason = format!("the new settings cannot {name}: {problem}; if that is intended, add --no-check");
+            return Err(ClientError::Tier(TierError::Rejected { url: tier.url.clone(), reason }).into());
+        }
+    }
+    Ok(report)
+}
+
+pub async fn check(cluster: &Cluster, fs: &str, name: &str, output: &Output) -> anyhow::Result<()> {
+    let tier = find(&*cluster.current_map().await?, fs, name)?;
+    let report = trial::run(cluster, &tier.url, Some(tier.id), &[]).await?;
+    show(&tier, format!("tier '{name}': {}", tier.url), &report, output);
+    Ok(())
+}
+
+fn show(tier: &TierEntry, heading: String, report: &StoreReport, output: &Output) {
+    let mut value = json!({ "id": tier.id.0, "name": tier.name, "url": tier.url });
+    trial::add_json(&mut value, report);
+    output.print(&value, || trial::text(heading, report));
+}
+
+fn find(map: &ClusterMap, fs: &str, name: &str) -> Result<TierEntry, UsageError> {
+    let Some(entry) = map.filesystem(fs) else {
+        let have: Vec<&str> = map.filesystems.iter().map(|fs| fs.name.as_str()).collect();
+        return Err(UsageError::UnknownFilesystem { fs: fs.to_owned(), have: have.join(", ") });
+    };
+    let tiers = || map.tiers.iter().filter(|tier| tier.fs == entry.id);
+    tiers().find(|tier| tier.name == name).cloned().ok_or_else(|| match tiers().next() {
+        None => UsageError::NoTier { fs: fs.to_owned() },
+        Some(_) => {
+            let have = tiers().map(|tier| tier.name.as_str()).collect::<Vec<_>>().join(", ");
+            UsageError::UnknownTier { fs: fs.to_owned(), tier: name.to_owned(), have }
+        }
+    })
+}
