@@ -44,6 +44,7 @@ fn long_parked_output_is_shown_by_sacct_until_it_is_delivered() {
     let taken = cold_folder(&cold.objects, "it's-2").unwrap().join("f");
     cold_folder(&cold.objects, "it's-1").unwrap();
     std::fs::write(&taken, "old").unwrap();
+    std::os::unix::fs::chown(&taken, Some(User::alice().uid), None).unwrap();
     let mut site = Site::start(&lab, &cluster).unwrap();
     let _daemons = start_accounting(&lab, &mut site);
 
@@ -54,7 +55,8 @@ fn long_parked_output_is_shown_by_sacct_until_it_is_delivered() {
     let job = format!("{array}_2");
     let comment_of = |job: &str| {
         let sacct = site.slurm.command(&User::alice(), "sacct").args(["-nXP", "-o", "SystemComment", "-j", job]);
-        sacct.run().unwrap()
+        // sacctmgr stores the text in lower case.
+        sacct.run().unwrap().to_uppercase()
     };
     let comment = || comment_of(&job);
     let shown = wait::until_true("sacct shows it", SOON, || comment().contains("E-OUT-EXISTS"));
