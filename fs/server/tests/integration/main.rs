@@ -32,5 +32,6 @@ mod room;
 mod scrub;
 mod shared_stripes;
 mod split;
+mod spread;
 mod stats;
 mod streaming;
