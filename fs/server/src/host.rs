@@ -277,6 +277,7 @@ impl Inner {
         let metadata = Metadata::start(setup)?;
         let group = Arc::new(ClusterGroup::new(metadata.clone(), self.clock.clone()));
         let mover = Mover::new(client.clone(), self.config.name.clone());
+        mover.watch_tiers(self.config.dir.join("uploads"));
         let (kv, clock, rebuilds) = (self.kv.clone(), self.clock.clone(), Rebuilds::default());
         let scrubs = Scrubs::load(&*kv)?;
         let member = Member { id, map: shared, kv, client, drives, metadata, group, mover, clock, rebuilds, scrubs };

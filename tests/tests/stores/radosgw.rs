@@ -17,7 +17,7 @@ fn start_ceph(node: &Node) -> [Daemon; 2] {
         "mon data = /run/lab/disk/ceph/mon\nmon data avail crit = 0\nosd data = /run/lab/disk/ceph/osd",
         "osd objectstore = memstore\nmemstore device bytes = 4294967296\nosd crush chooseleaf type = 0",
         "osd pool default size = 1\nosd pool default pg num = 4\nosd pool default pg autoscale mode = off",
-        "rgw data = /run\nrgw thread pool size = 32\nrgw mp lock max time = 10",
+        "ms mon client mode = crc\nrgw data = /run\nrgw thread pool size = 32\nrgw mp lock max time = 10",
     ];
     let script = format!(
         "mkdir -p /run/lab/disk/ceph/osd && cd /run/lab/disk/ceph && echo '{}' > ceph.conf
