@@ -1,6 +1,7 @@
 //! Performs effects through the Slurm and filesystem interfaces, with deadlines and bounded concurrency. It never reads
 //! a record: each action carries all the data it needs.
 
+mod batch;
 mod datasets;
 
 use std::collections::BTreeMap;
@@ -41,6 +42,7 @@ pub struct Performer {
     fs_slots: Semaphore,
     probe_slots: Semaphore,
     access: Vec<forebay_site_config::AccessRule>,
+    batches: batch::Batches,
 }
 
 /// Becomes true when a task in flight should be cancelled.
@@ -93,6 +95,7 @@ impl Performer {
             fs_slots: Semaphore::new(CONCURRENT_FS_CALLS),
             probe_slots: Semaphore::new(CONCURRENT_PROBES),
             access: Vec::new(),
+            batches: batch::Batches::default(),
         }
     }
 
@@ -139,7 +142,32 @@ impl Performer {
         }
     }
 
+    /// Tries to perform an action on an array task together with the same action on other tasks.
+    async fn in_batch(&self, action: &Action) -> bool {
+        match action {
+            Action::Release(job) => {
+                let release = |tasks: JobRef| async move {
+                    let _slot = self.slurm_slots.acquire().await;
+                    self.slurm.release(&tasks).await.is_ok()
+                };
+                self.batches.join(job, "release", release).await
+            }
+            Action::Comment { job, text } => {
+                // Slurm updates the other tasks even if some have ended.
+                let update = |tasks: JobRef| async move {
+                    let _slot = self.slurm_slots.acquire().await;
+                    unless_gone(self.slurm.set_admin_comment(&tasks, text).await).is_ok()
+                };
+                self.batches.join(job, &format!("comment {text}"), update).await
+            }
+            _ => false,
+        }
+    }
+
     async fn in_slurm(&self, action: Action) -> Result<Answer, Problem> {
+        if self.in_batch(&action).await {
+            return Ok(Answer::Done);
+        }
         let _slot = self.slurm_slots.acquire().await;
         let slurm = &self.slurm;
         match action {

@@ -7,9 +7,13 @@ use forebay_wire::stager::JobPhase;
 use serde::{Deserialize, Serialize};
 
 use crate::core::effect::{ControlFile, Slot};
+use crate::core::ids::Millis;
 use crate::core::policy::Policy;
 use crate::core::reconciler::Reconciler;
 use crate::core::record::{Record, Stage};
+
+/// A phase that no job is waiting to see reaches the control files only after it has lasted this long.
+const PASSING_MS: Millis = 1_000;
 
 /// Content of `/job/<job>/.forebay/attach.json`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -20,7 +24,7 @@ pub struct AttachDocument {
     pub uid: u32,
     /// Whether nodes may attach the attempt.
     pub ready: bool,
-    /// The job's staging phase.
+    /// The job's phase until it is ready; then `READY`, and `DONE` once the attempt has ended.
     pub phase: JobPhase,
     /// Environment variables for the job's tasks. Contains no secrets.
     pub env: BTreeMap<String, String>,
@@ -69,7 +73,11 @@ pub fn document(record: &Record, policy: &Policy) -> String {
         restart: record.attempt,
         uid: record.seen.uid,
         ready: record.attachable(),
-        phase: record.phase(),
+        phase: match record.stage {
+            Stage::Bound | Stage::Running => JobPhase::Ready,
+            Stage::Flushing | Stage::Sealed | Stage::Outgoing => JobPhase::Done,
+            _ => record.phase(),
+        },
         env: environment(record, policy),
         view: record.view_path(&policy.mount),
         marks: record.marks(),
@@ -91,13 +99,24 @@ impl Reconciler<'_> {
         if !self.record.view || leaving || removing || moves {
             return;
         }
-        if !self.attach_is_written() {
+        let lasts_at = self.record.since_ms.saturating_add(PASSING_MS);
+        let is_passing = self.now < lasts_at
+            && matches!(
+                self.record.phase(),
+                JobPhase::Staging | JobPhase::Bound | JobPhase::Flushing | JobPhase::Sealed | JobPhase::Outgoing
+            );
+        // Nodes cannot attach a job that has no attach.json yet.
+        let can_wait = is_passing && self.record.stage == Stage::Staging && self.record.attach.is_empty();
+        if !self.attach_is_written() && !can_wait {
             let slot = Slot::Control(ControlFile::Attach);
             let running = self.live.runs(&self.record.key, slot);
             self.want(slot);
             if !running && self.live.runs(&self.record.key, slot) {
                 self.note_attach_requested();
             }
+        }
+        if is_passing {
+            return self.wake_at(lasts_at);
         }
         let current = (self.record.phase(), self.record.attempt);
         // A write in flight carries the older phase. Its reply drives the record again, which writes the new one.

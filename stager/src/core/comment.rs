@@ -202,7 +202,9 @@ pub fn merge(existing: &str, ours: &str) -> String {
 impl Reconciler<'_> {
     /// Updates the comment if it is out of date: immediately for a phase change, rate-limited for progress.
     pub(super) fn comment(&mut self) {
-        if !self.record.comments || self.record.missing_since_ms.is_some() || self.is_being_released() {
+        // Slurm refuses to change the comment of a job that has ended.
+        let has_ended = self.record.seen.state.ending().is_some() || self.record.missing_since_ms.is_some();
+        if !self.record.comments || has_ended || self.is_being_released() {
             return;
         }
         let text = of(self.record, self.live, self.policy, self.now);

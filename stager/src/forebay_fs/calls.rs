@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use forebay_client::{ClientError, Filesystem};
+use forebay_client::{ClientError, Filesystem, wall_clock};
 use forebay_directive::Output;
-use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, LifetimeClass, Limits, Owner, Quota, Uuid};
-use forebay_wire::meta::{NewNode, RenameHow, SetAttr, XattrWhen};
+use forebay_types::limits::INLINE_MAX;
+use forebay_types::{
+    Attr, ByteRange, Cred, Errno, Extent, FileKind, InodeId, LifetimeClass, Limits, Location, Owner, Quota, Uuid,
+};
+use forebay_wire::meta::{NewContent, NewNode, RenameHow, SetAttr, XattrWhen};
 
 use crate::core::{NodeMark, ViewSpec};
 use crate::fs::{CONTROL, DATASETS, DATASETS_FROM_INPUT, JOBS, hold_attribute};
@@ -25,6 +28,13 @@ impl Calls {
     /// Creates `<DATASETS>/<id>` if it does not exist, and marks it frozen.
     pub async fn ensure_dataset(&self, dataset: Uuid, owner: (u32, u32)) -> Result<InodeId, ClientError> {
         let parent = self.fs.make_dirs(&ROOT, DATASETS, 0o755).await?.ino;
+        // Freezing is the last step, so later jobs have nothing to change.
+        if let Some(dir) = self.lookup(parent, &dataset.to_string()).await?
+            && (dir.uid, dir.gid) == owner
+            && self.fs.getxattr(&ROOT, dir.ino, forebay_types::frozen::XATTR.as_bytes()).await.is_ok()
+        {
+            return Ok(dir.ino);
+        }
         let class = Some(LifetimeClass::Dataset);
         let dir = self.directory(parent, &dataset.to_string(), owner, 0o500, class).await?.ino;
         match self.fs.setxattr(&ROOT, dir, forebay_types::frozen::XATTR.as_bytes(), b"1", XattrWhen::Always).await {
@@ -64,7 +74,10 @@ impl Calls {
             return Ok(attr);
         }
         let set = SetAttr { uid: Some(owner.0), gid: Some(owner.1), class, ..SetAttr::default() };
-        self.fs.set(&ROOT, attr.ino, set).await?;
+        let attr = self.fs.set(&ROOT, attr.ino, set).await?;
+        if attr.mode == mode {
+            return Ok(attr);
+        }
         // Set the mode last, because changing the owner clears the set-id bits.
         self.fs.set(&ROOT, attr.ino, SetAttr { mode: Some(mode), ..SetAttr::default() }).await
     }
@@ -163,13 +176,20 @@ impl Calls {
     pub async fn replace(&self, job: u32, name: &str, content: &[u8]) -> Result<(), ClientError> {
         let control = self.fs.resolve(&ROOT, &format!("{JOBS}/{job}/{CONTROL}")).await?.ino;
         let fresh = format!(".{name}.new");
-        match self.fs.unlink(&ROOT, control, fresh.as_bytes()).await {
-            Ok(()) | Err(ClientError::Posix(Errno::NoEntry)) => {}
-            Err(error) => return Err(error),
+        if self.lookup(control, &fresh).await?.is_some() {
+            self.fs.unlink(&ROOT, control, fresh.as_bytes()).await?;
         }
-        let file = self.fs.create(&ROOT, control, fresh.as_bytes(), NewNode::File, 0o644, true).await?.attr.ino;
-        self.fs.write(file, 0, Bytes::copy_from_slice(content)).await?;
-        self.fs.fsync(file).await?;
+        let (bytes, size) = (Bytes::copy_from_slice(content), content.len() as u64);
+        if (1..=INLINE_MAX).contains(&content.len()) {
+            // One commit creates the file with its data.
+            let extents = vec![Extent { range: ByteRange::new(0, size), location: Location::Inline(bytes) }];
+            let content = NewContent { uid: 0, gid: 0, mtime: wall_clock(), size, extents, sealed: false };
+            self.fs.mover().import(control, fresh.as_bytes(), 0o644, content).await?;
+        } else {
+            let file = self.fs.create(&ROOT, control, fresh.as_bytes(), NewNode::File, 0o644, true).await?.attr.ino;
+            self.fs.write(file, 0, bytes).await?;
+            self.fs.fsync(file).await?;
+        }
         self.fs.rename(&ROOT, (control, fresh.as_bytes()), (control, name.as_bytes()), RenameHow::Replace).await
     }
 

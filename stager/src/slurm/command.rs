@@ -177,7 +177,11 @@ impl SlurmCommands {
     }
 
     /// Whether an administrator holds the job, or a component of it, at this moment; the last poll may be seconds old.
+    /// For a list of tasks such as `7_[1,2]`, every task of the array counts.
     async fn admin_holds(&self, job: &JobRef) -> Result<bool, SlurmError> {
+        if let Some((array, _)) = job.0.split_once("_[") {
+            return Ok(self.list(Some(&JobRef(array.into()))).await?.jobs.iter().any(SlurmJob::held_by_admin));
+        }
         let named =
             |entry: &SlurmJob| JobRef::of(entry) == *job || entry.het_leader.is_some_and(|id| id.to_string() == job.0);
         Ok(self.list(Some(job)).await?.jobs.iter().any(|entry| entry.held_by_admin() && named(entry)))
