@@ -34,7 +34,8 @@ use futures::stream::{BoxStream, StreamExt};
 use crate::file::FileTier;
 use crate::remote::RemoteTier;
 
-/// User-defined metadata of an object. Names consist of `a-z`, `0-9` and `_`, and values of printable ASCII.
+/// User-defined metadata of an object. Values are printable ASCII. Only names of `a-z` and `0-9` survive every store:
+/// Azure refuses a hyphen, and Ceph turns an underscore into one.
 pub type UserMetadata = BTreeMap<String, String>;
 
 /// An object's metadata.

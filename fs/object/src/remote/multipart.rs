@@ -19,7 +19,7 @@ use super::{RemoteTier, random_name};
 use crate::{PutMode, PutOptions, UserMetadata};
 
 /// Metadata with a random value, by which an upload recognizes its object if the response to its completion is lost.
-pub(super) const UPLOAD_MARK: &str = "forebay_upload";
+pub(super) const UPLOAD_MARK: &str = "forebayupload";
 const MIB: u64 = 1024 * 1024;
 /// Part size if the object's size is unknown: enough for 160 GB within S3's limit of 10,000 parts.
 const PART_BYTES: u64 = 16 * MIB;

@@ -103,12 +103,13 @@ impl RemoteTier {
         let key = &format!("{TRIAL_NAME}-{}", random_name().map_err(|fault| self.explain("", fault))?);
         let read_only = "results and evicted data cannot be written to the tier's root";
         let undeletable = "evicted data that is no longer needed stays in the tier";
-        let (may_delete, multipart) = (self.delete_one(key).await, self.try_upload(key).await);
+        // The upload has a key of its own, because Azurite takes an unfinished blob for an existing one.
+        let (may_delete, multipart) = (self.delete_one(key).await, self.try_upload(TRIAL_NAME).await);
         if may_delete.is_err() {
             features.extend([outcome("write", &multipart, read_only), outcome("delete", &may_delete, undeletable)]);
             return Ok(());
         }
-        let metadata = UserMetadata::from([("forebay_trial".to_owned(), "1".to_owned())]);
+        let metadata = UserMetadata::from([("forebaytrial".to_owned(), "1".to_owned())]);
         let object =
             SmallObject { path: &self.path(key)?, data: PutPayload::from_static(CONTENT), metadata: &metadata };
         let written = self.create(&object).await.map_err(|fault| self.explain(key, fault));
@@ -128,7 +129,7 @@ impl RemoteTier {
         features.push(outcome("read", &read, "inputs cannot be staged, nor results verified"));
         let mut shared = Ok(());
         if let Ok(found) = read {
-            let kept = found.metadata.contains_key("forebay_trial");
+            let kept = found.metadata.contains_key("forebaytrial");
             features.push(trial("metadata", (!kept).then(|| "the store drops user-defined metadata".to_owned())));
             shared = self.check_shared(others, key).await;
         }
