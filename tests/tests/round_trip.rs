@@ -91,6 +91,7 @@ fn what_goes_out_comes_back() {
     odd_names_have_a_remedy(&at);
     an_export_is_imported_again(&at);
     a_directory_tier_survives_a_restore(&at);
+    a_source_that_is_a_link_obeys_the_access_rules(&at);
     at.site.assert_none_drained().unwrap();
 }
 
@@ -153,6 +154,11 @@ fn links_are_followed_only_to_what_the_user_may_stage(at: &Stage) {
     let (said, status) = at.finished(at.submit(&inputs, body, &[]));
     assert_eq!(said, "weights\nmore\nweights\nweights\n");
     assert_eq!(status["inputs"][0]["left_out"], json!([left_out("link_target", &["s1", "s2", "s3", "s4", "up"])]));
+}
+
+fn a_source_that_is_a_link_obeys_the_access_rules(at: &Stage) {
+    let (code, said) = at.check(&format!("in {DIR}/model/snap/model.bin"));
+    assert!(code == 0 && said.contains(" 1 files"), "{said}");
     let (code, said) = at.check(&format!("in {DIR}/model/snap/s4"));
     assert!(code == 3 && said.contains("E-IN-403"), "{said}");
 }

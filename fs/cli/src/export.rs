@@ -13,12 +13,17 @@ use crate::error::UsageError;
 use crate::fs::{find, locate, run_task};
 use crate::output::Output;
 
+const ARGUMENTS: &str = "\
+Arguments:
+  [FS]    The filesystem. It can be left out if there is only one, or if PATH is on a mount.
+  <PATH>  A file, or a directory and everything below it.
+  <URL>   A place below an attached tier. A file keeps its name below a URL that ends in '/'.";
+
 #[derive(Args)]
-#[command(override_usage = "forebay fs export [OPTIONS] [FS] <PATH> <URL>")]
+#[command(override_usage = "forebay fs export [OPTIONS] [FS] <PATH> <URL>", after_help = ARGUMENTS)]
 pub struct Arguments {
-    /// The filesystem, a file or directory in it, and a URL below an attached tier. FS can be left out if there is only
-    /// one filesystem, or if PATH is on a mount. A file keeps its name below a URL that ends in '/'.
-    #[arg(value_names = ["FS", "PATH", "URL"], num_args = 2..=3, required = true)]
+    /// The positional arguments. clap cannot describe an optional one before two that are required.
+    #[arg(value_names = ["PATH", "URL"], num_args = 2..=3, required = true, hide = true)]
     words: Vec<String>,
     /// What to do if an object exists and has other contents.
     #[arg(long, value_enum, default_value = "fail")]

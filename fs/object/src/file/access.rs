@@ -10,7 +10,7 @@ use forebay_wire::tier::{TierError, TierUser};
 
 use super::FileTier;
 use super::identity::can_assume;
-use super::path::{open_file_in, readable};
+use super::path::{is_link, open_file_in, readable};
 use super::put::try_create;
 use crate::name;
 
@@ -81,6 +81,10 @@ impl FileTier {
         match open_file_in(&parent, name) {
             Ok(file) => return may(&file, Some(user), READ).map_err(explain),
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied => return Err(explain(e)),
+            Err(e) if is_link(&e) => {
+                let reason = "it is a symbolic link, and its target is missing or may not be staged".to_owned();
+                return Err(TierError::Forbidden { url: self.url(prefix), reason });
+            }
             Err(_) => {}
         }
         let dir = self.open_dir(prefix, Some(user)).map_err(explain)?;
