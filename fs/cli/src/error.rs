@@ -63,6 +63,9 @@ pub enum UsageError {
         /// The existing filesystems.
         have: String,
     },
+    /// `forebay fs export` got too few or too many arguments.
+    #[error("expected a path and a URL: forebay fs export [FS] PATH URL")]
+    ExportArguments,
     /// There is not exactly one filesystem, and none was named.
     #[error("name the filesystem before the path; there are: {have}")]
     WhichFilesystem {

@@ -23,7 +23,7 @@ Arguments:
 #[command(override_usage = "forebay fs export [OPTIONS] [FS] <PATH> <URL>", after_help = ARGUMENTS)]
 pub struct Arguments {
     /// The positional arguments. clap cannot describe an optional one before two that are required.
-    #[arg(value_names = ["PATH", "URL"], num_args = 2..=3, required = true, hide = true)]
+    #[arg(value_name = "PATH", num_args = 1.., required = true, hide = true)]
     words: Vec<String>,
     /// What to do if an object exists and has other contents.
     #[arg(long, value_enum, default_value = "fail")]
@@ -64,7 +64,7 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
             Some((name, path)) => (name, path, url),
             None => (only_filesystem(connection).await?, path.clone(), url),
         },
-        _ => anyhow::bail!("expected [FS] PATH URL"),
+        _ => return Err(UsageError::ExportArguments.into()),
     };
     let fs = connection.filesystem(&name).await?;
     let map = fs.cluster().current_map().await?;
