@@ -186,7 +186,13 @@ impl RemoteTier {
 
     async fn delete_one(&self, key: &str) -> Result<(), TierError> {
         let path = &self.path(key)?;
-        match self.request(Retry::Brief, |backend| async move { Ok(backend.api.delete(path).await?) }).await {
+        let deleted = self.request(Retry::Brief, |backend| async move {
+            match &backend.azure {
+                Some(azure) => azure.delete(path).await,
+                None => Ok(backend.api.delete(path).await?),
+            }
+        });
+        match deleted.await {
             Err(fault) if fault.cause != Cause::Missing => Err(self.explain(key, fault)),
             _ => Ok(()),
         }

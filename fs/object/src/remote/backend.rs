@@ -13,7 +13,7 @@ use object_store::list::PaginatedListStore;
 use object_store::multipart::MultipartStore;
 use object_store::{ObjectStore, RetryConfig};
 
-use super::azure::BlockLists;
+use super::azure::BlobRequests;
 use super::fault::{Cause, Fault};
 use super::provider;
 use super::settings::{Kind, Root, parse_url};
@@ -32,8 +32,8 @@ pub(super) struct Backend {
     /// The endpoint's URL.
     pub url: String,
     pub api: Box<dyn Api>,
-    /// For Azure: completes uploads.
-    pub block_lists: Option<BlockLists>,
+    /// For Azure: completes uploads and deletes blobs.
+    pub azure: Option<BlobRequests>,
 }
 
 /// Shows only the URL, because the client holds the credentials.
@@ -57,7 +57,7 @@ pub(super) fn build(root: &Root, settings: &StoreSettings) -> Result<Vec<Arc<Bac
     let anonymous = settings.auth == StoreAuth::Anonymous;
     let urls = endpoint_urls(root.kind, settings)?;
     let mut backends = Vec::new();
-    let mut add = |url, api: Box<dyn Api>, block_lists| backends.push(Arc::new(Backend { url, api, block_lists }));
+    let mut add = |url, api: Box<dyn Api>, azure| backends.push(Arc::new(Backend { url, api, azure }));
     match root.kind {
         Kind::S3 => {
             let builder = s3(root, settings, provider::aws(settings)?)?.with_http_connector(transport);
@@ -79,7 +79,7 @@ pub(super) fn build(root: &Root, settings: &StoreSettings) -> Result<Vec<Arc<Bac
                 let api = Box::new(builder.clone().with_endpoint(url.clone()).build()?);
                 let (container_url, account) = (format!("{url}/{}", root.bucket), settings.account.clone());
                 let (credentials, transport) = (credentials.clone(), transport.clone());
-                add(url, api, Some(BlockLists { container_url, account, credentials, transport }));
+                add(url, api, Some(BlobRequests { container_url, account, credentials, transport }));
             }
         }
         Kind::Gcs => {

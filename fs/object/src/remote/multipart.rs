@@ -129,7 +129,7 @@ impl Upload {
         let parts: &Vec<PartId> = &self.parts.drain(..).map(|(_, part)| part).collect();
         let (path, id, metadata) = (&self.path, &self.record.upload_id, &self.metadata);
         let completed = self.tier.request(Retry::Persistent, |backend| async move {
-            match &backend.block_lists {
+            match &backend.azure {
                 Some(azure) => azure.commit(path, parts, metadata).await,
                 None => Ok(backend.api.complete_multipart(path, id, parts.clone()).await?.e_tag.unwrap_or_default()),
             }
