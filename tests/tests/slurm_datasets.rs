@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use forebay_tests::demo::cold::ColdTier;
+use forebay_tests::demo::dataset::Numbers;
 use forebay_tests::node::own_program;
 use forebay_tests::site::SITE_FILE;
 use forebay_tests::{Cluster, ClusterSettings, Lab, Site, User};
@@ -28,10 +29,13 @@ impl Stage {
         Self { site: Site::start(&lab, &cluster).unwrap(), cold, cluster, lab }
     }
 
-    /// Writes a file of the cold tier, whose bytes depend on its position and name.
+    /// Writes a file of the cold tier, whose bytes depend on its name and cannot be compressed.
     fn put(&self, folder: &str, name: &str, size: u64) {
-        let data: Vec<u8> = (0..size).map(|at| (at % 251) as u8 ^ name.as_bytes()[0]).collect();
-        std::fs::write(self.cold.folder(&self.lab, folder).unwrap().join(name), data).unwrap();
+        let path = self.cold.folder(&self.lab, folder).unwrap().join(name);
+        if path.exists() {
+            std::fs::remove_file(&path).unwrap();
+        }
+        Numbers(name.as_bytes()[0].into()).fill(&path, size).unwrap();
     }
 
     fn submit(&self, user: &User, script: &str, options: &[&str]) -> u32 {
@@ -111,7 +115,7 @@ fn objects_are_fetched_once_and_pipelines_read_fresh_results() {
 }
 
 #[test]
-fn long_jobs_over_twice_the_hot_tier_all_run() {
+fn long_jobs_with_more_data_than_the_hot_tier_all_run() {
     let (at, alice) = (Stage::start(), User::alice());
     at.cluster.ask(&["cluster", "set", "--spare", "50%"]).unwrap();
     let capacity = at.dataset(&alice, &["list"]).1["capacity_bytes"].as_u64().unwrap();

@@ -165,6 +165,20 @@ fn users_take_turns_and_each_in_the_expected_order_of_start() {
 }
 
 #[test]
+fn ready_job_gives_up_its_data_for_a_begin_time_and_not_for_an_estimate() {
+    for (reason, evictions) in [("Priority", 0), ("BeginTime", 1)] {
+        let mut world = with_room_for(1);
+        world.submit_reader(2, "a", "");
+        world.settle();
+        let job = world.jobs.get_mut(&2).unwrap();
+        (job.start_s, job.reason) = (Some(world.now / 1000 + 365 * 86_400), reason.into());
+        world.submit_reader(4, "b", "");
+        world.settle();
+        assert_eq!(world.tier.sources(Step::Evict).len(), evictions, "{reason}");
+    }
+}
+
+#[test]
 fn second_user_needs_no_space_and_an_old_version_is_evicted() {
     let mut world = with_room_for(1);
     world.submit_reader(2, "a", "");

@@ -375,7 +375,8 @@ impl Core {
         let can_yield = |record: &&Record| {
             let idle = match record.stage {
                 Stage::Staging if !record.has_space() => true,
-                Stage::Staging | Stage::Ready => self.rank(record, now).deferred,
+                Stage::Staging => self.rank(record, now).deferred,
+                Stage::Ready => self.cannot_start(record, now),
                 _ => record.parked_ms.is_some(),
             };
             let scratch = record.has_space() && record.scratch_capacity() > 0;
@@ -389,12 +390,16 @@ impl Core {
         }
     }
 
+    /// Whether a hold or a distant begin time keeps a ready job from starting. The scheduler's estimate does not: it
+    /// assumes that running jobs use up their time limits, and is a year away behind a job without one.
+    fn cannot_start(&self, record: &Record, now: Millis) -> bool {
+        self.rank(record, now).deferred && (record.seen.held || record.seen.reason == "BeginTime")
+    }
+
     /// Gives the holds back to ready jobs that had yielded and can now start. Their data streams in behind them.
     fn resume_jobs(&mut self, now: Millis, effects: &mut Vec<Effect>) {
         let is_due = |record: &&Record| {
-            record.yielded
-                && (Stage::Ready..=Stage::Running).contains(&record.stage)
-                && !self.rank(record, now).deferred
+            record.yielded && (Stage::Ready..=Stage::Running).contains(&record.stage) && !self.cannot_start(record, now)
         };
         for key in self.scheduled().filter(is_due).map(|record| record.key.clone()).collect::<Vec<_>>() {
             self.touch(now, &key, effects, |reconciler| {
