@@ -20,6 +20,9 @@ use crate::host::Member;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which the shards are queried about all stripes.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
+/// Delay of a second pass after slots have changed. A write that was accepted under the old map can reach the drive
+/// after the first pass has listed it.
+const FOLLOW_UP: Duration = Duration::from_secs(15);
 /// Maximum chunks per erase.
 const ERASE_BATCH: usize = 1024;
 /// Timeout of a query to a shard leader, which may have to scan all extents.
@@ -41,11 +44,13 @@ impl Member {
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut done: Option<Arc<ClusterMap>> = None;
         let mut asked: Option<Instant> = None;
+        let mut follow_up: Option<Instant> = None;
         loop {
             timer.tick().await;
             let known = self.map.get();
             let ask = asked.is_none_or(|at| at.elapsed() >= RECHECK_INTERVAL);
-            if !ask && done.as_ref().is_some_and(|done| same_slots(done, &known)) {
+            let has_changed = done.as_ref().is_some_and(|done| !same_slots(done, &known));
+            if !ask && !has_changed && follow_up.is_none_or(|at| Instant::now() < at) {
                 continue;
             }
             // This fails while shard 0 has no leader. Retry on the next tick.
@@ -56,6 +61,7 @@ impl Member {
             }
             if complete {
                 done = Some(map);
+                follow_up = has_changed.then(|| Instant::now() + FOLLOW_UP);
                 asked = if ask { Some(Instant::now()) } else { asked };
             }
         }
