@@ -71,9 +71,10 @@ impl Nodes {
         assert_eq!(job.state(), "PENDING", "{}\n{}", job.text, self.output(id));
     }
 
-    /// Skips the delay that Slurm gives a requeued job. Only a node that has not had the job accepts it this early.
+    /// Shortens the delay that Slurm gives a requeued job. Only a node that has not had the job accepts it this early.
+    /// The old node refuses its launch about a second after the requeue, which would fail an attempt that has begun.
     fn completes_on(&self, id: u32, node: &str) {
-        self.root("ctl", &format!("scontrol update jobid={id} reqnodelist={node} starttime=now"));
+        self.root("ctl", &format!("scontrol update jobid={id} reqnodelist={node} starttime=now+8"));
         self.ends(id, "COMPLETED");
     }
 
