@@ -46,7 +46,7 @@ fn verify(at: &Mounted, dirs: &[&str]) {
     }
 }
 
-/// What alice, who has no cluster key, is told about a path of hers.
+/// The location of one of her paths, as alice sees it without the cluster key.
 fn location(at: &Mounted, path: &str) -> Value {
     let said = at.run(0, &format!("forebay --json fs tier location {path}")).unwrap();
     serde_json::from_str::<Value>(&said).unwrap()[0].take()

@@ -13,7 +13,7 @@ use crate::core::record::{Record, Stage};
 use crate::core::status::totals;
 
 impl Record {
-    /// Returns the key under which the tasks of an array share the probe of an input. A retry looks at the source anew.
+    /// Returns the key under which the tasks of an array share the probe of an input. A retry probes the source again.
     fn shared_probe_key(&self, index: usize) -> Option<(ArrayKey, String)> {
         let array = self.seen.array_key().filter(|_| self.round == 0 && !self.follows_task)?;
         let input = self.inputs.get(index)?;

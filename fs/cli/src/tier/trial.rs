@@ -20,7 +20,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(70);
 /// A host's name and reply.
 pub type Answer = (String, Result<StoreReport, ClientError>);
 
-/// Sends a request to every live host, and returns the replies in the order of the map. `request` is told whether the
+/// Sends a request to every live host, and returns the replies in the order of the map. `request` learns whether the
 /// host is the first.
 pub async fn ask_hosts(cluster: &Cluster, request: impl Fn(bool) -> StoreRequest) -> anyhow::Result<Vec<Answer>> {
     let map = cluster.current_map().await?;
