@@ -1,7 +1,7 @@
 //! What the manifests in and above a source say about it: the modes and times of its files, its symlinks and its empty
 //! directories, and which objects are manifests and markers and not data.
 //!
-//! A manifest is the text of whoever could write to its directory. It only adds names to that directory, and it
+//! A manifest can be written by any user with access to its directory. It only adds names to that directory, and it
 //! describes a file only as long as the object has the recorded ETag.
 
 use std::collections::{BTreeMap, HashMap, HashSet};

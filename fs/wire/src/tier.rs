@@ -78,7 +78,7 @@ pub enum TierRequest {
     },
     /// Run a part of another host's task. Returns [`TierReply::Share`].
     Share {
-        /// The share's id, which the task's host chooses anew for each attempt.
+        /// The share's id, which is different for each attempt.
         share: TaskId,
         /// What to do with it.
         step: ShareStep,
