@@ -1,0 +1,1 @@
+//! Typed status, health rules, metrics, the REST API and the dashboard.
