@@ -1,0 +1,177 @@
+// Signs in, polls the API, and shows whether the page is current.
+
+import { ApiError, get } from "./api.js";
+import { find, update } from "./dom.js";
+import { clock } from "./format.js";
+import { showCharts, showHealth, showSummary, showVerdict } from "./overview.js";
+import { showAlerts, showEvents, showFailure, showHosts, showJobs, showStaging, showTiers } from "./panels.js";
+
+/** @import { History, Status } from "./api.js" */
+
+const POLL_MS = 2000;
+/** The page is stale when the daemon has taken no new snapshot for this long. */
+const STALE_MS = 30_000;
+const HISTORY_MS = 3_600_000;
+/** The whole history is read this often, and only its new points in between. */
+const RELOAD_MS = 600_000;
+const TOKEN_KEY = "forebay-token";
+
+const tokenField = /** @type {HTMLInputElement} */ (find("#token"));
+const range = /** @type {HTMLSelectElement} */ (find("#range"));
+
+/** Counts sign-ins and sign-outs, so that the replies to an earlier token are dropped. */
+let generation = 0;
+/** The last snapshot, and when it first arrived by this machine's clock. @type {{ status: Status, at: number } | null} */
+let latest = null;
+/** @type {History} */
+let samples = { rates: [], capacity: [] };
+let reloadAt = 0;
+
+/**
+ * @param {"connecting" | "live" | "stale" | "disconnected" | "signed-out"} state
+ * @param {string} label
+ * @param {string} [notice]
+ */
+function setState(state, label, notice = "") {
+  document.body.dataset.state = state;
+  update(find("#connection"), label);
+  update(find("#notice"), notice);
+}
+
+/** @param {unknown} error */
+const messageOf = (error) => (error instanceof Error ? error.message : String(error));
+
+function drawCharts() {
+  if (latest) showCharts(latest.status, samples, 1000 * Number(range.value));
+}
+
+/**
+ * Returns the history with the points that are new since the last call.
+ * @param {string} token
+ * @returns {Promise<History>}
+ */
+async function readHistory(token) {
+  const since = samples.rates.at(-1)?.time_ms;
+  if (since === undefined || Date.now() >= reloadAt) {
+    const all = await get("history", token);
+    reloadAt = Date.now() + RELOAD_MS;
+    return all;
+  }
+  const added = await get("history", token, `since_ms=${since}`);
+  const lastCapacity = samples.capacity.at(-1)?.time_ms ?? 0;
+  return {
+    rates: [...samples.rates.filter((point) => point.time_ms > since - HISTORY_MS), ...added.rates],
+    capacity: [...samples.capacity, ...added.capacity.filter((point) => point.time_ms > lastCapacity)],
+  };
+}
+
+/**
+ * Shows a reply in its panel, or why there is none.
+ * @template T
+ * @param {string} panel
+ * @param {Promise<T>} reply
+ * @param {(value: T) => void} show
+ */
+async function settle(panel, reply, show) {
+  try {
+    show(await reply);
+  } catch (error) {
+    showFailure(panel, messageOf(error));
+  }
+}
+
+/**
+ * Reads everything once and shows it.
+ * @param {string} token
+ * @param {() => boolean} wanted Whether the token is still the current one.
+ */
+async function refresh(token, wanted) {
+  const status = await get("status", token);
+  const [alerts, history] = await Promise.all([get("alerts", token), readHistory(token)]);
+  if (!wanted()) return;
+  latest = { status, at: latest?.status.time_ms === status.time_ms ? latest.at : Date.now() };
+  samples = history;
+  update(find("#cluster"), status.cluster);
+  if (Date.now() - latest.at > STALE_MS) {
+    setState("stale", "Stale", `The daemon has taken no new snapshot since ${clock(latest.at)}. Check its log.`);
+    showVerdict("idle", "Unknown", "The data is out of date.");
+  } else {
+    setState("live", `Live, ${clock(status.time_ms)}`);
+    showHealth(status, alerts.alerts);
+  }
+  showSummary(status, samples.rates.at(-1));
+  drawCharts();
+  showAlerts(alerts.alerts);
+  showHosts(status);
+  showTiers(status);
+  showStaging(status.stager);
+  // These two can fail while the cluster is down, which must not hide the rest.
+  await Promise.all([
+    settle("jobs", get("jobs/io", token), showJobs),
+    settle("events", get("events", token, "limit=30"), (reply) => showEvents(reply.events)),
+  ]);
+}
+
+/** @param {string} refusal Why the last token was refused; empty if none was. */
+function signOut(refusal) {
+  generation++;
+  sessionStorage.removeItem(TOKEN_KEY);
+  setState("signed-out", "");
+  update(find("#refusal"), refusal);
+  update(find("#cluster"));
+  document.title = "Forebay";
+  tokenField.focus();
+}
+
+/**
+ * Polls with `token` until it is refused or replaced.
+ * @param {string} token
+ */
+async function watch(token) {
+  if (!/^[!-~]+$/.test(token)) return signOut("This is not a token: it is empty, or has spaces or special characters.");
+  const own = ++generation;
+  const wanted = () => own === generation;
+  sessionStorage.setItem(TOKEN_KEY, token);
+  setState("connecting", "Connecting");
+  showVerdict("idle", "Unknown", "Waiting for the first reply.");
+  while (wanted()) {
+    try {
+      await refresh(token, wanted);
+    } catch (error) {
+      if (!wanted()) return;
+      if (error instanceof ApiError && error.status === 401) return signOut(error.message);
+      const shown = latest ? ` Showing data from ${clock(latest.at)}.` : "";
+      setState("disconnected", "Disconnected, retrying", `${messageOf(error).replace(/\.$/, "")}.${shown}`);
+      showVerdict("idle", "Unknown", "The dashboard gets no data.");
+    }
+    await new Promise((resume) => setTimeout(resume, POLL_MS));
+  }
+}
+
+/** Returns the token in the URL's fragment, and removes it from the address bar. */
+function takeToken() {
+  const token = new URLSearchParams(location.hash.slice(1)).get("token");
+  if (token !== null) window.history.replaceState(null, "", location.pathname + location.search);
+  return token;
+}
+
+find("#sign-in").addEventListener("submit", (event) => {
+  event.preventDefault();
+  const token = tokenField.value.trim();
+  tokenField.value = "";
+  void watch(token);
+});
+find("#sign-out").addEventListener("click", () => {
+  signOut("");
+  // Also removes the cluster's data from the page.
+  location.reload();
+});
+range.addEventListener("change", drawCharts);
+window.addEventListener("hashchange", () => {
+  const token = takeToken();
+  if (token !== null) void watch(token);
+});
+
+const firstToken = takeToken() ?? sessionStorage.getItem(TOKEN_KEY);
+if (firstToken === null) signOut("");
+else void watch(firstToken);
