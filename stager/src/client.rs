@@ -26,6 +26,8 @@ use crate::remote::Route;
 
 /// Maximum size of a reply, in bytes.
 const REPLY_MAX_BYTES: u64 = 256 << 20;
+/// Maximum size of a job script, in MiB. This is Slurm's default limit.
+const SCRIPT_MAX_MIB: u64 = 4;
 /// Timeout for a reply, on top of the time for which the request itself waits.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(330);
 
@@ -100,7 +102,12 @@ impl StagerClient {
             StagerRequest::Wait { timeout_ms, .. } => Duration::from_millis(*timeout_ms),
             _ => Duration::ZERO,
         };
-        let line = self.exchange(request, REPLY_TIMEOUT.saturating_add(own_wait)).map_err(|error| {
+        self.call_within(request, REPLY_TIMEOUT.saturating_add(own_wait))
+    }
+
+    /// Sends a request and waits at most `timeout` for the reply.
+    pub fn call_within(&self, request: StagerRequest, timeout: Duration) -> Result<StagerReply, ClientError> {
+        let line = self.exchange(request, timeout).map_err(|error| {
             let reason = match error.kind() {
                 ErrorKind::WouldBlock => "no answer in time".to_owned(),
                 _ => error.to_string(),
@@ -135,11 +142,12 @@ impl StagerClient {
     /// `forebay job check`.
     pub fn check(&self, script: &Path) -> Result<Printed, ClientError> {
         let shown = script.display();
-        match std::fs::read(script).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()) {
+        let read = forebay_program::input::read_limited(script, SCRIPT_MAX_MIB);
+        match read.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()) {
             Ok(script) => self.call(StagerRequest::Check { script }).map(|reply| print(&reply, None)),
             Err(error) => {
-                let text = format!("{shown} cannot be read: {error}\n");
-                let json = serde_json::json!({ "error": text.trim() }).to_string();
+                let text = printable(&format!("{shown} cannot be read: {error}; name a job script")) + "\n";
+                let json = serde_json::json!({ "error": text.trim(), "exit_code": 2 }).to_string();
                 Ok(Printed { exit_code: 2, text, json })
             }
         }
@@ -177,6 +185,11 @@ pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
             Printed { exit_code: until.map_or(0, |until| wait_code(job, until)), text: one(job), json: json(job) }
         }
         StagerReply::Report(report) => Printed { exit_code: 0, text: report.text.clone(), json: json(report) },
+        StagerReply::Io(io) => {
+            let heading = format!("Forebay report  job {}  uid {}  nodes {}", io.job, io.uid, io.nodes.len());
+            let text = format!("{heading}\n{}", crate::job_io::text(io));
+            Printed { exit_code: 0, text, json: json(&serde_json::json!({ "io": io })) }
+        }
         StagerReply::Pong { version } => {
             Printed { exit_code: 0, text: format!("forebay-stagerd {version}\n"), json: json(reply) }
         }
@@ -186,8 +199,10 @@ pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
         }
         StagerReply::Refused(refusal) => Printed {
             exit_code: refusal.exit_code,
-            text: format!("{} ({})\n", refusal.text, refusal.code),
-            json: json(refusal),
+            text: printable(&format!("{} ({})", refusal.text, refusal.code)) + "\n",
+            json: json(&serde_json::json!({
+                "error": refusal.text, "exit_code": refusal.exit_code, "code": refusal.code, "text": refusal.text,
+            })),
         },
     }
 }
@@ -241,14 +256,14 @@ fn check_text(report: &CheckReport) -> String {
     let mut out = String::new();
     for input in &report.inputs {
         let size = short_size(input.bytes);
-        let _ = writeln!(out, "in   {:<16} {:>8} files {size:>7}  {}", input.name, input.files, input.uri);
+        let _ = writeln!(out, "in   {:<16} {:>8} files {size:>7}  {}", input.name, input.files, printable(&input.uri));
         write_left_out(&mut out, &input.left_out);
     }
     if report.scratch_bytes > 0 {
         let _ = writeln!(out, "scratch {}", short_size(report.scratch_bytes));
     }
     for output in &report.outputs {
-        let _ = writeln!(out, "out  {:<16} to {}", output.path, output.uri);
+        let _ = writeln!(out, "out  {:<16} to {}", printable(&output.path), printable(&output.uri));
     }
     if let (Some(free), Some(total)) = (report.free_bytes, report.total_bytes) {
         let inputs = report.inputs.iter().map(|input| input.bytes).fold(0, u64::saturating_add);
@@ -318,14 +333,19 @@ fn one(job: &JobStatus) -> String {
             short_size(input.bytes),
             input.ready_files,
             input.files,
-            input.uri
+            printable(&input.uri)
         );
         write_left_out(&mut out, &input.left_out);
     }
     for output in &job.outputs {
         let state = if output.committed { "committed" } else { "not committed" };
         let (done, files) = (short_size(output.done_bytes), output.done_files);
-        let _ = writeln!(out, "out  {} {state}, {done} in {files} files  {}", output.path, output.uri);
+        let _ = writeln!(
+            out,
+            "out  {} {state}, {done} in {files} files  {}",
+            printable(&output.path),
+            printable(&output.uri)
+        );
         write_left_out(&mut out, &output.left_out);
         if let Some(problem) = &output.problem {
             let _ = writeln!(out, "     {}", problem_text(problem));

@@ -1,6 +1,7 @@
 //! Questions about the filesystem that the stager answers for users, who have no cluster key.
 
 use async_trait::async_trait;
+use forebay_wire::activity::{ActivityQuery, ActivityRow};
 use forebay_wire::stager::{QuotaStatus, TierStatus};
 use forebay_wire::tier::{LeftOut, TierUser};
 
@@ -28,6 +29,8 @@ pub trait Inspect: Send + Sync {
     async fn quotas(&self, user: &TierUser) -> Result<Vec<QuotaStatus>, FsError>;
     /// Returns the hot tier's size and its free space, in bytes.
     async fn capacity(&self) -> Result<(u64, u64), FsError>;
+    /// Returns the I/O counts that mounts have reported, and whether some may be missing.
+    async fn activity(&self, query: ActivityQuery) -> Result<(Vec<ActivityRow>, bool), FsError>;
     /// Lists a source with its patterns, or with `write` tries a destination.
     async fn survey(&self, at: Located, user: TierUser, filter: Filter, write: bool) -> Result<Survey, FsError>;
 }

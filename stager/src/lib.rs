@@ -15,6 +15,7 @@ pub mod daemon;
 pub mod forebay_fs;
 pub mod fs;
 pub mod inspect;
+mod job_io;
 pub mod journal;
 pub mod node_faults;
 pub mod path_rules;

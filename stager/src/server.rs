@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use forebay_wire::activity::{ActivityQuery, JobIo};
 use forebay_wire::stager::{JobStatus, Refusal, StagerCall, StagerReply, StagerRequest, VERSION, WaitFor};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -21,6 +22,7 @@ use crate::check::Checker;
 use crate::daemon::{Caller, Handle, LoopReply, LoopRequest};
 use crate::fs::{FsError, StagingDirection, problem_of};
 use crate::inspect::Inspect;
+use crate::job_io;
 use crate::node_faults::NodeFaults;
 use crate::perform::{Performer, tier_user};
 use crate::reached::reached;
@@ -232,7 +234,7 @@ impl Service {
                 };
             }
             StagerRequest::Dataset(request) => return handle.datasets(uid, gid, request).await,
-            StagerRequest::Report { job } => LoopRequest::Report(job),
+            StagerRequest::Report { job } => return self.report(caller, job).await,
             StagerRequest::Retry { job } => LoopRequest::Retry(job),
             StagerRequest::Cancel { job } => LoopRequest::Cancel(job),
             StagerRequest::Amend { job, amendment } => LoopRequest::Amend(job, amendment),
@@ -251,6 +253,30 @@ impl Service {
             Ok(report) => StagerReply::Checked(report),
             Err(_) => refused(7, "E-CHECK-TIMEOUT", "the sources did not answer in time; try again"),
         }
+    }
+
+    /// Returns a job's staging report with its I/O, or only the I/O if the job has no staging record.
+    async fn report(&self, caller: Caller, job: u32) -> StagerReply {
+        match to_reply(self.handle.ask(caller, LoopRequest::Report(job)).await, true) {
+            StagerReply::Report(mut report) => {
+                let has_run = matches!(report.status.slurm_state.as_str(), "COMPLETED" | "COMPLETING");
+                let staged_bytes = if has_run { report.recalled_bytes } else { 0 };
+                report.io = self.job_io(job, Some(report.status.uid), staged_bytes).await;
+                report.text.extend(report.io.as_deref().map(job_io::text));
+                StagerReply::Report(report)
+            }
+            StagerReply::Refused(refusal) if refusal.code == "E-JOB-UNKNOWN" => {
+                let own = (caller.uid != 0).then_some(caller.uid);
+                self.job_io(job, own, 0).await.map_or(StagerReply::Refused(refusal), StagerReply::Io)
+            }
+            other => other,
+        }
+    }
+
+    async fn job_io(&self, job: u32, uid: Option<u32>, staged_bytes: u64) -> Option<Box<JobIo>> {
+        let query = ActivityQuery { job: Some(job), uid, within_ms: None };
+        let (rows, incomplete) = self.inspector.as_ref()?.activity(query).await.ok()?;
+        job_io::summarize(job, &rows, incomplete, staged_bytes).map(Box::new)
     }
 
     fn inspector(&self) -> Result<&dyn Inspect, FsError> {

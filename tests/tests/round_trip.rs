@@ -95,7 +95,15 @@ fn what_goes_out_comes_back() {
     at.site.assert_none_drained().unwrap();
 }
 
+/// Checks that the owner of a job that used the mount sees its I/O, and that another user does not.
+fn only_the_owner_sees_io(at: &Stage, job: u32) {
+    let has_io = |user: User| at.forebay(&user, &format!("job report {job}")).1.contains(" other requests, ");
+    forebay_tests::wait::until_true("I/O in the job's report", SOON, || has_io(User::alice())).unwrap();
+    assert!(!has_io(User::bob()));
+}
+
 fn a_tree_survives_both_tiers(at: &Stage) {
+    let plain = at.submit(&[], "test ! -e /mnt/forebay/missing-$$; sleep 1", &[]);
     let directives = [
         "scratch".to_owned(),
         format!("out work:env/ {S3}/7/env/ exclude=tmp/,*.o marker=DONE"),
@@ -111,6 +119,8 @@ fn a_tree_survives_both_tiers(at: &Stage) {
     assert_eq!(at.finished(job).1["outputs"][0]["left_out"], expected);
     let report = at.forebay(&User::alice(), &format!("job report {job}")).1;
     assert!(report.contains(r#"left out 2 (not selected by the patterns): "a.o", "tmp/""#), "{report}");
+    only_the_owner_sees_io(at, job);
+    only_the_owner_sees_io(at, plain);
     assert_eq!(
         at.in_tier(&User::alice(), "7/env/bin/tool; stat -c '%a %F' latest/bin/tool"),
         "ran\n755 regular file\n"

@@ -72,7 +72,7 @@ pub enum Command {
         /// The fault, as JSON.
         report: String,
     },
-    /// Report a job's bytes in and out, waiting times and rates.
+    /// Report a job's staging, waiting times and own I/O, with advice.
     Report {
         /// Slurm's job id, or a task as in 1234_7.
         job: JobId,
@@ -122,16 +122,16 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
     };
     match printed {
         Ok(Printed { exit_code, text, json }) => {
-            match (output.is_json(), exit_code) {
-                (true, _) => println!("{json}"),
-                (false, 0) => println!("{}", text.trim_end()),
-                (false, _) => eprintln!("{}", text.trim_end()),
+            if exit_code != 0 {
+                forebay_program::console::message_lines(text.trim_end());
+            }
+            if output.is_json() {
+                output.print_json(&json);
+            } else if exit_code == 0 {
+                output.print_text(&text);
             }
             Ok(exit_code)
         }
-        Err(error) => {
-            eprintln!("forebay: {error}");
-            Ok(error.exit_code())
-        }
+        Err(error) => Err(error.into()),
     }
 }

@@ -1,12 +1,14 @@
 //! `forebay`: the command line for users and operators.
 //!
 //! Each top-level command has its own module. A command prints text, or one JSON value with `--json`, on standard
-//! output. Errors go to standard error. [`exit::HELP`] lists the exit codes.
+//! output. Errors go to standard error, and with `--json` are also that value. [`exit::HELP`] lists the exit codes.
 
+mod alerts;
 mod cluster;
 mod connect;
 mod dataset;
 mod dev;
+mod diags;
 mod drive;
 mod error;
 mod exit;
@@ -18,12 +20,14 @@ mod job;
 mod local;
 mod output;
 mod quota;
+mod rates;
 mod redundancy;
 mod scrub;
 mod settings;
 mod stats;
 mod status;
 mod tier;
+mod top;
 
 use std::process::ExitCode;
 
@@ -34,7 +38,7 @@ use crate::output::Output;
 
 /// Forebay: a parallel scratch filesystem for Slurm clusters.
 #[derive(Parser)]
-#[command(name = "forebay", version, propagate_version = true, after_help = exit::HELP)]
+#[command(name = "forebay", version = forebay_program::version(), propagate_version = true, after_help = exit::HELP)]
 struct Arguments {
     #[command(flatten)]
     connection: Connection,
@@ -52,13 +56,29 @@ enum Command {
         /// Show every host, shard, drive and session.
         #[arg(long, short)]
         verbose: bool,
+        /// Act as a monitoring plugin: print one line, and exit with 0 (ok), 1 (warning), 2 (critical) or 3 (unknown).
+        #[arg(long, conflicts_with = "verbose")]
+        check: bool,
     },
+    /// List what is wrong now, each with its cause and remedy.
+    Alerts(alerts::Arguments),
+    /// Write a support bundle. It contains no secrets.
+    Diags(diags::Arguments),
     /// Show each host's counters: requests, metadata flushes and writes, memory.
     Stats {
         /// Show every counter.
         #[arg(long, short)]
         verbose: bool,
+        /// Show current rates instead of counters.
+        #[arg(long, conflicts_with = "verbose")]
+        category: Option<rates::Category>,
+        /// How long to measure the rates [default: 2].
+        #[arg(long, value_name = "SECONDS", requires = "category", conflicts_with = "verbose")]
+        #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
+        interval: Option<u64>,
     },
+    /// Show which jobs, users or nodes cause the load.
+    Top(top::Arguments),
     /// Create a cluster, and manage its hosts, drives and settings.
     #[command(subcommand)]
     Cluster(cluster::Command),
@@ -83,18 +103,14 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    forebay_program::write_manuals_if_requested::<Arguments>();
+    let arguments = Arguments::try_parse().unwrap_or_else(|error| forebay_program::console::exit_for_usage(&error));
     let filter = tracing_subscriber::EnvFilter::try_from_env("FOREBAY_LOG");
     let filter = filter.unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn"));
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).without_time().init();
+    tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| forebay_program::console::Log).with_ansi(false).without_time().init();
     let output = Output::new(arguments.json);
-    match run(arguments, &output) {
-        Ok(code) => ExitCode::from(code),
-        Err(error) => {
-            eprintln!("forebay: {error:#}");
-            ExitCode::from(exit::code(&error))
-        }
-    }
+    let code = run(arguments, &output).unwrap_or_else(|error| output.fail(&error));
+    ExitCode::from(output.finish(code))
 }
 
 fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
@@ -107,8 +123,15 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
             runtime.block_on(async {
                 match other {
-                    Command::Status { verbose } => status::run(&connection, verbose, output).await,
-                    Command::Stats { verbose } => stats::run(&connection, verbose, output).await,
+                    Command::Status { check: true, .. } => return Ok(alerts::check(&connection, output).await),
+                    Command::Alerts(arguments) => alerts::run(&connection, arguments, output).await,
+                    Command::Diags(arguments) => diags::run(&connection, arguments, output).await,
+                    Command::Status { verbose, .. } => status::run(&connection, verbose, output).await,
+                    Command::Stats { category: Some(category), interval, .. } => {
+                        rates::run(&connection, category, interval.unwrap_or(2), output).await
+                    }
+                    Command::Stats { verbose, .. } => stats::run(&connection, verbose, output).await,
+                    Command::Top(arguments) => top::run(&connection, arguments, output).await,
                     Command::Cluster(command) => cluster::run(&connection, command, output).await,
                     Command::Fs(command) => fs::run(&connection, command, output).await,
                     Command::Fsck(arguments) => return fsck::run(&connection, arguments, output).await,

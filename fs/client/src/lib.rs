@@ -21,6 +21,7 @@
 #![forbid(unsafe_code)]
 
 mod accesses;
+mod activity;
 mod attributes;
 mod cluster;
 mod delegation;

@@ -249,6 +249,8 @@ impl Cluster {
             | ClusterRequest::Form { .. }
             | ClusterRequest::Join { .. }
             | ClusterRequest::HostStats
+            | ClusterRequest::ReportActivity(_)
+            | ClusterRequest::Activity(_)
             | ClusterRequest::Scrub { .. } => Err(ClusterError::Invalid {
                 reason: "this request is served by each host, not the cluster group".into(),
             }),

@@ -28,6 +28,11 @@ macro_rules! operations {
                 0
             }
 
+            /// Called with the result of each method, just before the reply is sent. Must not block.
+            fn answered(&self, context: &Context, answer: &Result<Reply, Errno>) {
+                let _ = (context, answer);
+            }
+
             /// Handles FORGET: the kernel has dropped `lookups` references to `node`. Must not block.
             fn forget(&self, node: NodeId, lookups: u64) {
                 let _ = (node, lookups);

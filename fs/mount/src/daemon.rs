@@ -12,6 +12,7 @@ use std::time::Duration;
 use forebay_client::{ClientError, ClientOptions, Cluster, Filesystem};
 use forebay_direct::Sizing;
 use forebay_net::{ClusterKey, NetError, Role};
+use forebay_types::{Cred, Errno, FileKind};
 use forebay_wire::cluster::ClusterError;
 use forebay_wire::node::{Fault, FaultClass};
 use nix::libc::{EBUSY, ENOTCONN};
@@ -21,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 use crate::datasets::DatasetMount;
-use crate::fuse::FuseSession;
+use crate::fuse::{FuseSession, convert};
 use crate::mounts::{self, MountEntry};
 use crate::node::{DataPaths, Listener, Service, StopRequest};
 use crate::{Datasets, MountError, MountOptions, MountSource, cache_file, guard};
@@ -32,6 +33,8 @@ const CLUSTER_WAIT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// How long shutdown waits for requests in flight, beyond their own deadline.
 const GRACE: Duration = Duration::from_secs(5);
+/// How long shutdown waits for the hosts to take the last per-job counts.
+const LAST_REPORT_TIME: Duration = Duration::from_millis(300);
 /// How long an unmount is retried on `EBUSY`, to allow for processes that are just exiting.
 const UNMOUNT_RETRY_TIME: Duration = Duration::from_secs(1);
 
@@ -92,7 +95,9 @@ pub fn check_mountpoint(mountpoint: &Path) -> Result<PathBuf, MountError> {
 
 fn check_free(mountpoint: &Path) -> Result<(), MountError> {
     let failed = |source| MountError::Mountpoint { mountpoint: mountpoint.into(), source };
-    let Some(entry) = mounts::at(mountpoint).map_err(failed)? else { return Ok(()) };
+    let Some(entry) = mounts::at(mountpoint).map_err(failed)?.filter(|entry| entry.fstype != mounts::AUTOFS) else {
+        return Ok(());
+    };
     let dead = std::fs::metadata(mountpoint).is_err_and(|error| error.raw_os_error() == Some(ENOTCONN));
     if dead && entry.fstype == mounts::FSTYPE {
         return Err(MountError::Dead { mountpoint: mountpoint.into(), what: entry.source });
@@ -173,9 +178,13 @@ async fn serve(
     let signals = |source| MountError::Start { what: "signal handlers".into(), source };
     let mut stop =
         [signal(SignalKind::terminate()).map_err(signals)?, signal(SignalKind::interrupt()).map_err(signals)?];
-    let listener = request.options.node_socket.as_deref().map(Listener::bind).transpose()?;
+    let listener = node_socket(request, mountpoint)?;
+    let mut request = request.clone();
+    request.options.node_socket.take_if(|_| listener.is_none());
+    let request = &request;
     let fs = Filesystem::mount(&cluster, &request.source.filesystem, &name).await.map_err(cluster_error)?;
-    if let Err(error) = cache_reads(&fs, &request.options) {
+    if let Err(error) = enter_subdirectory(&fs, &request.source).await.and_then(|()| cache_reads(&fs, &request.options))
+    {
         fs.abandon().await;
         return Err(error);
     }
@@ -206,8 +215,17 @@ async fn serve(
     });
     tracing::info!(source = request.source.text, mountpoint = %mountpoint.display(), "mounted");
     ready();
+    let (accounting, filesystem) = (session.traffic.accounting.get().cloned(), &request.source.filesystem);
+    let reports = accounting
+        .clone()
+        .map(|accounting| tokio::spawn(accounting.keep_reporting(cluster.clone(), name.clone(), filesystem.clone())));
     let mut mount = Mount { fs, session, datasets: datasets.ok(), timeout: request.options.timeout };
     let end = mount.until_end(&mut stop, &mut stop_requests).await;
+    if let Some((reports, accounting)) = reports.zip(accounting) {
+        reports.abort();
+        // The last counts are lost if the hosts do not answer in time.
+        let _ = timeout(LAST_REPORT_TIME, accounting.report(&cluster, &name, filesystem)).await;
+    }
     let result = mount.finish(end).await;
     if let Some(node) = node {
         node.abort();
@@ -215,6 +233,41 @@ async fn serve(
         let _ = node.await;
     }
     result
+}
+
+/// Binds the node socket, unless this mount goes without one.
+fn node_socket(request: &MountRequest, mountpoint: &Path) -> Result<Option<Listener>, MountError> {
+    let MountRequest { source, options, .. } = request;
+    if source.subdirectory.is_some() {
+        // Jobs' views and datasets are found from the filesystem's root.
+        let named =
+            [("node_socket", options.is_socket_named), ("datasets", matches!(options.datasets, Datasets::At(_)))];
+        let reason = "needs the filesystem's root as the source, not a subdirectory".into();
+        return match named.iter().find(|(_, is_named)| *is_named) {
+            Some((option, _)) => Err(MountError::Option { option: (*option).into(), reason }),
+            None => Ok(None),
+        };
+    }
+    match &options.node_socket {
+        None => Ok(None),
+        Some(path) if options.is_socket_named => Listener::claim(path).map(Some),
+        Some(path) => Listener::bind_if_free(path, mountpoint),
+    }
+}
+
+/// Makes the source's subdirectory, if it names one, the root of the mount.
+async fn enter_subdirectory(fs: &Filesystem, source: &MountSource) -> Result<(), MountError> {
+    let Some(path) = &source.subdirectory else { return Ok(()) };
+    let filesystem = source.filesystem.clone();
+    let failed = |source| MountError::Subdirectory { path: path.clone(), filesystem, source };
+    match fs.resolve(&Cred::ROOT, path).await {
+        Ok(dir) if dir.kind == FileKind::Directory => {
+            convert::set_root(dir.ino);
+            Ok(())
+        }
+        Ok(_) => Err(failed(Errno::NotDirectory.into())),
+        Err(error) => Err(failed(error)),
+    }
 }
 
 /// Starts the dataset mount, or says why jobs do without it. Fails only if `datasets=` named the directory.
@@ -227,6 +280,9 @@ fn mount_datasets(
         Ok(dir) => dir,
         Err(reason) => return Ok(Err(reason.into())),
     };
+    if request.options.datasets == Datasets::Beside && mounts::is_automounted(&dir) {
+        return Ok(Err("an automounter manages the directory beside the mount; name another with datasets=".into()));
+    }
     match DatasetMount::start(fs, session, request, &dir) {
         Err(error) if request.options.datasets == Datasets::Beside => {
             tracing::warn!(%error, "jobs will read their inputs through the main mount");

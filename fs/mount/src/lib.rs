@@ -13,6 +13,7 @@
 //! * The client library knows nothing of FUSE, and this crate knows nothing of shards or drives.
 #![forbid(unsafe_code)]
 
+mod accounting;
 mod cache_file;
 pub mod daemon;
 mod datasets;
@@ -24,9 +25,11 @@ pub mod mounts;
 pub mod node;
 mod options;
 mod passthrough;
+pub mod remount;
 mod traffic;
 
+pub use accounting::{Accounting, JobCounts};
 pub use error::MountError;
-pub use options::{DEFAULT_KEY, DEFAULT_LOG, DEFAULT_PORT, Datasets, MountOptions, MountSource};
+pub use options::{DEFAULT_KEY, DEFAULT_LOG, DEFAULT_PORT, Datasets, MountOptions, MountSource, host_address};
 pub use passthrough::Passthrough;
 pub use traffic::Traffic;

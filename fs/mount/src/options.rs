@@ -20,7 +20,7 @@ pub const DEFAULT_LOG: &str = "/var/log/forebay-client.log";
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Options for fstab, mount(8) and systemd, which are accepted and ignored.
-const IGNORED: [&str; 15] = [
+const IGNORED: [&str; 20] = [
     "defaults",
     "auto",
     "noauto",
@@ -34,17 +34,24 @@ const IGNORED: [&str; 15] = [
     "relatime",
     "norelatime",
     "strictatime",
+    "nostrictatime",
+    "lazytime",
+    "nolazytime",
+    "noiversion",
+    "nomand",
     "silent",
     "loud",
 ];
 
-/// The filesystem to mount: `HOST[:PORT][,HOST...]/FILESYSTEM`.
+/// The filesystem to mount: `HOST[:PORT][,HOST...]/FILESYSTEM[/DIRECTORY]`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MountSource {
     /// Addresses of hosts, each with its port.
     pub seeds: Vec<String>,
     /// Name of the filesystem.
     pub filesystem: String,
+    /// The directory to mount, relative to the filesystem's root; `None` for the root.
+    pub subdirectory: Option<String>,
     /// The source as given, which `/proc/mounts` shows.
     pub text: String,
 }
@@ -53,19 +60,26 @@ impl MountSource {
     /// Parses a source.
     pub fn parse(text: &str) -> Result<Self, MountError> {
         let wrong = |reason| MountError::Source { given: text.into(), reason };
-        let (hosts, filesystem) = text.rsplit_once('/').ok_or_else(|| wrong("names no filesystem"))?;
+        let (hosts, path) = text.split_once('/').ok_or_else(|| wrong("names no filesystem"))?;
+        let (filesystem, below) = path.split_once('/').unwrap_or((path, ""));
+        let names: Vec<&str> = below.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
+        if names.contains(&"..") {
+            return Err(wrong("has '..' in its directory"));
+        }
+        let subdirectory = (!names.is_empty()).then(|| names.join("/"));
         if filesystem.is_empty() {
             return Err(wrong("names no filesystem"));
         }
-        let seeds: Option<Vec<String>> = hosts.split(',').map(address).collect();
+        let seeds: Option<Vec<String>> = hosts.split(',').map(host_address).collect();
         let seeds = seeds.ok_or_else(|| wrong("has an invalid host"))?;
-        Ok(Self { seeds, filesystem: filesystem.into(), text: text.into() })
+        Ok(Self { seeds, filesystem: filesystem.into(), subdirectory, text: text.into() })
     }
 }
 
 /// Normalises a host to `host:port`, with [`DEFAULT_PORT`] if it has none and an IPv6 address in brackets. Returns
 /// `None` if it is invalid.
-fn address(host: &str) -> Option<String> {
+#[must_use]
+pub fn host_address(host: &str) -> Option<String> {
     let bare_v6 = !host.starts_with('[') && host.matches(':').count() > 1;
     let (name, port) = match host.rsplit_once(':') {
         Some((name, port)) if !bare_v6 && !port.ends_with(']') => (name, port.parse().ok().filter(|port| *port != 0)?),
@@ -114,6 +128,8 @@ pub struct MountOptions {
     pub key: PathBuf,
     /// `node_socket=PATH`; `None` for `node_socket=none`.
     pub node_socket: Option<PathBuf>,
+    /// Whether `node_socket=PATH` was given. Otherwise the mount takes the socket only if no other mount has it.
+    pub is_socket_named: bool,
     /// `log=FILE`.
     pub log: PathBuf,
     /// `cache=DIRECTORY,cache_size=SIZE`: the local read cache's directory and size in bytes.
@@ -130,6 +146,8 @@ pub struct MountOptions {
     pub datasets: Datasets,
     /// `rdma=auto|off|require`.
     pub rdma: RdmaMode,
+    /// `accounting=on|off`: whether I/O is counted by job and reported to the hosts.
+    pub accounting: bool,
 }
 
 impl Default for MountOptions {
@@ -145,6 +163,7 @@ impl Default for MountOptions {
             timeout: DEFAULT_TIMEOUT,
             key: DEFAULT_KEY.into(),
             node_socket: Some(DEFAULT_SOCKET.into()),
+            is_socket_named: false,
             log: DEFAULT_LOG.into(),
             cache: None,
             passthrough: None,
@@ -152,6 +171,7 @@ impl Default for MountOptions {
             name: None,
             datasets: Datasets::default(),
             rdma: RdmaMode::default(),
+            accounting: true,
         }
     }
 }
@@ -239,15 +259,17 @@ impl MountOptions {
             }
             "key" => self.key = path()?,
             "log" => self.log = path()?,
-            "node_socket" if value == "none" => self.node_socket = None,
-            "node_socket" => self.node_socket = Some(path()?),
+            "node_socket" if value == "none" => (self.node_socket, self.is_socket_named) = (None, false),
+            "node_socket" => (self.node_socket, self.is_socket_named) = (Some(path()?), true),
             "read_around" => self.read_around = Some(parse_size(value).map_err(|reason| wrong(&reason))?),
             "name" if value.is_empty() => return Err(wrong("must not be empty")),
             "name" => self.name = Some(value.into()),
             "datasets" if value == "none" => self.datasets = Datasets::Off,
             "datasets" => self.datasets = Datasets::At(path()?),
             "rdma" => self.rdma = value.parse().map_err(|_| wrong("must be auto, off or require"))?,
-            "comment" => {}
+            "accounting" if value == "on" || value == "off" => self.accounting = value == "on",
+            "accounting" => return Err(wrong("must be on or off")),
+            "comment" | "user" => {}
             other => return Ok(other.starts_with("x-")),
         }
         Ok(true)
@@ -271,13 +293,11 @@ fn cache_size(text: &str, option: &str) -> Result<u64, MountError> {
 }
 
 fn unknown(option: &str) -> MountError {
-    let reason = match option {
-        "remount" => "is not supported: umount, then mount with the new options".into(),
-        _ => "is not known; there are ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, \
+    let reason =
+        "is not known; there are ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, \
               log=FILE, node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, \
-              read_around=SIZE, datasets=DIRECTORY|none, rdma=auto|off|require, and name=NAME"
-            .into(),
-    };
+              read_around=SIZE, datasets=DIRECTORY|none, rdma=auto|off|require, accounting=on|off, and name=NAME"
+            .into();
     MountError::Option { option: option.into(), reason }
 }
 

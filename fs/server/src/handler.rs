@@ -58,6 +58,11 @@ impl Inner {
         match request {
             ClusterRequest::Identify => ClusterReply::Identity(self.identity()),
             ClusterRequest::HostStats => ClusterReply::HostStats(self.stats().await),
+            ClusterRequest::ReportActivity(rows) => {
+                self.activity.record(self.clock.millis(), rows);
+                ClusterReply::Done { epoch: self.member().map_or(Epoch::default(), |member| member.map.get().epoch) }
+            }
+            ClusterRequest::Activity(query) => ClusterReply::Activity(self.activity.select(self.clock.millis(), query)),
             ClusterRequest::Join { map, you } => match self.join(*map, you, false).await {
                 Ok(epoch) => ClusterReply::Done { epoch },
                 Err(error) => ClusterReply::Error(error),

@@ -18,6 +18,7 @@ use forebay_wire::stats::HostStats;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::JoinSet;
 
+use crate::activity::ActivityTable;
 use crate::clock::Clock;
 use crate::cluster_service::ClusterGroup;
 use crate::counters::{self, Counters};
@@ -108,10 +109,11 @@ pub(crate) struct Inner {
     pub config: HostConfig,
     pub known_drives: Vec<KnownDrive>,
     pub counters: Arc<Counters>,
+    pub activity: ActivityTable,
     rdma_mode: RdmaMode,
     rdma: Arc<RdmaPort>,
     kv: Arc<RocksKv>,
-    clock: Arc<Clock>,
+    pub clock: Arc<Clock>,
     member: OnceLock<Arc<Member>>,
     forming: tokio::sync::Mutex<()>,
     tasks: std::sync::Mutex<JoinSet<()>>,
@@ -159,6 +161,7 @@ impl Host {
             rdma: rdma.clone(),
             known_drives,
             counters: Arc::new(Counters::new()),
+            activity: ActivityTable::default(),
             kv: kv.clone(),
             clock: Arc::new(Clock::new()),
             member: OnceLock::new(),

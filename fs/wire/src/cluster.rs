@@ -6,6 +6,7 @@
 use forebay_types::{Compression, DriveId, Epoch, FsId, Geometry, HostId, PgId, SessionId, ShardId, TierId, Uuid};
 use serde::{Deserialize, Serialize};
 
+use crate::activity::{ActivityQuery, ActivityRow, ActivityRows};
 use crate::chunk::DriveStats;
 use crate::map::{ClusterMap, Settings};
 use crate::scrub::ScrubStatus;
@@ -83,6 +84,10 @@ pub enum ClusterRequest {
         /// The tier.
         tier: TierId,
     },
+    /// A mount's per-job I/O counts. Any host takes them, and replies [`ClusterReply::Done`].
+    ReportActivity(Vec<ActivityRow>),
+    /// Get the per-job I/O counts that the receiving host has. Any host serves it.
+    Activity(ActivityQuery),
 }
 
 /// An administrative change to the cluster.
@@ -348,6 +353,8 @@ pub enum ClusterReply {
     Scrub(Box<ScrubStatus>),
     /// Reply to [`ClusterRequest::StoreSettings`].
     StoreSettings(Box<StoreSettings>),
+    /// Reply to [`ClusterRequest::Activity`].
+    Activity(ActivityRows),
 }
 
 /// A replica that has been removed from its Raft group. The removal is committed, the leader has applied it, and the

@@ -12,6 +12,7 @@
 //! appended, which the golden files in `tests/golden` check. This crate does no I/O.
 #![forbid(unsafe_code)]
 
+pub mod activity;
 pub mod chunk;
 pub mod cluster;
 pub mod dataset;

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use forebay_types::{Owner, Space};
 use serde::{Deserialize, Serialize};
 
+use crate::activity::JobIo;
 use crate::meta::QuotaState;
 use crate::node::{FaultClass, PathBytes};
 use crate::tier::LeftOut;
@@ -188,6 +189,8 @@ pub enum StagerReply {
     Dataset(crate::dataset::DatasetReply),
     /// Reply to [`StagerRequest::NodeFault`].
     Verdict(crate::node::Verdict),
+    /// Reply to [`StagerRequest::Report`] for a job that has done I/O but has no staging record.
+    Io(Box<JobIo>),
 }
 
 /// Why a request was refused; decides the exit code of `forebay job`.
@@ -387,6 +390,9 @@ pub struct JobReport {
     /// The paths that the job's data took.
     #[serde(default)]
     pub paths: JobPaths,
+    /// The job's own I/O; `None` if the hosts have no record of it.
+    #[serde(default)]
+    pub io: Option<Box<JobIo>>,
     /// The report as text.
     pub text: String,
 }

@@ -1,5 +1,6 @@
 //! Builds the job status and job report that users see from a record.
 
+pub use forebay_program::console::printable;
 use forebay_wire::stager::{InputStatus, JobPhase, JobReport, JobStatus, OutputStatus, Problem};
 use forebay_wire::tier::TaskState;
 
@@ -102,12 +103,6 @@ fn unknown(record: &Record) -> Problem {
     user_problem("E-OUT-UNKNOWN", "not copied, because Slurm no longer knows how the job ended", remedy)
 }
 
-/// Escapes control characters, so that a user's text cannot add lines to a table or drive the terminal.
-#[must_use]
-pub fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
-}
-
 /// Returns the job's status, as `forebay job status` shows it.
 pub(crate) fn job_status(record: &Record, live: &VolatileState, policy: &Policy, now: Millis) -> JobStatus {
     let waiting = || record.retries.iter().find(|retry| retry.slot.stages_in()).map(|retry| retry.problem.clone());
@@ -157,6 +152,7 @@ pub(crate) fn report(record: &Record, live: &VolatileState, policy: &Policy, now
         recalled_bytes: totals(record, live).moved_bytes,
         saved_bytes: compressed(record).1,
         paths: paths::total(record),
+        io: None,
         text: String::new(),
         status,
     };
@@ -236,5 +232,5 @@ fn text(record: &Record, report: &JobReport) -> String {
         lines.extend(paths::lines(&report.paths));
     }
     lines.push(format!(" timings  flush {:.1}s  out {:.1}s", report.flush_s, report.stage_out_s));
-    lines.join("\n") + "\n"
+    lines.iter().map(|line| printable(line) + "\n").collect()
 }

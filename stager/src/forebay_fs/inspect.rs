@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use forebay_types::Owner;
+use forebay_wire::activity::{ActivityQuery, ActivityRow};
 use forebay_wire::stager::{QuotaStatus, TierStatus};
 use forebay_wire::tier::{TierReply, TierRequest, TierUser};
 
@@ -33,6 +34,14 @@ impl Inspect for ForebayFs {
         let fs = self.calls().await?.fs;
         let space = self.said(fs.session(), self.name.clone(), fs.statfs().await).await?;
         Ok((space.total_bytes, space.free_bytes))
+    }
+
+    async fn activity(&self, query: ActivityQuery) -> Result<(Vec<ActivityRow>, bool), FsError> {
+        // A stale map only lacks new hosts, so it is used if no newer one comes in time.
+        let _ = tokio::time::timeout(std::time::Duration::from_secs(1), self.cluster.refresh()).await;
+        let (found, silent) = self.cluster.activity(query).await.map_err(failed(self.name.clone()))?;
+        // Two hosts have each row, so one silent host hides nothing.
+        Ok((found.rows, found.truncated || silent.len() > 1))
     }
 
     async fn survey(&self, at: Located, user: TierUser, filter: Filter, write: bool) -> Result<Survey, FsError> {

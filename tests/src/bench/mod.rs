@@ -12,6 +12,7 @@
 //!   compares Forebay's own I/O paths. [`jobs`] compares staged jobs with plain ones, and [`staging`]
 //!   compares transfers from and to S3 with `rclone`.
 
+pub mod accounting;
 pub mod bypass;
 pub mod cost;
 pub mod degraded;
@@ -41,8 +42,8 @@ use std::path::Path;
 use self::fuse::Fuse;
 pub use self::options::Options;
 use self::options::{
-    ALONE, APART, BYPASS, DEGRADED, DIRECTORY, FAILOVER, GROUPS, JOBS, PACKING, SCALE, STAGING_HOSTS, STAGING_IMPORT,
-    STAGING_RATES,
+    ACCOUNTING, ALONE, APART, BYPASS, DEGRADED, DIRECTORY, FAILOVER, GROUPS, JOBS, PACKING, SCALE, STAGING_HOSTS,
+    STAGING_IMPORT, STAGING_RATES,
 };
 use self::ours::Ours;
 use self::peers::{Peer, Running};
@@ -142,6 +143,11 @@ fn apart(options: &Options, report: &mut Report) -> Result<(), LabError> {
     if options.wants(BYPASS) {
         let ours = Ours::start(1, ClusterSettings::default().shards)?;
         add(report, Ours::LABEL, bypass::measure(&ours, options.files)?);
+        ours.end()?;
+    }
+    if options.wants(ACCOUNTING) {
+        let ours = Ours::start(1, ClusterSettings::default().shards)?;
+        add(report, Ours::LABEL, accounting::measure(&ours)?);
         ours.end()?;
     }
     if options.wants(JOBS) {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::peers::Peer;
 
 /// The benchmark groups, in the order in which they run.
-pub const GROUPS: [&str; 19] = [
+pub const GROUPS: [&str; 20] = [
     "seq",
     "rand",
     "sync",
@@ -21,6 +21,7 @@ pub const GROUPS: [&str; 19] = [
     DIRECTORY,
     BYPASS,
     JOBS,
+    ACCOUNTING,
     STAGING,
     STAGING_RATES,
     STAGING_HOSTS,
@@ -40,6 +41,8 @@ pub const DIRECTORY: &str = "directory";
 pub const BYPASS: &str = "bypass";
 /// The start of jobs on a hot dataset against that of plain jobs. Runs only when selected by name.
 pub const JOBS: &str = "jobs";
+/// The cost of per-job accounting to the client. Runs only when selected by name.
+pub const ACCOUNTING: &str = "accounting";
 /// Staging from and to an S3 server: the next three groups together. They run only when selected by name.
 pub const STAGING: &str = "staging";
 /// Stage-in and stage-out beside `rclone`.
@@ -49,7 +52,8 @@ pub const STAGING_HOSTS: &str = "staging_hosts";
 /// One very large import.
 pub const STAGING_IMPORT: &str = "staging_import";
 /// Groups that start a Forebay cluster of their own. They run only when selected by name.
-pub const APART: [&str; 7] = [DIRECTORY, BYPASS, JOBS, STAGING, STAGING_RATES, STAGING_HOSTS, STAGING_IMPORT];
+pub const APART: [&str; 8] =
+    [DIRECTORY, BYPASS, JOBS, ACCOUNTING, STAGING, STAGING_RATES, STAGING_HOSTS, STAGING_IMPORT];
 /// The other groups that run on Forebay only.
 pub const ALONE: [&str; 3] = [PACKING, FAILOVER, DEGRADED];
 

@@ -108,6 +108,7 @@ impl<F: Filesystem> Dispatcher<F> {
                     Err(errno)
                 }
             };
+            filesystem.answered(&context, &answer);
             pending.answer(answer);
         }
     }

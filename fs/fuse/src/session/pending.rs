@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use tokio::sync::Notify;
@@ -144,6 +144,12 @@ impl Context {
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.pending.header.node
+    }
+
+    /// How long the request has taken so far. A wait for another process's lock does not count.
+    #[must_use]
+    pub fn service_time(&self) -> Duration {
+        if self.pending.waits_for_lock { Duration::ZERO } else { self.pending.since.elapsed() }
     }
 
     /// The request's id.

@@ -18,6 +18,7 @@ use forebay_types::{Attr, Cred, FileKind, InodeId, limits};
 use forebay_wire::meta::DirEntry;
 
 use crate::Traffic;
+use crate::accounting::DataPath;
 use crate::datasets::files::{Files, lacks_execute};
 use crate::datasets::index::{FROZEN_TTL, is_settled};
 use crate::datasets::paths::{Place, Places};
@@ -175,6 +176,12 @@ fn refuse(at: &Context) -> impl FnOnce(ClientError) -> Errno {
 impl forebay_fuse::Filesystem for Front {
     fn progress(&self) -> u64 {
         self.fs.cluster().answers()
+    }
+
+    fn answered(&self, at: &Context, answer: &Result<Reply, Errno>) {
+        if let Some(accounting) = self.traffic.accounting.get() {
+            accounting.count_request(DataPath::DatasetMount, at, answer);
+        }
     }
 
     fn forget(&self, node: NodeId, lookups: u64) {

@@ -20,6 +20,7 @@ use forebay_wire::meta::{DirEntry, NewNode, RenameHow};
 use nix::libc::{O_DSYNC, O_NOATIME};
 use tokio::runtime::Handle as Runtime;
 
+use crate::accounting::DataPath;
 use crate::fuse::convert::{self, OpenMode, inode, kernel_attr};
 use crate::fuse::kernel::NOT_SHORTER;
 use crate::fuse::{Channels, Ops, writes};
@@ -166,6 +167,12 @@ fn refuse(at: &Context) -> impl FnOnce(ClientError) -> Errno {
 impl forebay_fuse::Filesystem for Front {
     fn progress(&self) -> u64 {
         self.ops.fs.cluster().answers()
+    }
+
+    fn answered(&self, at: &Context, answer: &Result<Reply, Errno>) {
+        if let Some(accounting) = self.traffic.accounting.get() {
+            accounting.count_request(DataPath::Fuse, at, answer);
+        }
     }
 
     fn forget(&self, node: NodeId, lookups: u64) {

@@ -87,6 +87,12 @@ impl FuseSession {
             options.passthrough.clone().map(|room| Passthrough::new(fs.clone(), room, transport.backings()));
         let front = Front::new(fs, options, passthrough.clone(), runtime.clone());
         let (traffic, channels) = (front.traffic.clone(), front.channels.clone());
+        if options.accounting {
+            match crate::Accounting::start() {
+                Ok(accounting) => drop(traffic.accounting.set(accounting)),
+                Err(error) => tracing::warn!(%error, "cannot start a thread: this mount does not count I/O by job"),
+            }
+        }
         let kernel_attacher = front.kernel_attacher();
         let unserved = |error| {
             if let Err(error) = entry.unmount(true) {

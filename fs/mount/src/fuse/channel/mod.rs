@@ -50,6 +50,8 @@ struct Channel {
     channels: Arc<Channels>,
     id: ChannelId,
     uid: u32,
+    /// The process that attached it.
+    pid: u32,
     endpoint: Endpoint,
 }
 
@@ -156,7 +158,8 @@ impl Channels {
         let attach = move || -> Result<ChannelId, Refusal> {
             let endpoint = Endpoint::adopt(caller.pid, memfd, uid).map_err(|source| Refusal::Memory { uid, source })?;
             let id = lock(&channels.table).insert(uid, endpoint.data_bytes())?;
-            serve::start(Channel { channels, id, uid, endpoint }, persistent).map_err(Refusal::NoThread)?;
+            let pid = crate::accounting::process_of(caller.pid);
+            serve::start(Channel { channels, id, uid, pid, endpoint }, persistent).map_err(Refusal::NoThread)?;
             Ok(id)
         };
         match self.runtime.spawn_blocking(attach).await.map_err(|_| Errno::EIO)? {

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
 
 use forebay_channel::RING_ENTRIES;
 use forebay_channel::daemon::Received;
@@ -17,6 +18,7 @@ use tokio::sync::Semaphore;
 
 use super::transfer::PIECE_BYTES;
 use super::{Channel, Refusal};
+use crate::accounting::{DataPath, Work};
 use crate::fuse::convert;
 
 /// How often an idle thread checks that its application still exists.
@@ -90,7 +92,9 @@ impl Server {
         }
         let mut outcome = Outcome::Refused;
         if self.is_chain_intact || request.flags & CHAINED == 0 {
+            let began = Instant::now();
             outcome = channel.channels.runtime.block_on(channel.until_deadline(channel.write(request)));
+            channel.account(Work::Write, outcome, began.elapsed());
         }
         if outcome != Outcome::Refused {
             self.unreported = Some(ino);
@@ -120,6 +124,8 @@ impl Server {
         });
         let mut work = Box::pin(async move { channel.read(request).await });
         if let Poll::Ready(outcome) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            // A read that does not wait is too short to be worth timing.
+            self.channel.account(Work::Read, outcome, Duration::ZERO);
             self.channel.endpoint.complete(tag, outcome);
             if request.len >= SMALL_READ_BYTES {
                 self.channel.endpoint.notify();
@@ -128,10 +134,21 @@ impl Server {
         }
         let mut completion = Completion { channel: self.channel.clone(), tag, outcome: Outcome::Failed(EIO) };
         runtime.spawn(async move {
+            let began = Instant::now();
             let outcome = completion.channel.until_deadline(work).await;
+            completion.channel.account(Work::Read, outcome, began.elapsed());
             completion.outcome = outcome;
             drop((completion, permit));
         });
+    }
+}
+
+impl Channel {
+    /// Counts a request for the application's job. A refused one is counted when it returns through the kernel.
+    fn account(&self, work: fn(u64) -> Work, outcome: Outcome, time: Duration) {
+        if let (Some(accounting), Outcome::Done(bytes)) = (self.channels.traffic.accounting.get(), outcome) {
+            accounting.count((self.pid, self.uid), DataPath::Channel, work(bytes.into()), time);
+        }
     }
 }
 

@@ -1,0 +1,72 @@
+//! Sends per-job I/O counts to hosts, and reads them back.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+
+use forebay_net::call_cluster;
+use forebay_wire::activity::{ActivityQuery, ActivityRow, ActivityRows};
+use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use forebay_wire::map::HostState;
+use tokio::task::JoinSet;
+
+use crate::{ClientError, Cluster};
+
+/// Hosts that receive each report, so that the counts survive the restart of one.
+const COPIES: usize = 2;
+/// Hosts that a report is offered to at most.
+const ATTEMPTS: usize = 4;
+/// Timeout for one host's reply.
+const HOST_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Cluster {
+    /// Reports rows of one mount, and returns whether any host took them.
+    pub async fn report_activity(&self, rows: Vec<ActivityRow>) -> bool {
+        let (Some(map), Some(first)) = (self.known_map(), rows.first()) else { return false };
+        let mut hosts: Vec<_> = map.hosts.iter().collect();
+        // Each node prefers its own hosts, and keeps them when others come and go.
+        hosts.sort_by_cached_key(|host| {
+            let mut hasher = DefaultHasher::new();
+            (&first.node, host.id.0).hash(&mut hasher);
+            (host.state == HostState::Down, hasher.finish())
+        });
+        let (request, mut copies) = (ClusterRequest::ReportActivity(rows), 0);
+        for host in hosts.into_iter().take(ATTEMPTS) {
+            let reply = call_cluster(&self.peer(&host.address), &request, HOST_TIMEOUT).await;
+            copies += usize::from(matches!(reply, Ok(ClusterReply::Done { .. })));
+            if copies == COPIES {
+                break;
+            }
+        }
+        copies > 0
+    }
+
+    /// Asks every host of the known map. Returns the latest copy of each row, and the names of the hosts that did not
+    /// answer.
+    pub async fn activity(&self, query: ActivityQuery) -> Result<(ActivityRows, Vec<String>), ClientError> {
+        let map = self.map().await?;
+        let mut calls = JoinSet::new();
+        for host in &map.hosts {
+            let (peer, name) = (self.peer(&host.address), host.name.clone());
+            calls.spawn(async move {
+                let request = ClusterRequest::Activity(query);
+                (name, call_cluster(&peer, &request, HOST_TIMEOUT).await)
+            });
+        }
+        let (mut latest, mut truncated, mut silent) = (BTreeMap::<u64, ActivityRow>::new(), false, Vec::new());
+        for (name, reply) in calls.join_all().await {
+            let Ok(ClusterReply::Activity(found)) = reply else {
+                silent.push(name);
+                continue;
+            };
+            truncated |= found.truncated;
+            for row in found.rows {
+                if latest.get(&row.id).is_none_or(|known| known.total.operations() < row.total.operations()) {
+                    latest.insert(row.id, row);
+                }
+            }
+        }
+        silent.sort();
+        Ok((ActivityRows { rows: latest.into_values().collect(), truncated }, silent))
+    }
+}

@@ -1,0 +1,217 @@
+//! Counts I/O by Slurm job and user.
+//!
+//! A request only adds to the counts of its calling thread. The thread's job is found in the background ([`jobs`]), and
+//! its counts then move to the job's account ([`accounts`]), which [`Accounting::report`] sends to the hosts.
+
+mod accounts;
+mod jobs;
+
+use std::collections::hash_map::Entry;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use forebay_client::Cluster;
+use forebay_fuse::abi::{Opcode, Reply};
+use forebay_fuse::{Context, Errno};
+use forebay_wire::activity::{IoCounts, REPORT_INTERVAL_MS};
+use rustc_hash::FxHashMap;
+
+use self::accounts::Accounts;
+pub use self::accounts::JobCounts;
+pub(crate) use self::jobs::process_of;
+
+/// Parts of the table of threads, each with its own lock.
+const SHARDS: usize = 64;
+/// Most threads in one part. The requests of further ones count for their user, without a job.
+const THREADS_PER_SHARD: usize = 1024;
+/// Most lookups that can be queued.
+const QUEUED_LOOKUPS: usize = 4096;
+/// An idle thread is forgotten after this long, because its id may be used again.
+const IDLE_TIME: Duration = Duration::from_secs(10);
+/// How long counts wait for a lookup. After that they count without a job.
+const LOOKUP_TIME: Duration = Duration::from_secs(5);
+
+/// A thread id and a user id.
+type ThreadKey = (u32, u32);
+
+/// The way by which a request reached the daemon.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum DataPath {
+    Fuse,
+    DatasetMount,
+    Channel,
+}
+
+/// What a request did. Sizes are in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Work {
+    Read(u64),
+    Write(u64),
+    Metadata,
+}
+
+#[derive(Debug)]
+struct Thread {
+    /// What has not moved to an account yet.
+    counts: IoCounts,
+    job: Option<u32>,
+    /// Whether the first lookup has ended.
+    is_known: bool,
+    /// When the thread was first seen, or its counts last moved.
+    since: Instant,
+}
+
+/// A thread whose job is to be found, and its parent process.
+type Lookup = (ThreadKey, Option<u32>);
+
+/// The per-job counts of a mount and its dataset mount.
+#[derive(Debug)]
+pub struct Accounting {
+    threads: [Mutex<FxHashMap<ThreadKey, Thread>>; SHARDS],
+    accounts: Mutex<Accounts>,
+    lookups: SyncSender<Lookup>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Accounting {
+    /// Starts the thread that looks up jobs. It ends when the result is dropped.
+    pub(crate) fn start() -> std::io::Result<Arc<Self>> {
+        let (lookups, queue) = sync_channel(QUEUED_LOOKUPS);
+        let threads = std::array::from_fn(|_| Mutex::default());
+        let accounting = Arc::new(Self { threads, accounts: Mutex::default(), lookups });
+        let weak = Arc::downgrade(&accounting);
+        std::thread::Builder::new().name("job-lookup".into()).spawn(move || look_up(&weak, queue))?;
+        Ok(accounting)
+    }
+
+    fn shard(&self, pid: u32) -> MutexGuard<'_, FxHashMap<ThreadKey, Thread>> {
+        lock(&self.threads[pid as usize % SHARDS])
+    }
+
+    /// Counts a FUSE request whose reply has not been sent yet, so that its caller still exists.
+    pub(crate) fn count_request(&self, path: DataPath, at: &Context, answer: &Result<Reply, Errno>) {
+        let work = match (at.opcode(), answer) {
+            // The kernel sends these without a caller.
+            (Opcode::Release | Opcode::ReleaseDir, _) => return,
+            (_, Ok(Reply::Pieces(pieces))) => Work::Read(pieces.iter().map(|piece| piece.len() as u64).sum()),
+            (_, Ok(Reply::Written(bytes))) => Work::Write((*bytes).into()),
+            (_, Ok(Reply::Copied(bytes))) => Work::Write(*bytes),
+            _ => Work::Metadata,
+        };
+        self.count((at.caller().pid, at.caller().uid), path, work, at.service_time());
+    }
+
+    /// Counts a request of a thread.
+    pub(crate) fn count(&self, key: ThreadKey, path: DataPath, work: Work, time: Duration) {
+        let mut shard = self.shard(key.0);
+        let is_full = shard.len() >= THREADS_PER_SHARD;
+        let mut counts = match shard.entry(key) {
+            Entry::Occupied(thread) => return record(&mut thread.into_mut().counts, path, work, time),
+            Entry::Vacant(_) => IoCounts::default(),
+        };
+        record(&mut counts, path, work, time);
+        if is_full {
+            drop(shard);
+            return lock(&self.accounts).add(None, key.1, &counts, Instant::now());
+        }
+        shard.insert(key, Thread { counts, job: None, is_known: key.0 == 0, since: Instant::now() });
+        drop(shard);
+        if key.0 != 0 {
+            // A short command may exit before its lookup, and then its parent is asked.
+            self.queue((key, jobs::parent_of(key.0)));
+        }
+    }
+
+    fn queue(&self, lookup: Lookup) {
+        // If the queue is full, `collect` tries again.
+        let _ = self.lookups.try_send(lookup);
+    }
+
+    /// Moves the threads' counts to their accounts, and forgets idle threads.
+    fn collect(&self, now: Instant) -> MutexGuard<'_, Accounts> {
+        let mut accounts = lock(&self.accounts);
+        for shard in &self.threads {
+            lock(shard).retain(|key, thread| {
+                let waited = now.saturating_duration_since(thread.since);
+                if thread.counts.operations() == 0 {
+                    return waited < IDLE_TIME;
+                }
+                if thread.is_known || waited >= LOOKUP_TIME {
+                    accounts.add(thread.job, key.1, &std::mem::take(&mut thread.counts), now);
+                    thread.since = now;
+                    // Slurm opens a task's output files before the task has its environment.
+                    if thread.job.is_none() && key.0 != 0 {
+                        self.queue((*key, None));
+                    }
+                }
+                true
+            });
+        }
+        accounts
+    }
+
+    /// The counts of the jobs and users that were active in the last 10 minutes.
+    #[must_use]
+    pub fn snapshot(&self) -> Vec<JobCounts> {
+        self.collect(Instant::now()).list()
+    }
+
+    /// Everything counted since the mount began.
+    #[must_use]
+    pub fn total(&self) -> IoCounts {
+        self.collect(Instant::now()).total
+    }
+
+    /// Sends the accounts that have changed to the hosts. What no host takes is sent again with the next report.
+    pub(crate) async fn report(&self, cluster: &Cluster, node: &str, filesystem: &str) {
+        let now = Instant::now();
+        let rows = self.collect(now).changes(now, node, filesystem);
+        let sent: Vec<_> = rows.iter().map(|row| ((row.job, row.uid), row.total.operations())).collect();
+        if cluster.report_activity(rows).await {
+            lock(&self.accounts).delivered(&sent);
+        }
+    }
+
+    /// Reports at every interval, until the future is dropped.
+    pub(crate) async fn keep_reporting(self: Arc<Self>, cluster: Cluster, node: String, filesystem: String) {
+        loop {
+            tokio::time::sleep(Duration::from_millis(REPORT_INTERVAL_MS)).await;
+            self.report(&cluster, &node, &filesystem).await;
+        }
+    }
+}
+
+fn record(counts: &mut IoCounts, path: DataPath, work: Work, time: Duration) {
+    let time_us = time.as_micros() as u64;
+    let (side, bytes) = match work {
+        Work::Read(bytes) => (&mut counts.read, bytes),
+        Work::Write(bytes) => (&mut counts.write, bytes),
+        Work::Metadata => {
+            counts.metadata_operations += 1;
+            counts.metadata_time_us += time_us;
+            return;
+        }
+    };
+    side.record(bytes, time_us);
+    match path {
+        DataPath::Fuse => counts.fuse_bytes += bytes,
+        DataPath::DatasetMount => counts.dataset_mount_bytes += bytes,
+        DataPath::Channel => counts.channel_bytes += bytes,
+    }
+}
+
+/// Serves the queue of lookups. No lock is held during one, because it may wait for a request on this mount.
+fn look_up(accounting: &Weak<Accounting>, queue: Receiver<Lookup>) {
+    for (key, parent) in queue {
+        let job = jobs::job_of(key.0, parent);
+        let Some(accounting) = accounting.upgrade() else { return };
+        let mut shard = accounting.shard(key.0);
+        if let Some(thread) = shard.get_mut(&key) {
+            (thread.job, thread.is_known) = (thread.job.or(job), true);
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! The per-job I/O counts that mounts have reported to this host. They are kept in memory only.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+
+use forebay_wire::activity::{ActivityQuery, ActivityRow, ActivityRows, NAME_MAX_BYTES, ROWS_PER_MESSAGE};
+
+/// Most rows in the table, which then takes about 30 MiB.
+const MAX_ROWS: usize = 28_000;
+/// Rows that are dropped at once when the table is full.
+const DROPPED_ROWS: usize = MAX_ROWS / 16;
+/// How long a row is shown after its last report: 7 days.
+const KEEP_MS: u64 = 7 * 24 * 3_600_000;
+
+/// Rows by their id, each with the time of its last report.
+type Rows = HashMap<u64, (u64, ActivityRow)>;
+
+/// A bounded table of rows.
+#[derive(Default)]
+pub(crate) struct ActivityTable {
+    rows: Mutex<Rows>,
+}
+
+impl ActivityTable {
+    /// Stores the rows of a report. A row that is older than the stored one is ignored.
+    pub fn record(&self, now_ms: u64, reported: Vec<ActivityRow>) {
+        let mut rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
+        for mut row in reported {
+            match rows.get(&row.id) {
+                Some((_, known)) if known.total.operations() >= row.total.operations() => continue,
+                None if rows.len() >= MAX_ROWS => make_room(&mut rows, now_ms),
+                _ => {}
+            }
+            shorten(&mut row.node);
+            shorten(&mut row.filesystem);
+            rows.insert(row.id, (now_ms, row));
+        }
+    }
+
+    /// Returns the rows that match, the latest first.
+    pub fn select(&self, now_ms: u64, query: ActivityQuery) -> ActivityRows {
+        let rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
+        let oldest_ms = query.within_ms.unwrap_or(KEEP_MS).min(KEEP_MS);
+        let mut found: Vec<_> = rows
+            .values()
+            .map(|(at_ms, row)| (now_ms.saturating_sub(*at_ms), row))
+            .filter(|(age_ms, row)| *age_ms <= oldest_ms && query.uid.is_none_or(|uid| uid == row.uid))
+            .filter(|(_, row)| query.job.is_none() || query.job == row.job)
+            .collect();
+        found.sort_unstable_by_key(|(age_ms, _)| *age_ms);
+        let truncated = found.len() > ROWS_PER_MESSAGE;
+        let found = found.into_iter().take(ROWS_PER_MESSAGE);
+        ActivityRows { rows: found.map(|(age_ms, row)| ActivityRow { age_ms, ..row.clone() }).collect(), truncated }
+    }
+}
+
+fn shorten(name: &mut String) {
+    while name.len() > NAME_MAX_BYTES {
+        name.pop();
+    }
+    name.shrink_to_fit();
+}
+
+/// Drops expired rows, then the oldest rows of the users who have the most. So one user's many jobs do not push out
+/// those of others.
+fn make_room(rows: &mut Rows, now_ms: u64) {
+    rows.retain(|_, (at_ms, _)| now_ms.saturating_sub(*at_ms) <= KEEP_MS);
+    let mut all: Vec<_> = rows.values().map(|(at_ms, row)| (row.uid, now_ms.saturating_sub(*at_ms), row.id)).collect();
+    all.sort_unstable();
+    let users = all.chunk_by(|one, other| one.0 == other.0);
+    let mut ranked: Vec<_> =
+        users.flat_map(|own| own.iter().enumerate().map(|(rank, (_, age_ms, id))| (rank, *age_ms, *id))).collect();
+    ranked.sort_unstable();
+    for (_, _, id) in ranked.iter().skip(MAX_ROWS - DROPPED_ROWS) {
+        rows.remove(id);
+    }
+}
+
+#[cfg(test)]
+#[path = "activity_tests.rs"]
+mod tests;

@@ -1,0 +1,104 @@
+//! A job's own I/O in `forebay job report`: the sums, the advice that follows from them, and their text.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use forebay_wire::activity::{ActivityRow, Advice, IoCounts, JobIo, SIZE_BOUNDS, Transfers};
+
+use crate::core::{printable, short_size};
+
+/// Fewer requests than this are no reason for advice.
+const MANY_REQUESTS: u64 = 10_000;
+/// The size buckets that count as small.
+const SMALL_BUCKETS: usize = 2;
+/// Staging less than this is no reason for advice.
+const MUCH_STAGED_BYTES: u64 = 64 << 20;
+/// A node takes part in the comparison from this many reads and writes on.
+const NODE_REQUESTS: u64 = 1000;
+/// A node is slow if it takes this many times as long as the median node, and [`SLOW_US`] more in all.
+const SLOW_FACTOR: f64 = 3.0;
+const SLOW_US: f64 = 5e6;
+
+/// Sums a job's rows. If several users have named the job, the one with the most I/O counts. `staged_bytes` is what
+/// was recalled for a job that has ended.
+pub(crate) fn summarize(job: u32, rows: &[ActivityRow], incomplete: bool, staged_bytes: u64) -> Option<JobIo> {
+    let mut users = BTreeMap::<u32, JobIo>::new();
+    for row in rows {
+        let io = users.entry(row.uid).or_insert_with(|| JobIo { job, uid: row.uid, incomplete, ..JobIo::default() });
+        io.total.add(&row.total);
+        io.nodes.entry(row.node.clone()).or_default().add(&row.total);
+    }
+    let mut io = users.into_values().max_by_key(|io| (io.total.bytes(), io.total.operations()))?;
+    let unread = unread(&io.total, staged_bytes).filter(|_| !incomplete);
+    let found = [small("read", &io.total.read), small("write", &io.total.write), unread, slow_node(&io.nodes)];
+    io.advice = found.into_iter().flatten().collect();
+    Some(io)
+}
+
+fn small(kind: &str, side: &Transfers) -> Option<Advice> {
+    let percent = side.sizes[..SMALL_BUCKETS].iter().sum::<u64>().saturating_mul(100).checked_div(side.operations)?;
+    let bound = short_size(SIZE_BOUNDS[SMALL_BUCKETS - 1]);
+    (side.operations >= MANY_REQUESTS && percent >= 80).then(|| Advice {
+        code: format!("small-{kind}s"),
+        text: format!("{percent}% of {} {kind}s were of {bound} or less", side.operations),
+        remedy: format!("{kind} 1M or more at a time, or pack small files into larger ones"),
+    })
+}
+
+fn unread(total: &IoCounts, staged_bytes: u64) -> Option<Advice> {
+    (staged_bytes >= MUCH_STAGED_BYTES && total.read.bytes < staged_bytes / 2).then(|| Advice {
+        code: "staged-unread".into(),
+        text: format!("{} was staged, but the job read {}", short_size(staged_bytes), short_size(total.read.bytes)),
+        remedy: "stage only the files that the job needs, and it will start sooner".into(),
+    })
+}
+
+fn slow_node(nodes: &BTreeMap<String, IoCounts>) -> Option<Advice> {
+    let mut paces = Vec::new();
+    for (name, IoCounts { read, write, .. }) in nodes {
+        let requests = read.operations.saturating_add(write.operations);
+        // A request counts as 128 KiB more, so that nodes with different request sizes can be compared.
+        let work = requests as f64 + (read.bytes as f64 + write.bytes as f64) / 131_072.0;
+        if requests >= NODE_REQUESTS {
+            paces.push(((read.time_us as f64 + write.time_us as f64) / work, work, name));
+        }
+    }
+    paces.sort_by(|one, other| one.0.total_cmp(&other.0));
+    let ((slowest, work, name), others) = paces.split_last()?;
+    let usual = others.get(others.len() / 2)?.0.max(1.0);
+    (*slowest >= usual * SLOW_FACTOR && (slowest - usual) * work >= SLOW_US).then(|| Advice {
+        code: "slow-node".into(),
+        text: format!("reads and writes took {:.0} times as long on {name} as on the other nodes", slowest / usual),
+        remedy: "if all nodes did the same work, ask an administrator to check that node's network and load".into(),
+    })
+}
+
+/// Formats the lines of the report.
+pub(crate) fn text(io: &JobIo) -> String {
+    let (mut out, total) = (String::new(), &io.total);
+    let seconds = |time_us: u64| time_us as f64 / 1e6;
+    for (kind, side) in [("read ", &total.read), ("wrote", &total.write)] {
+        let (size, time) = (short_size(side.bytes), seconds(side.time_us));
+        let _ = write!(out, " io   {kind} {size} in {} requests, {time:.1}s", side.operations);
+        for (bucket, count) in side.sizes.iter().enumerate().filter(|(_, count)| **count > 0) {
+            let _ = match SIZE_BOUNDS.get(bucket) {
+                Some(bound) => write!(out, "  to {}: {count}", short_size(*bound)),
+                None => write!(out, "  larger: {count}"),
+            };
+        }
+        out.push('\n');
+    }
+    let (others, time) = (total.metadata_operations, seconds(total.metadata_time_us));
+    let _ = writeln!(out, " io   {others} other requests, {time:.1}s");
+    if io.incomplete {
+        out.push_str(" io   a part may be missing: not every storage host gave its counts\n");
+    }
+    for advice in &io.advice {
+        let _ = writeln!(out, " advice  {}; {}", printable(&advice.text), advice.remedy);
+    }
+    out
+}
+
+#[cfg(test)]
+#[path = "job_io_tests.rs"]
+mod tests;

@@ -1,0 +1,4 @@
+//! Monitoring, with real processes.
+
+mod dashboard;
+mod job_io;
