@@ -2,11 +2,13 @@
 
 mod collect;
 mod location;
+mod show;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use forebay_client::{ClientError, Cluster, Filesystem};
-use forebay_types::{ByteRange, Compression, Cred, FileKind, InodeId, LifetimeClass, Owner, Space, TierId};
+use forebay_admin::status::Usage;
+use forebay_client::{Cluster, Filesystem};
+use forebay_types::{ByteRange, Compression, Cred, FileKind, InodeId, LifetimeClass, TierId};
 use forebay_wire::cluster::{AdminRequest, ClusterReply};
 use forebay_wire::map::{ClusterMap, FsEntry, TierEntry};
 use forebay_wire::meta::SetAttr;
@@ -40,6 +42,11 @@ pub enum Command {
     },
     /// List filesystems, with their hot and cold bytes.
     List,
+    /// Show a filesystem's usage, free space and cold tiers.
+    Show {
+        /// Its name.
+        name: String,
+    },
     /// Manage cold tiers and the tiering policy.
     #[command(subcommand)]
     Tier(TierCommand),
@@ -116,6 +123,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
     match command {
         Command::Create { name, compression } => create(&connection.cluster()?, name, compression, output).await,
         Command::Update { name, compression } => update(&connection.cluster()?, name, compression, output).await,
+        Command::Show { name } => show::run(connection, &name, output).await,
         Command::List => list(connection, output).await,
         Command::Tier(TierCommand::Store(command)) => tier::run(connection, command, output).await,
         Command::Tier(TierCommand::Policy(command)) => policy::run(connection, command, output).await,
@@ -169,33 +177,25 @@ async fn update(cluster: &Cluster, name: String, compression: Compression, outpu
     Ok(())
 }
 
-/// Returns a filesystem's usage, and how many of its bytes are hot: those that are charged to users.
-async fn usage(fs: &Filesystem) -> Result<(Space, u64), ClientError> {
-    let all = fs.usage().await?;
-    let owners = fs.quota().owners().await?;
-    let users = owners.iter().filter(|(owner, _)| matches!(owner, Owner::User(_)));
-    Ok((all, users.map(|(_, used)| used.bytes).sum::<u64>().min(all.bytes)))
-}
-
 async fn list(connection: &Connection, output: &Output) -> anyhow::Result<()> {
     let map = connection.cluster()?.current_map().await?;
-    let mut all: Vec<(&FsEntry, (Space, u64))> = Vec::new();
+    let mut all: Vec<(&FsEntry, Usage)> = Vec::new();
     for entry in &map.filesystems {
         let fs = connection.filesystem(&entry.name).await?;
-        let usage = usage(&fs).await;
+        let usage = Usage::of(&fs).await;
         fs.abandon().await;
         all.push((entry, usage?));
     }
-    let value = all.iter().map(|(entry, (usage, hot_bytes))| {
+    let value = all.iter().map(|(entry, usage)| {
         json!({
             "id": entry.id.0,
             "name": entry.name,
             "compression": entry.compression.to_string(),
-            "used_bytes": usage.bytes,
-            "hot_bytes": hot_bytes,
-            "cold_bytes": usage.bytes - hot_bytes,
+            "used_bytes": usage.used_bytes,
+            "hot_bytes": usage.hot_bytes,
+            "cold_bytes": usage.cold_bytes,
             "saved_bytes": usage.saved_bytes,
-            "used_files": usage.inodes,
+            "used_files": usage.used_files,
         })
     });
     output.print(&json!(value.collect::<Vec<_>>()), || {
@@ -203,9 +203,10 @@ async fn list(connection: &Connection, output: &Output) -> anyhow::Result<()> {
             return "no filesystem yet: create one with 'forebay fs create NAME'".into();
         }
         let heading = ["NAME", "USED", "SAVED", "FILES", "COMPRESSION", "HOT", "COLD"].map(str::to_owned).to_vec();
-        let rows = all.iter().map(|(entry, (usage, hot_bytes))| {
-            let (used, saved, files) = (bytes(usage.bytes), bytes(usage.saved_bytes), usage.inodes.to_string());
-            let (hot, cold) = (bytes(*hot_bytes), bytes(usage.bytes - hot_bytes));
+        let rows = all.iter().map(|(entry, usage)| {
+            let (used, saved, files) =
+                (bytes(usage.used_bytes), bytes(usage.saved_bytes), usage.used_files.to_string());
+            let (hot, cold) = (bytes(usage.hot_bytes), bytes(usage.cold_bytes));
             vec![entry.name.clone(), used, saved, files, entry.compression.to_string(), hot, cold]
         });
         table(&std::iter::once(heading).chain(rows).collect::<Vec<_>>())

@@ -1,9 +1,10 @@
-//! `forebay cluster host`: adds, drains and removes storage hosts.
+//! `forebay cluster host`: lists, adds, drains and removes storage hosts.
 
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use clap::Subcommand;
+use forebay_admin::status::{self, Host};
 use forebay_client::Cluster;
 use forebay_cluster::missing_hosts;
 use forebay_types::{HostId, Uuid};
@@ -14,18 +15,20 @@ use serde_json::json;
 use crate::cluster::ask;
 use crate::connect::Connection;
 use crate::error::UsageError;
-use crate::output::Output;
+use crate::output::{Output, bytes, table};
 
 #[derive(Subcommand)]
 pub enum Command {
+    /// List the hosts with their state, space, version and clock offset.
+    List,
     /// Add hosts to the cluster. Each must run forebayd with the cluster key and an empty directory. Run it again to
     /// resume after a failure.
     ///
     /// Metadata replicas move to a new host two shards at a time, and new stripes are spread over all hosts. Existing
     /// data moves when balancing or a rebuild needs it (see 'forebay cluster set').
     Add {
-        /// Addresses of the hosts, HOST:PORT.
-        #[arg(required = true, value_name = "HOST:PORT")]
+        /// Addresses of the hosts. The default port is 7440.
+        #[arg(required = true, value_name = "HOST[:PORT]", value_parser = crate::connect::host)]
         members: Vec<String>,
     },
     /// Stop writing to a host and move its metadata replicas and chunks to other hosts. 'forebay status' shows the
@@ -50,9 +53,39 @@ pub enum Command {
     },
 }
 
+fn list(hosts: &[Host]) -> String {
+    let heading = ["HOST", "ADDRESS", "STATE", "DRIVES", "SIZE", "FREE", "LEADS", "VERSION", "CLOCK"];
+    let mut rows = vec![heading.map(str::to_owned).to_vec()];
+    for host in hosts {
+        let notes =
+            [(host.draining, ", draining"), (host.slow, ", slow"), (host.up && host.error.is_some(), ", no reply")];
+        let notes: String = notes.iter().filter(|(applies, _)| *applies).map(|(_, note)| *note).collect();
+        rows.push(vec![
+            host.name.clone(),
+            host.address.clone(),
+            format!("{}{notes}", if host.up { "Up" } else { "Down" }),
+            host.drives.to_string(),
+            bytes(host.capacity_bytes),
+            bytes(host.free_bytes),
+            host.leads.to_string(),
+            host.version.clone().unwrap_or_else(|| "-".into()),
+            host.clock_offset_ms.map_or_else(|| "-".into(), |offset| format!("{offset:+} ms")),
+        ]);
+    }
+    table(&rows)
+}
+
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
     let cluster = connection.cluster()?;
     match command {
+        Command::List => {
+            cluster.map().await?;
+            let status = status::collect_hosts(&cluster).await;
+            if let Some(error) = &status.error {
+                tracing::warn!("the cluster does not report its state, so only direct replies count: {}", error.reason);
+            }
+            output.print(&json!(status.hosts), || list(&status.hosts));
+        }
         Command::Add { members } => {
             let mut added = Vec::new();
             for address in members {

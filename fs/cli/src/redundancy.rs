@@ -1,10 +1,9 @@
 //! The redundancy part of `forebay status`: what is degraded, rebuild progress, and why a rebuild is blocked.
 
-use std::collections::BTreeMap;
-
+use forebay_admin::status::slots::{lacking, progress, slots};
 use forebay_cluster::{metadata_is_fully_replicated, missing_hosts, no_room, replica_count};
-use forebay_types::{DriveId, PgId};
-use forebay_wire::cluster::{ClusterStatus, SlotProgress, WaitsFor};
+use forebay_types::DriveId;
+use forebay_wire::cluster::{ClusterStatus, WaitsFor};
 use forebay_wire::map::ClusterMap;
 use serde_json::{Value, json};
 
@@ -12,67 +11,6 @@ use crate::output::bytes;
 
 /// Maximum number of stalled slots whose reasons are shown.
 const REASONS_SHOWN: usize = 3;
-
-/// A moving slot and the shards' progress reports for it.
-struct Slot<'a> {
-    pg: PgId,
-    index: u8,
-    from: &'a [DriveId],
-    to: DriveId,
-    told: Vec<&'a SlotProgress>,
-}
-
-impl Slot<'_> {
-    fn done_bytes(&self) -> u64 {
-        self.told.iter().map(|told| told.done_bytes.min(told.total_bytes)).sum()
-    }
-
-    fn total_bytes(&self) -> u64 {
-        self.told.iter().map(|told| told.total_bytes).sum()
-    }
-
-    /// Whether the slot is fully redundant despite the move: all its chunks are on a live source drive, on a host with
-    /// no other slot of the group. This is the case for balancing moves.
-    fn is_whole(&self, map: &ClusterMap) -> bool {
-        let [from] = self.from else { return false };
-        let host = |drive: DriveId| map.drive(drive).map(|entry| entry.host);
-        let beside = map.group(self.pg).into_iter().flat_map(|group| group.drives.iter().enumerate());
-        let mut beside = beside.filter(|(at, _)| *at != usize::from(self.index)).map(|(_, drive)| host(*drive));
-        map.drive_takes_new(*from) && !beside.any(|other| other == host(*from))
-    }
-
-    fn reason(&self) -> Option<&str> {
-        self.told.iter().find(|told| !told.whole && !told.reason.is_empty()).map(|told| told.reason.as_str())
-    }
-}
-
-fn slots(status: &ClusterStatus) -> Vec<Slot<'_>> {
-    let mut by_slot: BTreeMap<_, Vec<&SlotProgress>> = BTreeMap::new();
-    for told in &status.rebuild.slots {
-        by_slot.entry((told.pg, told.index, told.since)).or_default().push(told);
-    }
-    let moves = status.map.groups.iter().flat_map(|group| group.moves.iter().map(move |slot| (group, slot)));
-    moves
-        .map(|(group, moved)| {
-            let told = by_slot.remove(&(group.id, moved.index, moved.since)).unwrap_or_default();
-            let to = group.drives[usize::from(moved.index)];
-            Slot { pg: group.id, index: moved.index, from: &moved.from, to, told }
-        })
-        .collect()
-}
-
-fn lacking(status: &ClusterStatus) -> u64 {
-    status.rebuild.lacking.iter().map(|(_, stripes)| stripes).sum()
-}
-
-/// Returns the bytes done, the total bytes, and the estimated seconds left if there is an estimate.
-fn progress<'a>(status: &ClusterStatus, slots: impl IntoIterator<Item = &'a Slot<'a>>) -> (u64, u64, Option<u64>) {
-    let sum = |(done, total), slot: &Slot<'_>| (done + slot.done_bytes(), total + slot.total_bytes());
-    let (done, total) = slots.into_iter().fold((0, 0), sum);
-    let rate = status.rebuild.bytes_per_sec;
-    let left = (rate > 0 && total > done).then(|| (total - done).div_ceil(rate));
-    (done, total, left)
-}
 
 /// The redundancy status as JSON.
 pub fn as_json(status: &ClusterStatus) -> Value {

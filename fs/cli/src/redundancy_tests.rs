@@ -1,5 +1,5 @@
 use forebay_types::{Epoch, Geometry, ShardId, Uuid};
-use forebay_wire::cluster::{Formation, FormingHost, RebuildStatus, ReplicaStatus, Waiting};
+use forebay_wire::cluster::{Formation, FormingHost, RebuildStatus, ReplicaStatus, SlotProgress, Waiting};
 use forebay_wire::map::{HostState, SlotMove};
 
 use super::*;

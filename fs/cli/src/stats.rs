@@ -23,14 +23,20 @@ const STORE_WRITTEN_BYTES: &str = "store_written_bytes";
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A host's counters, or the error from requesting them.
-struct HostReply {
+pub struct HostReply {
     id: HostId,
-    name: String,
-    said: Result<HostStats, String>,
+    pub name: String,
+    pub said: Result<HostStats, String>,
 }
 
 pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> anyhow::Result<()> {
-    let cluster = connection.cluster()?;
+    let heard = sample(&connection.cluster()?).await?;
+    output.print(&as_json(&heard), || as_text(&heard, verbose));
+    Ok(())
+}
+
+/// Requests the counters of every host.
+pub async fn sample(cluster: &Cluster) -> anyhow::Result<Vec<HostReply>> {
     let map = cluster.refresh().await?;
     let asked: Vec<_> = map
         .hosts
@@ -44,8 +50,7 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
     for host in asked {
         heard.push(host.await?);
     }
-    output.print(&as_json(&heard), || as_text(&heard, verbose));
-    Ok(())
+    Ok(heard)
 }
 
 async fn ask(cluster: &Cluster, address: &str) -> Result<HostStats, String> {

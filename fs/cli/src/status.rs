@@ -1,5 +1,6 @@
 //! `forebay status`.
 
+use forebay_admin::status::{Health, Status};
 use forebay_types::{HostId, ShardId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus, ReplicaStatus};
 use forebay_wire::map::{ClusterMap, DriveHealth, DriveState, HostEntry, HostState, PlacementGroup, ShardEntry};
@@ -18,7 +19,9 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
         status.map.tiers.iter().filter_map(|tier| connection.open_tier_warning(&tier.url)).collect();
     let mut value = as_json(&status);
     value["warnings"] = json!(warnings);
-    output.print(&value, || as_text(&status, &warnings, verbose));
+    let health = Status::of_cluster(&status).health;
+    value["health"] = json!(health);
+    output.print(&value, || as_text(&status, health, &warnings, verbose));
     Ok(())
 }
 
@@ -176,7 +179,7 @@ fn spare_hosts(map: &ClusterMap) -> usize {
     map.shards.iter().map(spare).min().unwrap_or(0)
 }
 
-fn as_text(status: &ClusterStatus, warnings: &[String], verbose: bool) -> String {
+fn as_text(status: &ClusterStatus, health: Health, warnings: &[String], verbose: bool) -> String {
     let map = &status.map;
     let down: Vec<&str> =
         map.hosts.iter().filter(|host| host.state == HostState::Down).map(|host| host.name.as_str()).collect();
@@ -248,6 +251,10 @@ fn as_text(status: &ClusterStatus, warnings: &[String], verbose: bool) -> String
     }
     lines.extend(warnings.iter().map(|warning| format!("OPEN    {warning}")));
     lines.push(format!("clients {} sessions", status.sessions.len()));
+    lines.push(match health {
+        Health::Ok => "health  ok ('forebay alerts' also checks cold tiers, the stager, clocks and versions)".into(),
+        _ => format!("health  {}: 'forebay alerts' shows causes and remedies", health.as_str()),
+    });
     if verbose {
         lines.push(details(status));
     }

@@ -7,9 +7,10 @@ use toml::Table;
 use super::tree::{File, Finding, Tree};
 
 /// The crates of `fs/`, from the innermost out. A crate may depend on those before it.
-const LIST: [&str; 26] = [
+const LIST: [&str; 27] = [
     "types",
     "wire",
+    "program",
     "env",
     "erasure",
     "cluster",
@@ -39,13 +40,13 @@ const LIST: [&str; 26] = [
 const JOB_SIDE: [(&str, &[&str]); 7] = [
     ("directive", &["types"]),
     ("hook", &["types", "wire", "directive", "site-config"]),
-    ("site-config", &["types", "wire", "directive"]),
-    ("prolog", &["types", "wire", "site-config", "directive", "hook"]),
-    ("epilog", &["types", "wire", "site-config", "directive", "hook"]),
+    ("site-config", &["types", "wire", "program", "directive"]),
+    ("prolog", &["types", "wire", "program", "site-config", "directive", "hook"]),
+    ("epilog", &["types", "wire", "program", "site-config", "directive", "hook"]),
     ("spank-plugin", &["types", "wire", "site-config", "directive", "hook"]),
-    ("stager", &["types", "wire", "env", "net", "storage", "client", "site-config", "directive", "hook"]),
+    ("stager", &["types", "wire", "program", "env", "net", "storage", "client", "site-config", "directive", "hook"]),
 ];
-/// The job-side crates that the CLI may use, for site files, directives and the stager's client.
+/// The job-side crates that the CLI and the admin crate may use, for site files, directives and the stager's client.
 const CLI_EXTRA: [&str; 3] = ["directive", "site-config", "stager"];
 /// Crates whose dependencies are unrestricted.
 const FREE: [&str; 5] = ["tests", "golden", "memory-fs", "s3-server", "testbed"];
@@ -91,7 +92,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         return Some(allowed.to_vec());
     }
     let place = LIST.iter().position(|layer| *layer == name)?;
-    let extra = if name == "cli" { CLI_EXTRA.as_slice() } else { &[] };
+    let extra = if matches!(name, "admin" | "cli") { CLI_EXTRA.as_slice() } else { &[] };
     Some(LIST[..place].iter().chain(extra).copied().collect())
 }
 

@@ -1,4 +1,5 @@
 //! Monitoring, with real processes.
 
 mod dashboard;
+mod health;
 mod job_io;

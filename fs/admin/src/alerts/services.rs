@@ -1,0 +1,87 @@
+//! The rules about filesystems, cold tiers, the stager, clocks and versions.
+
+use std::collections::BTreeMap;
+
+use super::Severity::{Critical, Warning};
+use super::{Findings, count, some_of};
+use crate::status::{Stager, Status, Tier};
+
+/// The largest tolerated difference between a host's clock and the median of all hosts.
+const SKEW_MS: u64 = 2000;
+
+pub(super) fn check(status: &Status, found: &mut Findings) {
+    for filesystem in &status.filesystems {
+        if let Some(error) = &filesystem.error {
+            let cause = format!("filesystem {} does not respond: {error}", filesystem.name);
+            found.add(Warning, "filesystem-unresponsive", &filesystem.name, cause, "see 'forebay status -v'");
+        }
+    }
+    for entry in &status.tiers {
+        tier(entry, found);
+    }
+    if let Some(state) = &status.stager {
+        stager(state, found);
+    }
+    clocks(status, found);
+    versions(status, found);
+}
+
+fn tier(tier: &Tier, found: &mut Findings) {
+    let subject = format!("{}/{}", tier.filesystem, tier.name);
+    if let Some(error) = &tier.error {
+        let cause = format!("tier {subject} is unreachable from {}: {error}", some_of(&tier.failed_hosts));
+        let remedy = "check the store, its credentials, and the network or mount on those hosts";
+        found.add(Critical, "tier-unreachable", &subject, cause, remedy);
+    } else if !tier.endpoints_down.is_empty() {
+        let cause = format!("endpoints of tier {subject} do not respond: {}", some_of(&tier.endpoints_down));
+        found.add(Warning, "tier-endpoint-down", &subject, cause, "check those servers; transfers use the others");
+    }
+}
+
+fn stager(stager: &Stager, found: &mut Findings) {
+    if let Some(error) = &stager.error {
+        let remedy = "start forebay-stagerd on Slurm's controller; jobs with directives wait until then";
+        found.add(Critical, "stager-away", "stager", error.clone(), remedy);
+    }
+    if stager.parked_jobs > 0 {
+        let mut cause = format!("outputs of {} could not be delivered", count(stager.parked_jobs, "job"));
+        if let Some(first) = stager.parked.first() {
+            cause += &format!("; job {}: {}", first.job, first.reason);
+        }
+        let remedy = "see 'forebay job status', fix the cause, and run 'forebay job retry JOB'";
+        found.add(Warning, "outputs-parked", "stager", cause, remedy);
+    }
+    if stager.blocked_jobs > 0 {
+        let cause = format!("a failure of the infrastructure blocks {}", count(stager.blocked_jobs, "job"));
+        found.add(Warning, "staging-blocked", "stager", cause, "fix the cause that 'forebay job status' shows");
+    }
+}
+
+/// Compares with the median, so that a wrong clock on the machine that took the snapshot blames no host.
+fn clocks(status: &Status, found: &mut Findings) {
+    let mut offsets: Vec<_> =
+        status.hosts.iter().filter_map(|host| Some((host.clock_offset_ms?, &host.name))).collect();
+    offsets.sort();
+    let Some(&(median, _)) = offsets.get(offsets.len() / 2) else { return };
+    for (offset, name) in offsets.into_iter().filter(|(offset, _)| offset.abs_diff(median) > SKEW_MS) {
+        let seconds = offset.abs_diff(median) as f64 / 1000.0;
+        let side = if offset > median { "ahead of" } else { "behind" };
+        let cause = format!("the clock of {name} is {seconds:.1} s {side} the other hosts");
+        found.add(Warning, "clock-skew", name, cause, "check its time synchronization, as with 'chronyc tracking'");
+    }
+}
+
+fn versions(status: &Status, found: &mut Findings) {
+    let hosts = status.hosts.iter().map(|host| (&host.version, host.name.as_str()));
+    let mut users: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (version, name) in hosts.chain(status.stager.iter().map(|stager| (&stager.version, "the stager"))) {
+        if let Some(release) = version.as_deref().and_then(|version| version.split_whitespace().next()) {
+            users.entry(release).or_default().push(name);
+        }
+    }
+    if users.len() > 1 {
+        let list: Vec<_> = users.iter().map(|(release, names)| format!("{release} on {}", some_of(names))).collect();
+        let cause = format!("different releases are running: {}", list.join("; "));
+        found.add(Warning, "mixed-versions", "cluster", cause, "install the same release everywhere and restart");
+    }
+}

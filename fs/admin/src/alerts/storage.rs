@@ -1,0 +1,161 @@
+//! The rules about hosts, drives, redundancy and space.
+
+use forebay_stager::core::{short_duration, short_size};
+
+use super::Severity::{Critical, Info, Warning};
+use super::{FULL_PERCENT, Findings, NEARLY_FULL_PERCENT, count};
+use crate::status::{Capacity, Drive, DriveCondition, Host, Redundancy, Status};
+
+/// A steady growth that fills the hot tier within this time is reported before it is nearly full.
+const FILLING_WITHIN_S: u64 = 3600;
+/// A growth counts as steady if it was measured over this long.
+const STEADY_S: u64 = 600;
+
+pub(super) fn check(status: &Status, found: &mut Findings) {
+    if let Some(error) = &status.error {
+        let remedy = if error.rejected {
+            "use the cluster's key and the same release as its hosts"
+        } else {
+            "check the network, and 'systemctl status forebayd' on the storage hosts"
+        };
+        let cause = format!("the cluster does not report its state: {}", error.reason);
+        found.add(Critical, "cluster-unreachable", "cluster", cause, remedy);
+    }
+    for entry in &status.hosts {
+        host(entry, found);
+    }
+    for entry in &status.drives {
+        drive(entry, found);
+    }
+    if let Some(state) = &status.redundancy {
+        availability(state, found);
+        redundancy(state, found);
+    }
+    if let Some(space) = &status.capacity {
+        capacity(space, &status.drives, found);
+    }
+}
+
+fn host(host: &Host, found: &mut Findings) {
+    let name = &host.name;
+    if !host.up {
+        let remedy = "check its power, its network and 'systemctl status forebayd'; if it is lost, add a host and run \
+                      'forebay cluster host remove'";
+        found.add(Warning, "host-down", name, format!("host {name} ({}) is down", host.address), remedy);
+    } else if let Some(error) = &host.error {
+        let cause = format!("host {name} counts as up but does not respond to this machine: {error}");
+        found.add(Warning, "host-unreachable", name, cause, "check the host, and the network and firewall on the way");
+    } else if host.slow {
+        let cause = format!("host {name} is much slower than the others");
+        found.add(Warning, "host-slow", name, cause, "check its load, its network and its metadata disk");
+    }
+    if host.draining {
+        let remedy = "remove it once 'forebay status' shows it as drained";
+        found.add(Info, "host-draining", name, format!("host {name} gets no new data"), remedy);
+    }
+}
+
+fn drive(drive: &Drive, found: &mut Findings) {
+    let subject = format!("drive-{}", drive.id);
+    let mut warn = |code, what: &str, remedy| {
+        found.add(Warning, code, &subject, format!("{subject} of {} {what}", drive.host), remedy);
+    };
+    match drive.state {
+        // The alert about a host covers its drives.
+        DriveCondition::Down => return,
+        DriveCondition::Up => {}
+        DriveCondition::Failed => {
+            let what = format!("has failed: {}", drive.failure.as_deref().unwrap_or("its host cannot use it"));
+            return warn("drive-failed", &what, "replace it: see 'forebay cluster drive --help'");
+        }
+        DriveCondition::Slow => warn("drive-slow", "is much slower than the others", "check its SMART data"),
+        DriveCondition::Damaging => warn("drive-damaging", "keeps corrupting chunks", "drain and replace it"),
+    }
+    if drive.damaged_chunks > 0 {
+        let what = format!("has {} to repair", count(drive.damaged_chunks as usize, "corrupt chunk"));
+        warn("chunks-damaged", &what, "they are repaired from parity; if they stay, run 'forebay scrub'");
+    }
+    if drive.full {
+        warn("drive-full", "has no room for new data", "remove or evict files, or add drives");
+    }
+}
+
+fn availability(state: &Redundancy, found: &mut Findings) {
+    let mut critical = |code, cause| {
+        found.add(Critical, code, "cluster", cause, "bring back the hosts and drives that are down");
+    };
+    if state.unreadable_groups > 0 {
+        let groups = count(state.unreadable_groups, "placement group");
+        critical("data-unavailable", format!("too few drives are up to read the data of {groups}"));
+    } else if state.exposed_groups > 0 {
+        let groups = count(state.exposed_groups, "placement group");
+        critical("data-at-risk", format!("one more failure makes the data of {groups} unreadable"));
+    }
+    if !state.writable {
+        critical("writes-blocked", "too few hosts are up to write safely, so writes wait".into());
+    }
+    if state.leaderless_shards > 0 {
+        let cause = format!("no leader for {}", count(state.leaderless_shards, "metadata shard"));
+        let remedy = "an election takes seconds; if this stays, bring back the hosts that 'forebay status -v' lists";
+        found.add(Warning, "shards-leaderless", "cluster", cause, remedy);
+    }
+}
+
+fn redundancy(state: &Redundancy, found: &mut Findings) {
+    let mut warn = |code, cause, remedy| found.add(Warning, code, "cluster", cause, remedy);
+    let mut parts = Vec::new();
+    if state.awaited_drives + state.blocked_drives > 0 {
+        parts.push(format!("{} down or leaving", count(state.awaited_drives + state.blocked_drives, "drive")));
+    }
+    if state.degraded_stripes > 0 {
+        parts.push(format!("{} with missing chunks", count(state.degraded_stripes as usize, "stripe")));
+    }
+    if let Some(rebuild) = &state.rebuild {
+        let left = rebuild.eta_s.map_or_else(String::new, |left| format!(", about {} left", short_duration(left)));
+        parts.push(format!("{} of {} rebuilt{left}", short_size(rebuild.done_bytes), short_size(rebuild.total_bytes)));
+    }
+    if !parts.is_empty() {
+        let remedy = "bring back what is down, or wait for the rebuild; 'forebay status' shows its progress";
+        warn("data-degraded", format!("data lacks redundancy: {}", parts.join("; ")), remedy);
+    }
+    if state.blocked_drives > 0 {
+        let cause = format!("no other host can take the data of {}", count(state.blocked_drives, "drive"));
+        warn("rebuild-blocked", cause, "add a host, or bring one back");
+    }
+    if let Some(reason) = state.rebuild.as_ref().and_then(|rebuild| rebuild.stalled.as_ref()) {
+        warn("rebuild-stalled", format!("the rebuild is stalled: {reason}"), "fix that cause; it resumes by itself");
+    }
+    if state.metadata_hosts_missing > 0 {
+        let cause = format!("metadata lacks {} for its replicas", count(state.metadata_hosts_missing, "host"));
+        warn("metadata-degraded", cause, "add a host, or bring one back");
+    }
+    if let Some(host) = &state.no_room_for_host {
+        let cause = format!("if {host} failed, the other hosts would lack the space to rebuild its data");
+        warn("no-room-to-rebuild", cause, "add drives or hosts, or remove files");
+    }
+}
+
+fn capacity(space: &Capacity, drives: &[Drive], found: &mut Findings) {
+    let percent = space.used_percent();
+    let up = drives.iter().filter(|drive| !matches!(drive.state, DriveCondition::Down | DriveCondition::Failed));
+    let most_drives_full = drives.iter().filter(|drive| drive.full).count() * 2 > up.count();
+    let forecast = space.trend.and_then(|trend| Some((trend.window_s, trend.full_in_s?)));
+    let is_filling =
+        forecast.is_some_and(|(window_s, full_in_s)| window_s >= STEADY_S && full_in_s <= FILLING_WITHIN_S);
+    let (severity, code) = if percent >= FULL_PERCENT || most_drives_full {
+        (Critical, "capacity-full")
+    } else if percent >= NEARLY_FULL_PERCENT {
+        (Warning, "capacity-nearly-full")
+    } else if is_filling {
+        (Warning, "capacity-filling")
+    } else {
+        return;
+    };
+    let mut cause = format!("the hot tier is {percent:.0} % full, with {} free", short_size(space.free_bytes));
+    if let Some((window_s, full_in_s)) = forecast {
+        let (window, left) = (short_duration(window_s), short_duration(full_in_s));
+        cause += &format!("; at the rate of the last {window} it is full in {left}");
+    }
+    let remedy = "remove files, evict data with 'forebay fs evict', or add drives; 'forebay top' shows the writers";
+    found.add(severity, code, "cluster", cause, remedy);
+}

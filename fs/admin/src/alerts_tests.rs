@@ -1,0 +1,64 @@
+use super::*;
+use crate::status::{Capacity, Drive, DriveCondition, Host, Redundancy, Stager, Tier, Trend};
+
+fn healthy() -> Status {
+    let host = |id| Host {
+        id,
+        name: format!("s{id}"),
+        up: true,
+        version: Some("1.0.0".into()),
+        clock_offset_ms: Some(60_000),
+        ..Host::default()
+    };
+    Status {
+        hosts: (1..=3).map(host).collect(),
+        drives: vec![Drive::default(); 3],
+        capacity: Some(space(50, None)),
+        redundancy: Some(Redundancy { whole: true, writable: true, ..Redundancy::default() }),
+        tiers: vec![Tier::default()],
+        stager: Some(Stager::default()),
+        ..Status::default()
+    }
+}
+
+fn space(percent: u64, window_s: Option<u64>) -> Capacity {
+    let trend = window_s.map(|window_s| Trend { window_s, bytes_per_sec: 1.0, full_in_s: Some(1800) });
+    Capacity { total_bytes: 100, used_bytes: percent, free_bytes: 100 - percent, trend }
+}
+
+#[track_caller]
+fn only(code: &str, verdict: Health, change: impl FnOnce(&mut Status)) -> String {
+    let mut status = healthy();
+    change(&mut status);
+    let alerts = evaluate(&status);
+    assert_eq!(alerts.iter().map(|alert| alert.code).collect::<Vec<_>>(), [code]);
+    assert_eq!(health(&alerts), verdict);
+    alerts[0].cause.clone()
+}
+
+#[test]
+fn a_healthy_cluster_has_no_alert_even_during_a_burst_of_writes() {
+    assert_eq!(evaluate(&healthy()), []);
+    assert_eq!(evaluate(&Status { capacity: Some(space(92, Some(5))), ..healthy() }), []);
+}
+
+#[test]
+fn each_fault_raises_its_own_alert() {
+    use Health::{Critical, Warning};
+    only("host-down", Warning, |s| (s.hosts[0].up, s.drives[0].state) = (false, DriveCondition::Down));
+    only("host-draining", Health::Ok, |s| s.hosts[0].draining = true);
+    only("drive-failed", Warning, |s| s.drives[0].state = DriveCondition::Failed);
+    only("data-degraded", Warning, |s| s.redundancy.as_mut().unwrap().degraded_stripes = 1);
+    only("data-at-risk", Critical, |s| s.redundancy.as_mut().unwrap().exposed_groups = 1);
+    only("capacity-full", Critical, |s| s.capacity = Some(space(98, None)));
+    only("capacity-filling", Warning, |s| s.capacity = Some(space(50, Some(600))));
+    only("tier-unreachable", Critical, |s| s.tiers[0].error = Some("refused".into()));
+    only("stager-away", Critical, |s| s.stager.as_mut().unwrap().error = Some("refused".into()));
+    only("outputs-parked", Warning, |s| s.stager.as_mut().unwrap().parked_jobs = 2);
+    let cause = only("capacity-nearly-full", Warning, |s| s.capacity = Some(space(95, Some(3))));
+    assert!(cause.ends_with("it is full in 30 min"), "{cause}");
+    let cause = only("clock-skew", Warning, |s| s.hosts[1].clock_offset_ms = Some(55_000));
+    assert_eq!(cause, "the clock of s2 is 5.0 s behind the other hosts");
+    let cause = only("mixed-versions", Warning, |s| s.hosts[2].version = Some("1.1.0".into()));
+    assert!(cause.ends_with("1.0.0 on s1, s2; 1.1.0 on s3"), "{cause}");
+}

@@ -1,0 +1,298 @@
+//! The state of a cluster, its cold tiers and its stager as one typed value.
+//!
+//! [`collect`] takes one snapshot, and a [`Collector`] takes them repeatedly. Neither fails: every request has a
+//! timeout, and a part that does not respond is described by its `error` field.
+
+mod cluster;
+mod collector;
+mod probe;
+pub mod slots;
+mod stager;
+
+use forebay_wire::stats::HostStats;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+pub use self::collector::{Collector, collect, collect_hosts};
+pub use self::probe::{filesystem_usage, tier_status};
+pub use self::stager::{ParkedOutput, Stager, StagingJob};
+
+/// A snapshot of the whole installation.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, JsonSchema)]
+pub struct Status {
+    /// When the snapshot was taken, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The verdict: the severity of the worst alert.
+    pub health: Health,
+    /// The cluster's name; empty if no host responded.
+    pub cluster: String,
+    /// The version of the cluster map.
+    pub epoch: u64,
+    /// The erasure code while every host is up, as in `4+2`.
+    pub geometry: String,
+    /// Why the cluster did not report its state. Hosts and drives then come from the last known map.
+    pub error: Option<ClusterFailure>,
+    /// The storage hosts.
+    pub hosts: Vec<Host>,
+    /// Their drives.
+    pub drives: Vec<Drive>,
+    /// The space of the hot tier; absent until half of the drives that are up have reported.
+    pub capacity: Option<Capacity>,
+    /// Lost redundancy and rebuild progress; absent if the cluster did not report its state.
+    pub redundancy: Option<Redundancy>,
+    /// The filesystems.
+    pub filesystems: Vec<Filesystem>,
+    /// Their cold tiers.
+    pub tiers: Vec<Tier>,
+    /// The stager; absent if none is configured.
+    pub stager: Option<Stager>,
+    /// Number of client sessions.
+    pub sessions: usize,
+}
+
+impl Status {
+    /// Returns the counters of the hosts that responded, for [`crate::rates::between`].
+    #[must_use]
+    pub fn counters(&self) -> Vec<HostStats> {
+        self.hosts.iter().filter_map(|host| host.counters.clone()).collect()
+    }
+}
+
+/// The verdict on an installation.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Health {
+    /// No alert above `info`.
+    #[default]
+    Ok,
+    /// Something needs attention.
+    Warning,
+    /// Data is unavailable or at risk, or work has stopped.
+    Critical,
+}
+
+impl Health {
+    /// The word that JSON uses.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
+}
+
+/// Why the cluster did not report its state.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+pub struct ClusterFailure {
+    /// The error message.
+    pub reason: String,
+    /// Whether hosts responded but rejected the caller's key or protocol version. The cluster itself may be healthy.
+    pub rejected: bool,
+}
+
+/// A storage host.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
+pub struct Host {
+    /// Its id.
+    pub id: u32,
+    /// Its name.
+    pub name: String,
+    /// Where it listens.
+    pub address: String,
+    /// Whether the cluster counts it as up. If the cluster did not report its state: whether the host responded.
+    pub up: bool,
+    /// Whether its data is being moved to other hosts.
+    pub draining: bool,
+    /// Whether it is much slower than the other hosts.
+    pub slow: bool,
+    /// Number of its drives.
+    pub drives: usize,
+    /// Size of its drives, parity included.
+    pub capacity_bytes: u64,
+    /// Free space on those of its drives that have reported, parity included.
+    pub free_bytes: u64,
+    /// Number of metadata shards that it leads.
+    pub leads: usize,
+    /// The version of its `forebayd`.
+    pub version: Option<String>,
+    /// How far its clock is ahead of the clock of the machine that took the snapshot.
+    pub clock_offset_ms: Option<i64>,
+    /// Time since its `forebayd` started.
+    pub uptime_s: Option<u64>,
+    /// Why it did not respond to a direct request.
+    pub error: Option<String>,
+    /// Its counters.
+    #[serde(skip)]
+    pub counters: Option<HostStats>,
+}
+
+/// A drive.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
+pub struct Drive {
+    /// Its id.
+    pub id: u32,
+    /// The name of its host.
+    pub host: String,
+    /// Its condition.
+    pub state: DriveCondition,
+    /// Whether its data is being moved to other drives.
+    pub draining: bool,
+    /// Its size.
+    pub capacity_bytes: u64,
+    /// Bytes of live chunks; absent until it has reported.
+    pub live_bytes: Option<u64>,
+    /// Bytes available for new chunks; absent until it has reported.
+    pub free_bytes: Option<u64>,
+    /// Whether it has no room for ordinary writes.
+    pub full: bool,
+    /// Corrupt chunks that are not repaired yet.
+    pub damaged_chunks: u64,
+    /// Why it has failed.
+    pub failure: Option<String>,
+}
+
+/// The condition of a drive.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DriveCondition {
+    /// In service and healthy.
+    #[default]
+    Up,
+    /// Much slower than the other drives.
+    Slow,
+    /// It repeatedly corrupts data.
+    Damaging,
+    /// Its host is down.
+    Down,
+    /// Its host reports it as broken.
+    Failed,
+}
+
+/// The space of the hot tier as `df` shows it: on the drives that are up, without parity and spare space.
+#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, JsonSchema)]
+pub struct Capacity {
+    /// Its size.
+    pub total_bytes: u64,
+    /// The part in use.
+    pub used_bytes: u64,
+    /// The free part.
+    pub free_bytes: u64,
+    /// How fast the used part changes; absent after a single snapshot.
+    pub trend: Option<Trend>,
+}
+
+impl Capacity {
+    /// The part in use, from 0 to 100.
+    #[must_use]
+    pub fn used_percent(&self) -> f64 {
+        if self.total_bytes == 0 { 0.0 } else { self.used_bytes as f64 * 100.0 / self.total_bytes as f64 }
+    }
+}
+
+/// The recent change of the used space.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, JsonSchema)]
+pub struct Trend {
+    /// The period over which it was measured.
+    pub window_s: u64,
+    /// The growth; negative if space was freed.
+    pub bytes_per_sec: f64,
+    /// Time until no space is left at this rate; absent if the used space does not grow.
+    pub full_in_s: Option<u64>,
+}
+
+/// Lost redundancy and rebuild progress.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
+pub struct Redundancy {
+    /// Whether all file data has its full redundancy.
+    pub whole: bool,
+    /// Stripes that were written without some of their chunks.
+    pub degraded_stripes: u64,
+    /// Placement groups that have too few drives up to read their data.
+    pub unreadable_groups: usize,
+    /// Placement groups whose data would be unreadable after one more failure, because drives are down.
+    pub exposed_groups: usize,
+    /// Whether enough hosts are up to write.
+    pub writable: bool,
+    /// Metadata shards without a leader.
+    pub leaderless_shards: usize,
+    /// Hosts that are missing for a full set of metadata replicas.
+    pub metadata_hosts_missing: usize,
+    /// Drives that are down, and are rebuilt unless they return within the rebuild delay.
+    pub awaited_drives: usize,
+    /// Drives whose data cannot move, because every live host already holds a chunk of the same stripes.
+    pub blocked_drives: usize,
+    /// A host whose data could not be rebuilt if it failed, because the other hosts lack the space.
+    pub no_room_for_host: Option<String>,
+    /// The running rebuild.
+    pub rebuild: Option<Rebuild>,
+}
+
+/// The progress of a rebuild.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
+pub struct Rebuild {
+    /// Bytes rebuilt.
+    pub done_bytes: u64,
+    /// Bytes to rebuild in all.
+    pub total_bytes: u64,
+    /// The recent rate.
+    pub bytes_per_sec: u64,
+    /// Estimated time left.
+    pub eta_s: Option<u64>,
+    /// Why a part of it is stalled.
+    pub stalled: Option<String>,
+}
+
+/// A filesystem.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
+pub struct Filesystem {
+    /// Its id.
+    pub id: u32,
+    /// Its name.
+    pub name: String,
+    /// The compression of new data: `none`, `lz4` or `zstd`.
+    pub compression: String,
+    /// Number of client sessions on it.
+    pub sessions: usize,
+    /// What its files use; absent if that was not measured.
+    pub usage: Option<Usage>,
+    /// Why the usage could not be measured.
+    pub error: Option<String>,
+}
+
+/// What the files of a filesystem use.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
+pub struct Usage {
+    /// Bytes of file data.
+    pub used_bytes: u64,
+    /// The part that is on the drives.
+    pub hot_bytes: u64,
+    /// The part that is only in a cold tier.
+    pub cold_bytes: u64,
+    /// Bytes that compression saves.
+    pub saved_bytes: u64,
+    /// Number of files and directories.
+    pub used_files: u64,
+}
+
+/// A cold tier.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
+pub struct Tier {
+    /// Its id.
+    pub id: u32,
+    /// The name of its filesystem.
+    pub filesystem: String,
+    /// Its name.
+    pub name: String,
+    /// Its root.
+    pub url: String,
+    /// Whether every host that tried it could reach it; absent if none tried.
+    pub reachable: Option<bool>,
+    /// The hosts that could not reach it.
+    pub failed_hosts: Vec<String>,
+    /// The error of the first of them.
+    pub error: Option<String>,
+    /// Its endpoints that do not respond while others do.
+    pub endpoints_down: Vec<String>,
+}

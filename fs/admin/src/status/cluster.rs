@@ -1,0 +1,177 @@
+//! Builds a snapshot from the cluster group's report, without any I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use forebay_cluster::{missing_hosts, no_room};
+use forebay_types::{DriveId, HostId, ShardId};
+use forebay_wire::chunk::DriveStats;
+use forebay_wire::cluster::{ClusterStatus, WaitsFor};
+use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, DriveState, HostEntry, HostState, PlacementGroup};
+
+use super::{Capacity, Drive, DriveCondition, Filesystem, Host, Rebuild, Redundancy, Status, Tier, slots};
+use crate::alerts;
+
+type Reports<'a> = BTreeMap<DriveId, &'a DriveStats>;
+
+impl Status {
+    /// Returns what the cluster group's report shows, with the verdict on it. Versions, clocks, usage, the tiers'
+    /// reachability and the stager need further requests, and are absent.
+    #[must_use]
+    pub fn of_cluster(report: &ClusterStatus) -> Self {
+        let reports: Reports<'_> = report.drives.iter().map(|stats| (stats.drive, stats)).collect();
+        let leaders = leaders(report);
+        let mut status = Self::of_map(&report.map, &reports);
+        for host in &mut status.hosts {
+            host.leads = leaders.values().filter(|(_, leader)| leader.0 == host.id).count();
+        }
+        for filesystem in &mut status.filesystems {
+            filesystem.sessions = report.sessions.iter().filter(|(_, _, name, _)| *name == filesystem.name).count();
+        }
+        status.sessions = report.sessions.len();
+        status.capacity = capacity(&report.map, &reports);
+        status.redundancy = Some(redundancy(report, report.map.shards.len().saturating_sub(leaders.len())));
+        status.health = alerts::health(&alerts::evaluate(&status));
+        status
+    }
+
+    /// Returns what a map and the given drive reports show.
+    pub(super) fn of_map(map: &ClusterMap, reports: &Reports<'_>) -> Self {
+        let filesystems = map.filesystems.iter().map(|entry| Filesystem {
+            id: entry.id.0,
+            name: entry.name.clone(),
+            compression: entry.compression.to_string(),
+            ..Filesystem::default()
+        });
+        let tiers = map.tiers.iter().map(|entry| Tier {
+            id: entry.id.0,
+            filesystem: map.filesystems.iter().find(|fs| fs.id == entry.fs).map_or("", |fs| &fs.name).to_owned(),
+            name: entry.name.clone(),
+            url: entry.url.clone(),
+            ..Tier::default()
+        });
+        Self {
+            cluster: map.name.clone(),
+            epoch: map.epoch.0,
+            geometry: map.geometry.to_string(),
+            hosts: map.hosts.iter().map(|entry| host(map, entry, reports)).collect(),
+            drives: map.drives.iter().map(|entry| drive(map, entry, reports.get(&entry.id).copied())).collect(),
+            filesystems: filesystems.collect(),
+            tiers: tiers.collect(),
+            ..Self::default()
+        }
+    }
+}
+
+/// Returns the term and host of each shard's leader. If several hosts claim to lead, the highest term wins.
+fn leaders(report: &ClusterStatus) -> BTreeMap<ShardId, (u64, HostId)> {
+    let mut leaders = BTreeMap::new();
+    for (host, replicas) in &report.replicas {
+        for replica in replicas.iter().filter(|replica| replica.leads) {
+            let known = leaders.entry(replica.shard).or_insert((replica.term, *host));
+            *known = (*known).max((replica.term, *host));
+        }
+    }
+    leaders
+}
+
+fn host(map: &ClusterMap, entry: &HostEntry, reports: &Reports<'_>) -> Host {
+    let drives = || map.drives.iter().filter(|drive| drive.host == entry.id);
+    Host {
+        id: entry.id.0,
+        name: entry.name.clone(),
+        address: entry.address.clone(),
+        up: entry.state == HostState::Up,
+        draining: entry.draining,
+        slow: entry.slow,
+        drives: drives().count(),
+        capacity_bytes: drives().map(|drive| drive.capacity_bytes).sum(),
+        free_bytes: drives().filter_map(|drive| reports.get(&drive.id)).map(|stats| stats.free_bytes).sum(),
+        ..Host::default()
+    }
+}
+
+fn drive(map: &ClusterMap, entry: &DriveEntry, stats: Option<&DriveStats>) -> Drive {
+    let up = map.drive_is_up(entry.id);
+    let state = match (entry.state, entry.health) {
+        (DriveState::Failed, _) => DriveCondition::Failed,
+        _ if !up => DriveCondition::Down,
+        (_, DriveHealth::Well) => DriveCondition::Up,
+        (_, DriveHealth::Slow) => DriveCondition::Slow,
+        (_, DriveHealth::Damaging) => DriveCondition::Damaging,
+    };
+    let is_full = |stats: &DriveStats| {
+        stats.failure.is_empty() && stats.free_bytes <= map.settings.spare_bytes(stats.capacity_bytes)
+    };
+    Drive {
+        id: entry.id.0,
+        host: map.host(entry.host).map_or_else(|| entry.host.to_string(), |host| host.name.clone()),
+        state,
+        draining: entry.draining,
+        capacity_bytes: entry.capacity_bytes,
+        live_bytes: stats.map(|stats| stats.live_bytes),
+        free_bytes: stats.map(|stats| stats.free_bytes),
+        full: up && stats.is_some_and(is_full),
+        damaged_chunks: stats.map_or(0, |stats| stats.damaged_chunks),
+        failure: stats.map(|stats| stats.failure.clone()).filter(|failure| !failure.is_empty()),
+    }
+}
+
+/// Computes the space as `statfs` does: the drives that have reported stand for all that are up.
+fn capacity(map: &ClusterMap, reports: &Reports<'_>) -> Option<Capacity> {
+    let up = map.drives.iter().filter(|drive| map.drive_is_up(drive.id)).count() as u64;
+    let reported = reports.values().filter(|stats| map.drive_is_up(stats.drive));
+    let (known, total, free) = reported.fold((0, 0, 0), |(known, total, free), stats| {
+        let spare = map.settings.spare_bytes(stats.capacity_bytes);
+        (known + 1, total + stats.capacity_bytes.saturating_sub(spare), free + stats.free_bytes.saturating_sub(spare))
+    });
+    if known == 0 || known * 2 < up {
+        return None;
+    }
+    let usable = |bytes: u64| bytes / known * up / map.geometry.width() as u64 * u64::from(map.geometry.data);
+    let (total_bytes, free_bytes) = (usable(total), usable(free));
+    Some(Capacity { total_bytes, used_bytes: total_bytes.saturating_sub(free_bytes), free_bytes, trend: None })
+}
+
+/// Returns the number of a group's slots whose chunks are on a drive that is up. A slot that is being rebuilt counts
+/// only if its previous drive is up, because the new one may lack chunks.
+fn available_slots(map: &ClusterMap, group: &PlacementGroup) -> usize {
+    let is_available = |(index, drive): &(usize, &DriveId)| match group.moving(*index as u8) {
+        Some(slot) => slot.from.iter().any(|previous| map.drive_is_up(*previous)),
+        None => map.drive_is_up(**drive),
+    };
+    group.drives.iter().enumerate().filter(is_available).count()
+}
+
+fn redundancy(report: &ClusterStatus, leaderless_shards: usize) -> Redundancy {
+    let map = &report.map;
+    let moving = slots::slots(report);
+    let lost: Vec<_> = moving.iter().filter(|slot| !slot.is_whole(map)).collect();
+    let rebuild = (!lost.is_empty()).then(|| {
+        let (done_bytes, total_bytes, eta_s) = slots::progress(report, lost.iter().copied());
+        let stalled = lost.iter().find_map(|slot| slot.reason()).map(str::to_owned);
+        Rebuild { done_bytes, total_bytes, bytes_per_sec: report.rebuild.bytes_per_sec, eta_s, stalled }
+    });
+    let with_data: BTreeSet<_> = report.drives.iter().flat_map(|stats| &stats.groups).map(|(id, _)| *id).collect();
+    let (mut unreadable_groups, mut exposed_groups) = (0, 0);
+    for group in map.groups.iter().filter(|group| with_data.contains(&group.id)) {
+        let (available, needed) = (available_slots(map, group), usize::from(group.geometry.data));
+        unreadable_groups += usize::from(available < needed);
+        exposed_groups += usize::from(available == needed && available < group.drives.len());
+    }
+    let waiting = &report.rebuild.waiting;
+    let blocked_drives = waiting.iter().filter(|drive| drive.what == WaitsFor::Spare).count();
+    let degraded_stripes = slots::lacking(report);
+    Redundancy {
+        whole: rebuild.is_none() && degraded_stripes == 0 && waiting.is_empty() && report.rebuild.unheard.is_empty(),
+        degraded_stripes,
+        unreadable_groups,
+        exposed_groups,
+        writable: map.groups.iter().any(|group| group.writable),
+        leaderless_shards,
+        metadata_hosts_missing: missing_hosts(map),
+        awaited_drives: waiting.len() - blocked_drives,
+        blocked_drives,
+        no_room_for_host: no_room(report).and_then(|found| map.host(found.host)).map(|host| host.name.clone()),
+        rebuild,
+    }
+}

@@ -1,0 +1,164 @@
+//! The requests of a snapshot to the cluster group, the hosts, the filesystems and the tiers. Each has a timeout.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use forebay_client::{ClientError, Cluster};
+use forebay_net::{NetError, call_cluster, call_tier};
+use forebay_types::{Owner, TierId};
+use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
+use forebay_wire::stats;
+use forebay_wire::store::{StoreReport, StoreRequest};
+use forebay_wire::tier::{TierReply, TierRequest};
+use futures::future::join_all;
+use tokio::time::timeout;
+
+use super::{ClusterFailure, Host, Status, Tier, Usage};
+
+/// Timeout for the first map. Each address that does not respond takes 5 s of it.
+const MAP_TIMEOUT: Duration = Duration::from_secs(16);
+/// Timeout for the cluster group's report. It covers an election.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(8);
+/// Timeout for each reply of a host.
+const HOST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the usage of a filesystem, and for the trial of a tier.
+const DETAIL_TIMEOUT: Duration = Duration::from_secs(8);
+/// A slower reply says too little about the host's clock.
+const CLOCK_ROUND_TRIP: Duration = Duration::from_secs(1);
+
+/// Milliseconds since 1970.
+pub(super) fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}
+
+async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, ClientError>>) -> Result<T, ClientError> {
+    let late = |_| Err(ClientError::TimedOut { timeout_ms: limit.as_millis() as u64, reason: "no reply".into() });
+    timeout(limit, work).await.unwrap_or_else(late)
+}
+
+async fn report(cluster: &Cluster) -> Result<ClusterStatus, ClientError> {
+    if cluster.known_map().is_none() {
+        within(MAP_TIMEOUT, cluster.refresh()).await?;
+    }
+    match cluster.ask_within(&ClusterRequest::Status, REPORT_TIMEOUT).await? {
+        ClusterReply::Status(report) => Ok(*report),
+        _ => Err(ClientError::UnexpectedReply { what: "Status" }),
+    }
+}
+
+/// Requests the cluster group's report, and then each host's version and counters.
+pub(super) async fn cluster_and_hosts(cluster: &Cluster) -> Status {
+    let mut status = match report(cluster).await {
+        Ok(report) => {
+            let status = Status::of_cluster(&report);
+            cluster.learn(report.map);
+            status
+        }
+        Err(error) => {
+            let rejected = matches!(error, ClientError::Net(NetError::Auth { .. } | NetError::Version { .. }));
+            let known = cluster.known_map().map(|map| Status::of_map(&map, &BTreeMap::new())).unwrap_or_default();
+            Status { error: Some(ClusterFailure { reason: error.to_string(), rejected }), ..known }
+        }
+    };
+    status.time_ms = now_ms();
+    let is_stale = status.error.is_some();
+    let mut calls = Vec::new();
+    for host in status.hosts.iter_mut().filter(|host| host.up || is_stale) {
+        calls.push(async move {
+            host.error = ask_host(cluster, host).await.err().map(|error| error.to_string());
+            if is_stale {
+                host.up = host.error.is_none();
+            }
+        });
+    }
+    join_all(calls).await;
+    status
+}
+
+async fn ask_host(cluster: &Cluster, host: &mut Host) -> Result<(), ClientError> {
+    let peer = cluster.peer(&host.address);
+    // The first request opens the connection, so that the second one measures only a round trip.
+    let ClusterReply::Identity(identity) = call_cluster(&peer, &ClusterRequest::Identify, HOST_TIMEOUT).await? else {
+        return Err(ClientError::UnexpectedReply { what: "Identify" });
+    };
+    host.version = Some(identity.version);
+    let (sent, sent_ms) = (Instant::now(), now_ms());
+    let ClusterReply::HostStats(counters) = call_cluster(&peer, &ClusterRequest::HostStats, HOST_TIMEOUT).await? else {
+        return Err(ClientError::UnexpectedReply { what: "HostStats" });
+    };
+    host.clock_offset_ms = clock_offset_ms(counters.get(stats::WALL_CLOCK_MS), sent_ms, sent.elapsed());
+    host.uptime_s = Some(counters.get(stats::UPTIME_MS) / 1000);
+    host.counters = Some(counters);
+    Ok(())
+}
+
+/// Compares a host's clock with ours in the middle of the round trip. An older release reports no clock.
+fn clock_offset_ms(host_ms: u64, sent_ms: u64, round_trip: Duration) -> Option<i64> {
+    let ours_ms = sent_ms + round_trip.as_millis() as u64 / 2;
+    (host_ms > 0 && round_trip <= CLOCK_ROUND_TRIP).then(|| (host_ms as i64).saturating_sub(ours_ms as i64))
+}
+
+/// Measures a filesystem's usage in a session of its own.
+pub async fn filesystem_usage(cluster: &Cluster, name: &str) -> Result<Usage, ClientError> {
+    let fs = within(DETAIL_TIMEOUT, forebay_client::Filesystem::mount(cluster, name, "forebay-status")).await?;
+    let usage = within(DETAIL_TIMEOUT, Usage::of(&fs)).await;
+    fs.abandon().await;
+    usage
+}
+
+impl Usage {
+    /// Measures the usage of an open filesystem. The hot bytes are those that are charged to users.
+    pub async fn of(fs: &forebay_client::Filesystem) -> Result<Self, ClientError> {
+        let all = fs.usage().await?;
+        let owners = fs.quota().owners().await?;
+        let users = owners.iter().filter(|(owner, _)| matches!(owner, Owner::User(_)));
+        let hot_bytes = users.map(|(_, used)| used.bytes).sum::<u64>().min(all.bytes);
+        Ok(Self {
+            used_bytes: all.bytes,
+            hot_bytes,
+            cold_bytes: all.bytes - hot_bytes,
+            saved_bytes: all.saved_bytes,
+            used_files: all.inodes,
+        })
+    }
+}
+
+/// Has every host that responds try a tier without writing to it, and returns the tier with the result.
+pub async fn tier_status(cluster: &Cluster, hosts: &[Host], mut tier: Tier) -> Tier {
+    let trial = StoreRequest::Try { url: tier.url.clone(), tier: Some(TierId(tier.id)), options: vec![], write: false };
+    let request = TierRequest::Store(Box::new(trial));
+    let hosts: Vec<&Host> = hosts.iter().filter(|host| host.up && host.error.is_none()).collect();
+    let mut trials = Vec::new();
+    for host in &hosts {
+        trials.push(try_tier(cluster, host, &request));
+    }
+    let results = join_all(trials).await;
+    for (host, result) in hosts.into_iter().zip(results) {
+        match result {
+            None => continue,
+            Some(Ok(report)) => {
+                let down = report.endpoints.into_iter().filter(|endpoint| endpoint.problem.is_some());
+                tier.endpoints_down.extend(down.map(|endpoint| endpoint.name));
+            }
+            Some(Err(error)) => {
+                tier.failed_hosts.push(host.name.clone());
+                tier.error.get_or_insert(error);
+            }
+        }
+        tier.reachable = Some(tier.failed_hosts.is_empty());
+    }
+    tier.endpoints_down.sort();
+    tier.endpoints_down.dedup();
+    tier
+}
+
+/// Returns `None` if the host, not the tier, failed.
+async fn try_tier(cluster: &Cluster, host: &Host, request: &TierRequest) -> Option<Result<StoreReport, String>> {
+    let peer = cluster.peer(&host.address);
+    match timeout(DETAIL_TIMEOUT, call_tier(&peer, request, 2 * DETAIL_TIMEOUT)).await {
+        Ok(Ok(TierReply::Tried(report))) => Some(Ok(report)),
+        Ok(Ok(TierReply::Error(error))) => Some(Err(error.to_string())),
+        Ok(_) => None,
+        Err(_) => Some(Err(format!("no reply within {} s", DETAIL_TIMEOUT.as_secs()))),
+    }
+}

@@ -1,0 +1,51 @@
+//! `forebay fs show`: one filesystem with its usage, its space and its cold tiers.
+
+use anyhow::Context;
+use forebay_admin::status;
+use forebay_stager::core::printable;
+use serde_json::json;
+
+use crate::connect::Connection;
+use crate::output::{Output, bytes};
+
+pub async fn run(connection: &Connection, name: &str, output: &Output) -> anyhow::Result<()> {
+    let cluster = connection.cluster()?;
+    cluster.current_map().await?;
+    let all = status::collect_hosts(&cluster).await;
+    let usage = status::filesystem_usage(&cluster, name).await.with_context(|| format!("filesystem '{name}'"))?;
+    let fs = all.filesystems.iter().find(|fs| fs.name == name).context("the filesystem is new: try again")?;
+    let mut tiers = Vec::new();
+    for tier in all.tiers.iter().filter(|tier| tier.filesystem == name) {
+        tiers.push(status::tier_status(&cluster, &all.hosts, tier.clone()).await);
+    }
+    let value = json!({
+        "id": fs.id, "name": name, "compression": fs.compression, "sessions": fs.sessions,
+        "used_bytes": usage.used_bytes, "hot_bytes": usage.hot_bytes, "cold_bytes": usage.cold_bytes,
+        "saved_bytes": usage.saved_bytes, "used_files": usage.used_files,
+        "total_bytes": all.capacity.map(|space| space.total_bytes),
+        "free_bytes": all.capacity.map(|space| space.free_bytes), "tiers": tiers,
+    });
+    output.print(&value, || {
+        let (used, hot, cold) = (bytes(usage.used_bytes), bytes(usage.hot_bytes), bytes(usage.cold_bytes));
+        let mut lines = vec![
+            format!("filesystem   {name} (id {})", fs.id),
+            format!("used         {used} in {} files: {hot} hot, {cold} cold", usage.used_files),
+            format!("compression  {}, {} saved", fs.compression, bytes(usage.saved_bytes)),
+            format!("clients      {} sessions", fs.sessions),
+        ];
+        lines.extend(all.capacity.map(|space| {
+            let (free, total) = (bytes(space.free_bytes), bytes(space.total_bytes));
+            format!("hot tier     {free} free of {total}, shared by all filesystems")
+        }));
+        lines.extend(tiers.iter().map(|tier| {
+            let state = match (&tier.error, tier.reachable) {
+                (Some(error), _) => format!("UNREACHABLE: {error}"),
+                (None, Some(_)) => "reachable".into(),
+                (None, None) => "not tried".into(),
+            };
+            printable(&format!("cold tier    {} ({}) {state}", tier.name, tier.url))
+        }));
+        lines.join("\n")
+    });
+    Ok(())
+}
