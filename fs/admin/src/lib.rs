@@ -4,5 +4,7 @@ pub mod activity;
 pub mod alerts;
 pub mod dashboard;
 pub mod diags;
+pub mod events;
 pub mod rates;
 pub mod status;
+pub mod webhook;

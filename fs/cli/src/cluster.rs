@@ -46,8 +46,8 @@ pub enum Command {
         /// Number of metadata shards. It cannot be changed later.
         #[arg(long, default_value_t = 64)]
         shards: u16,
-        /// Addresses of the hosts, HOST:PORT.
-        #[arg(required = true, value_name = "HOST:PORT")]
+        /// Addresses of the hosts. The default port is 7440.
+        #[arg(required = true, value_name = "HOST[:PORT]", value_parser = crate::connect::host)]
         members: Vec<String>,
     },
 }
@@ -66,6 +66,8 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         Command::Create { name, ec, shards, members } => {
             let cluster = cluster_of(connection, &members)?;
             let map = create(&cluster, name, ec, shards, members).await?;
+            let text = format!("created cluster '{}' with {} hosts", map.name, map.hosts.len());
+            crate::audit::record(&cluster, forebay_admin::events::Category::Cluster, &text).await;
             let value = json!({
                 "cluster": map.cluster.to_string(), "name": map.name, "geometry": map.geometry.to_string(),
                 "hosts": map.hosts.len(), "drives": map.drives.len(), "shards": map.shards.len(),

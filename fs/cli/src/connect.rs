@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(clap::Args, Debug)]
 pub struct Connection {
     /// Comma-separated addresses of storage hosts; one that responds is enough [env: FOREBAY_HOSTS].
-    #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT,...")]
+    #[arg(long, global = true, value_delimiter = ',', value_name = "HOST[:PORT],...", value_parser = host)]
     pub hosts: Vec<String>,
     /// File with the cluster's key [env: FOREBAY_KEY].
     #[arg(long, global = true, value_name = "FILE")]
@@ -82,7 +82,8 @@ impl Connection {
             return Ok(self.hosts.clone());
         }
         if let Ok(list) = std::env::var("FOREBAY_HOSTS") {
-            return Ok(list.split(',').map(str::to_owned).collect());
+            let hosts: Result<Vec<String>, String> = list.split(',').map(host).collect();
+            return Ok(hosts.map_err(|reason| UsageError::HostsVariable { reason })?);
         }
         match self.site()? {
             Some(site) => Ok(site.storage.hosts.iter().map(ToString::to_string).collect()),
@@ -93,7 +94,7 @@ impl Connection {
     /// Creates a client handle for the cluster.
     pub fn cluster(&self) -> anyhow::Result<Cluster> {
         let options = ClientOptions { timeout: TIMEOUT, ..ClientOptions::default() };
-        Ok(Cluster::new(self.seeds()?, self.cluster_key()?, Role::Client, &client_name(), options))
+        Ok(Cluster::new(self.seeds()?, self.cluster_key()?, Role::Client, &crate::audit::actor(), options))
     }
 
     /// Opens a filesystem with a new session.
@@ -101,6 +102,12 @@ impl Connection {
         let cluster = self.cluster()?;
         Filesystem::mount(&cluster, name, &client_name()).await.with_context(|| format!("filesystem '{name}'"))
     }
+}
+
+/// Parses `HOST[:PORT]`, and adds the default port if there is none.
+pub fn host(text: &str) -> Result<String, String> {
+    let invalid = || format!("'{text}' is not an address: write HOST or HOST:PORT, as in storage1 or [fd00::1]:7440");
+    forebay_mount::host_address(text.trim()).ok_or_else(invalid)
 }
 
 /// The client name that this program shows in session lists.

@@ -4,6 +4,7 @@
 //! output. Errors go to standard error, and with `--json` are also that value. [`exit::HELP`] lists the exit codes.
 
 mod alerts;
+mod audit;
 mod cluster;
 mod connect;
 mod dataset;
@@ -11,6 +12,7 @@ mod dev;
 mod diags;
 mod drive;
 mod error;
+mod events;
 mod exit;
 mod export;
 mod fs;
@@ -32,6 +34,7 @@ mod top;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use forebay_program::processor::{self, Library};
 
 use crate::connect::Connection;
 use crate::output::Output;
@@ -62,6 +65,8 @@ enum Command {
     },
     /// List what is wrong now, each with its cause and remedy.
     Alerts(alerts::Arguments),
+    /// Show what has happened in the cluster, and who made each change.
+    Events(events::Arguments),
     /// Write a support bundle. It contains no secrets.
     Diags(diags::Arguments),
     /// Show each host's counters: requests, metadata flushes and writes, memory.
@@ -105,11 +110,15 @@ enum Command {
 fn main() -> ExitCode {
     forebay_program::write_manuals_if_requested::<Arguments>();
     let arguments = Arguments::try_parse().unwrap_or_else(|error| forebay_program::console::exit_for_usage(&error));
+    // The other commands handle no file data, and also run on older processors.
+    if matches!(arguments.command, Command::Dev(_)) {
+        processor::require("forebay", &[Library::ErasureCoding, Library::RocksDb], 1);
+    }
     let filter = tracing_subscriber::EnvFilter::try_from_env("FOREBAY_LOG");
     let filter = filter.unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn"));
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| forebay_program::console::Log).with_ansi(false).without_time().init();
     let output = Output::new(arguments.json);
-    let code = run(arguments, &output).unwrap_or_else(|error| output.fail(&error));
+    let code = run(arguments, &output).inspect(|code| audit::record_command(*code)).unwrap_or_else(|error| output.fail(&error));
     ExitCode::from(output.finish(code))
 }
 
@@ -125,6 +134,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
                 match other {
                     Command::Status { check: true, .. } => return Ok(alerts::check(&connection, output).await),
                     Command::Alerts(arguments) => alerts::run(&connection, arguments, output).await,
+                    Command::Events(arguments) => events::run(&connection, arguments, output).await,
                     Command::Diags(arguments) => diags::run(&connection, arguments, output).await,
                     Command::Status { verbose, .. } => status::run(&connection, verbose, output).await,
                     Command::Stats { category: Some(category), interval, .. } => {

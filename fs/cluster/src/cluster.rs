@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_env::{Batch, Kv, KvError};
-use forebay_types::{Compression, DriveId, Epoch, FsId, HostId};
+use forebay_types::{Compression, DriveId, Epoch, FsId, HostId, Uuid};
 use forebay_wire::chunk::DriveStats;
 use forebay_wire::cluster::{
     AdminRequest, ClusterError, ClusterReply, ClusterRequest, ClusterStatus, Heartbeat, ReplicaStatus,
@@ -14,6 +14,8 @@ use forebay_wire::stored::Extensions;
 use crate::answers::{ANSWERS, StoredReplies};
 use crate::balance;
 use crate::drives::is_full;
+use crate::event_text::{self, MapSummary};
+use crate::events::EventLog;
 use crate::form::check_name;
 use crate::health::Health;
 use crate::hosts::Ids;
@@ -58,6 +60,9 @@ pub struct Cluster {
     health: Health,
     pub(crate) rebuilds: Rebuilds,
     answers: StoredReplies,
+    events: EventLog,
+    /// The map as of the last events about it.
+    summary: MapSummary,
     pub(crate) tiers: Tiers,
     /// Optional extensions of the stored map that a later version has written; they are written back unchanged.
     map_extensions: Extensions,
@@ -97,6 +102,8 @@ impl Cluster {
             health: Health::new(now_ms, &map),
             rebuilds: Rebuilds::default(),
             answers: StoredReplies::load(kv)?,
+            events: EventLog::load(kv)?,
+            summary: MapSummary::of(&map),
             map,
             sessions: Sessions::load(now_ms, kv)?,
             heard_ms,
@@ -122,6 +129,11 @@ impl Cluster {
         let up = self.map.hosts.iter().filter(|host| host.state == HostState::Up);
         let silent = up.filter_map(|host| self.heard_ms.get(&host.id).map(|at| at + HOST_TIMEOUT_MS + 1)).min();
         silent.into_iter().chain(self.sessions.next_deadline()).min()
+    }
+
+    /// Sets the time of the following events, in seconds since 1970. No decision depends on it.
+    pub fn set_wall_clock(&mut self, time_s: i64) {
+        self.events.time_s = time_s;
     }
 
     /// Records that this host stalled for `for_ms`. It could receive nothing meanwhile, so that time counts against no
@@ -230,14 +242,12 @@ impl Cluster {
                 self.sessions.close(session, stores);
                 Ok(ClusterReply::Done { epoch: self.map.epoch })
             }
-            ClusterRequest::Admin { id, request } => {
-                if let Some(reply) = self.answers.get(id) {
-                    return Ok(reply.clone());
-                }
-                let reply = self.administer(request, stores)?;
-                self.answers.keep(id, &reply, stores);
-                Ok(reply)
+            ClusterRequest::Admin { id, request } => self.administer_once(id, "unknown".into(), request, stores),
+            ClusterRequest::AdminAs { id, actor, request } => self.administer_once(id, actor, request, stores),
+            ClusterRequest::RecordEvent { id, body } => {
+                Ok(ClusterReply::EventRecorded(self.events.append(Some(id), body, stores)))
             }
+            ClusterRequest::Events(query) => Ok(ClusterReply::Events(self.events.page(&query))),
             ClusterRequest::Status => Ok(ClusterReply::Status(Box::new(ClusterStatus {
                 map: self.map.clone(),
                 drives: self.drives.values().flatten().cloned().collect(),
@@ -255,6 +265,26 @@ impl Cluster {
                 reason: "this request is served by each host, not the cluster group".into(),
             }),
         }
+    }
+
+    /// Executes an administrative request unless it is a retry. If it changes anything, that is an event of `actor`.
+    fn administer_once(
+        &mut self,
+        id: Uuid,
+        actor: String,
+        request: AdminRequest,
+        stores: &mut Batch,
+    ) -> Result<ClusterReply, ClusterError> {
+        if let Some(reply) = self.answers.get(id) {
+            return Ok(reply.clone());
+        }
+        let (event, writes) = (event_text::of_request(&self.map, actor, &request), stores.writes.len());
+        let reply = self.administer(request, stores)?;
+        if stores.writes.len() > writes {
+            self.events.append(None, event, stores);
+        }
+        self.answers.keep(id, &reply, stores);
+        Ok(reply)
     }
 
     /// Executes an administrative request. An error changes nothing and is not stored, so a retry is evaluated again.
@@ -319,6 +349,9 @@ impl Cluster {
     pub(crate) fn store_map(&mut self, stores: &mut Batch) {
         self.map.epoch = self.map.epoch.next();
         MAP.rewrite(stores, b"", &self.map, &self.map_extensions);
+        for event in self.summary.advance(&self.map) {
+            self.events.append(None, event, stores);
+        }
     }
 
     fn heartbeat(&mut self, now_ms: u64, beat: Heartbeat, stores: &mut Batch) -> Result<ClusterReply, ClusterError> {

@@ -7,6 +7,7 @@
 //! * [`placement`] lays out placement groups.
 //! * `rebuild` reassigns the slots of lost drives, and `balance` moves slots from fuller drives to emptier ones.
 //! * `urgency` orders rebuild work by urgency, and [`Throttle`] limits its rate.
+//! * `events` keeps the event log, and `event_text` describes changes for it.
 //! * `replicas` places metadata replicas.
 //! * [`LatencyStats`] collects a host's recent latencies. `slow` finds hosts that should not lead shards, and `health` finds
 //!   drives that new stripes should avoid.
@@ -27,6 +28,8 @@ mod answers;
 mod balance;
 mod cluster;
 mod drives;
+mod event_text;
+mod events;
 mod form;
 mod health;
 mod hosts;

@@ -11,6 +11,7 @@ use super::*;
 use crate::Cluster;
 use crate::answers::ANSWERS;
 use crate::cluster::MAP;
+use crate::events::EVENTS;
 use crate::sessions::SESSIONS;
 use crate::tiers::{CREDENTIALS, DETACHED, SETTINGS};
 
@@ -160,5 +161,6 @@ fn golden_bytes() {
     check(&mut golden, &CREDENTIALS);
     check(&mut golden, &DETACHED);
     check(&mut golden, &SETTINGS);
+    check(&mut golden, &EVENTS);
     golden.finish();
 }

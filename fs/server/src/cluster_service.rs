@@ -50,6 +50,7 @@ impl ClusterGroup {
             return ClusterReply::Error(error);
         }
         let Some(LeaderCore { core, .. }) = led.as_mut() else { return ClusterReply::Error(self.not_here()) };
+        core.set_wall_clock(self.clock.wall().secs);
         let outcome = core.handle(self.clock.millis(), request, is_host);
         match self.keep(&mut led, outcome.stores).await {
             Ok(()) => outcome.reply,
@@ -127,6 +128,7 @@ impl ClusterGroup {
                 );
                 core.record_stall(since_ms);
             }
+            core.set_wall_clock(self.clock.wall().secs);
             let stores = core.tick(now_ms);
             if !stores.is_empty() {
                 // If the commit fails, this leader or the next makes the decision again.

@@ -1,7 +1,7 @@
 //! Decodes incoming requests and dispatches them to their services.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use forebay_drive::Superblock;
@@ -15,6 +15,7 @@ use forebay_wire::lease::{LeaseReply, LeaseRequest};
 use forebay_wire::lock::{LockReply, LockRequest};
 use forebay_wire::meta::{MetaAnswer, MetaError, MetaReply, MetaRequest};
 use forebay_wire::raft::{RaftReply, RaftRequest};
+use forebay_wire::stats::Operation;
 use forebay_wire::tier::{TierError, TierReply, TierRequest};
 
 use crate::host::{Inner, Member};
@@ -109,7 +110,12 @@ impl Inner {
 
     async fn meta(&self, body: &[u8], deadline: Duration) -> Vec<u8> {
         let answer: MetaAnswer = match (forebay_wire::decode::<MetaRequest>(body), self.member()) {
-            (Ok(request), Some(member)) => member.metadata.handle(request, deadline).await,
+            (Ok(request), Some(member)) => {
+                let started = Instant::now();
+                let answer = member.metadata.handle(request, deadline).await;
+                self.counters.served(Operation::Metadata, 0, started.elapsed());
+                answer
+            }
             (Ok(request), None) => {
                 let shard = request.shard;
                 MetaReply::Error(MetaError::NotServed { shard, epoch: Epoch::default(), leader: None }).into()
@@ -155,7 +161,21 @@ impl Inner {
     async fn chunk(&self, body: &[u8], payload: Bytes) -> (Vec<u8>, Bytes) {
         let invalid = |reason: String| (ChunkReply::Error(ChunkError::Invalid { reason }), Bytes::new());
         let (reply, payload) = match (forebay_wire::decode::<ChunkRequest>(body), self.member()) {
-            (Ok(request), Some(member)) => member.drives.handle(request, payload).await,
+            (Ok(request), Some(member)) => {
+                let (started, received) = (Instant::now(), payload.len());
+                let (reply, payload) = member.drives.handle(request, payload).await;
+                let served = |operation, bytes| self.counters.served(operation, bytes, started.elapsed());
+                match &reply {
+                    ChunkReply::Got { .. } => served(Operation::Read, payload.len()),
+                    ChunkReply::Put(_) => served(Operation::Write, received),
+                    ChunkReply::PutBatch(results) => {
+                        let stored = results.iter().flatten().map(|receipt| receipt.chunk_bytes as usize);
+                        served(Operation::Write, stored.sum());
+                    }
+                    _ => {}
+                }
+                (reply, payload)
+            }
             (Ok(_), None) => invalid(format!("host {} is in no cluster yet", self.config.name)),
             (Err(error), _) => invalid(error.to_string()),
         };
@@ -179,6 +199,10 @@ impl Member {
         if let ClusterRequest::GetMap { newer_than } = request {
             return ClusterReply::Map((map.epoch > newer_than).then(|| Box::new((*map).clone())));
         }
+        let request = match request {
+            ClusterRequest::Admin { id, request } => ClusterRequest::AdminAs { id, actor: peer.name.clone(), request },
+            request => request,
+        };
         let reply = self.group.handle(request, peer.role == Role::Host).await;
         if let ClusterReply::Filesystem { fs, .. } = reply {
             // The root must exist before a client mounts. In case this host crashes here, every new leader also creates

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::activity::{ActivityQuery, ActivityRow, ActivityRows};
 use crate::chunk::DriveStats;
+use crate::event::{EventBody, EventPage, EventQuery};
 use crate::map::{ClusterMap, Settings};
 use crate::scrub::ScrubStatus;
 use crate::stats::HostStats;
@@ -88,6 +89,24 @@ pub enum ClusterRequest {
     ReportActivity(Vec<ActivityRow>),
     /// Get the per-job I/O counts that the receiving host has. Any host serves it.
     Activity(ActivityQuery),
+    /// [`Self::Admin`] on behalf of somebody. The change's event names `actor`, and not the connection's peer.
+    AdminAs {
+        /// A random id that the caller keeps across retries.
+        id: Uuid,
+        /// Who makes the change.
+        actor: String,
+        /// The change.
+        request: AdminRequest,
+    },
+    /// Append an event to the log. Returns [`ClusterReply::EventRecorded`].
+    RecordEvent {
+        /// A random id that the caller keeps across retries. A retry appends nothing.
+        id: Uuid,
+        /// The event.
+        body: EventBody,
+    },
+    /// Get a page of the event log.
+    Events(EventQuery),
 }
 
 /// An administrative change to the cluster.
@@ -355,6 +374,10 @@ pub enum ClusterReply {
     StoreSettings(Box<StoreSettings>),
     /// Reply to [`ClusterRequest::Activity`].
     Activity(ActivityRows),
+    /// Reply to [`ClusterRequest::RecordEvent`]: the event's sequence number.
+    EventRecorded(u64),
+    /// Reply to [`ClusterRequest::Events`].
+    Events(EventPage),
 }
 
 /// A replica that has been removed from its Raft group. The removal is committed, the leader has applied it, and the

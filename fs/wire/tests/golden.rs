@@ -9,11 +9,13 @@ use forebay_types::{
     HostId, InodeId, LeaseMode, LifetimeClass, Limits, Location, LockKind, LockMode, NewMode, ObjectRef, OpId,
     OverSince, Owner, PgId, Quota, SessionId, ShardId, StripeId, StripeRef, TierId, Timestamp, Uuid,
 };
+use forebay_wire::activity::{ActivityQuery, ActivityRow, ActivityRows, IoCounts};
 use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest, DriveStats, GetChunk, PutChunk, Receipt};
 use forebay_wire::cluster::{
     AdminRequest, ClusterReply, ClusterRequest, FormingHost, Heartbeat, RebuildStatus, ReplicaStatus, SlotProgress,
     UnwantedReplica, Waiting, WaitsFor,
 };
+use forebay_wire::event::{EventBody, EventCategory, EventPage, EventQuery, EventSeverity, LoggedEvent};
 use forebay_wire::lease::{LeaseReply, LeaseRequest, LeaseStatus, Registration, ReleasedLease, Revoke};
 use forebay_wire::lock::{LockCall, LockRefusal, LockReply, LockRequest};
 use forebay_wire::map::{PlacementGroup, Settings, SlotMove};
@@ -404,6 +406,33 @@ fn cluster_messages() {
     let counts = vec![(forebay_wire::stats::STORE_LOG_FLUSHES.into(), 300)];
     check("cluster-host-counted", &ClusterReply::HostStats(HostStats { name: "storage1".into(), counts }));
     check("cluster-session", &ClusterReply::Session { session: SessionId(5), timeout_ms: 30_000 });
+}
+
+#[test]
+fn event_messages() {
+    let (id, category, severity) = (Uuid([3; 16]), EventCategory::Host, EventSeverity::Critical);
+    let body = EventBody { category, severity, actor: "root@n1".into(), text: "down".into() };
+    let request = AdminRequest::DrainHost { name: "s7".into(), drain: true };
+    check("cluster-admin-as", &ClusterRequest::AdminAs { id, actor: "root@n1".into(), request });
+    check(
+        "cluster-record-event",
+        &(ClusterRequest::RecordEvent { id, body: body.clone() }, ClusterReply::EventRecorded(300)),
+    );
+    let (categories, before, since_s) = (vec![category], Some(300), Some(1_800_000_000));
+    let query = EventQuery { after: 4, before, categories, severity, since_s, newest_first: true, limit: 100 };
+    let events = vec![LoggedEvent { sequence: 5, request: Some(id), time_s: 1_800_000_000, body }];
+    check("cluster-events", &(ClusterRequest::Events(query), ClusterReply::Events(EventPage { events, more: true })));
+}
+
+#[test]
+fn activity_messages() {
+    let mut total = IoCounts { metadata_operations: 7, fuse_bytes: 8192, ..IoCounts::default() };
+    total.read.record(8192, 300);
+    let (node, filesystem) = ("n1".into(), "scratch".into());
+    let rows = vec![ActivityRow { id: 9, node, filesystem, job: Some(42), uid: 1000, total, ..ActivityRow::default() }];
+    check("cluster-report-activity", &ClusterRequest::ReportActivity(rows.clone()));
+    let query = ClusterRequest::Activity(ActivityQuery { job: Some(42), uid: Some(1000), within_ms: Some(6000) });
+    check("cluster-activity", &(query, ClusterReply::Activity(ActivityRows { rows, truncated: true })));
 }
 
 fn progress() -> SlotProgress {

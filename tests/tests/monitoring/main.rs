@@ -1,5 +1,6 @@
 //! Monitoring, with real processes.
 
 mod dashboard;
+mod events;
 mod health;
 mod job_io;

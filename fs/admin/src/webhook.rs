@@ -1,0 +1,146 @@
+//! Follows the event log and posts each event to a URL: in order, and at least once.
+//!
+//! The URL often contains a secret, so no message of this module includes it.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use forebay_client::{ClientError, Cluster};
+use serde::{Deserialize, Serialize};
+
+use crate::events::{self, Event, Filter};
+
+/// Interval between reads of the log, and the first pause after a failure.
+const POLL: Duration = Duration::from_secs(1);
+/// Longest pause after a failure.
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// Timeout of one POST.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why events cannot be delivered.
+#[derive(Debug, thiserror::Error)]
+pub enum WebhookError {
+    /// The URL is invalid.
+    #[error("[admin] webhook is not an HTTP URL: write it as in \"https://chat.example.org/hook\"")]
+    Url,
+    /// The receiver cannot be reached, or has refused an event.
+    #[error("cannot post to the webhook: {0}; check the receiver and [admin] webhook")]
+    Post(String),
+    /// The cursor file cannot be used.
+    #[error("cannot use the webhook's cursor file {}: {reason}; repair or remove it", path.display())]
+    Cursor {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        reason: io::Error,
+    },
+    /// The log cannot be read.
+    #[error("cannot read the event log: {0}")]
+    Log(#[from] ClientError),
+}
+
+/// The last event that was delivered. The cluster's id tells a new cluster's log from the old one.
+#[derive(Serialize, Deserialize)]
+struct Cursor {
+    cluster: String,
+    sequence: u64,
+}
+
+/// The body of a POST.
+#[derive(Serialize)]
+struct Message<'a> {
+    cluster: &'a str,
+    /// Number of events before this one that left the log before they were delivered.
+    missed: u64,
+    #[serde(flatten)]
+    event: &'a Event,
+}
+
+/// A receiver of events, and the file that records how many it has got.
+pub struct Webhook {
+    client: reqwest::Client,
+    url: reqwest::Url,
+    cursor_file: PathBuf,
+}
+
+impl Webhook {
+    /// Checks `url`. Without a cursor file, delivery begins at the oldest event in the log.
+    pub fn new(url: &str, cursor_file: impl Into<PathBuf>) -> Result<Self, WebhookError> {
+        let url = reqwest::Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+        let url = url.ok_or(WebhookError::Url)?;
+        // A redirect could turn the POST into a GET without the event. Only the configured host may see the URL.
+        let client = reqwest::Client::builder().timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none()).no_proxy();
+        Ok(Self { client: client.build().map_err(post_error)?, url, cursor_file: cursor_file.into() })
+    }
+
+    /// Delivers events until the future is dropped. Failures are logged, and retried with growing pauses.
+    pub async fn run(self, cluster: Cluster) {
+        let mut pause = POLL;
+        loop {
+            match self.deliver(&cluster).await {
+                Ok(()) => pause = POLL,
+                Err(error) => {
+                    pause = (pause * 2).min(LONGEST_PAUSE);
+                    tracing::warn!(retry_in_s = pause.as_secs(), "{error}");
+                }
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Posts all events after the cursor. Stops at the first failure.
+    pub async fn deliver(&self, cluster: &Cluster) -> Result<(), WebhookError> {
+        let map = cluster.map().await?;
+        let id = map.cluster.to_string();
+        let unusable = |reason| WebhookError::Cursor { path: self.cursor_file.clone(), reason };
+        let stored = read_cursor(&self.cursor_file).map_err(unusable)?;
+        let mut delivered = stored.filter(|cursor| cursor.cluster == id).map_or(0, |cursor| cursor.sequence);
+        loop {
+            let events = events::list(cluster, &Filter { after: Some(delivered), ..Filter::default() }).await?;
+            if events.is_empty() {
+                return Ok(());
+            }
+            for event in &events {
+                let missed = event.sequence.saturating_sub(delivered + 1);
+                self.post(&Message { cluster: &map.name, missed, event }).await?;
+                delivered = event.sequence;
+                let (path, cursor) = (self.cursor_file.clone(), Cursor { cluster: id.clone(), sequence: delivered });
+                let written = tokio::task::spawn_blocking(move || write_cursor(&path, &cursor)).await;
+                written.unwrap_or_else(|error| Err(error.into())).map_err(unusable)?;
+            }
+        }
+    }
+
+    async fn post(&self, message: &Message<'_>) -> Result<(), WebhookError> {
+        let body = serde_json::to_vec(message).map_err(|error| WebhookError::Post(error.to_string()))?;
+        let request = self.client.post(self.url.clone()).header("content-type", "application/json").body(body);
+        match request.send().await.map_err(post_error)?.status() {
+            status if status.is_success() => Ok(()),
+            status => Err(WebhookError::Post(format!("it answered event {} with {status}", message.event.sequence))),
+        }
+    }
+}
+
+fn post_error(error: reqwest::Error) -> WebhookError {
+    let error = error.without_url();
+    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |&error| error.source());
+    WebhookError::Post(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+}
+
+fn read_cursor(path: &Path) -> io::Result<Option<Cursor>> {
+    match std::fs::read(path) {
+        Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Replaces the file atomically. If a crash loses the rename, events are only delivered again.
+fn write_cursor(path: &Path, cursor: &Cursor) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    let mut file = std::fs::File::create(&temporary)?;
+    file.write_all(&serde_json::to_vec(cursor)?)?;
+    file.sync_all()?;
+    std::fs::rename(temporary, path)
+}

@@ -1,0 +1,70 @@
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
+
+use forebay_admin::webhook::Webhook;
+use forebay_testbed::{Plan, Testbed};
+use serde_json::Value;
+
+use super::*;
+
+#[test]
+fn since_takes_an_age_a_date_or_a_time() {
+    assert_eq!(parse_since("2h", 10_000), Ok(2_800));
+    assert_eq!(parse_since("1970-01-02", 0), Ok(86_400));
+    assert_eq!(parse_since("1970-01-01T03:00:00+02:00", 0), Ok(3_600));
+    assert!(parse_since("yesterday", 0).unwrap_err().contains("such as 2h"));
+}
+
+/// Answers the second POST with 503 and all others with 200, until a body contains `last`. Returns the bodies.
+fn receive(listener: &TcpListener, last: &str) -> Vec<Value> {
+    let mut bodies: Vec<Value> = Vec::new();
+    loop {
+        let mut stream = BufReader::new(listener.accept().unwrap().0);
+        let head: Vec<String> = (&mut stream).lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
+        assert_eq!(head[0], "POST /SECRET HTTP/1.1");
+        let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
+        let mut body = vec![0; length.parse().unwrap()];
+        stream.read_exact(&mut body).unwrap();
+        bodies.push(serde_json::from_slice(&body).unwrap());
+        let status = if bodies.len() == 2 { "503 Busy" } else { "200 OK" };
+        let reply = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+        stream.get_mut().write_all(reply.as_bytes()).unwrap();
+        if bodies[bodies.len() - 1]["message"] == last {
+            return bodies;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn webhook_resumes_in_order_after_a_refusal_and_a_restart() {
+    let (world, dir) = (Testbed::start(Plan::THREE).await, tempfile::tempdir().unwrap());
+    let cluster = world.cluster("admin");
+    for message in ["first", "second", "last"] {
+        events::record(&cluster, "ann@login1", Category::Job, Severity::Info, message).await.unwrap();
+    }
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/SECRET", listener.local_addr().unwrap());
+    let receiver = std::thread::spawn(move || receive(&listener, "last"));
+    let restarted = || Webhook::new(&url, dir.path().join("cursor.json")).unwrap();
+    let refused = restarted().deliver(&cluster).await.unwrap_err().to_string();
+    assert!(refused.contains("event 2 with 503"), "{refused}");
+    // The receiver stops after "last", so an event of the cluster itself that follows would fail.
+    let _ = restarted().deliver(&cluster).await;
+    let bodies = receiver.join().unwrap();
+    let numbers: Vec<u64> = bodies.iter().map(|body| body["sequence"].as_u64().unwrap()).collect();
+    assert_eq!(numbers[..5], [1, 2, 2, 3, 4]);
+    let last = &bodies[bodies.len() - 1];
+    assert!(last["actor"] == "ann@login1" && last["category"] == "job" && last["missed"] == 0, "{last}");
+    assert!(Webhook::new("ftp://127.0.0.1/SECRET", "unused").is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn webhook_error_does_not_show_the_url() {
+    let (world, dir) = (Testbed::start(Plan::THREE).await, tempfile::tempdir().unwrap());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/SECRET", listener.local_addr().unwrap());
+    std::thread::spawn(move || drop(listener.accept()));
+    let webhook = Webhook::new(&url, dir.path().join("cursor.json")).unwrap();
+    let error = webhook.deliver(&world.cluster("admin")).await.unwrap_err().to_string();
+    assert!(error.contains("cannot post") && !error.contains("SECRET"), "{error}");
+}

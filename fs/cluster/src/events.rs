@@ -1,0 +1,74 @@
+//! The event log: the newest [`KEPT_EVENTS`] events, stored as records of the cluster group.
+//!
+//! An event joins the batch of the change that it describes, so both are committed or neither is.
+
+use std::collections::VecDeque;
+
+use forebay_env::{Batch, Kv, KvError};
+use forebay_types::Uuid;
+use forebay_wire::event::{
+    EVENTS_PER_PAGE, EventBody, EventPage, EventQuery, KEPT_EVENTS, LoggedEvent, MAX_ACTOR_BYTES, MAX_TEXT_BYTES,
+};
+
+use crate::records::{Table, parse_number};
+
+/// Events, keyed by sequence number.
+pub(crate) const EVENTS: Table<LoggedEvent> = Table::new("event", b"c/event/");
+
+/// In-memory copy of the stored events, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct EventLog {
+    events: VecDeque<LoggedEvent>,
+    /// The time that new events get, in seconds since 1970.
+    pub time_s: i64,
+}
+
+impl EventLog {
+    pub fn load(kv: &dyn Kv) -> Result<Self, KvError> {
+        Ok(Self { events: EVENTS.load(kv, parse_number)?.into_iter().map(|(_, event)| event).collect(), time_s: 0 })
+    }
+
+    /// Appends an event and returns its sequence number. A repeated `request` returns the number of its first event.
+    pub fn append(&mut self, request: Option<Uuid>, mut body: EventBody, stores: &mut Batch) -> u64 {
+        if let Some(known) = request.and_then(|id| self.events.iter().rfind(|event| event.request == Some(id))) {
+            return known.sequence;
+        }
+        truncate(&mut body.actor, MAX_ACTOR_BYTES);
+        truncate(&mut body.text, MAX_TEXT_BYTES);
+        let sequence = self.events.back().map_or(1, |last| last.sequence + 1);
+        let event = LoggedEvent { sequence, request, time_s: self.time_s, body };
+        EVENTS.put(stores, &sequence.to_be_bytes(), &event);
+        self.events.push_back(event);
+        for oldest in self.events.drain(..self.events.len().saturating_sub(KEPT_EVENTS)) {
+            EVENTS.delete(stores, &oldest.sequence.to_be_bytes());
+        }
+        sequence
+    }
+
+    pub fn page(&self, query: &EventQuery) -> EventPage {
+        let mut matches = self.events.iter().filter(|event| {
+            event.sequence > query.after
+                && query.before.is_none_or(|before| event.sequence < before)
+                && (query.categories.is_empty() || query.categories.contains(&event.body.category))
+                && event.body.severity >= query.severity
+                && query.since_s.is_none_or(|since| event.time_s >= since)
+        });
+        let mut next = || if query.newest_first { matches.next_back() } else { matches.next() };
+        let events = std::iter::from_fn(&mut next).take(query.limit.min(EVENTS_PER_PAGE) as usize).cloned().collect();
+        EventPage { events, more: next().is_some() }
+    }
+}
+
+/// Shortens `text` to at most `bytes`, and marks the cut.
+fn truncate(text: &mut String, bytes: usize) {
+    const MARK: &str = "...";
+    if text.len() > bytes {
+        let end = (0..=bytes - MARK.len()).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+        text.replace_range(end.., MARK);
+        text.shrink_to_fit();
+    }
+}
+
+#[cfg(test)]
+#[path = "events_tests.rs"]
+mod tests;
