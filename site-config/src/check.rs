@@ -62,7 +62,6 @@ const LATER: &[(&str, &str)] = &[
     ("limits.charge", "each user's quota is charged a dataset's full size"),
     ("array", "every array task is staged alike"),
     ("endpoints", "attach cold tiers with: forebay fs tier attach"),
-    ("metrics", "there is no metrics listener in this release"),
     ("log", "daemons log to standard error"),
     ("compat", "there are no other directive formats in this release"),
 ];
@@ -268,6 +267,9 @@ fn impossible(text: &str, tree: &toml::Spanned<DeTable<'_>>, config: &SiteConfig
     }
     for (section, key, what, remedy) in crate::healing::impossible(config) {
         refuse(section, key, what.to_owned(), remedy);
+    }
+    for (key, what, remedy) in config.admin.impossible() {
+        refuse("admin", key, what.to_owned(), remedy);
     }
     if let Some((key, what, remedy)) = impossible_bypass(config) {
         refuse("bypass", key, what.to_owned(), remedy);

@@ -5,6 +5,7 @@
 mod containers;
 mod lua;
 mod merge;
+mod monitoring;
 mod systemd;
 
 use crate::schema::{SiteConfig, Socket};
@@ -13,6 +14,7 @@ use crate::value::SlurmVersion;
 pub use containers::{apptainer, enroot};
 pub use lua::{job_submit, job_submit_module};
 pub use merge::{Change, Merged, SitePolicy, SlurmSettings, merge_slurm_conf};
+pub use monitoring::{grafana, prometheus};
 pub use systemd::{Unit, systemd};
 
 /// The first Slurm release with separate timeouts for Prolog and Epilog.

@@ -64,8 +64,9 @@ impl SiteConfig {
             Rdma::Off => ",rdma=off",
             Rdma::Require => ",rdma=require",
         };
+        let metrics = self.metrics.at(self.metrics.client_port).map(|at| format!(",metrics={at}")).unwrap_or_default();
         let comma = if self.mount.options.is_empty() { "" } else { "," };
-        format!("key={key},node_socket={socket}{datasets}{rdma}{comma}{}", self.mount.options)
+        format!("key={key},node_socket={socket}{datasets}{rdma}{metrics}{comma}{}", self.mount.options)
     }
 }
 

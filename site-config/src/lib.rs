@@ -7,20 +7,24 @@
 #![forbid(unsafe_code)]
 
 mod access;
+mod admin;
 mod cache;
 mod check;
 mod error;
 pub mod generate;
 mod healing;
+mod metrics;
 mod path_rule;
 mod schema;
 mod value;
 
 pub use access::{AccessRule, Remote, open_tier_warning};
+pub use admin::Admin;
 pub use cache::{Cache, Limits, Percent, Prestage};
 pub use check::{Difference, differences};
 pub use error::{Fault, SiteError};
 pub use healing::{Breaker, Mount};
+pub use metrics::Metrics;
 pub use path_rule::PathRule;
 pub use schema::{
     Bypass, Cluster, Commit, Flush, Gate, GateKind, Node, Notify, Paths, Rdma, SiteConfig, Slurm, Socket, StageIn,

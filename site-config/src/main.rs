@@ -4,22 +4,23 @@
 
 mod command;
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, bail};
 use clap::{Parser, Subcommand, ValueEnum};
+use forebay_program::console;
 use forebay_site_config::generate::SitePolicy;
 use forebay_site_config::{SiteConfig, SiteError, differences, generate};
 
-use crate::command::{doctor, slurm};
+use crate::command::{doctor, init, install, slurm};
 
 /// Check site.toml, generate Slurm's and systemd's configuration from it, and check a live installation.
 ///
 /// Exit codes: 0 success; 1 a check of doctor failed; 2 invalid usage or an invalid site.toml.
 #[derive(Parser)]
-#[command(name = "forebay-site", version, max_term_width = 100)]
+#[command(name = "forebay-site", version = forebay_program::version(), max_term_width = 100)]
 struct Arguments {
     #[command(subcommand)]
     command: Task,
@@ -27,6 +28,13 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
+    /// Write a starting site.toml that lists every other key as a comment. An existing file is never replaced.
+    Init(init::Arguments),
+    /// Put the generated files for this host in place. Shows the changes first, and asks.
+    ///
+    /// A file that changes is kept as FILE.forebay-old. slurm.conf and a job_submit.lua of your own are never edited,
+    /// and no service is started: the remaining steps are printed.
+    Install(install::Arguments),
     /// Report errors in site.toml (file:line:column), or list the settings that differ from the defaults.
     Check {
         #[command(flatten)]
@@ -40,13 +48,14 @@ enum Task {
     /// slurm.conf: lines to include from slurm.conf, merged with the site's settings. plugstack: the line of
     /// plugstack.conf. job_submit: job_submit.lua, to install beside slurm.conf. job_submit_module: the same as a module
     /// for a site's own job_submit.lua. systemd: units, each after a comment with its name. apptainer: bind lines for
-    /// apptainer.conf. enroot: a file for /etc/enroot/mounts.d.
+    /// apptainer.conf. enroot: a file for /etc/enroot/mounts.d. prometheus: scrape settings and alert rules. grafana:
+    /// a dashboard.
     Gen {
         /// What to generate.
         what: Artifact,
         #[command(flatten)]
         source: Source,
-        /// systemd only: write each unit as a file into this directory instead.
+        /// systemd, prometheus and grafana only: write each file into this directory instead.
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
         #[command(flatten)]
@@ -111,10 +120,17 @@ enum Artifact {
     Apptainer,
     #[value(name = "enroot")]
     Enroot,
+    #[value(name = "prometheus")]
+    Prometheus,
+    #[value(name = "grafana")]
+    Grafana,
 }
 
 fn main() -> ExitCode {
-    let outcome = match Arguments::parse().command {
+    forebay_program::write_manuals_if_requested::<Arguments>();
+    let outcome = match Arguments::try_parse().unwrap_or_else(|error| console::exit_for_usage(&error)).command {
+        Task::Init(arguments) => init::run(&arguments),
+        Task::Install(arguments) => install::run(&arguments),
         Task::Check { source, json } => check(&source.path(), json),
         Task::Gen { what, source, dir, merge, json } => produce(what, &source.path(), dir.as_deref(), &merge, json),
         Task::Doctor { source, role, json } => match examine(&source.path(), role, json) {
@@ -125,18 +141,27 @@ fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("{error:#}");
+            let text = console::with_causes(&*error);
+            // Only the faults of a site file take one line each.
+            let has_lines = matches!(error.downcast_ref(), Some(SiteError::Refused { .. }));
+            console::message_lines(&if has_lines { text.clone() } else { console::printable(&text) });
+            if std::env::args_os().any(|word| word == "--json") && !HAS_PRINTED.load(Ordering::Relaxed) {
+                let value = serde_json::json!({ "ok": false, "error": text, "exit_code": 2 });
+                // Standard error and the exit code have the same information.
+                let _ = print(&format!("{value}\n"));
+            }
             ExitCode::from(2)
         }
     }
 }
 
+/// Whether standard output has been written to, which rules out a JSON error after it.
+static HAS_PRINTED: AtomicBool = AtomicBool::new(false);
+
 /// Writes to standard output. A broken pipe is not an error.
 fn print(text: &str) -> anyhow::Result<()> {
-    match std::io::stdout().lock().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error).context("standard output"),
-        _ => Ok(()),
-    }
+    HAS_PRINTED.store(true, Ordering::Relaxed);
+    console::write_stdout(text).map(drop).context("standard output")
 }
 
 fn check(path: &Path, json: bool) -> anyhow::Result<()> {
@@ -157,13 +182,13 @@ fn check(path: &Path, json: bool) -> anyhow::Result<()> {
     if json {
         return Ok(());
     }
-    let mut text = format!("{}: valid\n", path.display());
+    let mut text = format!("{}: valid\n", console::printable(&path.to_string_lossy()));
     for one in differences(&config) {
         let default = if one.default.is_null() { String::new() } else { format!("  (default {})", one.default) };
         text.push_str(&format!("  {} = {}{default}\n", one.key, one.value));
     }
     text.extend(config.access_warnings().iter().map(|warning| format!("warning: {warning}\n")));
-    print(&text)
+    print(&console::printable_lines(&text))
 }
 
 /// Prints the doctor's report, and returns whether every check passed.
@@ -175,8 +200,8 @@ fn examine(path: &Path, roles: Vec<doctor::Role>, json: bool) -> anyhow::Result<
 
 fn produce(what: Artifact, path: &Path, dir: Option<&Path>, merge: &Merge, json: bool) -> anyhow::Result<()> {
     let config = SiteConfig::load(path)?;
-    if dir.is_some() && what != Artifact::Systemd {
-        bail!("--dir applies only to systemd units; redirect other output with > FILE");
+    if dir.is_some() && !matches!(what, Artifact::Systemd | Artifact::Prometheus | Artifact::Grafana) {
+        bail!("--dir applies only to systemd, prometheus and grafana; redirect other output with > FILE");
     }
     if (merge.from.is_some() || merge.keep_policy) && what != Artifact::SlurmConf {
         bail!("--from and --keep-policy apply only to slurm.conf");
@@ -191,6 +216,11 @@ fn produce(what: Artifact, path: &Path, dir: Option<&Path>, merge: &Merge, json:
         Artifact::JobSubmitModule => vec![("forebay.lua".to_owned(), generate::job_submit_module())],
         Artifact::Apptainer => vec![("apptainer.conf".to_owned(), generate::apptainer(&config))],
         Artifact::Enroot => vec![("50-forebay.fstab".to_owned(), generate::enroot(&config))],
+        Artifact::Prometheus if !config.metrics.enabled => {
+            bail!("{}: no daemon serves metrics; set enabled = true in [metrics]", path.display())
+        }
+        Artifact::Prometheus => generate::prometheus(&config),
+        Artifact::Grafana => vec![("forebay-dashboard.json".to_owned(), generate::grafana(&config))],
         Artifact::Systemd => {
             let site = std::path::absolute(path).context("the path of site.toml")?;
             let units = generate::systemd(&config, &site.to_string_lossy());

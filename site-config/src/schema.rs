@@ -70,6 +70,12 @@ pub struct SiteConfig {
     /// `[mount]`
     #[serde(default)]
     pub mount: crate::Mount,
+    /// `[admin]`
+    #[serde(default)]
+    pub admin: crate::Admin,
+    /// `[metrics]`
+    #[serde(default)]
+    pub metrics: crate::Metrics,
     /// `[breaker]`
     #[serde(default)]
     pub breaker: crate::Breaker,
@@ -81,6 +87,8 @@ pub struct SiteConfig {
 impl SiteConfig {
     /// The schema this release reads.
     pub const SCHEMA: u32 = 1;
+    /// The maximum size of the file, in MiB.
+    pub const MAX_MIB: u64 = 1;
     /// The default path of the file.
     pub const DEFAULT_PATH: &'static str = "/etc/forebay/site.toml";
     /// Environment variable that names another file; for tests and for several clusters on one host.
@@ -89,7 +97,7 @@ impl SiteConfig {
     /// Reads and checks the file at `path`.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, SiteError> {
         let path = path.as_ref();
-        let bytes = std::fs::read(path).map_err(|reason| SiteError::Unreadable { path: path.to_path_buf(), reason })?;
+        let bytes = forebay_program::input::read_limited(path, Self::MAX_MIB).map_err(|e| SiteError::of_read(path, e))?;
         Self::parse(crate::check::decode(&bytes, path)?, path)
     }
 
@@ -134,6 +142,10 @@ impl SiteConfig {
             ("paths", "bin", &self.paths.bin),
             ("bypass", "library", &self.bypass.library),
             ("remote", "munge", &self.remote.munge),
+            ("admin", "certificate", &self.admin.certificate),
+            ("admin", "key", &self.admin.key),
+            ("admin", "tokens", &self.admin.tokens),
+            ("admin", "state", &self.admin.state),
         ];
         if let DatasetMount::At(path) = &self.bypass.dataset_mount {
             paths.push(("bypass", "dataset_mount", path));
@@ -164,6 +176,8 @@ impl SiteConfig {
             remote: Remote::default(),
             access: Vec::new(),
             mount: crate::Mount::default(),
+            admin: crate::Admin::default(),
+            metrics: crate::Metrics::default(),
             breaker: crate::Breaker::default(),
             path_rule: Vec::new(),
         }

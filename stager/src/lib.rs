@@ -17,6 +17,7 @@ pub mod fs;
 pub mod inspect;
 mod job_io;
 pub mod journal;
+pub mod metrics;
 pub mod node_faults;
 pub mod path_rules;
 pub mod perform;

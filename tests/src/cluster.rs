@@ -46,6 +46,8 @@ pub struct ClusterSettings {
     pub drive_mib: u64,
     /// The daemons' log filter (`FOREBAY_LOG`).
     pub log: String,
+    /// Whether each host serves Prometheus metrics, on port 9440.
+    pub metrics: bool,
 }
 
 impl Default for ClusterSettings {
@@ -58,6 +60,7 @@ impl Default for ClusterSettings {
             shards: 8,
             drive_mib: 2048,
             log: "info".to_owned(),
+            metrics: false,
         }
     }
 }
@@ -91,7 +94,9 @@ impl Cluster {
         for node in cluster.hosts.clone() {
             cluster.equip(&node)?;
             let (drive_mib, log) = (settings.drive_mib, settings.log.clone());
-            let daemon = Daemon::start(&node, "forebayd", move |node| forebayd(node, drive_mib, &log))?;
+            let metrics = settings.metrics.then(|| format!("--metrics={}:9440", node.address()));
+            let recipe = move |node: &Node| Ok(forebayd(node, drive_mib, &log)?.args(&metrics));
+            let daemon = Daemon::start(&node, "forebayd", recipe)?;
             cluster.daemons.insert(node.name().to_owned(), daemon);
         }
         cluster.daemons.values().try_for_each(|daemon| daemon.wait_log("listening", UP))?;

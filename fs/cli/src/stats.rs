@@ -75,7 +75,8 @@ fn total(heard: &[HostReply]) -> BTreeMap<&str, u64> {
     for (name, value) in heard.iter().filter_map(|host| host.said.as_ref().ok()).flat_map(counts) {
         *total.entry(name).or_default() += value;
     }
-    // A sum of uptimes is meaningless.
+    // A sum of uptimes or clocks is meaningless.
+    total.remove(stats::WALL_CLOCK_MS);
     total.remove(stats::UPTIME_MS);
     total
 }

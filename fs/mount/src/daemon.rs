@@ -216,6 +216,9 @@ async fn serve(
     tracing::info!(source = request.source.text, mountpoint = %mountpoint.display(), "mounted");
     ready();
     let (accounting, filesystem) = (session.traffic.accounting.get().cloned(), &request.source.filesystem);
+    if let Some(address) = request.options.metrics {
+        tokio::spawn(crate::metrics::serve(address, fs.clone(), accounting.clone()));
+    }
     let reports = accounting
         .clone()
         .map(|accounting| tokio::spawn(accounting.keep_reporting(cluster.clone(), name.clone(), filesystem.clone())));
@@ -259,7 +262,7 @@ fn node_socket(request: &MountRequest, mountpoint: &Path) -> Result<Option<Liste
 async fn enter_subdirectory(fs: &Filesystem, source: &MountSource) -> Result<(), MountError> {
     let Some(path) = &source.subdirectory else { return Ok(()) };
     let filesystem = source.filesystem.clone();
-    let failed = |source| MountError::Subdirectory { path: path.clone(), filesystem, source };
+    let failed = |cause: ClientError| MountError::Subdirectory { path: path.clone(), filesystem, source: cause.into() };
     match fs.resolve(&Cred::ROOT, path).await {
         Ok(dir) if dir.kind == FileKind::Directory => {
             convert::set_root(dir.ino);

@@ -21,6 +21,7 @@ mod error;
 pub mod fuse;
 pub mod guard;
 pub mod launch;
+mod metrics;
 pub mod mounts;
 pub mod node;
 mod options;

@@ -148,6 +148,8 @@ pub struct MountOptions {
     pub rdma: RdmaMode,
     /// `accounting=on|off`: whether I/O is counted by job and reported to the hosts.
     pub accounting: bool,
+    /// `metrics=IP:PORT`: where Prometheus metrics are served.
+    pub metrics: Option<std::net::SocketAddr>,
 }
 
 impl Default for MountOptions {
@@ -172,6 +174,7 @@ impl Default for MountOptions {
             datasets: Datasets::default(),
             rdma: RdmaMode::default(),
             accounting: true,
+            metrics: None,
         }
     }
 }
@@ -267,6 +270,7 @@ impl MountOptions {
             "datasets" if value == "none" => self.datasets = Datasets::Off,
             "datasets" => self.datasets = Datasets::At(path()?),
             "rdma" => self.rdma = value.parse().map_err(|_| wrong("must be auto, off or require"))?,
+            "metrics" => self.metrics = Some(value.parse().map_err(|_| wrong("must be IP:PORT, as in 0.0.0.0:9441"))?),
             "accounting" if value == "on" || value == "off" => self.accounting = value == "on",
             "accounting" => return Err(wrong("must be on or off")),
             "comment" | "user" => {}
@@ -296,7 +300,8 @@ fn unknown(option: &str) -> MountError {
     let reason =
         "is not known; there are ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, \
               log=FILE, node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, \
-              read_around=SIZE, datasets=DIRECTORY|none, rdma=auto|off|require, accounting=on|off, and name=NAME"
+              read_around=SIZE, datasets=DIRECTORY|none, rdma=auto|off|require, accounting=on|off, \
+              metrics=IP:PORT, and name=NAME"
             .into();
     MountError::Option { option: option.into(), reason }
 }

@@ -21,6 +21,7 @@ mod error;
 mod frame_io;
 pub mod handshake;
 mod key;
+pub mod metrics;
 mod peer;
 mod rdma;
 mod send_queue;

@@ -2,14 +2,15 @@
 //! [`forebay_wire::stats`].
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant, SystemTime};
 
 use forebay_direct::BufferPool;
+use forebay_net::metrics::Histogram;
 use forebay_net::{Role, ServedChunks};
 use forebay_storage::kv::KvStats;
 use forebay_wire::chunk::DriveStats;
 use forebay_wire::frame::Service;
-use forebay_wire::stats::{self, HostStats};
+use forebay_wire::stats::{self, HostStats, Operation};
 
 /// Page size for `/proc/self/statm`. Correct on x86-64 and most other Linux platforms.
 const PAGE_BYTES: u64 = 4096;
@@ -25,6 +26,8 @@ pub(crate) struct Counters {
     packed_extents: AtomicU64,
     packed_bytes: AtomicU64,
     moved_bytes: AtomicU64,
+    /// Chunk bytes and latencies, in the order of [`Operation::ALL`].
+    served: [(AtomicU64, Histogram); Operation::ALL.len()],
 }
 
 impl Counters {
@@ -38,6 +41,7 @@ impl Counters {
             packed_extents: none(),
             packed_bytes: none(),
             moved_bytes: none(),
+            served: Default::default(),
         }
     }
 
@@ -53,6 +57,13 @@ impl Counters {
     /// Counts the bytes of an outgoing reply.
     pub fn answered(&self, bytes: usize) {
         self.answer_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Counts a finished operation and the chunk bytes that it transferred.
+    pub fn served(&self, operation: Operation, bytes: usize, latency: Duration) {
+        let (total, histogram) = &self.served[operation as usize];
+        total.fetch_add(bytes as u64, Ordering::Relaxed);
+        histogram.record(latency);
     }
 
     /// Counts extents that defragmentation merged into one.
@@ -95,7 +106,19 @@ impl Counters {
             (stats::POOL_USED_BYTES, pool.used_bytes),
             (stats::POOL_HEAP_FALLBACKS, pool.heap_fallbacks),
         ]);
-        let counts = counts.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        counts.extend([
+            (stats::WALL_CLOCK_MS, u64::try_from(wall.as_millis()).unwrap_or(u64::MAX)),
+            (stats::CHUNK_READ_BYTES, now(&self.served[Operation::Read as usize].0)),
+            (stats::CHUNK_WRITTEN_BYTES, now(&self.served[Operation::Write as usize].0)),
+        ]);
+        let mut counts: Vec<_> = counts.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        for (operation, (_, histogram)) in Operation::ALL.into_iter().zip(&self.served) {
+            let latencies = histogram.latencies();
+            counts.push((operation.count_name().to_owned(), latencies.count()));
+            counts.push((operation.sum_name(), latencies.sum_us));
+            counts.extend(latencies.buckets.into_iter().enumerate().map(|(at, n)| (operation.bucket_name(at), n)));
+        }
         HostStats { name: name.to_owned(), counts }
     }
 }

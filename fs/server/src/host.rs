@@ -185,6 +185,12 @@ impl Host {
         self.server.local_addr()
     }
 
+    /// Serves Prometheus metrics until the host stops.
+    pub fn serve_metrics(&self, listener: forebay_net::metrics::MetricsListener) {
+        let serving = crate::metrics::serve(self.inner.clone(), listener);
+        self.inner.tasks.lock().unwrap_or_else(std::sync::PoisonError::into_inner).spawn(serving);
+    }
+
     /// Stops the host: waits for in-flight requests, then closes the drives.
     pub async fn stop(self) {
         if !self.server.shutdown(STOP_GRACE).await {

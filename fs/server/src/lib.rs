@@ -25,6 +25,7 @@ mod heartbeat;
 mod host;
 mod identity;
 mod metadata;
+mod metrics;
 pub mod mover;
 mod packer;
 mod peers;

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Parser;
+use forebay_net::metrics::MetricsListener;
 use forebay_net::{ClusterKey, RdmaMode};
+use forebay_program::processor::{self, Library};
 use forebay_server::{DEFAULT_MAX_LEASES, DriveSpec, Host, HostConfig};
 use forebay_types::limits;
 use tracing_subscriber::EnvFilter;
@@ -15,7 +17,7 @@ use tracing_subscriber::EnvFilter;
 /// Exit codes: 0 stopped by SIGTERM or SIGINT; 1 could not start, see standard error; 2 invalid usage. If one drive is
 /// unusable, the others are still served.
 #[derive(Parser)]
-#[command(name = "forebayd", version, max_term_width = 100)]
+#[command(name = "forebayd", version = forebay_program::version(), max_term_width = 100)]
 struct Arguments {
     /// Directory for metadata and the host's identity. Each forebayd needs its own.
     #[arg(long, value_name = "DIR")]
@@ -38,6 +40,9 @@ struct Arguments {
     /// Move chunks over RDMA: auto (where it works, else TCP), off, or require (do not start without it).
     #[arg(long, value_name = "MODE", default_value_t = RdmaMode::Auto)]
     rdma: RdmaMode,
+    /// Serve Prometheus metrics at this address, without authentication [default: off].
+    #[arg(long, value_name = "IP:PORT", overrides_with = "metrics")]
+    metrics: Option<SocketAddr>,
 }
 
 fn names_or_never(text: &str) -> Result<u64, String> {
@@ -50,11 +55,21 @@ fn names_or_never(text: &str) -> Result<u64, String> {
     }
 }
 
-fn main() -> anyhow::Result<()> {
+fn main() -> std::process::ExitCode {
+    forebay_program::console::exit_code("forebayd", start_and_serve().err().as_deref().map(|error| error as _))
+}
+
+fn start_and_serve() -> anyhow::Result<()> {
+    forebay_program::write_manuals_if_requested::<Arguments>();
     forebay_direct::keep_freed_memory();
     let arguments = Arguments::parse();
+    processor::require("forebayd", &[Library::ErasureCoding, Library::RocksDb], 1);
     let filter = EnvFilter::try_from_env("FOREBAY_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false).init();
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(|| forebay_program::console::Log)
+        .with_ansi(false)
+        .init();
     let name = match arguments.name {
         Some(name) => name,
         None => host_name().context("the machine's host name cannot be read: give --name")?,
@@ -73,18 +88,25 @@ fn main() -> anyhow::Result<()> {
     let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build();
     let runtime = runtime.context("no runtime")?;
-    runtime.block_on(serve(config, arguments.rdma))
+    runtime.block_on(serve(config, arguments.rdma, arguments.metrics))
 }
 
 fn host_name() -> std::io::Result<String> {
     Ok(std::fs::read_to_string("/proc/sys/kernel/hostname")?.trim().to_string())
 }
 
-async fn serve(config: HostConfig, rdma: RdmaMode) -> anyhow::Result<()> {
+async fn serve(config: HostConfig, rdma: RdmaMode, metrics: Option<SocketAddr>) -> anyhow::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let host = Host::start_with_rdma(config, rdma).await?;
+    if let Some(address) = metrics {
+        match MetricsListener::bind(address).await {
+            Ok(listener) => host.serve_metrics(listener),
+            // Storage does not need the port.
+            Err(error) => tracing::error!("--metrics: {error}"),
+        }
+    }
     tracing::info!(address = %host.address(), "listening");
     tokio::select! {
         _ = terminate.recv() => {}

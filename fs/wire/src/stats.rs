@@ -1,7 +1,7 @@
 //! Per-host counters and all their names.
 //!
-//! Counters start at 0 when the host starts and only increase; memory and pool sizes are current values. Updates are
-//! not synchronized, so the counters in one report may be from slightly different moments.
+//! Counters start at 0 when the host starts and only increase; memory, pool sizes and the clock are current values.
+//! Updates are not synchronized, so the counters in one report may be from slightly different moments.
 
 use serde::{Deserialize, Serialize};
 
@@ -57,6 +57,96 @@ pub const RDMA_POSTS: &str = "rdma_posts";
 pub const RDMA_REGISTRATIONS: &str = "rdma_registrations";
 /// Bytes of their replies that had to be copied into registered memory.
 pub const RDMA_COPIED_BYTES: &str = "rdma_copied_bytes";
+/// Chunk bytes that the host read for clients and other hosts.
+pub const CHUNK_READ_BYTES: &str = "chunk_read_bytes";
+/// Chunk bytes that the host stored for clients and other hosts, parity included.
+pub const CHUNK_WRITTEN_BYTES: &str = "chunk_written_bytes";
+/// Requests to read a chunk.
+pub const CHUNK_READS: &str = "chunk_reads";
+/// Requests to store chunks; a batch is one request.
+pub const CHUNK_WRITES: &str = "chunk_writes";
+/// Metadata requests.
+pub const META_OPERATIONS: &str = "meta_operations";
+/// The host's wall clock, in milliseconds since 1970.
+pub const WALL_CLOCK_MS: &str = "wall_clock_ms";
+
+/// Inclusive upper bounds of the latency buckets, in microseconds. One more bucket holds everything slower.
+pub const LATENCY_BOUNDS_US: [u64; 16] = [
+    50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
+    10_000_000,
+];
+/// Number of latency buckets.
+pub const LATENCY_BUCKETS: usize = LATENCY_BOUNDS_US.len() + 1;
+/// The start of the name of every latency counter.
+pub const LATENCY_PREFIX: &str = "latency_";
+
+/// A kind of operation whose latency is measured.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Operation {
+    /// A read of data.
+    Read,
+    /// A write of data.
+    Write,
+    /// A metadata operation.
+    Metadata,
+}
+
+impl Operation {
+    /// All kinds, in the order of their discriminants.
+    pub const ALL: [Self; 3] = [Self::Read, Self::Write, Self::Metadata];
+
+    /// The word for it in counter names and metric labels.
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Metadata => "metadata",
+        }
+    }
+
+    /// The name of the counter of these operations.
+    #[must_use]
+    pub const fn count_name(self) -> &'static str {
+        match self {
+            Self::Read => CHUNK_READS,
+            Self::Write => CHUNK_WRITES,
+            Self::Metadata => META_OPERATIONS,
+        }
+    }
+
+    /// The name of the counter of one latency bucket.
+    #[must_use]
+    pub fn bucket_name(self, bucket: usize) -> String {
+        match LATENCY_BOUNDS_US.get(bucket) {
+            Some(bound) => format!("{LATENCY_PREFIX}{}_to_{bound}us", self.word()),
+            None => format!("{LATENCY_PREFIX}{}_slower", self.word()),
+        }
+    }
+
+    /// The name of the counter that sums the latencies, in microseconds.
+    #[must_use]
+    pub fn sum_name(self) -> String {
+        format!("{LATENCY_PREFIX}{}_sum_us", self.word())
+    }
+}
+
+/// The latencies of one kind of operation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Latencies {
+    /// Operations in each bucket of [`LATENCY_BOUNDS_US`]. Not cumulative: an operation is in exactly one.
+    pub buckets: [u64; LATENCY_BUCKETS],
+    /// Sum of all latencies, in microseconds.
+    pub sum_us: u64,
+}
+
+impl Latencies {
+    /// Number of operations.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        self.buckets.iter().sum()
+    }
+}
 
 /// The names of a service's two request counters: from clients, and from other hosts.
 #[must_use]
@@ -86,6 +176,13 @@ impl HostStats {
     #[must_use]
     pub fn get(&self, name: &str) -> u64 {
         self.counts.iter().find(|(known, _)| known == name).map_or(0, |(_, value)| *value)
+    }
+
+    /// The latencies of one kind of operation; all 0 if the host did not report them.
+    #[must_use]
+    pub fn latencies(&self, operation: Operation) -> Latencies {
+        let buckets = std::array::from_fn(|bucket| self.get(&operation.bucket_name(bucket)));
+        Latencies { buckets, sum_us: self.get(&operation.sum_name()) }
     }
 
     /// Total requests to all services: from clients, and from other hosts.

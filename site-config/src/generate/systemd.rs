@@ -16,11 +16,14 @@ pub struct Unit {
 /// Returns all units of a site. `site` is the path of `site.toml` on every host.
 #[must_use]
 pub fn systemd(config: &SiteConfig, site: &str) -> Vec<Unit> {
-    vec![forebayd(config), stagerd(config, site), mount(config)]
+    let mut units = vec![forebayd(config), stagerd(config, site), mount(config)];
+    units.extend(config.admin.is_on().then(|| admin(config, site)));
+    units
 }
 
 fn forebayd(config: &SiteConfig) -> Unit {
     let (bin, key) = (config.paths.bin.display(), config.storage.key_file.display());
+    let metrics = config.metrics.at(config.metrics.host_port).map(|at| format!(" --metrics {at}")).unwrap_or_default();
     let content = format!(
         "\
 [Unit]
@@ -32,7 +35,7 @@ Wants=network-online.target
 [Service]
 # One file per instance sets FOREBAYD_OPTIONS; see `forebayd --help`.
 EnvironmentFile=-/etc/forebay/forebayd-%i.env
-ExecStart={bin}/forebayd --dir /var/lib/forebay/%i --key \"{key}\" $FOREBAYD_OPTIONS
+ExecStart={bin}/forebayd --dir /var/lib/forebay/%i --key \"{key}\"{metrics} $FOREBAYD_OPTIONS
 Restart=always
 RestartSec=1
 # Keep the OOM killer away from the storage daemon.
@@ -76,6 +79,32 @@ WantedBy=multi-user.target
 "
     );
     Unit { name: "forebay-stagerd.service".to_owned(), content, hosts: "the host of slurmctld" }
+}
+
+fn admin(config: &SiteConfig, site: &str) -> Unit {
+    let bin = config.paths.bin.display();
+    let variable = SiteConfig::PATH_VARIABLE;
+    let content = format!(
+        "\
+[Unit]
+Description=Forebay REST API, dashboard and webhook
+After=network-online.target forebay-stagerd.service
+Wants=network-online.target
+
+[Service]
+Environment={variable}={site}
+ExecStart={bin}/forebay admin serve
+Restart=always
+RestartSec=5
+StateDirectory=forebay
+NoNewPrivileges=yes
+TimeoutStopSec=30
+
+[Install]
+WantedBy=multi-user.target
+"
+    );
+    Unit { name: "forebay-admin.service".to_owned(), content, hosts: "the host of slurmctld" }
 }
 
 fn mount(config: &SiteConfig) -> Unit {

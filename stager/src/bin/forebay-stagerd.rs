@@ -8,6 +8,8 @@ use std::sync::Arc;
 use anyhow::Context;
 use clap::Parser;
 use forebay_net::ClusterKey;
+use forebay_net::metrics::MetricsListener;
+use forebay_program::processor::{self, Library};
 use forebay_site_config::SiteConfig;
 use forebay_stager::daemon::Daemon;
 use forebay_stager::forebay_fs::ForebayFs;
@@ -25,7 +27,7 @@ use tokio::signal::unix::{SignalKind, signal};
 ///
 /// Exit codes: 0 stopped by SIGTERM or SIGINT; 1 not started, or the journal cannot be written; 2 wrong usage.
 #[derive(Parser)]
-#[command(name = "forebay-stagerd", version)]
+#[command(name = "forebay-stagerd", version = forebay_program::version())]
 struct Arguments {
     /// The site's configuration.
     #[arg(long, default_value_os_t = SiteConfig::default_path())]
@@ -75,6 +77,12 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         tokio::spawn(rules.run());
     }
     let (daemon, handle) = Daemon::new(settings, Journal::new(Arc::new(kv)), slurm, fs.clone())?;
+    if let Some(address) = config.metrics.at(config.metrics.stager_port) {
+        match MetricsListener::bind(address).await {
+            Ok(listener) => drop(tokio::spawn(forebay_stager::metrics::serve(listener, handle.clone()))),
+            Err(error) => tracing::error!("[metrics] stager_port: {error}"),
+        }
+    }
     let server =
         Server::bind(&socket, handle, daemon.performer())?.with_inspector(fs.clone()).with_node_faults(node_faults);
     if config.remote.enabled {
@@ -100,15 +108,21 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     ended.context("the journal cannot be written: nothing is staged until it can")
 }
 
-fn main() -> anyhow::Result<()> {
+fn main() -> std::process::ExitCode {
+    forebay_program::console::exit_code("forebay-stagerd", start_and_serve().err().as_deref().map(|error| error as _))
+}
+
+fn start_and_serve() -> anyhow::Result<()> {
+    forebay_program::write_manuals_if_requested::<Arguments>();
     tracing_subscriber::fmt()
         .with_env_filter(
             tracing_subscriber::EnvFilter::try_from_env("FOREBAY_LOG")
                 .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info")),
         )
-        .with_writer(std::io::stderr)
+        .with_writer(|| forebay_program::console::Log)
         .with_ansi(false)
         .init();
     let arguments = Arguments::parse();
+    processor::require("forebay-stagerd", &[Library::ErasureCoding, Library::RocksDb], 1);
     tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build()?.block_on(run(arguments))
 }

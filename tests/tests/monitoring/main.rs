@@ -1,6 +1,8 @@
 //! Monitoring, with real processes.
 
+mod api;
 mod dashboard;
 mod events;
 mod health;
 mod job_io;
+mod prometheus;

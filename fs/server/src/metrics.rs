@@ -1,0 +1,104 @@
+//! A host's Prometheus metrics. Only the leader of the cluster group adds those of the whole cluster.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use forebay_net::metrics::{MetricsListener, Page};
+use forebay_types::{FsId, ShardId};
+use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus};
+use forebay_wire::map::HostState;
+use forebay_wire::metrics as names;
+use forebay_wire::stats::{self, Operation};
+use tokio::time::{sleep, timeout};
+
+use crate::host::Inner;
+use crate::mover::Stores;
+
+/// Longest wait for the cluster's status in a scrape.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Shortest pause between two counts of cold data. A count reads all extent tables.
+const COLD_INTERVAL: Duration = Duration::from_secs(600);
+/// The pause is also at least this many times as long as the count took.
+const COLD_PAUSE_FACTOR: u32 = 100;
+/// Interval between checks for a due count.
+const COLD_POLL: Duration = Duration::from_secs(1);
+
+/// The latest count of cold bytes, by filesystem.
+type ColdBytes = Arc<Mutex<Vec<(String, u64)>>>;
+
+/// Serves until dropped.
+pub(crate) async fn serve(host: Arc<Inner>, listener: MetricsListener) {
+    let cold = ColdBytes::default();
+    let counting = count_cold(host.clone(), cold.clone());
+    tokio::join!(counting, listener.serve(move || collect(host.clone(), cold.clone())));
+}
+
+async fn collect(host: Arc<Inner>, cold: ColdBytes) -> Page {
+    let (mut page, counts) = (Page::default(), host.stats().await);
+    page.add(names::HOST_IO_BYTES, &[("operation", "read")], counts.get(stats::CHUNK_READ_BYTES));
+    page.add(names::HOST_IO_BYTES, &[("operation", "write")], counts.get(stats::CHUNK_WRITTEN_BYTES));
+    for kind in Operation::ALL {
+        page.add_latencies(names::HOST_LATENCY_SECONDS, &[("operation", kind.word())], &counts.latencies(kind));
+    }
+    page.add(names::HOST_MEMORY_BYTES, &[], counts.get(stats::MEMORY_BYTES));
+    page.add(names::HOST_TIME_SECONDS, &[], counts.get(stats::WALL_CLOCK_MS) as f64 / 1000.0);
+    let Some(member) = host.member() else { return page };
+    // In its own task, so that a scrape that ends early cannot interrupt the cluster group.
+    let status = tokio::spawn(async move { member.group.handle(ClusterRequest::Status, true).await });
+    if let Ok(Ok(ClusterReply::Status(status))) = timeout(STATUS_TIMEOUT, status).await {
+        add_cluster(&mut page, &status);
+        for (name, bytes) in cold.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            page.add(names::CLUSTER_COLD_BYTES, &[("filesystem", name.as_str())], bytes);
+        }
+    }
+    page
+}
+
+fn add_cluster(page: &mut Page, ClusterStatus { map, drives, rebuild, .. }: &ClusterStatus) {
+    for host in &map.hosts {
+        page.add(names::CLUSTER_HOST_UP, &[("host", host.name.as_str())], u8::from(host.state == HostState::Up));
+    }
+    for drive in &map.drives {
+        let (id, host) = (drive.id.0.to_string(), map.host(drive.host).map_or("", |host| host.name.as_str()));
+        page.add(
+            names::CLUSTER_DRIVE_UP,
+            &[("host", host), ("drive", id.as_str())],
+            u8::from(map.drive_is_up(drive.id)),
+        );
+    }
+    let up = || drives.iter().filter(|drive| map.drive_is_up(drive.drive));
+    page.add(names::CLUSTER_CAPACITY_BYTES, &[], up().map(|drive| drive.capacity_bytes).sum::<u64>());
+    page.add(names::CLUSTER_FREE_BYTES, &[], up().map(|drive| drive.free_bytes).sum::<u64>());
+    page.add(names::CLUSTER_DEGRADED_STRIPES, &[], rebuild.lacking.iter().map(|(_, stripes)| stripes).sum::<u64>());
+    let left = rebuild.slots.iter().map(|slot| slot.total_bytes.saturating_sub(slot.done_bytes));
+    page.add(names::CLUSTER_REBUILD_REMAINING_BYTES, &[], left.sum::<u64>());
+}
+
+/// Counts cold data periodically, while this host leads the cluster group.
+async fn count_cold(host: Arc<Inner>, cold: ColdBytes) {
+    let mut due = Instant::now();
+    loop {
+        sleep(COLD_POLL).await;
+        let Some(member) = host.member() else { continue };
+        let (map, started) = (member.map.get(), Instant::now());
+        if started < due || map.filesystems.is_empty() || member.metadata.leads(ShardId(0)).is_none() {
+            continue;
+        }
+        let stores = Stores::new(member.client.clone(), format!("metrics@{}", host.config.name));
+        let mut counted = Vec::new();
+        for fs in &map.filesystems {
+            let has_tier = map.tiers.iter().any(|tier| tier.fs == fs.id);
+            let bytes = if has_tier { cold_bytes(&stores, fs.id).await } else { Some(0) };
+            counted.extend(bytes.map(|bytes| (fs.name.clone(), bytes)));
+        }
+        stores.close().await;
+        *cold.lock().unwrap_or_else(PoisonError::into_inner) = counted;
+        due = Instant::now() + COLD_INTERVAL.max(started.elapsed() * COLD_PAUSE_FACTOR);
+    }
+}
+
+async fn cold_bytes(stores: &Stores, fs: FsId) -> Option<u64> {
+    let (fs, mut bytes) = (stores.filesystem(fs).await.ok()?, 0);
+    fs.checker().cold_files(|file| bytes += file.bytes).await.ok()?;
+    Some(bytes)
+}

@@ -1,0 +1,75 @@
+//! The names and descriptions of all Prometheus metrics.
+
+/// The type of a metric.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    /// Only increases, until its process restarts.
+    Counter,
+    /// A current value.
+    Gauge,
+    /// Counts of latencies by bucket.
+    Histogram,
+}
+
+/// A family of time series.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Metric {
+    /// Its name.
+    pub name: &'static str,
+    /// Its type.
+    pub kind: Kind,
+    /// Its description: one line without backslashes.
+    pub help: &'static str,
+}
+
+macro_rules! metrics {
+    ($($constant:ident: $kind:ident $name:literal $help:literal)+) => {
+        $(
+            #[doc = $help]
+            pub const $constant: Metric = Metric { name: $name, kind: Kind::$kind, help: $help };
+        )+
+        /// Every metric.
+        pub const ALL: &[Metric] = &[$($constant),+];
+    };
+}
+
+metrics! {
+    HOST_IO_BYTES: Counter "forebay_host_io_bytes_total"
+        "Chunk bytes read and written, parity included."
+    HOST_LATENCY_SECONDS: Histogram "forebay_host_latency_seconds"
+        "Time that the host took for a request."
+    HOST_MEMORY_BYTES: Gauge "forebay_host_memory_bytes"
+        "Resident memory of the process."
+    HOST_TIME_SECONDS: Gauge "forebay_host_time_seconds"
+        "The host's wall clock."
+    CLUSTER_HOST_UP: Gauge "forebay_cluster_host_up"
+        "1 if the host is up."
+    CLUSTER_DRIVE_UP: Gauge "forebay_cluster_drive_up"
+        "1 if the drive is active and its host is up."
+    CLUSTER_CAPACITY_BYTES: Gauge "forebay_cluster_capacity_bytes"
+        "Size of the drives that are up, parity included."
+    CLUSTER_FREE_BYTES: Gauge "forebay_cluster_free_bytes"
+        "Free space of the drives that are up, parity included."
+    CLUSTER_COLD_BYTES: Gauge "forebay_cluster_cold_bytes"
+        "File data that is only in a cold tier."
+    CLUSTER_DEGRADED_STRIPES: Gauge "forebay_cluster_degraded_stripes"
+        "Stripes that lack chunks."
+    CLUSTER_REBUILD_REMAINING_BYTES: Gauge "forebay_cluster_rebuild_remaining_bytes"
+        "Chunk bytes that are left to rebuild or move."
+    CLIENT_IO_BYTES: Counter "forebay_client_io_bytes_total"
+        "Bytes that applications read and wrote."
+    CLIENT_OPERATIONS: Counter "forebay_client_operations_total"
+        "Requests of applications."
+    CLIENT_REQUEST_SECONDS: Counter "forebay_client_request_seconds_total"
+        "Time that those requests took."
+    CLIENT_DIRTY_BYTES: Gauge "forebay_client_dirty_bytes"
+        "Written bytes that are not durable yet."
+    JOB_IO_BYTES: Counter "forebay_job_io_bytes_total"
+        "Bytes that a job read and wrote."
+    JOB_OPERATIONS: Counter "forebay_job_operations_total"
+        "Requests of a job."
+    STAGER_JOBS: Gauge "forebay_stager_jobs"
+        "Jobs in each staging phase."
+    STAGER_REMAINING_BYTES: Gauge "forebay_stager_remaining_bytes"
+        "Bytes that are left to stage."
+}
