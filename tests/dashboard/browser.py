@@ -47,7 +47,7 @@ class Browser:
             # It reads commands from descriptor 3 and writes to descriptor 4.
             self._process = subprocess.Popen(
                 ["sh", "-c", 'exec "$@" 3<&0 4<&0 </dev/null', "sh", program, *flags],
-                stdin=theirs,
+                stdin=theirs.fileno(),
                 env={**os.environ, "HOME": self._profile.name},
             )
         target = self.call("Target.createTarget", url="about:blank")["targetId"]

@@ -99,8 +99,6 @@ def main() -> None:
                 browser.call("Page.navigate", url=url)
                 wait_state(browser, "live")
                 assert browser.value("location.href") == page
-                # The daemon may have had no snapshot for the first request.
-                browser.problems = [problem for problem in browser.problems if "status of 503" not in problem]
                 check_content(browser, mount)
                 check_layout(browser)
                 check_sign_in(browser, token)

@@ -24,8 +24,7 @@
  *   sessions: number }} Status
  *
  * @typedef {{ code: string, severity: string, subject: string, cause: string, remedy: string }} Alert
- * @typedef {{ time_ms: number, severity: string, category: string, message: string,
- *   actor: string | null }} ClusterEvent
+ * @typedef {{ time_s: number, severity: string, category: string, text: string, actor: string }} ClusterEvent
  *
  * @typedef {{ time_ms: number, ops: { read_per_sec: number, write_per_sec: number, meta_per_sec: number },
  *   throughput: { read_bytes_per_sec: number, write_bytes_per_sec: number },
@@ -36,7 +35,7 @@
  * @typedef {{ job: number | null, user: string | null, nodes: number, read_bytes_per_sec: number,
  *   write_bytes_per_sec: number, read_per_sec: number, write_per_sec: number, meta_per_sec: number,
  *   mean_us: number | null }} JobLoad
- * @typedef {{ jobs: JobLoad[] }} JobIo
+ * @typedef {{ jobs: JobLoad[], truncated: boolean, silent_hosts: string[] }} JobIo
  *
  * @typedef {{ status: Status, alerts: { alerts: Alert[] }, events: { events: ClusterEvent[] }, history: History,
  *   "jobs/io": JobIo }} Replies

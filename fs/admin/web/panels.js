@@ -39,17 +39,18 @@ export function showAlerts(alerts) {
 export function showEvents(events) {
   if (events.length === 0) return fill("events", "", empty("No events"));
   const row = (/** @type {ClusterEvent} */ event) => {
-    const time = element("span", `dot muted ${event.severity}`, moment(event.time_ms));
+    const time = element("span", `dot muted ${event.severity}`, moment(1000 * event.time_s));
     time.title = `${event.severity}, ${event.category}`;
-    const actor = element("span", "muted", event.actor ? ` (${event.actor})` : "");
-    return element("div", "event", time, element("span", "", event.message, actor));
+    const actor = element("span", "muted", event.actor === "cluster" ? "" : ` (${event.actor})`);
+    return element("div", "event", time, element("span", "", event.text, actor));
   };
   fill("events", "", ...events.map(row).reverse());
 }
 
 /** @param {JobIo} io */
-export function showJobs({ jobs }) {
-  if (jobs.length === 0) return fill("jobs", "", empty("No I/O", "Jobs appear here while they use the filesystem."));
+export function showJobs({ jobs, truncated, silent_hosts: silent }) {
+  const gap = silent.length > 0 ? `no reply from ${silent.join(", ")}` : truncated ? "the oldest jobs are left out" : "";
+  if (jobs.length === 0) return fill("jobs", gap, empty("No I/O", "Jobs appear here while they use the filesystem."));
   const moved = (/** @type {JobLoad} */ job) => job.read_bytes_per_sec + job.write_bytes_per_sec;
   const total = jobs.reduce((sum, job) => sum + moved(job), 0);
   const number = (/** @type {string} */ text) => element("td", "number", text);
@@ -80,7 +81,7 @@ export function showJobs({ jobs }) {
     ...["Nodes", "Read", "Write", "IOPS", "Metadata/s", "Latency"].map((title) => element("th", "number", title)),
   );
   const rows = jobs.slice(0, LISTED_JOBS).map(row);
-  const note = `${jobs.filter((job) => job.mean_us !== null).length} active, measured at the clients`;
+  const note = `${jobs.filter((job) => job.mean_us !== null).length} active, measured at the clients${gap && "; "}${gap}`;
   fill("jobs", note, element("table", "", element("thead", "", head), element("tbody", "", ...rows)));
 }
 
