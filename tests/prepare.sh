@@ -15,6 +15,7 @@ PACKAGES=(
     openmpi-bin python3-mpi4py python3-h5py-mpi                       # ... and on several
     time                                                              # to measure what squeue costs
     shellcheck zstd                                                   # to check scripts; to unpack the released store
+    curl                                                              # to call the REST API
     openssl                                                           # to make the certificate of an S3 server
 )
 

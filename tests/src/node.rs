@@ -121,6 +121,7 @@ pub struct NodeCommand {
     line: Vec<OsString>,
     command: Command,
     input: Vec<u8>,
+    socket: Option<std::os::fd::OwnedFd>,
     deadline: Duration,
 }
 
@@ -142,7 +143,7 @@ impl NodeCommand {
         // Use a separate process group, so that Ctrl-C reaches only the lab's owner, which shuts the lab down cleanly.
         command.process_group(0);
         let line = vec![program.to_owned()];
-        NodeCommand { node, line, command, input: Vec::new(), deadline: COMMAND_DEADLINE }.user(&User::root())
+        NodeCommand { node, line, command, input: Vec::new(), socket: None, deadline: COMMAND_DEADLINE }.user(&User::root())
     }
 
     /// Adds an argument.
@@ -196,6 +197,12 @@ impl NodeCommand {
         self.line.iter().map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
     }
 
+    /// Passes a listening socket as standard input. It stays in the network namespace in which it was bound.
+    pub fn listener(mut self, listener: std::net::TcpListener) -> Self {
+        self.socket = Some(listener.into());
+        self
+    }
+
     /// Starts the command, and appends its standard output and error to `log`, a path outside the lab.
     pub fn spawn(mut self, log: &Path) -> Result<NodeChild, LabError> {
         let open = || File::options().create(true).append(true).open(log);
@@ -241,6 +248,7 @@ impl NodeCommand {
 
     fn start(&mut self, out: Stdio, err: Stdio) -> Result<NodeChild, LabError> {
         let input = if self.input.is_empty() { Stdio::null() } else { spooled(&self.input)?.into() };
+        let input = self.socket.take().map_or(input, Stdio::from);
         self.command.stdin(input).stdout(out).stderr(err);
         let pid = self.node.inner.init_pid(&self.node.name)?;
         let namespaces = Namespaces::of(pid).context(|| format!("enter {}", self.node.name))?;

@@ -2,9 +2,11 @@
 
 pub mod activity;
 pub mod alerts;
+pub mod api;
 pub mod dashboard;
 pub mod diags;
 pub mod events;
+pub mod monitor;
 pub mod rates;
 pub mod status;
 pub mod webhook;

@@ -11,11 +11,12 @@ use crate::connect::Connection;
 /// How long a command waits for its event to be recorded.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the name that events show for this process: `user@node`.
+/// Returns the name that events show for this process: `user@node`, after the API token that it acts for.
 pub fn actor() -> String {
     let uid = nix::unistd::getuid();
     let user = nix::unistd::User::from_uid(uid).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name);
-    format!("{user}@{}", nix::unistd::gethostname().unwrap_or_default().to_string_lossy())
+    let token = std::env::var("FOREBAY_ACTOR").map(|name| name + " via ").unwrap_or_default();
+    format!("{token}{user}@{}", nix::unistd::gethostname().unwrap_or_default().to_string_lossy())
 }
 
 /// Records a change that has been made. A failure is only a warning, because the change stands.

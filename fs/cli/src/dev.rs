@@ -4,13 +4,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
+use forebay_admin::api::{Daemon, Target};
 use forebay_client::{ClientOptions, Cluster};
 use forebay_mount::daemon::MountRequest;
 use forebay_mount::{MountOptions, MountSource};
 use forebay_net::{ClusterKey, Role};
 use forebay_server::{DEFAULT_MAX_LEASES, DriveSpec, Host, HostConfig};
 use forebay_types::{Geometry, limits};
+use forebay_wire::cluster::{AdminRequest, ClusterReply};
+use serde_json::json;
 
+use crate::connect::Connection;
 use crate::output::Output;
 
 const HOSTS: usize = 6;
@@ -43,18 +47,30 @@ pub async fn run(arguments: Arguments, output: &Output) -> anyhow::Result<()> {
     let (hosts, addresses) = start(&dir, &key, drive_mib, port).await?;
     let options = ClientOptions { timeout: Duration::from_secs(20), ..ClientOptions::default() };
     let cluster = Cluster::new(addresses.clone(), key, Role::Client, "forebay dev", options);
+    let mut value = json!({});
     if cluster.refresh().await.is_err() {
         let geometry = Geometry { data: 4, parity: 2 };
         crate::cluster::create(&cluster, FS.into(), geometry, 8, addresses.clone()).await?;
-        crate::fs::create(&cluster, FS.into(), forebay_types::Compression::default(), output).await?;
+        let compression = forebay_types::Compression::default();
+        let request = AdminRequest::CreateFs { name: FS.into(), compression };
+        let ClusterReply::Filesystem { fs, .. } = cluster.administer(request).await? else {
+            anyhow::bail!("unexpected reply from the cluster to CreateFs");
+        };
+        value = json!({ "id": fs.0, "name": FS, "compression": compression.to_string() });
     }
+    let program =
+        crate::admin::program(&Connection { hosts: addresses.clone(), key: Some(key_file.clone()), site: None });
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").context("cannot listen for the dashboard")?;
+    let (admin, url) = Daemon::start_trial(&dir.join("admin"), listener, Target { cluster, stager: None, program })?;
+    crate::admin::announce(value, &url, output);
     let source = MountSource::parse(&format!("{}/{FS}", addresses.join(",")))?;
     let list = format!("key={},node_socket=none", key_file.display());
     let request = MountRequest { source, mountpoint: mount.clone(), options: MountOptions::parse(&list, false)? };
     let ready = move || {
-        eprintln!("{} is mounted; end with Ctrl-C or umount", mount.display());
+        forebay_program::message!("{} is mounted; end with Ctrl-C or umount", mount.display());
     };
     let mounted = tokio::task::spawn_blocking(move || forebay_mount::daemon::run(&request, ready)).await?;
+    drop(admin);
     for host in hosts {
         host.stop().await;
     }

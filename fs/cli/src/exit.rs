@@ -44,6 +44,8 @@ fn known(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
         return Some(error.exit_code());
     }
     let is_usage = cause.is::<UsageError>() || cause.is::<KeyError>() || cause.is::<SiteError>();
+    let is_usage =
+        is_usage || cause.is::<forebay_admin::api::TokenError>() || cause.is::<crate::admin::NotConfigured>();
     let local = || cause.downcast_ref::<NodeCallError>().map(node).or(cause.is::<ForceError>().then_some(2));
     is_usage
         .then_some(2)

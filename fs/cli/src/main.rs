@@ -3,6 +3,7 @@
 //! Each top-level command has its own module. A command prints text, or one JSON value with `--json`, on standard
 //! output. Errors go to standard error, and with `--json` are also that value. [`exit::HELP`] lists the exit codes.
 
+mod admin;
 mod alerts;
 mod audit;
 mod cluster;
@@ -103,6 +104,9 @@ enum Command {
     /// Inspect or unmount this node's mount.
     #[command(subcommand)]
     Local(local::Command),
+    /// Serve the REST API and the dashboard, and manage their tokens.
+    #[command(subcommand)]
+    Admin(admin::Command),
     /// Try Forebay without Slurm: run six storage hosts and a mount in this process.
     Dev(dev::Arguments),
 }
@@ -146,6 +150,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
                     Command::Fs(command) => fs::run(&connection, command, output).await,
                     Command::Fsck(arguments) => return fsck::run(&connection, arguments, output).await,
                     Command::Scrub(wanted) => return scrub::run(&connection, wanted, output).await,
+                    Command::Admin(command) => admin::run(&connection, command, output).await,
                     Command::Dev(arguments) => dev::run(arguments, output).await,
                     Command::Job(_) | Command::Dataset(_) | Command::Local(_) => {
                         unreachable!("handled without a runtime")

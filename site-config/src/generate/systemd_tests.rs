@@ -34,3 +34,12 @@ fn storage_unit_names_the_site_s_key_and_can_reach_tiers_below_home() {
     let unit = forebayd(&config).content;
     assert!(unit.contains("--key \"/srv/keys/forebay\" $FOREBAYD_OPTIONS") && !unit.contains("ProtectHome"), "{unit}");
 }
+
+#[test]
+fn admin_unit_exists_once_the_api_is_configured() {
+    let text = include_str!("../../site.example.toml");
+    let mut config = SiteConfig::parse(text, std::path::Path::new("site.example.toml")).unwrap();
+    config.admin.listen = "0.0.0.0:7443".to_owned();
+    let unit = systemd(&config, "/etc/forebay/site.toml").into_iter().find(|unit| unit.name == "forebay-admin.service");
+    assert!(unit.unwrap().content.contains("ExecStart=/usr/bin/forebay admin serve\n"));
+}

@@ -72,8 +72,12 @@ pub fn run(options: &Options) -> Result<Vec<String>, LabError> {
         lab.save_logs();
     }
     if options.keep {
+        let dashboard = if record.error.is_none() { Some(start_dashboard(&lab)?) } else { None };
         record.seconds = screen.seconds();
         explain(&screen, &lab.detach()?);
+        if let Some(line) = dashboard {
+            screen.note(&line);
+        }
     } else {
         screen.step("Take everything down");
         let ended = lab.end();
@@ -204,6 +208,19 @@ fn draw_two(names: &[String]) -> [String; 2] {
     let (first, other) = (number % names.len(), (number >> 32) % (names.len() - 1));
     let second = (first + 1 + other) % names.len();
     [names[first.min(second)].clone(), names[first.max(second)].clone()]
+}
+
+/// Starts the admin daemon on the controller, and returns its line with the dashboard's address. The lab has its own
+/// network, so the daemon gets a socket on this machine's loopback address.
+fn start_dashboard(lab: &Lab) -> Result<String, LabError> {
+    const LINE: &str = "dashboard: ";
+    let daemon = crate::Daemon::start(&lab.node(crate::lab::CONTROLLER), "forebay-admin", |node: &crate::Node| {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").context(|| "listen for the dashboard".to_owned())?;
+        let forebay = crate::node::own_program(node, "forebay")?.args(["--site", crate::site::SITE_FILE]);
+        Ok(forebay.args(["admin", "serve", "--trial", &format!("{}/admin", crate::paths::DISK)]).listener(listener))
+    })?;
+    daemon.wait_log(LINE, RUNNING)?;
+    Ok(daemon.log_text().lines().filter(|line| line.starts_with(LINE)).collect())
 }
 
 fn explain(screen: &Screen, id: &str) {

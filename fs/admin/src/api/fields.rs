@@ -1,0 +1,115 @@
+//! The inputs of the routes. A request can reach no flag that is not listed here.
+
+use super::route::{Field, Kind};
+
+const fn text(name: &'static str, about: &'static str) -> Field {
+    Field { name, kind: Kind::Text, is_required: false, is_operand: false, about }
+}
+
+const fn switch(name: &'static str, about: &'static str) -> Field {
+    Field { kind: Kind::Switch, ..text(name, about) }
+}
+
+const fn list(name: &'static str, about: &'static str) -> Field {
+    Field { kind: Kind::List, ..text(name, about) }
+}
+
+const fn file(name: &'static str, about: &'static str) -> Field {
+    Field { kind: Kind::File, ..text(name, about) }
+}
+
+const fn required(field: Field) -> Field {
+    Field { is_required: true, ..field }
+}
+
+const fn operand(name: &'static str, about: &'static str) -> Field {
+    Field { is_required: true, is_operand: true, ..text(name, about) }
+}
+
+const COMPRESSION: Field = text("compression", "none, lz4 or zstd");
+const PATH: Field = operand("path", "A file or directory, from the filesystem's root");
+const URL: Field = operand("url", "A place below an attached tier, as in s3://bucket/prefix/");
+
+pub const EVENTS: &[Field] = &[
+    text("category", "Only events of this category"),
+    text("severity", "Only events of at least this severity"),
+    text("after", "Return the first events after this sequence number, instead of the newest"),
+    text("since_ms", "Only events from this time on, in milliseconds since 1970"),
+    text("limit", "Maximum number of events; 1 to 1000, default 100"),
+];
+pub const HISTORY: &[Field] = &[text("since_ms", "Only points after this time, in milliseconds since 1970")];
+pub const SETTINGS: &[Field] = &[
+    text("rebuild_delay", "How long a drive may be down before it is rebuilt, as in 10m"),
+    text("rebuild_rate", "Rebuild rate per host and second, as in 200MiB"),
+    text("scrub_every", "Time between scrubs, as in 14d, or never"),
+    text("scrub_rate", "Scrub rate per host and second"),
+    text("pack_rate", "Defragmentation rate per host and second"),
+    text("balance_above", "Difference in fullness at which chunks move, as in 10%, or never"),
+    text("spare", "Share of each drive reserved for rebuilds, as in 17%, or none"),
+];
+pub const NEW_HOSTS: &[Field] = &[Field { kind: Kind::List, ..operand("addresses", "Each host's HOST:PORT") }];
+pub const FORCE: &[Field] = &[switch("force", "Proceed although it still holds data, as with --force")];
+pub const NEW_FS: &[Field] = &[operand("name", "The filesystem's name"), COMPRESSION];
+pub const CHANGED_FS: &[Field] = &[required(COMPRESSION)];
+pub const FSCK: &[Field] = &[switch("repair", "Repair the problems found")];
+pub const IMPORT: &[Field] = &[URL, PATH, switch("sealed", "Make the files' data immutable")];
+pub const EXPORT: &[Field] = &[PATH, URL, text("conflict", "fail or overwrite")];
+pub const PATTERNS: &[Field] = &[
+    list("include", "Only files that match one of these patterns"),
+    list("exclude", "Skip files that match one of these patterns"),
+];
+pub const TARGET: &[Field] = &[PATH, text("range", "Bytes of a file as A-B, excluding B")];
+pub const TIER: &[Field] = &[text("tier", "The tier for data that has no cold copy yet")];
+pub const COLLECT: &[Field] = &[
+    switch("dry_run", "Only count what would be deleted"),
+    switch("legacy", "Include objects of release 0.1.0; only if no other cluster has evicted to the same URL"),
+];
+pub const NEW_TIER: &[Field] = &[
+    operand("name", "The tier's name"),
+    operand("url", "Its root: an s3://, az://, gs:// or file:// URL"),
+    text("id", "The id of a detached tier to take"),
+];
+/// `--provider` is left out on purpose: it makes storage hosts run a program, or send their own credentials to a URL.
+pub const STORE: &[Field] = &[
+    list("endpoint", "The store's URLs"),
+    text("region", "For s3: the region"),
+    text("account", "For az: the storage account"),
+    file("credentials", "The contents of a credentials file with a fixed key"),
+    text("profile", "The profile to take from the credentials"),
+    switch("anonymous", "Send requests without credentials"),
+    file("ca_file", "The certificates of a private CA, in PEM format"),
+    text("addressing", "For s3: path or virtual-host"),
+    text("sse", "For s3: none, s3 or kms"),
+    text("sse_kms_key", "For s3: the KMS key"),
+    file("sse_customer_key", "For s3: the SSE-C key, 32 bytes in base64"),
+    text("checksum", "For s3: none or sha256"),
+    switch("no_check", "Do not try the store first"),
+];
+pub const POLICY: &[Field] = &[
+    text("move_after", "Evict files that have been unused for this long, as in 7d"),
+    text("min_size", "Keep smaller files hot"),
+    text("high", "Evict when the drives are fuller than this, as in 90%, or never"),
+    text("low", "Stop when the drives are this full"),
+    list("path", "Evict only below these directories"),
+];
+pub const ALL: &[Field] = &[switch("all", "Include owners that have no quota")];
+pub const OWNER: &[Field] = &[
+    text("user", "A user, by name or uid; give exactly one of user, group, path and job"),
+    text("group", "A group, by name or gid"),
+    text("path", "A directory tree"),
+    text("job", "A Slurm job id"),
+];
+pub const QUOTA: &[Field] = &[
+    text("hard_limit", "Hard limit on bytes, as in 50TiB"),
+    text("soft_limit", "Soft limit on bytes"),
+    text("hard_files", "Hard limit on inodes"),
+    text("soft_files", "Soft limit on inodes"),
+    text("grace", "How long a soft limit may be exceeded, as in 7d"),
+];
+pub const DATASET: &[Field] = &[operand("dataset", "A source, or the start of a dataset's id")];
+pub const SOME_DATASET: &[Field] = &[Field { is_required: false, ..DATASET[0] }];
+pub const PREFETCH: &[Field] = &[URL, text("keep", "How long it is kept, as in 12h")];
+pub const REMOVE: &[Field] = &[switch("remove", "Remove its directory entries too")];
+pub const REDIRECT: &[Field] =
+    &[operand("destination", "The new destination's URL"), text("out", "Which output: its path or its number")];
+pub const KEEP: &[Field] = &[required(text("for", "At least how long from now, as in 7d"))];

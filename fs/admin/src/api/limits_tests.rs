@@ -1,0 +1,33 @@
+use super::*;
+
+fn address(n: usize) -> IpAddr {
+    IpAddr::from([127, 0, (n >> 8) as u8, n as u8])
+}
+
+#[test]
+fn rate_is_counted_per_caller_and_per_minute() {
+    let (limit, now) = (RateLimit::new(2), Instant::now());
+    let admit = |name: &str, seconds| limit.admit(Caller::Token(name.into()), now + Duration::from_secs(seconds));
+    assert_eq!([admit("a", 0), admit("a", 1), admit("b", 1)], [Ok(()); 3]);
+    assert_eq!(admit("a", 45), Err(Duration::from_secs(15)));
+    assert_eq!(admit("a", 60), Ok(()));
+}
+
+#[test]
+fn many_addresses_use_bounded_memory_and_do_not_block_tokens() {
+    let (limit, now) = (RateLimit::new(1), Instant::now());
+    let admitted = (0..CALLERS + 50).filter(|n| limit.admit(Caller::Address(address(*n)), now).is_ok()).count();
+    assert_eq!((admitted, limit.windows.lock().unwrap().len()), (CALLERS + 1, CALLERS + 1));
+    assert_eq!(limit.admit(Caller::Token("a".into()), now), Ok(()));
+}
+
+#[test]
+fn connections_are_limited_per_address_and_in_total() {
+    let connections = Connections::default();
+    let mut open: Vec<_> = (0..CONNECTIONS).filter_map(|_| connections.admit(address(0))).collect();
+    assert_eq!(open.len(), CONNECTIONS_PER_ADDRESS);
+    open.extend((1..=CONNECTIONS).filter_map(|n| connections.admit(address(n))));
+    assert_eq!(open.len(), CONNECTIONS);
+    drop(open);
+    assert!(connections.0.lock().unwrap().is_empty());
+}

@@ -1,0 +1,126 @@
+//! The description of a route, from which both its handler and its OpenAPI entry are made.
+
+use super::tokens::Role;
+
+/// The start of every route's path.
+pub const PREFIX: &str = "/api/v1";
+
+/// An HTTP method.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Method {
+    /// GET, the only method that changes nothing.
+    Get,
+    /// POST.
+    Post,
+    /// PUT.
+    Put,
+    /// PATCH.
+    Patch,
+    /// DELETE.
+    Delete,
+}
+
+impl Method {
+    /// Returns the method's name in HTTP.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Get => "GET",
+            Self::Post => "POST",
+            Self::Put => "PUT",
+            Self::Patch => "PATCH",
+            Self::Delete => "DELETE",
+        }
+    }
+
+    /// Returns whether fields are sent in a JSON body. Otherwise they are in the query string.
+    #[must_use]
+    pub fn has_body(self) -> bool {
+        !matches!(self, Self::Get | Self::Delete)
+    }
+}
+
+/// The type of a field.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    /// A string, or a whole number.
+    Text,
+    /// A boolean.
+    Switch,
+    /// An array of strings.
+    List,
+    /// The contents of a file. The command gets a private temporary file, and events never show the value.
+    File,
+}
+
+/// An input of a route.
+#[derive(Clone, Copy, Debug)]
+pub struct Field {
+    /// Its name in JSON. The command's flag has `-` in place of `_`.
+    pub name: &'static str,
+    /// Its type.
+    pub kind: Kind,
+    /// Whether a request must have it.
+    pub is_required: bool,
+    /// Whether the command takes it as a positional argument, after those from the path.
+    pub is_operand: bool,
+    /// Its description.
+    pub about: &'static str,
+}
+
+/// Data that the daemon serves itself.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum View {
+    /// The latest status.
+    Status,
+    /// The active alerts.
+    Alerts,
+    /// The event log.
+    Events,
+    /// Recent rates and the capacity trend.
+    History,
+    /// I/O by job.
+    JobIo,
+}
+
+/// What a route does.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Action {
+    /// Return data of the daemon.
+    View(View),
+    /// Run `forebay --json` with these words.
+    Command(&'static str),
+}
+
+/// One method on one path.
+#[derive(Clone, Copy, Debug)]
+pub struct Route {
+    /// The method.
+    pub method: Method,
+    /// The path below [`PREFIX`], with `{name}` for each parameter.
+    pub path: &'static str,
+    /// What it does.
+    pub action: Action,
+    /// Its description.
+    pub summary: &'static str,
+    /// Its inputs besides those in the path.
+    pub fields: &'static [&'static [Field]],
+}
+
+impl Route {
+    /// Returns the least role that may use the route.
+    #[must_use]
+    pub fn role(&self) -> Role {
+        if self.method == Method::Get { Role::ReadOnly } else { Role::Admin }
+    }
+
+    /// Returns its inputs besides those in the path.
+    pub fn fields(&self) -> impl Iterator<Item = &'static Field> + use<> {
+        self.fields.iter().copied().flatten()
+    }
+
+    /// Returns the names of the parameters in its path.
+    pub fn parameters(&self) -> impl Iterator<Item = &'static str> + use<> {
+        self.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
+    }
+}

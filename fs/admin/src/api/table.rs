@@ -1,0 +1,80 @@
+//! The table of routes.
+
+use super::fields as f;
+use super::route::Method::{Delete, Get, Patch, Post, Put};
+use super::route::{Action, Field, Method, Route, View};
+
+type Fields = &'static [&'static [Field]];
+
+const fn view(path: &'static str, view: View, summary: &'static str, fields: Fields) -> Route {
+    Route { method: Get, path, action: Action::View(view), summary, fields }
+}
+
+const fn run(method: Method, path: &'static str, words: &'static str, summary: &'static str, fields: Fields) -> Route {
+    Route { method, path, action: Action::Command(words), summary, fields }
+}
+
+/// Every route that needs a token.
+pub static ROUTES: &[Route] = &[
+    view("/status", View::Status, "Show the health of hosts, drives, filesystems and staging", &[]),
+    view("/alerts", View::Alerts, "List the active alerts", &[]),
+    view("/events", View::Events, "List events", &[f::EVENTS]),
+    view("/history", View::History, "Show recent rates and the capacity trend", &[f::HISTORY]),
+    view("/jobs/io", View::JobIo, "Show current I/O by job", &[]),
+    run(Get, "/stats", "stats", "Show each host's counters", &[]),
+    run(Get, "/settings", "cluster set", "Show the background settings", &[]),
+    run(Patch, "/settings", "cluster set", "Change the background settings", &[f::SETTINGS]),
+    run(Get, "/hosts", "cluster host list", "List hosts", &[]),
+    run(Post, "/hosts", "cluster host add", "Add running hosts", &[f::NEW_HOSTS]),
+    run(Put, "/hosts/{host}/drain", "cluster host drain", "Drain a host", &[]),
+    run(Delete, "/hosts/{host}/drain", "cluster host drain --cancel", "Stop draining a host", &[]),
+    run(Delete, "/hosts/{host}", "cluster host remove", "Remove a drained host", &[f::FORCE]),
+    run(Post, "/hosts/{host}/drives", "cluster drive add", "Add a host's new drives", &[]),
+    run(Get, "/drives", "cluster drive list", "List drives", &[]),
+    run(Put, "/drives/{drive}/drain", "cluster drive drain", "Drain a drive", &[]),
+    run(Delete, "/drives/{drive}/drain", "cluster drive drain --cancel", "Stop draining a drive", &[]),
+    run(Delete, "/drives/{drive}", "cluster drive remove", "Remove a drained drive", &[f::FORCE]),
+    run(Get, "/scrub", "scrub --status", "Show scrub progress and results", &[]),
+    run(Post, "/scrub", "scrub --no-wait", "Start a scrub", &[]),
+    run(Get, "/filesystems", "fs list", "List filesystems", &[]),
+    run(Post, "/filesystems", "fs create", "Create a filesystem", &[f::NEW_FS]),
+    run(Get, "/filesystems/{fs}", "fs show", "Show a filesystem", &[]),
+    run(Patch, "/filesystems/{fs}", "fs update", "Change a filesystem", &[f::CHANGED_FS]),
+    run(Post, "/filesystems/{fs}/fsck", "fsck", "Check or repair metadata", &[f::FSCK]),
+    run(
+        Post,
+        "/filesystems/{fs}/import",
+        "fs import",
+        "Create a file for each object below a URL",
+        &[f::IMPORT, f::PATTERNS],
+    ),
+    run(Post, "/filesystems/{fs}/export", "fs export", "Copy files to a URL", &[f::EXPORT, f::PATTERNS]),
+    run(Post, "/filesystems/{fs}/recall", "fs recall", "Copy cold data to the drives", &[f::TARGET]),
+    run(Post, "/filesystems/{fs}/evict", "fs evict", "Free the hot copy of data", &[f::TARGET, f::TIER]),
+    run(Post, "/filesystems/{fs}/collect", "fs tier collect", "Delete unreferenced evicted objects", &[f::COLLECT]),
+    run(Get, "/filesystems/{fs}/tiers", "fs tier list", "List cold tiers", &[]),
+    run(Post, "/filesystems/{fs}/tiers", "fs tier attach", "Attach a cold tier", &[f::NEW_TIER, f::STORE]),
+    run(Patch, "/filesystems/{fs}/tiers/{tier}", "fs tier update", "Change a tier", &[f::STORE]),
+    run(Delete, "/filesystems/{fs}/tiers/{tier}", "fs tier detach", "Detach a tier", &[f::FORCE]),
+    run(Post, "/filesystems/{fs}/tiers/{tier}/check", "fs tier check", "Try a tier from every host", &[]),
+    run(Get, "/filesystems/{fs}/tier-usage", "fs tier usage", "Show the data that is only in each tier", &[]),
+    run(Get, "/filesystems/{fs}/policy", "fs tier policy show", "Show the tiering policy", &[]),
+    run(Put, "/filesystems/{fs}/policy", "fs tier policy set", "Set the tiering policy", &[f::POLICY, f::TIER]),
+    run(Delete, "/filesystems/{fs}/policy", "fs tier policy clear", "Remove the tiering policy", &[]),
+    run(Get, "/filesystems/{fs}/quotas", "fs quota list", "List quotas and usage", &[f::ALL]),
+    run(Put, "/filesystems/{fs}/quotas", "fs quota set", "Set the quota of one owner", &[f::OWNER, f::QUOTA]),
+    run(Delete, "/filesystems/{fs}/quotas", "fs quota unset", "Remove the quota of one owner", &[f::OWNER]),
+    run(Get, "/datasets", "dataset list", "List datasets", &[f::SOME_DATASET]),
+    run(Post, "/datasets/prefetch", "dataset prefetch", "Stage a source ahead of jobs", &[f::PREFETCH, f::PATTERNS]),
+    run(Post, "/datasets/pin", "dataset pin", "Keep a dataset hot", &[f::DATASET]),
+    run(Post, "/datasets/unpin", "dataset unpin", "End a pin or a prefetch", &[f::DATASET]),
+    run(Post, "/datasets/evict", "dataset evict", "Free a dataset's space", &[f::DATASET, f::REMOVE]),
+    run(Get, "/jobs", "job status", "List the staging of all jobs", &[]),
+    run(Get, "/jobs/{job}", "job status", "Show a job's staging", &[]),
+    run(Get, "/jobs/{job}/report", "job report", "Show a job's report", &[]),
+    run(Post, "/jobs/{job}/retry", "job retry", "Retry failed staging or a parked output", &[]),
+    run(Post, "/jobs/{job}/cancel", "job cancel", "Stop a job's transfers", &[]),
+    run(Post, "/jobs/{job}/redirect", "job redirect", "Deliver an output to another destination", &[f::REDIRECT]),
+    run(Post, "/jobs/{job}/discard", "job discard", "Give up undelivered outputs and delete the scratch", &[]),
+    run(Post, "/jobs/{job}/keep", "job keep", "Keep the scratch for longer", &[f::KEEP]),
+];

@@ -1,0 +1,152 @@
+//! `forebay admin`: the daemon of the REST API and the dashboard, and its tokens.
+
+use std::ffi::OsString;
+use std::net::TcpListener;
+use std::os::fd::AsFd;
+use std::path::PathBuf;
+
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use forebay_admin::api::{Daemon, Program, Role, Target, Tokens};
+use forebay_site_config::Admin;
+use serde_json::{Value, json};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::connect::Connection;
+use crate::output::{Output, table};
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Serve the REST API and the dashboard, record alerts and call the webhook, as site.toml configures.
+    Serve {
+        /// For the demo: serve on the listening socket that is standard input, with a self-signed certificate in DIR.
+        #[arg(long, value_name = "DIR", hide = true)]
+        trial: Option<PathBuf>,
+    },
+    /// Create, list and revoke the API's tokens.
+    Token(TokenArguments),
+}
+
+#[derive(Args)]
+pub struct TokenArguments {
+    /// The tokens file [default: the one that site.toml names].
+    #[arg(long, global = true, value_name = "FILE")]
+    tokens: Option<PathBuf>,
+    #[command(subcommand)]
+    command: TokenCommand,
+}
+
+#[derive(Subcommand)]
+enum TokenCommand {
+    /// Create a token and print its secret, which cannot be shown again.
+    Create {
+        /// A name for events, such as the person or program that uses it.
+        name: String,
+        /// What it may do: read-only or admin.
+        #[arg(long, default_value = "read-only")]
+        role: Role,
+    },
+    /// List the tokens.
+    List,
+    /// Revoke a token. It stops working at once.
+    Revoke {
+        /// Its name.
+        name: String,
+    },
+}
+
+/// `site.toml` gives the daemon nothing to do.
+#[derive(Debug, thiserror::Error)]
+#[error("the admin daemon is off: set [admin] listen or [admin] webhook in site.toml")]
+pub struct NotConfigured;
+
+pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
+    match command {
+        Command::Serve { trial } => serve(connection, trial, output).await,
+        Command::Token(TokenArguments { tokens, command }) => {
+            let path = match tokens {
+                Some(path) => path,
+                None => settings(connection)?.tokens,
+            };
+            token(&Tokens::at(path), command, output)
+        }
+    }
+}
+
+fn settings(connection: &Connection) -> anyhow::Result<Admin> {
+    Ok(connection.site()?.map(|site| site.admin).unwrap_or_default())
+}
+
+/// Returns this program with the flags of `connection`.
+pub fn program(connection: &Connection) -> Program {
+    let mut flags: Vec<OsString> = connection.hosts.iter().map(|host| format!("--hosts={host}").into()).collect();
+    for (flag, path) in [("--key", &connection.key), ("--site", &connection.site)] {
+        if let Some(path) = path {
+            flags.extend([OsString::from(flag), path.into()]);
+        }
+    }
+    // This path stays valid when an upgrade replaces the program's file.
+    Program { path: "/proc/self/exe".into(), flags }
+}
+
+/// Prints the address of a trial's dashboard. With `--json` it is added to the object `value`.
+pub fn announce(mut value: Value, url: &str, output: &Output) {
+    value["dashboard"] = url.into();
+    output.print(&value, || format!("dashboard: {url}"));
+}
+
+async fn serve(connection: &Connection, trial: Option<PathBuf>, output: &Output) -> anyhow::Result<()> {
+    let settings = settings(connection)?;
+    if trial.is_none() && !settings.is_on() {
+        return Err(NotConfigured.into());
+    }
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let target =
+        Target { cluster: connection.cluster()?, stager: Some(connection.stager()?), program: program(connection) };
+    let mut daemon = if let Some(dir) = trial {
+        let listener = TcpListener::from(std::io::stdin().as_fd().try_clone_to_owned()?);
+        let (daemon, url) = Daemon::start_trial(&dir, listener, target)?;
+        announce(json!({}), &url, output);
+        daemon
+    } else {
+        let listener = settings.address().map(TcpListener::bind).transpose();
+        let listener = listener.with_context(|| format!("cannot listen on {} ([admin] listen)", settings.listen))?;
+        let url = listener.as_ref().map(TcpListener::local_addr).transpose()?.map(|at| format!("https://{at}/"));
+        let daemon = Daemon::start(&settings, listener, target)?;
+        output.print(&json!({ "url": url }), || format!("serving {}", url.as_deref().unwrap_or("the webhook only")));
+        daemon
+    };
+    tokio::select! {
+        error = daemon.failure() => Err(error),
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+    }
+}
+
+fn token(tokens: &Tokens, command: TokenCommand, output: &Output) -> anyhow::Result<()> {
+    match command {
+        TokenCommand::Create { name, role } => {
+            let secret = tokens.create(&name, role)?;
+            output.print(&json!({ "name": name, "role": role, "token": secret }), || secret.clone());
+        }
+        TokenCommand::List => {
+            let all = tokens.list()?;
+            let value: Value = all
+                .iter()
+                .map(|one| json!({ "name": one.name, "role": one.role, "created_ms": one.created_ms }))
+                .collect();
+            let mut rows = vec![vec!["NAME".to_owned(), "ROLE".to_owned()]];
+            rows.extend(all.iter().map(|one| vec![one.name.clone(), one.role.name().to_owned()]));
+            output.print(&value, || table(&rows));
+        }
+        TokenCommand::Revoke { name } => {
+            tokens.revoke(&name)?;
+            output.print(&json!({ "revoked": name }), || format!("token '{name}' revoked"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+#[path = "admin_tests.rs"]
+mod tests;
