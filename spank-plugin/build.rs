@@ -1,5 +1,5 @@
-//! Finds the installed Slurm's version, which a SPANK plugin must declare. Without Slurm's headers the plugin is built
-//! empty, so that the rest of the workspace still builds on a machine without Slurm.
+//! Finds the installed Slurm's version, which a SPANK plugin must declare. Without Slurm's headers a release
+//! build fails. Other builds make an empty plugin, so that the workspace can be developed on a machine without Slurm.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -19,10 +19,12 @@ fn main() {
         Some((folder, version(&folder.join(HEADER))?))
     });
     let Some((folder, version)) = found else {
-        println!(
-            "cargo:warning=no {HEADER} in {folders:?}: the SPANK plugin is built empty. Install libslurm-dev (Debian) \
-             or slurm-devel (RPM), or set SLURM_INCLUDE_DIR, and build again"
-        );
+        let remedy = "Install libslurm-dev (Debian) or slurm-devel (RPM), or set SLURM_INCLUDE_DIR, and build again";
+        if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
+            println!("cargo::error=no {HEADER} in {folders:?}: the SPANK plugin cannot be built. {remedy}");
+        } else {
+            println!("cargo:warning=no {HEADER} in {folders:?}: the SPANK plugin is built empty. {remedy}");
+        }
         return;
     };
     println!("cargo:rustc-cfg=slurm_headers");

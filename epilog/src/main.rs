@@ -21,14 +21,18 @@ use forebay_hook::{Deadline, Settings};
 const DEFAULT_BUDGET: Duration = Duration::from_secs(20);
 
 fn main() -> ExitCode {
+    forebay_program::print_version_if_requested("forebay-epilog");
     let (settings, problems) = Settings::load(std::env::args_os().skip(1), ("flush", "epilog_budget"), DEFAULT_BUDGET);
     for problem in problems {
-        eprintln!("forebay-epilog: {problem}");
+        forebay_program::message!("forebay-epilog: {problem}");
     }
     let var = |name: &str| std::env::var(name).ok();
     if completion::is_requested(var) {
         let Err(error) = completion::record(&settings.endings_dir, var) else { return ExitCode::SUCCESS };
-        eprintln!("forebay-epilog: cannot record the job's ending in {}: {error}", settings.endings_dir.display());
+        forebay_program::message!(
+            "forebay-epilog: cannot record the job's ending in {}: {error}",
+            settings.endings_dir.display()
+        );
         return ExitCode::FAILURE;
     }
     let deadline = Deadline::start(settings.budget);

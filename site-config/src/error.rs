@@ -1,12 +1,14 @@
 //! Errors from reading and validating `site.toml`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+use forebay_program::console::printable;
 
 /// Why `site.toml` cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SiteError {
     /// The file cannot be read.
-    #[error("{}: {reason}; create it from site.example.toml, or pass another file with --file", path.display())]
+    #[error("{}: {reason}; create it with `forebay-site init` or from site.example.toml, or pass another file with --file", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
@@ -23,12 +25,24 @@ pub enum SiteError {
     },
 }
 
-fn lines(path: &std::path::Path, faults: &[Fault]) -> String {
+impl SiteError {
+    /// The error for a failed read of the file.
+    pub(crate) fn of_read(path: &Path, reason: std::io::Error) -> Self {
+        if reason.kind() != std::io::ErrorKind::FileTooLarge {
+            return Self::Unreadable { path: path.into(), reason };
+        }
+        let remedy = "check that this is the site's configuration, and shorten it".into();
+        let fault = Fault { line: 0, column: 0, key: String::new(), text: reason.to_string(), remedy };
+        Self::Refused { path: path.into(), faults: vec![fault] }
+    }
+}
+
+fn lines(path: &Path, faults: &[Fault]) -> String {
     let line = |fault: &Fault| match fault.line {
         0 => format!("{}: {fault}", path.display()),
         line => format!("{}:{line}:{}: {fault}", path.display(), fault.column),
     };
-    faults.iter().map(line).collect::<Vec<_>>().join("\n")
+    faults.iter().map(|fault| printable(&line(fault))).collect::<Vec<_>>().join("\n")
 }
 
 /// One error in the file, with its position and remedy.

@@ -5,26 +5,27 @@
 //! `--foreground` it serves the mount itself and logs to standard error, which suits a service manager. Exit codes
 //! follow mount(8): 0, 1 (wrong usage) or 32 (not mounted).
 
-use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
 use forebay_mount::daemon::MountRequest;
-use forebay_mount::{MountError, MountOptions, MountSource, daemon, guard, launch};
+use forebay_mount::{MountError, MountOptions, MountSource, daemon, guard, launch, remount};
+use forebay_program::console;
+use forebay_program::processor::{self, Library};
 use tracing_subscriber::EnvFilter;
 
 /// Mount a Forebay filesystem and serve it
 ///
 /// Exit codes are those of mount(8): 0 mounted, 1 wrong usage, 32 not mounted.
 #[derive(Parser)]
-#[command(name = "forebay-client", version, max_term_width = 100)]
+#[command(name = "forebay-client", version = forebay_program::version(), max_term_width = 100)]
 struct Arguments {
-    /// What to mount: HOST[:PORT][,HOST...]/FILESYSTEM
+    /// What to mount: HOST[:PORT][,HOST...]/FILESYSTEM[/DIRECTORY]
     source: String,
     /// Where to mount it
     mountpoint: PathBuf,
-    /// Options, separated by commas: ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, log=FILE,
+    /// Options, separated by commas: remount, ro, rw, suid, dev, noexec, noatime, nodiratime, sync, timeo=SECONDS, key=FILE, log=FILE,
     /// node_socket=PATH|none, cache=DIRECTORY with cache_size=SIZE or passthrough=SIZE, read_around=SIZE,
     /// datasets=DIRECTORY|none, rdma=auto|off|require, name=NAME
     #[arg(short, value_name = "OPTIONS")]
@@ -53,6 +54,7 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
+    forebay_program::write_manuals_if_requested::<Arguments>();
     if let Some(daemon) = guard::daemon_to_guard() {
         return ExitCode::from(u8::from(guard::run(daemon).is_err()));
     }
@@ -65,16 +67,20 @@ fn main() -> ExitCode {
             return ExitCode::from(u8::from(error.use_stderr()));
         }
     };
+    processor::require("forebay-client", &[Library::ErasureCoding], 32);
     let filter = EnvFilter::try_from_env("FOREBAY_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
-    let ansi = std::io::stderr().is_terminal();
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(ansi).init();
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(|| forebay_program::console::Log)
+        .with_ansi(false)
+        .init();
     match run(&arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             if arguments.report_on_stdout {
                 launch::report_failure(&error);
             }
-            eprintln!("forebay-client: {error}");
+            forebay_program::message!("forebay-client: {error}");
             ExitCode::from(error.exit_code())
         }
     }
@@ -82,13 +88,18 @@ fn main() -> ExitCode {
 
 fn run(arguments: &Arguments) -> Result<(), MountError> {
     let list = arguments.options.join(",");
+    if remount::is_requested(&list) {
+        remount::run(&arguments.mountpoint, &list, arguments.sloppy, arguments.fake)?;
+        report_mounted(arguments);
+        return Ok(());
+    }
     let request = MountRequest {
         source: MountSource::parse(&arguments.source)?,
         mountpoint: arguments.mountpoint.clone(),
         options: MountOptions::parse(&list, arguments.sloppy)?,
     };
     if arguments.report_on_stdout {
-        launch::detach_from_caller();
+        launch::detach_from_caller(&request.mountpoint);
         return daemon::run(&request, launch::report_ready);
     }
     if arguments.foreground {
@@ -100,8 +111,14 @@ fn run(arguments: &Arguments) -> Result<(), MountError> {
     let mut passed_on = if list.is_empty() { Vec::new() } else { vec!["-o".to_owned(), list] };
     passed_on.extend(arguments.sloppy.then(|| "-s".to_owned()));
     launch::start(&request, &passed_on)?;
-    if arguments.verbose {
-        println!("forebay-client: {} is mounted on {}", arguments.source, arguments.mountpoint.display());
-    }
+    report_mounted(arguments);
     Ok(())
+}
+
+fn report_mounted(arguments: &Arguments) {
+    if arguments.verbose && !arguments.fake {
+        let text = format!("forebay-client: {} is mounted on {}", arguments.source, arguments.mountpoint.display());
+        // The exit code must say that the filesystem is mounted, even if this cannot be printed.
+        let _ = console::write_stdout(&(console::printable(&text) + "\n"));
+    }
 }

@@ -1,5 +1,7 @@
-//! The parts of `forebay-site` that inspect this host: its programs, files and sockets.
+//! The parts of `forebay-site` that inspect or change this host: its programs, files and sockets.
 
 pub mod doctor;
+pub mod init;
+pub mod install;
 mod program;
 pub mod slurm;

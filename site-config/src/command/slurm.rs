@@ -1,6 +1,6 @@
 //! Finds the version and the settings of the site's Slurm.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, bail};
@@ -33,41 +33,66 @@ pub fn running_settings(config: &SiteConfig) -> Result<SlurmSettings, String> {
 /// settings, or else with `slurm.conf`.
 pub fn generate_conf(config: &SiteConfig, from: Option<&Path>, policy: SitePolicy) -> anyhow::Result<String> {
     let conf = &config.slurm.conf;
-    let read = |path: &Path| with_includes(path, config, 0).map(|text| SlurmSettings::parse(&text));
+    let read = |path: &Path| with_includes(Path::new("/"), path, config, 0).map(|text| SlurmSettings::parse(&text));
     let site = match from {
         Some(path) => read(path)?,
         None if conf.exists() => running_settings(config).or_else(|error| {
-            eprintln!("forebay-site: the controller does not respond ({error}); merging with {}", conf.display());
+            forebay_program::message!(
+                "forebay-site: the controller does not respond ({error}); merging with {}",
+                conf.display()
+            );
             read(conf)
         })?,
         None => {
-            eprintln!("forebay-site: {} does not exist, so there are no settings to merge with", conf.display());
+            forebay_program::message!(
+                "forebay-site: {} does not exist, so there are no settings to merge with",
+                conf.display()
+            );
             SlurmSettings::default()
         }
     };
+    Ok(merge(config, &site, policy, &runs_hook))
+}
+
+/// As [`generate_conf`], for a system image at `root`: merges with the image's `slurm.conf`, and asks no controller.
+pub fn generate_conf_below(root: &Path, config: &SiteConfig, policy: SitePolicy) -> anyhow::Result<String> {
+    let conf = &config.slurm.conf;
+    let text = if below(root, conf).exists() { with_includes(root, conf, config, 0)? } else { String::new() };
+    let runs = |setting: &str, hook: &str| runs_hook(&below(root, Path::new(setting)).to_string_lossy(), hook);
+    Ok(merge(config, &SlurmSettings::parse(&text), policy, &runs))
+}
+
+/// Returns where the absolute `path` of a system image at `root` is on this host. A relative path stays as it is.
+pub fn below(root: &Path, path: &Path) -> PathBuf {
+    path.strip_prefix("/").map_or_else(|_| path.to_owned(), |relative| root.join(relative))
+}
+
+fn merge(config: &SiteConfig, site: &SlurmSettings, policy: SitePolicy, runs: &dyn Fn(&str, &str) -> bool) -> String {
     let version = match config.cluster.slurm {
         SlurmVersion::Auto => site.version().unwrap_or_else(|| installed_version(config)),
         version => version,
     };
-    let merged = generate::merge_slurm_conf(config, version, &site, policy, &runs_hook);
-    merged.manual_steps.iter().for_each(|step| eprintln!("forebay-site: REQUIRED: {step}"));
-    merged.notes.iter().for_each(|note| eprintln!("forebay-site: note: {note}"));
-    Ok(merged.text)
+    let merged = generate::merge_slurm_conf(config, version, site, policy, runs);
+    merged.manual_steps.iter().for_each(|step| forebay_program::message!("forebay-site: REQUIRED: {step}"));
+    merged.notes.iter().for_each(|note| forebay_program::message!("forebay-site: note: {note}"));
+    merged.text
 }
 
 /// Reads a `slurm.conf`, replacing each `Include` line with the file that it names.
-fn with_includes(path: &Path, config: &SiteConfig, depth: u32) -> anyhow::Result<String> {
+fn with_includes(root: &Path, path: &Path, config: &SiteConfig, depth: u32) -> anyhow::Result<String> {
     if depth > MAX_INCLUDE_DEPTH {
         bail!("{}: Include lines are nested more than {MAX_INCLUDE_DEPTH} deep; remove the cycle", path.display());
     }
-    let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let file = below(root, path);
+    let bytes =
+        forebay_program::input::read_limited(&file, 64).with_context(|| format!("cannot read {}", file.display()))?;
     let mut text = String::new();
     for line in String::from_utf8_lossy(&bytes).lines() {
         let mut words = line.split_whitespace();
         match (words.next(), words.next()) {
             (Some(word), Some(name)) if word.eq_ignore_ascii_case("include") => {
                 let included = path.with_file_name("").join(name.replace("%c", &config.cluster.name));
-                text += &with_includes(&included, config, depth + 1)?;
+                text += &with_includes(root, &included, config, depth + 1)?;
             }
             _ => text += &format!("{line}\n"),
         }
@@ -101,7 +126,7 @@ fn installed_version(config: &SiteConfig) -> SlurmVersion {
         .or_else(|| if config.slurm.conf.exists() { ask(&mut command(config, "scontrol")) } else { None });
     found.unwrap_or_else(|| {
         let (oldest, scontrol) = (SlurmVersion::OLDEST, scontrol.display());
-        eprintln!(
+        forebay_program::message!(
             "forebay-site: cannot get Slurm's version from {scontrol}, so {oldest} is assumed; set [cluster] slurm"
         );
         oldest

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::abi::codes::{MINOR, OLDEST_MINOR, init};
 use crate::abi::{Dialect, InitReply, InitRequest};
 
-/// Page size, the unit in which the kernel limits a request's data.
+/// The smallest page size. The kernel limits a request's data in pages.
 const PAGE_BYTES: u32 = 4096;
 
 /// A filesystem's settings for the kernel and the session.
@@ -85,9 +85,15 @@ pub(super) fn agree(kernel: &InitRequest, settings: &Settings) -> Option<(Negoti
         max_background: settings.background_requests,
         congestion_threshold: settings.background_requests / 4 * 3,
         max_write: write_bytes,
-        max_pages: pages as u16,
+        max_pages: write_bytes.div_ceil(kernel_page_bytes()) as u16,
     };
     Some((Negotiated { kernel_minor: kernel.minor, flags, write_bytes }, reply))
+}
+
+/// Returns this kernel's page size, which is 64 KiB on some Arm servers.
+fn kernel_page_bytes() -> u32 {
+    let bytes = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE).ok().flatten();
+    bytes.and_then(|bytes| u32::try_from(bytes).ok()).unwrap_or(PAGE_BYTES)
 }
 
 #[cfg(test)]

@@ -1,0 +1,31 @@
+use super::*;
+
+#[test]
+fn control_characters_are_escaped_once() {
+    let escaped = printable("é\u{1b}[2J\r\n\u{9b}");
+    assert_eq!(escaped, r"é\u{1b}[2J\r\n\u{9b}");
+    assert_eq!(printable(&escaped), escaped);
+    assert_eq!(printable_lines("a\r\nb\n"), "a\\r\nb\n");
+    assert_eq!(printable_json("\"é\u{7f}\u{9b}\""), r#""é\u007f\u009b""#);
+}
+
+#[derive(Debug)]
+struct Chain(&'static str, Option<Box<Chain>>);
+
+impl Display for Chain {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.0)
+    }
+}
+
+impl Error for Chain {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        self.1.as_deref().map(|cause| cause as &(dyn Error + 'static))
+    }
+}
+
+#[test]
+fn each_cause_is_printed_once() {
+    let cause = Chain("key k: not found; create it", Some(Box::new(Chain("not found", None))));
+    assert_eq!(with_causes(&Chain("host h", Some(Box::new(cause)))), "host h: key k: not found; create it");
+}

@@ -1,0 +1,31 @@
+//! What every program does at its start: it names its build, checks the processor, and writes its manuals on request.
+//! [`console`] prints for all programs, and [`input`] reads the files that users name.
+#![forbid(unsafe_code)]
+
+pub mod console;
+pub mod input;
+mod manuals;
+pub mod processor;
+
+use std::io::Write;
+use std::sync::LazyLock;
+
+pub use manuals::write_manuals_if_requested;
+
+/// Returns the text of `--version` after the program's name: the release, the commit and the wire protocol.
+#[must_use]
+pub fn version() -> &'static str {
+    static TEXT: LazyLock<String> = LazyLock::new(|| {
+        let (release, commit) = (env!("CARGO_PKG_VERSION"), env!("FOREBAY_BUILT_COMMIT"));
+        format!("{release} (commit {commit}, protocol {})", forebay_wire::VERSION)
+    });
+    &TEXT
+}
+
+/// For a program without an argument parser: prints the version and exits if the first argument is `--version`.
+pub fn print_version_if_requested(program: &str) {
+    if std::env::args_os().nth(1).is_some_and(|first| first == "--version") {
+        let printed = writeln!(std::io::stdout(), "{program} {}", version());
+        std::process::exit(i32::from(printed.is_err()));
+    }
+}

@@ -1,0 +1,195 @@
+//! `forebay-site install`: puts the generated files for a host's roles in place, after showing the changes.
+
+mod change;
+
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use forebay_site_config::SiteConfig;
+use forebay_site_config::generate::{self, SitePolicy};
+
+use self::change::{Change, read};
+use super::slurm::{self, below};
+use crate::print;
+
+const SITE_UNITS: &str = "/etc/systemd/system";
+const PACKAGED_UNITS: &str = "/usr/lib/systemd/system";
+
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// What this host does; several roles are separated by commas.
+    #[arg(long, required = true, value_delimiter = ',')]
+    role: Vec<Role>,
+    /// The file to read [default: $FOREBAY_SITE, or /etc/forebay/site.toml; both below --root].
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Install into the system image in this directory, and merge with its slurm.conf.
+    #[arg(long, value_name = "DIR", default_value = "/")]
+    root: PathBuf,
+    /// Do not change SchedulerParameters, PriorityFlags and JobRequeue, which affect all jobs.
+    #[arg(long)]
+    keep_policy: bool,
+    /// Make the changes without asking.
+    #[arg(long, short)]
+    yes: bool,
+    /// Only show the changes.
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Role {
+    /// A storage host: the unit of forebayd.
+    Storage,
+    /// The host of slurmctld: forebay.conf, the submit script, plugstack.conf and the services' units.
+    Controller,
+    /// A compute node: plugstack.conf and the mount unit.
+    Node,
+    /// A login node: plugstack.conf.
+    Login,
+}
+
+pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
+    let root = arguments.root.canonicalize().with_context(|| format!("--root {}", arguments.root.display()))?;
+    let file = arguments.file.clone().unwrap_or_else(|| below(&root, &SiteConfig::default_path()));
+    let config = SiteConfig::load(&file)?;
+    // The units name site.toml by its path in the running system.
+    let file = std::path::absolute(&file).context("the path of site.toml")?;
+    let site = file.strip_prefix(&root).map_or_else(|_| file.clone(), |inside| Path::new("/").join(inside));
+
+    let mut plan = Plan { root: &root, config: &config, changes: Vec::new(), steps: Vec::new() };
+    plan.units(&arguments.role, &site)?;
+    if arguments.role.contains(&Role::Controller) {
+        plan.slurm_conf(if arguments.keep_policy { SitePolicy::Keep } else { SitePolicy::Extend })?;
+        plan.submit_script()?;
+    }
+    if arguments.role.iter().any(|role| *role != Role::Storage) {
+        plan.plugstack()?;
+    }
+
+    if plan.changes.is_empty() {
+        print("Every file is up to date.\n")?;
+    } else {
+        print(&plan.changes.iter().map(Change::describe).collect::<String>())?;
+        if arguments.dry_run {
+            return Ok(());
+        }
+        if !arguments.yes {
+            confirm()?;
+        }
+        plan.changes.iter().try_for_each(Change::apply)?;
+        print(&format!("Files written: {}.\n", plan.changes.len()))?;
+    }
+    print(&plan.steps.iter().map(|step| format!("next: {step}\n")).collect::<String>())
+}
+
+fn confirm() -> anyhow::Result<()> {
+    if !std::io::stdin().is_terminal() {
+        bail!("nothing was changed, because there is no terminal to ask on; add --yes to make these changes");
+    }
+    eprint!("Make these changes? [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).context("standard input")?;
+    if !matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes") {
+        bail!("nothing was changed");
+    }
+    Ok(())
+}
+
+/// The changes to make, and the steps that remain for the administrator.
+struct Plan<'a> {
+    root: &'a Path,
+    config: &'a SiteConfig,
+    changes: Vec<Change>,
+    steps: Vec<String>,
+}
+
+impl Plan<'_> {
+    /// Plans that `path` holds `content`, with `step` to follow if that is a change.
+    fn put(&mut self, path: &Path, content: String, step: Option<String>) -> anyhow::Result<()> {
+        if let Some(change) = Change::of(self.root, path, content)? {
+            self.changes.push(change);
+            self.steps.extend(step);
+        }
+        Ok(())
+    }
+
+    fn units(&mut self, roles: &[Role], site: &Path) -> anyhow::Result<()> {
+        for unit in generate::systemd(self.config, &site.to_string_lossy()) {
+            let role = match unit.name.as_str() {
+                "forebayd@.service" => Role::Storage,
+                name if name.ends_with(".mount") => Role::Node,
+                _ => Role::Controller,
+            };
+            if !roles.contains(&role) {
+                continue;
+            }
+            // A copy of the packaged unit would hide the unit of the next release.
+            let path = Path::new(SITE_UNITS).join(&unit.name);
+            let packaged = read(self.root, &Path::new(PACKAGED_UNITS).join(&unit.name))?;
+            if packaged.is_some_and(|text| text.ends_with(&unit.content)) && !below(self.root, &path).exists() {
+                continue;
+            }
+            let step = format!("systemctl daemon-reload, then enable or restart {}", unit.name.replace('@', "@main"));
+            self.put(&path, format!("# Written by `forebay-site install`.\n{}", unit.content), Some(step))?;
+        }
+        Ok(())
+    }
+
+    fn slurm_conf(&mut self, policy: SitePolicy) -> anyhow::Result<()> {
+        let conf = &self.config.slurm.conf;
+        let text = match self.root == Path::new("/") {
+            true => slurm::generate_conf(self.config, None, policy)?,
+            false => slurm::generate_conf_below(self.root, self.config, policy)?,
+        };
+        let ours = conf.with_file_name("forebay.conf");
+        let present = std::fs::read(below(self.root, conf)).unwrap_or_default();
+        let includes =
+            |line: &str| line.trim_start().to_ascii_lowercase().starts_with("include") && line.contains("forebay.conf");
+        if !String::from_utf8_lossy(&present).lines().any(includes) {
+            let (conf, ours) = (conf.display(), ours.display());
+            self.steps.push(format!("add `Include {ours}` at the end of {conf}, and remove the keys that it sets"));
+        }
+        let step = format!("copy {} to every host that has slurm.conf; restart slurmctld and slurmd", ours.display());
+        self.put(&ours, text, Some(step))
+    }
+
+    fn submit_script(&mut self) -> anyhow::Result<()> {
+        let path = self.config.slurm.conf.with_file_name("job_submit.lua");
+        let script = generate::job_submit();
+        let Some(own) = read(self.root, &path)?.filter(|text| text.lines().next() != script.lines().next()) else {
+            return self.put(&path, script, None);
+        };
+        if !own.contains("forebay.lua") {
+            self.steps.push(format!("call forebay.lua from {}, as the top of forebay.lua shows", path.display()));
+        }
+        let step = format!("touch {}, so that slurmctld loads forebay.lua again", path.display());
+        self.put(&path.with_file_name("forebay.lua"), generate::job_submit_module(), Some(step))
+    }
+
+    /// Replaces Forebay's line in `plugstack.conf`, or appends it. The lines of other plugins stay.
+    fn plugstack(&mut self) -> anyhow::Result<()> {
+        let path = self.config.slurm.conf.with_file_name("plugstack.conf");
+        let generated = generate::plugstack(self.config);
+        let wanted = generated.lines().last().unwrap_or_default();
+        let is_ours = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+            ["required" | "optional", plugin, ..] => {
+                plugin.ends_with("spank_forebay.so") || Path::new(plugin) == self.config.paths.spank
+            }
+            _ => false,
+        };
+        let (mut text, mut found) = (String::new(), false);
+        for line in read(self.root, &path)?.unwrap_or_default().lines() {
+            if !is_ours(line) {
+                text += &format!("{line}\n");
+            } else if !std::mem::replace(&mut found, true) {
+                text += &format!("{wanted}\n");
+            }
+        }
+        if !found {
+            text += &generated;
+        }
+        self.put(&path, text, Some("restart slurmd, if this host runs it".to_owned()))
+    }
+}

@@ -1,0 +1,66 @@
+//! The packages hold what a site needs, and `docs/install.md` leads from them to a staged job.
+
+use std::process::Command;
+
+use forebay_tests::paths;
+
+fn run(command: &mut Command) -> String {
+    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Packages the programs under test, and returns the folder with the results.
+fn build(formats: &str) -> tempfile::TempDir {
+    let out = tempfile::tempdir().unwrap();
+    let mut command = Command::new(paths::workspace().join("site-config/packaging/build"));
+    run(command.args(["--fast", "--format", formats, "--from"]).arg(paths::build_dir()).arg("--out").arg(out.path()));
+    out
+}
+
+/// Checks the output of `list`, a shell command that prints the packaged files.
+fn assert_complete(folder: &tempfile::TempDir, list: &str) {
+    let files = run(Command::new("sh").args(["-ec", list]).current_dir(folder.path()));
+    for file in [
+        "/usr/bin/forebayd",
+        "/usr/sbin/mount.forebay",
+        "/usr/libexec/forebay/prolog",
+        "/usr/lib64/slurm/spank_forebay.so",
+        "/usr/lib/systemd/system/forebayd@.service",
+        "/usr/share/man/man1/forebay-cluster-create.1.gz",
+        "/usr/share/bash-completion/completions/forebay-site",
+        "/etc/logrotate.d/forebay-client",
+        "/var/lib/forebay",
+    ] {
+        assert!(files.contains(file), "{file} is missing from the output of {list}:\n{files}");
+    }
+}
+
+#[test]
+fn every_program_names_its_commit_and_protocol() {
+    for suffix in ["", "d", "-client", "-site", "-stagerd", "-prolog", "-epilog"] {
+        let name = format!("forebay{suffix}");
+        let said = run(Command::new(paths::built(&name).unwrap()).arg("--version"));
+        let start = format!("{name} {} (commit ", env!("CARGO_PKG_VERSION"));
+        assert!(said.starts_with(&start) && said.contains(", protocol "), "{said}");
+    }
+}
+
+#[test]
+fn debian_packages_are_complete() {
+    assert_complete(&build("deb"), "for package in *.deb; do dpkg-deb --contents $package; done");
+}
+
+#[test]
+fn long_rpm_packages_and_the_tarball_are_complete() {
+    let folder = build("rpm,tar");
+    assert_complete(&folder, "rpm --query --list --package *.rpm");
+    assert_complete(&folder, "tar -tf *.tar.gz");
+}
+
+#[test]
+fn long_the_manual_leads_from_a_fresh_system_to_a_staged_job() {
+    let packages = build("deb");
+    let listing = run(Command::new(paths::workspace().join("tests/fresh-install")).arg(packages.path()));
+    assert!(listing.contains("hello.txt"), "{listing}");
+}
