@@ -19,19 +19,19 @@ pub fn run(settings: &Settings, var: impl Fn(&str) -> Option<String>, deadline: 
     let key = match JobKey::read(var) {
         Ok(key) => key,
         Err(error) => {
-            eprintln!("forebay-epilog: {error}");
+            forebay_program::message!("forebay-epilog: {error}");
             return Verdict::Done;
         }
     };
     let site = settings.site_config().unwrap_or_else(|error| {
-        eprintln!("forebay-epilog: nothing is unmounted or requeued until this is corrected: {error}");
+        forebay_program::message!("forebay-epilog: nothing is unmounted or requeued until this is corrected: {error}");
         None
     });
     let healer = site.as_ref().map(|site| Healer { site, settings, key: &key });
     let interrupted = healer.as_ref().is_some_and(|healer| healer.handle_interruption(deadline));
     let verdict = if interrupted { Verdict::Done } else { detach(settings, &key, deadline) };
     if let Err(error) = StateDir::new(&settings.job_dir).remove_unless_newer(key.job, key.restart) {
-        eprintln!("forebay-epilog: job {}: {error}", key.job);
+        forebay_program::message!("forebay-epilog: job {}: {error}", key.job);
     }
     if let Some(healer) = healer {
         healer.leave(interrupted, deadline);
@@ -45,15 +45,18 @@ fn detach(settings: &Settings, key: &JobKey, deadline: Deadline) -> Verdict {
     match call(&settings.socket, NodeRequest::Detach(question), deadline) {
         Ok(NodeReply::Detached { .. } | NodeReply::NoView) => Verdict::Done,
         Ok(NodeReply::Failed(fault)) => {
-            eprintln!("forebay-epilog: job {}: {}: {}", key.job, fault.code, fault.text);
+            forebay_program::message!("forebay-epilog: job {}: {}: {}", key.job, fault.code, fault.text);
             if fault.class == FaultClass::Node { Verdict::Drain } else { Verdict::Done }
         }
         Ok(other) => {
-            eprintln!("forebay-epilog: job {}: the Forebay client answered a detach with {other:?}", key.job);
+            forebay_program::message!(
+                "forebay-epilog: job {}: the Forebay client answered a detach with {other:?}",
+                key.job
+            );
             Verdict::Done
         }
         Err(error) => {
-            eprintln!("forebay-epilog: job {}: {error}", key.job);
+            forebay_program::message!("forebay-epilog: job {}: {error}", key.job);
             Verdict::Done
         }
     }

@@ -90,6 +90,6 @@ impl Healer<'_> {
     }
 
     fn log(&self, text: &str) {
-        eprintln!("forebay-epilog: job {}: {text}", self.key.job);
+        forebay_program::message!("forebay-epilog: job {}: {text}", self.key.job);
     }
 }

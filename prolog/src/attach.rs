@@ -31,7 +31,7 @@ pub fn run(settings: &Settings, var: impl Fn(&str) -> Option<String>, deadline: 
         }
     };
     let site = settings.site_config().unwrap_or_else(|error| {
-        eprintln!("forebay-prolog: nothing is mounted or requeued until this is corrected: {error}");
+        forebay_program::message!("forebay-prolog: nothing is mounted or requeued until this is corrected: {error}");
         None
     });
     let Some(site) = site else { return verdict(attach(settings, &key, placement, deadline).as_ref()) };
@@ -89,7 +89,7 @@ fn attach(settings: &Settings, key: &JobKey, placement: Placement, deadline: Dea
 /// Removes any state of an earlier attempt, or of an old job with the same id, or the plugin would use it.
 fn forget(settings: &Settings, job: u32) {
     if let Err(error) = StateDir::new(&settings.job_dir).remove(job) {
-        eprintln!("forebay-prolog: job {job}: {error}");
+        forebay_program::message!("forebay-prolog: job {job}: {error}");
     }
 }
 
@@ -102,13 +102,13 @@ fn without_key(settings: &Settings, var: impl Fn(&str) -> Option<String>, error:
             let node = var("SLURMD_NODENAME").unwrap_or_else(|| "(unnamed)".to_owned());
             leave_fault(settings, job, number("SLURM_JOB_RESTART_COUNT").unwrap_or(0), env_fault(error, &node));
         }
-        None => eprintln!("forebay-prolog: {error}"),
+        None => forebay_program::message!("forebay-prolog: {error}"),
     }
     Verdict::Go
 }
 
 fn leave_fault(settings: &Settings, job: u32, restart: u32, fault: Fault) {
-    eprintln!("forebay-prolog: job {job}: {}: {}", fault.code, fault.text);
+    forebay_program::message!("forebay-prolog: job {job}: {}: {}", fault.code, fault.text);
     let state = JobState { restart, view: String::new(), env: BTreeMap::new(), fault: Some(fault) };
     leave(settings, job, &state);
 }
@@ -118,9 +118,9 @@ fn leave_fault(settings: &Settings, job: u32, restart: u32, fault: Fault) {
 fn leave(settings: &Settings, job: u32, state: &JobState) {
     let dir = StateDir::new(&settings.job_dir);
     if let Err(error) = dir.write(job, state) {
-        eprintln!("forebay-prolog: job {job}: {error}");
+        forebay_program::message!("forebay-prolog: job {job}: {error}");
         if let Err(error) = dir.remove(job) {
-            eprintln!("forebay-prolog: job {job}: {error}");
+            forebay_program::message!("forebay-prolog: job {job}: {error}");
         }
     }
 }

@@ -83,6 +83,6 @@ impl Healer<'_> {
     }
 
     fn log(&self, text: &str) {
-        eprintln!("forebay-prolog: job {}: {text}", self.key.job);
+        forebay_program::message!("forebay-prolog: job {}: {text}", self.key.job);
     }
 }

@@ -11,7 +11,7 @@ pub fn run(site: &SiteConfig, settings: &Settings, key: &JobKey, user: &str, dea
     for rule in site.path_rule.iter().filter(|rule| rule.recalls()) {
         let recalled = rule.path(key.job, user).map_err(|error| error.to_string());
         if let Err(reason) = recalled.and_then(|path| recall(settings, key, &path, deadline.rest())) {
-            eprintln!("forebay-prolog: job {}: {reason}", key.job);
+            forebay_program::message!("forebay-prolog: job {}: {reason}", key.job);
         }
     }
 }

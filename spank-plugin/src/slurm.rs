@@ -48,6 +48,11 @@ fn c_string(text: &str) -> CString {
     CString::new(text.split('\0').next().unwrap_or_default()).unwrap_or_default()
 }
 
+/// Escapes control characters, so that a user's text cannot add lines to a log or drive the terminal.
+fn printable(line: &str) -> String {
+    line.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
+}
+
 impl Host for Slurm {
     fn context(&self) -> Context {
         // SAFETY: takes no argument and reads a variable of the loader.
@@ -157,13 +162,13 @@ impl Host for Slurm {
     }
 
     fn print_to_user(&mut self, line: &str) {
-        let line = c_string(line);
+        let line = c_string(&printable(line));
         // SAFETY: the format takes one string, which is NUL-terminated and outlives the call.
         unsafe { sys::slurm_spank_log(c"%s".as_ptr(), line.as_ptr()) };
     }
 
     fn log_error(&mut self, line: &str) {
-        let line = c_string(line);
+        let line = c_string(&printable(line));
         // SAFETY: the format takes one string, which is NUL-terminated and outlives the call.
         unsafe { sys::slurm_error(c"%s".as_ptr(), line.as_ptr()) };
     }

@@ -40,3 +40,13 @@ fn wait_succeeds_for_a_cancelled_job_that_has_delivered() {
     };
     assert_eq!([true, false].map(|committed| wait_code(&job(committed), WaitFor::Out)), [0, 6]);
 }
+
+#[test]
+fn users_text_cannot_add_lines_to_a_status() {
+    let output = serde_json::json!({ "path": "work:\u{1b}", "uri": "s3://b/a\nb", "files": 1, "bytes": 1,
+        "done_files": 1, "done_bytes": 1, "committed": true });
+    let job = serde_json::json!({ "job": 1, "uid": 1, "name": "n\r", "restart": 0, "phase": "CLOSED",
+        "slurm_state": "CANCELLED", "comment": "", "inputs": [], "outputs": [output], "view": "" });
+    let text = one(&serde_json::from_value(job).unwrap());
+    assert!([r"(n\r)", r"work:\u{1b}", r"s3://b/a\nb"].iter().all(|part| text.contains(part)), "{text}");
+}

@@ -164,12 +164,13 @@ fn replace_slurm(tree: &Path, dir: &Path) -> Result<(), LabError> {
     bind(&tree.join(&plugins), &Path::new("/usr").join(plugins))
 }
 
-/// Installs the mount helper. `mount -t forebay` looks for it only at `/sbin/mount.forebay`.
+/// Installs the mount helper. `mount -t forebay` looks for it only at `/sbin/mount.forebay`, and a
+/// remount at `/sbin/mount.fuse.forebay`.
 fn sbin(dir: &Path, slurm: Option<&Path>) -> Result<(), LabError> {
     overlay("/usr/sbin", slurm.map(|tree| tree.join("sbin")).as_deref(), &dir.join("sbin"))?;
-    let link = Path::new("/usr/sbin/mount.forebay");
-    symlink(Path::new(crate::paths::BIN).join(crate::cluster::CLIENT_PROGRAM), link)
-        .context(|| format!("link {}", link.display()))
+    let client = Path::new(crate::paths::BIN).join(crate::cluster::CLIENT_PROGRAM);
+    let links = ["/usr/sbin/mount.forebay", "/usr/sbin/mount.fuse.forebay"];
+    links.iter().try_for_each(|link| symlink(&client, link).context(|| format!("link {link}")))
 }
 
 fn etc(node: &NodeSpec, dir: &Path) -> Result<(), LabError> {

@@ -107,7 +107,7 @@ fn errors_name_their_cause_and_fix() {
         ("demo", "/mnt/second", stranger, &["cluster key", "is the key file"][..], 32),
         ("nope", "/mnt/second", &alone, &["nope", "demo"], 32),
         ("demo", "/mnt/forebay", &alone, &["/mnt/forebay", "in use", "umount it first"], 32),
-        ("demo", "/mnt/second", key, &["another forebay-client", "node_socket=none"], 32),
+        ("demo/missing", "/mnt/second", key, &["/missing", "name a directory that exists"], 32),
         ("demo", "/mnt/missing", &alone, &["/mnt/missing"], 32),
         ("demo", "/mnt/file", &alone, &["/mnt/file"], 32),
         ("demo", "/mnt/second", "colour=blue", &["colour"], 1),
@@ -239,4 +239,43 @@ fn cluster_create_needs_enough_unused_hosts() {
     };
     assert!((1..=6).all(|host| (6..=7).contains(&on(host))), "{shards:?}");
     assert_eq!(cluster.ask(&["fs", "list"]).unwrap()[0]["name"], "demo");
+}
+
+#[test]
+fn mounts_behave_as_usual() {
+    let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    at.cluster.ask(&["fs", "create", "other"]).unwrap();
+    let root = |script: &str| {
+        let (hosts, options) = (at.cluster.addresses().join(","), "key=/etc/forebay/cluster.key,log=/tmp/log");
+        let script = format!("H={hosts}; O={options}; {script}");
+        at.client(0).command("/bin/bash").args(["-euc", &script]).deadline(SOON).run().unwrap()
+    };
+    let socket_holder = || {
+        let status = own_program(at.client(0), "forebay").unwrap().args(["local", "status"]).run().unwrap();
+        status.split(' ').next().unwrap().to_owned()
+    };
+    // A second filesystem, with the flags that an automounter passes.
+    root("mkdir /mnt/other /mnt/sub; mount -n -s -v -t forebay -o $O,nobrowse $H/other /mnt/other; touch /mnt/other/x");
+    assert_eq!(socket_holder(), "demo");
+    // A subdirectory shows the changes of another client, and `mount -a` recognises it.
+    let listed = root(
+        r#"mkdir -p /mnt/forebay/a/b; echo one >/mnt/forebay/a/b/f
+        echo "$H/demo/a/b /mnt/sub fuse.forebay $O,timeo=50 0 0" >/tmp/fstab
+        mount -T /tmp/fstab -a; mount -T /tmp/fstab -a
+        cat /mnt/sub/f; echo two >/mnt/sub/g; cat /mnt/forebay/a/b/g
+        rm /mnt/forebay/a/b/f; chmod 750 /mnt/forebay/a/b; ls /mnt/sub; stat -c %a /mnt/sub"#,
+    );
+    assert_eq!(listed, "one\ntwo\ng\n750\n");
+    // Remounts, with and without a line in fstab.
+    for (mount, dir) in [("mount -T /tmp/fstab", "/mnt/sub"), ("mount", "/mnt/other")] {
+        let said = root(&format!(
+            "{mount} -o remount,ro {dir}; touch {dir}/y 2>&1 || true; {mount} -o remount,rw {dir}; touch {dir}/y
+            {mount} -o remount,timeo=7 {dir} 2>&1 || true"
+        ));
+        assert!(said.contains("Read-only") && said.contains("'timeo=7' cannot be set"), "{said}");
+    }
+    // A mount that names the socket takes it from one that has it by default.
+    root("umount /mnt/other; mount -t forebay -o $O,node_socket=/run/forebay/node.sock $H/other /mnt/other");
+    assert_eq!(socket_holder(), "other");
+    assert_eq!(root("umount -a -t fuse.forebay; grep -c ' fuse.forebay ' /proc/mounts || true"), "0\n");
 }

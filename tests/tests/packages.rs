@@ -24,6 +24,7 @@ fn assert_complete(folder: &tempfile::TempDir, list: &str) {
     for file in [
         "/usr/bin/forebayd",
         "/usr/sbin/mount.forebay",
+        "/usr/sbin/mount.fuse.forebay",
         "/usr/libexec/forebay/prolog",
         "/usr/lib64/slurm/spank_forebay.so",
         "/usr/lib/systemd/system/forebayd@.service",

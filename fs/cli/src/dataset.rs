@@ -93,11 +93,12 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
             Ok(code)
         }
         Err(refusal) => {
-            match output.is_json() {
-                true => println!("{}", serde_json::to_value(&refusal)?),
-                false => eprintln!("forebay: {} ({})", printable(&refusal.text), refusal.code),
+            let printed = forebay_stager::client::print(&StagerReply::Refused(refusal), None);
+            forebay_program::message!("forebay: {}", printed.text.trim_end());
+            if output.is_json() {
+                output.print_json(&printed.json);
             }
-            Ok(refusal.exit_code)
+            Ok(printed.exit_code)
         }
     }
 }

@@ -9,6 +9,12 @@ pub enum UsageError {
         /// Path of the site configuration.
         site_file: String,
     },
+    /// `FOREBAY_HOSTS` is invalid.
+    #[error("FOREBAY_HOSTS: {reason}")]
+    HostsVariable {
+        /// What is wrong, and how to fix it.
+        reason: String,
+    },
     /// The filesystem has no cold tier.
     #[error("filesystem '{fs}' has no cold tier: attach one with 'forebay fs tier attach'")]
     NoTier {

@@ -32,7 +32,7 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     let shows = std::io::stderr().is_terminal() && !output.is_json();
     let progress = |now: &str| {
         if shows {
-            eprintln!("{now}");
+            forebay_program::message!("{now}");
         }
     };
     let checked = fs.checker().run(arguments.repair, progress).await;

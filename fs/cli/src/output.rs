@@ -1,16 +1,24 @@
 //! Prints command results as text or JSON.
 
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use forebay_program::console::{self, printable, printable_json, printable_lines};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde_json::Value;
 
 /// The selected output format.
 pub struct Output {
     json: bool,
+    has_printed: AtomicBool,
+    is_closed: AtomicBool,
+    /// Why standard output cannot be written, other than a closed pipe.
+    failure: OnceLock<std::io::Error>,
 }
 
 impl Output {
     pub fn new(json: bool) -> Self {
-        Self { json }
+        Self { json, has_printed: false.into(), is_closed: false.into(), failure: OnceLock::new() }
     }
 
     /// Whether `--json` was given.
@@ -21,10 +29,61 @@ impl Output {
     /// Prints a result as JSON or as text.
     pub fn print(&self, value: &Value, text: impl FnOnce() -> String) {
         if self.json {
-            println!("{value}");
+            self.print_json(&value.to_string());
         } else {
-            println!("{}", text().trim_end());
+            self.print_text(&text());
         }
+    }
+
+    /// Prints a JSON value that is already encoded.
+    pub fn print_json(&self, json: &str) {
+        self.write(printable_json(json));
+    }
+
+    /// Prints lines of text, with other control characters escaped.
+    pub fn print_text(&self, text: &str) {
+        self.write(printable_lines(text.trim_end()));
+    }
+
+    fn write(&self, text: String) {
+        self.has_printed.store(true, Ordering::Relaxed);
+        let is_open = console::write_stdout(&(text + "\n")).unwrap_or_else(|error| {
+            self.failure.get_or_init(|| error);
+            false
+        });
+        self.is_closed.fetch_or(!is_open, Ordering::Relaxed);
+    }
+
+    /// Whether standard output takes nothing more. A command that prints repeatedly then stops.
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
+
+    /// With `--json`, prints an error as the command's value, unless it has printed one already.
+    pub fn print_json_error(&self, text: &str, exit_code: u8) {
+        if self.json && !self.has_printed.load(Ordering::Relaxed) {
+            self.print_json(&serde_json::json!({ "error": text, "exit_code": exit_code }).to_string());
+        }
+    }
+
+    /// Reports an error, and returns its exit code.
+    pub fn fail(&self, error: &anyhow::Error) -> u8 {
+        let (text, code) = (console::with_causes(&**error), crate::exit::code(error));
+        // Only the faults of a site file take one line each.
+        if matches!(error.downcast_ref(), Some(forebay_site_config::SiteError::Refused { .. })) {
+            console::message_lines(&format!("forebay: {text}"));
+        } else {
+            console::message(format_args!("forebay: {text}"));
+        }
+        self.print_json_error(&text, code);
+        code
+    }
+
+    /// Returns the exit code of a command that ended with `code`: 1 instead of 0 if its output was lost.
+    pub fn finish(&self, code: u8) -> u8 {
+        let Some(error) = self.failure.get().filter(|_| self.is_closed()) else { return code };
+        console::message(format_args!("forebay: cannot write to standard output: {error}"));
+        code.max(1)
     }
 
     /// Returns a progress bar for bytes. It is shown only on a terminal, and never with `--json`.
@@ -46,11 +105,12 @@ pub fn bytes(n: u64) -> String {
     HumanBytes(n).to_string()
 }
 
-/// Formats rows as aligned columns. The first row is the heading.
+/// Formats rows as aligned columns. The first row is the heading. Control characters are escaped.
 pub fn table(rows: &[Vec<String>]) -> String {
+    let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(|cell| printable(cell)).collect()).collect();
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns)
-        .map(|c| rows.iter().filter_map(|row| row.get(c)).map(|cell| cell.len()).max().unwrap_or(0))
+        .map(|c| rows.iter().filter_map(|row| row.get(c)).map(|cell| cell.chars().count()).max().unwrap_or(0))
         .collect();
     let line = |row: &Vec<String>| {
         let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
@@ -58,3 +118,7 @@ pub fn table(rows: &[Vec<String>]) -> String {
     };
     rows.iter().map(line).collect::<Vec<_>>().join("\n")
 }
+
+#[cfg(test)]
+#[path = "output_tests.rs"]
+mod tests;

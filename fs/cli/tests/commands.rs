@@ -120,3 +120,49 @@ fn unreachable_daemon_exits_with_8_and_is_named() {
         assert!(said.contains(part), "{said}");
     }
 }
+
+#[test]
+fn errors_are_one_json_value_and_escaped_text() {
+    for (words, part) in [
+        (&["--json", "nonsense"][..], "nonsense"),
+        (&["--json", "status"], "--hosts"),
+        (&["--json", "--site", "/dev/zero", "status"], "limit of 1 MiB"),
+        (&["--json", "job", "check", "/dev/zero"], "limit of 4 MiB"),
+        (&["--json", "--hosts", "a b", "status"], "HOST:PORT"),
+        // Addresses without a port are accepted, so the key is what fails.
+        (&["--json", "--hosts", "localhost,::1,[::1]", "--key", "/no/\u{1b}\nkey", "status"], "key: No such file"),
+    ] {
+        let output = forebay(words);
+        let value: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert_eq!((output.status.code(), value["exit_code"].as_i64()), (Some(2), Some(2)), "{words:?}: {said}");
+        assert!(value["error"].as_str().unwrap().contains(part) && said.contains(part), "{value}, {said}");
+        assert!(!said.contains('\u{1b}') && !said.contains("\nkey"), "{said:?}");
+        assert!(said.matches("No such file").count() <= 1, "{said}");
+    }
+}
+
+#[test]
+fn closed_pipe_keeps_the_exit_code_and_full_disk_is_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let key = |name: &str| dir.path().join(name).display().to_string();
+    let command = |words: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_forebay"));
+        command.args(words);
+        command
+    };
+    let closed = || std::io::pipe().unwrap().1;
+    for (words, code) in [
+        (&["cluster", "keygen", &key("a")][..], 0),
+        (&["--help"], 0),
+        (&["--json", "nonsense"], 2),
+        (&["--json", "--site", &key("none"), "job", "status"], 2),
+    ] {
+        let status = command(words).stdout(closed()).stderr(closed()).status().unwrap();
+        assert_eq!(status.code(), Some(code), "{words:?}");
+    }
+    let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+    let output = command(&["cluster", "keygen", &key("b")]).stdout(full).output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("standard output"));
+}

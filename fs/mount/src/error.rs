@@ -10,7 +10,9 @@ use forebay_net::KeyError;
 #[derive(Debug, thiserror::Error)]
 pub enum MountError {
     /// The source is not a list of hosts followed by a filesystem name.
-    #[error("'{given}' {reason}: a source is HOST[:PORT][,HOST...]/FILESYSTEM, as in storage1,storage2/scratch")]
+    #[error(
+        "'{given}' {reason}: a source is HOST[:PORT][,HOST...]/FILESYSTEM[/DIRECTORY], as in storage1,storage2/scratch"
+    )]
     Source {
         /// The source as given.
         given: String,
@@ -32,6 +34,22 @@ pub enum MountError {
         mountpoint: PathBuf,
         /// The OS error.
         source: io::Error,
+    },
+    /// There is nothing to remount.
+    #[error("no Forebay filesystem is mounted at {}: mount it without the option remount", mountpoint.display())]
+    NotMounted {
+        /// The mountpoint.
+        mountpoint: PathBuf,
+    },
+    /// The source's subdirectory cannot be mounted.
+    #[error("/{path} in filesystem '{filesystem}': {source}; name a directory that exists, not a symlink to it")]
+    Subdirectory {
+        /// The path below the filesystem's root.
+        path: String,
+        /// The filesystem.
+        filesystem: String,
+        /// The cause.
+        source: Box<ClientError>,
     },
     /// The mountpoint already has a mount.
     #[error("{} is in use: {what} ({fstype}) is mounted there; umount it first", mountpoint.display())]
@@ -93,8 +111,8 @@ pub enum MountError {
     },
     /// Another daemon is serving the node socket.
     #[error(
-        "{} is served by another forebay-client: a second mount on a node needs the option node_socket=none, or a \
-         path of its own",
+        "{} is served by another forebay-client: give this mount the option node_socket=none, or a path of its \
+         own",
         socket.display()
     )]
     SocketTaken {

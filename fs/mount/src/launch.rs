@@ -11,10 +11,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use nix::unistd::{dup2_stdout, setsid};
+use nix::unistd::{dup2_stdout, getpid, getsid, setsid};
 
 use crate::daemon::MountRequest;
-use crate::{MountError, daemon};
+use crate::{MountError, daemon, mounts};
 
 /// The daemon's report of a successful mount.
 const READY: &str = "mounted\n";
@@ -79,9 +79,12 @@ fn wait_report(child: &mut Child, wait_limit: Duration) -> io::Result<Option<Str
 }
 
 /// Moves the daemon out of the caller's session and cgroups, so that the mount survives the end of a login or a job.
-pub fn detach_from_caller() {
-    if let Err(error) = setsid() {
-        tracing::info!(%error, "setsid failed");
+///
+/// Until an automount is complete, autofs blocks every process that accesses the mountpoint from outside the
+/// automounter's process group. There, the daemon leaves the session only in [`report_ready`].
+pub fn detach_from_caller(mountpoint: &Path) {
+    if !mounts::is_automounted(mountpoint) {
+        leave_session();
     }
     // Every job on the node depends on this process, so the OOM killer should take a job first.
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "-900") {
@@ -92,6 +95,14 @@ pub fn detach_from_caller() {
         if let Err(error) = std::fs::write(root.join("cgroup.procs"), std::process::id().to_string()) {
             tracing::debug!(root = %root.display(), %error, "cannot leave the caller's cgroup");
         }
+    }
+}
+
+fn leave_session() {
+    if getsid(None) != Ok(getpid())
+        && let Err(error) = setsid()
+    {
+        tracing::info!(%error, "setsid failed");
     }
 }
 
@@ -110,6 +121,7 @@ fn cgroup_root(line: &str) -> Option<PathBuf> {
 
 /// Called in the daemon: reports a successful mount and closes the pipe.
 pub fn report_ready() {
+    leave_session();
     report(READY);
 }
 

@@ -12,6 +12,8 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 /// Filesystem type of a Forebay mount in `/proc/mounts`.
 pub const FSTYPE: &str = "fuse.forebay";
+/// Filesystem type of an automounter's trigger, which is meant to be mounted on or below.
+pub(crate) const AUTOFS: &str = "autofs";
 /// The FUSE subtype: the part after `fuse.`.
 pub const SUBTYPE: &str = "forebay";
 /// The FUSE subtype of a dataset mount.
@@ -42,6 +44,11 @@ pub fn all() -> io::Result<Vec<MountEntry>> {
 /// The mount at a path; the topmost if there are several.
 pub fn at(mountpoint: &Path) -> io::Result<Option<MountEntry>> {
     Ok(all()?.into_iter().rfind(|entry| entry.mountpoint == mountpoint))
+}
+
+/// Whether an automounter manages `path` or a directory above it. Does not access the path.
+pub(crate) fn is_automounted(path: &Path) -> bool {
+    all().unwrap_or_default().iter().any(|entry| entry.fstype == AUTOFS && path.starts_with(&entry.mountpoint))
 }
 
 /// All Forebay mounts.

@@ -14,6 +14,14 @@ fn sources() {
 }
 
 #[test]
+fn source_may_name_a_subdirectory() {
+    let source = MountSource::parse("s1/scratch//a/./b/").unwrap();
+    assert_eq!((source.filesystem.as_str(), source.subdirectory.as_deref()), ("scratch", Some("a/b")));
+    assert_eq!(MountSource::parse("s1/scratch/").unwrap().subdirectory, None);
+    assert!(MountSource::parse("s1/scratch/a/../b").unwrap_err().to_string().contains("'..'"));
+}
+
+#[test]
 fn invalid_sources_show_the_syntax() {
     for text in ["", "s1", "s1/", "/scratch", "s1,/scratch", "s1:/scratch", "s1:0/x", "s1:99999/x", "a b/x", "s1:x/y"] {
         let error = MountSource::parse(text).unwrap_err();
@@ -59,7 +67,6 @@ fn invalid_options_are_explained() {
         ("timeo=0", "from 1 to 86400"),
         ("timeo=x", "from 1 to 86400"),
         ("key=relative", "absolute path"),
-        ("remount", "umount, then mount"),
         ("name=", "empty"),
         ("colour=red", "there are"),
         ("cache=/nvme", "needs cache_size=SIZE"),

@@ -96,6 +96,12 @@ pub fn ensure_mounted(site: &SiteConfig, socket: &Path, deadline: Deadline) -> R
             drop(call(socket, NodeRequest::Unmount { force: false }, deadline));
             remount(site, socket, deadline)?
         }
+        // Another filesystem was mounted first, and has the socket only by default. The site's mount takes it over.
+        Client::Mounted(other)
+            if site.mount.auto && other.filesystem != site.storage.filesystem && !is_mounted(&site.node.mount) =>
+        {
+            remount(site, socket, deadline)?
+        }
         client => client.into_status()?,
     };
     if status.filesystem != site.storage.filesystem {

@@ -137,11 +137,12 @@ fn read_site(path: &Path) -> Result<toml::Table, String> {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(toml::Table::new()),
         Err(e) => return Err(e.to_string()),
     };
-    let mut text = String::new();
-    file.take(MAX_SITE_BYTES + 1).read_to_string(&mut text).map_err(|e| e.to_string())?;
-    if text.len() as u64 > MAX_SITE_BYTES {
+    let mut bytes = Vec::new();
+    file.take(MAX_SITE_BYTES + 1).read_to_end(&mut bytes).map_err(|e| e.to_string())?;
+    if bytes.len() as u64 > MAX_SITE_BYTES {
         return Err(format!("longer than {MAX_SITE_BYTES} bytes"));
     }
+    let text = String::from_utf8(bytes).map_err(|e| e.to_string())?;
     text.parse::<toml::Table>().map_err(|e| e.message().to_owned())
 }
 

@@ -44,8 +44,7 @@ pub fn run(arguments: &Arguments, output: &Output) -> anyhow::Result<()> {
     output.print(&json!(value.collect::<Vec<_>>()), || {
         let mut rows = vec![["LOCATION", "HOT", "COLD", "PATH"].map(str::to_owned).to_vec()];
         for (path, at) in &all {
-            let shown: String = path.chars().map(|c| if c.is_control() { '?' } else { c }).collect();
-            rows.push(vec![at.name().to_owned(), bytes(at.hot_bytes), bytes(at.cold_bytes), shown]);
+            rows.push(vec![at.name().to_owned(), bytes(at.hot_bytes), bytes(at.cold_bytes), path.to_string()]);
         }
         table(&rows)
     });

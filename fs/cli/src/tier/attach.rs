@@ -27,7 +27,7 @@ pub async fn attach(connection: &Connection, tier: NewTier, flags: &StoreFlags, 
     let NewTier { fs, name, url, id } = tier;
     let mut options = flags.options(&url, true)?;
     if url.starts_with("file:") && !options.is_empty() {
-        eprintln!("forebay: warning: a directory tier has no use for the settings of an object store");
+        forebay_program::message!("forebay: warning: a directory tier has no use for the settings of an object store");
         options.clear();
     }
     let settings = Box::new(StoreSettings::default().with(options.clone()));
@@ -50,7 +50,7 @@ pub async fn attach(connection: &Connection, tier: NewTier, flags: &StoreFlags, 
     trial::add_json(&mut value, &report);
     output.print(&value, || trial::text(format!("tier '{name}' attached: {url}"), &report));
     if let Some(warning) = warning.filter(|_| !output.is_json()) {
-        eprintln!("forebay: warning: {warning}");
+        forebay_program::message!("forebay: warning: {warning}");
     }
     Ok(())
 }
@@ -78,7 +78,8 @@ pub async fn update(
     cluster.administer(AdminRequest::UpdateTier { fs: fs.to_owned(), name: name.to_owned(), options }).await?;
     for (host, reloaded) in trial::ask_hosts(cluster, |_| StoreRequest::Reload { tier: tier.id }).await? {
         if let Err(error) = reloaded {
-            eprintln!("forebay: warning: host {host} may still use the old settings: {error:#}");
+            let error = forebay_program::console::with_causes(&error);
+            forebay_program::message!("forebay: warning: host {host} may still use the old settings: {error}");
         }
     }
     show(&tier, format!("tier '{name}' updated: {}", tier.url), &report, output);

@@ -1,5 +1,6 @@
 //! Conversions between FUSE types and Forebay types.
 
+use std::sync::OnceLock;
 use std::time::Instant;
 
 use forebay_client::ClientError;
@@ -14,14 +15,26 @@ const BLOCK_BYTES: u32 = 128 * 1024;
 /// Unit in which `stat` counts allocated space, in bytes.
 const STAT_UNIT: u64 = 512;
 
+/// The directory at the top of the mount, if the source names a subdirectory. A process serves one main mount.
+static SUBDIRECTORY: OnceLock<InodeId> = OnceLock::new();
+
+/// Makes `dir` the root of this process's mount. Call once, before mounting.
+pub(crate) fn set_root(dir: InodeId) {
+    SUBDIRECTORY.get_or_init(|| dir);
+}
+
+fn root() -> InodeId {
+    SUBDIRECTORY.get().copied().unwrap_or(InodeId::ROOT)
+}
+
 /// Converts a FUSE node id to an inode id. They are equal except for the root.
 pub(crate) fn inode(node: NodeId) -> InodeId {
-    if node == NodeId::ROOT { InodeId::ROOT } else { InodeId(node.0) }
+    if node == NodeId::ROOT { root() } else { InodeId(node.0) }
 }
 
 /// The node id of an inode.
 pub(crate) fn node(ino: InodeId) -> NodeId {
-    if ino == InodeId::ROOT { NodeId::ROOT } else { NodeId(ino.0) }
+    if ino == root() { NodeId::ROOT } else { NodeId(ino.0) }
 }
 
 /// The file type bits of `st_mode`.

@@ -92,7 +92,7 @@ fn find(mountpoint: Option<&Path>) -> Result<MountEntry, ForceError> {
 
 /// Resolves a mountpoint to the path in the kernel's mount table, without accessing the mounted filesystem, which may
 /// hang.
-fn real_path(path: &Path) -> PathBuf {
+pub(crate) fn real_path(path: &Path) -> PathBuf {
     let mut path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     for _ in 0..LINKS_MAX {
         let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else { break };
@@ -106,7 +106,7 @@ fn real_path(path: &Path) -> PathBuf {
 }
 
 /// Finds the daemons that serve a mount, by its source and mountpoint in their arguments.
-fn daemons(entry: &MountEntry) -> Vec<i32> {
+pub(crate) fn daemons(entry: &MountEntry) -> Vec<i32> {
     let mountpoint = entry.mountpoint.as_os_str().as_encoded_bytes();
     let serves = |pid: &i32| {
         let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();

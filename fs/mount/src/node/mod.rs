@@ -17,7 +17,7 @@ mod call;
 mod data_paths;
 mod detach;
 mod document;
-mod force;
+pub(crate) mod force;
 mod recall;
 mod server;
 

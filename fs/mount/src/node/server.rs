@@ -1,21 +1,21 @@
 //! The node socket. Each connection carries one request and one reply, each a line of JSON.
 
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixListener as StdListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use forebay_wire::node::{NodeCall, NodeReply, VERSION};
+use forebay_wire::node::{NodeCall, NodeReply, NodeRequest, NodeStatus, VERSION};
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::MountError;
-use crate::node::Service;
+use crate::node::{Service, node_call};
+use crate::{MountError, MountOptions, mounts, remount};
 
 /// Maximum request size, in bytes. A request lists all of a job's nodes.
 const REQUEST_MAX_BYTES: u64 = 4 << 20;
@@ -26,16 +26,21 @@ const MAX_CALLERS: usize = 64;
 /// How long to wait for a previous mount's daemon to exit, and the polling interval, since nothing signals its exit.
 const PREDECESSOR: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the daemon that has the socket may take to describe its mount.
+const HOLDER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The bound socket. Dropping this removes its file.
+/// The bound socket. Dropping this removes its file, unless another mount has claimed the path.
 pub struct Listener {
     path: PathBuf,
     socket: StdListener,
+    inode: u64,
 }
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        if let Err(error) = std::fs::remove_file(&self.path) {
+        if std::fs::metadata(&self.path).is_ok_and(|file| file.ino() == self.inode)
+            && let Err(error) = std::fs::remove_file(&self.path)
+        {
             tracing::info!(path = %self.path.display(), %error, "socket not removed");
         }
     }
@@ -54,6 +59,40 @@ impl Listener {
         }
     }
 
+    /// Binds a socket that the mount's options name. Takes it from a mount that has it only by default and has no jobs.
+    pub(crate) fn claim(path: &Path) -> Result<Self, MountError> {
+        let yields = |status: &NodeStatus| {
+            let options = remount::options_of(status.pid).and_then(|list| MountOptions::parse(&list, true).ok());
+            status.jobs.is_empty() && is_mounted(status) && options.is_some_and(|options| !options.is_socket_named)
+        };
+        if let Some(status) = holder(path).filter(yields) {
+            tracing::info!(from = status.mountpoint, "taking over the node socket");
+            std::fs::remove_file(path).map_err(|source| MountError::Socket { socket: path.into(), source })?;
+        }
+        Self::bind(path)
+    }
+
+    /// Binds the default socket for the mount at `mountpoint`. Returns `None` if another mount has it.
+    pub(crate) fn bind_if_free(path: &Path, mountpoint: &Path) -> Result<Option<Self>, MountError> {
+        let until = Instant::now() + PREDECESSOR;
+        loop {
+            let taken = match Self::bind_now(path) {
+                Err(taken @ MountError::SocketTaken { .. }) => taken,
+                result => return result.map(Some),
+            };
+            let (holder, is_late) = (holder(path), Instant::now() >= until);
+            let is_predecessor = holder.as_ref().is_some_and(|status| Path::new(&status.mountpoint) == mountpoint);
+            if is_late && is_predecessor {
+                return Err(taken);
+            }
+            if is_late || holder.as_ref().is_some_and(is_mounted) {
+                tracing::info!(socket = %path.display(), "another mount has the node socket: jobs attach to that one");
+                return Ok(None);
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
     fn bind_now(path: &Path) -> Result<Self, MountError> {
         let failed = |source| MountError::Socket { socket: path.into(), source };
         if let Some(parent) = path.parent() {
@@ -65,8 +104,11 @@ impl Listener {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(failed(error)),
         }
-        let socket = StdListener::bind(path).map_err(failed)?;
-        let listener = Self { path: path.into(), socket };
+        let socket = StdListener::bind(path).map_err(|error| match error.kind() {
+            ErrorKind::AddrInUse => MountError::SocketTaken { socket: path.into() },
+            _ => failed(error),
+        })?;
+        let listener = Self { path: path.into(), socket, inode: std::fs::metadata(path).map_err(failed)?.ino() };
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(failed)?;
         listener.socket.set_nonblocking(true).map_err(failed)?;
         Ok(listener)
@@ -96,6 +138,18 @@ impl Listener {
             });
         }
     }
+}
+
+/// Returns the status of the daemon that serves the socket, if it responds.
+fn holder(path: &Path) -> Option<NodeStatus> {
+    match node_call(path, NodeRequest::Status, HOLDER_TIMEOUT) {
+        Ok(NodeReply::Status(status)) => Some(*status),
+        _ => None,
+    }
+}
+
+fn is_mounted(status: &NodeStatus) -> bool {
+    mounts::ours().is_ok_and(|all| all.iter().any(|entry| entry.mountpoint == Path::new(&status.mountpoint)))
 }
 
 /// Reads one request and sends its reply.

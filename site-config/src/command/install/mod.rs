@@ -88,7 +88,7 @@ fn confirm() -> anyhow::Result<()> {
     if !std::io::stdin().is_terminal() {
         bail!("nothing was changed, because there is no terminal to ask on; add --yes to make these changes");
     }
-    eprint!("Make these changes? [y/N] ");
+    std::io::Write::write_all(&mut std::io::stderr(), b"Make these changes? [y/N] ")?;
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer).context("standard input")?;
     if !matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes") {

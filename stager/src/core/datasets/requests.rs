@@ -4,7 +4,7 @@ use forebay_directive::{Substitutions, Uri};
 use forebay_types::Uuid;
 use forebay_wire::dataset::{DatasetReply, DatasetRequest, DatasetState, DatasetStatus};
 use forebay_wire::node::FaultClass;
-use forebay_wire::stager::Refusal;
+use forebay_wire::stager::{Problem, Refusal};
 
 use super::schedule::Demands;
 use super::{Dataset, Prefetch, Residency, Source};
@@ -206,11 +206,24 @@ impl Core {
             hot_bytes: catalog.hot_bytes(dataset),
             fetched_bytes: dataset.fetched_bytes,
             jobs: demand.map_or(0, |demand| demand.jobs.len() as u32),
-            problem: dataset.problem.as_ref().or(dataset.evict_problem.as_ref()).or(base.problem.as_ref()).cloned(),
+            problem: dataset
+                .problem
+                .as_ref()
+                .or(dataset.evict_problem.as_ref())
+                .or(base.problem.as_ref())
+                .map(for_command),
             left_out: dataset.probed.as_ref().map(|probed| probed.left_out.clone()).unwrap_or_default(),
             ..base
         }
     }
+}
+
+/// Rewords a remedy that was written for a job's directive, for the user of `forebay dataset`.
+fn for_command(problem: &Problem) -> Problem {
+    let remedy = problem.remedy.replace("the directive", "the URL").replace("exclude=", "--exclude");
+    let remedy =
+        remedy.replace("include=, capacity= or ready=none", "--include").replace("source or destination", "source");
+    Problem { remedy, ..problem.clone() }
 }
 
 fn status(now: Millis, source: &Source, state: DatasetState, prefetch: Option<&Prefetch>) -> DatasetStatus {
@@ -228,7 +241,11 @@ fn status(now: Millis, source: &Source, state: DatasetState, prefetch: Option<&P
         jobs: 0,
         pinned: prefetch.is_some_and(|prefetch| prefetch.until_ms.is_none()),
         keep_s: prefetch.and_then(|prefetch| prefetch.until_ms).map(|until| until.saturating_sub(now) / 1000),
-        problem: prefetch.and_then(|prefetch| prefetch.problem.clone()),
+        problem: prefetch.and_then(|prefetch| prefetch.problem.as_ref()).map(for_command),
         left_out: Vec::new(),
     }
 }
+
+#[cfg(test)]
+#[path = "requests_tests.rs"]
+mod tests;

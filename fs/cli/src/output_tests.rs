@@ -1,0 +1,7 @@
+use super::*;
+
+#[test]
+fn table_escapes_cells_and_aligns_by_characters() {
+    let rows = [["NAME", "N"], ["größe", "1"], ["a\nb", "2"]].map(|row| row.map(str::to_owned).to_vec());
+    assert_eq!(table(&rows), "NAME   N\ngröße  1\na\\nb   2");
+}
