@@ -76,8 +76,8 @@ named_enum! {
 pub struct Event {
     /// Its position in the log, which defines the order of events.
     pub sequence: u64,
-    /// When it was recorded, in milliseconds since 1970. The resolution is one second.
-    pub time_ms: i64,
+    /// When it was recorded, in seconds since 1970.
+    pub time_s: i64,
     /// Its subject.
     pub category: Category,
     /// How serious it is.
@@ -85,14 +85,13 @@ pub struct Event {
     /// Who caused it; `cluster` for the cluster itself.
     pub actor: String,
     /// What happened.
-    pub message: String,
+    pub text: String,
 }
 
 impl From<LoggedEvent> for Event {
     fn from(LoggedEvent { sequence, time_s, body, .. }: LoggedEvent) -> Self {
         let EventBody { category, severity, actor, text } = body;
-        let time_ms = time_s.saturating_mul(1000);
-        Self { sequence, time_ms, category: category.into(), severity: severity.into(), actor, message: text }
+        Self { sequence, time_s, category: category.into(), severity: severity.into(), actor, text }
     }
 }
 

@@ -45,14 +45,14 @@ fn text(events: &[Event]) -> String {
     }
     let heading = ["NUMBER", "TIME", "SEVERITY", "CATEGORY", "ACTOR", "EVENT"].map(str::to_owned).to_vec();
     let rows = events.iter().map(|event| {
-        let time = DateTime::from_timestamp_millis(event.time_ms);
+        let time = DateTime::from_timestamp(event.time_s, 0);
         vec![
             event.sequence.to_string(),
             time.map_or_else(|| "-".into(), |time| time.format("%Y-%m-%dT%H:%M:%SZ").to_string()),
             event.severity.to_string(),
             event.category.to_string(),
             event.actor.clone(),
-            event.message.clone(),
+            event.text.clone(),
         ]
     });
     table(&std::iter::once(heading).chain(rows).collect::<Vec<_>>())

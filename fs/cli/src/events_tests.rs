@@ -29,7 +29,7 @@ fn receive(listener: &TcpListener, last: &str) -> Vec<Value> {
         let status = if bodies.len() == 2 { "503 Busy" } else { "200 OK" };
         let reply = format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
         stream.get_mut().write_all(reply.as_bytes()).unwrap();
-        if bodies[bodies.len() - 1]["message"] == last {
+        if bodies[bodies.len() - 1]["text"] == last {
             return bodies;
         }
     }

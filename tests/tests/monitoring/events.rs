@@ -8,7 +8,7 @@ fn messages(at: &Mounted, options: &[&str]) -> Vec<String> {
     let events = at.cluster.ask(&[&["events"], options].concat()).unwrap();
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
     let line = |event: &serde_json::Value| {
-        format!("{}: {}", text(&event["actor"]).split('@').next().unwrap(), text(&event["message"]))
+        format!("{}: {}", text(&event["actor"]).split('@').next().unwrap(), text(&event["text"]))
     };
     events.as_array().unwrap().iter().map(line).collect()
 }
