@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 /// Declares the JSON form of a wire enum, with its names and conversions.
 macro_rules! named_enum {
     ($(#[$meta:meta])* $name:ident, $wire:ident, $($variant:ident $text:literal $doc:literal,)+) => {
-        $(#[$meta])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, JsonSchema)]
+        $(#[$meta])*
         #[serde(rename_all = "lowercase")]
         pub enum $name {
             $(#[doc = $doc] $variant,)+
