@@ -46,7 +46,7 @@ pub async fn check(connection: &Connection, output: &Output) -> u8 {
     let status = match snapshot(connection).await {
         Ok(Status { error: Some(error), .. }) if error.rejected => return unknown(&error.reason),
         Ok(status) => status,
-        Err(error) => return unknown(&format!("{error:#}")),
+        Err(error) => return unknown(&forebay_program::console::with_causes(&*error)),
     };
     let found = alerts::evaluate(&status);
     output.print(&json!({ "health": status.health, "alerts": found }), || plugin_line(&status, &found));
