@@ -1,38 +1,66 @@
 //! How many requests a host keeps in flight to one store.
 //!
-//! By Little's law, a request rate needs that rate times the latency in flight. The latency used is the shortest recent
-//! one: longer ones include queueing, which more requests would only make worse.
+//! The limit changes once per *round*, which is as many requests as the limit. It doubles while the round's fastest
+//! request is about as fast as the store's latency without load, the *base*. Otherwise even that request has queued, more
+//! requests would only lengthen the queue, and the limit falls. Taking the fastest keeps large requests among small ones
+//! from looking like a queue.
+//!
+//! The base may only rise at the lowest limit. At a higher one it would include the host's own queue, and so raise the
+//! limit without end.
 
-/// The request rate that a host aims at, per millisecond.
+/// The request rate that a host aims at, per millisecond. By Little's law it needs that times the base in flight.
 const REQUESTS_PER_MS: u64 = 2;
-/// The lowest limit, for stores that reply at once.
+/// The lowest limit, which is also the first.
 pub const LEAST: usize = 16;
 /// The highest limit.
 pub const MOST: usize = 256;
-/// The limit until a request has ended.
-pub const FIRST: usize = 32;
-/// A latency is remembered for one to two such periods.
-const PERIOD_MS: u64 = 10_000;
+/// A base that no round has confirmed for this long is measured again.
+const BASE_LIFETIME_MS: u64 = 10_000;
+/// Variation in latency that does not count as a queue, in addition to half of the base.
+const JITTER_MS: u64 = 2;
 
-/// The recent latencies of one store. Times are milliseconds of a monotonic clock.
-#[derive(Clone, Debug, Default)]
+/// The request limit of one store. Times are milliseconds of a monotonic clock.
+#[derive(Clone, Debug)]
 pub struct Concurrency {
-    period: u64,
-    shortest_ms: Option<u64>,
-    shortest_before_ms: Option<u64>,
+    limit: usize,
+    base_ms: u64,
+    confirmed_at_ms: u64,
+    round_requests: usize,
+    round_fastest_ms: u64,
+}
+
+impl Default for Concurrency {
+    fn default() -> Self {
+        Self { limit: LEAST, base_ms: u64::MAX, confirmed_at_ms: 0, round_requests: 0, round_fastest_ms: u64::MAX }
+    }
 }
 
 impl Concurrency {
     /// Records how long a request took, and returns the new limit.
     pub fn record(&mut self, now_ms: u64, took_ms: u64) -> usize {
-        let period = now_ms / PERIOD_MS;
-        if period != self.period {
-            self.shortest_before_ms = self.shortest_ms.take().filter(|_| period == self.period + 1);
-            self.period = period;
+        self.round_fastest_ms = self.round_fastest_ms.min(took_ms);
+        self.round_requests += 1;
+        if self.round_requests >= self.limit {
+            self.round_requests = 0;
+            let fastest_ms = std::mem::replace(&mut self.round_fastest_ms, u64::MAX);
+            self.end_round(now_ms, fastest_ms);
         }
-        let shortest_ms = *self.shortest_ms.insert(took_ms.min(self.shortest_ms.unwrap_or(u64::MAX)));
-        let latency_ms = shortest_ms.min(self.shortest_before_ms.unwrap_or(u64::MAX));
-        latency_ms.saturating_mul(REQUESTS_PER_MS).clamp(LEAST as u64, MOST as u64) as usize
+        self.limit
+    }
+
+    fn end_round(&mut self, now_ms: u64, fastest_ms: u64) {
+        let is_expired = self.limit == LEAST && now_ms.saturating_sub(self.confirmed_at_ms) >= BASE_LIFETIME_MS;
+        if is_expired || fastest_ms < self.base_ms {
+            self.base_ms = fastest_ms;
+        }
+        let wanted = if fastest_ms - self.base_ms <= self.base_ms / 2 + JITTER_MS {
+            self.confirmed_at_ms = now_ms;
+            self.limit * 2
+        } else {
+            self.limit * 3 / 4
+        };
+        let needed = self.base_ms.saturating_mul(REQUESTS_PER_MS).min(MOST as u64) as usize;
+        self.limit = wanted.min(needed).max(LEAST);
     }
 }
 

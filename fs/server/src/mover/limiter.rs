@@ -69,8 +69,8 @@ impl Limiter {
     /// Waits until one more request may be sent to a tier.
     pub async fn slot(&self, tier: TierId) -> Slot {
         let new = || {
-            let state = Mutex::new((Concurrency::default(), concurrency::FIRST));
-            Arc::new(Requests { free: Semaphore::new(concurrency::FIRST), state, started: Instant::now() })
+            let state = Mutex::new((Concurrency::default(), concurrency::LEAST));
+            Arc::new(Requests { free: Semaphore::new(concurrency::LEAST), state, started: Instant::now() })
         };
         let requests = lock(&self.tiers).entry(tier).or_insert_with(new).clone();
         requests.free.acquire().await.expect("the semaphore is never closed").forget();

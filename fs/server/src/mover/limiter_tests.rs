@@ -12,29 +12,23 @@ fn free_slots(limiter: &Limiter, tier: TierId) -> Vec<Slot> {
     std::iter::from_fn(|| unconstrained(limiter.slot(tier)).now_or_never()).collect()
 }
 
-#[test]
-fn slow_tier_gets_more_slots_and_leaves_others_alone() {
-    let limiter = Limiter::new(0);
-    let mut slots = free_slots(&limiter, TIER);
-    assert_eq!(slots.len(), concurrency::FIRST);
-    slots.pop().unwrap().unused();
-    slots.extend(free_slots(&limiter, TIER));
-    assert_eq!(slots.len(), concurrency::FIRST);
-    slots.iter_mut().for_each(|slot| slot.taken = Instant::now().checked_sub(Duration::from_secs(1)));
-    drop(slots);
-    let slots = free_slots(&limiter, TIER);
-    assert_eq!(slots.len(), concurrency::MOST);
-    assert_eq!(free_slots(&limiter, TierId(2)).len(), concurrency::FIRST);
+/// Uses every free slot for a request that began at `taken`, and returns how many there were.
+fn round(limiter: &Limiter, taken: Option<Instant>) -> usize {
+    let mut slots = free_slots(limiter, TIER);
+    slots.iter_mut().for_each(|slot| slot.taken = taken);
+    slots.len()
 }
 
 #[test]
-fn fast_tier_gives_slots_back() {
+fn slots_follow_the_latency_of_their_own_tier() {
     let limiter = Limiter::new(0);
-    let mut slots = free_slots(&limiter, TIER);
+    free_slots(&limiter, TIER).into_iter().for_each(Slot::unused);
+    let slow = || round(&limiter, Instant::now().checked_sub(Duration::from_secs(10)));
+    assert_eq!([slow(), slow()], [concurrency::LEAST, 2 * concurrency::LEAST]);
+    assert_eq!(free_slots(&limiter, TierId(2)).len(), concurrency::LEAST);
     // A start in the future measures as no time at all, however slow this machine is.
-    slots.iter_mut().for_each(|slot| slot.taken = Some(Instant::now() + Duration::from_secs(3600)));
-    drop(slots);
-    assert_eq!(free_slots(&limiter, TIER).len(), concurrency::LEAST);
+    let fast = || round(&limiter, Some(Instant::now() + Duration::from_secs(3600)));
+    assert_eq!([fast(), fast()], [4 * concurrency::LEAST, concurrency::LEAST]);
 }
 
 #[test]
