@@ -82,11 +82,10 @@ impl Transport {
         let wait = idle + Duration::from_secs(request.body().content_length() as u64 / MIN_BYTES_PER_SEC);
         let response = timeout(wait, self.client.execute(request)).await.map_err(|_| silent(wait))?;
         let (mut parts, body) = response.map_err(|error| Fault::of_network(&error))?.into_parts();
-        let limit = match range {
-            Some(range) if parts.status.is_success() => accept_range(&mut parts, range)?,
-            _ => DOCUMENT_MAX_BYTES,
-        };
-        let body = collect(body, limit, idle).await?;
+        let range_bytes = range.filter(|_| parts.status.is_success()).map(|range| accept_range(&mut parts, range));
+        let range_bytes = range_bytes.transpose()?;
+        let expected = range_bytes.unwrap_or(0).min(DOCUMENT_MAX_BYTES);
+        let body = collect(body, expected, range_bytes.unwrap_or(DOCUMENT_MAX_BYTES), idle).await?;
         // The store sends its status before it assembles the parts, and a failure afterwards in the body.
         let failed_late = completes && Element::parse(&body).is_some_and(|root| root.name == "Error");
         if !parts.status.is_success() || failed_late {
@@ -136,25 +135,19 @@ fn accept_range(parts: &mut Parts, (first, last): (u64, u64)) -> Result<u64, Fau
     Ok(last.saturating_sub(first) + 1)
 }
 
-async fn collect(body: HttpResponseBody, limit: u64, idle: Duration) -> Result<Bytes, Fault> {
-    let (mut stream, mut chunks, mut length) = (body.bytes_stream(), Vec::new(), 0);
-    while let Some(chunk) = timeout(idle, stream.next()).await.map_err(|_| silent(idle))? {
-        let chunk = chunk.map_err(|error| Fault::of_network(&error))?;
-        length += chunk.len();
-        if length as u64 > limit {
+/// Reads a body of at most `limit` bytes, which probably has `expected` bytes. Each piece is copied and released at once,
+/// so that the connection reuses its buffer.
+async fn collect(body: HttpResponseBody, expected: u64, limit: u64, idle: Duration) -> Result<Bytes, Fault> {
+    let (mut stream, mut whole) = (body.bytes_stream(), BytesMut::with_capacity(expected as usize));
+    while let Some(piece) = timeout(idle, stream.next()).await.map_err(|_| silent(idle))? {
+        let piece = piece.map_err(|error| Fault::of_network(&error))?;
+        if (whole.len() + piece.len()) as u64 > limit {
             return Err(Fault::new(
                 Cause::Rejected,
                 &format!("the response is longer than the {limit} bytes expected"),
             ));
         }
-        chunks.push(chunk);
-    }
-    if chunks.len() == 1 {
-        return Ok(chunks.swap_remove(0));
-    }
-    let mut whole = BytesMut::with_capacity(length);
-    for chunk in &chunks {
-        whole.extend_from_slice(chunk);
+        whole.extend_from_slice(&piece);
     }
     Ok(whole.freeze())
 }
