@@ -97,7 +97,8 @@ impl SiteConfig {
     /// Reads and checks the file at `path`.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, SiteError> {
         let path = path.as_ref();
-        let bytes = forebay_program::input::read_limited(path, Self::MAX_MIB).map_err(|e| SiteError::of_read(path, e))?;
+        let bytes =
+            forebay_program::input::read_limited(path, Self::MAX_MIB).map_err(|e| SiteError::of_read(path, e))?;
         Self::parse(crate::check::decode(&bytes, path)?, path)
     }
 

@@ -143,7 +143,8 @@ impl NodeCommand {
         // Use a separate process group, so that Ctrl-C reaches only the lab's owner, which shuts the lab down cleanly.
         command.process_group(0);
         let line = vec![program.to_owned()];
-        NodeCommand { node, line, command, input: Vec::new(), socket: None, deadline: COMMAND_DEADLINE }.user(&User::root())
+        NodeCommand { node, line, command, input: Vec::new(), socket: None, deadline: COMMAND_DEADLINE }
+            .user(&User::root())
     }
 
     /// Adds an argument.

@@ -120,9 +120,16 @@ fn main() -> ExitCode {
     }
     let filter = tracing_subscriber::EnvFilter::try_from_env("FOREBAY_LOG");
     let filter = filter.unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn"));
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| forebay_program::console::Log).with_ansi(false).without_time().init();
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(|| forebay_program::console::Log)
+        .with_ansi(false)
+        .without_time()
+        .init();
     let output = Output::new(arguments.json);
-    let code = run(arguments, &output).inspect(|code| audit::record_command(*code)).unwrap_or_else(|error| output.fail(&error));
+    let code = run(arguments, &output)
+        .inspect(|code| audit::record_command(*code))
+        .unwrap_or_else(|error| output.fail(&error));
     ExitCode::from(output.finish(code))
 }
 
