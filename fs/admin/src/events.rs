@@ -1,7 +1,7 @@
 //! Records and lists the cluster's events.
 
 use forebay_client::{ClientError, Cluster};
-use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterRequest};
+use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::event::{EventBody, EventCategory, EventQuery, EventSeverity, LoggedEvent};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -130,11 +130,6 @@ pub async fn record(
         ClusterReply::EventRecorded(sequence) => Ok(sequence),
         _ => Err(ClientError::UnexpectedReply { what: "RecordEvent" }),
     }
-}
-
-/// Makes a change on behalf of `actor`. The cluster group records its event in the same log entry.
-pub async fn administer(cluster: &Cluster, actor: &str, request: AdminRequest) -> Result<ClusterReply, ClientError> {
-    cluster.ask(&ClusterRequest::AdminAs { id: Cluster::new_task_id()?, actor: actor.into(), request }).await
 }
 
 /// Returns the events that `filter` selects, oldest first.
