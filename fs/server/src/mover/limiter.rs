@@ -50,6 +50,8 @@ impl Drop for Slot {
         let freed = limit.saturating_sub(*slots - 1);
         *slots = *slots - 1 + freed;
         self.requests.free.add_permits(freed);
+        // A lower limit also withdraws slots that are free. The taken ones go as they are returned.
+        *slots -= self.requests.free.forget_permits(slots.saturating_sub(limit));
     }
 }
 
