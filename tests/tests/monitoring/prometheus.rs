@@ -27,11 +27,13 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_name() {
     at.cluster.mount_command(node, &format!(",metrics={here}:9441")).run().unwrap();
     let site = format!(
         "schema = 1\n[cluster]\nname = 'lab'\n[storage]\nhosts = {:?}\nfilesystem = 'demo'\n\
-         [store]\njournal = '{DIR}/journal'\n[slurm]\nsqueue = '/bin/false'\nscontrol = '/bin/false'\n\
+         [store]\njournal = '{DIR}/journal'\n[slurm]\nsqueue = '{DIR}/squeue'\nscontrol = '/bin/false'\n\
          [remote]\nenabled = false\nhost = '{here}'\n[metrics]\nenabled = true\n",
         at.cluster.addresses()
     );
     std::fs::write(node.disk().join("site.toml"), site).unwrap();
+    // The format itself has the separators of a header line, so this lists no jobs.
+    shell(r#"printf '%s\n' '#!/bin/sh' 'echo "$SQUEUE_FORMAT2"' >squeue && chmod +x squeue"#);
     std::fs::write(node.disk().join("forebay-client-targets.yml"), format!("[{{targets: ['{here}:9441']}}]")).unwrap();
     for what in ["prometheus", "grafana"] {
         own_program(node, "forebay-site").unwrap().args(["gen", what, "--file", SITE, "--dir", DIR]).run().unwrap();
@@ -72,6 +74,7 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_name() {
         "count(up{cluster='lab'} == 1) == 8",
         "sum(forebay_cluster_host_up) == 6",
         "sum(forebay_host_io_bytes_total{operation='write'}) >= 6 * 1048576",
+        "forebay_client_latency_seconds_bucket{operation='write',le='+Inf'} >= 4",
         "forebay_job_io_bytes_total{slurm_job='41',operation='write'} == 4 * 1048576",
     ];
     for wanted in names.into_iter().chain(values) {
