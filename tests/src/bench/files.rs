@@ -1,19 +1,21 @@
 //! Metadata benchmarks: two threads create, stat, read and remove files.
 //!
 //! *Easy* uses empty files and one directory per thread. *Hard* uses 3901-byte files in one shared directory. The tree
-//! benchmark unpacks an archive and walks it with cold caches. Each metric includes the daemons' costs, with deferred
-//! work ([`quiet`]).
+//! benchmark unpacks an archive and walks it. Every phase after the creation runs on a new mount of another client,
+//! unless its metric ends in `_cached`. Each metric includes the daemons' costs, with deferred work ([`quiet`]).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use super::cost::{self, WorkUnit};
-use super::place::{Place, leave};
+use super::place::{Place, leave, on_other_mount};
 use super::quiet;
 use super::report::Measured;
 use super::usage::Usage;
+use crate::demo::dataset::Numbers;
 use crate::error::{Context, LabError};
 use crate::paths;
 
@@ -31,29 +33,68 @@ pub const OPS: &str = "ops/s";
 /// One operation on one file.
 type Step = fn(&Path) -> std::io::Result<()>;
 
-/// Runs the easy and hard benchmarks with `files` files per thread.
+/// The contents of each file of the hard benchmark.
+static HARD_DATA: LazyLock<Vec<u8>> = LazyLock::new(|| Numbers(3901).bytes(HARD_BYTES));
+
+/// One of the two metadata benchmarks.
+struct Pattern {
+    name: &'static str,
+    /// Whether the threads share a directory.
+    shared: bool,
+    create: Step,
+    /// The phases after the creation, with their names.
+    phases: &'static [(&'static str, Step)],
+}
+
+const PATTERNS: [Pattern; 2] = [
+    Pattern {
+        name: "easy",
+        shared: false,
+        create: |path| create(path).map(drop),
+        phases: &[("stat", stat), ("removal", |path| fs::remove_file(path))],
+    },
+    Pattern {
+        name: "hard",
+        shared: true,
+        create: |path| create(path)?.write_all(&HARD_DATA),
+        phases: &[("stat", stat), ("read", read_hard), ("removal", |path| fs::remove_file(path))],
+    },
+];
+
+/// Runs the easy and hard benchmarks with `files` files per thread, cold and then on the client that created the files.
 pub fn metadata(place: &dyn Place, files: u32) -> Result<Vec<Measured>, LabError> {
-    let mut found = Vec::new();
-    let easy = Folders::make(place, "easy", false, files)?;
-    let steps: [(&str, Step); 3] = [
-        ("md_easy_creation", |path| create(path).map(drop)),
-        ("md_easy_stat", stat),
-        ("md_easy_removal", |path| fs::remove_file(path)),
-    ];
-    for (metric, step) in steps {
-        found.extend(easy.measure(place, metric, step)?);
-    }
-    let hard = Folders::make(place, "hard", true, files)?;
-    let steps: [(&str, Step); 4] = [
-        ("md_hard_creation", |path| create(path)?.write_all(&[7; HARD_BYTES])),
-        ("md_hard_stat", stat),
-        ("md_hard_read", |path| read(path, HARD_BYTES).map(drop)),
-        ("md_hard_removal", |path| fs::remove_file(path)),
-    ];
-    for (metric, step) in steps {
-        found.extend(hard.measure(place, metric, step)?);
+    let mut found = metadata_cold(place, files)?;
+    for Pattern { name, shared, create, phases } in PATTERNS {
+        let folders = Folders::make(place, format!("{name}-cached"), shared, files)?;
+        folders.time(&place.outside(0)?, create)?;
+        quiet::wait(place, &place.rest())?;
+        for &(phase, step) in phases {
+            found.extend(folders.measure(place, &format!("md_{name}_{phase}_cached"), step)?);
+        }
     }
     Ok(found)
+}
+
+/// Creates files on one client, and runs each later phase on a new mount of another. No phase lists a directory.
+pub fn metadata_cold(place: &dyn Place, files: u32) -> Result<Vec<Measured>, LabError> {
+    let mut found = Vec::new();
+    for Pattern { name, shared, create, phases } in PATTERNS {
+        let folders = Folders::make(place, name.to_owned(), shared, files)?;
+        found.extend(folders.measure(place, &format!("md_{name}_creation"), create)?);
+        for &(phase, step) in phases {
+            found.extend(on_other_mount(place, |other| folders.measure(other, &format!("md_{name}_{phase}"), step))?);
+        }
+    }
+    Ok(found)
+}
+
+/// Reads a file of the hard benchmark and checks its data.
+fn read_hard(path: &Path) -> std::io::Result<()> {
+    if read(path, HARD_BYTES)? == *HARD_DATA {
+        Ok(())
+    } else {
+        Err(std::io::Error::other(format!("{} differs from the data written", path.display())))
+    }
 }
 
 /// The timeout for an operation on `files` files.
@@ -61,7 +102,7 @@ fn deadline_of(files: u32) -> Duration {
     TREE_DEADLINE.1 * files.div_ceil(TREE_DEADLINE.0).max(1)
 }
 
-/// Unpacks a tree of `entries` small files, then walks and removes it with cold caches.
+/// Unpacks a tree of `entries` small files, then walks and removes it on another mount.
 pub fn tree(place: &dyn Place, entries: u32) -> Result<Vec<Measured>, LabError> {
     let archive = format!("{}/tree.tar", paths::DISK);
     let pack = format!(
@@ -73,23 +114,22 @@ pub fn tree(place: &dyn Place, entries: u32) -> Result<Vec<Measured>, LabError> 
          tar.close()"
     );
     let deadline = deadline_of(entries);
-    let run = |script: &str| {
+    let run = |place: &dyn Place, script: &str| {
         let bash = place.clients()[0].command("/bin/bash").args(["-euc", script]).deadline(deadline);
         bash.run().map(drop)
     };
-    run(&format!("[ -e {archive} ] || {{ python3 -c \"{pack}\" && mv {archive}.new {archive}; }}"))?;
-    let rate = |metric: &str, script: &str| {
+    run(place, &format!("[ -e {archive} ] || {{ python3 -c \"{pack}\" && mv {archive}.new {archive}; }}"))?;
+    let rate = |place: &dyn Place, metric: &str, script: &str| {
         with_cost(place, metric, entries, || {
             let start = Instant::now();
-            run(script).map(|()| start.elapsed())
+            run(place, script).map(|()| start.elapsed())
         })
     };
     let folder = place.folder();
-    let mut found = rate("untar", &format!("tar -xf {archive} -C {folder}"))?;
-    place.forget()?;
+    let mut found = rate(place, "untar", &format!("tar -xf {archive} -C {folder}"))?;
     let looks = format!("[ $(find {folder}/tree -type f -size -100k | wc -l) = {entries} ]");
-    found.extend(rate("find_cold", &looks)?);
-    found.extend(rate("rm_tree_cold", &format!("rm -r {folder}/tree"))?);
+    found.extend(on_other_mount(place, |other| rate(other, "find_cold", &looks))?);
+    found.extend(on_other_mount(place, |other| rate(other, "rm_tree_cold", &format!("rm -r {folder}/tree")))?);
     Ok(found)
 }
 
@@ -156,7 +196,7 @@ pub fn memory(place: &dyn Place, inodes: u32) -> Result<Vec<Measured>, LabError>
 }
 
 /// Runs `work` in both threads concurrently.
-fn both(work: impl Fn(u32) -> std::io::Result<()> + Sync) -> std::io::Result<()> {
+pub fn both(work: impl Fn(u32) -> std::io::Result<()> + Sync) -> std::io::Result<()> {
     let ended: Vec<std::io::Result<()>> = std::thread::scope(|scope| {
         let work = &work;
         let threads: Vec<_> = (0..THREADS).map(|thread| scope.spawn(move || work(thread))).collect();
@@ -186,14 +226,14 @@ pub fn read(path: &Path, size: usize) -> std::io::Result<Vec<u8>> {
 
 /// The threads' working directories: one per thread, or one shared.
 struct Folders {
-    name: &'static str,
+    name: String,
     shared: bool,
     /// Files per thread.
     files: u32,
 }
 
 impl Folders {
-    fn make(place: &dyn Place, name: &'static str, shared: bool, files: u32) -> Result<Self, LabError> {
+    fn make(place: &dyn Place, name: String, shared: bool, files: u32) -> Result<Self, LabError> {
         let folders = Folders { name, shared, files };
         let outside = place.outside(0)?;
         for thread in 0..THREADS {
@@ -205,7 +245,7 @@ impl Folders {
 
     fn of(&self, thread: u32) -> PathBuf {
         let last = if self.shared { "all".to_owned() } else { thread.to_string() };
-        Path::new(self.name).join(last)
+        Path::new(&self.name).join(last)
     }
 
     /// Runs `step` once on each file. The rate is in files/s over all threads.

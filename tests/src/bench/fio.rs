@@ -5,16 +5,18 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::cost::{self, WorkUnit};
-use super::place::Place;
+use super::place::{Place, on_other_mount};
 use super::report::Measured;
 use super::{quiet, small};
 use crate::error::{Context, LabError};
 
-const DEADLINE: Duration = Duration::from_secs(120);
-/// Size of the file that is streamed and accessed at random.
+const DEADLINE: Duration = Duration::from_secs(600);
+/// Size of the file that is streamed, written at random and read from the client's cache.
 const SIZE: &str = "--size=256M";
 /// The name of the test file in the benchmark directory.
 const FILE: &str = "bench.fio";
+/// The file for cold random reads. It is twice the largest default size of the client's read-around cache.
+const BEYOND_CACHES: [&str; 2] = ["--filename=beyond-caches.fio", "--size=2G"];
 const IOPS: &str = "iops";
 const RUNTIME: [&str; 2] = ["--time_based", "--runtime=5"];
 const FOUR_BY_EIGHT: [&str; 4] = ["--ioengine=libaio", "--numjobs=4", "--iodepth=8", "--direct=1"];
@@ -25,12 +27,14 @@ pub fn remove(place: &dyn Place) -> Result<(), LabError> {
     quiet::wait(place, &place.rest()).map(drop)
 }
 
-/// Writes one large file, reads it with cold caches, and reads it again with warm caches.
+/// Writes one large file, and reads it twice on another mount: cold, and then from that client's caches.
 pub fn sequential(place: &dyn Place) -> Result<Vec<Measured>, LabError> {
     let mut found = streamed(place, "seq_write_1m", "write", &["--rw=write", "--bs=1M", SIZE, "--end_fsync=1"])?;
-    place.forget()?;
-    found.extend(streamed(place, "seq_read_1m_cold", "read", &["--rw=read", "--bs=1M", SIZE])?);
-    found.extend(streamed(place, "seq_read_1m_warm", "read", &["--rw=read", "--bs=1M", SIZE, "--invalidate=0"])?);
+    on_other_mount(place, |other| {
+        found.extend(streamed(other, "seq_read_1m_cold", "read", &["--rw=read", "--bs=1M", SIZE])?);
+        found.extend(streamed(other, "seq_read_1m_cached", "read", &["--rw=read", "--bs=1M", SIZE, "--invalidate=0"])?);
+        Ok(())
+    })?;
     Ok(found)
 }
 
@@ -60,16 +64,39 @@ fn streamed(place: &dyn Place, metric: &str, way: &str, options: &[&str]) -> Res
 
 /// Random 4 KiB reads and writes with `O_DIRECT`.
 pub fn random(place: &dyn Place) -> Result<Vec<Measured>, LabError> {
+    let mut found = random_cold(place)?;
     run(place, &["--rw=write", "--bs=1M", SIZE, "--end_fsync=1"])?;
-    let one = [&["--rw=randread", "--bs=4k", SIZE, "--direct=1"][..], &RUNTIME].concat();
-    let read = [&["--rw=randread", "--bs=4k", SIZE][..], &FOUR_BY_EIGHT, &RUNTIME].concat();
+    found.extend(read_one_by_one(place, "rand_read_4k_qd1_cached", &[SIZE])?);
+    found.extend(read_concurrently(place, "rand_read_4k_4x8_cached", &[SIZE])?);
     let write = [&["--rw=randwrite", "--bs=4k", SIZE][..], &FOUR_BY_EIGHT, &RUNTIME].concat();
-    let (said, mut found) = operated(place, "rand_read_4k_qd1", "read", &one)?;
-    let p99_ns = said["read"]["clat_ns"]["percentile"]["99.000000"].as_f64().unwrap_or(0.0);
-    found.push(Measured::time("rand_read_4k_qd1_p99", "us", p99_ns / 1000.0));
-    found.extend(operated(place, "rand_read_4k_4x8", "read", &read)?.1);
     found.extend(operated(place, "rand_write_4k_4x8", "write", &write)?.1);
     Ok(found)
+}
+
+/// Random 4 KiB reads of a file that another client wrote and that no client cache can hold.
+pub fn random_cold(place: &dyn Place) -> Result<Vec<Measured>, LabError> {
+    run(place, &[&["--rw=write", "--bs=1M", "--refill_buffers", "--end_fsync=1"][..], &BEYOND_CACHES].concat())?;
+    quiet::wait(place, &place.rest())?;
+    let mut found = on_other_mount(place, |other| read_one_by_one(other, "rand_read_4k_qd1", &BEYOND_CACHES))?;
+    found.extend(on_other_mount(place, |other| read_concurrently(other, "rand_read_4k_4x8", &BEYOND_CACHES))?);
+    place.shell(&format!("rm {}/beyond-caches.fio", place.folder()))?;
+    quiet::wait(place, &place.rest())?;
+    Ok(found)
+}
+
+/// Measures random reads at depth 1, with their 99th percentile. `file` has the options that select the file.
+fn read_one_by_one(place: &dyn Place, metric: &str, file: &[&str]) -> Result<Vec<Measured>, LabError> {
+    let options = [&["--rw=randread", "--bs=4k", "--direct=1"][..], file, &RUNTIME].concat();
+    let (said, mut found) = operated(place, metric, "read", &options)?;
+    let p99_ns = said["read"]["clat_ns"]["percentile"]["99.000000"].as_f64().unwrap_or(0.0);
+    found.push(Measured::time(format!("{metric}_p99"), "us", p99_ns / 1000.0));
+    Ok(found)
+}
+
+/// Measures random reads by four jobs of depth 8.
+fn read_concurrently(place: &dyn Place, metric: &str, file: &[&str]) -> Result<Vec<Measured>, LabError> {
+    let options = [&["--rw=randread", "--bs=4k"][..], file, &FOUR_BY_EIGHT, &RUNTIME].concat();
+    Ok(operated(place, metric, "read", &options)?.1)
 }
 
 /// Returns fio's report, and the IOPS with their costs. `way` is `read` or `write`.
@@ -127,9 +154,10 @@ fn iops(value: &Value, way: &str) -> f64 {
     value[way]["iops"].as_f64().unwrap_or(0.0)
 }
 
-/// Runs fio on the test file. Returns the report of its only job group.
+/// Runs fio on the test file, unless `options` name another. Returns the report of its only job group.
 fn run(place: &dyn Place, options: &[&str]) -> Result<Value, LabError> {
-    run_in(place, &["--filename", FILE, "--fallocate=none"], options)
+    let named = options.iter().any(|option| option.starts_with("--filename"));
+    run_in(place, if named { &["--fallocate=none"] } else { &["--filename", FILE, "--fallocate=none"] }, options)
 }
 
 /// Like [`run`], on other files.

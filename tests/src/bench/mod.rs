@@ -5,7 +5,7 @@
 //! includes its [`cost`]. The machine may have other load, so the [`report`] focuses on ratios.
 //!
 //! * Workloads: [`fio`] (sequential and random I/O), [`files`] (create, stat, read, remove), [`small`] (a dataset of
-//!   small files) and [`mounts`] (several clients).
+//!   small files), [`mounts`] (several clients) and [`cross_node`] (a shared file, `rclone`).
 //! * Ceilings for this machine: [`fuse`] (any FUSE daemon), [`quorum`] (any replicated log) and [`fio::drives`].
 //! * Forebay only: [`failover`], [`degraded`] and [`packing`], because a local disk has no host to lose and no extent
 //!   map to defragment; [`directory`], which measures memory for one very large directory; and [`bypass`], which
@@ -15,6 +15,7 @@
 pub mod accounting;
 pub mod bypass;
 pub mod cost;
+pub mod cross_node;
 pub mod degraded;
 pub mod directory;
 pub mod failover;
@@ -42,8 +43,8 @@ use std::path::Path;
 use self::fuse::Fuse;
 pub use self::options::Options;
 use self::options::{
-    ACCOUNTING, ALONE, APART, BYPASS, DEGRADED, DIRECTORY, FAILOVER, GROUPS, JOBS, PACKING, SCALE, STAGING_HOSTS,
-    STAGING_IMPORT, STAGING_RATES,
+    ACCOUNTING, ALONE, APART, BYPASS, CROSS_NODE, DEGRADED, DIRECTORY, FAILOVER, GROUPS, JOBS, PACKING, SCALE,
+    STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES,
 };
 use self::ours::Ours;
 use self::peers::{Peer, Running};
@@ -211,6 +212,7 @@ fn measure(group: &str, place: &dyn Place, options: &Options) -> Result<Vec<Meas
         "tree" => files::tree(place, options.entries),
         "memory" => files::memory(place, options.entries),
         "shared" => mounts::shared(place, options.files_of_mount()),
+        CROSS_NODE => cross_node::measure(place, options),
         SCALE => mounts::scale(place, options.files_of_mount()),
         _ => files::metadata(place, options.files),
     }?;

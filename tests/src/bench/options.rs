@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::peers::Peer;
 
 /// The benchmark groups, in the order in which they run.
-pub const GROUPS: [&str; 20] = [
+pub const GROUPS: [&str; 21] = [
     "seq",
     "rand",
     "sync",
@@ -14,6 +14,7 @@ pub const GROUPS: [&str; 20] = [
     "tree",
     "memory",
     "shared",
+    CROSS_NODE,
     SCALE,
     PACKING,
     FAILOVER,
@@ -27,6 +28,8 @@ pub const GROUPS: [&str; 20] = [
     STAGING_HOSTS,
     STAGING_IMPORT,
 ];
+/// The patterns of jobs that span nodes. Runs only when selected by name, because it needs `rclone`.
+pub const CROSS_NODE: &str = "cross_node";
 /// File creation with several mount and shard counts. Runs only when selected by name.
 pub const SCALE: &str = "scale";
 /// Reads of a randomly written file, before and after defragmentation.
@@ -66,7 +69,7 @@ const OBJECTS: u32 = 1_000_000;
 pub struct Options {
     /// Output file with one JSON line per result.
     pub json: Option<PathBuf>,
-    /// The groups to run. If empty, all but [`SCALE`] and those [`APART`] run.
+    /// The groups to run. If empty, all but [`CROSS_NODE`], [`SCALE`] and those [`APART`] run.
     pub only: Vec<String>,
     /// Baseline filesystems to measure as well.
     pub peers: Vec<Peer>,
@@ -123,7 +126,7 @@ impl Options {
     /// Whether a group is selected.
     pub fn wants(&self, group: &str) -> bool {
         if self.only.is_empty() {
-            group != SCALE && !APART.contains(&group)
+            group != CROSS_NODE && group != SCALE && !APART.contains(&group)
         } else {
             self.only.iter().any(|only| only == group || (only == STAGING && group.starts_with(STAGING)))
         }

@@ -42,6 +42,13 @@ fn scaling_is_measured_only_when_named() {
 }
 
 #[test]
+fn cross_node_patterns_are_measured_only_when_named() {
+    assert!(!Options::default().wants(CROSS_NODE));
+    let only = parse("--only cross_node").expect("valid");
+    assert!(only.wants(CROSS_NODE) && !only.wants("md") && !only.wants("rand"));
+}
+
+#[test]
 fn staging_selects_its_parts_and_only_by_name() {
     let parts = [STAGING_RATES, STAGING_HOSTS, STAGING_IMPORT];
     let wanted = |line: &str| parts.map(|part| parse(line).expect("valid").wants(part));

@@ -5,13 +5,19 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::fs::{Advice, fadvise, syncfs};
 
 use super::quiet::IdleUsage;
+use super::usage::running;
 use crate::error::{Context, LabError};
 use crate::node::{Node, User};
 use crate::paths;
+use crate::wait::{self, Seen};
+
+/// Timeout for a client daemon to exit after its unmount.
+const EXIT: Duration = Duration::from_secs(60);
 
 /// A filesystem under test, with its benchmark directory.
 pub trait Place {
@@ -74,6 +80,85 @@ pub trait Place {
     /// Runs a shell script on the first client.
     fn shell(&self, script: &str) -> Result<String, LabError> {
         self.clients()[0].shell(&User::root(), script)
+    }
+}
+
+/// Runs `work` while the second client is mounted too.
+pub fn on_two_mounts<T>(place: &dyn Place, work: impl FnOnce() -> Result<T, LabError>) -> Result<T, LabError> {
+    place.mount(1)?;
+    let done = work()?;
+    leave()?;
+    place.unmount(1)?;
+    // The next metric would otherwise ask an exiting daemon for its status.
+    wait::until("the second client's daemon has ended", EXIT, || {
+        let left = running(&place.clients()[1], place.programs())?;
+        Ok(if left.is_empty() { Seen::Yes(()) } else { Seen::NotYet(format!("processes {left:?}")) })
+    })?;
+    Ok(done)
+}
+
+/// Runs `work` on a new mount of the second client, after dropping the servers' page cache. `work` sees that client as
+/// the first one. The client that wrote stays mounted and keeps its leases, as in a job on several nodes.
+///
+/// A filesystem without servers has no second client, so its caches are dropped instead.
+pub fn on_other_mount<T>(
+    place: &dyn Place,
+    work: impl FnOnce(&dyn Place) -> Result<T, LabError>,
+) -> Result<T, LabError> {
+    if place.servers().is_empty() {
+        place.forget()?;
+        return work(place);
+    }
+    place.servers().iter().try_for_each(|node| drop_pages(&node.disk()))?;
+    let clients = [place.clients()[1].clone(), place.clients()[0].clone()];
+    on_two_mounts(place, || work(&Swapped { place, clients }))
+}
+
+/// A filesystem's first two clients, in reverse order.
+struct Swapped<'a> {
+    place: &'a dyn Place,
+    clients: [Node; 2],
+}
+
+impl Place for Swapped<'_> {
+    fn label(&self) -> &'static str {
+        self.place.label()
+    }
+
+    fn clients(&self) -> &[Node] {
+        &self.clients
+    }
+
+    fn servers(&self) -> &[Node] {
+        self.place.servers()
+    }
+
+    fn programs(&self) -> &'static [&'static str] {
+        self.place.programs()
+    }
+
+    fn folder(&self) -> &str {
+        self.place.folder()
+    }
+
+    fn counters(&self) -> Result<Vec<Counter>, LabError> {
+        self.place.counters()
+    }
+
+    fn rest(&self) -> IdleUsage {
+        self.place.rest()
+    }
+
+    fn left_to_do(&self) -> Result<Option<String>, LabError> {
+        self.place.left_to_do()
+    }
+
+    fn mount(&self, client: usize) -> Result<(), LabError> {
+        self.place.mount(1 - client)
+    }
+
+    fn unmount(&self, client: usize) -> Result<(), LabError> {
+        self.place.unmount(1 - client)
     }
 }
 

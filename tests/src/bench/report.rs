@@ -22,6 +22,10 @@ const LIMITS: [&str; 4] = [Fuse::LABEL, Fuse::FAR, fio::DRIVES, quorum::LABEL];
 /// The other labels that are not baselines, meaning not filesystems that a site could use instead.
 const NO_PEERS: [&str; 3] = [Ours::LABEL, Ours::ONE_HOST, Local::LABEL];
 
+/// Prefixes of metric names, each with its spelling in release 0.1.0. The JSON output has both.
+const RENAMED: [(&str, &str); 2] =
+    [("seq_read_1m_cached", "seq_read_1m_warm"), ("small_read_cached", "small_read_warm")];
+
 /// Computes one ratio of a row, if the row has the values for it.
 type Ratio = fn(&Row) -> Option<f64>;
 
@@ -118,6 +122,10 @@ impl Report {
             all.extend(row.ratio().map(|ratio| figure("x", RATIO, ratio)));
             all.extend(row.ratio_best_peer().map(|ratio| figure("x", RATIO_BEST_PEER, ratio)));
             all.extend(row.ratio_limit().map(|ratio| figure("x", RATIO_LIMIT, ratio)));
+            if let Some((new, old)) = RENAMED.iter().find(|(new, _)| row.metric.starts_with(new)) {
+                let metric = row.metric.replacen(new, old, 1);
+                all.extend(all.clone().into_iter().map(|figure| Figure { metric: metric.clone(), ..figure }));
+            }
             all
         };
         self.rows.iter().flat_map(figures).collect()

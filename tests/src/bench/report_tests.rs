@@ -31,6 +31,19 @@ fn ratio_above_one_means_better_for_every_kind() {
 }
 
 #[test]
+fn renamed_metrics_keep_their_released_names_in_json() {
+    let mut report = Report::default();
+    for (label, rate) in [("forebay", 300.0), ("local", 600.0)] {
+        report.add(label, vec![Measured::rate("seq_read_1m_cached_1_down", "MiB/s", rate)]);
+    }
+    for metric in ["seq_read_1m_cached_1_down", "seq_read_1m_warm_1_down"] {
+        assert_eq!(value(&report, metric, "forebay"), Some(300.0));
+        assert_eq!(value(&report, metric, "ratio"), Some(0.5));
+    }
+    assert!(!report.tables().contains("warm"));
+}
+
+#[test]
 fn single_host_is_not_a_baseline() {
     let mut report = report();
     report.add(Ours::ONE_HOST, vec![Measured::rate("creation", "ops/s", 900.0)]);

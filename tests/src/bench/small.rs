@@ -1,5 +1,5 @@
-//! A dataset of small files, like an image set. Eight threads write it, then read it in a different order, cold and
-//! warm.
+//! A dataset of small files, like an image set. Eight threads write it, then read it on another mount in a different
+//! order, cold and then cached.
 //!
 //! Files hold 50 to 150 KiB of incompressible data and are spread over 50 directories. The write time runs until the
 //! client has sent all data.
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::syncfs;
 
 use super::files::{read, with_cost};
-use super::place::Place;
+use super::place::{Place, on_other_mount};
 use super::report::Measured;
 use crate::error::{Context, LabError};
 use crate::wait::{self, Seen};
@@ -30,33 +30,49 @@ const STRIDE: u64 = 7_919;
 /// Writes and reads `files` files.
 pub fn measure(place: &dyn Place, files: u32) -> Result<Vec<Measured>, LabError> {
     let root = place.outside(0)?.join("small");
-    for folder in 0..FOLDERS {
-        let folder = root.join(folder.to_string());
-        fs::create_dir_all(&folder).context(|| format!("make {}", folder.display()))?;
-    }
+    make_folders(&root)?;
     let write = || {
         let start = Instant::now();
-        each(&root, files, |number, path| File::create(path)?.write_all(&content(number)))?;
+        write_all(&root, files)?;
         File::open(&root).and_then(|root| Ok(syncfs(root)?)).context(|| "sync what was written".to_owned())?;
         wait::until("everything is sent", SENT_WITHIN, || Ok(place.left_to_do()?.map_or(Seen::Yes(()), Seen::NotYet)))?;
         Ok(start.elapsed())
     };
     let mut found = with_cost(place, "small_write", files, write)?;
-    place.forget()?;
-    let root = place.outside(0)?.join("small");
-    for metric in ["small_read_cold", "small_read_warm"] {
-        let read = || {
-            let start = Instant::now();
-            each(&root, files, |number, _| {
-                let number = (u64::from(number) * STRIDE % u64::from(files)) as u32;
-                check(number, &path(&root, number))
-            })?;
-            Ok(start.elapsed())
-        };
-        found.extend(with_cost(place, metric, files, read)?);
-    }
-    fs::remove_dir_all(&root).context(|| format!("remove {}", root.display()))?;
+    on_other_mount(place, |other| {
+        let root = other.outside(0)?.join("small");
+        for metric in ["small_read_cold", "small_read_cached"] {
+            let read = || {
+                let start = Instant::now();
+                check_all(&root, files)?;
+                Ok(start.elapsed())
+            };
+            found.extend(with_cost(other, metric, files, read)?);
+        }
+        fs::remove_dir_all(&root).context(|| format!("remove {}", root.display()))
+    })?;
     Ok(found)
+}
+
+/// Creates the directories of a dataset.
+pub fn make_folders(root: &Path) -> Result<(), LabError> {
+    (0..FOLDERS).try_for_each(|folder| {
+        let folder = root.join(folder.to_string());
+        fs::create_dir_all(&folder).context(|| format!("make {}", folder.display()))
+    })
+}
+
+/// Writes the files of a dataset.
+pub fn write_all(root: &Path, files: u32) -> Result<(), LabError> {
+    each(root, files, |number, path| File::create(path)?.write_all(&content(number)))
+}
+
+/// Reads the files of a dataset in a shuffled order, and checks their data.
+pub fn check_all(root: &Path, files: u32) -> Result<(), LabError> {
+    each(root, files, |number, _| {
+        let number = (u64::from(number) * STRIDE % u64::from(files)) as u32;
+        check(number, &path(root, number))
+    })
 }
 
 fn path(root: &Path, number: u32) -> PathBuf {

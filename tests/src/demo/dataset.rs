@@ -81,6 +81,11 @@ impl Numbers {
         z ^ (z >> 31)
     }
 
+    /// Returns `size` pseudorandom bytes.
+    pub fn bytes(&mut self, size: usize) -> Vec<u8> {
+        std::iter::repeat_with(|| self.draw().to_le_bytes()).flatten().take(size).collect()
+    }
+
     /// Creates a file of `size` pseudorandom bytes.
     pub fn fill(&mut self, path: &Path, size: u64) -> std::io::Result<()> {
         let mut out = BufWriter::with_capacity(1 << 20, File::create_new(path)?);
