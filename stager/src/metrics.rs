@@ -1,18 +1,25 @@
 //! The stager's Prometheus metrics. They name no job and no user.
 
+use std::sync::Arc;
+
 use forebay_net::metrics::{MetricsListener, Page};
-use forebay_wire::metrics::{STAGER_JOBS, STAGER_REMAINING_BYTES};
+use forebay_wire::metrics::{STAGER_JOBS, STAGER_REMAINING_BYTES, STAGER_STAGED_BYTES, STAGER_STAGED_FILES};
 use forebay_wire::stager::JobPhase;
 
 use crate::daemon::{Caller, Handle, LoopReply, LoopRequest};
+use crate::throughput::{Staged, Throughput};
 
 /// Serves until dropped.
-pub async fn serve(listener: MetricsListener, daemon: Handle) {
-    listener.serve(move || collect(daemon.clone())).await;
+pub async fn serve(listener: MetricsListener, daemon: Handle, throughput: Arc<Throughput>) {
+    listener.serve(move || collect(daemon.clone(), throughput.totals())).await;
 }
 
-async fn collect(daemon: Handle) -> Page {
+async fn collect(daemon: Handle, staged: [Staged; 2]) -> Page {
     let mut page = Page::default();
+    for (direction, Staged { bytes, files }) in ["in", "out"].into_iter().zip(staged) {
+        page.add(STAGER_STAGED_BYTES, &[("direction", direction)], bytes);
+        page.add(STAGER_STAGED_FILES, &[("direction", direction)], files);
+    }
     let Some(LoopReply::Jobs(jobs)) = daemon.ask(Caller { uid: 0 }, LoopRequest::Status(None)).await else {
         return page;
     };

@@ -8,6 +8,7 @@ use forebay_client::Filesystem;
 use forebay_net::metrics::{MetricsListener, Page};
 use forebay_wire::activity::IoCounts;
 use forebay_wire::metrics::{self as names, Metric};
+use forebay_wire::stats::Operation;
 
 use crate::Accounting;
 
@@ -29,10 +30,8 @@ fn collect(fs: &Filesystem, accounting: Option<&Accounting>) -> Page {
     let Some(accounting) = accounting else { return page };
     let total = accounting.total();
     add_counts(&mut page, [names::CLIENT_IO_BYTES, names::CLIENT_OPERATIONS], filesystem, &total);
-    for (word, us) in
-        [("read", total.read.time_us), ("write", total.write.time_us), ("metadata", total.metadata_time_us)]
-    {
-        page.add(names::CLIENT_REQUEST_SECONDS, &[filesystem, ("operation", word)], us as f64 / 1e6);
+    for (operation, latencies) in Operation::ALL.into_iter().zip(accounting.latencies()) {
+        page.add_latencies(names::CLIENT_LATENCY_SECONDS, &[filesystem, ("operation", operation.word())], &latencies);
     }
     let mut by_job = BTreeMap::<u32, IoCounts>::new();
     for one in accounting.snapshot() {

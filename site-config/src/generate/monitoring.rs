@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::schema::SiteConfig;
 
 /// The dashboard's panels: title, unit, legend and query. `{}` stands for the selector of the cluster.
-const PANELS: [[&str; 4]; 14] = [
+const PANELS: [[&str; 4]; 17] = [
     ["Throughput of hosts", "Bps", "{{operation}}", "sum by (operation) (rate(forebay_host_io_bytes_total{}[2m]))"],
     ["Operations", "ops", "{{operation}}", "sum by (operation) (rate(forebay_host_latency_seconds_count{}[2m]))"],
     [
@@ -15,6 +15,12 @@ const PANELS: [[&str; 4]; 14] = [
         "histogram_quantile(0.99, sum by (operation, le) (rate(forebay_host_latency_seconds_bucket{}[2m])))",
     ],
     ["Throughput of clients", "Bps", "{{operation}}", "sum by (operation) (rate(forebay_client_io_bytes_total{}[2m]))"],
+    [
+        "Latency of clients, 99th percentile",
+        "s",
+        "{{operation}}",
+        "histogram_quantile(0.99, sum by (operation, le) (rate(forebay_client_latency_seconds_bucket{}[2m])))",
+    ],
     ["Jobs by bytes", "Bps", "{{slurm_job}}", "topk(10, sum by (slurm_job) (rate(forebay_job_io_bytes_total{}[2m])))"],
     [
         "Jobs by operations",
@@ -29,6 +35,8 @@ const PANELS: [[&str; 4]; 14] = [
     ["Drives down", "short", "down", "sum(1 - forebay_cluster_drive_up{})"],
     ["Left to rebuild", "bytes", "left", "max(forebay_cluster_rebuild_remaining_bytes{})"],
     ["Jobs in the stager", "short", "{{phase}}", "sum by (phase) (forebay_stager_jobs{})"],
+    ["Staged bytes", "Bps", "{{direction}}", "sum by (direction) (rate(forebay_stager_staged_bytes_total{}[2m]))"],
+    ["Staged files", "ops", "{{direction}}", "sum by (direction) (rate(forebay_stager_staged_files_total{}[2m]))"],
     ["Left to stage", "bytes", "{{direction}}", "sum by (direction) (forebay_stager_remaining_bytes{})"],
 ];
 

@@ -15,6 +15,7 @@ use forebay_client::Cluster;
 use forebay_fuse::abi::{Opcode, Reply};
 use forebay_fuse::{Context, Errno};
 use forebay_wire::activity::{IoCounts, REPORT_INTERVAL_MS};
+use forebay_wire::stats::{LATENCY_BOUNDS_US, Latencies, Operation};
 use rustc_hash::FxHashMap;
 
 use self::accounts::Accounts;
@@ -62,13 +63,34 @@ struct Thread {
     since: Instant,
 }
 
+/// A part of the table of threads.
+#[derive(Debug, Default)]
+struct Shard {
+    threads: FxHashMap<ThreadKey, Thread>,
+    /// The latencies of all its requests, by [`Operation`]. Counting them here takes no second lock.
+    latencies: [Latencies; 3],
+}
+
+impl Shard {
+    fn record_latency(&mut self, work: Work, time_us: u64) {
+        let operation = match work {
+            Work::Read(_) => Operation::Read,
+            Work::Write(_) => Operation::Write,
+            Work::Metadata => Operation::Metadata,
+        };
+        let latencies = &mut self.latencies[operation as usize];
+        latencies.buckets[LATENCY_BOUNDS_US.iter().take_while(|bound| time_us > **bound).count()] += 1;
+        latencies.sum_us += time_us;
+    }
+}
+
 /// A thread whose job is to be found, and its parent process.
 type Lookup = (ThreadKey, Option<u32>);
 
 /// The per-job counts of a mount and its dataset mount.
 #[derive(Debug)]
 pub struct Accounting {
-    threads: [Mutex<FxHashMap<ThreadKey, Thread>>; SHARDS],
+    shards: [Mutex<Shard>; SHARDS],
     accounts: Mutex<Accounts>,
     lookups: SyncSender<Lookup>,
 }
@@ -81,15 +103,15 @@ impl Accounting {
     /// Starts the thread that looks up jobs. It ends when the result is dropped.
     pub(crate) fn start() -> std::io::Result<Arc<Self>> {
         let (lookups, queue) = sync_channel(QUEUED_LOOKUPS);
-        let threads = std::array::from_fn(|_| Mutex::default());
-        let accounting = Arc::new(Self { threads, accounts: Mutex::default(), lookups });
+        let shards = std::array::from_fn(|_| Mutex::default());
+        let accounting = Arc::new(Self { shards, accounts: Mutex::default(), lookups });
         let weak = Arc::downgrade(&accounting);
         std::thread::Builder::new().name("job-lookup".into()).spawn(move || look_up(&weak, queue))?;
         Ok(accounting)
     }
 
-    fn shard(&self, pid: u32) -> MutexGuard<'_, FxHashMap<ThreadKey, Thread>> {
-        lock(&self.threads[pid as usize % SHARDS])
+    fn shard(&self, pid: u32) -> MutexGuard<'_, Shard> {
+        lock(&self.shards[pid as usize % SHARDS])
     }
 
     /// Counts a FUSE request whose reply has not been sent yet, so that its caller still exists.
@@ -107,18 +129,19 @@ impl Accounting {
 
     /// Counts a request of a thread.
     pub(crate) fn count(&self, key: ThreadKey, path: DataPath, work: Work, time: Duration) {
-        let mut shard = self.shard(key.0);
-        let is_full = shard.len() >= THREADS_PER_SHARD;
-        let mut counts = match shard.entry(key) {
-            Entry::Occupied(thread) => return record(&mut thread.into_mut().counts, path, work, time),
+        let (mut shard, time_us) = (self.shard(key.0), time.as_micros() as u64);
+        shard.record_latency(work, time_us);
+        let is_full = shard.threads.len() >= THREADS_PER_SHARD;
+        let mut counts = match shard.threads.entry(key) {
+            Entry::Occupied(thread) => return record(&mut thread.into_mut().counts, path, work, time_us),
             Entry::Vacant(_) => IoCounts::default(),
         };
-        record(&mut counts, path, work, time);
+        record(&mut counts, path, work, time_us);
         if is_full {
             drop(shard);
             return lock(&self.accounts).add(None, key.1, &counts, Instant::now());
         }
-        shard.insert(key, Thread { counts, job: None, is_known: key.0 == 0, since: Instant::now() });
+        shard.threads.insert(key, Thread { counts, job: None, is_known: key.0 == 0, since: Instant::now() });
         drop(shard);
         if key.0 != 0 {
             // A short command may exit before its lookup, and then its parent is asked.
@@ -134,8 +157,8 @@ impl Accounting {
     /// Moves the threads' counts to their accounts, and forgets idle threads.
     fn collect(&self, now: Instant) -> MutexGuard<'_, Accounts> {
         let mut accounts = lock(&self.accounts);
-        for shard in &self.threads {
-            lock(shard).retain(|key, thread| {
+        for shard in &self.shards {
+            lock(shard).threads.retain(|key, thread| {
                 let waited = now.saturating_duration_since(thread.since);
                 if thread.counts.operations() == 0 {
                     return waited < IDLE_TIME;
@@ -166,6 +189,19 @@ impl Accounting {
         self.collect(Instant::now()).total
     }
 
+    /// The latencies of all requests since the mount began, in the order of [`Operation::ALL`].
+    pub(crate) fn latencies(&self) -> [Latencies; 3] {
+        let mut sums = [Latencies::default(); 3];
+        for shard in &self.shards {
+            let parts = lock(shard).latencies;
+            for (sum, part) in sums.iter_mut().zip(parts) {
+                sum.sum_us += part.sum_us;
+                sum.buckets.iter_mut().zip(part.buckets).for_each(|(bucket, more)| *bucket += more);
+            }
+        }
+        sums
+    }
+
     /// Sends the accounts that have changed to the hosts. What no host takes is sent again with the next report.
     pub(crate) async fn report(&self, cluster: &Cluster, node: &str, filesystem: &str) {
         let now = Instant::now();
@@ -185,8 +221,7 @@ impl Accounting {
     }
 }
 
-fn record(counts: &mut IoCounts, path: DataPath, work: Work, time: Duration) {
-    let time_us = time.as_micros() as u64;
+fn record(counts: &mut IoCounts, path: DataPath, work: Work, time_us: u64) {
     let (side, bytes) = match work {
         Work::Read(bytes) => (&mut counts.read, bytes),
         Work::Write(bytes) => (&mut counts.write, bytes),
@@ -210,8 +245,12 @@ fn look_up(accounting: &Weak<Accounting>, queue: Receiver<Lookup>) {
         let job = jobs::job_of(key.0, parent);
         let Some(accounting) = accounting.upgrade() else { return };
         let mut shard = accounting.shard(key.0);
-        if let Some(thread) = shard.get_mut(&key) {
+        if let Some(thread) = shard.threads.get_mut(&key) {
             (thread.job, thread.is_known) = (thread.job.or(job), true);
         }
     }
 }
+
+#[cfg(test)]
+#[path = "mod_tests.rs"]
+mod tests;
