@@ -13,6 +13,7 @@ use std::time::{Duration, Instant, SystemTime};
 use forebay_wire::stager::{Amendment, JobReport, JobStatus, Refusal};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::audit::{Audit, Change};
 use crate::core::datasets::Target;
 use crate::core::{Action, Core, Effect, EffectId, Input, Millis, Record, Slot, SlurmJob};
 use crate::fs::StagingFs;
@@ -137,6 +138,7 @@ pub struct Daemon {
     /// Final entries of jobs that Slurm no longer lists, to be added to the next list.
     ended: Vec<SlurmJob>,
     seeking_endings: bool,
+    audit: Option<Audit>,
 }
 
 impl Daemon {
@@ -181,8 +183,22 @@ impl Daemon {
             watched,
             ended: Vec::new(),
             seeking_endings: false,
+            audit: None,
         };
         Ok((daemon, handle))
+    }
+
+    /// Records users' changes as events.
+    #[must_use]
+    pub fn with_audit(mut self, audit: Audit) -> Self {
+        self.audit = Some(audit);
+        self
+    }
+
+    fn record_change(&mut self, uid: u32, change: Option<Change>) {
+        if let (Some(audit), Some(change)) = (&mut self.audit, change) {
+            audit.record(uid, change, Instant::now());
+        }
     }
 
     /// Returns the effect performer, which the server also uses to check scripts.
@@ -390,6 +406,7 @@ impl Daemon {
             Err(refusal) => Ok(LoopReply::Refused(refusal)),
             Ok(input) => {
                 self.step(input)?;
+                self.record_change(caller.uid, Change::of_job(question));
                 let now = self.clock.now();
                 Ok(LoopReply::Jobs(
                     self.core.find(job).map(|record| self.core.status(record, now)).into_iter().collect(),

@@ -17,6 +17,8 @@ use async_trait::async_trait;
 use forebay_client::{ClientError, ClientOptions, Cluster, Filesystem};
 use forebay_net::{ClusterKey, Role};
 use forebay_types::{Cred, FsId, InodeId, SessionId, TaskId, Uuid};
+use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use forebay_wire::event::EventBody;
 use forebay_wire::node::PathReport;
 use forebay_wire::tier::{LeftOut, Progress, TaskSpec, TierError, TierReply, TierRequest, TierUser};
 use tokio::sync::Mutex;
@@ -24,6 +26,7 @@ use tokio::sync::Mutex;
 use crate::core::{NodeMark, ViewSpec};
 use crate::forebay_fs::calls::{Calls, dataset_path};
 use crate::fs::{CONTROL, Filter, Found, FsError, JOBS, Located, StagingFs};
+use crate::throughput::Throughput;
 
 /// How long one operation is retried before it fails with a transient error.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -36,6 +39,7 @@ pub struct ForebayFs {
     client: String,
     id: FsId,
     opened: Mutex<Option<Calls>>,
+    throughput: Arc<Throughput>,
 }
 
 impl ForebayFs {
@@ -56,7 +60,21 @@ impl ForebayFs {
         }
         let id = fs.id();
         let opened = Mutex::new(Some(Calls { fs }));
-        Ok(Arc::new(Self { cluster, name: name.into(), client: client.into(), id, opened }))
+        Ok(Arc::new(Self { cluster, name: name.into(), client: client.into(), id, opened, throughput: Arc::default() }))
+    }
+
+    /// Returns the counts of what this connection's tasks have staged.
+    #[must_use]
+    pub fn throughput(&self) -> Arc<Throughput> {
+        self.throughput.clone()
+    }
+
+    /// Appends to the cluster's event log.
+    pub(crate) async fn record_event(&self, body: EventBody) -> Result<(), ClientError> {
+        match self.cluster.ask(&ClusterRequest::RecordEvent { id: Cluster::new_task_id()?, body }).await? {
+            ClusterReply::EventRecorded(_) => Ok(()),
+            _ => Err(ClientError::UnexpectedReply { what: "RecordEvent" }),
+        }
     }
 
     /// Resolves an absolute path without following symlinks; `None` if it does not exist.
@@ -219,11 +237,18 @@ impl StagingFs for ForebayFs {
     }
 
     async fn start_task(&self, task: TaskId, spec: TaskSpec) -> Result<(), FsError> {
+        self.throughput.started(task, &spec);
         self.cluster.start_task(task, spec).await.map(drop).map_err(failed(format!("task {task}")))
     }
 
     async fn poll_task(&self, task: TaskId, version: u64, _wait_ms: u32) -> Result<Progress, FsError> {
-        self.cluster.poll_task(task, version).await.map_err(failed(format!("task {task}")))
+        let polled = self.cluster.poll_task(task, version).await;
+        match &polled {
+            Ok(progress) => self.throughput.progressed(task, progress),
+            Err(ClientError::Tier(TierError::NoTask)) => self.throughput.lost(task),
+            Err(_) => {}
+        }
+        polled.map_err(failed(format!("task {task}")))
     }
 
     async fn left_out(&self, task: TaskId) -> Result<Vec<LeftOut>, FsError> {

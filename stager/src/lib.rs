@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
+pub mod audit;
 pub mod check;
 pub mod client;
 pub mod core;
@@ -27,3 +28,4 @@ pub mod server;
 pub mod settings;
 pub mod slurm;
 pub mod stall_detector;
+pub mod throughput;

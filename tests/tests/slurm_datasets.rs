@@ -6,7 +6,7 @@ use forebay_tests::demo::cold::ColdTier;
 use forebay_tests::demo::dataset::Numbers;
 use forebay_tests::node::own_program;
 use forebay_tests::site::SITE_FILE;
-use forebay_tests::{Cluster, ClusterSettings, Lab, Site, User};
+use forebay_tests::{Cluster, ClusterSettings, Lab, Site, User, wait};
 use serde_json::Value;
 
 const SOON: Duration = Duration::from_secs(180);
@@ -86,6 +86,9 @@ fn objects_are_fetched_once_and_pipelines_read_fresh_results() {
     assert_eq!(at.dataset(&alice, &["prefetch", "COLD/absent/", "--wait"]).0, Some(3));
     assert_eq!(at.dataset(&bob, &["evict", "COLD/set/"]).0, Some(2), "bob has no such dataset");
     assert_eq!(at.fetched(&alice, "set"), 0);
+    let events = || at.cluster.ask(&["events", "--category", "dataset"]).unwrap().to_string();
+    wait::until_true("the prefetch is an event", SOON, || events().contains("alice via stager")).unwrap();
+    assert!(!events().contains("bob via"), "a refused command is no event");
     // The dataset of another user and version shares the unchanged files, and keeps them when the first is removed.
     at.put("set", "added", 7);
     at.put("set", "next", 90_001);

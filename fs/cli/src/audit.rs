@@ -1,15 +1,22 @@
 //! Records the changes that the cluster group does not see, such as quotas and evictions, as events.
 
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use clap::{ArgMatches, CommandFactory};
 use forebay_admin::events::{self, Category, Severity};
 use forebay_client::Cluster;
 
-use crate::connect::Connection;
-
 /// How long a command waits for its event to be recorded.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The command's last cluster handle. It already knows the leader and is connected, so the event takes one round trip.
+static CLUSTER: Mutex<Option<Cluster>> = Mutex::new(None);
+
+/// Makes [`record_command`] use this handle.
+pub fn remember(cluster: &Cluster) {
+    *CLUSTER.lock().unwrap_or_else(PoisonError::into_inner) = Some(cluster.clone());
+}
 
 /// Returns the name that events show for this process: `user@node`, after the API token that it acts for.
 pub fn actor() -> String {
@@ -32,20 +39,15 @@ pub async fn record(cluster: &Cluster, category: Category, text: &str) {
 }
 
 /// Records this process's command, which has ended with exit code `code`, if it was a change.
-pub fn record_command(code: u8) {
+pub async fn record_command(code: u8) {
+    let Some(cluster) = CLUSTER.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
     let Ok(matches) = crate::Arguments::command().try_get_matches() else { return };
     let Some(category) = change(&matches, code) else { return };
-    let Ok(connection) = <Connection as clap::FromArgMatches>::from_arg_matches(&matches) else { return };
-    // Users manage their own jobs and datasets without the cluster key, and cannot write to the log.
-    let Ok(cluster) = connection.cluster() else { return };
     let text = describe(std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()));
-    match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime.block_on(record(&cluster, category, &text)),
-        Err(error) => tracing::warn!("the change was made, but is missing from the event log: {error}"),
-    }
+    record(&cluster, category, &text).await;
 }
 
-/// Returns the category of the change that a command has made, unless the cluster group has recorded it.
+/// Returns the category of the change that a command has made, unless the cluster group or the stager records it.
 fn change(mut matches: &ArgMatches, code: u8) -> Option<Category> {
     let mut words = Vec::new();
     while let Some((word, inner)) = matches.subcommand() {
@@ -57,11 +59,9 @@ fn change(mut matches: &ArgMatches, code: u8) -> Option<Category> {
         (["fs", "import" | "export" | "recall" | "evict"] | ["fs", "tier", "fetch" | "release"], 0)
         | (["fs", "tier", "policy", "set" | "clear"], 0) => Some(Category::Tier),
         (["fs", "tier", "collect"], 0) if !matches.get_flag("dry_run") => Some(Category::Tier),
-        // Code 1 reports findings, and code 7 says that the work goes on.
+        // Code 1 reports findings.
         (["fsck"], 0 | 1) if matches.get_flag("repair") => Some(Category::Filesystem),
         (["scrub"], 0 | 1) if !matches.get_flag("status") => Some(Category::Drive),
-        (["dataset", "prefetch" | "pin" | "unpin" | "evict"], 0 | 7) => Some(Category::Dataset),
-        (["job", "retry" | "cancel" | "redirect" | "discard" | "keep"], 0) => Some(Category::Job),
         _ => None,
     }
 }

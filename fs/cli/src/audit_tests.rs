@@ -12,8 +12,8 @@ fn only_commands_that_changed_something_are_recorded() {
         ("fsck f", 0, None),
         ("scrub", 0, Some(Category::Drive)),
         ("scrub --status", 0, None),
-        ("job cancel 7", 0, Some(Category::Job)),
-        ("job cancel 7", 2, None),
+        ("scrub", 8, None),
+        ("job cancel 7", 0, None),
         ("fs create f", 0, None),
     ] {
         let matches = crate::Arguments::command().try_get_matches_from(["forebay"].into_iter().chain(line.split(' ')));

@@ -94,7 +94,9 @@ impl Connection {
     /// Creates a client handle for the cluster.
     pub fn cluster(&self) -> anyhow::Result<Cluster> {
         let options = ClientOptions { timeout: TIMEOUT, ..ClientOptions::default() };
-        Ok(Cluster::new(self.seeds()?, self.cluster_key()?, Role::Client, &crate::audit::actor(), options))
+        let cluster = Cluster::new(self.seeds()?, self.cluster_key()?, Role::Client, &crate::audit::actor(), options);
+        crate::audit::remember(&cluster);
+        Ok(cluster)
     }
 
     /// Opens a filesystem with a new session.

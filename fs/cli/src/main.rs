@@ -127,9 +127,7 @@ fn main() -> ExitCode {
         .without_time()
         .init();
     let output = Output::new(arguments.json);
-    let code = run(arguments, &output)
-        .inspect(|code| audit::record_command(*code))
-        .unwrap_or_else(|error| output.fail(&error));
+    let code = run(arguments, &output).unwrap_or_else(|error| output.fail(&error));
     ExitCode::from(output.finish(code))
 }
 
@@ -141,7 +139,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
         Command::Local(command) => local::run(&connection, command, output),
         other => {
             let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-            runtime.block_on(async {
+            let ended: anyhow::Result<u8> = runtime.block_on(async {
                 match other {
                     Command::Status { check: true, .. } => return Ok(alerts::check(&connection, output).await),
                     Command::Alerts(arguments) => alerts::run(&connection, arguments, output).await,
@@ -164,7 +162,8 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
                     }
                 }?;
                 Ok(0)
-            })
+            });
+            ended.inspect(|code| runtime.block_on(audit::record_command(*code)))
         }
     }
 }

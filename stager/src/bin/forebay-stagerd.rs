@@ -11,6 +11,7 @@ use forebay_net::ClusterKey;
 use forebay_net::metrics::MetricsListener;
 use forebay_program::processor::{self, Library};
 use forebay_site_config::SiteConfig;
+use forebay_stager::audit::Audit;
 use forebay_stager::daemon::Daemon;
 use forebay_stager::forebay_fs::ForebayFs;
 use forebay_stager::journal::Journal;
@@ -77,9 +78,12 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         tokio::spawn(rules.run());
     }
     let (daemon, handle) = Daemon::new(settings, Journal::new(Arc::new(kv)), slurm, fs.clone())?;
+    let daemon = daemon.with_audit(Audit::start(fs.clone()));
     if let Some(address) = config.metrics.at(config.metrics.stager_port) {
         match MetricsListener::bind(address).await {
-            Ok(listener) => drop(tokio::spawn(forebay_stager::metrics::serve(listener, handle.clone()))),
+            Ok(listener) => {
+                drop(tokio::spawn(forebay_stager::metrics::serve(listener, handle.clone(), fs.throughput())))
+            }
             Err(error) => tracing::error!("[metrics] stager_port: {error}"),
         }
     }

@@ -5,6 +5,7 @@ use forebay_wire::stager::{Refusal, StagerReply};
 use tokio::sync::{oneshot, watch};
 
 use super::{Daemon, Event, Handle};
+use crate::audit::Change;
 use crate::core::Input;
 use crate::core::datasets::{DatasetAction, DatasetEffect, DatasetInput};
 use crate::journal::JournalError;
@@ -31,9 +32,11 @@ impl Handle {
 
 impl Daemon {
     pub(super) fn answer_datasets(&mut self, Call { caller, request, reply }: Call) -> Result<(), JournalError> {
+        let change = Change::of_dataset(&request);
         let applied = self.core.request_datasets(self.clock.now(), caller, request);
         // The step makes the request durable before it is acknowledged.
         self.step(Input::Tick)?;
+        self.record_change(caller.0, change.filter(|_| applied.is_ok()));
         let _ = reply.send(match applied {
             Ok(target) => StagerReply::Dataset(self.core.list_datasets(self.clock.now(), caller.0, target.as_deref())),
             Err(refusal) => StagerReply::Refused(refusal),
