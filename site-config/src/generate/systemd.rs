@@ -65,6 +65,8 @@ Wants=network-online.target
 [Service]
 Environment={variable}={site}
 ExecStart={bin}/forebay-stagerd
+# Only the stager gets SIGTERM, so that it does not see its Slurm commands fail first.
+KillMode=mixed
 Restart=always
 RestartSec=1
 StateDirectory=forebay

@@ -3,6 +3,7 @@
 mod notify;
 
 use std::io::Read;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -83,7 +84,14 @@ async fn stream(
     };
     let whole = async {
         let ((), stderr) = tokio::try_join!(output, messages)?;
-        Ok(Output { ok: child.wait().await.map_err(cannot)?.success(), stdout: Vec::new(), stderr })
+        let status = child.wait().await.map_err(cannot)?;
+        // Slurm has refused nothing, so the command is tried again.
+        if status.signal().is_some() {
+            return Err(SlurmError::Down { reason: format!("{} was killed ({status})", program.display()) });
+        }
+        let ok = status.success();
+        let stderr = if ok || !stderr.is_empty() { stderr } else { format!("it failed without a message ({status})") };
+        Ok(Output { ok, stdout: Vec::new(), stderr })
     };
     let late = |_| SlurmError::Down { reason: format!("{} took more than {} s", program.display(), TIMEOUT.as_secs()) };
     tokio::time::timeout(TIMEOUT, whole).await.map_err(late)?

@@ -54,6 +54,16 @@ async fn json_is_the_fallback_unless_the_controller_is_down() {
 }
 
 #[tokio::test]
+async fn silent_failure_names_its_exit_status_or_signal() {
+    let dir = tempfile::tempdir().unwrap();
+    let slurm = scripted(dir.path(), &[("squeue", "exit 3"), ("scontrol", "kill -KILL $$")]);
+    let silent = slurm.jobs().await.unwrap_err().to_string();
+    assert!(silent.contains("exit status: 3"), "{silent}");
+    let killed = slurm.control("7", &["release", "7"]).await;
+    assert!(matches!(&killed, Err(SlurmError::Down { reason }) if reason.contains("signal: 9")), "{killed:?}");
+}
+
+#[tokio::test]
 async fn fresh_admin_hold_is_neither_lifted_nor_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let slurm = scripted(dir.path(), &[("squeue", HELD_BY_ADMIN), ("scontrol", "echo \"$@\" >>called")]);

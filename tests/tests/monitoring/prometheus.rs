@@ -74,6 +74,7 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_name() {
         "count(up{cluster='lab'} == 1) == 8",
         "sum(forebay_cluster_host_up) == 6",
         "sum(forebay_host_io_bytes_total{operation='write'}) >= 6 * 1048576",
+        "forebay_client_latency_seconds_bucket{operation='write',le='+Inf'} >= 4",
         "forebay_job_io_bytes_total{slurm_job='41',operation='write'} == 4 * 1048576",
     ];
     for wanted in names.into_iter().chain(values) {
