@@ -29,6 +29,27 @@ pub fn code(error: &anyhow::Error) -> u8 {
     error.chain().find_map(known).unwrap_or(1)
 }
 
+/// Whether an error says that a filesystem, tier, host, drive or quota of the given name does not exist.
+pub fn is_unknown_name(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| {
+        let of_cluster = match cause.downcast_ref::<ClientError>() {
+            Some(ClientError::Cluster(error)) => Some(error),
+            _ => cause.downcast_ref::<ClusterError>(),
+        };
+        matches!(of_cluster, Some(ClusterError::NoFilesystem { .. } | ClusterError::NotFound { .. }))
+            || matches!(
+                cause.downcast_ref::<UsageError>(),
+                Some(
+                    UsageError::UnknownFilesystem { .. }
+                        | UsageError::UnknownTier { .. }
+                        | UsageError::UnknownHost { .. }
+                        | UsageError::NoJob { .. }
+                        | UsageError::NoQuota { .. }
+                )
+            )
+    })
+}
+
 fn known(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
     if let Some(error) = cause.downcast_ref::<ClientError>() {
         return Some(match error {
@@ -56,7 +77,7 @@ fn known(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
 
 fn net(error: &NetError) -> u8 {
     match error {
-        NetError::Version { .. } => 9,
+        NetError::Version { .. } | NetError::Unsupported { .. } => 9,
         NetError::NotSent { .. } | NetError::Unknown { .. } => 8,
         NetError::Auth { .. } | NetError::Frame { .. } => 2,
     }

@@ -46,3 +46,11 @@ fn the_help_lists_every_code_once() {
     let listed: Vec<&str> = HELP.lines().skip(1).filter_map(|line| line.split_whitespace().next()).collect();
     assert_eq!(listed, ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"]);
 }
+
+#[test]
+fn unknown_names_differ_from_other_usage_errors() {
+    let missing = ClusterError::NotFound { what: "drive".into(), name: "9".into() };
+    assert!(is_unknown_name(&anyhow::Error::new(ClientError::Cluster(missing)).context("draining")));
+    assert!(is_unknown_name(&UsageError::UnknownHost { host: "h".into(), have: String::new() }.into()));
+    assert!(!is_unknown_name(&UsageError::NoLimit.into()));
+}

@@ -35,6 +35,11 @@ impl Output {
         }
     }
 
+    /// Prints a result as JSON or as one line of text, in which line feeds are escaped too.
+    pub fn print_line(&self, value: &Value, text: impl FnOnce() -> String) {
+        self.print(value, || printable(&text()));
+    }
+
     /// Prints a JSON value that is already encoded.
     pub fn print_json(&self, json: &str) {
         self.write(printable_json(json));
@@ -59,14 +64,8 @@ impl Output {
         self.is_closed.load(Ordering::Relaxed)
     }
 
-    /// With `--json`, prints an error as the command's value, unless it has printed one already.
-    pub fn print_json_error(&self, text: &str, exit_code: u8) {
-        if self.json && !self.has_printed.load(Ordering::Relaxed) {
-            self.print_json(&serde_json::json!({ "error": text, "exit_code": exit_code }).to_string());
-        }
-    }
-
-    /// Reports an error, and returns its exit code.
+    /// Reports an error, and returns its exit code. With `--json`, the error is also the command's value, unless it has
+    /// printed one already.
     pub fn fail(&self, error: &anyhow::Error) -> u8 {
         let (text, code) = (console::with_causes(&**error), crate::exit::code(error));
         // Only the faults of a site file take one line each.
@@ -75,7 +74,13 @@ impl Output {
         } else {
             console::message(format_args!("forebay: {text}"));
         }
-        self.print_json_error(&text, code);
+        if self.json && !self.has_printed.load(Ordering::Relaxed) {
+            let mut value = serde_json::json!({ "error": text, "exit_code": code });
+            if crate::exit::is_unknown_name(error) {
+                value["code"] = "E-NAME-UNKNOWN".into();
+            }
+            self.print_json(&value.to_string());
+        }
         code
     }
 
@@ -103,6 +108,11 @@ impl Output {
 /// Formats a byte count with binary units.
 pub fn bytes(n: u64) -> String {
     HumanBytes(n).to_string()
+}
+
+/// Joins lines, and escapes the control characters within each.
+pub fn join_lines(lines: &[String]) -> String {
+    lines.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n")
 }
 
 /// Formats rows as aligned columns. The first row is the heading. Control characters are escaped.

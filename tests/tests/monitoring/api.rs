@@ -60,7 +60,10 @@ fn tokens_read_and_change_the_cluster_within_their_roles_and_limits() {
     assert!(api(reader, "GET", "filesystems", "").1.to_string().contains("\"second\""));
     assert_eq!(api(&admin, "PATCH", "settings", r#"{"rebuild_delay":"7m"}"#).1["rebuild_delay_ms"], 420_000);
     let (status, refusal) = api(&admin, "PUT", "hosts/absent/drain", "");
-    assert!(status == 400 && refusal["error"].as_str().unwrap().contains("absent"), "{refusal}");
+    assert!(status == 404 && refusal["error"].as_str().unwrap().contains("absent"), "{refusal}");
+    for path in ["filesystems/absent", "filesystems/absent/quotas", "filesystems/absent/tiers"] {
+        assert_eq!(api(reader, "GET", path, "").0, 404, "{path}");
+    }
     let events = api(reader, "GET", "events?category=access", "").1.to_string();
     for text in ["token:ci", "requested: fs create second", "failed: cluster host drain absent"] {
         assert!(events.contains(text), "{text}: {events}");

@@ -106,6 +106,8 @@ fn show(value: &str) -> String {
 fn outcome(code: Option<i32>, stdout: &[u8], stderr: &[u8], reports_findings: bool) -> Result<Value, Problem> {
     let printed = serde_json::from_slice::<Value>(stdout).ok();
     let said = printed.as_ref().and_then(message);
+    let refusal = printed.as_ref().and_then(|value| value["code"].as_str());
+    let is_unknown = matches!(refusal, Some("E-NAME-UNKNOWN" | "E-JOB-UNKNOWN" | "E-DATASET-UNKNOWN"));
     match (code, printed) {
         (Some(0), Some(value)) => return Ok(value),
         (Some(1), Some(value)) if reports_findings && said.is_none() => return Ok(value),
@@ -115,6 +117,7 @@ fn outcome(code: Option<i32>, stdout: &[u8], stderr: &[u8], reports_findings: bo
     let last_line = text(stderr).and_then(|text| serde_json::from_str::<Value>(text.lines().last()?).ok());
     let error = said.or_else(|| message(&last_line?)).or_else(|| text(stderr)).or_else(|| text(stdout));
     let status = match code {
+        Some(2) if is_unknown => StatusCode::NOT_FOUND,
         Some(2) => StatusCode::BAD_REQUEST,
         Some(3) => StatusCode::UNPROCESSABLE_ENTITY,
         Some(4) => StatusCode::INSUFFICIENT_STORAGE,

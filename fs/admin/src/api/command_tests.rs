@@ -51,5 +51,9 @@ fn exit_codes_become_statuses() {
     let refusal = outcome(Some(4), b"{\"text\":\"full\"}", b"", false).unwrap_err();
     assert_eq!((refusal.status, refusal.error.as_str(), refusal.exit_code), (507, "full", Some(4)));
     assert_eq!(outcome(Some(1), b"{\"error\":{\"message\":\"broken\"}}", b"", true).unwrap_err().error, "broken");
+    for (code, status) in [("E-NAME-UNKNOWN", 404), ("E-JOB-UNKNOWN", 404), ("E-DATASET-BUSY", 400)] {
+        let printed = json!({ "error": "refused", "code": code }).to_string();
+        assert_eq!(outcome(Some(2), printed.as_bytes(), b"", false).unwrap_err().status, status);
+    }
     assert_eq!(outcome(None, b"", b"", false).unwrap_err().status, 500);
 }
