@@ -360,7 +360,7 @@ fn one(job: &JobStatus) -> String {
     }
     if !job.view.is_empty() {
         let kept = job.expires_in_s.map(|seconds| format!(", kept for {}", short_duration(seconds)));
-        let _ = writeln!(out, "view {}{}", job.view, kept.unwrap_or_default());
+        let _ = writeln!(out, "view {}{}", printable(&job.view), kept.unwrap_or_default());
     }
     out
 }

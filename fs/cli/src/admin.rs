@@ -141,7 +141,7 @@ fn token(tokens: &Tokens, command: TokenCommand, output: &Output) -> anyhow::Res
         }
         TokenCommand::Revoke { name } => {
             tokens.revoke(&name)?;
-            output.print(&json!({ "revoked": name }), || format!("token '{name}' revoked"));
+            output.print_line(&json!({ "revoked": name }), || format!("token '{name}' revoked"));
         }
     }
     Ok(())

@@ -29,7 +29,8 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
     let mut found = alerts::evaluate(&snapshot(connection).await?);
     found.retain(|alert| alert.severity >= arguments.severity);
     let entry = |Alert { code, severity, cause, remedy, .. }: &Alert| {
-        format!("{:<8}  {code}: {}\n          remedy: {remedy}\n", severity.as_str().to_uppercase(), printable(cause))
+        let (cause, remedy) = (printable(cause), printable(remedy));
+        format!("{:<8}  {code}: {cause}\n          remedy: {remedy}\n", severity.as_str().to_uppercase())
     };
     output
         .print(&json!(found), || if found.is_empty() { "no alerts".into() } else { found.iter().map(entry).collect() });

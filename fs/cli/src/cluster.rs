@@ -57,7 +57,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
         Command::Keygen { file } => {
             ClusterKey::generate()?.save(&file)?;
             let text = || format!("wrote {}; copy it to every host and keep it readable by root only", file.display());
-            output.print(&json!({ "key_file": file }), text);
+            output.print_line(&json!({ "key_file": file }), text);
             Ok(())
         }
         Command::Host(command) => host::run(connection, command, output).await,

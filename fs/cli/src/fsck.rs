@@ -92,6 +92,6 @@ fn print(summary: &Summary, paths: &[Option<String>], output: &Output) {
             summary.shards,
             summary.findings.len()
         ));
-        lines.join("\n")
+        crate::output::join_lines(&lines)
     });
 }

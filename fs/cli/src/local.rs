@@ -51,7 +51,7 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
                 unmount(&socket()?, mountpoint.as_deref())?
             };
             let text = || format!("{} unmounted", mountpoint.display());
-            output.print(&json!({ "mountpoint": mountpoint, "forced": force }), text);
+            output.print_line(&json!({ "mountpoint": mountpoint, "forced": force }), text);
             Ok(0)
         }
     }
@@ -108,5 +108,5 @@ fn text(status: &NodeStatus) -> String {
     if !status.unreachable_hosts.is_empty() {
         lines.push(format!("unreachable hosts: {}", status.unreachable_hosts.join(", ")));
     }
-    lines.join("\n")
+    crate::output::join_lines(&lines)
 }

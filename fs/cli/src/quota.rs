@@ -167,7 +167,7 @@ async fn set(fs: &Filesystem, whose: &OwnerArgs, quota: Quota, output: &Output) 
     wait(fs, owner, |limited| limited, "the quota has not reached every shard yet: check 'forebay fs quota list'")
         .await?;
     let name = name(fs, owner).await?;
-    output.print(&json!({ "owner": name, "limits": limits(&quota), "counted": counted }), || match owner {
+    output.print_line(&json!({ "owner": name, "limits": limits(&quota), "counted": counted }), || match owner {
         Owner::Directory(_) => format!("{name} is limited; {counted} files and directories count for it"),
         _ => format!("{name} is limited"),
     });
@@ -185,7 +185,7 @@ async fn unset(fs: &Filesystem, whose: &OwnerArgs, output: &Output) -> anyhow::R
         _ => fs.quota().update(QuotaChange::Unset { owner }).await?,
     }
     wait(fs, owner, |limited| !limited, "the change has not reached every shard yet").await?;
-    output.print(&json!({ "owner": name }), || format!("removed the quota of {name}"));
+    output.print_line(&json!({ "owner": name }), || format!("removed the quota of {name}"));
     Ok(())
 }
 

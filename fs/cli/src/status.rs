@@ -255,10 +255,8 @@ fn as_text(status: &ClusterStatus, health: Health, warnings: &[String], verbose:
         Health::Ok => "health  ok ('forebay alerts' also checks cold tiers, the stager, clocks and versions)".into(),
         _ => format!("health  {}: 'forebay alerts' shows causes and remedies", health.as_str()),
     });
-    if verbose {
-        lines.push(details(status));
-    }
-    lines.join("\n")
+    let summary = crate::output::join_lines(&lines);
+    if verbose { format!("{summary}\n{}", details(status)) } else { summary }
 }
 
 fn details(status: &ClusterStatus) -> String {

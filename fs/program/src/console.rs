@@ -76,7 +76,8 @@ pub fn exit_for_usage(error: &clap::Error) -> ! {
         error.exit();
     }
     let text = error.render().to_string();
-    message_lines(text.trim_end());
+    let arguments = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+    message_lines(escape_arguments(&text, arguments).trim_end());
     if std::env::args_os().take_while(|word| word != "--").any(|word| word == "--json") {
         let cause = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
         let value = serde_json::json!({ "error": cause, "exit_code": error.exit_code() });
@@ -84,6 +85,19 @@ pub fn exit_for_usage(error: &clap::Error) -> ! {
         let _ = write_stdout(&(printable_json(&value.to_string()) + "\n"));
     }
     std::process::exit(error.exit_code())
+}
+
+/// Escapes the line feeds of the arguments that a usage error repeats. Its own line breaks stay.
+fn escape_arguments(text: &str, arguments: impl Iterator<Item = String>) -> String {
+    let mut text = text.to_owned();
+    for argument in arguments {
+        // The error may repeat only a flag's value, or one item of a list.
+        for part in argument.split(['=', ',']).filter(|part| part.contains('\n')) {
+            let part = if part.trim().is_empty() { format!("'{part}'") } else { part.to_owned() };
+            text = text.replace(&part, &printable(&part));
+        }
+    }
+    text
 }
 
 /// Ends a daemon: prints its error, if any, with each cause once.

@@ -29,3 +29,9 @@ fn each_cause_is_printed_once() {
     let cause = Chain("key k: not found; create it", Some(Box::new(Chain("not found", None))));
     assert_eq!(with_causes(&Chain("host h", Some(Box::new(cause)))), "host h: key k: not found; create it");
 }
+
+#[test]
+fn usage_error_keeps_only_its_own_line_breaks() {
+    let arguments = ["--by=x,a\nb", "\n"].map(str::to_owned).into_iter();
+    assert_eq!(escape_arguments("bad 'a\nb' and '\n'\n\nUsage", arguments), "bad 'a\\nb' and '\\n'\n\nUsage");
+}

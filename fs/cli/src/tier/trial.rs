@@ -95,5 +95,6 @@ pub fn text(heading: String, report: &StoreReport) -> String {
     let endpoints = report.endpoints.iter().map(|trial| row(trial.name.clone(), trial, ("up", "DOWN")));
     let features = report.features.iter().map(|trial| row(trial.name.replace('_', " "), trial, ("yes", "NO")));
     let rows: Vec<_> = endpoints.chain(features).collect();
+    let heading = forebay_program::console::printable(&heading);
     if rows.is_empty() { heading } else { format!("{heading}\n{}", table(&rows)) }
 }
