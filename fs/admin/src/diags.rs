@@ -1,7 +1,9 @@
-//! The support bundle: one `tar.zst` file of JSON documents.
+//! The support bundle: one `tar.zst` file of JSON documents and logs.
 //!
-//! It is built from typed values, and no file is copied into it, so keys, tokens and the comments of `site.toml`
-//! cannot reach it. The webhook's URL, and the user and query parts of all other URLs, are hidden.
+//! The documents are built from typed values, so keys, tokens and the comments of `site.toml` cannot reach them. The
+//! webhook's URL, and the user and query parts of all other URLs, are hidden. The [`logs`] are filtered further.
+
+pub mod logs;
 
 use std::io::{self, Write};
 
@@ -14,13 +16,14 @@ use crate::status::Status;
 const HIDDEN: &str = "(hidden)";
 
 /// Writes the bundle and returns the names of its files. `site` is the configuration, or why there is none.
-/// `extra` holds further documents by file name.
+/// `extra` holds further documents by file name, and `logs` the result of [`logs::collect`].
 pub fn write(
     out: impl Write,
     status: &Status,
     site: Result<&SiteConfig, &str>,
     extra: Vec<(&'static str, Value)>,
-) -> io::Result<Vec<&'static str>> {
+    logs: Vec<(String, String)>,
+) -> io::Result<Vec<String>> {
     let mut site = site.map_or_else(|reason| json!({ "error": reason }), |site| json!(site));
     if let Some(webhook) = site.pointer_mut("/admin/webhook").filter(|url| url.as_str() != Some("")) {
         *webhook = HIDDEN.into();
@@ -33,9 +36,11 @@ pub fn write(
     ];
     let mut archive = tar::Builder::new(zstd::Encoder::new(out, 0)?);
     let mut names = Vec::new();
-    for (name, mut document) in documents.into_iter().chain(extra) {
+    let documents = documents.into_iter().chain(extra).map(|(name, mut document)| {
         hide_in(&mut document);
-        let text = format!("{document:#}\n");
+        (name.to_owned(), format!("{document:#}\n"))
+    });
+    for (name, text) in documents.chain(logs.into_iter().map(|(name, text)| (name, logs::redact(&text)))) {
         let mut header = tar::Header::new_gnu();
         header.set_size(text.len() as u64);
         header.set_mode(0o600);

@@ -48,6 +48,8 @@ fn failures_raise_alerts_and_change_the_exit_code_of_the_check() {
 
     let bundle = at.cluster.ask(&[site[0], site[1], "diags", "--output", "/run/forebay/diags.tar.zst"]).unwrap();
     assert_eq!(bundle["health"], "critical", "{bundle}");
+    let files = bundle["files"].as_array().unwrap();
+    assert!(["events.json", "journal.log"].iter().all(|name| files.iter().any(|file| file == name)), "{bundle}");
     assert_eq!(first.shell(&User::root(), "stat -c %a /run/forebay/diags.tar.zst").unwrap(), "600\n");
     assert!(at.cluster.ask(&["diags", "--output", "/run/forebay/diags.tar.zst"]).is_err());
 
