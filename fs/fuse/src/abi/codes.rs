@@ -94,6 +94,8 @@ pub mod init {
     pub const SETXATTR_EXT: u64 = 1 << 29;
     /// The upper 32 flag bits are valid.
     pub const INIT_EXT: u64 = 1 << 30;
+    /// The kernel can expire a dentry without dropping it. Only offered; the reply need not accept it.
+    pub const HAS_EXPIRE_ONLY: u64 = 1 << 35;
     /// Files opened for direct I/O may be mapped shared.
     pub const DIRECT_IO_ALLOW_MMAP: u64 = 1 << 36;
     /// Files may be opened with a backing file, which the kernel reads directly (Linux 6.9).

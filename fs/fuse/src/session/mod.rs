@@ -110,8 +110,8 @@ impl Session {
         let more = settings.readers.saturating_sub(1);
         let mut lanes = transport.more(more, buffer_bytes).map_err(failed("the device cannot be cloned"))?;
         lanes.push(first);
-        let notifier = Notifier::start(&transport.notices(), negotiated.kernel_minor)
-            .map_err(failed("cannot start a notification thread"))?;
+        let notifier =
+            Notifier::start(&transport.notices(), negotiated).map_err(failed("cannot start a notification thread"))?;
         let requests = Requests::new(settings.timeout);
         let watcher = (requests.clone(), filesystem.clone());
         let dispatcher = Arc::new(Dispatcher::new(filesystem, requests.clone(), runtime, negotiated.dialect()));

@@ -7,6 +7,9 @@ use crate::abi::{Dialect, InitReply, InitRequest};
 
 /// The smallest page size. The kernel limits a request's data in pages.
 const PAGE_BYTES: u32 = 4096;
+/// First minor version that can expire a dentry (Linux 6.2). The flag for that came later, for kernels that have the
+/// feature backported to an older version, such as those of RHEL 8 and 9.
+const EXPIRES_FROM_MINOR: u32 = 38;
 
 /// A filesystem's settings for the kernel and the session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,6 +61,8 @@ pub struct Negotiated {
     pub flags: u64,
     /// Maximum size of a write, in bytes.
     pub write_bytes: u32,
+    /// Whether the kernel can expire a dentry. Others drop it instead.
+    pub expires_names: bool,
 }
 
 impl Negotiated {
@@ -87,7 +92,8 @@ pub(super) fn agree(kernel: &InitRequest, settings: &Settings) -> Option<(Negoti
         max_write: write_bytes,
         max_pages: write_bytes.div_ceil(kernel_page_bytes()) as u16,
     };
-    Some((Negotiated { kernel_minor: kernel.minor, flags, write_bytes }, reply))
+    let expires_names = kernel.flags & init::HAS_EXPIRE_ONLY != 0 || kernel.minor >= EXPIRES_FROM_MINOR;
+    Some((Negotiated { kernel_minor: kernel.minor, flags, write_bytes, expires_names }, reply))
 }
 
 /// Returns this kernel's page size, which is 64 KiB on some Arm servers.

@@ -26,3 +26,14 @@ fn features_missing_in_older_kernels_are_dropped() {
     assert!(agree(&kernel(23, u64::MAX), &settings).is_none());
     assert!(agree(&InitRequest { major: 8, ..kernel(0, 0) }, &settings).is_none());
 }
+
+#[test]
+fn dentry_expiry_is_found_by_flag_or_by_version() {
+    let expires = |minor, flags| agree(&kernel(minor, flags), &Settings::default()).unwrap().0.expires_names;
+    // RHEL 8.9 and RHEL 9.5.
+    assert!(expires(34, init::INIT_EXT | init::HAS_EXPIRE_ONLY));
+    assert!(expires(36, init::INIT_EXT | init::HAS_EXPIRE_ONLY));
+    // Linux 6.1 lacks the feature, and 6.2 has it without the flag.
+    assert!(!expires(37, init::INIT_EXT));
+    assert!(expires(38, init::INIT_EXT));
+}

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use nix::errno::Errno;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::Blocking;
+use super::{Blocking, Negotiated};
 use crate::abi::{NodeId, Notification};
 use crate::transport::Port;
 
@@ -26,8 +26,6 @@ const THREADS: usize = 4;
 const NAME_THREADS: usize = 4;
 /// Capacity of the dentry expiry queue, in directories. Senders wait when it is full.
 const QUEUE: usize = 4096;
-/// First minor version that can expire a dentry. Earlier versions drop it instead.
-const EXPIRES_FROM_MINOR: u32 = 38;
 /// First minor version that can prune an inode's dentry without locking its directory (Linux 6.18).
 const PRUNES_FROM_MINOR: u32 = 45;
 
@@ -47,30 +45,30 @@ pub struct Notifier {
     port: Arc<dyn Port>,
     turns: Arc<Semaphore>,
     expiring: mpsc::Sender<Expiring>,
-    kernel_minor: u32,
+    kernel: Negotiated,
 }
 
 impl Notifier {
-    pub(super) fn start(port: &Arc<dyn Port>, kernel_minor: u32) -> std::io::Result<Self> {
+    pub(super) fn start(port: &Arc<dyn Port>, kernel: Negotiated) -> std::io::Result<Self> {
         let (expiring, names) = mpsc::channel(QUEUE);
         let names = Arc::new(Mutex::new(names));
         for _ in 0..NAME_THREADS {
             let (port, names) = (port.clone(), names.clone());
             std::thread::Builder::new().name("fuse-notices".into()).spawn(move || expire(&*port, &names))?;
         }
-        Ok(Self { port: port.clone(), turns: Arc::new(Semaphore::new(THREADS)), expiring, kernel_minor })
+        Ok(Self { port: port.clone(), turns: Arc::new(Semaphore::new(THREADS)), expiring, kernel })
     }
 
     /// Whether [`Self::expire_names`] only marks dentries for revalidation, rather than dropping them.
     #[must_use]
     pub fn expires_names(&self) -> bool {
-        self.kernel_minor >= EXPIRES_FROM_MINOR
+        self.kernel.expires_names
     }
 
     /// Prunes the dentry of an inode that may have moved, so that its next use looks it up again. Does nothing on older
     /// kernels, or if the inode or anything in it is in use.
     pub async fn prune(&self, node: NodeId) -> Result<(), Errno> {
-        if self.kernel_minor < PRUNES_FROM_MINOR {
+        if self.kernel.kernel_minor < PRUNES_FROM_MINOR {
             return Ok(());
         }
         self.send(Notification::Prune { node }).await

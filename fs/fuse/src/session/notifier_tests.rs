@@ -4,6 +4,8 @@ use std::time::Duration;
 use super::*;
 use crate::abi::Encoded;
 
+const KERNEL: Negotiated = Negotiated { kernel_minor: 36, flags: 0, write_bytes: 1 << 20, expires_names: true };
+
 /// A port that blocks notifications about node 1 until it is released.
 struct Held(Mutex<std::sync::mpsc::Receiver<()>>);
 
@@ -24,7 +26,7 @@ impl Port for Held {
 async fn blocked_notification_does_not_block_others() {
     let (release, held) = std::sync::mpsc::channel();
     let port: Arc<dyn Port> = Arc::new(Held(Mutex::new(held)));
-    let notifier = Notifier::start(&port, 38).unwrap();
+    let notifier = Notifier::start(&port, KERNEL).unwrap();
     let first = notifier.clone();
     let first = tokio::spawn(async move { first.inval_inode(NodeId(1), 0, 0).await });
     let others = async {
@@ -44,7 +46,7 @@ async fn blocked_notification_does_not_block_others() {
 async fn blocked_expiry_waits_for_timeout_and_blocks_nothing_else() {
     let (release, held) = std::sync::mpsc::channel();
     let port: Arc<dyn Port> = Arc::new(Held(Mutex::new(held)));
-    let notifier = Notifier::start(&port, 38).unwrap();
+    let notifier = Notifier::start(&port, KERNEL).unwrap();
     let names = |life| vec![(Bytes::from_static(b"a"), Instant::now() + life), ("b".into(), Instant::now())];
     let all = async {
         // Returns at once, long before the dentries would time out.
@@ -63,18 +65,18 @@ async fn blocked_expiry_waits_for_timeout_and_blocks_nothing_else() {
 }
 
 #[tokio::test]
-async fn dentry_expiry_needs_version_38() {
+async fn dentry_expiry_is_as_negotiated() {
     let (_release, held) = std::sync::mpsc::channel();
     let port: Arc<dyn Port> = Arc::new(Held(Mutex::new(held)));
-    assert!(!Notifier::start(&port, 37).unwrap().expires_names());
-    assert!(Notifier::start(&port, 45).unwrap().expires_names());
+    assert!(!Notifier::start(&port, Negotiated { expires_names: false, ..KERNEL }).unwrap().expires_names());
+    assert!(Notifier::start(&port, KERNEL).unwrap().expires_names());
 }
 
 #[tokio::test]
 async fn attributes_are_invalidated_while_all_threads_block() {
     let (_release, held) = std::sync::mpsc::channel();
     let port: Arc<dyn Port> = Arc::new(Held(Mutex::new(held)));
-    let notifier = Notifier::start(&port, 38).unwrap();
+    let notifier = Notifier::start(&port, KERNEL).unwrap();
     for _ in 0..THREADS {
         tokio::time::timeout(Duration::ZERO, notifier.inval_inode(NodeId(1), 0, 0)).await.unwrap_err();
     }
