@@ -147,6 +147,31 @@ fn df_follows_what_is_written_and_removed() {
     wait_used("df says what was removed", ERASED, -WRITTEN / 8..WRITTEN / 8);
 }
 
+/// Renames every listed entry away and back, which moves it to the end of the listing. The directory takes two batches.
+const RENAME_WHILE_LISTING: &str = r#"
+import os
+names = {f"n{number}" for number in range(1500)}
+os.mkdir("listed"); os.chdir("listed")
+for name in names: open(name, "w").close()
+listed = []
+with os.scandir() as entries:
+    for entry in entries:
+        listed.append(entry.name)
+        assert len(listed) <= 2 * len(names), "the listing does not end"
+        os.rename(entry.name, "away"); os.rename("away", entry.name)
+assert set(listed) == names, "an entry is missing"
+assert sorted(os.listdir()) == sorted(names)
+removed = 0
+for entry in os.scandir():
+    os.unlink(entry.name); removed += 1
+print(removed)
+"#;
+
+#[test]
+fn listing_ends_while_its_entries_are_renamed() {
+    assert_eq!(start().run(0, &format!("python3 -c '{RENAME_WHILE_LISTING}'")).unwrap(), "1500\n");
+}
+
 forebay_tests::preloaded_tests! {
     long_private_mappings = private_mappings_show_the_file_and_never_change_it,
     long_handles = handles_outlive_the_mount_and_are_stale_when_the_file_is_gone,

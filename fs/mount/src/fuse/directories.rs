@@ -2,6 +2,9 @@
 //!
 //! An open directory buffers its last batch of entries, because a shard returns more than the kernel takes in one
 //! request. Seeking backwards discards the buffer, so a rewound directory is read fresh.
+//!
+//! A new or renamed entry gets a cookie above all others of its partition, so a listing could follow such entries
+//! forever. A listing that needs a second batch therefore gets a [`Budget`].
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use forebay_fuse::abi::Caller;
 use forebay_types::{Cred, Errno, InodeId};
 use forebay_wire::meta::DirEntry;
+use forebay_wire::meta::split::{FIRST_PART_COOKIE, cookie_in_whole, place_in_part};
 
 use crate::fuse::{Ops, Outcome};
 
@@ -37,6 +41,43 @@ struct BufferedEntries {
     entries: VecDeque<DirEntry>,
     /// Whether they reach the end of the directory.
     end: bool,
+    /// Whether a batch has been fetched since the last seek.
+    has_fetched: bool,
+    budget: Option<Budget>,
+}
+
+/// Limits how many more entries a listing takes from each partition's range of cookies.
+///
+/// In each range, the entries that existed when the directory's size was read come before all later ones, and are no
+/// more than that size. So only entries added during the listing are left out, which POSIX allows.
+#[derive(Clone, Copy)]
+struct Budget {
+    /// The number of entries that the directory had.
+    entries: u64,
+    /// The range that the listing has reached, and the entries taken from it.
+    part: usize,
+    taken: u64,
+}
+
+impl Budget {
+    fn new(entries: u64) -> Self {
+        Self { entries, part: 0, taken: 0 }
+    }
+
+    /// Counts the next entry. Returns whether the listing includes it.
+    fn take(&mut self, cookie: u64) -> bool {
+        let (part, _) = place_in_part(cookie);
+        if part != self.part {
+            (self.part, self.taken) = (part, 0);
+        }
+        self.taken += 1;
+        self.taken <= self.entries
+    }
+
+    /// The cookie to continue after: `after`, or the start of the next range if this one's budget is used up.
+    fn next(&self, after: u64) -> u64 {
+        if self.taken < self.entries { after } else { after.max(cookie_in_whole(self.part + 1, FIRST_PART_COOKIE) - 1) }
+    }
 }
 
 impl BufferedEntries {
@@ -90,14 +131,37 @@ impl Ops {
         let mut known = listing.known.lock().await;
         known.go_to(after);
         if known.entries.is_empty() && !known.end {
-            let (entries, end) = self.fs.readdir(&listing.cred, dir, after, BATCH, true).await?;
-            known.end = end || entries.is_empty();
-            known.entries = entries.into();
+            self.fetch_batch(&listing.cred, dir, &mut known).await?;
             self.kernel.catch_up(dir).await;
         }
         // Stop at the first entry that `take` refuses.
         let _ = known.entries.iter().all(&mut take);
         Ok(())
+    }
+
+    /// Refills an empty buffer. Changes nothing if it fails or is cancelled.
+    async fn fetch_batch(&self, cred: &Cred, dir: InodeId, known: &mut BufferedEntries) -> Outcome<()> {
+        let (mut after, mut budget) = (known.after, known.budget);
+        if known.has_fetched && budget.is_none() {
+            // A directory's size is its number of entries.
+            budget = Some(Budget::new(Box::pin(self.fs.getattr(dir)).await?.size));
+        }
+        loop {
+            after = budget.map_or(after, |budget| budget.next(after));
+            let (mut entries, end) = self.fs.readdir(cred, dir, after, BATCH, true).await?;
+            let last = entries.last().map(|entry| entry.cookie).filter(|_| !end);
+            if let Some(budget) = &mut budget {
+                entries.retain(|entry| budget.take(entry.cookie));
+            }
+            match last {
+                Some(last) if entries.is_empty() => after = last,
+                _ => {
+                    (known.entries, known.end) = (entries.into(), last.is_none());
+                    (known.has_fetched, known.budget) = (true, budget);
+                    return Ok(());
+                }
+            }
+        }
     }
 }
 

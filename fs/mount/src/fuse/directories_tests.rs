@@ -12,7 +12,7 @@ fn entry(cookie: u64) -> DirEntry {
 }
 
 fn known(after: u64, cookies: &[u64], end: bool) -> BufferedEntries {
-    BufferedEntries { after, entries: cookies.iter().copied().map(entry).collect(), end }
+    BufferedEntries { after, entries: cookies.iter().copied().map(entry).collect(), end, ..Default::default() }
 }
 
 fn cookies(known: &BufferedEntries) -> Vec<u64> {
@@ -59,4 +59,27 @@ fn handles_are_never_used_twice() {
     let second = listings.open(Cred::ROOT);
     assert_ne!(first, second);
     assert_eq!(listings.lock().len(), 1);
+}
+
+#[test]
+fn budget_is_per_partition_and_skips_to_the_next() {
+    let added = |part, number| cookie_in_whole(part, FIRST_PART_COOKIE + number);
+    let mut budget = Budget::new(2);
+    assert!(budget.take(5));
+    assert_eq!(budget.next(5), 5);
+    assert!(budget.take(9) && !budget.take(10));
+    assert_eq!(budget.next(9), added(1, 0) - 1);
+    assert!(budget.take(added(2, 0)));
+    assert_eq!(budget.next(added(2, 0)), added(2, 0));
+    assert!(budget.take(added(2, 1)) && !budget.take(added(2, 2)));
+    assert_eq!(budget.next(added(2, 1)), added(3, 0) - 1);
+}
+
+#[test]
+fn rewinding_ends_the_budget() {
+    let mut known = BufferedEntries { has_fetched: true, budget: Some(Budget::new(1)), ..known(2, &[5], false) };
+    known.go_to(5);
+    assert!(known.has_fetched && known.budget.is_some());
+    known.go_to(0);
+    assert!(!known.has_fetched && known.budget.is_none());
 }
