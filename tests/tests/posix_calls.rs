@@ -172,9 +172,56 @@ fn listing_ends_while_its_entries_are_renamed() {
     assert_eq!(start().run(0, &format!("python3 -c '{RENAME_WHILE_LISTING}'")).unwrap(), "1500\n");
 }
 
+/// Changes privileged files as an ordinary user in every way, and checks them before they are closed.
+const CHANGE_PRIVILEGED: &str = r#"
+import mmap, os, struct
+USER, CAPABILITY, MIB = 4242, "security.capability", 1 << 20
+NET_BIND = struct.pack("<5I", 2 << 24, 1 << 10, 0, 0, 0)
+os.mkdir("/mnt/forebay/privileged"); os.chdir("/mnt/forebay/privileged")
+with open("source", "wb") as source: source.write(bytes(2 * MIB))
+source = os.open("source", os.O_RDONLY)
+ways = {
+    "write": (0, lambda fd: os.write(fd, b"new")),
+    "large": (0, lambda fd: os.write(fd, bytes(2 * MIB))),
+    "append": (os.O_APPEND, lambda fd: os.write(fd, b"new")),
+    "direct": (os.O_DIRECT, lambda fd: os.write(fd, mmap.mmap(-1, 4096))),
+    "truncate": (0, lambda fd: os.ftruncate(fd, 3)),
+    "allocate": (0, lambda fd: os.posix_fallocate(fd, 0, 8192)),
+    "copy": (0, lambda fd: os.copy_file_range(source, fd, 2 * MIB, 0, 0)),
+}
+for way, (flags, change) in ways.items():
+    # The user, the mode before and the mode after. The user is not in the group of the files.
+    for user, before, after in (USER, 0o6777, 0o777), (USER, 0o2666, 0o666), (USER, 0o777, 0o777), (0, 0o6777, 0o6777):
+        name = f"{way}-{user}-{before:o}"
+        fd = os.open(name, os.O_CREAT | os.O_WRONLY | flags)
+        os.fchmod(fd, before); os.setxattr(fd, CAPABILITY, NET_BIND); os.fstat(fd)
+        os.setgroups([]); os.setegid(user); os.seteuid(user)
+        change(fd)
+        os.seteuid(0); os.setegid(0)
+        # Ask for the mode alone, as a permission check does: the kernel refreshes everything for a size.
+        mode = os.popen(f"stat -c %a {name}").read().strip()
+        assert (mode, os.listxattr(fd)) == (f"{after:o}", []), (name, mode, os.listxattr(fd))
+        os.close(fd)
+with open("installed", "wb", 0) as installed:
+    installed.write(bytes(100000)); os.setxattr(installed.fileno(), CAPABILITY, NET_BIND); os.fsync(installed)
+assert os.listxattr("installed") == [CAPABILITY], "an earlier write removed the capability"
+os.chown("installed", USER, USER); os.setxattr("installed", CAPABILITY, NET_BIND); os.seteuid(USER)
+try: os.removexattr("installed", CAPABILITY)
+except PermissionError: print("refused")
+"#;
+
+#[test]
+fn changing_a_file_drops_its_privileges_at_once() {
+    let at = start();
+    let said = at.client(0).command("python3").args(["-c", CHANGE_PRIVILEGED]).user(&User::root()).run().unwrap();
+    assert_eq!(said, "refused\n");
+    assert_eq!(at.run(1, "stat -c %a ../privileged/write-4242-6777").unwrap(), "777\n");
+}
+
 forebay_tests::preloaded_tests! {
     long_private_mappings = private_mappings_show_the_file_and_never_change_it,
     long_handles = handles_outlive_the_mount_and_are_stale_when_the_file_is_gone,
     long_removed_folder = working_directory_removed_by_another_node_gives_enoent,
+    long_privileges = changing_a_file_drops_its_privileges_at_once,
     long_df = df_follows_what_is_written_and_removed,
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem, wall_clock};
 use forebay_fuse::abi::codes::{init, opened};
 use forebay_fuse::abi::{
-    Attr, CopyRequest, Entry, Handle, HeldLock, IoctlRequest, Listing, LockOwner, LockRequest, NodeId, Opened,
+    Attr, Caller, CopyRequest, Entry, Handle, HeldLock, IoctlRequest, Listing, LockOwner, LockRequest, NodeId, Opened,
     ReadRequest, Reply, SetAttr, SizedValue, StatFs, WriteRequest,
 };
 use forebay_fuse::session::{Notifier, Probe};
@@ -159,6 +159,11 @@ impl Front {
     }
 }
 
+/// The caller, unless it is root. For requests that do not say whether the caller may keep set-id bits.
+fn unless_root(at: &Context) -> Option<Caller> {
+    Some(at.caller()).filter(|caller| caller.uid != 0)
+}
+
 /// Converts a client error into the errno for the kernel.
 fn refuse(at: &Context) -> impl FnOnce(ClientError) -> Errno {
     move |error| convert::errno(at.opcode().name(), inode(at.node()), &error)
@@ -230,6 +235,8 @@ impl forebay_fuse::Filesystem for Front {
             None => change.await,
         };
         let attr = changed.map_err(self.refuse_found(at))?;
+        let unprivileged = (set.size.is_some() && set.kill_privileges).then(|| at.caller());
+        let attr = self.ops.after_truncation(attr, unprivileged).await.map_err(refuse(at))?;
         Ok(self.attributes(at, &attr))
     }
 
@@ -368,7 +375,13 @@ impl forebay_fuse::Filesystem for Front {
         let past_pages = !write.from_cache && self.ops.appenders.has(ino, write.handle);
         // The kernel does not sync direct writes itself.
         let syncs = past_pages && write.flags.cast_signed() & O_DSYNC != 0;
-        self.ops.write(at, ino, write).await.map_err(refuse(at))?;
+        if write.from_cache {
+            self.ops.write(at, ino, write).await.map_err(refuse(at))?;
+        } else {
+            let unprivileged = write.kill_privileges.then(|| at.caller());
+            let change = pin!(self.ops.write(at, ino, write));
+            self.ops.change_content(ino, unprivileged, change).await.map_err(refuse(at))?;
+        }
         self.traffic.fuse_bytes.fetch_add(size.into(), Ordering::Relaxed);
         self.ops.keep_pages_coherent(ino, past_pages).await;
         self.ops.kernel.written(ino);
@@ -516,7 +529,8 @@ impl forebay_fuse::Filesystem for Front {
         length: u64,
         mode: u32,
     ) -> Result<(), Errno> {
-        self.ops.allocate(at.caller(), inode(node), (offset, length), mode.cast_signed()).await.map_err(refuse(at))
+        let change = pin!(self.ops.allocate(at.caller(), inode(node), (offset, length), mode.cast_signed()));
+        self.ops.change_content(inode(node), unless_root(at), change).await.map_err(refuse(at))
     }
 
     async fn lseek(&self, at: &Context, node: NodeId, _handle: Handle, offset: u64, whence: u32) -> Result<u64, Errno> {
@@ -529,6 +543,7 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn copy_file_range(&self, at: &Context, node: NodeId, copy: CopyRequest) -> Result<u64, Errno> {
         let (from, to) = ((inode(node), copy.offset), (inode(copy.target), copy.target_offset));
-        self.ops.copy(at.caller(), from, to, copy.length).await.map_err(refuse(at))
+        let change = pin!(self.ops.copy(at.caller(), from, to, copy.length));
+        self.ops.change_content(to.0, unless_root(at), change).await.map_err(refuse(at))
     }
 }

@@ -29,6 +29,7 @@ mod killed;
 mod locks;
 mod names;
 mod negative_xattr_cache;
+mod privileges;
 mod reads;
 mod recent_page_reads;
 pub(crate) mod session;

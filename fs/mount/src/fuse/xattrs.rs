@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use forebay_fuse::abi::Caller;
-use forebay_types::{Errno, FileKind, InodeId};
+use forebay_types::{Cred, Errno, FileKind, InodeId};
 
 use crate::fuse::convert::xattr_when;
 use crate::fuse::{Ops, Outcome};
@@ -49,13 +49,21 @@ impl Ops {
         value: &[u8],
         flags: i32,
     ) -> Outcome<()> {
+        if name == CAPABILITY {
+            // A later commit of earlier writes would remove it again.
+            self.fs.flush(ino).await?;
+        }
         let set = self.fs.setxattr(&self.cred(caller), ino, name, value, xattr_when(flags)?).await;
         self.negative_xattr_cache.changed(ino);
         set
     }
 
     pub(super) async fn remove_xattr(&self, caller: Caller, ino: InodeId, name: &[u8]) -> Outcome<()> {
-        let removed = self.fs.removexattr(&self.cred(caller), ino, name).await;
+        // The kernel removes capabilities in the name of any user who changes the file, and checks for itself that an
+        // explicit removal is permitted. An immutable file cannot be changed, so it keeps them.
+        let is_forced = name == CAPABILITY && !self.fs.getattr(ino).await?.sealed;
+        let cred = if is_forced { Cred::ROOT } else { self.cred(caller) };
+        let removed = self.fs.removexattr(&cred, ino, name).await;
         self.negative_xattr_cache.changed(ino);
         removed
     }

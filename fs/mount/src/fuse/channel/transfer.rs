@@ -94,11 +94,15 @@ impl Channel {
         let mut copy = BufferPool::global().take(len);
         self.endpoint.copy_out(piece.buffer as usize, &mut copy.unfilled()[..len]);
         copy.advance(len);
-        if self.uid == 0 {
-            Ok(ops.fs.write(ino, piece.offset, copy.freeze()).await?)
-        } else {
-            Ok(ops.fs.write_unprivileged(ino, piece.offset, copy.freeze()).await?)
-        }
+        let write = pin!(async {
+            if self.uid == 0 {
+                ops.fs.write(ino, piece.offset, copy.freeze()).await
+            } else {
+                ops.fs.write_unprivileged(ino, piece.offset, copy.freeze()).await
+            }
+        });
+        // This is for capabilities. A set-id file that was not refused above has no mode cached in the kernel.
+        Ok(ops.change_content(ino, None, write).await?)
     }
 
     pub(super) async fn read(&self, request: Request) -> Outcome {

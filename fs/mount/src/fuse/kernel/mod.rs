@@ -317,6 +317,13 @@ impl Kernel {
         }
     }
 
+    /// Makes the kernel fetch an inode's attributes again. This never waits for a request.
+    pub async fn invalidate_attributes(&self, ino: InodeId) {
+        if let Some(notifier) = self.notifier.get() {
+            log_notify_error(notifier.inval_attributes(convert::node(ino)).await);
+        }
+    }
+
     /// Notifies the kernel of a write that bypassed it: the file may be longer, and its times have changed. The size is
     /// sent at once, because a mapping does not request it.
     pub async fn report_bypassed_write(&self, ino: InodeId) {
