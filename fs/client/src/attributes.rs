@@ -86,6 +86,10 @@ impl Filesystem {
         value: &[u8],
         when: XattrWhen,
     ) -> Result<(), ClientError> {
+        if name == b"security.capability" {
+            // A later commit of earlier writes would remove it again.
+            self.settle(ino).await?;
+        }
         let (name, value) = (Bytes::copy_from_slice(name), Bytes::copy_from_slice(value));
         let op = MutateOp::SetXattr { ino, name, value, when };
         let set = self.shards.mutate(ino.shard(), cred, op).await.and_then(expect_done);

@@ -49,10 +49,6 @@ impl Ops {
         value: &[u8],
         flags: i32,
     ) -> Outcome<()> {
-        if name == CAPABILITY {
-            // A later commit of earlier writes would remove it again.
-            self.fs.flush(ino).await?;
-        }
         let set = self.fs.setxattr(&self.cred(caller), ino, name, value, xattr_when(flags)?).await;
         self.negative_xattr_cache.changed(ino);
         set
