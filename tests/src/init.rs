@@ -165,11 +165,11 @@ fn replace_slurm(tree: &Path, dir: &Path) -> Result<(), LabError> {
 }
 
 /// Installs the mount helper. `mount -t forebay` looks for it only at `/sbin/mount.forebay`, and a
-/// remount at `/sbin/mount.fuse.forebay`.
+/// remount at `/sbin/mount.fuse.forebay`. `umount` looks for `/sbin/umount.fuse.forebay`.
 fn sbin(dir: &Path, slurm: Option<&Path>) -> Result<(), LabError> {
     overlay("/usr/sbin", slurm.map(|tree| tree.join("sbin")).as_deref(), &dir.join("sbin"))?;
     let client = Path::new(crate::paths::BIN).join(crate::cluster::CLIENT_PROGRAM);
-    let links = ["/usr/sbin/mount.forebay", "/usr/sbin/mount.fuse.forebay"];
+    let links = ["/usr/sbin/mount.forebay", "/usr/sbin/mount.fuse.forebay", "/usr/sbin/umount.fuse.forebay"];
     links.iter().try_for_each(|link| symlink(&client, link).context(|| format!("link {link}")))
 }
 

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use forebay_tests::node::own_program;
 use forebay_tests::posix::preload;
 use forebay_tests::{ClusterSettings, Mounted, User, wait};
+use serde_json::Value;
 
 /// Timeout for freeing a removed file's space, which happens after 30 s, when no client can still be reading it.
 const ERASED: Duration = Duration::from_secs(90);
@@ -216,6 +218,56 @@ fn changing_a_file_drops_its_privileges_at_once() {
     let said = at.client(0).command("python3").args(["-c", CHANGE_PRIVILEGED]).user(&User::root()).run().unwrap();
     assert_eq!(said, "refused\n");
     assert_eq!(at.run(1, "stat -c %a ../privileged/write-4242-6777").unwrap(), "777\n");
+}
+
+/// Writes 20 small files into a new directory. They are written back after `close`, and their names later still.
+fn write_small_files(dir: &str) -> String {
+    format!("mkdir {dir}; seq 100000 199999 | split -l 5000 - {dir}/")
+}
+
+#[test]
+fn umount_and_local_sync_leave_nothing_unflushed() {
+    let at = start();
+    let node = at.client(0);
+    let forebay = own_program(node, "forebay").unwrap().line();
+    // The client outlives a bind mount, so it can be asked afterwards.
+    let flushes = [
+        format!("{forebay} local sync; umount -i /tmp/bound"),
+        format!("{forebay} local sync /tmp/bound; umount -i /tmp/bound"),
+        "umount /tmp/bound".to_owned(),
+        "umount --no-canonicalize /tmp/bound".to_owned(),
+        "rm /usr/sbin/umount.fuse.forebay; umount /tmp/bound".to_owned(),
+    ];
+    for (round, flush) in flushes.iter().enumerate() {
+        let write = write_small_files(&format!("/tmp/bound/{round}"));
+        let script = format!(
+            "mkdir -p /tmp/bound; mount --bind /mnt/forebay /tmp/bound; {write}
+            {{ {flush}; }} >/dev/null; {forebay} --json local status"
+        );
+        let status: Value = serde_json::from_str(&node.shell(&User::root(), &script).unwrap()).unwrap();
+        let left = ["dirty_bytes", "operations_not_sent"].map(|key| status[key].as_u64());
+        assert_eq!(left, [Some(0); 2], "{flush}");
+    }
+    let refused = own_program(node, "forebay").unwrap().args(["local", "sync", "/tmp"]).run().unwrap_err().to_string();
+    assert!(refused.contains("no Forebay filesystem is mounted at /tmp"), "{refused}");
+}
+
+/// Each round waits for the leases of a killed client.
+#[test]
+fn long_closed_files_survive_a_crash_after_umount_or_local_sync() {
+    let at = start();
+    let node = at.client(0);
+    let sync = format!("{} local sync", own_program(node, "forebay").unwrap().line());
+    for (round, flush) in ["umount /mnt/forebay", &sync].into_iter().enumerate() {
+        let write = write_small_files(&format!("/mnt/forebay/{round}"));
+        let script = format!(
+            "client=$(pgrep -nx forebay-client); {write}; {flush}
+            kill -KILL $client || true; umount -l /mnt/forebay || true"
+        );
+        node.shell(&User::root(), &script).unwrap();
+        at.run(1, &format!("cat ../{round}/* | cmp - <(seq 100000 199999)")).unwrap();
+        at.cluster.mount(node).unwrap();
+    }
 }
 
 forebay_tests::preloaded_tests! {

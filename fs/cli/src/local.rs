@@ -15,6 +15,11 @@ use crate::output::{Output, bytes};
 pub enum Command {
     /// Show this node's mount, the jobs that use it, and its caches.
     Status,
+    /// Make everything durable that this node has written.
+    Sync {
+        /// The mount point [default: every Forebay mount of this node].
+        mountpoint: Option<PathBuf>,
+    },
     /// Flush and unmount.
     Umount {
         /// The mount point [default: this node's mount]. Any other mount needs --force or umount(8).
@@ -42,6 +47,12 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
             }
             other => anyhow::bail!("unexpected reply from the client daemon to Status: {other:?}"),
         },
+        Command::Sync { mountpoint } => {
+            let mountpoints = forebay_mount::umount::sync(mountpoint.as_deref())?;
+            let names: Vec<String> = mountpoints.iter().map(|at| at.display().to_string()).collect();
+            output.print(&json!({ "mountpoints": names }), || format!("{} flushed", names.join(", ")));
+            Ok(0)
+        }
         Command::Umount { mountpoint, force } => {
             let mountpoint = if force {
                 // A forced unmount must work even if the site configuration is broken.

@@ -113,9 +113,8 @@ impl Filesystem {
             return Ok(None);
         }
         file.check_locks(locks_lost)?;
-        if let Some(ClientError::Posix(Errno::Quota)) = state.error {
-            state.error = None;
-            return Err(Errno::Quota.into());
+        if state.error.as_ref().is_some_and(|error| state.is_over_limit(error)) {
+            return state.error.take().map_or(Ok(None), Err);
         }
         let Some(offset) = offset(&state) else { return Ok(None) };
         check_end(offset, data.len())?;
@@ -239,6 +238,22 @@ impl Filesystem {
         first.and(self.sync_names().await)
     }
 
+    /// [`Self::sync_all`] on behalf of a caller that is not the writer. The error of a file that is still open is
+    /// reported, and is also kept for the writer's own `fsync` or `close`.
+    pub async fn sync_for_others(&self) -> Result<(), ClientError> {
+        let flushed = futures::stream::iter(self.files.all()).map(|file| async move {
+            let result = self.flush_file(&file).await;
+            let mut state = file.lock();
+            let error = state.error.take().or(result.err());
+            if state.opens > 0 {
+                state.error.clone_from(&error);
+            }
+            error.map_or(Ok(()), Err)
+        });
+        let first = flushed.buffer_unordered(FILES_AT_ONCE).fold(Ok(()), async |first, result| first.and(result)).await;
+        first.and(self.sync_names().await)
+    }
+
     /// Dirty bytes of all files.
     #[must_use]
     pub fn dirty_bytes(&self) -> u64 {
@@ -356,8 +371,8 @@ impl Filesystem {
         match &result {
             Ok(()) => flush_batch.done(),
             // Drop the data. The writer gets the error now or on its next call, and retrying forever would not help.
-            Err(ClientError::Posix(Errno::Quota)) => {
-                tracing::info!(ino = %file.ino, bytes = flush_batch.buffer.bytes(), "dirty data discarded: quota exceeded");
+            Err(error) if file.lock().is_over_limit(error) => {
+                tracing::info!(ino = %file.ino, bytes = flush_batch.buffer.bytes(), %error, "dirty data discarded");
                 flush_batch.done();
             }
             Err(_) => {}
@@ -374,8 +389,9 @@ impl Filesystem {
         loop {
             match self.write_back_once(flush_batch, prewritten.take()).await {
                 // Space that this client freed may be credited shortly.
-                Err(error @ ClientError::Posix(Errno::Quota))
-                    if self.shards.freed.is_awaited(self.shards.leases.now()) =>
+                Err(error)
+                    if self.shards.freed.is_awaited(self.shards.leases.now())
+                        && flush_batch.file.lock().is_over_limit(&error) =>
                 {
                     attempts.pause(&error).await.map_err(|_| error)?;
                 }
@@ -429,7 +445,9 @@ impl Filesystem {
             (flush_batch.file.ino, flush_batch.behind, flush_batch.touch);
         let fence = Fence::File { file: flush_batch.file, lost: flush_batch.lost };
         let op = MutateOp::Commit { ino, extents, receipts, size_at_least, touch: at, drop_privileges, behind };
-        let reply = self.shards.mutate_within(ino.shard(), &Cred::ROOT, op, Some(fence)).await?;
+        let reply = self.shards.mutate_within(ino.shard(), &Cred::ROOT, op, Some(fence)).await;
+        flush_batch.file.lock().is_at_capacity = matches!(reply, Err(ClientError::Posix(Errno::NoSpace)));
+        let reply = reply?;
         stripes.into_iter().for_each(UncommittedStripe::named);
         namespace::expect_attr(reply).map(drop)
     }

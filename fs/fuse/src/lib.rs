@@ -8,6 +8,7 @@
 
 pub mod abi;
 mod filesystem;
+pub mod flush;
 pub mod session;
 pub mod transport;
 

@@ -28,6 +28,7 @@ mod options;
 mod passthrough;
 pub mod remount;
 mod traffic;
+pub mod umount;
 
 pub use accounting::{Accounting, JobCounts};
 pub use error::MountError;

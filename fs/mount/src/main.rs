@@ -3,14 +3,15 @@
 //! Linked as `/sbin/mount.forebay`, it is the helper that mount(8) runs for `mount -t forebay HOST[:PORT][,HOST...]/FS
 //! DIRECTORY`. It starts itself as a daemon, waits for the mount to succeed or fail, and reports the result. With
 //! `--foreground` it serves the mount itself and logs to standard error, which suits a service manager. Exit codes
-//! follow mount(8): 0, 1 (wrong usage) or 32 (not mounted).
+//! follow mount(8): 0, 1 (wrong usage) or 32 (not mounted). Linked as `/sbin/umount.fuse.forebay`, it flushes a mount
+//! before umount(8) removes it.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
 use forebay_mount::daemon::MountRequest;
-use forebay_mount::{MountError, MountOptions, MountSource, daemon, guard, launch, remount};
+use forebay_mount::{MountError, MountOptions, MountSource, daemon, guard, launch, remount, umount};
 use forebay_program::console;
 use forebay_program::processor::{self, Library};
 use tracing_subscriber::EnvFilter;
@@ -57,6 +58,11 @@ fn main() -> ExitCode {
     forebay_program::write_manuals_if_requested::<Arguments>();
     if let Some(daemon) = guard::daemon_to_guard() {
         return ExitCode::from(u8::from(guard::run(daemon).is_err()));
+    }
+    if let Some(arguments) = umount::helper_arguments() {
+        let (program, error) = (umount::PROGRAM, umount::run_helper(&arguments));
+        forebay_program::message!("forebay-client: cannot run {program}: {error}; use 'umount -i'");
+        return ExitCode::from(32);
     }
     forebay_direct::keep_freed_memory();
     let arguments = match Arguments::try_parse() {

@@ -1,6 +1,7 @@
 //! The FUSE filesystem implementation. Each method converts a request's arguments, runs the operation, and converts the
 //! result into a reply.
 
+use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,8 +24,8 @@ use tokio::runtime::Handle as Runtime;
 use crate::accounting::DataPath;
 use crate::fuse::convert::{self, OpenMode, inode, kernel_attr};
 use crate::fuse::kernel::NOT_SHORTER;
-use crate::fuse::{Channels, Ops, writes};
-use crate::{MountOptions, Passthrough, Traffic};
+use crate::fuse::{Channels, Ops, flush, writes};
+use crate::{MountOptions, Passthrough, Traffic, umount};
 
 /// Unit of `statfs`, in bytes.
 const STATFS_UNIT: u32 = 4096;
@@ -41,6 +42,7 @@ pub struct Front {
     passthrough: Option<Arc<Passthrough>>,
     no_atime: bool,
     no_dir_atime: bool,
+    timeout: Duration,
 }
 
 impl Front {
@@ -60,6 +62,7 @@ impl Front {
             passthrough,
             no_atime: options.no_atime,
             no_dir_atime: options.no_atime || options.no_dir_atime,
+            timeout: options.timeout,
         }
     }
 
@@ -466,6 +469,12 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn statfs(&self, at: &Context, node: NodeId) -> Result<StatFs, Errno> {
+        if flush::is_umount(at.caller()) {
+            if !Path::new(umount::HELPER).exists() {
+                self.ops.flush_mount(self.timeout).await.map_err(refuse(at))?;
+            }
+            return Err(Errno::EOPNOTSUPP);
+        }
         let space = self.ops.fs.statfs_of(inode(node)).await.map_err(refuse(at))?;
         let free_inodes = space.free_inodes.unwrap_or(FREE_INODES);
         let unit = u64::from(STATFS_UNIT);
@@ -482,7 +491,7 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn syncfs(&self, at: &Context, _node: NodeId) -> Result<(), Errno> {
-        self.ops.fs.sync_all().await.map_err(refuse(at))
+        self.ops.fs.sync_for_others().await.map_err(refuse(at))
     }
 
     async fn setxattr(
@@ -538,6 +547,9 @@ impl forebay_fuse::Filesystem for Front {
     }
 
     async fn ioctl(&self, at: &Context, _node: NodeId, ioctl: IoctlRequest) -> Result<(i32, Bytes), Errno> {
+        if ioctl.command == forebay_fuse::flush::COMMAND {
+            return self.ops.flush_mount(self.timeout).await.map(|()| (0, Bytes::new())).map_err(refuse(at));
+        }
         self.channels.ioctl(at, ioctl).await
     }
 

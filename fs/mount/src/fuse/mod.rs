@@ -20,6 +20,7 @@ pub(crate) mod convert;
 mod directories;
 mod error_log;
 mod estale_retry;
+mod flush;
 mod front;
 mod groups;
 mod inflight_ranges;

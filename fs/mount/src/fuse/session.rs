@@ -78,7 +78,8 @@ impl FuseSession {
         // Creates carry the umask, because a default ACL overrides it. The filesystem clears set-id bits. Inodes can be
         // looked up by number, for NFS export. Listings include attributes. Append descriptors can be mapped.
         let made = init::POSIX_ACL | init::DONT_MASK | init::HANDLE_KILLPRIV_V2 | init::EXPORT_SUPPORT;
-        let flags = made | init::DO_READDIRPLUS | init::READDIRPLUS_AUTO | init::DIRECT_IO_ALLOW_MMAP;
+        let flags =
+            made | init::DO_READDIRPLUS | init::READDIRPLUS_AUTO | init::DIRECT_IO_ALLOW_MMAP | init::HAS_SYNCFS;
         let flags = flags | if options.passthrough.is_some() { init::PASSTHROUGH } else { 0 };
         let settings = Settings { readers: Sizing::of_this_machine().fuse_readers, ..Settings::default() };
         let settings = Settings { timeout: options.timeout, flags: settings.flags | flags, ..settings };

@@ -1,0 +1,99 @@
+//! Flushes a mount from outside its daemon, for `forebay local sync` and as the helper of umount(8).
+//!
+//! The kernel ends a FUSE connection without asking the daemon, so `umount` would return before closed files are
+//! durable. umount(8) runs [`HELPER`] instead if that exists, which flushes first.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use nix::libc::{ENOTCONN, ENOTTY};
+
+use crate::mounts;
+use crate::node::force::real_path;
+
+/// The link to `forebay-client` that umount(8) looks for.
+pub(crate) const HELPER: &str = "/sbin/umount.fuse.forebay";
+/// umount(8) itself.
+pub const PROGRAM: &str = "/bin/umount";
+
+/// Why [`sync`] failed.
+#[derive(Debug, thiserror::Error)]
+pub enum SyncError {
+    /// The mount table cannot be read.
+    #[error("cannot read /proc/self/mountinfo: {0}; is /proc mounted?")]
+    Table(io::Error),
+    /// There is no such mount.
+    #[error("no Forebay filesystem is mounted {place}; 'findmnt -t fuse.forebay' lists the mounts")]
+    NotMounted {
+        /// `at` and the path, or `on this node`.
+        place: String,
+    },
+    /// Some data may not be durable.
+    #[error("cannot flush {}: {source}; {remedy}", mountpoint.display())]
+    Flush {
+        /// The mountpoint.
+        mountpoint: PathBuf,
+        /// The OS error.
+        source: io::Error,
+        /// What to do.
+        remedy: &'static str,
+    },
+}
+
+/// Makes everything durable that was written to a mount, or to all mounts. Returns the mountpoints. A mount that fails
+/// does not keep the others from being flushed.
+pub fn sync(mountpoint: Option<&Path>) -> Result<Vec<PathBuf>, SyncError> {
+    let wanted = mountpoint.map(real_path);
+    let all = mounts::ours().map_err(SyncError::Table)?.into_iter().map(|entry| entry.mountpoint);
+    let all: Vec<PathBuf> = all.filter(|found| wanted.as_ref().is_none_or(|wanted| wanted == found)).collect();
+    if all.is_empty() {
+        let place = mountpoint.map_or_else(|| "on this node".to_owned(), |at| format!("at {}", at.display()));
+        return Err(SyncError::NotMounted { place });
+    }
+    let results: Vec<_> = all.into_iter().map(sync_one).collect();
+    results.into_iter().collect()
+}
+
+fn sync_one(mountpoint: PathBuf) -> Result<PathBuf, SyncError> {
+    let flushed = File::open(&mountpoint).and_then(|root| {
+        // This hands the dirty pages of shared mappings to the daemon.
+        let pages = nix::unistd::syncfs(&root);
+        Ok(forebay_fuse::flush::request(&root).and(pages)?)
+    });
+    let Err(source) = flushed else { return Ok(mountpoint) };
+    let remedy = match source.raw_os_error() {
+        Some(ENOTTY) => "its client is of an older release, so use 'forebay local umount' and mount again",
+        Some(ENOTCONN) => "its client has died, so unmount it and mount again",
+        _ => "see 'forebay status' and the client's log",
+    };
+    Err(SyncError::Flush { mountpoint, source, remedy })
+}
+
+/// Returns the arguments if this process was started as the helper of umount(8): the mountpoint, then flags.
+#[must_use]
+pub fn helper_arguments() -> Option<Vec<OsString>> {
+    let mut arguments = std::env::args_os();
+    arguments.next().filter(|name| Path::new(name).file_name() == Path::new(HELPER).file_name())?;
+    Some(arguments.collect())
+}
+
+/// Flushes the mount, then becomes umount(8). Returns only if that cannot be started.
+///
+/// As on a local disk, a failed flush does not prevent the unmount. A lazy or forced unmount does not wait at all, and
+/// with `-N` the path belongs to another mount namespace.
+pub fn run_helper(arguments: &[OsString]) -> io::Error {
+    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
+    if let Some(mountpoint) = arguments.first().map(Path::new).filter(|_| !["-l", "-f", "-N"].into_iter().any(has))
+        && let Err(error) = File::open(mountpoint).and_then(|root| Ok(forebay_fuse::flush::request(&root)?))
+        // A dead client has nothing to flush, and one of an older release cannot be asked.
+        && !matches!(error.raw_os_error(), Some(ENOTCONN | ENOTTY))
+    {
+        let mountpoint = mountpoint.display();
+        forebay_program::message!("umount: cannot flush {mountpoint}: {error}; data may be lost, see the client's log");
+    }
+    Command::new(PROGRAM).args(["--internal-only", "--no-canonicalize"]).args(arguments).exec()
+}
