@@ -270,6 +270,65 @@ fn long_closed_files_survive_a_crash_after_umount_or_local_sync() {
     }
 }
 
+/// Changes files through one mount while they are open on another, which calls neither `stat` nor `read` afterwards.
+const GROWN_ELSEWHERE: &str = r#"
+import ctypes, mmap, os, signal, sys
+PAGE, libc = mmap.PAGESIZE, ctypes.CDLL(None)
+libc.mmap.restype = ctypes.c_void_p
+libc.mmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long]
+def open_both(name, size):
+    writer = os.open(f"/mnt/forebay/{name}", os.O_CREAT | os.O_WRONLY)
+    os.write(writer, b"a" * size)
+    return writer, os.open(f"{sys.argv[1]}/{name}", os.O_RDONLY)
+def byte_at(address):
+    child = os.fork()
+    if child == 0: os._exit(ctypes.string_at(address, 1)[0])
+    return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+def send(fd, offset):
+    out, into = os.pipe()
+    os.sendfile(into, fd, offset, 4096); os.close(into)
+    return os.read(out, 4096)
+
+writer, reader = open_both("mapped", 100)
+base = libc.mmap(None, 8 * PAGE, mmap.PROT_READ, mmap.MAP_SHARED, reader, 0)
+assert byte_at(base) == ord("a")
+for page in 1, 2, 3:
+    os.pwrite(writer, b"b", page * PAGE)
+    assert byte_at(base + page * PAGE) == ord("b"), page
+    assert byte_at(base + (page + 1) * PAGE) == -signal.SIGBUS, page
+os.ftruncate(writer, PAGE)
+assert byte_at(base + PAGE) == -signal.SIGBUS
+
+writer, reader = open_both("sent", 100)
+assert send(reader, 0) == b"a" * 100
+os.write(writer, b"more")
+assert send(reader, 100) == b"more" and send(reader, 104) == b""
+
+# Every other way to learn the size gives the true one.
+def append(name):
+    fd = os.open(f"{sys.argv[1]}/{name}", os.O_WRONLY | os.O_APPEND)
+    os.write(fd, b"!")
+    return os.lseek(fd, 0, os.SEEK_CUR) - 1
+sizes = {
+    "stat": lambda fd: os.fstat(fd).st_size,
+    "seek": lambda fd: os.lseek(fd, 0, os.SEEK_END),
+    "read": lambda fd: len(os.read(fd, 1 << 20)),
+    "append": lambda fd: append("append"),
+}
+for name, size in sizes.items():
+    writer, reader = open_both(name, 100)
+    assert send(reader, 0) == b"a" * 100
+    os.write(writer, b"more")
+    assert size(reader) == 104, name
+"#;
+
+#[test]
+fn mappings_and_sendfile_see_a_file_grow_on_another_mount() {
+    let at = start();
+    let other = at.cluster.mount_again(at.client(0)).unwrap();
+    at.client(0).command("python3").args(["-c", GROWN_ELSEWHERE, &other]).user(&User::root()).run().unwrap();
+}
+
 forebay_tests::preloaded_tests! {
     long_private_mappings = private_mappings_show_the_file_and_never_change_it,
     long_handles = handles_outlive_the_mount_and_are_stale_when_the_file_is_gone,

@@ -127,6 +127,7 @@ impl Front {
     fn opened(&self, ino: InodeId, flags: i32, is_new: bool) -> Opened {
         let handle = self.ops.new_handle(OpenMode::of(flags).write);
         self.ops.open_files.open((ino, handle), flags, is_new);
+        self.ops.kernel.growth.opened(ino, writes(handle));
         if let Some(backing) = self.passthrough.as_ref().and_then(|copies| copies.open(ino)) {
             // With passthrough, no read will reach the daemon.
             self.accessed(ino, flags);
@@ -320,6 +321,11 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn open(&self, at: &Context, node: NodeId, flags: u32, _kill_privileges: bool) -> Result<Opened, Errno> {
         let mode = OpenMode::of(flags.cast_signed());
+        let _opening = if mode.write {
+            Some(self.ops.kernel.begin_write_open(inode(node)).await.map_err(self.refuse_found(at))?)
+        } else {
+            None
+        };
         self.ops.open(at.caller(), inode(node), mode).await.map_err(self.refuse_found(at))?;
         Ok(self.opened(inode(node), flags.cast_signed(), false))
     }
@@ -414,6 +420,7 @@ impl forebay_fuse::Filesystem for Front {
     ) -> Result<(), Errno> {
         let ino = inode(node);
         self.ops.appenders.release(ino, handle);
+        self.ops.kernel.growth.closed(ino, writes(handle));
         if let Some(copies) = &self.passthrough {
             copies.release(ino);
         }

@@ -45,6 +45,11 @@ impl Ops {
                 break;
             }
             let Some(attr) = pages.begin_reading(|| self.fs.seen(ino)) else { continue };
+            if self.kernel.growth.is_raising(ino) {
+                pages.end_reading(Phase::Waiting);
+                Box::pin(self.kernel.growth.until_raised(ino)).await;
+                continue;
+            }
             self.appenders.paged(ino);
             // The kernel zero-fills a short reply up to the size it has.
             if attr.size < range.end() && !self.kernel.shorten(&attr).await {
@@ -74,6 +79,7 @@ impl Ops {
         pages.must_not_keep();
         let pieces = self.fs.read_pieces(ino, range.offset, range.len as u32).await?;
         if end_of(range, &pieces) < range.end() {
+            self.kernel.growth.use_size(ino).await;
             self.kernel.shorten(&self.fs.getattr(ino).await?).await;
         }
         Ok(pieces)

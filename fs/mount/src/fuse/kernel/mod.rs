@@ -13,10 +13,12 @@
 //! ([`Kernel::forget_names`]). If the kernel blocks that, the mount waits for their timeouts, as for short-lived
 //! dentries.
 //!
-//! [`dentry_expiry`], [`dir_parents`] and [`locked`] track the kernel's dentries; [`pages`] and [`sizes`] track its files.
+//! [`dentry_expiry`], [`dir_parents`] and [`locked`] track the kernel's dentries; [`pages`], [`sizes`] and [`growth`]
+//! track its files.
 
 mod dentry_expiry;
 mod dir_parents;
+mod growth;
 mod locked;
 pub(super) mod pages;
 mod sizes;
@@ -37,6 +39,7 @@ use tokio::time::sleep_until;
 use crate::fuse::{Outcome, convert};
 use dentry_expiry::{CarriedExpiry, DentryExpiry, Name, Names};
 use dir_parents::DirParents;
+use growth::{Growth, Opening, RAISED_SIZE};
 use locked::Locked;
 use pages::{INVALIDATION_TIMEOUT, Pages};
 use sizes::Sizes;
@@ -72,6 +75,7 @@ pub(super) struct Kernel {
     locked: Locked,
     pub pages: Arc<Pages>,
     pub sizes: Sizes,
+    pub growth: Arc<Growth>,
     /// Read-locked by each cacheable reply in flight. Taking the write lock waits until they have all arrived.
     replies_in_flight: Arc<RwLock<()>>,
 }
@@ -108,6 +112,7 @@ impl Kernel {
             dir_parents: Mutex::default(),
             locked: Locked::default(),
             sizes: Sizes::default(),
+            growth: Arc::default(),
             replies_in_flight: Arc::default(),
         });
         fs.set_invalidation_listener(this.clone());
@@ -260,6 +265,7 @@ impl Kernel {
     /// Handles FORGET: the kernel has dropped `lookups` references to the inode.
     pub fn forgotten(&self, ino: InodeId, lookups: u64) {
         lock(&self.dir_parents).forget(ino, lookups);
+        self.growth.forgotten(ino);
     }
 
     /// Returns attributes for GETATTR once it is safe to send them. After the reply, the kernel serves reads from its
@@ -290,6 +296,7 @@ impl Kernel {
                 );
             }
             if reads {
+                self.growth.use_size(ino).await;
                 self.shorten(&attr).await;
             }
         });
@@ -338,19 +345,54 @@ impl Kernel {
         self.written(ino);
     }
 
-    /// Makes the kernel drop a size from before the file's last truncation. Returns false if the caller must retry,
-    /// because the kernel accepts no size while a local application is changing it.
+    /// Makes the kernel drop a size from before the file's last truncation, or a [raised](growth) one. Returns false if
+    /// the caller must retry, because the kernel accepts no size while a local application is changing it.
     pub async fn shorten(&self, attr: &Attr) -> bool {
-        if self.sizes.is_short_enough(attr) {
+        let raised = self.growth.raised(attr.ino);
+        if raised.is_none() && self.sizes.is_short_enough(attr) {
             return true;
         }
         let begun = Instant::now();
         match Box::pin(tokio::time::timeout(INVALIDATION_TIMEOUT, self.probe(attr))).await {
-            Ok(Ok(()) | Err(NOT_SHORTER)) => self.sizes.shortened(attr, begun),
+            Ok(Ok(()) | Err(NOT_SHORTER)) => {
+                self.sizes.shortened(attr, begun);
+                if let Some(token) = raised {
+                    self.growth.restored(attr.ino, token);
+                }
+            }
             Ok(Err(Errno::EBUSY)) => return false,
+            Err(_) if raised.is_some() => return false,
             failed => tracing::debug!(ino = %attr.ino, ?failed, "the kernel may have a stale, larger file size"),
         }
         true
+    }
+
+    /// Call before opening a file for writing, and keep the guard until the handle is recorded. Restores a raised size.
+    pub async fn begin_write_open(&self, ino: InodeId) -> Outcome<Opening<'_>> {
+        let opening = self.growth.opening(ino);
+        self.growth.until_raised(ino).await;
+        if self.growth.raised(ino).is_some() {
+            Box::pin(async { Outcome::Ok(self.shorten(&self.fs.getattr(ino).await?).await) }).await?;
+        }
+        Ok(opening)
+    }
+
+    /// [Raises](growth) the kernel's size of a file that has no pages. Once started, the notification continues even if
+    /// the future is dropped, and keeps `guards`.
+    async fn raise_size(&self, ino: InodeId, guards: impl Send + 'static) {
+        let Some((notifier, probe)) = self.notifier.get().zip(self.probe.get()) else { return };
+        // Only the probe can restore the size for certain.
+        if !probe.is_usable().await || !self.growth.begin_raise(ino) {
+            return;
+        }
+        let (notifier, growth) = (notifier.clone(), self.growth.clone());
+        let raise = self.runtime.spawn(async move {
+            log_notify_error(notifier.grow(convert::node(ino), RAISED_SIZE).await);
+            growth.end_raise(ino);
+            drop(guards);
+        });
+        // The task is cancelled only when the runtime, and so the mount, shuts down.
+        let _ = raise.await;
     }
 
     async fn probe(&self, attr: &Attr) -> Result<(), Errno> {
@@ -430,12 +472,20 @@ impl Kernel {
 impl InvalidationListener for Kernel {
     fn forget(&self, ino: InodeId) -> BoxFuture<'_, ()> {
         let pending_invalidation = self.pages.pending_invalidation(ino);
-        self.sizes.shared(ino, self.fs.seen(ino).map_or(0, |attr| attr.size));
+        let attr = self.fs.seen(ino);
+        self.sizes.shared(ino, attr.map_or(0, |attr| attr.size));
+        let raising = if attr.is_some_and(|attr| attr.sealed) { None } else { self.growth.announce(ino) };
         Box::pin(async move {
             // Replies in flight were built from the state being invalidated. They arrive quickly, so wait for them.
             drop(self.replies_in_flight.write().await);
             self.expire_all_dentries(ino).await;
-            self.pages.forget(ino, pending_invalidation).await;
+            let Some(raising) = raising else { return self.pages.forget(ino, pending_invalidation).await };
+            self.pages.forget(ino, pending_invalidation.clone()).await;
+            // Any other reference belongs to a blocked invalidation. The last page may then still be there, and a raise
+            // would expose its padding.
+            if Arc::strong_count(&pending_invalidation) == 1 {
+                self.raise_size(ino, (raising, pending_invalidation)).await;
+            }
         })
     }
 
