@@ -125,3 +125,44 @@ fn wrong_usage(at: &Mounted, fs: &str) {
         }
     }
 }
+
+#[test]
+fn a_filesystem_is_sized_and_deleted() {
+    let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
+    let (fs, ask) = (at.cluster.filesystem(), |args: &[&str]| at.cluster.ask(args).unwrap());
+    let refused = |args: &[&str], words: &str| {
+        let output = at.cluster.forebay(at.client(0)).unwrap().args(args).deadline(SOON).output().unwrap();
+        assert!(output.status.code() == Some(2) && output.stderr.contains(words), "{args:?}: {}", output.stderr);
+    };
+    let dd = |name: &str, mib: u32| format!("dd if=/dev/urandom of={name} bs=1M count={mib} conv=fsync");
+    at.run(0, &dd("early", 6)).unwrap();
+    refused(&["fs", "update", fs, "--capacity", "4MiB"], "remove or evict files first");
+    ask(&["fs", "update", fs, "--capacity", "8MiB"]);
+    assert_eq!(at.run(0, "df --output=size,avail -BM . | tail -1 | xargs").unwrap().trim(), "8M 2M");
+    assert_eq!(ask(&["fs", "show", fs])["free_bytes"], 2 << 20);
+    assert!(try_it(&at, 0, &dd("late", 3)).contains("No space left on device"));
+    at.run(0, "rm late").unwrap();
+
+    // Evicted data does not count.
+    at.attach_cold().unwrap();
+    let own = at.cold_folder("own").unwrap().join("object");
+    std::fs::write(&own, "not Forebay's").unwrap();
+    ask(&["fs", "evict", fs, "/"]);
+    forebay_tests::wait::until_true("the evicted bytes can be written again", SOON, || {
+        try_it(&at, 0, &format!("{} && echo written", dd("late", 5))).contains("written")
+    })
+    .unwrap();
+
+    refused(&["fs", "delete", fs], "--yes");
+    refused(&["fs", "delete", fs, "--yes"], "in use by c1");
+    at.cluster.unmount(at.client(0)).unwrap();
+    let deleted = ask(&["fs", "delete", fs, "--yes"]);
+    assert_ne!(deleted["deleted_objects"], 0, "{deleted}");
+    assert!(own.exists());
+    assert_eq!(ask(&["fs", "list"]), Value::Array(Vec::new()));
+
+    assert_ne!(ask(&["fs", "create", fs, "--capacity", "1GiB"])["id"], deleted["id"]);
+    let listed = &ask(&["fs", "list"])[0];
+    assert_eq!((&listed["capacity_bytes"], &listed["used_files"]), (&Value::from(1 << 30), &Value::from(1)));
+    ask(&["fsck", fs]);
+}

@@ -52,6 +52,13 @@ fn each_fault_raises_its_own_alert() {
     only("data-at-risk", Critical, |s| s.redundancy.as_mut().unwrap().exposed_groups = 1);
     only("capacity-full", Critical, |s| s.capacity = Some(space(98, None)));
     only("capacity-filling", Warning, |s| s.capacity = Some(space(50, Some(600))));
+    let filled = |hot_bytes| {
+        let usage = crate::status::Usage { hot_bytes, capacity_bytes: Some(100), ..Default::default() };
+        vec![crate::status::Filesystem { usage: Some(usage), ..Default::default() }]
+    };
+    assert_eq!(evaluate(&Status { filesystems: filled(92), ..healthy() }), []);
+    only("filesystem-nearly-full", Warning, |s| s.filesystems = filled(95));
+    only("filesystem-full", Critical, |s| s.filesystems = filled(120));
     only("tier-unreachable", Critical, |s| s.tiers[0].error = Some("refused".into()));
     only("stager-away", Critical, |s| s.stager.as_mut().unwrap().error = Some("refused".into()));
     only("outputs-parked", Warning, |s| s.stager.as_mut().unwrap().parked_jobs = 2);
@@ -61,4 +68,11 @@ fn each_fault_raises_its_own_alert() {
     assert_eq!(cause, "the clock of s2 is 5.0 s behind the other hosts");
     let cause = only("mixed-versions", Warning, |s| s.hosts[2].version = Some("1.1.0".into()));
     assert!(cause.ends_with("1.0.0 on s1, s2; 1.1.0 on s3"), "{cause}");
+    let levels = |s: &mut Status, levels: [u32; 3]| {
+        s.level = Some(1);
+        s.hosts.iter_mut().zip(levels).for_each(|(host, level)| host.level = Some(level));
+    };
+    let cause = only("mixed-versions", Warning, |s| levels(s, [2, 1, 2]));
+    assert!(cause.ends_with("level 2 on s2"), "{cause}");
+    only("upgrade-unfinished", Warning, |s| levels(s, [2, 2, 2]));
 }

@@ -30,6 +30,8 @@ pub struct Status {
     pub epoch: u64,
     /// The erasure code while every host is up, as in `4+2`.
     pub geometry: String,
+    /// The cluster's level; absent if the cluster did not report it.
+    pub level: Option<u32>,
     /// Why the cluster did not report its state. Hosts and drives then come from the last known map.
     pub error: Option<ClusterFailure>,
     /// The storage hosts.
@@ -117,6 +119,8 @@ pub struct Host {
     pub leads: usize,
     /// The version of its `forebayd`.
     pub version: Option<String>,
+    /// The highest cluster level that it supports.
+    pub level: Option<u32>,
     /// How far its clock is ahead of the clock of the machine that took the snapshot.
     pub clock_offset_ms: Option<i64>,
     /// Time since its `forebayd` started.
@@ -274,6 +278,8 @@ pub struct Usage {
     pub saved_bytes: u64,
     /// Number of files and directories.
     pub used_files: u64,
+    /// The filesystem's capacity, which limits `hot_bytes`; absent if it has none.
+    pub capacity_bytes: Option<u64>,
 }
 
 /// A cold tier.

@@ -166,7 +166,8 @@ export function showTiers({ filesystems, tiers, error }) {
   if (filesystems.length === 0) return error ? showFailure("tiers", error.reason) : fill("tiers", "", empty("No filesystems"));
   const items = filesystems.map(({ name, usage, error }) => {
     const size = usage ? `${bytes(usage.used_bytes)}, ${count(usage.used_files)} files` : "";
-    const item = element("div", "item", element("div", "spread", clipped("b", name), element("span", "muted", size)));
+    const limit = usage?.capacity_bytes ? `, capacity ${bytes(usage.capacity_bytes)}` : "";
+    const item = element("div", "item", element("div", "spread", clipped("b", name), element("span", "muted", size + limit)));
     if (usage) {
       const { hot_bytes: hot, cold_bytes: cold } = usage;
       item.append(

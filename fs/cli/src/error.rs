@@ -56,7 +56,7 @@ pub enum UsageError {
         have: String,
     },
     /// A host has no drive to add.
-    #[error("host {host} has no new drive: restart its forebayd with another --drive first")]
+    #[error("host {host} has no new drive: give the path of one, as in 'forebay cluster drive add {host} /dev/sdb'")]
     NoNewDrive {
         /// The host.
         host: String,
@@ -138,5 +138,23 @@ pub enum UsageError {
         what: &'static str,
         /// The name given.
         name: String,
+    },
+    /// A capacity is less than the filesystem's hot data.
+    #[error(
+        "filesystem '{fs}' has {used} of hot data, more than a capacity of {capacity}: remove or evict files first"
+    )]
+    CapacityBelowUse {
+        /// The filesystem.
+        fs: String,
+        /// The requested capacity.
+        capacity: String,
+        /// Its hot data.
+        used: String,
+    },
+    /// A deletion was not confirmed.
+    #[error("filesystem '{fs}' was not deleted: type its name on a terminal when asked, or pass --yes")]
+    NotConfirmed {
+        /// The filesystem.
+        fs: String,
     },
 }

@@ -1,7 +1,9 @@
 //! `forebay fs`: manages filesystems and moves data between tiers.
 
 mod collect;
+mod delete;
 mod location;
+mod settings;
 mod show;
 
 use anyhow::Context;
@@ -9,7 +11,6 @@ use clap::{Args, Subcommand};
 use forebay_admin::status::Usage;
 use forebay_client::{Cluster, Filesystem};
 use forebay_types::{ByteRange, Compression, Cred, FileKind, InodeId, LifetimeClass, TierId};
-use forebay_wire::cluster::{AdminRequest, ClusterReply};
 use forebay_wire::map::{ClusterMap, FsEntry, TierEntry};
 use forebay_wire::meta::SetAttr;
 use forebay_wire::tier::{Progress, TaskSpec};
@@ -31,15 +32,24 @@ pub enum Command {
         /// Compression of its data: none, lz4 or zstd.
         #[arg(long, value_name = "HOW", default_value_t)]
         compression: Compression,
+        /// Limit on its hot data, such as 10TiB. Writes beyond it fail with ENOSPC [default: none].
+        #[arg(long, value_name = "SIZE", value_parser = settings::parse_capacity)]
+        capacity: Option<settings::Capacity>,
     },
     /// Change a filesystem's settings.
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     Update {
         /// Its name.
         name: String,
         /// Compression of data written from now on: none, lz4 or zstd.
-        #[arg(long, value_name = "HOW")]
-        compression: Compression,
+        #[arg(long, value_name = "HOW", group = "change")]
+        compression: Option<Compression>,
+        /// Limit on its hot data, such as 10TiB, or none. It cannot be less than the hot data that it has.
+        #[arg(long, value_name = "SIZE", group = "change", value_parser = settings::parse_capacity)]
+        capacity: Option<settings::Capacity>,
     },
+    /// Delete a filesystem and all its files. It must not be mounted.
+    Delete(delete::Arguments),
     /// List filesystems, with their hot and cold bytes.
     List,
     /// Show a filesystem's usage, free space and cold tiers.
@@ -121,8 +131,13 @@ fn parse_range(text: &str) -> Result<ByteRange, String> {
 
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
     match command {
-        Command::Create { name, compression } => create(&connection.cluster()?, name, compression, output).await,
-        Command::Update { name, compression } => update(&connection.cluster()?, name, compression, output).await,
+        Command::Create { name, compression, capacity } => {
+            settings::create(connection, name, (compression, capacity), output).await
+        }
+        Command::Update { name, compression, capacity } => {
+            settings::update(connection, name, (compression, capacity), output).await
+        }
+        Command::Delete(arguments) => delete::run(connection, arguments, output).await,
         Command::Show { name } => show::run(connection, &name, output).await,
         Command::List => list(connection, output).await,
         Command::Tier(TierCommand::Store(command)) => tier::run(connection, command, output).await,
@@ -156,31 +171,14 @@ pub(crate) async fn find(fs: &Filesystem, path: &str) -> anyhow::Result<InodeId>
     Ok(found.with_context(|| format!("{path} in filesystem '{}'", fs.name()))?.ino)
 }
 
-/// Creates a filesystem. Also used by `forebay dev`.
-pub async fn create(cluster: &Cluster, name: String, compression: Compression, output: &Output) -> anyhow::Result<()> {
-    let request = AdminRequest::CreateFs { name: name.clone(), compression };
-    let ClusterReply::Filesystem { fs, .. } = cluster.administer(request).await? else {
-        anyhow::bail!("unexpected reply from the cluster to CreateFs");
-    };
-    let value = json!({ "id": fs.0, "name": name, "compression": compression.to_string() });
-    output.print(&value, || format!("created filesystem '{name}'"));
-    Ok(())
-}
-
-async fn update(cluster: &Cluster, name: String, compression: Compression, output: &Output) -> anyhow::Result<()> {
-    cluster.administer(AdminRequest::UpdateFs { name: name.clone(), compression }).await?;
-    let value = json!({ "name": name, "compression": compression.to_string() });
-    output.print(&value, || match compression {
-        Compression::None => format!("new data in '{name}' is not compressed"),
-        _ => format!("new data in '{name}' is compressed with {compression}"),
-    });
-    Ok(())
-}
-
 async fn list(connection: &Connection, output: &Output) -> anyhow::Result<()> {
     let map = connection.cluster()?.current_map().await?;
     let mut all: Vec<(&FsEntry, Usage)> = Vec::new();
     for entry in &map.filesystems {
+        if entry.is_being_deleted() {
+            all.push((entry, Usage::default()));
+            continue;
+        }
         let fs = connection.filesystem(&entry.name).await?;
         let usage = Usage::of(&fs).await;
         fs.abandon().await;
@@ -196,18 +194,22 @@ async fn list(connection: &Connection, output: &Output) -> anyhow::Result<()> {
             "cold_bytes": usage.cold_bytes,
             "saved_bytes": usage.saved_bytes,
             "used_files": usage.used_files,
+            "capacity_bytes": usage.capacity_bytes,
+            "deleting": entry.is_being_deleted(),
         })
     });
     output.print(&json!(value.collect::<Vec<_>>()), || {
         if all.is_empty() {
             return "no filesystem yet: create one with 'forebay fs create NAME'".into();
         }
-        let heading = ["NAME", "USED", "SAVED", "FILES", "COMPRESSION", "HOT", "COLD"].map(str::to_owned).to_vec();
+        let heading =
+            ["NAME", "USED", "SAVED", "FILES", "COMPRESSION", "HOT", "COLD", "CAPACITY"].map(str::to_owned).to_vec();
         let rows = all.iter().map(|(entry, usage)| {
             let (used, saved, files) =
                 (bytes(usage.used_bytes), bytes(usage.saved_bytes), usage.used_files.to_string());
             let (hot, cold) = (bytes(usage.hot_bytes), bytes(usage.cold_bytes));
-            vec![entry.name.clone(), used, saved, files, entry.compression.to_string(), hot, cold]
+            let capacity = usage.capacity_bytes.map_or("-".into(), bytes);
+            vec![entry.name.clone(), used, saved, files, entry.compression.to_string(), hot, cold, capacity]
         });
         table(&std::iter::once(heading).chain(rows).collect::<Vec<_>>())
     });

@@ -41,6 +41,8 @@ pub(crate) struct FileState {
     pub read_reported: Option<Timestamp>,
     /// A write-back error that has not been reported yet.
     pub error: Option<ClientError>,
+    /// Whether the last commit was refused because of the filesystem's capacity.
+    pub is_at_capacity: bool,
     /// Cached extents.
     pub known: ExtentCache,
     /// Truncations sent to the shard. `cuts_over` counts those that `dirty` is known to reflect.
@@ -126,6 +128,12 @@ impl FileState {
             all.write(at, piece.clone());
         }
         all
+    }
+
+    /// Whether `error` comes from a quota or from the filesystem's capacity, and not from full drives.
+    pub fn is_over_limit(&self, error: &ClientError) -> bool {
+        use forebay_types::Errno::{NoSpace, Quota};
+        matches!((error, self.is_at_capacity), (ClientError::Posix(Quota), _) | (ClientError::Posix(NoSpace), true))
     }
 
     /// Applies this node's unreported writes and reads to `attr`.

@@ -60,8 +60,13 @@ impl Background {
 impl Filesystem {
     /// Opens a session on the named filesystem. `client` is this node's display name.
     pub async fn mount(cluster: &Cluster, name: &str, client: &str) -> Result<Self, ClientError> {
-        let id = Self::find(cluster, name).await?;
+        let mut id = Self::find(cluster, name).await?;
         let session = Arc::new(Session::open(cluster, client, name).await?);
+        if cluster.level() >= forebay_wire::level::Level::TWO {
+            // The cached map may be from before the name was reused. From now on the session prevents a deletion.
+            cluster.current_map().await?;
+            id = Self::find(cluster, name).await?;
+        }
         let files: Arc<Files> = Arc::default();
         let background = Arc::new(Background { tasks: std::sync::Mutex::default() });
         let this = Self {
@@ -111,6 +116,9 @@ impl Filesystem {
         let map = if known.filesystem(name).is_some() { known } else { cluster.current_map().await? };
         match map.filesystem(name) {
             Some(fs) => Ok(fs.id),
+            None if map.filesystems.iter().any(|fs| fs.given_name() == name) => {
+                Err(ClusterError::Invalid { reason: format!("filesystem '{name}' is being deleted") }.into())
+            }
             None => {
                 let have: Vec<&str> = map.filesystems.iter().map(|fs| fs.name.as_str()).collect();
                 let have = if have.is_empty() { "none".into() } else { have.join(", ") };

@@ -1,6 +1,6 @@
 //! Quotas: setting them, reading usage, and assigning a tree to a directory quota.
 
-use forebay_types::{Cred, Errno, FileKind, InodeId, Owner, Quota, ShardId, Space, Statfs, limits};
+use forebay_types::{Cred, Errno, FileKind, InodeId, Limits, Owner, Quota, ShardId, Space, Statfs, limits};
 use forebay_wire::meta::{MetaReply, MutateOp, OwnerUsage, QuotaChange, QuotaState, ReadOp};
 use futures::StreamExt;
 
@@ -66,17 +66,38 @@ impl Quotas<'_> {
         Ok(all)
     }
 
-    /// Restricts `all` to a directory's quota: its hard limits, or the soft ones where no hard limit is set.
-    pub(crate) async fn within_quota(self, dir: InodeId, all: Statfs) -> Result<Statfs, ClientError> {
+    /// The filesystem's capacity in bytes, if it has one.
+    pub async fn capacity(self) -> Result<Option<u64>, ClientError> {
+        Ok(self.of_directory(InodeId::ROOT).await?.and_then(|quota| quota.hard.bytes))
+    }
+
+    /// Sets or removes the filesystem's capacity. It takes effect when the shards get their budgets.
+    pub async fn set_capacity(self, bytes: Option<u64>) -> Result<(), ClientError> {
+        let (owner, hard) = (Owner::FILESYSTEM, Limits { bytes, inodes: None });
+        let change = match bytes {
+            Some(_) => QuotaChange::Set { owner, quota: Quota { hard, ..Quota::default() } },
+            None => QuotaChange::Unset { owner },
+        };
+        match self.update(change).await {
+            Err(ClientError::Posix(Errno::NoEntry)) if bytes.is_none() => Ok(()),
+            result => result,
+        }
+    }
+
+    async fn of_directory(self, dir: InodeId) -> Result<Option<Quota>, ClientError> {
         let owner = Owner::Directory(dir);
         let before = dir.0.checked_sub(1).map(|before| Owner::Directory(InodeId(before)));
         let op = ReadOp::Quotas { after: before, limit: 1 };
         let MetaReply::Quotas(found) = self.fs.shards.read(ShardId(0), &Cred::ROOT, op).await? else {
             return Err(ClientError::UnexpectedReply { what: "Quotas" });
         };
-        let quota = found.first().filter(|state| state.owner == owner).and_then(|state| state.quota);
-        let Some(quota) = quota else { return Ok(all) };
-        let used = self.usage(&[owner]).await?.first().map_or(Space::default(), |(used, _)| *used);
+        Ok(found.first().filter(|state| state.owner == owner).and_then(|state| state.quota))
+    }
+
+    /// Restricts `all` to a directory's quota: its hard limits, or the soft ones where no hard limit is set.
+    pub(crate) async fn within_quota(self, dir: InodeId, all: Statfs) -> Result<Statfs, ClientError> {
+        let Some(quota) = self.of_directory(dir).await? else { return Ok(all) };
+        let used = self.usage(&[Owner::Directory(dir)]).await?.first().map_or(Space::default(), |(used, _)| *used);
         let mut left = all;
         if let Some(bytes) = quota.hard.bytes.or(quota.soft.bytes) {
             left.total_bytes = all.total_bytes.min(bytes);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use forebay_types::{Cred, Errno, InodeId, Space, Statfs};
+use forebay_types::{Cred, Errno, InodeId, Owner, Space, Statfs};
 use forebay_wire::cluster::ClusterStatus;
 use forebay_wire::meta::{MetaReply, ReadOp};
 use tokio::sync::Mutex;
@@ -52,9 +52,15 @@ impl Filesystem {
         Ok(space)
     }
 
-    /// Space and inode counts. Space is that of the drives that are up, divided by the erasure code's overhead.
+    /// Space and inode counts. Space is that of the drives that are up, divided by the erasure code's overhead,
+    /// within the filesystem's capacity.
     pub async fn statfs(&self) -> Result<Statfs, ClientError> {
-        let (space, usage) = futures::try_join!(self.space(), self.usage())?;
+        let (mut space, usage, capacity) = futures::try_join!(self.space(), self.usage(), self.quota().capacity())?;
+        if let Some(capacity) = capacity {
+            let used = self.quota().usage(&[Owner::FILESYSTEM]).await?.first().map_or(0, |(used, _)| used.bytes);
+            space.total_bytes = space.total_bytes.min(capacity);
+            space.free_bytes = space.free_bytes.min(capacity.saturating_sub(used));
+        }
         Ok(Statfs { used_inodes: usage.inodes, saved_bytes: usage.saved_bytes, ..space })
     }
 
@@ -72,7 +78,7 @@ impl Filesystem {
         Ok(sum)
     }
 
-    /// [`Self::statfs`] without inodes. A new leader of the cluster group receives drive reports one by one. This waits
+    /// The space of the drives. A new leader of the cluster group receives drive reports one by one. This waits
     /// until half of the drives have reported, and extrapolates to the rest.
     pub(crate) async fn space(&self) -> Result<Statfs, ClientError> {
         let mut attempts = RetryBudget::new(self.shards.cluster.options().timeout);

@@ -8,10 +8,11 @@ use forebay_wire::chunk::DriveStats;
 use forebay_wire::cluster::{
     AdminRequest, ClusterError, ClusterReply, ClusterRequest, ClusterStatus, Heartbeat, ReplicaStatus,
 };
+use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, DriveHealth, DriveState, FsEntry, HostEntry, HostState, Settings};
 use forebay_wire::stored::Extensions;
 
-use crate::answers::{ANSWERS, StoredReplies};
+use crate::answers::StoredReplies;
 use crate::balance;
 use crate::drives::is_full;
 use crate::event_text::{self, MapSummary};
@@ -22,9 +23,10 @@ use crate::hosts::Ids;
 use crate::placement;
 use crate::rebuild::Rebuilds;
 use crate::records::Table;
-use crate::sessions::{SESSION_TIMEOUT_MS, SESSIONS, Sessions};
+use crate::sessions::{SESSION_TIMEOUT_MS, Sessions};
 use crate::slow::Detector;
-use crate::tiers::{CREDENTIALS, Tiers};
+use crate::tiers::Tiers;
+use crate::upgrade::Upgrade;
 
 /// A host is down after this many milliseconds without a heartbeat. Hosts send heartbeats at 1/6 of this interval.
 pub const HOST_TIMEOUT_MS: u64 = 3_000;
@@ -59,16 +61,16 @@ pub struct Cluster {
     pub(crate) slow: Detector,
     health: Health,
     pub(crate) rebuilds: Rebuilds,
-    answers: StoredReplies,
-    events: EventLog,
+    pub(crate) answers: StoredReplies,
+    pub(crate) events: EventLog,
     /// The map as of the last events about it.
     summary: MapSummary,
     pub(crate) tiers: Tiers,
+    /// The highest id that a deleted filesystem had. Ids are never reused.
+    pub(crate) last_deleted_fs: u32,
     /// Optional extensions of the stored map that a later version has written; they are written back unchanged.
     map_extensions: Extensions,
-    /// Moves records of release 0.1.0 to their versioned keys. It begins the first batch that this core returns, so all
-    /// replicas apply it atomically, at one place in the log, and before any other versioned write.
-    migration: Batch,
+    pub(crate) upgrade: Upgrade,
     /// When the next balancing pass is due.
     balance_at_ms: u64,
 }
@@ -90,11 +92,9 @@ impl Cluster {
     /// Loads the stored state. The timeouts of all hosts and sessions start at `now_ms`.
     pub fn load(now_ms: u64, kv: &dyn Kv) -> Result<Option<Self>, KvError> {
         let Some((map, map_extensions)) = MAP.get(kv, b"")? else { return Ok(None) };
-        let mut migration = Batch::default();
-        MAP.migrate(kv, &mut migration)?;
-        SESSIONS.migrate(kv, &mut migration)?;
-        ANSWERS.migrate(kv, &mut migration)?;
-        CREDENTIALS.migrate(kv, &mut migration)?;
+        let upgrade = Upgrade::load(kv)?;
+        let mut events = EventLog::load(kv)?;
+        events.is_off = upgrade.level < Level::TWO;
         let heard_ms = map.hosts.iter().map(|host| (host.id, now_ms)).collect();
         Ok(Some(Self {
             ids: Ids::load(kv, &map)?,
@@ -102,7 +102,7 @@ impl Cluster {
             health: Health::new(now_ms, &map),
             rebuilds: Rebuilds::default(),
             answers: StoredReplies::load(kv)?,
-            events: EventLog::load(kv)?,
+            events,
             summary: MapSummary::of(&map),
             map,
             sessions: Sessions::load(now_ms, kv)?,
@@ -111,8 +111,9 @@ impl Cluster {
             reported_epochs: BTreeMap::new(),
             replicas: BTreeMap::new(),
             tiers: Tiers::load(kv)?,
+            last_deleted_fs: crate::filesystems::load_last_deleted(kv)?,
             map_extensions,
-            migration,
+            upgrade,
             balance_at_ms: now_ms + BALANCE_EVERY_MS,
         }))
     }
@@ -149,7 +150,7 @@ impl Cluster {
     /// * Reassigns the slots of lost drives, and moves slots from fuller drives to emptier ones.
     /// * Marks slow hosts so that they give up shard leadership, and moves metadata replicas one at a time.
     pub fn tick(&mut self, now_ms: u64) -> Batch {
-        let mut stores = std::mem::take(&mut self.migration);
+        let mut stores = Batch::default();
         self.sessions.expire(now_ms, &mut stores);
         let heard = &self.heard_ms;
         let silent = |id| now_ms.saturating_sub(heard.get(&id).copied().unwrap_or(0)) > HOST_TIMEOUT_MS;
@@ -179,7 +180,7 @@ impl Cluster {
         if changed {
             self.store_map(&mut stores);
         }
-        stores
+        self.at_level(stores)
     }
 
     /// Runs a balancing pass if one is due and all live hosts have reported drive usage under the current map. Returns
@@ -200,9 +201,9 @@ impl Cluster {
 
     /// Handles a request. `is_host` says whether the caller authenticated as a storage host.
     pub fn handle(&mut self, now_ms: u64, request: ClusterRequest, is_host: bool) -> Outcome {
-        let mut stores = std::mem::take(&mut self.migration);
+        let mut stores = Batch::default();
         let reply = self.answer(now_ms, request, is_host, &mut stores).unwrap_or_else(ClusterReply::Error);
-        Outcome { reply, stores }
+        Outcome { reply, stores: self.at_level(stores) }
     }
 
     fn answer(
@@ -212,7 +213,9 @@ impl Cluster {
         is_host: bool,
         stores: &mut Batch,
     ) -> Result<ClusterReply, ClusterError> {
+        self.level().require(request.level(), "this request")?;
         match request {
+            ClusterRequest::Level { sessions } => Ok(ClusterReply::Level(self.level_status(sessions))),
             ClusterRequest::GetMap { newer_than } => {
                 Ok(ClusterReply::Map((self.map.epoch > newer_than).then(|| Box::new(self.map.clone()))))
             }
@@ -230,7 +233,7 @@ impl Cluster {
                 Ok(ClusterReply::StoreSettings(self.store_settings(tier)?.into()))
             }
             ClusterRequest::OpenSession { client, fs } => {
-                self.filesystem(&fs)?;
+                self.admit_session(&client, &fs, is_host)?;
                 let session = self.sessions.open(now_ms, client, fs, stores);
                 Ok(ClusterReply::Session { session, timeout_ms: SESSION_TIMEOUT_MS })
             }
@@ -259,6 +262,11 @@ impl Cluster {
             | ClusterRequest::Form { .. }
             | ClusterRequest::Join { .. }
             | ClusterRequest::HostStats
+            | ClusterRequest::KeyStatus
+            | ClusterRequest::PrepareDrive { .. }
+            | ClusterRequest::Redirect { .. }
+            | ClusterRequest::HostLevel
+            | ClusterRequest::PrepareLevel(_)
             | ClusterRequest::ReportActivity(_)
             | ClusterRequest::Activity(_)
             | ClusterRequest::Scrub { .. } => Err(ClusterError::Invalid {
@@ -292,6 +300,7 @@ impl Cluster {
         match request {
             AdminRequest::CreateFs { name, compression } => self.create_fs(name, compression, stores),
             AdminRequest::UpdateFs { name, compression } => self.update_fs(&name, compression, stores),
+            AdminRequest::DeleteFs { fs, finish } => self.delete_fs(fs, finish, stores),
             AdminRequest::AttachTier(tier) => self.attach_tier(tier, None, stores),
             AdminRequest::ReattachTier { id, tier } => self.attach_tier(tier, Some(id), stores),
             AdminRequest::AttachStore { fs, name, url, id, settings } => {
@@ -300,11 +309,13 @@ impl Cluster {
             AdminRequest::UpdateTier { fs, name, options } => self.update_tier(&fs, &name, options, stores),
             AdminRequest::DetachTier { fs, name } => self.detach_tier(&fs, &name, stores),
             AdminRequest::AddHost(host) => self.add_host(host, stores),
+            AdminRequest::SetAddresses(hosts) => self.set_addresses(&hosts, stores),
             AdminRequest::DrainHost { name, drain } => self.drain_host(&name, drain, stores),
             AdminRequest::RemoveHost { name, force } => self.remove_host(&name, force, stores),
             AdminRequest::AddDrives { host, drives } => self.add_drives(&host, drives, stores),
             AdminRequest::DrainDrive { drive, drain } => self.drain_drive(drive, drain, stores),
             AdminRequest::RemoveDrive { drive, force } => self.remove_drive(drive, force, stores),
+            AdminRequest::FinishUpgrade(level) => self.finish_upgrade(level, stores),
             AdminRequest::Configure(settings) => self.configure(settings, stores),
         }
     }
@@ -385,6 +396,7 @@ impl Cluster {
     }
 
     pub(crate) fn filesystem(&self, name: &str) -> Result<FsId, ClusterError> {
+        self.need_not_deleting(name)?;
         self.map.filesystem(name).map(|fs| fs.id).ok_or_else(|| ClusterError::NoFilesystem {
             name: name.into(),
             have: match self.map.filesystems.as_slice() {
@@ -401,10 +413,11 @@ impl Cluster {
         stores: &mut Batch,
     ) -> Result<ClusterReply, ClusterError> {
         check_name("filesystem", &name)?;
+        self.need_not_deleting(&name)?;
         if self.map.filesystem(&name).is_some() {
             return Err(ClusterError::Exists { what: "filesystem".into(), name });
         }
-        let fs = FsId(self.map.filesystems.iter().map(|fs| fs.id.0).max().unwrap_or(0) + 1);
+        let fs = FsId(self.map.filesystems.iter().map(|fs| fs.id.0).fold(self.last_deleted_fs, u32::max) + 1);
         self.map.filesystems.push(FsEntry { id: fs, name, compression });
         self.store_map(stores);
         Ok(ClusterReply::Filesystem { fs, epoch: self.map.epoch })

@@ -96,6 +96,10 @@ pub(crate) fn of_request(map: &ClusterMap, actor: String, request: &AdminRequest
         AdminRequest::UpdateFs { name, compression } => {
             (Filesystem, format!("set the compression of filesystem '{name}' to {compression}"))
         }
+        AdminRequest::DeleteFs { fs, finish } => {
+            let name = map.filesystems.iter().find(|entry| entry.id == *fs).map_or("", |entry| entry.given_name());
+            (Filesystem, format!("{} filesystem '{name}'", if *finish { "deleted" } else { "began to delete" }))
+        }
         AdminRequest::AttachTier(tier) | AdminRequest::ReattachTier { tier, .. } => attached(&tier.fs, &tier.name),
         AdminRequest::AttachStore { fs, name, .. } => attached(fs, name),
         AdminRequest::UpdateTier { fs, name, .. } => {
@@ -103,6 +107,7 @@ pub(crate) fn of_request(map: &ClusterMap, actor: String, request: &AdminRequest
         }
         AdminRequest::DetachTier { fs, name } => (Tier, format!("detached tier '{name}' from filesystem '{fs}'")),
         AdminRequest::AddHost(host) => (Host, format!("added host {} at {}", host.name, host.address)),
+        AdminRequest::SetAddresses(hosts) => (Host, crate::addresses::describe(map, hosts)),
         AdminRequest::DrainHost { name, drain } => (Host, format!("{} host {name}", draining(drain))),
         AdminRequest::RemoveHost { name, force } => (Host, format!("removed host {name}{}", forced(force))),
         AdminRequest::AddDrives { host, .. } => (Drive, format!("added drives to host {host}")),
@@ -112,6 +117,7 @@ pub(crate) fn of_request(map: &ClusterMap, actor: String, request: &AdminRequest
         AdminRequest::RemoveDrive { drive, force } => {
             (Drive, format!("removed {}{}", drive_name(map, *drive), forced(force)))
         }
+        AdminRequest::FinishUpgrade(level) => (Cluster, format!("finished the upgrade to cluster level {level}")),
         AdminRequest::Configure(new) => {
             let pairs = numbers(&map.settings).into_iter().zip(numbers(new)).filter(|(old, new)| old != new);
             let changes: Vec<_> = pairs.map(|((name, old), (_, new))| format!("{name} from {old} to {new}")).collect();

@@ -8,6 +8,7 @@
 //! * `rebuild` reassigns the slots of lost drives, and `balance` moves slots from fuller drives to emptier ones.
 //! * `urgency` orders rebuild work by urgency, and [`Throttle`] limits its rate.
 //! * `events` keeps the event log, and `event_text` describes changes for it.
+//! * `upgrade` keeps the cluster's level.
 //! * `replicas` places metadata replicas.
 //! * [`LatencyStats`] collects a host's recent latencies. `slow` finds hosts that should not lead shards, and `health` finds
 //!   drives that new stripes should avoid.
@@ -24,12 +25,14 @@
 //! * An administrative request that is repeated with the same id takes effect once.
 #![forbid(unsafe_code)]
 
+mod addresses;
 mod answers;
 mod balance;
 mod cluster;
 mod drives;
 mod event_text;
 mod events;
+mod filesystems;
 mod form;
 mod health;
 mod hosts;
@@ -43,12 +46,14 @@ mod slow;
 mod spare_capacity;
 mod throttle;
 mod tiers;
+mod upgrade;
 mod urgency;
 
+pub use addresses::check_addresses;
 pub use cluster::{Cluster, HOST_TIMEOUT_MS, Outcome};
 pub use form::{form, replica_count};
 pub use latency::LatencyStats;
-pub use records::Table;
+pub use records::{Table, form_at};
 pub use replicas::{metadata_is_fully_replicated, missing_hosts};
 pub use sessions::SESSION_TIMEOUT_MS;
 pub use spare_capacity::{RebuildShortfall, no_room};

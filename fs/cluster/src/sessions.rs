@@ -30,6 +30,8 @@ pub(crate) struct Stored {
 struct Live {
     stored: Stored,
     renewed_ms: u64,
+    /// The protocol version of its client, once that has reached this leader.
+    protocol: Option<u16>,
 }
 
 /// The table of live sessions.
@@ -43,7 +45,8 @@ impl Sessions {
     /// Loads the stored sessions, treating each as renewed at `now_ms`.
     pub fn load(now_ms: u64, kv: &dyn Kv) -> Result<Self, KvError> {
         let stored = SESSIONS.load(kv, parse_number)?.into_iter();
-        let live = stored.map(|(id, stored)| (SessionId(id), Live { stored, renewed_ms: now_ms })).collect();
+        let live =
+            stored.map(|(id, stored)| (SessionId(id), Live { stored, renewed_ms: now_ms, protocol: None })).collect();
         Ok(Self { live, next: kv.get(NEXT_KEY)?.and_then(|bytes| parse_number(&bytes)).unwrap_or(1) })
     }
 
@@ -53,7 +56,7 @@ impl Sessions {
         let stored = Stored { client, fs };
         stores.put(NEXT_KEY, self.next.to_be_bytes());
         SESSIONS.put(stores, &id.0.to_be_bytes(), &stored);
-        self.live.insert(id, Live { stored, renewed_ms: now_ms });
+        self.live.insert(id, Live { stored, renewed_ms: now_ms, protocol: None });
         id
     }
 
@@ -72,6 +75,17 @@ impl Sessions {
         if self.live.remove(&id).is_some() {
             SESSIONS.delete(stores, &id.0.to_be_bytes());
         }
+    }
+
+    /// The client names of a filesystem's sessions.
+    pub fn clients_of<'a>(&'a self, fs: &'a str) -> impl Iterator<Item = &'a str> {
+        self.live.values().filter(move |live| live.stored.fs == fs).map(|live| live.stored.client.as_str())
+    }
+
+    pub fn close_all_of(&mut self, fs: &str, stores: &mut Batch) {
+        let all: Vec<SessionId> =
+            self.live.iter().filter(|(_, live)| live.stored.fs == fs).map(|(id, _)| *id).collect();
+        all.into_iter().for_each(|id| self.close(id, stores));
     }
 
     pub fn expire(&mut self, now_ms: u64, stores: &mut Batch) {
@@ -102,6 +116,19 @@ impl Sessions {
             .iter()
             .map(|(id, s)| (*id, s.stored.client.clone(), s.stored.fs.clone(), now_ms.saturating_sub(s.renewed_ms)))
             .collect()
+    }
+
+    pub fn note_protocol(&mut self, id: SessionId, version: u16) {
+        self.live.entry(id).and_modify(|session| session.protocol = Some(version));
+    }
+
+    pub fn protocols(&self) -> Vec<(SessionId, u16)> {
+        self.live.iter().filter_map(|(id, session)| Some((*id, session.protocol?))).collect()
+    }
+
+    /// Moves every record to its versioned key.
+    pub fn migrate(&self, stores: &mut Batch) {
+        self.live.iter().for_each(|(id, session)| SESSIONS.put_migrated(stores, &id.0.to_be_bytes(), &session.stored));
     }
 
     pub fn next_deadline(&self) -> Option<u64> {

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use forebay_env::{Batch, Kv, KvError};
 use forebay_types::{FsId, TierId};
 use forebay_wire::cluster::{AttachTier, ClusterError, ClusterReply, TierCredentials};
+use forebay_wire::level::Level;
 use forebay_wire::map::TierEntry;
 use forebay_wire::store::{Encryption, SCHEMES, StoreOption, StoreSettings};
 
@@ -58,6 +59,11 @@ impl Tiers {
             detached: DETACHED.load(kv, parse_id)?.into_iter().collect(),
             next: kv.get(NEXT_KEY)?.and_then(|bytes| bytes.try_into().ok()).map_or(1, u32::from_be_bytes),
         })
+    }
+
+    /// Moves the records that release 0.1.0 had to their versioned keys.
+    pub fn migrate(&self, stores: &mut Batch) {
+        self.credentials.iter().for_each(|(id, keys)| CREDENTIALS.put_migrated(stores, &record_id(*id), keys));
     }
 
     pub fn credentials(&self, tier: TierId) -> Result<ClusterReply, ClusterError> {
@@ -204,16 +210,22 @@ impl Cluster {
         name: &str,
         stores: &mut Batch,
     ) -> Result<ClusterReply, ClusterError> {
-        let at = self.tier_index(fs, name)?;
-        let tier = self.map.tiers.remove(at);
-        self.tiers.settings.remove(&tier.id);
-        SETTINGS.delete(stores, &record_id(tier.id));
-        self.tiers.credentials.remove(&tier.id);
-        CREDENTIALS.delete(stores, &record_id(tier.id));
-        DETACHED.put(stores, &record_id(tier.id), &tier);
-        self.tiers.detached.insert(tier.id, tier);
+        self.remove_tier(self.tier_index(fs, name)?, stores);
         self.store_map(stores);
         Ok(ClusterReply::Done { epoch: self.map.epoch })
+    }
+
+    /// Removes the tier with index `at` from the map, which the caller stores, and deletes its credentials.
+    pub(crate) fn remove_tier(&mut self, at: usize, stores: &mut Batch) {
+        let tier = self.map.tiers.remove(at);
+        self.tiers.credentials.remove(&tier.id);
+        CREDENTIALS.delete(stores, &record_id(tier.id));
+        if self.level() >= Level::TWO {
+            self.tiers.settings.remove(&tier.id);
+            SETTINGS.delete(stores, &record_id(tier.id));
+            DETACHED.put(stores, &record_id(tier.id), &tier);
+            self.tiers.detached.insert(tier.id, tier);
+        }
     }
 }
 

@@ -141,7 +141,7 @@ impl DelegatedTree {
 
     /// The owners that an inode in the copy is charged to.
     pub fn owners(&self, ino: InodeId) -> impl Iterator<Item = Owner> {
-        self.rows.record(ino).into_iter().flat_map(|inode| quota::owners(inode))
+        self.rows.record(ino).into_iter().flat_map(|inode| quota::owners_and_filesystem(inode))
     }
 
     /// Whether the inode is in the copy and none of its owners is known to be short of quota budget.

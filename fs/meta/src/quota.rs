@@ -11,6 +11,9 @@
 //! draw on one budget at once or the budget is cut meanwhile, and by no more than those logs hold. Moving data between
 //! drives and cold tiers, and reassigning inodes to another quota directory, are not refused either.
 //!
+//! A filesystem's capacity is the quota of [`Owner::FILESYSTEM`]. A shard counts that owner only while it has a budget
+//! for it. Exceeding it fails with [`Errno::NoSpace`], also when data is recalled from a cold tier.
+//!
 //! [`share`] divides a quota into budgets.
 
 pub(crate) mod share;
@@ -23,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::entry::Effect;
 use crate::error::{Fault, ShardError};
-use crate::record::Inode;
+use crate::record::{Inode, decode};
 use crate::tx::Tx;
 
 /// A budget, with the number of the decision that set it.
@@ -38,6 +41,10 @@ pub(crate) struct BudgetRecord {
 pub(crate) enum Enforce {
     /// No owner may grow beyond its budget.
     Yes,
+    /// Only the filesystem's capacity is enforced.
+    Capacity,
+    /// All but the capacity, so that the stager can write its control files and clean up a full filesystem.
+    Quotas,
     /// Budgets are ignored.
     No,
     /// Budgets are ignored and rows may be corrupt: usage is counted where it is readable, and the final repair
@@ -48,12 +55,12 @@ pub(crate) enum Enforce {
 /// Whether budgets are enforced for a mutation.
 pub(crate) fn enforced(op: &MutateOp) -> Enforce {
     match op {
-        MutateOp::Repair(_) => Enforce::Mend,
+        MutateOp::Repair(_) | MutateOp::Purge { .. } => Enforce::Mend,
+        MutateOp::Exchange { .. } | MutateOp::ExchangeAll { .. } => Enforce::Capacity,
+        MutateOp::Create { content: Some(_), .. } => Enforce::Quotas,
         MutateOp::Logged { .. }
         | MutateOp::Commit { behind: true, .. }
         | MutateOp::CommitAll { .. }
-        | MutateOp::Exchange { .. }
-        | MutateOp::ExchangeAll { .. }
         | MutateOp::Quota(_) => Enforce::No,
         _ => Enforce::Yes,
     }
@@ -76,6 +83,30 @@ pub(crate) fn owners(inode: &Inode) -> impl Iterator<Item = Owner> {
     let all = [Some(Owner::User(attr.uid)), Some(Owner::Group(attr.gid)), inode.quota_dir.map(Owner::Directory)];
     let counts = !inode.is_part();
     all.into_iter().flatten().filter(move |_| counts)
+}
+
+/// [`owners`], and the filesystem.
+pub(crate) fn owners_and_filesystem(inode: &Inode) -> impl Iterator<Item = Owner> {
+    owners(inode).chain((!inode.is_part()).then_some(Owner::FILESYSTEM))
+}
+
+/// Starts counting the filesystem's usage in this shard. It is the sum over all users.
+pub(crate) fn count_filesystem(tx: &mut Tx<'_>, fs: FsId) -> Result<(), Fault> {
+    let users = (tx.keys.owner(fs, Owner::User(0)), tx.keys.of_fs(b'V', fs).1);
+    let mut sum = Space::default();
+    for (_, value) in tx.scan(&users, usize::MAX)? {
+        // A corrupt count stays wrong until fsck finds it.
+        sum = sum.plus(decode("owner's usage", &value).unwrap_or_default());
+    }
+    if sum != Space::default() {
+        tx.put(tx.keys.owner(fs, Owner::FILESYSTEM), &sum);
+    }
+    Ok(())
+}
+
+/// Whether this shard counts the filesystem's usage as that of an owner.
+pub(crate) fn has_capacity(tx: &Tx<'_>, fs: FsId) -> Result<bool, Fault> {
+    Ok(tx.get_raw(&tx.keys.budget(fs, Owner::FILESYSTEM))?.is_some())
 }
 
 #[derive(Clone, Copy, Default)]
@@ -107,7 +138,7 @@ fn changes(tx: &Tx<'_>, enforce: Enforce) -> Result<Changes, ShardError> {
             Err(_) if enforce == Enforce::Mend => return Ok(()),
             inode => inode?,
         };
-        for owner in owners(&inode) {
+        for owner in owners_and_filesystem(&inode) {
             changes.entry((fs, owner)).or_default().add(space(&inode), sign);
         }
         Ok(())
@@ -119,6 +150,9 @@ fn changes(tx: &Tx<'_>, enforce: Enforce) -> Result<Changes, ShardError> {
 /// Adds the entry's changes to the owners' usage. Call it once, at the end of each entry.
 pub(crate) fn settle(tx: &mut Tx<'_>, enforce: Enforce) -> Result<(), Fault> {
     for ((fs, owner), change) in changes(tx, enforce)? {
+        if owner == Owner::FILESYSTEM && !has_capacity(tx, fs)? {
+            continue;
+        }
         let key = tx.keys.owner(fs, owner);
         let before: Space = match tx.get("owner's usage", &key) {
             Err(Fault::Broken(_)) if enforce == Enforce::Mend => continue,
@@ -126,7 +160,8 @@ pub(crate) fn settle(tx: &mut Tx<'_>, enforce: Enforce) -> Result<(), Fault> {
         };
         // A corrupt count stays wrong until fsck finds it.
         let after = before.changed(change.bytes, change.inodes, change.saved_bytes);
-        if enforce == Enforce::Yes && change.grows() {
+        let only_this = if owner == Owner::FILESYSTEM { Enforce::Capacity } else { Enforce::Quotas };
+        if [Enforce::Yes, only_this].contains(&enforce) && change.grows() {
             need_room(tx, fs, owner, &change, after)?;
         }
         if after == Space::default() {
@@ -161,7 +196,8 @@ fn need_room(tx: &mut Tx<'_>, fs: FsId, owner: Owner, change: &Change, after: Sp
     let wanted = Space::new(grown(change.bytes, after.bytes), grown(change.inodes, after.inodes));
     tx.wanted = Some(Effect::Wanted { fs, owner, wanted });
     let is_last = [bytes, inodes].into_iter().flatten().any(|allowance| allowance.is_last);
-    Err(if is_last { Errno::Quota.into() } else { MetaError::Busy.into() })
+    let errno = if owner == Owner::FILESYSTEM { Errno::NoSpace } else { Errno::Quota };
+    Err(if is_last { errno.into() } else { MetaError::Busy.into() })
 }
 
 pub(crate) fn budget(tx: &Tx<'_>, fs: FsId, owner: Owner) -> Result<Option<BudgetRecord>, Fault> {

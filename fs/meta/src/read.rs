@@ -166,7 +166,7 @@ impl Reader<'_> {
             return Err(Errno::Again.into());
         }
         let callers = [Owner::User(self.cred.uid), Owner::Group(self.cred.gid), Owner::Group(dir.attr.gid)];
-        let makers = callers.into_iter().chain(dir.quota_dir.map(Owner::Directory));
+        let makers = callers.into_iter().chain(dir.quota_dir.map(Owner::Directory)).chain([Owner::FILESYSTEM]);
         let over = quota::over(&self.tx, self.fs, makers)?;
         let inode = encode(&dir).into();
         Ok(MetaReply::Delegated(Box::new(Delegated { now: Timestamp::default(), inode, era: 0, since, names, over })))
@@ -203,11 +203,10 @@ impl Reader<'_> {
     }
 
     fn page_of_owners(&self, table: u8, after: Option<Key>, limit: u32) -> Result<Vec<Pair>, Fault> {
-        let (mut start, end) = self.tx.keys.of_fs(table, self.fs);
-        if let Some(last) = after {
-            start = key::after(&last);
-        }
-        self.tx.scan(&(start, end), (limit as usize).min(limits::OWNERS_PER_MESSAGE))
+        let (first, end) = self.tx.keys.of_fs(table, self.fs);
+        // A listing leaves out the filesystem itself and its reserved space, which sort first.
+        let last = after.unwrap_or_else(|| [&first[..], b"d", &InodeId::ROOT.0.to_be_bytes()].concat().into());
+        self.tx.scan(&(key::after(&last), end), (limit as usize).min(limits::OWNERS_PER_MESSAGE))
     }
 
     fn inode(&self, ino: InodeId) -> Result<Inode, Fault> {

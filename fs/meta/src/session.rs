@@ -77,7 +77,9 @@ pub(crate) fn once(
         Err(Fault::Refused(error)) => {
             tx.rollback(before);
             match (&error, &mutation.op) {
-                (MetaError::Posix(Errno::Quota), MutateOp::Commit { extents, .. }) => {
+                // The client sends the same stripes again.
+                (MetaError::Busy, MutateOp::Exchange { .. } | MutateOp::ExchangeAll { .. }) => {}
+                (MetaError::Posix(Errno::Quota | Errno::NoSpace), MutateOp::Commit { extents, .. }) => {
                     stripes::discard_uncommitted(tx, id.session, extents)?;
                 }
                 (_, MutateOp::CommitAll { files, .. }) => {

@@ -58,11 +58,19 @@ impl ClusterGroup {
         }
     }
 
-    /// Returns all filesystems, or an empty list if this host is not the leader.
+    /// Gives the state machine information that it does not store. Does nothing unless this host is the leader.
+    pub async fn inform(&self, tell: impl FnOnce(&mut Cluster)) {
+        if let Some(led) = self.led.lock().await.as_mut() {
+            tell(&mut led.core);
+        }
+    }
+
+    /// Returns the filesystems that are not being deleted; none if this host is not the leader.
     pub async fn filesystems(&self) -> Vec<FsId> {
         let mut led = self.led.lock().await;
         let _ = self.lead(&mut led).await;
-        led.as_ref().map_or(Vec::new(), |led| led.core.map().filesystems.iter().map(|fs| fs.id).collect())
+        let all = led.iter().flat_map(|led| &led.core.map().filesystems);
+        all.filter(|fs| !fs.is_being_deleted()).map(|fs| fs.id).collect()
     }
 
     fn not_here(&self) -> ClusterError {

@@ -13,9 +13,11 @@ use forebay_storage::drive::{self, OpenError};
 use forebay_storage::kv::RocksKv;
 use forebay_types::{Epoch, FsId, HostId, InodeId, ShardId};
 use forebay_wire::cluster::ClusterError;
+use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
 use forebay_wire::stats::HostStats;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::activity::ActivityTable;
@@ -107,12 +109,13 @@ pub enum HostError {
 /// State that exists from startup, whether or not the host is in a cluster.
 pub(crate) struct Inner {
     pub config: HostConfig,
-    pub known_drives: Vec<KnownDrive>,
+    /// Grows when a drive is added while the host runs.
+    pub known_drives: watch::Sender<Vec<KnownDrive>>,
     pub counters: Arc<Counters>,
     pub activity: ActivityTable,
     rdma_mode: RdmaMode,
     rdma: Arc<RdmaPort>,
-    kv: Arc<RocksKv>,
+    pub kv: Arc<RocksKv>,
     pub clock: Arc<Clock>,
     member: OnceLock<Arc<Member>>,
     forming: tokio::sync::Mutex<()>,
@@ -132,6 +135,8 @@ pub(crate) struct Member {
     pub clock: Arc<Clock>,
     pub rebuilds: Rebuilds,
     pub scrubs: Scrubs,
+    /// Each filesystem that has a capacity, with that and its used bytes. Empty unless this host leads shard 0.
+    pub capacities: watch::Sender<Vec<(FsId, u64, u64)>>,
 }
 
 /// A running host. Dropping it aborts all its work, as a crash would.
@@ -159,7 +164,7 @@ impl Host {
         let inner = Arc::new(Inner {
             rdma_mode,
             rdma: rdma.clone(),
-            known_drives,
+            known_drives: watch::Sender::new(known_drives),
             counters: Arc::new(Counters::new()),
             activity: ActivityTable::default(),
             kv: kv.clone(),
@@ -183,6 +188,11 @@ impl Host {
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.server.local_addr()
+    }
+
+    /// Steps this host's wall clock by `secs`, for tests. The machine's clock is not changed.
+    pub fn step_clock(&self, secs: i64) {
+        self.inner.clock.step_wall(secs);
     }
 
     /// Serves Prometheus metrics until the host stops.
@@ -221,9 +231,9 @@ impl Inner {
         self.member.get().cloned()
     }
 
-    /// Joins a cluster. Joining the same cluster again is a no-op. In a `new` cluster the host initializes its metadata
-    /// shards; otherwise it receives them from their leaders.
-    pub async fn join(self: &Inner, map: ClusterMap, you: HostId, new: bool) -> Result<Epoch, ClusterError> {
+    /// Joins a cluster. Joining the same cluster again is a no-op. If the cluster is `new`, with that level, the host
+    /// initializes its metadata shards; otherwise it receives them from their leaders.
+    pub async fn join(self: &Inner, map: ClusterMap, you: HostId, new: Option<Level>) -> Result<Epoch, ClusterError> {
         let _one_at_a_time = self.forming.lock().await;
         if let Some(member) = self.member() {
             let mine = member.map.get();
@@ -234,36 +244,57 @@ impl Inner {
         }
         let invalid = |reason: String| ClusterError::Invalid { reason };
         for entry in map.drives.iter().filter(|drive| drive.host == you) {
-            let known = self.known_drives.iter().find(|known| known.uuid == entry.uuid);
+            let known = self.known_drives.borrow().iter().find(|known| known.uuid == entry.uuid).cloned();
             let known =
                 known.ok_or_else(|| invalid(format!("host {} has no drive {}", self.config.name, entry.uuid)))?;
             drive::adopt(&known.path, map.cluster, entry.id).map_err(|error| invalid(error.to_string()))?;
         }
         let mut batch = identity::membership_batch(you, &map);
-        if new {
-            batch.writes.extend(metadata::first_batch(&map, you).writes);
-        }
         let storage = |error: KvError| ClusterError::Storage { reason: error.reason };
-        self.kv.write(batch, Durability::Flushed).map_err(storage)?;
+        if let Some(level) = new {
+            crate::store::migrate(&*self.kv, level).map_err(storage)?;
+            crate::store::put_cluster_level(&mut batch, level);
+            batch.writes.extend(metadata::first_batch(&map, you, level).writes);
+        }
+        crate::store::write(&*self.kv, batch, Durability::Flushed).map_err(storage)?;
         let epoch = map.epoch;
         self.become_member(Membership { host: you, map }).await.map_err(|error| invalid(error.to_string()))?;
         Ok(epoch)
     }
 
+    /// Formats a drive and remembers it. It is opened once the map has it.
+    pub async fn prepare_drive(&self, host: HostId, spec: DriveSpec) -> Result<KnownDrive, ClusterError> {
+        let refused = |reason: String| ClusterError::Invalid { reason: format!("host {}: {reason}", self.config.name) };
+        let _one_at_a_time = self.forming.lock().await;
+        let Some(member) = self.member().filter(|member| member.id == host) else {
+            return Err(refused(format!("it answers at the address of {host}: see 'forebay cluster host set-address'")));
+        };
+        let (kv, map) = (self.kv.clone(), member.map.get());
+        let prepared = tokio::task::spawn_blocking(move || crate::new_drive::prepare(&*kv, &map, &spec)).await;
+        let drive = prepared.unwrap_or_else(|error| Err(error.to_string())).map_err(refused)?;
+        let stored = identity::load_drives(&*self.kv).map_err(|error| ClusterError::Storage { reason: error.reason })?;
+        self.known_drives.send_replace(stored);
+        tracing::info!(path = %drive.path.display(), uuid = %drive.uuid, "formatted a new drive");
+        Ok(drive)
+    }
+
     async fn become_member(self: &Inner, membership: Membership) -> Result<(), HostError> {
         let Membership { host: id, map } = membership;
         let shared = SharedMap::new(map.clone());
-        let receipt_key = ReceiptKey::derive(&self.config.key.derive("forebay receipts"));
+        // A client may commit a receipt after its key was retired. That admits nobody: it needs a connection to do so.
+        let keys = self.config.key.clone();
+        let receipt_key = ReceiptKey::following(move || keys.derive_with_retired("forebay receipts"));
         let seeds = map.hosts.iter().map(|host| host.address.clone()).collect();
         let (key, name) = (self.config.key.clone(), self.config.name.as_str());
         let options = ClientOptions { leases: false, ..ClientOptions::default() };
         let client = Client::new(seeds, key, Role::Host, name, options);
         client.learn((*shared.get()).clone());
+        client.learn_level(crate::store::cluster_level(&*self.kv)?);
         // For rebuilds and movers. Other hosts may not have started yet, so no link to them can be required.
         let outgoing = if self.rdma_mode == RdmaMode::Off { RdmaMode::Off } else { RdmaMode::Auto };
         client.use_rdma(outgoing).await.expect("only a required RDMA can fail");
         let drives = Drives::new(receipt_key.clone(), shared.clone(), self.kv.clone());
-        open_drives(&drives, &self.known_drives, &map, id)?;
+        open_drives(&drives, &self.known_drives.borrow(), &map, id)?;
         let mut seed = [0; 8];
         getrandom::fill(&mut seed).map_err(HostError::Random)?;
         let (took_over, taken_over) = tokio::sync::mpsc::unbounded_channel();
@@ -289,10 +320,12 @@ impl Inner {
         mover.watch_tiers(self.config.dir.join("uploads"));
         let (kv, clock, rebuilds) = (self.kv.clone(), self.clock.clone(), Rebuilds::default());
         let scrubs = Scrubs::load(&*kv)?;
-        let member = Member { id, map: shared, kv, client, drives, metadata, group, mover, clock, rebuilds, scrubs };
+        let capacities = watch::Sender::new(Vec::new());
+        let member =
+            Member { id, map: shared, kv, client, drives, metadata, group, mover, clock, rebuilds, scrubs, capacities };
         let member = Arc::new(member);
         self.spawn_background(&member, taken_over, to_split);
-        let follow = follow_drives(member.clone(), self.known_drives.clone());
+        let follow = follow_drives(member.clone(), self.known_drives.subscribe());
         self.tasks.lock().unwrap_or_else(std::sync::PoisonError::into_inner).spawn(follow);
         let rebuilder = Rebuilder::new(member.clone(), receipt_key);
         self.tasks.lock().unwrap_or_else(std::sync::PoisonError::into_inner).spawn(rebuilder.run());
@@ -310,6 +343,7 @@ impl Inner {
     ) {
         let mut tasks = self.tasks.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         tasks.spawn(member.clone().beat());
+        tasks.spawn(member.clone().follow_level());
         tasks.spawn(member.clone().collect_garbage());
         tasks.spawn(member.clone().reconcile());
         tasks.spawn(member.clone().report_damage());
@@ -354,7 +388,7 @@ fn open_drives(drives: &Drives, known: &[KnownDrive], map: &ClusterMap, me: Host
 }
 
 /// Background task that opens drives added to the map and closes drives removed from it.
-async fn follow_drives(member: Arc<Member>, known: Vec<KnownDrive>) {
+async fn follow_drives(member: Arc<Member>, known: watch::Receiver<Vec<KnownDrive>>) {
     let mut timer = tokio::time::interval(DRIVES_INTERVAL);
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut done = Epoch::default();
@@ -366,7 +400,7 @@ async fn follow_drives(member: Arc<Member>, known: Vec<KnownDrive>) {
         }
         let mine = map.drives.iter().filter(|drive| drive.host == member.id).map(|drive| drive.id).collect();
         member.drives.close_others(&mine).await;
-        let (opening, known, map_now) = (member.clone(), known.clone(), map.clone());
+        let (opening, known, map_now) = (member.clone(), known.borrow().clone(), map.clone());
         // Opening a drive scans it, which blocks.
         let opened =
             tokio::task::spawn_blocking(move || open_drives(&opening.drives, &known, &map_now, opening.id)).await;

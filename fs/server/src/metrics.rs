@@ -43,10 +43,16 @@ async fn collect(host: Arc<Inner>, cold: ColdBytes) -> Page {
     page.add(names::HOST_MEMORY_BYTES, &[], counts.get(stats::MEMORY_BYTES));
     page.add(names::HOST_TIME_SECONDS, &[], counts.get(stats::WALL_CLOCK_MS) as f64 / 1000.0);
     let Some(member) = host.member() else { return page };
+    let capacities = member.capacities.borrow().clone();
     // In its own task, so that a scrape that ends early cannot interrupt the cluster group.
     let status = tokio::spawn(async move { member.group.handle(ClusterRequest::Status, true).await });
     if let Ok(Ok(ClusterReply::Status(status))) = timeout(STATUS_TIMEOUT, status).await {
         add_cluster(&mut page, &status);
+        for (id, capacity_bytes, used_bytes) in capacities {
+            let Some(fs) = status.map.filesystems.iter().find(|fs| fs.id == id) else { continue };
+            page.add(names::FILESYSTEM_CAPACITY_BYTES, &[("filesystem", fs.name.as_str())], capacity_bytes);
+            page.add(names::FILESYSTEM_USED_BYTES, &[("filesystem", fs.name.as_str())], used_bytes);
+        }
         for (name, bytes) in cold.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             page.add(names::CLUSTER_COLD_BYTES, &[("filesystem", name.as_str())], bytes);
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use forebay_client::{ClientError, Filesystem};
 use forebay_meta::{Decision, decide};
 use forebay_types::{Errno, FsId, Owner, ShardId, Space, Timestamp, limits};
-use forebay_wire::meta::{OwnerUsage, QuotaChange, QuotaState};
+use forebay_wire::meta::{Budget, OwnerUsage, QuotaChange, QuotaState};
 
 use crate::host::Member;
 
@@ -52,13 +52,19 @@ impl Member {
                 None => {}
             }
             sharing.retain(|fs, _| quotas.contains_key(fs));
+            let mut capacities = Vec::new();
             for (fs, states) in quotas {
                 if let Err(error) = self.share_quotas_of(&mut sharing, fs, &states).await {
                     tracing::debug!(%fs, %error, "quota distribution postponed to the next round");
                     // Its session may have ended.
                     sharing.remove(&fs);
+                } else if let Some(state) = states.iter().find(|state| state.owner == Owner::FILESYSTEM) {
+                    let used = sharing.get(&fs).and_then(|sharing| sharing.usage.get(&state.owner)).map(total);
+                    let capacity = state.quota.and_then(|quota| quota.hard.bytes);
+                    capacities.extend(capacity.zip(used).map(|(capacity, used)| (fs, capacity, used.bytes)));
                 }
             }
+            self.capacities.send_replace(capacities);
         }
     }
 
@@ -125,6 +131,10 @@ impl QuotaDistributor {
     }
 }
 
+fn total(usage: &Usage) -> Space {
+    usage.values().fold(Space::default(), |sum, usage| sum.plus(usage.used))
+}
+
 /// Computes new budgets for one quota, and sends them to the shards that replied in this round.
 async fn share_one(
     fs: &Filesystem,
@@ -134,7 +144,7 @@ async fn share_one(
     (answered, now): (&[ShardId], Timestamp),
 ) -> Result<(), ClientError> {
     let owner = state.owner;
-    let used = usage.values().fold(Space::default(), |sum, usage| sum.plus(usage.used));
+    let used = total(usage);
     let over = state.quota.map(|quota| quota.over(used, &state.over, now)).unwrap_or_default();
     if state.quota.is_some() && over != state.over {
         tracing::info!(%owner, ?used, ?over, "soft limit");
@@ -146,7 +156,13 @@ async fn share_one(
         return ignore_absent(fs.quota().update(QuotaChange::Unset { owner }).await);
     }
     let limits = state.quota.map(|quota| quota.in_force(&over, now));
-    let decisions = decide(limits, usage, before);
+    let uncounted = usage.iter().filter(|(_, usage)| owner == Owner::FILESYSTEM && usage.budget.is_none());
+    let begin = |(shard, _): (&ShardId, _)| Decision { shard: *shard, after: 0, budget: Some(Budget::default()) };
+    let mut decisions: Vec<Decision> = uncounted.filter(|_| limits.is_some()).map(begin).collect();
+    // A shard counts the filesystem's usage only once it has a budget for it, so the first budget has no limit.
+    if decisions.is_empty() {
+        decisions = decide(limits, usage, before);
+    }
     if decisions.is_empty() && limits.is_none() {
         return ignore_absent(fs.quota().update(QuotaChange::Forget { owner }).await);
     }

@@ -18,9 +18,19 @@ pub enum Owner {
     Directory(InodeId),
 }
 
+impl Owner {
+    /// The whole filesystem, whose hard limit on bytes is its capacity. The root directory never has a quota of its
+    /// own, so its number is free for this, and clients of release 0.1.0 can decode it.
+    pub const FILESYSTEM: Self = Self::Directory(InodeId::ROOT);
+    /// Has no limit. Its usage is the space that `fallocate` has reserved and no write has used yet.
+    pub const RESERVED: Self = Self::Directory(InodeId(0));
+}
+
 impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
+        match *self {
+            Self::FILESYSTEM => write!(f, "the filesystem"),
+            Self::RESERVED => write!(f, "reserved space"),
             Self::User(uid) => write!(f, "user {uid}"),
             Self::Group(gid) => write!(f, "group {gid}"),
             Self::Directory(ino) => write!(f, "directory {ino}"),

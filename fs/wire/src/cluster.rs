@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::activity::{ActivityQuery, ActivityRow, ActivityRows};
 use crate::chunk::DriveStats;
 use crate::event::{EventBody, EventPage, EventQuery};
+use crate::keys::KeyStatus;
+use crate::level::{HostLevel, Level, LevelStatus};
 use crate::map::{ClusterMap, Settings};
 use crate::scrub::ScrubStatus;
 use crate::stats::HostStats;
@@ -107,6 +109,35 @@ pub enum ClusterRequest {
     },
     /// Get a page of the event log.
     Events(EventQuery),
+    /// Get the cluster's level. Returns [`ClusterReply::Level`].
+    Level {
+        /// Whether to list the protocol versions of the sessions.
+        sessions: bool,
+    },
+    /// Get the receiving host's levels. Any host serves it.
+    HostLevel,
+    /// Migrate the receiving host's store, so that only programs of this level open it. Allowed for hosts only.
+    /// Idempotent. Returns [`ClusterReply::HostLevel`].
+    PrepareLevel(Level),
+    /// Get the receiving host's cluster keys by fingerprint. Any host serves it.
+    KeyStatus,
+    /// Make the receiving host format an empty drive and remember it. Idempotent. Returns [`ClusterReply::Drive`].
+    PrepareDrive {
+        /// The receiver's id.
+        host: HostId,
+        /// An absolute path: a block device, or a file to create.
+        path: String,
+        /// Size in bytes; 0 for the whole block device.
+        size_bytes: u64,
+    },
+    /// Make the receiving host call these hosts at new addresses for a while, so that the cluster group can commit
+    /// [`AdminRequest::SetAddresses`] even if most of its members have moved. Nothing is stored.
+    Redirect {
+        /// The hosts' cluster.
+        cluster: Uuid,
+        /// Each host and its new address.
+        hosts: Vec<(HostId, String)>,
+    },
 }
 
 /// An administrative change to the cluster.
@@ -205,6 +236,19 @@ pub enum AdminRequest {
         name: String,
         /// The changes.
         options: Vec<StoreOption>,
+    },
+    /// Raise the cluster's level, if every host is up and supports it. Idempotent.
+    FinishUpgrade(Level),
+    /// Change the addresses of hosts. Refused if another host has one of them.
+    SetAddresses(Vec<(HostId, String)>),
+    /// Delete a filesystem, in two steps. The first fails while clients use it. Otherwise it ends the hosts' sessions
+    /// and [marks](crate::map::FsEntry::is_being_deleted) the filesystem; it is idempotent. The caller then purges the
+    /// shards and collects the evicted objects. The second step removes the filesystem and its tiers from the map.
+    DeleteFs {
+        /// The filesystem.
+        fs: FsId,
+        /// Whether this is the second step.
+        finish: bool,
     },
 }
 
@@ -378,6 +422,19 @@ pub enum ClusterReply {
     EventRecorded(u64),
     /// Reply to [`ClusterRequest::Events`].
     Events(EventPage),
+    /// Reply to [`ClusterRequest::Level`].
+    Level(LevelStatus),
+    /// Reply to [`ClusterRequest::HostLevel`] and [`ClusterRequest::PrepareLevel`].
+    HostLevel(HostLevel),
+    /// Reply to [`ClusterRequest::KeyStatus`].
+    KeyStatus(KeyStatus),
+    /// Reply to [`ClusterRequest::PrepareDrive`].
+    Drive {
+        /// The drive's identity.
+        uuid: Uuid,
+        /// Its size in bytes.
+        size_bytes: u64,
+    },
 }
 
 /// A replica that has been removed from its Raft group. The removal is committed, the leader has applied it, and the

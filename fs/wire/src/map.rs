@@ -210,6 +210,25 @@ pub struct FsEntry {
     pub compression: Compression,
 }
 
+impl FsEntry {
+    /// Appended to the name of a filesystem that is being deleted. No valid name contains it.
+    pub const DELETING_SUFFIX: &str = "~deleting";
+    /// The client name of the session that purges such a filesystem.
+    pub const DELETING_CLIENT: &str = "forebay-delete";
+
+    /// Whether its deletion has begun and has not finished.
+    #[must_use]
+    pub fn is_being_deleted(&self) -> bool {
+        self.name.ends_with(Self::DELETING_SUFFIX)
+    }
+
+    /// The name that it was created with.
+    #[must_use]
+    pub fn given_name(&self) -> &str {
+        self.name.strip_suffix(Self::DELETING_SUFFIX).unwrap_or(&self.name)
+    }
+}
+
 /// A cold tier attached to a filesystem. Credentials are not part of the map; only hosts can fetch them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct TierEntry {

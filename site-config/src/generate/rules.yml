@@ -42,6 +42,14 @@ groups:
         annotations:
           summary: 'Less than a tenth of the space is free.'
           remedy: 'Evict or delete data, or add drives.'
+      - alert: ForebayFilesystemNearlyFull
+        expr: forebay_filesystem_used_bytes / forebay_filesystem_capacity_bytes > 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Less than a tenth of the capacity of {{ $labels.filesystem }} is free.'
+          remedy: 'Evict or delete data, or run forebay fs update --capacity.'
       - alert: ForebayFullSoon
         expr: predict_linear(forebay_cluster_free_bytes[1h], 4 * 3600) < 0
         for: 30m

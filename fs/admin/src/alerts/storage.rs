@@ -4,7 +4,7 @@ use forebay_stager::core::{short_duration, short_size};
 
 use super::Severity::{Critical, Info, Warning};
 use super::{FULL_PERCENT, Findings, NEARLY_FULL_PERCENT, count};
-use crate::status::{Capacity, Drive, DriveCondition, Host, Redundancy, Status};
+use crate::status::{Capacity, Drive, DriveCondition, Filesystem, Host, Redundancy, Status};
 
 /// A steady growth that fills the hot tier within this time is reported before it is nearly full.
 const FILLING_WITHIN_S: u64 = 3600;
@@ -34,6 +34,28 @@ pub(super) fn check(status: &Status, found: &mut Findings) {
     if let Some(space) = &status.capacity {
         capacity(space, &status.drives, found);
     }
+    for entry in &status.filesystems {
+        filesystem(entry, found);
+    }
+}
+
+fn filesystem(Filesystem { name, usage, .. }: &Filesystem, found: &mut Findings) {
+    let Some((used_bytes, Some(total_bytes))) = usage.map(|usage| (usage.hot_bytes, usage.capacity_bytes)) else {
+        return;
+    };
+    let free_bytes = total_bytes.saturating_sub(used_bytes);
+    let percent = Capacity { total_bytes, used_bytes, free_bytes, trend: None }.used_percent();
+    let (severity, code) = if percent >= FULL_PERCENT {
+        (Critical, "filesystem-full")
+    } else if percent >= NEARLY_FULL_PERCENT {
+        (Warning, "filesystem-nearly-full")
+    } else {
+        return;
+    };
+    let (total, free) = (short_size(total_bytes), short_size(free_bytes));
+    let cause = format!("filesystem {name} uses {percent:.0} % of its capacity of {total}, with {free} free");
+    let remedy = "remove files, evict data with 'forebay fs evict', or run 'forebay fs update --capacity'";
+    found.add(severity, code, name, cause, remedy);
 }
 
 fn host(host: &Host, found: &mut Findings) {

@@ -27,6 +27,7 @@ const fn operand(name: &'static str, about: &'static str) -> Field {
 }
 
 const COMPRESSION: Field = text("compression", "none, lz4 or zstd");
+const CAPACITY: Field = text("capacity", "The limit on hot data, as in 10TiB, or none");
 const PATH: Field = operand("path", "A file or directory, from the filesystem's root");
 const URL: Field = operand("url", "A place below an attached tier, as in s3://bucket/prefix/");
 
@@ -48,9 +49,18 @@ pub const SETTINGS: &[Field] = &[
     text("spare", "Share of each drive reserved for rebuilds, as in 17%, or none"),
 ];
 pub const NEW_HOSTS: &[Field] = &[Field { kind: Kind::List, ..operand("addresses", "Each host's HOST:PORT") }];
+pub const NEW_DRIVE: &[Field] = &[Field {
+    is_required: false,
+    ..operand("path", "An empty block device on the host, or PATH:SIZE for a new file")
+}];
 pub const FORCE: &[Field] = &[switch("force", "Proceed although it still holds data, as with --force")];
-pub const NEW_FS: &[Field] = &[operand("name", "The filesystem's name"), COMPRESSION];
-pub const CHANGED_FS: &[Field] = &[required(COMPRESSION)];
+pub const NEW_FS: &[Field] = &[operand("name", "The filesystem's name"), COMPRESSION, CAPACITY];
+pub const CHANGED_FS: &[Field] = &[COMPRESSION, CAPACITY];
+pub const DELETED_FS: &[Field] = &[
+    switch("yes", "Confirm that all its files are lost; the request fails without this"),
+    switch("keep_objects", "Leave its evicted objects in the cold tiers"),
+    switch("legacy", "Include objects of release 0.1.0; only if no other cluster has evicted to the same URL"),
+];
 pub const FSCK: &[Field] = &[switch("repair", "Repair the problems found")];
 pub const IMPORT: &[Field] = &[URL, PATH, switch("sealed", "Make the files' data immutable")];
 pub const EXPORT: &[Field] = &[PATH, URL, text("conflict", "fail or overwrite")];

@@ -60,6 +60,9 @@ pub(super) async fn cluster_and_hosts(cluster: &Cluster) -> Status {
             Status { error: Some(ClusterFailure { reason: error.to_string(), rejected }), ..known }
         }
     };
+    if status.error.is_none() {
+        status.level = within(HOST_TIMEOUT, cluster.current_level()).await.ok().map(|level| level.0);
+    }
     status.time_ms = now_ms();
     let is_stale = status.error.is_some();
     let mut calls = Vec::new();
@@ -82,6 +85,7 @@ async fn ask_host(cluster: &Cluster, host: &mut Host) -> Result<(), ClientError>
         return Err(ClientError::UnexpectedReply { what: "Identify" });
     };
     host.version = Some(identity.version);
+    host.level = Some(crate::upgrade::host_level(cluster, &host.address, HOST_TIMEOUT).await?.supported.0);
     let (sent, sent_ms) = (Instant::now(), now_ms());
     let ClusterReply::HostStats(counters) = call_cluster(&peer, &ClusterRequest::HostStats, HOST_TIMEOUT).await? else {
         return Err(ClientError::UnexpectedReply { what: "HostStats" });
@@ -119,6 +123,7 @@ impl Usage {
             cold_bytes: all.bytes - hot_bytes,
             saved_bytes: all.saved_bytes,
             used_files: all.inodes,
+            capacity_bytes: fs.quota().capacity().await?,
         })
     }
 }

@@ -532,7 +532,7 @@ fn burst_is_sent_afterwards_unless_a_caller_waited() {
         world.made(&format!("a{n}"));
     }
     assert_eq!(world.delegation_cache.due(6), Some(5), "they may be charged to an owner with a quota");
-    assert_eq!(world.ask_limits(6), [Owner::User(0), Owner::Group(0)]);
+    assert_eq!(world.ask_limits(6), [Owner::User(0), Owner::Group(0), Owner::FILESYSTEM]);
     assert_eq!(world.ask_limits(6), []);
     assert_eq!(world.delegation_cache.due(6), Some(5 + LOG_PAUSE_NS));
     world.delegation_cache.note_awaited(6);
@@ -557,7 +557,7 @@ fn log_stays_short_while_an_owner_has_a_quota() {
     let mut world = World::new(1);
     world.share(Owner::Group(0), 0, 1 << 20);
     world.made("a");
-    assert_eq!(world.ask_limits(6).len(), 2);
+    assert_eq!(world.ask_limits(6).len(), 3);
     for n in 0..512 {
         world.made(&format!("a{n}"));
     }
@@ -571,7 +571,7 @@ fn log_stays_short_while_an_owner_has_a_quota() {
         assert!(matches!(world.create_at(InodeId::ROOT, &format!("b{n}"), later), LocalResult::Answer(_)));
     }
     assert_eq!(world.delegation_cache.due(later), Some(later));
-    assert_eq!(world.ask_limits(later).len(), 2);
+    assert_eq!(world.ask_limits(later).len(), 3);
 }
 
 #[test]

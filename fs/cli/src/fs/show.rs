@@ -18,12 +18,15 @@ pub async fn run(connection: &Connection, name: &str, output: &Output) -> anyhow
     for tier in all.tiers.iter().filter(|tier| tier.filesystem == name) {
         tiers.push(status::tier_status(&cluster, &all.hosts, tier.clone()).await);
     }
+    let left = usage.capacity_bytes.map(|capacity| (capacity, capacity.saturating_sub(usage.hot_bytes)));
+    let (most_total, most_free) = left.unwrap_or((u64::MAX, u64::MAX));
     let value = json!({
         "id": fs.id, "name": name, "compression": fs.compression, "sessions": fs.sessions,
         "used_bytes": usage.used_bytes, "hot_bytes": usage.hot_bytes, "cold_bytes": usage.cold_bytes,
         "saved_bytes": usage.saved_bytes, "used_files": usage.used_files,
-        "total_bytes": all.capacity.map(|space| space.total_bytes),
-        "free_bytes": all.capacity.map(|space| space.free_bytes), "tiers": tiers,
+        "total_bytes": all.capacity.map(|space| space.total_bytes.min(most_total)),
+        "free_bytes": all.capacity.map(|space| space.free_bytes.min(most_free)), "tiers": tiers,
+        "capacity_bytes": usage.capacity_bytes,
     });
     output.print(&value, || {
         let (used, hot, cold) = (bytes(usage.used_bytes), bytes(usage.hot_bytes), bytes(usage.cold_bytes));
@@ -33,6 +36,7 @@ pub async fn run(connection: &Connection, name: &str, output: &Output) -> anyhow
             format!("compression  {}, {} saved", fs.compression, bytes(usage.saved_bytes)),
             format!("clients      {} sessions", fs.sessions),
         ];
+        lines.extend(left.map(|(capacity, left)| format!("capacity     {}, {} left", bytes(capacity), bytes(left))));
         lines.extend(all.capacity.map(|space| {
             let (free, total) = (bytes(space.free_bytes), bytes(space.total_bytes));
             format!("hot tier     {free} free of {total}, shared by all filesystems")

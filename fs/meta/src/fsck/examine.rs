@@ -269,6 +269,9 @@ impl<'a> Check<'a> {
 
     fn owner(&mut self, row: &Row<'_>) {
         let owner = key::owner_at(row.key.get(5..).unwrap_or_default());
+        if (row.table(), owner) == (b'W', Some(forebay_types::Owner::FILESYSTEM)) {
+            self.owners.has_capacity(row.fs);
+        }
         match (row.table(), owner) {
             (b'W', _) => self.readable::<BudgetRecord>(row),
             (b'Y', _) => self.readable::<QuotaState>(row),

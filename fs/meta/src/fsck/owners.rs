@@ -15,11 +15,13 @@ type All = BTreeMap<(FsId, Owner), Space>;
 pub(super) struct Owners {
     said: All,
     found: All,
+    /// The filesystems whose whole usage the shard records.
+    with_capacity: BTreeSet<FsId>,
 }
 
 /// Adds an inode to the usage of its owners.
 pub(super) fn count(found: &mut All, fs: FsId, inode: &Inode) {
-    for owner in quota::owners(inode) {
+    for owner in quota::owners_and_filesystem(inode) {
         let sum = found.entry((fs, owner)).or_default();
         *sum = sum.plus(quota::space(inode));
     }
@@ -34,9 +36,14 @@ impl Owners {
         self.said.insert((fs, owner), said);
     }
 
+    pub fn has_capacity(&mut self, fs: FsId) {
+        self.with_capacity.insert(fs);
+    }
+
     /// Called after the last row. Reports owners whose recorded usage is wrong.
     pub fn end(&mut self, shard: ShardId, findings: &mut Vec<Finding>) {
-        let (said, found) = (std::mem::take(&mut self.said), std::mem::take(&mut self.found));
+        let (said, mut found) = (std::mem::take(&mut self.said), std::mem::take(&mut self.found));
+        found.retain(|(fs, owner), _| *owner != Owner::FILESYSTEM || self.with_capacity.contains(fs));
         let all: BTreeSet<(FsId, Owner)> = said.keys().chain(found.keys()).copied().collect();
         for (fs, owner) in all {
             let of = |all: &All| all.get(&(fs, owner)).copied().unwrap_or_default();

@@ -14,6 +14,7 @@ mod link;
 pub(crate) mod logged;
 mod make_root;
 mod mkdir;
+mod purge;
 mod quota;
 pub(crate) mod reap;
 pub(crate) mod rename;
@@ -74,12 +75,14 @@ pub(crate) fn mutate(tx: &mut Tx<'_>, m: &Mutation, placements: &[(PgId, Geometr
         &MutateOp::CopyRange { from, range, to, to_offset, drop_privileges } => {
             copy_range::apply(tx, m, copy_range::Copy { from, range, to, to_offset, drop_privileges })
         }
-        MutateOp::Share(shared) => return share::apply(tx, m, shared),
+        MutateOp::Share(shared) => return share::apply(tx, m, shared, false),
+        MutateOp::ShareHotCopy(shared) => return share::apply(tx, m, shared, true),
         MutateOp::Accessed { ino, at } => accessed::apply(tx, m, *ino, *at),
         MutateOp::AccessedAll { files } => accessed::apply_all(tx, m, files),
         MutateOp::ReserveInodes { count } => reserve::apply(tx, *count),
         MutateOp::Logged { ops } => logged::apply(tx, m, ops),
         MutateOp::Quota(change) => return quota::apply(tx, m, change),
+        MutateOp::Purge { from } => purge::apply(tx, m, from.as_deref()),
         MutateOp::Repair(repair) => fsck::repair::apply(tx, m, repair),
     }?;
     Ok(Outcome::Done(reply))

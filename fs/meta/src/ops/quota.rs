@@ -65,6 +65,11 @@ fn share(tx: &mut Tx<'_>, fs: FsId, owner: Owner, after: u64, budget: Option<Bud
     if known.map_or(0, |record| record.number) != after {
         return Err(Errno::Again.into());
     }
+    match (owner, known, budget) {
+        (Owner::FILESYSTEM, None, Some(_)) => quota::count_filesystem(tx, fs)?,
+        (Owner::FILESYSTEM, _, None) => tx.delete(tx.keys.owner(fs, owner)),
+        _ => {}
+    }
     let key = tx.keys.budget(fs, owner);
     match budget {
         Some(budget) => tx.put(key, &BudgetRecord { number: after + 1, budget }),

@@ -2,6 +2,8 @@
 
 mod ahead;
 mod bytes;
+mod clocks;
+mod capacity;
 mod commits;
 mod delegation;
 mod errnos;

@@ -63,6 +63,10 @@ impl Stores {
                 .ok_or_else(|| TierError::Invalid { reason: format!("there is no filesystem {id}") })?,
         };
         let mounted = Filesystem::mount(&self.cluster, &entry.name, &self.client).await.map_err(explain)?;
+        if mounted.id() != id {
+            mounted.abandon().await;
+            return Err(TierError::Invalid { reason: format!("filesystem {id} has been deleted") });
+        }
         mounts.insert(id, mounted.clone());
         Ok(mounted)
     }

@@ -62,9 +62,10 @@ impl MutateOp {
             | Self::Commit { ino, .. }
             | Self::Exchange { ino, .. }
             | Self::Fallocate { ino, .. }
+            | Self::Reserve { ino, .. }
             | Self::Accessed { ino, .. }
             | Self::Quota(QuotaChange::Assign { ino, .. }) => vec![*ino],
-            Self::Share(shared) => vec![shared.ino],
+            Self::Share(shared) | Self::ShareHotCopy(shared) => vec![shared.ino],
             Self::Repair(repair) => repair.inodes(),
             Self::AccessedAll { files } => files.iter().map(|(ino, _)| *ino).collect(),
             Self::CommitAll { files, .. } => files.iter().map(|file| file.ino).collect(),
@@ -75,6 +76,7 @@ impl MutateOp {
             | Self::GiveUpStripes { .. }
             | Self::EndSession { .. }
             | Self::ReserveInodes { .. }
+            | Self::Purge { .. }
             | Self::Logged { .. }
             | Self::Quota(_) => Vec::new(),
         }

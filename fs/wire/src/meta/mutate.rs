@@ -256,6 +256,32 @@ pub enum MutateOp {
         /// At most [`forebay_types::limits::FILES_PER_COMMIT`].
         files: Vec<NewFile>,
     },
+    /// [`MutateOp::Share`] that may also replace part of one cold object in an immutable file, with a hot copy of that
+    /// object. The file's times then stay unchanged.
+    ShareHotCopy(SharedBytes),
+    /// Delete a bounded number of the rows of a filesystem that is being deleted (superuser only). Returns
+    /// [`MetaReply::Bytes`] with the next `from`, or [`MetaReply::Done`] if no row is left. The reply is `Busy` while
+    /// the shard drives a transaction of the filesystem.
+    Purge {
+        /// Where to continue; empty at the start. `None` deletes nothing, and only waits for the transactions.
+        from: Option<Bytes>,
+    },
+    /// [`MutateOp::Fallocate`] that also reserves space for the holes in the range.
+    Reserve {
+        /// The file.
+        ino: InodeId,
+        /// The range.
+        range: ByteRange,
+        /// Whether to zero the range.
+        zero: bool,
+        /// Whether to keep the file's size.
+        keep_size: bool,
+        /// Whether to clear set-user-id and set-group-id.
+        drop_privileges: bool,
+        /// The unreserved free space of the drives. If the file's allocated bytes would grow by more, this fails with
+        /// [`Errno::NoSpace`](forebay_types::Errno::NoSpace).
+        free_bytes: u64,
+    },
 }
 
 /// One file of [`MutateOp::CreateAll`].

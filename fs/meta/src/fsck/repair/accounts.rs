@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_env::Key;
-use forebay_types::{Errno, FsId, Geometry, InodeId, SessionId, Space, StripeId, Timestamp};
+use forebay_types::{Errno, FsId, Geometry, InodeId, Owner, SessionId, Space, StripeId, Timestamp};
 use forebay_wire::meta::Loan;
 
 use super::{each, readable};
@@ -31,6 +31,9 @@ pub(super) fn usage(tx: &mut Tx<'_>, fs: FsId) -> Result<(), Fault> {
         }
         Ok(())
     })?;
+    if !quota::has_capacity(tx, fs)? {
+        owners.remove(&(fs, Owner::FILESYSTEM));
+    }
     let key = tx.keys.usage(fs);
     let said: Option<Space> = readable(tx, &key)?;
     if said.unwrap_or_default() != found {

@@ -25,9 +25,14 @@ impl OwnSession {
         if let Some(fs) = &*session {
             return Ok(fs.clone());
         }
-        let shared = work.filesystem().await?;
-        let mounted = Filesystem::mount(shared.cluster(), shared.name(), CLIENT).await;
-        Ok(session.insert(mounted.map_err(|error| error::filesystem("", error))?).clone())
+        // The shared session cannot give the name: a filesystem that is being deleted admits only this one.
+        let (cluster, explain) = (work.stores.cluster(), |error| error::filesystem("", error));
+        let map = cluster.current_map().await.map_err(explain)?;
+        let entry = map.filesystems.iter().find(|fs| fs.id == work.fs);
+        let entry =
+            entry.ok_or_else(|| TierError::Invalid { reason: format!("there is no filesystem {}", work.fs) })?;
+        let mounted = Filesystem::mount(cluster, &entry.name, CLIENT).await.map_err(explain)?;
+        Ok(session.insert(mounted).clone())
     }
 
     /// Drops a session that the cluster has ended, so that the next use opens a new one.

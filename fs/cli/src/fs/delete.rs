@@ -1,0 +1,117 @@
+//! `forebay fs delete`: deletes a filesystem. Every step can be repeated, so a second run finishes an interrupted one.
+
+use std::io::IsTerminal;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_program::console;
+use forebay_types::{FsId, SessionId};
+use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
+use forebay_wire::level::Level;
+use forebay_wire::map::FsEntry;
+use forebay_wire::tier::TaskSpec;
+use serde_json::json;
+
+use crate::connect::Connection;
+use crate::error::UsageError;
+use crate::output::Output;
+
+/// How long a client that has just been unmounted may take to close its session.
+const CLOSING: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The shards learn of ended sessions from heartbeats, within this time.
+const HEARTBEATS: Duration = Duration::from_secs(1);
+
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// Its name.
+    name: String,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
+    /// Leave its evicted objects in the cold tiers, as when a tier cannot be reached any more.
+    #[arg(long)]
+    keep_objects: bool,
+    /// Also delete objects that release 0.1.0 evicted. Their keys name no cluster, so give this only if no other
+    /// cluster has ever evicted to the same URL: its data would be deleted.
+    #[arg(long, conflicts_with = "keep_objects")]
+    legacy: bool,
+}
+
+pub async fn run(connection: &Connection, arguments: Arguments, output: &Output) -> anyhow::Result<()> {
+    let cluster = connection.cluster()?;
+    let map = cluster.current_map().await?;
+    let Some(entry) = map.filesystems.iter().find(|fs| [&*fs.name, fs.given_name()].contains(&&*arguments.name)) else {
+        let names: Vec<&str> = map.filesystems.iter().map(|fs| fs.name.as_str()).collect();
+        let have = if names.is_empty() { "none".into() } else { names.join(", ") };
+        return Err(UsageError::UnknownFilesystem { fs: arguments.name, have }.into());
+    };
+    let (id, name) = (entry.id, entry.given_name());
+    cluster.require_level(Level::TWO, "deleting a filesystem").await?;
+    if !arguments.yes {
+        confirm(name)?;
+    }
+    let ClusterReply::Status(status) = cluster.ask(&ClusterRequest::Status).await? else {
+        anyhow::bail!("unexpected reply from the cluster to Status");
+    };
+    let sessions: Vec<SessionId> =
+        status.sessions.iter().filter(|(_, _, fs, _)| fs == name).map(|(session, ..)| *session).collect();
+    begin(&cluster, id).await?;
+    let deleted_objects = finish(&cluster, entry, &sessions, &arguments)
+        .await
+        .with_context(|| format!("filesystem '{name}' is partly deleted; run 'forebay fs delete {name}' again"))?;
+    output.print(&json!({ "id": id.0, "name": name, "deleted_objects": deleted_objects }), || {
+        format!("deleted filesystem '{name}'; the drives free its space within minutes")
+    });
+    Ok(())
+}
+
+fn confirm(name: &str) -> anyhow::Result<()> {
+    if std::io::stdin().is_terminal() {
+        console::message(format_args!("This deletes every file in filesystem '{name}'. Type its name to confirm:"));
+        let mut answer = String::new();
+        std::io::stdin().read_line(&mut answer).context("cannot read the confirmation")?;
+        if answer.trim() == name {
+            return Ok(());
+        }
+    }
+    Err(UsageError::NotConfirmed { fs: name.into() }.into())
+}
+
+async fn begin(cluster: &Cluster, fs: FsId) -> Result<(), ClientError> {
+    let started = Instant::now();
+    loop {
+        match cluster.administer(AdminRequest::DeleteFs { fs, finish: false }).await {
+            Err(ClientError::Cluster(ClusterError::InUse { .. })) if started.elapsed() < CLOSING => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            result => return result.map(drop),
+        }
+    }
+}
+
+/// Frees the data of a filesystem whose deletion has begun, and removes it. `ended` are the sessions that it had.
+/// Returns the number of objects deleted.
+async fn finish(cluster: &Cluster, entry: &FsEntry, ended: &[SessionId], arguments: &Arguments) -> anyhow::Result<u64> {
+    let name = [entry.given_name(), FsEntry::DELETING_SUFFIX].concat();
+    let fs = Filesystem::mount(cluster, &name, FsEntry::DELETING_CLIENT).await?;
+    let purged = async {
+        for session in ended {
+            fs.fence(*session).await?;
+        }
+        tokio::time::sleep(HEARTBEATS).await;
+        fs.purge().await
+    };
+    let purged = purged.await;
+    fs.abandon().await;
+    purged?;
+    let mut deleted_objects = 0;
+    if !arguments.keep_objects && cluster.current_map().await?.tiers.iter().any(|tier| tier.fs == entry.id) {
+        let spec = TaskSpec::Collect { fs: entry.id, dry_run: false, legacy: arguments.legacy };
+        let done = cluster.run_task(Cluster::new_task_id()?, spec, |_| {}).await;
+        deleted_objects = done.context("cannot delete its evicted objects, which --keep-objects skips")?.done_files;
+    }
+    cluster.administer(AdminRequest::DeleteFs { fs: entry.id, finish: true }).await?;
+    Ok(deleted_objects)
+}

@@ -1,0 +1,106 @@
+//! Deletes filesystems.
+//!
+//! The first step renames the filesystem in the map, in the same log entry that finds it unused. No client of any
+//! release can open a session under the old name afterwards, and the name stays taken until the second step.
+
+use std::collections::BTreeSet;
+
+use forebay_env::{Batch, Kv, KvError};
+use forebay_types::FsId;
+use forebay_wire::cluster::{ClusterError, ClusterReply};
+use forebay_wire::map::FsEntry;
+
+use crate::cluster::Cluster;
+use crate::sessions::SESSION_TIMEOUT_MS;
+
+/// Key of the highest id that a deleted filesystem had.
+const DELETED_KEY: &[u8] = b"c/deleted-fs";
+/// The client name of the hosts' sessions that evict and collect objects.
+const COLLECTOR: &str = "tiering";
+/// The most clients that a refusal names.
+const NAMED_CLIENTS: usize = 20;
+
+/// Loads the highest id that a deleted filesystem had; 0 if there was none.
+pub(crate) fn load_last_deleted(kv: &dyn Kv) -> Result<u32, KvError> {
+    Ok(kv.get(DELETED_KEY)?.and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_be_bytes))
+}
+
+/// Whether a session does background work of the hosts or of monitoring, which a deletion may interrupt.
+fn is_background(client: &str) -> bool {
+    [COLLECTOR, "quotas", "forebay-status"].contains(&client)
+        || ["mover@", "packer@", "policy@", "metrics@"].iter().any(|prefix| client.starts_with(prefix))
+}
+
+impl Cluster {
+    /// Fails if `name` is either name of a filesystem that is being deleted.
+    pub(crate) fn need_not_deleting(&self, name: &str) -> Result<(), ClusterError> {
+        let is_it = |fs: &&FsEntry| fs.is_being_deleted() && (fs.name == name || fs.given_name() == name);
+        let Some(name) = self.map.filesystems.iter().find(is_it).map(FsEntry::given_name) else { return Ok(()) };
+        let reason = format!("filesystem '{name}' is being deleted: run 'forebay fs delete {name}' to finish that");
+        Err(ClusterError::Invalid { reason })
+    }
+
+    /// Checks that `client` may open a session on the filesystem `name`.
+    pub(crate) fn admit_session(&self, client: &str, name: &str, is_host: bool) -> Result<(), ClusterError> {
+        let deletes = client == FsEntry::DELETING_CLIENT || (is_host && client == COLLECTOR);
+        if deletes && self.map.filesystem(name).is_some() { Ok(()) } else { self.filesystem(name).map(drop) }
+    }
+
+    pub(crate) fn delete_fs(
+        &mut self,
+        fs: FsId,
+        finish: bool,
+        stores: &mut Batch,
+    ) -> Result<ClusterReply, ClusterError> {
+        let at = self.map.filesystems.iter().position(|entry| entry.id == fs);
+        let at = at.ok_or_else(|| ClusterError::NotFound { what: "filesystem".into(), name: fs.to_string() })?;
+        let entry = self.map.filesystems[at].clone();
+        match (entry.is_being_deleted(), finish) {
+            (false, false) => {
+                self.need_unused(&entry.name)?;
+                self.sessions.close_all_of(&entry.name, stores);
+                self.map.filesystems[at].name += FsEntry::DELETING_SUFFIX;
+                self.store_map(stores);
+            }
+            (true, false) => {}
+            (false, true) => {
+                let name = entry.name;
+                let reason =
+                    format!("the deletion of filesystem '{name}' has not begun: run 'forebay fs delete {name}'");
+                return Err(ClusterError::Invalid { reason });
+            }
+            (true, true) => {
+                self.sessions.close_all_of(&entry.name, stores);
+                while let Some(tier) = self.map.tiers.iter().position(|tier| tier.fs == fs) {
+                    self.remove_tier(tier, stores);
+                }
+                self.map.filesystems.remove(at);
+                self.last_deleted_fs = self.last_deleted_fs.max(fs.0);
+                stores.put(DELETED_KEY, self.last_deleted_fs.to_be_bytes());
+                self.store_map(stores);
+            }
+        }
+        Ok(ClusterReply::Done { epoch: self.map.epoch })
+    }
+
+    fn need_unused(&self, name: &str) -> Result<(), ClusterError> {
+        let clients: BTreeSet<&str> = self.sessions.clients_of(name).filter(|client| !is_background(client)).collect();
+        if clients.is_empty() {
+            return Ok(());
+        }
+        let mut named = clients.iter().copied().take(NAMED_CLIENTS).collect::<Vec<_>>().join(", ");
+        if clients.len() > NAMED_CLIENTS {
+            named += &format!(" and {} more", clients.len() - NAMED_CLIENTS);
+        }
+        let reason = format!(
+            "it is in use by {named}; unmount it there, and stop the stager and the commands that use it (a client \
+             that has died counts for {} s)",
+            SESSION_TIMEOUT_MS / 1000
+        );
+        Err(ClusterError::InUse { name: format!("filesystem '{name}'"), reason })
+    }
+}
+
+#[cfg(test)]
+#[path = "filesystems_tests.rs"]
+mod tests;
