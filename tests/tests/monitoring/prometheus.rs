@@ -23,6 +23,7 @@ fn prometheus_scrapes_every_metric_that_rules_and_dashboard_name() {
     let at = Mounted::start(1, &ClusterSettings { metrics: true, ..ClusterSettings::default() }).unwrap();
     let (node, here) = (at.client(0), at.client(0).address());
     let shell = |script: &str| node.shell(&User::root(), &format!("cd {DIR}; {script}")).unwrap();
+    at.cluster.ask(&["fs", "update", at.cluster.filesystem(), "--capacity", "1GiB"]).unwrap();
     at.cluster.unmount(node).unwrap();
     at.cluster.mount_command(node, &format!(",metrics={here}:9441")).run().unwrap();
     let site = format!(
