@@ -127,13 +127,21 @@ fn wrong_usage(at: &Mounted, fs: &str) {
 }
 
 #[test]
-fn a_filesystem_is_sized_and_deleted() {
+fn space_is_reserved_and_a_filesystem_is_sized_and_deleted() {
     let at = Mounted::start(1, &ClusterSettings::default()).unwrap();
     let (fs, ask) = (at.cluster.filesystem(), |args: &[&str]| at.cluster.ask(args).unwrap());
     let refused = |args: &[&str], words: &str| {
         let output = at.cluster.forebay(at.client(0)).unwrap().args(args).deadline(SOON).output().unwrap();
         assert!(output.status.code() == Some(2) && output.stderr.contains(words), "{args:?}: {}", output.stderr);
     };
+    // The same drive space is not reserved twice, and it shows in `st_blocks` and `df`.
+    let reserve = r#"free() { df --output=avail -B1 . | tail -1; }; each=$(($(free) * 6 / 10))
+        fallocate -l $each a; echo counted $(($(stat -c %b a) * 512 >= each)) left $(($(free) < each))
+        fallocate -l $each a && echo again; fallocate -l $each b || rm a; fallocate -l $each b && echo freed; rm b"#;
+    let said = try_it(&at, 0, reserve);
+    for words in ["counted 1 left 1", "again", "No space left on device", "freed"] {
+        assert!(said.contains(words), "{said}");
+    }
     let dd = |name: &str, mib: u32| format!("dd if=/dev/urandom of={name} bs=1M count={mib} conv=fsync");
     at.run(0, &dd("early", 6)).unwrap();
     refused(&["fs", "update", fs, "--capacity", "4MiB"], "remove or evict files first");

@@ -42,8 +42,8 @@ impl Filesystem {
         Ok(attr)
     }
 
-    /// Zeroes a range of an open file, or only extends the file (`fallocate`). No space is reserved, because data is
-    /// never written in place, but an allocation fails if the range exceeds the free space.
+    /// Zeroes or reserves a range of an open file (`fallocate`). Zeroing without extending punches a hole, and ends the
+    /// reservation. At cluster level 1 nothing is reserved, but an allocation fails if it exceeds the free space.
     pub async fn fallocate(
         &self,
         ino: InodeId,
@@ -54,16 +54,44 @@ impl Filesystem {
         if range.offset.checked_add(range.len).is_none_or(|end| end > limits::FILE_SIZE_MAX) {
             return Err(Errno::TooBig.into());
         }
-        if !what.zero && range.len > self.space().await?.free_bytes {
+        let mut attempts = crate::cluster::RetryBudget::new(self.cluster().options().timeout);
+        loop {
+            match self.fallocate_once(ino, range, what, drop_privileges).await {
+                // Space that this client freed may be credited shortly.
+                Err(error @ ClientError::Posix(Errno::NoSpace))
+                    if self.shards.freed.is_awaited(self.shards.leases.now()) =>
+                {
+                    attempts.pause(&error).await.map_err(|_| error)?;
+                }
+                ended => return ended,
+            }
+        }
+    }
+
+    async fn fallocate_once(
+        &self,
+        ino: InodeId,
+        range: ByteRange,
+        Allocation { zero, keep_size }: Allocation,
+        drop_privileges: bool,
+    ) -> Result<(), ClientError> {
+        let reserves = !(zero && keep_size) && self.cluster().level() >= forebay_wire::level::Level::TWO;
+        let free_bytes = if reserves || !zero { self.unreserved_space().await?.0.free_bytes } else { u64::MAX };
+        if !reserves && range.len > free_bytes {
             return Err(Errno::NoSpace.into());
         }
         let file = self.files.get(ino);
         let _one_at_a_time = file.flush_lock.lock().await;
         self.flush_locked(&file).await?;
-        let Allocation { zero, keep_size } = what;
-        let op = MutateOp::Fallocate { ino, range, zero, keep_size, drop_privileges };
+        let op = match reserves {
+            true => MutateOp::Reserve { ino, range, zero, keep_size, drop_privileges, free_bytes },
+            false => MutateOp::Fallocate { ino, range, zero, keep_size, drop_privileges },
+        };
         let result = self.shards.mutate(ino.shard(), &Cred::ROOT, op).await.and_then(expect_attr);
         file.lock().known.clear();
+        if reserves {
+            self.forget_space().await;
+        }
         result.map(drop)
     }
 
@@ -133,7 +161,7 @@ impl Filesystem {
         range: ByteRange,
         to: InodeId,
     ) -> Result<(u64, Attr), ClientError> {
-        let op = MutateOp::Share(SharedBytes::of(extents, range, (to, range.offset), false));
+        let op = MutateOp::ShareHotCopy(SharedBytes::of(extents, range, (to, range.offset), false));
         let reply = self.shards.mutate(to.shard(), &Cred::ROOT, op).await;
         if let Some(file) = self.files.find(to) {
             file.lock().known.clear();

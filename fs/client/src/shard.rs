@@ -167,6 +167,10 @@ impl Shards {
         mut op: MutateOp,
         fence: Option<Fence<'_>>,
     ) -> Result<MetaAnswer, ClientError> {
+        // In a delegated directory, the shard's refusal would come too late, and for the whole batch.
+        if op.level() > self.cluster.level() {
+            Box::pin(self.cluster.require_level(op.level(), "this operation")).await?;
+        }
         let mut attempts = RetryBudget::new(self.cluster.options().timeout);
         let frees = freed::frees(&op);
         loop {

@@ -55,7 +55,7 @@ impl Filesystem {
     /// Space and inode counts. Space is that of the drives that are up, divided by the erasure code's overhead,
     /// within the filesystem's capacity.
     pub async fn statfs(&self) -> Result<Statfs, ClientError> {
-        let (mut space, usage, capacity) = futures::try_join!(self.space(), self.usage(), self.quota().capacity())?;
+        let ((mut space, usage), capacity) = futures::try_join!(self.unreserved_space(), self.quota().capacity())?;
         if let Some(capacity) = capacity {
             let used = self.quota().usage(&[Owner::FILESYSTEM]).await?.first().map_or(0, |(used, _)| used.bytes);
             space.total_bytes = space.total_bytes.min(capacity);
@@ -64,18 +64,34 @@ impl Filesystem {
         Ok(Statfs { used_inodes: usage.inodes, saved_bytes: usage.saved_bytes, ..space })
     }
 
+    /// The space of the drives less what `fallocate` has reserved in any filesystem, and this filesystem's usage.
+    pub(crate) async fn unreserved_space(&self) -> Result<(Statfs, Space), ClientError> {
+        let (space, (usage, reserved)) = futures::try_join!(self.space(), self.usage_and_reserved())?;
+        Ok((Statfs { free_bytes: space.free_bytes.saturating_sub(reserved), ..space }, usage))
+    }
+
+    /// Makes the next `statfs` ask again.
+    pub(crate) async fn forget_space(&self) {
+        *self.cached_space.0.lock().await = None;
+    }
+
     /// The space and inodes used by files, and the bytes saved by compression.
     pub async fn usage(&self) -> Result<Space, ClientError> {
+        Ok(self.usage_and_reserved().await?.0)
+    }
+
+    async fn usage_and_reserved(&self) -> Result<(Space, u64), ClientError> {
         let map = self.shards.cluster.map().await?;
         let root = Cred::ROOT;
         let parts = map.shards.iter().map(|shard| self.shards.read(shard.id, &root, ReadOp::Statfs));
-        let mut sum = Space::default();
+        let (mut sum, mut reserved) = (Space::default(), 0_u64);
         for part in futures::future::try_join_all(parts).await? {
             let MetaReply::Statfs(part) = part else { return Err(ClientError::UnexpectedReply { what: "Statfs" }) };
+            reserved = reserved.saturating_add(part.free_bytes);
             let part = Space { saved_bytes: part.saved_bytes, ..Space::new(part.total_bytes, part.used_inodes) };
             sum = sum.plus(part);
         }
-        Ok(sum)
+        Ok((sum, reserved))
     }
 
     /// The space of the drives. A new leader of the cluster group receives drive reports one by one. This waits

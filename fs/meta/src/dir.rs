@@ -214,6 +214,7 @@ pub(crate) fn born(tx: &Tx<'_>, birth: NewInode) -> Inode {
         ragged: false,
         xattr_list_bytes: 0,
         frozen,
+        reservation: Default::default(),
         unknown_extensions: Default::default(),
     }
 }
@@ -276,6 +277,7 @@ pub(crate) fn destroy(tx: &mut Tx<'_>, fs: FsId, mut inode: Inode) -> Result<(),
         tx.effects.push(Effect::Orphaned { fs, ino });
         return Ok(());
     }
+    crate::reservation::release(tx, fs, &mut inode, forebay_types::ByteRange::new(0, u64::MAX))?;
     if inode.attr.xattrs {
         tx.delete_all(&tx.keys.of_inode(b'X', fs, ino))?;
     }

@@ -2,7 +2,8 @@
 //!
 //! Invariants: a file's extents do not overlap or extend past its size, and holes are not stored. The extents add up to
 //! the inode's extent count and its allocated, cold and saved bytes, to the filesystem's usage, and to the stripes'
-//! live bytes. A corrupt count stays wrong until fsck repairs it, and fails no operation.
+//! live bytes; allocated bytes and usage also include [reserved](crate::reservation) holes. A corrupt count stays wrong
+//! until fsck repairs it, and fails no operation.
 
 use std::collections::BTreeMap;
 
@@ -106,8 +107,11 @@ fn store(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, extent: Extent, tally: &m
     if len == 0 || extent.location == Location::Hole {
         return;
     }
+    let reserved = inode.reservation.overlap(extent.range);
+    inode.reservation.unused_bytes = inode.reservation.unused_bytes.saturating_sub(reserved);
+    tally.bytes -= reserved as i64;
     let attr = &mut inode.attr;
-    attr.allocated_bytes = attr.allocated_bytes.saturating_add(len);
+    attr.allocated_bytes = attr.allocated_bytes.saturating_add(len - reserved);
     inode.extents = inode.extents.saturating_add(1);
     inode.inline = is_inline(inode.extents, extent.range.offset, &extent.location);
     if let Location::Object(_) = extent.location {
@@ -121,8 +125,11 @@ fn store(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, extent: Extent, tally: &m
 
 fn erase(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, extent: &Extent, tally: &mut Tally) {
     let len = extent.range.len;
+    let reserved = inode.reservation.overlap(extent.range);
+    inode.reservation.unused_bytes = inode.reservation.unused_bytes.saturating_add(reserved);
+    tally.bytes += reserved as i64;
     let attr = &mut inode.attr;
-    attr.allocated_bytes = attr.allocated_bytes.saturating_sub(len);
+    attr.allocated_bytes = attr.allocated_bytes.saturating_sub(len - reserved);
     inode.extents = inode.extents.saturating_sub(1);
     inode.inline = false;
     if let Location::Object(_) = extent.location {
@@ -204,7 +211,7 @@ pub(crate) fn clear_some(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode) -> Result
     if inode.extents == 0 {
         return Ok(true);
     }
-    if inode.inline {
+    if inode.inline && inode.reservation.is_empty() {
         tx.add_usage(fs, -(inode.attr.allocated_bytes as i64), 0, 0)?;
         tx.delete(tx.keys.extent(fs, inode.attr.ino, 0));
         return Ok(true);

@@ -24,8 +24,8 @@
 //! served from applied state.
 //!
 //! A new leader starts with [`OpenTable::after_failover`], resends [`Shard::outbox`], and reaps [`Shard::orphans`] once
-//! sessions have had time to register. Periodically it erases [`Shard::garbage`], resends the outbox, and rebuilds
-//! chunks: those of reassigned slots ([`Input::Slot`], [`Shard::stripes_of`]) and those of degraded stripes
+//! sessions have had time to register. Periodically it erases garbage ([`GarbageSweep`]), resends the outbox, and
+//! rebuilds chunks: those of reassigned slots ([`Input::Slot`], [`Shard::stripes_of`]) and those of degraded stripes
 //! ([`Shard::lacking`], [`Input::Mended`]).
 //!
 //! A replica that is too far behind installs a snapshot: the sender uses [`Shard::export`] and the receiver
@@ -69,6 +69,7 @@ mod ragged;
 mod read;
 mod receipt;
 mod record;
+mod reservation;
 mod session;
 mod shard;
 mod slots;
@@ -86,8 +87,10 @@ pub use delegated_tree::{DelegatedTree, LocalRun};
 pub use entry::{Applied, ENTRY_VERSION, Effect, Entry, Input};
 pub use error::ShardError;
 pub use leader::admission::HOST_SESSION;
+pub use leader::garbage::{ErasurePlan, GarbageSweep};
 pub use leader::grants::{MutationContext, PendingFlushes, Requester, can_propose, try_read};
 pub use leader::held_replies::{HeldReply, LeaderLeases};
+pub use leader::host_mutations::host_mutation;
 pub use leader::lease::{Barrier, Claim, DEFAULT_MAX_LEASES, Exclusive, LeasePriority, LeaseTable};
 pub use leader::lock::{LockCaller, LockOutcome, LocksExpired, LocksReclaimed, SessionLocks, WaitId};
 pub use leader::open::OpenTable;

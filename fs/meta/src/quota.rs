@@ -90,6 +90,13 @@ pub(crate) fn owners_and_filesystem(inode: &Inode) -> impl Iterator<Item = Owner
     owners(inode).chain((!inode.is_part()).then_some(Owner::FILESYSTEM))
 }
 
+/// Every usage row that an inode counts in, with its part of it.
+pub(crate) fn charges(inode: &Inode) -> impl Iterator<Item = (Owner, Space)> {
+    let (charged, unused_bytes) = (space(inode), inode.reservation.unused_bytes);
+    let reserved = (unused_bytes > 0).then(|| (Owner::RESERVED, Space::new(unused_bytes, 0)));
+    owners_and_filesystem(inode).map(move |owner| (owner, charged)).chain(reserved)
+}
+
 /// Starts counting the filesystem's usage in this shard. It is the sum over all users.
 pub(crate) fn count_filesystem(tx: &mut Tx<'_>, fs: FsId) -> Result<(), Fault> {
     let users = (tx.keys.owner(fs, Owner::User(0)), tx.keys.of_fs(b'V', fs).1);
@@ -138,8 +145,8 @@ fn changes(tx: &Tx<'_>, enforce: Enforce) -> Result<Changes, ShardError> {
             Err(_) if enforce == Enforce::Mend => return Ok(()),
             inode => inode?,
         };
-        for owner in owners_and_filesystem(&inode) {
-            changes.entry((fs, owner)).or_default().add(space(&inode), sign);
+        for (owner, space) in charges(&inode) {
+            changes.entry((fs, owner)).or_default().add(space, sign);
         }
         Ok(())
     })?;

@@ -92,7 +92,7 @@ impl Reader<'_> {
                 let usage = self.tx.usage(self.fs)?;
                 Ok(MetaReply::Statfs(Statfs {
                     total_bytes: usage.bytes,
-                    free_bytes: 0,
+                    free_bytes: crate::reservation::total(&self.tx)?,
                     used_inodes: usage.inodes,
                     free_inodes: None,
                     saved_bytes: usage.saved_bytes,
@@ -173,13 +173,14 @@ impl Reader<'_> {
     }
 
     /// Returns the records of those files that have exactly one link, since a client's copy assumes it knows a file's
-    /// only name.
+    /// only name. Leaves out files with reserved ranges, whose records a client of release 0.1.0 cannot decode.
     fn acquirable(&self, inodes: &[InodeId]) -> Result<MetaReply, Fault> {
         let (mut found, inodes) = (Vec::new(), &inodes[..inodes.len().min(limits::INODES_PER_ADOPTION)]);
         self.tx.prefetch_inodes(self.fs, inodes)?;
         for &ino in inodes {
             self.tx.local(ino)?;
             let inode = self.tx.inode(self.fs, ino)?.filter(|inode| !inode.is_dir() && inode.attr.nlink == 1);
+            let inode = inode.filter(|inode| inode.reservation.is_empty());
             found.extend(inode.map(|inode| (ino, encode(&inode).into())));
         }
         Ok(MetaReply::Adopted(found))

@@ -14,11 +14,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::ShardError;
 use crate::quota::BudgetRecord;
+use crate::reservation::Reservation;
 use crate::split::Names;
 use crate::txn::{Plan, Round};
 
 /// The inode is frozen. It has no value.
 const FROZEN: Tag = Tag::required(1);
+/// The inode has reserved ranges. The value is a [`Reservation`].
+const RESERVED: Tag = Tag::required(2);
 
 /// A type that is stored as a row. Each has golden bytes in `record_tests.rs`.
 pub(crate) trait Record: Serialize + DeserializeOwned {
@@ -69,11 +72,17 @@ impl Record for Inode {
         if self.frozen {
             extensions.set(FROZEN, Bytes::new());
         }
+        if !self.reservation.is_empty() {
+            extensions.set(RESERVED, forebay_wire::encode(&self.reservation).into());
+        }
         extensions
     }
 
     fn set_extensions(&mut self, mut extensions: Extensions) -> Result<(), FormatError> {
         self.frozen = extensions.take(FROZEN).is_some();
+        if let Some(value) = extensions.take(RESERVED) {
+            self.reservation = forebay_wire::decode(&value).map_err(|error| FormatError::Corrupt(error.to_string()))?;
+        }
         self.unknown_extensions = extensions.into_unknown()?;
         Ok(())
     }
@@ -128,6 +137,9 @@ pub(crate) struct Inode {
     /// Whether it belongs to a frozen dataset. Stored as the extension [`FROZEN`].
     #[serde(skip)]
     pub frozen: bool,
+    /// What `fallocate` has reserved. Stored as the extension [`RESERVED`].
+    #[serde(skip)]
+    pub reservation: Reservation,
     /// Optional extensions that a later version has written; they are written back unchanged.
     #[serde(skip)]
     pub unknown_extensions: Extensions,

@@ -21,6 +21,16 @@ fn frozen_inode_adds_one_required_extension() {
 }
 
 #[test]
+fn reserved_ranges_are_the_second_required_extension() {
+    let plain = encode(&inode(FileKind::Regular, 0o644, 1, 2));
+    // One range of 9 bytes at offset 4, of which 7 are unused.
+    let row = [plain, vec![5, 4, 1, 4, 9, 7]].concat();
+    let read: Inode = decode("inode", &row).unwrap();
+    assert_eq!((read.reservation.overlap(forebay_types::ByteRange::new(0, 6)), read.reservation.unused_bytes), (2, 7));
+    assert_eq!(encode(&read), row);
+}
+
+#[test]
 fn unknown_optional_extension_survives_an_inode_change() {
     let before = inode(FileKind::Regular, 0o644, 1, 2);
     let mut read: Inode = decode("inode", &with_extension(&before, Tag::optional(9))).unwrap();

@@ -117,8 +117,9 @@ impl<K: Kv> Shard<K> {
         opens: &mut OpenTable,
         mut input: Input,
     ) -> Result<Entry, MetaError> {
-        if let Input::Mutate(mutation) = &input {
+        if let Input::Mutate(mutation) = &mut input {
             opens.need_registered(self.config.shard, mutation.id.session)?;
+            opens.host_sequence.assign(self, mutation)?;
         }
         let mut entry = Entry {
             now,
@@ -194,7 +195,7 @@ impl<K: Kv> Shard<K> {
                 entry.held = opens.holds(fs, session, *ino);
                 None
             }
-            MutateOp::SetAttr { ino, .. } | MutateOp::Fallocate { ino, .. } => {
+            MutateOp::SetAttr { ino, .. } | MutateOp::Fallocate { ino, .. } | MutateOp::Reserve { ino, .. } => {
                 entry.held = opens.holds_for_write(fs, session, *ino);
                 None
             }
@@ -312,8 +313,8 @@ impl<K: Kv> Shard<K> {
         }
     }
 
-    /// Up to `limit` unreferenced stripes whose grace period has ended at `now`. Erase their chunks, then submit
-    /// [`Input::Erased`].
+    /// Up to `limit` unreferenced stripes whose recorded deadline has passed at `now`. Hosts use
+    /// [`GarbageSweep`](crate::GarbageSweep) instead, because a wall clock can be wrong.
     pub fn garbage(&self, now: Timestamp, limit: usize) -> Result<Vec<StripeId>, ShardError> {
         let (start, end) = self.keys.garbage_until(now);
         Ok(self.kv.scan(&start, &end, limit)?.iter().map(|(key, _)| key::stripe_of(key)).collect())

@@ -21,9 +21,9 @@ pub(super) struct Owners {
 
 /// Adds an inode to the usage of its owners.
 pub(super) fn count(found: &mut All, fs: FsId, inode: &Inode) {
-    for owner in quota::owners_and_filesystem(inode) {
+    for (owner, space) in quota::charges(inode) {
         let sum = found.entry((fs, owner)).or_default();
-        *sum = sum.plus(quota::space(inode));
+        *sum = sum.plus(space);
     }
 }
 

@@ -117,7 +117,7 @@ impl Space {
             findings.push(Finding::BadExtent { fs, ino, offset: found.last });
         }
         for (what, said, found) in [
-            (Quantity::Allocated, attr.allocated_bytes, found.allocated),
+            (Quantity::Allocated, attr.allocated_bytes, found.allocated.saturating_add(inode.reservation.unused_bytes)),
             (Quantity::Cold, attr.cold_bytes, found.cold),
             (Quantity::Number, attr.ino.0, ino.0),
             (Quantity::Extents, inode.extents, found.extents),

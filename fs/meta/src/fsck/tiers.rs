@@ -14,6 +14,13 @@ use crate::shard::{Export, Shard};
 const PAGE: usize = 1024;
 
 impl<K: Kv> Shard<K> {
+    /// Whether most of a file's hot bytes are reserved holes, which no eviction frees.
+    #[must_use]
+    pub fn is_mostly_reserved(&self, fs: FsId, ino: InodeId) -> bool {
+        let inode = self.view(Timestamp::default()).inode(fs, ino).ok().flatten();
+        inode.is_some_and(|inode| inode.reservation.unused_bytes > crate::quota::space(&inode).bytes / 2)
+    }
+
     /// Serves [`FsckRead::ColdFiles`](forebay_wire::meta::FsckRead::ColdFiles).
     pub fn cold_files(&self, fs: FsId, (ino, offset): (InodeId, u64)) -> Result<FsckReply, MetaError> {
         let tx = self.view(Timestamp::default());

@@ -70,7 +70,11 @@ pub(crate) fn mutate(tx: &mut Tx<'_>, m: &Mutation, placements: &[(PgId, Geometr
         MutateOp::EndSession { session } => end_session::apply(tx, m, *session),
         MutateOp::Tmpfile { parent, mode, linkable } => tmpfile::apply(tx, m, *parent, *mode, *linkable),
         &MutateOp::Fallocate { ino, range, zero, keep_size, drop_privileges } => {
-            fallocate::apply(tx, m, ino, fallocate::Shape { range, zero, keep_size, drop_privileges })
+            fallocate::apply(tx, m, ino, fallocate::Shape { range, zero, keep_size, drop_privileges, reserve: None })
+        }
+        &MutateOp::Reserve { ino, range, zero, keep_size, drop_privileges, free_bytes } => {
+            let reserve = Some(free_bytes);
+            fallocate::apply(tx, m, ino, fallocate::Shape { range, zero, keep_size, drop_privileges, reserve })
         }
         &MutateOp::CopyRange { from, range, to, to_offset, drop_privileges } => {
             copy_range::apply(tx, m, copy_range::Copy { from, range, to, to_offset, drop_privileges })

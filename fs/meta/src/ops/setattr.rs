@@ -100,6 +100,9 @@ fn resize(tx: &mut Tx<'_>, m: &Mutation, inode: &mut Inode, size: u64) -> Result
         extents::clear(tx, m.fs, inode, ByteRange::between(size, u64::MAX))?;
         inode.attr.truncations = inode.attr.truncations.wrapping_add(1);
     }
+    if size <= inode.attr.size {
+        crate::reservation::release(tx, m.fs, inode, ByteRange::between(size, u64::MAX))?;
+    }
     inode.attr.size = size;
     inode.attr.mtime = tx.now;
     access::drop_privileges(tx, m.fs, inode, m.cred.uid != 0);

@@ -17,6 +17,7 @@ mod permissions;
 mod quota;
 mod ragged;
 mod remote_dirs;
+mod reservation;
 mod sealed;
 mod sessions;
 mod shapes;

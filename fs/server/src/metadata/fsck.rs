@@ -141,7 +141,13 @@ impl Metadata {
             },
             FsckRead::EvictedObjects { scan, from } => self.evicted_objects(served, scan, from).await,
             FsckRead::FileUse { inodes } => {
-                MetaReply::Fsck(Box::new(served.opens().file_use(self.clock.wall(), fs, &inodes)))
+                let mut reply = served.opens().file_use(self.clock.wall(), fs, &inodes);
+                if let FsckReply::FileUse { open, .. } = &mut reply {
+                    // These count as in use, or the policy would keep selecting them and free nothing.
+                    let shard = read_lock(&served.shard);
+                    open.extend(inodes.iter().filter(|ino| shard.is_mostly_reserved(fs, **ino)));
+                }
+                MetaReply::Fsck(Box::new(reply))
             }
             FsckRead::Look { watch, inodes, moving, txns, holds } => {
                 let seen = read_lock(&served.shard).look(watch, fs, &inodes, &moving, (&txns, &holds));

@@ -86,8 +86,8 @@ pub enum ReadOp {
         /// can grant a lease, even on a contended file.
         must: bool,
     },
-    /// Space and inodes of this shard's part of the filesystem: `total_bytes` is what its files' extents cover, and
-    /// `free_bytes` is zero.
+    /// Space and inodes of this shard's part of the filesystem: `total_bytes` is what its files cover with extents or
+    /// reserve. `free_bytes` is the unused reserved space of all filesystems in this shard.
     Statfs,
     /// Register the session with a leader. Reports all its open files in the shard, and reclaims the exclusive leases
     /// and locks that it got from an earlier leader. The session has dropped all other leases. Returns

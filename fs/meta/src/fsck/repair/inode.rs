@@ -163,7 +163,7 @@ fn bytes(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, extents: Vec<(u64, Extent
     let limit = if has_extents(inode.attr.kind) { inode.attr.size.min(limits::FILE_SIZE_MAX) } else { 0 };
     let (mut at, mut allocated, mut cold, mut count, mut saved) = (0_u64, 0_u64, 0_u64, 0_u64, 0_u64);
     let mut inline = false;
-    let mut cut = Vec::new();
+    let (mut cut, mut kept) = (Vec::new(), Vec::new());
     for (offset, record) in extents {
         let sound = record.len > 0 && offset.checked_add(record.len).is_some() && is_sound(&record);
         let whole = ByteRange::new(offset, record.len);
@@ -172,6 +172,7 @@ fn bytes(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, extents: Vec<(u64, Extent
         let fits = if sound { extent.clip(ByteRange::between(at, limit)) } else { None };
         if let Some(Extent { range, location }) = &fits {
             at = range.end();
+            kept.push(*range);
             count += 1;
             inline = is_inline(count, range.offset, location);
             allocated += range.len;
@@ -187,6 +188,8 @@ fn bytes(tx: &mut Tx<'_>, fs: FsId, inode: &mut Inode, extents: Vec<(u64, Extent
     for Extent { range, location } in cut {
         tx.put(tx.keys.extent(fs, ino, range.offset), &ExtentRecord { len: range.len, location });
     }
+    crate::reservation::recount(&mut inode.reservation, &kept);
+    let allocated = allocated.saturating_add(inode.reservation.unused_bytes);
     (inode.attr.allocated_bytes, inode.attr.cold_bytes) = (allocated, cold);
     (inode.extents, inode.attr.saved_bytes, inode.inline) = (count, saved, inline);
 }
