@@ -18,7 +18,16 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from cluster import COLD, FILESYSTEMS, MOUNTS, Cluster, forebay, run, set_jobs
+from cluster import (
+    COLD,
+    FILESYSTEMS,
+    MOUNTS,
+    Cluster,
+    CommandError,
+    forebay,
+    run,
+    set_jobs,
+)
 
 SCRATCH = MOUNTS / "scratch"
 NEW_DATA = random.Random(1).randbytes(300_000)
@@ -176,6 +185,55 @@ def check_jobs(cluster: Cluster, manifest: dict[str, Any]) -> None:
     print("the running job's results were delivered")
 
 
+def expect_refusal(arguments: str, reason: str) -> None:
+    try:
+        forebay(arguments)
+    except CommandError as error:
+        said = str(error)
+    else:
+        said = "success"
+    assert reason in said, f"{arguments}: {said}"
+
+
+def expect_level(level: int) -> None:
+    host = {"level": 2, "store_level": level}
+    expect("the upgrade", {"level": level, "hosts": [host] * 3}, forebay("cluster upgrade status"))
+
+
+def evict(name: str) -> list[Path]:
+    """Writes and evicts a file. Returns the objects that this has created."""
+    before = set(COLD.rglob("*"))
+    expect("a file to evict", None, write(SCRATCH / name, NEW_DATA))
+    forebay(f"fs evict scratch /{name}")
+    return [path for path in set(COLD.rglob("*")) - before if path.is_file()]
+
+
+def check_level_1() -> None:
+    """New features are refused, or do what the release did."""
+    expect_level(1)
+    for arguments in ("events", "fs tier collect scratch"):
+        expect_refusal(arguments, "forebay cluster upgrade finish")
+    expect("plain objects", [sha256(NEW_DATA)], [sha256(path.read_bytes()) for path in evict("evicted-1")])
+    (SCRATCH / "dataset").mkdir()
+    try:
+        os.setxattr(SCRATCH / "dataset", "trusted.forebay.frozen", b"1")
+    except OSError as error:
+        expect("freezing at level 1", errno.EIO, error.errno)
+    else:
+        raise AssertionError("a directory was frozen at level 1")
+
+
+def check_finish(cluster: Cluster) -> None:
+    """The mounts stay in use while the level rises."""
+    cluster.wait("h1 may stop", lambda: forebay("cluster host ok-to-stop h1")["ok"])
+    for changed in (True, False):
+        expect("finish", {"level": 2, "changed": changed}, forebay("cluster upgrade finish"))
+    expect_level(2)
+    assert any("level 2" in event["text"] for event in forebay("events")), "the upgrade has no event"
+    os.setxattr(SCRATCH / "dataset", "trusted.forebay.frozen", b"1")
+    expect("objects with checksums", [".1"], [path.suffix for path in evict("evicted-2")])
+
+
 def check(archive: str) -> None:
     run("tar", "--extract", "--numeric-owner", "--use-compress-program=zstd --long=27", "--file", archive)
     manifest = json.loads(Path("manifest.json").read_text())
@@ -195,19 +253,29 @@ def check(archive: str) -> None:
         check_files("with all hosts", files)
         check_writes(files)
         check_jobs(cluster, manifest)
+        check_level_1()
 
     # Now reads need parity, and every shard needs the replica that caught up.
     cluster.stop("h1")
     with cluster.mounted():
         check_files("without h1", files)
+    expect_refusal("cluster host ok-to-stop h2", "host h1 is down")
+    expect_refusal("cluster upgrade finish", "host h1")
 
-    # The second start reads the records that the first one migrated.
+    # The second start reads what this release wrote at level 1, and the third the migrated records.
     cluster.stop("h2", "h3")
     cluster.start_hosts()
+    expect_level(1)
+    with cluster.mounted():
+        check_finish(cluster)
+    cluster.stop("h1", "h2", "h3")
+    cluster.start_hosts()
+    expect_level(2)
     check_settings(manifest)
     with cluster.mounted():
-        check_files("after a restart", files)
-        expect("the new file", sha256(NEW_DATA), sha256((SCRATCH / "new").read_bytes()))
+        check_files("after the upgrade", files)
+        for name in ("new", "evicted-1", "evicted-2"):
+            expect(f"the file {name}", sha256(NEW_DATA), sha256((SCRATCH / name).read_bytes()))
     check_integrity()
     print("the state is complete")
 

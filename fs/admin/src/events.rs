@@ -3,6 +3,7 @@
 use forebay_client::{ClientError, Cluster};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::event::{EventBody, EventCategory, EventQuery, EventSeverity, LoggedEvent};
+use forebay_wire::level::Level;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -117,6 +118,8 @@ impl Default for Filter {
 }
 
 /// Appends an event, and returns its sequence number. `text` must not contain a credential.
+///
+/// A cluster at level 1 has no event log. The event is then dropped, and its number is 0.
 pub async fn record(
     cluster: &Cluster,
     actor: &str,
@@ -124,6 +127,9 @@ pub async fn record(
     severity: Severity,
     text: &str,
 ) -> Result<u64, ClientError> {
+    if cluster.current_level().await? < Level::TWO {
+        return Ok(0);
+    }
     let body =
         EventBody { category: category.into(), severity: severity.into(), actor: actor.into(), text: text.into() };
     match cluster.ask(&ClusterRequest::RecordEvent { id: Cluster::new_task_id()?, body }).await? {
@@ -134,6 +140,9 @@ pub async fn record(
 
 /// Returns the events that `filter` selects, oldest first.
 pub async fn list(cluster: &Cluster, filter: &Filter) -> Result<Vec<Event>, ClientError> {
+    if cluster.current_level().await? < Level::TWO {
+        return Ok(Vec::new());
+    }
     let mut query = EventQuery {
         after: filter.after.unwrap_or(0),
         before: None,

@@ -9,4 +9,5 @@ pub mod events;
 pub mod monitor;
 pub mod rates;
 pub mod status;
+pub mod upgrade;
 pub mod webhook;

@@ -8,6 +8,7 @@ use forebay_client::Cluster;
 use forebay_net::{ClusterKey, call_cluster};
 use forebay_types::{Epoch, Geometry, Uuid};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, Formation, FormingHost, Identity};
+use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
 use serde_json::json;
 
@@ -26,12 +27,18 @@ pub enum Command {
         /// The file to write; it must not exist.
         file: PathBuf,
     },
+    /// Rotate the cluster key while everything runs.
+    #[command(subcommand)]
+    Key(crate::key::Command),
     /// Add, drain or remove storage hosts.
     #[command(subcommand)]
     Host(host::Command),
     /// Show, add, drain or remove drives.
     #[command(subcommand)]
     Drive(drive::Command),
+    /// Show or finish a rolling upgrade.
+    #[command(subcommand)]
+    Upgrade(crate::upgrade::Command),
     /// Show or change the settings for rebuild, scrub, balancing and defragmentation.
     Set(settings::Wanted),
     /// Create a cluster from hosts that run forebayd. Run it again to resume after a failure.
@@ -60,8 +67,10 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             output.print_line(&json!({ "key_file": file }), text);
             Ok(())
         }
+        Command::Key(command) => crate::key::run(connection, command, output).await,
         Command::Host(command) => host::run(connection, command, output).await,
         Command::Drive(command) => drive::run(connection, command, output).await,
+        Command::Upgrade(command) => crate::upgrade::run(connection, command, output).await,
         Command::Set(wanted) => settings::run(connection, wanted, output).await,
         Command::Create { name, ec, shards, members } => {
             let cluster = cluster_of(connection, &members)?;
@@ -122,6 +131,9 @@ pub async fn create(
         match ask(cluster, address, &ClusterRequest::Identify).await? {
             ClusterReply::Identity(identity) => identities.push(identity),
             other => bail!("unexpected reply to Identify from {address}: {other:?}"),
+        }
+        if forebay_admin::upgrade::host_level(cluster, address, FORM_TIMEOUT).await?.supported < Level::NEWEST {
+            bail!("host {address} runs an older release: upgrade it before creating a cluster");
         }
     }
     let map = match interrupted_create(cluster, &name, &members, &identities).await? {

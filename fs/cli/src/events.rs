@@ -34,7 +34,9 @@ fn parse_since(text: &str, now_s: i64) -> Result<i64, String> {
 pub async fn run(connection: &Connection, arguments: Arguments, output: &Output) -> anyhow::Result<()> {
     let Arguments { category, since, severity, limit } = arguments;
     let filter = Filter { categories: category, severity, since_s: since, after: None, limit: limit as usize };
-    let events = events::list(&connection.cluster()?, &filter).await?;
+    let cluster = connection.cluster()?;
+    cluster.require_level(forebay_wire::level::Level::TWO, "the event log").await?;
+    let events = events::list(&cluster, &filter).await?;
     output.print(&serde_json::to_value(&events)?, || text(&events));
     Ok(())
 }

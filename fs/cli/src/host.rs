@@ -31,6 +31,22 @@ pub enum Command {
         #[arg(required = true, value_name = "HOST[:PORT]", value_parser = crate::connect::host)]
         members: Vec<String>,
     },
+    /// Record the new addresses of hosts. Each must already answer at its new address, where it is identified.
+    ///
+    /// A host keeps its id, drives and metadata replicas. If several hosts have moved, give them all in one command.
+    SetAddress {
+        /// The new addresses. The default port is 7440.
+        #[arg(required = true, value_name = "HOST[:PORT]", value_parser = crate::connect::host)]
+        addresses: Vec<String>,
+    },
+    /// Check that a host can be stopped now without interrupting service. Exits with 1 and the reasons if not.
+    ///
+    /// Without the host, every metadata shard must keep a majority that has caught up, and all data must stay readable
+    /// and writable.
+    OkToStop {
+        /// The host's name.
+        name: String,
+    },
     /// Stop writing to a host and move its metadata replicas and chunks to other hosts. 'forebay status' shows the
     /// progress.
     ///
@@ -76,8 +92,12 @@ fn list(hosts: &[Host]) -> String {
 }
 
 pub async fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<()> {
-    let cluster = connection.cluster()?;
+    let cluster = match &command {
+        Command::SetAddress { addresses } => connection.cluster_at(addresses.clone())?,
+        _ => connection.cluster()?,
+    };
     match command {
+        Command::SetAddress { addresses } => crate::address::run(connection, &cluster, addresses, output).await?,
         Command::List => {
             cluster.map().await?;
             let status = status::collect_hosts(&cluster).await;
@@ -86,6 +106,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             }
             output.print(&json!(status.hosts), || list(&status.hosts));
         }
+        Command::OkToStop { .. } => unreachable!("it has an exit code of its own"),
         Command::Add { members } => {
             let mut added = Vec::new();
             for address in members {

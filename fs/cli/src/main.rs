@@ -3,6 +3,7 @@
 //! Each top-level command has its own module. A command prints text, or one JSON value with `--json`, on standard
 //! output. Errors go to standard error, and with `--json` are also that value. [`exit::HELP`] lists the exit codes.
 
+mod address;
 mod admin;
 mod alerts;
 mod audit;
@@ -20,6 +21,7 @@ mod fs;
 mod fsck;
 mod host;
 mod job;
+mod key;
 mod local;
 mod output;
 mod quota;
@@ -31,6 +33,7 @@ mod stats;
 mod status;
 mod tier;
 mod top;
+mod upgrade;
 
 use std::process::ExitCode;
 
@@ -151,6 +154,9 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
                     }
                     Command::Stats { verbose, .. } => stats::run(&connection, verbose, output).await,
                     Command::Top(arguments) => top::run(&connection, arguments, output).await,
+                    Command::Cluster(cluster::Command::Host(host::Command::OkToStop { name })) => {
+                        return upgrade::ok_to_stop(&connection, &name, output).await;
+                    }
                     Command::Cluster(command) => cluster::run(&connection, command, output).await,
                     Command::Fs(command) => fs::run(&connection, command, output).await,
                     Command::Fsck(arguments) => return fsck::run(&connection, arguments, output).await,

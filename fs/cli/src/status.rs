@@ -1,14 +1,22 @@
 //! `forebay status`.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use forebay_admin::status::{Health, Status};
+use forebay_admin::upgrade::{self, HostVersion};
 use forebay_types::{HostId, ShardId};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus, ReplicaStatus};
+use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, DriveHealth, DriveState, HostEntry, HostState, PlacementGroup, ShardEntry};
 use serde_json::{Value, json};
 
 use crate::connect::Connection;
 use crate::output::{Output, bytes, table};
 use crate::redundancy;
+
+/// How long to wait for the versions. A host that has just died still counts as up.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> anyhow::Result<()> {
     let cluster = connection.cluster()?;
@@ -21,8 +29,34 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
     value["warnings"] = json!(warnings);
     let health = Status::of_cluster(&status).health;
     value["health"] = json!(health);
-    output.print(&value, || as_text(&status, health, &warnings, verbose));
+    let (level, hosts) = tokio::join!(
+        tokio::time::timeout(VERSION_TIMEOUT, cluster.current_level()),
+        upgrade::host_versions(&cluster, &status.map, VERSION_TIMEOUT)
+    );
+    let level = level.ok().and_then(Result::ok);
+    value["level"] = json!(level.map(|level| level.0));
+    for (at, host) in hosts.iter().enumerate() {
+        value["hosts"][at]["version"] = json!(host.version);
+        value["hosts"][at]["protocol"] = json!(host.protocol);
+        value["hosts"][at]["level"] = json!(host.level);
+    }
+    output.print(&value, || as_text(&status, health, &warnings, versions(level, &hosts), verbose));
     Ok(())
+}
+
+/// Returns the line that shows what the hosts run, and the cluster's level.
+fn versions(level: Option<Level>, hosts: &[HostVersion]) -> String {
+    let mut counts = BTreeMap::<String, usize>::new();
+    hosts.iter().for_each(|host| *counts.entry(crate::upgrade::release(host)).or_default() += 1);
+    let list: Vec<String> = counts.iter().map(|(release, count)| format!("{release} on {count}")).collect();
+    let level = match level {
+        Some(level) if level < Level::NEWEST => {
+            format!("; cluster level {level}: see 'forebay cluster upgrade status'")
+        }
+        Some(level) => format!("; cluster level {level}"),
+        None => String::new(),
+    };
+    format!("version {} of {} hosts{level}", list.join(", "), hosts.len())
 }
 
 fn as_json(status: &ClusterStatus) -> Value {
@@ -179,7 +213,7 @@ fn spare_hosts(map: &ClusterMap) -> usize {
     map.shards.iter().map(spare).min().unwrap_or(0)
 }
 
-fn as_text(status: &ClusterStatus, health: Health, warnings: &[String], verbose: bool) -> String {
+fn as_text(status: &ClusterStatus, health: Health, warnings: &[String], versions: String, verbose: bool) -> String {
     let map = &status.map;
     let down: Vec<&str> =
         map.hosts.iter().filter(|host| host.state == HostState::Down).map(|host| host.name.as_str()).collect();
@@ -250,6 +284,7 @@ fn as_text(status: &ClusterStatus, health: Health, warnings: &[String], verbose:
         lines.push(format!("fs      {}  {tiers}", fs.name));
     }
     lines.extend(warnings.iter().map(|warning| format!("OPEN    {warning}")));
+    lines.push(versions);
     lines.push(format!("clients {} sessions", status.sessions.len()));
     lines.push(match health {
         Health::Ok => "health  ok ('forebay alerts' also checks cold tiers, the stager, clocks and versions)".into(),

@@ -1,7 +1,7 @@
 //! The client's view of the cluster: the cluster map, the connections, and RPCs to the cluster group.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use forebay_wire::map::{ClusterMap, HostState};
 use tokio::time::Instant;
 
 use crate::ClientError;
+use crate::redirect::Redirects;
 
 /// Connections to a host: one for metadata, two for chunks.
 const LANES: usize = 3;
@@ -72,9 +73,12 @@ struct Shared {
     seeds: Vec<String>,
     map: RwLock<Option<Arc<ClusterMap>>>,
     peers: Mutex<HashMap<String, Peer>>,
+    redirects: Redirects,
     leaders: Mutex<HashMap<ShardId, HostId>>,
     options: ClientOptions,
     answers: AtomicU64,
+    /// The highest level that the cluster is known to have.
+    level: AtomicU32,
     /// When a suspected stale map last triggered a refresh.
     suspected: Mutex<Option<Instant>>,
 }
@@ -141,9 +145,11 @@ impl Cluster {
             seeds,
             map,
             peers,
+            redirects: Redirects::default(),
             leaders,
             options,
             answers: AtomicU64::new(0),
+            level: AtomicU32::new(forebay_wire::level::Level::ONE.0),
             suspected: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
@@ -180,6 +186,10 @@ impl Cluster {
         self.shared.connector.chunk_traffic()
     }
 
+    pub(crate) fn known_level(&self) -> &AtomicU32 {
+        &self.shared.level
+    }
+
     /// Counts a reply from a host.
     pub(crate) fn count_answer(&self) {
         self.shared.answers.fetch_add(1, Ordering::Relaxed);
@@ -193,8 +203,16 @@ impl Cluster {
     /// The connection to an address, shared by the whole process.
     #[must_use]
     pub fn peer(&self, address: &str) -> Peer {
+        let holder = || Some(self.known_map()?.hosts.iter().find(|host| host.address == address)?.id);
+        let redirected = self.shared.redirects.get(address, holder);
+        let address = redirected.as_deref().unwrap_or(address);
         let mut peers = self.shared.peers.lock().unwrap_or_else(PoisonError::into_inner);
         peers.entry(address.to_string()).or_insert_with(|| self.shared.connector.peer(address, LANES)).clone()
+    }
+
+    /// For the next minute, calls `hosts` at these addresses instead of those in `map`.
+    pub fn redirect(&self, map: &ClusterMap, hosts: &[(HostId, String)]) {
+        self.shared.redirects.set(map, hosts, Instant::now());
     }
 
     pub(crate) fn leaders(&self) -> std::sync::MutexGuard<'_, HashMap<ShardId, HostId>> {
@@ -324,7 +342,7 @@ impl Cluster {
             let map = self.map().await?;
             let host = self.leader(&map, ShardId(0)).ok_or(ClientError::UnexpectedReply { what: "the map" })?;
             let timeout = attempts.call_timeout().min(SHARD_TIMEOUT);
-            match call_cluster(&self.peer(&host.address), request, timeout).await {
+            match call_leader(&self.peer(&host.address), request, timeout).await {
                 Ok(ClusterReply::Error(error @ ClusterError::NotHere { leader })) => {
                     self.not_leader(&map, ShardId(0), host.id, leader);
                     attempts.pause(&error).await?;
@@ -343,6 +361,19 @@ impl Cluster {
                 Err(error) => return Err(error.into()),
             }
         }
+    }
+}
+
+/// Calls the presumed leader of the cluster group. A host that is too old for the request can still name the leader.
+async fn call_leader(peer: &Peer, request: &ClusterRequest, timeout: Duration) -> Result<ClusterReply, NetError> {
+    match call_cluster(peer, request, timeout).await {
+        Err(error @ NetError::Unsupported { .. }) => {
+            match call_cluster(peer, &ClusterRequest::CurrentMap, timeout).await? {
+                reply @ ClusterReply::Error(ClusterError::NotHere { .. }) => Ok(reply),
+                _ => Err(error),
+            }
+        }
+        reply => reply,
     }
 }
 

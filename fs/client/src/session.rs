@@ -34,6 +34,7 @@ pub(crate) struct SequenceGuard {
 impl Session {
     /// Opens a session for a filesystem and keeps it alive until [`Self::close`] or drop.
     pub async fn open(cluster: &Cluster, client: &str, fs: &str) -> Result<Self, ClientError> {
+        cluster.current_level().await?;
         let request = ClusterRequest::OpenSession { client: client.into(), fs: fs.into() };
         let ClusterReply::Session { session: id, timeout_ms } = cluster.ask(&request).await? else {
             return Err(ClientError::UnexpectedReply { what: "OpenSession" });
@@ -104,8 +105,8 @@ async fn renew(cluster: Cluster, session: SessionId, interval: Duration, ended: 
     loop {
         timer.tick().await;
         match cluster.ask_within(&ClusterRequest::RenewSession { session }, interval).await {
-            // Also refresh the map, to learn of hosts that went down or came back.
-            Ok(_) => drop(cluster.refresh().await),
+            // Also learn of hosts that went down or came back, and of a finished upgrade.
+            Ok(_) => drop(tokio::join!(cluster.refresh(), tokio::time::timeout(interval / 2, cluster.current_level()))),
             Err(ClientError::Cluster(ClusterError::SessionEnded { .. })) => {
                 tracing::error!(%session, "the cluster has ended this client's session");
                 ended.store(true, Ordering::Relaxed);

@@ -39,6 +39,14 @@ impl StoredReplies {
         self.replies.get(&id.0)
     }
 
+    /// Moves every record to its versioned key.
+    pub fn migrate(&self, stores: &mut Batch) {
+        for (number, id) in &self.order {
+            let Some(reply) = self.replies.get(id) else { continue };
+            ANSWERS.put_migrated(stores, &number.to_be_bytes(), &(Uuid(*id), reply.clone()));
+        }
+    }
+
     /// Records a reply. `stores` must be the batch that also holds the request's effects.
     pub fn keep(&mut self, id: Uuid, reply: &ClusterReply, stores: &mut Batch) {
         let number = self.order.back().map_or(1, |(last, _)| last + 1);

@@ -21,15 +21,21 @@ pub(crate) struct EventLog {
     events: VecDeque<LoggedEvent>,
     /// The time that new events get, in seconds since 1970.
     pub time_s: i64,
+    /// Whether events are dropped, as they are at cluster level 1.
+    pub is_off: bool,
 }
 
 impl EventLog {
     pub fn load(kv: &dyn Kv) -> Result<Self, KvError> {
-        Ok(Self { events: EVENTS.load(kv, parse_number)?.into_iter().map(|(_, event)| event).collect(), time_s: 0 })
+        let events = EVENTS.load(kv, parse_number)?.into_iter().map(|(_, event)| event).collect();
+        Ok(Self { events, ..Self::default() })
     }
 
     /// Appends an event and returns its sequence number. A repeated `request` returns the number of its first event.
     pub fn append(&mut self, request: Option<Uuid>, mut body: EventBody, stores: &mut Batch) -> u64 {
+        if self.is_off {
+            return 0;
+        }
         if let Some(known) = request.and_then(|id| self.events.iter().rfind(|event| event.request == Some(id))) {
             return known.sequence;
         }

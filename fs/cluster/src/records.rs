@@ -2,12 +2,13 @@
 //!
 //! Release 0.1.0 stored these records as bare postcard, so their first byte can be anything. A versioned record
 //! ([`forebay_wire::stored`]) therefore lives under another key: the released one with `v/` in front. Readers accept
-//! both, because a replica may still have to apply log entries, or hold a snapshot, from before the migration.
+//! both. Writers produce the versioned form, and [`form_at`] turns it into the released one while the level is 1.
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
-use forebay_env::{Batch, Kv, KvError, Pair};
+use forebay_env::{Batch, Key, Kv, KvError, Pair};
+use forebay_wire::level::Level;
 use forebay_wire::stored::{self, Extensions, FormatError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -15,6 +16,27 @@ use serde::de::DeserializeOwned;
 const VERSIONED_PREFIX: &[u8] = b"v/";
 /// The version whose body is that of release 0.1.0.
 const FIRST_VERSION: u8 = 1;
+/// The prefixes of the tables that release 0.1.0 has. It never reads another key that begins with `v/`.
+const RELEASED_TABLES: [&[u8]; 8] =
+    [b"c/map", b"c/session/", b"c/answer/", b"c/credentials/", b"h/host", b"h/map", b"h/drives", b"h/scrub"];
+
+/// Returns the writes as a cluster or store of `level` takes them. At level 1, records must have no extensions.
+#[must_use]
+pub fn form_at(level: Level, mut batch: Batch) -> Batch {
+    if level > Level::ONE {
+        return batch;
+    }
+    batch.writes.retain_mut(|(key, value)| {
+        let is_released = |rest: &&[u8]| RELEASED_TABLES.iter().any(|prefix| rest.starts_with(prefix));
+        let Some(released) = key.strip_prefix(VERSIONED_PREFIX).filter(is_released).map(Key::from) else { return true };
+        // A deletion is followed by that of the released key.
+        let Some(record) = value else { return false };
+        record.remove(0);
+        *key = released;
+        true
+    });
+    batch
+}
 
 /// Records of one type whose keys are a prefix and an id. A table with a single record uses the empty id.
 #[derive(Debug)]
@@ -45,6 +67,17 @@ impl<T: Serialize + DeserializeOwned> Table<T> {
     pub fn delete(&self, batch: &mut Batch, id: &[u8]) {
         batch.delete(self.key(id));
         batch.delete([self.prefix, id].concat());
+    }
+
+    /// Moves a record, whose value the caller has, to its versioned key.
+    pub(crate) fn put_migrated(&self, batch: &mut Batch, id: &[u8], value: &T) {
+        self.put(batch, id, value);
+        batch.delete([self.prefix, id].concat());
+    }
+
+    /// Whether a record exists under its versioned key.
+    pub(crate) fn is_versioned(&self, kv: &dyn Kv, id: &[u8]) -> Result<bool, KvError> {
+        Ok(kv.get(&self.key(id))?.is_some())
     }
 
     /// Reads a record and its unknown optional extensions.

@@ -2,7 +2,9 @@ use bytes::Bytes;
 use forebay_env::{Durability, MemoryKv};
 use forebay_golden::Golden;
 use forebay_types::{Compression, Epoch, FsId, Geometry, SessionId, TierId, Uuid};
-use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterRequest, Formation, FormingHost, TierCredentials};
+use forebay_wire::cluster::{
+    AdminRequest, AttachTier, ClusterReply, ClusterRequest, Formation, FormingHost, TierCredentials,
+};
 use forebay_wire::encode;
 use forebay_wire::map::{ClusterMap, FsEntry};
 use forebay_wire::stored::Tag;
@@ -58,7 +60,8 @@ fn create_fs(id: Uuid) -> ClusterRequest {
 }
 
 fn assert_all_is_there(kv: &MemoryKv, sessions: &[&str]) {
-    assert_eq!(Cluster::load_map(kv), Ok(Some(map())));
+    let stored = Cluster::load_map(kv).unwrap().unwrap();
+    assert_eq!(stored, ClusterMap { epoch: stored.epoch, ..map() });
     let mut cluster = load(kv);
     assert_eq!(cluster.sessions.list(0).iter().map(|session| &session.1).collect::<Vec<_>>(), sessions);
     let mut ask = |request| cluster.handle(0, request, true).reply;
@@ -68,49 +71,110 @@ fn assert_all_is_there(kv: &MemoryKv, sessions: &[&str]) {
     assert!(matches!(opened, ClusterReply::Session { session: SessionId(6), .. }), "{opened:?}");
 }
 
+fn admin(id: u8, request: AdminRequest) -> ClusterRequest {
+    ClusterRequest::Admin { id: Uuid([id; 16]), request }
+}
+
+/// Handles a request and stores its writes.
+fn apply(core: &mut Cluster, kv: &MemoryKv, request: ClusterRequest) -> ClusterReply {
+    let outcome = core.handle(0, request, true);
+    kv.write(outcome.stores, Durability::Flushed).unwrap();
+    outcome.reply
+}
+
+fn finish(id: u8) -> ClusterRequest {
+    admin(id, AdminRequest::FinishUpgrade(Level::TWO))
+}
+
+fn refusal(reply: ClusterReply) -> String {
+    let ClusterReply::Error(error) = reply else { panic!("not refused: {reply:?}") };
+    error.to_string()
+}
+
 #[test]
-fn first_batch_migrates_and_is_repeated_if_lost() {
+fn level_1_writes_the_bytes_of_release_0_1_0() {
     let kv = released();
     assert_all_is_there(&kv, &["node4", "node5"]);
-    let lost = load(&kv).tick(0);
-    kv.write(lost.clone(), Durability::Buffered).unwrap();
+    let mut core = load(&kv);
+    assert_eq!(core.level(), Level::ONE);
+    assert!(core.tick(0).is_empty());
+
+    let opened = core.handle(0, ClusterRequest::OpenSession { client: "n".into(), fs: "scratch".into() }, false);
+    let mut expected = Batch::default();
+    expected.put(b"c/next-session", 7_u64.to_be_bytes());
+    expected.put(b"c/session/\0\0\0\0\0\0\0\x06", encode(&("n", "scratch")));
+    assert_eq!(opened.stores, expected);
+
+    let closed = core.handle(0, ClusterRequest::CloseSession { session: SessionId(4) }, false);
+    let mut expected = Batch::default();
+    expected.delete(b"c/session/\0\0\0\0\0\0\0\x04");
+    assert_eq!(closed.stores, expected);
+
+    let (fs, name, url) = ("scratch".to_owned(), "cold".to_owned(), "s3://b".to_owned());
+    let (endpoint, region) = (String::new(), String::new());
+    let tier = AttachTier { fs: fs.clone(), name: name.clone(), url, endpoint, region, credentials: secret() };
+    let attached = core.handle(0, admin(3, AdminRequest::AttachTier(tier)), false);
+    let mut expected = Batch::default();
+    expected.put(b"c/next-tier", 2_u32.to_be_bytes());
+    expected.put(b"c/credentials/1", encode(&secret()));
+    expected.put(b"c/map", encode(core.map()));
+    expected.put(b"c/answer/\0\0\0\0\0\0\0\x02", encode(&(Uuid([3; 16]), &attached.reply)));
+    assert_eq!(attached.stores, expected);
+
+    let detached = core.handle(0, admin(4, AdminRequest::DetachTier { fs, name }), false);
+    let mut expected = Batch::default();
+    expected.delete(b"c/credentials/1");
+    expected.put(b"c/map", encode(core.map()));
+    expected.put(b"c/answer/\0\0\0\0\0\0\0\x03", encode(&(Uuid([4; 16]), &detached.reply)));
+    assert_eq!(detached.stores, expected);
+
+    let expired = core.tick(crate::SESSION_TIMEOUT_MS + 1);
+    assert!(!expired.is_empty() && expired.writes.iter().all(|(key, _)| key.starts_with(b"c/")), "{expired:?}");
+}
+
+#[test]
+fn level_1_refuses_newer_changes() {
+    let update = AdminRequest::UpdateTier { fs: "scratch".into(), name: "cold".into(), options: Vec::new() };
+    let outcome = load(&released()).handle(0, admin(3, update), false);
+    assert!(outcome.stores.is_empty());
+    assert!(refusal(outcome.reply).contains("forebay cluster upgrade finish"));
+}
+
+#[test]
+fn finish_needs_every_host_and_is_one_batch_that_can_be_repeated() {
+    let kv = released();
+    let mut core = load(&kv);
+    assert!(refusal(apply(&mut core, &kv, finish(3))).contains("host h is not ready"));
+    core.note_prepared([map().hosts[0].id]);
+    let lost = core.handle(0, finish(3), false).stores;
+    kv.write(lost, Durability::Buffered).unwrap();
     kv.crash(0);
     assert_eq!(keys(&kv, b"v/"), [""; 0]);
 
-    let mut leader = load(&kv);
-    let migration = leader.tick(0);
-    assert_eq!(migration, lost);
-    assert!(leader.tick(0).is_empty());
-    kv.write(migration, Durability::Flushed).unwrap();
+    // The next leader migrates what it has written since it began to lead, too.
+    let mut core = load(&kv);
+    assert_eq!(core.level(), Level::ONE);
+    apply(&mut core, &kv, ClusterRequest::CloseSession { session: SessionId(4) });
+    core.note_prepared([map().hosts[0].id]);
+    let done = ClusterReply::Done { epoch: map().epoch.next() };
+    assert_eq!(apply(&mut core, &kv, finish(3)), done);
     assert_eq!(keys(&kv, b"c/"), ["next-session"]);
-    assert_all_is_there(&kv, &["node4", "node5"]);
-    assert!(load(&kv).tick(0).is_empty(), "the next leader has nothing to migrate");
-}
-
-#[test]
-fn a_deletion_in_the_migrating_batch_is_not_undone() {
-    let kv = released();
-    let outcome = load(&kv).handle(0, ClusterRequest::CloseSession { session: SessionId(4) }, true);
-    kv.write(outcome.stores, Durability::Flushed).unwrap();
+    assert_eq!(EVENTS.load(&kv, parse_number).unwrap().len(), 1);
     assert_all_is_there(&kv, &["node5"]);
+
+    let mut next = load(&kv);
+    assert_eq!(next.level(), Level::TWO);
+    assert_eq!(apply(&mut next, &kv, finish(4)), done);
 }
 
 #[test]
-fn replica_replaying_old_entries_matches_the_leader() {
-    let (leader, follower) = (released(), released());
-    let newer = ClusterMap { epoch: map().epoch.next(), ..map() };
-    let mut released_entry = Batch::default();
-    released_entry.put(b"c/map", encode(&newer));
-    leader.write(released_entry.clone(), Durability::Flushed).unwrap();
-    let mut core = load(&leader);
-    let migrating_entry = core.handle(0, create_fs(Uuid([3; 16])), true).stores;
-    leader.write(migrating_entry.clone(), Durability::Flushed).unwrap();
-
-    for (entry, map) in [(released_entry, &newer), (migrating_entry, core.map())] {
-        follower.write(entry, Durability::Flushed).unwrap();
-        assert_eq!(Cluster::load_map(&follower).unwrap().as_ref(), Some(map));
+fn a_new_cluster_has_the_level_of_its_first_batch() {
+    for level in [Level::ONE, Level::TWO] {
+        let kv = MemoryKv::new();
+        kv.write(form_at(level, Cluster::first_batch(&map())), Durability::Flushed).unwrap();
+        assert_eq!(load(&kv).level(), level);
+        assert_eq!(kv.get(b"c/map").unwrap(), (level == Level::ONE).then(|| encode(&map())));
     }
-    assert_eq!(follower.scan(b"", &[0xff], usize::MAX), leader.scan(b"", &[0xff], usize::MAX));
 }
 
 fn with_map_extension(tag: Tag) -> (MemoryKv, Extensions) {

@@ -2,20 +2,21 @@
 
 use forebay_types::HostId;
 use forebay_wire::raft::{Members, MembersChange};
-use forebay_wire::stored::{self, Extensions, FormatError};
+use forebay_wire::stored::{self, FormatError};
 
 /// Precedes the version byte. Release 0.1.0 stored no version, and began with the number of voters, which is 0 only
 /// where there are no learners either.
 const VERSIONED: u8 = 0;
 const VERSION: u8 = 1;
 
-/// Encodes the members for storage with the shard's state.
+/// Encodes the members for storage with the shard's state. Snapshots carry these bytes, so they keep the form of release
+/// 0.1.0 until the members need another field.
 #[must_use]
 pub fn encode_members(members: &Members) -> Vec<u8> {
-    [vec![VERSIONED], stored::encode(VERSION, members, &Extensions::default())].concat()
+    forebay_wire::encode(members)
 }
 
-/// The inverse of [`encode_members`]; also reads the members of release 0.1.0.
+/// The inverse of [`encode_members`]; also reads the versioned form.
 pub fn decode_members(bytes: &[u8]) -> Result<Members, FormatError> {
     match bytes {
         [VERSIONED, 1..=u8::MAX, ..] => stored::decode(VERSION, &bytes[1..]).map(|(members, _)| members),

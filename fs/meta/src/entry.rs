@@ -4,6 +4,7 @@ use bytes::Bytes;
 use forebay_types::{
     DriveId, Epoch, FsId, Geometry, InodeId, OpId, Owner, PgId, SessionId, Space, StripeId, Timestamp,
 };
+use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaReply, Mutation, PeerStep, TxnId};
 use forebay_wire::stored::{self, Extensions};
 use serde::{Deserialize, Serialize};
@@ -111,6 +112,27 @@ pub enum Input {
 }
 
 impl Input {
+    /// The cluster level at which a leader proposes this input.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        match self {
+            Self::Mutate(mutation) => mutation.op.level(),
+            Self::Peer(step) => step.action.level(),
+            Self::Answer { .. }
+            | Self::Reap { .. }
+            | Self::Erased { .. }
+            | Self::Cluster { .. }
+            | Self::Join { .. }
+            | Self::Slot { .. }
+            | Self::Mended { .. }
+            | Self::Lost { .. }
+            | Self::Packed { .. }
+            | Self::Split { .. }
+            | Self::Displace { .. }
+            | Self::Heard { .. } => Level::ONE,
+        }
+    }
+
     /// The transaction that this input carries replies for, if it is an `Answer`.
     #[must_use]
     pub fn answered(&self) -> Option<TxnId> {

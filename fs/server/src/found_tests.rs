@@ -62,7 +62,7 @@ impl Started {
             }
         }
         let batch: Batch = identity::membership_batch(HostId(1), &map);
-        self.kv.write(batch, Durability::Flushed).unwrap();
+        crate::store::write(&self.kv, batch, Durability::Flushed).unwrap();
     }
 
     fn rename(&self, from: &str, to: &str) {

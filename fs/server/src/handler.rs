@@ -12,6 +12,7 @@ use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest};
 use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest, Identity};
 use forebay_wire::frame::Service;
 use forebay_wire::lease::{LeaseReply, LeaseRequest};
+use forebay_wire::level::Level;
 use forebay_wire::lock::{LockReply, LockRequest};
 use forebay_wire::meta::{MetaAnswer, MetaError, MetaReply, MetaRequest};
 use forebay_wire::raft::{RaftReply, RaftRequest};
@@ -19,7 +20,7 @@ use forebay_wire::stats::Operation;
 use forebay_wire::tier::{TierError, TierReply, TierRequest};
 
 use crate::host::{Inner, Member};
-use crate::identity::KnownDrive;
+use crate::identity::{DriveSpec, KnownDrive};
 
 #[async_trait::async_trait]
 impl Handler for Inner {
@@ -36,7 +37,7 @@ impl Handler for Inner {
             Service::Cluster => (self.cluster(peer, &body).await, Bytes::new()),
             Service::Meta => (self.meta(&body, deadline).await, Bytes::new()),
             Service::Chunk => self.chunk(&body, payload).await,
-            Service::Tier => (self.tier(&body).await, Bytes::new()),
+            Service::Tier => (self.tier(peer, &body).await, Bytes::new()),
             Service::Lease => (self.lease(&body, deadline).await, Bytes::new()),
             Service::Lock => (self.lock(&body, deadline).await, Bytes::new()),
             Service::Raft => (self.raft(peer, &body).await, Bytes::new()),
@@ -47,10 +48,15 @@ impl Handler for Inner {
 }
 
 impl Inner {
+    /// The reason for refusing a request that cannot be decoded. The connection stays open.
+    fn unsupported(&self, error: &forebay_wire::DecodeError) -> String {
+        format!("this request is unsupported by host {} ({error}): upgrade that host", self.config.name)
+    }
+
     async fn cluster(&self, peer: &PeerInfo, body: &[u8]) -> Vec<u8> {
         let reply = match forebay_wire::decode::<ClusterRequest>(body) {
             Ok(request) => self.answer_cluster(peer, request).await,
-            Err(error) => ClusterReply::Error(ClusterError::Invalid { reason: error.to_string() }),
+            Err(error) => ClusterReply::Error(ClusterError::Invalid { reason: self.unsupported(&error) }),
         };
         forebay_wire::encode(&reply)
     }
@@ -59,19 +65,33 @@ impl Inner {
         match request {
             ClusterRequest::Identify => ClusterReply::Identity(self.identity()),
             ClusterRequest::HostStats => ClusterReply::HostStats(self.stats().await),
+            ClusterRequest::KeyStatus => ClusterReply::KeyStatus(self.config.key.status()),
+            ClusterRequest::PrepareDrive { host, path, size_bytes } => {
+                match self.prepare_drive(host, DriveSpec { path: path.into(), size_bytes }).await {
+                    Ok(drive) => ClusterReply::Drive { uuid: drive.uuid, size_bytes: drive.size_bytes },
+                    Err(error) => ClusterReply::Error(error),
+                }
+            }
             ClusterRequest::ReportActivity(rows) => {
                 self.activity.record(self.clock.millis(), rows);
                 ClusterReply::Done { epoch: self.member().map_or(Epoch::default(), |member| member.map.get().epoch) }
             }
             ClusterRequest::Activity(query) => ClusterReply::Activity(self.activity.select(self.clock.millis(), query)),
-            ClusterRequest::Join { map, you } => match self.join(*map, you, false).await {
+            ClusterRequest::Join { map, you } => match self.join(*map, you, None).await {
                 Ok(epoch) => ClusterReply::Done { epoch },
                 Err(error) => ClusterReply::Error(error),
             },
-            ClusterRequest::Form { map, you } => match self.join(*map, you, true).await {
-                Ok(epoch) => ClusterReply::Done { epoch },
-                Err(error) => ClusterReply::Error(error),
-            },
+            // The command of release 0.1.0 may be forming a cluster with hosts of that release.
+            ClusterRequest::Form { map, you } => {
+                match self.join(*map, you, Some(Level::of_protocol(peer.version))).await {
+                    Ok(epoch) => ClusterReply::Done { epoch },
+                    Err(error) => ClusterReply::Error(error),
+                }
+            }
+            ClusterRequest::HostLevel => self.host_level().map_or_else(ClusterReply::Error, ClusterReply::HostLevel),
+            ClusterRequest::PrepareLevel(level) => {
+                self.prepare_level(peer, level).await.map_or_else(ClusterReply::Error, ClusterReply::HostLevel)
+            }
             ClusterRequest::Scrub { begin } => match self.member() {
                 None => ClusterReply::Error(ClusterError::NotFormed { name: self.config.name.clone() }),
                 Some(member) => ClusterReply::Scrub(Box::new(member.scrubs.ask(begin))),
@@ -105,7 +125,8 @@ impl Inner {
             let is_free = |found: Superblock| found.drive == drive.uuid && found.cluster == Uuid::NIL;
             of_cluster || drive::inspect(&drive.path).is_ok_and(is_free)
         };
-        self.known_drives.iter().filter(is_offered).map(|drive| (drive.uuid, drive.size_bytes)).collect()
+        let known = self.known_drives.borrow().clone();
+        known.iter().filter(is_offered).map(|drive| (drive.uuid, drive.size_bytes)).collect()
     }
 
     async fn meta(&self, body: &[u8], deadline: Duration) -> Vec<u8> {
@@ -120,7 +141,7 @@ impl Inner {
                 let shard = request.shard;
                 MetaReply::Error(MetaError::NotServed { shard, epoch: Epoch::default(), leader: None }).into()
             }
-            (Err(error), _) => MetaReply::Error(MetaError::Storage { reason: error.to_string() }).into(),
+            (Err(error), _) => MetaReply::Error(MetaError::Storage { reason: self.unsupported(&error) }).into(),
         };
         forebay_wire::encode(&answer)
     }
@@ -130,7 +151,7 @@ impl Inner {
         let reply = match (forebay_wire::decode::<LeaseRequest>(body), self.member()) {
             (Ok(request), Some(member)) => member.metadata.lease(request, deadline).await,
             (Ok(_), None) => refused(format!("host {} is in no cluster yet", self.config.name)),
-            (Err(error), _) => refused(error.to_string()),
+            (Err(error), _) => refused(self.unsupported(&error)),
         };
         forebay_wire::encode(&reply)
     }
@@ -142,7 +163,7 @@ impl Inner {
                 let shard = request.shard;
                 LockReply::Error(MetaError::NotServed { shard, epoch: Epoch::default(), leader: None })
             }
-            (Err(error), _) => LockReply::Error(MetaError::Storage { reason: error.to_string() }),
+            (Err(error), _) => LockReply::Error(MetaError::Storage { reason: self.unsupported(&error) }),
         };
         forebay_wire::encode(&reply)
     }
@@ -151,9 +172,12 @@ impl Inner {
         let refused = |reason: String| RaftReply::Refused { reason };
         let reply = match (forebay_wire::decode::<RaftRequest>(body), self.member()) {
             (Ok(_), _) if peer.role != Role::Host => refused("only storage hosts may send this request".into()),
-            (Ok(request), Some(member)) => member.metadata.raft(&peer.name, request).await,
+            (Ok(request), Some(member)) => match member.check_peer(peer) {
+                Ok(()) => member.metadata.raft(&peer.name, request).await,
+                Err(reason) => refused(reason),
+            },
             (Ok(_), None) => refused(format!("host {} is in no cluster yet", self.config.name)),
-            (Err(error), _) => refused(error.to_string()),
+            (Err(error), _) => refused(self.unsupported(&error)),
         };
         forebay_wire::encode(&reply)
     }
@@ -177,17 +201,17 @@ impl Inner {
                 (reply, payload)
             }
             (Ok(_), None) => invalid(format!("host {} is in no cluster yet", self.config.name)),
-            (Err(error), _) => invalid(error.to_string()),
+            (Err(error), _) => invalid(self.unsupported(&error)),
         };
         (forebay_wire::encode(&reply), payload)
     }
 
-    async fn tier(&self, body: &[u8]) -> Vec<u8> {
+    async fn tier(&self, peer: &PeerInfo, body: &[u8]) -> Vec<u8> {
         let invalid = |reason: String| TierReply::Error(TierError::Invalid { reason });
         let reply = match (forebay_wire::decode::<TierRequest>(body), self.member()) {
-            (Ok(request), Some(member)) => member.mover.handle(request).await,
+            (Ok(request), Some(member)) => member.mover.handle(request).await.for_version(peer.version),
             (Ok(_), None) => invalid(format!("host {} is in no cluster yet", self.config.name)),
-            (Err(error), _) => invalid(error.to_string()),
+            (Err(error), _) => invalid(self.unsupported(&error)),
         };
         forebay_wire::encode(&reply)
     }
@@ -196,6 +220,14 @@ impl Inner {
 impl Member {
     async fn answer_cluster(self: &Arc<Self>, peer: &PeerInfo, request: ClusterRequest) -> ClusterReply {
         let map = self.map.get();
+        if let ClusterRequest::Redirect { cluster, hosts } = &request {
+            if *cluster != map.cluster {
+                let name = map.host(self.id).map_or_else(String::new, |host| host.name.clone());
+                return ClusterReply::Error(ClusterError::OtherCluster { name, cluster: map.cluster });
+            }
+            self.client.redirect(&map, hosts);
+            return ClusterReply::Done { epoch: map.epoch };
+        }
         if let ClusterRequest::GetMap { newer_than } = request {
             return ClusterReply::Map((map.epoch > newer_than).then(|| Box::new((*map).clone())));
         }
@@ -203,7 +235,14 @@ impl Member {
             ClusterRequest::Admin { id, request } => ClusterRequest::AdminAs { id, actor: peer.name.clone(), request },
             request => request,
         };
+        if let Err(reason) = self.check_peer(peer) {
+            return ClusterReply::Error(ClusterError::Invalid { reason });
+        }
+        if let Err(error) = self.prepare_request(&request).await {
+            return ClusterReply::Error(error);
+        }
         let reply = self.group.handle(request, peer.role == Role::Host).await;
+        self.note_reply(peer, &reply).await;
         if let ClusterReply::Filesystem { fs, .. } = reply {
             // The root must exist before a client mounts. In case this host crashes here, every new leader also creates
             // missing roots.

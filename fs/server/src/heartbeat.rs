@@ -36,6 +36,10 @@ impl Member {
 
     async fn beat_once(&self) -> Result<(), String> {
         let map = self.map.get();
+        // A replica of shard 0 gets maps from its log. The client cannot fetch them if all its addresses are outdated.
+        if self.client.known_map().is_none_or(|known| known.epoch < map.epoch) {
+            self.client.learn((*map).clone());
+        }
         let (flush_us, answers_us) = self.metadata.pulse();
         let (rebuilds, lacking) = self.rebuilds.report(&self.metadata.led());
         let beat = Heartbeat {
@@ -63,7 +67,7 @@ impl Member {
         if epoch > map.epoch {
             let request = ClusterRequest::GetMap { newer_than: map.epoch };
             if let ClusterReply::Map(Some(newer)) = self.call_group(request).await? {
-                self.kv.write(identity::map_batch(&newer), Durability::Flushed).map_err(|error| error.to_string())?;
+                identity::store_map(&*self.kv, &newer, Durability::Flushed).map_err(|error| error.to_string())?;
                 self.map.learn(&newer);
                 self.client.learn(*newer);
             }

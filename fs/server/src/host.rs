@@ -267,12 +267,12 @@ impl Inner {
         let refused = |reason: String| ClusterError::Invalid { reason: format!("host {}: {reason}", self.config.name) };
         let _one_at_a_time = self.forming.lock().await;
         let Some(member) = self.member().filter(|member| member.id == host) else {
-            return Err(refused(format!("it answers at the address of {host}: see 'forebay cluster host set-address'")));
+            return Err(refused(format!("it is at the address of {host}: see 'forebay cluster host set-address'")));
         };
         let (kv, map) = (self.kv.clone(), member.map.get());
         let prepared = tokio::task::spawn_blocking(move || crate::new_drive::prepare(&*kv, &map, &spec)).await;
         let drive = prepared.unwrap_or_else(|error| Err(error.to_string())).map_err(refused)?;
-        let stored = identity::load_drives(&*self.kv).map_err(|error| ClusterError::Storage { reason: error.reason })?;
+        let stored = identity::load_drives(&*self.kv).map_err(|error| refused(error.reason))?;
         self.known_drives.send_replace(stored);
         tracing::info!(path = %drive.path.display(), uuid = %drive.uuid, "formatted a new drive");
         Ok(drive)

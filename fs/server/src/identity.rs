@@ -74,7 +74,7 @@ pub(crate) fn store_drives(kv: &dyn Kv, drives: &[KnownDrive]) -> Result<(), KvE
     let mut batch = Batch::default();
     let (_, extensions) = DRIVES.get(kv, b"")?.unwrap_or_default();
     DRIVES.rewrite(&mut batch, b"", &drives.to_vec(), &extensions);
-    kv.write(batch, Durability::Flushed)
+    crate::store::write(kv, batch, Durability::Flushed)
 }
 
 /// Loads the host's membership, if it has joined a cluster.
@@ -83,15 +83,19 @@ pub(crate) fn load_membership(kv: &dyn Kv) -> Result<Option<Membership>, KvError
     Ok(Some(Membership { host, map }))
 }
 
-/// The writes that make the host a member.
+/// The writes that make the host a member, for [`crate::store::write`].
 pub(crate) fn membership_batch(host: HostId, map: &ClusterMap) -> Batch {
     let mut batch = map_batch(map);
     HOST.put(&mut batch, b"", &host);
     batch
 }
 
-/// Returns the write that persists a newer map.
-pub(crate) fn map_batch(map: &ClusterMap) -> Batch {
+/// Persists a newer map.
+pub(crate) fn store_map(kv: &dyn Kv, map: &ClusterMap, durability: Durability) -> Result<(), KvError> {
+    crate::store::write(kv, map_batch(map), durability)
+}
+
+fn map_batch(map: &ClusterMap) -> Batch {
     let mut batch = Batch::default();
     MAP.put(&mut batch, b"", map);
     batch

@@ -27,6 +27,7 @@ mod identity;
 mod metadata;
 mod metrics;
 pub mod mover;
+mod new_drive;
 mod packer;
 mod peers;
 mod placement;
@@ -36,6 +37,7 @@ mod reconcile;
 mod scrub;
 mod store;
 mod tiering;
+mod upgrade;
 
 pub use forebay_meta::DEFAULT_MAX_LEASES;
 pub use host::{Host, HostConfig, HostError};

@@ -4,6 +4,7 @@
 //! served from applied state, by the shard leader only ([`lead`]). Neither is answered while another session may still
 //! cache conflicting state ([`leases`]). [`calls`] orders these steps, and [`locks`] keeps applications' file locks.
 
+mod admission;
 mod backup_rounds;
 mod calls;
 mod driver;
@@ -21,7 +22,6 @@ mod transport;
 mod wants;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -29,10 +29,11 @@ use std::time::Duration;
 use forebay_consensus::{FIRST, Group, encode_members};
 use forebay_env::{Batch, Kv, KvError};
 use forebay_meta::{Input, ReceiptKey, SPLIT_WINDOW, Shard, ShardConfig, ShardError};
-use forebay_types::{Cred, FsId, HostId, InodeId, OpId, SessionId, ShardId, StripeId, Timestamp};
+use forebay_types::{FsId, HostId, InodeId, SessionId, ShardId, Timestamp};
 use forebay_wire::cluster::{ReplicaStatus, UnwantedReplica};
+use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
-use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation};
+use forebay_wire::meta::{MetaError, MetaReply, MutateOp};
 use forebay_wire::raft::{Members, RaftReply, RaftRequest};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -53,9 +54,6 @@ const QUEUE: usize = 4096;
 const REGISTRATION_GRACE: Duration = Duration::from_secs(45);
 /// Interval between sweeps for orphans that nothing else removes.
 const SWEEP: Duration = Duration::from_secs(600);
-/// How long replies to the host's own mutations are kept. Their sequence numbers are wall-clock nanoseconds, so this is
-/// also the tolerated clock skew between hosts.
-const OWN_ANSWERS_KEPT_NS: u64 = 60_000_000_000;
 
 pub(crate) type AnyShard = Shard<Arc<dyn Kv>>;
 /// Called when this host becomes the leader of a shard.
@@ -101,6 +99,7 @@ pub(crate) struct Metadata {
     queue: mpsc::Sender<Work>,
     clock: Arc<Clock>,
     map: SharedMap,
+    client: forebay_client::Cluster,
     transfers: transfer::Transfers,
     checks: fsck::Checks,
     object_scans: evicted_objects::Scans,
@@ -108,8 +107,6 @@ pub(crate) struct Metadata {
     /// Directories that are about to be split.
     splitting: Mutex<BTreeSet<(FsId, InodeId)>>,
     pulse: Arc<LatencyStats>,
-    /// The sequence number of the host's last own mutation.
-    last_own: AtomicU64,
     driver: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -133,14 +130,14 @@ pub(crate) struct Setup {
 
 /// Returns the writes that initialize this host's replicas in a new cluster. They are identical on every replica of a
 /// shard.
-pub(crate) fn first_batch(map: &ClusterMap, me: HostId) -> Batch {
+pub(crate) fn first_batch(map: &ClusterMap, me: HostId, level: Level) -> Batch {
     let mut batch = Batch::default();
     for shard in map.shards.iter().filter(|shard| shard.replicas.contains(&me)) {
         let members = Members { voters: shard.replicas.clone(), learners: Vec::new() };
         batch.writes.extend(Group::<Arc<dyn Kv>>::first_batch(shard.id).writes);
         batch.writes.extend(AnyShard::first_batch(shard.id, FIRST, encode_members(&members)).writes);
         if shard.id == ShardId(0) {
-            let state = forebay_cluster::Cluster::first_batch(map);
+            let state = forebay_cluster::form_at(level, forebay_cluster::Cluster::first_batch(map));
             batch.writes.extend(AnyShard::first_cluster_state(state).writes);
         }
     }
@@ -215,13 +212,13 @@ impl Metadata {
             queue,
             clock: setup.clock,
             map: setup.map,
+            client: setup.client.clone(),
             transfers: transfer::Transfers::default(),
             checks: fsck::Checks::default(),
             object_scans: evicted_objects::Scans::default(),
             backup_rounds: backup_rounds::BackupRounds::new(setup.client),
             splitting: Mutex::default(),
             pulse,
-            last_own: AtomicU64::new(0),
             driver: Mutex::new(Some(thread)),
         }))
     }
@@ -393,19 +390,7 @@ impl Metadata {
     }
 
     async fn own(&self, shard: ShardId, fs: FsId, op: MutateOp) -> MetaReply {
-        let now = self.clock.wall().as_nanos() as u64;
-        // Ids must be unique: a duplicate would get the first mutation's reply and never be applied.
-        let next = |last: u64| now.max(last + 1);
-        let last = self.last_own.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
-        let sequence = next(last.unwrap_or_default());
-        let mutation = Mutation {
-            fs,
-            id: OpId { session: SessionId(0), sequence },
-            acknowledged_below: sequence.saturating_sub(OWN_ANSWERS_KEPT_NS),
-            cred: Cred::ROOT,
-            op,
-        };
-        self.submit(shard, Input::Mutate(Box::new(mutation))).await
+        self.submit(shard, forebay_meta::host_mutation(fs, op)).await
     }
 
     /// Creates a filesystem's root directory if it is missing. Call only on the leader of shard 0.
@@ -480,21 +465,6 @@ impl Metadata {
             this.sessions.lock().unwrap_or_else(PoisonError::into_inner).remove(&session);
             tracing::info!(%session, "session ended");
         });
-    }
-
-    /// Returns the stripes that may be erased now, at most `limit` per shard.
-    pub fn garbage(&self, limit: usize) -> Vec<(ShardId, Vec<StripeId>)> {
-        let now = self.clock.wall();
-        let mut all = Vec::new();
-        for served in self.table.led() {
-            let garbage = read_lock(&served.shard).garbage(now, limit);
-            match garbage {
-                Ok(stripes) if stripes.is_empty() => {}
-                Ok(stripes) => all.push((served.id, stripes)),
-                Err(error) => tracing::error!(shard = %served.id, %error, "garbage cannot be listed"),
-            }
-        }
-        all
     }
 }
 

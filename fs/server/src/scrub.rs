@@ -98,7 +98,9 @@ impl Scrubber {
         }
         let since_last_ms = |last: &ScrubReport| {
             let ended_ms = last.begun_s.saturating_mul(1000).saturating_add(last.took_ms as i64);
-            (self.member.clock.wall().secs.saturating_mul(1000).saturating_sub(ended_ms)).max(0) as u64
+            let since_ms = self.member.clock.wall().secs.saturating_mul(1000).saturating_sub(ended_ms);
+            // Rounding explains up to a second. Beyond that the clock was set back, and may take years to catch up.
+            if since_ms < -1000 { since_ms.unsigned_abs() } else { since_ms.max(0) as u64 }
         };
         match &status.last {
             None => self.member.clock.millis() >= RETRY_DELAY_MS.min(every_ms),
@@ -122,7 +124,7 @@ impl Scrubber {
         tracing::info!(?report, "scrub ended");
         let mut batch = Batch::default();
         LAST_REPORT.put(&mut batch, b"", &report);
-        if let Err(error) = self.member.kv.write(batch, Durability::Flushed) {
+        if let Err(error) = crate::store::write(&*self.member.kv, batch, Durability::Flushed) {
             tracing::warn!(%error, "cannot save the scrub time: the scrub will run again when the host restarts");
         }
         let mut status = self.member.scrubs.status();

@@ -1,22 +1,31 @@
-//! Opens a host's metadata store: makes it private, refuses a newer format, and upgrades an older one.
+//! Opens a host's metadata store: makes it private, refuses a newer format, and migrates an older one.
 //!
 //! The key `h/format` holds the format as 4 big-endian bytes. Release 0.1.0 wrote no such key, and counts as format 1.
+//! A format is the lowest cluster level that a program must support to open the store. A store keeps format 1, which
+//! allows a rollback, until its cluster goes to level 2.
 
 use std::fs::{DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
+use std::sync::{PoisonError, RwLock};
 
 use forebay_env::{Batch, Durability, Kv, KvError};
 use forebay_storage::kv::RocksKv;
+use forebay_wire::level::Level;
 
 use crate::host::HostError;
 use crate::{identity, scrub};
 
-/// The format that this program writes. It rises whenever an older program could not read everything written.
+/// The newest format. It rises whenever an older program could not read everything written.
 pub(crate) const FORMAT: u32 = 2;
 const RELEASED_FORMAT: u32 = 1;
 const FORMAT_KEY: &[u8] = b"h/format";
+/// The highest level that the host has seen its cluster at, as 4 big-endian bytes. Absent for level 1.
+const LEVEL_KEY: &[u8] = b"h/level";
+
+/// Held exclusively during a migration, so that no write in the old format follows it.
+static MIGRATING: RwLock<()> = RwLock::new(());
 
 const OWNER_ONLY: u32 = 0o700;
 const GROUP_AND_OTHERS: u32 = 0o077;
@@ -32,12 +41,47 @@ pub(crate) fn open(dir: &Path) -> Result<RocksKv, HostError> {
     }
     make_private(dir, &path)?;
     let kv = RocksKv::open(&path)?;
-    let found = check_format(&path, kv.get(FORMAT_KEY)?)?;
-    if found < FORMAT {
-        kv.write(upgrade(&kv)?, Durability::Flushed)?;
-        tracing::info!(store = %path.display(), format = FORMAT, "upgraded the metadata store to the current format");
-    }
+    check_format(&path, kv.get(FORMAT_KEY)?)?;
     Ok(kv)
+}
+
+/// Returns the level that a program must support to open the store.
+pub(crate) fn format(kv: &dyn Kv) -> Result<Level, KvError> {
+    read_level(kv, FORMAT_KEY)
+}
+
+/// Returns the highest level that the host has seen its cluster at.
+pub(crate) fn cluster_level(kv: &dyn Kv) -> Result<Level, KvError> {
+    read_level(kv, LEVEL_KEY)
+}
+
+/// Adds the write that records the cluster's level. The store must have been migrated to it.
+pub(crate) fn put_cluster_level(batch: &mut Batch, level: Level) {
+    if level > Level::ONE {
+        batch.put(LEVEL_KEY, level.0.to_be_bytes());
+    }
+}
+
+fn read_level(kv: &dyn Kv, key: &[u8]) -> Result<Level, KvError> {
+    let damaged = |_| KvError { reason: format!("the store's key {} is damaged: restore it", key.escape_ascii()) };
+    let bytes = kv.get(key)?.map(<[u8; 4]>::try_from).transpose().map_err(damaged)?;
+    Ok(bytes.map_or(Level::ONE, |bytes| Level(u32::from_be_bytes(bytes))))
+}
+
+/// Writes a batch with host records, in the store's format.
+pub(crate) fn write(kv: &dyn Kv, batch: Batch, durability: Durability) -> Result<(), KvError> {
+    let _not_migrating = MIGRATING.read().unwrap_or_else(PoisonError::into_inner);
+    kv.write(forebay_cluster::form_at(format(kv)?, batch), durability)
+}
+
+/// Migrates the store to the format of `level`, unless it has that already. Older programs then refuse it.
+pub(crate) fn migrate(kv: &dyn Kv, level: Level) -> Result<(), KvError> {
+    let _migrating = MIGRATING.write().unwrap_or_else(PoisonError::into_inner);
+    if format(kv)? < level.min(Level(FORMAT)) {
+        kv.write(upgrade(kv)?, Durability::Flushed)?;
+        tracing::info!(format = FORMAT, "migrated the metadata store: release 0.1.0 can no longer open it");
+    }
+    Ok(())
 }
 
 /// Returns the format that a value of [`FORMAT_KEY`] stands for, if this program reads it.

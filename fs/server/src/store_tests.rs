@@ -35,7 +35,7 @@ fn chmod(path: &Path, mode: u32) {
 }
 
 #[test]
-fn released_store_is_upgraded_once_and_blocks_old_readers() {
+fn a_released_store_keeps_its_form_until_it_is_migrated() {
     let host = FormingHost { name: "h".into(), address: "10.0.0.1:7".into(), drives: vec![(Uuid([2; 16]), 1 << 30)] };
     let (cluster, geometry) = (Uuid([1; 16]), Geometry { data: 1, parity: 0 });
     let formation = Formation { name: "t".into(), cluster, geometry, shards: 1, hosts: vec![host] };
@@ -48,13 +48,27 @@ fn released_store_is_upgraded_once_and_blocks_old_readers() {
         ("h/drives", encode(&drives)),
         ("h/scrub", encode(&report)),
     ]);
+    let kv = open(dir.path()).unwrap();
+    let released = kv.scan(b"", &[0xff], 10).unwrap();
+    let mut batch = identity::membership_batch(HostId(1), &map);
+    scrub::LAST_REPORT.put(&mut batch, b"", &report);
+    put_cluster_level(&mut batch, Level::ONE);
+    write(&kv, batch, Durability::Flushed).unwrap();
+    identity::store_drives(&kv, &drives).unwrap();
+    migrate(&kv, Level::ONE).unwrap();
+    assert_eq!(released.len(), 4);
+    assert_eq!(kv.scan(b"", &[0xff], 10).unwrap(), released);
+    drop(kv);
+
     for upgrades in [true, false] {
         let kv = open(dir.path()).unwrap();
+        migrate(&kv, Level::TWO).unwrap();
         assert_eq!(kv.stats().put_bytes > 0, upgrades);
         let membership = identity::load_membership(&kv).unwrap().unwrap();
         assert_eq!((membership.host, &membership.map), (HostId(1), &map));
         assert_eq!(identity::load_drives(&kv).unwrap(), drives);
         assert_eq!(scrub::LAST_REPORT.get(&kv, b"").unwrap().unwrap().0, report);
+        identity::store_drives(&kv, &drives).unwrap();
         let left = kv.scan(b"h/", b"h0", 10).unwrap();
         assert_eq!(left, [(b"h/drives"[..].into(), vec![]), (FORMAT_KEY.into(), vec![0, 0, 0, 2])]);
         assert!(forebay_wire::decode::<Vec<KnownDrive>>(&left[0].1).is_err());
@@ -62,10 +76,10 @@ fn released_store_is_upgraded_once_and_blocks_old_readers() {
 }
 
 #[test]
-fn a_new_store_has_the_current_format_and_no_drives() {
+fn a_new_store_can_join_a_cluster_of_any_level() {
     let dir = tempfile::tempdir().unwrap();
     let kv = open(dir.path()).unwrap();
-    assert_eq!(kv.get(FORMAT_KEY).unwrap(), Some(FORMAT.to_be_bytes().to_vec()));
+    assert_eq!((format(&kv), cluster_level(&kv)), (Ok(Level::ONE), Ok(Level::ONE)));
     assert_eq!(identity::load_drives(&kv).unwrap(), []);
 }
 

@@ -12,6 +12,7 @@ use forebay_client::{ClientError, Cluster};
 use forebay_meta::OpenTable;
 use forebay_tier::evict::policy::{Policy, Pressure, REPORT_XATTR, Report, XATTR};
 use forebay_types::{Cred, FsId, InodeId, SessionId, ShardId};
+use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaReply, ReadOp, XattrWhen};
 use forebay_wire::tier::{Progress, TaskSpec, TaskState, TierError, TierReply, TierRequest};
 use serde::de::DeserializeOwned;
@@ -72,7 +73,7 @@ async fn apply_policies(member: &Member, stores: &Stores) {
     let (mut led, mut pressure, mut schedules) = (None, Pressure::default(), BTreeMap::<FsId, Schedule>::new());
     loop {
         sleep(INTERVAL).await;
-        let term = member.metadata.leads(SHARD);
+        let term = member.metadata.leads(SHARD).filter(|_| member.client.level() >= Level::TWO);
         let current = if term.is_some() { policies(member) } else { Vec::new() };
         if std::mem::replace(&mut led, term) != term && !current.is_empty() {
             pressure.took_over(member.clock.millis());
@@ -145,7 +146,7 @@ async fn collect(member: &Member) {
     let mut last = BTreeMap::<FsId, (Instant, Duration)>::new();
     loop {
         sleep(INTERVAL).await;
-        if member.metadata.leads(SHARD).is_none() {
+        if member.metadata.leads(SHARD).is_none() || member.client.level() < Level::TWO {
             last.clear();
             continue;
         }

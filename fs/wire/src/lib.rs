@@ -8,17 +8,20 @@
 //! * Within a node, [`node`] and [`stager`] use JSON lines over a Unix socket.
 //! * [`stored`] is the envelope of records on disk.
 //!
-//! A message of another [`VERSION`] is rejected. Within a version, enum variants and struct fields may only be
-//! appended, which the golden files in `tests/golden` check. This crate does no I/O.
+//! Enum variants may only be appended, and structs never change, which the golden files in `tests/golden` check.
+//! [`compat`] says which protocol version each message needs. This crate does no I/O.
 #![forbid(unsafe_code)]
 
 pub mod activity;
 pub mod chunk;
 pub mod cluster;
+pub mod compat;
 pub mod dataset;
 pub mod event;
 pub mod frame;
+pub mod keys;
 pub mod lease;
+pub mod level;
 pub mod lock;
 pub mod map;
 pub mod meta;
@@ -32,8 +35,7 @@ pub mod store;
 pub mod stored;
 pub mod tier;
 
-/// Version of the network protocol. Both sides of a connection must have the same one. It is part of what the golden
-/// tests here and in `forebay-net` expect.
+/// The newest version of the network protocol. A connection to an older program has an older one: see [`compat`].
 pub const VERSION: u16 = 19;
 
 /// A body that could not be decoded.

@@ -79,9 +79,26 @@ fn versions(status: &Status, found: &mut Findings) {
             users.entry(release).or_default().push(name);
         }
     }
+    let levels = status.hosts.iter().filter_map(|host| host.level);
+    let remedy = "install the same release everywhere; 'forebay cluster upgrade status' shows the next step";
     if users.len() > 1 {
         let list: Vec<_> = users.iter().map(|(release, names)| format!("{release} on {}", some_of(names))).collect();
         let cause = format!("different releases are running: {}", list.join("; "));
-        found.add(Warning, "mixed-versions", "cluster", cause, "install the same release everywhere and restart");
+        found.add(Warning, "mixed-versions", "cluster", cause, remedy);
+    } else if let Some(newest) = levels.clone().max().filter(|newest| levels.clone().any(|level| level < *newest)) {
+        let older = status.hosts.iter().filter(|host| host.level.is_some_and(|level| level < newest));
+        let names: Vec<&str> = older.map(|host| host.name.as_str()).collect();
+        let cause =
+            format!("different builds are running: no support for cluster level {newest} on {}", some_of(&names));
+        found.add(Warning, "mixed-versions", "cluster", cause, remedy);
+    }
+    if let Some(level) = status.level
+        && !status.hosts.is_empty()
+        && status.hosts.iter().all(|host| host.level.is_some_and(|supported| supported > level))
+    {
+        let cause =
+            format!("every host is upgraded, but the cluster is still at level {level}, so new features are off");
+        let remedy = "run 'forebay cluster upgrade finish' once no rollback is needed";
+        found.add(Warning, "upgrade-unfinished", "cluster", cause, remedy);
     }
 }

@@ -70,7 +70,7 @@ impl Invocation {
         let named = operands.iter().fold(words.to_owned(), |text, operand| text + " " + &show(operand));
         arguments.push("--".to_owned());
         arguments.extend(operands);
-        let reports_findings = words.starts_with("fsck") || words.starts_with("scrub");
+        let reports_findings = words.starts_with("fsck") || words.starts_with("scrub") || words.ends_with("ok-to-stop");
         Ok(Self { arguments, description: named + &shown, reports_findings, _files: files })
     }
 

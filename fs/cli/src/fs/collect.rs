@@ -29,6 +29,7 @@ pub async fn run(connection: &Connection, arguments: Arguments, output: &Output)
         return Err(UsageError::NoTier { fs: name }.into());
     }
     let spec = TaskSpec::Collect { fs: fs.id(), dry_run, legacy };
+    fs.cluster().require_level(spec.level(), "collecting evicted objects").await?;
     let done = fs.cluster().run_task(Cluster::new_task_id()?, spec, |_| {}).await?;
     let (kept, kept_bytes) = (done.files - done.done_files, done.bytes - done.done_bytes);
     let value = json!({

@@ -3,9 +3,10 @@
 use anyhow::{Context, bail};
 use forebay_client::{ClientError, Cluster};
 use forebay_types::TierId;
-use forebay_wire::cluster::{AdminRequest, ClusterReply};
+use forebay_wire::cluster::{AdminRequest, AttachTier, ClusterReply, TierCredentials};
+use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, TierEntry};
-use forebay_wire::store::{StoreOption, StoreReport, StoreRequest, StoreSettings};
+use forebay_wire::store::{StoreAuth, StoreOption, StoreReport, StoreRequest, StoreSettings};
 use forebay_wire::tier::TierError;
 use serde_json::json;
 
@@ -36,12 +37,16 @@ pub async fn attach(connection: &Connection, tier: NewTier, flags: &StoreFlags, 
     let map = cluster.current_map().await?;
     // The cluster refuses an unknown filesystem and a name that is taken, whatever the store is like.
     let is_free = map.filesystem(&fs).is_some() && find(&map, &fs, &name).is_err();
+    let request = match released_request(&fs, &name, &url, &settings).filter(|_| id.is_none()) {
+        Some(tier) if cluster.current_level().await? < Level::TWO => AdminRequest::AttachTier(tier),
+        _ => AdminRequest::AttachStore { fs, name: name.clone(), url: url.clone(), id, settings },
+    };
+    cluster.require_level(request.level(), "a tier with these settings").await?;
     let mut report = StoreReport::default();
     if is_free && !flags.no_check {
         let tried = trial::run(&cluster, &url, None, &options).await;
         report = tried.with_context(|| format!("tier '{name}' is not attached (--no-check skips this trial)"))?;
     }
-    let request = AdminRequest::AttachStore { fs, name: name.clone(), url: url.clone(), id, settings };
     let ClusterReply::Tier { tier, .. } = cluster.administer(request).await? else {
         bail!("unexpected reply from the cluster to AttachStore");
     };
@@ -55,6 +60,21 @@ pub async fn attach(connection: &Connection, tier: NewTier, flags: &StoreFlags, 
     Ok(())
 }
 
+/// Returns the request of release 0.1.0 for a tier, if that release has its kind of store and all its settings.
+fn released_request(fs: &str, name: &str, url: &str, settings: &StoreSettings) -> Option<AttachTier> {
+    let credentials = match &settings.auth {
+        StoreAuth::Keys { access_key, secret_key, .. } => {
+            TierCredentials { access_key: access_key.0.clone(), secret_key: secret_key.0.clone() }
+        }
+        _ => TierCredentials::default(),
+    };
+    let endpoint = settings.endpoints.first().map(|endpoint| endpoint.url.clone()).unwrap_or_default();
+    let region = settings.region.clone();
+    let is_released = (url.starts_with("file:") || url.starts_with("s3:"))
+        && *settings == StoreSettings::basic(&endpoint, &region, &credentials);
+    is_released.then(|| AttachTier { fs: fs.into(), name: name.into(), url: url.into(), endpoint, region, credentials })
+}
+
 pub async fn update(
     cluster: &Cluster,
     fs: &str,
@@ -62,6 +82,7 @@ pub async fn update(
     flags: &StoreFlags,
     output: &Output,
 ) -> anyhow::Result<()> {
+    cluster.require_level(Level::TWO, "changing a tier's settings").await?;
     let tier = find(&*cluster.current_map().await?, fs, name)?;
     let options = flags.options(&tier.url, false)?;
     if tier.url.starts_with("file:") {

@@ -139,6 +139,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
 }
 
 async fn set(fs: &Filesystem, wanted: &Wanted) -> anyhow::Result<()> {
+    fs.cluster().require_level(forebay_wire::level::Level::TWO, "a tiering policy").await?;
     let policy = Policy {
         watermarks: watermarks(wanted).map_err(invalid)?,
         paths: normalize(&wanted.path).map_err(invalid)?,

@@ -14,14 +14,16 @@ use crate::tx::Tx;
 use crate::txn::{self, Plan, borrow::Borrow};
 use crate::{access, extents, stripes};
 
-pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, shared: &SharedBytes) -> Result<Outcome, Fault> {
+/// `is_hot_copy` allows an immutable destination, if only cold data is replaced.
+pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, shared: &SharedBytes, is_hot_copy: bool) -> Result<Outcome, Fault> {
     // Referencing arbitrary stripes would allow reading any data.
     if m.cred.uid != 0 {
         return Err(Errno::NotPermitted.into());
     }
-    let file = commit::need_movable(tx, m, shared.ino)?;
+    let need = if is_hot_copy { commit::need_movable } else { commit::need_writable };
+    let file = need(tx, m, shared.ino)?;
     check(shared)?;
-    if !replaces_cold_data(tx, m.fs, shared)? {
+    if is_hot_copy && !replaces_cold_data(tx, m.fs, shared)? {
         access::need_mutable(&file)?;
     }
     let mut lacking = lacking(tx, shared)?;

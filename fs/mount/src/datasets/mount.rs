@@ -137,7 +137,7 @@ impl DatasetMount {
             let (files, bytes) = (number("FILES").unwrap_or(0), number("BYTES").unwrap_or(0));
             let why = match self.is_frozen(job, &name).await {
                 Err(error) => format!("it could not be looked up: {error}"),
-                Ok(false) => "release 0.1.0 staged it, so it is not frozen".to_owned(),
+                Ok(false) => "it was staged by release 0.1.0 or at cluster level 1, so it is not frozen".to_owned(),
                 Ok(true) if self.has_passthrough && bytes / files.max(1) >= PASSTHROUGH_FILE_BYTES => {
                     "its files are large, and the node has passthrough=".to_owned()
                 }

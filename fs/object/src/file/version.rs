@@ -70,6 +70,12 @@ pub(super) fn etag_of(meta: &Metadata, dir: &OwnedFd) -> io::Result<String> {
     Ok(format!("{etag}-{born}-{:x}", dir.ino() ^ born_ns(&dir).unwrap_or(0) as u64))
 }
 
+/// Shortens the ETag of a directory tier's file to the one that release 0.1.0 computes for it.
+#[must_use]
+pub fn released_etag(etag: &str) -> &str {
+    etag.match_indices('-').nth(2).map_or(etag, |(end, _)| &etag[..end])
+}
+
 /// Whether two ETags of a directory tier name the same unchanged file. False for the ETags of object stores.
 #[must_use]
 pub fn is_same_file(a: &str, b: &str) -> bool {

@@ -36,6 +36,9 @@ impl Metadata {
         let MetaRequest { shard, number, call, .. } = request;
         let Some(served) = self.table.get(shard) else { return self.not_served(shard, None).into() };
         let answer = async {
+            if let Err(error) = self.admit(&call).await {
+                return MetaAnswer::from(MetaReply::Error(error));
+            }
             match call {
                 MetaCall::Read { fs, session, cred, op } => {
                     let reader = Reader { fs, session, number, cred: &cred };

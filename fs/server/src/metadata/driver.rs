@@ -138,6 +138,9 @@ impl Driver {
     }
 
     fn input(&mut self, shard: ShardId, term: Option<u64>, input: Input, waiter: Waiter) {
+        if let Err(refusal) = super::admission::check(self.client.level(), &input) {
+            return answer(waiter, MetaReply::Error(refusal));
+        }
         let epoch = self.map.epoch();
         match self.replicas.get_mut(&shard) {
             Some(replica) if replica.leads() => replica.propose((&*self.clock, &self.placement), term, input, waiter),
@@ -405,7 +408,7 @@ impl Driver {
         drop(shard);
         if let Some(map) = map.filter(|map| map.epoch > self.map.epoch()) {
             // No flush: this is only a cache for the next start, and the group's state is authoritative.
-            self.kv.write(crate::identity::map_batch(&map), Durability::Buffered).map_err(|error| error.to_string())?;
+            crate::identity::store_map(&*self.kv, &map, Durability::Buffered).map_err(|error| error.to_string())?;
             crate::peers::log_changes(&self.map.get(), &map);
             self.map.learn(&map);
             self.client.learn(map);

@@ -13,6 +13,7 @@ use forebay_tier::import::{Existing, directory_mode, existing, extents, file_mod
 use forebay_tier::name;
 use forebay_tier::progress::Account;
 use forebay_types::{Attr, ByteRange, Cred, Errno, FileKind, InodeId, TierId};
+use forebay_wire::level::Level;
 use forebay_wire::meta::{NewContent, NewNode, SetAttr, SetTime};
 use forebay_wire::tier::{Staging, TierError};
 use futures::future::{BoxFuture, FutureExt, join_all};
@@ -25,6 +26,7 @@ use super::recall::recorded;
 pub(super) use super::scan::SourceFile as ImportEntry;
 use super::scan::{self, Contents, Filter, Request, SourceLink};
 use super::task::Work;
+use super::tiers::released_etag;
 use super::transfer::Subject;
 use super::{lock, spread};
 
@@ -133,7 +135,11 @@ impl Target<'_> {
     async fn file(self, batch: &Creates, file: &ImportEntry) -> Result<(), TierError> {
         let (Import { tier, uid, gid, sealed, .. }, (directory, name)) = (*self.how, name::split(&file.path));
         let (parent, mode) = (self.directory(directory).await?, file_mode(self.how.mode, file.mode));
-        let extents = extents(tier, &file.key, &file.etag, file.size_bytes);
+        let etag = match self.work.stores.cluster().level() {
+            Level::ONE => released_etag(&self.work.tier(tier).await?, &file.etag),
+            _ => file.etag.as_str(),
+        };
+        let extents = extents(tier, &file.key, etag, file.size_bytes);
         let content = NewContent { uid, gid, mtime: file.mtime, size: file.size_bytes, sealed, extents };
         if batch.create(self.work, parent, name.as_bytes(), mode, content.clone()).await {
             return Ok(());

@@ -30,7 +30,7 @@ pub(crate) struct AppliedMutation {
 fn files_of(op: &MutateOp) -> Vec<InodeId> {
     match op {
         MutateOp::Commit { ino, .. } | MutateOp::Exchange { ino, .. } | MutateOp::SetAttr { ino, .. } => vec![*ino],
-        MutateOp::Share(shared) => vec![shared.ino],
+        MutateOp::Share(shared) | MutateOp::ShareHotCopy(shared) => vec![shared.ino],
         MutateOp::CommitAll { files, .. } => files.iter().map(|file| file.ino).collect(),
         _ => Vec::new(),
     }

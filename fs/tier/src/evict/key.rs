@@ -4,7 +4,7 @@
 //! id, which bounds the directories of a directory tier, and `.1` is the version of the [layout](super::blocks).
 //! Release 0.1.0 wrote plain data to `.forebay-evicted/<filesystem>/<inode>/<version>-<offset>-<random>`.
 
-use forebay_types::{FsId, SessionId, Uuid};
+use forebay_types::{FsId, InodeId, SessionId, Uuid};
 
 use crate::name::{self, EVICTED_PREFIX};
 
@@ -26,6 +26,12 @@ pub fn legacy_directory(fs: FsId) -> String {
 #[must_use]
 pub fn new(directory: &str, session: SessionId, random: Uuid) -> String {
     format!("{directory}/{:02x}/{}-{random}{SUFFIX}", random.0[0], session.0)
+}
+
+/// Returns the key of a new object with plain data, as release 0.1.0 wrote it.
+#[must_use]
+pub fn new_legacy(fs: FsId, ino: InodeId, version: u64, offset: u64, random: Uuid) -> String {
+    format!("{}/{}/{version}-{offset}-{:016x}", legacy_directory(fs), ino.0, u128::from_be_bytes(random.0) as u64)
 }
 
 /// Returns the session that wrote an object, or `None` unless [`new`] made the key for this directory.

@@ -5,7 +5,7 @@ use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_object::{Modes, PutMode, Tier};
 use forebay_tier::evict::blocks::{self, Encoder};
 use forebay_tier::evict::{Part, key};
-use forebay_types::{Attr, ByteRange, Errno, Extent, Location, ObjectRef, TierId};
+use forebay_types::{Attr, ByteRange, Errno, Extent, InodeId, Location, ObjectRef, TierId};
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
@@ -13,6 +13,7 @@ use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use super::session::OwnSession;
 use crate::mover::error;
 use crate::mover::task::Work;
+use crate::mover::tiers::released_etag;
 use crate::mover::transfer::Subject;
 
 /// A new object is read back in requests of this size, and this many at a time.
@@ -106,6 +107,34 @@ impl<'a> NewObject<'a> {
             Err(TierError::Verify { url: new.tier.url(&new.object.key), reason })
         };
         if let Err(error) = verified {
+            new.discard().await;
+            return Err(error);
+        }
+        Ok(new)
+    }
+
+    /// Uploads data as release 0.1.0 did, which cannot read checksums. The key names the file's inode number, its
+    /// version and the offset of the data.
+    pub async fn upload_plain(
+        work: &Work,
+        session: &'a OwnSession,
+        tier_id: TierId,
+        (ino, version, offset): (InodeId, u64, u64),
+        data: BoxStream<'_, Result<Bytes, TierError>>,
+        len: u64,
+    ) -> Result<Self, TierError> {
+        let tier = work.tier(tier_id).await?;
+        let writer = session.get(work).await?;
+        let random = Cluster::new_task_id().map_err(|error| error::filesystem("", error))?;
+        let key = key::new_legacy(work.fs, ino, version, offset, random);
+        let private = Modes { file: 0o600, directories: vec![0o700; key.matches('/').count()], ..Modes::default() };
+        let put = tier.put_with_modes(&key, data, Some(len), PutMode::Overwrite, None, private).await?;
+        let etag = released_etag(&tier, &put.etag).to_owned();
+        let object = ObjectRef { tier: tier_id, key, etag, object_bytes: len, offset: 0 };
+        let new = Self { tier, object, writer, session };
+        if put.size_bytes != len {
+            let reason = format!("it has {} bytes instead of {len}", put.size_bytes);
+            let error = TierError::Verify { url: new.tier.url(&new.object.key), reason };
             new.discard().await;
             return Err(error);
         }

@@ -1,0 +1,134 @@
+//! Decides whether the cluster can do without a host. It uses only requests that release 0.1.0 has.
+//!
+//! A follower under load is always a little behind. It counts as caught up if, a moment later, it has applied all that
+//! its leader had applied at first.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use forebay_client::{ClientError, Cluster};
+use forebay_cluster::placement::geometry_for;
+use forebay_net::call_cluster;
+use forebay_types::{HostId, ShardId};
+use forebay_wire::cluster::{ClusterReply, ClusterRequest, ClusterStatus, ReplicaStatus};
+use forebay_wire::map::{ClusterMap, HostState, PlacementGroup};
+use futures::future::join_all;
+
+use super::{HOST_TIMEOUT, report};
+
+/// Time between the two reports. Every live host sends at least two heartbeats in it.
+const BETWEEN_REPORTS: Duration = Duration::from_millis(1200);
+
+/// Returns why `host` must not be stopped now; empty if it may be.
+pub async fn reasons_not_to_stop(cluster: &Cluster, host: HostId) -> Result<Vec<String>, ClientError> {
+    let before = report(cluster).await?;
+    let mut silent = silent_hosts(cluster, &before.map).await;
+    tokio::time::sleep(BETWEEN_REPORTS).await;
+    let mut after = report(cluster).await?;
+    silent.extend(silent_hosts(cluster, &after.map).await);
+    // The cluster takes seconds to notice that a host has stopped.
+    for entry in after.map.hosts.iter_mut().filter(|entry| silent.contains(&entry.id)) {
+        entry.state = HostState::Down;
+    }
+    Ok(judge(&before, &after, host))
+}
+
+/// Returns the hosts that count as up, but do not reply.
+async fn silent_hosts(cluster: &Cluster, map: &ClusterMap) -> BTreeSet<HostId> {
+    let mut calls = Vec::new();
+    for host in map.hosts.iter().filter(|host| host.state == HostState::Up) {
+        calls.push(async move {
+            match call_cluster(&cluster.peer(&host.address), &ClusterRequest::Identify, HOST_TIMEOUT).await {
+                Ok(ClusterReply::Identity(found)) if (found.cluster, found.host) == (map.cluster, host.id) => None,
+                _ => Some(host.id),
+            }
+        });
+    }
+    join_all(calls).await.into_iter().flatten().collect()
+}
+
+pub(super) fn judge(before: &ClusterStatus, after: &ClusterStatus, host: HostId) -> Vec<String> {
+    let mut without = after.map.clone();
+    without.hosts.iter_mut().filter(|entry| entry.id == host).for_each(|entry| entry.state = HostState::Down);
+    let mut reasons = metadata(before, after, &without);
+    reasons.extend(data(after, &without));
+    reasons
+}
+
+fn is_up(map: &ClusterMap, host: HostId) -> bool {
+    map.host(host).is_some_and(|entry| entry.state == HostState::Up)
+}
+
+/// The replicas of a shard on hosts that are up.
+fn replicas(report: &ClusterStatus, shard: ShardId) -> impl Iterator<Item = (HostId, &ReplicaStatus)> {
+    let live = report.replicas.iter().filter(|(host, _)| is_up(&report.map, *host));
+    live.filter_map(move |(host, all)| Some((*host, all.iter().find(|replica| replica.shard == shard)?)))
+}
+
+fn leader(report: &ClusterStatus, shard: ShardId) -> Option<&ReplicaStatus> {
+    replicas(report, shard).map(|(_, replica)| replica).filter(|replica| replica.leads).max_by_key(|leader| leader.term)
+}
+
+fn metadata(before: &ClusterStatus, after: &ClusterStatus, without: &ClusterMap) -> Vec<String> {
+    let (mut leaderless, mut weak, mut lacking) = (0, 0, BTreeSet::new());
+    for shard in after.map.shards.iter().map(|shard| shard.id) {
+        let (Some(earlier), Some(now)) = (leader(before, shard), leader(after, shard)) else {
+            leaderless += 1;
+            continue;
+        };
+        let caught_up = replicas(after, shard).filter(|(_, replica)| replica.applied >= earlier.applied);
+        let caught_up: Vec<HostId> = caught_up.map(|(host, _)| host).collect();
+        let staying = now.voters.iter().filter(|voter| caught_up.contains(voter) && is_up(without, **voter));
+        if staying.count() <= now.voters.len() / 2 {
+            weak += 1;
+            lacking.extend(now.voters.iter().copied().filter(|voter| !caught_up.contains(voter)));
+        }
+    }
+    let mut reasons = Vec::new();
+    if leaderless > 0 {
+        reasons.push(format!("{leaderless} metadata shards have no leader: wait for the election"));
+    }
+    if weak > 0 {
+        let describe = |host: HostId| {
+            let name = after.map.host(host).map_or_else(|| host.to_string(), |entry| entry.name.clone());
+            format!("host {name} is {}", if is_up(&after.map, host) { "still catching up" } else { "down" })
+        };
+        let causes: Vec<String> = lacking.into_iter().map(describe).collect();
+        let cause = if causes.is_empty() { "they have too few replicas".into() } else { causes.join(" and ") };
+        reasons.push(format!("{weak} metadata shards would lose their majority, because {cause}"));
+    }
+    reasons
+}
+
+/// Whether every stripe of a group can be read. The chunks of a moving slot are spread over its old and new drives.
+fn is_readable(map: &ClusterMap, group: &PlacementGroup) -> bool {
+    let is_there = |index: &u8| group.holders(*index).all(|drive| map.drive_is_up(drive));
+    (0..group.drives.len() as u8).filter(is_there).count() >= usize::from(group.geometry.data)
+}
+
+fn data(report: &ClusterStatus, without: &ClusterMap) -> Vec<String> {
+    let mut reasons = Vec::new();
+    let with_data: BTreeSet<_> = report.drives.iter().flat_map(|stats| &stats.groups).map(|(id, _)| *id).collect();
+    let used = without.groups.iter().filter(|group| group.writable || with_data.contains(&group.id));
+    let unreadable = used.filter(|group| !is_readable(without, group)).count();
+    if unreadable > 0 {
+        reasons.push(format!(
+            "the data of {unreadable} placement groups would be unreadable: wait until the other hosts and drives are \
+             up and rebuilt"
+        ));
+    }
+    let degraded = crate::status::slots::lacking(report);
+    if degraded > 0 {
+        reasons.push(format!("{degraded} stripes lack chunks, and could become unreadable: wait for their repair"));
+    }
+    if !report.rebuild.unheard.is_empty() {
+        let shards = report.rebuild.unheard.len();
+        reasons.push(format!("{shards} metadata shards have not reported their degraded stripes yet: try again"));
+    }
+    let writable = without.drives.iter().filter(|drive| without.drive_takes_new(drive.id));
+    let hosts: BTreeSet<HostId> = writable.map(|drive| drive.host).collect();
+    if geometry_for(without.geometry, hosts.len()).is_none() {
+        reasons.push("too few hosts would be left to write new data".into());
+    }
+    reasons
+}

@@ -1,0 +1,92 @@
+use forebay_types::{Geometry, HostId, SessionId, ShardId, Uuid};
+use forebay_wire::cluster::{Formation, FormingHost, RebuildStatus, ReplicaStatus};
+
+use super::*;
+
+/// A healthy cluster whose shard has been applied up to entry 100 everywhere.
+fn healthy(hosts: u8, data: u8, parity: u8) -> ClusterStatus {
+    let host = |n: u8| FormingHost {
+        name: format!("h{n}"),
+        address: format!("10.0.0.{n}:7"),
+        drives: vec![(Uuid([n; 16]), 1 << 30)],
+    };
+    let (hosts, geometry) = ((1..=hosts).map(host).collect(), Geometry { data, parity });
+    let map =
+        forebay_cluster::form(&Formation { name: "t".into(), cluster: Uuid([9; 16]), geometry, shards: 1, hosts });
+    let map = map.unwrap();
+    let voters = map.shards[0].replicas.clone();
+    let replica = |host: &HostId| {
+        let (leads, voters) = (*host == voters[0], voters.clone());
+        let status =
+            ReplicaStatus { shard: ShardId(0), leads, term: 2, applied: 100, last: 100, voters, learners: vec![] };
+        (*host, vec![status])
+    };
+    let replicas = voters.iter().map(replica).collect();
+    ClusterStatus { map, drives: vec![], sessions: vec![], replicas, rebuild: RebuildStatus::default() }
+}
+
+fn reasons(before: &ClusterStatus, after: &ClusterStatus, host: u32) -> String {
+    stop::judge(before, after, HostId(host)).join("; ")
+}
+
+#[test]
+fn any_host_of_a_healthy_cluster_may_stop_even_while_followers_trail() {
+    let (before, mut after) = (healthy(3, 2, 1), healthy(3, 2, 1));
+    after.replicas[0].1[0].applied = 900;
+    (1..=3).for_each(|host| assert_eq!(reasons(&before, &after, host), ""));
+}
+
+#[test]
+fn a_second_host_may_not_stop() {
+    let (before, mut after) = (healthy(3, 2, 1), healthy(3, 2, 1));
+    let (leader, down) = (after.replicas[0].0, after.replicas[1].0);
+    after.map.hosts.iter_mut().filter(|host| host.id == down).for_each(|host| host.state = HostState::Down);
+    let found = reasons(&before, &after, leader.0);
+    for expected in [&format!("majority, because host h{} is down", down.0), "would be unreadable", "to write"] {
+        assert!(found.contains(expected), "{found}");
+    }
+    assert_eq!(reasons(&before, &after, down.0), "", "it is stopped already");
+}
+
+#[test]
+fn a_restarted_host_must_catch_up_and_be_repaired_first() {
+    let (before, mut after) = (healthy(3, 2, 1), healthy(3, 2, 1));
+    let leader = after.replicas[0].0;
+    after.replicas[1].1[0].applied = 99;
+    assert!(reasons(&before, &after, leader.0).ends_with("is still catching up"));
+    after = before.clone();
+    after.rebuild.lacking.push((ShardId(0), 7));
+    assert!(reasons(&before, &after, leader.0).starts_with("7 stripes lack chunks"));
+    after = before.clone();
+    after.replicas[0].1[0].leads = false;
+    assert!(reasons(&before, &after, leader.0).contains("no leader"));
+}
+
+#[test]
+fn the_only_host_may_not_stop() {
+    let report = healthy(1, 1, 0);
+    assert!(reasons(&report, &report, 1).contains("too few replicas"));
+}
+
+#[test]
+fn the_next_step_follows_the_hosts_and_sessions() {
+    let mut report = healthy(3, 2, 1);
+    report.sessions = (1..=3).map(|id| (SessionId(id), format!("n{id}"), "scratch".into(), 0)).collect();
+    let state = |level, hosts: [Option<u32>; 2]| {
+        let host = |(n, level)| HostVersion { name: format!("h{n}"), level, ..HostVersion::default() };
+        let status = LevelStatus { level, sessions: vec![(SessionId(1), 18), (SessionId(2), forebay_wire::VERSION)] };
+        judge(&report, &status, (1..).zip(hosts).map(host).collect())
+    };
+    for (hosts, can_finish, step) in [
+        ([Some(2), Some(1)], false, "ok-to-stop h2"),
+        ([None, Some(2)], false, "start host h1"),
+        ([Some(2), Some(2)], true, "upgrade finish"),
+    ] {
+        let found = state(Level::ONE, hosts);
+        assert!(found.can_finish == can_finish && found.next_step.contains(step), "{found:?}");
+    }
+    let finished = state(Level::TWO, [Some(2), Some(2)]);
+    assert!(finished.finished && !finished.can_finish && finished.next_step.contains("older clients"));
+    let older: Vec<_> = finished.older_sessions.iter().map(|session| session.client.as_str()).collect();
+    assert_eq!((older, finished.unknown_sessions), (vec!["n1"], 1));
+}
