@@ -67,14 +67,26 @@ impl Connection {
         }
     }
 
-    /// Loads the cluster key.
-    pub fn cluster_key(&self) -> anyhow::Result<ClusterKey> {
+    /// Returns the path of the cluster key.
+    pub fn key_file(&self) -> anyhow::Result<PathBuf> {
         let given = self.key.clone().or_else(|| std::env::var_os("FOREBAY_KEY").map(PathBuf::from));
-        let path = match given {
+        Ok(match given {
             Some(path) => path,
             None => self.site()?.map_or_else(|| "/etc/forebay/cluster.key".into(), |site| site.storage.key_file),
-        };
-        Ok(ClusterKey::load(&path)?)
+        })
+    }
+
+    /// Loads the cluster key. It follows its file, because some commands run for longer than a rotation takes.
+    pub fn cluster_key(&self) -> anyhow::Result<ClusterKey> {
+        Ok(ClusterKey::watch(&self.key_file()?)?)
+    }
+
+    /// Returns the configured hosts, for a command that can do without any.
+    pub fn known_seeds(&self) -> anyhow::Result<Vec<String>> {
+        match self.seeds() {
+            Err(error) if matches!(error.downcast_ref(), Some(UsageError::NoHosts { .. })) => Ok(Vec::new()),
+            seeds => seeds,
+        }
     }
 
     fn seeds(&self) -> anyhow::Result<Vec<String>> {
@@ -93,8 +105,13 @@ impl Connection {
 
     /// Creates a client handle for the cluster.
     pub fn cluster(&self) -> anyhow::Result<Cluster> {
+        self.cluster_at(self.seeds()?)
+    }
+
+    /// Creates a client handle for the cluster of the hosts at `seeds`.
+    pub fn cluster_at(&self, seeds: Vec<String>) -> anyhow::Result<Cluster> {
         let options = ClientOptions { timeout: TIMEOUT, ..ClientOptions::default() };
-        let cluster = Cluster::new(self.seeds()?, self.cluster_key()?, Role::Client, &crate::audit::actor(), options);
+        let cluster = Cluster::new(seeds, self.cluster_key()?, Role::Client, &crate::audit::actor(), options);
         crate::audit::remember(&cluster);
         Ok(cluster)
     }

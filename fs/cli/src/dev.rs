@@ -43,7 +43,7 @@ pub async fn run(arguments: Arguments, output: &Output) -> anyhow::Result<()> {
     if !key_file.exists() {
         ClusterKey::generate()?.save(&key_file)?;
     }
-    let key = ClusterKey::load(&key_file)?;
+    let key = ClusterKey::watch(&key_file)?;
     let (hosts, addresses) = start(&dir, &key, drive_mib, port).await?;
     let options = ClientOptions { timeout: Duration::from_secs(20), ..ClientOptions::default() };
     let cluster = Cluster::new(addresses.clone(), key, Role::Client, "forebay dev", options);

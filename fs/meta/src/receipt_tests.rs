@@ -19,3 +19,14 @@ fn altered_receipt_fails_verification() {
         assert!(!key.check_receipt(&bad), "{bad:?}");
     }
 }
+
+#[test]
+fn first_key_signs_and_every_key_verifies() {
+    let (old, new) = (ReceiptKey::derive(&[1; 32]), ReceiptKey::derive(&[2; 32]));
+    let both = ReceiptKey::following(|| vec![[2; 32], [1; 32]]);
+    let stripe = StripeId::new(PgId(7), ShardId(3), LifetimeClass::Job, 9);
+    let sign = |key: &ReceiptKey| key.sign_receipt(DriveId(1), stripe, 2, 4096);
+    assert_eq!(sign(&both), sign(&new));
+    assert!(both.check_receipt(&sign(&old)) && both.check_receipt(&sign(&new)));
+    assert!(!both.check_receipt(&sign(&ReceiptKey::derive(&[3; 32]))));
+}

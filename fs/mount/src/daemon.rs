@@ -66,7 +66,7 @@ enum End {
 /// Mounts, calls `ready`, and serves until the mount ends. Blocks.
 pub fn run(request: &MountRequest, ready: impl FnOnce()) -> Result<(), MountError> {
     let mountpoint = check_mountpoint(&request.mountpoint)?;
-    let key = ClusterKey::load(&request.options.key)?;
+    let key = ClusterKey::watch(&request.options.key)?;
     // The FUSE reader threads run requests until they would block. These workers run the rest.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(Sizing::of_this_machine().workers)

@@ -1,20 +1,49 @@
 //! The cluster key: the secret shared by all hosts and clients of a cluster.
 //!
-//! It is stored in a file with mode 0600, as 64 hexadecimal digits and a newline. It is never printed.
+//! During a rotation a process holds several keys. It connects with the first, the *current* key, and accepts any of
+//! them. Keys are never printed, only their fingerprints.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+mod file;
+
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use forebay_wire::keys::{KeyStatus, KeyUse, PEERS_PER_KEY};
+use tokio::sync::watch;
+
+pub use file::KeyFile;
 
 /// Size of a key.
 const KEY_BYTES: usize = 32;
-/// Permission bits that a key file must not have: any for others, and write for the group.
-const FOREIGN_BITS: u32 = 0o027;
+/// Most keys in a key file.
+const MAX_KEYS: usize = 4;
+/// Interval between reads of a watched key file.
+const READ_INTERVAL: Duration = Duration::from_secs(1);
+const FINGERPRINT_CONTEXT: &str = "forebay 2026 cluster key fingerprint";
 
 /// 32 random bytes known only to the hosts and clients of one cluster.
-#[derive(Clone, PartialEq, Eq)]
-pub struct ClusterKey([u8; KEY_BYTES]);
+type Secret = [u8; KEY_BYTES];
+
+/// The keys that a process holds: normally one. Clones share them.
+#[derive(Clone)]
+pub struct ClusterKey(Arc<Shared>);
+
+struct Shared {
+    ring: watch::Sender<Ring>,
+    /// Why the last read of the watched file failed.
+    problem: Mutex<Option<String>>,
+    /// Number of open incoming connections, by fingerprint and peer name.
+    connections: Mutex<BTreeMap<(String, String), u32>>,
+}
+
+struct Ring {
+    /// The current key first. Never empty.
+    held: Vec<Secret>,
+    /// The last keys that have left the file.
+    retired: Vec<Secret>,
+}
 
 /// Why a key file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +54,7 @@ pub enum KeyError {
         /// The file.
         path: PathBuf,
         /// The OS error.
-        source: io::Error,
+        source: std::io::Error,
     },
     /// Saving would overwrite an existing key.
     #[error("cluster key {path} exists already: remove it first if its cluster no longer exists")]
@@ -45,7 +74,10 @@ pub enum KeyError {
         mode: u32,
     },
     /// It does not hold a key.
-    #[error("cluster key {path} does not hold 64 hexadecimal digits and a newline: copy it again from a host")]
+    #[error(
+        "cluster key {path} does not hold 64 hexadecimal digits on each of 1 to {MAX_KEYS} lines: copy it again from \
+         a host"
+    )]
     Format {
         /// The file.
         path: PathBuf,
@@ -56,55 +88,177 @@ pub enum KeyError {
         /// Its error message.
         reason: String,
     },
+    /// A step of a rotation was refused.
+    #[error("cluster key {path} is unchanged: {reason}")]
+    Step {
+        /// The file.
+        path: PathBuf,
+        /// The cause and the remedy.
+        reason: String,
+    },
 }
 
 impl ClusterKey {
+    fn of(held: Vec<Secret>) -> Self {
+        let ring = watch::Sender::new(Ring { held, retired: Vec::new() });
+        Self(Arc::new(Shared { ring, problem: Mutex::default(), connections: Mutex::default() }))
+    }
+
     /// Generates a random key.
     pub fn generate() -> Result<Self, KeyError> {
-        let mut key = [0; KEY_BYTES];
-        getrandom::fill(&mut key).map_err(|e| KeyError::Random { reason: e.to_string() })?;
-        Ok(Self(key))
+        Ok(Self::from_bytes(random_secret()?))
     }
 
     /// Creates a key from raw bytes.
     #[must_use]
     pub fn from_bytes(key: [u8; KEY_BYTES]) -> Self {
-        Self(key)
+        Self::of(vec![key])
     }
 
-    /// Reads the key file at `path`.
+    /// Reads the key file at `path` once.
     pub fn load(path: &Path) -> Result<Self, KeyError> {
+        Ok(Self::of(file::read(path)?))
+    }
+
+    /// Reads the key file at `path`, and again every second until the last clone is dropped. While the file is missing
+    /// or damaged, the previous keys stay.
+    pub fn watch(path: &Path) -> Result<Self, KeyError> {
         let io = |source| KeyError::Io { path: path.to_owned(), source };
-        let file = File::open(path).map_err(io)?;
-        let mode = file.metadata().map_err(io)?.mode() & 0o7777;
-        if mode & FOREIGN_BITS != 0 {
-            return Err(KeyError::Mode { path: path.to_owned(), mode });
-        }
-        let mut text = Vec::with_capacity(2 * KEY_BYTES + 2);
-        file.take(2 * KEY_BYTES as u64 + 2).read_to_end(&mut text).map_err(io)?;
-        parse(text.strip_suffix(b"\n").unwrap_or(&text)).ok_or_else(|| KeyError::Format { path: path.to_owned() })
-    }
-
-    /// Writes the key to a new file at `path`, readable by its owner only, and durable on return.
-    pub fn save(&self, path: &Path) -> Result<(), KeyError> {
-        let io = |source: io::Error| match source.kind() {
-            io::ErrorKind::AlreadyExists => KeyError::Exists { path: path.to_owned() },
-            _ => KeyError::Io { path: path.to_owned(), source },
+        let key = Self::load(path)?;
+        let (shared, path) = (Arc::downgrade(&key.0), std::path::absolute(path).map_err(io)?);
+        // A thread, because the file may be on a network filesystem that hangs.
+        let follow = move || {
+            loop {
+                std::thread::sleep(READ_INTERVAL);
+                let Some(shared) = shared.upgrade() else { return };
+                Self(shared).reload(&path);
+            }
         };
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(io)?;
-        let mut text: String = self.0.iter().map(|byte| format!("{byte:02x}")).collect();
-        text.push('\n');
-        file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(io)?;
-        let parent = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(parent).and_then(|dir| dir.sync_all()).map_err(io)
+        std::thread::Builder::new().name("key-file".into()).spawn(follow).map_err(io)?;
+        Ok(key)
     }
 
-    /// Derives a subkey. `context` is a constant string that names one purpose and is used for no other.
+    fn reload(&self, path: &Path) {
+        let problem = file::read(path).map(|held| self.replace(held)).err().map(|error| error.to_string());
+        let before = std::mem::replace(&mut *lock(&self.0.problem), problem.clone());
+        if let Some(problem) = problem.filter(|problem| before.as_ref() != Some(problem)) {
+            tracing::warn!(problem, "cannot read the key file again; keeping the previous keys");
+        }
+    }
+
+    fn replace(&self, held: Vec<Secret>) {
+        let changed = self.0.ring.send_if_modified(|ring| {
+            if ring.held == held {
+                return false;
+            }
+            let known = ring.held.iter().chain(&ring.retired);
+            ring.retired = known.filter(|secret| !held.contains(secret)).take(MAX_KEYS).copied().collect();
+            ring.held = held;
+            true
+        });
+        if changed {
+            let keys: Vec<String> = self.held().iter().map(fingerprint).collect();
+            tracing::info!(?keys, "the key file has changed; the first key is the current one");
+        }
+    }
+
+    /// Writes the keys to a new file at `path`, readable by its owner only, and durable on return.
+    pub fn save(&self, path: &Path) -> Result<(), KeyError> {
+        file::create(path, &self.held())
+    }
+
+    /// Derives a subkey from the current key. `context` is a constant string that names one purpose and is used for no
+    /// other.
     #[must_use]
     pub fn derive(&self, context: &str) -> [u8; 32] {
-        blake3::derive_key(context, &self.0)
+        blake3::derive_key(context, &self.current())
+    }
+
+    /// Derives a subkey from the current key, then from the other keys and from those that were retired since the
+    /// process started. It is for signatures that outlive a connection, and must not be used to admit a peer.
+    #[must_use]
+    pub fn derive_with_retired(&self, context: &str) -> Vec<[u8; 32]> {
+        let ring = self.0.ring.borrow();
+        ring.held.iter().chain(&ring.retired).map(|secret| blake3::derive_key(context, secret)).collect()
+    }
+
+    /// The keys that are held, and the incoming connections that were made with each.
+    #[must_use]
+    pub fn status(&self) -> KeyStatus {
+        let (held, problem) = (self.held(), lock(&self.0.problem).clone());
+        let open = lock(&self.0.connections);
+        let key_use = |fingerprint: String| {
+            let peers = open.iter().filter(|((key, _), _)| *key == fingerprint);
+            let connections = peers.clone().map(|(_, count)| count).sum();
+            let peers = peers.take(PEERS_PER_KEY).map(|((_, name), _)| name.clone()).collect();
+            KeyUse { fingerprint, connections, peers }
+        };
+        KeyStatus { keys: held.iter().map(fingerprint).map(key_use).collect(), problem }
+    }
+
+    fn held(&self) -> Vec<Secret> {
+        self.0.ring.borrow().held.clone()
+    }
+
+    fn current(&self) -> Secret {
+        self.0.ring.borrow().held[0]
+    }
+
+    /// Each key that is held now, the current one first. They do not follow the file, so that one exchange uses one key
+    /// from start to end.
+    pub(crate) fn each(&self) -> Vec<Self> {
+        self.held().into_iter().map(Self::from_bytes).collect()
+    }
+
+    /// Waits until `key`, which is from [`Self::each`], is not the current key.
+    pub(crate) async fn superseded(&self, key: &Self) {
+        let secret = key.current();
+        // The sender lives as long as `self`.
+        let _ = self.0.ring.subscribe().wait_for(|ring| ring.held[0] != secret).await;
+    }
+
+    /// Counts an incoming connection of `peer` that was made with `key`, and waits until that key is retired. Dropping
+    /// the future ends the count.
+    pub(crate) fn retired(&self, key: &Self, peer: &str) -> impl Future<Output = ()> + use<> {
+        let secret = key.current();
+        let counted = CountedConnection::new(self.0.clone(), (fingerprint(&secret), peer.to_owned()));
+        async move {
+            // The sender lives as long as `counted`.
+            let _ = counted.shared.ring.subscribe().wait_for(|ring| !ring.held.contains(&secret)).await;
+            drop(counted);
+        }
     }
 }
+
+/// An entry in [`Shared::connections`], until it is dropped.
+struct CountedConnection {
+    shared: Arc<Shared>,
+    id: (String, String),
+}
+
+impl CountedConnection {
+    fn new(shared: Arc<Shared>, id: (String, String)) -> Self {
+        *lock(&shared.connections).entry(id.clone()).or_default() += 1;
+        Self { shared, id }
+    }
+}
+
+impl Drop for CountedConnection {
+    fn drop(&mut self) {
+        let mut open = lock(&self.shared.connections);
+        if let Some(count) = open.remove(&self.id).filter(|count| *count > 1) {
+            open.insert(self.id.clone(), count - 1);
+        }
+    }
+}
+
+impl PartialEq for ClusterKey {
+    fn eq(&self, other: &Self) -> bool {
+        self.held() == other.held()
+    }
+}
+
+impl Eq for ClusterKey {}
 
 impl std::fmt::Debug for ClusterKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -112,16 +266,22 @@ impl std::fmt::Debug for ClusterKey {
     }
 }
 
-fn parse(text: &[u8]) -> Option<ClusterKey> {
-    if text.len() != 2 * KEY_BYTES {
-        return None;
-    }
-    let digit = |byte: u8| char::from(byte).to_digit(16).map(|d| d as u8);
-    let mut key = [0; KEY_BYTES];
-    for (byte, pair) in key.iter_mut().zip(text.chunks_exact(2)) {
-        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-    }
-    Some(ClusterKey(key))
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn random_secret() -> Result<Secret, KeyError> {
+    let mut secret = [0; KEY_BYTES];
+    getrandom::fill(&mut secret).map_err(|e| KeyError::Random { reason: e.to_string() })?;
+    Ok(secret)
+}
+
+fn fingerprint(secret: &Secret) -> String {
+    hex(&blake3::derive_key(FINGERPRINT_CONTEXT, secret)[..6])
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -16,6 +16,8 @@
 #![forbid(unsafe_code)]
 
 mod call;
+#[cfg(test)]
+mod compat_tests;
 mod connection;
 mod error;
 mod frame_io;
@@ -32,7 +34,7 @@ pub use call::{call_chunk, call_cluster, call_lease, call_lock, call_meta, call_
 pub use connection::{Answer, Connection, Connector};
 pub use error::{AuthFailure, NetError};
 pub use handshake::{Endpoint, Role};
-pub use key::{ClusterKey, KeyError};
+pub use key::{ClusterKey, KeyError, KeyFile};
 pub use peer::Peer;
 pub use rdma::{ChunkTraffic, RdmaMode, RdmaPort, RdmaRequired, ServedChunks};
 pub use server::{Handler, PeerInfo, Server, ServerLimits};

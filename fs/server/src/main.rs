@@ -78,7 +78,7 @@ fn start_and_serve() -> anyhow::Result<()> {
         dir: arguments.dir,
         name,
         listen: arguments.listen,
-        key: ClusterKey::load(&arguments.key)?,
+        key: ClusterKey::watch(&arguments.key)?,
         drives: arguments.drives,
         most_leases: DEFAULT_MAX_LEASES,
         split_above: arguments.split_above,

@@ -40,7 +40,7 @@ struct Arguments {
 
 /// Connects to the filesystem that the site's configuration names.
 async fn connect(config: &SiteConfig) -> anyhow::Result<Arc<ForebayFs>> {
-    let key = ClusterKey::load(&config.storage.key_file)?;
+    let key = ClusterKey::watch(&config.storage.key_file)?;
     let hosts = config.storage.hosts.iter().map(ToString::to_string).collect();
     let name = &config.storage.filesystem;
     let client = format!("stagerd@{}", config.cluster.name);

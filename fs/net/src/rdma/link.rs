@@ -50,6 +50,7 @@ impl Link {
     pub async fn run(&mut self, calls: &mut mpsc::Receiver<Call>, timing: &Timing) -> Result<(), String> {
         let mut tick = tokio::time::interval(timing.tick);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut key_superseded = std::pin::pin!(self.connection.key_superseded());
         loop {
             let next_id = self.credits.next_id();
             tokio::select! {
@@ -70,6 +71,8 @@ impl Link {
                         None => {}
                     }
                 }
+                // Requests in flight are repeated over TCP, and the next one makes a link with the current key.
+                () = &mut key_superseded => return Ok(()),
                 () = self.connection.closed() => return Err("the link's TCP connection ended".to_owned()),
             }
         }

@@ -46,8 +46,8 @@ pub struct RdmaPort {
     _accepting: JoinSet<()>,
 }
 
-/// A connection request whose proof is right.
-type Proved = (Box<dyn ConnectRequest>, Nonces);
+/// A connection request whose proof is right, and the key that it proves.
+type Proved = (Box<dyn ConnectRequest>, Nonces, ClusterKey);
 
 /// What a port shares with its links.
 pub(super) struct Shared {
@@ -170,12 +170,15 @@ impl Shared {
 
     /// Hands a request to its offer, or rejects it. No queue pair exists yet.
     fn admit(&self, request: Box<dyn ConnectRequest>) {
-        let nonces = Nonces::verify(&request.private_data(), &self.key, Side::Caller);
-        match nonces.and_then(|nonces| Some((lock(&self.offers).remove(&nonces.host)?, nonces))) {
+        let data = request.private_data();
+        let proved =
+            self.key.each().into_iter().find_map(|key| Some((Nonces::verify(&data, &key, Side::Caller)?, key)));
+        let key_proved = proved.is_some();
+        match proved.and_then(|(nonces, key)| Some((lock(&self.offers).remove(&nonces.host)?, nonces, key))) {
             // If the offer has expired just now, the request comes back and is dropped.
-            Some((offer, nonces)) => drop(offer.send((request, nonces))),
+            Some((offer, nonces, key)) => drop(offer.send((request, nonces, key))),
             // Any user of the fabric can cause this, so it must not fill the log.
-            None => tracing::debug!(key_proved = nonces.is_some(), "rejected an RDMA connection without a valid offer"),
+            None => tracing::debug!(key_proved, "rejected an RDMA connection without a valid offer"),
         }
     }
 }
@@ -196,8 +199,8 @@ impl Ticket {
             _ = open.changed() => return,
         };
         drop(self);
-        let Ok(Ok((request, nonces))) = proved else { return };
-        match request.accept(&nonces.prove(&shared.key, Side::Host)) {
+        let Ok(Ok((request, nonces, key))) = proved else { return };
+        match request.accept(&nonces.prove(&key, Side::Host)) {
             Ok(pair) => serve::run(pair, shared, handler, peer, open).await,
             Err(error) => tracing::info!(name = peer.name, %error, "cannot accept an RDMA link; the caller uses TCP"),
         }

@@ -1,0 +1,150 @@
+//! The key file: one key on each line, as 64 hexadecimal digits, the current key first. It has mode 0600.
+//!
+//! Release 0.1.0 reads only a file with one key.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use super::{KEY_BYTES, KeyError, MAX_KEYS, Secret, fingerprint, hex, random_secret};
+
+/// Permission bits that a key file must not have: any for others, and write for the group.
+const FOREIGN_BITS: u32 = 0o027;
+/// More than the longest valid file.
+const READ_LIMIT: u64 = 1024;
+
+/// A key file that is being changed by a step of a rotation.
+pub struct KeyFile {
+    path: PathBuf,
+    /// The keys that the file had when it was opened.
+    before: Vec<Secret>,
+    keys: Vec<Secret>,
+}
+
+impl KeyFile {
+    /// Reads the file at `path`.
+    pub fn open(path: &Path) -> Result<Self, KeyError> {
+        let keys = read(path)?;
+        Ok(Self { path: path.to_owned(), before: keys.clone(), keys })
+    }
+
+    /// The fingerprints of the keys, the current one first.
+    #[must_use]
+    pub fn fingerprints(&self) -> Vec<String> {
+        self.keys.iter().map(fingerprint).collect()
+    }
+
+    /// Appends a random key, and returns its fingerprint.
+    pub fn add(&mut self) -> Result<String, KeyError> {
+        if self.keys.len() >= MAX_KEYS {
+            return Err(self.refusal(format!("it holds {MAX_KEYS} keys, which is the limit; retire one first")));
+        }
+        let secret = random_secret()?;
+        self.keys.push(secret);
+        Ok(fingerprint(&secret))
+    }
+
+    /// Makes the key with this fingerprint the current one.
+    pub fn promote(&mut self, key: &str) -> Result<(), KeyError> {
+        let at = self.position(key)?;
+        self.keys[..=at].rotate_right(1);
+        Ok(())
+    }
+
+    /// Removes the key with this fingerprint, which must not be the current one.
+    pub fn retire(&mut self, key: &str) -> Result<(), KeyError> {
+        let at = self.position(key)?;
+        if at == 0 {
+            return Err(self.refusal(format!("{key} is the current key; promote another one first")));
+        }
+        self.keys.remove(at);
+        Ok(())
+    }
+
+    /// Returns the error for a step that is not taken.
+    #[must_use]
+    pub fn refusal(&self, reason: String) -> KeyError {
+        KeyError::Step { path: self.path.clone(), reason }
+    }
+
+    fn position(&self, key: &str) -> Result<usize, KeyError> {
+        let all = self.fingerprints();
+        let unknown = || self.refusal(format!("it has no key '{key}'; it has: {}", all.join(", ")));
+        all.iter().position(|held| held == key).ok_or_else(unknown)
+    }
+
+    /// Replaces the file atomically and durably. It keeps its owner, group and mode, and a link to it stays a link.
+    pub fn save(&self) -> Result<(), KeyError> {
+        let io = |source| KeyError::Io { path: self.path.clone(), source };
+        let target = self.path.canonicalize().map_err(io)?;
+        let mut draft = target.clone().into_os_string();
+        draft.push(format!(".{}.new", hex(&random_secret()?[..6])));
+        let draft = PathBuf::from(draft);
+        let replace = || {
+            create(&draft, &self.keys)?;
+            let old = target.metadata().map_err(io)?;
+            std::os::unix::fs::chown(&draft, Some(old.uid()), Some(old.gid())).map_err(io)?;
+            std::fs::set_permissions(&draft, old.permissions()).map_err(io)?;
+            File::open(&draft).and_then(|file| file.sync_all()).map_err(io)?;
+            if read(&target)? != self.before {
+                return Err(self.refusal("another program has changed it meanwhile; run the command again".into()));
+            }
+            std::fs::rename(&draft, &target).and_then(|()| sync_folder(&target)).map_err(io)
+        };
+        // The draft may not exist, and the first error is the one to report.
+        replace().inspect_err(|_| drop(std::fs::remove_file(&draft)))
+    }
+}
+
+/// Reads the keys of a file. There is at least one.
+pub(super) fn read(path: &Path) -> Result<Vec<Secret>, KeyError> {
+    let io = |source| KeyError::Io { path: path.to_owned(), source };
+    let file = File::open(path).map_err(io)?;
+    let mode = file.metadata().map_err(io)?.mode() & 0o7777;
+    if mode & FOREIGN_BITS != 0 {
+        return Err(KeyError::Mode { path: path.to_owned(), mode });
+    }
+    let mut text = Vec::new();
+    file.take(READ_LIMIT).read_to_end(&mut text).map_err(io)?;
+    parse(&text).ok_or_else(|| KeyError::Format { path: path.to_owned() })
+}
+
+/// Writes a new file, readable by its owner only, and durable on return.
+pub(super) fn create(path: &Path, keys: &[Secret]) -> Result<(), KeyError> {
+    let io = |source: io::Error| match source.kind() {
+        io::ErrorKind::AlreadyExists => KeyError::Exists { path: path.to_owned() },
+        _ => KeyError::Io { path: path.to_owned(), source },
+    };
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(io)?;
+    let text: String = keys.iter().map(|key| hex(key) + "\n").collect();
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).and_then(|()| sync_folder(path)).map_err(io)
+}
+
+fn sync_folder(path: &Path) -> io::Result<()> {
+    File::open(path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new(".")))?.sync_all()
+}
+
+fn parse(text: &[u8]) -> Option<Vec<Secret>> {
+    let text = std::str::from_utf8(text).ok()?;
+    let mut keys = Vec::new();
+    for line in text.strip_prefix('\u{feff}').unwrap_or(text).lines() {
+        let key = parse_key(line.as_bytes())?;
+        if !keys.contains(&key) {
+            keys.push(key);
+        }
+    }
+    (1..=MAX_KEYS).contains(&keys.len()).then_some(keys)
+}
+
+fn parse_key(text: &[u8]) -> Option<Secret> {
+    if text.len() != 2 * KEY_BYTES {
+        return None;
+    }
+    let digit = |byte: u8| char::from(byte).to_digit(16).map(|d| d as u8);
+    let mut key = [0; KEY_BYTES];
+    for (byte, pair) in key.iter_mut().zip(text.chunks_exact(2)) {
+        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
+    }
+    Some(key)
+}
