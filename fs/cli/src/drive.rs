@@ -5,6 +5,7 @@ use std::str::FromStr;
 use anyhow::bail;
 use clap::Subcommand;
 use forebay_client::Cluster;
+use forebay_server::DriveSpec;
 use forebay_types::DriveId;
 use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterRequest, ClusterStatus};
 use forebay_wire::map::{ClusterMap, DriveEntry, DriveHealth, DriveState, HostState};
@@ -19,10 +20,15 @@ use crate::output::{Output, bytes, table};
 pub enum Command {
     /// List drives with their host, state, usage and latency.
     List,
-    /// Add a host's new drives to the cluster. Restart its forebayd with another --drive first.
+    /// Format a drive on a running host and add it to the cluster. Nothing is overwritten, and the host remembers the
+    /// drive across restarts. Run it again to resume after a failure.
     Add {
         /// The host's name.
         host: String,
+        /// An empty block device on that host, or PATH:SIZE for a new file. Without it, the drives of new --drive
+        /// options of its forebayd are added.
+        #[arg(value_name = "PATH[:SIZE]")]
+        path: Option<DriveSpec>,
     },
     /// Stop writing to a drive and move its chunks to other drives. 'forebay cluster drive list' shows when it is
     /// empty.
@@ -67,8 +73,8 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             let all: Vec<Value> = status.map.drives.iter().map(|drive| as_json(&status, drive)).collect();
             output.print(&json!(all), || as_text(&status));
         }
-        Command::Add { host } => {
-            let added = add(&cluster, &host).await?;
+        Command::Add { host, path } => {
+            let added = add(&cluster, &host, path).await?;
             let value: Vec<_> =
                 added.iter().map(|drive| json!({ "id": drive.id.0, "uuid": drive.uuid.to_string() })).collect();
             output.print(&json!(value), || {
@@ -103,18 +109,22 @@ async fn change(cluster: &Cluster, request: AdminRequest) -> anyhow::Result<()> 
     }
 }
 
-/// Adds the host's drives that are not in the cluster yet, and returns their map entries.
-async fn add(cluster: &Cluster, name: &str) -> anyhow::Result<Vec<DriveEntry>> {
+/// Adds a new drive at `path`, or else the host's drives that are not in the cluster yet. Returns their map entries.
+async fn add(cluster: &Cluster, name: &str, path: Option<DriveSpec>) -> anyhow::Result<Vec<DriveEntry>> {
     let map = cluster.current_map().await?;
     let Some(host) = map.host_named(name) else {
         let have = map.hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", ");
         return Err(UsageError::UnknownHost { host: name.into(), have }.into());
     };
-    let ClusterReply::Identity(identity) = ask(cluster, &host.address, &ClusterRequest::Identify).await? else {
-        bail!("unexpected reply from the host to Identify");
+    let request = path.map_or(ClusterRequest::Identify, |DriveSpec { path, size_bytes }| {
+        ClusterRequest::PrepareDrive { host: host.id, path: path.display().to_string(), size_bytes }
+    });
+    let mut drives = match ask(cluster, &host.address, &request).await? {
+        ClusterReply::Identity(identity) => identity.drives,
+        ClusterReply::Drive { uuid, size_bytes } => vec![(uuid, size_bytes)],
+        _ => bail!("unexpected reply from host {name} about its drives"),
     };
     let is_new = |map: &ClusterMap, drive: &DriveEntry| map.drive(drive.id).is_none();
-    let mut drives = identity.drives;
     drives.retain(|(uuid, _)| !map.drives.iter().any(|drive| drive.uuid == *uuid));
     if drives.is_empty() {
         return Err(UsageError::NoNewDrive { host: name.into() }.into());

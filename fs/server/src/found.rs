@@ -69,7 +69,8 @@ fn is_at(path: &Path, drive: Uuid) -> bool {
     drive::inspect(path).is_ok_and(|there| there.drive == drive)
 }
 
-fn make(spec: &DriveSpec) -> Result<KnownDrive, HostError> {
+/// Formats a drive with a new identity.
+pub(crate) fn make(spec: &DriveSpec) -> Result<KnownDrive, HostError> {
     let mut uuid = [0; 16];
     getrandom::fill(&mut uuid).map_err(HostError::Random)?;
     if let Some(folder) = spec.path.parent().filter(|folder| !folder.as_os_str().is_empty()) {

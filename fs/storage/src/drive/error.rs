@@ -41,6 +41,12 @@ pub enum OpenError {
         /// Path of the device.
         path: PathBuf,
     },
+    /// The kernel uses the block device.
+    #[error("{} is mounted, or part of a volume, an array or swap space: choose another device", path.display())]
+    Claimed {
+        /// Path of the device.
+        path: PathBuf,
+    },
     /// The path does not exist.
     #[error("drive {} does not exist: check the path and that its disk is mounted", path.display())]
     Missing {

@@ -2,7 +2,7 @@
 
 use std::fs::{File, TryLockError};
 use std::io;
-use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -74,6 +74,18 @@ pub fn create(path: &Path, new: &NewDrive) -> Result<Superblock, OpenError> {
         File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed("flush its folder"))?;
     }
     Ok(superblock)
+}
+
+/// Checks that the block device at `path` is not mounted, and is not part of a volume, an array or swap space.
+///
+/// # Errors
+/// The kernel has given the device to another user, or it cannot be opened.
+pub fn check_unclaimed(path: &Path) -> Result<(), OpenError> {
+    match File::options().read(true).custom_flags(libc::O_EXCL).open(path) {
+        Ok(_) => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Err(OpenError::Claimed { path: path.to_owned() }),
+        Err(source) => Err(OpenError::Io { path: path.to_owned(), action: "open it", source }),
+    }
 }
 
 /// Reads the superblock of the drive at `path`. The drive may be in use.
