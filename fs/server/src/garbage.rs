@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use forebay_meta::GarbageSweep;
 use forebay_net::call_chunk;
-use forebay_types::{DriveId, StripeId};
+use forebay_types::{DriveId, ShardId, StripeId};
 use forebay_wire::chunk::{ChunkReply, ChunkRequest};
+use forebay_wire::meta::MetaError;
 
 use crate::host::Member;
 
@@ -15,6 +17,8 @@ use crate::host::Member;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum stripes per shard and round.
 const STRIPES_PER_ROUND: usize = 8192;
+/// Maximum stripes that one log entry fences.
+const STRIPES_PER_FENCE: usize = 1024;
 /// Maximum chunks per delete request.
 const CHUNKS_PER_REQUEST: usize = 1024;
 /// Timeout of a delete request.
@@ -29,15 +33,44 @@ impl Member {
         let mut timer = tokio::time::interval(INTERVAL);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut partly = ErasedChunks::new();
+        let mut sweeps: BTreeMap<ShardId, GarbageSweep> = BTreeMap::new();
         loop {
             timer.tick().await;
-            for (shard, stripes) in self.metadata.garbage(STRIPES_PER_ROUND) {
+            let led = self.metadata.led();
+            sweeps.retain(|shard, _| led.contains(shard));
+            for shard in led {
+                let stripes = match self.erasable_stripes(shard, sweeps.entry(shard).or_default()).await {
+                    Ok(stripes) => stripes,
+                    Err(error) => {
+                        tracing::error!(%shard, %error, "garbage cannot be listed");
+                        continue;
+                    }
+                };
                 let done = self.erase(&stripes, &mut partly).await;
                 if !done.is_empty() {
                     self.metadata.erased(shard, done).await;
                 }
             }
         }
+    }
+
+    /// Returns the next garbage stripes whose grace period has ended and that no commit can revive.
+    async fn erasable_stripes(&self, shard: ShardId, sweep: &mut GarbageSweep) -> Result<Vec<StripeId>, MetaError> {
+        let now = (self.clock.nanos(), self.clock.wall());
+        let due = self.metadata.read_applied(shard, |state| sweep.next_page(state, now, STRIPES_PER_ROUND));
+        let due = due.transpose()?.unwrap_or_default();
+        let mut erasable = Vec::new();
+        for stripes in due.chunks(STRIPES_PER_FENCE) {
+            let plan = || self.metadata.read_applied(shard, |state| state.plan_erasure(stripes)).transpose();
+            let mut planned = plan()?;
+            if let Some(fence) = planned.as_mut().and_then(|planned| planned.fence.take()) {
+                // The applied state shows whether the fence took effect, so the reply is not needed.
+                self.metadata.submit(shard, fence).await;
+                planned = plan()?;
+            }
+            erasable.extend(planned.into_iter().flat_map(|planned| planned.erasable));
+        }
+        Ok(erasable)
     }
 
     /// Erases the chunks on reachable drives. Returns the stripes that are now completely erased.

@@ -31,7 +31,7 @@ use crate::mover::Stores;
 /// Interval between checks of the shards.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A file is defragmented once it has been unchanged for this long.
-const QUIET_SECS: i64 = 5;
+const QUIET_SECS: u64 = 5;
 /// A file with this many extents is defragmented even while in use, because its extent map takes tens of MiB.
 const URGENT_EXTENTS: u64 = 1 << 20;
 /// Files per page of the shard's list.
@@ -102,7 +102,8 @@ impl Packer {
             let (files, next) = page;
             let now = self.member.metadata.now().secs;
             let due = |file: &&FragmentedFile| {
-                now.saturating_sub(file.changed.secs) >= QUIET_SECS || file.extents >= URGENT_EXTENTS
+                // A time in the future is from before a clock step, and must not postpone the work.
+                now.abs_diff(file.changed.secs) >= QUIET_SECS || file.extents >= URGENT_EXTENTS
             };
             for file in files.iter().filter(due) {
                 any = true;
