@@ -569,3 +569,16 @@ pub fn run_unsplit(seed: u64) -> Outcome {
 pub fn run_names(seed: u64) -> Outcome {
     World::new(seed, None, FeatureLevel::Names).run()
 }
+
+/// [`run_names`] with wall clocks that are up to an hour wrong, so that a shard's time steps with every leader change.
+#[must_use]
+pub fn run_wrong_clocks(seed: u64) -> Outcome {
+    let profile = |drawn: Faults| Faults {
+        hosts: drawn.hosts.max(3),
+        wall_ms: 3_600_000,
+        handover_mean: 3_000 * MS,
+        session_loss_mean: 6_000 * MS,
+        ..drawn
+    };
+    World::with_profile(seed, None, profile).run()
+}

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use forebay_sim::{
     Outcome, run, run_bytes, run_killed, run_names, run_sound, run_unbuffered, run_uncopied, run_unoffered,
-    run_unshared, run_unsplit, run_unwritten, run_whole,
+    run_unshared, run_unsplit, run_unwritten, run_whole, run_wrong_clocks,
 };
 
 /// Prints the command that replays a failure, whether an invariant was violated or a core panicked.
@@ -86,6 +86,14 @@ fn operations_go_on_soon_where_only_daemons_are_killed() {
         let longest_ms = outcome.longest_ms;
         assert!(longest_ms <= FAILOVER_MS, "seed {seed}: one took {longest_ms} ms");
         clean(seed, outcome);
+    }
+}
+
+#[test]
+fn wall_clocks_may_be_an_hour_wrong() {
+    for seed in 1..=4 {
+        let _replay = Replay(seed, "wall_clocks_may_be_an_hour_wrong");
+        clean(seed, run_wrong_clocks(seed));
     }
 }
 

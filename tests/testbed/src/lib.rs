@@ -318,6 +318,11 @@ impl Testbed {
         self.wires.as_ref().expect("started with wires").stall(client, host);
     }
 
+    /// Steps a running host's wall clock by `secs`, until the host restarts.
+    pub fn step_clock(&self, n: usize, secs: i64) {
+        self.hosts[n].as_ref().expect("a running host").step_clock(secs);
+    }
+
     /// Stops a host as a crash would.
     pub fn kill(&mut self, n: usize) {
         self.hosts[n] = None;

@@ -4,8 +4,10 @@
 
 pub(crate) mod admission;
 pub(crate) mod close_times;
+pub(crate) mod garbage;
 pub(crate) mod grants;
 pub(crate) mod held_replies;
+pub(crate) mod host_mutations;
 pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod open;

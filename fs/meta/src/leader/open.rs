@@ -13,6 +13,7 @@ use forebay_types::{FsId, InodeId, SessionId, ShardId, Timestamp};
 use forebay_wire::meta::{FsckReply, MetaError, OpenInode};
 
 use super::close_times::CloseTimes;
+use super::host_mutations::HostSequence;
 use crate::entry::{Entry, Input};
 
 /// The session that hosts use for their own work. It never has files open.
@@ -62,6 +63,8 @@ pub struct OpenTable {
     incomplete: bool,
     /// `None` until the first [`Self::tick`].
     close_times: Option<CloseTimes>,
+    /// Kept here because, like the opens, it lasts for one term and `prepare` needs it.
+    pub(crate) host_sequence: HostSequence,
 }
 
 impl OpenTable {

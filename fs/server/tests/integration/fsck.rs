@@ -68,7 +68,7 @@ async fn churn(fs: Filesystem, me: usize, dirs: Vec<InodeId>, stop: Arc<AtomicBo
     done
 }
 
-async fn assert_clean(fs: &Filesystem) {
+pub(crate) async fn assert_clean(fs: &Filesystem) {
     let summary = fs.checker().run(false, |_| {}).await.unwrap();
     assert_eq!(summary.findings, []);
     assert!(summary.complete);
@@ -139,7 +139,7 @@ async fn a_check_goes_on_while_leaders_die() {
 }
 
 /// Opens the store of a stopped host.
-async fn store(dir: &Path) -> RocksKv {
+pub(crate) async fn store(dir: &Path) -> RocksKv {
     let until = Instant::now() + TIMEOUT;
     loop {
         match RocksKv::open(dir) {
@@ -159,7 +159,7 @@ fn prefix(store: &RocksKv, table: u8, ino: InodeId) -> Vec<u8> {
 }
 
 /// Deletes all rows with this prefix. Returns how many there were.
-fn delete(store: &RocksKv, prefix: &[u8]) -> usize {
+pub(crate) fn delete(store: &RocksKv, prefix: &[u8]) -> usize {
     let mut end = prefix.to_vec();
     end.extend_from_slice(&[0xff; 300]);
     let mut batch = Batch::default();
@@ -171,7 +171,7 @@ fn delete(store: &RocksKv, prefix: &[u8]) -> usize {
 
 /// Waits until every replica has applied its whole log, which followers do only after the client has its reply.
 /// Restarts all hosts first, to discard their stale status reports.
-async fn apply_everywhere(world: &mut Testbed) {
+pub(crate) async fn apply_everywhere(world: &mut Testbed) {
     (0..3).for_each(|n| world.kill(n));
     for n in 0..3 {
         world.restart(n).await;

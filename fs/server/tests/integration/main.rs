@@ -8,6 +8,7 @@ mod ahead;
 mod around;
 mod balance;
 mod behind;
+mod clocks;
 mod cluster;
 mod codes;
 mod coherence;

@@ -112,16 +112,14 @@ impl World {
     /// Runs one of the simulator's own operations on a shard's leader, retrying until it is answered. An unanswered
     /// attempt may also have taken effect.
     pub async fn carry_out(self: &Rc<Self>, shard: ShardId, op: MutateOp) -> MetaReply {
-        let own = |sequence| {
-            let (id, op) = (OpId { session: HOST_SESSION, sequence }, op.clone());
-            Input::Mutate(Box::new(Mutation { fs: FS, id, acknowledged_below: 0, cred: Cred::ROOT, op }))
-        };
-        if let Metadata::OneCopy(_) = &self.metadata {
-            return self.carry_out_by(&self.true_map(), shard, own(self.next_number()));
-        }
         loop {
-            // As for hosts' own operations, the sequence number comes from the clock, and older ones count as answered.
-            let input = own(self.wall().as_nanos() as u64 + self.next_number() % MS);
+            // Replicated runs take a number too, so that the ids in regression seeds stay the same.
+            let id = OpId { session: HOST_SESSION, sequence: self.next_number() };
+            if let Metadata::OneCopy(_) = &self.metadata {
+                let mutation = Mutation { fs: FS, id, acknowledged_below: 0, cred: Cred::ROOT, op };
+                return self.carry_out_by(&self.true_map(), shard, Input::Mutate(Box::new(mutation)));
+            }
+            let input = forebay_meta::host_mutation(FS, op.clone());
             let submit = |host: Rc<Host>| async move { host.world.submit(host.id, shard, input).await };
             match self.call_leader(OUTSIDE, shard, submit).await {
                 None | Some(MetaReply::Error(MetaError::Busy | MetaError::NotServed { .. })) => {}

@@ -174,7 +174,7 @@ impl Host {
             self.sessions.remove(&session);
             let led = self.replicas.values().filter(|replica| replica.lead.ready.is_some());
             for shard in led.map(|replica| replica.id).collect::<Vec<_>>() {
-                let input = self.own(FsId(0), MutateOp::EndSession { session }, step);
+                let input = forebay_meta::host_mutation(FsId(0), MutateOp::EndSession { session });
                 self.begin_call(None, shard, 0, CallKind::Change { fs: FsId(0), input }, 60_000_000_000, step);
             }
         }

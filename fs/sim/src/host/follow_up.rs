@@ -23,7 +23,7 @@ impl Host {
             self.sessions.extend(replica.shard.sessions().expect("store failed"));
             self.after(step, REGISTRATION_GRACE_NS, Timer::SettleIn(id, lead.ready.unwrap_or_default()));
             if id == ShardId(0) {
-                let input = self.own(FS, MutateOp::MakeRoot, step);
+                let input = forebay_meta::host_mutation(FS, MutateOp::MakeRoot);
                 self.inbox.push_back(Work::Input(id, None, input, None));
             }
         }

@@ -18,10 +18,10 @@ use std::time::Duration;
 use forebay_cluster::LatencyStats;
 use forebay_consensus::{FIRST, Group, MIN_TICK_NS, Outcome, encode_members};
 use forebay_env::{Batch, Durability, Kv};
-use forebay_meta::{HOST_SESSION, Input, OpenTable, Placement, RaftSnapshotReceiver, ReceiptKey, Shard};
-use forebay_types::{Cred, FsId, Geometry, HostId, LifetimeClass, OpId, PgId, SessionId, ShardId};
+use forebay_meta::{Input, OpenTable, Placement, RaftSnapshotReceiver, ReceiptKey, Shard};
+use forebay_types::{FsId, Geometry, HostId, LifetimeClass, PgId, SessionId, ShardId};
 use forebay_wire::cluster::UnwantedReplica;
-use forebay_wire::meta::{MetaError, MetaReply, MutateOp, Mutation};
+use forebay_wire::meta::{MetaError, MetaReply};
 use forebay_wire::raft::{Members, RaftBody, RaftMessage};
 
 use crate::clock::Clock;
@@ -51,7 +51,6 @@ const REGISTRATION_GRACE_NS: u64 = 45_000_000_000;
 const SWEEP_NS: u64 = 600_000_000_000;
 const HEARTBEAT_NS: u64 = 500_000_000;
 const FETCH_NS: u64 = 10_000_000_000;
-const OWN_ANSWERS_KEPT_NS: u64 = 60_000_000_000;
 /// Timeout of a host's own mutations.
 const OWN_WAIT_NS: u64 = 60_000_000_000;
 
@@ -117,8 +116,6 @@ pub(crate) struct Host {
     ending: BTreeSet<SessionId>,
     ticks: u32,
     last_tick_ns: u64,
-    /// The sequence number of its last own mutation.
-    last_own: u64,
     /// Recent latency of its store.
     pub pulse: LatencyStats,
     /// The factor by which its store is slower than others.
@@ -162,7 +159,6 @@ impl Host {
             ending: BTreeSet::new(),
             ticks: 0,
             last_tick_ns: 0,
-            last_own: 0,
             pulse: LatencyStats::default(),
             sluggish: 1,
         }
@@ -223,16 +219,6 @@ impl Host {
 
     fn after(&self, step: &mut Step<'_>, nanos: u64, timer: Timer) {
         step.after(self.clock.in_world(nanos), self.node(), self.life, timer);
-    }
-
-    /// A mutation of the host's own.
-    fn own(&mut self, fs: FsId, op: MutateOp, step: &Step<'_>) -> Input {
-        // Ids must be unique: a second mutation with the same id would get the first one's reply and not run.
-        let sequence = (self.clock.wall(step.now).as_nanos() as u64).max(self.last_own + 1);
-        self.last_own = sequence;
-        let id = OpId { session: HOST_SESSION, sequence };
-        let acknowledged_below = sequence.saturating_sub(OWN_ANSWERS_KEPT_NS);
-        Input::Mutate(Box::new(Mutation { fs, id, acknowledged_below, cred: Cred::ROOT, op }))
     }
 
     /// Returns a shard's replica if its leadership is confirmed at the given simulation time.

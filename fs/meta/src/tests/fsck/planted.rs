@@ -1,13 +1,13 @@
 //! Injected damage to directory entries, inodes and transactions, one invariant per test.
 
 use bytes::Bytes;
-use forebay_env::Key;
+use forebay_env::{Key, Kv};
 use forebay_types::{FileKind, InodeId, NewMode, Owner, ShardId, Space};
 use forebay_wire::meta::{CounterOf, Finding, Held, MutateOp, Quantity, ReadOp, TxnId};
 
 use super::{ROOT, Tree, assert_clean, assert_repaired, listing, tree};
 use crate::record::{CookieRecord, Counters, Dentry, Inode};
-use crate::tests::world::{FS, entry};
+use crate::tests::world::{FS, World, entry};
 
 const S0: ShardId = ShardId(0);
 
@@ -309,6 +309,25 @@ fn root_with_wrong_type_is_repaired() {
     rows.change(key, |inode: &mut Inode| inode.attr.kind = FileKind::Regular);
     assert_repaired(&mut tree.world, |f| matches!(f, Finding::NamesOfNothing { dir, .. } if *dir == InodeId::ROOT));
     assert_eq!(listing(&mut tree.world), before);
+}
+
+/// Under release 0.1.0, a wrong clock could make the creation of the root fail.
+#[test]
+fn root_that_was_never_created_is_repaired() {
+    let mut world = World::new(2, 1);
+    let mut rows = world.rows(S0);
+    for table in [b'I', b'F', b'V'] {
+        let (start, end) = rows.keys.all(table);
+        let found = rows.world.hosts[0].kv.scan(&start, &end, usize::MAX).unwrap();
+        found.into_iter().for_each(|(key, _)| rows.delete(key));
+    }
+    let missing_root = Finding::NamesOfNothing { fs: FS, dir: InodeId::ROOT };
+    assert_eq!(world.fsck(false).findings, [(missing_root.clone(), false)]);
+    assert!(world.fsck(true).findings.contains(&(missing_root, true)));
+    assert_eq!(world.fsck(false).findings, []);
+    world.mkdir(&ROOT, InodeId::ROOT, "d", 0o755);
+    world.settle();
+    world.check_tree();
 }
 
 #[test]

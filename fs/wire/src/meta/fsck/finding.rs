@@ -103,8 +103,8 @@ pub enum Finding {
         /// Entries found, across all shards.
         found: u32,
     },
-    /// Directory entries exist under an inode that is missing or is not a directory.
-    #[error("{fs}: {dir} has entries but is not a directory")]
+    /// Directory entries exist under an inode that is missing or is not a directory, or the root is missing.
+    #[error("{fs}: directory {dir} is missing or is not a directory")]
     NamesOfNothing {
         /// The filesystem.
         fs: FsId,
