@@ -54,16 +54,21 @@ pub struct Churn {
 impl Churn {
     /// Starts the workers.
     pub fn start(at: &Mounted) -> Result<Self, LabError> {
-        let workers = (0..at.clients.len()).map(|place| {
-            at.run(place, "true")?;
-            let name = format!("w{place}");
-            let argument = name.clone();
-            let recipe = move |node: &Node| {
-                Ok(node.command("/usr/bin/python3").args(["-c", WORKER, &argument]).user(&User::alice()))
-            };
-            Daemon::start(at.client(place), &name, recipe)
-        });
-        Ok(Self { workers: workers.collect::<Result<_, _>>()?, shared: at.lab.shared() })
+        let mut churn = Self { workers: Vec::new(), shared: at.lab.shared() };
+        (0..at.clients.len()).try_for_each(|place| churn.add(at, place))?;
+        Ok(churn)
+    }
+
+    /// Starts a worker on the client with this index.
+    pub fn add(&mut self, at: &Mounted, place: usize) -> Result<(), LabError> {
+        at.run(place, "true")?;
+        let name = format!("w{}", self.workers.len());
+        let argument = name.clone();
+        let recipe = move |node: &Node| {
+            Ok(node.command("/usr/bin/python3").args(["-c", WORKER, &argument]).user(&User::alice()))
+        };
+        self.workers.push(Daemon::start(at.client(place), &name, recipe)?);
+        Ok(())
     }
 
     fn done(&self) -> Vec<u64> {

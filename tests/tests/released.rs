@@ -2,6 +2,11 @@
 //!
 //! `tests/released/check.py` does the work, on a node of its own because the state names fixed addresses and paths.
 
+#[path = "released/load.rs"]
+mod load;
+#[path = "released/rolling.rs"]
+mod rolling;
+
 use std::time::Duration;
 
 use forebay_tests::{Lab, paths};

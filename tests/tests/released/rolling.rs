@@ -1,0 +1,208 @@
+//! A rolling upgrade from the real programs of release 0.1.0, with a rollback, under load.
+//!
+//! `tests/released/build` makes those programs. A node "installs" them by mounting them over this build's, so that the
+//! harness, `mount` and the daemon's recipe all run them under their usual paths.
+
+use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
+
+use forebay_tests::cluster::{DIR, KEY, PORT};
+use forebay_tests::node::Output;
+use forebay_tests::wait::{self, Seen};
+use forebay_tests::{Cluster, ClusterSettings, Lab, LabError, Mounted, Node, Slurm, SlurmSettings, User, paths};
+use serde_json::{Value, json};
+
+use crate::load::Load;
+
+const SOON: Duration = Duration::from_secs(120);
+const POLL: Duration = Duration::from_millis(200);
+/// The folder of the old programs, among the build outputs.
+const RELEASE: &str = "release-0.1.0";
+/// With 3+1 and three metadata replicas, these can spare one host and not two.
+const HOSTS: [&str; 4] = ["s1", "s2", "s3", "s4"];
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Build {
+    Old,
+    New,
+}
+
+/// Replaces a node's programs with those of the other build.
+fn install(node: &Node, build: Build) -> Result<(), LabError> {
+    let change = match build {
+        Build::Old => format!("mount --bind /run/lab/{RELEASE}/$name"),
+        Build::New => "umount --lazy".to_owned(),
+    };
+    let script = format!("for name in forebayd forebay forebay-client; do {change} {}/$name; done", paths::BIN);
+    node.shell(&User::root(), &script).map(drop)
+}
+
+/// Prints the end of each daemon's log if the test fails.
+struct LogEnds(std::path::PathBuf);
+
+impl Drop for LogEnds {
+    fn drop(&mut self) {
+        let entries = std::fs::read_dir(&self.0).into_iter().flatten().flatten();
+        for entry in entries.filter(|_| std::thread::panicking()) {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name.contains("forebay") {
+                let text = std::fs::read_to_string(entry.path()).unwrap_or_default();
+                let lines: Vec<&str> = text.lines().collect();
+                eprintln!("--- {name}\n{}", lines[lines.len().saturating_sub(25)..].join("\n"));
+            }
+        }
+    }
+}
+
+/// Runs this build's `forebay` on the controller.
+fn forebay(at: &Mounted, line: &str) -> Output {
+    at.cluster.forebay(&at.lab.node("ctl")).unwrap().args(line.split(' ')).output().unwrap()
+}
+
+fn ask(at: &Mounted, line: &str) -> Value {
+    let output = forebay(at, &format!("--json {line}"));
+    assert!(output.status.success(), "forebay {line}: {output:?}");
+    serde_json::from_str(&output.stdout).unwrap()
+}
+
+/// Waits until `cluster upgrade status` satisfies `wanted`.
+fn wait_upgrade(at: &Mounted, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+    let look = || {
+        let status = ask(at, "cluster upgrade status");
+        Ok(if wanted(&status) { Seen::Yes(status) } else { Seen::NotYet(status.to_string()) })
+    };
+    wait::until_every(POLL, what, SOON, look).unwrap()
+}
+
+/// Waits until every host is up and reports that it supports this level. Returns the cluster's level.
+fn wait_host_levels(at: &Mounted, levels: [u32; 4]) -> Value {
+    let reports = |status: &Value| {
+        let hosts = status["hosts"].as_array().cloned().unwrap_or_default();
+        HOSTS.iter().zip(levels).all(|(name, level)| hosts.iter().any(|h| h["name"] == *name && h["level"] == level))
+    };
+    wait_upgrade(at, &format!("the hosts support the levels {levels:?}"), reports)["level"].clone()
+}
+
+/// Stops a host as soon as `ok-to-stop` allows it.
+fn stop(at: &mut Mounted, host: &str) {
+    let look = || {
+        let said = forebay(at, &format!("cluster host ok-to-stop {host}"));
+        Ok(if said.status.success() { Seen::Yes(()) } else { Seen::NotYet(said.stdout + &said.stderr) })
+    };
+    wait::until_every(POLL, &format!("{host} may be stopped"), SOON, look).unwrap();
+    let status = at.cluster.daemon(host).stop(SOON).unwrap();
+    assert!(status.success(), "{host} stopped with {status}");
+}
+
+/// Starts a stopped host, and checks which build it runs.
+fn start(at: &mut Mounted, host: &str, build: Build) {
+    at.cluster.restart(&[host]).unwrap();
+    let running = std::fs::metadata(format!("/proc/{}/exe", at.cluster.daemon(host).pid())).unwrap();
+    let old = std::fs::metadata(paths::build_dir().join(RELEASE).join("forebayd")).unwrap();
+    assert_eq!((running.dev(), running.ino()) == (old.dev(), old.ino()), build == Build::Old, "the program of {host}");
+}
+
+/// Restarts hosts into a build, one at a time. The workloads must make progress without each, and with it again.
+fn roll(at: &mut Mounted, load: &Load, hosts: &[&str], build: Build) {
+    for &host in hosts {
+        println!("{host} changes to the build {build:?}");
+        stop(at, host);
+        let second = if host == HOSTS[0] { HOSTS[1] } else { HOSTS[0] };
+        let said = forebay(at, &format!("--json cluster host ok-to-stop {second}"));
+        let verdict: Value = serde_json::from_str(&said.stdout).unwrap_or_default();
+        assert_eq!((said.status.code(), &verdict["ok"]), (Some(1), &json!(false)), "{second} beside {host}: {said:?}");
+        load.wait_progress().unwrap();
+        install(&at.lab.node(host), build).unwrap();
+        start(at, host, build);
+        load.wait_progress().unwrap();
+    }
+}
+
+/// Checks that `finish` is refused because of `older`, and that it converts no store.
+fn assert_cannot_finish(at: &Mounted, older: &str) {
+    let said = forebay(at, "cluster upgrade finish");
+    assert!(!said.status.success() && said.stderr.contains(older) && said.stderr.contains("older release"), "{said:?}");
+    let status = ask(at, "cluster upgrade status");
+    assert!(status["level"] == 1 && status["can_finish"] == false, "{status}");
+    assert!(status["hosts"].as_array().unwrap().iter().all(|host| host["store_level"] != 2), "{status}");
+}
+
+/// Checks that the old `forebayd` does not start on the store of a stopped host.
+fn assert_store_refused(node: &Node) {
+    let old = node.command(format!("/run/lab/{RELEASE}/forebayd")).args(["--dir", DIR, "--key", KEY]);
+    let old = old.args(["--name", node.name(), "--listen", &format!("{}:{PORT}", node.address())]);
+    let said = old.args(["--drive", &format!("{}/drive0:2048MiB", paths::DISK)]).output().unwrap();
+    assert!(said.status.code() == Some(1) && said.stderr.contains("key-value store"), "{said:?}");
+    assert!(!said.stderr.contains("listening"), "{said:?}");
+}
+
+/// Creates a cluster and mounts it on two compute nodes, all with the old programs.
+fn old_cluster() -> (Mounted, Slurm) {
+    let programs = paths::build_dir().join(RELEASE).canonicalize().expect("run tests/released/build first");
+    let lab = Lab::builder().slurm_nodes(2).storage_hosts(4).node("c1").bind(RELEASE, programs).start().unwrap();
+    // An old host logs each first attempt of a new program, which then dials again in the old protocol.
+    lab.expect_logged(&["connection refused*protocol version", "this host stalled"]);
+    for name in HOSTS.into_iter().chain(["n1", "n2"]) {
+        install(&lab.node(name), Build::Old).unwrap();
+    }
+    let settings = ClusterSettings { code: "3+1".to_owned(), hosts: 4, shards: 4, ..ClusterSettings::default() };
+    let cluster = Cluster::start(&lab, &settings).unwrap();
+    cluster.equip(&lab.node("ctl")).unwrap();
+    cluster.mount(&lab.node("n1")).unwrap();
+    cluster.mount(&lab.node("n2")).unwrap();
+    let slurm = Slurm::start(&lab, &SlurmSettings::default()).unwrap();
+    (Mounted { cluster, clients: vec![lab.node("n1")], lab }, slurm)
+}
+
+#[test]
+fn long_rolling_upgrade_and_rollback_fail_no_io() {
+    let (mut at, slurm) = old_cluster();
+    let _logs = LogEnds(at.lab.logs());
+    let mut load = Load::start(&at, slurm).unwrap();
+    load.wait_progress().unwrap();
+    assert_eq!(wait_host_levels(&at, [1, 1, 1, 1]), 1);
+    assert_cannot_finish(&at, "s1");
+
+    // A new client joins the mixed cluster, and works until the end.
+    roll(&mut at, &load, &HOSTS[..2], Build::New);
+    let new_client = at.lab.node("c1");
+    at.cluster.mount(&new_client).unwrap();
+    at.clients.push(new_client);
+    load.add(&at, 1).unwrap();
+    roll(&mut at, &load, &HOSTS[2..3], Build::New);
+    assert_eq!(wait_host_levels(&at, [2, 2, 2, 1]), 1);
+    assert_cannot_finish(&at, "s4");
+    roll(&mut at, &load, &HOSTS[3..], Build::New);
+    assert_eq!(wait_host_levels(&at, [2, 2, 2, 2]), 1);
+
+    // The old programs must be able to read all that the new ones stored, also in the cluster's map.
+    ask(&at, "fs create second");
+    load.wait_progress().unwrap();
+    roll(&mut at, &load, &HOSTS, Build::Old);
+    assert_eq!(wait_host_levels(&at, [1, 1, 1, 1]), 1);
+    let status = at.cluster.ask(&["status"]).unwrap();
+    assert!(status["filesystems"].as_array().unwrap().iter().any(|fs| fs["name"] == "second"), "{status}");
+
+    roll(&mut at, &load, &HOSTS, Build::New);
+    wait_upgrade(&at, "the upgrade can be finished", |status| status["can_finish"] == true);
+    assert_eq!(ask(&at, "cluster upgrade finish")["level"], 2);
+    wait_upgrade(&at, "the upgrade is finished, with the old mounts still there", |status| {
+        let older = status["older_sessions"].as_array().cloned().unwrap_or_default();
+        let listed = |name: &str| older.iter().any(|session| session["client"] == name);
+        status["finished"] == true && listed("n1") && listed("n2") && !listed("c1")
+    });
+    load.wait_progress().unwrap();
+
+    stop(&mut at, "s1");
+    assert_store_refused(&at.lab.node("s1"));
+    start(&mut at, "s1", Build::New);
+    load.wait_progress().unwrap();
+
+    // After a remount, the old and the new client read everything from the hosts.
+    let verify = load.end().unwrap();
+    for place in 0..at.clients.len() {
+        at.remount(place).unwrap();
+        at.run(place, &verify).unwrap();
+    }
+    at.check_sound().unwrap();
+}
